@@ -9,14 +9,16 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
-use revoq_message::Epoch;
+use revoq_message::ClockEpoch;
 use revoq_mqtt::{
     Ack, AckProperties, Auth, Authentication, ConnAck, ConnAckProperties, Connect, ConnectProperties,
     Disconnect, EncodedPublish, Forwarded, ForwardedProperty, Packet, PacketId, Publish, PublishProperties,
     QoS, ReasonCode, Recipient, SubAck, Subscribe, SubscribeOptions, Subscription, SubscriptionId, UnsubAck,
     Unsubscribe, UserProperties, Version, Will, decode, encode,
 };
-use revoq_session::{Accept, Admission, Config, Delivery, Message, Session, SubscriptionTerms, Tick};
+use revoq_session::{
+    AcceptOptions, AdmissionDecision, Config, Delivery, Message, Session, SubscriptionTerms, Tick,
+};
 
 const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
 const PAYLOAD: Bytes = Bytes::from_static(&[b'x'; 100]);
@@ -24,7 +26,8 @@ const PAYLOAD: Bytes = Bytes::from_static(&[b'x'; 100]);
 fn publish(version: Version, qos: QoS) -> Publish {
     let mut properties = PublishProperties::default();
     if version.is_v5() {
-        let trace = ForwardedProperty::User("trace".parse().expect("valid text"), "17".parse().expect("valid text"));
+        let trace =
+            ForwardedProperty::User("trace".parse().expect("valid text"), "17".parse().expect("valid text"));
         properties.expiry_s = Some(60);
         properties.forwarded = Forwarded::new([trace]).expect("no duplicate properties");
     }
@@ -156,8 +159,9 @@ fn encoded(c: &mut Criterion) {
             let publish = publish(version, qos);
             let packet_id = publish.packet_id;
             let name = format!("{version}, QoS {}", qos as u8);
-            let once =
-                || EncodedPublish::new(black_box(&publish), version, qos, false, false).expect("the packet fits");
+            let once = || {
+                EncodedPublish::new(black_box(&publish), version, qos, false, false).expect("the packet fits")
+            };
             c.bench_function(&format!("fan-out/encode once/{name}"), |b| b.iter(once));
             let encoded = once();
             let mut out = BytesMut::with_capacity(1 << 16);
@@ -193,7 +197,7 @@ fn session(version: Version) -> Session {
     encode(&Packet::Connect(Box::new(connect(version))), version, &mut input).expect("the packet fits");
     session.handle_bytes(Tick(0), &mut input);
     while session.poll_output().is_some() {}
-    session.handle_admission(Tick(0), Admission::Accept(Accept::default()));
+    session.handle_admission(Tick(0), AdmissionDecision::Accept(AcceptOptions::default()));
     session.write_buffer().clear();
     session
 }
@@ -219,7 +223,7 @@ fn deliveries(c: &mut Criterion) {
 
 /// Measures encoding a message for another broker node, and decoding it there.
 fn wire(c: &mut Criterion) {
-    let epoch = Epoch(1_766_000_000_000);
+    let epoch = ClockEpoch(1_766_000_000_000);
     for version in [Version::V311, Version::V5] {
         let message = Message::new(publish(version, QoS::AtLeastOnce), Tick(0));
         let mut out = BytesMut::with_capacity(1 << 16);

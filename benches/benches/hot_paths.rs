@@ -8,7 +8,7 @@ use std::sync::Arc;
 use criterion::{Criterion, criterion_group, criterion_main};
 use revoq_credentials::policy::{QoS, Value};
 use revoq_credentials::{Change, Denial, Event, Fingerprint, Millis, Revision, State, View};
-use revoq_credentials::{Credential, Policy, Principal, Rules, Subject, TenantName};
+use revoq_credentials::{CompiledPolicyRules, Policy, Principal, Subject, TenantName, TransportCredential};
 
 fn denial(n: u32) -> Change {
     Change::Denied(Denial {
@@ -56,7 +56,7 @@ fn event(c: &mut Criterion) {
 fn verdict(c: &mut Criterion) {
     for denied in [100_u32, 100_000] {
         let view = View::from_snapshot(Revision(1), (0..denied).map(denial));
-        let credential = Credential::Certificate {
+        let credential = TransportCredential::Certificate {
             fingerprint: Fingerprint::of(b"another"),
             twin: None,
             authority: None,
@@ -82,7 +82,7 @@ fn publish(c: &mut Criterion) {
     ] {
         let text: String = ('a'..='t').map(|level| format!("allow publish {before}{level}/#\n")).collect();
         let policy = Policy::parse("devices".parse().expect("a name"), &text).expect("a policy");
-        let rules = Rules::compile(policy.statements(), &subject);
+        let rules = CompiledPolicyRules::compile(policy.statements(), &subject);
         assert_eq!(rules.publish(topic, QoS::AtMostOnce, false).by, Some(19));
         c.bench_function(&format!("publish under 20 statements whose {place} levels differ"), |b| {
             b.iter(|| rules.publish(black_box(topic), QoS::AtMostOnce, false));

@@ -13,19 +13,22 @@ use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_m
 use crossbeam_utils::sync::ShardedLock;
 use parking_lot::RwLock;
 use revoq_mqtt::{QoS, Topic, TopicFilter};
-use revoq_routing::{Draw, HashKeys, OwnInterest, PeerInterest, Shared, Strategy, Table, Wants, stable_hash};
+use revoq_routing::{
+    HashKeys, OwnInterest, PeerInterest, QosClasses, SelectionInput, SharedSubscriptions, Strategy,
+    SubscriptionTable, stable_hash,
+};
 use revoq_session::SubscriptionTerms;
 
 const SIZES: [u64; 4] = [10, 1_000, 100_000, 1_000_000];
 /// The maximum number of topics to cycle through.
 const TOPICS_MAX: u64 = 65_536;
 
-type Terms = Table<usize, SubscriptionTerms>;
+type SubscriptionTable = SubscriptionTable<usize, SubscriptionTerms>;
 
-type Kind = (&'static str, fn(u64) -> String);
+type FilterKind = (&'static str, fn(u64) -> String);
 
 /// Kinds of filters. Each function returns the one filter that device `n` subscribes to.
-const KINDS: [Kind; 4] = [
+const FILTER_KINDS: [FilterKind; 4] = [
     ("exact", |n| format!("fleet/{}/pump-{n}/command", n % 100)),
     ("single", |n| format!("fleet/+/pump-{n}/command")),
     ("multi", |n| format!("fleet/{}/pump-{n}/#", n % 100)),
@@ -46,8 +49,8 @@ fn filter(text: &str) -> TopicFilter {
     text.parse().expect("a filter")
 }
 
-fn table(size: u64, text: impl Fn(u64) -> String) -> Terms {
-    let mut table = Table::new(keys());
+fn table(size: u64, text: impl Fn(u64) -> String) -> SubscriptionTable {
+    let mut table = SubscriptionTable::new(keys());
     for n in 0..size {
         let target = usize::try_from(n).expect("in range");
         table.subscribe(&filter(&text(n)), target, SubscriptionTerms::default());
@@ -64,7 +67,7 @@ fn topics(size: u64) -> Vec<Topic> {
 }
 
 fn matching(c: &mut Criterion) {
-    for (kind, text) in KINDS {
+    for (kind, text) in FILTER_KINDS {
         let mut group = c.benchmark_group(format!("match/{kind}"));
         for size in SIZES {
             let (table, topics) = (table(size, text), topics(size));
@@ -83,12 +86,12 @@ fn matching(c: &mut Criterion) {
 
 /// Measures choosing which of three peer nodes need a message. Each peer has a third of the filters.
 fn interest(c: &mut Criterion) {
-    for (kind, text) in KINDS {
+    for (kind, text) in FILTER_KINDS {
         let mut group = c.benchmark_group(format!("interest/{kind}"));
         for size in SIZES {
             let (mut own, mut others) = (OwnInterest::new(keys()), PeerInterest::new(keys(), usize::MAX));
             for (n, node) in (0..size).zip([1, 2, 3].into_iter().cycle()) {
-                let notice = own.add(1, &filter(&text(n)), Wants::EVERYTHING);
+                let notice = own.add(1, &filter(&text(n)), QosClasses::EVERYTHING);
                 others.apply(node, &notice.expect("each filter is new"));
             }
             let topics = topics(size);
@@ -124,7 +127,7 @@ fn fan_out(c: &mut Criterion) {
 
 /// Measures adding and removing one subscription in tables of each size.
 fn subscribing(c: &mut Criterion) {
-    for (kind, text) in &KINDS[..3] {
+    for (kind, text) in &FILTER_KINDS[..3] {
         let mut group = c.benchmark_group(format!("subscribe and unsubscribe/{kind}"));
         for size in SIZES {
             let mut table = table(size, text);
@@ -150,7 +153,7 @@ fn subscribing(c: &mut Criterion) {
 fn strategies(c: &mut Criterion) {
     let mut group = c.benchmark_group("shared");
     for strategy in Strategy::ALL {
-        let mut shared = Shared::new(strategy, keys());
+        let mut shared = SharedSubscriptions::new(strategy, keys());
         for target in 0..100_usize {
             shared.subscribe(&filter("$share/g/fleet/+/+/command"), target, SubscriptionTerms::default());
         }
@@ -159,8 +162,10 @@ fn strategies(c: &mut Criterion) {
         group.bench_function(BenchmarkId::from_parameter(strategy.name()), |b| {
             b.iter(|| {
                 let at = next.next().expect("the iterator cycles");
-                let draw =
-                    Draw { publisher: at as u64, random: (at as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) };
+                let draw = SelectionInput {
+                    publisher: at as u64,
+                    random: (at as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15),
+                };
                 shared.offer(
                     black_box(&topics[at]),
                     draw,
@@ -173,40 +178,40 @@ fn strategies(c: &mut Criterion) {
 }
 
 /// A lock around a table.
-trait Lock: Sync {
+trait LockedTable: Sync {
     fn publish(&self, topic: &Topic);
-    fn change(&self, change: impl FnOnce(&mut Terms));
+    fn change(&self, change: impl FnOnce(&mut SubscriptionTable));
 }
 
-fn sum(table: &Terms, topic: &Topic) {
+fn sum(table: &SubscriptionTable, topic: &Topic) {
     let mut hits = 0;
     table.matches(topic, |target, _| hits += target);
     black_box(hits);
 }
 
-impl Lock for RwLock<Terms> {
+impl LockedTable for RwLock<SubscriptionTable> {
     fn publish(&self, topic: &Topic) {
         sum(&self.read(), topic);
     }
 
-    fn change(&self, change: impl FnOnce(&mut Terms)) {
+    fn change(&self, change: impl FnOnce(&mut SubscriptionTable)) {
         change(&mut self.write());
     }
 }
 
-impl Lock for ShardedLock<Terms> {
+impl LockedTable for ShardedLock<SubscriptionTable> {
     fn publish(&self, topic: &Topic) {
         sum(&self.read().expect("the lock is not poisoned"), topic);
     }
 
-    fn change(&self, change: impl FnOnce(&mut Terms)) {
+    fn change(&self, change: impl FnOnce(&mut SubscriptionTable)) {
         change(&mut self.write().expect("the lock is not poisoned"));
     }
 }
 
 /// Times two threads that each publish `each` messages. If `pause` is set, a third thread subscribes and
 /// unsubscribes at that interval.
-fn contended(table: &impl Lock, topics: &[Topic], each: u64, pause: Option<Duration>) -> Duration {
+fn contended(table: &impl LockedTable, topics: &[Topic], each: u64, pause: Option<Duration>) -> Duration {
     let done = AtomicBool::new(false);
     let publish = |offset: usize| {
         let start = Instant::now();
@@ -240,7 +245,7 @@ fn contended(table: &impl Lock, topics: &[Topic], each: u64, pause: Option<Durat
 fn contention(c: &mut Criterion) {
     let topics = topics(100_000);
     let (one, sharded) =
-        (RwLock::new(table(100_000, KINDS[0].1)), ShardedLock::new(table(100_000, KINDS[0].1)));
+        (RwLock::new(table(100_000, FILTER_KINDS[0].1)), ShardedLock::new(table(100_000, FILTER_KINDS[0].1)));
     let pauses = [("no subscribes", None), ("5,000 subscribes per second", Some(Duration::from_micros(150)))];
     for (name, pause) in pauses {
         let mut group = c.benchmark_group(format!("two publishers/{name}"));

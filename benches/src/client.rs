@@ -15,23 +15,23 @@ use tokio_rustls::client::TlsStream;
 
 const PACKET_MAX: u32 = 64 * 1024;
 
-pub(crate) struct Client {
+pub(crate) struct MqttClient {
     stream: TlsStream<TcpStream>,
     buffer: BytesMut,
 }
 
-impl Client {
+impl MqttClient {
     /// Connects and waits for a successful CONNACK.
     pub(crate) async fn connect(
         address: SocketAddr,
         tls: Arc<ClientConfig>,
         client_id: &str,
-    ) -> Result<Client> {
+    ) -> Result<MqttClient> {
         let tcp = TcpStream::connect(address).await?;
         tcp.set_nodelay(true)?;
         let name = ServerName::try_from("localhost").expect("a valid server name");
         let stream = TlsConnector::from(tls).connect(name, tcp).await?;
-        let mut client = Client { stream, buffer: BytesMut::new() };
+        let mut client = MqttClient { stream, buffer: BytesMut::new() };
         let connect = Connect { keepalive_s: 0, ..Connect::new(Version::V5, client_id.parse()?) };
         client.send(&Packet::Connect(Box::new(connect))).await?;
         match client.read().await? {
@@ -61,7 +61,7 @@ impl Client {
 
     /// Reads until the broker ends the session. Returns the DISCONNECT reason code, or 0 without a
     /// DISCONNECT.
-    pub(crate) async fn ended(mut self) -> u8 {
+    pub(crate) async fn wait_for_disconnect(mut self) -> u8 {
         let mut reason = 0;
         while let Ok(Some(packet)) = self.read().await {
             if let Packet::Disconnect(disconnect) = packet {

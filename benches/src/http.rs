@@ -7,34 +7,34 @@ use anyhow::{Context, Result, bail};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-const READY_WITHIN: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Waits until `/readyz` returns 200.
 pub(crate) async fn until_ready(http: SocketAddr) -> Result<()> {
-    let end = Instant::now() + READY_WITHIN;
+    let end = Instant::now() + READY_TIMEOUT;
     while Instant::now() < end {
         // Connections are refused until the process has bound the port.
-        if let Ok(answer) = get(http, "/readyz").await
-            && answer.starts_with("HTTP/1.1 200")
+        if let Ok(response) = get(http, "/readyz").await
+            && response.starts_with("HTTP/1.1 200")
         {
             return Ok(());
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    bail!("the broker was not ready within {READY_WITHIN:?}")
+    bail!("the broker was not ready within {READY_TIMEOUT:?}")
 }
 
 /// Waits until a metric is at least `least`.
 pub(crate) async fn until_metric(http: SocketAddr, name: &str, least: f64) -> Result<()> {
-    let end = Instant::now() + READY_WITHIN;
+    let end = Instant::now() + READY_TIMEOUT;
     while Instant::now() < end {
         if metric(http, name).await? >= least {
             return Ok(());
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    bail!("{name} is below {least} after {READY_WITHIN:?}")
+    bail!("{name} is below {least} after {READY_TIMEOUT:?}")
 }
 
 /// Reads the value of a metric.
@@ -48,7 +48,7 @@ async fn get(http: SocketAddr, path: &str) -> Result<String> {
     let mut stream = TcpStream::connect(http).await?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    Ok(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    Ok(response)
 }

@@ -4,16 +4,16 @@ use serde::Serialize;
 
 /// Hardware, kernel and build profile, printed with every result.
 #[derive(Debug, Serialize)]
-pub(crate) struct Machine {
+pub(crate) struct MachineInfo {
     cores: usize,
     model: String,
     kernel: String,
     profile: &'static str,
 }
 
-impl Machine {
+impl MachineInfo {
     /// Reads the description from `/proc`.
-    pub(crate) fn read() -> Machine {
+    pub(crate) fn read() -> MachineInfo {
         let field = |file: &str, key: &str| {
             std::fs::read_to_string(file)
                 .ok()
@@ -23,7 +23,7 @@ impl Machine {
                 })
                 .unwrap_or_else(|| "unknown".to_owned())
         };
-        Machine {
+        MachineInfo {
             cores: std::thread::available_parallelism().map_or(1, usize::from),
             model: field("/proc/cpuinfo", "model name"),
             kernel: field("/proc/sys/kernel/osrelease", ""),
@@ -32,7 +32,7 @@ impl Machine {
     }
 }
 
-impl std::fmt::Display for Machine {
+impl std::fmt::Display for MachineInfo {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} cores, {}, Linux {}, profile {}", self.cores, self.model, self.kernel, self.profile)
     }

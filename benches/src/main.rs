@@ -35,30 +35,30 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Measures Revoq on this machine.
 #[derive(Parser)]
 #[command(name = "revoq-bench", version)]
-struct Arguments {
+struct BenchArguments {
     #[command(subcommand)]
-    command: Command,
+    command: BenchCommand,
 }
 
 #[derive(Subcommand)]
-enum Command {
+enum BenchCommand {
     /// Measure the time from a suspension until sessions are cut and sockets are closed, compared with a
     /// baseline from the same run.
-    Revoke(revoke::Arguments),
+    Revoke(revoke::RevokeArguments),
     /// Measure the time from a commit to the last ack of a thousand brokers, and their load on the replicas.
-    Watch(watch::Arguments),
+    Watch(watch::WatchArguments),
     /// Measure the time until a new broker is ready, with a million certificates.
-    Start(start::Arguments),
+    Start(start::StartArguments),
     /// Measure the cost per delivered message of a broker node and of other servers.
-    Messages(messages::Arguments),
+    Messages(messages::MessagesArguments),
     /// Compare the cost of a delivery on another broker node with one on the publisher's node.
-    Mesh(mesh::Arguments),
+    Mesh(mesh::MeshArguments),
     /// Measure the cost of replicated persistent sessions.
-    Sessions(sessions::Arguments),
+    Sessions(sessions::SessionsArguments),
     /// Measure the cost of handshakes and idle connections for a broker node and for other servers.
-    Connections(connections::Arguments),
+    Connections(connections::ConnectionsArguments),
     /// Measure the cost of storing a message on the replicas.
-    Consensus(consensus::Arguments),
+    Consensus(consensus::ConsensusArguments),
     /// Internal: a process of clients that `revoke` starts.
     #[command(hide = true)]
     Fleet,
@@ -82,19 +82,19 @@ async fn main() -> anyhow::Result<()> {
         .with_env_filter("warn,openraft=off,revoq_consensus=off")
         .with_writer(std::io::stderr)
         .init();
-    match Arguments::parse().command {
-        Command::Revoke(arguments) => revoke::run(&arguments).await,
-        Command::Watch(arguments) => Box::pin(watch::run(&arguments)).await,
-        Command::Start(arguments) => Box::pin(start::run(&arguments)).await,
-        Command::Messages(arguments) => Box::pin(messages::run(&arguments)).await,
-        Command::Mesh(arguments) => Box::pin(mesh::run(&arguments)).await,
-        Command::Sessions(arguments) => Box::pin(sessions::run(&arguments)).await,
-        Command::Connections(arguments) => Box::pin(connections::run(&arguments)).await,
-        Command::Consensus(arguments) => consensus::run(&arguments).await,
-        Command::Load => load::worker().await,
-        Command::Fleet => fleet::worker().await,
-        Command::Replica => Box::pin(replica::worker()).await,
-        Command::Watchers => Box::pin(watchers::worker()).await,
-        Command::Node => Box::pin(node::worker()).await,
+    match BenchArguments::parse().command {
+        BenchCommand::Revoke(arguments) => revoke::run(&arguments).await,
+        BenchCommand::Watch(arguments) => Box::pin(watch::run(&arguments)).await,
+        BenchCommand::Start(arguments) => Box::pin(start::run(&arguments)).await,
+        BenchCommand::Messages(arguments) => Box::pin(messages::run(&arguments)).await,
+        BenchCommand::Mesh(arguments) => Box::pin(mesh::run(&arguments)).await,
+        BenchCommand::Sessions(arguments) => Box::pin(sessions::run(&arguments)).await,
+        BenchCommand::Connections(arguments) => Box::pin(connections::run(&arguments)).await,
+        BenchCommand::Consensus(arguments) => consensus::run(&arguments).await,
+        BenchCommand::Load => load::worker().await,
+        BenchCommand::Fleet => fleet::worker().await,
+        BenchCommand::Replica => Box::pin(replica::worker()).await,
+        BenchCommand::Watchers => Box::pin(watchers::worker()).await,
+        BenchCommand::Node => Box::pin(node::worker()).await,
     }
 }

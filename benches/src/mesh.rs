@@ -7,25 +7,25 @@ use anyhow::Result;
 use clap::Args;
 use serde::Serialize;
 
-use crate::machine::Machine;
-use crate::servers::{ControlPlane, Site, Size, Transport, print_line};
-use crate::traffic::{Report, Route, Traffic};
+use crate::machine::MachineInfo;
+use crate::servers::{BrokerCluster, ClusterSize, ControlPlane, Transport, print_json};
+use crate::traffic::{MessageRoute, TrafficOptions, TrafficReport};
 
 /// Options of `revoq-bench mesh`.
 #[derive(Args, Clone, Debug, Serialize)]
-pub(crate) struct Arguments {
+pub(crate) struct MeshArguments {
     /// Another `revoq-broker` binary, such as a released one, to measure as a single node for comparison.
     #[arg(long, value_name = "BINARY")]
     beside: Option<PathBuf>,
     #[command(flatten)]
     #[serde(flatten)]
-    traffic: Traffic,
+    traffic: TrafficOptions,
 }
 
 /// Where the subscribers are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Place {
+enum SubscriberLocation {
     /// On the publishers' node, which is linked to another node.
     Here,
     /// On the other node.
@@ -34,32 +34,32 @@ enum Place {
     Beside,
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for SubscriberLocation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.pad(match self {
-            Place::Here => "own node",
-            Place::There => "other node",
-            Place::Beside => "--beside",
+            SubscriberLocation::Here => "own node",
+            SubscriberLocation::There => "other node",
+            SubscriberLocation::Beside => "--beside",
         })
     }
 }
 
 /// Measures every traffic case at each subscriber location, then prints a table and a line of JSON.
-pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
+pub(crate) async fn run(arguments: &MeshArguments) -> Result<()> {
     let traffic = &arguments.traffic;
     traffic.check()?;
-    let machine = Machine::read();
+    let machine = MachineInfo::read();
     println!("{machine}\n{traffic}");
-    let scene = Box::pin(Scene::start(arguments)).await?;
-    let places = scene.places();
+    let fixture = Box::pin(MeshFixture::start(arguments)).await?;
+    let places = fixture.locations();
     for (place, version) in &places {
         println!("{place:<10} {version}");
     }
     let mut runs = Vec::new();
     for round in 0..traffic.runs {
-        for cell in traffic.cells() {
+        for cell in traffic.cases() {
             for (place, _) in &places {
-                runs.push(traffic.measure(cell, *place, scene.route(*place, cell.transport), round).await?);
+                runs.push(traffic.measure(cell, *place, fixture.route(*place, cell.transport), round).await?);
             }
         }
     }
@@ -68,45 +68,54 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
          other node / own node, or own node / --beside"
     );
     let compare = |place| match place {
-        Place::Here => None,
-        Place::There => Some((Place::There, Place::Here)),
-        Place::Beside => Some((Place::Here, Place::Beside)),
+        SubscriberLocation::Here => None,
+        SubscriberLocation::There => Some((SubscriberLocation::There, SubscriberLocation::Here)),
+        SubscriberLocation::Beside => Some((SubscriberLocation::Here, SubscriberLocation::Beside)),
     };
-    let rows: Vec<Place> = places.iter().map(|(place, _)| *place).collect();
-    Report { runs: &runs, servers: &rows, compare }.print(traffic);
-    print_line("mesh", &machine, arguments, &places, &runs)?;
-    scene.stop().await
+    let rows: Vec<SubscriberLocation> = places.iter().map(|(place, _)| *place).collect();
+    TrafficReport { runs: &runs, servers: &rows, compare }.print(traffic);
+    print_json("mesh", &machine, arguments, &places, &runs)?;
+    fixture.stop().await
 }
 
 /// Two linked nodes, and optionally a standalone node.
-struct Scene {
-    linked: Site,
-    beside: Option<Site>,
+struct MeshFixture {
+    linked: BrokerCluster,
+    beside: Option<BrokerCluster>,
 }
 
-impl Scene {
-    async fn start(arguments: &Arguments) -> Result<Scene> {
+impl MeshFixture {
+    async fn start(arguments: &MeshArguments) -> Result<MeshFixture> {
         let threads = arguments.traffic.worker_threads;
-        let linked = Site::start(&ControlPlane::program()?, Size { replicas: 1, nodes: 2 }, threads).await?;
+        let linked =
+            BrokerCluster::start(&ControlPlane::binary()?, ClusterSize { replicas: 1, nodes: 2 }, threads)
+                .await?;
         let beside = match &arguments.beside {
-            Some(program) => Some(Site::start(program, Size { replicas: 1, nodes: 1 }, threads).await?),
+            Some(program) => {
+                Some(BrokerCluster::start(program, ClusterSize { replicas: 1, nodes: 1 }, threads).await?)
+            }
             None => None,
         };
-        Ok(Scene { linked, beside })
+        Ok(MeshFixture { linked, beside })
     }
 
     /// Returns each subscriber location with the broker version that serves it.
-    fn places(&self) -> Vec<(Place, &str)> {
-        let linked = [Place::Here, Place::There].map(|place| (place, self.linked.version()));
-        linked.into_iter().chain(self.beside.iter().map(|site| (Place::Beside, site.version()))).collect()
+    fn locations(&self) -> Vec<(SubscriberLocation, &str)> {
+        let linked =
+            [SubscriberLocation::Here, SubscriberLocation::There].map(|place| (place, self.linked.version()));
+        linked
+            .into_iter()
+            .chain(self.beside.iter().map(|site| (SubscriberLocation::Beside, site.version())))
+            .collect()
     }
 
-    fn route(&self, place: Place, transport: Transport) -> Route {
-        let site = self.beside.as_ref().filter(|_| place == Place::Beside).unwrap_or(&self.linked);
+    fn route(&self, place: SubscriberLocation, transport: Transport) -> MessageRoute {
+        let site =
+            self.beside.as_ref().filter(|_| place == SubscriberLocation::Beside).unwrap_or(&self.linked);
         let targets: Vec<_> = site.nodes.iter().map(|node| node.target(transport)).collect();
-        let to = targets[usize::from(place == Place::There)].clone();
+        let to = targets[usize::from(place == SubscriberLocation::There)].clone();
         let processes = targets.iter().map(|target| target.process).collect();
-        Route { from: targets[0].clone(), to, processes }
+        MessageRoute { from: targets[0].clone(), to, processes }
     }
 
     async fn stop(self) -> Result<()> {

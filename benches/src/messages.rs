@@ -4,37 +4,37 @@ use anyhow::Result;
 use clap::Args;
 use serde::Serialize;
 
-use crate::machine::Machine;
-use crate::servers::{Kind, Server, Servers, Transport};
-use crate::traffic::{Report, Route, Traffic};
+use crate::machine::MachineInfo;
+use crate::servers::{ComparedServers, ServerKind, ServerProcess, Transport};
+use crate::traffic::{MessageRoute, TrafficOptions, TrafficReport};
 
 /// Options of `revoq-bench messages`.
 #[derive(Args, Clone, Debug, Serialize)]
-pub(crate) struct Arguments {
+pub(crate) struct MessagesArguments {
     /// Servers to measure, in this order.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Kind::Revoq, Kind::Mosquitto, Kind::Rumqttd])]
-    servers: Vec<Kind>,
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [ServerKind::Revoq, ServerKind::Mosquitto, ServerKind::Rumqttd])]
+    servers: Vec<ServerKind>,
     #[command(flatten)]
     #[serde(flatten)]
-    traffic: Traffic,
+    traffic: TrafficOptions,
 }
 
 /// Measures every traffic case on each server in turn, then prints a table and a line of JSON.
-pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
+pub(crate) async fn run(arguments: &MessagesArguments) -> Result<()> {
     let traffic = &arguments.traffic;
     traffic.check()?;
-    let machine = Machine::read();
+    let machine = MachineInfo::read();
     println!("{machine}\n{traffic}");
-    let servers = Box::pin(Servers::start(&arguments.servers, traffic.worker_threads)).await?;
+    let servers = Box::pin(ComparedServers::start(&arguments.servers, traffic.worker_threads)).await?;
     servers.print();
     let mut runs = Vec::new();
     for round in 0..traffic.runs {
-        for cell in traffic.cells() {
+        for cell in traffic.cases() {
             for server in &servers.running {
                 match traffic.measure(cell, server.kind, route(server, cell.transport), round).await {
                     Ok(measured) => runs.push(measured),
                     // Another server's failure is a result too, so continue with the rest.
-                    Err(error) if server.kind != Kind::Revoq => {
+                    Err(error) if server.kind != ServerKind::Revoq => {
                         println!("{cell}: {}: {error:#}", server.kind);
                     }
                     Err(error) => return Err(error.context(format!("{cell}"))),
@@ -43,14 +43,14 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
         }
     }
     println!("medians of the runs [lowest – highest]; × is Revoq's CPU per delivery / this server's");
-    let kinds: Vec<Kind> = servers.running.iter().map(|server| server.kind).collect();
-    let compare = |kind: Kind| (kind != Kind::Revoq).then_some((Kind::Revoq, kind));
-    Report { runs: &runs, servers: &kinds, compare }.print(traffic);
-    servers.print_line("messages", &machine, arguments, &runs)?;
+    let kinds: Vec<ServerKind> = servers.running.iter().map(|server| server.kind).collect();
+    let compare = |kind: ServerKind| (kind != ServerKind::Revoq).then_some((ServerKind::Revoq, kind));
+    TrafficReport { runs: &runs, servers: &kinds, compare }.print(traffic);
+    servers.print_json("messages", &machine, arguments, &runs)?;
     servers.stop().await
 }
 
-fn route(server: &Server, transport: Transport) -> Route {
+fn route(server: &ServerProcess, transport: Transport) -> MessageRoute {
     let target = server.target(transport);
-    Route { processes: vec![target.process], from: target.clone(), to: target }
+    MessageRoute { processes: vec![target.process], from: target.clone(), to: target }
 }

@@ -6,12 +6,12 @@ use anyhow::{Context, Result, bail};
 use revoq_broker::{Broker, Config};
 use serde::{Deserialize, Serialize};
 
-use crate::process::{Orders, Process, answer};
-use crate::usage::Usage;
+use crate::process::{RequestReader, WorkerProcess, respond};
+use crate::usage::ResourceUsage;
 
 /// The parameters of a broker node.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Job {
+pub(crate) struct BrokerParameters {
     pub(crate) name: String,
     pub(crate) replicas: Vec<String>,
     pub(crate) token: String,
@@ -20,33 +20,33 @@ pub(crate) struct Job {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Answer {
+enum BrokerStartResult {
     Member,
     Failed(String),
 }
 
 /// A broker node process, killed on drop.
-pub(crate) struct Node(Process);
+pub(crate) struct BrokerProcess(WorkerProcess);
 
-impl Node {
+impl BrokerProcess {
     /// Starts the process without waiting. See [`BrokerProcess::wait_until_joined`], and poll `/readyz` for
     /// readiness.
-    pub(crate) async fn start(job: &Job) -> Result<Node> {
-        let mut process = Process::start("node")?;
-        process.say(job).await?;
-        Ok(Node(process))
+    pub(crate) async fn start(job: &BrokerParameters) -> Result<BrokerProcess> {
+        let mut process = WorkerProcess::start("node")?;
+        process.send(job).await?;
+        Ok(BrokerProcess(process))
     }
 
     /// Waits until the node has joined the cluster.
-    pub(crate) async fn member(&mut self) -> Result<()> {
-        match self.0.hear().await? {
-            Some(Answer::Member) => Ok(()),
+    pub(crate) async fn wait_until_joined(&mut self) -> Result<()> {
+        match self.0.receive().await? {
+            Some(BrokerStartResult::Member) => Ok(()),
             other => bail!("the broker failed to start: {other:?}"),
         }
     }
 
-    pub(crate) fn usage(&self) -> Result<Usage> {
-        Usage::of(self.0.id())
+    pub(crate) fn usage(&self) -> Result<ResourceUsage> {
+        ResourceUsage::of(self.0.id())
     }
 
     /// Shuts the node down gracefully.
@@ -58,8 +58,8 @@ impl Node {
 
 /// Starts a broker node and serves until standard input closes.
 pub(crate) async fn worker() -> Result<()> {
-    let mut orders = Orders::new();
-    let job: Job = orders.next().await?.context("no job on standard input")?;
+    let mut requests = RequestReader::new();
+    let job: BrokerParameters = requests.next().await?.context("no job on standard input")?;
     let config = Config {
         name: job.name,
         control_plane: job.replicas,
@@ -71,10 +71,10 @@ pub(crate) async fn worker() -> Result<()> {
     };
     let broker = match Box::pin(Broker::start(config)).await {
         Ok(broker) => broker,
-        Err(error) => return answer(&Answer::Failed(error.to_string())).await,
+        Err(error) => return respond(&BrokerStartResult::Failed(error.to_string())).await,
     };
-    answer(&Answer::Member).await?;
-    while orders.next::<()>().await?.is_some() {}
+    respond(&BrokerStartResult::Member).await?;
+    while requests.next::<()>().await?.is_some() {}
     Box::pin(broker.shutdown()).await;
     Ok(())
 }

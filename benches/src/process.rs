@@ -12,16 +12,16 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines, Stdin};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 /// A child process of this binary, killed on drop.
-pub(crate) struct Process {
+pub(crate) struct WorkerProcess {
     child: Child,
     id: u32,
     input: Option<ChildStdin>,
     output: Lines<BufReader<ChildStdout>>,
 }
 
-impl Process {
+impl WorkerProcess {
     /// Starts this binary with a subcommand.
-    pub(crate) fn start(subcommand: &str) -> Result<Process> {
+    pub(crate) fn start(subcommand: &str) -> Result<WorkerProcess> {
         let mut child = Command::new(std::env::current_exe()?)
             .arg(subcommand)
             .stdin(Stdio::piped())
@@ -32,7 +32,7 @@ impl Process {
         let id = child.id().context("the child process has already exited")?;
         let input = child.stdin.take();
         let output = BufReader::new(child.stdout.take().context("stdout is not piped")?).lines();
-        Ok(Process { child, id, input, output })
+        Ok(WorkerProcess { child, id, input, output })
     }
 
     /// Returns the process ID.
@@ -41,15 +41,15 @@ impl Process {
     }
 
     /// Sends one message.
-    pub(crate) async fn say(&mut self, what: &impl Serialize) -> Result<()> {
-        let mut line = serde_json::to_vec(what)?;
+    pub(crate) async fn send(&mut self, message: &impl Serialize) -> Result<()> {
+        let mut line = serde_json::to_vec(message)?;
         line.push(b'\n');
         self.input.as_mut().context("the child's standard input is closed")?.write_all(&line).await?;
         Ok(())
     }
 
     /// Receives the next message. Returns `None` once the process has exited.
-    pub(crate) async fn hear<T: DeserializeOwned>(&mut self) -> Result<Option<T>> {
+    pub(crate) async fn receive<T: DeserializeOwned>(&mut self) -> Result<Option<T>> {
         match self.output.next_line().await? {
             None => Ok(None),
             Some(line) => Ok(Some(serde_json::from_str(&line).with_context(|| format!("reading {line:?}"))?)),
@@ -57,9 +57,9 @@ impl Process {
     }
 
     /// Sends a request and waits for the response.
-    pub(crate) async fn ask<T: DeserializeOwned>(&mut self, what: &impl Serialize) -> Result<T> {
-        self.say(what).await?;
-        self.hear().await?.context("the child process exited without responding")
+    pub(crate) async fn request<T: DeserializeOwned>(&mut self, message: &impl Serialize) -> Result<T> {
+        self.send(message).await?;
+        self.receive().await?.context("the child process exited without responding")
     }
 
     /// Closes the child's standard input to signal that no more messages follow.
@@ -85,7 +85,7 @@ impl Process {
     }
 
     /// Resumes the process with `SIGCONT`.
-    pub(crate) fn go_on(&self) -> Result<()> {
+    pub(crate) fn resume(&self) -> Result<()> {
         self.signal(Signal::CONT)
     }
 
@@ -96,11 +96,11 @@ impl Process {
 }
 
 /// The child's reader for messages from its parent, one per line.
-pub(crate) struct Orders(Lines<BufReader<Stdin>>);
+pub(crate) struct RequestReader(Lines<BufReader<Stdin>>);
 
-impl Orders {
-    pub(crate) fn new() -> Orders {
-        Orders(BufReader::new(tokio::io::stdin()).lines())
+impl RequestReader {
+    pub(crate) fn new() -> RequestReader {
+        RequestReader(BufReader::new(tokio::io::stdin()).lines())
     }
 
     /// Receives the next message. Returns `None` once standard input is closed.
@@ -113,8 +113,8 @@ impl Orders {
 }
 
 /// Sends a response to the parent.
-pub(crate) async fn answer(what: &impl Serialize) -> Result<()> {
-    let mut line = serde_json::to_vec(what)?;
+pub(crate) async fn respond(message: &impl Serialize) -> Result<()> {
+    let mut line = serde_json::to_vec(message)?;
     line.push(b'\n');
     let mut out = tokio::io::stdout();
     out.write_all(&line).await?;

@@ -5,34 +5,34 @@ use serde::{Deserialize, Serialize};
 
 /// The distribution of one kind of duration in one run, in microseconds.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Spread {
+pub(crate) struct LatencySummary {
     pub(crate) count: u64,
     pub(crate) p50_us: f64,
     pub(crate) p99_us: f64,
     pub(crate) max_us: f64,
 }
 
-impl Spread {
+impl LatencySummary {
     /// Summarizes durations given in nanoseconds.
-    pub(crate) fn of(nanoseconds: impl IntoIterator<Item = u64>) -> Spread {
+    pub(crate) fn of(nanoseconds: impl IntoIterator<Item = u64>) -> LatencySummary {
         let mut histogram = Histogram::<u64>::new(3).expect("three digits are a valid precision");
         for value in nanoseconds {
             histogram.record(value.max(1)).expect("the histogram resizes itself");
         }
-        Spread::of_histogram(&histogram)
+        LatencySummary::of_histogram(&histogram)
     }
 
     /// Summarizes a histogram of nanoseconds.
-    pub(crate) fn of_histogram(histogram: &Histogram<u64>) -> Spread {
+    pub(crate) fn of_histogram(histogram: &Histogram<u64>) -> LatencySummary {
         if histogram.is_empty() {
-            return Spread::default();
+            return LatencySummary::default();
         }
         let micros = |ns: u64| {
             #[expect(clippy::cast_precision_loss, reason = "measured durations are below 2^52 ns")]
             let ns = ns as f64;
             (ns / 100.0).round() / 10.0
         };
-        Spread {
+        LatencySummary {
             count: histogram.len(),
             p50_us: micros(histogram.value_at_quantile(0.5)),
             p99_us: micros(histogram.value_at_quantile(0.99)),
@@ -43,25 +43,25 @@ impl Spread {
 
 /// The median, minimum and maximum of a set of figures.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct Median {
+pub(crate) struct MedianAndRange {
     pub(crate) median: f64,
     pub(crate) low: f64,
     pub(crate) high: f64,
 }
 
-impl Median {
+impl MedianAndRange {
     /// Summarizes one figure per run. There must be at least one run.
-    pub(crate) fn of(figures: impl IntoIterator<Item = f64>) -> Median {
+    pub(crate) fn of(figures: impl IntoIterator<Item = f64>) -> MedianAndRange {
         let mut all: Vec<f64> = figures.into_iter().collect();
         all.sort_by(f64::total_cmp);
         let last = all.len() - 1;
         let median =
             if all.len() % 2 == 1 { all[last / 2] } else { f64::midpoint(all[last / 2], all[last / 2 + 1]) };
-        Median { median, low: all[0], high: all[last] }
+        MedianAndRange { median, low: all[0], high: all[last] }
     }
 }
 
-impl std::fmt::Display for Median {
+impl std::fmt::Display for MedianAndRange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let digits = f.precision().unwrap_or(1);
         write!(f, "{:.digits$} [{:.digits$} – {:.digits$}]", self.median, self.low, self.high)
@@ -74,15 +74,15 @@ mod tests {
 
     #[test]
     fn medians_of_odd_and_even_counts() {
-        assert!((Median::of([3.0, 1.0, 2.0]).median - 2.0).abs() < f64::EPSILON);
-        assert!((Median::of([4.0, 1.0, 2.0, 3.0]).median - 2.5).abs() < f64::EPSILON);
+        assert!((MedianAndRange::of([3.0, 1.0, 2.0]).median - 2.0).abs() < f64::EPSILON);
+        assert!((MedianAndRange::of([4.0, 1.0, 2.0, 3.0]).median - 2.5).abs() < f64::EPSILON);
     }
 
     #[test]
     fn latency_summary_is_in_microseconds() {
-        let spread = Spread::of((1..=100).map(|i| i * 1_000_000));
+        let spread = LatencySummary::of((1..=100).map(|i| i * 1_000_000));
         assert_eq!(spread.count, 100);
         assert!((spread.p50_us - 50_000.0).abs() < 100.0, "{spread:?}");
-        assert!(Spread::of([]).p50_us.abs() < f64::EPSILON);
+        assert!(LatencySummary::of([]).p50_us.abs() < f64::EPSILON);
     }
 }

@@ -4,22 +4,22 @@ use anyhow::{Context, Result};
 
 /// Cumulative CPU time and current memory usage.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Usage {
+pub(crate) struct ResourceUsage {
     /// User and system time, in microseconds.
     pub(crate) cpu_us: u64,
     /// Private resident memory in bytes, excluding file mappings.
     pub(crate) memory: u64,
 }
 
-impl Usage {
+impl ResourceUsage {
     /// Reads the usage of a running process.
-    pub(crate) fn of(process: u32) -> Result<Usage> {
+    pub(crate) fn of(process: u32) -> Result<ResourceUsage> {
         let read = |file: &str| {
             let path = format!("/proc/{process}/{file}");
             std::fs::read_to_string(&path).with_context(|| format!("reading {path}"))
         };
         let (stat, status) = (read("stat")?, read("status")?);
-        Ok(Usage {
+        Ok(ResourceUsage {
             cpu_us: ticks_us(&stat).context("utime and stime")?,
             memory: memory(&status).context("RssAnon")?,
         })
@@ -34,8 +34,8 @@ pub(crate) fn cpu_us(process: u32) -> Result<f64> {
     let mut nanoseconds = 0;
     let mut processes = vec![process.to_string()];
     while let Some(process) = processes.pop() {
-        let folder = format!("/proc/{process}/task");
-        for thread in std::fs::read_dir(&folder).with_context(|| format!("reading {folder}"))? {
+        let directory = format!("/proc/{process}/task");
+        for thread in std::fs::read_dir(&directory).with_context(|| format!("reading {directory}"))? {
             let thread = thread?.path();
             // The thread may have exited since it was listed.
             let Ok(used) = std::fs::read_to_string(thread.join("schedstat")) else { continue };
@@ -66,19 +66,19 @@ mod tests {
 
     #[test]
     fn usage_reflects_cpu_time_and_allocated_memory() {
-        let before = Usage::of(std::process::id()).expect("readable");
+        let before = ResourceUsage::of(std::process::id()).expect("readable");
         let block = vec![1_u8; 32 << 20];
         let mut sum = 0_u64;
-        while Usage::of(std::process::id()).expect("readable").cpu_us < before.cpu_us + 20_000 {
+        while ResourceUsage::of(std::process::id()).expect("readable").cpu_us < before.cpu_us + 20_000 {
             sum += block.iter().map(|byte| u64::from(*byte)).sum::<u64>();
         }
-        let after = Usage::of(std::process::id()).expect("readable");
+        let after = ResourceUsage::of(std::process::id()).expect("readable");
         assert!(after.memory > before.memory + (30 << 20), "{before:?} {after:?} {sum}");
     }
 
     #[test]
     fn stat_and_schedstat_agree() {
-        let ticks = || Usage::of(std::process::id()).expect("readable").cpu_us as f64;
+        let ticks = || ResourceUsage::of(std::process::id()).expect("readable").cpu_us as f64;
         let (begun, exact) = (ticks(), cpu_us(std::process::id()).expect("readable"));
         while ticks() < begun + 100_000.0 {}
         let (ticks, exact) = (ticks() - begun, cpu_us(std::process::id()).expect("readable") - exact);

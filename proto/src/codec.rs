@@ -11,9 +11,9 @@ use tonic_prost::{ProstDecoder, ProstEncoder};
 
 /// The initial buffer size in bytes. This is the smallest capacity that `bytes` reallocates when a buffer is
 /// used up, and most watch messages are smaller.
-const BUFFER: usize = 1_024;
+const INITIAL_BUFFER_SIZE: usize = 1_024;
 /// Ready messages are batched up to about this many bytes, which is tonic's default.
-const TOGETHER: usize = 32 * 1_024;
+const YIELD_THRESHOLD: usize = 32 * 1_024;
 
 /// A protobuf [`tonic::codec::Codec`] that encodes `T` and decodes `U`.
 #[derive(Debug)]
@@ -36,10 +36,10 @@ where
     type Decoder = ProstDecoder<U>;
 
     fn encoder(&mut self) -> ProstEncoder<T> {
-        ProstEncoder::new(BufferSettings::new(BUFFER, TOGETHER))
+        ProstEncoder::new(BufferSettings::new(INITIAL_BUFFER_SIZE, YIELD_THRESHOLD))
     }
 
     fn decoder(&mut self) -> ProstDecoder<U> {
-        ProstDecoder::new(BufferSettings::new(BUFFER, TOGETHER))
+        ProstDecoder::new(BufferSettings::new(INITIAL_BUFFER_SIZE, YIELD_THRESHOLD))
     }
 }

@@ -12,12 +12,12 @@ use rustix::net::{Shutdown, shutdown};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Descriptors reserved for the process itself: outgoing connections, files and event sources.
-const OWN: u64 = 32;
+const PROCESS_RESERVE: u64 = 32;
 /// Descriptors that each kind of peer leaves for the kinds with higher priority.
-const SHARE: u64 = 32;
+const PRIORITY_RESERVE: u64 = 32;
 
 /// The total of all [`Kept`] reservations.
-static KEPT: AtomicU64 = AtomicU64::new(0);
+static RESERVED: AtomicU64 = AtomicU64::new(0);
 
 /// The kind of peer that connects, in ascending order of priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,14 +36,14 @@ pub struct Kept(u64);
 
 impl Drop for Kept {
     fn drop(&mut self) {
-        KEPT.fetch_sub(self.0, Ordering::Relaxed);
+        RESERVED.fetch_sub(self.0, Ordering::Relaxed);
     }
 }
 
 /// Reserves `count` file descriptors that no peer may use, in addition to any other reservations.
 #[must_use]
 pub fn keep(count: u64) -> Kept {
-    KEPT.fetch_add(count, Ordering::Relaxed);
+    RESERVED.fetch_add(count, Ordering::Relaxed);
     Kept(count)
 }
 
@@ -60,7 +60,7 @@ pub fn raise_limit() -> u64 {
 /// shut down, and the caller must drop it and count the rejection.
 pub fn admits(peer: Peer, socket: impl AsFd) -> bool {
     let number = u64::try_from(socket.as_fd().as_raw_fd()).unwrap_or(u64::MAX);
-    let is_admitted = number < open_to(peer, limit(), KEPT.load(Ordering::Relaxed));
+    let is_admitted = number < descriptor_bound(peer, limit(), RESERVED.load(Ordering::Relaxed));
     if !is_admitted {
         // The peer may already have disconnected.
         let _ = shutdown(socket, Shutdown::Both);
@@ -74,13 +74,13 @@ fn limit() -> u64 {
 
 /// Returns the exclusive upper bound of the descriptors that `peer` may use. The process's own reserve is
 /// capped at a quarter of the limit, which is enough for a small store.
-fn open_to(peer: Peer, limit: u64, kept: u64) -> u64 {
+fn descriptor_bound(peer: Peer, limit: u64, reserved: u64) -> u64 {
     let left = match peer {
-        Peer::Client => 2 * SHARE,
-        Peer::Monitor => SHARE,
+        Peer::Client => 2 * PRIORITY_RESERVE,
+        Peer::Monitor => PRIORITY_RESERVE,
         Peer::Cluster => 0,
     };
-    (limit - (OWN + kept).min(limit / 4)).saturating_sub(left)
+    (limit - (PROCESS_RESERVE + reserved).min(limit / 4)).saturating_sub(left)
 }
 
 #[cfg(test)]
@@ -95,7 +95,8 @@ mod tests {
             (256, 320, [128, 160, 192]),
             (64, 0, [0, 16, 48]),
         ] {
-            let open = [Peer::Client, Peer::Monitor, Peer::Cluster].map(|peer| open_to(peer, limit, kept));
+            let open =
+                [Peer::Client, Peer::Monitor, Peer::Cluster].map(|peer| descriptor_bound(peer, limit, kept));
             assert_eq!(open, expected, "limit {limit}, {kept} reserved");
         }
     }

@@ -9,7 +9,7 @@ use aws_lc_rs::pbkdf2::{PBKDF2_HMAC_SHA256, derive};
 use revoq_credentials::{NameError, Verifier, check_iterations};
 
 const PASSWORD_CHARACTERS_MAX: usize = 256;
-const LENGTH: usize = 32;
+const KEY_LEN: usize = 32;
 
 /// Normalizes a password with `SASLprep` (RFC 4013), as clients do.
 ///
@@ -35,7 +35,7 @@ pub fn verifier(password: &str, salt: Vec<u8>, iterations: u32) -> Result<Verifi
         prepare(password).map_err(|rule| NameError { field: "password", value: "…".to_owned(), rule })?;
     check_iterations(iterations)?;
     let rounds = NonZeroU32::new(iterations).expect("at least 4096");
-    let mut salted = [0; LENGTH];
+    let mut salted = [0; KEY_LEN];
     derive(PBKDF2_HMAC_SHA256, rounds, &salt, prepared.as_bytes(), &mut salted);
     let salted = Key::new(HMAC_SHA256, &salted);
     let stored_key = digest(&SHA256, tag(&sign(&salted, b"Client Key")).as_ref());
@@ -43,7 +43,7 @@ pub fn verifier(password: &str, salt: Vec<u8>, iterations: u32) -> Result<Verifi
     Verifier::new(salt, iterations, stored_key, tag(&sign(&salted, b"Server Key")))
 }
 
-fn tag(tag: &Tag) -> [u8; LENGTH] {
+fn tag(tag: &Tag) -> [u8; KEY_LEN] {
     tag.as_ref().try_into().expect("HMAC-SHA-256 has 32 bytes")
 }
 

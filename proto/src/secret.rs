@@ -19,9 +19,9 @@ use crate::{Error, pem};
 /// cracked.
 const CHARACTERS_MIN: usize = 32;
 
-const SEED: &[u8] = b"revoq: the key of who serves those that share the secret";
-const PROOF: &[u8] = b"revoq: who asks shares the secret";
-const BACKUP: &[u8] = b"revoq: the key of a backup";
+const SEED_LABEL: &[u8] = b"revoq: the key of who serves those that share the secret";
+const PROOF_LABEL: &[u8] = b"revoq: who asks shares the secret";
+const BACKUP_LABEL: &[u8] = b"revoq: the key of a backup";
 
 /// The group of nodes that shares a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,19 +83,19 @@ impl Secret {
     /// Returns the proof to send to a replica, once that replica has proved that it knows the secret.
     #[must_use]
     pub fn proof(&self) -> Vec<u8> {
-        sign(&self.key(), PROOF).as_ref().to_vec()
+        sign(&self.key(), PROOF_LABEL).as_ref().to_vec()
     }
 
     /// Returns whether `proof` was derived from this secret.
     #[must_use]
     pub fn is_proven_by(&self, proof: &[u8]) -> bool {
-        verify(&self.key(), PROOF, proof).is_ok()
+        verify(&self.key(), PROOF_LABEL, proof).is_ok()
     }
 
     /// Derives the encryption key of one backup. Each salt yields a different key.
     #[must_use]
     pub fn backup_key(&self, salt: &[u8]) -> Zeroizing<Vec<u8>> {
-        let all = Zeroizing::new(sign(&self.key(), BACKUP).as_ref().to_vec());
+        let all = Zeroizing::new(sign(&self.key(), BACKUP_LABEL).as_ref().to_vec());
         Zeroizing::new(sign(&Key::new(HMAC_SHA256, &all), salt).as_ref().to_vec())
     }
 
@@ -104,7 +104,7 @@ impl Secret {
     /// # Errors
     /// [`Error::Secret`] if the cryptography libraries reject the key.
     pub fn server_key(&self, sharers: Sharers) -> Result<ServerKey, Error> {
-        let seed = sign(&self.key(), SEED);
+        let seed = sign(&self.key(), SEED_LABEL);
         let pair = Ed25519KeyPair::from_seed_unchecked(seed.as_ref()).map_err(|_| Error::Secret)?;
         let der: Pkcs8V1Der<'_> = pair.as_der().map_err(|_| Error::Secret)?;
         let key = Zeroizing::new(der.as_ref().to_vec());

@@ -14,17 +14,17 @@ use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Certificate, Channel, Server, ServerTlsConfig};
 use tonic::{Code, Request, Response, Status};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const FROZEN_FOR: Duration = Duration::from_secs(3);
 
 /// A cluster authority.
-struct Pki(CertifiedIssuer<'static, KeyPair>);
+struct TestCa(CertifiedIssuer<'static, KeyPair>);
 
-impl Pki {
-    fn new() -> Pki {
+impl TestCa {
+    fn new() -> TestCa {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Pki(CertifiedIssuer::self_signed(params, KeyPair::generate().expect("keys")).expect("a root"))
+        TestCa(CertifiedIssuer::self_signed(params, KeyPair::generate().expect("keys")).expect("a root"))
     }
 
     fn identity(&self, name: &str) -> Identity {
@@ -41,8 +41,8 @@ impl Pki {
 
 /// How a mock replica handles a call.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Manner {
-    Answer,
+enum MockBehavior {
+    Respond,
     Refuse(Code),
     Hang,
     /// Stops responding entirely, even to HTTP/2 pings.
@@ -50,23 +50,25 @@ enum Manner {
 }
 
 #[derive(Clone)]
-struct Replica {
-    manner: Manner,
+struct MockTenantsService {
+    behavior: MockBehavior,
     calls: Arc<AtomicUsize>,
 }
 
 #[tonic::async_trait]
-impl Tenants for Replica {
+impl Tenants for MockTenantsService {
     async fn create(
         &self,
         _: Request<v1::CreateTenantRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
         self.calls.fetch_add(1, Ordering::SeqCst);
-        match self.manner {
-            Manner::Answer => Ok(Response::new(v1::ChangeResponse { revision: 7, ..Default::default() })),
-            Manner::Refuse(code) => Err(Status::new(code, "mock error")),
-            Manner::Hang => std::future::pending().await,
-            Manner::Freeze => {
+        match self.behavior {
+            MockBehavior::Respond => {
+                Ok(Response::new(v1::ChangeResponse { revision: 7, ..Default::default() }))
+            }
+            MockBehavior::Refuse(code) => Err(Status::new(code, "mock error")),
+            MockBehavior::Hang => std::future::pending().await,
+            MockBehavior::Freeze => {
                 // This blocks the runtime's only thread.
                 std::thread::sleep(FROZEN_FOR);
                 Err(Status::aborted("too late"))
@@ -83,17 +85,17 @@ impl Tenants for Replica {
 }
 
 /// A mock replica with its own runtime, so that killing it also closes its connections.
-struct Running {
+struct MockReplica {
     address: String,
     calls: Arc<AtomicUsize>,
     runtime: Option<Runtime>,
 }
 
-impl Running {
-    fn start(pki: &Pki, manner: Manner) -> Running {
+impl MockReplica {
+    fn start(pki: &TestCa, behavior: MockBehavior) -> MockReplica {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a runtime");
-        let replica = Replica { manner, calls: Arc::default() };
+        let replica = MockTenantsService { behavior, calls: Arc::default() };
         let calls = replica.calls.clone();
         let identity = pki.identity(SERVER_NAME);
         let tls = ServerTlsConfig::new()
@@ -109,7 +111,7 @@ impl Running {
             runtime.spawn(served);
             address
         };
-        Running { address, calls, runtime: Some(runtime) }
+        MockReplica { address, calls, runtime: Some(runtime) }
     }
 
     fn calls(&self) -> usize {
@@ -123,19 +125,19 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for MockReplica {
     fn drop(&mut self) {
         self.kill();
     }
 }
 
 /// Returns an address with no listener.
-fn deserted() -> String {
+fn unused_address() -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     listener.local_addr().expect("bound").to_string()
 }
 
-fn channel(pki: &Pki, addresses: &[&str]) -> ControlChannel {
+fn channel(pki: &TestCa, addresses: &[&str]) -> ControlChannel {
     let tls = Tls::from(pki.identity("administrator"));
     ControlChannel::new(addresses, &tls, Options::default()).expect("good addresses")
 }
@@ -147,8 +149,8 @@ async fn create(channel: Channel) -> Result<u64, Status> {
 
 #[tokio::test]
 async fn fails_over_when_a_replica_is_down() {
-    let pki = Pki::new();
-    let (gone, live) = (deserted(), Running::start(&pki, Manner::Answer));
+    let pki = TestCa::new();
+    let (gone, live) = (unused_address(), MockReplica::start(&pki, MockBehavior::Respond));
     let channel = channel(&pki, &[&gone, &live.address]);
     assert_eq!(channel.call(Persistence::CHANGE, create).await.expect("answered"), 7);
     assert_eq!(channel.current().0, live.address, "the responding replica stays preferred");
@@ -157,9 +159,9 @@ async fn fails_over_when_a_replica_is_down() {
 
 #[tokio::test]
 async fn a_change_fails_over_from_an_unavailable_replica() {
-    let pki = Pki::new();
-    let first = Running::start(&pki, Manner::Refuse(Code::Unavailable));
-    let second = Running::start(&pki, Manner::Answer);
+    let pki = TestCa::new();
+    let first = MockReplica::start(&pki, MockBehavior::Refuse(Code::Unavailable));
+    let second = MockReplica::start(&pki, MockBehavior::Respond);
     let channel = channel(&pki, &[&first.address, &second.address]);
     assert_eq!(channel.call(Persistence::CHANGE, create).await.expect("answered"), 7);
     assert_eq!((first.calls(), second.calls()), (1, 1));
@@ -167,9 +169,9 @@ async fn a_change_fails_over_from_an_unavailable_replica() {
 
 #[tokio::test]
 async fn a_refusal_is_final() {
-    let pki = Pki::new();
-    let first = Running::start(&pki, Manner::Refuse(Code::FailedPrecondition));
-    let second = Running::start(&pki, Manner::Answer);
+    let pki = TestCa::new();
+    let first = MockReplica::start(&pki, MockBehavior::Refuse(Code::FailedPrecondition));
+    let second = MockReplica::start(&pki, MockBehavior::Respond);
     let channel = channel(&pki, &[&first.address, &second.address]);
     let status = channel.call(Persistence::READ, create).await.expect_err("refused");
     assert_eq!((status.code(), status.message()), (Code::FailedPrecondition, "mock error"));
@@ -178,9 +180,9 @@ async fn a_refusal_is_final() {
 
 /// Calls the first of two replicas, and kills it while it handles the call.
 async fn die_during(persistence: Persistence) -> (Result<u64, Status>, usize) {
-    let pki = Pki::new();
-    let mut first = Running::start(&pki, Manner::Hang);
-    let second = Running::start(&pki, Manner::Answer);
+    let pki = TestCa::new();
+    let mut first = MockReplica::start(&pki, MockBehavior::Hang);
+    let second = MockReplica::start(&pki, MockBehavior::Respond);
     let channel = channel(&pki, &[&first.address, &second.address]);
     let call = tokio::spawn(async move { channel.call(persistence, create).await });
     let taken = async {
@@ -188,9 +190,9 @@ async fn die_during(persistence: Persistence) -> (Result<u64, Status>, usize) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, taken).await.expect("the call arrives");
+    tokio::time::timeout(TIMEOUT, taken).await.expect("the call arrives");
     first.kill();
-    let answer = tokio::time::timeout(PATIENCE, call).await.expect("the call ends").expect("no panic");
+    let answer = tokio::time::timeout(TIMEOUT, call).await.expect("the call ends").expect("no panic");
     (answer, second.calls())
 }
 
@@ -204,8 +206,9 @@ async fn a_change_with_an_unknown_outcome_is_not_retried() {
 
 #[tokio::test]
 async fn a_change_at_a_replica_that_freezes_is_unknown() {
-    let pki = Pki::new();
-    let (first, second) = (Running::start(&pki, Manner::Freeze), Running::start(&pki, Manner::Answer));
+    let pki = TestCa::new();
+    let (first, second) =
+        (MockReplica::start(&pki, MockBehavior::Freeze), MockReplica::start(&pki, MockBehavior::Respond));
     let options = Options {
         keep_alive_interval: Duration::from_millis(300),
         keep_alive_timeout: Duration::from_millis(300),
@@ -229,8 +232,9 @@ async fn a_read_is_retried_on_another_replica() {
 
 #[tokio::test]
 async fn only_reads_fail_over_after_a_response_timeout() {
-    let pki = Pki::new();
-    let (first, second) = (Running::start(&pki, Manner::Hang), Running::start(&pki, Manner::Answer));
+    let pki = TestCa::new();
+    let (first, second) =
+        (MockReplica::start(&pki, MockBehavior::Hang), MockReplica::start(&pki, MockBehavior::Respond));
     let channel = channel(&pki, &[&first.address, &second.address]);
     let limit = Duration::from_millis(300);
     let status =
@@ -244,8 +248,8 @@ async fn only_reads_fail_over_after_a_response_timeout() {
 
 #[tokio::test]
 async fn the_error_lists_all_unreachable_replicas() {
-    let pki = Pki::new();
-    let (one, two) = (deserted(), deserted());
+    let pki = TestCa::new();
+    let (one, two) = (unused_address(), unused_address());
     let channel = channel(&pki, &[&one, &two]);
     let persistence = Persistence::CHANGE.with_patience(Duration::from_millis(200));
     let status = channel.call(persistence, create).await.expect_err("no replica is running");
@@ -258,8 +262,8 @@ async fn the_error_lists_all_unreachable_replicas() {
 
 #[tokio::test]
 async fn a_replica_of_another_cluster_is_not_trusted() {
-    let (ours, theirs) = (Pki::new(), Pki::new());
-    let stranger = Running::start(&theirs, Manner::Answer);
+    let (ours, theirs) = (TestCa::new(), TestCa::new());
+    let stranger = MockReplica::start(&theirs, MockBehavior::Respond);
     let status = channel(&ours, &[&stranger.address]).call(Persistence::CHANGE, create).await;
     let status = status.expect_err("an untrusted server");
     assert!(is_unsent(&status) && status.message().contains("invalid peer certificate"), "{status:?}");
@@ -268,7 +272,7 @@ async fn a_replica_of_another_cluster_is_not_trusted() {
 
 #[tokio::test]
 async fn invalid_configuration_is_rejected_before_connecting() {
-    let pki = Pki::new();
+    let pki = TestCa::new();
     let tls = Tls::from(pki.identity("administrator"));
     let refused = |addresses: &[&str], tls: &Tls| {
         ControlChannel::new(addresses, tls, Options::default()).expect_err("refused").to_string()

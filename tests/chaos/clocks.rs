@@ -7,36 +7,36 @@ use revoq_mqtt::{Connect, Packet, PacketId, PublishProperties, QoS, Version, Wil
 use revoq_proto::v1::{self, FenceState, Transition};
 use revoq_tests::faketime::FakeClock;
 use revoq_tests::wait::now_ms;
-use revoq_tests::{Client, Device, Fleet, Host, Plan, Released, access, mqtt, until};
+use revoq_tests::{Client, Device, FleetConfig, Host, ProcessFleet, UnpackedRelease, access, mqtt, until};
 
-const WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const HOUR_S: u32 = 3_600;
 const DAY_S: i64 = 86_400;
 /// Longer than a 7-day certificate and the 30 days for which its denial outlives it.
 const JUMP_S: i64 = 40 * DAY_S;
 
 /// Uses the default lease, which is long enough not to expire on a busy machine.
-fn plan(replicas: usize) -> Plan {
-    Plan { replicas, brokers: 1, settings: vec![("sessions", "replicated")], ..Plan::default() }
+fn fleet_config(replicas: usize) -> FleetConfig {
+    FleetConfig { replicas, brokers: 1, settings: vec![("sessions", "replicated")], ..FleetConfig::default() }
 }
 
 /// State that a jump of 40 days would destroy: a denial, a persistent session, a queued message and a
 /// retained message.
-struct Perishables {
+struct ExpirableState {
     revoked: Device,
     device: Device,
 }
 
-impl Perishables {
-    async fn create(fleet: &Fleet) -> Result<Perishables> {
+impl ExpirableState {
+    async fn create(fleet: &ProcessFleet) -> Result<ExpirableState> {
         let revoked = fleet.issue_for("revoked", 7 * DAY_S.unsigned_abs() * 1_000).await?;
         fleet.change(0, Transition::Revoke, revoked.selector()).await?;
-        let perishables = Perishables { revoked, device: fleet.issue("device").await? };
-        perishables.store_messages(fleet).await?;
-        Ok(perishables)
+        let expirable = ExpirableState { revoked, device: fleet.issue("device").await? };
+        expirable.store_messages(fleet).await?;
+        Ok(expirable)
     }
 
-    async fn store_messages(&self, fleet: &Fleet) -> Result<()> {
+    async fn store_messages(&self, fleet: &ProcessFleet) -> Result<()> {
         let mut offline = connect(fleet, &self.device, persistent("offline", HOUR_S)?).await?;
         offline.subscribe("queued").await?;
         drop(offline);
@@ -52,7 +52,7 @@ impl Perishables {
         Ok(())
     }
 
-    async fn expect_intact(&self, fleet: &Fleet) -> Result<()> {
+    async fn expect_intact(&self, fleet: &ProcessFleet) -> Result<()> {
         expect_expiry_to_run(fleet, &self.device).await?;
         let mut client = connect(fleet, &self.device, persistent("offline", HOUR_S)?).await?;
         ensure!(client.is_session_present(), "the persistent session has expired");
@@ -72,8 +72,8 @@ fn persistent(client_id: &str, expiry_s: u32) -> Result<Connect> {
 
 /// Connects with retries. When its replica's clock jumps, a broker node suspects that it was paused, and
 /// accepts no client until its next lease.
-async fn connect(fleet: &Fleet, device: &Device, connect: Connect) -> Result<Client> {
-    until("the client is accepted", WITHIN, || async {
+async fn connect(fleet: &ProcessFleet, device: &Device, connect: Connect) -> Result<Client> {
+    until("the client is accepted", TIMEOUT, || async {
         Ok(Client::connect_with(fleet.broker(0), fleet.tls(Some(&device.leaf))?, connect.clone()).await?.ok())
     })
     .await
@@ -81,7 +81,7 @@ async fn connect(fleet: &Fleet, device: &Device, connect: Connect) -> Result<Cli
 
 /// Waits for the will of a session that expires after one second. By then the message log has expired
 /// everything that it considers due.
-async fn expect_expiry_to_run(fleet: &Fleet, device: &Device) -> Result<()> {
+async fn expect_expiry_to_run(fleet: &ProcessFleet, device: &Device) -> Result<()> {
     let mut observer = connect(fleet, device, persistent("observer", 0)?).await?;
     observer.subscribe("will").await?;
     let (topic, payload, properties) = ("will".parse()?, "gone".into(), PublishProperties::default());
@@ -93,7 +93,7 @@ async fn expect_expiry_to_run(fleet: &Fleet, device: &Device) -> Result<()> {
 
 /// Issues a certificate through replica `n`, checks that it is valid now, and revokes it through the same
 /// replica. Every broker node must confirm.
-async fn issue_and_revoke_through(fleet: &Fleet, n: usize, name: &str) -> Result<()> {
+async fn issue_and_revoke_through(fleet: &ProcessFleet, n: usize, name: &str) -> Result<()> {
     let device = access::issue(fleet.channel(n)?, "default", access::AUTHORITY, name).await?;
     let client = connect(fleet, &device, persistent(name, 0)?).await?;
     let fence = fleet.change(n, Transition::Revoke, device.selector()).await?;
@@ -103,38 +103,38 @@ async fn issue_and_revoke_through(fleet: &Fleet, n: usize, name: &str) -> Result
 }
 
 /// Waits until replica `n` reports this clock skew, to within a minute.
-async fn wait_for_skew(fleet: &Fleet, n: usize, seconds: i64) -> Result<()> {
-    until(&format!("a skew of {seconds} s"), WITHIN, || async {
+async fn wait_for_skew(fleet: &ProcessFleet, n: usize, seconds: i64) -> Result<()> {
+    until(&format!("a skew of {seconds} s"), TIMEOUT, || async {
         let skew = fleet.replica_metric(n, "revoq_control_clock_skew_seconds").await?;
         Ok(((skew - seconds as f64).abs() < 60.0).then_some(()))
     })
     .await
 }
 
-async fn wait_for_warning(fleet: &Fleet, n: usize, text: &str) -> Result<()> {
-    until(&format!("cluster status warns of `{text}`"), WITHIN, || async {
+async fn wait_for_warning(fleet: &ProcessFleet, n: usize, text: &str) -> Result<()> {
+    until(&format!("cluster status warns of `{text}`"), TIMEOUT, || async {
         Ok(fleet.status(n).await?.warnings.iter().any(|warning| warning.contains(text)).then_some(()))
     })
     .await
 }
 
 /// Moves the clock of the only replica, and confirms the jump.
-async fn move_cluster_time(fleet: &Fleet, clock: &FakeClock, (from, to): (i64, i64)) -> Result<()> {
+async fn move_cluster_time(fleet: &ProcessFleet, clock: &FakeClock, (from, to): (i64, i64)) -> Result<()> {
     clock.set(to)?;
     wait_for_skew(fleet, 0, to - from).await?;
     fleet.revoqctl_ok(&["cluster", "accept-clock"]).await?;
     wait_for_skew(fleet, 0, 0).await?;
-    until("the broker node follows cluster time", WITHIN, || async {
+    until("the broker node follows cluster time", TIMEOUT, || async {
         let skew = fleet.metric(0, "revoq_broker_clock_skew_seconds", "").await?;
         Ok(((skew - to.abs() as f64).abs() < 60.0).then_some(()))
     })
     .await
 }
 
-async fn single_replica() -> Result<(Fleet, FakeClock)> {
-    let fleet = Fleet::start(plan(1)).await?;
+async fn single_replica() -> Result<(ProcessFleet, FakeClock)> {
+    let fleet = ProcessFleet::start(fleet_config(1)).await?;
     let clock = FakeClock::new(&fleet, 0)?;
-    until("the time is stored", WITHIN, || async {
+    until("the time is stored", TIMEOUT, || async {
         Ok(fleet.data(0).join("clock.toml").exists().then_some(()))
     })
     .await?;
@@ -144,8 +144,8 @@ async fn single_replica() -> Result<(Fleet, FakeClock)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_40_days_ahead_destroys_nothing() -> Result<()> {
-    let fleet = Fleet::start(plan(3)).await?;
-    let perishables = Perishables::create(&fleet).await?;
+    let fleet = ProcessFleet::start(fleet_config(3)).await?;
+    let expirable = ExpirableState::create(&fleet).await?;
     let leader = fleet.leader().await?;
     let follower = (leader + 1) % 3;
     let clock = FakeClock::new(&fleet, follower)?;
@@ -154,13 +154,13 @@ async fn a_follower_40_days_ahead_destroys_nothing() -> Result<()> {
     std::fs::remove_file(fleet.data(follower).join("clock.toml")).ok();
     clock.restart(&fleet, follower).await?;
     issue_and_revoke_through(&fleet, follower, "pump").await?;
-    perishables.expect_intact(&fleet).await?;
+    expirable.expect_intact(&fleet).await?;
 
     wait_for_skew(&fleet, follower, JUMP_S).await?;
     wait_for_skew(&fleet, leader, 0).await?;
     wait_for_warning(&fleet, leader, "ahead of cluster time").await?;
     let warnings = || fleet.replica_process(follower).log().matches("ahead of cluster time").count();
-    until("a warning is logged", WITHIN, || async { Ok((warnings() == 1).then_some(())) }).await?;
+    until("a warning is logged", TIMEOUT, || async { Ok((warnings() == 1).then_some(())) }).await?;
     let refused = fleet.revoqctl(&["cluster", "accept-clock"]).await?;
     ensure!(refused.code != 0 && refused.err.contains("majority"), "{refused:?}");
     Ok(())
@@ -168,45 +168,45 @@ async fn a_follower_40_days_ahead_destroys_nothing() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_40_days_ahead_or_behind_destroys_nothing() -> Result<()> {
-    let fleet = Fleet::start(plan(3)).await?;
+    let fleet = ProcessFleet::start(fleet_config(3)).await?;
     let mut clocks = Vec::new();
     for n in 0..3 {
         clocks.push(FakeClock::new(&fleet, n)?);
         clocks[n].restart(&fleet, n).await?;
     }
     let of_messages =
-        until("the log has a leader", WITHIN, || async { Ok(fleet.messages_leader().await) }).await?;
+        until("the log has a leader", TIMEOUT, || async { Ok(fleet.messages_leader().await) }).await?;
     // Deadlines that are set while a clock is behind must not pass when it is corrected.
     clocks[of_messages].set(-JUMP_S)?;
     wait_for_skew(&fleet, of_messages, -JUMP_S).await?;
-    let perishables = Perishables::create(&fleet).await?;
+    let expirable = ExpirableState::create(&fleet).await?;
     for (round, leader) in [of_messages, fleet.leader().await?].into_iter().enumerate() {
         clocks[leader].set(JUMP_S)?;
         wait_for_skew(&fleet, leader, JUMP_S).await?;
         issue_and_revoke_through(&fleet, leader, &format!("pump-{round}")).await?;
-        expect_expiry_to_run(&fleet, &perishables.device).await?;
+        expect_expiry_to_run(&fleet, &expirable.device).await?;
         clocks[leader].set(0)?;
         wait_for_skew(&fleet, leader, 0).await?;
     }
-    perishables.expect_intact(&fleet).await
+    expirable.expect_intact(&fleet).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_replica_that_jumps_destroys_nothing_even_after_a_restart() -> Result<()> {
     let (fleet, clock) = single_replica().await?;
-    let perishables = Perishables::create(&fleet).await?;
+    let expirable = ExpirableState::create(&fleet).await?;
     for (name, jump) in [("behind", -JUMP_S), ("ahead", JUMP_S)] {
         clock.set(jump)?;
         wait_for_skew(&fleet, 0, jump).await?;
         issue_and_revoke_through(&fleet, 0, name).await?;
     }
-    expect_expiry_to_run(&fleet, &perishables.device).await?;
+    expect_expiry_to_run(&fleet, &expirable.device).await?;
     clock.restart(&fleet, 0).await?;
     issue_and_revoke_through(&fleet, 0, "restarted").await?;
     wait_for_warning(&fleet, 0, "revoqctl cluster accept-clock").await?;
     let dry = fleet.revoqctl_ok(&["cluster", "accept-clock", "--dry-run"]).await?;
     ensure!(dry.contains("would move"), "{dry}");
-    perishables.expect_intact(&fleet).await?;
+    expirable.expect_intact(&fleet).await?;
     ensure!(fleet.status(0).await?.denied == 4);
     Ok(())
 }
@@ -214,7 +214,7 @@ async fn a_single_replica_that_jumps_destroys_nothing_even_after_a_restart() -> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_committed_wrong_time_does_not_block_the_log() -> Result<()> {
     let (fleet, clock) = single_replica().await?;
-    let Perishables { device, .. } = Perishables::create(&fleet).await?;
+    let ExpirableState { device, .. } = ExpirableState::create(&fleet).await?;
     move_cluster_time(&fleet, &clock, (0, JUMP_S)).await?;
     expect_expiry_to_run(&fleet, &device).await?;
     let client = connect(&fleet, &device, persistent("offline", HOUR_S)?).await?;
@@ -233,18 +233,18 @@ async fn messages_of_a_broker_node_whose_clock_is_behind_do_not_expire_early() -
     fleet.change(0, Transition::Revoke, revoked.selector()).await?;
     // Broker nodes read their clock without libc, so libfaketime moves the rest of the cluster instead.
     move_cluster_time(&fleet, &clock, (0, DAY_S)).await?;
-    let perishables = Perishables { revoked, device };
-    perishables.store_messages(&fleet).await?;
-    perishables.expect_intact(&fleet).await
+    let expirable = ExpirableState { revoked, device };
+    expirable.store_messages(&fleet).await?;
+    expirable.expect_intact(&fleet).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_of_the_previous_release_outvote_a_wrong_clock() -> Result<()> {
-    let Some(released) = Released::unpack(revoq_tests::released::SECOND)? else { return Ok(()) };
+    let Some(released) = UnpackedRelease::unpack(revoq_tests::released::SECOND)? else { return Ok(()) };
     let mut programs: Vec<_> = (0..2).map(|n| (Host::Replica(n), released.path("revoq-control"))).collect();
     programs.push((Host::Broker(0), released.path("revoq-broker")));
-    let fleet = Fleet::start(Plan { programs, ..plan(3) }).await?;
-    let perishables = Perishables::create(&fleet).await?;
+    let fleet = ProcessFleet::start(FleetConfig { binaries, ..fleet_config(3) }).await?;
+    let expirable = ExpirableState::create(&fleet).await?;
     let clock = FakeClock::new(&fleet, 2)?;
     clock.set(JUMP_S)?;
     std::fs::remove_file(fleet.data(2).join("clock.toml")).ok();
@@ -255,5 +255,5 @@ async fn replicas_of_the_previous_release_outvote_a_wrong_clock() -> Result<()> 
     let token = v1::cluster_client::ClusterClient::new(fleet.channel(2)?).create_join_token(request).await?;
     ensure!(token.into_inner().expires_ms < now_ms()? + 60_000, "the token expires by the wrong clock");
     issue_and_revoke_through(&fleet, 2, "pump").await?;
-    perishables.expect_intact(&fleet).await
+    expirable.expect_intact(&fleet).await
 }

@@ -14,23 +14,23 @@ use revoq_proto::client::is_unsent;
 use revoq_proto::v1::certificates_client::CertificatesClient;
 use revoq_proto::v1::{FenceState, ListCertificatesRequest, State, Transition};
 use revoq_tests::access::{TENANT, change_state};
-use revoq_tests::{Device, Fleet, Plan, until};
+use revoq_tests::{Device, FleetConfig, ProcessFleet, until};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::{Code, Status};
 
-use crate::support::{fence, rounds, spread};
-use crate::watchers::Watchers;
+use crate::support::{fence, format_spread, rounds};
+use crate::watchers::CredentialWatchers;
 
 /// The number of concurrent administrators.
 const WORKERS: usize = 4;
 /// Time limit from killing the leader to the first change that its successor commits.
-const COMMITS_WITHIN: Duration = Duration::from_secs(2);
-const RECOVERS_WITHIN: Duration = Duration::from_secs(60);
+const FIRST_COMMIT_LIMIT: Duration = Duration::from_secs(2);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The outcome of one suspension, as reported to the administrator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Told {
+enum ReportedOutcome {
     /// The change was committed.
     Done,
     /// The change had no effect.
@@ -39,21 +39,21 @@ enum Told {
     Unknown,
 }
 
-struct Attempt {
+struct SuspensionAttempt {
     device: Device,
-    told: Told,
+    outcome: ReportedOutcome,
     sent: Instant,
     answered: Instant,
 }
 
 /// The devices of one round, and the workers' progress through them.
-struct Round {
+struct SuspensionRound {
     devices: Vec<Device>,
     next: AtomicUsize,
     answered: AtomicUsize,
 }
 
-impl Round {
+impl SuspensionRound {
     fn take(&self) -> Option<Device> {
         self.devices.get(self.next.fetch_add(1, Ordering::SeqCst)).cloned()
     }
@@ -62,36 +62,39 @@ impl Round {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_changes_survive_a_leader_crash() -> Result<()> {
     let (kills, suspensions) = (rounds(3, 10), rounds(67, 1_000));
-    let fleet = Arc::new(Fleet::start(Plan { brokers: 1, ..Plan::default() }).await?);
+    let fleet = Arc::new(ProcessFleet::start(FleetConfig { brokers: 1, ..FleetConfig::default() }).await?);
     let mut first_commits = Vec::new();
-    let mut told = [0; 3];
+    let mut counts = [0; 3];
     for round in 0..kills {
         let devices = issue(&fleet, round, suspensions).await?;
-        let watchers = Watchers::start(&fleet).await?;
+        let watchers = CredentialWatchers::start(&fleet).await?;
         let (attempts, [killed, gone]) = suspend_and_kill(&fleet, devices).await?;
-        let fresh = attempts.iter().filter(|it| it.told == Told::Done && it.sent > gone);
+        let fresh = attempts.iter().filter(|it| it.outcome == ReportedOutcome::Done && it.sent > gone);
         let first = fresh.map(|attempt| attempt.answered - killed).min();
         first_commits.push(first.context("nothing was committed after the kill")?);
         for attempt in &attempts {
-            told[attempt.told as usize] += 1;
+            counts[attempt.outcome as usize] += 1;
         }
         fleet.wait_ready().await?;
         let last = fleet.set("cut_deadline", &format!("{}ms", 1_000 + round)).await?.revision;
         let (events, broken) = watchers.finish(&fleet, last).await?;
-        fleet.agreed(RECOVERS_WITHIN).await?;
+        fleet.wait_for_agreement(RECOVERY_TIMEOUT).await?;
         check_reads(&fleet, &attempts).await?;
         check_connections(&fleet, &attempts).await?;
         eprintln!("round {round}: {events} events, {broken} watch streams broken, digests agree");
     }
-    let [done, refused, unknown] = told;
+    let [done, refused, unknown] = counts;
     eprintln!("{done} suspensions done, {refused} refused, {unknown} unknown");
-    eprintln!("from the kill to the first commit: {}", spread(&first_commits));
-    ensure!(first_commits.iter().all(|took| *took <= COMMITS_WITHIN), "slower than {COMMITS_WITHIN:?}");
+    eprintln!("from the kill to the first commit: {}", format_spread(&first_commits));
+    ensure!(
+        first_commits.iter().all(|took| *took <= FIRST_COMMIT_LIMIT),
+        "slower than {FIRST_COMMIT_LIMIT:?}"
+    );
     Ok(())
 }
 
 /// Issues certificates in concurrent batches.
-async fn issue(fleet: &Arc<Fleet>, round: usize, count: usize) -> Result<Vec<Device>> {
+async fn issue(fleet: &Arc<ProcessFleet>, round: usize, count: usize) -> Result<Vec<Device>> {
     let mut devices = Vec::with_capacity(count);
     for first in (0..count).step_by(WORKERS * 4) {
         let mut issuing = JoinSet::new();
@@ -110,16 +113,20 @@ async fn issue(fleet: &Arc<Fleet>, round: usize, count: usize) -> Result<Vec<Dev
 /// afterwards.
 ///
 /// Returns the attempts, and the times just before and after the kill.
-async fn suspend_and_kill(fleet: &Arc<Fleet>, devices: Vec<Device>) -> Result<(Vec<Attempt>, [Instant; 2])> {
+async fn suspend_and_kill(
+    fleet: &Arc<ProcessFleet>,
+    devices: Vec<Device>,
+) -> Result<(Vec<SuspensionAttempt>, [Instant; 2])> {
     let kill_at = rand::rng().random_range(devices.len() / 5..devices.len() / 2);
-    let round = Arc::new(Round { devices, next: AtomicUsize::new(0), answered: AtomicUsize::new(0) });
+    let round =
+        Arc::new(SuspensionRound { devices, next: AtomicUsize::new(0), answered: AtomicUsize::new(0) });
     let mut workers = JoinSet::new();
     for n in 0..WORKERS {
-        workers.spawn(work(Arc::clone(fleet), Arc::clone(&round), n));
+        workers.spawn(suspend_by_grpc(Arc::clone(fleet), Arc::clone(&round), n));
     }
-    workers.spawn(work_by_command(Arc::clone(fleet), Arc::clone(&round)));
+    workers.spawn(suspend_by_revoqctl(Arc::clone(fleet), Arc::clone(&round)));
     let leader = fleet.leader().await?;
-    until("enough requests have completed", RECOVERS_WITHIN, || async {
+    until("enough requests have completed", RECOVERY_TIMEOUT, || async {
         Ok((round.answered.load(Ordering::SeqCst) >= kill_at).then_some(()))
     })
     .await?;
@@ -135,7 +142,11 @@ async fn suspend_and_kill(fleet: &Arc<Fleet>, devices: Vec<Device>) -> Result<(V
 }
 
 /// Runs one administrator, which sends its requests to the replicas in turn.
-async fn work(fleet: Arc<Fleet>, round: Arc<Round>, worker: usize) -> Result<Vec<Attempt>> {
+async fn suspend_by_grpc(
+    fleet: Arc<ProcessFleet>,
+    round: Arc<SuspensionRound>,
+    worker: usize,
+) -> Result<Vec<SuspensionAttempt>> {
     let channels = (0..fleet.replicas()).map(|n| fleet.channel(n)).collect::<Result<Vec<_>>>()?;
     let mut attempts = Vec::new();
     let mut at = worker;
@@ -145,10 +156,10 @@ async fn work(fleet: Arc<Fleet>, round: Arc<Round>, worker: usize) -> Result<Vec
         let sent = Instant::now();
         let answer = change_state(channel, Transition::Suspend, device.selector(), false).await;
         let answered = Instant::now();
-        let told = told(answer.map(|_| ()))?;
-        attempts.push(Attempt { device, told, sent, answered });
+        let outcome = classify(answer.map(|_| ()))?;
+        attempts.push(SuspensionAttempt { device, outcome, sent, answered });
         round.answered.fetch_add(1, Ordering::SeqCst);
-        if told != Told::Done {
+        if outcome != ReportedOutcome::Done {
             // Back off, or all devices would be used up before a new leader is elected.
             sleep(Duration::from_millis(200)).await;
         }
@@ -157,10 +168,10 @@ async fn work(fleet: Arc<Fleet>, round: Arc<Round>, worker: usize) -> Result<Vec
 }
 
 /// Classifies a replica's response or a transport error.
-fn told(answer: Result<(), Status>) -> Result<Told> {
-    let Err(status) = answer else { return Ok(Told::Done) };
+fn classify(answer: Result<(), Status>) -> Result<ReportedOutcome> {
+    let Err(status) = answer else { return Ok(ReportedOutcome::Done) };
     if is_unsent(&status) {
-        return Ok(Told::Refused);
+        return Ok(ReportedOutcome::Refused);
     }
     let is_transport = std::error::Error::source(&status).is_some();
     // The outcome is unknown only if the replica reports that, or if the connection broke.
@@ -172,37 +183,40 @@ fn told(answer: Result<(), Status>) -> Result<Told> {
         status.code(),
         status.message()
     );
-    Ok(Told::Unknown)
+    Ok(ReportedOutcome::Unknown)
 }
 
 /// Like [`suspend_by_grpc`], but runs `revoqctl` and classifies its exit code.
-async fn work_by_command(fleet: Arc<Fleet>, round: Arc<Round>) -> Result<Vec<Attempt>> {
+async fn suspend_by_revoqctl(
+    fleet: Arc<ProcessFleet>,
+    round: Arc<SuspensionRound>,
+) -> Result<Vec<SuspensionAttempt>> {
     let mut attempts = Vec::new();
     while let Some(device) = round.take() {
         let sent = Instant::now();
         let done = fleet.revoqctl(&["certificate", "suspend", &device.certificate.id]).await?;
-        let told = match done.code {
-            0 => Told::Done,
-            6 => Told::Refused,
-            8 => Told::Unknown,
+        let outcome = match done.code {
+            0 => ReportedOutcome::Done,
+            6 => ReportedOutcome::Refused,
+            8 => ReportedOutcome::Unknown,
             code => bail!("exit code {code}: {done:?}"),
         };
-        attempts.push(Attempt { device, told, sent, answered: Instant::now() });
+        attempts.push(SuspensionAttempt { device, outcome, sent, answered: Instant::now() });
         round.answered.fetch_add(1, Ordering::SeqCst);
     }
     Ok(attempts)
 }
 
 /// Checks that the state on every replica matches the reported outcomes.
-async fn check_reads(fleet: &Fleet, attempts: &[Attempt]) -> Result<()> {
+async fn check_reads(fleet: &ProcessFleet, attempts: &[SuspensionAttempt]) -> Result<()> {
     for n in 0..fleet.replicas() {
         let suspended = suspended(fleet, n).await?;
-        for Attempt { device, told, .. } in attempts {
+        for SuspensionAttempt { device, outcome: told, .. } in attempts {
             let is_suspended = suspended.contains(&device.certificate.fingerprint[..]);
             let fits = match told {
-                Told::Done => is_suspended,
-                Told::Refused => !is_suspended,
-                Told::Unknown => true,
+                ReportedOutcome::Done => is_suspended,
+                ReportedOutcome::Refused => !is_suspended,
+                ReportedOutcome::Unknown => true,
             };
             ensure!(fits, "{}: {told:?}, but replica {} has suspended={is_suspended}", device.name, n + 1);
         }
@@ -211,7 +225,7 @@ async fn check_reads(fleet: &Fleet, attempts: &[Attempt]) -> Result<()> {
 }
 
 /// The fingerprints of all suspended certificates, as replica `n` reads them.
-async fn suspended(fleet: &Fleet, n: usize) -> Result<BTreeSet<Vec<u8>>> {
+async fn suspended(fleet: &ProcessFleet, n: usize) -> Result<BTreeSet<Vec<u8>>> {
     let mut client = CertificatesClient::new(fleet.channel(n)?);
     let mut found = BTreeSet::new();
     let mut page_token = String::new();
@@ -233,19 +247,19 @@ async fn suspended(fleet: &Fleet, n: usize) -> Result<BTreeSet<Vec<u8>>> {
 }
 
 /// Checks that the broker accepts or rejects each device according to the reported outcome.
-async fn check_connections(fleet: &Fleet, attempts: &[Attempt]) -> Result<()> {
+async fn check_connections(fleet: &ProcessFleet, attempts: &[SuspensionAttempt]) -> Result<()> {
     // Once this device's fence is confirmed, the broker is up to date.
     let witness = fleet.issue(&format!("witness-{:08x}", rand::rng().random::<u32>())).await?;
     let leader = fleet.leader().await?;
     fence(fleet, leader, Transition::Suspend, &witness).await?.expect(0, FenceState::Confirmed)?;
-    for Attempt { device, told, .. } in attempts {
-        let is_let_in = fleet.try_connect(0, device, &device.name).await?.is_ok();
+    for SuspensionAttempt { device, outcome: told, .. } in attempts {
+        let is_accepted = fleet.try_connect(0, device, &device.name).await?.is_ok();
         let fits = match told {
-            Told::Done => !is_let_in,
-            Told::Refused => is_let_in,
-            Told::Unknown => true,
+            ReportedOutcome::Done => !is_accepted,
+            ReportedOutcome::Refused => is_accepted,
+            ReportedOutcome::Unknown => true,
         };
-        ensure!(fits, "{}: outcome {told:?}, but accepted = {is_let_in}", device.name);
+        ensure!(fits, "{}: outcome {told:?}, but accepted = {is_accepted}", device.name);
     }
     Ok(())
 }

@@ -8,56 +8,56 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use revoq_proto::v1::Transition;
 use revoq_tests::access::change_state;
-use revoq_tests::daemon::how;
+use revoq_tests::daemon::describe_exit;
 use revoq_tests::disk::SmallDisk;
 use revoq_tests::process::run;
-use revoq_tests::{Device, Fleet, Plan, until};
+use revoq_tests::{Device, FleetConfig, ProcessFleet, until};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::support::rounds;
 
-const RECOVERS_WITHIN: Duration = Duration::from_secs(90);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 /// Exit codes of a replica, as listed in the configuration reference.
-const DISK: i32 = 3;
-const REPLACE: i32 = 4;
+const EXIT_DISK_FAILURE: i32 = 3;
+const EXIT_REPLACE_REPLICA: i32 = 4;
 /// Makes replicas compact their logs within the duration of a test.
-const COMPACTED_OFTEN: (&str, &str) = ("REVOQ_CONTROL_LIMITS_SNAPSHOT_LOGS", "100");
+const FREQUENT_COMPACTION: (&str, &str) = ("REVOQ_CONTROL_LIMITS_SNAPSHOT_LOGS", "100");
 
 /// A stream of changes at a steady rate through one replica.
-struct Load {
+struct ChangeLoad {
     work: JoinHandle<Result<()>>,
     acknowledged: Arc<AtomicUsize>,
     started: Instant,
 }
 
 /// The maximum number of changes in flight.
-const UNDER_WAY_MAX: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 
-impl Load {
+impl ChangeLoad {
     /// Alternately suspends and reactivates devices, at `per_second` changes per second.
-    async fn start(fleet: &Fleet, through: usize, a_second: u32) -> Result<Load> {
+    async fn start(fleet: &ProcessFleet, through: usize, per_second: u32) -> Result<ChangeLoad> {
         let mut devices = Vec::new();
-        for n in 0..UNDER_WAY_MAX {
+        for n in 0..IN_FLIGHT_MAX {
             devices.push(fleet.issue(&format!("load-{n}")).await?);
         }
         let channel = fleet.channel(through)?;
         let acknowledged = Arc::<AtomicUsize>::default();
         let counted = Arc::clone(&acknowledged);
         let work = tokio::spawn(async move {
-            let mut ticks = interval(Duration::from_secs(1) / a_second);
+            let mut ticks = interval(Duration::from_secs(1) / per_second);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
-            let mut under_way = JoinSet::new();
+            let mut in_flight = JoinSet::new();
             for n in 0_usize.. {
                 ticks.tick().await;
-                if under_way.len() >= UNDER_WAY_MAX {
-                    under_way.join_next().await.context("no change is in flight")???;
+                if in_flight.len() >= IN_FLIGHT_MAX {
+                    in_flight.join_next().await.context("no change is in flight")???;
                 }
                 let device = devices[n % devices.len()].selector();
                 let is_even = (n / devices.len()) % 2 == 0;
                 let transition = if is_even { Transition::Suspend } else { Transition::Reactivate };
                 let (channel, counted) = (channel.clone(), Arc::clone(&counted));
-                under_way.spawn(async move {
+                in_flight.spawn(async move {
                     change_state(channel, transition, device, false).await?;
                     counted.fetch_add(1, Ordering::SeqCst);
                     Ok::<_, anyhow::Error>(())
@@ -65,7 +65,7 @@ impl Load {
             }
             Ok(())
         });
-        Ok(Load { work, acknowledged, started: Instant::now() })
+        Ok(ChangeLoad { work, acknowledged, started: Instant::now() })
     }
 
     fn acknowledged(&self) -> usize {
@@ -73,9 +73,9 @@ impl Load {
     }
 
     /// Waits until `more` additional changes are acknowledged.
-    async fn goes_on(&self, more: usize) -> Result<()> {
+    async fn wait_for_more(&self, more: usize) -> Result<()> {
         let wanted = self.acknowledged() + more;
-        until("more changes are acknowledged", RECOVERS_WITHIN, || async {
+        until("more changes are acknowledged", RECOVERY_TIMEOUT, || async {
             ensure!(!self.work.is_finished(), "a change failed");
             Ok((self.acknowledged() >= wanted).then_some(()))
         })
@@ -96,11 +96,12 @@ impl Load {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_replica_rejoins_from_a_snapshot_under_load() -> Result<()> {
-    let plan = Plan { replica_environment: vec![COMPACTED_OFTEN], brokers: 1, ..Plan::default() };
-    let fleet = Fleet::start(plan).await?;
+    let config =
+        FleetConfig { replica_environment: vec![FREQUENT_COMPACTION], brokers: 1, ..FleetConfig::default() };
+    let fleet = ProcessFleet::start(config).await?;
     let leader = fleet.leader().await?;
-    let load = Load::start(&fleet, leader, 100).await?;
-    load.goes_on(300).await?;
+    let load = ChangeLoad::start(&fleet, leader, 100).await?;
+    load.wait_for_more(300).await?;
     for round in 0..rounds(1, 5) {
         let wiped = (leader + 1 + round % 2) % 3;
         fleet.replica_process(wiped).kill().await?;
@@ -109,12 +110,12 @@ async fn a_wiped_replica_rejoins_from_a_snapshot_under_load() -> Result<()> {
         fleet.start_replica(wiped).await?;
         fleet.wait_ready().await?;
         eprintln!("the replica became a voter {:?} after its start", started.elapsed());
-        load.goes_on(100).await?;
+        load.wait_for_more(100).await?;
         let log = fleet.replica_process(wiped).log_since(log);
         ensure!(log.contains("installed a snapshot"), "no snapshot installed:\n{log}");
     }
     let rate = load.stop().await?;
-    let (revision, digest) = fleet.agreed(RECOVERS_WITHIN).await?;
+    let (revision, digest) = fleet.wait_for_agreement(RECOVERY_TIMEOUT).await?;
     eprintln!("{rate:.1} changes per second; all agree at revision {revision}: {:x?}", &digest[..4]);
     // Require only half the target rate, because a busy machine may not sustain it.
     ensure!(rate >= 50.0, "only {rate:.1} changes per second");
@@ -122,13 +123,13 @@ async fn a_wiped_replica_rejoins_from_a_snapshot_under_load() -> Result<()> {
 }
 
 /// Waits for replica `n` to exit, and checks its exit code and last log line.
-async fn gave_up(fleet: &Fleet, n: usize, code: i32, says: &[&str]) -> Result<()> {
+async fn expect_exit(fleet: &ProcessFleet, n: usize, code: i32, expected_texts: &[&str]) -> Result<()> {
     let process = fleet.replica_process(n);
-    let status = process.ended(RECOVERS_WITHIN).await?;
+    let status = process.wait_for_exit(RECOVERY_TIMEOUT).await?;
     let log = process.log();
     let last = log.lines().last().unwrap_or_default();
-    ensure!(status.code() == Some(code), "exit code {code} expected, not {}: {last}", how(status));
-    for text in says {
+    ensure!(status.code() == Some(code), "exit code {code} expected, not {}: {last}", describe_exit(status));
+    for text in expected_texts {
         ensure!(last.contains(text), "{text:?} is not in the last log line: {last}");
     }
     eprintln!("{last}");
@@ -137,8 +138,9 @@ async fn gave_up(fleet: &Fleet, n: usize, code: i32, says: &[&str]) -> Result<()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_stops_the_replica_and_not_the_cluster() -> Result<()> {
-    let plan = Plan { replica_environment: vec![COMPACTED_OFTEN], brokers: 0, ..Plan::default() };
-    let fleet = Fleet::start(plan).await?;
+    let config =
+        FleetConfig { replica_environment: vec![FREQUENT_COMPACTION], brokers: 0, ..FleetConfig::default() };
+    let fleet = ProcessFleet::start(config).await?;
     let leader = fleet.leader().await?;
     let full = (leader + 1) % 3;
     fleet.replica_process(full).kill().await?;
@@ -146,21 +148,21 @@ async fn a_full_disk_stops_the_replica_and_not_the_cluster() -> Result<()> {
     let Some(disk) = SmallDisk::mount(fleet.data(full), DISK_BYTES)? else { return Ok(()) };
     fleet.start_replica(full).await?;
     fleet.wait_ready().await?;
-    let load = Load::start(&fleet, leader, 100).await?;
-    load.goes_on(50).await?;
+    let load = ChangeLoad::start(&fleet, leader, 100).await?;
+    load.wait_for_more(50).await?;
     let data = fleet.data(full).display().to_string();
-    let says = [&*format!("disk error at {data}/state"), "No space left on device", "free space"];
+    let expected_texts = [&*format!("disk error at {data}/state"), "No space left on device", "free space"];
     tokio::select! {
-        ended = gave_up(&fleet, full, DISK, &says) => ended?,
+        ended = expect_exit(&fleet, full, EXIT_DISK_FAILURE, &expected_texts) => ended?,
         error = disk.keep_full() => return Err(error),
     }
-    load.goes_on(200).await?;
+    load.wait_for_more(200).await?;
     disk.free()?;
     fleet.start_replica(full).await?;
     fleet.wait_ready().await?;
-    load.goes_on(50).await?;
+    load.wait_for_more(50).await?;
     let rate = load.stop().await?;
-    let (revision, _) = fleet.agreed(RECOVERS_WITHIN).await?;
+    let (revision, _) = fleet.wait_for_agreement(RECOVERY_TIMEOUT).await?;
     eprintln!("{rate:.1} changes per second; all agree at revision {revision}");
     Ok(())
 }
@@ -180,12 +182,12 @@ fn newest_log(data: &Path) -> Result<PathBuf> {
     logs.into_iter().max().context("no write-ahead log found")
 }
 
-fn tear(path: &Path, length: u64) -> Result<()> {
+fn truncate(path: &Path, length: u64) -> Result<()> {
     Ok(std::fs::File::options().write(true).open(path)?.set_len(length)?)
 }
 
 /// Issues and suspends `count` devices, and returns them. Every suspension is acknowledged.
-async fn suspend(fleet: &Fleet, through: usize, count: usize, name: &str) -> Result<Vec<Device>> {
+async fn suspend(fleet: &ProcessFleet, through: usize, count: usize, name: &str) -> Result<Vec<Device>> {
     let mut devices = Vec::new();
     for n in 0..count {
         let device = fleet.issue(&format!("{name}-{n}")).await?;
@@ -196,7 +198,7 @@ async fn suspend(fleet: &Fleet, through: usize, count: usize, name: &str) -> Res
 }
 
 /// Checks that replica `n` considers all `devices` suspended.
-async fn are_suspended(fleet: &Fleet, n: usize, devices: &[Device]) -> Result<()> {
+async fn expect_suspended(fleet: &ProcessFleet, n: usize, devices: &[Device]) -> Result<()> {
     for device in devices {
         // A dry run that suspends a suspended certificate is rejected, and the error names the state.
         let again = fleet.transition(n, Transition::Suspend, device.selector(), true).await;
@@ -212,9 +214,9 @@ async fn are_suspended(fleet: &Fleet, n: usize, devices: &[Device]) -> Result<()
 
 /// Starts a replica whose log was torn, and returns whether it serves. If it exits instead, its error must
 /// tell the operator what to do.
-async fn start_torn(fleet: &Fleet, n: usize) -> Result<bool> {
+async fn start_torn(fleet: &ProcessFleet, n: usize) -> Result<bool> {
     fleet.start_replica(n).await?;
-    let serves = until("the replica is ready or exits", RECOVERS_WITHIN, || async {
+    let serves = until("the replica is ready or exits", RECOVERY_TIMEOUT, || async {
         if !fleet.replica_process(n).is_running().await? {
             return Ok(Some(false));
         }
@@ -222,7 +224,8 @@ async fn start_torn(fleet: &Fleet, n: usize) -> Result<bool> {
     })
     .await?;
     if !serves {
-        gave_up(fleet, n, REPLACE, &["replace this replica", "revoqctl cluster remove"]).await?;
+        expect_exit(fleet, n, EXIT_REPLACE_REPLICA, &["replace this replica", "revoqctl cluster remove"])
+            .await?;
     }
     Ok(serves)
 }
@@ -238,27 +241,28 @@ async fn copy(from: &Path, to: &Path) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_torn_write_ahead_log_loses_no_acknowledged_change() -> Result<()> {
-    let fleet = Fleet::start(Plan { replicas: 1, brokers: 0, ..Plan::default() }).await?;
-    let (state, kept) = (fleet.data(0).join("state"), fleet.folder().join("kept"));
+    let fleet =
+        ProcessFleet::start(FleetConfig { replicas: 1, brokers: 0, ..FleetConfig::default() }).await?;
+    let (state, backup) = (fleet.data(0).join("state"), fleet.directory().join("kept"));
     let mut acknowledged = suspend(&fleet, 0, 20, "first").await?;
     let mut refused = 0;
     let cuts = rounds(4, 40);
     for cut in 0..=cuts {
         fleet.replica_process(0).kill().await?;
-        copy(&state, &kept).await?;
+        copy(&state, &backup).await?;
         let log = newest_log(fleet.data(0))?;
         let length = std::fs::metadata(&log)?.len();
         // Truncation ranges from the whole file to only the last byte.
         let left = (length * cut as u64 / cuts as u64).min(length - 1);
-        tear(&log, left)?;
+        truncate(&log, left)?;
         let serves = start_torn(&fleet, 0).await?;
         eprintln!("{left} of {length} bytes left: {}", if serves { "started" } else { "exited" });
         if !serves {
             refused += 1;
-            copy(&kept, &state).await?;
+            copy(&backup, &state).await?;
             ensure!(start_torn(&fleet, 0).await?, "the replica rejects the intact log");
         }
-        are_suspended(&fleet, 0, &acknowledged).await?;
+        expect_suspended(&fleet, 0, &acknowledged).await?;
         acknowledged.extend(suspend(&fleet, 0, 3, &format!("after-{cut}")).await?);
     }
     ensure!(refused > 0, "no truncation removed an acknowledged change");
@@ -267,24 +271,24 @@ async fn a_torn_write_ahead_log_loses_no_acknowledged_change() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_with_a_torn_log_is_replaced_as_its_error_instructs() -> Result<()> {
-    let fleet = Fleet::start(Plan { brokers: 0, ..Plan::default() }).await?;
+    let fleet = ProcessFleet::start(FleetConfig { brokers: 0, ..FleetConfig::default() }).await?;
     for round in 0..rounds(1, 6) {
         let leader = fleet.leader().await?;
         // Every third round tears the leader's log.
         let torn = if round % 3 == 2 { leader } else { (leader + 1 + round) % 3 };
         let acknowledged = suspend(&fleet, leader, 20, &format!("round-{round}")).await?;
         // Otherwise the replica might lose only entries that it has not acknowledged.
-        fleet.agreed(RECOVERS_WITHIN).await?;
+        fleet.wait_for_agreement(RECOVERY_TIMEOUT).await?;
         fleet.replica_process(torn).kill().await?;
         let log = newest_log(fleet.data(torn))?;
-        tear(&log, std::fs::metadata(&log)?.len() / 2)?;
+        truncate(&log, std::fs::metadata(&log)?.len() / 2)?;
         ensure!(!start_torn(&fleet, torn).await?, "the replica started with half of its log");
         fleet.wipe_replica(torn).await?;
         fleet.start_replica(torn).await?;
         fleet.wait_ready().await?;
-        fleet.agreed(RECOVERS_WITHIN).await?;
+        fleet.wait_for_agreement(RECOVERY_TIMEOUT).await?;
         for n in 0..fleet.replicas() {
-            are_suspended(&fleet, n, &acknowledged).await?;
+            expect_suspended(&fleet, n, &acknowledged).await?;
         }
     }
     Ok(())

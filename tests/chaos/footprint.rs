@@ -10,38 +10,44 @@ use revoq_mqtt::{Connect, Packet, PacketId, Version};
 use revoq_tests::access::{AUTHORITY, issue};
 use revoq_tests::mqtt::message;
 use revoq_tests::released::SECOND;
-use revoq_tests::{Client, Device, Fleet, Host, Plan, Released, until};
+use revoq_tests::{Client, Device, FleetConfig, Host, ProcessFleet, UnpackedRelease, until};
 
-use crate::support::{long, rounds};
+use crate::support::{is_long_run, rounds};
 
 const MIB: u64 = 1024 * 1024;
 const RESIDENT_MAX: u64 = 768 * MIB;
-const SETTLES_WITHIN: Duration = Duration::from_secs(180);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
 const LARGE_BYTES: usize = 500_000;
 
 /// Starts three replicas with the chart's memory limit, or scaled down for the short run.
-async fn fleet() -> Result<Fleet> {
-    let replica_environment = if long() {
+async fn fleet() -> Result<ProcessFleet> {
+    let replica_environment = if is_long_run() {
         vec![("REVOQ_CONTROL_LIMITS_MEMORY", "1GiB")]
     } else {
         vec![("REVOQ_CONTROL_LIMITS_MEMORY", "128MiB"), ("REVOQ_CONTROL_LIMITS_LOG_BYTES", "2MiB")]
     };
     let settings = vec![("sessions", "replicated")];
-    let fleet = Fleet::start(Plan { brokers: 1, settings, replica_environment, ..Plan::default() }).await?;
+    let fleet = ProcessFleet::start(FleetConfig {
+        brokers: 1,
+        settings,
+        replica_environment,
+        ..FleetConfig::default()
+    })
+    .await?;
     caught_up(&fleet).await?;
     Ok(fleet)
 }
 
 /// Waits until every running replica has applied what the leader of the message log has applied by now.
 /// Returns the leader.
-async fn caught_up(fleet: &Fleet) -> Result<usize> {
+async fn caught_up(fleet: &ProcessFleet) -> Result<usize> {
     let elected = || async { Ok(fleet.messages_leader().await) };
-    let leader = until("the message log has a leader", SETTLES_WITHIN, elected).await?;
+    let leader = until("the message log has a leader", SETTLE_TIMEOUT, elected).await?;
     let applied = async |n| fleet.replica_metric(n, "revoq_control_messages_applied").await;
     let target = applied(leader).await?.max(1.0);
     for n in fleet.running_replicas().await? {
         let reached = || async { Ok(applied(n).await.ok().filter(|applied| *applied >= target)) };
-        until("the replica catches up", SETTLES_WITHIN, reached).await?;
+        until("the replica catches up", SETTLE_TIMEOUT, reached).await?;
     }
     Ok(leader)
 }
@@ -74,11 +80,11 @@ fn size(path: &Path) -> u64 {
 
 /// Waits until the message log uses at most `bytes_max` on every running replica, and checks each replica's
 /// peak memory.
-async fn within_limits(fleet: &Fleet, bytes_max: u64) -> Result<()> {
+async fn within_limits(fleet: &ProcessFleet, bytes_max: u64) -> Result<()> {
     for n in fleet.running_replicas().await? {
         let used = || size(&fleet.data(n).join("messages"));
         let fits = || async { Ok(Some(used()).filter(|used| *used <= bytes_max)) };
-        let fitted = until("disk space is freed", SETTLES_WITHIN, fits).await;
+        let fitted = until("disk space is freed", SETTLE_TIMEOUT, fits).await;
         let used = fitted.with_context(|| format!("replica {n} uses {} MiB", used() / MIB))?;
         let peak = fleet.replica_process(n).resident_peak_kib().await? * 1024;
         eprintln!("replica {n}: {} MiB on disk, at most {} MiB resident", used / MIB, peak / MIB);
@@ -99,7 +105,7 @@ async fn overwriting_a_retained_message_does_not_fill_the_disk() -> Result<()> {
         }
         publish(&mut camera, n, LARGE_BYTES, true).await?;
     }
-    let (disk_max, log_max) = if long() { (512 * MIB, 192.0 * 1_048_576.0) } else { (30 * MIB, 6e6) };
+    let (disk_max, log_max) = if is_long_run() { (512 * MIB, 192.0 * 1_048_576.0) } else { (30 * MIB, 6e6) };
     within_limits(&fleet, disk_max).await?;
     fleet.start_replica(stopped).await?;
     let leader = caught_up(&fleet).await?;
@@ -108,11 +114,11 @@ async fn overwriting_a_retained_message_does_not_fill_the_disk() -> Result<()> {
         let bytes = fleet.replica_metric(leader, "revoq_control_raft_log_bytes").await?;
         Ok((5e5..log_max).contains(&bytes).then_some(()))
     };
-    until("the metric shows a short log", SETTLES_WITHIN, short).await
+    until("the metric shows a short log", SETTLE_TIMEOUT, short).await
 }
 
 /// Returns the number of snapshots of `group` that replica `n` has counted with `outcome`.
-async fn snapshots(fleet: &Fleet, n: usize, group: &str, outcome: &str) -> Result<u64> {
+async fn snapshots(fleet: &ProcessFleet, n: usize, group: &str, outcome: &str) -> Result<u64> {
     let series = format!("revoq_control_raft_snapshots_total{{group=\"{group}\",outcome=\"{outcome}\"}} ");
     let metrics = fleet.replica_metrics(n).await?;
     Ok(metrics
@@ -122,7 +128,7 @@ async fn snapshots(fleet: &Fleet, n: usize, group: &str, outcome: &str) -> Resul
         .parse()?)
 }
 
-async fn resume(fleet: &Fleet, device: &Device) -> Result<Client> {
+async fn resume(fleet: &ProcessFleet, device: &Device) -> Result<Client> {
     let mut connect = Connect::new(Version::V5, "backend".parse()?);
     (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(3600));
     let attempt = Client::connect_with(fleet.broker(0), fleet.tls(Some(&device.leaf))?, connect).await?;
@@ -158,7 +164,7 @@ async fn a_replica_is_replaced_under_a_backlog_in_bounded_memory() -> Result<()>
     within_limits(&fleet, 2 * live + 1024 * MIB).await?;
 
     // The new replica is now needed for a quorum.
-    fleet.replica_process(leader).terminate(SETTLES_WITHIN).await?;
+    fleet.replica_process(leader).terminate(SETTLE_TIMEOUT).await?;
     caught_up(&fleet).await?;
     let mut backend = resume(&fleet, &backend).await?;
     for n in 0..total {
@@ -170,23 +176,29 @@ async fn a_replica_is_replaced_under_a_backlog_in_bounded_memory() -> Result<()>
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_are_exchanged_with_the_previous_release() -> Result<()> {
     const NEW: usize = 2;
-    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
     let programs = [0, 1].map(|n| (Host::Replica(n), released.path("revoq-control"))).to_vec();
     let replica_environment = vec![("REVOQ_CONTROL_LIMITS_SNAPSHOT_LOGS", "5")];
-    let fleet = Fleet::start(Plan { brokers: 0, programs, replica_environment, ..Plan::default() }).await?;
+    let fleet = ProcessFleet::start(FleetConfig {
+        brokers: 0,
+        binaries,
+        replica_environment,
+        ..FleetConfig::default()
+    })
+    .await?;
     let write = async |round: usize| {
         for n in 0..30 {
             let (device, leader) = (format!("device-{round}-{n}"), fleet.leader().await?);
             let issued =
                 || async { Ok(issue(fleet.channel(leader)?, "default", AUTHORITY, &device).await.ok()) };
-            until("a certificate is issued", SETTLES_WITHIN, issued).await?;
+            until("a certificate is issued", SETTLE_TIMEOUT, issued).await?;
         }
         anyhow::Ok(())
     };
     fleet.replica_process(NEW).kill().await?;
     write(0).await?;
     fleet.start_replica(NEW).await?;
-    fleet.agreed(SETTLES_WITHIN).await?;
+    fleet.wait_for_agreement(SETTLE_TIMEOUT).await?;
     ensure!(snapshots(&fleet, NEW, "credentials", "received").await? > 0);
 
     fleet.replica_process(1).kill().await?;
@@ -194,7 +206,7 @@ async fn snapshots_are_exchanged_with_the_previous_release() -> Result<()> {
     // Of the two replicas that run next, only the new one has a log recent enough to become the leader.
     fleet.replica_process(0).kill().await?;
     fleet.start_replica(1).await?;
-    fleet.agreed(SETTLES_WITHIN).await?;
+    fleet.wait_for_agreement(SETTLE_TIMEOUT).await?;
     let sent = || async { Ok((snapshots(&fleet, NEW, "credentials", "sent").await? > 0).then_some(())) };
-    until("the snapshot is counted", SETTLES_WITHIN, sent).await
+    until("the snapshot is counted", SETTLE_TIMEOUT, sent).await
 }

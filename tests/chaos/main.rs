@@ -23,7 +23,7 @@
 //! | A binary lacks a feature that the cluster uses | It is rejected, and the cluster is unaffected | `released::…` |
 //! | Replicas are replaced and all processes restart, under load and with a backlog | Every acknowledged message is delivered, memory and disk stay bounded, and revocations are confirmed | `soak::…` |
 //! | None | Idle processes rarely wake up | `quiet::…` |
-//! | A wall clock is wrong | Nothing is pruned or expires early, and revocations succeed. Leases use monotonic clocks | `clocks::…`, unit tests of `revoq_lease::Freshness` |
+//! | A wall clock is wrong | Nothing is pruned or expires early, and revocations succeed. Leases use monotonic clocks | `clocks::…`, unit tests of `revoq_lease::LeaseFreshness` |
 
 mod clocks;
 mod crash;

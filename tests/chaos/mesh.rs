@@ -5,17 +5,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use revoq_proto::v1::{FenceState, Transition};
-use revoq_tests::{Client, Device, Fleet, Host, Plan, mqtt, until};
+use revoq_tests::{Client, Device, FleetConfig, Host, ProcessFleet, mqtt, until};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::support::fence;
 
-const LINKED_WITHIN: Duration = Duration::from_secs(20);
+const LINK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit for queued messages to arrive after a link heals.
-const RECOVERS_WITHIN: Duration = Duration::from_secs(2);
+const RECOVERY_LIMIT: Duration = Duration::from_secs(2);
 /// Makes a broker log each attempt to establish a link.
-const TALKATIVE: (&str, &str) = ("REVOQ_BROKER_LOG", "revoq_broker=debug,info");
+const DEBUG_LOGGING: (&str, &str) = ("REVOQ_BROKER_LOG", "revoq_broker=debug,info");
 
 /// The payload that a [`NonstopPublisher`] sends while it is still authorized.
 const EARLY: u32 = 1;
@@ -42,14 +42,14 @@ async fn next(subscriber: &mut Client) -> Result<u32> {
     Ok(std::str::from_utf8(&subscriber.next_message().await?.payload)?.parse()?)
 }
 
-async fn scene(plan: Plan) -> Result<(Fleet, Device)> {
-    let fleet = Fleet::start(Plan { replicas: 1, ..plan }).await?;
+async fn start_cluster(config: FleetConfig) -> Result<(ProcessFleet, Device)> {
+    let fleet = ProcessFleet::start(FleetConfig { replicas: 1, ..config }).await?;
     fleet.wait_linked().await?;
     let device = fleet.issue("counter").await?;
     Ok((fleet, device))
 }
 
-fn can_be_cut(fleet: &Fleet) -> bool {
+fn can_be_cut(fleet: &ProcessFleet) -> bool {
     let is_so = fleet.hosts().kind() == "network namespaces";
     if !is_so {
         eprintln!("skipped: cutting mesh links requires network namespaces");
@@ -59,7 +59,7 @@ fn can_be_cut(fleet: &Fleet) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cut_link_resumes_without_loss() -> Result<()> {
-    let (fleet, device) = scene(Plan::default()).await?;
+    let (fleet, device) = start_cluster(FleetConfig::default()).await?;
     if !can_be_cut(&fleet) {
         return Ok(());
     }
@@ -79,7 +79,7 @@ async fn a_cut_link_resumes_without_loss() -> Result<()> {
         let healed = Instant::now();
         ensure!(next(&mut subscriber).await? == expected, "expected message {expected} after the cut");
         eprintln!("cut for {cut:?}; the next message arrived {:?} after healing", healed.elapsed());
-        ensure!(healed.elapsed() < RECOVERS_WITHIN, "{:?}", healed.elapsed());
+        ensure!(healed.elapsed() < RECOVERY_LIMIT, "{:?}", healed.elapsed());
         expected += 1;
     }
     let _ = stop.send(());
@@ -95,14 +95,14 @@ async fn a_cut_link_resumes_without_loss() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_or_paused_node_blocks_no_other_and_relinks() -> Result<()> {
-    let (fleet, device) = scene(Plan { brokers: 3, ..Plan::default() }).await?;
+    let (fleet, device) = start_cluster(FleetConfig { brokers: 3, ..FleetConfig::default() }).await?;
     let mut steady = fleet.connect(2, &device, "steady").await?;
     steady.subscribe("count/#").await?;
     let mut lost = fleet.connect(1, &device, "lost").await?;
     lost.subscribe("count/#").await?;
     let mut publisher = fleet.connect(0, &device, "publisher").await?;
     let mut number = 0;
-    let mut go_on = async |publisher: &mut Client, steady: &mut Client| -> Result<()> {
+    let mut exchange = async |publisher: &mut Client, steady: &mut Client| -> Result<()> {
         let begin = Instant::now();
         for _ in 0..200 {
             publisher.publish_acknowledged("count/up", &number.to_string()).await?;
@@ -112,19 +112,19 @@ async fn a_killed_or_paused_node_blocks_no_other_and_relinks() -> Result<()> {
         eprintln!("200 messages in {:?}", begin.elapsed());
         Ok(())
     };
-    go_on(&mut publisher, &mut steady).await?;
+    exchange(&mut publisher, &mut steady).await?;
     // Pause for longer than the lease and grace period.
     fleet.broker_process(1).pause().await?;
     tokio::time::sleep(Duration::from_secs(3)).await;
-    go_on(&mut publisher, &mut steady).await?;
+    exchange(&mut publisher, &mut steady).await?;
     fleet.broker_process(1).resume().await?;
     fleet.wait_linked().await?;
-    go_on(&mut publisher, &mut steady).await?;
+    exchange(&mut publisher, &mut steady).await?;
 
     fleet.broker_process(1).kill().await?;
-    go_on(&mut publisher, &mut steady).await?;
+    exchange(&mut publisher, &mut steady).await?;
     fleet.start_broker(1).await?;
-    fleet.broker_ready(1, LINKED_WITHIN).await?;
+    fleet.broker_ready(1, LINK_TIMEOUT).await?;
     fleet.wait_linked().await?;
     let mut back = fleet.connect(1, &device, "back").await?;
     back.subscribe("count/#").await?;
@@ -134,13 +134,15 @@ async fn a_killed_or_paused_node_blocks_no_other_and_relinks() -> Result<()> {
 }
 
 /// Returns the logs of both brokers after the given offsets.
-fn logs(fleet: &Fleet, since: [usize; 2]) -> String {
+fn logs(fleet: &ProcessFleet, since: [usize; 2]) -> String {
     (0..2).map(|n| fleet.broker_process(n).log_since(since[n])).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_link_that_is_down_is_listed_and_logged_once() -> Result<()> {
-    let (fleet, _) = scene(Plan { broker_environment: vec![TALKATIVE], ..Plan::default() }).await?;
+    let (fleet, _) =
+        start_cluster(FleetConfig { broker_environment: vec![DEBUG_LOGGING], ..FleetConfig::default() })
+            .await?;
     if !can_be_cut(&fleet) {
         return Ok(());
     }
@@ -155,16 +157,16 @@ async fn a_link_that_is_down_is_listed_and_logged_once() -> Result<()> {
             Ok((says("broker-1 ", "broker-2") && says("broker-2 ", "broker-1")).then_some(()))
         }
     };
-    until("no link is down", LINKED_WITHIN, || lists(false)).await?;
+    until("no link is down", LINK_TIMEOUT, || lists(false)).await?;
     let since = [0, 1].map(|n| fleet.broker_process(n).log_length());
     fleet.hosts().cut(Host::Broker(0), Host::Broker(1)).await?;
-    until("the link is listed as down", LINKED_WITHIN, || lists(true)).await?;
-    until("a second attempt has failed", LINKED_WITHIN, || async {
+    until("the link is listed as down", LINK_TIMEOUT, || lists(true)).await?;
+    until("a second attempt has failed", LINK_TIMEOUT, || async {
         Ok(logs(&fleet, since).contains("still no link").then_some(()))
     })
     .await?;
     fleet.hosts().heal().await?;
-    until("the link is up again", LINKED_WITHIN, || lists(false)).await?;
+    until("the link is up again", LINK_TIMEOUT, || lists(false)).await?;
     let said = logs(&fleet, since);
     for once in ["no link to another broker node", "linked again"] {
         ensure!(said.matches(once).count() == 1, "{once:?} must be logged once:\n{said}");
@@ -173,16 +175,16 @@ async fn a_link_that_is_down_is_listed_and_logged_once() -> Result<()> {
 }
 
 /// A client that publishes a number every millisecond, even after it is disconnected.
-struct Babbler {
+struct NonstopPublisher {
     number: watch::Sender<u32>,
     /// Returns how many times [`LATE`] was sent.
-    talking: JoinHandle<Result<usize>>,
+    task: JoinHandle<Result<usize>>,
 }
 
-impl Babbler {
-    fn start(mut client: Client) -> Babbler {
+impl NonstopPublisher {
+    fn start(mut client: Client) -> NonstopPublisher {
         let (number, numbers) = watch::channel(EARLY);
-        let talking = tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             let mut late = 0;
             while numbers.has_changed().is_ok() {
                 let number = *numbers.borrow();
@@ -192,25 +194,25 @@ impl Babbler {
             }
             Ok(late)
         });
-        Babbler { number, talking }
+        NonstopPublisher { number, task }
     }
 
     /// Switches to the payload that must not be delivered.
-    fn is_late(&self) {
+    fn send_late(&self) {
         self.number.send_replace(LATE);
     }
 
     /// Stops publishing. Fails if [`LATE`] was never sent.
     async fn stop(self) -> Result<()> {
         drop(self.number);
-        let late = self.talking.await??;
+        let late = self.task.await??;
         ensure!(late > 0, "the publisher was disconnected before it could send a late message");
         Ok(())
     }
 }
 
 /// Checks that every message before [`END`] is [`EARLY`].
-async fn hears_nothing_late(subscriber: &mut Client) -> Result<()> {
+async fn expect_no_late_message(subscriber: &mut Client) -> Result<()> {
     loop {
         match next(subscriber).await? {
             EARLY => {}
@@ -224,8 +226,12 @@ async fn hears_nothing_late(subscriber: &mut Client) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_node_forwards_nothing_once_the_removal_is_confirmed() -> Result<()> {
     let settings = vec![("lease", "30s"), ("stale_grace", "1s")];
-    let (fleet, device) =
-        scene(Plan { settings, broker_environment: vec![TALKATIVE], ..Plan::default() }).await?;
+    let (fleet, device) = start_cluster(FleetConfig {
+        settings,
+        broker_environment: vec![DEBUG_LOGGING],
+        ..FleetConfig::default()
+    })
+    .await?;
     if !can_be_cut(&fleet) {
         return Ok(());
     }
@@ -234,30 +240,30 @@ async fn a_removed_node_forwards_nothing_once_the_removal_is_confirmed() -> Resu
         status.nodes.into_iter().find(|node| node.name == name).context(name)
     };
     // Remove the node that initiates the link, so that it tries to reconnect.
-    let goes = usize::from(row(1).await?.node > row(0).await?.node);
-    let stays = 1 - goes;
+    let leaving = usize::from(row(1).await?.node > row(0).await?.node);
+    let stays = 1 - leaving;
     let mut subscriber = fleet.connect(stays, &device, "subscriber").await?;
     subscriber.subscribe("count/#").await?;
-    let babbler = Babbler::start(fleet.connect(goes, &device, "babbler").await?);
+    let publisher = NonstopPublisher::start(fleet.connect(leaving, &device, "babbler").await?);
     ensure!(next(&mut subscriber).await? == EARLY, "expected an early message");
 
-    let log = fleet.broker_process(goes).log_length();
-    fleet.hosts().cut(Host::Broker(goes), Host::Replica(0)).await?;
-    let removed = ["cluster", "remove", &row(goes).await?.node.to_string(), "--output", "json"];
+    let log = fleet.broker_process(leaving).log_length();
+    fleet.hosts().cut(Host::Broker(leaving), Host::Replica(0)).await?;
+    let removed = ["cluster", "remove", &row(leaving).await?.node.to_string(), "--output", "json"];
     let removed: serde_json::Value = serde_json::from_str(&fleet.revoqctl_ok(&removed).await?)?;
     let revision = removed["revision"].as_u64().context("the output has no revision")?;
-    until("the other node confirms the removal", LINKED_WITHIN, || async {
+    until("the other node confirms the removal", LINK_TIMEOUT, || async {
         Ok((row(stays).await?.revision >= revision).then_some(()))
     })
     .await?;
-    babbler.is_late();
-    until("the removed node has tried to relink", LINKED_WITHIN, || async {
-        Ok(fleet.broker_process(goes).log_since(log).contains("still no link").then_some(()))
+    publisher.send_late();
+    until("the removed node has tried to relink", LINK_TIMEOUT, || async {
+        Ok(fleet.broker_process(leaving).log_since(log).contains("still no link").then_some(()))
     })
     .await?;
-    babbler.stop().await?;
+    publisher.stop().await?;
     fleet.connect(stays, &device, "end").await?.publish_acknowledged("count/up", &END.to_string()).await?;
-    hears_nothing_late(&mut subscriber).await
+    expect_no_late_message(&mut subscriber).await
 }
 
 /// The node is paused, or partitioned from the control plane, for longer than its lease, so the fence
@@ -265,12 +271,12 @@ async fn a_removed_node_forwards_nothing_once_the_removal_is_confirmed() -> Resu
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fenced_node_forwards_nothing_from_a_denied_device() -> Result<()> {
     let settings = vec![("lease", "1s"), ("stale_grace", "1s"), ("cut_deadline", "10s")];
-    let (fleet, device) = scene(Plan { settings, ..Plan::default() }).await?;
+    let (fleet, device) = start_cluster(FleetConfig { settings, ..FleetConfig::default() }).await?;
     let denied = fleet.issue("denied").await?;
     let mut subscriber = fleet.connect(0, &device, "subscriber").await?;
     subscriber.subscribe("count/#").await?;
     for is_stopped in [true, false] {
-        let babbler = Babbler::start(fleet.connect(1, &denied, "denied").await?);
+        let publisher = NonstopPublisher::start(fleet.connect(1, &denied, "denied").await?);
         ensure!(next(&mut subscriber).await? == EARLY, "expected an early message");
         if is_stopped {
             fleet.broker_process(1).pause().await?;
@@ -278,17 +284,17 @@ async fn a_fenced_node_forwards_nothing_from_a_denied_device() -> Result<()> {
             fleet.hosts().cut(Host::Broker(1), Host::Replica(0)).await?;
         }
         fence(&fleet, 0, Transition::Suspend, &denied).await?.expect(1, FenceState::Fenced)?;
-        babbler.is_late();
+        publisher.send_late();
         if is_stopped {
             fleet.broker_process(1).resume().await?;
         } else {
             fleet.hosts().heal().await?;
         }
-        fleet.broker_ready(1, LINKED_WITHIN).await?;
+        fleet.broker_ready(1, LINK_TIMEOUT).await?;
         fleet.wait_linked().await?;
-        babbler.stop().await?;
+        publisher.stop().await?;
         fleet.connect(1, &device, "end").await?.publish_acknowledged("count/up", &END.to_string()).await?;
-        hears_nothing_late(&mut subscriber).await.with_context(|| format!("stopped: {is_stopped}"))?;
+        expect_no_late_message(&mut subscriber).await.with_context(|| format!("stopped: {is_stopped}"))?;
         fence(&fleet, 0, Transition::Reactivate, &denied).await?.expect(1, FenceState::Confirmed)?;
     }
     Ok(())

@@ -11,65 +11,65 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
-use revoq_tests::daemon::how;
-use revoq_tests::{Fleet, Host};
+use revoq_tests::daemon::describe_exit;
+use revoq_tests::{Host, ProcessFleet};
 use tokio::time::timeout;
 
 use crate::support::{GRACE, LEASE};
 
 /// The interval between two faults, in milliseconds. On average, one interval in four is long.
-const CALM: std::ops::Range<u64> = 300..2_000;
-const CALM_LONG: std::ops::Range<u64> = 3_000..6_000;
+const INTERVAL_MS: std::ops::Range<u64> = 300..2_000;
+const LONG_INTERVAL_MS: std::ops::Range<u64> = 3_000..6_000;
 /// Time limit for a graceful shutdown.
-const ENDS_WITHIN: Duration = Duration::from_secs(20);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit for finding the leader. After that, a random replica is the target.
-const LEADER_KNOWN_WITHIN: Duration = Duration::from_millis(300);
+const LEADER_LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
 /// Time limit for a replica to notice a full disk. It writes on every lease renewal.
-const FILLS_WITHIN: Duration = Duration::from_secs(30);
+const DISK_FULL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The exit code of a replica after a disk failure.
-const DISK: i32 = 3;
+const EXIT_DISK_FAILURE: i32 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Fault {
+pub(crate) enum FaultKind {
     KillReplica,
     KillAllReplicas,
     KillBroker,
     KillAllBrokers,
-    EndReplica,
+    TerminateReplica,
     FillDisk,
-    StopReplica,
-    StopBroker,
-    StopBrokerLong,
+    PauseReplica,
+    PauseBroker,
+    PauseBrokerLong,
     IsolateReplica,
     IsolateBroker,
     IsolateTogether,
     CutPair,
-    Deafen,
-    Mute,
-    Lose,
-    LoseAnswers,
+    BlockInbound,
+    BlockOutbound,
+    PacketLoss,
+    DropResponses,
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for FaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Fault::KillReplica => "replica killed",
-            Fault::KillAllReplicas => "all replicas killed",
-            Fault::KillBroker => "broker killed",
-            Fault::KillAllBrokers => "all brokers killed",
-            Fault::EndReplica => "replica terminated",
-            Fault::FillDisk => "disk full",
-            Fault::StopReplica => "replica paused",
-            Fault::StopBroker => "broker paused",
-            Fault::StopBrokerLong => "broker paused beyond its grace period",
-            Fault::IsolateReplica => "replica isolated",
-            Fault::IsolateBroker => "broker isolated",
-            Fault::IsolateTogether => "broker isolated with a replica",
-            Fault::CutPair => "two hosts partitioned",
-            Fault::Deafen => "inbound traffic blocked",
-            Fault::Mute => "outbound traffic blocked",
-            Fault::Lose => "packets lost",
-            Fault::LoseAnswers => "responses lost",
+            FaultKind::KillReplica => "replica killed",
+            FaultKind::KillAllReplicas => "all replicas killed",
+            FaultKind::KillBroker => "broker killed",
+            FaultKind::KillAllBrokers => "all brokers killed",
+            FaultKind::TerminateReplica => "replica terminated",
+            FaultKind::FillDisk => "disk full",
+            FaultKind::PauseReplica => "replica paused",
+            FaultKind::PauseBroker => "broker paused",
+            FaultKind::PauseBrokerLong => "broker paused beyond its grace period",
+            FaultKind::IsolateReplica => "replica isolated",
+            FaultKind::IsolateBroker => "broker isolated",
+            FaultKind::IsolateTogether => "broker isolated with a replica",
+            FaultKind::CutPair => "two hosts partitioned",
+            FaultKind::BlockInbound => "inbound traffic blocked",
+            FaultKind::BlockOutbound => "outbound traffic blocked",
+            FaultKind::PacketLoss => "packets lost",
+            FaultKind::DropResponses => "responses lost",
         })
     }
 }
@@ -78,58 +78,62 @@ impl fmt::Display for Fault {
 ///
 /// Two injectors run concurrently, so that a broker can be paused during a leader change. They never act on
 /// the same process or network.
-pub(crate) type Repertoire = &'static [(Fault, u32)];
+pub(crate) type FaultWeights = &'static [(FaultKind, u32)];
 
 /// Faults of replicas, and of the network between all hosts.
-pub(crate) const CONTROL_PLANE: Repertoire = &[
-    (Fault::KillReplica, 10),
-    (Fault::KillAllReplicas, 1),
-    (Fault::EndReplica, 2),
-    (Fault::FillDisk, 2),
-    (Fault::StopReplica, 6),
-    (Fault::IsolateReplica, 5),
-    (Fault::IsolateBroker, 5),
-    (Fault::IsolateTogether, 4),
-    (Fault::CutPair, 4),
-    (Fault::Deafen, 3),
-    (Fault::Mute, 3),
-    (Fault::Lose, 4),
-    (Fault::LoseAnswers, 4),
+pub(crate) const CONTROL_PLANE: FaultWeights = &[
+    (FaultKind::KillReplica, 10),
+    (FaultKind::KillAllReplicas, 1),
+    (FaultKind::TerminateReplica, 2),
+    (FaultKind::FillDisk, 2),
+    (FaultKind::PauseReplica, 6),
+    (FaultKind::IsolateReplica, 5),
+    (FaultKind::IsolateBroker, 5),
+    (FaultKind::IsolateTogether, 4),
+    (FaultKind::CutPair, 4),
+    (FaultKind::BlockInbound, 3),
+    (FaultKind::BlockOutbound, 3),
+    (FaultKind::PacketLoss, 4),
+    (FaultKind::DropResponses, 4),
 ];
 
 /// Faults of broker processes.
-pub(crate) const BROKER_NODES: Repertoire =
-    &[(Fault::KillBroker, 2), (Fault::StopBroker, 2), (Fault::StopBrokerLong, 3)];
+pub(crate) const BROKER_NODES: FaultWeights =
+    &[(FaultKind::KillBroker, 2), (FaultKind::PauseBroker, 2), (FaultKind::PauseBrokerLong, 3)];
 
 /// Faults of broker processes, for clusters with replicated sessions.
-pub(crate) const BROKER_NODES_OF_MESSAGES: Repertoire =
-    &[(Fault::KillBroker, 6), (Fault::KillAllBrokers, 1), (Fault::StopBroker, 2), (Fault::StopBrokerLong, 1)];
+pub(crate) const REPLICATED_BROKER_NODES: FaultWeights = &[
+    (FaultKind::KillBroker, 6),
+    (FaultKind::KillAllBrokers, 1),
+    (FaultKind::PauseBroker, 2),
+    (FaultKind::PauseBrokerLong, 1),
+];
 
 /// The rate at which faults are injected.
 #[derive(Clone, Copy)]
-pub(crate) enum Tempo {
+pub(crate) enum FaultRate {
     Steady,
     /// Four times as fast, for short runs.
     Fast,
 }
 
 /// Injects random faults into a cluster, one at a time.
-pub(crate) struct Nemesis<'a> {
-    fleet: &'a Fleet,
+pub(crate) struct FaultInjector<'a> {
+    fleet: &'a ProcessFleet,
     start: Instant,
-    tempo: Tempo,
-    repertoire: Repertoire,
+    rate: FaultRate,
+    weights: FaultWeights,
     random: SmallRng,
-    done: BTreeMap<Fault, u64>,
+    done: BTreeMap<FaultKind, u64>,
 }
 
 /// The number of injected faults of each kind.
 #[derive(Default)]
-pub(crate) struct Faults(BTreeMap<Fault, u64>);
+pub(crate) struct FaultCounts(BTreeMap<FaultKind, u64>);
 
-impl Faults {
+impl FaultCounts {
     /// Adds the counts of another injector.
-    pub(crate) fn and(mut self, others: Faults) -> Faults {
+    pub(crate) fn and(mut self, others: FaultCounts) -> FaultCounts {
         for (fault, times) in others.0 {
             *self.0.entry(fault).or_default() += times;
         }
@@ -137,7 +141,7 @@ impl Faults {
     }
 }
 
-impl fmt::Display for Faults {
+impl fmt::Display for FaultCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} (", self.0.values().sum::<u64>())?;
         for (n, (fault, times)) in self.0.iter().enumerate() {
@@ -147,31 +151,31 @@ impl fmt::Display for Faults {
     }
 }
 
-impl<'a> Nemesis<'a> {
+impl<'a> FaultInjector<'a> {
     pub(crate) fn new(
-        fleet: &'a Fleet,
-        repertoire: Repertoire,
-        tempo: Tempo,
+        fleet: &'a ProcessFleet,
+        weights: FaultWeights,
+        rate: FaultRate,
         random: SmallRng,
-    ) -> Nemesis<'a> {
-        Nemesis { fleet, start: Instant::now(), tempo, repertoire, random, done: BTreeMap::new() }
+    ) -> FaultInjector<'a> {
+        FaultInjector { fleet, start: Instant::now(), rate, weights, random, done: BTreeMap::new() }
     }
 
     /// Injects faults until `end`, and repairs each before the next.
-    pub(crate) async fn run(mut self, end: Instant) -> Result<Faults> {
+    pub(crate) async fn run(mut self, end: Instant) -> Result<FaultCounts> {
         while Instant::now() < end {
-            self.calm().await;
-            let fault = self.draw();
+            self.wait_between_faults().await;
+            let fault = self.pick_fault();
             *self.done.entry(fault).or_default() += 1;
-            self.inflict(fault).await.with_context(|| fault.to_string())?;
+            self.inject(fault).await.with_context(|| fault.to_string())?;
         }
-        Ok(Faults(self.done))
+        Ok(FaultCounts(self.done))
     }
 
-    fn draw(&mut self) -> Fault {
-        let total = self.repertoire.iter().map(|(_, weight)| weight).sum::<u32>();
+    fn pick_fault(&mut self) -> FaultKind {
+        let total = self.weights.iter().map(|(_, weight)| weight).sum::<u32>();
         let mut drawn = self.random.random_range(0..total);
-        let found = self.repertoire.iter().find(|(_, weight)| match drawn.checked_sub(*weight) {
+        let found = self.weights.iter().find(|(_, weight)| match drawn.checked_sub(*weight) {
             Some(rest) => {
                 drawn = rest;
                 false
@@ -181,17 +185,17 @@ impl<'a> Nemesis<'a> {
         found.expect("the random number is below the total weight").0
     }
 
-    async fn calm(&mut self) {
-        let calm = if self.random.random_bool(0.25) { CALM_LONG } else { CALM };
+    async fn wait_between_faults(&mut self) {
+        let calm = if self.random.random_bool(0.25) { LONG_INTERVAL_MS } else { INTERVAL_MS };
         self.wait(calm).await;
     }
 
     /// Sleeps for a random number of milliseconds in `range`, scaled by the fault rate.
     async fn wait(&mut self, range: std::ops::Range<u64>) {
         let time = Duration::from_millis(self.random.random_range(range));
-        let time = match self.tempo {
-            Tempo::Steady => time,
-            Tempo::Fast => time / 4,
+        let time = match self.rate {
+            FaultRate::Steady => time,
+            FaultRate::Fast => time / 4,
         };
         tokio::time::sleep(time).await;
     }
@@ -200,8 +204,8 @@ impl<'a> Nemesis<'a> {
     async fn replica(&mut self) -> usize {
         let any = self.random.random_range(0..self.fleet.replicas());
         let leader = match self.random.random_range(0..4) {
-            0 => timeout(LEADER_KNOWN_WITHIN, self.fleet.leader()).await.ok().and_then(Result::ok),
-            1 => timeout(LEADER_KNOWN_WITHIN, self.fleet.messages_leader()).await.ok().flatten(),
+            0 => timeout(LEADER_LOOKUP_TIMEOUT, self.fleet.leader()).await.ok().and_then(Result::ok),
+            1 => timeout(LEADER_LOOKUP_TIMEOUT, self.fleet.messages_leader()).await.ok().flatten(),
             _ => None,
         };
         leader.unwrap_or(any)
@@ -220,37 +224,39 @@ impl<'a> Nemesis<'a> {
         }
     }
 
-    fn say(&self, fault: Fault, whom: impl fmt::Display) {
+    fn log(&self, fault: FaultKind, whom: impl fmt::Display) {
         eprintln!("{:8.3} s: {fault}: {whom}", self.start.elapsed().as_secs_f64());
     }
 
-    async fn inflict(&mut self, fault: Fault) -> Result<()> {
+    async fn inject(&mut self, fault: FaultKind) -> Result<()> {
         match fault {
-            Fault::KillReplica | Fault::EndReplica => self.restart_replica(fault).await,
-            Fault::KillAllReplicas => self.restart_all(fault).await,
-            Fault::KillBroker => self.restart_broker(fault).await,
-            Fault::KillAllBrokers => self.restart_all_brokers(fault).await,
-            Fault::FillDisk => self.fill_disk(fault).await,
-            Fault::StopReplica | Fault::StopBroker | Fault::StopBrokerLong => self.stop(fault).await,
-            _ => self.disturb(fault).await,
+            FaultKind::KillReplica | FaultKind::TerminateReplica => self.restart_replica(fault).await,
+            FaultKind::KillAllReplicas => self.restart_all(fault).await,
+            FaultKind::KillBroker => self.restart_broker(fault).await,
+            FaultKind::KillAllBrokers => self.restart_all_brokers(fault).await,
+            FaultKind::FillDisk => self.fill_disk(fault).await,
+            FaultKind::PauseReplica | FaultKind::PauseBroker | FaultKind::PauseBrokerLong => {
+                self.pause(fault).await
+            }
+            _ => self.inject_network_fault(fault).await,
         }
     }
 
-    async fn restart_replica(&mut self, fault: Fault) -> Result<()> {
+    async fn restart_replica(&mut self, fault: FaultKind) -> Result<()> {
         let n = self.replica().await;
-        self.say(fault, Host::Replica(n));
+        self.log(fault, Host::Replica(n));
         let process = self.fleet.replica_process(n);
-        if fault == Fault::KillReplica {
+        if fault == FaultKind::KillReplica {
             process.kill().await?;
         } else {
-            process.terminate(ENDS_WITHIN).await?;
+            process.terminate(SHUTDOWN_TIMEOUT).await?;
         }
         self.wait(0..4_000).await;
         self.fleet.start_replica(n).await
     }
 
-    async fn restart_all(&mut self, fault: Fault) -> Result<()> {
-        self.say(fault, "all");
+    async fn restart_all(&mut self, fault: FaultKind) -> Result<()> {
+        self.log(fault, "all");
         for n in 0..self.fleet.replicas() {
             self.fleet.replica_process(n).kill().await?;
         }
@@ -261,13 +267,13 @@ impl<'a> Nemesis<'a> {
     }
 
     /// Fills the small disk, waits for its replica to exit, and restarts the replica after freeing the space.
-    async fn fill_disk(&mut self, fault: Fault) -> Result<()> {
+    async fn fill_disk(&mut self, fault: FaultKind) -> Result<()> {
         let Some((n, disk)) = self.fleet.small_disk() else { return Ok(()) };
-        self.say(fault, Host::Replica(n));
+        self.log(fault, Host::Replica(n));
         tokio::select! {
-            ended = self.fleet.replica_process(n).ended(FILLS_WITHIN) => {
+            ended = self.fleet.replica_process(n).wait_for_exit(DISK_FULL_TIMEOUT) => {
                 let status = ended?;
-                ensure!(status.code() == Some(DISK), "with a full disk: {}", how(status));
+                ensure!(status.code() == Some(EXIT_DISK_FAILURE), "with a full disk: {}", describe_exit(status));
             }
             error = disk.keep_full() => return Err(error),
         }
@@ -276,16 +282,16 @@ impl<'a> Nemesis<'a> {
         self.fleet.start_replica(n).await
     }
 
-    async fn restart_broker(&mut self, fault: Fault) -> Result<()> {
+    async fn restart_broker(&mut self, fault: FaultKind) -> Result<()> {
         let n = self.broker();
-        self.say(fault, Host::Broker(n));
+        self.log(fault, Host::Broker(n));
         self.fleet.broker_process(n).kill().await?;
         self.wait(0..3_000).await;
         self.fleet.start_broker(n).await
     }
 
-    async fn restart_all_brokers(&mut self, fault: Fault) -> Result<()> {
-        self.say(fault, "all");
+    async fn restart_all_brokers(&mut self, fault: FaultKind) -> Result<()> {
+        self.log(fault, "all");
         for n in 0..self.fleet.brokers() {
             self.fleet.broker_process(n).kill().await?;
         }
@@ -297,60 +303,62 @@ impl<'a> Nemesis<'a> {
     }
 
     /// Pauses a process, and resumes it before or after its lease and grace period have expired.
-    async fn stop(&mut self, fault: Fault) -> Result<()> {
+    async fn pause(&mut self, fault: FaultKind) -> Result<()> {
         let bound = u64::try_from((LEASE + GRACE).as_millis())?;
         let (host, process, time) = match fault {
-            Fault::StopReplica => {
+            FaultKind::PauseReplica => {
                 let n = self.replica().await;
                 (Host::Replica(n), self.fleet.replica_process(n), 50..2 * bound)
             }
             _ => {
                 let n = self.broker();
-                let time = if fault == Fault::StopBroker { 50..bound } else { bound..3 * bound };
+                let time = if fault == FaultKind::PauseBroker { 50..bound } else { bound..3 * bound };
                 (Host::Broker(n), self.fleet.broker_process(n), time)
             }
         };
-        self.say(fault, host);
+        self.log(fault, host);
         process.pause().await?;
         self.wait(time).await;
         process.resume().await
     }
 
     /// Injects a network fault, and later clears all network faults.
-    async fn disturb(&mut self, fault: Fault) -> Result<()> {
+    async fn inject_network_fault(&mut self, fault: FaultKind) -> Result<()> {
         let hosts = self.fleet.hosts();
         let host = self.host().await;
         match fault {
-            Fault::IsolateReplica => {
+            FaultKind::IsolateReplica => {
                 let host = Host::Replica(self.replica().await);
-                self.say(fault, host);
+                self.log(fault, host);
                 hosts.isolate(host).await?;
             }
-            Fault::IsolateBroker => {
+            FaultKind::IsolateBroker => {
                 let host = Host::Broker(self.broker());
-                self.say(fault, host);
+                self.log(fault, host);
                 hosts.isolate(host).await?;
             }
-            Fault::IsolateTogether => self.isolate_together(fault).await?,
-            Fault::CutPair => {
+            FaultKind::IsolateTogether => self.isolate_together(fault).await?,
+            FaultKind::CutPair => {
                 let other = Host::Replica((self.replica().await + 1) % self.fleet.replicas());
-                self.say(fault, format!("{host} and {other}"));
+                self.log(fault, format!("{host} and {other}"));
                 hosts.cut(host, other).await?;
             }
-            Fault::Deafen | Fault::Mute => {
-                self.say(fault, host);
+            FaultKind::BlockInbound | FaultKind::BlockOutbound => {
+                self.log(fault, host);
                 let others = self.all().filter(|other| *other != host);
                 let ways =
-                    others.map(|other| if fault == Fault::Mute { (host, other) } else { (other, host) });
-                hosts.cut_ways(&ways.collect::<Vec<_>>()).await?;
+                    others.map(
+                        |other| if fault == FaultKind::BlockOutbound { (host, other) } else { (other, host) },
+                    );
+                hosts.cut_directions(&ways.collect::<Vec<_>>()).await?;
             }
-            Fault::Lose => {
+            FaultKind::PacketLoss => {
                 let percent = self.random.random_range(3..40);
-                self.say(fault, format!("{percent}% at {host}"));
-                hosts.loss(host, percent).await?;
+                self.log(fault, format!("{percent}% at {host}"));
+                hosts.set_host_loss(host, percent).await?;
             }
             _ => {
-                self.say(fault, host);
+                self.log(fault, host);
                 hosts.cut_oneway(host, Host::Test).await?;
             }
         }
@@ -363,10 +371,10 @@ impl<'a> Nemesis<'a> {
     }
 
     /// Partitions one broker and one replica from all other hosts.
-    async fn isolate_together(&mut self, fault: Fault) -> Result<()> {
+    async fn isolate_together(&mut self, fault: FaultKind) -> Result<()> {
         let pair = [Host::Broker(self.broker()), Host::Replica(self.replica().await)];
-        self.say(fault, format!("{} and {}", pair[0], pair[1]));
+        self.log(fault, format!("{} and {}", pair[0], pair[1]));
         let others: Vec<Host> = self.all().filter(|host| !pair.contains(host)).collect();
-        self.fleet.hosts().split(&pair, &others).await
+        self.fleet.hosts().partition(&pair, &others).await
     }
 }

@@ -7,42 +7,46 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::{QoS, Version};
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::process::{Done, binary, run_with};
-use revoq_tests::released::{FIRST, Released};
-use revoq_tests::{Client, Fleet, Host, Leaf, Plan, until};
+use revoq_tests::process::{ProcessOutput, binary, run_with};
+use revoq_tests::released::{FIRST, UnpackedRelease};
+use revoq_tests::{Client, FleetConfig, Host, LeafCertificate, ProcessFleet, until};
 
-const WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A registered leaf certificate, and the certificate file of the external authority that signed it.
-struct Machine {
-    leaf: Leaf,
+struct ExternalDevice {
+    leaf: LeafCertificate,
     authority: PathBuf,
 }
 
-impl Machine {
-    async fn register(fleet: &Fleet) -> Result<Machine> {
+impl ExternalDevice {
+    async fn register(fleet: &ProcessFleet) -> Result<ExternalDevice> {
         let external = ExternalAuthority::root("Factory CA")?;
         let leaf = external.leaf("m1", 1)?;
         fleet.register("m1", &leaf.chain[0]).await?;
-        let authority = fleet.folder().join("ca.pem");
+        let authority = fleet.directory().join("ca.pem");
         std::fs::write(&authority, external.pem())?;
-        Ok(Machine { leaf, authority })
+        Ok(ExternalDevice { leaf, authority })
     }
 
     /// Trusts the authority, which links it to the leaf. The first release does not support such links.
-    async fn trust(&self, fleet: &Fleet) -> Result<Done> {
+    async fn trust(&self, fleet: &ProcessFleet) -> Result<ProcessOutput> {
         let file = self.authority.to_str().context("the path is not UTF-8")?;
         fleet.revoqctl(&["authority", "trust", "external", "--certificate", file]).await
     }
 }
 
 /// Runs the released `revoqctl`.
-async fn old_revoqctl(released: &Released, fleet: &Fleet, arguments: &[&str]) -> Result<String> {
+async fn old_revoqctl(
+    released: &UnpackedRelease,
+    fleet: &ProcessFleet,
+    arguments: &[&str],
+) -> Result<String> {
     let mut command = tokio::process::Command::new(released.path("revoqctl"));
-    command.args(arguments).current_dir(fleet.folder());
+    command.args(arguments).current_dir(fleet.directory());
     command
         .env("REVOQ_CONTEXT", fleet.bundle_path())
-        .env("REVOQ_CONFIG", fleet.folder().join("contexts.toml"));
+        .env("REVOQ_CONFIG", fleet.directory().join("contexts.toml"));
     let done = run_with(&mut command).await?;
     ensure!(done.code == 0, "revoqctl {arguments:?}: {done:?}");
     Ok(done.out)
@@ -50,7 +54,11 @@ async fn old_revoqctl(released: &Released, fleet: &Fleet, arguments: &[&str]) ->
 
 /// On each broker, connects a device, suspends it with the released `revoqctl`, and reactivates it with the
 /// current one.
-async fn a_cut(released: &Released, fleet: &Fleet, device: &str) -> Result<()> {
+async fn suspend_and_reactivate(
+    released: &UnpackedRelease,
+    fleet: &ProcessFleet,
+    device: &str,
+) -> Result<()> {
     let issued = fleet.issue(device).await?;
     for n in 0..fleet.brokers() {
         let client = fleet.connect(n, &issued, device).await?;
@@ -65,23 +73,24 @@ async fn a_cut(released: &Released, fleet: &Fleet, device: &str) -> Result<()> {
 /// Starts a cluster with released binaries, and upgrades its control plane.
 ///
 /// A feature is enabled as soon as every node supports it, so an old broker cannot join a new cluster later.
-async fn with_old_brokers(released: &Released, brokers: usize) -> Result<Fleet> {
+async fn with_old_brokers(released: &UnpackedRelease, brokers: usize) -> Result<ProcessFleet> {
     let old = released.path("revoq-broker");
-    let mut programs: Vec<_> = (0..brokers).map(|n| (Host::Broker(n), old.clone())).collect();
-    programs.push((Host::Replica(0), released.path("revoq-control")));
-    let fleet = Fleet::start(Plan { replicas: 1, brokers, programs, ..Plan::default() }).await?;
+    let mut binaries: Vec<_> = (0..brokers).map(|n| (Host::Broker(n), old.clone())).collect();
+    binaries.push((Host::Replica(0), released.path("revoq-control")));
+    let fleet =
+        ProcessFleet::start(FleetConfig { replicas: 1, brokers, binaries, ..FleetConfig::default() }).await?;
     fleet.upgrade_replica(0).await?;
     Ok(fleet)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_of_the_first_release_serves_until_a_new_feature_is_used() -> Result<()> {
-    let Some(released) = Released::unpack(FIRST)? else { return Ok(()) };
+    let Some(released) = UnpackedRelease::unpack(FIRST)? else { return Ok(()) };
     let fleet = with_old_brokers(&released, 2).await?;
     fleet.upgrade_broker(0).await?;
-    a_cut(&released, &fleet, "pump").await?;
+    suspend_and_reactivate(&released, &fleet, "pump").await?;
 
-    let machine = Machine::register(&fleet).await?;
+    let machine = ExternalDevice::register(&fleet).await?;
     let refused = machine.trust(&fleet).await?;
     ensure!(refused.code == 4 && refused.err.contains("broker-2"), "{refused:?}");
     let status = fleet.status(0).await?;
@@ -91,7 +100,7 @@ async fn a_broker_of_the_first_release_serves_until_a_new_feature_is_used() -> R
     ensure!(lacks("broker-2") && !lacks("broker-1") && !lacks("replica-1"), "{status:?}");
     ensure!(!fleet.revoqctl_ok(&["authority", "list"]).await?.contains("external"), "authority was added");
 
-    fleet.broker_process(1).terminate(WITHIN).await?;
+    fleet.broker_process(1).terminate(TIMEOUT).await?;
     let trusted = machine.trust(&fleet).await?;
     ensure!(trusted.code == 0, "{trusted:?}");
     ensure!(fleet.status(0).await?.features.iter().any(|name| name == "linked-certificates"), "not in use");
@@ -100,12 +109,12 @@ async fn a_broker_of_the_first_release_serves_until_a_new_feature_is_used() -> R
     client.ended().await?;
 
     fleet.start_broker(1).await?;
-    let ended = fleet.broker_process(1).ended(WITHIN).await?;
+    let ended = fleet.broker_process(1).wait_for_exit(TIMEOUT).await?;
     let log = fleet.broker_process(1).log();
     ensure!(!ended.success() && log.contains("start a newer release"), "{ended}: {log}");
-    fleet.broker_process(1).replace_program(binary("revoq-broker")?).await;
+    fleet.broker_process(1).replace_binary(binary("revoq-broker")?).await;
     fleet.start_broker(1).await?;
-    fleet.broker_ready(1, WITHIN).await?;
+    fleet.broker_ready(1, TIMEOUT).await?;
     ensure!(connect(&fleet, 1, &machine.leaf).await?.is_none(), "the upgraded broker accepts a revoked leaf");
     Ok(())
 }
@@ -113,7 +122,7 @@ async fn a_broker_of_the_first_release_serves_until_a_new_feature_is_used() -> R
 /// Until then, each broker delivers only locally. Connected clients need not reconnect or resubscribe.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_cross_nodes_once_the_last_broker_is_upgraded() -> Result<()> {
-    let Some(released) = Released::unpack(FIRST)? else { return Ok(()) };
+    let Some(released) = UnpackedRelease::unpack(FIRST)? else { return Ok(()) };
     let fleet = with_old_brokers(&released, 3).await?;
     for n in [0, 1] {
         fleet.upgrade_broker(n).await?;
@@ -151,23 +160,23 @@ async fn messages_cross_nodes_once_the_last_broker_is_upgraded() -> Result<()> {
     Ok(())
 }
 
-async fn connect(fleet: &Fleet, broker: usize, leaf: &Leaf) -> Result<Option<Client>> {
+async fn connect(fleet: &ProcessFleet, broker: usize, leaf: &LeafCertificate) -> Result<Option<Client>> {
     Ok(Client::connect(fleet.broker(broker), fleet.tls(Some(leaf))?, Version::V5, "m1").await?.ok())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_are_upgraded_one_by_one() -> Result<()> {
-    let Some(released) = Released::unpack(FIRST)? else { return Ok(()) };
+    let Some(released) = UnpackedRelease::unpack(FIRST)? else { return Ok(()) };
     let old = released.path("revoq-control");
-    let programs = (0..3).map(|n| (Host::Replica(n), old.clone())).collect();
-    let fleet = Fleet::start(Plan { brokers: 1, programs, ..Plan::default() }).await?;
+    let binaries = (0..3).map(|n| (Host::Replica(n), old.clone())).collect();
+    let fleet = ProcessFleet::start(FleetConfig { brokers: 1, binaries, ..FleetConfig::default() }).await?;
     // The current broker and `revoqctl` work with the released control plane.
-    a_cut(&released, &fleet, "pump-0").await?;
-    let machine = Machine::register(&fleet).await?;
+    suspend_and_reactivate(&released, &fleet, "pump-0").await?;
+    let machine = ExternalDevice::register(&fleet).await?;
     for n in 0..3 {
         fleet.upgrade_replica(n).await?;
-        a_cut(&released, &fleet, &format!("pump-{}", n + 1)).await?;
-        fleet.agreed(WITHIN).await?;
+        suspend_and_reactivate(&released, &fleet, &format!("pump-{}", n + 1)).await?;
+        fleet.wait_for_agreement(TIMEOUT).await?;
         if n == 0 {
             let refused = machine.trust(&fleet).await?;
             ensure!(refused.code == 4 && refused.err.contains("replica-3"), "{refused:?}");
@@ -179,10 +188,10 @@ async fn replicas_are_upgraded_one_by_one() -> Result<()> {
     // Downgrade one replica. The release would misread the log, so it receives no entries and the other
     // replicas continue.
     let stale = fleet.replica_process(2);
-    stale.terminate(WITHIN).await?;
-    stale.replace_program(old).await;
+    stale.terminate(TIMEOUT).await?;
+    stale.replace_binary(old).await;
     fleet.start_replica(2).await?;
-    until("the others have a leader", WITHIN, || async {
+    until("the others have a leader", TIMEOUT, || async {
         Ok(fleet.status(0).await.ok().filter(|status| status.leader != 0).map(drop))
     })
     .await?;
@@ -193,23 +202,25 @@ async fn replicas_are_upgraded_one_by_one() -> Result<()> {
     let names: Vec<_> =
         inside.nodes.iter().filter(|node| node.node == inside.leader).map(|node| &node.name).collect();
     ensure!(names != ["replica-3"], "the old replica was elected: {inside:?}");
-    stale.terminate(WITHIN).await?;
-    stale.replace_program(binary("revoq-control")?).await;
+    stale.terminate(TIMEOUT).await?;
+    stale.replace_binary(binary("revoq-control")?).await;
     fleet.wipe_replica(2).await?;
     fleet.start_replica(2).await?;
     fleet.wait_ready().await?;
-    fleet.agreed(WITHIN).await.map(drop)
+    fleet.wait_for_agreement(TIMEOUT).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_authority_suspension_that_a_release_ignored_applies_after_the_upgrade() -> Result<()> {
-    let Some(released) = Released::unpack(FIRST)? else { return Ok(()) };
-    let programs = vec![
+    let Some(released) = UnpackedRelease::unpack(FIRST)? else { return Ok(()) };
+    let binaries = vec![
         (Host::Replica(0), released.path("revoq-control")),
         (Host::Broker(0), released.path("revoq-broker")),
     ];
-    let fleet = Fleet::start(Plan { replicas: 1, brokers: 1, programs, ..Plan::default() }).await?;
-    let machine = Machine::register(&fleet).await?;
+    let fleet =
+        ProcessFleet::start(FleetConfig { replicas: 1, brokers: 1, binaries, ..FleetConfig::default() })
+            .await?;
+    let machine = ExternalDevice::register(&fleet).await?;
     let trusted = machine.trust(&fleet).await?;
     ensure!(trusted.code == 0, "{trusted:?}");
     let suspend = ["authority", "suspend", "external", "--wait"];

@@ -8,10 +8,10 @@ use anyhow::{Context, Result, ensure};
 use revoq_mqtt::{Connect, Version};
 use revoq_proto::v1;
 use revoq_tests::process::run;
-use revoq_tests::released::{Released, SECOND};
-use revoq_tests::{Client, Device, Fleet, Host, Plan, until};
+use revoq_tests::released::{SECOND, UnpackedRelease};
+use revoq_tests::{Client, Device, FleetConfig, Host, ProcessFleet, until};
 
-use crate::support::{long, rounds};
+use crate::support::{is_long_run, rounds};
 
 /// Long enough to transfer a gigabyte on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -19,24 +19,30 @@ const PAYLOAD_BYTES: usize = 500_000;
 const RECOVER: [&str; 3] = ["cluster", "recover-messages", "--yes"];
 
 /// Three replicas that rejoin by name, and an offline client with a queue.
-struct Scene {
-    fleet: Fleet,
+struct ReplacementFixture {
+    fleet: ProcessFleet,
     device: Device,
 }
 
-impl Scene {
-    async fn start(programs: Vec<(Host, std::path::PathBuf)>) -> Result<Scene> {
+impl ReplacementFixture {
+    async fn start(binaries: Vec<(Host, std::path::PathBuf)>) -> Result<ReplacementFixture> {
         let settings = vec![("sessions", "replicated")];
         // A short Raft log makes new replicas need a snapshot. Earlier releases do not have the setting.
-        let is_scaled_down = programs.is_empty() && !long();
+        let is_scaled_down = binaries.is_empty() && !is_long_run();
         let replica_environment =
             Vec::from_iter(is_scaled_down.then_some(("REVOQ_CONTROL_LIMITS_LOG_BYTES", "2MiB")));
-        let plan =
-            Plan { is_told: true, brokers: 1, settings, replica_environment, programs, ..Plan::default() };
-        let fleet = Fleet::start(plan).await?;
-        let scene = Scene { device: fleet.issue("device").await?, fleet };
-        scene.resume().await?.subscribe("queue").await?;
-        Ok(scene)
+        let config = FleetConfig {
+            has_static_peers: true,
+            brokers: 1,
+            settings,
+            replica_environment,
+            binaries,
+            ..FleetConfig::default()
+        };
+        let fleet = ProcessFleet::start(config).await?;
+        let fixture = ReplacementFixture { device: fleet.issue("device").await?, fleet };
+        fixture.resume().await?.subscribe("queue").await?;
+        Ok(fixture)
     }
 
     /// Connects the client with the persistent session.
@@ -163,24 +169,24 @@ fn mentions(status: &v1::ClusterStatusResponse, text: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_disk_is_replaced_in_turn_and_nothing_is_lost() -> Result<()> {
-    let (scene, count) = (Scene::start(Vec::new()).await?, rounds(40, 1_200));
-    scene.publish(0..count, PAYLOAD_BYTES).await?;
+    let (fixture, count) = (ReplacementFixture::start(Vec::new()).await?, rounds(40, 1_200));
+    fixture.publish(0..count, PAYLOAD_BYTES).await?;
     for n in 0..3 {
-        let index = scene.applied(n).await?;
-        scene.replace_disk(n).await?;
-        scene.expect_applied(n, index).await?;
+        let index = fixture.applied(n).await?;
+        fixture.replace_disk(n).await?;
+        fixture.expect_applied(n, index).await?;
     }
-    scene.expect_queued(0..count).await
+    fixture.expect_queued(0..count).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_is_ready_can_take_the_place_of_another() -> Result<()> {
-    let (scene, count) = (Scene::start(Vec::new()).await?, rounds(20, 1_000));
-    scene.publish(0..count, PAYLOAD_BYTES).await?;
-    scene.replace_disk(0).await?;
-    scene.fleet.replica_process(1).kill().await?;
+    let (fixture, count) = (ReplacementFixture::start(Vec::new()).await?, rounds(20, 1_000));
+    fixture.publish(0..count, PAYLOAD_BYTES).await?;
+    fixture.replace_disk(0).await?;
+    fixture.fleet.replica_process(1).kill().await?;
     // Each acknowledgement needs the new replica. The test fails if one takes much longer than an election.
-    scene.publish(count..2 * count, PAYLOAD_BYTES).await?;
+    fixture.publish(count..2 * count, PAYLOAD_BYTES).await?;
 
     let name = Host::Replica(1).to_string();
     for n in [0, 2] {
@@ -193,48 +199,48 @@ async fn a_replica_that_is_ready_can_take_the_place_of_another() -> Result<()> {
                 && status.nodes.iter().any(|node| node.name == name && node.status == "unreachable")
                 && mentions(status, &format!("{name} is unreachable"))
         };
-        scene.wait_for_status(n, "leader and follower show the dead replica", is_shown).await?;
-        scene.wait_for_metric(n, "safe_to_stop", 0).await?;
+        fixture.wait_for_status(n, "leader and follower show the dead replica", is_shown).await?;
+        fixture.wait_for_metric(n, "safe_to_stop", 0).await?;
     }
-    let status = scene.wait_for_status(0, "the replica reports its status", |_| true).await?;
+    let status = fixture.wait_for_status(0, "the replica reports its status", |_| true).await?;
     let third =
         status.nodes.iter().find(|node| node.name == Host::Replica(2).to_string()).context("not listed")?;
-    scene.revoqctl(&["cluster", "remove", &third.node.to_string()], false, "would not be a quorum").await?;
+    fixture.revoqctl(&["cluster", "remove", &third.node.to_string()], false, "would not be a quorum").await?;
 
     // A plain restart has a backlog too.
-    let index = scene.applied(0).await?;
-    scene.fleet.start_replica(1).await?;
-    scene.wait_for_page(1, "/readyz", 200, "ready").await?;
-    scene.expect_applied(1, index).await?;
-    scene.wait_for_metric(1, "safe_to_stop", 1).await?;
-    scene.wait_for_metric(1, "messages_lag_entries", 0).await?;
-    scene.revoqctl(&RECOVER, false, "has a quorum").await?;
-    scene.expect_queued(0..2 * count).await
+    let index = fixture.applied(0).await?;
+    fixture.fleet.start_replica(1).await?;
+    fixture.wait_for_page(1, "/readyz", 200, "ready").await?;
+    fixture.expect_applied(1, index).await?;
+    fixture.wait_for_metric(1, "safe_to_stop", 1).await?;
+    fixture.wait_for_metric(1, "messages_lag_entries", 0).await?;
+    fixture.revoqctl(&RECOVER, false, "has a quorum").await?;
+    fixture.expect_queued(0..2 * count).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_log_without_a_quorum_continues_from_its_last_copy() -> Result<()> {
-    let scene = Scene::start(Vec::new()).await?;
-    let (fleet, copy) = (&scene.fleet, scene.fleet.folder().join("copy"));
-    scene.publish(0..5, 0).await?;
-    let index = scene.applied(0).await?.max(scene.applied(1).await?).max(scene.applied(2).await?);
+    let fixture = ReplacementFixture::start(Vec::new()).await?;
+    let (fleet, copy) = (&fixture.fleet, fixture.fleet.directory().join("copy"));
+    fixture.publish(0..5, 0).await?;
+    let index = fixture.applied(0).await?.max(fixture.applied(1).await?).max(fixture.applied(2).await?);
     until("the first replica has the messages", TIMEOUT, || async {
-        Ok(scene.expect_applied(0, index).await.ok())
+        Ok(fixture.expect_applied(0, index).await.ok())
     })
     .await?;
-    scene.stop(&[0]).await?;
+    fixture.stop(&[0]).await?;
     ensure!(run("cp", [Path::new("-a"), &fleet.data(0).join("messages"), &copy]).await?.code == 0);
     fleet.start_replica(0).await?;
     fleet.wait_ready().await?;
     // The copy's other voters disappear, and the broker node gets ahead of it.
-    scene.replace_disk(1).await?;
-    scene.replace_disk(2).await?;
-    scene.publish(5..10, 0).await?;
-    scene.lose_message_log(Some(&copy)).await?;
+    fixture.replace_disk(1).await?;
+    fixture.replace_disk(2).await?;
+    fixture.publish(5..10, 0).await?;
+    fixture.lose_message_log(Some(&copy)).await?;
 
-    scene.wait_for_page(0, "/readyz", 200, "ready").await?;
-    scene.wait_for_page(1, "/readyz", 503, "no complete copy of the message log").await?;
-    scene
+    fixture.wait_for_page(0, "/readyz", 200, "ready").await?;
+    fixture.wait_for_page(1, "/readyz", 503, "no complete copy of the message log").await?;
+    fixture
         .revoqctl(
             &["cluster", "status"],
             true,
@@ -242,83 +248,85 @@ async fn a_message_log_without_a_quorum_continues_from_its_last_copy() -> Result
         )
         .await?;
     let is_behind = |log: &v1::GroupStatus| log.replicas.iter().filter(|of| of.lag > Some(0)).count() == 2;
-    scene.wait_for_status(1, "two replicas lag", |status| message_log(status).is_some_and(is_behind)).await?;
-    scene.revoqctl(&["cluster", "remove", "1"], false, "the message log has no quorum").await?;
+    fixture
+        .wait_for_status(1, "two replicas lag", |status| message_log(status).is_some_and(is_behind))
+        .await?;
+    fixture.revoqctl(&["cluster", "remove", "1"], false, "the message log has no quorum").await?;
     fleet.issue("stolen").await?;
-    scene
+    fixture
         .revoqctl(&["device", "revoke", "stolen", "--dry-run"], true, "offline sessions are not counted")
         .await?;
     fleet.revoqctl_ok(&["device", "revoke", "stolen", "--yes", "--wait"]).await?;
 
-    scene.revoqctl(&RECOVER[..2], false, "would restart from the copy on replica-1").await?;
-    scene.revoqctl(&RECOVER, true, "has restarted from the copy on replica-1").await?;
+    fixture.revoqctl(&RECOVER[..2], false, "would restart from the copy on replica-1").await?;
+    fixture.revoqctl(&RECOVER, true, "has restarted from the copy on replica-1").await?;
     fleet.wait_ready().await?;
-    scene.revoqctl(&["audit", "list"], true, "messages.recover").await?;
+    fixture.revoqctl(&["audit", "list"], true, "messages.recover").await?;
     // The recovered log survives the loss of the replica that it came from.
-    scene.replace_disk(0).await?;
-    scene.publish(10..12, 0).await?;
-    scene.expect_queued((0..5).chain(10..12)).await
+    fixture.replace_disk(0).await?;
+    fixture.publish(10..12, 0).await?;
+    fixture.expect_queued((0..5).chain(10..12)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_log_without_any_copy_restarts_empty() -> Result<()> {
-    let scene = Scene::start(Vec::new()).await?;
-    scene.replace_disk(0).await?;
-    scene.publish(0..3, 0).await?;
-    let index = scene.applied(1).await?;
-    scene.lose_message_log(None).await?;
-    scene.wait_for_page(0, "/readyz", 503, "no responding replica has a copy").await?;
+    let fixture = ReplacementFixture::start(Vec::new()).await?;
+    fixture.replace_disk(0).await?;
+    fixture.publish(0..3, 0).await?;
+    let index = fixture.applied(1).await?;
+    fixture.lose_message_log(None).await?;
+    fixture.wait_for_page(0, "/readyz", 503, "no responding replica has a copy").await?;
 
-    scene.stop(&[2]).await?;
-    scene.revoqctl(&RECOVER, false, "replica-3 is unreachable").await?;
-    scene.revoqctl(&[&RECOVER[..], &["--others-are-lost"]].concat(), true, "has restarted empty").await?;
-    std::fs::remove_dir_all(scene.fleet.data(2))?;
-    scene.fleet.start_replica(2).await?;
-    scene.fleet.wait_ready().await?;
-    scene.expect_applied(2, index).await?;
+    fixture.stop(&[2]).await?;
+    fixture.revoqctl(&RECOVER, false, "replica-3 is unreachable").await?;
+    fixture.revoqctl(&[&RECOVER[..], &["--others-are-lost"]].concat(), true, "has restarted empty").await?;
+    std::fs::remove_dir_all(fixture.fleet.data(2))?;
+    fixture.fleet.start_replica(2).await?;
+    fixture.fleet.wait_ready().await?;
+    fixture.expect_applied(2, index).await?;
 
-    let mut client = scene.resume().await?;
+    let mut client = fixture.resume().await?;
     ensure!(!client.is_session_present(), "the session survived an empty log");
     client.subscribe("queue").await?;
     drop(client);
-    scene.publish(3..6, 0).await?;
-    scene.expect_queued(3..6).await
+    fixture.publish(3..6, 0).await?;
+    fixture.expect_queued(3..6).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forced_recovery_of_a_single_survivor_keeps_its_messages() -> Result<()> {
-    let scene = Scene::start(Vec::new()).await?;
-    scene.publish(0..3, 0).await?;
-    scene.wait_for_status(2, "every replica has the messages", |status| status.safe_to_stop).await?;
+    let fixture = ReplacementFixture::start(Vec::new()).await?;
+    fixture.publish(0..3, 0).await?;
+    fixture.wait_for_status(2, "every replica has the messages", |status| status.safe_to_stop).await?;
     for n in [0, 1] {
-        scene.fleet.replica_process(n).kill().await?;
+        fixture.fleet.replica_process(n).kill().await?;
     }
-    let data = scene.fleet.data(2).display().to_string();
-    scene
+    let data = fixture.fleet.data(2).display().to_string();
+    fixture
         .revoqctl(&["--context", &data, "cluster", "status"], true, "the credentials group has no quorum")
         .await?;
-    scene.fleet.revoqctl_ok(&["--context", &data, "cluster", "force-recover", "--others-are-lost"]).await?;
-    scene.fleet.replica_process(2).ended(TIMEOUT).await?;
-    scene.fleet.start_replica(2).await?;
-    scene.wait_for_page(2, "/readyz", 200, "ready").await?;
-    scene.expect_queued(0..3).await
+    fixture.fleet.revoqctl_ok(&["--context", &data, "cluster", "force-recover", "--others-are-lost"]).await?;
+    fixture.fleet.replica_process(2).wait_for_exit(TIMEOUT).await?;
+    fixture.fleet.start_replica(2).await?;
+    fixture.wait_for_page(2, "/readyz", 200, "ready").await?;
+    fixture.expect_queued(0..3).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readiness_and_status_work_beside_replicas_of_the_previous_release() -> Result<()> {
-    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
-    let programs = (0..3).map(|n| (Host::Replica(n), released.path("revoq-control"))).collect();
-    let scene = Scene::start(programs).await?;
-    scene.publish(0..3, 0).await?;
-    scene.fleet.upgrade_replica(0).await?;
+    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
+    let binaries = (0..3).map(|n| (Host::Replica(n), released.path("revoq-control"))).collect();
+    let fixture = ReplacementFixture::start(binaries).await?;
+    fixture.publish(0..3, 0).await?;
+    fixture.fleet.upgrade_replica(0).await?;
     let is_shown = |status: &v1::ClusterStatusResponse| {
         mentions(status, "replica-2 runs a release") && message_log(status).is_some_and(|log| log.leader != 0)
     };
-    scene.wait_for_status(0, "the old replicas are shown as running", is_shown).await?;
-    scene.replace_disk(0).await?;
+    fixture.wait_for_status(0, "the old replicas are shown as running", is_shown).await?;
+    fixture.replace_disk(0).await?;
     for n in [1, 2] {
-        scene.fleet.upgrade_replica(n).await?;
+        fixture.fleet.upgrade_replica(n).await?;
     }
-    scene.wait_for_status(1, "it is safe to stop a replica", |status| status.safe_to_stop).await?;
-    scene.expect_queued(0..3).await
+    fixture.wait_for_status(1, "it is safe to stop a replica", |status| status.safe_to_stop).await?;
+    fixture.expect_queued(0..3).await
 }

@@ -13,78 +13,86 @@ use rand::RngExt as _;
 use revoq_mqtt::{PacketId, QoS, ReasonCode};
 use revoq_proto::v1::{FenceState, Transition};
 use revoq_tests::mqtt::message;
-use revoq_tests::{Client, Device, End, Fleet, Host, Plan, Refused, until};
+use revoq_tests::{Client, ConnectRejection, Device, FleetConfig, Host, ProcessFleet, SessionEnd, until};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{LEASE, SLACK, bound, fence, rounds};
+use crate::support::{LEASE, SLACK, fence, fence_bound, rounds};
 
 /// The number of messages in one write of a flood. They exceed the size of one read by the broker.
-const BATCH: usize = 400;
+const FLOOD_BATCH: usize = 400;
 /// The number of messages that each client sends after the fence, half of them at QoS 1.
-const LATE: u16 = 100;
+const LATE_MESSAGES: u16 = 100;
 const LATE_PAYLOAD: &str = "sent after the fence";
-const ENDS_WITHIN: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The messages that a subscriber received.
 #[derive(Default)]
-struct Heard {
+struct ReceivedCounts {
     /// Messages sent after the fence.
     late: AtomicUsize,
     /// Messages sent before the pause, and received before (`early`) or after (`after_resume`) the broker
     /// resumed.
     early: AtomicUsize,
-    woken: AtomicUsize,
-    is_woken: AtomicBool,
+    after_resume: AtomicUsize,
+    is_resumed: AtomicBool,
 }
 
 /// A subscriber that counts messages until its session ends.
-struct Listener {
-    heard: Arc<Heard>,
-    end: JoinHandle<End>,
+struct CountingSubscriber {
+    received: Arc<ReceivedCounts>,
+    end: JoinHandle<SessionEnd>,
 }
 
-impl Listener {
-    async fn start(fleet: &Fleet, device: &Device, client_id: &str, filter: &str) -> Result<Listener> {
+impl CountingSubscriber {
+    async fn start(
+        fleet: &ProcessFleet,
+        device: &Device,
+        client_id: &str,
+        filter: &str,
+    ) -> Result<CountingSubscriber> {
         let mut client = fleet.connect(0, device, client_id).await?;
         // Use QoS 0, because the broker would disconnect a client that never acknowledges.
         client.subscribe_at(filter, QoS::AtMostOnce).await?;
-        let heard = Arc::<Heard>::default();
-        let noted = Arc::clone(&heard);
+        let received = Arc::<ReceivedCounts>::default();
+        let noted = Arc::clone(&received);
         let end = tokio::spawn(client.listen(move |publish| {
             let count = if publish.payload == LATE_PAYLOAD.as_bytes() {
                 &noted.late
-            } else if noted.is_woken.load(Ordering::SeqCst) {
-                &noted.woken
+            } else if noted.is_resumed.load(Ordering::SeqCst) {
+                &noted.after_resume
             } else {
                 &noted.early
             };
             count.fetch_add(1, Ordering::SeqCst);
         }));
-        Ok(Listener { heard, end })
+        Ok(CountingSubscriber { received, end })
     }
 
     /// Waits for the first message.
-    async fn hears(&self, who: &str) -> Result<()> {
-        until(&format!("{who} receives a message"), ENDS_WITHIN, || async {
-            Ok((self.heard.early.load(Ordering::SeqCst) > 0).then_some(()))
+    async fn wait_for_message(&self, who: &str) -> Result<()> {
+        until(&format!("{who} receives a message"), TIMEOUT, || async {
+            Ok((self.received.early.load(Ordering::SeqCst) > 0).then_some(()))
         })
         .await
     }
 
     /// Records that the broker is about to resume.
-    fn woken(&self) {
-        self.heard.is_woken.store(true, Ordering::SeqCst);
+    fn mark_resumed(&self) {
+        self.received.is_resumed.store(true, Ordering::SeqCst);
     }
 
     /// Waits for the expired lease to end the session, and checks that no late message arrived.
     async fn finish(self, who: &str) -> Result<()> {
-        let end = timeout(ENDS_WITHIN, self.end).await??;
-        ensure!(matches!(end, End::Disconnect(ReasonCode::UseAnotherServer) | End::Silent), "{who}: {end:?}");
+        let end = timeout(TIMEOUT, self.end).await??;
+        ensure!(
+            matches!(end, SessionEnd::Disconnect(ReasonCode::UseAnotherServer) | SessionEnd::Silent),
+            "{who}: {end:?}"
+        );
         let count = |of: &AtomicUsize| of.load(Ordering::SeqCst);
         let (early, woken, late) =
-            (count(&self.heard.early), count(&self.heard.woken), count(&self.heard.late));
+            (count(&self.received.early), count(&self.received.after_resume), count(&self.received.late));
         ensure!(late == 0, "{who} received {late} messages that were sent after the fence");
         eprintln!("{who}: {early} early messages arrived before the broker resumed, {woken} afterwards");
         Ok(())
@@ -93,7 +101,7 @@ impl Listener {
 
 /// The current phase of the flooding clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum FloodPhase {
     Flood,
     /// The broker is paused.
     Wait,
@@ -102,12 +110,16 @@ enum Phase {
 }
 
 /// Publishes at QoS 0 as fast as possible, and sends late messages once the fence is complete.
-async fn flood(mut client: Client, topic: &'static str, mut phase: watch::Receiver<Phase>) -> Result<()> {
-    let batch = vec![message(topic, "sent before the fence", None)?; BATCH];
-    while *phase.borrow_and_update() == Phase::Flood {
+async fn flood(
+    mut client: Client,
+    topic: &'static str,
+    mut phase: watch::Receiver<FloodPhase>,
+) -> Result<()> {
+    let batch = vec![message(topic, "sent before the fence", None)?; FLOOD_BATCH];
+    while *phase.borrow_and_update() == FloodPhase::Flood {
         client.send_all(&batch).await?;
     }
-    phase.wait_for(|phase| *phase == Phase::Late).await?;
+    phase.wait_for(|phase| *phase == FloodPhase::Late).await?;
     send_late(&mut client, topic).await?;
     client.ended().await?;
     Ok(())
@@ -117,7 +129,7 @@ async fn flood(mut client: Client, topic: &'static str, mut phase: watch::Receiv
 async fn send_late(client: &mut Client, topic: &str) -> Result<()> {
     let mut packets = Vec::new();
     let mut packet_id = PacketId::FIRST;
-    for n in 0..LATE {
+    for n in 0..LATE_MESSAGES {
         packets.push(message(topic, LATE_PAYLOAD, (n % 2 == 1).then_some(packet_id))?);
         packet_id = packet_id.next();
     }
@@ -126,13 +138,13 @@ async fn send_late(client: &mut Client, topic: &str) -> Result<()> {
 }
 
 /// Pauses the broker at a random moment, suspends a device, and resumes the broker.
-async fn stop_once(fleet: &Fleet, denied: &Device, bystander: &Device) -> Result<()> {
+async fn pause_once(fleet: &ProcessFleet, denied: &Device, bystander: &Device) -> Result<()> {
     // The topic `up` goes from the denied device to the bystander, and `down` in the opposite direction.
-    let listening = Listener::start(fleet, bystander, "bystander listens", "up").await?;
-    let deaf = Listener::start(fleet, denied, "denied listens", "down").await?;
+    let bystander_subscriber = CountingSubscriber::start(fleet, bystander, "bystander listens", "up").await?;
+    let denied_subscriber = CountingSubscriber::start(fleet, denied, "denied listens", "down").await?;
     let mut late_up = fleet.connect(0, denied, "denied sends later").await?;
     let mut late_down = fleet.connect(0, bystander, "bystander sends later").await?;
-    let phase = watch::Sender::new(Phase::Flood);
+    let phase = watch::Sender::new(FloodPhase::Flood);
     let floods = [
         tokio::spawn(flood(fleet.connect(0, denied, "denied floods").await?, "up", phase.subscribe())),
         tokio::spawn(flood(
@@ -141,34 +153,34 @@ async fn stop_once(fleet: &Fleet, denied: &Device, bystander: &Device) -> Result
             phase.subscribe(),
         )),
     ];
-    listening.hears("the bystander").await?;
-    deaf.hears("the denied device").await?;
+    bystander_subscriber.wait_for_message("the bystander").await?;
+    denied_subscriber.wait_for_message("the denied device").await?;
     let moment = Duration::from_micros(rand::rng().random_range(0..200_000));
     sleep(moment).await;
     fleet.broker_process(0).pause().await?;
-    phase.send_replace(Phase::Wait);
+    phase.send_replace(FloodPhase::Wait);
 
     let fenced = fence(fleet, 0, Transition::Suspend, denied).await?;
     fenced.expect(0, FenceState::Fenced)?;
-    let most = bound(LEASE, Duration::ZERO);
+    let most = fence_bound(LEASE, Duration::ZERO);
     ensure!(fenced.took <= most + SLACK, "the fence took {:?}, the bound is {most:?}", fenced.took);
     eprintln!("paused after {moment:?}; the fence took {:?}, the bound is {most:?}", fenced.took);
-    phase.send_replace(Phase::Late);
+    phase.send_replace(FloodPhase::Late);
     send_late(&mut late_up, "up").await?;
     send_late(&mut late_down, "down").await?;
-    listening.woken();
-    deaf.woken();
+    bystander_subscriber.mark_resumed();
+    denied_subscriber.mark_resumed();
     fleet.broker_process(0).resume().await?;
 
-    listening.finish("the bystander").await?;
-    deaf.finish("the denied device").await?;
+    bystander_subscriber.finish("the bystander").await?;
+    denied_subscriber.finish("the denied device").await?;
     for flood in floods {
         // A flood may fail because its connection was closed during a write. That is acceptable.
-        let _ = timeout(ENDS_WITHIN, flood).await??;
+        let _ = timeout(TIMEOUT, flood).await??;
     }
-    fleet.broker_ready(0, ENDS_WITHIN).await?;
+    fleet.broker_ready(0, TIMEOUT).await?;
     let refused = fleet.try_connect(0, denied, "denied").await?.err();
-    ensure!(matches!(refused, Some(Refused::ConnAck(_))), "{refused:?}");
+    ensure!(matches!(refused, Some(ConnectRejection::ConnAck(_))), "{refused:?}");
     fleet.connect(0, bystander, "bystander").await?.ping().await?;
     fence(fleet, 0, Transition::Reactivate, denied).await?.expect(0, FenceState::Confirmed)?;
     fleet.connect(0, denied, "denied").await?.ping().await
@@ -177,11 +189,13 @@ async fn stop_once(fleet: &Fleet, denied: &Device, bystander: &Device) -> Result
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_resumed_broker_passes_no_traffic_for_a_denied_device() -> Result<()> {
     let settings = vec![("lease", "1s"), ("stale_grace", "0s")];
-    let fleet = Fleet::start(Plan { replicas: 1, brokers: 1, settings, ..Plan::default() }).await?;
+    let fleet =
+        ProcessFleet::start(FleetConfig { replicas: 1, brokers: 1, settings, ..FleetConfig::default() })
+            .await?;
     let (denied, bystander) = (fleet.issue("denied").await?, fleet.issue("bystander").await?);
     for round in 0..rounds(5, 60) {
         eprintln!("round {round}");
-        stop_once(&fleet, &denied, &bystander).await?;
+        pause_once(&fleet, &denied, &bystander).await?;
     }
     let log = fleet.broker_process(0).log();
     ensure!(!log.contains("panicked"), "{} panicked:\n{log}", Host::Broker(0));

@@ -16,7 +16,7 @@ use revoq_proto::v1::node_client::NodeClient;
 use revoq_proto::v1::{self, ExitProof, FenceState, NodeKind, Transition};
 use revoq_tests::process::binary;
 use revoq_tests::released::SECOND;
-use revoq_tests::{Access, Fleet, Host, Lab, Plan, Released, until};
+use revoq_tests::{ClusterAccess, FleetConfig, Host, InProcessLab, ProcessFleet, UnpackedRelease, until};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -27,24 +27,30 @@ use tonic::transport::Channel;
 
 use crate::support::rounds;
 
-const WITHIN: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A cluster whose broker nodes share `directory` as their runtime directory.
-fn plan(replicas: usize, brokers: usize, directory: &TempDir) -> Plan {
+fn fleet_config(replicas: usize, brokers: usize, directory: &TempDir) -> FleetConfig {
     let directory: &'static str = directory.path().display().to_string().leak();
     let broker_environment = vec![("REVOQ_BROKER_RUNTIME_DIRECTORY", directory)];
-    Plan { replicas, brokers, settings: vec![("stale_grace", "1h")], broker_environment, ..Plan::default() }
+    FleetConfig {
+        replicas,
+        brokers,
+        settings: vec![("stale_grace", "1h")],
+        broker_environment,
+        ..FleetConfig::default()
+    }
 }
 
 /// Returns the ids of the nodes with this name.
-async fn nodes(cluster: &Access, name: &str) -> Result<Vec<u64>> {
+async fn nodes(cluster: &ClusterAccess, name: &str) -> Result<Vec<u64>> {
     let nodes = cluster.status(0).await?.nodes;
     Ok(nodes.iter().filter(|node| node.name == name).map(|node| node.node).collect())
 }
 
 /// Waits until exactly one node has this name and is newer than node `after`. Returns its id.
-async fn only_node(cluster: &Access, name: &str, after: u64) -> Result<u64> {
-    until(&format!("{name} is listed once"), WITHIN, || async {
+async fn only_node(cluster: &ClusterAccess, name: &str, after: u64) -> Result<u64> {
+    until(&format!("{name} is listed once"), TIMEOUT, || async {
         Ok(match nodes(cluster, name).await?[..] {
             [node] if node > after => Some(node),
             _ => None,
@@ -53,8 +59,8 @@ async fn only_node(cluster: &Access, name: &str, after: u64) -> Result<u64> {
     .await
 }
 
-async fn has_status(cluster: &Access, name: &str, status: &str) -> Result<()> {
-    until(&format!("{name} is {status}"), WITHIN, || async {
+async fn has_status(cluster: &ClusterAccess, name: &str, status: &str) -> Result<()> {
+    until(&format!("{name} is {status}"), TIMEOUT, || async {
         let nodes = cluster.status(0).await?.nodes;
         Ok(nodes.iter().any(|node| node.name == name && node.status == status).then_some(()))
     })
@@ -62,12 +68,12 @@ async fn has_status(cluster: &Access, name: &str, status: &str) -> Result<()> {
 }
 
 /// Suspends a new device, and returns the revision.
-async fn suspend(cluster: &Access, device: &str) -> Result<u64> {
+async fn suspend(cluster: &ClusterAccess, device: &str) -> Result<u64> {
     let device = cluster.issue(device).await?;
     Ok(cluster.transition(0, Transition::Suspend, device.selector(), false).await?.revision)
 }
 
-async fn expect_waiting(cluster: &Access, revision: u64, node: u64) -> Result<()> {
+async fn expect_waiting(cluster: &ClusterAccess, revision: u64, node: u64) -> Result<()> {
     let update = cluster.first_fence_update(0, revision).await?;
     let is_waiting = update.nodes.iter().any(|line| line.node == node && line.state() == FenceState::Waiting);
     ensure!(is_waiting && !update.complete, "node {node} must be waited for: {update:#?}");
@@ -75,19 +81,24 @@ async fn expect_waiting(cluster: &Access, revision: u64, node: u64) -> Result<()
 }
 
 /// Checks that exactly one node confirms a new change.
-async fn expect_confirmed(cluster: &Access, device: &str) -> Result<()> {
+async fn expect_confirmed(cluster: &ClusterAccess, device: &str) -> Result<()> {
     let update = cluster.fence(0, suspend(cluster, device).await?).await?;
     ensure!(matches!(&update.nodes[..], [line] if line.state() == FenceState::Confirmed), "{update:#?}");
     Ok(())
 }
 
-async fn token(cluster: &Access, kind: NodeKind) -> Result<String> {
+async fn token(cluster: &ClusterAccess, kind: NodeKind) -> Result<String> {
     let request = v1::CreateJoinTokenRequest { kind: kind.into(), uses: 1, ttl_ms: 0 };
     Ok(ClusterClient::new(cluster.channel(0)?).create_join_token(request).await?.into_inner().token)
 }
 
 /// Starts another broker process on the test's own host, with a one-time token.
-async fn start_broker(cluster: &Access, name: &str, replica: SocketAddr, directory: &Path) -> Result<Child> {
+async fn start_broker(
+    cluster: &ClusterAccess,
+    name: &str,
+    replica: SocketAddr,
+    directory: &Path,
+) -> Result<Child> {
     let mut command = Command::new(binary("revoq-broker")?);
     command.args(["--name", name, "--control-plane", &replica.to_string(), "--tls-listen", "127.0.0.1:0"]);
     command.args(["--http-listen", "off", "--mesh-listen", "off", "--worker-threads", "1"]);
@@ -97,7 +108,12 @@ async fn start_broker(cluster: &Access, name: &str, replica: SocketAddr, directo
 
 /// Relays one connection at a time to the first replica, until `count` nodes have this name. It then closes
 /// the connection, so the response to that join is lost.
-async fn lose_join_response(relay: &TcpListener, cluster: &Access, name: &str, count: usize) -> Result<()> {
+async fn lose_join_response(
+    relay: &TcpListener,
+    cluster: &ClusterAccess,
+    name: &str,
+    count: usize,
+) -> Result<()> {
     let relaying = async {
         loop {
             let (mut from_node, mut to_node) = relay.accept().await?.0.into_split();
@@ -119,7 +135,7 @@ async fn lose_join_response(relay: &TcpListener, cluster: &Access, name: &str, c
             }
         }
     };
-    timeout(WITHIN, relaying).await.context("the node did not join")?
+    timeout(TIMEOUT, relaying).await.context("the node did not join")?
 }
 
 /// Relays every connection to `replica`, for the rest of the test.
@@ -135,7 +151,7 @@ fn relay_all(relay: TcpListener, replica: SocketAddr) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_joins_once_although_the_response_is_lost() -> Result<()> {
-    let (lab, directory) = (Lab::start(1, 0).await?, TempDir::new()?);
+    let (lab, directory) = (InProcessLab::start(1, 0).await?, TempDir::new()?);
     let relay = TcpListener::bind("127.0.0.1:0").await?;
     let mut broker = start_broker(&lab, "new", relay.local_addr()?, directory.path()).await?;
     lose_join_response(&relay, &lab, "new", 1).await?;
@@ -149,7 +165,7 @@ async fn a_broker_joins_once_although_the_response_is_lost() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_joins_once_although_the_response_is_lost() -> Result<()> {
-    let (lab, directory) = (Lab::start(1, 0).await?, TempDir::new()?);
+    let (lab, directory) = (InProcessLab::start(1, 0).await?, TempDir::new()?);
     let relay = TcpListener::bind("127.0.0.1:0").await?;
     let mut command = Command::new(binary("revoq-control")?);
     command.args(["--name", "new", "--listen", "127.0.0.1:0", "--data"]).arg(directory.path().join("data"));
@@ -166,8 +182,8 @@ async fn a_replica_joins_once_although_the_response_is_lost() -> Result<()> {
 }
 
 /// Returns a client without a certificate, and a request with a one-time token.
-async fn applicant(
-    cluster: &Access,
+async fn prepare_join(
+    cluster: &ClusterAccess,
     kind: NodeKind,
     key: &KeyPair,
 ) -> Result<(NodeClient<Channel>, v1::JoinRequest)> {
@@ -188,15 +204,15 @@ async fn applicant(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn offers_do_not_let_a_token_be_used_twice() -> Result<()> {
-    let (lab, key) = (Lab::start(1, 0).await?, KeyPair::generate()?);
-    let (mut client, request) = applicant(&lab, NodeKind::Replica, &key).await?;
+    let (lab, key) = (InProcessLab::start(1, 0).await?, KeyPair::generate()?);
+    let (mut client, request) = prepare_join(&lab, NodeKind::Replica, &key).await?;
     let prepared = client.join(v1::JoinRequest { prepare: true, ..request }).await?.into_inner();
     ensure!(
         prepared == v1::JoinResponse { offer: prepared.offer.clone(), ..Default::default() },
         "{prepared:?}"
     );
 
-    let (mut client, request) = applicant(&lab, NodeKind::Broker, &key).await?;
+    let (mut client, request) = prepare_join(&lab, NodeKind::Broker, &key).await?;
     let prepare = v1::JoinRequest { prepare: true, ..request.clone() };
     let first =
         v1::JoinRequest { offer: client.join(prepare.clone()).await?.into_inner().offer, ..request.clone() };
@@ -215,9 +231,9 @@ async fn offers_do_not_let_a_token_be_used_twice() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_key_of_a_node_can_prove_its_exit() -> Result<()> {
-    let lab = Lab::start(1, 0).await?;
+    let lab = InProcessLab::start(1, 0).await?;
     let join = async |key: &KeyPair| {
-        let (mut client, request) = applicant(&lab, NodeKind::Broker, key).await?;
+        let (mut client, request) = prepare_join(&lab, NodeKind::Broker, key).await?;
         anyhow::Ok(client.join(request).await?.into_inner())
     };
     let (old_key, new_key) = (KeyPair::generate()?, KeyPair::generate()?);
@@ -242,7 +258,7 @@ async fn only_the_key_of_a_node_can_prove_its_exit() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_fence_waits_for_a_crashed_broker_that_has_restarted() -> Result<()> {
     let directory = TempDir::new()?;
-    let fleet = Fleet::start(plan(3, 1, &directory)).await?;
+    let fleet = ProcessFleet::start(fleet_config(3, 1, &directory)).await?;
     let mut node = only_node(&fleet, "broker-1", 0).await?;
     for round in 0..rounds(2, 20) {
         fleet.broker_process(0).kill().await?;
@@ -281,7 +297,7 @@ async fn no_fence_waits_for_a_crashed_broker_that_has_restarted() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_successor_that_crashes_before_it_reports_is_reported_too() -> Result<()> {
-    let (lab, directory) = (Lab::start(1, 0).await?, TempDir::new()?);
+    let (lab, directory) = (InProcessLab::start(1, 0).await?, TempDir::new()?);
     let mut first = start_broker(&lab, "chain", lab.replica(0), directory.path()).await?;
     has_status(&lab, "chain", "fresh").await?;
     first.kill().await?;
@@ -300,13 +316,13 @@ async fn a_successor_that_crashes_before_it_reports_is_reported_too() -> Result<
 }
 
 async fn is_deleted(file: &Path) -> Result<()> {
-    until("the exit proof is deleted", WITHIN, || async { Ok((!file.exists()).then_some(())) }).await
+    until("the exit proof is deleted", TIMEOUT, || async { Ok((!file.exists()).then_some(())) }).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_or_partitioned_broker_is_waited_for_despite_nodes_of_the_same_name() -> Result<()> {
     let (directory, copy) = (TempDir::new()?, TempDir::new()?);
-    let fleet = Fleet::start(plan(1, 1, &directory)).await?;
+    let fleet = ProcessFleet::start(fleet_config(1, 1, &directory)).await?;
     let node = only_node(&fleet, "broker-1", 0).await?;
     let file = std::fs::read_dir(directory.path())?.next().context("no exit proof was written")??;
     for is_paused in [true, false] {
@@ -347,14 +363,14 @@ async fn a_paused_or_partitioned_broker_is_waited_for_despite_nodes_of_the_same_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_exit_proof_is_kept_until_the_control_plane_is_upgraded() -> Result<()> {
-    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
     let directory = TempDir::new()?;
-    let programs = vec![(Host::Replica(0), released.path("revoq-control"))];
-    let fleet = Fleet::start(Plan { programs, ..plan(1, 1, &directory) }).await?;
+    let binaries = vec![(Host::Replica(0), released.path("revoq-control"))];
+    let fleet = ProcessFleet::start(FleetConfig { binaries, ..fleet_config(1, 1, &directory) }).await?;
     let node = only_node(&fleet, "broker-1", 0).await?;
     fleet.broker_process(0).kill().await?;
     fleet.start_broker(0).await?;
-    fleet.broker_ready(0, WITHIN).await?;
+    fleet.broker_ready(0, TIMEOUT).await?;
     let revision = suspend(&fleet, "device").await?;
     expect_waiting(&fleet, revision, node).await?;
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use revoq_proto::v1::{FenceNode, FenceState, FenceUpdate, Transition};
-use revoq_tests::{Device, Fleet, Host};
+use revoq_tests::{Device, Host, ProcessFleet};
 
 /// The lease of the default cluster configuration in tests.
 pub(crate) const LEASE: Duration = Duration::from_secs(1);
@@ -14,29 +14,29 @@ pub(crate) const GRACE: Duration = Duration::from_secs(1);
 pub(crate) const SLACK: Duration = Duration::from_secs(1);
 
 /// Whether `REVOQ_LONG` selects the long versions of the tests.
-pub(crate) fn long() -> bool {
+pub(crate) fn is_long_run() -> bool {
     std::env::var_os("REVOQ_LONG").is_some()
 }
 
 /// Returns `many` in a long run, and `few` otherwise.
 pub(crate) fn rounds(few: usize, many: usize) -> usize {
-    if long() { many } else { few }
+    if is_long_run() { many } else { few }
 }
 
 /// The maximum time from a commit until its fence completes without a node's confirmation, according to the
 /// configuration reference.
-pub(crate) fn bound(lease: Duration, grace: Duration) -> Duration {
+pub(crate) fn fence_bound(lease: Duration, grace: Duration) -> Duration {
     lease.mul_f64(1.01) + Duration::from_millis(100) + grace.mul_f64(1.01)
 }
 
 /// A completed fence and its duration.
-pub(crate) struct Fenced {
+pub(crate) struct TimedFence {
     pub(crate) update: FenceUpdate,
     pub(crate) at: Instant,
     pub(crate) took: Duration,
 }
 
-impl Fenced {
+impl TimedFence {
     /// The fence state of broker `n`.
     pub(crate) fn node(&self, n: usize) -> Result<&FenceNode> {
         let name = Host::Broker(n).to_string();
@@ -53,20 +53,20 @@ impl Fenced {
 
 /// Changes the state of a device through replica `n`, and times the fence from the commit.
 pub(crate) async fn fence(
-    fleet: &Fleet,
+    fleet: &ProcessFleet,
     n: usize,
     transition: Transition,
     device: &Device,
-) -> Result<Fenced> {
+) -> Result<TimedFence> {
     let revision = fleet.transition(n, transition, device.selector(), false).await?.revision;
     let committed = Instant::now();
     let update = fleet.fence(n, revision).await?;
     let at = Instant::now();
-    Ok(Fenced { update, at, took: at - committed })
+    Ok(TimedFence { update, at, took: at - committed })
 }
 
 /// Formats the minimum, median and maximum of `times`.
-pub(crate) fn spread(times: &[Duration]) -> String {
+pub(crate) fn format_spread(times: &[Duration]) -> String {
     let mut sorted = times.to_vec();
     sorted.sort();
     match (sorted.first(), sorted.last()) {

@@ -7,36 +7,36 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use revoq_proto::v1::WatchRequest;
 use revoq_proto::v1::credentials_client::CredentialsClient;
-use revoq_tests::Fleet;
-use revoq_tests::process::Talker;
+use revoq_tests::ProcessFleet;
+use revoq_tests::process::OutputFollower;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Time limit for the last event to reach every watcher.
-const ENDS_WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The action of the event that stops the watchers. The workload itself never changes a setting.
-const LAST: &str = "setting.set";
+const LAST_ACTION: &str = "setting.set";
 
 /// Watchers that start at the same revision: one per replica, and `revoqctl watch`.
-pub(crate) struct Watchers {
+pub(crate) struct CredentialWatchers {
     after: u64,
-    running: JoinSet<Result<Seen>>,
-    command: Talker,
+    running: JoinSet<Result<WatchedRevisions>>,
+    command: OutputFollower,
 }
 
 /// The events that one watcher received.
-struct Seen {
+struct WatchedRevisions {
     who: String,
     revisions: Vec<u64>,
     streams: usize,
 }
 
-impl Watchers {
+impl CredentialWatchers {
     /// Starts the watchers after the current revision.
-    pub(crate) async fn start(fleet: &Fleet) -> Result<Watchers> {
+    pub(crate) async fn start(fleet: &ProcessFleet) -> Result<CredentialWatchers> {
         let after = fleet.status(fleet.leader().await?).await?.revision;
         let mut running = JoinSet::new();
         for first in 0..fleet.replicas() {
@@ -45,15 +45,15 @@ impl Watchers {
             running.spawn(watch(format!("the watcher at replica {}", first + 1), channels.into(), after));
         }
         let arguments = ["watch", "--output", "json", "--timeout", "30s", "--after", &after.to_string()];
-        let command = Talker::start(&mut fleet.revoqctl_command(&arguments)?)?;
-        Ok(Watchers { after, running, command })
+        let command = OutputFollower::start(&mut fleet.revoqctl_command(&arguments)?)?;
+        Ok(CredentialWatchers { after, running, command })
     }
 
     /// Waits until every watcher has received revision `last`, and checks that each received the stored
     /// revisions exactly once and in order.
     ///
     /// Returns the number of events and the total number of broken streams.
-    pub(crate) async fn finish(mut self, fleet: &Fleet, last: u64) -> Result<(usize, usize)> {
+    pub(crate) async fn finish(mut self, fleet: &ProcessFleet, last: u64) -> Result<(usize, usize)> {
         let expected = stored(fleet, self.after, last).await?;
         let mut broken = 0;
         let mut all = Vec::new();
@@ -63,11 +63,11 @@ impl Watchers {
             }
             Ok::<_, anyhow::Error>(())
         };
-        timeout(ENDS_WITHIN, ended).await.context("a watcher did not see the last event")??;
-        self.command.hear(&format!("\"revision\":{last},"), ENDS_WITHIN).await?;
-        let shown = self.command.heard().iter().map(|line| revision_of(line)).collect::<Result<_>>()?;
-        all.push(Seen { who: "revoqctl watch".to_owned(), revisions: shown, streams: 1 });
-        for Seen { who, revisions, streams } in all {
+        timeout(TIMEOUT, ended).await.context("a watcher did not see the last event")??;
+        self.command.wait_for_line(&format!("\"revision\":{last},"), TIMEOUT).await?;
+        let shown = self.command.lines_read().iter().map(|line| revision_of(line)).collect::<Result<_>>()?;
+        all.push(WatchedRevisions { who: "revoqctl watch".to_owned(), revisions: shown, streams: 1 });
+        for WatchedRevisions { who, revisions, streams } in all {
             let same = revisions == expected;
             ensure!(same, "{who} received\n{revisions:?}\ninstead of\n{expected:?}");
             broken += streams - 1;
@@ -82,8 +82,8 @@ fn revision_of(line: &str) -> Result<u64> {
 }
 
 /// Watches the replicas in turn, moving on when a stream breaks, until the last event.
-async fn watch(who: String, channels: Arc<[Channel]>, after: u64) -> Result<Seen> {
-    let mut seen = Seen { who, revisions: Vec::new(), streams: 0 };
+async fn watch(who: String, channels: Arc<[Channel]>, after: u64) -> Result<WatchedRevisions> {
+    let mut seen = WatchedRevisions { who, revisions: Vec::new(), streams: 0 };
     for channel in channels.iter().cycle() {
         let revision = seen.revisions.last().copied().unwrap_or(after);
         let opened = CredentialsClient::new(channel.clone()).watch(WatchRequest { revision }).await;
@@ -92,7 +92,7 @@ async fn watch(who: String, channels: Arc<[Channel]>, after: u64) -> Result<Seen
             seen.streams += 1;
             while let Ok(Some(event)) = events.message().await {
                 seen.revisions.push(event.revision);
-                if event.action == LAST {
+                if event.action == LAST_ACTION {
                     return Ok(seen);
                 }
             }
@@ -103,7 +103,7 @@ async fn watch(who: String, channels: Arc<[Channel]>, after: u64) -> Result<Seen
 }
 
 /// Returns the stored revisions, which must be the same on every replica.
-async fn stored(fleet: &Fleet, after: u64, last: u64) -> Result<Vec<u64>> {
+async fn stored(fleet: &ProcessFleet, after: u64, last: u64) -> Result<Vec<u64>> {
     let mut lists = Vec::new();
     for n in 0..fleet.replicas() {
         let mut client = CredentialsClient::new(fleet.channel(n)?);
@@ -115,7 +115,7 @@ async fn stored(fleet: &Fleet, after: u64, last: u64) -> Result<Vec<u64>> {
             }
             Ok::<_, anyhow::Error>(())
         };
-        timeout(ENDS_WITHIN, read).await.context("the last event is not stored")??;
+        timeout(TIMEOUT, read).await.context("the last event is not stored")??;
         lists.push(revisions);
     }
     ensure!(lists.iter().all(|list| *list == lists[0]), "the replicas' events differ: {lists:?}");

@@ -8,48 +8,48 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use revoq_mqtt::{Connect, Packet, PacketId, Publish, Version};
-use revoq_tests::process::Done;
-use revoq_tests::{Access, Client, Device, Fleet, Plan, fleet, mqtt, until};
+use revoq_tests::process::ProcessOutput;
+use revoq_tests::{Client, ClusterAccess, Device, FleetConfig, ProcessFleet, fleet, mqtt, until};
 use tempfile::TempDir;
 
 /// How long the replicas may take to start and form a cluster.
-const RESTORES_WITHIN: Duration = Duration::from_secs(120);
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// One replica with a secret, and one broker node.
-fn single() -> Plan {
+fn single_replica_plan() -> FleetConfig {
     let replica_environment = vec![("REVOQ_CONTROL_SECRET", fleet::SECRET)];
-    Plan { replicas: 1, brokers: 1, replica_environment, ..Plan::default() }
+    FleetConfig { replicas: 1, brokers: 1, replica_environment, ..FleetConfig::default() }
 }
 
 /// Runs `revoqctl` with the words of `line`.
-pub(crate) async fn run(cluster: &Access, line: &str) -> Result<Done> {
+pub(crate) async fn run(cluster: &ClusterAccess, line: &str) -> Result<ProcessOutput> {
     cluster.revoqctl(&line.split(' ').collect::<Vec<_>>()).await
 }
 
 /// Like [`run`], but the command must succeed.
-pub(crate) async fn succeed(cluster: &Access, line: &str) -> Result<Done> {
+pub(crate) async fn succeed(cluster: &ClusterAccess, line: &str) -> Result<ProcessOutput> {
     let done = run(cluster, line).await?;
     ensure!(done.code == 0, "revoqctl {line}: {done:?}");
     Ok(done)
 }
 
-fn persistent(device: &Device) -> Result<Connect> {
+fn persistent_connect(device: &Device) -> Result<Connect> {
     let mut connect = Connect::new(Version::V5, device.name.parse()?);
     (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(24 * 3600));
     Ok(connect)
 }
 
 /// Connects with a persistent session, retrying while the broker node rejects the client.
-pub(crate) async fn resume(cluster: &Access, device: &Device) -> Result<Client> {
-    until(&format!("{} is accepted", device.name), RESTORES_WITHIN, || async {
+pub(crate) async fn resume(cluster: &ClusterAccess, device: &Device) -> Result<Client> {
+    until(&format!("{} is accepted", device.name), RESTORE_TIMEOUT, || async {
         let tls = cluster.tls(Some(&device.leaf))?;
-        Ok(Client::connect_with(cluster.broker(0), tls, persistent(device)?).await?.ok())
+        Ok(Client::connect_with(cluster.broker(0), tls, persistent_connect(device)?).await?.ok())
     })
     .await
 }
 
 /// Creates a persistent session with one subscription, and leaves it offline.
-pub(crate) async fn subscribe_offline(cluster: &Access, name: &str, filter: &str) -> Result<Device> {
+pub(crate) async fn subscribe_offline(cluster: &ClusterAccess, name: &str, filter: &str) -> Result<Device> {
     let device = cluster.issue(name).await?;
     resume(cluster, &device).await?.subscribe(filter).await?;
     Ok(device)
@@ -76,9 +76,9 @@ pub(crate) async fn expect_message(client: &mut Client, payload: &str) -> Result
 }
 
 /// Runs a scheduled backup as a `CronJob` does, with the replicas' secret.
-async fn back_up(fleet: &Fleet, folder: &str, options: &[&str]) -> Result<()> {
+async fn back_up(fleet: &ProcessFleet, directory: &str, options: &[&str]) -> Result<()> {
     let endpoint = fleet.replica(1).to_string();
-    let arguments = ["--endpoint", &endpoint, "cluster", "backup", "--keep", "1", "--every", "1h", folder];
+    let arguments = ["--endpoint", &endpoint, "cluster", "backup", "--keep", "1", "--every", "1h", directory];
     let mut command = fleet.revoqctl_command(&arguments)?;
     command.args(options).env("REVOQ_CONTEXT", "/nowhere").env("REVOQ_CONTROL_SECRET", fleet::SECRET);
     let output = command.output().await?;
@@ -86,12 +86,12 @@ async fn back_up(fleet: &Fleet, folder: &str, options: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn backups(folder: &Path) -> Result<Vec<PathBuf>> {
-    let paths = std::fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+fn backups(directory: &Path) -> Result<Vec<PathBuf>> {
+    let paths = std::fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
     Ok(paths.into_iter().filter(|path| path.extension().is_some_and(|end| end == "backup")).collect())
 }
 
-async fn lose_everything(fleet: &Fleet) -> Result<()> {
+async fn destroy_all_replicas(fleet: &ProcessFleet) -> Result<()> {
     for n in 0..fleet.replicas() {
         fleet.replica_process(n).kill().await?;
         std::fs::remove_dir_all(fleet.data(n))?;
@@ -101,13 +101,13 @@ async fn lose_everything(fleet: &Fleet) -> Result<()> {
 
 /// Starts every replica with `backup` and waits until the first responds. Returns the `revoqctl` option that
 /// selects that replica's data directory as the context.
-async fn restore(fleet: &Fleet, backup: &Path) -> Result<String> {
+async fn restore(fleet: &ProcessFleet, backup: &Path) -> Result<String> {
     let backup = backup.to_str().context("a path in UTF-8")?;
     for n in 0..fleet.replicas() {
         fleet.start_replica_with(n, &[("REVOQ_CONTROL_RESTORE", backup)]).await?;
     }
     let context = format!("--context {}", fleet.data(0).display());
-    let limit = if is_long() { Duration::from_secs(3600) } else { RESTORES_WITHIN };
+    let limit = if is_long() { Duration::from_secs(3600) } else { RESTORE_TIMEOUT };
     until("the restored replica responds", limit, || async {
         let is_complete = fleet.data(0).join("node.toml").exists();
         Ok((is_complete && run(fleet, &format!("{context} audit list")).await?.code == 0).then_some(()))
@@ -120,16 +120,18 @@ fn is_long() -> bool {
     std::env::var_os("REVOQ_LONG").is_some()
 }
 
-async fn gets_in(fleet: &Fleet, device: &Device) -> bool {
+async fn is_accepted(fleet: &ProcessFleet, device: &Device) -> bool {
     fleet.connect(0, device, &device.name).await.is_ok()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_cluster_rejects_revoked_devices() -> Result<()> {
-    let fleet = Fleet::start(Plan { is_told: true, brokers: 1, ..Plan::default() }).await?;
-    let (kept, revoked) = (fleet.issue("kept").await?, fleet.issue("revoked").await?);
-    let folder = TempDir::new()?;
-    let path = folder.path().to_str().context("a path in UTF-8")?;
+    let fleet =
+        ProcessFleet::start(FleetConfig { has_static_peers: true, brokers: 1, ..FleetConfig::default() })
+            .await?;
+    let (valid, revoked) = (fleet.issue("kept").await?, fleet.issue("revoked").await?);
+    let directory = TempDir::new()?;
+    let path = directory.path().to_str().context("a path in UTF-8")?;
     back_up(&fleet, path, &[]).await?;
 
     let (new, new_and_revoked) = (fleet.issue("new").await?, fleet.issue("new and revoked").await?);
@@ -137,35 +139,35 @@ async fn a_restored_cluster_rejects_revoked_devices() -> Result<()> {
         fleet.revoqctl_ok(&["device", "revoke", device, "--yes"]).await?;
     }
     back_up(&fleet, path, &[]).await?;
-    let made = backups(folder.path())?;
+    let made = backups(directory.path())?;
     ensure!(made.len() == 1, "expected one backup within the hour: {made:?}");
 
-    lose_everything(&fleet).await?;
+    destroy_all_replicas(&fleet).await?;
     restore(&fleet, &made[0]).await?;
     let context = fleet.data(0).display().to_string();
-    until("three replicas vote", RESTORES_WITHIN, || async {
+    until("three replicas vote", RESTORE_TIMEOUT, || async {
         let nodes = fleet.status(0).await.map(|status| status.nodes).unwrap_or_default();
         Ok((nodes.iter().filter(|node| node.status == "follower").count() == 2).then_some(()))
     })
     .await?;
     let status = fleet.revoqctl_ok(&["--context", &context, "cluster", "status"]).await?;
     ensure!(status.contains("revoqctl audit replay"), "the status lacks the next step: {status}");
-    ensure!(!fleet.replica_ready(0).await && !gets_in(&fleet, &kept).await, "the cluster opened early");
+    ensure!(!fleet.replica_ready(0).await && !is_accepted(&fleet, &valid).await, "the cluster opened early");
     let early = fleet.revoqctl(&["device", "create", "early"]).await?;
     ensure!(early.code != 0, "administrators must be rejected until the audit log is replayed");
 
     let done = fleet.revoqctl_ok(&["--context", &context, "audit", "replay", path, "--finish"]).await?;
     ensure!(done.contains("devices can connect"), "{done}");
     fleet.wait_ready().await?;
-    for device in [&kept, &new] {
+    for device in [&valid, &new] {
         resume(&fleet, device).await?;
     }
     for device in [&revoked, &new_and_revoked] {
-        ensure!(!gets_in(&fleet, device).await, "{} is accepted", device.name);
+        ensure!(!is_accepted(&fleet, device).await, "{} is accepted", device.name);
     }
     // A certificate that was issued after the backup can be cut like any other.
     fleet.revoqctl_ok(&["device", "suspend", "new", "--wait"]).await?;
-    ensure!(!gets_in(&fleet, &new).await, "a suspended device is accepted");
-    fleet.agreed(RESTORES_WITHIN).await?;
+    ensure!(!is_accepted(&fleet, &new).await, "a suspended device is accepted");
+    fleet.wait_for_agreement(RESTORE_TIMEOUT).await?;
     Ok(())
 }

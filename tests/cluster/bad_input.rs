@@ -10,7 +10,7 @@ use revoq_proto::v1::passwords_client::PasswordsClient;
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::tokens_client::TokensClient;
 use revoq_proto::v1::{self, Transition};
-use revoq_tests::Lab;
+use revoq_tests::InProcessLab;
 use revoq_tests::access::TENANT;
 use revoq_tests::process::run_with;
 use revoq_tests::scram::{set_password, verifier};
@@ -18,9 +18,9 @@ use tokio::process::Command;
 use tonic::{Code, Status};
 
 /// Checks that `result` is an error with `code` whose message contains all of `names`.
-fn refusal<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, names: &[&str]) -> Result<()> {
+fn expect_error<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, names: &[&str]) -> Result<()> {
     let status = match result {
-        Ok(answer) => anyhow::bail!("expected {code:?} {names:?}, got {answer:?}"),
+        Ok(response) => anyhow::bail!("expected {code:?} {names:?}, got {response:?}"),
         Err(status) => status,
     };
     ensure!(status.code() == code, "expected {code:?} {names:?}, got {status:?}");
@@ -30,21 +30,21 @@ fn refusal<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, names: &[&
     Ok(())
 }
 
-async fn revision(lab: &Lab) -> Result<(u64, u64)> {
+async fn object_counts(lab: &InProcessLab) -> Result<(u64, u64)> {
     let mut client = v1::cluster_client::ClusterClient::new(lab.channel(0)?);
     let status = client.status(v1::ClusterStatusRequest {}).await?.into_inner();
     Ok((status.devices, status.certificates))
 }
 
-async fn csr_by_openssl(lab: &Lab, arguments: &[&str]) -> Result<Vec<u8>> {
+async fn openssl_csr(lab: &InProcessLab, arguments: &[&str]) -> Result<Vec<u8>> {
     let mut command = Command::new("openssl");
     command.args(["req", "-new", "-nodes", "-subj", "/CN=x", "-keyout", "x.key", "-out", "x.csr"]);
-    let done = run_with(command.args(arguments).current_dir(lab.folder())).await?;
+    let done = run_with(command.args(arguments).current_dir(lab.directory())).await?;
     ensure!(done.code == 0, "{done:?}");
-    Ok(std::fs::read(lab.folder().join("x.csr"))?)
+    Ok(std::fs::read(lab.directory().join("x.csr"))?)
 }
 
-fn sign(csr: Vec<u8>) -> v1::SignCertificateRequest {
+fn sign_request(csr: Vec<u8>) -> v1::SignCertificateRequest {
     v1::SignCertificateRequest {
         tenant: TENANT.into(),
         device: "x".into(),
@@ -55,83 +55,96 @@ fn sign(csr: Vec<u8>) -> v1::SignCertificateRequest {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_certificates_and_signing_requests_are_rejected() -> Result<()> {
-    let lab = Lab::start(1, 0).await?;
+    let lab = InProcessLab::start(1, 0).await?;
     let known = lab.issue("known").await?;
     let der = known.leaf.chain[0].as_ref().to_vec();
-    let before = revision(&lab).await?;
+    let before = object_counts(&lab).await?;
 
-    refusal(lab.register("x", b"").await, Code::InvalidArgument, &["certificate"])?;
+    expect_error(lab.register("x", b"").await, Code::InvalidArgument, &["certificate"])?;
     let garbage = b"-----BEGIN CERTIFICATE-----\nnonsense!\n-----END CERTIFICATE-----\n";
-    refusal(lab.register("x", garbage).await, Code::InvalidArgument, &["certificate"])?;
-    refusal(lab.register("x", &[0x30, 0x03, 0x02, 0x01]).await, Code::InvalidArgument, &["certificate"])?;
+    expect_error(lab.register("x", garbage).await, Code::InvalidArgument, &["certificate"])?;
+    expect_error(
+        lab.register("x", &[0x30, 0x03, 0x02, 0x01]).await,
+        Code::InvalidArgument,
+        &["certificate"],
+    )?;
     let trailing: Vec<u8> = der.iter().copied().chain([0, 0]).collect();
-    refusal(lab.register("x", &trailing).await, Code::InvalidArgument, &["certificate", "trailing"])?;
-    refusal(lab.register("x", &der).await, Code::AlreadyExists, &["known"])?;
-    refusal(lab.register("no/slash", &der).await, Code::InvalidArgument, &["device", "no/slash"])?;
+    expect_error(lab.register("x", &trailing).await, Code::InvalidArgument, &["certificate", "trailing"])?;
+    expect_error(lab.register("x", &der).await, Code::AlreadyExists, &["known"])?;
+    expect_error(lab.register("no/slash", &der).await, Code::InvalidArgument, &["device", "no/slash"])?;
 
     let mut client = CertificatesClient::new(lab.channel(0)?);
-    refusal(client.sign(sign(b"nonsense".to_vec())).await, Code::InvalidArgument, &["csr"])?;
-    let weak = csr_by_openssl(&lab, &["-newkey", "rsa:1024"]).await?;
-    refusal(client.sign(sign(weak)).await, Code::InvalidArgument, &["csr", "1024", "2048"])?;
+    expect_error(client.sign(sign_request(b"nonsense".to_vec())).await, Code::InvalidArgument, &["csr"])?;
+    let weak = openssl_csr(&lab, &["-newkey", "rsa:1024"]).await?;
+    expect_error(client.sign(sign_request(weak)).await, Code::InvalidArgument, &["csr", "1024", "2048"])?;
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let good = CertificateParams::default().serialize_request(&key)?.der().to_vec();
     let mut forged = good.clone();
     *forged.last_mut().context("a request is not empty")? ^= 1;
-    refusal(client.sign(sign(forged)).await, Code::InvalidArgument, &["csr", "signature"])?;
+    expect_error(client.sign(sign_request(forged)).await, Code::InvalidArgument, &["csr", "signature"])?;
     let trailing: Vec<u8> = good.iter().copied().chain([0]).collect();
-    refusal(client.sign(sign(trailing)).await, Code::InvalidArgument, &["csr"])?;
-    let unknown = v1::SignCertificateRequest { authority: "nobody".into(), ..sign(good) };
-    refusal(client.sign(unknown).await, Code::NotFound, &["nobody"])?;
+    expect_error(client.sign(sign_request(trailing)).await, Code::InvalidArgument, &["csr"])?;
+    let unknown = v1::SignCertificateRequest { authority: "nobody".into(), ..sign_request(good) };
+    expect_error(client.sign(unknown).await, Code::NotFound, &["nobody"])?;
 
-    ensure!(revision(&lab).await? == before, "a rejected certificate changed the state");
+    ensure!(object_counts(&lab).await? == before, "a rejected certificate changed the state");
     lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_names_ids_and_sizes_are_rejected() -> Result<()> {
-    let lab = Lab::start(1, 0).await?;
+    let lab = InProcessLab::start(1, 0).await?;
     let mut devices = DevicesClient::new(lab.channel(0)?);
     let device =
         |name: &str| v1::CreateDeviceRequest { tenant: TENANT.into(), name: name.into(), labels: vec![] };
     let long = "x".repeat(129);
-    refusal(devices.create(device(&long)).await, Code::InvalidArgument, &["device", "128"])?;
-    refusal(devices.create(device("")).await, Code::InvalidArgument, &["device"])?;
+    expect_error(devices.create(device(&long)).await, Code::InvalidArgument, &["device", "128"])?;
+    expect_error(devices.create(device("")).await, Code::InvalidArgument, &["device"])?;
     devices.create(device("twice")).await?;
-    refusal(devices.create(device("twice")).await, Code::AlreadyExists, &["twice"])?;
+    expect_error(devices.create(device("twice")).await, Code::AlreadyExists, &["twice"])?;
     let nowhere = v1::CreateDeviceRequest { tenant: "nowhere".into(), name: "x".into(), labels: vec![] };
-    refusal(devices.create(nowhere).await, Code::NotFound, &["nowhere"])?;
+    expect_error(devices.create(nowhere).await, Code::NotFound, &["nowhere"])?;
     let labels = vec![v1::Label { key: "k".repeat(64), value: String::new() }];
     let labelled = v1::CreateDeviceRequest { tenant: TENANT.into(), name: "x".into(), labels };
-    refusal(devices.create(labelled).await, Code::InvalidArgument, &["label", "63"])?;
+    expect_error(devices.create(labelled).await, Code::InvalidArgument, &["label", "63"])?;
 
     let unknown = "0".repeat(32);
     let by_id = Selector::CertificateId(unknown.clone());
-    refusal(lab.transition(0, Transition::Suspend, by_id, false).await, Code::NotFound, &[&unknown])?;
+    expect_error(lab.transition(0, Transition::Suspend, by_id, false).await, Code::NotFound, &[&unknown])?;
     let odd = Selector::CertificateId("xyz".into());
-    refusal(lab.transition(0, Transition::Suspend, odd, false).await, Code::InvalidArgument, &["xyz", "32"])?;
+    expect_error(
+        lab.transition(0, Transition::Suspend, odd, false).await,
+        Code::InvalidArgument,
+        &["xyz", "32"],
+    )?;
     let short = Selector::Fingerprint(vec![1, 2, 3].into());
-    refusal(
+    expect_error(
         lab.transition(0, Transition::Suspend, short, false).await,
         Code::InvalidArgument,
         &["fingerprint"],
     )?;
 
     let huge = lab.register("x", &vec![0; 5 * 1024 * 1024]).await;
-    refusal(huge, Code::OutOfRange, &["4194304"])?;
+    expect_error(huge, Code::OutOfRange, &["4194304"])?;
 
     let mut settings = v1::settings_client::SettingsClient::new(lab.channel(0)?);
     let set =
         |key: &str, value: &str| v1::SetSettingRequest { key: key.into(), value: value.into(), before: None };
-    refusal(settings.set(set("no_such", "1")).await, Code::InvalidArgument, &["no_such"])?;
+    expect_error(settings.set(set("no_such", "1")).await, Code::InvalidArgument, &["no_such"])?;
     let refused = settings.set(set("client_certificate", "maybe")).await;
-    refusal(refused, Code::InvalidArgument, &["client_certificate", "maybe", "required"])?;
+    expect_error(refused, Code::InvalidArgument, &["client_certificate", "maybe", "required"])?;
     lab.cluster.shutdown().await;
     Ok(())
 }
 
 /// Issues an administrator's certificate, and returns the chain and key as PEM.
-async fn administrator(lab: &Lab, name: &str, role: v1::Role, ttl_ms: u64) -> Result<(String, String)> {
+async fn administrator(
+    lab: &InProcessLab,
+    name: &str,
+    role: v1::Role,
+    ttl_ms: u64,
+) -> Result<(String, String)> {
     let request =
         v1::IssueAdministratorRequest { name: name.into(), role: role.into(), ttl_ms, ..Default::default() };
     let issued = AdministratorsClient::new(lab.channel(0)?).issue(request).await?.into_inner();
@@ -139,7 +152,7 @@ async fn administrator(lab: &Lab, name: &str, role: v1::Role, ttl_ms: u64) -> Re
     Ok((chain, revoq_proto::pem::encode(revoq_proto::pem::PRIVATE_KEY, &issued.private_key)))
 }
 
-async fn audited(lab: &Lab, actor: &str) -> Result<Vec<v1::AuditEntry>> {
+async fn audit_entries(lab: &InProcessLab, actor: &str) -> Result<Vec<v1::AuditEntry>> {
     let mut client = v1::audit_client::AuditClient::new(lab.channel(0)?);
     let entries = client
         .list(v1::ListAuditRequest { page_size: 1_000, ..Default::default() })
@@ -151,7 +164,7 @@ async fn audited(lab: &Lab, actor: &str) -> Result<Vec<v1::AuditEntry>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_without_the_required_role_are_rejected() -> Result<()> {
-    let lab = Lab::start(1, 0).await?;
+    let lab = InProcessLab::start(1, 0).await?;
     let device = lab.issue("device").await?;
     let by_id = v1::Selector { selector: Some(Selector::CertificateId(device.certificate.id.clone())) };
     let suspend = || v1::TransitionRequest {
@@ -162,7 +175,7 @@ async fn calls_without_the_required_role_are_rejected() -> Result<()> {
     let (certificate, key) = administrator(&lab, "olga", v1::Role::Auditor, 3_600_000).await?;
     let auditor = lab.channel_as(0, &certificate, &key)?;
     let mut credentials = v1::credentials_client::CredentialsClient::new(auditor.clone());
-    refusal(
+    expect_error(
         credentials.transition(suspend()).await,
         Code::PermissionDenied,
         &["olga", "auditor", "operator"],
@@ -173,10 +186,10 @@ async fn calls_without_the_required_role_are_rejected() -> Result<()> {
     let operator = lab.channel_as(0, &certificate, &key)?;
     let mut settings = v1::settings_client::SettingsClient::new(operator.clone());
     let set = v1::SetSettingRequest { key: "lease".into(), value: "6s".into(), before: None };
-    refusal(settings.set(set).await, Code::PermissionDenied, &["otto", "operator", "administrator"])?;
+    expect_error(settings.set(set).await, Code::PermissionDenied, &["otto", "operator", "administrator"])?;
     v1::credentials_client::CredentialsClient::new(operator.clone()).transition(suspend()).await?;
 
-    let entries = audited(&lab, "olga").await?;
+    let entries = audit_entries(&lab, "olga").await?;
     ensure!(
         entries.iter().any(|entry| entry.outcome != "ok"),
         "the refusal is not in the audit log: {entries:#?}"
@@ -186,11 +199,11 @@ async fn calls_without_the_required_role_are_rejected() -> Result<()> {
     let mut administrators = AdministratorsClient::new(lab.channel(0)?);
     administrators.remove(v1::RemoveAdministratorRequest { name: "otto".into() }).await?;
     let mut credentials = v1::credentials_client::CredentialsClient::new(operator);
-    refusal(credentials.transition(suspend()).await, Code::Unauthenticated, &["otto"])?;
+    expect_error(credentials.transition(suspend()).await, Code::Unauthenticated, &["otto"])?;
 
     // A device certificate is not signed by the cluster authority.
-    let folder = lab.write_pem(&device)?;
-    let (chain, key) = (folder.join("chain.pem"), folder.join("key.pem"));
+    let directory = lab.write_pem(&device)?;
+    let (chain, key) = (directory.join("chain.pem"), directory.join("key.pem"));
     let stranger = lab.channel_as(0, &std::fs::read_to_string(chain)?, &std::fs::read_to_string(key)?)?;
     let result = CertificatesClient::new(stranger).show(by_id).await;
     ensure!(result.is_err(), "a device certificate was accepted as an administrator's");
@@ -200,7 +213,7 @@ async fn calls_without_the_required_role_are_rejected() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_expired_administrator_gets_an_explanatory_error() -> Result<()> {
-    let lab = Lab::start(1, 0).await?;
+    let lab = InProcessLab::start(1, 0).await?;
     let (certificate, key) = administrator(&lab, "short", v1::Role::Auditor, 2_000).await?;
     let channel = lab.channel_as(0, &certificate, &key)?;
     let expired = revoq_tests::until("the expiry", std::time::Duration::from_secs(20), || async {
@@ -209,21 +222,21 @@ async fn an_expired_administrator_gets_an_explanatory_error() -> Result<()> {
         Ok(result.err())
     })
     .await?;
-    refusal(Err::<(), _>(expired), Code::Unauthenticated, &["short", "expired", "administrator issue"])?;
+    expect_error(Err::<(), _>(expired), Code::Unauthenticated, &["short", "expired", "administrator issue"])?;
     // A new connection gets the same error instead of a failed handshake.
     let fresh = lab.channel_as(0, &certificate, &key)?;
     let result = v1::settings_client::SettingsClient::new(fresh).list(v1::ListSettingsRequest {}).await;
-    refusal(result, Code::Unauthenticated, &["short", "expired"])?;
+    expect_error(result, Code::Unauthenticated, &["short", "expired"])?;
     lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_tokens_and_passwords_are_rejected() -> Result<()> {
-    let lab = Lab::start(1, 0).await?;
+    let lab = InProcessLab::start(1, 0).await?;
     set_password(&lab, "kiosk-4", "kiosk", "pencil").await?;
     lab.create_token("meter", "known-token").await?;
-    let before = revision(&lab).await?;
+    let before = object_counts(&lab).await?;
     let mut tokens = TokensClient::new(lab.channel(0)?);
     let token = |device: &str, text: &str| v1::CreateTokenRequest {
         tenant: TENANT.into(),
@@ -234,16 +247,20 @@ async fn invalid_tokens_and_passwords_are_rejected() -> Result<()> {
     for text in ["short", "has space", "has/slash", "has+plus", "zähler-7", &"x".repeat(129)] {
         let refused = tokens.create(token("other", text)).await;
         let message = refused.as_ref().err().map(|status| status.message().to_owned()).unwrap_or_default();
-        refusal(refused, Code::InvalidArgument, &["text", "6 to 128"])?;
+        expect_error(refused, Code::InvalidArgument, &["text", "6 to 128"])?;
         ensure!(!message.contains(text), "the error reveals the token: {message}");
     }
-    refusal(tokens.create(token("other", "kiosk-4")).await, Code::InvalidArgument, &["token", "username"])?;
-    refusal(tokens.create(token("other", "known-token")).await, Code::AlreadyExists, &["meter"])?;
-    refusal(tokens.create(token("no/slash", "")).await, Code::InvalidArgument, &["device", "no/slash"])?;
+    expect_error(
+        tokens.create(token("other", "kiosk-4")).await,
+        Code::InvalidArgument,
+        &["token", "username"],
+    )?;
+    expect_error(tokens.create(token("other", "known-token")).await, Code::AlreadyExists, &["meter"])?;
+    expect_error(tokens.create(token("no/slash", "")).await, Code::InvalidArgument, &["device", "no/slash"])?;
     let past = v1::CreateTokenRequest { not_after_ms: 1, ..token("other", "") };
-    refusal(tokens.create(past).await, Code::InvalidArgument, &["end of the token", "has passed"])?;
+    expect_error(tokens.create(past).await, Code::InvalidArgument, &["end of the token", "has passed"])?;
     let unknown = v1::ShowTokenRequest { id: "0".repeat(32) };
-    refusal(tokens.show(unknown).await, Code::NotFound, &[&"0".repeat(32)])?;
+    expect_error(tokens.show(unknown).await, Code::NotFound, &[&"0".repeat(32)])?;
 
     let mut passwords = PasswordsClient::new(lab.channel(0)?);
     let password = |username: &str, verifier| v1::SetPasswordRequest {
@@ -253,20 +270,20 @@ async fn invalid_tokens_and_passwords_are_rejected() -> Result<()> {
         verifier,
         client_id: String::new(),
     };
-    let sound = verifier("pencil")?;
-    let weak = v1::Verifier { iterations: 1, ..sound.clone() };
-    refusal(
+    let valid = verifier("pencil")?;
+    let weak = v1::Verifier { iterations: 1, ..valid.clone() };
+    expect_error(
         passwords.set(password("other", Some(weak))).await,
         Code::InvalidArgument,
         &["verifier", "4096"],
     )?;
-    refusal(passwords.set(password("other", None)).await, Code::InvalidArgument, &["verifier"])?;
-    let same = passwords.set(password("known-token", Some(sound))).await.map(drop);
-    refusal(same.clone(), Code::InvalidArgument, &["username", "the token of a device"])?;
+    expect_error(passwords.set(password("other", None)).await, Code::InvalidArgument, &["verifier"])?;
+    let same = passwords.set(password("known-token", Some(valid))).await.map(drop);
+    expect_error(same.clone(), Code::InvalidArgument, &["username", "the token of a device"])?;
     ensure!(!format!("{same:?}").contains("known-token"), "the error reveals the token: {same:?}");
-    let audit = format!("{:?}", audited(&lab, "").await?);
+    let audit = format!("{:?}", audit_entries(&lab, "").await?);
     ensure!(audit.contains("kiosk-4") && !audit.contains("known-token"), "audit has a token: {audit}");
-    ensure!(revision(&lab).await? == before, "a rejected credential changed the state");
+    ensure!(object_counts(&lab).await? == before, "a rejected credential changed the state");
     lab.cluster.shutdown().await;
     Ok(())
 }

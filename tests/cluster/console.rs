@@ -6,51 +6,57 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
 use revoq_tests::process::{node, run_with};
-use revoq_tests::{Lab, wait};
+use revoq_tests::{InProcessLab, wait};
 use serde_json::Value;
 use tokio::process::{Child, Command};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/console.js");
 
 /// Signs in with a new link, runs `scenario` in the browser, and returns its observations.
-async fn browse(lab: &Lab, what: &str, arguments: &[&str]) -> Result<Value> {
+async fn browse(lab: &InProcessLab, scenario: &str, arguments: &[&str]) -> Result<Value> {
     let link = lab.revoqctl_ok(&["console"]).await?;
-    browse_by(link.trim(), what, arguments).await
+    browse_with_link(link.trim(), scenario, arguments).await
 }
 
-async fn browse_by(link: &str, what: &str, arguments: &[&str]) -> Result<Value> {
+async fn browse_with_link(link: &str, scenario: &str, arguments: &[&str]) -> Result<Value> {
     let mut command = node()?;
-    command.args([SCRIPT, what, link]).args(arguments);
+    command.args([SCRIPT, scenario, link]).args(arguments);
     let done = run_with(&mut command).await?;
-    ensure!(done.code == 0, "{what}: {}", done.err);
+    ensure!(done.code == 0, "{scenario}: {}", done.err);
     let seen: Value = serde_json::from_str(&done.out)?;
-    ensure!(seen["complaints"] == Value::Array(Vec::new()), "{what}: {}", seen["complaints"]);
+    ensure!(seen["complaints"] == Value::Array(Vec::new()), "{scenario}: {}", seen["complaints"]);
     Ok(seen)
 }
 
 /// Issues a certificate with `revoqctl`, and writes the device's files and the cluster's root certificate.
-async fn issue(lab: &Lab, device: &str) -> Result<()> {
+async fn issue(lab: &InProcessLab, device: &str) -> Result<()> {
     lab.revoqctl_ok(&["certificate", "issue", device, "--out", device]).await?;
     let root = lab.revoqctl_ok(&["cluster", "root"]).await?;
-    Ok(std::fs::write(lab.folder().join("cluster.pem"), root)?)
+    Ok(std::fs::write(lab.directory().join("cluster.pem"), root)?)
 }
 
 /// The command line of a mosquitto client that connects to a broker node with `files` in `directory`.
-fn client(lab: &Lab, broker: usize, program: &str, folder: &Path, files: [&str; 3]) -> Result<Vec<String>> {
+fn client(
+    lab: &InProcessLab,
+    broker: usize,
+    program: &str,
+    directory: &Path,
+    files: [&str; 3],
+) -> Result<Vec<String>> {
     let port = lab.address(broker, ListenerKind::Tls)?.port().to_string();
-    let [root, certificate, key] = files.map(|file| folder.join(file).display().to_string());
+    let [root, certificate, key] = files.map(|file| directory.join(file).display().to_string());
     let arguments =
         [program, "-h", "localhost", "-p", &port, "--cafile", &root, "--cert", &certificate, "--key", &key];
     Ok(arguments.map(str::to_owned).into())
 }
 
-fn with_device(lab: &Lab, broker: usize, program: &str, device: &str) -> Result<Vec<String>> {
+fn with_device(lab: &InProcessLab, broker: usize, program: &str, device: &str) -> Result<Vec<String>> {
     let [chain, key] = ["chain.pem", "key.pem"].map(|file| format!("{device}/{file}"));
-    client(lab, broker, program, lab.folder(), ["cluster.pem", &chain, &key])
+    client(lab, broker, program, lab.directory(), ["cluster.pem", &chain, &key])
 }
 
 /// Starts a subscriber on a broker node, and waits until it is connected.
-async fn subscribe(lab: &Lab, broker: usize, device: &str) -> Result<Child> {
+async fn subscribe(lab: &InProcessLab, broker: usize, device: &str) -> Result<Child> {
     let arguments = with_device(lab, broker, "mosquitto_sub", device)?;
     let mut command = Command::new(&arguments[0]);
     command.args(&arguments[1..]).args(["-t", "commands", "-i", &format!("{device}-{broker}")]);
@@ -70,7 +76,7 @@ fn text<'a>(seen: &'a Value, name: &str) -> Result<&'a str> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sign_in_link_works_once_and_api_tokens_can_be_removed() -> Result<()> {
-    let lab = Lab::start(3, 1).await?;
+    let lab = InProcessLab::start(3, 1).await?;
     lab.revoqctl_ok(&["api-token", "create", "ci", "--role", "auditor"]).await?;
     ensure!(browse(&lab, "remove", &["ci"]).await?["stays"] == 1, "Cancel removed the token");
     let seen = browse(&lab, "link", &[]).await?;
@@ -82,7 +88,7 @@ async fn a_sign_in_link_works_once_and_api_tokens_can_be_removed() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_device_is_suspended_by_keyboard_and_its_next_attempt_is_shown() -> Result<()> {
-    let lab = Lab::start(1, 2).await?;
+    let lab = InProcessLab::start(1, 2).await?;
     issue(&lab, "pump-7").await?;
     let mut clients = [subscribe(&lab, 0, "pump-7").await?, subscribe(&lab, 1, "pump-7").await?];
     let mut attempt = with_device(&lab, 0, "mosquitto_pub", "pump-7")?;
@@ -104,14 +110,14 @@ async fn a_device_is_suspended_by_keyboard_and_its_next_attempt_is_shown() -> Re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn downloaded_files_work_unmodified() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
-    let folder = lab.folder().join("downloads");
-    std::fs::create_dir(&folder)?;
-    let target = folder.display().to_string();
+    let lab = InProcessLab::start(1, 1).await?;
+    let directory = lab.directory().join("downloads");
+    std::fs::create_dir(&directory)?;
+    let target = directory.display().to_string();
     let seen = browse(&lab, "issue", &["thermometer", &target]).await?;
     ensure!(seen["names"] == serde_json::json!(["ca.pem", "client.crt", "client.key"]), "{seen:#}");
     ensure!(seen["afterReload"] == 0, "the key is still offered after a reload: {seen:#}");
-    let arguments = client(&lab, 0, "mosquitto_pub", &folder, ["ca.pem", "client.crt", "client.key"])?;
+    let arguments = client(&lab, 0, "mosquitto_pub", &directory, ["ca.pem", "client.crt", "client.key"])?;
     let publish = async |arguments: &[String]| {
         run_with(Command::new(&arguments[0]).args(&arguments[1..]).args(["-t", "t", "-m", "hello"])).await
     };
@@ -120,12 +126,12 @@ async fn downloaded_files_work_unmodified() -> Result<()> {
 
     let seen = browse(&lab, "issue", &["thermometer-2", &target, "pass word"]).await?;
     ensure!(seen["names"] == serde_json::json!(["ca.pem", "client.p12"]), "{seen:#}");
-    let bundle = folder.join("client.p12").display().to_string();
-    let pem = folder.join("bundle.pem").display().to_string();
+    let bundle = directory.join("client.p12").display().to_string();
+    let pem = directory.join("bundle.pem").display().to_string();
     let openssl = ["pkcs12", "-in", &bundle, "-passin", "pass:pass word", "-nodes", "-out", &pem];
     let done = run_with(Command::new("openssl").args(openssl)).await?;
     ensure!(done.code == 0, "openssl cannot read the bundle: {}", done.err);
-    let with_bundle = client(&lab, 0, "mosquitto_pub", &folder, ["ca.pem", "bundle.pem", "bundle.pem"])?;
+    let with_bundle = client(&lab, 0, "mosquitto_pub", &directory, ["ca.pem", "bundle.pem", "bundle.pem"])?;
     let done = publish(&with_bundle).await?;
     ensure!(done.code == 0, "{}", done.err);
     lab.cluster.shutdown().await;
@@ -134,7 +140,7 @@ async fn downloaded_files_work_unmodified() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_published_value_appears_in_the_chart_within_a_second() -> Result<()> {
-    let lab = Lab::start(3, 2).await?;
+    let lab = InProcessLab::start(3, 2).await?;
     lab.set("message_access", "allow").await?;
     issue(&lab, "pump-7").await?;
     let mut publish = with_device(&lab, 1, "mosquitto_pub", "pump-7")?;
@@ -150,12 +156,12 @@ async fn a_published_value_appears_in_the_chart_within_a_second() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requiring_certificates_cuts_the_clients_that_the_preview_listed() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = InProcessLab::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     issue(&lab, "pump-7").await?;
     let mut with_certificate = subscribe(&lab, 0, "pump-7").await?;
     let port = lab.address(0, ListenerKind::Tls)?.port().to_string();
-    let root = lab.folder().join("cluster.pem");
+    let root = lab.directory().join("cluster.pem");
     let mut without = Vec::new();
     for name in ["guest-1", "guest-2"] {
         let mut command = Command::new("mosquitto_sub");
@@ -184,7 +190,7 @@ async fn requiring_certificates_cuts_the_clients_that_the_preview_listed() -> Re
 /// The device names would become markup or a spreadsheet formula if they were not escaped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pages_pass_axe_and_escape_names() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = InProcessLab::start(1, 1).await?;
     for name in ["<script>alert(1)<⁄script>", "=1+1", "\"><img src=x onerror=alert(1)>"] {
         lab.revoqctl_ok(&["device", "create", name, "--label", "site=north"]).await?;
     }

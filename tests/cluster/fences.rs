@@ -4,15 +4,16 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use revoq_proto::v1::{FenceState, Transition};
-use revoq_tests::fleet::{Fleet, Plan};
+use revoq_tests::fleet::{FleetConfig, ProcessFleet};
 use revoq_tests::wait;
 
-const PATIENCE: Duration = Duration::from_secs(20);
-const KEPT_WITHIN: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(20);
+const FENCE_STORE_DELAY: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_completed_fence_survives_a_leader_change() -> Result<()> {
-    let fleet = Fleet::start(Plan { replicas: 3, brokers: 2, ..Plan::default() }).await?;
+    let fleet =
+        ProcessFleet::start(FleetConfig { replicas: 3, brokers: 2, ..FleetConfig::default() }).await?;
     // Release 0.1.0 cannot store fences. Creating an API token excludes nodes of that release.
     fleet.revoqctl_ok(&["api-token", "create", "ci", "--role", "auditor"]).await?;
     for (key, value) in [("lease", "1s"), ("stale_grace", "1s")] {
@@ -21,8 +22,8 @@ async fn a_completed_fence_survives_a_leader_change() -> Result<()> {
     let device = fleet.issue("pump").await?;
     let _client = fleet.connect(0, &device, "pump").await?;
     fleet.broker_process(1).kill().await?;
-    let answer = fleet.transition(0, Transition::Suspend, device.selector(), false).await?;
-    let before = fleet.fence(0, answer.revision).await?;
+    let response = fleet.transition(0, Transition::Suspend, device.selector(), false).await?;
+    let before = fleet.fence(0, response.revision).await?;
     let of = |name: &str| {
         before.nodes.iter().find(|node| node.name == name).map(|node| (node.state(), node.sessions_cut))
     };
@@ -30,15 +31,15 @@ async fn a_completed_fence_survives_a_leader_change() -> Result<()> {
     ensure!(of("broker-2") == Some((FenceState::Fenced, 0)), "{before:#?}");
 
     // The leader stores fences in batches, shortly after they complete.
-    tokio::time::sleep(KEPT_WITHIN).await;
+    tokio::time::sleep(FENCE_STORE_DELAY).await;
     let leader = fleet.leader().await?;
     fleet.replica_process(leader).kill().await?;
-    let next = wait::until("another replica leads", PATIENCE, async || {
+    let next = wait::until("another replica leads", TIMEOUT, async || {
         Ok(Some(fleet.leader().await?).filter(|next| *next != leader))
     })
     .await?;
     // The new leader did not observe the fence.
-    let mut after = fleet.fence(next, answer.revision).await?;
+    let mut after = fleet.fence(next, response.revision).await?;
     // Each query computes these times from its own clock reading, in milliseconds.
     for (node, was) in after.nodes.iter_mut().zip(&before.nodes) {
         ensure!(node.until_ms.abs_diff(was.until_ms) < 10, "{node:#?} was {was:#?}");

@@ -6,35 +6,52 @@ use anyhow::{Context, Result, ensure};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, date_time_ymd};
 use revoq_mqtt::{ReasonCode, Version};
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::{Client, Lab, Leaf, Refused, until};
+use revoq_tests::{Client, ConnectRejection, InProcessLab, LeafCertificate, until};
 use serde_json::Value;
 
-const WITHIN: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-async fn connect(lab: &Lab, broker: usize, leaf: &Leaf, client_id: &str) -> Result<Result<Client, Refused>> {
+async fn connect(
+    lab: &InProcessLab,
+    broker: usize,
+    leaf: &LeafCertificate,
+    client_id: &str,
+) -> Result<Result<Client, ConnectRejection>> {
     Client::connect(lab.broker(broker), lab.tls(Some(leaf))?, Version::V5, client_id).await
 }
 
 /// Retries until the client is accepted, because a broker node may receive a new rule slightly later.
-async fn let_in(lab: &Lab, broker: usize, leaf: &Leaf, client_id: &str) -> Result<Client> {
-    until("accepted", WITHIN, async || Ok(connect(lab, broker, leaf, client_id).await?.ok())).await
+async fn connect_until_accepted(
+    lab: &InProcessLab,
+    broker: usize,
+    leaf: &LeafCertificate,
+    client_id: &str,
+) -> Result<Client> {
+    until("accepted", TIMEOUT, async || Ok(connect(lab, broker, leaf, client_id).await?.ok())).await
 }
 
-async fn trust(lab: &Lab, name: &str, authority: &ExternalAuthority, how: &[&str]) -> Result<()> {
+async fn trust(
+    lab: &InProcessLab,
+    name: &str,
+    authority: &ExternalAuthority,
+    options: &[&str],
+) -> Result<()> {
     let file = format!("{name}-ca.pem");
-    std::fs::write(lab.folder().join(&file), authority.pem())?;
-    lab.revoqctl_ok(&[&["authority", "trust", name, "--certificate", &file], how].concat()).await.map(drop)
+    std::fs::write(lab.directory().join(&file), authority.pem())?;
+    lab.revoqctl_ok(&[&["authority", "trust", name, "--certificate", &file], options].concat())
+        .await
+        .map(drop)
 }
 
-async fn json(lab: &Lab, arguments: &[&str]) -> Result<Value> {
+async fn json(lab: &InProcessLab, arguments: &[&str]) -> Result<Value> {
     let shown = lab.revoqctl_ok(&[&["--output", "json"], arguments].concat()).await?;
     serde_json::from_str(&shown).context(shown)
 }
 
 /// Checks that the client is rejected, and returns the cause that `session refused` reports.
-async fn cause(lab: &Lab, leaf: &Leaf, client_id: &str) -> Result<String> {
+async fn cause(lab: &InProcessLab, leaf: &LeafCertificate, client_id: &str) -> Result<String> {
     match connect(lab, 0, leaf, client_id).await? {
-        Err(Refused::ConnAck(ReasonCode::NotAuthorized)) => {}
+        Err(ConnectRejection::ConnAck(ReasonCode::NotAuthorized)) => {}
         Err(other) => anyhow::bail!("{client_id}: {other:?}"),
         Ok(_) => anyhow::bail!("{client_id} was accepted"),
     }
@@ -46,11 +63,12 @@ async fn cause(lab: &Lab, leaf: &Leaf, client_id: &str) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn devices_are_registered_on_first_use() -> Result<()> {
-    let mut lab = Lab::start(1, 2).await?;
+    let mut lab = InProcessLab::start(1, 2).await?;
     let factory = ExternalAuthority::root("Pump factory")?;
     let line = factory.intermediate("Line 7")?;
-    let how = ["--registration", "on-first-use", "--device-name", "Pumpe ${cn}", "--label", "site=${dn.L}"];
-    trust(&lab, "pumps", &factory, &how).await?;
+    let options =
+        ["--registration", "on-first-use", "--device-name", "Pumpe ${cn}", "--label", "site=${dn.L}"];
+    trust(&lab, "pumps", &factory, &options).await?;
 
     // A device's first certificate is presented to two broker nodes at once. Its second certificate is added
     // to the same device. A third client sends an intermediate with its certificate.
@@ -59,13 +77,16 @@ async fn devices_are_registered_on_first_use() -> Result<()> {
     };
     let (first, second) = (factory.leaf_with("7", north)?, factory.leaf("7", 2)?);
     let below = line.leaf("8", 1)?;
-    let whole = Leaf { chain: [below.chain, line.chain.clone()].concat(), key: below.key };
-    let (here, there) = tokio::join!(let_in(&lab, 0, &first, "here"), let_in(&lab, 1, &first, "there"));
+    let whole = LeafCertificate { chain: [below.chain, line.chain.clone()].concat(), key: below.key };
+    let (here, there) = tokio::join!(
+        connect_until_accepted(&lab, 0, &first, "here"),
+        connect_until_accepted(&lab, 1, &first, "there")
+    );
     let (mut here, mut there) = (here?, there?);
     here.ping().await?;
     there.ping().await?;
-    let_in(&lab, 0, &second, "second").await?.ping().await?;
-    let_in(&lab, 1, &whole, "whole").await?.ping().await?;
+    connect_until_accepted(&lab, 0, &second, "second").await?.ping().await?;
+    connect_until_accepted(&lab, 1, &whole, "whole").await?.ping().await?;
     let device = json(&lab, &["device", "show", "Pumpe 7"]).await?;
     ensure!(device["made_by"] == "pumps" && device["certificates"] == 2, "{device:#}");
     ensure!(device["labels"]["site"] == "north", "{device:#}");
@@ -73,7 +94,7 @@ async fn devices_are_registered_on_first_use() -> Result<()> {
     // A restarted broker node has an empty cache, and must look the certificate up.
     lab.cluster.stop_broker(0).await;
     lab.cluster.start_broker(0).await?;
-    let_in(&lab, 0, &first, "again").await?.ping().await?;
+    connect_until_accepted(&lab, 0, &first, "again").await?.ping().await?;
     let device = json(&lab, &["device", "show", "Pumpe 7"]).await?;
     ensure!(device["certificates"] == 2, "{device:#}");
 
@@ -87,10 +108,10 @@ async fn devices_are_registered_on_first_use() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_that_match_no_rule_are_rejected_with_a_cause() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = InProcessLab::start(1, 1).await?;
     let factory = ExternalAuthority::root("Pump factory")?;
     trust(&lab, "pumps", &factory, &["--registration", "on-first-use"]).await?;
-    let_in(&lab, 0, &factory.leaf("good", 1)?, "good").await?;
+    connect_until_accepted(&lab, 0, &factory.leaf("good", 1)?, "good").await?;
     lab.revoqctl_ok(&["device", "create", "taken"]).await?;
 
     let taken = factory.leaf("taken", 2)?;
@@ -113,16 +134,16 @@ async fn certificates_that_match_no_rule_are_rejected_with_a_cause() -> Result<(
     ensure!(refused.contains("expired"), "{refused}");
 
     // The remedy that the cause suggests to the operator.
-    std::fs::write(lab.folder().join("taken.pem"), revoq_proto::pem::encode_certificates(&taken.chain))?;
+    std::fs::write(lab.directory().join("taken.pem"), revoq_proto::pem::encode_certificates(&taken.chain))?;
     lab.revoqctl_ok(&["certificate", "register", "taken", "taken.pem"]).await?;
-    let_in(&lab, 0, &taken, "taken").await?;
+    connect_until_accepted(&lab, 0, &taken, "taken").await?;
     lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_device_awaiting_approval_is_accepted_once_approved() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = InProcessLab::start(1, 1).await?;
     let factory = ExternalAuthority::root("Pump factory")?;
     trust(&lab, "pumps", &factory, &[]).await?;
     let leaf = factory.leaf("Pumpe 7", 1)?;
@@ -136,12 +157,13 @@ async fn a_device_awaiting_approval_is_accepted_once_approved() -> Result<()> {
             cause.strip_prefix("awaiting approval; `revoqctl ").and_then(|rest| rest.split('`').next());
         Ok(rest.map(str::to_owned))
     };
-    let command = until("the broker node applies the new rule", WITHIN, async || waits("once").await).await?;
+    let command =
+        until("the broker node applies the new rule", TIMEOUT, async || waits("once").await).await?;
     ensure!(waits("twice").await? == Some(command.clone()), "the second attempt has a different cause");
     let listed = json(&lab, &["certificate", "list", "--state", "suspended"]).await?;
     ensure!(listed["items"][0]["device"] == "Pumpe 7", "{listed:#}");
     lab.revoqctl_ok(&command.split(' ').collect::<Vec<_>>()).await?;
-    let_in(&lab, 0, &leaf, "approved").await?.ping().await?;
+    connect_until_accepted(&lab, 0, &leaf, "approved").await?.ping().await?;
     // Approve all pending certificates at once.
     let others = [factory.leaf("Pumpe 8", 2)?, factory.leaf("Pumpe 9", 3)?];
     for leaf in &others {
@@ -151,7 +173,7 @@ async fn a_device_awaiting_approval_is_accepted_once_approved() -> Result<()> {
     let all = ["certificate", "reactivate", "--authority", "pumps", "--issued-before", "now"];
     lab.revoqctl_ok(&all).await?;
     for leaf in &others {
-        let_in(&lab, 0, leaf, "next").await?.ping().await?;
+        connect_until_accepted(&lab, 0, leaf, "next").await?.ping().await?;
     }
     lab.cluster.shutdown().await;
     Ok(())

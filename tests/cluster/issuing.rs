@@ -1,19 +1,19 @@
 //! Issuing a tenant's first certificates, and how `revoqctl` reports them.
 
 use anyhow::{Context, Result, ensure};
-use revoq_tests::Lab;
+use revoq_tests::InProcessLab;
 use revoq_tests::process::run_with;
 use serde_json::Value;
 use tokio::process::Command;
 
-async fn json(lab: &Lab, arguments: &[&str]) -> Result<Value> {
+async fn json(lab: &InProcessLab, arguments: &[&str]) -> Result<Value> {
     let out = lab.revoqctl_ok(&[arguments, &["--output", "json"]].concat()).await?;
     serde_json::from_str(&out).with_context(|| out)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_certificate_creates_the_authority() -> Result<()> {
-    let lab = Lab::start(1, 0).await?;
+    let lab = InProcessLab::start(1, 0).await?;
     for tenant in ["acme", "race"] {
         lab.revoqctl_ok(&["tenant", "create", tenant]).await?;
     }
@@ -34,14 +34,14 @@ async fn the_first_certificate_creates_the_authority() -> Result<()> {
     // A suspended authority is not replaced by a new one.
     lab.revoqctl_ok(&["authority", "suspend", "devices", "--tenant", "race"]).await?;
     let refused = lab.revoqctl(&["certificate", "issue", "e", "--tenant", "race", "--out", "e"]).await?;
-    ensure!(refused.code == 4 && !lab.folder().join("e").exists(), "{refused:?}");
+    ensure!(refused.code == 4 && !lab.directory().join("e").exists(), "{refused:?}");
     lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_does_not_outlive_its_authority() -> Result<()> {
-    let lab = Lab::start(1, 0).await?;
+    let lab = InProcessLab::start(1, 0).await?;
     lab.revoqctl_ok(&["authority", "create", "short", "--ttl", "30d"]).await?;
     let issue = ["certificate", "issue", "pump", "--authority", "short", "--ttl"];
     let issued = lab.revoqctl(&[&issue[..], &["30d"]].concat()).await?;
@@ -55,15 +55,15 @@ async fn a_certificate_does_not_outlive_its_authority() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lists_show_the_effective_state() -> Result<()> {
-    let lab = Lab::start(1, 0).await?;
+    let lab = InProcessLab::start(1, 0).await?;
     lab.revoqctl_ok(&["certificate", "issue", "pump", "--out", "pump"]).await?;
-    std::fs::write(lab.folder().join("password"), "pencil")?;
+    std::fs::write(lab.directory().join("password"), "pencil")?;
     lab.revoqctl_ok(&["password", "set", "pump", "--device", "pump", "--password-file", "password"]).await?;
-    let said = lab.revoqctl_ok(&["password", "suspend", "pump"]).await?;
-    ensure!(said.contains("1 password;"), "{said}");
+    let output = lab.revoqctl_ok(&["password", "suspend", "pump"]).await?;
+    ensure!(output.contains("1 password;"), "{output}");
     lab.revoqctl_ok(&["password", "reactivate", "pump"]).await?;
-    let said = lab.revoqctl_ok(&["device", "suspend", "pump"]).await?;
-    ensure!(said.contains("2 credentials;"), "{said}");
+    let output = lab.revoqctl_ok(&["device", "suspend", "pump"]).await?;
+    ensure!(output.contains("2 credentials;"), "{output}");
     for kind in ["certificate", "password"] {
         let listed = lab.revoqctl_ok(&[kind, "list"]).await?;
         ensure!(listed.contains("suspended") && listed.contains("device default/pump"), "{listed}");
@@ -80,10 +80,10 @@ async fn lists_show_the_effective_state() -> Result<()> {
 /// A CSR as Windows creates it. Names that the administrator overrides need not be parseable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overridden_names_in_a_csr_are_ignored() -> Result<()> {
-    let lab = Lab::start(1, 0).await?;
+    let lab = InProcessLab::start(1, 0).await?;
     let principal = "subjectAltName=otherName:1.3.6.1.4.1.311.20.2.3;UTF8:pump@example.com";
     let config = "[req]\ndistinguished_name=name\nstring_mask=nombstr\nprompt=no\n[name]\nCN=Pump & Co\n";
-    std::fs::write(lab.folder().join("req.cnf"), config)?;
+    std::fs::write(lab.directory().join("req.cnf"), config)?;
     let mut openssl = Command::new("openssl");
     openssl.args(["req", "-new", "-nodes", "-config", "req.cnf", "-addext", principal]);
     openssl.args([
@@ -96,7 +96,7 @@ async fn overridden_names_in_a_csr_are_ignored() -> Result<()> {
         "-out",
         "x.csr",
     ]);
-    let made = run_with(openssl.current_dir(lab.folder())).await?;
+    let made = run_with(openssl.current_dir(lab.directory())).await?;
     ensure!(made.code == 0, "{made:?}");
     let sign = ["certificate", "sign", "pump", "--csr", "x.csr"];
     let refused = lab.revoqctl(&sign).await?;

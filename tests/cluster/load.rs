@@ -14,13 +14,13 @@ async fn bench(command: &str, arguments: &[&str]) -> Result<Vec<Value>> {
     Ok(line["runs"].as_array().context("runs are a list")?.clone())
 }
 
-fn long() -> bool {
+fn is_long() -> bool {
     std::env::var_os("REVOQ_LONG").is_some()
 }
 
 #[tokio::test]
 async fn consecutive_suspensions_cut_exactly_their_own_sessions() -> Result<()> {
-    let (sessions, certificates) = if long() { ("2000", "1000") } else { ("60", "20") };
+    let (sessions, certificates) = if is_long() { ("2000", "1000") } else { ("60", "20") };
     let arguments = ["--sessions", sessions, "--certificates", certificates, "--suspensions", certificates];
     for run in bench("revoke", &arguments).await? {
         let all = sessions.parse::<u64>()?;
@@ -33,7 +33,7 @@ async fn consecutive_suspensions_cut_exactly_their_own_sessions() -> Result<()> 
 
 #[tokio::test]
 async fn denying_an_authority_cuts_all_its_sessions_and_loses_no_other_message() -> Result<()> {
-    let (sessions, certificates) = if long() { ("9000", "1000") } else { ("300", "30") };
+    let (sessions, certificates) = if is_long() { ("9000", "1000") } else { ("300", "30") };
     let arguments =
         ["--scenario", "authority", "--sessions", sessions, "--certificates", certificates, "--flows", "5"];
     for run in bench("revoke", &arguments).await? {
@@ -45,17 +45,17 @@ async fn denying_an_authority_cuts_all_its_sessions_and_loses_no_other_message()
 }
 
 /// Whether no watcher missed or repeated an event, lost its lease, failed or needed a snapshot.
-fn complete(reach: &Value) -> bool {
+fn is_complete(reach: &Value) -> bool {
     ["missed", "repeated", "lapsed", "failed", "snapshots"].into_iter().all(|figure| reach[figure] == 0)
 }
 
 #[tokio::test]
 async fn each_watcher_sees_each_revision_once_despite_slow_watchers_and_resumes_by_revision() -> Result<()> {
-    let (watchers, slow, events) = if long() { (1_000, 100, 1_000) } else { (60, 6, 100) };
+    let (watchers, slow, events) = if is_long() { (1_000, 100, 1_000) } else { (60, 6, 100) };
     let text = |number: u64| number.to_string();
     let (all, some, each) = (text(watchers), text(slow), text(events));
     let mut arguments = vec!["--watchers", &all, "--slow", &some, "--events", &each, "--slow-s", "2"];
-    if !long() {
+    if !is_long() {
         arguments.extend([
             "--processes",
             "1",
@@ -68,7 +68,7 @@ async fn each_watcher_sees_each_revision_once_despite_slow_watchers_and_resumes_
         ]);
     }
     for run in bench("watch", &arguments).await? {
-        ensure!(complete(&run["steady"]) && complete(&run["beside_slow"]), "{run:#}");
+        ensure!(is_complete(&run["steady"]) && is_complete(&run["beside_slow"]), "{run:#}");
         ensure!(run["steady"]["commit_to_fence"]["count"] == events, "{run:#}");
         ensure!(run["connect"]["by_snapshot"] == watchers, "new watchers need a snapshot: {run:#}");
         let reconnect = &run["reconnect"];
@@ -82,7 +82,7 @@ async fn each_watcher_sees_each_revision_once_despite_slow_watchers_and_resumes_
         let failover = &run["failover"];
         ensure!(failover["by_snapshot"] == 0 && failover["by_revision"].as_u64() > Some(0), "{run:#}");
         // With few watchers, allocator overhead dominates the memory per watcher.
-        let kib_max = if long() { 64.0 } else { 512.0 };
+        let kib_max = if is_long() { 64.0 } else { 512.0 };
         for moment in ["connected_kib", "steady_kib", "beside_slow_kib", "end_kib"] {
             ensure!(run["memory"][moment].as_f64() < Some(kib_max), "{run:#}");
         }
@@ -93,7 +93,7 @@ async fn each_watcher_sees_each_revision_once_despite_slow_watchers_and_resumes_
 #[tokio::test]
 async fn a_broker_starts_quickly_with_many_certificates_and_loads_only_the_denied_ones() -> Result<()> {
     let (certificates, denied, replicas) =
-        if long() { ("1000000", "10000", "3") } else { ("20000", "2000", "1") };
+        if is_long() { ("1000000", "10000", "3") } else { ("20000", "2000", "1") };
     let arguments = ["--certificates", certificates, "--denied", denied, "--replicas", replicas];
     for run in bench("start", &[&arguments[..], &["--suspensions", "10"]].concat()).await? {
         ensure!(run["denied"] == denied.parse::<f64>()?, "{run:#}");
@@ -105,7 +105,7 @@ async fn a_broker_starts_quickly_with_many_certificates_and_loads_only_the_denie
 
 #[tokio::test]
 async fn messages_of_every_shape_and_qos_arrive_once_and_in_order() -> Result<()> {
-    let arguments: &[&str] = if long() {
+    let arguments: &[&str] = if is_long() {
         &["--qos", "0,1,2", "--seconds", "3"]
     } else {
         &["--servers", "revoq", "--qos", "0,1,2", "--clients", "10", "--warm-ms", "50", "--seconds", "0.2"]
@@ -119,7 +119,7 @@ async fn messages_of_every_shape_and_qos_arrive_once_and_in_order() -> Result<()
 #[tokio::test]
 async fn messages_of_every_shape_and_qos_arrive_on_another_node_too() -> Result<()> {
     let mut arguments = vec!["--qos", "0,1,2"];
-    if !long() {
+    if !is_long() {
         arguments.extend(["--clients", "10", "--warm-ms", "50", "--seconds", "0.2"]);
     }
     let runs = bench("mesh", &arguments).await?;
@@ -143,7 +143,7 @@ fn arrived_once_and_in_order(runs: &[&Value]) -> Result<()> {
 
 #[tokio::test]
 async fn handshakes_are_resumed_and_idle_connections_are_small() -> Result<()> {
-    let (connections, handshakes) = if long() { ("10000", "5000") } else { ("500", "100") };
+    let (connections, handshakes) = if is_long() { ("10000", "5000") } else { ("500", "100") };
     let arguments = ["--servers", "revoq", "--connections", connections, "--handshakes", handshakes];
     for run in bench("connections", &arguments).await? {
         ensure!(run["full_us"].as_f64() > run["resumed_us"].as_f64(), "{run:#}");

@@ -9,19 +9,19 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use revoq_tests::access::{AUTHORITY, BrokerAddresses};
 use revoq_tests::process::{binary, run_with};
-use revoq_tests::{Access, until};
+use revoq_tests::{ClusterAccess, until};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
 use crate::backup::{expect_message, resume, retain, subscribe_offline, succeed};
 
-const WITHIN: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// The default data directory, relative to the working directory.
 const DATA: &str = "revoq-data";
 
 /// A running `revoq-local`. It is killed when this is dropped.
-pub(crate) struct Local {
+pub(crate) struct RevoqLocalProcess {
     child: Child,
     directory: PathBuf,
 }
@@ -33,13 +33,13 @@ fn command(directory: &Path, arguments: &[&str]) -> Result<Command> {
     Ok(command)
 }
 
-impl Local {
+impl RevoqLocalProcess {
     /// Starts `revoq-local` in the working directory `directory`.
-    pub(crate) fn start(directory: &Path, arguments: &[&str]) -> Result<Local> {
+    pub(crate) fn start(directory: &Path, arguments: &[&str]) -> Result<RevoqLocalProcess> {
         File::create(directory.join("ready"))?;
         let mut command = command(directory, arguments)?;
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(directory.join("log"))?);
-        Ok(Local { child: command.kill_on_drop(true).spawn()?, directory: directory.to_owned() })
+        Ok(RevoqLocalProcess { child: command.kill_on_drop(true).spawn()?, directory: directory.to_owned() })
     }
 
     fn log(&self) -> String {
@@ -48,13 +48,13 @@ impl Local {
 
     /// Waits until `file` in the working directory contains `text`, and returns its contents.
     async fn wait_for(&self, file: &str, text: &str) -> Result<String> {
-        let look = || async {
+        let poll = || async {
             Ok(std::fs::read_to_string(self.directory.join(file)).ok().filter(|all| all.contains(text)))
         };
-        until(&format!("{file} contains {text:?}"), WITHIN, look).await.with_context(|| self.log())
+        until(&format!("{file} contains {text:?}"), TIMEOUT, poll).await.with_context(|| self.log())
     }
 
-    pub(crate) async fn ready(&self) -> Result<Access> {
+    pub(crate) async fn ready(&self) -> Result<ClusterAccess> {
         let ready = self.wait_for("ready", "administrator.toml\n").await?;
         let addresses = |kind: &str| -> Result<Vec<SocketAddr>> {
             ready
@@ -64,16 +64,17 @@ impl Local {
                 .collect()
         };
         let brokers = addresses("tls ")?.into_iter().zip(addresses("http ")?);
-        let brokers = brokers.map(|(tls, http)| BrokerAddresses { tls, also: Vec::new(), http }).collect();
+        let brokers =
+            brokers.map(|(tls, http)| BrokerAddresses { tls, other_listeners: Vec::new(), http }).collect();
         let bundle = self.directory.join(DATA).join("administrator.toml");
-        Access::new(bundle, addresses("grpc ")?, brokers, &self.directory)
+        ClusterAccess::new(bundle, addresses("grpc ")?, brokers, &self.directory)
     }
 
     /// Sends SIGTERM, expects exit code 0, and returns the log.
     pub(crate) async fn stop(mut self) -> Result<String> {
         let pid = self.child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
         kill_process(pid.context("revoq-local is running")?, Signal::TERM)?;
-        let status = tokio::time::timeout(WITHIN, self.child.wait()).await.with_context(|| self.log())??;
+        let status = tokio::time::timeout(TIMEOUT, self.child.wait()).await.with_context(|| self.log())??;
         ensure!(status.success(), "{status}: {}", self.log());
         Ok(self.log())
     }
@@ -90,7 +91,7 @@ async fn backup_and_restore_work_with_the_defaults() -> Result<()> {
     let directory = TempDir::new()?;
     let (directory, restore) = (directory.path(), ["--restore", "revoq.backup"]);
     let (data, lost) = (directory.join(DATA), directory.join("lost"));
-    let local = Local::start(directory, &[])?;
+    let local = RevoqLocalProcess::start(directory, &[])?;
     let cluster = local.ready().await?;
     cluster.create_authority(AUTHORITY).await?;
     let device = subscribe_offline(&cluster, "reader", "news").await?;
@@ -107,11 +108,11 @@ async fn backup_and_restore_work_with_the_defaults() -> Result<()> {
         std::fs::copy(lost.join(file), data.join(file))?;
     }
     let instruction = "--context revoq-data/replica-1 audit replay";
-    let local = Local::start(directory, &restore)?;
+    let local = RevoqLocalProcess::start(directory, &restore)?;
     local.wait_for("log", instruction).await?;
     // The wait for the replay can be interrupted, and continues at the next start.
     local.stop().await?;
-    let local = Local::start(directory, &[])?;
+    let local = RevoqLocalProcess::start(directory, &[])?;
     local.wait_for("log", instruction).await?;
     succeed(&cluster, &format!("{instruction} --finish")).await?;
 
@@ -129,7 +130,7 @@ async fn backup_and_restore_work_with_the_defaults() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_replica_is_restored_as_three_with_only_the_secret() -> Result<()> {
     let (old, new) = (TempDir::new()?, TempDir::new()?);
-    let local = Local::start(old.path(), &["--brokers", "0"])?;
+    let local = RevoqLocalProcess::start(old.path(), &["--brokers", "0"])?;
     let cluster = local.ready().await?;
     succeed(&cluster, "device create pump").await?;
     succeed(&cluster, "cluster backup revoq.backup").await?;
@@ -139,7 +140,7 @@ async fn one_replica_is_restored_as_three_with_only_the_secret() -> Result<()> {
     std::fs::create_dir(&data)?;
     std::fs::copy(old.path().join(DATA).join("secret"), data.join("secret"))?;
     let backup = old.path().join("revoq.backup").display().to_string();
-    let local = Local::start(new.path(), &["--replicas", "3", "--restore", &backup])?;
+    let local = RevoqLocalProcess::start(new.path(), &["--replicas", "3", "--restore", &backup])?;
     local.wait_for("log", "BACKUP_DIRECTORY").await?;
     let context = format!("--context {}/replica-1", data.display());
     succeed(&cluster, &format!("{context} audit replay --finish")).await?;

@@ -5,14 +5,14 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
 use revoq_tests::access::AUTHORITY;
-use revoq_tests::{Access, Daemon, Fleet, Plan};
+use revoq_tests::{ClusterAccess, FleetConfig, NodeProcess, ProcessFleet};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
 use crate::backup::resume;
-use crate::local::Local;
+use crate::local::RevoqLocalProcess;
 
-const STOPS_WITHIN: Duration = Duration::from_secs(120);
+const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn check(log: &str) -> Result<()> {
     ensure!(log.contains(" INFO "), "the log is empty: {log}");
@@ -23,7 +23,7 @@ fn check(log: &str) -> Result<()> {
 }
 
 /// Connects a persistent subscriber, and a publisher that keeps publishing until it is disconnected.
-async fn start_traffic(cluster: &Access) -> Result<JoinSet<()>> {
+async fn start_traffic(cluster: &ClusterAccess) -> Result<JoinSet<()>> {
     let mut subscriber = resume(cluster, &cluster.issue("subscriber").await?).await?;
     subscriber.subscribe("news").await?;
     let mut publisher = resume(cluster, &cluster.issue("publisher").await?).await?;
@@ -34,16 +34,21 @@ async fn start_traffic(cluster: &Access) -> Result<JoinSet<()>> {
     Ok(clients)
 }
 
-async fn stop(process: &Daemon) -> Result<()> {
-    let status = process.terminate(STOPS_WITHIN).await?;
+async fn stop(process: &NodeProcess) -> Result<()> {
+    let status = process.terminate(STOP_TIMEOUT).await?;
     ensure!(status.success(), "{status}");
     check(&process.log())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_replica_and_one_broker_node_stop_cleanly() -> Result<()> {
-    let fleet =
-        Fleet::start(Plan { replicas: 1, brokers: 1, settings: Vec::new(), ..Plan::default() }).await?;
+    let fleet = ProcessFleet::start(FleetConfig {
+        replicas: 1,
+        brokers: 1,
+        settings: Vec::new(),
+        ..FleetConfig::default()
+    })
+    .await?;
     let _clients = start_traffic(&fleet).await?;
     stop(fleet.replica_process(0)).await?;
     stop(fleet.broker_process(0)).await
@@ -51,7 +56,9 @@ async fn one_replica_and_one_broker_node_stop_cleanly() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_replicas_stop_cleanly() -> Result<()> {
-    let fleet = Fleet::start(Plan { brokers: 1, settings: Vec::new(), ..Plan::default() }).await?;
+    let fleet =
+        ProcessFleet::start(FleetConfig { brokers: 1, settings: Vec::new(), ..FleetConfig::default() })
+            .await?;
     let _clients = start_traffic(&fleet).await?;
     stop(fleet.replica_process(fleet.leader().await?)).await?;
     stop(fleet.broker_process(0)).await?;
@@ -63,7 +70,7 @@ async fn three_replicas_stop_cleanly() -> Result<()> {
 async fn revoq_local_stops_cleanly() -> Result<()> {
     for replicas in ["1", "3"] {
         let directory = TempDir::new()?;
-        let local = Local::start(directory.path(), &["--replicas", replicas, "--brokers", "2"])?;
+        let local = RevoqLocalProcess::start(directory.path(), &["--replicas", replicas, "--brokers", "2"])?;
         let cluster = local.ready().await?;
         cluster.create_authority(AUTHORITY).await?;
         let _clients = start_traffic(&cluster).await?;
@@ -75,8 +82,13 @@ async fn revoq_local_stops_cleanly() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_filter_that_names_openraft_enables_it() -> Result<()> {
     let replica_environment = vec![("REVOQ_CONTROL_LOG", "info,openraft=info")];
-    let fleet =
-        Fleet::start(Plan { replicas: 1, brokers: 0, replica_environment, ..Plan::default() }).await?;
+    let fleet = ProcessFleet::start(FleetConfig {
+        replicas: 1,
+        brokers: 0,
+        replica_environment,
+        ..FleetConfig::default()
+    })
+    .await?;
     ensure!(fleet.replica_process(0).log().contains("openraft"));
     Ok(())
 }

@@ -9,40 +9,45 @@ use revoq_broker::ListenerKind;
 use revoq_mqtt::{Packet, QoS, ReasonCode, Version};
 use revoq_proto::v1::{FenceUpdate, Transition};
 use revoq_tests::mqtt::message;
-use revoq_tests::transports::{MultiStream, Wire};
-use revoq_tests::{Client, End, Fleet, Plan, until};
+use revoq_tests::transports::{QuicMultiStreamClient, TransportStream};
+use revoq_tests::{Client, FleetConfig, ProcessFleet, SessionEnd, until};
 use rustls::ClientConfig;
 use tokio::time::{sleep, timeout};
 
 /// The number of data streams per client.
 const STREAMS: usize = 4;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait for messages that were in flight at the time of a cut.
-const QUIET: Duration = Duration::from_millis(700);
+const QUIET_PERIOD: Duration = Duration::from_millis(700);
 
-async fn fleet(brokers: usize) -> Result<Fleet> {
-    Fleet::start(Plan {
+async fn fleet(brokers: usize) -> Result<ProcessFleet> {
+    ProcessFleet::start(FleetConfig {
         replicas: 1,
         brokers,
         settings: Vec::new(),
-        also: vec![ListenerKind::Quic],
+        other_listeners: vec![ListenerKind::Quic],
         broker_environment: vec![("REVOQ_BROKER_QUIC_MULTI_STREAM", "true")],
-        ..Plan::default()
+        ..FleetConfig::default()
     })
     .await
 }
 
 /// A client with its data streams.
-struct Session {
-    client: MultiStream,
-    streams: Vec<Client<Wire>>,
+struct MultiStreamSession {
+    client: QuicMultiStreamClient,
+    streams: Vec<Client<TransportStream>>,
 }
 
-impl Session {
+impl MultiStreamSession {
     /// Each data stream is subscribed to `down/<its number>`.
-    async fn open(fleet: &Fleet, broker: usize, tls: &Arc<ClientConfig>, name: &str) -> Result<Session> {
+    async fn open(
+        fleet: &ProcessFleet,
+        broker: usize,
+        tls: &Arc<ClientConfig>,
+        name: &str,
+    ) -> Result<MultiStreamSession> {
         let address = fleet.broker_at(broker, ListenerKind::Quic);
-        let client = MultiStream::connect(address, tls, Version::V5, name).await?;
+        let client = QuicMultiStreamClient::connect(address, tls, Version::V5, name).await?;
         let mut client = client.map_err(|refused| anyhow::anyhow!("{name} is refused: {refused:?}"))?;
         // Session tickets follow the handshake, so they have arrived once a response has been read.
         client.control.ping().await?;
@@ -52,11 +57,11 @@ impl Session {
             stream.subscribe(&format!("down/{number}")).await?;
             streams.push(stream);
         }
-        Ok(Session { client, streams })
+        Ok(MultiStreamSession { client, streams })
     }
 
     /// Checks that every stream can publish and receive.
-    async fn is_served(&mut self) -> Result<()> {
+    async fn expect_served(&mut self) -> Result<()> {
         for (number, stream) in self.streams.iter_mut().enumerate() {
             stream.send(&message(&format!("down/{number}"), "own", None)?).await?;
             let packet = stream.receive().await?;
@@ -68,24 +73,24 @@ impl Session {
     /// Checks that DISCONNECT arrives on the control stream, and that the data streams end without a packet.
     async fn ended(self, reason: ReasonCode) -> Result<()> {
         let end = self.client.control.ended().await?;
-        ensure!(end == End::Disconnect(reason), "{end:?}");
+        ensure!(end == SessionEnd::Disconnect(reason), "{end:?}");
         for stream in self.streams {
             let end = stream.ended().await?;
-            ensure!(end == End::Silent, "a data stream: {end:?}");
+            ensure!(end == SessionEnd::Silent, "a data stream: {end:?}");
         }
         Ok(())
     }
 }
 
-async fn is_refused(fleet: &Fleet, broker: usize, tls: &ClientConfig) -> Result<()> {
+async fn expect_rejected(fleet: &ProcessFleet, broker: usize, tls: &ClientConfig) -> Result<()> {
     let address = fleet.broker_at(broker, ListenerKind::Quic);
-    let again = MultiStream::connect(address, tls, Version::V5, "again").await?;
+    let again = QuicMultiStreamClient::connect(address, tls, Version::V5, "again").await?;
     ensure!(again.is_err(), "broker {broker} accepted the client");
     Ok(())
 }
 
-async fn open_streams(fleet: &Fleet, broker: usize, expected: usize) -> Result<()> {
-    until(&format!("{expected} data streams"), PATIENCE, || async {
+async fn wait_for_open_streams(fleet: &ProcessFleet, broker: usize, expected: usize) -> Result<()> {
+    until(&format!("{expected} data streams"), TIMEOUT, || async {
         let open = fleet.metric(broker, "revoq_broker_data_streams", "").await?;
         Ok((open == expected as f64).then_some(()))
     })
@@ -97,7 +102,7 @@ fn victim_at(broker: usize) -> String {
     format!("victim-{broker}")
 }
 
-fn cut(fence: &FenceUpdate) -> u64 {
+fn sessions_cut(fence: &FenceUpdate) -> u64 {
     fence.nodes.iter().map(|node| node.sessions_cut).sum()
 }
 
@@ -108,32 +113,37 @@ async fn a_suspension_cuts_every_stream_and_tickets_do_not_bypass_it() -> Result
     let (mut victims, mut bystanders) = (Vec::new(), Vec::new());
     for broker in 0..2 {
         let tls = fleet.tls(Some(&victim.leaf))?;
-        victims.push((Session::open(&fleet, broker, &tls, &victim_at(broker)).await?, tls, broker));
+        victims.push((
+            MultiStreamSession::open(&fleet, broker, &tls, &victim_at(broker)).await?,
+            tls,
+            broker,
+        ));
         let tls = fleet.tls(Some(&bystander.leaf))?;
-        bystanders.push(Session::open(&fleet, broker, &tls, &format!("bystander-{broker}")).await?);
-        open_streams(&fleet, broker, 2 * STREAMS).await?;
+        bystanders
+            .push(MultiStreamSession::open(&fleet, broker, &tls, &format!("bystander-{broker}")).await?);
+        wait_for_open_streams(&fleet, broker, 2 * STREAMS).await?;
     }
     let fence = fleet.change(0, Transition::Suspend, victim.selector()).await?;
-    ensure!(cut(&fence) == 2, "{fence:#?}");
+    ensure!(sessions_cut(&fence) == 2, "{fence:#?}");
     let mut tickets = Vec::new();
     for (session, tls, broker) in victims {
         session.ended(ReasonCode::AdministrativeAction).await?;
-        is_refused(&fleet, broker, &tls).await?;
-        open_streams(&fleet, broker, STREAMS).await?;
+        expect_rejected(&fleet, broker, &tls).await?;
+        wait_for_open_streams(&fleet, broker, STREAMS).await?;
         tickets.push((tls, broker));
     }
     for session in &mut bystanders {
-        session.is_served().await?;
+        session.expect_served().await?;
     }
     fleet.change(0, Transition::Reactivate, victim.selector()).await?;
     for (tls, broker) in tickets {
-        Session::open(&fleet, broker, &tls, &victim_at(broker)).await?.is_served().await?;
+        MultiStreamSession::open(&fleet, broker, &tls, &victim_at(broker)).await?.expect_served().await?;
     }
     Ok(())
 }
 
 /// Sends PINGREQ, and returns the number of messages that arrive before PINGRESP.
-async fn heard(witness: &mut Client) -> Result<usize> {
+async fn count_received(witness: &mut Client) -> Result<usize> {
     witness.send(&Packet::PingReq).await?;
     let mut count = 0;
     loop {
@@ -152,9 +162,9 @@ async fn nothing_passes_on_any_stream_after_the_fence() -> Result<()> {
     let mut witness = fleet.connect(0, &other, "witness").await?;
     witness.subscribe_at("up/#", QoS::AtMostOnce).await?;
     let tls = fleet.tls(Some(&victim.leaf))?;
-    let Session { client, streams } = Session::open(&fleet, 0, &tls, "victim").await?;
+    let MultiStreamSession { client, streams } = MultiStreamSession::open(&fleet, 0, &tls, "victim").await?;
     // Each data stream publishes as long as it can.
-    let publish = |(number, mut stream): (usize, Client<Wire>)| {
+    let publish = |(number, mut stream): (usize, Client<TransportStream>)| {
         tokio::spawn(async move {
             let packet = message(&format!("up/{number}"), "x", None).expect("a message");
             while stream.send(&packet).await.is_ok() {
@@ -167,22 +177,22 @@ async fn nothing_passes_on_any_stream_after_the_fence() -> Result<()> {
     let some = async {
         let mut count = 0;
         while count < 10 * STREAMS {
-            count += heard(&mut witness).await?;
+            count += count_received(&mut witness).await?;
         }
         anyhow::Ok(())
     };
-    timeout(PATIENCE, some).await??;
+    timeout(TIMEOUT, some).await??;
     let fence = fleet.change(0, Transition::Suspend, victim.selector()).await?;
-    ensure!(cut(&fence) == 1, "{fence:#?}");
-    heard(&mut witness).await?;
-    sleep(QUIET).await;
-    let late = heard(&mut witness).await?;
+    ensure!(sessions_cut(&fence) == 1, "{fence:#?}");
+    count_received(&mut witness).await?;
+    sleep(QUIET_PERIOD).await;
+    let late = count_received(&mut witness).await?;
     ensure!(late == 0, "{late} messages passed after the fence");
     let end = client.control.ended().await?;
-    ensure!(end == End::Disconnect(ReasonCode::AdministrativeAction), "{end:?}");
+    ensure!(end == SessionEnd::Disconnect(ReasonCode::AdministrativeAction), "{end:?}");
     for publisher in publishers {
         let end = publisher.await??;
-        ensure!(end == End::Silent, "{end:?}");
+        ensure!(end == SessionEnd::Silent, "{end:?}");
     }
     Ok(())
 }
@@ -193,13 +203,13 @@ async fn requiring_certificates_cuts_all_streams_of_clients_without_one() -> Res
     fleet.set("client_certificate", "optional").await?;
     let device = fleet.issue("device").await?;
     let (with, without) = (fleet.tls(Some(&device.leaf))?, fleet.tls(None)?);
-    let mut kept = Session::open(&fleet, 0, &with, "with").await?;
-    let mut cut_off = Session::open(&fleet, 0, &without, "without").await?;
-    cut_off.is_served().await?;
+    let mut with_certificate = MultiStreamSession::open(&fleet, 0, &with, "with").await?;
+    let mut cut_off = MultiStreamSession::open(&fleet, 0, &without, "without").await?;
+    cut_off.expect_served().await?;
     let fence = fleet.set("client_certificate", "required").await?;
-    ensure!(cut(&fence) == 1, "{fence:#?}");
+    ensure!(sessions_cut(&fence) == 1, "{fence:#?}");
     cut_off.ended(ReasonCode::NotAuthorized).await?;
-    is_refused(&fleet, 0, &without).await?;
-    kept.is_served().await?;
-    open_streams(&fleet, 0, STREAMS).await
+    expect_rejected(&fleet, 0, &without).await?;
+    with_certificate.expect_served().await?;
+    wait_for_open_streams(&fleet, 0, STREAMS).await
 }

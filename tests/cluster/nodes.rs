@@ -5,24 +5,24 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::ReasonCode;
-use revoq_tests::{Client, Device, End, Fleet, Plan, Refused, until};
+use revoq_tests::{Client, ConnectRejection, Device, FleetConfig, ProcessFleet, SessionEnd, until};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// The duration of a drain or rebalance, in seconds.
-const SECONDS: usize = 4;
+const DRAIN_SECONDS: usize = 4;
 
-struct Site {
-    fleet: Fleet,
+struct DrainFixture {
+    fleet: ProcessFleet,
     device: Device,
 }
 
-impl Site {
-    async fn start(plan: Plan) -> Result<Site> {
-        let fleet = Fleet::start(plan).await?;
+impl DrainFixture {
+    async fn start(plan: FleetConfig) -> Result<DrainFixture> {
+        let fleet = ProcessFleet::start(plan).await?;
         let device = fleet.issue("device").await?;
-        Ok(Site { fleet, device })
+        Ok(DrainFixture { fleet, device })
     }
 
     /// Connects `clients` clients to broker node `n`.
@@ -40,22 +40,22 @@ impl Site {
     }
 
     /// Waits until broker node `n` reports that it is drained, and checks that it rejects a new client.
-    async fn is_drained(&self, n: usize) -> Result<()> {
-        until("the node reports that it is drained", PATIENCE, || async {
+    async fn expect_drained(&self, n: usize) -> Result<()> {
+        until("the node reports that it is drained", TIMEOUT, || async {
             let readiness = self.fleet.readiness(n).await;
             Ok(readiness.is_ok_and(|(ready, why)| !ready && why.contains("drained")).then_some(()))
         })
         .await?;
         let refused = self.fleet.try_connect(n, &self.device, "late").await?.err();
         let refused = refused.context("a drained node accepted a client")?;
-        ensure!(matches!(refused, Refused::ConnAck(ReasonCode::ServerUnavailable)), "{refused:?}");
+        ensure!(matches!(refused, ConnectRejection::ConnAck(ReasonCode::ServerUnavailable)), "{refused:?}");
         Ok(())
     }
 }
 
 /// Waits until all clients are redirected to another node, and checks that this happened at an even rate.
-async fn are_sent_away(clients: Vec<Client>) -> Result<()> {
-    let even = clients.len() / SECONDS;
+async fn expect_redirected(clients: Vec<Client>) -> Result<()> {
+    let even = clients.len() / DRAIN_SECONDS;
     let mut ending = JoinSet::new();
     for client in clients {
         ending.spawn(async move { (client.ended().await, Instant::now()) });
@@ -63,13 +63,13 @@ async fn are_sent_away(clients: Vec<Client>) -> Result<()> {
     let mut times = Vec::new();
     while let Some(ended) = ending.join_next().await {
         let (end, at) = ended?;
-        ensure!(end? == End::Disconnect(ReasonCode::UseAnotherServer), "unexpected reason code");
+        ensure!(end? == SessionEnd::Disconnect(ReasonCode::UseAnotherServer), "unexpected reason code");
         times.push(at);
     }
     let first = times.iter().min().copied().context("no client was redirected")?;
-    let mut seconds = [0; SECONDS];
+    let mut seconds = [0; DRAIN_SECONDS];
     for at in times {
-        seconds[usize::try_from((at - first).as_secs())?.min(SECONDS - 1)] += 1;
+        seconds[usize::try_from((at - first).as_secs())?.min(DRAIN_SECONDS - 1)] += 1;
     }
     ensure!(seconds.iter().all(|count| *count <= even * 2), "uneven redirects per second: {seconds:?}");
     Ok(())
@@ -77,19 +77,19 @@ async fn are_sent_away(clients: Vec<Client>) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drained_node_rejects_clients_until_it_is_undrained() -> Result<()> {
-    let site = Site::start(Plan::default()).await?;
-    let fleet = &site.fleet;
+    let fixture = DrainFixture::start(FleetConfig::default()).await?;
+    let fleet = &fixture.fleet;
     let clients = if std::env::var_os("REVOQ_LONG").is_some() { 5_000 } else { 200 };
-    let (leaving, mut others) = (site.connect(0, clients).await?, site.connect(1, 20).await?);
+    let (leaving, mut others) = (fixture.connect(0, clients).await?, fixture.connect(1, 20).await?);
     let drain = fleet.revoqctl_ok(&["node", "drain", "broker-1", "--duration", "4s", "--wait"]);
     let meanwhile = async {
-        site.is_drained(0).await?;
+        fixture.expect_drained(0).await?;
         let nodes = fleet.revoqctl_ok(&["cluster", "nodes"]).await?;
         ensure!(nodes.contains("fresh, drain"), "{nodes}");
         Ok(())
     };
-    let (said, (), ()) = tokio::try_join!(drain, are_sent_away(leaving), meanwhile)?;
-    ensure!(said.contains("no sessions left"), "{said}");
+    let (output, (), ()) = tokio::try_join!(drain, expect_redirected(leaving), meanwhile)?;
+    ensure!(output.contains("no sessions left"), "{output}");
     for other in &mut others {
         other.ping().await?;
     }
@@ -98,23 +98,24 @@ async fn a_drained_node_rejects_clients_until_it_is_undrained() -> Result<()> {
     let leader = fleet.leader().await?;
     fleet.replica_process(leader).kill().await?;
     fleet.leader().await?;
-    site.is_drained(0).await?;
+    fixture.expect_drained(0).await?;
     fleet.wait_linked().await?;
-    fleet.broker_process(0).terminate(PATIENCE).await?;
+    fleet.broker_process(0).terminate(TIMEOUT).await?;
     let status = fleet.revoqctl_ok(&["cluster", "status"]).await?;
     ensure!(status.contains("`revoqctl node undrain broker-1`"), "{status}");
     fleet.start_broker(0).await?;
-    site.is_drained(0).await?;
+    fixture.expect_drained(0).await?;
     fleet.revoqctl_ok(&["node", "undrain", "broker-1"]).await?;
-    fleet.broker_ready(0, PATIENCE).await?;
-    fleet.connect(0, &site.device, "back").await?.ping().await
+    fleet.broker_ready(0, TIMEOUT).await?;
+    fleet.connect(0, &fixture.device, "back").await?.ping().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rebalance_moves_only_the_surplus_clients() -> Result<()> {
-    let site = Site::start(Plan { replicas: 1, brokers: 3, ..Plan::default() }).await?;
+    let fixture =
+        DrainFixture::start(FleetConfig { replicas: 1, brokers: 3, ..FleetConfig::default() }).await?;
     let scale = if std::env::var_os("REVOQ_LONG").is_some() { 50 } else { 1 };
-    let (mut full, mut half) = (site.connect(0, 90 * scale).await?, site.connect(1, 30 * scale).await?);
+    let (mut full, mut half) = (fixture.connect(0, 90 * scale).await?, fixture.connect(1, 30 * scale).await?);
     // Keyed by name, because nodes are listed in the order in which they joined, which varies.
     let surplus = |rebalance: &Value| -> Result<BTreeMap<String, u64>> {
         let nodes = rebalance["nodes"].as_array().context("a list")?;
@@ -125,23 +126,23 @@ async fn a_rebalance_moves_only_the_surplus_clients() -> Result<()> {
         of_each.iter().zip(1..).map(|(surplus, n)| (format!("broker-{n}"), *surplus as u64)).collect()
     };
     let moving = 50 * scale;
-    let dry = site.json(&["node", "rebalance", "--dry-run"]).await?;
+    let dry = fixture.json(&["node", "rebalance", "--dry-run"]).await?;
     ensure!(surplus(&dry)? == expected([moving, 0, 0]), "{dry}");
     for client in full.iter_mut().chain(&mut half) {
         client.ping().await?;
     }
 
     let staying = full.split_off(moving);
-    let wet = site.json(&["node", "rebalance", "--duration", "4s"]).await?;
+    let wet = fixture.json(&["node", "rebalance", "--duration", "4s"]).await?;
     ensure!(surplus(&wet)? == expected([moving, 0, 0]), "{wet}");
-    are_sent_away(full).await?;
+    expect_redirected(full).await?;
     // Reconnect as a round-robin load balancer would, so that some clients return to the same node.
     let mut moved = Vec::new();
     for client in 0..moving {
-        moved.push(site.fleet.connect(client % 3, &site.device, &format!("moved-{client}")).await?);
+        moved.push(fixture.fleet.connect(client % 3, &fixture.device, &format!("moved-{client}")).await?);
     }
     let came_back = moving.div_ceil(3);
-    let again = site.json(&["node", "rebalance", "--dry-run"]).await?;
+    let again = fixture.json(&["node", "rebalance", "--dry-run"]).await?;
     ensure!(
         surplus(&again)? == expected([came_back, came_back - 10 * scale, 0]),
         "unexpected surplus after reconnecting: {again}"

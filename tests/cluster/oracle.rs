@@ -2,24 +2,24 @@
 
 use anyhow::{Result, ensure};
 use revoq_broker::ListenerKind;
-use revoq_credentials::Keeping;
-use revoq_tests::oracle::{Length, Oracle, rounds};
-use revoq_tests::{Device, Fleet, Plan};
+use revoq_credentials::SessionStorageMode;
+use revoq_tests::oracle::{DeliveryOracle, RunLength, rounds};
+use revoq_tests::{Device, FleetConfig, ProcessFleet};
 
 const STEPS: usize = 200;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ordering_duplicates_and_losses_conform_to_the_standard() -> Result<()> {
-    let mut plan = Plan::single("optional", [ListenerKind::Tcp]);
+    let mut plan = FleetConfig::single("optional", [ListenerKind::Tcp]);
     plan.settings.push(("sessions", "node"));
-    let fleet = Fleet::start(plan).await?;
+    let fleet = ProcessFleet::start(plan).await?;
     let device = fleet.issue("oracle").await?;
     rounds(async |seed| play(&fleet, &device, seed).await).await
 }
 
-async fn play(fleet: &Fleet, device: &Device, seed: u64) -> Result<()> {
-    let mut oracle = Oracle::begin(fleet, device, Keeping::Node, seed).await?;
-    oracle.play(Length::Steps(STEPS)).await?;
+async fn play(fleet: &ProcessFleet, device: &Device, seed: u64) -> Result<()> {
+    let mut oracle = DeliveryOracle::begin(fleet, device, SessionStorageMode::Node, seed).await?;
+    oracle.run(RunLength::Steps(STEPS)).await?;
     eprintln!("{}", oracle.finish().await?);
     // Reaching a limit would permit message loss, and so weaken the check.
     ensure!(fleet.metric(0, "revoq_broker_limit_refusals_total", "").await? == 0.0, "a limit was reached");

@@ -4,53 +4,53 @@
 use anyhow::{Result, bail, ensure};
 use revoq_broker::ListenerKind;
 use revoq_mqtt::{ConnAck, Connect, Packet, ReasonCode, Version};
-use revoq_tests::raw::Raw;
-use revoq_tests::scram::{self, Challenge, METHOD, Scram, auth, expect_auth, set_password};
+use revoq_tests::raw::RawMqttClient;
+use revoq_tests::scram::{self, METHOD, ScramChallenge, ScramClient, auth, expect_auth, set_password};
 use revoq_tests::transports::open;
-use revoq_tests::{Device, Fleet, Plan};
+use revoq_tests::{Device, FleetConfig, ProcessFleet};
 
 /// Starts two broker nodes with the given `client_certificate` setting.
-async fn fleet(client_certificate: &'static str) -> Result<Fleet> {
+async fn fleet(client_certificate: &'static str) -> Result<ProcessFleet> {
     let settings = vec![("client_certificate", client_certificate)];
-    Fleet::start(Plan { replicas: 1, brokers: 2, settings, ..Plan::default() }).await
+    ProcessFleet::start(FleetConfig { replicas: 1, brokers: 2, settings, ..FleetConfig::default() }).await
 }
 
-async fn socket(fleet: &Fleet, broker: usize, device: Option<&Device>) -> Result<Raw> {
+async fn socket(fleet: &ProcessFleet, broker: usize, device: Option<&Device>) -> Result<RawMqttClient> {
     let tls = fleet.tls(device.map(|device| &device.leaf))?;
     let stream = open(ListenerKind::Tls, fleet.broker(broker), tls).await?;
-    Ok(Raw::new(stream, Version::V5))
+    Ok(RawMqttClient::new(stream, Version::V5))
 }
 
-fn packet(client_id: &str) -> Result<Connect> {
+fn connect_packet(client_id: &str) -> Result<Connect> {
     Ok(Connect { keepalive_s: 60, ..Connect::new(Version::V5, client_id.parse()?) })
 }
 
 /// Authenticates over TLS, presenting the certificate of `device` if one is given.
 async fn log_in(
-    fleet: &Fleet,
+    fleet: &ProcessFleet,
     broker: usize,
     device: Option<&Device>,
     client_id: &str,
-    scram: &Scram,
-) -> Result<(Raw, ConnAck)> {
+    scram: &ScramClient,
+) -> Result<(RawMqttClient, ConnAck)> {
     let mut raw = socket(fleet, broker, device).await?;
-    let ack = scram::log_in(&mut raw, packet(client_id)?, scram).await?;
+    let ack = scram::log_in(&mut raw, connect_packet(client_id)?, scram).await?;
     Ok((raw, ack))
 }
 
 /// Opens one session on each broker node.
-async fn sessions(fleet: &Fleet, scram: impl Fn() -> Scram) -> Result<Vec<Raw>> {
+async fn sessions(fleet: &ProcessFleet, scram: impl Fn() -> ScramClient) -> Result<Vec<RawMqttClient>> {
     let mut all = Vec::new();
     for broker in 0..2 {
         let (mut raw, ack) = log_in(fleet, broker, None, &format!("pump-{broker}"), &scram()).await?;
         ensure!(!ack.reason.is_error(), "{ack:?}");
-        raw.quiet().await?;
+        raw.expect_quiet().await?;
         all.push(raw);
     }
     Ok(all)
 }
 
-async fn refused(fleet: &Fleet, scram: impl Fn() -> Scram) -> Result<()> {
+async fn expect_refused(fleet: &ProcessFleet, scram: impl Fn() -> ScramClient) -> Result<()> {
     for broker in 0..2 {
         let (raw, ack) = log_in(fleet, broker, None, "again", &scram()).await?;
         ensure!(ack.reason == ReasonCode::NotAuthorized, "{ack:?}");
@@ -59,7 +59,7 @@ async fn refused(fleet: &Fleet, scram: impl Fn() -> Scram) -> Result<()> {
     Ok(())
 }
 
-async fn cut(sessions: Vec<Raw>) -> Result<()> {
+async fn expect_cut(sessions: Vec<RawMqttClient>) -> Result<()> {
     for raw in sessions {
         raw.disconnected(ReasonCode::AdministrativeAction).await?;
     }
@@ -67,8 +67,8 @@ async fn cut(sessions: Vec<Raw>) -> Result<()> {
 }
 
 /// Sets a password with `revoqctl`, which derives the verifier.
-async fn set(fleet: &Fleet, username: &str, device: &str, password: &str) -> Result<String> {
-    let file = fleet.folder().join("password");
+async fn set(fleet: &ProcessFleet, username: &str, device: &str, password: &str) -> Result<String> {
+    let file = fleet.directory().join("password");
     std::fs::write(&file, format!("{password}\n"))?;
     let file = file.display().to_string();
     let arguments = ["password", "set", username, "--device", device, "--password-file", &file, "--wait"];
@@ -81,7 +81,7 @@ async fn set(fleet: &Fleet, username: &str, device: &str, password: &str) -> Res
 async fn a_suspension_and_a_new_password_cut_the_sessions_on_every_node() -> Result<()> {
     let fleet = fleet("optional").await?;
     set(&fleet, "pump", "pump-7", "pencil").await?;
-    let right = || Scram::new("pump", "pencil");
+    let right = || ScramClient::new("pump", "pencil");
     let live = sessions(&fleet, right).await?;
     let listed = fleet.sessions().await?.sessions;
     ensure!(listed.len() == 2 && listed.iter().all(|one| one.device == "pump-7"), "{listed:#?}");
@@ -91,25 +91,25 @@ async fn a_suspension_and_a_new_password_cut_the_sessions_on_every_node() -> Res
     ensure!(dry.contains("broker-1") && dry.contains("broker-2"), "{dry}");
     let suspended = fleet.revoqctl_ok(&["password", "suspend", "pump", "--wait"]).await?;
     ensure!(suspended.contains("confirmed"), "{suspended}");
-    cut(live).await?;
-    refused(&fleet, right).await?;
+    expect_cut(live).await?;
+    expect_refused(&fleet, right).await?;
     fleet.revoqctl_ok(&["password", "reactivate", "pump", "--wait"]).await?;
 
     let live = sessions(&fleet, right).await?;
     set(&fleet, "pump", "pump-7", "better").await?;
-    cut(live).await?;
-    refused(&fleet, right).await?;
-    let better = || Scram::new("default/pump", "better");
+    expect_cut(live).await?;
+    expect_refused(&fleet, right).await?;
+    let better = || ScramClient::new("default/pump", "better");
     let live = sessions(&fleet, better).await?;
     fleet.revoqctl_ok(&["device", "suspend", "pump-7", "--wait"]).await?;
-    cut(live).await?;
-    refused(&fleet, better).await?;
+    expect_cut(live).await?;
+    expect_refused(&fleet, better).await?;
     fleet.revoqctl_ok(&["device", "reactivate", "pump-7", "--wait"]).await?;
 
     let live = sessions(&fleet, better).await?;
     fleet.revoqctl_ok(&["password", "delete", "pump", "--wait", "--yes"]).await?;
-    cut(live).await?;
-    refused(&fleet, better).await?;
+    expect_cut(live).await?;
+    expect_refused(&fleet, better).await?;
     let gone = fleet.revoqctl(&["password", "show", "pump"]).await?;
     ensure!(gone.code == 3, "{gone:?}");
     fleet.revoqctl_ok(&["audit", "verify"]).await?;
@@ -127,10 +127,10 @@ async fn invalid_logins_are_refused_without_revealing_which_usernames_exist() ->
         let mut salts = Vec::new();
         for broker in [0, 1, 0] {
             let mut raw = socket(&fleet, broker, None).await?;
-            let scram = Scram::new(username, password);
-            raw.send_packet(&scram::connect(packet("probe")?, &scram)).await?;
+            let scram = ScramClient::new(username, password);
+            raw.send_packet(&scram::connect(connect_packet("probe")?, &scram)).await?;
             let challenge = expect_auth(&mut raw, ReasonCode::ContinueAuthentication).await?;
-            let Challenge { salt, .. } = Challenge::parse(&challenge)?;
+            let ScramChallenge { salt, .. } = ScramChallenge::parse(&challenge)?;
             salts.push(salt);
             let last = scram.last(&challenge)?.0;
             raw.send_packet(&auth(ReasonCode::ContinueAuthentication, METHOD, last)).await?;
@@ -143,7 +143,7 @@ async fn invalid_logins_are_refused_without_revealing_which_usernames_exist() ->
     ensure!(answers[0].as_ref().is_some_and(|answer| answer[3] == 0x87), "{answers:?}");
     for first in ["", "n,,", "p=tls-exporter,,n=pump,r=x", "n,a=root,n=pump,r=x"] {
         let mut raw = socket(&fleet, 0, None).await?;
-        let mut connect = packet("malformed")?;
+        let mut connect = connect_packet("malformed")?;
         let data = Some(first.to_owned().into());
         connect.properties.authentication =
             Some(revoq_mqtt::Authentication { method: METHOD.parse()?, data });
@@ -163,24 +163,24 @@ async fn reauthentication_needs_the_same_password_and_fails_after_a_revocation()
     let fleet = fleet("optional").await?;
     set_password(&fleet, "pump", "pump-7", "pencil").await?;
     set_password(&fleet, "other", "pump-7", "pencil").await?;
-    let right = || Scram::new("pump", "pencil");
+    let right = || ScramClient::new("pump", "pencil");
     let (mut raw, _) = log_in(&fleet, 0, None, "pump", &right()).await?;
     for _ in 0..3 {
-        scram::log_in_again(&mut raw, &right()).await?;
-        raw.quiet().await?;
+        scram::reauthenticate(&mut raw, &right()).await?;
+        raw.expect_quiet().await?;
     }
     // Other packets are still served during re-authentication.
     raw.subscribe_at("news", revoq_mqtt::QoS::AtMostOnce).await?;
     raw.send_packet(&auth(ReasonCode::ReAuthenticate, METHOD, right().first())).await?;
     expect_auth(&mut raw, ReasonCode::ContinueAuthentication).await?;
-    raw.quiet().await?;
+    raw.expect_quiet().await?;
     raw.send_packet(&auth(ReasonCode::ContinueAuthentication, METHOD, bytes::Bytes::from_static(b"x")))
         .await?;
     raw.disconnected(ReasonCode::NotAuthorized).await?;
 
     let (mut raw, _) = log_in(&fleet, 1, None, "pump", &right()).await?;
     // Re-authentication must use the session's own password, not another one of the same device.
-    let other = Scram::new("other", "pencil");
+    let other = ScramClient::new("other", "pencil");
     raw.send_packet(&auth(ReasonCode::ReAuthenticate, METHOD, other.first())).await?;
     let challenge = expect_auth(&mut raw, ReasonCode::ContinueAuthentication).await?;
     let last = other.last(&challenge)?.0;
@@ -200,8 +200,8 @@ async fn reauthentication_needs_the_same_password_and_fails_after_a_revocation()
         // The socket may already be closed. If not, completing the exchange must not save the session.
         let _ = raw.send_packet(&auth(ReasonCode::ContinueAuthentication, METHOD, last)).await;
     }
-    cut(live).await?;
-    refused(&fleet, right).await
+    expect_cut(live).await?;
+    expect_refused(&fleet, right).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -209,7 +209,7 @@ async fn a_password_combined_with_a_certificate_needs_both_to_be_valid() -> Resu
     let fleet = fleet("required").await?;
     let (pump, valve) = (fleet.issue("pump-7").await?, fleet.issue("valve-1").await?);
     set_password(&fleet, "pump", "pump-7", "pencil").await?;
-    let right = || Scram::new("pump", "pencil");
+    let right = || ScramClient::new("pump", "pencil");
     // Either the handshake or CONNECT must be refused.
     if let Ok((_, ack)) = log_in(&fleet, 0, None, "bare", &right()).await {
         ensure!(ack.reason.is_error(), "a password was accepted without the required certificate: {ack:?}");
@@ -242,5 +242,5 @@ async fn a_password_combined_with_a_certificate_needs_both_to_be_valid() -> Resu
     let (mut with, _) = both(1).await?;
     fleet.set("client_certificate", "required").await?;
     bare.disconnected(ReasonCode::NotAuthorized).await?;
-    with.quiet().await
+    with.expect_quiet().await
 }

@@ -6,24 +6,27 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use revoq_tests::process::{Done, Talker, binary, run, run_with};
+use revoq_tests::process::{OutputFollower, ProcessOutput, binary, run, run_with};
 use revoq_tests::until;
 use tokio::process::Command;
 
-const WITHIN: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn free_port() -> Result<u16> {
     Ok(TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port())
 }
 
-async fn revoqctl(folder: &Path, arguments: &[&str]) -> Result<Done> {
+async fn revoqctl(directory: &Path, arguments: &[&str]) -> Result<ProcessOutput> {
     let mut command = Command::new(binary("revoqctl")?);
-    command.args(arguments).current_dir(folder).env("REVOQ_CONTEXT", folder.join("data/administrator.toml"));
-    run_with(command.env("REVOQ_CONFIG", folder.join("contexts.toml"))).await
+    command
+        .args(arguments)
+        .current_dir(directory)
+        .env("REVOQ_CONTEXT", directory.join("data/administrator.toml"));
+    run_with(command.env("REVOQ_CONFIG", directory.join("contexts.toml"))).await
 }
 
 /// Writes a self-signed server certificate for localhost to `server.pem` and `server.key`.
-async fn make_server_certificate(folder: &Path) -> Result<()> {
+async fn make_server_certificate(directory: &Path) -> Result<()> {
     let mut command = Command::new("openssl");
     command.args([
         "req",
@@ -38,43 +41,43 @@ async fn make_server_certificate(folder: &Path) -> Result<()> {
     ]);
     command.args(["-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost"]);
     command.args(["-addext", "basicConstraints=critical,CA:FALSE", "-keyout", "new.key", "-out", "new.pem"]);
-    let done = run_with(command.current_dir(folder)).await?;
+    let done = run_with(command.current_dir(directory)).await?;
     ensure!(done.code == 0, "{done:?}");
-    std::fs::rename(folder.join("new.key"), folder.join("server.key"))?;
-    std::fs::rename(folder.join("new.pem"), folder.join("server.pem"))?;
+    std::fs::rename(directory.join("new.key"), directory.join("server.key"))?;
+    std::fs::rename(directory.join("new.pem"), directory.join("server.pem"))?;
     Ok(())
 }
 
-async fn publishes(folder: &Path, port: u16) -> Result<Done> {
+async fn mosquitto_publish(directory: &Path, port: u16) -> Result<ProcessOutput> {
     let mut command = Command::new("mosquitto_pub");
     command.args(["-h", "localhost", "-p", &port.to_string(), "--cafile", "server.pem", "-V", "5"]);
     command.args(["--cert", "meter/chain.pem", "--key", "meter/key.pem", "-t", "x", "-m", "x", "-q", "1"]);
-    run_with(command.current_dir(folder)).await
+    run_with(command.current_dir(directory)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_certificate_from_files_is_reloaded_without_a_restart() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let folder = folder.path();
+    let directory = tempfile::tempdir()?;
+    let directory = directory.path();
     let (grpc, tls) = (format!("127.0.0.1:{}", free_port()?), free_port()?);
     let mut control = Command::new(binary("revoq-control")?);
-    control.args(["--name", "control-1", "--data", "data", "--listen", &grpc]).current_dir(folder);
-    let _control = Talker::start(&mut control)?;
-    until("the replica responds", WITHIN, || async {
-        Ok((revoqctl(folder, &["cluster", "status"]).await?.code == 0).then_some(()))
+    control.args(["--name", "control-1", "--data", "data", "--listen", &grpc]).current_dir(directory);
+    let _control = OutputFollower::start(&mut control)?;
+    until("the replica responds", TIMEOUT, || async {
+        Ok((revoqctl(directory, &["cluster", "status"]).await?.code == 0).then_some(()))
     })
     .await?;
     for arguments in
         [&["authority", "create", "factory"][..], &["certificate", "issue", "meter", "--out", "meter"]]
     {
-        let done = revoqctl(folder, arguments).await?;
+        let done = revoqctl(directory, arguments).await?;
         ensure!(done.code == 0, "{done:?}");
     }
-    let token = revoqctl(folder, &["cluster", "join", "--kind", "broker"]).await?;
+    let token = revoqctl(directory, &["cluster", "join", "--kind", "broker"]).await?;
     let token =
         token.out.split_whitespace().find(|word| word.starts_with("revoq1.")).context("no token")?.to_owned();
 
-    make_server_certificate(folder).await?;
+    make_server_certificate(directory).await?;
     let mut broker = Command::new(binary("revoq-broker")?);
     broker.args([
         "--name",
@@ -85,16 +88,16 @@ async fn a_server_certificate_from_files_is_reloaded_without_a_restart() -> Resu
         &format!("127.0.0.1:{tls}"),
     ]);
     broker.args(["--http-listen", "off", "--tls-certificate", "server.pem", "--tls-key", "server.key"]);
-    let _broker = Talker::start(broker.env("REVOQ_BROKER_JOIN_TOKEN", token).current_dir(folder))?;
-    until("a device publishes", WITHIN, || async {
-        Ok((publishes(folder, tls).await?.code == 0).then_some(()))
+    let _broker = OutputFollower::start(broker.env("REVOQ_BROKER_JOIN_TOKEN", token).current_dir(directory))?;
+    until("a device publishes", TIMEOUT, || async {
+        Ok((mosquitto_publish(directory, tls).await?.code == 0).then_some(()))
     })
     .await?;
 
-    make_server_certificate(folder).await?;
-    let refused = publishes(folder, tls).await?;
-    until("the new certificate is served", WITHIN, || async {
-        Ok((publishes(folder, tls).await?.code == 0).then_some(()))
+    make_server_certificate(directory).await?;
+    let refused = mosquitto_publish(directory, tls).await?;
+    until("the new certificate is served", TIMEOUT, || async {
+        Ok((mosquitto_publish(directory, tls).await?.code == 0).then_some(()))
     })
     .await
     .with_context(|| format!("before: {refused:?}"))?;
@@ -103,15 +106,15 @@ async fn a_server_certificate_from_files_is_reloaded_without_a_restart() -> Resu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn configuration_errors_name_the_file_and_key() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("broken.toml");
+    let directory = tempfile::tempdir()?;
+    let file = directory.path().join("broken.toml");
     std::fs::write(&file, "tls_listen = \"nowhere\"\n")?;
-    for (program, key) in [("revoq-broker", "tls_listen"), ("revoq-control", "tls_listen")] {
-        let done = run(binary(program)?, ["--config", &file.display().to_string()]).await?;
-        ensure!(done.code == 2, "{program}: {done:?}");
-        ensure!(done.err.contains("broken.toml") && done.err.contains(key), "{program}: {done:?}");
+    for (binary_name, key) in [("revoq-broker", "tls_listen"), ("revoq-control", "tls_listen")] {
+        let done = run(binary(binary_name)?, ["--config", &file.display().to_string()]).await?;
+        ensure!(done.code == 2, "{binary_name}: {done:?}");
+        ensure!(done.err.contains("broken.toml") && done.err.contains(key), "{binary_name}: {done:?}");
     }
-    let data = folder.path().join("data").display().to_string();
+    let data = directory.path().join("data").display().to_string();
     let arguments =
         ["--name", "x", "--data", &data, "--listen", "127.0.0.1:0", "--join-endpoints", "127.0.0.1:1"];
     let done = run(binary("revoq-control")?, arguments).await?;

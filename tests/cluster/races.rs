@@ -9,12 +9,12 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use revoq_mqtt::{Connect, Packet, Publish, PublishProperties, QoS, Version};
 use revoq_proto::v1::Transition;
-use revoq_tests::credential::{Credential, Kind};
-use revoq_tests::{Client, Lab};
+use revoq_tests::credential::{CredentialKind, TestCredential};
+use revoq_tests::{Client, InProcessLab};
 use rustls::ClientConfig;
 
 /// Two for each kind of credential.
-const LANES: u64 = 6;
+const WORKERS: u64 = 6;
 const BROKERS: usize = 2;
 /// The suspension's head start grows by this much after an accepted connection, and shrinks after a refused
 /// one. The race therefore stays close on a machine of any speed.
@@ -28,29 +28,33 @@ fn rounds() -> u64 {
 
 /// The outcomes of the connection attempts of all workers.
 #[derive(Default)]
-struct Tally {
+struct RaceOutcomes {
     refused: AtomicU64,
     cut: AtomicU64,
 }
 
 /// Runs the race for one device, which is repeatedly suspended and reactivated.
-struct Lane {
-    lab: Arc<Lab>,
+struct SuspensionRaceWorker {
+    lab: Arc<InProcessLab>,
     number: u64,
-    credential: Credential,
+    credential: TestCredential,
     /// One configuration per TLS version. Each caches session tickets, so most handshakes are resumed.
     tls: Vec<Arc<ClientConfig>>,
     /// Another client on each broker node, which publishes to the device.
     senders: Vec<Client>,
-    tally: Arc<Tally>,
+    outcomes: Arc<RaceOutcomes>,
     /// How long before the connection attempt the suspension starts. Negative if it starts afterwards.
     head_start_micros: i64,
 }
 
-impl Lane {
-    async fn new(lab: Arc<Lab>, number: u64, tally: Arc<Tally>) -> Result<Lane> {
-        let kind = Kind::ALL[usize::try_from(number)? % Kind::ALL.len()];
-        let credential = Credential::new(&lab, kind, &format!("racer-{number}")).await?;
+impl SuspensionRaceWorker {
+    async fn new(
+        lab: Arc<InProcessLab>,
+        number: u64,
+        outcomes: Arc<RaceOutcomes>,
+    ) -> Result<SuspensionRaceWorker> {
+        let kind = CredentialKind::ALL[usize::try_from(number)? % CredentialKind::ALL.len()];
+        let credential = TestCredential::new(&lab, kind, &format!("racer-{number}")).await?;
         let other = lab.issue(&format!("sender-{number}")).await?;
         let mut senders = Vec::new();
         for broker in 0..BROKERS {
@@ -60,7 +64,7 @@ impl Lane {
             .iter()
             .map(|version| credential.tls(&lab, &[version]))
             .collect::<Result<_>>()?;
-        Ok(Lane { lab, number, credential, tls, senders, tally, head_start_micros: 0 })
+        Ok(SuspensionRaceWorker { lab, number, credential, tls, senders, outcomes, head_start_micros: 0 })
     }
 
     async fn race(&mut self, round: u64) -> Result<()> {
@@ -81,9 +85,12 @@ impl Lane {
         // The fence is complete. Publish to the racing client before signalling that to it.
         self.senders[broker].publish_acknowledged(&format!("to/{}", self.number), "late").await?;
         fenced.store(true, Ordering::SeqCst);
-        let let_in = racer.await?.with_context(|| format!("worker {} round {round}", self.number))?;
-        let (counter, step) =
-            if let_in { (&self.tally.cut, STEP_MICROS) } else { (&self.tally.refused, -STEP_MICROS) };
+        let is_accepted = racer.await?.with_context(|| format!("worker {} round {round}", self.number))?;
+        let (counter, step) = if is_accepted {
+            (&self.outcomes.cut, STEP_MICROS)
+        } else {
+            (&self.outcomes.refused, -STEP_MICROS)
+        };
         counter.fetch_add(1, Ordering::Relaxed);
         self.head_start_micros += step;
         self.lab.change(replica, Transition::Reactivate, self.credential.selector.clone()).await?;
@@ -101,33 +108,33 @@ async fn connect_and_publish(
     address: std::net::SocketAddr,
     tls: Arc<ClientConfig>,
     connect: Connect,
-    lane: u64,
+    worker: u64,
     fenced: Arc<AtomicBool>,
 ) -> Result<bool> {
     let Ok(mut client) = Client::connect_with(address, tls, connect).await? else { return Ok(false) };
     // Any failure from here on means that the session was cut.
-    let mut open = client.subscribe(&format!("to/{lane}")).await.is_ok();
+    let mut open = client.subscribe(&format!("to/{worker}")).await.is_ok();
     while open && !fenced.load(Ordering::SeqCst) {
-        open = client.send(&publish(lane, "early")).await.is_ok();
+        open = client.send(&publish(worker, "early")).await.is_ok();
         tokio::task::yield_now().await;
     }
     while !fenced.load(Ordering::SeqCst) {
         tokio::time::sleep(Duration::from_micros(100)).await;
     }
-    for packet in [publish(lane, "late"), Packet::PingReq] {
+    for packet in [publish(worker, "late"), Packet::PingReq] {
         // An error means that the socket is already closed.
         let _ = client.send(&packet).await;
     }
-    ends_in_silence(client).await?;
+    expect_silent_close(client).await?;
     Ok(true)
 }
 
-fn publish(lane: u64, payload: &'static str) -> Packet {
+fn publish(worker: u64, payload: &'static str) -> Packet {
     Packet::Publish(Publish {
         dup: false,
         qos: QoS::AtMostOnce,
         retain: false,
-        topic: format!("from/{lane}").parse().expect("the topic is valid"),
+        topic: format!("from/{worker}").parse().expect("the topic is valid"),
         packet_id: None,
         properties: PublishProperties::default(),
         payload: Bytes::from_static(payload.as_bytes()),
@@ -136,7 +143,7 @@ fn publish(lane: u64, payload: &'static str) -> Packet {
 
 /// Expects the session to end without a response to a packet sent after the fence, and without a message
 /// published after it.
-async fn ends_in_silence(mut client: Client) -> Result<()> {
+async fn expect_silent_close(mut client: Client) -> Result<()> {
     loop {
         match client.receive_or_end().await? {
             None => return Ok(()),
@@ -164,7 +171,7 @@ async fn observe(mut observer: Client) -> Result<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_connect_outlives_the_fence_of_a_suspension_that_it_races() -> Result<()> {
-    let lab = Arc::new(Lab::start(3, BROKERS).await?);
+    let lab = Arc::new(InProcessLab::start(3, BROKERS).await?);
     lab.set("client_certificate", "optional").await?;
     let witness = lab.issue("witness").await?;
     let mut observers = Vec::new();
@@ -178,26 +185,26 @@ async fn no_connect_outlives_the_fence_of_a_suspension_that_it_races() -> Result
         observer.subscribe("from/+").await?;
         observers.push(tokio::spawn(observe(observer)));
     }
-    let tally = Arc::<Tally>::default();
-    let mut lanes = tokio::task::JoinSet::new();
-    for number in 0..LANES {
-        let mut lane = Lane::new(Arc::clone(&lab), number, Arc::clone(&tally)).await?;
-        lanes.spawn(async move {
-            for round in (number..rounds()).step_by(usize::try_from(LANES)?) {
-                lane.race(round).await?;
+    let outcomes = Arc::<RaceOutcomes>::default();
+    let mut workers = tokio::task::JoinSet::new();
+    for number in 0..WORKERS {
+        let mut worker = SuspensionRaceWorker::new(Arc::clone(&lab), number, Arc::clone(&outcomes)).await?;
+        workers.spawn(async move {
+            for round in (number..rounds()).step_by(usize::try_from(WORKERS)?) {
+                worker.race(round).await?;
             }
             anyhow::Ok(())
         });
     }
-    while let Some(lane) = lanes.join_next().await {
-        lane??;
+    while let Some(worker) = workers.join_next().await {
+        worker??;
     }
     let mut early = 0;
     for (broker, observer) in observers.into_iter().enumerate() {
         lab.connect(broker, &witness, "stopper").await?.publish_acknowledged("from/x", "stop").await?;
         early += observer.await??;
     }
-    let (refused, cut) = (tally.refused.load(Ordering::Relaxed), tally.cut.load(Ordering::Relaxed));
+    let (refused, cut) = (outcomes.refused.load(Ordering::Relaxed), outcomes.cut.load(Ordering::Relaxed));
     println!("{} rounds: {refused} refused, {cut} accepted and cut; {early} early messages", rounds());
     // Both outcomes must be common, or there was no race.
     ensure!(refused + cut == rounds() && refused > rounds() / 20 && cut > rounds() / 20, "{refused}, {cut}");

@@ -8,37 +8,39 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use revoq_broker::ListenerKind;
 use revoq_mqtt::{Connect, Packet, Publish, PublishProperties, QoS, Version, Will};
-use revoq_tests::raw::Raw;
+use revoq_tests::raw::RawMqttClient;
 use revoq_tests::transports::open;
-use revoq_tests::{Fleet, Plan};
+use revoq_tests::{FleetConfig, ProcessFleet};
 use rustls::ClientConfig;
 use tokio::time::sleep;
 
 /// The number of times that each client reconnects.
 const ROUNDS: usize = 60;
 /// DISCONNECT with Normal disconnection and a Session Expiry Interval of 0.
-const GOODBYE: [u8; 9] = [0xE0, 7, 0, 5, 0x11, 0, 0, 0, 0];
+const DISCONNECT_AND_EXPIRE: [u8; 9] = [0xE0, 7, 0, 5, 0x11, 0, 0, 0, 0];
 
-struct Site {
-    fleet: Fleet,
+struct ReconnectFixture {
+    fleet: ProcessFleet,
     tls: Arc<ClientConfig>,
 }
 
-impl Site {
+impl ReconnectFixture {
     /// Starts a broker node with two threads. With one, the old connection would always be served first.
-    async fn start() -> Result<Site> {
+    async fn start() -> Result<ReconnectFixture> {
         let broker_environment = vec![("REVOQ_BROKER_WORKER_THREADS", "2")];
         let also =
             ListenerKind::ALL.into_iter().filter(|kind| *kind != ListenerKind::Tls).collect::<Vec<_>>();
-        let fleet = Fleet::start(Plan { broker_environment, ..Plan::single("optional", also) }).await?;
+        let fleet =
+            ProcessFleet::start(FleetConfig { broker_environment, ..FleetConfig::single("optional", also) })
+                .await?;
         let tls = fleet.tls(Some(&fleet.issue("device").await?.leaf))?;
-        Ok(Site { fleet, tls })
+        Ok(ReconnectFixture { fleet, tls })
     }
 
     /// Connects and expects success. Returns the client and Session Present.
-    async fn join(&self, kind: ListenerKind, connect: &Connect) -> Result<(Raw, bool)> {
+    async fn join(&self, kind: ListenerKind, connect: &Connect) -> Result<(RawMqttClient, bool)> {
         let wire = open(kind, self.fleet.broker_at(0, kind), self.tls.clone()).await;
-        let mut raw = Raw::new(wire.with_context(|| format!("{kind:?}"))?, connect.version);
+        let mut raw = RawMqttClient::new(wire.with_context(|| format!("{kind:?}"))?, connect.version);
         raw.send_packet(&Packet::Connect(Box::new(connect.clone()))).await?;
         match raw.packet().await? {
             Packet::ConnAck(ack) if !ack.reason.is_error() => Ok((raw, ack.session_present)),
@@ -46,7 +48,7 @@ impl Site {
         }
     }
 
-    async fn subscriber(&self, client_id: &str, filter: &str) -> Result<Raw> {
+    async fn subscriber(&self, client_id: &str, filter: &str) -> Result<RawMqttClient> {
         let connect = Connect::new(Version::V5, client_id.parse()?);
         let (mut raw, _) = self.join(ListenerKind::Tcp, &connect).await?;
         raw.subscribe_at(filter, QoS::AtMostOnce).await?;
@@ -77,38 +79,38 @@ fn message(topic: &str, payload: String) -> Result<Packet> {
 // A single thread ensures that packets reach the broker's sockets in the order sent, on every transport.
 #[tokio::test]
 async fn disconnect_is_processed_before_an_immediate_reconnect() -> Result<()> {
-    let site = Site::start().await?;
+    let fixture = ReconnectFixture::start().await?;
     for kind in ListenerKind::ALL {
         for clean_start in [true, false] {
             let topic = format!("{kind:?}/{clean_start}");
-            let mut watcher = site.subscriber(&format!("watches {topic}"), &topic).await?;
+            let mut watcher = fixture.subscriber(&format!("watches {topic}"), &topic).await?;
             let mut connect = with_will(&topic, &topic)?;
             (connect.clean_start, connect.properties.session_expiry_s) = (clean_start, Some(600));
             for round in 0..ROUNDS {
-                let (mut client, present) = site.join(kind, &connect).await?;
+                let (mut client, present) = fixture.join(kind, &connect).await?;
                 ensure!(!present, client.failed("the session survived DISCONNECT"));
                 client.send_packet(&message(&topic, round.to_string())?).await?;
-                client.send(GOODBYE).await?;
+                client.send(DISCONNECT_AND_EXPIRE).await?;
             }
-            let (_client, _) = site.join(kind, &connect).await?;
+            let (_client, _) = fixture.join(kind, &connect).await?;
             // Every message arrives in order, with no will in between.
             for round in 0..ROUNDS {
                 watcher.take(&round.to_string()).await.with_context(|| topic.clone())?;
             }
-            watcher.quiet().await?;
+            watcher.expect_quiet().await?;
         }
     }
     Ok(())
 }
 
 /// Publishes as fast as the broker accepts messages, until an error occurs.
-async fn flood(mut publisher: Raw) -> Result<()> {
+async fn flood(mut publisher: RawMqttClient) -> Result<()> {
     let packet = message("flood", "x".repeat(1_000))?;
     loop {
         for _ in 0..20 {
             publisher.send_packet(&packet).await?;
         }
-        publisher.quiet().await?;
+        publisher.expect_quiet().await?;
     }
 }
 
@@ -116,15 +118,16 @@ async fn flood(mut publisher: Raw) -> Result<()> {
 /// writing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disconnect_is_processed_when_the_client_has_stopped_reading() -> Result<()> {
-    let site = Site::start().await?;
+    let fixture = ReconnectFixture::start().await?;
     for kind in [ListenerKind::Tcp, ListenerKind::Tls] {
         let topic = format!("will/{kind:?}");
-        let mut watcher = site.subscriber(&format!("watches {topic}"), &topic).await?;
+        let mut watcher = fixture.subscriber(&format!("watches {topic}"), &topic).await?;
         let connect = Connect::new(Version::V5, format!("floods {topic}").parse()?);
-        let (publisher, _) = site.join(ListenerKind::Tcp, &connect).await?;
+        let (publisher, _) = fixture.join(ListenerKind::Tcp, &connect).await?;
         let flood = tokio::spawn(flood(publisher));
         for round in 0..ROUNDS {
-            let (mut client, _) = site.join(kind, &with_will(&format!("{topic}/{round}"), &topic)?).await?;
+            let (mut client, _) =
+                fixture.join(kind, &with_will(&format!("{topic}/{round}"), &topic)?).await?;
             client.subscribe_at("flood", QoS::AtMostOnce).await?;
             sleep(Duration::from_millis(3)).await;
             client.send([0xE0, 0]).await?;
@@ -133,10 +136,10 @@ async fn disconnect_is_processed_when_the_client_has_stopped_reading() -> Result
         flood.abort();
         // Wait until only the watcher is connected.
         revoq_tests::until("the other sessions end", Duration::from_secs(20), || async {
-            Ok((site.fleet.metric(0, "revoq_broker_sessions ", "").await? == 1.0).then_some(()))
+            Ok((fixture.fleet.metric(0, "revoq_broker_sessions ", "").await? == 1.0).then_some(()))
         })
         .await?;
-        watcher.quiet().await?;
+        watcher.expect_quiet().await?;
     }
     Ok(())
 }

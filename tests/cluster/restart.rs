@@ -3,10 +3,10 @@
 use anyhow::{Result, ensure};
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::{self, Transition};
-use revoq_tests::{Device, Lab};
+use revoq_tests::{Device, InProcessLab};
 
 /// Returns the tenants, authorities, devices, certificates and settings as text.
-async fn everything(lab: &Lab) -> Result<String> {
+async fn list_state(lab: &InProcessLab) -> Result<String> {
     let channel = lab.channel(0)?;
     let tenant = String::from("default");
     let tenants = v1::tenants_client::TenantsClient::new(channel.clone())
@@ -41,7 +41,7 @@ async fn everything(lab: &Lab) -> Result<String> {
     Ok(format!("{tenants:#?}\n{authorities:#?}\n{devices:#?}\n{certificates:#?}\n{settings:#?}"))
 }
 
-async fn audit(lab: &Lab) -> Result<Vec<v1::AuditEntry>> {
+async fn audit(lab: &InProcessLab) -> Result<Vec<v1::AuditEntry>> {
     let mut client = v1::audit_client::AuditClient::new(lab.channel(0)?);
     let list = client.list(v1::ListAuditRequest { page_size: 1_000, ..Default::default() }).await?;
     Ok(list.into_inner().entries)
@@ -53,16 +53,16 @@ fn by_id(device: &Device) -> Selector {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_restart_preserves_all_state() -> Result<()> {
-    let lab = Lab::start(3, 2).await?;
+    let lab = InProcessLab::start(3, 2).await?;
     let (good, suspended, revoked) =
         (lab.issue("good").await?, lab.issue("suspended").await?, lab.issue("revoked").await?);
     lab.change(0, Transition::Suspend, by_id(&suspended)).await?;
     lab.change(1, Transition::Revoke, by_id(&revoked)).await?;
     lab.set("cut_deadline", "3s").await?;
-    let (before, audited) = (everything(&lab).await?, audit(&lab).await?);
+    let (before, audited) = (list_state(&lab).await?, audit(&lab).await?);
 
     let lab = lab.restart().await?;
-    ensure!(everything(&lab).await? == before, "before: {before}\nafter: {}", everything(&lab).await?);
+    ensure!(list_state(&lab).await? == before, "before: {before}\nafter: {}", list_state(&lab).await?);
     let audited_now = audit(&lab).await?;
     ensure!(audited_now.starts_with(&audited), "{audited:#?}\n{audited_now:#?}");
     for broker in 0..2 {

@@ -6,28 +6,28 @@ use revoq_broker::ListenerKind;
 use revoq_mqtt::{Packet, ReasonCode, Version};
 use revoq_proto::v1;
 use revoq_tests::mqtt::login;
-use revoq_tests::raw::Raw;
+use revoq_tests::raw::RawMqttClient;
 use revoq_tests::scram::set_password;
 use revoq_tests::transports::open;
-use revoq_tests::{Fleet, Plan};
+use revoq_tests::{FleetConfig, ProcessFleet};
 
 const DEVICE: &str = "pump-7";
 
 /// The CONNECT fields of a password or token, and the kind and name that identify it in `revoqctl`.
-struct Said<'a> {
+struct LoginCredential<'a> {
     kind: &'a str,
     name: &'a str,
     username: &'a str,
     password: Option<&'a str>,
 }
 
-const BYSTANDER: Said<'_> =
-    Said { kind: "password", name: "bystander", username: "bystander", password: Some("pencil") };
+const BYSTANDER: LoginCredential<'_> =
+    LoginCredential { kind: "password", name: "bystander", username: "bystander", password: Some("pencil") };
 
-impl Said<'_> {
-    async fn log_in(&self, fleet: &Fleet, broker: usize) -> Result<(Raw, ReasonCode)> {
+impl LoginCredential<'_> {
+    async fn log_in(&self, fleet: &ProcessFleet, broker: usize) -> Result<(RawMqttClient, ReasonCode)> {
         let stream = open(ListenerKind::Tls, fleet.broker(broker), fleet.tls(None)?).await?;
-        let mut raw = Raw::new(stream, Version::V5);
+        let mut raw = RawMqttClient::new(stream, Version::V5);
         let connect = login(Version::V5, self.username, self.password)?;
         raw.send_packet(&Packet::Connect(Box::new(connect))).await?;
         let Packet::ConnAck(ack) = raw.packet().await? else { return Err(raw.failed("no CONNACK")) };
@@ -35,7 +35,7 @@ impl Said<'_> {
     }
 
     /// Opens one session on each broker node.
-    async fn sessions(&self, fleet: &Fleet) -> Result<Vec<Raw>> {
+    async fn sessions(&self, fleet: &ProcessFleet) -> Result<Vec<RawMqttClient>> {
         let mut all = Vec::new();
         for broker in 0..fleet.brokers() {
             let (raw, reason) = self.log_in(fleet, broker).await?;
@@ -46,7 +46,7 @@ impl Said<'_> {
     }
 }
 
-async fn cut(sessions: Vec<Raw>) -> Result<()> {
+async fn expect_cut(sessions: Vec<RawMqttClient>) -> Result<()> {
     for raw in sessions {
         raw.disconnected(ReasonCode::AdministrativeAction).await?;
     }
@@ -54,47 +54,52 @@ async fn cut(sessions: Vec<Raw>) -> Result<()> {
 }
 
 /// Suspends the credential or its device, checks which sessions are cut, and reactivates it.
-async fn suspend(fleet: &Fleet, said: &Said<'_>, kind: &str, name: &str) -> Result<()> {
-    let (live, mut others) = (said.sessions(fleet).await?, BYSTANDER.sessions(fleet).await?);
+async fn suspend(
+    fleet: &ProcessFleet,
+    credential: &LoginCredential<'_>,
+    kind: &str,
+    name: &str,
+) -> Result<()> {
+    let (live, mut others) = (credential.sessions(fleet).await?, BYSTANDER.sessions(fleet).await?);
     let done = fleet.revoqctl_ok(&[kind, "suspend", name, "--wait"]).await?;
     ensure!(done.contains("confirmed"), "{done}");
-    cut(live).await?;
+    expect_cut(live).await?;
     for broker in 0..fleet.brokers() {
-        let (raw, reason) = said.log_in(fleet, broker).await?;
+        let (raw, reason) = credential.log_in(fleet, broker).await?;
         ensure!(reason == ReasonCode::NotAuthorized, "{kind} is suspended: {reason:?}");
         raw.ended().await?;
     }
-    if kind == said.kind {
+    if kind == credential.kind {
         for other in &mut others {
-            other.quiet().await?;
+            other.expect_quiet().await?;
         }
     } else {
-        cut(others).await?;
+        expect_cut(others).await?;
     }
     fleet.revoqctl_ok(&[kind, "reactivate", name, "--wait"]).await.map(drop)
 }
 
-async fn revoke_and_delete(fleet: &Fleet, said: &Said<'_>) -> Result<()> {
-    let Said { kind, name, .. } = said;
-    let live = said.sessions(fleet).await?;
+async fn revoke_and_delete(fleet: &ProcessFleet, credential: &LoginCredential<'_>) -> Result<()> {
+    let LoginCredential { kind, name, .. } = credential;
+    let live = credential.sessions(fleet).await?;
     fleet.revoqctl_ok(&[kind, "revoke", name, "--wait"]).await?;
-    cut(live).await?;
+    expect_cut(live).await?;
     let again = fleet.revoqctl(&[kind, "reactivate", name]).await?;
     ensure!(again.code == 4, "expected the revocation to be permanent: {again:?}");
     fleet.revoqctl_ok(&[kind, "delete", name, "--wait", "--yes"]).await?;
-    let (_, reason) = said.log_in(fleet, 0).await?;
+    let (_, reason) = credential.log_in(fleet, 0).await?;
     ensure!(reason.is_error(), "a deleted {kind} was accepted");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn passwords_and_tokens_are_cut_on_every_node_and_never_disclosed() -> Result<()> {
-    let fleet = Fleet::start(Plan {
+    let fleet = ProcessFleet::start(FleetConfig {
         replicas: 1,
         settings: vec![("client_certificate", "off"), ("anonymous", "refuse")],
         replica_environment: vec![("REVOQ_CONTROL_LOG", "debug")],
         broker_environment: vec![("REVOQ_BROKER_LOG", "debug")],
-        ..Plan::default()
+        ..FleetConfig::default()
     })
     .await?;
     set_password(&fleet, "pump", DEVICE, "pencil").await?;
@@ -103,12 +108,13 @@ async fn passwords_and_tokens_are_cut_on_every_node_and_never_disclosed() -> Res
     let created: serde_json::Value = serde_json::from_str(&created)?;
     let text = created["text"].as_str().context("no token text")?;
     let id = created["token"]["id"].as_str().context("no token id")?;
-    let password = Said { kind: "password", name: "pump", username: "pump", password: Some("pencil") };
-    let token = Said { kind: "token", name: id, username: text, password: None };
-    for said in [&password, &token] {
-        suspend(&fleet, said, said.kind, said.name).await?;
-        suspend(&fleet, said, "device", DEVICE).await?;
-        revoke_and_delete(&fleet, said).await?;
+    let password =
+        LoginCredential { kind: "password", name: "pump", username: "pump", password: Some("pencil") };
+    let token = LoginCredential { kind: "token", name: id, username: text, password: None };
+    for credential in [&password, &token] {
+        suspend(&fleet, credential, credential.kind, credential.name).await?;
+        suspend(&fleet, credential, "device", DEVICE).await?;
+        revoke_and_delete(&fleet, credential).await?;
     }
     // The same token now belongs to another device. No node may still associate it with the first.
     fleet.create_token("valve", text).await?;
@@ -117,27 +123,28 @@ async fn passwords_and_tokens_are_cut_on_every_node_and_never_disclosed() -> Res
     let is_valve = |session: &v1::Session| session.device == "valve" && session.token.len() == 32;
     ensure!(listed.len() == live.len() && listed.iter().all(is_valve), "{listed:#?}");
     // A mistyped secret contains nearly all of the real one, so it must not be logged either.
-    for said in
-        [Said { username: &format!("{text}x"), ..token }, Said { password: Some("pencils"), ..BYSTANDER }]
-    {
-        let (_, reason) = said.log_in(&fleet, 0).await?;
+    for credential in [
+        LoginCredential { username: &format!("{text}x"), ..token },
+        LoginCredential { password: Some("pencils"), ..BYSTANDER },
+    ] {
+        let (_, reason) = credential.log_in(&fleet, 0).await?;
         ensure!(reason == ReasonCode::BadUserNameOrPassword, "{reason:?}");
     }
     for secret in [text, "pencil"] {
-        is_not_told(&fleet, id, secret).await?;
-        is_not_stored(&fleet, secret)?;
+        expect_not_disclosed(&fleet, id, secret).await?;
+        expect_not_stored(&fleet, secret)?;
     }
     Ok(())
 }
 
 /// Checks that no log, metric or command output contains the secret. Each must contain a marker, which proves
 /// that it was read. `id` is a token's identifier.
-async fn is_not_told(fleet: &Fleet, id: &str, secret: &str) -> Result<()> {
-    let mut told =
+async fn expect_not_disclosed(fleet: &ProcessFleet, id: &str, secret: &str) -> Result<()> {
+    let mut outputs =
         vec![("DEBUG", fleet.replica_process(0).log()), ("revoq_", fleet.replica_metrics(0).await?)];
     for n in 0..fleet.brokers() {
-        told.push(("DEBUG", fleet.broker_process(n).log()));
-        told.push(("revoq_", fleet.metrics(n).await?));
+        outputs.push(("DEBUG", fleet.broker_process(n).log()));
+        outputs.push(("revoq_", fleet.metrics(n).await?));
     }
     for (expected, arguments) in [
         (id, &["audit", "list", "--all"][..]),
@@ -146,9 +153,9 @@ async fn is_not_told(fleet: &Fleet, id: &str, secret: &str) -> Result<()> {
         ("valve", &["session", "list"]),
         ("valve", &["device", "show", "valve"]),
     ] {
-        told.push((expected, fleet.revoqctl_ok(&[arguments, &["--output", "json"]].concat()).await?));
+        outputs.push((expected, fleet.revoqctl_ok(&[arguments, &["--output", "json"]].concat()).await?));
     }
-    for (expected, text) in told {
+    for (expected, text) in outputs {
         ensure!(text.contains(expected), "the output lacks {expected:?}");
         if let Some(line) = text.lines().find(|line| line.contains(secret)) {
             bail!("a secret was disclosed: {line}");
@@ -159,13 +166,13 @@ async fn is_not_told(fleet: &Fleet, id: &str, secret: &str) -> Result<()> {
 
 /// Checks that no file of the replica contains the secret. The Raft log holds every write in plain text, and
 /// snapshots derive only from it.
-fn is_not_stored(fleet: &Fleet, secret: &str) -> Result<()> {
-    let (mut folders, mut bytes, mut is_plain) = (vec![fleet.data(0).to_owned()], 0, false);
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder)? {
+fn expect_not_stored(fleet: &ProcessFleet, secret: &str) -> Result<()> {
+    let (mut directories, mut bytes, mut is_plain) = (vec![fleet.data(0).to_owned()], 0, false);
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(directory)? {
             let path = entry?.path();
             if path.is_dir() {
-                folders.push(path);
+                directories.push(path);
                 continue;
             }
             let content = std::fs::read(&path)?;

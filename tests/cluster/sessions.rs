@@ -5,11 +5,11 @@ use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::sessions_client::SessionsClient;
 use revoq_proto::v1::{self, DisconnectSessionsRequest};
 use revoq_tests::process::run;
-use revoq_tests::{End, Lab};
+use revoq_tests::{InProcessLab, SessionEnd};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_are_listed_and_disconnected_on_every_node_without_a_denial() -> Result<()> {
-    let lab = Lab::start(3, 2).await?;
+    let lab = InProcessLab::start(3, 2).await?;
     let (one, other) = (lab.issue("one").await?, lab.issue("other").await?);
     let mut ended = Vec::new();
     for broker in 0..2 {
@@ -32,7 +32,7 @@ async fn sessions_are_listed_and_disconnected_on_every_node_without_a_denial() -
     ensure!(answer.sessions.iter().map(|node| node.sessions).sum::<u64>() == 2, "{answer:?}");
     for client in ended {
         let end = client.ended().await?;
-        ensure!(matches!(end, End::Disconnect(_)), "{end:?}");
+        ensure!(matches!(end, SessionEnd::Disconnect(_)), "{end:?}");
     }
     bystander.ping().await?;
     lab.connect(0, &one, "back").await?.ping().await?;
@@ -49,7 +49,7 @@ async fn http(address: std::net::SocketAddr, path: &str) -> Result<(String, Stri
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_is_ready_only_while_its_view_is_fresh() -> Result<()> {
-    let mut lab = Lab::start(1, 1).await?;
+    let mut lab = InProcessLab::start(1, 1).await?;
     lab.set("lease", "1s").await?;
     lab.set("stale_grace", "1s").await?;
     let device = lab.issue("device").await?;
@@ -69,7 +69,7 @@ async fn a_broker_is_ready_only_while_its_view_is_fresh() -> Result<()> {
     .await?;
     ensure!(http(address, "/healthz").await?.0 == "200", "the liveness check failed");
     let end = client.ended().await?;
-    ensure!(matches!(end, End::Disconnect(_)), "expected DISCONNECT after the grace period: {end:?}");
+    ensure!(matches!(end, SessionEnd::Disconnect(_)), "expected DISCONNECT after the grace period: {end:?}");
     ensure!(lab.try_connect(0, &device, "again").await?.is_err(), "a stale view accepted a client");
 
     lab.cluster.start_replica(0).await?;

@@ -2,11 +2,11 @@
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::Version;
-use revoq_tests::{Client, End, Lab};
+use revoq_tests::{Client, InProcessLab, SessionEnd};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requiring_certificates_cuts_only_the_sessions_without_one() -> Result<()> {
-    let lab = Lab::start(3, 2).await?;
+    let lab = InProcessLab::start(3, 2).await?;
     lab.set("client_certificate", "optional").await?;
     let device = lab.issue("with").await?;
     let (mut without, mut with) = (Vec::new(), Vec::new());
@@ -21,7 +21,7 @@ async fn requiring_certificates_cuts_only_the_sessions_without_one() -> Result<(
     ensure!(cut == 2, "{fence:#?}");
     for client in without {
         let end = client.ended().await?;
-        ensure!(matches!(end, End::Disconnect(_)), "{end:?}");
+        ensure!(matches!(end, SessionEnd::Disconnect(_)), "{end:?}");
     }
     for client in &mut with {
         client.ping().await?;

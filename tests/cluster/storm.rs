@@ -9,31 +9,31 @@ use bytes::Bytes;
 use revoq_broker::ListenerKind;
 use revoq_mqtt::{Connect, Packet, QoS, ReasonCode, Version};
 use revoq_tests::mqtt::message;
-use revoq_tests::raw::Raw;
+use revoq_tests::raw::RawMqttClient;
 use revoq_tests::scram::{self, set_verifier};
 use revoq_tests::transports::open;
-use revoq_tests::{Fleet, Plan};
+use revoq_tests::{FleetConfig, ProcessFleet};
 use tokio::runtime::Builder;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
 /// The maximum number of concurrent connection attempts. More would only wait in the listen backlog.
-const ON_THE_WAY: usize = 2_000;
+const CONCURRENT_CONNECTS: usize = 2_000;
 /// The number of passwords that are set concurrently.
-const COMMANDS: usize = 64;
+const CONCURRENT_COMMANDS: usize = 64;
 /// The pause between messages of the live session.
-const PAUSE: Duration = Duration::from_millis(5);
+const MESSAGE_INTERVAL: Duration = Duration::from_millis(5);
 
-async fn log_in(fleet: &Fleet, username: &str) -> Result<Raw> {
-    let (raw, reason) = ask(fleet, username).await?;
+async fn log_in(fleet: &ProcessFleet, username: &str) -> Result<RawMqttClient> {
+    let (raw, reason) = try_log_in(fleet, username).await?;
     ensure!(reason == ReasonCode::Success, "{username}: {reason:?}");
     Ok(raw)
 }
 
 /// Connects, and returns the reason code of CONNACK.
-async fn ask(fleet: &Fleet, username: &str) -> Result<(Raw, ReasonCode)> {
+async fn try_log_in(fleet: &ProcessFleet, username: &str) -> Result<(RawMqttClient, ReasonCode)> {
     let stream = open(ListenerKind::Tls, fleet.broker(0), fleet.tls(None)?).await?;
-    let mut raw = Raw::new(stream, Version::V311);
+    let mut raw = RawMqttClient::new(stream, Version::V311);
     let mut connect = Connect { keepalive_s: 600, ..Connect::new(Version::V311, username.parse()?) };
     (connect.username, connect.password) = (Some(username.parse()?), Some(Bytes::from_static(b"pencil")));
     raw.send_packet(&Packet::Connect(Box::new(connect))).await?;
@@ -42,13 +42,16 @@ async fn ask(fleet: &Fleet, username: &str) -> Result<(Raw, ReasonCode)> {
 }
 
 /// Starts a cluster with the devices `pump-0` to `pump-{last}`, each with a password.
-async fn fleet_with_passwords(last: usize) -> Result<Arc<Fleet>> {
+async fn fleet_with_passwords(last: usize) -> Result<Arc<ProcessFleet>> {
     revoq_proto::open_files::raise_limit();
     let settings = vec![("client_certificate", "off"), ("anonymous", "refuse")];
-    let fleet = Arc::new(Fleet::start(Plan { replicas: 1, brokers: 1, settings, ..Plan::default() }).await?);
+    let fleet = Arc::new(
+        ProcessFleet::start(FleetConfig { replicas: 1, brokers: 1, settings, ..FleetConfig::default() })
+            .await?,
+    );
     // All devices share one verifier. The node does not exploit that, and hashes each password.
     let verifier = scram::verifier("pencil")?;
-    let limit = Arc::new(Semaphore::new(COMMANDS));
+    let limit = Arc::new(Semaphore::new(CONCURRENT_COMMANDS));
     let mut setting = JoinSet::new();
     for n in 0..=last {
         let (fleet, verifier, limit) = (fleet.clone(), verifier.clone(), limit.clone());
@@ -65,7 +68,11 @@ async fn fleet_with_passwords(last: usize) -> Result<Arc<Fleet>> {
 
 /// Measures a live session's round-trip times until `end` is set, and returns them sorted. Runs on a
 /// dedicated thread, so that the other clients do not add to the times.
-async fn talk(fleet: Arc<Fleet>, username: String, mut end: watch::Receiver<bool>) -> Result<Vec<Duration>> {
+async fn measure_latency(
+    fleet: Arc<ProcessFleet>,
+    username: String,
+    mut end: watch::Receiver<bool>,
+) -> Result<Vec<Duration>> {
     let mut raw = log_in(&fleet, &username).await?;
     raw.subscribe_at("live", QoS::AtMostOnce).await?;
     let mut took = Vec::new();
@@ -75,7 +82,7 @@ async fn talk(fleet: Arc<Fleet>, username: String, mut end: watch::Receiver<bool
         raw.send_packet(&publish).await?;
         raw.delivery().await?;
         took.push(begun.elapsed());
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(MESSAGE_INTERVAL).await;
     }
     took.sort_unstable();
     Ok(took)
@@ -90,19 +97,19 @@ async fn a_reconnect_storm_with_passwords_barely_delays_live_sessions() -> Resul
     let (ended, end) = watch::channel(false);
     let live = {
         let (fleet, runtime) = (fleet.clone(), Builder::new_current_thread().enable_all().build()?);
-        std::thread::spawn(move || runtime.block_on(talk(fleet, format!("pump-{devices}"), end)))
+        std::thread::spawn(move || runtime.block_on(measure_latency(fleet, format!("pump-{devices}"), end)))
     };
-    let (begun, limit) = (Instant::now(), Arc::new(Semaphore::new(ON_THE_WAY)));
-    let mut coming = JoinSet::new();
+    let (begun, limit) = (Instant::now(), Arc::new(Semaphore::new(CONCURRENT_CONNECTS)));
+    let mut connecting = JoinSet::new();
     for n in 0..devices {
         let (fleet, limit) = (fleet.clone(), limit.clone());
-        coming.spawn(async move {
+        connecting.spawn(async move {
             let _permit = limit.acquire().await?;
             log_in(&fleet, &format!("pump-{n}")).await
         });
     }
     let mut sessions = Vec::new();
-    while let Some(session) = coming.join_next().await {
+    while let Some(session) = connecting.join_next().await {
         sessions.push(session??);
     }
     let took = begun.elapsed();
@@ -130,12 +137,12 @@ async fn refusing_a_suspended_device_costs_no_more_than_accepting_it() -> Result
         if expected != ReasonCode::Success {
             fleet.revoqctl_ok(&["tenant", "suspend", "default", "--wait"]).await?;
         }
-        let before = node.processor_time().await?;
+        let before = node.cpu_time().await?;
         for n in (0..ROUNDS).flat_map(|_| 0..DEVICES) {
-            let (_, reason) = ask(&fleet, &format!("pump-{n}")).await?;
+            let (_, reason) = try_log_in(&fleet, &format!("pump-{n}")).await?;
             ensure!(reason == expected, "pump-{n}: {reason:?}");
         }
-        costs.push(node.processor_time().await? - before);
+        costs.push(node.cpu_time().await? - before);
     }
     println!("{} connections per pass (cold, warm, refused): {costs:.1?}", DEVICES * ROUNDS);
     // Allow 20% for measurement noise.

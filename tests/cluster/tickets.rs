@@ -9,15 +9,15 @@ use revoq_mqtt::{ReasonCode, Version};
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::{AuthorityName, Transition};
 use revoq_tests::access::TENANT;
-use revoq_tests::credential::{Credential, Kind};
+use revoq_tests::credential::{CredentialKind, TestCredential};
 use revoq_tests::process::run;
-use revoq_tests::{Client, Lab, Refused, mqtt, until};
+use revoq_tests::{Client, ConnectRejection, InProcessLab, mqtt, until};
 use rustls::{ClientConfig, HandshakeKind, SupportedProtocolVersion};
 
-const WITHIN: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Connects to a broker node, and stores a session ticket in `tls`.
-async fn take_ticket(lab: &Lab, broker: usize, tls: &Arc<ClientConfig>) -> Result<Client> {
+async fn take_ticket(lab: &InProcessLab, broker: usize, tls: &Arc<ClientConfig>) -> Result<Client> {
     let attempt = Client::connect(lab.broker(broker), tls.clone(), Version::V5, "taker").await?;
     let mut client = attempt.map_err(|refused| anyhow::anyhow!("refused at broker {broker}: {refused:?}"))?;
     // TLS 1.3 sends tickets after the handshake. They have arrived once a response has been read.
@@ -26,50 +26,52 @@ async fn take_ticket(lab: &Lab, broker: usize, tls: &Arc<ClientConfig>) -> Resul
 }
 
 /// Connects, and returns whether the handshake was resumed and the result of the attempt.
-async fn arrive(
-    lab: &Lab,
+async fn try_connect(
+    lab: &InProcessLab,
     broker: usize,
-    credential: &Credential,
+    credential: &TestCredential,
     tls: &Arc<ClientConfig>,
-) -> Result<(bool, Result<Client, Refused>)> {
-    let stream = match mqtt::secure(lab.broker(broker), tls.clone()).await {
+) -> Result<(bool, Result<Client, ConnectRejection>)> {
+    let stream = match mqtt::connect_tls(lab.broker(broker), tls.clone()).await {
         Ok(stream) => stream,
-        Err(error) => return Ok((false, Err(Refused::Tls(error.to_string())))),
+        Err(error) => return Ok((false, Err(ConnectRejection::Tls(error.to_string())))),
     };
     let is_resumed = stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed);
     let connect = credential.connect(Version::V5, "client")?;
     Ok((is_resumed, Client::connect_over(async { Ok(stream) }, connect).await?))
 }
 
-async fn comes_back(
-    lab: &Lab,
-    kind: Kind,
+async fn expect_resumption_refused(
+    lab: &InProcessLab,
+    kind: CredentialKind,
     transition: Transition,
     version: &'static SupportedProtocolVersion,
 ) -> Result<()> {
     let what = format!("{kind:?}-{transition:?}-{:?}", version.version);
-    let credential = Credential::new(lab, kind, &what).await?;
+    let credential = TestCredential::new(lab, kind, &what).await?;
     // TLS 1.3 tickets are single-use, so get one for each broker node, issued by the other node.
     let tickets = [credential.tls(lab, &[version])?, credential.tls(lab, &[version])?];
     for (broker, tls) in tickets.iter().enumerate() {
-        let (_, let_in) = arrive(lab, 1 - broker, &credential, tls).await?;
-        let_in.map_err(|refused| anyhow::anyhow!("{what}: {refused:?}"))?.ping().await?;
+        let (_, attempt) = try_connect(lab, 1 - broker, &credential, tls).await?;
+        attempt.map_err(|refused| anyhow::anyhow!("{what}: {refused:?}"))?.ping().await?;
     }
     lab.change(0, transition, credential.selector.clone()).await?;
     for (broker, tls) in tickets.iter().enumerate() {
-        let (is_resumed, answer) = arrive(lab, broker, &credential, tls).await?;
+        let (is_resumed, answer) = try_connect(lab, broker, &credential, tls).await?;
         let answer = answer.map(drop);
-        let is_told = matches!(answer, Err(Refused::ConnAck(ReasonCode::NotAuthorized)));
-        ensure!(is_resumed && is_told, "{what}: resumed {is_resumed} at broker {broker}: {answer:?}");
+        let is_refused = matches!(answer, Err(ConnectRejection::ConnAck(ReasonCode::NotAuthorized)));
+        ensure!(is_resumed && is_refused, "{what}: resumed {is_resumed} at broker {broker}: {answer:?}");
 
         let without = credential.tls(lab, &[version])?;
-        let (is_resumed, answer) = arrive(lab, broker, &credential, &without).await?;
+        let (is_resumed, answer) = try_connect(lab, broker, &credential, &without).await?;
         let answer = answer.map(drop);
-        let is_told = match (kind, transition) {
-            (Kind::Certificate, Transition::Revoke) => matches!(answer, Err(Refused::Tls(_))),
-            _ => matches!(answer, Err(Refused::ConnAck(ReasonCode::NotAuthorized))),
+        let is_refused = match (kind, transition) {
+            (CredentialKind::Certificate, Transition::Revoke) => {
+                matches!(answer, Err(ConnectRejection::Tls(_)))
+            }
+            _ => matches!(answer, Err(ConnectRejection::ConnAck(ReasonCode::NotAuthorized))),
         };
-        ensure!(!is_resumed && is_told, "{what}: resumed {is_resumed} at broker {broker}: {answer:?}");
+        ensure!(!is_resumed && is_refused, "{what}: resumed {is_resumed} at broker {broker}: {answer:?}");
     }
     Ok(())
 }
@@ -77,12 +79,12 @@ async fn comes_back(
 /// A revoked certificate is refused during a full handshake. Every other case is refused in CONNACK.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ticket_does_not_admit_a_suspended_or_revoked_credential() -> Result<()> {
-    let lab = Lab::start(1, 2).await?;
+    let lab = InProcessLab::start(1, 2).await?;
     lab.set("client_certificate", "optional").await?;
     for version in rustls::ALL_VERSIONS {
-        for kind in Kind::ALL {
+        for kind in CredentialKind::ALL {
             for transition in [Transition::Suspend, Transition::Revoke] {
-                comes_back(&lab, kind, transition, version).await?;
+                expect_resumption_refused(&lab, kind, transition, version).await?;
             }
         }
     }
@@ -92,7 +94,7 @@ async fn a_ticket_does_not_admit_a_suspended_or_revoked_credential() -> Result<(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ticket_issued_without_a_certificate_is_refused_once_certificates_are_required() -> Result<()> {
-    let lab = Lab::start(1, 2).await?;
+    let lab = InProcessLab::start(1, 2).await?;
     for version in rustls::ALL_VERSIONS {
         lab.set("client_certificate", "off").await?;
         let tls = mqtt::tls(&lab.root, None, &[version])?;
@@ -109,7 +111,7 @@ async fn a_ticket_issued_without_a_certificate_is_refused_once_certificates_are_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ticket_keys_are_rotated_and_shared_between_nodes() -> Result<()> {
-    let lab = Lab::start(1, 2).await?;
+    let lab = InProcessLab::start(1, 2).await?;
     let device = lab.issue("device").await?;
     // Each configuration holds a ticket under the initial keys, and is used once.
     let mut old = Vec::new();
@@ -121,7 +123,7 @@ async fn ticket_keys_are_rotated_and_shared_between_nodes() -> Result<()> {
     ensure!(take_ticket(&lab, 1, &old.pop().context("no ticket is left")?).await?.is_resumed());
     lab.set("ticket_rotation", "1s").await?;
     let mut broker = 0;
-    until("old tickets no longer resume", WITHIN, || {
+    until("old tickets no longer resume", TIMEOUT, || {
         broker = 1 - broker;
         let ticket = old.pop();
         let lab = &lab;
@@ -142,18 +144,18 @@ async fn ticket_keys_are_rotated_and_shared_between_nodes() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoking_an_authority_invalidates_all_tickets() -> Result<()> {
-    let lab = Lab::start(1, 2).await?;
+    let lab = InProcessLab::start(1, 2).await?;
     for version in rustls::ALL_VERSIONS {
         let name = format!("{:?}", version.version).to_lowercase().replace('_', "-");
         let authority = format!("doomed-{name}");
         lab.create_authority(&authority).await?;
-        let lost = lab.issue_by(&authority, &format!("lost-{name}")).await?;
-        let kept = lab.issue(&format!("kept-{name}")).await?;
-        let lost = mqtt::tls(&lab.root, Some(&lost.leaf), &[version])?;
+        let revoked = lab.issue_by(&authority, &format!("lost-{name}")).await?;
+        let valid = lab.issue(&format!("kept-{name}")).await?;
+        let revoked = mqtt::tls(&lab.root, Some(&revoked.leaf), &[version])?;
         // One ticket for each broker node, because tickets are single-use.
-        let kept = [mqtt::tls(&lab.root, Some(&kept.leaf), &[version])?, lab.tls(Some(&kept.leaf))?];
-        take_ticket(&lab, 0, &lost).await?;
-        for tls in &kept {
+        let valid = [mqtt::tls(&lab.root, Some(&valid.leaf), &[version])?, lab.tls(Some(&valid.leaf))?];
+        take_ticket(&lab, 0, &revoked).await?;
+        for tls in &valid {
             take_ticket(&lab, 0, tls).await?;
         }
         let selector = Selector::Authority(AuthorityName { tenant: TENANT.into(), name: authority });
@@ -161,8 +163,8 @@ async fn revoking_an_authority_invalidates_all_tickets() -> Result<()> {
         // The keys are rotated by a separate change at the next revision. The fence of a later change covers
         // it.
         lab.set("will_on_cut", "true").await?;
-        for (broker, tls) in kept.iter().enumerate() {
-            let again = Client::connect(lab.broker(broker), lost.clone(), Version::V5, "again").await?;
+        for (broker, tls) in valid.iter().enumerate() {
+            let again = Client::connect(lab.broker(broker), revoked.clone(), Version::V5, "again").await?;
             ensure!(again.is_err(), "{version:?}: broker {broker} accepted a revoked authority");
             let full = take_ticket(&lab, broker, tls).await?;
             ensure!(!full.is_resumed(), "{version:?}: an old ticket resumed at broker {broker}");
@@ -177,7 +179,7 @@ const CONNECT: &str = r"\020\015\000\004MQTT\004\002\000\074\000\001a\340\000";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_ticket_lifetime_hint_is_two_rotation_periods() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = InProcessLab::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     for (rotation, seconds) in [("6h", 43_200), ("1h", 7_200)] {
         lab.set("ticket_rotation", rotation).await?;

@@ -3,40 +3,40 @@
 use anyhow::{Result, ensure};
 use revoq_mqtt::{ReasonCode, Version};
 use revoq_tests::mqtt::login;
-use revoq_tests::process::Done;
+use revoq_tests::process::ProcessOutput;
 use revoq_tests::scram::set_password;
 use revoq_tests::wait::now_ms;
-use revoq_tests::{Client, End, Lab, Refused};
+use revoq_tests::{Client, ConnectRejection, InProcessLab, SessionEnd};
 
-async fn log_in(lab: &Lab, broker: usize, token: &str) -> Result<Result<Client, Refused>> {
+async fn log_in(lab: &InProcessLab, broker: usize, token: &str) -> Result<Result<Client, ConnectRejection>> {
     Client::connect_with(lab.broker(broker), lab.tls(None)?, login(Version::V5, token, None)?).await
 }
 
 /// Logs in, and expects the token to be accepted.
-async fn session(lab: &Lab, broker: usize, token: &str) -> Result<Client> {
+async fn session(lab: &InProcessLab, broker: usize, token: &str) -> Result<Client> {
     let attempt = log_in(lab, broker, token).await?;
     attempt.map_err(|refused| anyhow::anyhow!("{token} is refused at broker {broker}: {refused:?}"))
 }
 
 /// Creates the token `text` for a device of `tenant`, using `revoqctl`.
-async fn create(lab: &Lab, tenant: &str, text: &str) -> Result<Done> {
-    std::fs::write(lab.folder().join("token"), format!("{text}\n"))?;
+async fn create(lab: &InProcessLab, tenant: &str, text: &str) -> Result<ProcessOutput> {
+    std::fs::write(lab.directory().join("token"), format!("{text}\n"))?;
     lab.revoqctl(&["token", "create", "meter", "--token-file", "token", "--tenant", tenant]).await
 }
 
 /// Sets a username and password for a device of `tenant`, using `revoqctl`.
-async fn name(lab: &Lab, tenant: &str, username: &str) -> Result<Done> {
-    std::fs::write(lab.folder().join("password"), "pencil")?;
+async fn set_username(lab: &InProcessLab, tenant: &str, username: &str) -> Result<ProcessOutput> {
+    std::fs::write(lab.directory().join("password"), "pencil")?;
     let of = ["password", "set", username, "--device", "kiosk", "--tenant", tenant];
     lab.revoqctl(&[&of[..], &["--password-file", "password"]].concat()).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_end_when_their_token_expires() -> Result<()> {
-    let lab = Lab::start(1, 2).await?;
+    let lab = InProcessLab::start(1, 2).await?;
     lab.set("client_certificate", "off").await?;
     lab.create_token("meter", "lasting-token").await?;
-    std::fs::write(lab.folder().join("token"), "short-token\n")?;
+    std::fs::write(lab.directory().join("token"), "short-token\n")?;
     // Long enough to connect on a busy machine.
     let end_ms = now_ms()? + 12_000;
     let created =
@@ -49,12 +49,12 @@ async fn sessions_end_when_their_token_expires() -> Result<()> {
     }
     for client in short {
         let end = client.ended().await?;
-        ensure!(end == End::Disconnect(ReasonCode::NotAuthorized), "{end:?}");
+        ensure!(end == SessionEnd::Disconnect(ReasonCode::NotAuthorized), "{end:?}");
         ensure!(now_ms()? >= end_ms, "the session ended before the token expired");
     }
     for broker in 0..2 {
         let again = log_in(&lab, broker, "short-token").await?.map(drop);
-        ensure!(matches!(again, Err(Refused::ConnAck(ReasonCode::NotAuthorized))), "{again:?}");
+        ensure!(matches!(again, Err(ConnectRejection::ConnAck(ReasonCode::NotAuthorized))), "{again:?}");
     }
     lasting.ping().await?;
     lab.cluster.shutdown().await;
@@ -63,22 +63,22 @@ async fn sessions_end_when_their_token_expires() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_invalid_token_is_refused_with_a_remedy() -> Result<()> {
-    let lab = Lab::start(1, 0).await?;
+    let lab = InProcessLab::start(1, 0).await?;
     for (until, remedy) in [
         ("soon", "a duration from now (90d)"),
         ("2020-01-01", "give a future time"),
         ("1h ago", "give a future time"),
     ] {
         let refused = lab.revoqctl(&["token", "create", "meter", "--until", until]).await?;
-        let is_told = ["--until", until, remedy].iter().all(|part| refused.err.contains(part));
-        ensure!(refused.code == 2 && is_told, "{refused:?}");
+        let is_explained = ["--until", until, remedy].iter().all(|part| refused.err.contains(part));
+        ensure!(refused.code == 2 && is_explained, "{refused:?}");
     }
     for text in ["short", "two words", "two\nlines", "with/slash", "with+plus", &"x".repeat(129)] {
         let refused = create(&lab, "default", text).await?;
         let length = format!("({} characters)", text.len());
-        let is_told =
+        let is_explained =
             ["--token-file", &length, "6 to 128 printable"].iter().all(|part| refused.err.contains(part));
-        ensure!(refused.code == 2 && is_told && !refused.err.contains(text), "{refused:?}");
+        ensure!(refused.code == 2 && is_explained && !refused.err.contains(text), "{refused:?}");
     }
     let missing = lab.revoqctl(&["token", "create", "meter", "--token-file", "no-such-file"]).await?;
     ensure!(missing.code == 1 && missing.err.contains("no-such-file"), "{missing:?}");
@@ -91,24 +91,24 @@ async fn an_invalid_token_is_refused_with_a_remedy() -> Result<()> {
 /// Usernames are scoped to a tenant, but a token must be unique in the whole cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_cannot_equal_a_token_or_username_of_any_tenant() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = InProcessLab::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     lab.revoqctl_ok(&["tenant", "create", "acme"]).await?;
-    let refused = |done: Done, why: &str| {
+    let refused = |done: ProcessOutput, why: &str| {
         ensure!(done.code != 0 && done.err.contains(why), "{why:?} was expected: {done:?}");
         Ok(())
     };
     for (first, other) in [("acme", "default"), ("default", "acme")] {
         let (token, username) = (format!("token-of-{first}"), format!("user-of-{first}"));
         ensure!(create(&lab, first, &token).await?.code == 0);
-        ensure!(name(&lab, first, &username).await?.code == 0);
+        ensure!(set_username(&lab, first, &username).await?.code == 0);
         for tenant in [first, other] {
             refused(create(&lab, tenant, &token).await?, "exists already")?;
-            refused(name(&lab, tenant, &token).await?, "it is the token of a device")?;
+            refused(set_username(&lab, tenant, &token).await?, "it is the token of a device")?;
             refused(create(&lab, tenant, &username).await?, "it is a username that has a password")?;
         }
         session(&lab, 0, &token).await?.ping().await?;
-        ensure!(name(&lab, other, &username).await?.code == 0, "usernames collide across tenants");
+        ensure!(set_username(&lab, other, &username).await?.code == 0, "usernames collide across tenants");
     }
     lab.cluster.shutdown().await;
     Ok(())
@@ -116,7 +116,7 @@ async fn a_token_cannot_equal_a_token_or_username_of_any_tenant() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exactly_one_of_a_racing_token_and_username_is_created() -> Result<()> {
-    let lab = Lab::start(1, 0).await?;
+    let lab = InProcessLab::start(1, 0).await?;
     for n in 0..50 {
         let text = format!("racing-{n}");
         let (token, password) =

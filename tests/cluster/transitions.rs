@@ -3,8 +3,8 @@
 use anyhow::{Result, ensure};
 use revoq_mqtt::Version;
 use revoq_proto::v1::{State, Transition};
-use revoq_tests::credential::{Credential, Kind};
-use revoq_tests::{Client, Lab};
+use revoq_tests::credential::{CredentialKind, TestCredential};
+use revoq_tests::{Client, InProcessLab};
 use tonic::Code;
 
 const TRANSITIONS: [Transition; 4] =
@@ -25,14 +25,14 @@ const TABLE: [(State, [Result<State, Code>; 4]); 5] = {
 };
 
 /// Adjusts a table entry for passwords and tokens, which no longer exist once deleted.
-fn expected(kind: Kind, from: State, result: Result<State, Code>) -> Result<State, Code> {
+fn expected(kind: CredentialKind, from: State, result: Result<State, Code>) -> Result<State, Code> {
     match (kind, from) {
-        (Kind::Password | Kind::Token, State::Deleted) => Err(Code::NotFound),
+        (CredentialKind::Password | CredentialKind::Token, State::Deleted) => Err(Code::NotFound),
         _ => result,
     }
 }
 
-async fn bring_to(lab: &Lab, credential: &Credential, name: &str, state: State) -> Result<()> {
+async fn bring_to(lab: &InProcessLab, credential: &TestCredential, name: &str, state: State) -> Result<()> {
     let transition = match state {
         State::Active => {
             let tls = credential.tls(lab, rustls::ALL_VERSIONS)?;
@@ -56,22 +56,22 @@ async fn bring_to(lab: &Lab, credential: &Credential, name: &str, state: State) 
 }
 
 async fn check(
-    lab: &Lab,
-    kind: Kind,
+    lab: &InProcessLab,
+    kind: CredentialKind,
     from: State,
     transition: Transition,
     expected: Result<State, Code>,
 ) -> Result<()> {
     let what = format!("{kind:?} {from:?} by {transition:?}");
     let name = format!("{kind:?}-{}-{}", from as i32, transition as i32);
-    let credential = Credential::new(lab, kind, &name).await?;
+    let credential = TestCredential::new(lab, kind, &name).await?;
     bring_to(lab, &credential, &name, from).await?;
     let result = lab.transition(0, transition, credential.selector.clone(), false).await;
     let now = credential.state(lab).await?;
     match (expected, result) {
         (Ok(to), Ok(answer)) => {
             ensure!(answer.credentials == 1, "{what}: {answer:?}");
-            let gone = kind != Kind::Certificate && to == State::Deleted;
+            let gone = kind != CredentialKind::Certificate && to == State::Deleted;
             ensure!(now == if gone { Err(Code::NotFound) } else { Ok(to) }, "{what}: {now:?}");
         }
         (Err(code), Err(status)) => {
@@ -88,9 +88,9 @@ async fn check(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_state_and_transition_pair_matches_the_table() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = InProcessLab::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
-    for kind in Kind::ALL {
+    for kind in CredentialKind::ALL {
         for (from, row) in TABLE {
             for (transition, result) in TRANSITIONS.into_iter().zip(row) {
                 check(&lab, kind, from, transition, expected(kind, from, result)).await?;

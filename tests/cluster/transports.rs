@@ -5,20 +5,20 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use revoq_broker::ListenerKind;
 use revoq_mqtt::{Packet, ReasonCode, Version};
-use revoq_tests::transports::{self, Wire};
-use revoq_tests::{Client, End, Lab};
+use revoq_tests::transports::{self, TransportStream};
+use revoq_tests::{Client, InProcessLab, SessionEnd};
 use rustls::ClientConfig;
 
 /// The transports on which a client can present a certificate.
 const SECURE: [ListenerKind; 3] = [ListenerKind::Tls, ListenerKind::SecureWebSocket, ListenerKind::Quic];
 
 async fn connect(
-    lab: &Lab,
+    lab: &InProcessLab,
     broker: usize,
     kind: ListenerKind,
     tls: &Arc<ClientConfig>,
     name: &str,
-) -> Result<Client<Wire>> {
+) -> Result<Client<TransportStream>> {
     let id = format!("{name}-{kind:?}-{broker}");
     let attempt = transports::connect(kind, lab.address(broker, kind)?, tls, Version::V5, &id).await?;
     attempt.map_err(|refused| anyhow::anyhow!("{id} is refused: {refused:?}"))
@@ -26,7 +26,7 @@ async fn connect(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_pass_between_every_pair_of_transports() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = InProcessLab::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     let device = lab.issue("device").await?;
     let tls = lab.tls(Some(&device.leaf))?;
@@ -63,7 +63,7 @@ async fn messages_pass_between_every_pair_of_transports() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_suspension_cuts_every_transport_and_blocks_resumption() -> Result<()> {
-    let lab = Lab::start(1, 2).await?;
+    let lab = InProcessLab::start(1, 2).await?;
     let (victim, bystander) = (lab.issue("victim").await?, lab.issue("bystander").await?);
     let mut sessions = Vec::new();
     let mut others = Vec::new();
@@ -83,7 +83,7 @@ async fn a_suspension_cuts_every_transport_and_blocks_resumption() -> Result<()>
     ensure!(cut == 6, "{cut} sessions cut: {fence:#?}");
     for (client, tls, kind, broker) in sessions {
         let end = client.ended().await?;
-        ensure!(end == End::Disconnect(ReasonCode::AdministrativeAction), "{kind:?}: {end:?}");
+        ensure!(end == SessionEnd::Disconnect(ReasonCode::AdministrativeAction), "{kind:?}: {end:?}");
         let address = lab.address(broker, kind)?;
         let again = transports::connect(kind, address, &tls, Version::V5, "again").await?;
         ensure!(again.is_err(), "{kind:?}: a ticket admitted a suspended certificate");
@@ -97,7 +97,7 @@ async fn a_suspension_cuts_every_transport_and_blocks_resumption() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requiring_certificates_cuts_every_transport_without_one() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = InProcessLab::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     let device = lab.issue("device").await?;
     let (with, without) = (lab.tls(Some(&device.leaf))?, lab.tls(None)?);
@@ -107,19 +107,19 @@ async fn requiring_certificates_cuts_every_transport_without_one() -> Result<()>
         client.ping().await?;
         cut.push((client, kind));
     }
-    let mut kept = Vec::new();
+    let mut unaffected = Vec::new();
     for kind in SECURE {
-        kept.push(connect(&lab, 0, kind, &with, "with").await?);
+        unaffected.push(connect(&lab, 0, kind, &with, "with").await?);
     }
     let fence = lab.set("client_certificate", "required").await?;
     ensure!(fence.nodes.iter().map(|node| node.sessions_cut).sum::<u64>() == 5, "{fence:#?}");
     for (client, kind) in cut {
         let end = client.ended().await?;
-        ensure!(end == End::Disconnect(ReasonCode::NotAuthorized), "{kind:?}: {end:?}");
+        ensure!(end == SessionEnd::Disconnect(ReasonCode::NotAuthorized), "{kind:?}: {end:?}");
         let again = transports::connect(kind, lab.address(0, kind)?, &without, Version::V5, "again").await?;
         ensure!(again.is_err(), "{kind:?}: accepted without a certificate");
     }
-    for client in &mut kept {
+    for client in &mut unaffected {
         client.ping().await?;
     }
     lab.cluster.shutdown().await;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{PacketId, Publish, QoS, ReasonCode, Version};
-use revoq_tests::raw::Raw;
+use revoq_tests::raw::RawMqttClient;
 
-use crate::site::{QOS, STANDARDS, Site, message, message_at};
-use crate::wire::{frame, none, text};
+use crate::context::{QOS, STANDARD_VERSIONS, TestCaseContext, message, message_at};
+use crate::wire::{frame, no_properties, text};
 
 crate::cases!(
     in_flight_identifiers_are_unique,
@@ -27,19 +27,24 @@ crate::cases!(
 );
 
 /// Returns a subscriber with this Receive Maximum, which MQTT 3.1.1 does not support.
-async fn narrow(site: &Site, version: Version, filter: &str, receive_max: u16) -> Result<Raw> {
-    let mut connect = site.connect(version);
+async fn limited_subscriber(
+    context: &TestCaseContext,
+    version: Version,
+    filter: &str,
+    receive_max: u16,
+) -> Result<RawMqttClient> {
+    let mut connect = context.connect(version);
     connect.properties.receive_max = NonZeroU16::new(receive_max);
-    let mut raw = site.join(&connect).await?.0;
+    let mut raw = context.join(&connect).await?.0;
     raw.subscribe_at(filter, QoS::ExactlyOnce).await?;
     Ok(raw)
 }
 
-async fn in_flight_identifiers_are_unique(site: Site) -> Result<()> {
-    for version in STANDARDS {
-        let topic = site.topic("t");
-        let mut subscriber = site.subscriber(version, &topic, QoS::ExactlyOnce).await?;
-        let mut publisher = site.elsewhere().client(version).await?;
+async fn in_flight_identifiers_are_unique(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        let topic = context.topic("t");
+        let mut subscriber = context.subscriber(version, &topic, QoS::ExactlyOnce).await?;
+        let mut publisher = context.on_last_node().client(version).await?;
         let mut used = BTreeSet::new();
         for n in 0..40 {
             let qos = if n % 2 == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
@@ -54,10 +59,10 @@ async fn in_flight_identifiers_are_unique(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn puback_frees_the_identifier(site: Site) -> Result<()> {
-    let topic = site.topic("t");
-    let mut subscriber = narrow(&site, Version::V5, &topic, 1).await?;
-    let mut publisher = site.elsewhere().client(Version::V5).await?;
+async fn puback_frees_the_identifier(context: TestCaseContext) -> Result<()> {
+    let topic = context.topic("t");
+    let mut subscriber = limited_subscriber(&context, Version::V5, &topic, 1).await?;
+    let mut publisher = context.on_last_node().client(Version::V5).await?;
     for payload in ["1", "2", "3"] {
         publisher.publish(message_at(&topic, payload, QoS::AtLeastOnce)).await?;
     }
@@ -65,46 +70,46 @@ async fn puback_frees_the_identifier(site: Site) -> Result<()> {
         let got = subscriber.delivery().await?;
         ensure!(got.payload == payload.as_bytes(), subscriber.failed("message out of order"));
         // Until PUBACK, this message uses the whole quota, so no other is sent.
-        subscriber.quiet().await?;
+        subscriber.expect_quiet().await?;
         subscriber.acknowledge(&got).await?;
     }
     Ok(())
 }
 
-async fn pubrec_is_answered_by_pubrel(site: Site) -> Result<()> {
-    for version in STANDARDS {
-        let topic = site.topic("t");
-        let mut subscriber = site.subscriber(version, &topic, QoS::ExactlyOnce).await?;
-        let mut publisher = site.elsewhere().client(version).await?;
+async fn pubrec_is_answered_by_pubrel(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        let topic = context.topic("t");
+        let mut subscriber = context.subscriber(version, &topic, QoS::ExactlyOnce).await?;
+        let mut publisher = context.on_last_node().client(version).await?;
         publisher.publish(message_at(&topic, "x", QoS::ExactlyOnce)).await?;
         let got = subscriber.delivery().await?;
         ensure!(got.qos == QoS::ExactlyOnce && !got.dup, subscriber.failed("expected QoS 2 without DUP"));
         let id = got.packet_id.map_or(0, PacketId::get).to_be_bytes();
-        subscriber.quiet().await?;
+        subscriber.expect_quiet().await?;
         // A repeated PUBREC gets another PUBREL. The PUBLISH is not resent.
         for _ in 0..2 {
             subscriber.send(frame(0x50, &[&id])).await?;
             subscriber.expect(frame(0x62, &[&id])).await?;
         }
         subscriber.send(frame(0x70, &[&id])).await?;
-        subscriber.quiet().await?;
+        subscriber.expect_quiet().await?;
     }
     Ok(())
 }
 
 /// A rejection still acknowledges the message: it frees the quota, and the message is not resent.
-async fn a_rejected_qos_1_message_is_not_resent(site: Site) -> Result<()> {
-    refused(&site, QoS::AtLeastOnce, 0x40).await
+async fn a_rejected_qos_1_message_is_not_resent(context: TestCaseContext) -> Result<()> {
+    refused(&context, QoS::AtLeastOnce, 0x40).await
 }
 
-async fn a_rejected_qos_2_message_is_not_resent(site: Site) -> Result<()> {
-    refused(&site, QoS::ExactlyOnce, 0x50).await
+async fn a_rejected_qos_2_message_is_not_resent(context: TestCaseContext) -> Result<()> {
+    refused(&context, QoS::ExactlyOnce, 0x50).await
 }
 
-async fn refused(site: &Site, qos: QoS, ack: u8) -> Result<()> {
-    let topic = site.topic("t");
-    let mut subscriber = narrow(site, Version::V5, &topic, 1).await?;
-    let mut publisher = site.elsewhere().client(Version::V5).await?;
+async fn refused(context: &TestCaseContext, qos: QoS, ack: u8) -> Result<()> {
+    let topic = context.topic("t");
+    let mut subscriber = limited_subscriber(context, Version::V5, &topic, 1).await?;
+    let mut publisher = context.on_last_node().client(Version::V5).await?;
     for payload in ["refused", "next"] {
         publisher.publish(message_at(&topic, payload, qos)).await?;
     }
@@ -114,31 +119,31 @@ async fn refused(site: &Site, qos: QoS, ack: u8) -> Result<()> {
     subscriber.send(frame(ack, &[&id, &[0x97]])).await?;
     // No PUBREL in between.
     subscriber.take("next").await?;
-    subscriber.quiet().await
+    subscriber.expect_quiet().await
 }
 
-async fn acknowledgements_with_an_unknown_identifier(site: Site) -> Result<()> {
-    for version in STANDARDS {
-        let mut client = site.client(version).await?;
+async fn acknowledgements_with_an_unknown_identifier(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        let mut client = context.client(version).await?;
         client.send(frame(0x40, &[&[0, 9]])).await?;
         client.send(frame(0x70, &[&[0, 9]])).await?;
-        client.quiet().await?;
+        client.expect_quiet().await?;
         client.send(frame(0x50, &[&[0, 9]])).await?;
         let not_found: &[u8] = if version.is_v5() { &[0x62, 3, 0, 9, 0x92] } else { &[0x62, 2, 0, 9] };
         client.expect(not_found).await?;
-        client.quiet().await?;
+        client.expect_quiet().await?;
     }
     Ok(())
 }
 
 /// An acknowledgement of the wrong type for the QoS or stage of the PUBLISH is a protocol error.
-async fn acknowledgements_of_the_wrong_type(site: Site) -> Result<()> {
-    for version in STANDARDS {
+async fn acknowledgements_of_the_wrong_type(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
         for (qos, answers) in [(QoS::AtLeastOnce, [0x50, 0x70]), (QoS::ExactlyOnce, [0x40, 0x70])] {
             for answer in answers {
-                let topic = site.topic("t");
-                let mut subscriber = site.subscriber(version, &topic, qos).await?;
-                site.elsewhere().client(version).await?.publish(message_at(&topic, "x", qos)).await?;
+                let topic = context.topic("t");
+                let mut subscriber = context.subscriber(version, &topic, qos).await?;
+                context.on_last_node().client(version).await?.publish(message_at(&topic, "x", qos)).await?;
                 let got = subscriber.delivery().await?;
                 let id = got.packet_id.map_or(0, PacketId::get).to_be_bytes();
                 subscriber.send(frame(answer, &[&id])).await?;
@@ -149,11 +154,11 @@ async fn acknowledgements_of_the_wrong_type(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn nothing_is_resent_within_a_connection(site: Site) -> Result<()> {
-    for version in STANDARDS {
-        let topic = site.topic("t");
-        let mut subscriber = site.subscriber(version, &topic, QoS::ExactlyOnce).await?;
-        let mut publisher = site.elsewhere().client(version).await?;
+async fn nothing_is_resent_within_a_connection(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        let topic = context.topic("t");
+        let mut subscriber = context.subscriber(version, &topic, QoS::ExactlyOnce).await?;
+        let mut publisher = context.on_last_node().client(version).await?;
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce, QoS::ExactlyOnce] {
             publisher.publish(message_at(&topic, "x", qos)).await?;
         }
@@ -164,27 +169,27 @@ async fn nothing_is_resent_within_a_connection(site: Site) -> Result<()> {
         subscriber.send(frame(0x50, &[&id])).await?;
         subscriber.expect(frame(0x62, &[&id])).await?;
         tokio::time::sleep(Duration::from_secs(3)).await;
-        subscriber.quiet().await?;
+        subscriber.expect_quiet().await?;
     }
     Ok(())
 }
 
-async fn messages_stay_in_order(site: Site) -> Result<()> {
-    for version in STANDARDS {
-        let topic = site.topic("t");
+async fn messages_stay_in_order(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        let topic = context.topic("t");
         for qos in QOS {
             let mut consumers = Vec::new();
             for _ in 0..2 {
-                consumers.push(site.subscriber(version, &format!("{topic}/{}", qos as u8), qos).await?);
+                consumers.push(context.subscriber(version, &format!("{topic}/{}", qos as u8), qos).await?);
             }
-            let mut publisher = site.elsewhere().client(version).await?;
+            let mut publisher = context.on_last_node().client(version).await?;
             let name = format!("{topic}/{}", qos as u8);
             let first = 0x30 | (qos as u8) << 1;
             let all: Vec<u8> = (1..=100_u16)
                 .flat_map(|n| {
                     let id = n.to_be_bytes();
                     let id: &[u8] = if qos == QoS::AtMostOnce { &[] } else { &id };
-                    frame(first, &[&text(&name), id, none(version), n.to_string().as_bytes()])
+                    frame(first, &[&text(&name), id, no_properties(version), n.to_string().as_bytes()])
                 })
                 .collect();
             publisher.send(all).await?;
@@ -202,13 +207,13 @@ async fn messages_stay_in_order(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn messages_between_versions(site: Site) -> Result<()> {
+async fn messages_between_versions(context: TestCaseContext) -> Result<()> {
     for (from, to) in
         [(Version::V5, Version::V311), (Version::V311, Version::V5), (Version::V31, Version::V5)]
     {
-        let topic = site.topic("t");
-        let mut subscriber = site.subscriber(to, &topic, QoS::AtMostOnce).await?;
-        let mut publisher = site.elsewhere().client(from).await?;
+        let topic = context.topic("t");
+        let mut subscriber = context.subscriber(to, &topic, QoS::AtMostOnce).await?;
+        let mut publisher = context.on_last_node().client(from).await?;
         let properties: &[u8] = if from.is_v5() { &[2, 0x01, 1] } else { &[] };
         publisher.send(frame(0x30, &[&text(&topic), properties, b"x"])).await?;
         subscriber.expect(crate::wire::publish(to, &topic, "x")).await?;
@@ -216,10 +221,10 @@ async fn messages_between_versions(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn a_client_receives_its_own_message(site: Site) -> Result<()> {
-    for version in STANDARDS {
-        let topic = site.topic("t");
-        let mut client = site.subscriber(version, &topic, QoS::AtMostOnce).await?;
+async fn a_client_receives_its_own_message(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        let topic = context.topic("t");
+        let mut client = context.subscriber(version, &topic, QoS::AtMostOnce).await?;
         let bytes = crate::wire::publish(version, &topic, "x");
         client.send(&bytes).await?;
         client.expect(&bytes).await?;
@@ -229,24 +234,24 @@ async fn a_client_receives_its_own_message(site: Site) -> Result<()> {
 
 /// The unacknowledged messages of a disconnected client do not affect other clients. After a clean session,
 /// they are not redelivered on the next connection.
-async fn a_clean_session_discards_in_flight_messages(site: Site) -> Result<()> {
-    for version in STANDARDS {
-        let topic = site.topic("t");
-        let connect = site.connect(version);
-        let mut subscriber = site.join(&connect).await?.0;
+async fn a_clean_session_discards_in_flight_messages(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        let topic = context.topic("t");
+        let connect = context.connect(version);
+        let mut subscriber = context.join(&connect).await?.0;
         subscriber.subscribe_at(&topic, QoS::ExactlyOnce).await?;
-        let mut publisher = site.elsewhere().client(version).await?;
+        let mut publisher = context.on_last_node().client(version).await?;
         let halfway =
             Publish { packet_id: Some(publisher.next_id()), ..message_at(&topic, "x", QoS::ExactlyOnce) };
         publisher.send_packet(&revoq_mqtt::Packet::Publish(halfway)).await?;
         publisher.packet().await?;
         subscriber.delivery().await?;
         subscriber.drop_connection().await;
-        publisher.quiet().await?;
-        let (mut again, ack) = site.join(&connect).await?;
+        publisher.expect_quiet().await?;
+        let (mut again, ack) = context.join(&connect).await?;
         ensure!(!ack.session_present, again.failed("a clean session was resumed"));
         publisher.publish(message(&topic, "later")).await?;
-        again.quiet().await?;
+        again.expect_quiet().await?;
     }
     Ok(())
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::{Packet, PacketId, Publish, PublishProperties, QoS, ReasonCode, Topic, TopicAlias, Version};
-use revoq_tests::raw::Raw;
+use revoq_tests::raw::RawMqttClient;
 
-use crate::malformed::fatal;
-use crate::site::{Site, message, message_at};
+use crate::context::{TestCaseContext, message, message_at};
+use crate::malformed::expect_disconnect;
 use crate::wire::{frame, properties, text};
 
 crate::cases!(
@@ -29,19 +29,23 @@ crate::cases!(
 
 const V5: Version = Version::V5;
 
-async fn narrow(site: &Site, filter: &str, receive_max: u16) -> Result<Raw> {
-    let mut connect = site.connect(V5);
+async fn limited_subscriber(
+    context: &TestCaseContext,
+    filter: &str,
+    receive_max: u16,
+) -> Result<RawMqttClient> {
+    let mut connect = context.connect(V5);
     connect.properties.receive_max = NonZeroU16::new(receive_max);
-    let mut raw = site.join(&connect).await?.0;
+    let mut raw = context.join(&connect).await?.0;
     raw.subscribe_at(filter, QoS::ExactlyOnce).await?;
     Ok(raw)
 }
 
-async fn the_clients_receive_maximum(site: Site) -> Result<()> {
+async fn the_clients_receive_maximum(context: TestCaseContext) -> Result<()> {
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
-        let topic = site.topic("t");
-        let mut subscriber = narrow(&site, &topic, 3).await?;
-        let mut publisher = site.elsewhere().client(V5).await?;
+        let topic = context.topic("t");
+        let mut subscriber = limited_subscriber(&context, &topic, 3).await?;
+        let mut publisher = context.on_last_node().client(V5).await?;
         for payload in ["1", "2", "3", "4", "5"] {
             publisher.publish(message_at(&topic, payload, qos)).await?;
         }
@@ -49,25 +53,25 @@ async fn the_clients_receive_maximum(site: Site) -> Result<()> {
         for _ in 0..3 {
             held.push(subscriber.delivery().await?);
         }
-        subscriber.quiet().await?;
+        subscriber.expect_quiet().await?;
         // QoS 0 messages and all other packets are unaffected.
         publisher.publish(message(&topic, "0")).await?;
         subscriber.take("0").await?;
-        let filter = site.topic("other");
+        let filter = context.topic("other");
         subscriber.subscribe_at(&filter, QoS::AtMostOnce).await?;
         subscriber.publish(message_at("nobody", "x", QoS::ExactlyOnce)).await?;
         for (got, freed) in held.iter().zip(["4", "5"]) {
             subscriber.acknowledge(got).await?;
             subscriber.take(freed).await?;
         }
-        subscriber.quiet().await?;
+        subscriber.expect_quiet().await?;
     }
     Ok(())
 }
 
-async fn the_brokers_receive_maximum(site: Site) -> Result<()> {
+async fn the_brokers_receive_maximum(context: TestCaseContext) -> Result<()> {
     for qos in [1, 2] {
-        let (mut client, ack) = site.join(&site.connect(V5)).await?;
+        let (mut client, ack) = context.join(&context.connect(V5)).await?;
         let quota = ack.properties.receive_max.map_or(u16::MAX, NonZeroU16::get);
         ensure!(quota < 4096, "Receive Maximum {quota} is too large for this test");
         let publish = |id: u16| frame(0x30 | qos << 1, &[&text("nobody"), &id.to_be_bytes(), &[0], b"x"]);
@@ -77,7 +81,7 @@ async fn the_brokers_receive_maximum(site: Site) -> Result<()> {
                 client.send(publish(id)).await?;
                 client.packet().await?;
             }
-            client.quiet().await?;
+            client.expect_quiet().await?;
             continue;
         }
         client.send((1..=quota).flat_map(publish).collect::<Vec<u8>>()).await?;
@@ -86,7 +90,7 @@ async fn the_brokers_receive_maximum(site: Site) -> Result<()> {
         }
         // The quota is used up. Retransmissions and packets other than a QoS 1 or 2 PUBLISH are still
         // accepted.
-        client.quiet().await?;
+        client.expect_quiet().await?;
         client.send(frame(0x3C, &[&text("nobody"), &[0, 1], &[0], b"x"])).await?;
         client.expect(frame(0x50, &[&[0, 1]])).await?;
         client.publish(message("nobody", "x")).await?;
@@ -96,26 +100,26 @@ async fn the_brokers_receive_maximum(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn older_versions_have_no_receive_maximum(site: Site) -> Result<()> {
-    let mut client = site.client(Version::V311).await?;
+async fn older_versions_have_no_receive_maximum(context: TestCaseContext) -> Result<()> {
+    let mut client = context.client(Version::V311).await?;
     let ids = 1..=600_u16;
     let publish = |id: u16| frame(0x34, &[&text("nobody"), &id.to_be_bytes(), b"x"]);
     client.send(ids.clone().flat_map(publish).collect::<Vec<u8>>()).await?;
     for id in ids {
         client.expect(frame(0x50, &[&id.to_be_bytes()])).await?;
     }
-    client.quiet().await
+    client.expect_quiet().await
 }
 
-async fn the_clients_maximum_packet_size(site: Site) -> Result<()> {
+async fn the_clients_maximum_packet_size(context: TestCaseContext) -> Result<()> {
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
-        let topic = site.topic("t");
-        let mut connect = site.connect(V5);
+        let topic = context.topic("t");
+        let mut connect = context.connect(V5);
         connect.properties.packet_size_max = NonZeroU32::new(200);
         connect.properties.receive_max = NonZeroU16::new(1);
-        let mut subscriber = site.join(&connect).await?.0;
+        let mut subscriber = context.join(&connect).await?.0;
         subscriber.subscribe_at(&topic, qos).await?;
-        let mut publisher = site.elsewhere().client(V5).await?;
+        let mut publisher = context.on_last_node().client(V5).await?;
         // Fixed header, topic, identifier, properties.
         let others = 3 + 2 + topic.len() + if qos == QoS::AtMostOnce { 0 } else { 2 } + 1;
         let fits = "x".repeat(200 - others);
@@ -125,7 +129,7 @@ async fn the_clients_maximum_packet_size(site: Site) -> Result<()> {
         // An oversized message is discarded as if it had been delivered, and uses no quota.
         subscriber.take(&fits).await?;
         subscriber.take("last").await?;
-        subscriber.quiet().await?;
+        subscriber.expect_quiet().await?;
     }
     Ok(())
 }
@@ -137,12 +141,12 @@ fn aliased(topic: &str, payload: &str, alias: u16) -> Publish {
     Publish { topic, properties, ..message("unused", payload) }
 }
 
-async fn inbound_topic_aliases(site: Site) -> Result<()> {
-    let (mut publisher, ack) = site.elsewhere().join(&site.connect(V5)).await?;
+async fn inbound_topic_aliases(context: TestCaseContext) -> Result<()> {
+    let (mut publisher, ack) = context.on_last_node().join(&context.connect(V5)).await?;
     let maximum = ack.properties.topic_alias_max;
     ensure!(maximum > 0, "the broker accepts no aliases: {ack:?}");
-    let (one, two) = (site.topic("one"), site.topic("two"));
-    let mut subscriber = site.subscriber(V5, &one, QoS::ExactlyOnce).await?;
+    let (one, two) = (context.topic("one"), context.topic("two"));
+    let mut subscriber = context.subscriber(V5, &one, QoS::ExactlyOnce).await?;
     subscriber.subscribe_at(&two, QoS::ExactlyOnce).await?;
     for alias in 1..=maximum {
         publisher.publish(aliased(&one, "named", alias)).await?;
@@ -166,31 +170,31 @@ async fn inbound_topic_aliases(site: Site) -> Result<()> {
     publisher.disconnected(ReasonCode::TopicAliasInvalid).await
 }
 
-async fn undefined_topic_aliases(site: Site) -> Result<()> {
+async fn undefined_topic_aliases(context: TestCaseContext) -> Result<()> {
     let nameless = |alias: u8| frame(0x30, &[&text(""), &properties(&[&[0x23, 0, alias]]), b"x"]);
-    fatal(&site, V5, &nameless(1), ReasonCode::ProtocolError).await?;
-    fatal(&site, V5, &nameless(0), ReasonCode::TopicAliasInvalid).await
+    expect_disconnect(&context, V5, &nameless(1), ReasonCode::ProtocolError).await?;
+    expect_disconnect(&context, V5, &nameless(0), ReasonCode::TopicAliasInvalid).await
 }
 
-async fn aliases_end_with_the_connection(site: Site) -> Result<()> {
-    let connect = site.connect(V5);
-    let mut first = site.join(&connect).await?.0;
-    first.publish(aliased(&site.topic("t"), "x", 1)).await?;
-    let mut second = site.join(&connect).await?.0;
+async fn aliases_end_with_the_connection(context: TestCaseContext) -> Result<()> {
+    let connect = context.connect(V5);
+    let mut first = context.join(&connect).await?.0;
+    first.publish(aliased(&context.topic("t"), "x", 1)).await?;
+    let mut second = context.join(&connect).await?.0;
     second.send_packet(&Packet::Publish(aliased("", "x", 1))).await?;
     second.disconnected(ReasonCode::ProtocolError).await
 }
 
 /// The broker uses no alias above the client's maximum, and none without a maximum. Each alias maps to the
 /// topic that it was first sent with.
-async fn outbound_topic_aliases(site: Site) -> Result<()> {
+async fn outbound_topic_aliases(context: TestCaseContext) -> Result<()> {
     for maximum in [0, 1, 3, 10] {
-        let topic = site.topic("t");
-        let mut connect = site.connect(V5);
+        let topic = context.topic("t");
+        let mut connect = context.connect(V5);
         connect.properties.topic_alias_max = maximum;
-        let mut subscriber = site.join(&connect).await?.0;
+        let mut subscriber = context.join(&connect).await?.0;
         subscriber.subscribe_at(&format!("{topic}/#"), QoS::AtLeastOnce).await?;
-        let mut publisher = site.elsewhere().client(V5).await?;
+        let mut publisher = context.on_last_node().client(V5).await?;
         let mut known = BTreeMap::new();
         for n in (0..5).chain(0..5) {
             let name = format!("{topic}/{n}");
@@ -213,10 +217,10 @@ fn expiring(topic: &str, payload: &str, qos: QoS, expiry_s: u32) -> Publish {
     Publish { properties, ..message_at(topic, payload, qos) }
 }
 
-async fn the_expiry_interval_is_forwarded(site: Site) -> Result<()> {
-    let topic = site.topic("t");
-    let mut subscriber = site.subscriber(V5, &topic, QoS::ExactlyOnce).await?;
-    let mut publisher = site.elsewhere().client(V5).await?;
+async fn the_expiry_interval_is_forwarded(context: TestCaseContext) -> Result<()> {
+    let topic = context.topic("t");
+    let mut subscriber = context.subscriber(V5, &topic, QoS::ExactlyOnce).await?;
+    let mut publisher = context.on_last_node().client(V5).await?;
     for expiry_s in [1000, u32::MAX] {
         publisher.publish(expiring(&topic, "x", QoS::AtLeastOnce, expiry_s)).await?;
         let left = subscriber.take("x").await?.properties.expiry_s.context("no expiry")?;
@@ -230,10 +234,10 @@ async fn the_expiry_interval_is_forwarded(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn the_expiry_interval_is_reduced_by_the_time_queued(site: Site) -> Result<()> {
-    let topic = site.topic("t");
-    let mut subscriber = narrow(&site, &topic, 1).await?;
-    let mut publisher = site.elsewhere().client(V5).await?;
+async fn the_expiry_interval_is_reduced_by_the_time_queued(context: TestCaseContext) -> Result<()> {
+    let topic = context.topic("t");
+    let mut subscriber = limited_subscriber(&context, &topic, 1).await?;
+    let mut publisher = context.on_last_node().client(V5).await?;
     publisher.publish(message_at(&topic, "first", QoS::AtLeastOnce)).await?;
     publisher.publish(expiring(&topic, "second", QoS::AtLeastOnce, 100)).await?;
     let first = subscriber.delivery().await?;
@@ -244,11 +248,11 @@ async fn the_expiry_interval_is_reduced_by_the_time_queued(site: Site) -> Result
     Ok(())
 }
 
-async fn a_message_that_expires_before_it_is_sent(site: Site) -> Result<()> {
+async fn a_message_that_expires_before_it_is_sent(context: TestCaseContext) -> Result<()> {
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
-        let topic = site.topic("t");
-        let mut subscriber = narrow(&site, &topic, 1).await?;
-        let mut publisher = site.elsewhere().client(V5).await?;
+        let topic = context.topic("t");
+        let mut subscriber = limited_subscriber(&context, &topic, 1).await?;
+        let mut publisher = context.on_last_node().client(V5).await?;
         publisher.publish(message_at(&topic, "first", qos)).await?;
         publisher.publish(expiring(&topic, "late", qos, 1)).await?;
         publisher.publish(expiring(&topic, "last", qos, 100)).await?;
@@ -256,16 +260,16 @@ async fn a_message_that_expires_before_it_is_sent(site: Site) -> Result<()> {
         tokio::time::sleep(Duration::from_millis(1_500)).await;
         subscriber.acknowledge(&first).await?;
         subscriber.take("last").await?;
-        subscriber.quiet().await?;
+        subscriber.expect_quiet().await?;
     }
     Ok(())
 }
 
 /// Once PUBLISH has been sent, expiry does not abort the exchange in either direction.
-async fn an_in_flight_exchange_outlives_the_expiry(site: Site) -> Result<()> {
-    let topic = site.topic("t");
-    let mut subscriber = site.subscriber(V5, &topic, QoS::ExactlyOnce).await?;
-    let mut publisher = site.elsewhere().client(V5).await?;
+async fn an_in_flight_exchange_outlives_the_expiry(context: TestCaseContext) -> Result<()> {
+    let topic = context.topic("t");
+    let mut subscriber = context.subscriber(V5, &topic, QoS::ExactlyOnce).await?;
+    let mut publisher = context.on_last_node().client(V5).await?;
     let id = PacketId::new(5);
     let publish = Publish { packet_id: id, ..expiring(&topic, "x", QoS::ExactlyOnce, 3) };
     publisher.send_packet(&Packet::Publish(publish)).await?;
@@ -275,5 +279,5 @@ async fn an_in_flight_exchange_outlives_the_expiry(site: Site) -> Result<()> {
     publisher.send([0x62, 2, 0, 5]).await?;
     publisher.expect([0x70, 2, 0, 5]).await?;
     subscriber.acknowledge(&got).await?;
-    subscriber.quiet().await
+    subscriber.expect_quiet().await
 }

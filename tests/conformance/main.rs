@@ -11,6 +11,7 @@ mod acknowledge;
 mod authenticate;
 mod connack;
 mod connect;
+mod context;
 mod deliver;
 mod disconnect;
 mod durable;
@@ -20,7 +21,6 @@ mod malformed_v5;
 mod properties;
 mod retain;
 mod shared;
-mod site;
 mod subscribe;
 mod topics;
 mod unsubscribe;
@@ -36,28 +36,28 @@ use anyhow::{Result, bail};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
+use context::{ConformanceCluster, TestCaseContext, label};
 use revoq_broker::ListenerKind;
-use site::{Cluster, Site, label};
 
 /// The number of concurrent cases. Most cases spend their time waiting, but some are timing-sensitive.
-const SIDE_BY_SIDE: usize = 12;
+const CONCURRENT_CASES: usize = 12;
 /// A case that takes longer is considered hung.
-const CASE_WITHIN: Duration = Duration::from_secs(60);
+const CASE_TIMEOUT: Duration = Duration::from_secs(60);
 
-type Running = Pin<Box<dyn Future<Output = Result<()>> + Send>>;
+type CaseFuture = Pin<Box<dyn Future<Output = Result<()>> + Send>>;
 
 /// A test of one required broker behaviour, which can run over any transport.
 #[derive(Clone, Copy)]
-pub(crate) struct Case {
+pub(crate) struct ConformanceCase {
     name: &'static str,
-    run: fn(Site) -> Running,
+    run: fn(TestCaseContext) -> CaseFuture,
 }
 
 /// Lists a module's cases, each an `async fn(Site) -> Result<()>`. `statements.txt` refers to each as
 /// `module::function`.
 macro_rules! cases {
     ($($case:ident),+ $(,)?) => {
-        pub(crate) const CASES: &[$crate::Case] = &[$($crate::Case {
+        pub(crate) const CASES: &[$crate::ConformanceCase] = &[$($crate::ConformanceCase {
             name: concat!(module_path!(), "::", stringify!($case)),
             run: |site| Box::pin($case(site)),
         }),+];
@@ -66,7 +66,7 @@ macro_rules! cases {
 pub(crate) use cases;
 
 /// Cases that need no persistent session.
-const TRANSIENT: &[&[Case]] = &[
+const CLEAN_SESSION_CASES: &[&[ConformanceCase]] = &[
     acknowledge::CASES,
     authenticate::CASES,
     connack::CASES,
@@ -86,7 +86,7 @@ const TRANSIENT: &[&[Case]] = &[
 ];
 
 /// Cases that deliver messages from one client to another.
-const DELIVERY: &[&[Case]] = &[
+const DELIVERY_CASES: &[&[ConformanceCase]] = &[
     deliver::CASES,
     flow::CASES,
     properties::CASES,
@@ -98,7 +98,7 @@ const DELIVERY: &[&[Case]] = &[
 
 /// Cases that could depend on the transport: long and short packets, several packets at once, both
 /// directions, and closing the connection.
-const REPRESENTATIVE: &[&[Case]] = &[
+const TRANSPORT_CASES: &[&[ConformanceCase]] = &[
     acknowledge::CASES,
     deliver::CASES,
     disconnect::CASES,
@@ -110,41 +110,41 @@ const REPRESENTATIVE: &[&[Case]] = &[
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn over_tcp() -> Result<()> {
-    run(ListenerKind::Tcp, TRANSIENT).await
+    run(ListenerKind::Tcp, CLEAN_SESSION_CASES).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn over_tls() -> Result<()> {
-    run(ListenerKind::Tls, TRANSIENT).await
+    run(ListenerKind::Tls, CLEAN_SESSION_CASES).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn over_websocket() -> Result<()> {
-    run(ListenerKind::WebSocket, REPRESENTATIVE).await
+    run(ListenerKind::WebSocket, TRANSPORT_CASES).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn over_secure_websocket() -> Result<()> {
-    run(ListenerKind::SecureWebSocket, REPRESENTATIVE).await
+    run(ListenerKind::SecureWebSocket, TRANSPORT_CASES).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn over_quic() -> Result<()> {
-    run(ListenerKind::Quic, REPRESENTATIVE).await
+    run(ListenerKind::Quic, TRANSPORT_CASES).await
 }
 
 /// Publishers and subscribers connect to different nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn across_nodes() -> Result<()> {
-    run_on(2, ListenerKind::Tcp, DELIVERY).await
+    run_on(2, ListenerKind::Tcp, DELIVERY_CASES).await
 }
 
 /// Tests sessions, retained messages and wills with every connection, including reconnects, on the next node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_connection_on_the_next_node() -> Result<()> {
-    let kept = [durable::messages::CASES, durable::sessions::CASES, durable::wills::CASES];
-    let cases = [&kept[..], &[retain::CASES, will::CASES]].concat().concat();
-    run_at(3, ListenerKind::Tcp, &[&cases], Site::wandering).await
+    let persistent = [durable::messages::CASES, durable::sessions::CASES, durable::wills::CASES];
+    let cases = [&persistent[..], &[retain::CASES, will::CASES]].concat().concat();
+    run_with(3, ListenerKind::Tcp, &[&cases], TestCaseContext::with_round_robin).await
 }
 
 /// Tests persistent sessions.
@@ -154,52 +154,53 @@ async fn persistent_sessions() -> Result<()> {
 }
 
 /// The result of a case.
-struct Ran {
+struct CaseResult {
     name: &'static str,
     took: Duration,
     result: Result<()>,
 }
 
-async fn run(transport: ListenerKind, modules: &[&[Case]]) -> Result<()> {
+async fn run(transport: ListenerKind, modules: &[&[ConformanceCase]]) -> Result<()> {
     run_on(1, transport, modules).await
 }
 
-async fn run_on(nodes: usize, transport: ListenerKind, modules: &[&[Case]]) -> Result<()> {
-    run_at(nodes, transport, modules, |site| site).await
+async fn run_on(nodes: usize, transport: ListenerKind, modules: &[&[ConformanceCase]]) -> Result<()> {
+    run_with(nodes, transport, modules, |context| context).await
 }
 
-async fn run_at(
+async fn run_with(
     nodes: usize,
     transport: ListenerKind,
-    modules: &[&[Case]],
-    place: fn(Site) -> Site,
+    modules: &[&[ConformanceCase]],
+    configure: fn(TestCaseContext) -> TestCaseContext,
 ) -> Result<()> {
     let wanted = std::env::var("REVOQ_CASES").unwrap_or_default();
-    let cluster = Cluster::start(nodes).await?;
-    let places = Arc::new(Semaphore::new(SIDE_BY_SIDE));
+    let cluster = ConformanceCluster::start(nodes).await?;
+    let permits = Arc::new(Semaphore::new(CONCURRENT_CASES));
     let mut running = JoinSet::new();
     for case in modules.iter().copied().flatten().copied() {
         let name = case.name.split_once("::").map_or(case.name, |(_, name)| name);
         if !name.contains(&wanted) {
             continue;
         }
-        let (places, site) = (places.clone(), place(Site::new(cluster.clone(), transport, name)));
+        let (permits, context) =
+            (permits.clone(), configure(TestCaseContext::new(cluster.clone(), transport, name)));
         running.spawn(async move {
-            let _place = places.acquire_owned().await;
+            let _permit = permits.acquire_owned().await;
             let start = Instant::now();
-            let result = tokio::spawn(tokio::time::timeout(CASE_WITHIN, (case.run)(site))).await;
+            let result = tokio::spawn(tokio::time::timeout(CASE_TIMEOUT, (case.run)(context))).await;
             let result = match result {
                 Ok(Ok(result)) => result,
-                Ok(Err(_)) => Err(anyhow::anyhow!("timed out after {CASE_WITHIN:?}")),
+                Ok(Err(_)) => Err(anyhow::anyhow!("timed out after {CASE_TIMEOUT:?}")),
                 Err(panic) => Err(panic.into()),
             };
-            Ran { name, took: start.elapsed(), result }
+            CaseResult { name, took: start.elapsed(), result }
         });
     }
     report(transport, running.join_all().await)
 }
 
-fn report(transport: ListenerKind, mut ran: Vec<Ran>) -> Result<()> {
+fn report(transport: ListenerKind, mut ran: Vec<CaseResult>) -> Result<()> {
     ran.sort_by_key(|ran| ran.name);
     if ran.is_empty() {
         bail!("no case matches REVOQ_CASES");

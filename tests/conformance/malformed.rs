@@ -3,8 +3,8 @@
 use anyhow::{Context, Result};
 use revoq_mqtt::{QoS, ReasonCode, Version};
 
-use crate::site::{STANDARDS, Site};
-use crate::wire::{connect, frame, none, publish, subscribe, text, unsubscribe};
+use crate::context::{STANDARD_VERSIONS, TestCaseContext};
+use crate::wire::{connect, frame, no_properties, publish, subscribe, text, unsubscribe};
 
 crate::cases!(
     reserved_packet_types,
@@ -28,29 +28,38 @@ crate::cases!(
 );
 
 /// Sends `bytes` from a connected client and expects the session to end with `reason`.
-pub(crate) async fn fatal(site: &Site, version: Version, bytes: &[u8], reason: ReasonCode) -> Result<()> {
-    let mut client = site.client(version).await?;
+pub(crate) async fn expect_disconnect(
+    context: &TestCaseContext,
+    version: Version,
+    bytes: &[u8],
+    reason: ReasonCode,
+) -> Result<()> {
+    let mut client = context.client(version).await?;
     client.send(bytes).await?;
     client.disconnected(reason).await
 }
 
-/// Runs [`fatal`] for MQTT 3.1.1 and 5.0.
-async fn fatal_in_both(site: &Site, bytes: impl Fn(Version) -> Vec<u8>, reason: ReasonCode) -> Result<()> {
-    for version in STANDARDS {
-        fatal(site, version, &bytes(version), reason).await?;
+/// Runs [`expect_disconnect`] for MQTT 3.1.1 and 5.0.
+async fn expect_disconnect_in_both(
+    context: &TestCaseContext,
+    bytes: impl Fn(Version) -> Vec<u8>,
+    reason: ReasonCode,
+) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        expect_disconnect(context, version, &bytes(version), reason).await?;
     }
     Ok(())
 }
 
-async fn reserved_packet_types(site: Site) -> Result<()> {
-    fatal_in_both(&site, |_| vec![0x00, 0x00], ReasonCode::MalformedPacket).await?;
-    fatal(&site, Version::V311, &[0xF0, 0x00], ReasonCode::MalformedPacket).await
+async fn reserved_packet_types(context: TestCaseContext) -> Result<()> {
+    expect_disconnect_in_both(&context, |_| vec![0x00, 0x00], ReasonCode::MalformedPacket).await?;
+    expect_disconnect(&context, Version::V311, &[0xF0, 0x00], ReasonCode::MalformedPacket).await
 }
 
-async fn reserved_flags_of_the_fixed_header(site: Site) -> Result<()> {
-    for version in STANDARDS {
+async fn reserved_flags_of_the_fixed_header(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
         let ack = [0, 1];
-        let id_and_filter = [&[0, 1][..], none(version), &text("a")].concat();
+        let id_and_filter = [&[0, 1][..], no_properties(version), &text("a")].concat();
         let id_filter_and_options = [&id_and_filter[..], &[0]].concat();
         // The packet type, its required flags, and its body.
         let packets: &[(u8, u8, &[u8])] = &[
@@ -66,23 +75,23 @@ async fn reserved_flags_of_the_fixed_header(site: Site) -> Result<()> {
         for (kind, flags, body) in packets {
             for bit in [1, 2, 4, 8] {
                 let bytes = frame(kind | (flags ^ bit), &[body]);
-                let result = fatal(&site, version, &bytes, ReasonCode::MalformedPacket).await;
+                let result = expect_disconnect(&context, version, &bytes, ReasonCode::MalformedPacket).await;
                 result.with_context(|| format!("first byte {:#04x}", bytes[0]))?;
             }
         }
         for bit in [1, 2, 4, 8] {
             let mut bytes = connect(version, 0x02, &[&text("a")]);
             bytes[0] |= bit;
-            let mut raw = site.bare(version).await?;
+            let mut raw = context.open_connection(version).await?;
             raw.send(&bytes).await?;
-            not_let_in(raw, ReasonCode::MalformedPacket).await?;
+            expect_rejected(raw, ReasonCode::MalformedPacket).await?;
         }
     }
-    fatal(&site, Version::V5, &[0xF1, 0x00], ReasonCode::MalformedPacket).await
+    expect_disconnect(&context, Version::V5, &[0xF1, 0x00], ReasonCode::MalformedPacket).await
 }
 
 /// Expects an invalid CONNECT to be rejected: by CONNACK in MQTT 5.0, or by closing the connection otherwise.
-pub(crate) async fn not_let_in(raw: revoq_tests::raw::Raw, reason: ReasonCode) -> Result<()> {
+pub(crate) async fn expect_rejected(raw: revoq_tests::raw::RawMqttClient, reason: ReasonCode) -> Result<()> {
     if !raw.version().is_v5() {
         return raw.ended().await;
     }
@@ -91,77 +100,77 @@ pub(crate) async fn not_let_in(raw: revoq_tests::raw::Raw, reason: ReasonCode) -
     Ok(())
 }
 
-async fn packets_that_only_servers_send(site: Site) -> Result<()> {
-    for version in STANDARDS {
+async fn packets_that_only_servers_send(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
         let packets = [
-            frame(0x20, &[&[0, 0], none(version)]),
-            frame(0x90, &[&[0, 1], none(version), &[0]]),
-            frame(0xB0, &[&[0, 1], none(version), if version.is_v5() { &[0] } else { &[] }]),
+            frame(0x20, &[&[0, 0], no_properties(version)]),
+            frame(0x90, &[&[0, 1], no_properties(version), &[0]]),
+            frame(0xB0, &[&[0, 1], no_properties(version), if version.is_v5() { &[0] } else { &[] }]),
             frame(0xD0, &[]),
         ];
         for bytes in packets {
-            fatal(&site, version, &bytes, ReasonCode::ProtocolError).await?;
+            expect_disconnect(&context, version, &bytes, ReasonCode::ProtocolError).await?;
         }
     }
     Ok(())
 }
 
-async fn a_remaining_length_of_five_bytes(site: Site) -> Result<()> {
+async fn a_remaining_length_of_five_bytes(context: TestCaseContext) -> Result<()> {
     let bytes = |_| vec![0x30, 0xFF, 0xFF, 0xFF, 0xFF, 0x01];
-    fatal_in_both(&site, bytes, ReasonCode::MalformedPacket).await
+    expect_disconnect_in_both(&context, bytes, ReasonCode::MalformedPacket).await
 }
 
-async fn truncated_packets_and_trailing_bytes(site: Site) -> Result<()> {
-    for version in STANDARDS {
+async fn truncated_packets_and_trailing_bytes(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
         for bytes in [
             // Fields that extend past the end of the packet: a topic, an identifier, a filter.
             frame(0x30, &[&[0, 9], b"a"]),
             frame(0x32, &[&text("a"), &[1]]),
             frame(0x40, &[&[1]]),
-            frame(0x82, &[&[0, 1], none(version), &[0, 9], b"a"]),
+            frame(0x82, &[&[0, 1], no_properties(version), &[0, 9], b"a"]),
             // A filter without its options.
-            frame(0x82, &[&[0, 1], none(version), &text("a")]),
+            frame(0x82, &[&[0, 1], no_properties(version), &text("a")]),
             // Trailing bytes.
             frame(0xC0, &[&[0]]),
-            frame(0xA2, &[&[0, 1], none(version), &text("a"), &[0]]),
+            frame(0xA2, &[&[0, 1], no_properties(version), &text("a"), &[0]]),
         ] {
-            fatal(&site, version, &bytes, ReasonCode::MalformedPacket).await?;
+            expect_disconnect(&context, version, &bytes, ReasonCode::MalformedPacket).await?;
         }
     }
     for bytes in [&[0x40, 3, 0, 1, 0][..], &[0x62, 3, 0, 1, 0], &[0xE0, 1, 0]] {
-        fatal(&site, Version::V311, bytes, ReasonCode::MalformedPacket).await?;
+        expect_disconnect(&context, Version::V311, bytes, ReasonCode::MalformedPacket).await?;
     }
     Ok(())
 }
 
-async fn packet_identifier_zero(site: Site) -> Result<()> {
-    for version in STANDARDS {
+async fn packet_identifier_zero(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
         let zero = [0, 0];
-        let publish = [&text("a")[..], &zero, none(version)].concat();
+        let publish = [&text("a")[..], &zero, no_properties(version)].concat();
         for bytes in [
             frame(0x32, &[&publish]),
             frame(0x34, &[&publish]),
             frame(0x40, &[&zero]),
             frame(0x62, &[&zero]),
-            frame(0x82, &[&zero, none(version), &text("a"), &[0]]),
-            frame(0xA2, &[&zero, none(version), &text("a")]),
+            frame(0x82, &[&zero, no_properties(version), &text("a"), &[0]]),
+            frame(0xA2, &[&zero, no_properties(version), &text("a")]),
         ] {
-            fatal(&site, version, &bytes, ReasonCode::MalformedPacket).await?;
+            expect_disconnect(&context, version, &bytes, ReasonCode::MalformedPacket).await?;
         }
     }
     Ok(())
 }
 
 /// Expects `content` to be rejected in every string field that both versions have.
-async fn every_string(site: &Site, content: &[u8]) -> Result<()> {
+async fn every_string(context: &TestCaseContext, content: &[u8]) -> Result<()> {
     let content = &text(content)[..];
-    for version in STANDARDS {
+    for version in STANDARD_VERSIONS {
         for bytes in [
-            frame(0x30, &[content, none(version), b"x"]),
-            frame(0x82, &[&[0, 1], none(version), content, &[0]]),
-            frame(0xA2, &[&[0, 1], none(version), content]),
+            frame(0x30, &[content, no_properties(version), b"x"]),
+            frame(0x82, &[&[0, 1], no_properties(version), content, &[0]]),
+            frame(0xA2, &[&[0, 1], no_properties(version), content]),
         ] {
-            fatal(site, version, &bytes, ReasonCode::MalformedPacket).await?;
+            expect_disconnect(context, version, &bytes, ReasonCode::MalformedPacket).await?;
         }
         let will = if version.is_v5() { vec![0] } else { Vec::new() };
         for bytes in [
@@ -169,113 +178,132 @@ async fn every_string(site: &Site, content: &[u8]) -> Result<()> {
             connect(version, 0x06, &[&text("id"), &will, content, &text("gone")]),
             connect(version, 0x82, &[&text("id"), content]),
         ] {
-            let mut raw = site.bare(version).await?;
+            let mut raw = context.open_connection(version).await?;
             raw.send(&bytes).await?;
-            not_let_in(raw, ReasonCode::MalformedPacket).await?;
+            expect_rejected(raw, ReasonCode::MalformedPacket).await?;
         }
     }
     Ok(())
 }
 
-async fn strings_that_are_not_utf8(site: Site) -> Result<()> {
+async fn strings_that_are_not_utf8(context: TestCaseContext) -> Result<()> {
     // A stray byte, a surrogate, an overlong encoding, a truncated sequence, a code point above U+10FFFF.
     let contents: &[&[u8]] = &[b"a\xFF", b"a\xED\xA0\x80", b"a\xC1\xA1", b"a\xE2\x82", b"a\xF4\x90\x80\x80"];
     for content in contents {
-        every_string(&site, content).await?;
+        every_string(&context, content).await?;
     }
     Ok(())
 }
 
-async fn strings_with_a_null_character(site: Site) -> Result<()> {
-    every_string(&site, b"a\0b").await
+async fn strings_with_a_null_character(context: TestCaseContext) -> Result<()> {
+    every_string(&context, b"a\0b").await
 }
 
-async fn a_byte_order_mark_is_a_character(site: Site) -> Result<()> {
-    for version in STANDARDS {
-        let plain = site.topic("t");
+async fn a_byte_order_mark_is_a_character(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        let plain = context.topic("t");
         let marked = format!("\u{FEFF}{plain}");
-        let mut subscriber = site.subscriber(version, &marked, QoS::AtMostOnce).await?;
-        let mut publisher = site.client(version).await?;
+        let mut subscriber = context.subscriber(version, &marked, QoS::AtMostOnce).await?;
+        let mut publisher = context.client(version).await?;
         publisher.send(publish(version, &plain, "without")).await?;
         publisher.send(publish(version, &marked, "with")).await?;
-        publisher.quiet().await?;
+        publisher.expect_quiet().await?;
         subscriber.expect(publish(version, &marked, "with")).await?;
-        subscriber.quiet().await?;
+        subscriber.expect_quiet().await?;
     }
     Ok(())
 }
 
-async fn qos_3(site: Site) -> Result<()> {
-    let bytes = |version| frame(0x36, &[&text("a"), &[0, 1], none(version)]);
-    fatal_in_both(&site, bytes, ReasonCode::MalformedPacket).await
+async fn qos_3(context: TestCaseContext) -> Result<()> {
+    let bytes = |version| frame(0x36, &[&text("a"), &[0, 1], no_properties(version)]);
+    expect_disconnect_in_both(&context, bytes, ReasonCode::MalformedPacket).await
 }
 
-async fn dup_with_qos_0(site: Site) -> Result<()> {
-    let bytes = |version| frame(0x38, &[&text("a"), none(version)]);
-    fatal_in_both(&site, bytes, ReasonCode::MalformedPacket).await
+async fn dup_with_qos_0(context: TestCaseContext) -> Result<()> {
+    let bytes = |version| frame(0x38, &[&text("a"), no_properties(version)]);
+    expect_disconnect_in_both(&context, bytes, ReasonCode::MalformedPacket).await
 }
 
-async fn wildcards_in_topic_names(site: Site) -> Result<()> {
+async fn wildcards_in_topic_names(context: TestCaseContext) -> Result<()> {
     for topic in ["#", "+", "a/#", "a/+/b", "a+b", "a#"] {
-        fatal_in_both(&site, |version| publish(version, topic, "x"), ReasonCode::TopicNameInvalid).await?;
+        expect_disconnect_in_both(
+            &context,
+            |version| publish(version, topic, "x"),
+            ReasonCode::TopicNameInvalid,
+        )
+        .await?;
     }
-    for version in STANDARDS {
+    for version in STANDARD_VERSIONS {
         let will = if version.is_v5() { vec![0] } else { Vec::new() };
-        let mut raw = site.bare(version).await?;
+        let mut raw = context.open_connection(version).await?;
         raw.send(connect(version, 0x06, &[&text("id"), &will, &text("a/#"), &text("gone")])).await?;
-        not_let_in(raw, ReasonCode::TopicNameInvalid).await?;
+        expect_rejected(raw, ReasonCode::TopicNameInvalid).await?;
     }
     Ok(())
 }
 
-async fn empty_topic_names_and_filters(site: Site) -> Result<()> {
-    fatal_in_both(&site, |version| publish(version, "", "x"), ReasonCode::ProtocolError).await?;
-    fatal_in_both(&site, |version| subscribe(version, "", 0), ReasonCode::TopicFilterInvalid).await?;
-    fatal_in_both(&site, |version| unsubscribe(version, ""), ReasonCode::TopicFilterInvalid).await
+async fn empty_topic_names_and_filters(context: TestCaseContext) -> Result<()> {
+    expect_disconnect_in_both(&context, |version| publish(version, "", "x"), ReasonCode::ProtocolError)
+        .await?;
+    expect_disconnect_in_both(&context, |version| subscribe(version, "", 0), ReasonCode::TopicFilterInvalid)
+        .await?;
+    expect_disconnect_in_both(&context, |version| unsubscribe(version, ""), ReasonCode::TopicFilterInvalid)
+        .await
 }
 
-async fn misplaced_wildcards(site: Site) -> Result<()> {
+async fn misplaced_wildcards(context: TestCaseContext) -> Result<()> {
     for filter in ["#/a", "a/#/b", "a#", "a/b#", "+a", "a/b+/c", "a+/b", "##", "++", "a/+#"] {
-        fatal_in_both(&site, |version| subscribe(version, filter, 0), ReasonCode::TopicFilterInvalid)
-            .await
-            .with_context(|| filter.to_owned())?;
-        fatal_in_both(&site, |version| unsubscribe(version, filter), ReasonCode::TopicFilterInvalid).await?;
+        expect_disconnect_in_both(
+            &context,
+            |version| subscribe(version, filter, 0),
+            ReasonCode::TopicFilterInvalid,
+        )
+        .await
+        .with_context(|| filter.to_owned())?;
+        expect_disconnect_in_both(
+            &context,
+            |version| unsubscribe(version, filter),
+            ReasonCode::TopicFilterInvalid,
+        )
+        .await?;
     }
     Ok(())
 }
 
-async fn requests_without_a_filter(site: Site) -> Result<()> {
+async fn requests_without_a_filter(context: TestCaseContext) -> Result<()> {
     for first in [0x82, 0xA2] {
-        let bytes = |version| frame(first, &[&[0, 1], none(version)]);
-        fatal_in_both(&site, bytes, ReasonCode::ProtocolError).await?;
+        let bytes = |version| frame(first, &[&[0, 1], no_properties(version)]);
+        expect_disconnect_in_both(&context, bytes, ReasonCode::ProtocolError).await?;
     }
     Ok(())
 }
 
-async fn subscription_options_that_are_reserved(site: Site) -> Result<()> {
+async fn subscription_options_that_are_reserved(context: TestCaseContext) -> Result<()> {
     let malformed = ReasonCode::MalformedPacket;
     for options in [0x03, 0x40, 0x80, 0xC0] {
-        fatal_in_both(&site, |version| subscribe(version, "a", options), malformed).await?;
+        expect_disconnect_in_both(&context, |version| subscribe(version, "a", options), malformed).await?;
     }
     for options in [0x04, 0x08, 0x10, 0x20] {
-        fatal(&site, Version::V311, &subscribe(Version::V311, "a", options), malformed).await?;
+        expect_disconnect(&context, Version::V311, &subscribe(Version::V311, "a", options), malformed)
+            .await?;
     }
     // Retain Handling 3.
-    fatal(&site, Version::V5, &subscribe(Version::V5, "a", 0x30), ReasonCode::ProtocolError).await
+    expect_disconnect(&context, Version::V5, &subscribe(Version::V5, "a", 0x30), ReasonCode::ProtocolError)
+        .await
 }
 
 /// The transport is a byte stream, so only the length fields determine packet boundaries.
-async fn split_and_coalesced_packets(site: Site) -> Result<()> {
-    for version in STANDARDS {
-        let topic = site.topic("t");
-        let id = site.id().to_string();
+async fn split_and_coalesced_packets(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        let topic = context.topic("t");
+        let id = context.id().to_string();
         let hello = connect(version, 0x02, &[&text(&id)]);
-        let mut raw = site.bare(version).await?;
+        let mut raw = context.open_connection(version).await?;
         for byte in hello.iter().chain(&subscribe(version, &topic, 0)) {
             raw.send([*byte]).await?;
         }
         raw.packet().await?;
-        raw.expect(frame(0x90, &[&[0, 1], none(version), &[0]])).await?;
+        raw.expect(frame(0x90, &[&[0, 1], no_properties(version), &[0]])).await?;
         let all = ["1", "2", "3"].map(|payload| publish(version, &topic, payload));
         let bytes = all.concat();
         let (one, two) = bytes.split_at(bytes.len() / 2);
@@ -287,8 +315,8 @@ async fn split_and_coalesced_packets(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn a_packet_that_is_too_large(site: Site) -> Result<()> {
+async fn a_packet_that_is_too_large(context: TestCaseContext) -> Result<()> {
     // The limit is one megabyte, as announced in CONNACK. The length alone is enough to reject the packet.
     let bytes = |_| vec![0x30, 0xFF, 0xFF, 0xFF, 0x7F];
-    fatal_in_both(&site, bytes, ReasonCode::PacketTooLarge).await
+    expect_disconnect_in_both(&context, bytes, ReasonCode::PacketTooLarge).await
 }

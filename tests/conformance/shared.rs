@@ -4,10 +4,10 @@ use std::num::NonZeroU16;
 
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::{Packet, PacketId, QoS, ReasonCode, SubscribeOptions, SubscriptionId, Version};
-use revoq_tests::raw::Raw;
+use revoq_tests::raw::RawMqttClient;
 
-use crate::malformed::fatal;
-use crate::site::{QOS, Site, message, message_at};
+use crate::context::{QOS, TestCaseContext, message, message_at};
+use crate::malformed::expect_disconnect;
 use crate::wire::{frame, subscribe, text, unsubscribe};
 
 crate::cases!(
@@ -24,16 +24,17 @@ crate::cases!(
 
 const V5: Version = Version::V5;
 
-async fn share_names_and_filters(site: Site) -> Result<()> {
+async fn share_names_and_filters(context: TestCaseContext) -> Result<()> {
     let wrong =
         ["$share/", "$share/group", "$share/group/", "$share//a", "$share/a+/b", "$share/#/b", "$share/+/b"];
     for filter in wrong {
-        let result = fatal(&site, V5, &subscribe(V5, filter, 0), ReasonCode::TopicFilterInvalid).await;
+        let result =
+            expect_disconnect(&context, V5, &subscribe(V5, filter, 0), ReasonCode::TopicFilterInvalid).await;
         result.with_context(|| filter.to_owned())?;
-        fatal(&site, V5, &unsubscribe(V5, filter), ReasonCode::TopicFilterInvalid).await?;
+        expect_disconnect(&context, V5, &unsubscribe(V5, filter), ReasonCode::TopicFilterInvalid).await?;
     }
-    let topic = site.topic("t");
-    let mut client = site.client(V5).await?;
+    let topic = context.topic("t");
+    let mut client = context.client(V5).await?;
     for filter in
         [format!("$share/g/{topic}"), format!("$share/g h/{topic}/#"), format!("$share/\u{e4}/+/{topic}")]
     {
@@ -43,7 +44,7 @@ async fn share_names_and_filters(site: Site) -> Result<()> {
 }
 
 /// Returns how many messages each member received, and checks that the total is `count`.
-async fn counts(members: &mut [Raw], count: usize) -> Result<Vec<usize>> {
+async fn counts(members: &mut [RawMqttClient], count: usize) -> Result<Vec<usize>> {
     let mut got = Vec::new();
     for member in members.iter_mut() {
         member.settled().await?;
@@ -66,18 +67,18 @@ async fn counts(members: &mut [Raw], count: usize) -> Result<Vec<usize>> {
     Ok(got)
 }
 
-async fn members(site: &Site, filter: &str, count: usize) -> Result<Vec<Raw>> {
+async fn members(context: &TestCaseContext, filter: &str, count: usize) -> Result<Vec<RawMqttClient>> {
     let mut members = Vec::new();
     for _ in 0..count {
-        members.push(site.subscriber(V5, filter, QoS::AtLeastOnce).await?);
+        members.push(context.subscriber(V5, filter, QoS::AtLeastOnce).await?);
     }
     Ok(members)
 }
 
-async fn each_message_goes_to_one_member(site: Site) -> Result<()> {
-    let topic = site.topic("t");
-    let mut group = members(&site, &format!("$share/g/{topic}"), 3).await?;
-    let mut publisher = site.elsewhere().client(V5).await?;
+async fn each_message_goes_to_one_member(context: TestCaseContext) -> Result<()> {
+    let topic = context.topic("t");
+    let mut group = members(&context, &format!("$share/g/{topic}"), 3).await?;
+    let mut publisher = context.on_last_node().client(V5).await?;
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
         for _ in 0..30 {
             publisher.publish(message_at(&topic, "x", qos)).await?;
@@ -88,13 +89,13 @@ async fn each_message_goes_to_one_member(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn each_group_gets_its_own_copy(site: Site) -> Result<()> {
-    let topic = site.topic("t");
-    let mut one = members(&site, &format!("$share/one/{topic}"), 2).await?;
-    let mut two = members(&site, &format!("$share/two/{topic}"), 2).await?;
-    let mut wild = members(&site, &format!("$share/one/{topic}/#"), 1).await?;
-    let mut alone = site.subscriber(V5, &topic, QoS::AtLeastOnce).await?;
-    let mut publisher = site.elsewhere().client(V5).await?;
+async fn each_group_gets_its_own_copy(context: TestCaseContext) -> Result<()> {
+    let topic = context.topic("t");
+    let mut one = members(&context, &format!("$share/one/{topic}"), 2).await?;
+    let mut two = members(&context, &format!("$share/two/{topic}"), 2).await?;
+    let mut wild = members(&context, &format!("$share/one/{topic}/#"), 1).await?;
+    let mut alone = context.subscriber(V5, &topic, QoS::AtLeastOnce).await?;
+    let mut publisher = context.on_last_node().client(V5).await?;
     for _ in 0..10 {
         publisher.publish(message(&topic, "x")).await?;
         alone.take("x").await?;
@@ -105,13 +106,13 @@ async fn each_group_gets_its_own_copy(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn each_member_has_its_own_qos(site: Site) -> Result<()> {
-    let topic = site.topic("t");
+async fn each_member_has_its_own_qos(context: TestCaseContext) -> Result<()> {
+    let topic = context.topic("t");
     let mut group = Vec::new();
     for qos in QOS {
-        group.push((qos, site.subscriber(V5, &format!("$share/g/{topic}"), qos).await?));
+        group.push((qos, context.subscriber(V5, &format!("$share/g/{topic}"), qos).await?));
     }
-    let mut publisher = site.elsewhere().client(V5).await?;
+    let mut publisher = context.on_last_node().client(V5).await?;
     for _ in 0..12 {
         publisher.publish(message_at(&topic, "x", QoS::ExactlyOnce)).await?;
     }
@@ -134,12 +135,12 @@ async fn each_member_has_its_own_qos(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn a_member_gets_its_subscription_identifier(site: Site) -> Result<()> {
-    let topic = site.topic("t");
-    let mut member = site.client(V5).await?;
+async fn a_member_gets_its_subscription_identifier(context: TestCaseContext) -> Result<()> {
+    let topic = context.topic("t");
+    let mut member = context.client(V5).await?;
     let id = SubscriptionId::new(9);
     member.subscribe_as(id, &format!("$share/g/{topic}"), SubscribeOptions::default()).await?;
-    site.elsewhere().client(V5).await?.publish(message(&topic, "x")).await?;
+    context.on_last_node().client(V5).await?.publish(message(&topic, "x")).await?;
     let got = member.take("x").await?;
     ensure!(
         got.properties.subscription_ids == id.into_iter().collect::<Vec<_>>(),
@@ -149,45 +150,45 @@ async fn a_member_gets_its_subscription_identifier(site: Site) -> Result<()> {
 }
 
 /// A rejected message is discarded, not sent to another member.
-async fn a_rejected_message_is_not_reassigned(site: Site) -> Result<()> {
+async fn a_rejected_message_is_not_reassigned(context: TestCaseContext) -> Result<()> {
     for (qos, ack) in [(QoS::AtLeastOnce, 0x40), (QoS::ExactlyOnce, 0x50)] {
-        let topic = site.topic("t");
+        let topic = context.topic("t");
         let filter = format!("$share/g/{topic}");
-        let mut connect = site.connect(V5);
+        let mut connect = context.connect(V5);
         connect.properties.receive_max = NonZeroU16::new(5);
-        let mut first = site.join(&connect).await?.0;
+        let mut first = context.join(&connect).await?.0;
         first.subscribe_at(&filter, qos).await?;
-        site.elsewhere().client(V5).await?.publish(message_at(&topic, "x", qos)).await?;
+        context.on_last_node().client(V5).await?.publish(message_at(&topic, "x", qos)).await?;
         let got = first.delivery().await?;
         // A member that joins now would be a candidate for redelivery.
-        let mut second = site.subscriber(V5, &filter, qos).await?;
+        let mut second = context.subscriber(V5, &filter, qos).await?;
         let id = got.packet_id.map_or(0, PacketId::get).to_be_bytes();
         first.send(frame(ack, &[&id, &[0x80]])).await?;
-        first.quiet().await?;
-        second.quiet().await?;
+        first.expect_quiet().await?;
+        second.expect_quiet().await?;
     }
     Ok(())
 }
 
 /// A shared and a non-shared subscription are independent, so each delivers a copy.
-async fn shared_and_non_shared_subscriptions_each_deliver(site: Site) -> Result<()> {
-    let topic = site.topic("t");
-    let mut client = site.client(V5).await?;
+async fn shared_and_non_shared_subscriptions_each_deliver(context: TestCaseContext) -> Result<()> {
+    let topic = context.topic("t");
+    let mut client = context.client(V5).await?;
     client.subscribe_at(&format!("$share/g/{topic}"), QoS::AtMostOnce).await?;
     client.subscribe_at(&topic, QoS::AtMostOnce).await?;
-    site.elsewhere().client(V5).await?.publish(message(&topic, "x")).await?;
+    context.on_last_node().client(V5).await?.publish(message(&topic, "x")).await?;
     client.take("x").await?;
     client.take("x").await?;
-    client.quiet().await
+    client.expect_quiet().await
 }
 
-async fn after_unsubscribe(site: Site) -> Result<()> {
-    let topic = site.topic("t");
+async fn after_unsubscribe(context: TestCaseContext) -> Result<()> {
+    let topic = context.topic("t");
     let filter = format!("$share/g/{topic}");
-    let mut group = members(&site, &filter, 2).await?;
+    let mut group = members(&context, &filter, 2).await?;
     group[0].send(frame(0xA2, &[&[0, 1], &[0], &text(&topic), &text(&filter)])).await?;
     group[0].expect([0xB0, 5, 0, 1, 0, 0x11, 0]).await?;
-    let mut publisher = site.elsewhere().client(V5).await?;
+    let mut publisher = context.on_last_node().client(V5).await?;
     for _ in 0..6 {
         publisher.publish(message(&topic, "x")).await?;
     }
@@ -196,21 +197,21 @@ async fn after_unsubscribe(site: Site) -> Result<()> {
 }
 
 /// A QoS 2 message in flight is not sent to another member when the receiving session ends.
-async fn an_in_flight_qos_2_message_is_not_reassigned(site: Site) -> Result<()> {
-    let topic = site.topic("t");
+async fn an_in_flight_qos_2_message_is_not_reassigned(context: TestCaseContext) -> Result<()> {
+    let topic = context.topic("t");
     let filter = format!("$share/g/{topic}");
-    let connect = site.connect(V5);
-    let mut first = site.join(&connect).await?.0;
+    let connect = context.connect(V5);
+    let mut first = context.join(&connect).await?.0;
     first.subscribe_at(&filter, QoS::ExactlyOnce).await?;
-    let mut publisher = site.elsewhere().client(V5).await?;
+    let mut publisher = context.on_last_node().client(V5).await?;
     publisher.publish(message_at(&topic, "x", QoS::ExactlyOnce)).await?;
     first.delivery().await?;
-    let mut second = site.subscriber(V5, &filter, QoS::ExactlyOnce).await?;
+    let mut second = context.subscriber(V5, &filter, QoS::ExactlyOnce).await?;
     first.drop_connection().await;
     // Reconnect the same client with a clean start, so that its previous session has ended.
-    site.join(&connect).await?.0.quiet().await?;
-    second.quiet().await?;
+    context.join(&connect).await?.0.expect_quiet().await?;
+    second.expect_quiet().await?;
     publisher.publish(message_at(&topic, "next", QoS::ExactlyOnce)).await?;
     second.take("next").await?;
-    second.quiet().await
+    second.expect_quiet().await
 }

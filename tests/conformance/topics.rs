@@ -2,9 +2,9 @@
 
 use anyhow::{Context, Result};
 use revoq_mqtt::{QoS, Version};
-use revoq_tests::raw::Raw;
+use revoq_tests::raw::RawMqttClient;
 
-use crate::site::{STANDARDS, Site, message};
+use crate::context::{STANDARD_VERSIONS, TestCaseContext, message};
 use crate::wire::publish;
 
 crate::cases!(
@@ -18,100 +18,106 @@ crate::cases!(
 
 /// Publishes `topics` below `root`, and checks that `filter` receives those marked `true`, in order.
 async fn matches(
-    site: &Site,
+    context: &TestCaseContext,
     version: Version,
     root: &str,
     filter: &str,
     topics: &[(&str, bool)],
 ) -> Result<()> {
-    let mut subscriber = site.subscriber(version, &format!("{root}{filter}"), QoS::AtMostOnce).await?;
-    let mut publisher = site.elsewhere().client(version).await?;
+    let mut subscriber = context.subscriber(version, &format!("{root}{filter}"), QoS::AtMostOnce).await?;
+    let mut publisher = context.on_last_node().client(version).await?;
     for (topic, _) in topics {
         publisher.publish(message(&format!("{root}{topic}"), topic)).await?;
     }
-    gets(&mut subscriber, topics).await.with_context(|| format!("filter {filter:?}"))
+    expect_matching(&mut subscriber, topics).await.with_context(|| format!("filter {filter:?}"))
 }
 
-async fn gets(subscriber: &mut Raw, topics: &[(&str, bool)]) -> Result<()> {
+async fn expect_matching(subscriber: &mut RawMqttClient, topics: &[(&str, bool)]) -> Result<()> {
     for (topic, _) in topics.iter().filter(|(_, matches)| *matches) {
         subscriber.take(topic).await?;
     }
-    subscriber.quiet().await
+    subscriber.expect_quiet().await
 }
 
-async fn multi_level_wildcards(site: Site) -> Result<()> {
+async fn multi_level_wildcards(context: TestCaseContext) -> Result<()> {
     let topics = [("", true), ("/a", true), ("/a/b/c", true), ("/", true), ("x", false)];
-    for version in STANDARDS {
-        matches(&site, version, &site.topic("t"), "/#", &topics).await?;
-        let root = site.topic("t");
-        matches(&site, version, &root, "/+/#", &[("", false), ("/a", true), ("/a/b", true), ("/", true)])
+    for version in STANDARD_VERSIONS {
+        matches(&context, version, &context.topic("t"), "/#", &topics).await?;
+        let root = context.topic("t");
+        matches(&context, version, &root, "/+/#", &[("", false), ("/a", true), ("/a/b", true), ("/", true)])
             .await?;
     }
     Ok(())
 }
 
-async fn single_level_wildcards(site: Site) -> Result<()> {
-    for version in STANDARDS {
-        let root = site.topic("t");
-        matches(&site, version, &root, "/+", &[("", false), ("/a", true), ("/", true), ("/a/b", false)])
+async fn single_level_wildcards(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        let root = context.topic("t");
+        matches(&context, version, &root, "/+", &[("", false), ("/a", true), ("/", true), ("/a/b", false)])
             .await?;
-        let root = site.topic("t");
+        let root = context.topic("t");
         let topics =
             [("/a/b", false), ("/a/b/c", true), ("/a//c", true), ("/x/b/c", false), ("/a/b/c/d", false)];
-        matches(&site, version, &root, "/a/+/c", &topics).await?;
+        matches(&context, version, &root, "/a/+/c", &topics).await?;
     }
     Ok(())
 }
 
-async fn empty_levels(site: Site) -> Result<()> {
-    for version in STANDARDS {
-        let root = site.topic("t");
-        matches(&site, version, &root, "//", &[("/", false), ("//", true), ("///", false), ("/ /", false)])
-            .await?;
+async fn empty_levels(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        let root = context.topic("t");
+        matches(
+            &context,
+            version,
+            &root,
+            "//",
+            &[("/", false), ("//", true), ("///", false), ("/ /", false)],
+        )
+        .await?;
         // A leading slash makes a different topic.
-        let plain = site.topic("t");
-        let mut subscriber = site.subscriber(version, &format!("/{plain}"), QoS::AtMostOnce).await?;
-        let mut wild = site.subscriber(version, &format!("+/{plain}"), QoS::AtMostOnce).await?;
-        let mut publisher = site.elsewhere().client(version).await?;
+        let plain = context.topic("t");
+        let mut subscriber = context.subscriber(version, &format!("/{plain}"), QoS::AtMostOnce).await?;
+        let mut wild = context.subscriber(version, &format!("+/{plain}"), QoS::AtMostOnce).await?;
+        let mut publisher = context.on_last_node().client(version).await?;
         for topic in [plain.clone(), format!("/{plain}")] {
             publisher.publish(message(&topic, &topic)).await?;
         }
         for subscriber in [&mut subscriber, &mut wild] {
             subscriber.take(&format!("/{plain}")).await?;
-            subscriber.quiet().await?;
+            subscriber.expect_quiet().await?;
         }
     }
     Ok(())
 }
 
-async fn topics_that_begin_with_a_dollar(site: Site) -> Result<()> {
-    for version in STANDARDS {
-        let plain = site.topic("t");
+async fn topics_that_begin_with_a_dollar(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        let plain = context.topic("t");
         let topic = format!("$x/{plain}");
-        let mut named = site.subscriber(version, &format!("$x/{plain}"), QoS::AtMostOnce).await?;
-        let mut below = site.subscriber(version, &format!("$x/+/{plain}/#"), QoS::AtMostOnce).await?;
+        let mut named = context.subscriber(version, &format!("$x/{plain}"), QoS::AtMostOnce).await?;
+        let mut below = context.subscriber(version, &format!("$x/+/{plain}/#"), QoS::AtMostOnce).await?;
         // `#` would match the messages of other cases, so use a leading `+` followed by this case's topic.
-        let mut single = site.subscriber(version, &format!("+/{plain}"), QoS::AtMostOnce).await?;
-        let mut publisher = site.elsewhere().client(version).await?;
+        let mut single = context.subscriber(version, &format!("+/{plain}"), QoS::AtMostOnce).await?;
+        let mut publisher = context.on_last_node().client(version).await?;
         publisher.publish(message(&topic, "x")).await?;
         publisher.publish(message(&format!("$x/y/{plain}/z"), "y")).await?;
         named.take("x").await?;
         below.take("y").await?;
         for subscriber in [&mut named, &mut below, &mut single] {
-            subscriber.quiet().await?;
+            subscriber.expect_quiet().await?;
         }
         publisher.publish(message(&format!("x/{plain}"), "plain")).await?;
         single.take("plain").await?;
-        everything_but_the_dollar(&site, version).await?;
+        everything_but_the_dollar(&context, version).await?;
     }
     Ok(())
 }
 
 /// `#` matches every topic except those that begin with `$`.
-async fn everything_but_the_dollar(site: &Site, version: Version) -> Result<()> {
-    let plain = site.topic("t");
-    let mut all = site.subscriber(version, "#", QoS::AtMostOnce).await?;
-    let mut publisher = site.elsewhere().client(version).await?;
+async fn everything_but_the_dollar(context: &TestCaseContext, version: Version) -> Result<()> {
+    let plain = context.topic("t");
+    let mut all = context.subscriber(version, "#", QoS::AtMostOnce).await?;
+    let mut publisher = context.on_last_node().client(version).await?;
     for topic in [format!("$x/{plain}"), "$x".to_owned(), plain.clone()] {
         publisher.publish(message(&topic, "x")).await?;
     }
@@ -126,7 +132,7 @@ async fn everything_but_the_dollar(site: &Site, version: Version) -> Result<()> 
     }
 }
 
-async fn nothing_is_normalised(site: Site) -> Result<()> {
+async fn nothing_is_normalised(context: TestCaseContext) -> Result<()> {
     // Case, composed and decomposed letters, spaces, dots, control characters, an unassigned code point.
     let names = [
         "/a",
@@ -142,21 +148,21 @@ async fn nothing_is_normalised(site: Site) -> Result<()> {
         "/\u{378}",
         "/%61",
     ];
-    for version in STANDARDS {
+    for version in STANDARD_VERSIONS {
         for name in names {
             let topics = names.map(|topic| (topic, topic == name));
-            matches(&site, version, &site.topic("t"), name, &topics).await?;
+            matches(&context, version, &context.topic("t"), name, &topics).await?;
         }
     }
     Ok(())
 }
 
-async fn the_topic_is_forwarded_unchanged(site: Site) -> Result<()> {
-    for version in STANDARDS {
-        let topic = site.topic("ü/$/ /.");
-        let mut subscriber = site.subscriber(version, &topic, QoS::AtMostOnce).await?;
+async fn the_topic_is_forwarded_unchanged(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        let topic = context.topic("ü/$/ /.");
+        let mut subscriber = context.subscriber(version, &topic, QoS::AtMostOnce).await?;
         let bytes = publish(version, &topic, "x");
-        site.elsewhere().client(version).await?.send(&bytes).await?;
+        context.on_last_node().client(version).await?.send(&bytes).await?;
         subscriber.expect(&bytes).await?;
     }
     Ok(())

@@ -38,18 +38,18 @@ pub(crate) fn properties(list: &[&[u8]]) -> Vec<u8> {
 }
 
 /// A User Property.
-pub(crate) fn user(name: &str, value: &str) -> Vec<u8> {
+pub(crate) fn user_property(name: &str, value: &str) -> Vec<u8> {
     [vec![0x26], text(name), text(value)].concat()
 }
 
 /// Returns an empty property list for MQTT 5.0, and no bytes for earlier versions.
-pub(crate) fn none(version: Version) -> &'static [u8] {
+pub(crate) fn no_properties(version: Version) -> &'static [u8] {
     if version.is_v5() { &[0] } else { &[] }
 }
 
 /// CONNECT with these flags and payload fields.
 pub(crate) fn connect(version: Version, flags: u8, payload: &[&[u8]]) -> Vec<u8> {
-    connect_as(version.name(), version.level(), flags, none(version), payload)
+    connect_as(version.name(), version.level(), flags, no_properties(version), payload)
 }
 
 /// CONNECT with a keep-alive of a minute.
@@ -59,15 +59,15 @@ pub(crate) fn connect_as(name: &str, level: u8, flags: u8, properties: &[u8], pa
 
 /// A QoS 0 PUBLISH.
 pub(crate) fn publish(version: Version, topic: impl AsRef<[u8]>, payload: &str) -> Vec<u8> {
-    frame(0x30, &[&text(topic), none(version), payload.as_bytes()])
+    frame(0x30, &[&text(topic), no_properties(version), payload.as_bytes()])
 }
 
 /// SUBSCRIBE with packet identifier 1.
 pub(crate) fn subscribe(version: Version, filter: impl AsRef<[u8]>, options: u8) -> Vec<u8> {
-    frame(0x82, &[&[0, 1], none(version), &text(filter), &[options]])
+    frame(0x82, &[&[0, 1], no_properties(version), &text(filter), &[options]])
 }
 
 /// UNSUBSCRIBE with packet identifier 1.
 pub(crate) fn unsubscribe(version: Version, filter: impl AsRef<[u8]>) -> Vec<u8> {
-    frame(0xA2, &[&[0, 1], none(version), &text(filter)])
+    frame(0xA2, &[&[0, 1], no_properties(version), &text(filter)])
 }

@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 
 use revoq_mqtt::{Publish, ReasonCode};
 
-use crate::script::{Kind, Login, Script};
-use crate::transcript::{Delivery, Origin};
+use crate::script::{ConnectOptions, Script, ScriptStepKind};
+use crate::transcript::{DeliveryOrigin, ObservedDelivery};
 
 // A known defect of Revoq.
 
@@ -59,7 +59,7 @@ pub(crate) fn responses(mut responses: Vec<String>) -> Vec<String> {
 }
 
 /// Whether two deliveries that mosquitto made in this order may arrive in the opposite order.
-pub(crate) fn may_reorder(first: &Delivery, second: &Delivery) -> bool {
+pub(crate) fn may_reorder(first: &ObservedDelivery, second: &ObservedDelivery) -> bool {
     // MQTT orders messages only within one QoS (4.6). Revoq orders them across QoS levels too, except at a
     // persistent subscriber, whose QoS 0 messages bypass the message log.
     if second.is_persistent && first.content.qos != second.content.qos {
@@ -67,16 +67,18 @@ pub(crate) fn may_reorder(first: &Delivery, second: &Delivery) -> bool {
     }
     match (first.origin, second.origin) {
         // The client cannot tell which of the rules below applies.
-        (Origin::Unknown, _) | (_, Origin::Unknown) => true,
-        (Origin::Retained, _) | (_, Origin::Retained) if tolerates_late_retained_read() => true,
+        (DeliveryOrigin::Unknown, _) | (_, DeliveryOrigin::Unknown) => true,
+        (DeliveryOrigin::Retained, _) | (_, DeliveryOrigin::Retained) if tolerates_late_retained_read() => {
+            true
+        }
         // Different publishers are not ordered (4.6).
-        (Origin::Live, Origin::Live) => {
+        (DeliveryOrigin::Live, DeliveryOrigin::Live) => {
             first.publisher().is_none() || first.publisher() != second.publisher()
         }
         // Retained messages precede the live messages of their own subscription only.
-        (Origin::Retained, Origin::Live) => first.filter != second.filter,
+        (DeliveryOrigin::Retained, DeliveryOrigin::Live) => first.filter != second.filter,
         // The retained messages of different topics have no defined order.
-        (_, Origin::Retained) => first.content.topic != second.content.topic,
+        (_, DeliveryOrigin::Retained) => first.content.topic != second.content.topic,
     }
 }
 
@@ -90,14 +92,18 @@ pub(crate) fn must_complete_qos2(is_mosquitto: bool) -> bool {
 
 /// mosquitto 2.0.11 discards the will when a takeover resumes the session, contrary to 3.1.4. The client
 /// therefore drops the previous connection first, which the specification treats in the same way.
-pub(crate) fn must_drop_before_takeover(is_mosquitto: bool, previous: &Login, next: &Login) -> bool {
+pub(crate) fn must_drop_before_takeover(
+    is_mosquitto: bool,
+    previous: &ConnectOptions,
+    next: &ConnectOptions,
+) -> bool {
     is_mosquitto && previous.will.is_some() && next.resume
 }
 
 /// mosquitto 2.0.11 can postpone a delayed will for as long as other clients' delayed wills keep arriving, so
 /// a script that waits for one runs on its own mosquitto process.
 pub(crate) fn needs_own_mosquitto(script: &Script) -> bool {
-    script.0.iter().any(|step| matches!(step.kind, Kind::Elapse))
+    script.0.iter().any(|step| matches!(step.kind, ScriptStepKind::Elapse))
 }
 
 // Scripts that are not run, because correct brokers may differ on them.

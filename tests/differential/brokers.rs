@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use revoq_broker::ListenerKind;
-use revoq_tests::Lab;
+use revoq_tests::InProcessLab;
 use tempfile::NamedTempFile;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
@@ -19,7 +19,7 @@ const START_ATTEMPTS: usize = 5;
 
 /// The broker under test.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Target {
+pub(crate) enum BrokerUnderTest {
     /// A second mosquitto, with these additional configuration lines.
     Mosquitto(&'static str),
     /// One broker node with `sessions = node`.
@@ -30,15 +30,15 @@ pub(crate) enum Target {
     Cluster,
 }
 
-impl Target {
+impl BrokerUnderTest {
     /// The target that `REVOQ_DIFFERENTIAL_TARGET` names, or else this one.
-    pub(crate) fn or_from_environment(self) -> Result<Target> {
+    pub(crate) fn or_from_environment(self) -> Result<BrokerUnderTest> {
         Ok(match std::env::var("REVOQ_DIFFERENTIAL_TARGET").ok().as_deref() {
             None => self,
-            Some("mosquitto") => Target::Mosquitto(""),
-            Some("node") => Target::Node,
-            Some("single") => Target::Single,
-            Some("cluster") => Target::Cluster,
+            Some("mosquitto") => BrokerUnderTest::Mosquitto(""),
+            Some("node") => BrokerUnderTest::Node,
+            Some("single") => BrokerUnderTest::Single,
+            Some("cluster") => BrokerUnderTest::Cluster,
             Some(other) => {
                 bail!("REVOQ_DIFFERENTIAL_TARGET is {other:?}; use mosquitto, node, single or cluster")
             }
@@ -46,61 +46,61 @@ impl Target {
     }
 }
 
-pub(crate) struct Endpoint {
+pub(crate) struct BrokerEndpoints {
     nodes: Vec<SocketAddr>,
     pub(crate) is_mosquitto: bool,
 }
 
-impl Endpoint {
+impl BrokerEndpoints {
     pub(crate) fn address(&self, node: usize) -> SocketAddr {
         self.nodes[node % self.nodes.len()]
     }
 }
 
-pub(crate) struct Broker {
-    pub(crate) target: Target,
-    pub(crate) endpoint: Endpoint,
-    server: Server,
+pub(crate) struct RunningBroker {
+    pub(crate) target: BrokerUnderTest,
+    pub(crate) endpoint: BrokerEndpoints,
+    server: BrokerHandle,
 }
 
-enum Server {
+enum BrokerHandle {
     Mosquitto(Box<Child>),
-    Revoq(Box<Lab>),
+    Revoq(Box<InProcessLab>),
 }
 
-impl Broker {
-    pub(crate) async fn start(target: Target) -> Result<Broker> {
+impl RunningBroker {
+    pub(crate) async fn start(target: BrokerUnderTest) -> Result<RunningBroker> {
         match target {
-            Target::Mosquitto(options) => timeout(START_TIMEOUT, start_mosquitto(options)).await?,
-            Target::Node => start_revoq(target, 1, "node").await,
-            Target::Single => start_revoq(target, 1, "replicated").await,
-            Target::Cluster => start_revoq(target, 3, "replicated").await,
+            BrokerUnderTest::Mosquitto(options) => timeout(START_TIMEOUT, start_mosquitto(options)).await?,
+            BrokerUnderTest::Node => start_revoq(target, 1, "node").await,
+            BrokerUnderTest::Single => start_revoq(target, 1, "replicated").await,
+            BrokerUnderTest::Cluster => start_revoq(target, 3, "replicated").await,
         }
     }
 
     pub(crate) async fn stop(self) -> Result<()> {
         match self.server {
-            Server::Mosquitto(mut child) => child.kill().await?,
-            Server::Revoq(lab) => lab.cluster.shutdown().await,
+            BrokerHandle::Mosquitto(mut child) => child.kill().await?,
+            BrokerHandle::Revoq(lab) => lab.cluster.shutdown().await,
         }
         Ok(())
     }
 }
 
-async fn start_revoq(target: Target, nodes: usize, sessions: &str) -> Result<Broker> {
-    let lab = Box::pin(Lab::start(1, nodes)).await?;
+async fn start_revoq(target: BrokerUnderTest, nodes: usize, sessions: &str) -> Result<RunningBroker> {
+    let lab = Box::pin(InProcessLab::start(1, nodes)).await?;
     lab.set("sessions", sessions).await?;
     lab.set("client_certificate", "optional").await?;
     lab.wait_linked().await?;
     let nodes = (0..nodes).map(|node| lab.address(node, ListenerKind::Tcp)).collect::<Result<_>>()?;
-    Ok(Broker {
+    Ok(RunningBroker {
         target,
-        endpoint: Endpoint { nodes, is_mosquitto: false },
-        server: Server::Revoq(Box::new(lab)),
+        endpoint: BrokerEndpoints { nodes, is_mosquitto: false },
+        server: BrokerHandle::Revoq(Box::new(lab)),
     })
 }
 
-async fn start_mosquitto(options: &'static str) -> Result<Broker> {
+async fn start_mosquitto(options: &'static str) -> Result<RunningBroker> {
     let mut log = Vec::new();
     for _ in 0..START_ATTEMPTS {
         let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
@@ -115,11 +115,11 @@ async fn start_mosquitto(options: &'static str) -> Result<Broker> {
             if line.ends_with(" running") {
                 // A full pipe would block mosquitto.
                 tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
-                let endpoint = Endpoint { nodes: vec![address], is_mosquitto: true };
-                return Ok(Broker {
-                    target: Target::Mosquitto(options),
+                let endpoint = BrokerEndpoints { nodes: vec![address], is_mosquitto: true };
+                return Ok(RunningBroker {
+                    target: BrokerUnderTest::Mosquitto(options),
                     endpoint,
-                    server: Server::Mosquitto(Box::new(child)),
+                    server: BrokerHandle::Mosquitto(Box::new(child)),
                 });
             }
             log.push(line);

@@ -10,17 +10,17 @@ use revoq_mqtt::{
 };
 
 use crate::allowed;
-use crate::packets::{Namespace, SENTINEL_TOPIC};
-use crate::script::{Close, Hold, Login, Message, Subscription};
-use crate::socket::Socket;
-use crate::transcript::{Content, Delivery, Observations, Origin};
+use crate::packets::{SENTINEL_TOPIC, TopicNamespace};
+use crate::script::{CloseMethod, ConnectOptions, ScriptMessage, Subscription, WithheldAcks};
+use crate::socket::MqttSocket;
+use crate::transcript::{ClientObservations, DeliveryOrigin, ObservedDelivery, PublishContent};
 
 /// A scripted client, with the state that outlives its connections.
-pub(crate) struct Client {
+pub(crate) struct ScriptedClient {
     name: String,
-    namespace: Namespace,
+    namespace: TopicNamespace,
     pub(crate) connection: Option<Connection>,
-    pub(crate) observations: Observations,
+    pub(crate) observations: ClientObservations,
     /// The payloads of the sentinels received.
     pub(crate) sentinels: BTreeSet<String>,
     /// Every subscription made, oldest first.
@@ -32,9 +32,9 @@ pub(crate) struct Client {
 }
 
 pub(crate) struct Connection {
-    pub(crate) socket: Socket,
-    pub(crate) login: Login,
-    pub(crate) hold: Option<Hold>,
+    pub(crate) socket: MqttSocket,
+    pub(crate) login: ConnectOptions,
+    pub(crate) hold: Option<WithheldAcks>,
     /// Whether a step has sent a packet after CONNECT that no sentinel has followed yet.
     pub(crate) is_active: bool,
     pub(crate) receives_sentinels: bool,
@@ -48,13 +48,13 @@ pub(crate) struct Connection {
     awaiting_pubrel: BTreeSet<PacketId>,
 }
 
-impl Client {
-    pub(crate) fn new(name: &str, namespace: Namespace) -> Client {
-        Client {
+impl ScriptedClient {
+    pub(crate) fn new(name: &str, namespace: TopicNamespace) -> ScriptedClient {
+        ScriptedClient {
             name: name.to_owned(),
             namespace,
             connection: None,
-            observations: Observations::default(),
+            observations: ClientObservations::default(),
             sentinels: BTreeSet::new(),
             subscriptions: Vec::new(),
             unacknowledged: BTreeMap::new(),
@@ -67,8 +67,12 @@ impl Client {
     }
 
     /// Opens a connection and queues CONNECT. Returns the previous connection's socket, if it is still open.
-    pub(crate) async fn connect(&mut self, address: SocketAddr, login: &Login) -> Result<Option<Socket>> {
-        let mut socket = Socket::open(address, login.version).await?;
+    pub(crate) async fn connect(
+        &mut self,
+        address: SocketAddr,
+        login: &ConnectOptions,
+    ) -> Result<Option<MqttSocket>> {
+        let mut socket = MqttSocket::open(address, login.version).await?;
         socket.queue(&self.namespace.connect(&self.name, login)?)?;
         let previous = self.connection.replace(Connection {
             socket,
@@ -86,7 +90,7 @@ impl Client {
         Ok(previous.map(|connection| connection.socket))
     }
 
-    pub(crate) fn publish(&mut self, message: &Message) -> Result<()> {
+    pub(crate) fn publish(&mut self, message: &ScriptMessage) -> Result<()> {
         let is_sentinel = message.topic.as_str() == SENTINEL_TOPIC;
         let label = (!is_sentinel).then(|| format!("publish {} {}", message.topic.as_str(), message.payload));
         let packet_id = if message.qos == QoS::AtMostOnce { None } else { Some(self.request(label)?) };
@@ -119,7 +123,7 @@ impl Client {
             .await
     }
 
-    /// As [`Client::complete`], and records the responses.
+    /// As [`ScriptedClient::complete`], and records the responses.
     pub(crate) async fn await_responses(&mut self) -> Result<()> {
         self.complete().await?;
         let responses = take(&mut self.connected()?.responses);
@@ -135,13 +139,15 @@ impl Client {
     }
 
     /// Ends the connection, and waits until the broker has closed its side.
-    pub(crate) async fn close(&mut self, close: Close) -> Result<()> {
+    pub(crate) async fn close(&mut self, close: CloseMethod) -> Result<()> {
         match close {
-            Close::Disconnect => self.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)))?,
-            Close::DisconnectWithWill => {
+            CloseMethod::Disconnect => {
+                self.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)))?
+            }
+            CloseMethod::DisconnectWithWill => {
                 self.send(&Packet::Disconnect(Disconnect::new(ReasonCode::DisconnectWithWill)))?;
             }
-            Close::Drop => {}
+            CloseMethod::Drop => {}
         }
         self.connected()?.is_closing = true;
         self.until_connection(|connection| connection.is_accepted).await?;
@@ -156,7 +162,7 @@ impl Client {
     }
 
     /// Handles packets until the condition holds.
-    pub(crate) async fn until(&mut self, condition: impl Fn(&Client) -> bool) -> Result<()> {
+    pub(crate) async fn until(&mut self, condition: impl Fn(&ScriptedClient) -> bool) -> Result<()> {
         while !condition(self) {
             let packet = self.connected()?.socket.receive().await?;
             self.handle(packet.context("the broker closed the connection")?)?;
@@ -229,7 +235,7 @@ impl Client {
         }
         let Some(packet_id) = publish.packet_id else { return Ok(()) };
         self.unacknowledged.remove(&packet_id);
-        let is_held = self.connected()?.hold == Some(Hold::All);
+        let is_held = self.connected()?.hold == Some(WithheldAcks::All);
         if !is_sentinel && (is_held || publish.qos == QoS::ExactlyOnce) {
             self.unacknowledged.insert(packet_id, payload);
         }
@@ -256,7 +262,7 @@ impl Client {
         self.send(&Packet::PubComp(Ack::new(packet_id, ReasonCode::Success)))
     }
 
-    fn delivery(&mut self, publish: &Publish, topic: &Topic, payload: &str) -> Result<Delivery> {
+    fn delivery(&mut self, publish: &Publish, topic: &Topic, payload: &str) -> Result<ObservedDelivery> {
         let login = &self.connected()?.login;
         let is_persistent = login.resume || login.is_persistent();
         let previous = publish.packet_id.and_then(|packet_id| self.unacknowledged.get(&packet_id));
@@ -273,19 +279,19 @@ impl Client {
         // A session's subscriptions never overlap, so the newest match is the current one.
         let subscription = self.subscriptions.iter().rfind(|subscription| subscription.matches(topic));
         let origin = match subscription {
-            _ if !publish.retain => Origin::Live,
+            _ if !publish.retain => DeliveryOrigin::Live,
             Some(subscription) if !subscription.options.retain_as_published && !publish.dup => {
-                Origin::Retained
+                DeliveryOrigin::Retained
             }
-            _ => Origin::Unknown,
+            _ => DeliveryOrigin::Unknown,
         };
-        let content = Content {
+        let content = PublishContent {
             topic: topic.as_str().to_owned(),
             payload: payload.to_owned(),
             qos: publish.qos,
             details,
         };
         let filter = subscription.map(|subscription| subscription.filter.as_str().to_owned());
-        Ok(Delivery { content, origin, filter, is_persistent })
+        Ok(ObservedDelivery { content, origin, filter, is_persistent })
     }
 }

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 
 use crate::allowed;
-use crate::transcript::{Content, Delivery, Observations, Transcript};
+use crate::transcript::{ClientObservations, ObservedDelivery, PublishContent, Transcript};
 
 /// The number of messages that a report lists before it abbreviates.
 const LISTED_MAX: usize = 12;
 
 /// Describes the first difference that is not allowed.
 pub(crate) fn difference(expected: &Transcript, actual: &Transcript) -> Option<String> {
-    let nothing = Observations::default();
+    let nothing = ClientObservations::default();
     for (index, (expected, phase)) in expected.phases.iter().zip(&actual.phases).enumerate() {
         let error = actual.error.as_ref().filter(|_| index + 1 == actual.phases.len());
         let differences = expected.iter().filter_map(|(client, expected)| {
@@ -28,7 +28,7 @@ pub(crate) fn difference(expected: &Transcript, actual: &Transcript) -> Option<S
     None
 }
 
-fn compare(expected: &Observations, actual: &Observations) -> Option<String> {
+fn compare(expected: &ClientObservations, actual: &ClientObservations) -> Option<String> {
     if let Some(problem) = compare_deliveries(&expected.deliveries, &actual.deliveries) {
         let [expected, actual] =
             [expected, actual].map(|seen| list(seen.deliveries.iter().map(|delivery| &delivery.content)));
@@ -40,8 +40,8 @@ fn compare(expected: &Observations, actual: &Observations) -> Option<String> {
     })
 }
 
-fn compare_deliveries(expected: &[Delivery], actual: &[Delivery]) -> Option<String> {
-    let mut unmatched: BTreeMap<&Content, VecDeque<usize>> = BTreeMap::new();
+fn compare_deliveries(expected: &[ObservedDelivery], actual: &[ObservedDelivery]) -> Option<String> {
+    let mut unmatched: BTreeMap<&PublishContent, VecDeque<usize>> = BTreeMap::new();
     for (position, delivery) in actual.iter().enumerate() {
         unmatched.entry(&delivery.content).or_default().push_back(position);
     }

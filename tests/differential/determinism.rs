@@ -9,16 +9,19 @@ use anyhow::{Result, anyhow};
 use revoq_mqtt::{Level, QoS, SubscribeOptions, Topic, TopicFilter};
 
 use crate::allowed;
-use crate::script::{Action, Close, Kind, Login, Message, SHORT_S, Script, Step, Subscription, WILL_TOPICS};
+use crate::script::{
+    ClientAction, CloseMethod, ConnectOptions, SHORT_S, Script, ScriptMessage, ScriptStep, ScriptStepKind,
+    Subscription, WILL_TOPICS,
+};
 
 /// The error is the reason for rejecting a step.
-type Verdict<T = ()> = Result<T, &'static str>;
+type StepCheckResult<T = ()> = Result<T, &'static str>;
 
 const NEEDS_V5: &str = "the step needs MQTT 5.0";
 
 /// Fails with the first step that is invalid or has several correct outcomes.
 pub(crate) fn check(script: &Script) -> Result<()> {
-    let mut state = State::default();
+    let mut state = DeterminismChecker::default();
     for (index, step) in script.0.iter().enumerate() {
         state.apply(step).map_err(|reason| anyhow!("step {} ({}): {reason}", index + 1, step.text))?;
     }
@@ -26,16 +29,16 @@ pub(crate) fn check(script: &Script) -> Result<()> {
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct State {
-    pub(crate) sessions: BTreeMap<String, Session>,
+pub(crate) struct DeterminismChecker {
+    pub(crate) sessions: BTreeMap<String, TrackedSession>,
     /// Messages published since the last `sync`.
-    pub(crate) published: Vec<Published>,
+    pub(crate) published: Vec<PublishedMessage>,
     /// Whether the next step must be `elapse`.
     pub(crate) is_timer_running: bool,
     /// Subscriptions that were changed, resumed or suspended, until their client awaits the response.
-    changing: Vec<Change>,
+    changing: Vec<SubscriptionChange>,
     /// Subscriptions made since the last `sync`, whose retained messages may not have been read yet.
-    reading: Vec<Change>,
+    reading: Vec<SubscriptionChange>,
     ever_subscribed: Vec<Subscription>,
     ever_retained: Vec<Topic>,
     /// The number of the current step.
@@ -43,16 +46,16 @@ pub(crate) struct State {
 }
 
 #[derive(Clone)]
-struct Change {
+struct SubscriptionChange {
     client: String,
     subscription: Subscription,
     step: usize,
 }
 
 #[derive(Clone)]
-pub(crate) struct Session {
+pub(crate) struct TrackedSession {
     /// The most recent CONNECT. Its will is removed once it is published or discarded.
-    pub(crate) login: Login,
+    pub(crate) login: ConnectOptions,
     pub(crate) is_connected: bool,
     pub(crate) is_holding: bool,
     pub(crate) subscriptions: Vec<Subscription>,
@@ -63,57 +66,62 @@ pub(crate) struct Session {
 }
 
 #[derive(Clone)]
-pub(crate) struct Published {
-    pub(crate) message: Message,
+pub(crate) struct PublishedMessage {
+    pub(crate) message: ScriptMessage,
     /// The connected clients that will receive it.
     pub(crate) receivers: Vec<String>,
     publisher: String,
-    acknowledgement: Acknowledgement,
+    acknowledgement: AckState,
     step: usize,
     /// Whether a copy may be in flight between nodes, which an acknowledgement does not rule out.
     is_forwarded: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Acknowledgement {
+enum AckState {
     Never,
     Expected,
     Received,
 }
 
-impl State {
+impl DeterminismChecker {
     /// Advances by one step. After an error, the state must be discarded.
-    pub(crate) fn apply(&mut self, step: &Step) -> Verdict {
-        require(!self.is_timer_running || matches!(step.kind, Kind::Elapse), allowed::TIMER_RUNNING)?;
+    pub(crate) fn apply(&mut self, step: &ScriptStep) -> StepCheckResult {
+        require(
+            !self.is_timer_running || matches!(step.kind, ScriptStepKind::Elapse),
+            allowed::TIMER_RUNNING,
+        )?;
         self.step += 1;
-        let Kind::Client(name, action) = &step.kind else {
+        let ScriptStepKind::Client(name, action) = &step.kind else {
             self.sync();
             return Ok(());
         };
         match action {
-            Action::Connect(login) => self.connect(name, login),
-            Action::Publish(message) => {
+            ClientAction::Connect(login) => self.connect(name, login),
+            ClientAction::Publish(message) => {
                 let is_v5 = self.connected(name)?.login.version.is_v5();
                 require(is_v5 || (message.expiry_s.is_none() && !message.has_properties), NEEDS_V5)?;
                 self.publish(name, message)
             }
-            Action::Subscribe(subscription) => self.subscribe(name, subscription),
-            Action::Unsubscribe(filter) => self.unsubscribe(name, filter),
-            Action::Await => {
+            ClientAction::Subscribe(subscription) => self.subscribe(name, subscription),
+            ClientAction::Unsubscribe(filter) => self.unsubscribe(name, filter),
+            ClientAction::Await => {
                 self.connected(name)?;
                 self.changing.retain(|change| change.client != *name);
-                self.resolve(name, Acknowledgement::Received);
+                self.resolve(name, AckState::Received);
                 Ok(())
             }
-            Action::Receive(payload) => self.receive(name, payload),
-            Action::Hold(_) => {
+            ClientAction::Receive(payload) => self.receive(name, payload),
+            ClientAction::Hold(_) => {
                 let session = self.connected(name)?;
                 require(!session.is_holding, "the client is already holding")?;
                 session.is_holding = true;
                 require(!session.is_receiving, allowed::DELIVERY_IN_PROGRESS)
             }
-            Action::Close(close) => self.close(name, *close),
-            Action::Abandon { .. } => require(!self.sessions.contains_key(name), allowed::ABANDONED_SESSION),
+            ClientAction::Close(close) => self.close(name, *close),
+            ClientAction::Abandon { .. } => {
+                require(!self.sessions.contains_key(name), allowed::ABANDONED_SESSION)
+            }
         }
     }
 
@@ -125,14 +133,14 @@ impl State {
         self.sessions.values_mut().for_each(|session| session.is_receiving = false);
     }
 
-    fn connected(&mut self, name: &str) -> Verdict<&mut Session> {
+    fn connected(&mut self, name: &str) -> StepCheckResult<&mut TrackedSession> {
         self.sessions
             .get_mut(name)
             .filter(|session| session.is_connected)
             .ok_or("the client is not connected")
     }
 
-    fn connect(&mut self, name: &str, login: &Login) -> Verdict {
+    fn connect(&mut self, name: &str, login: &ConnectOptions) -> StepCheckResult {
         require(login.version.is_v5() || (login.expiry_s == 0 && login.will_delay_s == 0), NEEDS_V5)?;
         require(login.will_delay_s == 0 || login.expiry_s > 0, allowed::DELAYED_WILL_AT_SESSION_END)?;
         require(
@@ -140,7 +148,7 @@ impl State {
             "a will must be under status/",
         )?;
         if self.connected(name).is_ok() {
-            self.close(name, Close::Drop)?;
+            self.close(name, CloseMethod::Drop)?;
             require(!self.is_timer_running, allowed::TIMER_RUNNING)?;
         }
         let (mut subscriptions, mut is_receiving) = (Vec::new(), false);
@@ -157,7 +165,7 @@ impl State {
             }
         }
         let login = login.clone();
-        let session = Session {
+        let session = TrackedSession {
             login,
             is_connected: true,
             is_holding: false,
@@ -169,18 +177,18 @@ impl State {
         Ok(())
     }
 
-    fn close(&mut self, name: &str, close: Close) -> Verdict {
+    fn close(&mut self, name: &str, close: CloseMethod) -> StepCheckResult {
         let mut session = self.connected(name)?.clone();
         self.sessions.remove(name);
         require(!session.is_receiving, allowed::DELIVERY_IN_PROGRESS)?;
-        require(close != Close::DisconnectWithWill || session.login.version.is_v5(), NEEDS_V5)?;
+        require(close != CloseMethod::DisconnectWithWill || session.login.version.is_v5(), NEEDS_V5)?;
         for subscription in &session.subscriptions {
             self.change(name, subscription, |_| false)?;
         }
         self.avoid_late_retained_read(|read| read.client == name && session.login.is_persistent())?;
         let expires = session.login.expiry_s == SHORT_S;
         let is_due = expires || session.login.will_delay_s <= SHORT_S;
-        if close == Close::Disconnect {
+        if close == CloseMethod::Disconnect {
             session.login.will = None;
         }
         if let Some(will) = session.login.will.take_if(|_| is_due) {
@@ -189,16 +197,16 @@ impl State {
             self.is_timer_running = session.login.will_delay_s > 0;
         }
         self.is_timer_running |= expires;
-        self.resolve(name, Acknowledgement::Never);
+        self.resolve(name, AckState::Never);
         if session.login.is_persistent() && !expires {
-            self.sessions.insert(name.to_owned(), Session { is_connected: false, ..session });
+            self.sessions.insert(name.to_owned(), TrackedSession { is_connected: false, ..session });
         }
         Ok(())
     }
 
-    fn publish(&mut self, name: &str, message: &Message) -> Verdict {
+    fn publish(&mut self, name: &str, message: &ScriptMessage) -> StepCheckResult {
         let topic = &message.topic;
-        let races = |change: &Change| change.client != name && change.subscription.matches(topic);
+        let races = |change: &SubscriptionChange| change.client != name && change.subscription.matches(topic);
         require(!self.changing.iter().any(races), allowed::PUBLISH_RACES_SUBSCRIPTION)?;
         if message.retain {
             require(!self.reading.iter().any(races), allowed::RETAINED_WRITE_RACES_READ)?;
@@ -225,18 +233,18 @@ impl State {
             self.is_timer_running = true;
         }
         let is_acknowledged = message.qos > QoS::AtMostOnce;
-        self.published.push(Published {
+        self.published.push(PublishedMessage {
             message: message.clone(),
             receivers,
             publisher: name.to_owned(),
-            acknowledgement: if is_acknowledged { Acknowledgement::Expected } else { Acknowledgement::Never },
+            acknowledgement: if is_acknowledged { AckState::Expected } else { AckState::Never },
             step: self.step,
             is_forwarded: is_observed(topic) || self.ever_subscribed.iter().any(|one| one.matches(topic)),
         });
         Ok(())
     }
 
-    fn subscribe(&mut self, name: &str, new: &Subscription) -> Verdict {
+    fn subscribe(&mut self, name: &str, new: &Subscription) -> StepCheckResult {
         self.change(name, new, |published| published.is_acknowledged() && !published.is_forwarded)?;
         self.avoid_late_retained_read(|read| read.client == name && read.subscription.filter == new.filter)?;
         let finds_retained = self.ever_retained.iter().any(|topic| new.matches(topic));
@@ -254,12 +262,16 @@ impl State {
         session.subscriptions.push(new.clone());
         session.is_receiving |= finds_retained;
         session.has_backlog |= finds_retained && session.is_holding;
-        self.reading.push(Change { client: name.to_owned(), subscription: new.clone(), step: self.step });
+        self.reading.push(SubscriptionChange {
+            client: name.to_owned(),
+            subscription: new.clone(),
+            step: self.step,
+        });
         self.ever_subscribed.push(new.clone());
         Ok(())
     }
 
-    fn unsubscribe(&mut self, name: &str, filter: &TopicFilter) -> Verdict {
+    fn unsubscribe(&mut self, name: &str, filter: &TopicFilter) -> StepCheckResult {
         let session = self.connected(name)?;
         let Some(index) = session.subscriptions.iter().position(|old| old.filter == *filter) else {
             return Ok(());
@@ -270,7 +282,7 @@ impl State {
     }
 
     /// Receiving a message proves that its publisher's earlier subscription changes have taken effect.
-    fn receive(&mut self, name: &str, payload: &str) -> Verdict {
+    fn receive(&mut self, name: &str, payload: &str) -> StepCheckResult {
         let published =
             self.published.iter().find(|one| !payload.is_empty() && one.message.payload == payload);
         let published = published.filter(|one| one.receivers.iter().any(|receiver| receiver == name));
@@ -279,7 +291,7 @@ impl State {
         Ok(())
     }
 
-    fn avoid_late_retained_read(&self, is_affected: impl Fn(&Change) -> bool) -> Verdict {
+    fn avoid_late_retained_read(&self, is_affected: impl Fn(&SubscriptionChange) -> bool) -> StepCheckResult {
         let is_avoided = allowed::tolerates_late_retained_read() && self.reading.iter().any(is_affected);
         require(!is_avoided, allowed::LATE_RETAINED_READ)
     }
@@ -289,12 +301,12 @@ impl State {
         &mut self,
         name: &str,
         changed: &Subscription,
-        is_settled: impl Fn(&Published) -> bool,
-    ) -> Verdict {
+        is_settled: impl Fn(&PublishedMessage) -> bool,
+    ) -> StepCheckResult {
         let mut others = self.published.iter().filter(|published| published.publisher != name);
         let is_ordered =
             others.all(|published| !changed.matches(&published.message.topic) || is_settled(published));
-        self.changing.push(Change {
+        self.changing.push(SubscriptionChange {
             client: name.to_owned(),
             subscription: changed.clone(),
             step: self.step,
@@ -303,22 +315,22 @@ impl State {
     }
 
     /// Sets the outcome of all acknowledgements that a client expects.
-    fn resolve(&mut self, name: &str, outcome: Acknowledgement) {
+    fn resolve(&mut self, name: &str, outcome: AckState) {
         for published in &mut self.published {
-            if published.publisher == name && published.acknowledgement == Acknowledgement::Expected {
+            if published.publisher == name && published.acknowledgement == AckState::Expected {
                 published.acknowledgement = outcome;
             }
         }
     }
 }
 
-impl Published {
+impl PublishedMessage {
     fn is_acknowledged(&self) -> bool {
-        self.acknowledgement == Acknowledgement::Received
+        self.acknowledgement == AckState::Received
     }
 }
 
-fn require(condition: bool, reason: &'static str) -> Verdict {
+fn require(condition: bool, reason: &'static str) -> StepCheckResult {
     if condition { Ok(()) } else { Err(reason) }
 }
 

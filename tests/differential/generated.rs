@@ -8,12 +8,12 @@ use anyhow::{Context, Result, ensure};
 use futures_util::future::{join_all, ready};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use crate::brokers::Target;
+use crate::brokers::BrokerUnderTest;
 use crate::determinism;
 use crate::generator::generate;
-use crate::pair::{CONCURRENCY, Pair, STEP_TIMEOUT};
+use crate::pair::{BrokerPair, CONCURRENCY, STEP_TIMEOUT};
 use crate::script::Script;
-use crate::shrinker::{Failure, shrink};
+use crate::shrinker::{FailingScript, shrink};
 
 const SCRIPTS: u64 = 300;
 const SCRIPTS_LONG: u64 = 20_000;
@@ -21,10 +21,10 @@ const SCRIPTS_LONG: u64 = 20_000;
 const FAILURES_MAX: usize = 4;
 const SHRINK_TIME: Duration = Duration::from_secs(90);
 
-pub(crate) async fn scripts_match_mosquitto(target: Target) -> Result<()> {
+pub(crate) async fn scripts_match_mosquitto(target: BrokerUnderTest) -> Result<()> {
     let scripts = selected_scripts()?;
-    let pair = Pair::start(target).await?;
-    let failures: Vec<(String, Failure)> = stream::iter(scripts)
+    let pair = BrokerPair::start(target).await?;
+    let failures: Vec<(String, FailingScript)> = stream::iter(scripts)
         .map(|script| async {
             let (name, script) = script?;
             anyhow::Ok(check(&pair, script).await?.map(|failure| (name, failure)))
@@ -42,7 +42,7 @@ pub(crate) async fn scripts_match_mosquitto(target: Target) -> Result<()> {
     let failures = join_all(failures.into_iter().map(|failure| shrink(&pair, failure, deadline))).await;
     pair.stop().await?;
     let mut report = String::new();
-    for (name, Failure { script, difference }) in names.iter().zip(failures) {
+    for (name, FailingScript { script, difference }) in names.iter().zip(failures) {
         write!(report, "\n{name}, reduced to\n{script}  {difference}\n")?;
     }
     ensure!(
@@ -52,11 +52,11 @@ pub(crate) async fn scripts_match_mosquitto(target: Target) -> Result<()> {
     Ok(())
 }
 
-async fn check(pair: &Pair, script: Script) -> Result<Option<Failure>> {
+async fn check(pair: &BrokerPair, script: Script) -> Result<Option<FailingScript>> {
     determinism::check(&script)?;
     let expected = pair.expected(&script).await?;
     let difference = pair.compare(&script, &expected, STEP_TIMEOUT).await;
-    Ok(difference.map(|difference| Failure { script, difference }))
+    Ok(difference.map(|difference| FailingScript { script, difference }))
 }
 
 type NamedScripts = Box<dyn Iterator<Item = Result<(String, Script)>>>;
@@ -99,12 +99,12 @@ fn the_default_seeds_cover_every_kind_of_step() -> Result<()> {
 /// The injected fault is a mosquitto option that delivers every message at the QoS of its subscription.
 #[tokio::test]
 async fn a_difference_is_detected_and_shrunk() -> Result<()> {
-    let pair = Pair::start(Target::Mosquitto("upgrade_outgoing_qos true")).await?;
+    let pair = BrokerPair::start(BrokerUnderTest::Mosquitto("upgrade_outgoing_qos true")).await?;
     let script =
         "a connect v3 resume; b connect node=1; a subscribe data/+ qos=1; a await; b publish data/1 m1 qos=1
                   b publish data/2 m2 properties; sync; a unsubscribe data/+; b disconnect";
     let failure = check(&pair, script.parse()?).await?.context("no difference was detected")?;
-    let Failure { script, difference } = shrink(&pair, failure, Instant::now() + SHRINK_TIME).await;
+    let FailingScript { script, difference } = shrink(&pair, failure, Instant::now() + SHRINK_TIME).await;
     ensure!(script.0.len() == 5 && !script.to_string().contains("properties"), "not minimal:\n{script}");
     ensure!(
         difference.contains("lacks [data/2 b:m2 qos=0] and has extra [data/2 b:m2 qos=1]"),

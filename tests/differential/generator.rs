@@ -4,7 +4,7 @@ use anyhow::Result;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::determinism::{Session, State};
+use crate::determinism::{DeterminismChecker, TrackedSession};
 use crate::script::{LONG_S, SHORT_S, Script};
 
 const CLIENTS: [&str; 4] = ["a", "b", "c", "d"];
@@ -15,7 +15,7 @@ const PROPOSALS_MAX: usize = 45;
 
 /// Proposes random steps, and keeps those whose outcome is determined.
 pub(crate) fn generate(seed: u64) -> Result<Script> {
-    let mut generator = Generator::new(seed);
+    let mut generator = ScriptGenerator::new(seed);
     let mut client = CLIENTS[0];
     for _ in 0..generator.random.random_range(10..=PROPOSALS_MAX) {
         if generator.random.random_bool(0.45) {
@@ -34,10 +34,10 @@ pub(crate) fn generate(seed: u64) -> Result<Script> {
     Ok(generator.script)
 }
 
-struct Generator {
+struct ScriptGenerator {
     random: ChaCha8Rng,
     script: Script,
-    state: State,
+    state: DeterminismChecker,
     clients: usize,
     /// The number of topics in use. With few topics, more steps interact.
     topics: usize,
@@ -46,17 +46,17 @@ struct Generator {
     timers: usize,
 }
 
-impl Generator {
-    fn new(seed: u64) -> Generator {
+impl ScriptGenerator {
+    fn new(seed: u64) -> ScriptGenerator {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        Generator {
+        ScriptGenerator {
             clients: random.random_range(2..=CLIENTS.len()),
             topics: random.random_range(2..=TOPICS.len()),
             await_probability: [0.0, 0.3, 1.0][random.random_range(0..3_usize)],
             timers: usize::from(random.random_bool(0.2)),
             random,
             script: Script::default(),
-            state: State::default(),
+            state: DeterminismChecker::default(),
         }
     }
 
@@ -105,7 +105,7 @@ impl Generator {
         format!("{client} {action}")
     }
 
-    fn action(&mut self, client: &str, session: &Session) -> String {
+    fn action(&mut self, client: &str, session: &TrackedSession) -> String {
         let is_v5 = session.login.version.is_v5();
         let mut published = self.state.published.iter().filter(|one| !one.message.payload.is_empty());
         let incoming = published.rfind(|one| one.receivers.iter().any(|receiver| receiver == client));
@@ -128,7 +128,7 @@ impl Generator {
         }
     }
 
-    fn connect(&mut self, session: Option<&Session>) -> String {
+    fn connect(&mut self, session: Option<&TrackedSession>) -> String {
         let resume = self.random.random_bool(if session.is_some() { 0.75 } else { 0.5 });
         let is_v5 = match session {
             Some(session) if resume => session.login.version.is_v5(),

@@ -26,7 +26,7 @@ mod shrinker;
 mod socket;
 mod transcript;
 
-use brokers::Target;
+use brokers::BrokerUnderTest;
 
 /// Defines a module that runs the listed tests, or else all of them, against one target.
 macro_rules! suite {
@@ -48,7 +48,7 @@ macro_rules! suite {
     };
     ($suite:ident, $target:expr, [$($module:ident::$test:ident),+]) => {
         mod $suite {
-            use super::Target;
+            use super::BrokerUnderTest;
 
             $(
                 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -61,5 +61,5 @@ macro_rules! suite {
 }
 
 // Comparing mosquitto with itself shows that the generated scripts are deterministic.
-suite!(mosquitto, Target::Mosquitto(""), [generated::scripts_match_mosquitto]);
-suite!(node, Target::Node);
+suite!(mosquitto, BrokerUnderTest::Mosquitto(""), [generated::scripts_match_mosquitto]);
+suite!(node, BrokerUnderTest::Node);

@@ -9,19 +9,19 @@ use revoq_mqtt::{
     SubscriptionId, Topic, TopicFilter, Unsubscribe, UserProperties, Will,
 };
 
-use crate::script::{Login, Message, Subscription};
+use crate::script::{ConnectOptions, ScriptMessage, Subscription};
 
 /// The topic of the runner's own messages. No filter of a script matches it.
 pub(crate) const SENTINEL_TOPIC: &str = "$sentinel";
 
 /// The prefix of one run's client identifiers and topics.
 #[derive(Clone, Copy)]
-pub(crate) struct Namespace(u64);
+pub(crate) struct TopicNamespace(u64);
 
-impl Namespace {
-    pub(crate) fn unique() -> Namespace {
+impl TopicNamespace {
+    pub(crate) fn unique() -> TopicNamespace {
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        Namespace(NEXT.fetch_add(1, Ordering::Relaxed))
+        TopicNamespace(NEXT.fetch_add(1, Ordering::Relaxed))
     }
 
     fn qualify(self, name: &str) -> String {
@@ -45,7 +45,7 @@ impl Namespace {
         Ok(qualified.parse()?)
     }
 
-    pub(crate) fn connect(self, client: &str, login: &Login) -> Result<Packet> {
+    pub(crate) fn connect(self, client: &str, login: &ConnectOptions) -> Result<Packet> {
         let mut connect = Connect::new(login.version, format!("{}-{client}", self.0).parse()?);
         connect.clean_start = !login.resume;
         connect.properties.session_expiry_s = (login.expiry_s > 0).then_some(login.expiry_s);
@@ -61,7 +61,7 @@ impl Namespace {
     pub(crate) fn publish(
         self,
         client: &str,
-        message: &Message,
+        message: &ScriptMessage,
         packet_id: Option<PacketId>,
     ) -> Result<Publish> {
         let mut properties = PublishProperties { expiry_s: message.expiry_s, ..PublishProperties::default() };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 
 use crate::allowed;
-use crate::brokers::{Broker, Target};
+use crate::brokers::{BrokerUnderTest, RunningBroker};
 use crate::comparison::difference;
 use crate::runner::run;
 use crate::script::Script;
@@ -16,16 +16,16 @@ pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of scripts that run at once.
 pub(crate) const CONCURRENCY: usize = 24;
 
-pub(crate) struct Pair {
-    reference: Broker,
-    target: Broker,
+pub(crate) struct BrokerPair {
+    reference: RunningBroker,
+    target: RunningBroker,
 }
 
-impl Pair {
-    pub(crate) async fn start(target: Target) -> Result<Pair> {
-        Ok(Pair {
-            reference: Broker::start(Target::Mosquitto("")).await?,
-            target: Broker::start(target).await?,
+impl BrokerPair {
+    pub(crate) async fn start(target: BrokerUnderTest) -> Result<BrokerPair> {
+        Ok(BrokerPair {
+            reference: RunningBroker::start(BrokerUnderTest::Mosquitto("")).await?,
+            target: RunningBroker::start(target).await?,
         })
     }
 
@@ -58,7 +58,7 @@ impl Pair {
 }
 
 async fn run_on(
-    broker: &Broker,
+    broker: &RunningBroker,
     script: &Script,
     expected: Option<&Transcript>,
     step_timeout: Duration,
@@ -66,7 +66,7 @@ async fn run_on(
     if !(broker.endpoint.is_mosquitto && allowed::needs_own_mosquitto(script)) {
         return Ok(run(script, &broker.endpoint, expected, step_timeout).await);
     }
-    let own = Box::pin(Broker::start(broker.target)).await?;
+    let own = Box::pin(RunningBroker::start(broker.target)).await?;
     let transcript = run(script, &own.endpoint, expected, step_timeout).await;
     Box::pin(own.stop()).await?;
     Ok(transcript)

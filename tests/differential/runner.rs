@@ -22,12 +22,15 @@ use revoq_mqtt::QoS;
 use tokio::time::timeout;
 
 use crate::allowed;
-use crate::brokers::Endpoint;
-use crate::client::Client;
-use crate::packets::{Namespace, SENTINEL_TOPIC};
-use crate::script::{Action, Close, Kind, LONG_S, Login, Message, SHORT_S, Script, WILL_TOPICS};
-use crate::socket::Socket;
-use crate::transcript::{Observations, Phase, Transcript};
+use crate::brokers::BrokerEndpoints;
+use crate::client::ScriptedClient;
+use crate::packets::{SENTINEL_TOPIC, TopicNamespace};
+use crate::script::{
+    ClientAction, CloseMethod, ConnectOptions, LONG_S, SHORT_S, Script, ScriptMessage, ScriptStepKind,
+    WILL_TOPICS,
+};
+use crate::socket::MqttSocket;
+use crate::transcript::{ClientObservations, PhaseObservations, Transcript};
 
 const OBSERVER: &str = "observer";
 /// The will delay that `elapse` waits for. The margin covers timers with a resolution of one second.
@@ -36,14 +39,14 @@ const ELAPSE_S: u32 = SHORT_S + 2;
 /// Runs the script, followed by `sync`. `expected` is mosquitto's transcript, unless this run produces it.
 pub(crate) async fn run(
     script: &Script,
-    endpoint: &Endpoint,
+    endpoint: &BrokerEndpoints,
     expected: Option<&Transcript>,
     step_timeout: Duration,
 ) -> Transcript {
-    let mut runner = Runner {
+    let mut runner = ScriptRunner {
         endpoint,
         expected,
-        namespace: Namespace::unique(),
+        namespace: TopicNamespace::unique(),
         clients: BTreeMap::new(),
         superseded: Vec::new(),
         last_sentinels: Vec::new(),
@@ -57,31 +60,31 @@ pub(crate) async fn run(
     Transcript { phases: runner.phases, error }
 }
 
-struct Runner<'a> {
-    endpoint: &'a Endpoint,
+struct ScriptRunner<'a> {
+    endpoint: &'a BrokerEndpoints,
     expected: Option<&'a Transcript>,
-    namespace: Namespace,
-    clients: BTreeMap<String, Client>,
+    namespace: TopicNamespace,
+    clients: BTreeMap<String, ScriptedClient>,
     /// Connections that were taken over, which the broker must close.
-    superseded: Vec<Socket>,
+    superseded: Vec<MqttSocket>,
     /// The sentinels of connections that have ended, which only the observer waits for.
     last_sentinels: Vec<String>,
     sentinels_sent: usize,
-    phases: Vec<Phase>,
+    phases: Vec<PhaseObservations>,
 }
 
-impl Runner<'_> {
+impl ScriptRunner<'_> {
     async fn run(&mut self, script: &Script, limit: Duration) -> Result<()> {
         within(limit, self.start_observer()).await.context("connecting the observer")?;
         for (index, step) in script.0.iter().enumerate() {
             let result = match &step.kind {
-                Kind::Sync => within(limit, self.sync()).await,
-                Kind::Elapse => {
+                ScriptStepKind::Sync => within(limit, self.sync()).await,
+                ScriptStepKind::Elapse => {
                     within(limit + Duration::from_secs(u64::from(ELAPSE_S) + 1), self.elapse()).await
                 }
-                Kind::Client(name, action) => {
+                ScriptStepKind::Client(name, action) => {
                     let next = script.0.get(index + 1).map(|next| &next.kind);
-                    let is_pipelined = matches!(next, Some(Kind::Client(next, _)) if next == name);
+                    let is_pipelined = matches!(next, Some(ScriptStepKind::Client(next, _)) if next == name);
                     within(limit, self.act(name, action, is_pipelined)).await
                 }
             };
@@ -90,44 +93,46 @@ impl Runner<'_> {
         within(limit, self.sync()).await.context("the final sync")
     }
 
-    fn client(&mut self, name: &str) -> &mut Client {
-        self.clients.entry(name.to_owned()).or_insert_with(|| Client::new(name, self.namespace))
+    fn client(&mut self, name: &str) -> &mut ScriptedClient {
+        self.clients.entry(name.to_owned()).or_insert_with(|| ScriptedClient::new(name, self.namespace))
     }
 
-    fn connected(&mut self) -> impl Iterator<Item = (&String, &mut Client)> {
+    fn connected(&mut self) -> impl Iterator<Item = (&String, &mut ScriptedClient)> {
         self.clients.iter_mut().filter(|(_, client)| client.connection.is_some())
     }
 
     async fn start_observer(&mut self) -> Result<()> {
-        self.connect(OBSERVER, &Login::clean(0)).await?;
+        self.connect(OBSERVER, &ConnectOptions::clean(0)).await?;
         self.client(OBSERVER).watch(&format!("{WILL_TOPICS}#"))?;
         self.subscribe_to_sentinels().await
     }
 
-    async fn act(&mut self, name: &str, action: &Action, is_pipelined: bool) -> Result<()> {
+    async fn act(&mut self, name: &str, action: &ClientAction, is_pipelined: bool) -> Result<()> {
         match action {
-            Action::Connect(login) => self.connect(name, login).await?,
-            Action::Publish(message) => self.publish(name, message).await?,
-            Action::Subscribe(subscription) => self.client(name).subscribe(subscription)?,
-            Action::Unsubscribe(filter) => self.client(name).unsubscribe(filter)?,
-            Action::Await => self.client(name).await_responses().await?,
-            Action::Receive(payload) => {
+            ClientAction::Connect(login) => self.connect(name, login).await?,
+            ClientAction::Publish(message) => self.publish(name, message).await?,
+            ClientAction::Subscribe(subscription) => self.client(name).subscribe(subscription)?,
+            ClientAction::Unsubscribe(filter) => self.client(name).unsubscribe(filter)?,
+            ClientAction::Await => self.client(name).await_responses().await?,
+            ClientAction::Receive(payload) => {
                 let suffix = format!(":{payload}");
-                let has_it = |seen: &Observations| {
+                let has_it = |seen: &ClientObservations| {
                     seen.deliveries.iter().any(|one| one.content.payload.ends_with(&suffix))
                 };
                 self.client(name).until(|client| has_it(&client.observations)).await?;
             }
-            Action::Hold(hold) => self.client(name).connected()?.hold = Some(*hold),
-            Action::Close(close) => {
+            ClientAction::Hold(hold) => self.client(name).connected()?.hold = Some(*hold),
+            ClientAction::Close(close) => {
                 self.send_last_sentinels(name).await?;
                 self.client(name).close(*close).await?;
             }
-            Action::Abandon { node } => self.abandon(name, &Login::clean(*node)).await?,
+            ClientAction::Abandon { node } => self.abandon(name, &ConnectOptions::clean(*node)).await?,
         }
         if let Some(connection) = &mut self.client(name).connection {
-            connection.is_active |=
-                matches!(action, Action::Publish(_) | Action::Subscribe(_) | Action::Unsubscribe(_));
+            connection.is_active |= matches!(
+                action,
+                ClientAction::Publish(_) | ClientAction::Subscribe(_) | ClientAction::Unsubscribe(_)
+            );
             if !is_pipelined {
                 connection.socket.flush().await?;
             }
@@ -135,11 +140,11 @@ impl Runner<'_> {
         Ok(())
     }
 
-    async fn connect(&mut self, name: &str, login: &Login) -> Result<()> {
+    async fn connect(&mut self, name: &str, login: &ConnectOptions) -> Result<()> {
         if let Some(previous) = self.client(name).connection.as_ref().map(|previous| previous.login.clone()) {
             self.send_last_sentinels(name).await?;
             if allowed::must_drop_before_takeover(self.endpoint.is_mosquitto, &previous, login) {
-                self.client(name).close(Close::Drop).await?;
+                self.client(name).close(CloseMethod::Drop).await?;
             } else {
                 // Otherwise the new CONNECT would race with packets on the previous connection.
                 self.client(name).ping().await?;
@@ -153,14 +158,14 @@ impl Runner<'_> {
 
     /// Sends CONNECT, half-closes the socket and waits for the broker to close it. Without that wait, even a
     /// single broker could read this CONNECT and the next one in either order.
-    async fn abandon(&mut self, name: &str, login: &Login) -> Result<()> {
-        let mut socket = Socket::open(self.endpoint.address(login.node), login.version).await?;
+    async fn abandon(&mut self, name: &str, login: &ConnectOptions) -> Result<()> {
+        let mut socket = MqttSocket::open(self.endpoint.address(login.node), login.version).await?;
         socket.queue(&self.namespace.connect(name, login)?)?;
         socket.shutdown().await?;
         socket.drain().await
     }
 
-    async fn publish(&mut self, name: &str, message: &Message) -> Result<()> {
+    async fn publish(&mut self, name: &str, message: &ScriptMessage) -> Result<()> {
         self.client(name).publish(message)?;
         if message.qos == QoS::ExactlyOnce && allowed::must_complete_qos2(self.endpoint.is_mosquitto) {
             self.client(name).complete().await?;
@@ -173,7 +178,7 @@ impl Runner<'_> {
         let mut payloads = Vec::new();
         for qos in levels {
             self.sentinels_sent += 1;
-            let message = Message::new(SENTINEL_TOPIC, &self.sentinels_sent.to_string(), *qos)?;
+            let message = ScriptMessage::new(SENTINEL_TOPIC, &self.sentinels_sent.to_string(), *qos)?;
             self.publish(name, &message).await?;
             payloads.push(format!("{name}:{}", message.payload));
         }
@@ -251,18 +256,21 @@ impl Runner<'_> {
         self.await_ended_connections().await?;
         self.exchange_sentinels().await?;
         let name = format!("timer{}", self.phases.len());
-        let will = Some(Message::new(SENTINEL_TOPIC, "elapsed", QoS::AtLeastOnce)?);
-        self.connect(&name, &Login { expiry_s: LONG_S, will, will_delay_s: ELAPSE_S, ..Login::clean(0) })
-            .await?;
-        self.client(&name).close(Close::Drop).await?;
+        let will = Some(ScriptMessage::new(SENTINEL_TOPIC, "elapsed", QoS::AtLeastOnce)?);
+        self.connect(
+            &name,
+            &ConnectOptions { expiry_s: LONG_S, will, will_delay_s: ELAPSE_S, ..ConnectOptions::clean(0) },
+        )
+        .await?;
+        self.client(&name).close(CloseMethod::Drop).await?;
         self.last_sentinels.push(format!("{name}:elapsed"));
         self.sync().await
     }
 
     fn record_phase(&mut self) {
         let phase = self.clients.iter_mut().map(|(name, client)| {
-            let Observations { responses, deliveries } = take(&mut client.observations);
-            (name.clone(), Observations { responses: allowed::responses(responses), deliveries })
+            let ClientObservations { responses, deliveries } = take(&mut client.observations);
+            (name.clone(), ClientObservations { responses: allowed::responses(responses), deliveries })
         });
         self.phases.push(phase.collect());
     }

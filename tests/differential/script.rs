@@ -33,61 +33,61 @@ pub(crate) const LONG_S: u32 = 3600;
 pub(crate) const WILL_TOPICS: &str = "status/";
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Script(pub(crate) Vec<Step>);
+pub(crate) struct Script(pub(crate) Vec<ScriptStep>);
 
 #[derive(Clone, Debug)]
-pub(crate) struct Step {
+pub(crate) struct ScriptStep {
     pub(crate) text: String,
-    pub(crate) kind: Kind,
+    pub(crate) kind: ScriptStepKind,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Kind {
-    Client(String, Action),
+pub(crate) enum ScriptStepKind {
+    Client(String, ClientAction),
     Sync,
     Elapse,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Action {
-    Connect(Login),
-    Publish(Message),
+pub(crate) enum ClientAction {
+    Connect(ConnectOptions),
+    Publish(ScriptMessage),
     Subscribe(Subscription),
     Unsubscribe(TopicFilter),
     Await,
     Receive(String),
-    Hold(Hold),
-    Close(Close),
+    Hold(WithheldAcks),
+    Close(CloseMethod),
     Abandon { node: usize },
 }
 
 /// The acknowledgements that a connection withholds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Hold {
+pub(crate) enum WithheldAcks {
     All,
     PubComp,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Close {
+pub(crate) enum CloseMethod {
     Disconnect,
     DisconnectWithWill,
     Drop,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Login {
+pub(crate) struct ConnectOptions {
     pub(crate) version: Version,
     /// Taken modulo the number of nodes.
     pub(crate) node: usize,
     pub(crate) resume: bool,
     pub(crate) expiry_s: u32,
-    pub(crate) will: Option<Message>,
+    pub(crate) will: Option<ScriptMessage>,
     pub(crate) will_delay_s: u32,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Message {
+pub(crate) struct ScriptMessage {
     pub(crate) topic: Topic,
     pub(crate) payload: String,
     pub(crate) qos: QoS,
@@ -103,10 +103,10 @@ pub(crate) struct Subscription {
     pub(crate) id: Option<u32>,
 }
 
-impl Login {
+impl ConnectOptions {
     /// A clean MQTT 5.0 session without a will.
-    pub(crate) fn clean(node: usize) -> Login {
-        Login { version: Version::V5, node, resume: false, expiry_s: 0, will: None, will_delay_s: 0 }
+    pub(crate) fn clean(node: usize) -> ConnectOptions {
+        ConnectOptions { version: Version::V5, node, resume: false, expiry_s: 0, will: None, will_delay_s: 0 }
     }
 
     /// Whether the session outlives the connection.
@@ -115,10 +115,10 @@ impl Login {
     }
 }
 
-impl Message {
-    pub(crate) fn new(topic: &str, payload: &str, qos: QoS) -> Result<Message> {
+impl ScriptMessage {
+    pub(crate) fn new(topic: &str, payload: &str, qos: QoS) -> Result<ScriptMessage> {
         let payload = if payload == "-" { String::new() } else { payload.to_owned() };
-        Ok(Message {
+        Ok(ScriptMessage {
             topic: topic.parse()?,
             payload,
             qos,
@@ -150,51 +150,55 @@ impl FromStr for Script {
     fn from_str(text: &str) -> Result<Script> {
         let lines = text.split(['\n', ';']).filter(|line| !line.trim().is_empty());
         lines
-            .map(|line| line.parse::<Step>().with_context(|| format!("in {line:?}")))
+            .map(|line| line.parse::<ScriptStep>().with_context(|| format!("in {line:?}")))
             .collect::<Result<_>>()
             .map(Script)
     }
 }
 
-impl FromStr for Step {
+impl FromStr for ScriptStep {
     type Err = Error;
 
-    fn from_str(text: &str) -> Result<Step> {
-        let mut words = Words(text.split_whitespace().collect());
+    fn from_str(text: &str) -> Result<ScriptStep> {
+        let mut words = StepParser(text.split_whitespace().collect());
         let text = words.0.join(" ");
         let kind = match words.positional()? {
-            "sync" => Kind::Sync,
-            "elapse" => Kind::Elapse,
-            client => Kind::Client(client.to_owned(), words.action()?),
+            "sync" => ScriptStepKind::Sync,
+            "elapse" => ScriptStepKind::Elapse,
+            client => ScriptStepKind::Client(client.to_owned(), words.action()?),
         };
         ensure!(words.0.is_empty(), "unknown options {:?}", words.0);
-        Ok(Step { text, kind })
+        Ok(ScriptStep { text, kind })
     }
 }
 
 /// The words of a step that have not been parsed yet.
-struct Words<'a>(Vec<&'a str>);
+struct StepParser<'a>(Vec<&'a str>);
 
-impl<'a> Words<'a> {
-    fn action(&mut self) -> Result<Action> {
+impl<'a> StepParser<'a> {
+    fn action(&mut self) -> Result<ClientAction> {
         Ok(match self.positional()? {
-            "connect" => Action::Connect(self.login()?),
-            "publish" => Action::Publish(self.message()?),
-            "subscribe" => Action::Subscribe(self.subscription()?),
-            "unsubscribe" => Action::Unsubscribe(self.positional()?.parse()?),
-            "await" => Action::Await,
-            "receive" => Action::Receive(self.positional()?.to_owned()),
-            "hold" => Action::Hold(if self.flag("pubcomp") { Hold::PubComp } else { Hold::All }),
-            "disconnect" if self.flag("will") => Action::Close(Close::DisconnectWithWill),
-            "disconnect" => Action::Close(Close::Disconnect),
-            "drop" => Action::Close(Close::Drop),
-            "abandon" => Action::Abandon { node: self.node()? },
+            "connect" => ClientAction::Connect(self.login()?),
+            "publish" => ClientAction::Publish(self.message()?),
+            "subscribe" => ClientAction::Subscribe(self.subscription()?),
+            "unsubscribe" => ClientAction::Unsubscribe(self.positional()?.parse()?),
+            "await" => ClientAction::Await,
+            "receive" => ClientAction::Receive(self.positional()?.to_owned()),
+            "hold" => ClientAction::Hold(if self.flag("pubcomp") {
+                WithheldAcks::PubComp
+            } else {
+                WithheldAcks::All
+            }),
+            "disconnect" if self.flag("will") => ClientAction::Close(CloseMethod::DisconnectWithWill),
+            "disconnect" => ClientAction::Close(CloseMethod::Disconnect),
+            "drop" => ClientAction::Close(CloseMethod::Drop),
+            "abandon" => ClientAction::Abandon { node: self.node()? },
             other => bail!("unknown action {other:?}"),
         })
     }
 
-    fn login(&mut self) -> Result<Login> {
-        let mut login = Login::clean(self.node()?);
+    fn login(&mut self) -> Result<ConnectOptions> {
+        let mut login = ConnectOptions::clean(self.node()?);
         if self.flag("v3") {
             login.version = Version::V311;
         }
@@ -202,17 +206,17 @@ impl<'a> Words<'a> {
         login.expiry_s = self.number("expiry")?.unwrap_or(0);
         if let Some(will) = self.value("will") {
             let (topic, payload) = will.split_once(':').context("a will is TOPIC:PAYLOAD")?;
-            let will = Message::new(topic, payload, self.qos("will-qos")?)?;
-            login.will = Some(Message { retain: self.flag("will-retain"), ..will });
+            let will = ScriptMessage::new(topic, payload, self.qos("will-qos")?)?;
+            login.will = Some(ScriptMessage { retain: self.flag("will-retain"), ..will });
             login.will_delay_s = self.number("will-delay")?.unwrap_or(0);
         }
         Ok(login)
     }
 
-    fn message(&mut self) -> Result<Message> {
-        let message = Message::new(self.positional()?, self.positional()?, self.qos("qos")?)?;
+    fn message(&mut self) -> Result<ScriptMessage> {
+        let message = ScriptMessage::new(self.positional()?, self.positional()?, self.qos("qos")?)?;
         let (retain, has_properties) = (self.flag("retain"), self.flag("properties"));
-        Ok(Message { retain, has_properties, expiry_s: self.number("expiry")?, ..message })
+        Ok(ScriptMessage { retain, has_properties, expiry_s: self.number("expiry")?, ..message })
     }
 
     fn subscription(&mut self) -> Result<Subscription> {

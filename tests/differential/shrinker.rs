@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 
 use crate::determinism;
-use crate::pair::{Pair, STEP_TIMEOUT};
-use crate::script::{Script, Step};
+use crate::pair::{BrokerPair, STEP_TIMEOUT};
+use crate::script::{Script, ScriptStep};
 
 /// The step timeout during the search. It is short because each missing message costs a whole timeout. The
 /// result is confirmed with [`STEP_TIMEOUT`].
@@ -17,13 +17,13 @@ const CONFIRMATION_ATTEMPTS: usize = 12;
 /// The number of candidates that run at once.
 const BATCH: usize = 4;
 
-pub(crate) struct Failure {
+pub(crate) struct FailingScript {
     pub(crate) script: Script,
     pub(crate) difference: String,
 }
 
 /// Returns the smallest failing script found before the deadline, which may be the original.
-pub(crate) async fn shrink(pair: &Pair, original: Failure, deadline: Instant) -> Failure {
+pub(crate) async fn shrink(pair: &BrokerPair, original: FailingScript, deadline: Instant) -> FailingScript {
     let mut script = original.script.clone();
     'search: loop {
         for batch in candidates(&script).chunks(BATCH) {
@@ -41,12 +41,17 @@ pub(crate) async fn shrink(pair: &Pair, original: Failure, deadline: Instant) ->
         break;
     }
     match fails(pair, &script, CONFIRMATION_ATTEMPTS, STEP_TIMEOUT).await {
-        Some(difference) => Failure { script, difference },
+        Some(difference) => FailingScript { script, difference },
         None => original,
     }
 }
 
-async fn fails(pair: &Pair, script: &Script, attempts: usize, step_timeout: Duration) -> Option<String> {
+async fn fails(
+    pair: &BrokerPair,
+    script: &Script,
+    attempts: usize,
+    step_timeout: Duration,
+) -> Option<String> {
     let expected = pair.expected(script).await.ok()?;
     join_all((0..attempts).map(|_| pair.compare(script, &expected, step_timeout)))
         .await
@@ -59,7 +64,7 @@ async fn fails(pair: &Pair, script: &Script, attempts: usize, step_timeout: Dura
 /// a step, shortest first.
 fn candidates(script: &Script) -> Vec<Script> {
     let steps = &script.0;
-    let mut candidates: Vec<Vec<Step>> = Vec::new();
+    let mut candidates: Vec<Vec<ScriptStep>> = Vec::new();
     let mut subjects: Vec<_> = steps.iter().map(|step| step.text.split(' ').next()).collect();
     subjects.sort_unstable();
     subjects.dedup();

@@ -8,18 +8,18 @@ use revoq_mqtt::{PACKET_SIZE_MAX, Packet, Peek, Version, decode, encode, peek};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-pub(crate) struct Socket {
+pub(crate) struct MqttSocket {
     stream: TcpStream,
     version: Version,
     input: BytesMut,
     output: BytesMut,
 }
 
-impl Socket {
-    pub(crate) async fn open(address: SocketAddr, version: Version) -> Result<Socket> {
+impl MqttSocket {
+    pub(crate) async fn open(address: SocketAddr, version: Version) -> Result<MqttSocket> {
         let stream = TcpStream::connect(address).await.with_context(|| format!("connecting to {address}"))?;
         stream.set_nodelay(true)?;
-        Ok(Socket { stream, version, input: BytesMut::with_capacity(4096), output: BytesMut::new() })
+        Ok(MqttSocket { stream, version, input: BytesMut::with_capacity(4096), output: BytesMut::new() })
     }
 
     pub(crate) fn queue(&mut self, packet: &Packet) -> Result<()> {

@@ -7,25 +7,25 @@ use revoq_mqtt::QoS;
 
 #[derive(Debug, Default)]
 pub(crate) struct Transcript {
-    pub(crate) phases: Vec<Phase>,
+    pub(crate) phases: Vec<PhaseObservations>,
     /// The reason why the run ended early, during its last phase.
     pub(crate) error: Option<String>,
 }
 
 /// The observations between two `sync` or `elapse` steps, by client name.
-pub(crate) type Phase = BTreeMap<String, Observations>;
+pub(crate) type PhaseObservations = BTreeMap<String, ClientObservations>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Observations {
+pub(crate) struct ClientObservations {
     pub(crate) responses: Vec<String>,
-    pub(crate) deliveries: Vec<Delivery>,
+    pub(crate) deliveries: Vec<ObservedDelivery>,
 }
 
 /// A received message, with the context that determines its ordering guarantees.
 #[derive(Debug)]
-pub(crate) struct Delivery {
-    pub(crate) content: Content,
-    pub(crate) origin: Origin,
+pub(crate) struct ObservedDelivery {
+    pub(crate) content: PublishContent,
+    pub(crate) origin: DeliveryOrigin,
     /// The filter of the matching subscription.
     pub(crate) filter: Option<String>,
     /// Whether the receiving session is, or was, persistent.
@@ -34,7 +34,7 @@ pub(crate) struct Delivery {
 
 /// The parts of a PUBLISH that must be equal for both brokers.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Content {
+pub(crate) struct PublishContent {
     pub(crate) topic: String,
     /// `PUBLISHER:PAYLOAD`, or empty.
     pub(crate) payload: String,
@@ -44,7 +44,7 @@ pub(crate) struct Content {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Origin {
+pub(crate) enum DeliveryOrigin {
     Live,
     /// Sent from the retained store in response to SUBSCRIBE.
     Retained,
@@ -52,7 +52,7 @@ pub(crate) enum Origin {
     Unknown,
 }
 
-impl Delivery {
+impl ObservedDelivery {
     pub(crate) fn publisher(&self) -> Option<&str> {
         self.content.payload.split_once(':').map(|(publisher, _)| publisher)
     }
@@ -66,7 +66,7 @@ impl Transcript {
     }
 }
 
-impl fmt::Display for Content {
+impl fmt::Display for PublishContent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let payload = if self.payload.is_empty() { "-" } else { &self.payload };
         write!(f, "{} {payload} qos={}", self.topic, self.qos as u8)?;

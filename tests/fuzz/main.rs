@@ -27,20 +27,20 @@ const SHORT: Duration = Duration::from_secs(3);
 const LONG: Duration = Duration::from_secs(3600);
 
 /// Prints and saves the input when the target panics.
-struct Witness<'a> {
+struct SaveInputOnPanic<'a> {
     target: &'a str,
     input: &'a [u8],
 }
 
-impl Drop for Witness<'_> {
+impl Drop for SaveInputOnPanic<'_> {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             return;
         }
         let hex: String = self.input.iter().map(|byte| format!("{byte:02x}")).collect();
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/fuzz");
-        let path = folder.join(format!("{}-{:016x}", self.target, mutate::digest(self.input)));
-        let kept = std::fs::create_dir_all(&folder).and_then(|()| std::fs::write(&path, self.input));
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/fuzz");
+        let path = directory.join(format!("{}-{:016x}", self.target, mutate::digest(self.input)));
+        let kept = std::fs::create_dir_all(&directory).and_then(|()| std::fs::write(&path, self.input));
         eprintln!("{}: the input {hex} is in {}: {kept:?}", self.target, path.display());
     }
 }
@@ -49,8 +49,9 @@ fn corpus(target: &Target) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target.name)
 }
 
-fn read_corpus(folder: &Path) -> Vec<Vec<u8>> {
-    let entries = std::fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+fn read_corpus(directory: &Path) -> Vec<Vec<u8>> {
+    let entries =
+        std::fs::read_dir(directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("a readable entry").path()).collect();
     paths.sort();
     paths.iter().map(|path| std::fs::read(path).expect("the input can be read")).collect()
@@ -58,9 +59,9 @@ fn read_corpus(folder: &Path) -> Vec<Vec<u8>> {
 
 /// Runs the input and returns `true` if it produced a pair of events that is not in `seen`.
 fn is_new(target: &Target, input: &[u8], seen: &mut HashSet<u64>) -> bool {
-    let witness = Witness { target: target.name, input };
+    let guard = SaveInputOnPanic { target: target.name, input };
     let outcome = (target.run)(input);
-    drop(witness);
+    drop(guard);
     // Every pair must be inserted, so do not short-circuit at the first new one.
     outcome.pairs().filter(|pair| seen.insert(*pair)).count() > 0
 }
@@ -76,12 +77,12 @@ fn fuzz(target: &Target) {
     let given = number("REVOQ_FUZZ_SECONDS").map(Duration::from_secs);
     let time = given.unwrap_or(if is_long { LONG } else { SHORT });
     let grows = std::env::var_os("REVOQ_FUZZ_GROW").is_some();
-    let folder = corpus(target);
-    let mut population = read_corpus(&folder);
+    let directory = corpus(target);
+    let mut population = read_corpus(&directory);
     let mut seen = HashSet::new();
     let replayed = population.iter().filter(|input| is_new(target, input, &mut seen)).count();
     let (mut kept, known) = (population.len(), seen.len());
-    assert!(replayed > 10 && known > 20, "the corpus in {} covers too little", folder.display());
+    assert!(replayed > 10 && known > 20, "the corpus in {} covers too little", directory.display());
     let mut mutator = Mutator::new(seed);
     let (start, mut runs) = (Instant::now(), 0_u64);
     while start.elapsed() < time {
@@ -91,7 +92,7 @@ fn fuzz(target: &Target) {
             continue;
         }
         if grows && kept < CORPUS_MAX {
-            let path = folder.join(format!("{:016x}", mutate::digest(&input)));
+            let path = directory.join(format!("{:016x}", mutate::digest(&input)));
             std::fs::write(path, &input).expect("the corpus can be written");
             kept += 1;
         }

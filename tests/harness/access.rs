@@ -19,14 +19,14 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::http;
-use crate::mqtt::{self, Client, Leaf, Refused};
-use crate::process::{Done, binary, run_with};
+use crate::mqtt::{self, Client, ConnectRejection, LeafCertificate};
+use crate::process::{ProcessOutput, binary, run_with};
 use crate::wait::until;
 
 /// Short, because a replica answers a status request from its local state.
-const STATUS_WITHIN: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for ready brokers to establish their mesh links, even under heavy load.
-const LINKED_WITHIN: Duration = Duration::from_secs(20);
+const LINK_TIMEOUT: Duration = Duration::from_secs(20);
 /// The tenant that every cluster has.
 pub const TENANT: &str = "default";
 /// The authority that every cluster of the harness has.
@@ -65,7 +65,7 @@ async fn request_certificate(channel: Channel, request: v1::IssueCertificateRequ
     let chain = issued.chain.iter().map(|der| CertificateDer::from(der.to_vec())).collect();
     let key = PrivateKeyDer::try_from(issued.private_key.to_vec()).map_err(anyhow::Error::msg)?;
     let certificate = issued.certificate.context("the response has no certificate")?;
-    Ok(Device { name, leaf: Leaf { chain, key }, certificate })
+    Ok(Device { name, leaf: LeafCertificate { chain, key }, certificate })
 }
 
 /// A device with a certificate issued by the cluster.
@@ -74,7 +74,7 @@ pub struct Device {
     /// The device's name.
     pub name: String,
     /// The certificate chain and key that the device presents.
-    pub leaf: Leaf,
+    pub leaf: LeafCertificate,
     /// The control plane's record of the certificate.
     pub certificate: v1::Certificate,
 }
@@ -92,41 +92,41 @@ pub struct BrokerAddresses {
     /// MQTT over TLS.
     pub tls: SocketAddr,
     /// The broker's other listeners.
-    pub also: Vec<(ListenerKind, SocketAddr)>,
+    pub other_listeners: Vec<(ListenerKind, SocketAddr)>,
     /// Health and metrics.
     pub http: SocketAddr,
 }
 
 /// The addresses of a cluster, and the first administrator's identity.
 #[derive(Clone)]
-pub struct Access {
+pub struct ClusterAccess {
     /// The certificate of the cluster authority, which clients trust.
     pub root: CertificateDer<'static>,
     bundle: Bundle,
     bundle_path: PathBuf,
     replicas: Vec<SocketAddr>,
     brokers: Vec<BrokerAddresses>,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
-impl Access {
+impl ClusterAccess {
     /// Loads the bundle at `bundle_path`. `directory` holds the test's files.
     pub fn new(
         bundle_path: PathBuf,
         replicas: Vec<SocketAddr>,
         brokers: Vec<BrokerAddresses>,
-        folder: &Path,
-    ) -> Result<Access> {
+        directory: &Path,
+    ) -> Result<ClusterAccess> {
         let bundle = Bundle::parse(&std::fs::read_to_string(&bundle_path)?)?;
         let mut roots =
             revoq_proto::pem::decode_all("authority", revoq_proto::pem::CERTIFICATE, &bundle.authority)?;
         let root = CertificateDer::from(roots.pop().context("the bundle has no authority")?);
-        Ok(Access { root, bundle, bundle_path, replicas, brokers, folder: folder.to_owned() })
+        Ok(ClusterAccess { root, bundle, bundle_path, replicas, brokers, directory: directory.to_owned() })
     }
 
     /// The directory for the test's files.
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// The first administrator's bundle.
@@ -212,8 +212,8 @@ impl Access {
             device: device.into(),
             certificate: certificate.to_vec().into(),
         };
-        let answer = v1::certificates_client::CertificatesClient::new(channel).register(request).await?;
-        Ok(answer.into_inner().certificate.expect("the response has a certificate"))
+        let response = v1::certificates_client::CertificatesClient::new(channel).register(request).await?;
+        Ok(response.into_inner().certificate.expect("the response has a certificate"))
     }
 
     /// Registers an existing token for a device in the tenant `default`.
@@ -253,14 +253,14 @@ impl Access {
             }
             anyhow::bail!("the fence ended before it was complete")
         };
-        tokio::time::timeout(mqtt::ANSWERS_WITHIN, listen).await.context("the fence did not complete")?
+        tokio::time::timeout(mqtt::RESPONSE_TIMEOUT, listen).await.context("the fence did not complete")?
     }
 
     /// Returns the current state of a revision's fence.
     pub async fn first_fence_update(&self, n: usize, revision: u64) -> Result<v1::FenceUpdate> {
         let mut client = v1::credentials_client::CredentialsClient::new(self.channel(n)?);
         let mut updates = client.fence(v1::FenceRequest { revision }).await?.into_inner();
-        let update = tokio::time::timeout(mqtt::ANSWERS_WITHIN, updates.message()).await;
+        let update = tokio::time::timeout(mqtt::RESPONSE_TIMEOUT, updates.message()).await;
         update.context("no fence update arrived")??.context("the fence stream ended early")
     }
 
@@ -271,24 +271,24 @@ impl Access {
         transition: v1::Transition,
         selector: v1::selector::Selector,
     ) -> Result<v1::FenceUpdate> {
-        let answer = self.transition(n, transition, selector, false).await?;
-        self.fence(n, answer.revision).await
+        let response = self.transition(n, transition, selector, false).await?;
+        self.fence(n, response.revision).await
     }
 
     /// Sets a replicated setting and waits for its fence.
     pub async fn set(&self, key: &str, value: &str) -> Result<v1::FenceUpdate> {
         let request = v1::SetSettingRequest { key: key.into(), value: value.into(), before: None };
-        let answer =
+        let response =
             v1::settings_client::SettingsClient::new(self.channel(0)?).set(request).await?.into_inner();
-        self.fence(0, answer.revision).await
+        self.fence(0, response.revision).await
     }
 
     /// Sets `sessions` to the value of `REVOQ_SESSIONS` (`node` or `replicated`), if that variable is set.
     ///
     /// A test that needs a specific mode sets `sessions` itself afterwards.
     pub async fn set_sessions(&self) -> Result<()> {
-        if let Ok(keeping) = std::env::var("REVOQ_SESSIONS") {
-            self.set("sessions", &keeping).await?;
+        if let Ok(mode) = std::env::var("REVOQ_SESSIONS") {
+            self.set("sessions", &mode).await?;
         }
         Ok(())
     }
@@ -304,15 +304,15 @@ impl Access {
         let clients = Some(v1::PolicyClients { clients: Some(clients) });
         let request = v1::ApplyPolicyRequest { policy: Some(policy), clients, beside: None };
         let mut client = v1::policies_client::PoliciesClient::new(self.channel(0)?);
-        let answer = client.apply(request).await?.into_inner();
-        self.fence(0, answer.revision).await
+        let response = client.apply(request).await?.into_inner();
+        self.fence(0, response.revision).await
     }
 
     /// Returns the cluster status as replica `n` reports it.
     pub async fn status(&self, n: usize) -> Result<v1::ClusterStatusResponse, Status> {
         let channel = self.channel(n).map_err(|error| Status::internal(error.to_string()))?;
         let mut request = tonic::Request::new(v1::ClusterStatusRequest {});
-        request.set_timeout(STATUS_WITHIN);
+        request.set_timeout(STATUS_TIMEOUT);
         Ok(v1::cluster_client::ClusterClient::new(channel).status(request).await?.into_inner())
     }
 
@@ -336,7 +336,8 @@ impl Access {
     /// The address of broker `n`'s listener of the given kind, which the test must have configured.
     pub fn broker_at(&self, n: usize, kind: ListenerKind) -> SocketAddr {
         let broker = &self.brokers[n];
-        let also = broker.also.iter().find(|(other, _)| *other == kind).map(|(_, address)| *address);
+        let also =
+            broker.other_listeners.iter().find(|(other, _)| *other == kind).map(|(_, address)| *address);
         let tls = (kind == ListenerKind::Tls).then_some(broker.tls);
         also.or(tls).expect("the test configured this listener")
     }
@@ -348,7 +349,7 @@ impl Access {
     }
 
     /// Creates a TLS 1.2 and 1.3 configuration that presents `leaf` and has its own ticket store.
-    pub fn tls(&self, leaf: Option<&Leaf>) -> Result<Arc<ClientConfig>> {
+    pub fn tls(&self, leaf: Option<&LeafCertificate>) -> Result<Arc<ClientConfig>> {
         mqtt::tls(&self.root, leaf, rustls::ALL_VERSIONS)
     }
 
@@ -364,32 +365,32 @@ impl Access {
         n: usize,
         device: &Device,
         client_id: &str,
-    ) -> Result<Result<Client, Refused>> {
+    ) -> Result<Result<Client, ConnectRejection>> {
         Client::connect(self.broker(n), self.tls(Some(&device.leaf))?, Version::V5, client_id).await
     }
 
     /// Writes a device's `chain.pem` and `key.pem` and the cluster's `root.pem`, and returns their directory.
     pub fn write_pem(&self, device: &Device) -> Result<PathBuf> {
-        let folder = self.folder().join(&device.name);
-        std::fs::create_dir_all(&folder)?;
+        let directory = self.directory().join(&device.name);
+        std::fs::create_dir_all(&directory)?;
         let chain: Vec<&[u8]> = device.leaf.chain.iter().map(AsRef::as_ref).collect();
-        std::fs::write(folder.join("chain.pem"), revoq_proto::pem::encode_certificates(&chain))?;
+        std::fs::write(directory.join("chain.pem"), revoq_proto::pem::encode_certificates(&chain))?;
         let key = revoq_proto::pem::encode(revoq_proto::pem::PRIVATE_KEY, device.leaf.key.secret_der());
-        std::fs::write(folder.join("key.pem"), key)?;
-        std::fs::write(folder.join("root.pem"), &self.bundle.authority)?;
-        Ok(folder)
+        std::fs::write(directory.join("key.pem"), key)?;
+        std::fs::write(directory.join("root.pem"), &self.bundle.authority)?;
+        Ok(directory)
     }
 
     /// Builds a `revoqctl` command that runs as the first administrator.
     pub fn revoqctl_command(&self, arguments: &[&str]) -> Result<Command> {
         let mut command = Command::new(binary("revoqctl")?);
         command.args(arguments).env("REVOQ_CONTEXT", &self.bundle_path);
-        command.env("REVOQ_CONFIG", self.folder().join("contexts.toml")).current_dir(self.folder());
+        command.env("REVOQ_CONFIG", self.directory().join("contexts.toml")).current_dir(self.directory());
         Ok(command)
     }
 
     /// Runs `revoqctl` as the first administrator.
-    pub async fn revoqctl(&self, arguments: &[&str]) -> Result<Done> {
+    pub async fn revoqctl(&self, arguments: &[&str]) -> Result<ProcessOutput> {
         run_with(&mut self.revoqctl_command(arguments)?).await
     }
 
@@ -407,7 +408,7 @@ impl Access {
 
     /// Waits until each of `brokers` has at least `links` mesh links.
     pub async fn wait_links(&self, brokers: Range<usize>, links: usize) -> Result<()> {
-        until("the brokers have established their mesh links", LINKED_WITHIN, || async {
+        until("the brokers have established their mesh links", LINK_TIMEOUT, || async {
             for n in brokers.clone() {
                 if self.metric(n, "revoq_broker_mesh_links", "").await? < links as f64 {
                     return Ok(None);

@@ -10,7 +10,7 @@ use revoq_proto::v1::selector::Selector;
 use rustls::{ClientConfig, SupportedProtocolVersion};
 use tonic::Code;
 
-use crate::access::{Access, Device, TENANT};
+use crate::access::{ClusterAccess, Device, TENANT};
 use crate::mqtt;
 use crate::scram::set_password;
 
@@ -18,7 +18,7 @@ const PASSWORD: &str = "pencil";
 
 /// The kind of a credential.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum CredentialKind {
     /// A certificate issued by the cluster.
     Certificate,
     /// A password sent in CONNECT.
@@ -27,51 +27,52 @@ pub enum Kind {
     Token,
 }
 
-impl Kind {
+impl CredentialKind {
     /// All kinds.
-    pub const ALL: [Kind; 3] = [Kind::Certificate, Kind::Password, Kind::Token];
+    pub const ALL: [CredentialKind; 3] =
+        [CredentialKind::Certificate, CredentialKind::Password, CredentialKind::Token];
 }
 
 /// A credential with its own device. Passwords and tokens require `client_certificate` to be optional.
-pub struct Credential {
+pub struct TestCredential {
     /// The kind of credential.
-    pub kind: Kind,
+    pub kind: CredentialKind,
     /// Selects the credential in state transitions.
     pub selector: Selector,
     certificate: Option<Device>,
     username: Option<String>,
 }
 
-impl Credential {
+impl TestCredential {
     /// Creates a credential for `device` in the tenant `default`.
-    pub async fn new(access: &Access, kind: Kind, device: &str) -> Result<Credential> {
+    pub async fn new(access: &ClusterAccess, kind: CredentialKind, device: &str) -> Result<TestCredential> {
         let (mut certificate, mut username) = (None, None);
         let selector = match kind {
-            Kind::Certificate => {
+            CredentialKind::Certificate => {
                 let issued = access.issue(device).await?;
                 let selector = Selector::CertificateId(issued.certificate.id.clone());
                 certificate = Some(issued);
                 selector
             }
-            Kind::Password => {
+            CredentialKind::Password => {
                 set_password(access, device, device, PASSWORD).await?;
                 username = Some(device.to_owned());
                 Selector::Password(v1::PasswordName { tenant: TENANT.into(), username: device.into() })
             }
-            Kind::Token => {
+            CredentialKind::Token => {
                 let text = format!("token-of-{device}");
                 let token = access.create_token(device, &text).await?;
                 username = Some(text);
                 Selector::TokenId(token.id)
             }
         };
-        Ok(Credential { kind, selector, certificate, username })
+        Ok(TestCredential { kind, selector, certificate, username })
     }
 
     /// Returns a TLS configuration for `versions` that presents the certificate, if there is one.
     pub fn tls(
         &self,
-        access: &Access,
+        access: &ClusterAccess,
         versions: &[&'static SupportedProtocolVersion],
     ) -> Result<Arc<ClientConfig>> {
         mqtt::tls(&access.root, self.certificate.as_ref().map(|device| &device.leaf), versions)
@@ -81,12 +82,13 @@ impl Credential {
     pub fn connect(&self, version: Version, client_id: &str) -> Result<Connect> {
         let mut connect = Connect { keepalive_s: 60, ..Connect::new(version, client_id.parse()?) };
         connect.username = self.username.as_ref().map(|username| username.parse()).transpose()?;
-        connect.password = (self.kind == Kind::Password).then_some(Bytes::from_static(PASSWORD.as_bytes()));
+        connect.password =
+            (self.kind == CredentialKind::Password).then_some(Bytes::from_static(PASSWORD.as_bytes()));
         Ok(connect)
     }
 
     /// Returns the credential's own state, or the status code of the failed query.
-    pub async fn state(&self, access: &Access) -> Result<Result<v1::State, Code>> {
+    pub async fn state(&self, access: &ClusterAccess) -> Result<Result<v1::State, Code>> {
         let channel = access.channel(0)?;
         let shown = match &self.selector {
             Selector::Password(name) => {

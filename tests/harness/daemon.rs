@@ -12,49 +12,52 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Child;
 use tokio::sync::Mutex;
 
-use crate::hosts::{Host, Hosts};
+use crate::hosts::{Host, TestHosts};
 use crate::wait::until;
 
 /// Time limit for an uncatchable signal to take effect.
-const SIGNALLED_WITHIN: Duration = Duration::from_secs(10);
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of log lines printed on drop. They are visible only if the test fails.
 const LINES_SHOWN: usize = 60;
 
 /// A binary with its arguments. Dropping it kills the process and prints the tail of its log.
-pub struct Daemon {
+pub struct NodeProcess {
     host: Host,
-    program: Mutex<PathBuf>,
+    binary: Mutex<PathBuf>,
     arguments: Vec<OsString>,
     environment: Vec<(String, String)>,
     log: PathBuf,
     running: Mutex<Option<Child>>,
 }
 
-impl Daemon {
+impl NodeProcess {
     /// Creates a daemon without starting it. Every run appends to `log`.
-    pub(crate) fn new(host: Host, program: PathBuf, log: PathBuf) -> Daemon {
+    pub(crate) fn new(host: Host, binary: PathBuf, log: PathBuf) -> NodeProcess {
         let (arguments, environment) = (Vec::new(), Vec::new());
-        let program = Mutex::new(program);
-        Daemon { host, program, arguments, environment, log, running: Mutex::default() }
+        let binary = Mutex::new(binary);
+        NodeProcess { host, binary, arguments, environment, log, running: Mutex::default() }
     }
 
     /// Adds `--name value` to every start.
-    pub(crate) fn flag(&mut self, name: &str, value: impl Into<OsString>) {
+    pub(crate) fn add_flag(&mut self, name: &str, value: impl Into<OsString>) {
         self.arguments.extend([name.into(), value.into()]);
     }
 
     /// Adds an environment variable to every start.
-    pub(crate) fn variable(&mut self, name: &str, value: &str) {
+    pub(crate) fn add_variable(&mut self, name: &str, value: &str) {
         self.environment.push((name.to_owned(), value.to_owned()));
     }
 
     /// Starts the process. The environment variables in `more` apply to this run only.
-    pub(crate) async fn start(&self, hosts: &Hosts, more: &[(&str, &str)]) -> Result<()> {
+    pub(crate) async fn start(&self, hosts: &TestHosts, extra_environment: &[(&str, &str)]) -> Result<()> {
         let mut running = self.running.lock().await;
         ensure!(running.is_none(), "{} is already running", self.host);
         let log = File::options().create(true).append(true).open(&self.log)?;
-        let mut command = hosts.command(self.host, &*self.program.lock().await);
-        command.args(&self.arguments).envs(self.environment.iter().cloned()).envs(more.iter().copied());
+        let mut command = hosts.command(self.host, &*self.binary.lock().await);
+        command
+            .args(&self.arguments)
+            .envs(self.environment.iter().cloned())
+            .envs(extra_environment.iter().copied());
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true);
         let child = command.spawn().with_context(|| format!("starting {}", self.host))?;
         hosts.started(self.host, child.id().context("the process exited immediately")?);
@@ -63,8 +66,8 @@ impl Daemon {
     }
 
     /// Replaces the binary for subsequent starts.
-    pub async fn replace_program(&self, program: PathBuf) {
-        *self.program.lock().await = program;
+    pub async fn replace_binary(&self, binary: PathBuf) {
+        *self.binary.lock().await = binary;
     }
 
     /// Whether the process was started and has not exited.
@@ -77,28 +80,28 @@ impl Daemon {
 
     /// The resident memory in KiB.
     pub async fn resident_kib(&self) -> Result<u64> {
-        figure(&self.proc().await?, "VmRSS").with_context(|| self.host.to_string())
+        status_field(&self.proc_directory().await?, "VmRSS").with_context(|| self.host.to_string())
     }
 
     /// The peak resident memory in KiB.
     pub async fn resident_peak_kib(&self) -> Result<u64> {
-        figure(&self.proc().await?, "VmHWM").with_context(|| self.host.to_string())
+        status_field(&self.proc_directory().await?, "VmHWM").with_context(|| self.host.to_string())
     }
 
     /// The number of voluntary context switches, summed over all threads.
-    pub async fn sleeps(&self) -> Result<u64> {
-        let mut sleeps = 0;
-        for thread in std::fs::read_dir(self.proc().await?.join("task"))? {
-            sleeps +=
-                figure(&thread?.path(), "voluntary_ctxt_switches").with_context(|| self.host.to_string())?;
+    pub async fn context_switches(&self) -> Result<u64> {
+        let mut context_switches = 0;
+        for thread in std::fs::read_dir(self.proc_directory().await?.join("task"))? {
+            context_switches += status_field(&thread?.path(), "voluntary_ctxt_switches")
+                .with_context(|| self.host.to_string())?;
         }
-        Ok(sleeps)
+        Ok(context_switches)
     }
 
     /// The CPU time used so far, summed over all threads.
-    pub async fn processor_time(&self) -> Result<Duration> {
+    pub async fn cpu_time(&self) -> Result<Duration> {
         let mut nanoseconds = 0;
-        for thread in std::fs::read_dir(self.proc().await?.join("task"))? {
+        for thread in std::fs::read_dir(self.proc_directory().await?.join("task"))? {
             let figures = std::fs::read_to_string(thread?.path().join("schedstat"))?;
             let on_processor = figures.split_whitespace().next().context("schedstat is empty")?;
             nanoseconds += on_processor.parse::<u64>()?;
@@ -106,7 +109,7 @@ impl Daemon {
         Ok(Duration::from_nanos(nanoseconds))
     }
 
-    async fn proc(&self) -> Result<PathBuf> {
+    async fn proc_directory(&self) -> Result<PathBuf> {
         let pid = self.running.lock().await.as_ref().and_then(Child::id);
         Ok(PathBuf::from(format!("/proc/{}", pid.with_context(|| self.not_running())?)))
     }
@@ -120,14 +123,14 @@ impl Daemon {
     /// Sends SIGTERM and returns the exit status.
     pub async fn terminate(&self, limit: Duration) -> Result<ExitStatus> {
         self.signal(Signal::TERM).await?;
-        self.ended(limit).await
+        self.wait_for_exit(limit).await
     }
 
     /// Sends SIGSTOP and waits until all threads have stopped.
     pub async fn pause(&self) -> Result<()> {
         let pid = self.signal(Signal::STOP).await?;
         let what = format!("{} stops", self.host);
-        until(&what, SIGNALLED_WITHIN, || async { Ok(threads_are_stopped(pid)?.then_some(())) }).await
+        until(&what, SIGNAL_TIMEOUT, || async { Ok(threads_are_stopped(pid)?.then_some(())) }).await
     }
 
     /// Sends SIGCONT.
@@ -146,7 +149,7 @@ impl Daemon {
     }
 
     /// Waits for the process to exit, and returns the exit status.
-    pub async fn ended(&self, limit: Duration) -> Result<ExitStatus> {
+    pub async fn wait_for_exit(&self, limit: Duration) -> Result<ExitStatus> {
         let what = format!("{} exits", self.host);
         let status = until(&what, limit, || async {
             match &mut *self.running.lock().await {
@@ -179,7 +182,7 @@ impl Daemon {
     }
 }
 
-impl Drop for Daemon {
+impl Drop for NodeProcess {
     fn drop(&mut self) {
         let log = self.log();
         let lines: Vec<&str> = log.lines().collect();
@@ -190,7 +193,7 @@ impl Drop for Daemon {
         if let Some(child) = self.running.get_mut()
             && child.start_kill().is_ok()
         {
-            let end = std::time::Instant::now() + SIGNALLED_WITHIN;
+            let end = std::time::Instant::now() + SIGNAL_TIMEOUT;
             while matches!(child.try_wait(), Ok(None)) && std::time::Instant::now() < end {
                 std::thread::sleep(Duration::from_millis(1));
             }
@@ -213,7 +216,7 @@ fn threads_are_stopped(pid: Pid) -> Result<bool> {
 }
 
 /// Describes an exit status.
-pub fn how(status: ExitStatus) -> String {
+pub fn describe_exit(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit code {code}"),
         (None, Some(signal)) => format!("signal {signal}"),
@@ -222,9 +225,9 @@ pub fn how(status: ExitStatus) -> String {
 }
 
 /// Reads a number from the `status` file in the `/proc` directory of a process or thread.
-fn figure(folder: &Path, name: &str) -> Result<u64> {
-    let status = std::fs::read_to_string(folder.join("status"))?;
+fn status_field(directory: &Path, name: &str) -> Result<u64> {
+    let status = std::fs::read_to_string(directory.join("status"))?;
     let value = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     let number = value.and_then(|value| value.split_whitespace().next()?.parse().ok());
-    number.with_context(|| format!("no {name} in {}", folder.display()))
+    number.with_context(|| format!("no {name} in {}", directory.display()))
 }

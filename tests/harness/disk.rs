@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use tokio::time::sleep;
 
-const FILL_EVERY: Duration = Duration::from_millis(100);
+const FILL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A small file system, unmounted on drop.
 pub struct SmallDisk {
@@ -53,7 +53,7 @@ impl SmallDisk {
             if let Err(error) = self.fill() {
                 return error;
             }
-            sleep(FILL_EVERY).await;
+            sleep(FILL_INTERVAL).await;
         }
     }
 

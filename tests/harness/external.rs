@@ -7,7 +7,7 @@ use rcgen::{
 use revoq_proto::pem;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::mqtt::Leaf;
+use crate::mqtt::LeafCertificate;
 
 /// A certificate authority with its key.
 pub struct ExternalAuthority {
@@ -43,19 +43,23 @@ impl ExternalAuthority {
     }
 
     /// Issues a device certificate and key with the given serial number.
-    pub fn leaf(&self, name: &str, serial: u64) -> Result<Leaf> {
+    pub fn leaf(&self, name: &str, serial: u64) -> Result<LeafCertificate> {
         self.leaf_with(name, |params| params.serial_number = Some(SerialNumber::from(serial)))
     }
 
     /// Issues a device certificate and key, with parameters adjusted by `change`.
-    pub fn leaf_with(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> Result<Leaf> {
+    pub fn leaf_with(
+        &self,
+        name: &str,
+        change: impl FnOnce(&mut CertificateParams),
+    ) -> Result<LeafCertificate> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         change(&mut params);
         let certificate = params.signed_by(&key, &self.issuer)?;
         let key = PrivateKeyDer::try_from(key.serialize_der()).map_err(anyhow::Error::msg)?;
-        Ok(Leaf { chain: vec![certificate.der().clone()], key })
+        Ok(LeafCertificate { chain: vec![certificate.der().clone()], key })
     }
 
     /// The authority's own certificate in PEM format.

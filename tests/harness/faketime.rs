@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 
-use crate::fleet::Fleet;
+use crate::fleet::ProcessFleet;
 
 /// The wall clock of one replica, which a test can set at run time. Monotonic clocks are unaffected.
 pub struct FakeClock {
@@ -13,15 +13,15 @@ pub struct FakeClock {
 
 impl FakeClock {
     /// Creates a correct clock for replica `n`. It takes effect with [`Self::restart`].
-    pub fn new(fleet: &Fleet, n: usize) -> Result<FakeClock> {
-        let clock = FakeClock { file: fleet.folder().join(format!("faketime-{n}")) };
+    pub fn new(fleet: &ProcessFleet, n: usize) -> Result<FakeClock> {
+        let clock = FakeClock { file: fleet.directory().join(format!("faketime-{n}")) };
         clock.set(0)?;
         Ok(clock)
     }
 
     /// Kills replica `n`, and starts it with this clock.
-    pub async fn restart(&self, fleet: &Fleet, n: usize) -> Result<()> {
-        let library = library()?;
+    pub async fn restart(&self, fleet: &ProcessFleet, n: usize) -> Result<()> {
+        let library = libfaketime_path()?;
         let variables = [
             ("LD_PRELOAD", library.to_str().context("the path is not UTF-8")?),
             ("FAKETIME_TIMESTAMP_FILE", self.file.to_str().context("the path is not UTF-8")?),
@@ -42,7 +42,7 @@ impl FakeClock {
     }
 }
 
-fn library() -> Result<PathBuf> {
+fn libfaketime_path() -> Result<PathBuf> {
     let directories = std::fs::read_dir("/usr/lib")?.flatten();
     let mut candidates = directories.map(|directory| directory.path().join("faketime/libfaketimeMT.so.1"));
     candidates.find(|path| path.is_file()).context("install the package libfaketime")

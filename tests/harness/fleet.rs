@@ -11,19 +11,19 @@ use revoq_broker::ListenerKind;
 use revoq_proto::v1;
 use tempfile::TempDir;
 
-use crate::access::{AUTHORITY, Access, BrokerAddresses};
-use crate::daemon::Daemon;
+use crate::access::{AUTHORITY, BrokerAddresses, ClusterAccess};
+use crate::daemon::NodeProcess;
 use crate::disk::SmallDisk;
-use crate::hosts::{Host, Hosts, Listener};
+use crate::hosts::{Host, ListenerAddresses, TestHosts};
 use crate::http;
 use crate::process::binary;
 use crate::wait::until;
 
 /// Time limit for a process to start serving, even under heavy load.
-const STARTS_WITHIN: Duration = Duration::from_secs(60);
-const GRPC: u16 = 9440;
-const MQTT: u16 = 8883;
-const HTTP: u16 = 7480;
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const GRPC_PORT: u16 = 9440;
+const MQTT_PORT: u16 = 8883;
+const HTTP_PORT: u16 = 7480;
 const TOKEN_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
 /// The size of a small disk: enough for the log files that RocksDB preallocates in both stores.
 const DISK_BYTES: u64 = 384 * 1024 * 1024;
@@ -34,7 +34,7 @@ const BROKER_SECRET: &str = "of broker nodes in tests, which need not be random"
 
 /// The configuration of a fleet.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct FleetConfig {
     /// The number of replicas, at least 1.
     pub replicas: usize,
     /// The number of brokers, which may be 0.
@@ -43,7 +43,7 @@ pub struct Plan {
     pub settings: Vec<(&'static str, &'static str)>,
     /// Whether replicas get a static peer list and bootstrap the cluster themselves. Brokers then join with a
     /// secret.
-    pub is_told: bool,
+    pub has_static_peers: bool,
     /// The index of a statically configured replica to kill and restart, and how long after startup to do so.
     pub interrupted: Option<(usize, Duration)>,
     /// Environment variables for every replica.
@@ -51,163 +51,180 @@ pub struct Plan {
     /// Environment variables for every broker.
     pub broker_environment: Vec<(&'static str, &'static str)>,
     /// Broker listeners in addition to MQTT over TLS.
-    pub also: Vec<ListenerKind>,
+    pub other_listeners: Vec<ListenerKind>,
     /// Hosts that run a different binary from the one built with the tests.
-    pub programs: Vec<(Host, PathBuf)>,
+    pub binaries: Vec<(Host, PathBuf)>,
     /// The index of a replica that gets its own small disk, if the test has permission to mount one.
     pub small_disk: Option<usize>,
 }
 
-impl Default for Plan {
+impl Default for FleetConfig {
     /// Three replicas and two brokers, with a lease and a grace period of one second each.
-    fn default() -> Plan {
-        Plan {
+    fn default() -> FleetConfig {
+        FleetConfig {
             replicas: 3,
             brokers: 2,
             settings: vec![("lease", "1s"), ("stale_grace", "1s")],
-            is_told: false,
+            has_static_peers: false,
             interrupted: None,
             replica_environment: Vec::new(),
             broker_environment: Vec::new(),
-            also: Vec::new(),
-            programs: Vec::new(),
+            other_listeners: Vec::new(),
+            binaries: Vec::new(),
             small_disk: None,
         }
     }
 }
 
-impl Plan {
-    fn program(&self, host: Host, built: &str) -> Result<PathBuf> {
-        let other = self.programs.iter().find(|(of, _)| *of == host);
+impl FleetConfig {
+    fn binary_for(&self, host: Host, built: &str) -> Result<PathBuf> {
+        let other = self.binaries.iter().find(|(of, _)| *of == host);
         other.map_or_else(|| binary(built), |(_, program)| Ok(program.clone()))
     }
 
     /// One replica and one broker, with the additional listeners `also`.
-    pub fn single(client_certificate: &'static str, also: impl Into<Vec<ListenerKind>>) -> Plan {
+    pub fn single(
+        client_certificate: &'static str,
+        other_listeners: impl Into<Vec<ListenerKind>>,
+    ) -> FleetConfig {
         let settings = vec![("client_certificate", client_certificate)];
-        Plan { replicas: 1, brokers: 1, settings, also: also.into(), ..Plan::default() }
+        FleetConfig {
+            replicas: 1,
+            brokers: 1,
+            settings,
+            other_listeners: other_listeners.into(),
+            ..FleetConfig::default()
+        }
     }
 }
 
-struct Replica {
-    daemon: Daemon,
-    grpc: Listener,
-    http: Listener,
+struct ReplicaProcess {
+    daemon: NodeProcess,
+    grpc: ListenerAddresses,
+    http: ListenerAddresses,
     data: PathBuf,
 }
 
-struct Broker {
-    daemon: Daemon,
-    tls: Listener,
-    also: Vec<(ListenerKind, Listener)>,
-    http: Listener,
+struct BrokerProcess {
+    daemon: NodeProcess,
+    tls: ListenerAddresses,
+    other_listeners: Vec<(ListenerKind, ListenerAddresses)>,
+    http: ListenerAddresses,
 }
 
 /// A running cluster with one authority, `factory`, in the tenant `default`. Dereferences to
 /// [`ClusterAccess`].
 ///
 /// All operations take a shared reference, so that faults can be injected while a workload runs.
-pub struct Fleet {
-    access: Access,
+pub struct ProcessFleet {
+    access: ClusterAccess,
     broker_token: String,
     // Fields are dropped in order, so processes exit before their hosts and directories are removed.
-    replicas: Vec<Replica>,
-    brokers: Vec<Broker>,
-    hosts: Hosts,
+    replicas: Vec<ReplicaProcess>,
+    brokers: Vec<BrokerProcess>,
+    hosts: TestHosts,
     small_disk: Option<(usize, SmallDisk)>,
-    is_told: bool,
-    _folder: TempDir,
+    has_static_peers: bool,
+    _directory: TempDir,
 }
 
-impl Deref for Fleet {
-    type Target = Access;
+impl Deref for ProcessFleet {
+    type Target = ClusterAccess;
 
-    fn deref(&self) -> &Access {
+    fn deref(&self) -> &ClusterAccess {
         &self.access
     }
 }
 
-impl Fleet {
+impl ProcessFleet {
     /// Starts the cluster, and waits until every replica is a voter and every broker is ready.
-    pub async fn start(plan: Plan) -> Result<Fleet> {
-        ensure!(plan.replicas > 0, "a cluster needs at least one replica");
-        let folder = TempDir::with_prefix("revoq-")?;
+    pub async fn start(config: FleetConfig) -> Result<ProcessFleet> {
+        ensure!(config.replicas > 0, "a cluster needs at least one replica");
+        let directory = TempDir::with_prefix("revoq-")?;
         let members: Vec<Host> =
-            (0..plan.replicas).map(Host::Replica).chain((0..plan.brokers).map(Host::Broker)).collect();
-        let hosts = Hosts::start(&members).await?;
+            (0..config.replicas).map(Host::Replica).chain((0..config.brokers).map(Host::Broker)).collect();
+        let hosts = TestHosts::start(&members).await?;
         let mut replicas = Vec::new();
-        for n in 0..plan.replicas {
-            replicas.push(Replica::new(n, &hosts, folder.path(), &plan).await?);
+        for n in 0..config.replicas {
+            replicas.push(ReplicaProcess::new(n, &hosts, directory.path(), &config).await?);
         }
         let mut brokers = Vec::new();
-        for n in 0..plan.brokers {
-            brokers.push(Broker::new(n, &hosts, folder.path(), &plan, &replicas).await?);
+        for n in 0..config.brokers {
+            brokers.push(BrokerProcess::new(n, &hosts, directory.path(), &config, &replicas).await?);
         }
-        let small_disk = match plan.small_disk {
+        let small_disk = match config.small_disk {
             Some(n) => {
                 std::fs::create_dir(&replicas[n].data)?;
                 SmallDisk::mount(&replicas[n].data, DISK_BYTES)?.map(|disk| (n, disk))
             }
             None => None,
         };
-        if plan.is_told {
-            tell(&mut replicas);
+        if config.has_static_peers {
+            configure_static_peers(&mut replicas);
         }
-        let begin = if plan.is_told { plan.replicas } else { 1 };
+        let begin = if config.has_static_peers { config.replicas } else { 1 };
         for replica in &replicas[..begin] {
             replica.daemon.start(&hosts, &[]).await?;
         }
-        if let Some((n, after)) = plan.interrupted {
+        if let Some((n, after)) = config.interrupted {
             tokio::time::sleep(after).await;
             replicas[n].daemon.kill().await?;
             replicas[n].daemon.start(&hosts, &[]).await?;
         }
-        let access = found(&replicas, &brokers, folder.path()).await?;
+        let access = wait_for_bootstrap(&replicas, &brokers, directory.path()).await?;
         let broker_token = String::new();
-        let is_told = plan.is_told;
-        let mut fleet =
-            Fleet { access, broker_token, replicas, brokers, hosts, small_disk, is_told, _folder: folder };
-        fleet.fill(&plan).await?;
+        let has_static_peers = config.has_static_peers;
+        let mut fleet = ProcessFleet {
+            access,
+            broker_token,
+            replicas,
+            brokers,
+            hosts,
+            small_disk,
+            has_static_peers,
+            _directory: directory,
+        };
+        fleet.populate(&config).await?;
         Ok(fleet)
     }
 
-    async fn fill(&mut self, plan: &Plan) -> Result<()> {
+    async fn populate(&mut self, config: &FleetConfig) -> Result<()> {
         let serves = || async { Ok(self.status(0).await.ok().filter(|status| status.leader != 0)) };
-        until("the first replica is the leader", STARTS_WITHIN, serves).await?;
+        until("the first replica is the leader", START_TIMEOUT, serves).await?;
         self.create_authority(AUTHORITY).await?;
-        if plan.programs.is_empty() {
+        if config.binaries.is_empty() {
             // An older binary may not know the setting.
             self.set_sessions().await?;
         }
-        for (key, value) in &plan.settings {
+        for (key, value) in &config.settings {
             self.set(key, value).await?;
         }
-        for n in 1..plan.replicas {
-            if !plan.is_told {
+        for n in 1..config.replicas {
+            if !config.has_static_peers {
                 self.start_replica(n).await?;
             }
         }
         // While a replica joins, renewals may wait for longer than a short lease.
         self.wait_ready().await?;
         self.broker_token = self.token(0, v1::NodeKind::Broker, 0).await?;
-        for n in 0..plan.brokers {
+        for n in 0..config.brokers {
             self.start_broker(n).await?;
         }
         self.wait_ready().await
     }
 
     /// The hosts and the faults between them.
-    pub fn hosts(&self) -> &Hosts {
+    pub fn hosts(&self) -> &TestHosts {
         &self.hosts
     }
 
     /// The process of replica `n`, from 0.
-    pub fn replica_process(&self, n: usize) -> &Daemon {
+    pub fn replica_process(&self, n: usize) -> &NodeProcess {
         &self.replicas[n].daemon
     }
 
     /// The process of broker `n`, from 0.
-    pub fn broker_process(&self, n: usize) -> &Daemon {
+    pub fn broker_process(&self, n: usize) -> &NodeProcess {
         &self.brokers[n].daemon
     }
 
@@ -242,7 +259,7 @@ impl Fleet {
     /// empty.
     pub async fn start_replica(&self, n: usize) -> Result<()> {
         let replica = &self.replicas[n];
-        if self.is_told || replica.data.join("node.toml").exists() {
+        if self.has_static_peers || replica.data.join("node.toml").exists() {
             return replica.daemon.start(&self.hosts, &[]).await;
         }
         let leader = self.leader().await?;
@@ -264,7 +281,8 @@ impl Fleet {
         let leader = self.leader().await?;
         let name = Host::Replica(n).to_string();
         let status = self.status(leader).await?;
-        let row = status.nodes.iter().find(|node| node.name == name).context("the replica is not a member")?;
+        let row =
+            status.nodes.iter().find(|node| node.name == name).context("the replica is not a member")?;
         let request = v1::RemoveNodeRequest { node: row.node };
         v1::cluster_client::ClusterClient::new(self.channel(leader)?).remove_node(request).await?;
         // The directory itself may be a mount point.
@@ -277,25 +295,28 @@ impl Fleet {
 
     /// Restarts replica `n` with the current binary, and waits until the cluster is ready.
     pub async fn upgrade_replica(&self, n: usize) -> Result<()> {
-        self.replica_process(n).terminate(STARTS_WITHIN).await?;
-        self.replica_process(n).replace_program(binary("revoq-control")?).await;
+        self.replica_process(n).terminate(START_TIMEOUT).await?;
+        self.replica_process(n).replace_binary(binary("revoq-control")?).await;
         self.start_replica(n).await?;
         self.wait_ready().await
     }
 
     /// Restarts broker `n` with the current binary, and waits until it is ready.
     pub async fn upgrade_broker(&self, n: usize) -> Result<()> {
-        self.broker_process(n).terminate(STARTS_WITHIN).await?;
-        self.broker_process(n).replace_program(binary("revoq-broker")?).await;
+        self.broker_process(n).terminate(START_TIMEOUT).await?;
+        self.broker_process(n).replace_binary(binary("revoq-broker")?).await;
         self.start_broker(n).await?;
-        self.broker_ready(n, STARTS_WITHIN).await
+        self.broker_ready(n, START_TIMEOUT).await
     }
 
     /// Starts broker `n`, which is not running. It joins as a new node.
     pub async fn start_broker(&self, n: usize) -> Result<()> {
         let (by_token, by_secret) = ("REVOQ_BROKER_JOIN_TOKEN", "REVOQ_BROKER_JOIN_SECRET");
-        let token =
-            if self.is_told { [(by_secret, BROKER_SECRET)] } else { [(by_token, &*self.broker_token)] };
+        let token = if self.has_static_peers {
+            [(by_secret, BROKER_SECRET)]
+        } else {
+            [(by_token, &*self.broker_token)]
+        };
         self.brokers[n].daemon.start(&self.hosts, &token).await
     }
 
@@ -312,7 +333,7 @@ impl Fleet {
 
     /// Waits until a majority of all replicas agrees on a leader, and returns its index.
     pub async fn leader(&self) -> Result<usize> {
-        until("a majority agrees on a leader", STARTS_WITHIN, || async { self.known_leader().await }).await
+        until("a majority agrees on a leader", START_TIMEOUT, || async { self.known_leader().await }).await
     }
 
     /// The index of a replica that reports being the leader of the message log.
@@ -345,7 +366,7 @@ impl Fleet {
     /// Waits until every running replica is a voter or the leader, and every running node is ready.
     pub async fn wait_ready(&self) -> Result<()> {
         let running = self.running_replicas().await?;
-        until("every replica is a voter", STARTS_WITHIN, || async {
+        until("every replica is a voter", START_TIMEOUT, || async {
             let Some(leader) = self.known_leader().await? else { return Ok(None) };
             let Ok(status) = self.status(leader).await else { return Ok(None) };
             let votes = |n: &usize| {
@@ -358,11 +379,11 @@ impl Fleet {
         .await?;
         for n in running {
             let ready = || async { Ok(self.replica_ready(n).await.then_some(())) };
-            until(&format!("{} is ready", Host::Replica(n)), STARTS_WITHIN, ready).await?;
+            until(&format!("{} is ready", Host::Replica(n)), START_TIMEOUT, ready).await?;
         }
         for n in 0..self.brokers.len() {
             if self.brokers[n].daemon.is_running().await? {
-                self.broker_ready(n, STARTS_WITHIN).await?;
+                self.broker_ready(n, START_TIMEOUT).await?;
             }
         }
         Ok(())
@@ -370,7 +391,7 @@ impl Fleet {
 
     /// Whether replica `n` reports ready.
     pub async fn replica_ready(&self, n: usize) -> bool {
-        answers(self.replicas[n].http, "/readyz").await
+        returns_ok(self.replicas[n].http, "/readyz").await
     }
 
     /// The status code and body of a monitoring page of replica `n`.
@@ -380,14 +401,14 @@ impl Fleet {
 
     /// Waits until broker `n` is ready.
     pub async fn broker_ready(&self, n: usize, limit: Duration) -> Result<()> {
-        let ready = || async { Ok(answers(self.brokers[n].http, "/readyz").await.then_some(())) };
+        let ready = || async { Ok(returns_ok(self.brokers[n].http, "/readyz").await.then_some(())) };
         until(&format!("{} is ready", Host::Broker(n)), limit, ready).await
     }
 
     /// Waits until all running replicas are at the same revision, and returns it with the digest.
     ///
     /// Fails if the digests differ. No changes may be in progress.
-    pub async fn agreed(&self, limit: Duration) -> Result<(u64, Vec<u8>)> {
+    pub async fn wait_for_agreement(&self, limit: Duration) -> Result<(u64, Vec<u8>)> {
         let running = self.running_replicas().await?;
         let last = until("all replicas are at the same revision", limit, || async {
             let answers = join_all(running.iter().map(|n| self.status(*n))).await;
@@ -403,70 +424,82 @@ impl Fleet {
 }
 
 /// Configures every replica with the full peer list and the secrets.
-fn tell(replicas: &mut [Replica]) {
-    let address = |(n, replica): (usize, &Replica)| format!("{}={}", Host::Replica(n), replica.grpc.reached);
+fn configure_static_peers(replicas: &mut [ReplicaProcess]) {
+    let address =
+        |(n, replica): (usize, &ReplicaProcess)| format!("{}={}", Host::Replica(n), replica.grpc.reached);
     let all = replicas.iter().enumerate().map(address).collect::<Vec<_>>().join(",");
     for replica in replicas {
-        replica.daemon.variable("REVOQ_CONTROL_REPLICAS", &all);
-        replica.daemon.variable("REVOQ_CONTROL_SECRET", SECRET);
-        replica.daemon.variable("REVOQ_CONTROL_BROKER_SECRET", BROKER_SECRET);
+        replica.daemon.add_variable("REVOQ_CONTROL_REPLICAS", &all);
+        replica.daemon.add_variable("REVOQ_CONTROL_SECRET", SECRET);
+        replica.daemon.add_variable("REVOQ_CONTROL_BROKER_SECRET", BROKER_SECRET);
     }
 }
 
-async fn answers(listener: Listener, path: &str) -> bool {
+async fn returns_ok(listener: ListenerAddresses, path: &str) -> bool {
     matches!(http::get(listener.reached, path).await, Ok((200, _)))
 }
 
-impl Replica {
-    async fn new(n: usize, hosts: &Hosts, folder: &Path, plan: &Plan) -> Result<Replica> {
+impl ReplicaProcess {
+    async fn new(
+        n: usize,
+        hosts: &TestHosts,
+        directory: &Path,
+        config: &FleetConfig,
+    ) -> Result<ReplicaProcess> {
         let host = Host::Replica(n);
-        let (grpc, http) = (hosts.listener(host, GRPC).await?, hosts.listener(host, HTTP).await?);
-        let data = folder.join(host.to_string());
-        let mut daemon =
-            Daemon::new(host, plan.program(host, "revoq-control")?, folder.join(format!("{host}.log")));
-        daemon.flag("--name", host.to_string());
-        daemon.flag("--data", &data);
-        daemon.flag("--listen", grpc.listen.to_string());
-        daemon.flag("--advertise", grpc.reached.to_string());
-        daemon.flag("--http-listen", http.listen.to_string());
-        plan.replica_environment.iter().for_each(|(name, value)| daemon.variable(name, value));
-        Ok(Replica { daemon, grpc, http, data })
+        let (grpc, http) = (hosts.listener(host, GRPC_PORT).await?, hosts.listener(host, HTTP_PORT).await?);
+        let data = directory.join(host.to_string());
+        let mut daemon = NodeProcess::new(
+            host,
+            config.binary_for(host, "revoq-control")?,
+            directory.join(format!("{host}.log")),
+        );
+        daemon.add_flag("--name", host.to_string());
+        daemon.add_flag("--data", &data);
+        daemon.add_flag("--listen", grpc.listen.to_string());
+        daemon.add_flag("--advertise", grpc.reached.to_string());
+        daemon.add_flag("--http-listen", http.listen.to_string());
+        config.replica_environment.iter().for_each(|(name, value)| daemon.add_variable(name, value));
+        Ok(ReplicaProcess { daemon, grpc, http, data })
     }
 }
 
-impl Broker {
+impl BrokerProcess {
     async fn new(
         n: usize,
-        hosts: &Hosts,
-        folder: &Path,
-        plan: &Plan,
-        replicas: &[Replica],
-    ) -> Result<Broker> {
+        hosts: &TestHosts,
+        directory: &Path,
+        config: &FleetConfig,
+        replicas: &[ReplicaProcess],
+    ) -> Result<BrokerProcess> {
         let host = Host::Broker(n);
-        let (tls, http) = (hosts.listener(host, MQTT).await?, hosts.listener(host, HTTP).await?);
+        let (tls, http) = (hosts.listener(host, MQTT_PORT).await?, hosts.listener(host, HTTP_PORT).await?);
         let control: Vec<_> = replicas.iter().map(|replica| replica.grpc.reached.to_string()).collect();
-        let mut daemon =
-            Daemon::new(host, plan.program(host, "revoq-broker")?, folder.join(format!("{host}.log")));
-        daemon.flag("--name", host.to_string());
-        daemon.flag("--control-plane", control.join(","));
-        daemon.flag("--tls-listen", tls.listen.to_string());
-        daemon.flag("--http-listen", http.listen.to_string());
-        daemon.flag("--tls-names", "localhost");
+        let mut daemon = NodeProcess::new(
+            host,
+            config.binary_for(host, "revoq-broker")?,
+            directory.join(format!("{host}.log")),
+        );
+        daemon.add_flag("--name", host.to_string());
+        daemon.add_flag("--control-plane", control.join(","));
+        daemon.add_flag("--tls-listen", tls.listen.to_string());
+        daemon.add_flag("--http-listen", http.listen.to_string());
+        daemon.add_flag("--tls-names", "localhost");
         // Cover both multi-threaded and single-threaded scheduling, regardless of the CPU count.
-        daemon.flag("--worker-threads", if n.is_multiple_of(2) { "2" } else { "1" });
-        let mut also = Vec::new();
-        for kind in plan.also.iter().copied() {
+        daemon.add_flag("--worker-threads", if n.is_multiple_of(2) { "2" } else { "1" });
+        let mut other_listeners = Vec::new();
+        for kind in config.other_listeners.iter().copied() {
             let (flag, port) = flag(kind);
             let mut listener = hosts.listener(host, port).await?;
             if kind == ListenerKind::Quic {
                 // Relays support only TCP.
                 listener.reached = listener.listen;
             }
-            daemon.flag(flag, listener.listen.to_string());
-            also.push((kind, listener));
+            daemon.add_flag(flag, listener.listen.to_string());
+            other_listeners.push((kind, listener));
         }
-        plan.broker_environment.iter().for_each(|(name, value)| daemon.variable(name, value));
-        Ok(Broker { daemon, tls, also, http })
+        config.broker_environment.iter().for_each(|(name, value)| daemon.add_variable(name, value));
+        Ok(BrokerProcess { daemon, tls, other_listeners, http })
     }
 }
 
@@ -474,7 +507,7 @@ impl Broker {
 fn flag(kind: ListenerKind) -> (&'static str, u16) {
     match kind {
         ListenerKind::Tcp => ("--tcp-listen", 1883),
-        ListenerKind::Tls => ("--tls-listen", MQTT),
+        ListenerKind::Tls => ("--tls-listen", MQTT_PORT),
         ListenerKind::WebSocket => ("--ws-listen", 8083),
         ListenerKind::SecureWebSocket => ("--wss-listen", 8084),
         ListenerKind::Quic => ("--quic-listen", 14567),
@@ -482,22 +515,30 @@ fn flag(kind: ListenerKind) -> (&'static str, u16) {
 }
 
 /// Waits for the first administrator's bundle, and writes one that names every replica.
-async fn found(replicas: &[Replica], brokers: &[Broker], folder: &Path) -> Result<Access> {
+async fn wait_for_bootstrap(
+    replicas: &[ReplicaProcess],
+    brokers: &[BrokerProcess],
+    directory: &Path,
+) -> Result<ClusterAccess> {
     let first = replicas[0].data.join("administrator.toml");
-    until("the first replica bootstraps the cluster", STARTS_WITHIN, || async {
+    until("the first replica bootstraps the cluster", START_TIMEOUT, || async {
         // Once this file exists, the directory is complete, including the bundle.
         Ok(replicas[0].data.join("node.toml").is_file().then_some(()))
     })
     .await?;
     let mut bundle = revoq_proto::context::Bundle::parse(&std::fs::read_to_string(first)?)?;
     bundle.endpoints = replicas.iter().map(|replica| replica.grpc.reached.to_string()).collect();
-    let path = folder.join("administrator.toml");
+    let path = directory.join("administrator.toml");
     std::fs::write(&path, bundle.to_toml())?;
-    let addresses = |broker: &Broker| BrokerAddresses {
+    let addresses = |broker: &BrokerProcess| BrokerAddresses {
         tls: broker.tls.reached,
-        also: broker.also.iter().map(|(kind, listener)| (*kind, listener.reached)).collect(),
+        other_listeners: broker
+            .other_listeners
+            .iter()
+            .map(|(kind, listener)| (*kind, listener.reached))
+            .collect(),
         http: broker.http.reached,
     };
     let grpc = replicas.iter().map(|replica| replica.grpc.reached).collect();
-    Access::new(path, grpc, brokers.iter().map(addresses).collect(), folder)
+    ClusterAccess::new(path, grpc, brokers.iter().map(addresses).collect(), directory)
 }

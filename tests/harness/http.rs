@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The status code and the body of a page.
 pub async fn get(address: SocketAddr, path: &str) -> Result<(u16, String)> {
@@ -16,13 +16,13 @@ pub async fn get(address: SocketAddr, path: &str) -> Result<(u16, String)> {
         let mut stream = TcpStream::connect(address).await?;
         let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        Ok::<_, std::io::Error>(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        Ok::<_, std::io::Error>(response)
     };
     let what = || format!("http://{address}{path}");
-    let answer = timeout(ANSWERS_WITHIN, exchange).await.with_context(what)?.with_context(what)?;
-    let (head, body) = answer.split_once("\r\n\r\n").context("the response has no end of headers")?;
+    let response = timeout(RESPONSE_TIMEOUT, exchange).await.with_context(what)?.with_context(what)?;
+    let (head, body) = response.split_once("\r\n\r\n").context("the response has no end of headers")?;
     let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
     Ok((code.with_context(|| format!("no status code in {head:?}"))?, body.to_owned()))
 }

@@ -8,7 +8,7 @@ use revoq_broker::{Listener, ListenerKind};
 use revoq_local::{Cluster, ConfigFiles, Options, Ports};
 use tempfile::TempDir;
 
-use crate::access::{AUTHORITY, Access, BrokerAddresses};
+use crate::access::{AUTHORITY, BrokerAddresses, ClusterAccess};
 
 /// Broker listeners in addition to MQTT over TLS.
 const LISTENERS: [ListenerKind; 4] =
@@ -18,26 +18,26 @@ const LISTENERS: [ListenerKind; 4] =
 const TOPIC_TOKEN: &str = "kp1/+/+/{token}/#";
 
 /// A cluster with one authority, `factory`, in the tenant `default`. Dereferences to [`ClusterAccess`].
-pub struct Lab {
+pub struct InProcessLab {
     /// The replicas and brokers.
     pub cluster: Cluster,
-    access: Access,
-    folder: TempDir,
+    access: ClusterAccess,
+    directory: TempDir,
 }
 
-impl Deref for Lab {
-    type Target = Access;
+impl Deref for InProcessLab {
+    type Target = ClusterAccess;
 
-    fn deref(&self) -> &Access {
+    fn deref(&self) -> &ClusterAccess {
         &self.access
     }
 }
 
-impl Lab {
+impl InProcessLab {
     /// Starts a new cluster and waits until it is ready.
-    pub async fn start(replicas: usize, brokers: usize) -> Result<Lab> {
-        let folder = TempDir::new()?;
-        let lab = Lab::open(folder, replicas, brokers).await?;
+    pub async fn start(replicas: usize, brokers: usize) -> Result<InProcessLab> {
+        let directory = TempDir::new()?;
+        let lab = InProcessLab::open(directory, replicas, brokers).await?;
         lab.create_authority(AUTHORITY).await?;
         lab.set_sessions().await?;
         lab.wait_for_voters(replicas).await?;
@@ -64,14 +64,14 @@ impl Lab {
     }
 
     /// Starts the cluster stored in the subdirectory `data` of `directory`, or a new one.
-    pub async fn open(folder: TempDir, replicas: usize, brokers: usize) -> Result<Lab> {
-        let data = folder.path().join("data");
+    pub async fn open(directory: TempDir, replicas: usize, brokers: usize) -> Result<InProcessLab> {
+        let data = directory.path().join("data");
         let free = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let mut listeners: Vec<_> = LISTENERS.map(|kind| Listener::new(kind, free)).into();
         let topic_token = Some(TOPIC_TOKEN.parse().map_err(anyhow::Error::msg)?);
         let optional = Listener { topic_token, ..Listener::new(ListenerKind::Tls, free) };
         listeners.extend([Listener { topic_token_required: true, ..optional.clone() }, optional]);
-        let control = folder.path().join("control.toml");
+        let control = directory.path().join("control.toml");
         std::fs::write(&control, "web_listen = '127.0.0.1:0'")?;
         let config_files = ConfigFiles { control: Some(control), ..ConfigFiles::default() };
         let options =
@@ -81,10 +81,10 @@ impl Lab {
         let replicas = layout.replicas.iter().map(|replica| replica.grpc).collect();
         let brokers = layout.brokers.iter();
         let brokers = brokers
-            .map(|broker| BrokerAddresses { tls: broker.tls, also: Vec::new(), http: broker.http })
+            .map(|broker| BrokerAddresses { tls: broker.tls, other_listeners: Vec::new(), http: broker.http })
             .collect();
-        let access = Access::new(cluster.bundle_path()?, replicas, brokers, folder.path())?;
-        Ok(Lab { cluster, access, folder })
+        let access = ClusterAccess::new(cluster.bundle_path()?, replicas, brokers, directory.path())?;
+        Ok(InProcessLab { cluster, access, directory })
     }
 
     /// The address of broker `n`'s listener of `kind`. A restart changes the port, except for MQTT over TLS.
@@ -114,9 +114,9 @@ impl Lab {
     }
 
     /// Stops all replicas and brokers, and restarts them from their directories.
-    pub async fn restart(self) -> Result<Lab> {
+    pub async fn restart(self) -> Result<InProcessLab> {
         let (replicas, brokers) = (self.cluster.layout().replicas.len(), self.cluster.layout().brokers.len());
         self.cluster.shutdown().await;
-        Lab::open(self.folder, replicas, brokers).await
+        InProcessLab::open(self.directory, replicas, brokers).await
     }
 }

@@ -24,11 +24,11 @@ pub mod scram;
 pub mod transports;
 pub mod wait;
 
-pub use access::{Access, Device};
-pub use daemon::Daemon;
-pub use fleet::{Fleet, Plan};
-pub use hosts::{Host, Hosts};
-pub use lab::Lab;
-pub use mqtt::{Client, End, Leaf, Refused};
-pub use released::Released;
+pub use access::{ClusterAccess, Device};
+pub use daemon::NodeProcess;
+pub use fleet::{FleetConfig, ProcessFleet};
+pub use hosts::{Host, TestHosts};
+pub use lab::InProcessLab;
+pub use mqtt::{Client, ConnectRejection, LeafCertificate, SessionEnd};
+pub use released::UnpackedRelease;
 pub use wait::until;

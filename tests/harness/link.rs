@@ -16,17 +16,17 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::transports::{self, Wire};
+use crate::transports::{self, TransportStream};
 
 /// Small, so that the broker soon notices a client that does not read.
 const RECEIVE_BUFFER: u32 = 16 * 1024;
 const PACKET_MAX: u32 = 1024 * 1024;
 /// Time limit for the broker to accept a write, even under heavy load.
-const TAKEN_WITHIN: Duration = Duration::from_secs(20);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How a client reaches the broker.
 #[derive(Clone)]
-pub enum Route {
+pub enum BrokerRoute {
     /// Plain TCP.
     Tcp(SocketAddr),
     /// TLS with the given configuration.
@@ -37,35 +37,39 @@ pub enum Route {
     Fragments(SocketAddr),
 }
 
-enum Stream {
+enum ClientStream {
     Tcp(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
-    Wire(Wire),
+    Wire(TransportStream),
 }
 
 /// A packet-level connection to a broker.
-pub struct Link {
-    stream: Stream,
+pub struct PacketConnection {
+    stream: ClientStream,
     version: Version,
     buffer: BytesMut,
 }
 
-impl Link {
+impl PacketConnection {
     /// Opens the transport. The caller sends CONNECT.
-    pub async fn open(route: &Route, version: Version) -> io::Result<Link> {
+    pub async fn open(route: &BrokerRoute, version: Version) -> io::Result<PacketConnection> {
         let stream = match route {
-            Route::Tcp(address) => Stream::Tcp(Link::connect(address).await?),
-            Route::Tls(address, config) => {
+            BrokerRoute::Tcp(address) => ClientStream::Tcp(PacketConnection::connect(address).await?),
+            BrokerRoute::Tls(address, config) => {
                 let name = ServerName::try_from("localhost").expect("localhost is a valid server name");
                 let connector = TlsConnector::from(Arc::clone(config));
-                Stream::Tls(Box::new(connector.connect(name, Link::connect(address).await?).await?))
+                ClientStream::Tls(Box::new(
+                    connector.connect(name, PacketConnection::connect(address).await?).await?,
+                ))
             }
-            Route::Over(kind, address, config) => {
-                Stream::Wire(transports::open(*kind, *address, config.clone()).await?)
+            BrokerRoute::Over(kind, address, config) => {
+                ClientStream::Wire(transports::open(*kind, *address, config.clone()).await?)
             }
-            Route::Fragments(address) => Stream::Wire(transports::open_fragments(*address).await?),
+            BrokerRoute::Fragments(address) => {
+                ClientStream::Wire(transports::open_fragments(*address).await?)
+            }
         };
-        Ok(Link { stream, version, buffer: BytesMut::new() })
+        Ok(PacketConnection { stream, version, buffer: BytesMut::new() })
     }
 
     async fn connect(address: &SocketAddr) -> io::Result<TcpStream> {
@@ -100,15 +104,15 @@ impl Link {
     pub async fn send_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
         let send = async {
             match &mut self.stream {
-                Stream::Tcp(stream) => stream.write_all(bytes).await,
-                Stream::Tls(stream) => {
+                ClientStream::Tcp(stream) => stream.write_all(bytes).await,
+                ClientStream::Tls(stream) => {
                     stream.write_all(bytes).await?;
                     stream.flush().await
                 }
-                Stream::Wire(stream) => stream.write_all(bytes).await,
+                ClientStream::Wire(stream) => stream.write_all(bytes).await,
             }
         };
-        timeout(TAKEN_WITHIN, send).await.map_err(|_| io::Error::other("the broker does not read"))?
+        timeout(WRITE_TIMEOUT, send).await.map_err(|_| io::Error::other("the broker does not read"))?
     }
 
     /// Reads the next packet, or `None` at end of stream. Cancel safe.
@@ -119,9 +123,9 @@ impl Link {
                 return decode(frame, self.version).map(Some).map_err(io::Error::other);
             }
             let count = match &mut self.stream {
-                Stream::Tcp(stream) => stream.read_buf(&mut self.buffer).await?,
-                Stream::Tls(stream) => stream.read_buf(&mut self.buffer).await?,
-                Stream::Wire(stream) => stream.read_buf(&mut self.buffer).await?,
+                ClientStream::Tcp(stream) => stream.read_buf(&mut self.buffer).await?,
+                ClientStream::Tls(stream) => stream.read_buf(&mut self.buffer).await?,
+                ClientStream::Wire(stream) => stream.read_buf(&mut self.buffer).await?,
             };
             if count == 0 {
                 return Ok(None);
@@ -134,9 +138,9 @@ impl Link {
         let mut bytes = std::mem::take(&mut self.buffer);
         if bytes.is_empty() {
             let read = match &mut self.stream {
-                Stream::Tcp(stream) => stream.read_buf(&mut bytes).await,
-                Stream::Tls(stream) => stream.read_buf(&mut bytes).await,
-                Stream::Wire(stream) => stream.read_buf(&mut bytes).await,
+                ClientStream::Tcp(stream) => stream.read_buf(&mut bytes).await,
+                ClientStream::Tls(stream) => stream.read_buf(&mut bytes).await,
+                ClientStream::Wire(stream) => stream.read_buf(&mut bytes).await,
             };
             if read.is_err() {
                 bytes.clear();
@@ -149,19 +153,19 @@ impl Link {
     pub async fn close(mut self) {
         // The broker may already have closed the connection.
         let _ = match &mut self.stream {
-            Stream::Tcp(stream) => stream.shutdown().await,
-            Stream::Tls(stream) => stream.shutdown().await,
-            Stream::Wire(stream) => stream.shutdown().await,
+            ClientStream::Tcp(stream) => stream.shutdown().await,
+            ClientStream::Tls(stream) => stream.shutdown().await,
+            ClientStream::Wire(stream) => stream.shutdown().await,
         };
     }
 
     /// Resets the connection, discarding data in flight.
     pub fn reset(self) {
         let socket = match &self.stream {
-            Stream::Tcp(stream) => stream,
-            Stream::Tls(stream) => stream.get_ref().0,
+            ClientStream::Tcp(stream) => stream,
+            ClientStream::Tls(stream) => stream.get_ref().0,
             // Dropping the stream closes the transport.
-            Stream::Wire(_) => return,
+            ClientStream::Wire(_) => return,
         };
         let _ = socket.set_zero_linger();
     }

@@ -18,27 +18,27 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// Long enough for a busy machine. Anything slower is considered hung.
-pub const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 const PACKET_MAX: u32 = 32 * 1024 * 1024;
 
 /// A client certificate chain and its key.
-pub struct Leaf {
+pub struct LeafCertificate {
     /// DER, leaf first.
     pub chain: Vec<CertificateDer<'static>>,
     /// The private key.
     pub key: PrivateKeyDer<'static>,
 }
 
-impl Clone for Leaf {
-    fn clone(&self) -> Leaf {
-        Leaf { chain: self.chain.clone(), key: self.key.clone_key() }
+impl Clone for LeafCertificate {
+    fn clone(&self) -> LeafCertificate {
+        LeafCertificate { chain: self.chain.clone(), key: self.key.clone_key() }
     }
 }
 
 /// Builds a TLS configuration. Clients that share a configuration also share its session tickets.
 pub fn tls(
     root: &CertificateDer<'static>,
-    leaf: Option<&Leaf>,
+    leaf: Option<&LeafCertificate>,
     versions: &[&'static SupportedProtocolVersion],
 ) -> Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
@@ -83,7 +83,7 @@ pub fn login(version: Version, username: &str, password: Option<&str>) -> Result
 
 /// The reason a client was rejected.
 #[derive(Debug)]
-pub enum Refused {
+pub enum ConnectRejection {
     /// The connection ended before CONNACK; the text names the alert.
     Tls(String),
     /// CONNACK with this code.
@@ -92,7 +92,7 @@ pub enum Refused {
 
 /// How a session ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum SessionEnd {
     /// DISCONNECT with this code, then the end of the stream.
     Disconnect(ReasonCode),
     /// The stream was closed or reset without DISCONNECT.
@@ -115,7 +115,7 @@ impl Client {
         config: Arc<ClientConfig>,
         version: Version,
         client_id: &str,
-    ) -> Result<Result<Client, Refused>> {
+    ) -> Result<Result<Client, ConnectRejection>> {
         let connect = Connect { keepalive_s: 60, ..Connect::new(version, client_id.parse::<ClientId>()?) };
         Client::connect_with(address, config, connect).await
     }
@@ -125,8 +125,8 @@ impl Client {
         address: SocketAddr,
         config: Arc<ClientConfig>,
         connect: Connect,
-    ) -> Result<Result<Client, Refused>> {
-        Client::connect_over(secure(address, config), connect).await
+    ) -> Result<Result<Client, ConnectRejection>> {
+        Client::connect_over(connect_tls(address, config), connect).await
     }
 
     /// Whether the TLS session was resumed.
@@ -141,7 +141,10 @@ impl Client {
 }
 
 /// Opens a TLS connection to a listener.
-pub async fn secure(address: SocketAddr, config: Arc<ClientConfig>) -> std::io::Result<TlsStream<TcpStream>> {
+pub async fn connect_tls(
+    address: SocketAddr,
+    config: Arc<ClientConfig>,
+) -> std::io::Result<TlsStream<TcpStream>> {
     let tcp = TcpStream::connect(address).await?;
     tcp.set_nodelay(true)?;
     let name = ServerName::try_from("localhost").expect("localhost is a valid server name");
@@ -153,7 +156,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     pub async fn connect_over(
         open: impl Future<Output = std::io::Result<S>>,
         connect: Connect,
-    ) -> Result<Result<Client<S>, Refused>> {
+    ) -> Result<Result<Client<S>, ConnectRejection>> {
         let version = connect.version;
         let attempt = async {
             let mut client = Client::over(open.await?, version);
@@ -161,12 +164,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             let packet = client.read().await?;
             Ok::<_, std::io::Error>((client, packet))
         };
-        match tokio::time::timeout(ANSWERS_WITHIN, attempt).await.context("timed out waiting for CONNACK")? {
-            Err(error) => Ok(Err(Refused::Tls(error.to_string()))),
-            Ok((_, None)) => Ok(Err(Refused::Tls("end of stream before CONNACK".to_owned()))),
+        match tokio::time::timeout(RESPONSE_TIMEOUT, attempt)
+            .await
+            .context("timed out waiting for CONNACK")?
+        {
+            Err(error) => Ok(Err(ConnectRejection::Tls(error.to_string()))),
+            Ok((_, None)) => Ok(Err(ConnectRejection::Tls("end of stream before CONNACK".to_owned()))),
             Ok((client, Some(Packet::ConnAck(ack)))) => Ok(match ack.reason {
                 ReasonCode::Success => Ok(Client { session_present: ack.session_present, ..client }),
-                reason => Err(Refused::ConnAck(reason)),
+                reason => Err(ConnectRejection::ConnAck(reason)),
             }),
             Ok((_, Some(other))) => bail!("CONNACK expected, not {other:?}"),
         }
@@ -213,13 +219,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 
     /// Receives the next packet. Fails on timeout or at end of stream.
     pub async fn receive(&mut self) -> Result<Packet> {
-        let packet = tokio::time::timeout(ANSWERS_WITHIN, self.read()).await.context("no packet arrived")??;
+        let packet =
+            tokio::time::timeout(RESPONSE_TIMEOUT, self.read()).await.context("no packet arrived")??;
         packet.context("the stream ended")
     }
 
     /// The next packet, or `None` if the broker ends the session, by a reset or otherwise.
     pub async fn receive_or_end(&mut self) -> Result<Option<Packet>> {
-        let read = tokio::time::timeout(ANSWERS_WITHIN, self.read()).await;
+        let read = tokio::time::timeout(RESPONSE_TIMEOUT, self.read()).await;
         Ok(read.context("timed out waiting for a packet or end of stream")?.unwrap_or(None))
     }
 
@@ -299,18 +306,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 
     /// Waits until the broker ends the session.
-    pub async fn ended(self) -> Result<End> {
+    pub async fn ended(self) -> Result<SessionEnd> {
         let listen = self.listen(|_| ());
-        tokio::time::timeout(ANSWERS_WITHIN, listen).await.context("the session did not end")
+        tokio::time::timeout(RESPONSE_TIMEOUT, listen).await.context("the session did not end")
     }
 
     /// Passes each message to `each`, without acknowledging it, until the broker ends the session.
-    pub async fn listen(mut self, mut each: impl FnMut(Publish)) -> End {
-        let mut end = End::Silent;
+    pub async fn listen(mut self, mut each: impl FnMut(Publish)) -> SessionEnd {
+        let mut end = SessionEnd::Silent;
         while let Ok(Some(packet)) = self.read().await {
             match packet {
                 Packet::Publish(publish) => each(publish),
-                Packet::Disconnect(Disconnect { reason, .. }) => end = End::Disconnect(reason),
+                Packet::Disconnect(Disconnect { reason, .. }) => end = SessionEnd::Disconnect(reason),
                 _ => {}
             }
         }

@@ -10,11 +10,11 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
 /// Time limit after which a program is considered hung, even under heavy load.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(180);
+const RUN_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The result of running a program.
 #[derive(Debug)]
-pub struct Done {
+pub struct ProcessOutput {
     /// The exit code, or -1 if a signal terminated the program.
     pub code: i32,
     /// The standard output.
@@ -27,18 +27,17 @@ pub struct Done {
 pub async fn run<A: AsRef<OsStr>>(
     program: impl AsRef<OsStr>,
     arguments: impl IntoIterator<Item = A>,
-) -> Result<Done> {
+) -> Result<ProcessOutput> {
     run_with(Command::new(program).args(arguments)).await
 }
 
 /// Runs a prepared command to completion, without standard input.
-pub async fn run_with(command: &mut Command) -> Result<Done> {
-    let output =
-        tokio::time::timeout(ANSWERS_WITHIN, command.stdin(Stdio::null()).kill_on_drop(true).output())
-            .await
-            .with_context(|| format!("{command:?} did not exit within {ANSWERS_WITHIN:?}"))?
-            .with_context(|| format!("{command:?} did not start"))?;
-    Ok(Done {
+pub async fn run_with(command: &mut Command) -> Result<ProcessOutput> {
+    let output = tokio::time::timeout(RUN_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output())
+        .await
+        .with_context(|| format!("{command:?} did not exit within {RUN_TIMEOUT:?}"))?
+        .with_context(|| format!("{command:?} did not start"))?;
+    Ok(ProcessOutput {
         code: output.status.code().unwrap_or(-1),
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
         err: String::from_utf8_lossy(&output.stderr).into_owned(),
@@ -48,8 +47,8 @@ pub async fn run_with(command: &mut Command) -> Result<Done> {
 /// The path of a Revoq binary, which `tests/run` builds along with the tests.
 pub fn binary(name: &str) -> Result<PathBuf> {
     let test = std::env::current_exe()?;
-    let folder = test.ancestors().nth(2).context("the test binary is not in target/<profile>/deps")?;
-    let binary = folder.join(name);
+    let directory = test.ancestors().nth(2).context("the test binary is not in target/<profile>/deps")?;
+    let binary = directory.join(name);
     if !binary.is_file() {
         bail!("{} is not built: run tests/run, or cargo build --workspace --bins", binary.display());
     }
@@ -83,16 +82,16 @@ pub fn node() -> Result<Command> {
 }
 
 /// A running program whose output is read line by line. It is killed on drop.
-pub struct Talker {
+pub struct OutputFollower {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
-    heard: Vec<String>,
+    lines_read: Vec<String>,
 }
 
-impl Talker {
+impl OutputFollower {
     /// Starts the program. Only standard output is read, so the command must redirect standard error if
     /// needed.
-    pub fn start(command: &mut Command) -> Result<Talker> {
+    pub fn start(command: &mut Command) -> Result<OutputFollower> {
         let mut child = command
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -101,14 +100,14 @@ impl Talker {
             .spawn()
             .with_context(|| format!("{command:?} did not start"))?;
         let out = child.stdout.take().context("standard output is not piped")?;
-        Ok(Talker { child, lines: BufReader::new(out).lines(), heard: Vec::new() })
+        Ok(OutputFollower { child, lines: BufReader::new(out).lines(), lines_read: Vec::new() })
     }
 
     /// Returns the next line that contains `text`, skipping earlier lines.
-    pub async fn hear(&mut self, text: &str, limit: Duration) -> Result<String> {
+    pub async fn wait_for_line(&mut self, text: &str, limit: Duration) -> Result<String> {
         let listen = async {
             while let Some(line) = self.lines.next_line().await? {
-                self.heard.push(line.clone());
+                self.lines_read.push(line.clone());
                 if line.contains(text) {
                     return Ok(line);
                 }
@@ -118,16 +117,16 @@ impl Talker {
         let result = tokio::time::timeout(limit, listen).await;
         result
             .unwrap_or_else(|_| bail!("{text:?} was not printed within {limit:?}"))
-            .with_context(|| format!("output so far: {:#?}", self.heard))
+            .with_context(|| format!("output so far: {:#?}", self.lines_read))
     }
 
     /// All lines read so far.
-    pub fn heard(&self) -> &[String] {
-        &self.heard
+    pub fn lines_read(&self) -> &[String] {
+        &self.lines_read
     }
 
     /// Waits for the program to exit, and returns its exit code.
-    pub async fn end(mut self, limit: Duration) -> Result<i32> {
+    pub async fn wait_for_exit(mut self, limit: Duration) -> Result<i32> {
         let status = tokio::time::timeout(limit, self.child.wait()).await.context("no exit in time")??;
         Ok(status.code().unwrap_or(-1))
     }

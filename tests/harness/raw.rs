@@ -14,10 +14,10 @@ use revoq_mqtt::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::transports::Wire;
+use crate::transports::TransportStream;
 
 /// Long enough for a busy machine. Anything slower is considered hung.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 const PACKET_MAX: u32 = 2 * 1024 * 1024;
 /// The maximum number of bytes shown per packet in an error.
 const BYTES_SHOWN: usize = 96;
@@ -25,8 +25,8 @@ const BYTES_SHOWN: usize = 96;
 const PACKETS_SHOWN: usize = 40;
 
 /// A byte-level connection.
-pub struct Raw {
-    stream: Wire,
+pub struct RawMqttClient {
+    stream: TransportStream,
     version: Version,
     received: BytesMut,
     /// Packets that arrived ahead of an awaited one.
@@ -35,26 +35,26 @@ pub struct Raw {
     /// The next identifier for the helper methods, from the upper half so as not to collide with a test's
     /// own.
     next_id: PacketId,
-    settle: Option<Settle>,
+    settle: Option<SettleHook>,
 }
 
 /// Waits until messages in flight between nodes have reached the client's node.
-type Settle = Box<dyn Fn() -> BoxFuture<'static, Result<()>> + Send + Sync>;
+type SettleHook = Box<dyn Fn() -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
-impl Raw {
+impl RawMqttClient {
     /// Wraps an unused stream. `version` determines how the helper methods encode and decode packets.
-    pub fn new(stream: Wire, version: Version) -> Raw {
+    pub fn new(stream: TransportStream, version: Version) -> RawMqttClient {
         let next_id = PacketId::new(0x8000).expect("not zero");
         let (received, ahead, transcript) = (BytesMut::new(), VecDeque::new(), Vec::new());
-        Raw { stream, version, received, ahead, transcript, next_id, settle: None }
+        RawMqttClient { stream, version, received, ahead, transcript, next_id, settle: None }
     }
 
-    /// Makes [`Self::quiet`] wait for `settle` first, for tests with publishers on other nodes.
+    /// Makes [`Self::expect_quiet`] wait for `settle` first, for tests with publishers on other nodes.
     pub fn settling(
         self,
         settle: impl Fn() -> BoxFuture<'static, Result<()>> + Send + Sync + 'static,
-    ) -> Raw {
-        Raw { settle: Some(Box::new(settle)), ..self }
+    ) -> RawMqttClient {
+        RawMqttClient { settle: Some(Box::new(settle)), ..self }
     }
 
     /// The connection's MQTT version.
@@ -70,7 +70,7 @@ impl Raw {
             self.stream.write_all(bytes).await?;
             self.stream.flush().await
         };
-        let result = timeout(ANSWERS_WITHIN, sent).await.map_err(anyhow::Error::from);
+        let result = timeout(RESPONSE_TIMEOUT, sent).await.map_err(anyhow::Error::from);
         result
             .and_then(|sent| sent.map_err(anyhow::Error::from))
             .map_err(|error| self.failed(&format!("{error:#}")))
@@ -92,7 +92,7 @@ impl Raw {
             while self.stream.read(&mut scrap).await? > 0 {}
             Ok::<_, std::io::Error>(())
         };
-        let _ = timeout(ANSWERS_WITHIN, gone).await;
+        let _ = timeout(RESPONSE_TIMEOUT, gone).await;
     }
 
     /// The next packet as bytes; `None` when the connection has ended.
@@ -104,7 +104,7 @@ impl Raw {
     }
 
     async fn frame_from_the_wire(&mut self) -> Result<Option<Bytes>> {
-        let read = timeout(ANSWERS_WITHIN, self.read()).await;
+        let read = timeout(RESPONSE_TIMEOUT, self.read()).await;
         match read {
             Ok(Ok(Some(frame))) => {
                 self.transcript.push(format!("received {}", show(&frame)));
@@ -213,7 +213,7 @@ impl Raw {
     }
 
     /// Checks that the broker has nothing more to deliver: PINGRESP must be the next packet after a PINGREQ.
-    pub async fn quiet(&mut self) -> Result<()> {
+    pub async fn expect_quiet(&mut self) -> Result<()> {
         self.settled().await?;
         self.send([0xC0, 0]).await?;
         self.expect([0xD0, 0]).await
@@ -266,7 +266,7 @@ impl Raw {
         let qos = publish.qos;
         if qos == QoS::AtMostOnce {
             self.send_packet(&Packet::Publish(publish)).await?;
-            return self.quiet().await;
+            return self.expect_quiet().await;
         }
         let id = self.next_id();
         publish.packet_id = Some(id);

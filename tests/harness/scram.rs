@@ -14,15 +14,20 @@ use bytes::Bytes;
 use revoq_mqtt::{Auth, Authentication, ConnAck, Connect, Packet, ReasonCode};
 use revoq_proto::v1;
 
-use crate::access::{Access, TENANT};
-use crate::raw::Raw;
+use crate::access::{ClusterAccess, TENANT};
+use crate::raw::RawMqttClient;
 
 /// The Authentication Method.
 pub const METHOD: &str = "SCRAM-SHA-256";
 const ITERATIONS: u32 = 4_096;
 
 /// Sets a password in the tenant `default` with a locally computed verifier, and returns the revision.
-pub async fn set_password(access: &Access, username: &str, device: &str, password: &str) -> Result<u64> {
+pub async fn set_password(
+    access: &ClusterAccess,
+    username: &str,
+    device: &str,
+    password: &str,
+) -> Result<u64> {
     set_verifier(access, username, device, verifier(password)?).await
 }
 
@@ -41,7 +46,7 @@ pub fn verifier(password: &str) -> Result<v1::Verifier> {
 
 /// Like [`set_password`], with the given verifier.
 pub async fn set_verifier(
-    access: &Access,
+    access: &ClusterAccess,
     username: &str,
     device: &str,
     verifier: v1::Verifier,
@@ -59,14 +64,14 @@ pub async fn set_verifier(
 
 /// The client state of one SCRAM exchange.
 #[derive(Clone, Debug)]
-pub struct Scram {
+pub struct ScramClient {
     password: String,
     bare: String,
 }
 
 /// A parsed server-first message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Challenge {
+pub struct ScramChallenge {
     /// The combined client and server nonce.
     pub nonce: String,
     /// The salt for hashing the password.
@@ -75,12 +80,12 @@ pub struct Challenge {
     pub iterations: u32,
 }
 
-impl Challenge {
+impl ScramChallenge {
     /// Parses the server-first message.
-    pub fn parse(message: &[u8]) -> Result<Challenge> {
+    pub fn parse(message: &[u8]) -> Result<ScramChallenge> {
         let mut parts = std::str::from_utf8(message)?.splitn(3, ',');
         let mut part = |name: &str| parts.next().and_then(|part| part.strip_prefix(name)).context("bad part");
-        Ok(Challenge {
+        Ok(ScramChallenge {
             nonce: part("r=")?.to_owned(),
             salt: STANDARD.decode(part("s=")?)?,
             iterations: part("i=")?.parse()?,
@@ -88,12 +93,12 @@ impl Challenge {
     }
 }
 
-impl Scram {
+impl ScramClient {
     /// Starts an exchange with a random nonce.
-    pub fn new(username: &str, password: &str) -> Scram {
+    pub fn new(username: &str, password: &str) -> ScramClient {
         let nonce = STANDARD.encode(rand::random::<[u8; 18]>());
         let username = username.replace('=', "=3D").replace(',', "=2C");
-        Scram { password: password.to_owned(), bare: format!("n={username},r={nonce}") }
+        ScramClient { password: password.to_owned(), bare: format!("n={username},r={nonce}") }
     }
 
     /// Returns the client-first message.
@@ -103,7 +108,7 @@ impl Scram {
 
     /// Returns the client-final message and the expected server signature.
     pub fn last(&self, message: &[u8]) -> Result<(Bytes, Bytes)> {
-        let challenge = Challenge::parse(message)?;
+        let challenge = ScramChallenge::parse(message)?;
         let own = self.bare.split_once(",r=").context("no client nonce")?.1;
         ensure!(challenge.nonce.len() > own.len() && challenge.nonce.starts_with(own), "{challenge:?}");
         let salted = salted(&self.password, &challenge.salt, challenge.iterations)?;
@@ -136,14 +141,14 @@ pub fn auth(reason: ReasonCode, method: &str, data: impl Into<Option<Bytes>>) ->
 }
 
 /// Adds the client-first message to a CONNECT.
-pub fn connect(mut connect: Connect, scram: &Scram) -> Packet {
+pub fn connect(mut connect: Connect, scram: &ScramClient) -> Packet {
     let authentication = Authentication { method: METHOD.parse().expect("text"), data: Some(scram.first()) };
     connect.properties.authentication = Some(authentication);
     Packet::Connect(Box::new(connect))
 }
 
 /// Expects a SCRAM AUTH packet with `reason`, and returns its data.
-pub async fn expect_auth(raw: &mut Raw, reason: ReasonCode) -> Result<Bytes> {
+pub async fn expect_auth(raw: &mut RawMqttClient, reason: ReasonCode) -> Result<Bytes> {
     match raw.packet().await? {
         Packet::Auth(Auth { reason: told, authentication: Some(of), properties })
             if told == reason && of.method.as_str() == METHOD && properties == Default::default() =>
@@ -155,7 +160,7 @@ pub async fn expect_auth(raw: &mut Raw, reason: ReasonCode) -> Result<Bytes> {
 }
 
 /// Authenticates during CONNECT and returns the CONNACK. On success, verifies the server signature.
-pub async fn log_in(raw: &mut Raw, packet: Connect, scram: &Scram) -> Result<ConnAck> {
+pub async fn log_in(raw: &mut RawMqttClient, packet: Connect, scram: &ScramClient) -> Result<ConnAck> {
     raw.send_packet(&connect(packet, scram)).await?;
     let challenge = expect_auth(raw, ReasonCode::ContinueAuthentication).await?;
     let (last, signature) = scram.last(&challenge)?;
@@ -169,7 +174,7 @@ pub async fn log_in(raw: &mut Raw, packet: Connect, scram: &Scram) -> Result<Con
 }
 
 /// Re-authenticates, and expects success.
-pub async fn log_in_again(raw: &mut Raw, scram: &Scram) -> Result<()> {
+pub async fn reauthenticate(raw: &mut RawMqttClient, scram: &ScramClient) -> Result<()> {
     raw.send_packet(&auth(ReasonCode::ReAuthenticate, METHOD, scram.first())).await?;
     let challenge = expect_auth(raw, ReasonCode::ContinueAuthentication).await?;
     let (last, signature) = scram.last(&challenge)?;

@@ -22,18 +22,18 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_tungstenite::{WebSocketStream, client_async};
 
-use crate::mqtt::{Client, Refused, secure};
+use crate::mqtt::{Client, ConnectRejection, connect_tls};
 
 /// The size of the buffer between a client and its framing task.
-const PIPE: usize = 64 * 1024;
+const PIPE_BYTES: usize = 64 * 1024;
 
 /// A byte stream over any transport.
-pub type Wire = Box<dyn Carrier>;
+pub type TransportStream = Box<dyn ByteStream>;
 
 /// A stream of bytes in both directions.
-pub trait Carrier: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Carrier for S {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
 /// Connects over `kind` and waits for CONNACK. Transports without TLS ignore `tls`.
 pub async fn connect(
@@ -42,13 +42,17 @@ pub async fn connect(
     tls: &Arc<ClientConfig>,
     version: Version,
     client_id: &str,
-) -> Result<Result<Client<Wire>, Refused>> {
+) -> Result<Result<Client<TransportStream>, ConnectRejection>> {
     let connect = Connect { keepalive_s: 60, ..Connect::new(version, client_id.parse::<ClientId>()?) };
     Client::connect_over(open(kind, address, tls.clone()), connect).await
 }
 
 /// Opens a connection over `kind`.
-pub async fn open(kind: ListenerKind, address: SocketAddr, tls: Arc<ClientConfig>) -> io::Result<Wire> {
+pub async fn open(
+    kind: ListenerKind,
+    address: SocketAddr,
+    tls: Arc<ClientConfig>,
+) -> io::Result<TransportStream> {
     let tcp = async {
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
@@ -56,10 +60,10 @@ pub async fn open(kind: ListenerKind, address: SocketAddr, tls: Arc<ClientConfig
     };
     Ok(match kind {
         ListenerKind::Tcp => Box::new(tcp.await?),
-        ListenerKind::Tls => Box::new(secure(address, tls).await?),
-        ListenerKind::WebSocket => Box::new(websocket(tcp.await?, Framing::Messages).await?),
+        ListenerKind::Tls => Box::new(connect_tls(address, tls).await?),
+        ListenerKind::WebSocket => Box::new(websocket(tcp.await?, WebSocketFraming::Messages).await?),
         ListenerKind::SecureWebSocket => {
-            Box::new(websocket(secure(address, tls).await?, Framing::Messages).await?)
+            Box::new(websocket(connect_tls(address, tls).await?, WebSocketFraming::Messages).await?)
         }
         ListenerKind::Quic => Box::new(quic(address, &tls).await?),
     })
@@ -67,7 +71,7 @@ pub async fn open(kind: ListenerKind, address: SocketAddr, tls: Arc<ClientConfig
 
 /// How bytes are framed for a WebSocket.
 #[derive(Clone, Copy)]
-enum Framing {
+enum WebSocketFraming {
     /// Each chunk read becomes one message.
     Messages,
     /// Each byte becomes a frame of one endless message.
@@ -75,30 +79,30 @@ enum Framing {
 }
 
 /// A WebSocket over TCP on which each byte is a frame.
-pub async fn open_fragments(address: SocketAddr) -> io::Result<Wire> {
+pub async fn open_fragments(address: SocketAddr) -> io::Result<TransportStream> {
     let socket = TcpStream::connect(address).await?;
     socket.set_nodelay(true)?;
-    Ok(Box::new(websocket(socket, Framing::Fragments).await?))
+    Ok(Box::new(websocket(socket, WebSocketFraming::Fragments).await?))
 }
 
 /// A client over QUIC with several streams.
-pub struct MultiStream {
+pub struct QuicMultiStreamClient {
     /// The control stream, which carried CONNECT.
-    pub control: Client<Wire>,
+    pub control: Client<TransportStream>,
     version: Version,
     connection: Connection,
 }
 
-impl MultiStream {
+impl QuicMultiStreamClient {
     /// Connects and waits for CONNACK.
     pub async fn connect(
         address: SocketAddr,
         tls: &ClientConfig,
         version: Version,
         client_id: &str,
-    ) -> Result<Result<MultiStream, Refused>> {
+    ) -> Result<Result<QuicMultiStreamClient, ConnectRejection>> {
         let connect = Connect { keepalive_s: 60, ..Connect::new(version, client_id.parse::<ClientId>()?) };
-        MultiStream::connect_with(address, tls, connect).await
+        QuicMultiStreamClient::connect_with(address, tls, connect).await
     }
 
     /// Connects with a custom CONNECT.
@@ -106,28 +110,28 @@ impl MultiStream {
         address: SocketAddr,
         tls: &ClientConfig,
         connect: Connect,
-    ) -> Result<Result<MultiStream, Refused>> {
+    ) -> Result<Result<QuicMultiStreamClient, ConnectRejection>> {
         let version = connect.version;
         let connection = match dial(address, tls).await {
             Ok(connection) => connection,
-            Err(error) => return Ok(Err(Refused::Tls(error.to_string()))),
+            Err(error) => return Ok(Err(ConnectRejection::Tls(error.to_string()))),
         };
         let control = Client::connect_over(stream(&connection), connect).await?;
-        Ok(control.map(|control| MultiStream { control, version, connection }))
+        Ok(control.map(|control| QuicMultiStreamClient { control, version, connection }))
     }
 
     /// Opens a data stream.
-    pub async fn open(&self) -> io::Result<Client<Wire>> {
+    pub async fn open(&self) -> io::Result<Client<TransportStream>> {
         Ok(Client::over(self.open_wire().await?, self.version))
     }
 
     /// Opens a data stream without wrapping it in a client.
-    pub async fn open_wire(&self) -> io::Result<Wire> {
+    pub async fn open_wire(&self) -> io::Result<TransportStream> {
         stream(&self.connection).await
     }
 }
 
-async fn stream(connection: &Connection) -> io::Result<Wire> {
+async fn stream(connection: &Connection) -> io::Result<TransportStream> {
     let (send, receive) = connection.open_bi().await?;
     Ok(Box::new(join(receive, send)))
 }
@@ -136,7 +140,7 @@ async fn stream(connection: &Connection) -> io::Result<Wire> {
 async fn quic(address: SocketAddr, tls: &ClientConfig) -> io::Result<DuplexStream> {
     let connection = dial(address, tls).await?;
     let mut stream = stream(&connection).await?;
-    let (outer, mut inner) = duplex(PIPE);
+    let (outer, mut inner) = duplex(PIPE_BYTES);
     tokio::spawn(async move {
         let _ = copy_bidirectional(&mut inner, &mut stream).await;
         connection.close(0_u8.into(), b"");
@@ -160,21 +164,24 @@ pub fn quic_config(tls: &ClientConfig) -> io::Result<quinn::ClientConfig> {
     Ok(quinn::ClientConfig::new(Arc::new(crypto)))
 }
 
-async fn websocket<S: Carrier + 'static>(stream: S, framing: Framing) -> io::Result<DuplexStream> {
+async fn websocket<S: ByteStream + 'static>(
+    stream: S,
+    framing: WebSocketFraming,
+) -> io::Result<DuplexStream> {
     let mut request = "ws://localhost/mqtt".into_client_request().map_err(io::Error::other)?;
     request.headers_mut().insert("Sec-WebSocket-Protocol", HeaderValue::from_static("mqtt"));
     let (socket, _) = client_async(request, stream).await.map_err(io::Error::other)?;
-    let (outer, inner) = duplex(PIPE);
+    let (outer, inner) = duplex(PIPE_BYTES);
     tokio::spawn(frame(socket, inner, framing));
     Ok(outer)
 }
 
-async fn frame<S: Carrier>(
+async fn frame<S: ByteStream>(
     mut socket: WebSocketStream<S>,
     mut bytes: DuplexStream,
-    framing: Framing,
+    framing: WebSocketFraming,
 ) -> Result<(), Error> {
-    let mut buffer = vec![0; PIPE];
+    let mut buffer = vec![0; PIPE_BYTES];
     let mut data = Data::Binary;
     loop {
         tokio::select! {
@@ -187,8 +194,8 @@ async fn frame<S: Carrier>(
             read = bytes.read(&mut buffer) => match read? {
                 0 => return socket.close(None).await,
                 count => match framing {
-                    Framing::Messages => socket.send(Message::binary(buffer[..count].to_vec())).await?,
-                    Framing::Fragments => for byte in &buffer[..count] {
+                    WebSocketFraming::Messages => socket.send(Message::binary(buffer[..count].to_vec())).await?,
+                    WebSocketFraming::Fragments => for byte in &buffer[..count] {
                         let fragment = Frame::message(vec![*byte], OpCode::Data(data), false);
                         socket.send(Message::Frame(fragment)).await?;
                         data = Data::Continue;

@@ -26,7 +26,6 @@
 //! gate and passing a packet are one atomic step here, so races between the two are not covered either.
 
 mod broker;
-mod chance;
 mod clients;
 mod clock;
 mod engine;
@@ -39,6 +38,7 @@ mod packet;
 mod plan;
 mod raft;
 mod replica;
+mod rng;
 mod seeds;
 mod totals;
 mod trace;

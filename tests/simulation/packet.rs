@@ -3,62 +3,62 @@
 use std::rc::Rc;
 
 use revoq_credentials::{Change, Event, Fingerprint, Operation, Principal, State};
-use revoq_lease::{Acknowledgement, IncarnationId, NodeStanding, Renewal};
+use revoq_lease::{IncarnationId, LeaseRenewal, NodeFenceStatus, RevisionAck};
 
 use crate::raft::RaftMessage;
-use crate::replica::Answered;
+use crate::replica::CommandResult;
 
 /// The network address of a simulated process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Address {
+pub(crate) enum SimAddress {
     /// The simulation itself, which runs the devices and the disruptions.
     World,
     Replica(u8),
     Broker(u8),
     /// An administrator's client.
-    Operator(u8),
+    Administrator(u8),
 }
 
 /// A packet on the simulated network.
 #[derive(Clone, Debug)]
-pub(crate) enum Packet {
+pub(crate) enum NetworkPacket {
     Raft(Box<RaftMessage>),
     /// A unary RPC request.
     Call {
         call: u64,
-        request: Request,
+        request: RpcRequest,
     },
-    Answer {
+    Reply {
         call: u64,
-        response: Response,
+        response: RpcResponse,
     },
     /// The target is not listening, so the call had no effect.
-    Unsent {
+    ConnectionRefused {
         call: u64,
     },
     /// Opens a stream.
     Open {
         stream: u64,
-        hello: Hello,
+        header: StreamHeader,
     },
     Accepted {
         stream: u64,
     },
-    Said {
+    StreamMessage {
         stream: u64,
-        said: Said,
+        message: StreamMessage,
     },
     Closed {
         stream: u64,
     },
     /// Flow control: the receiver consumed a message, so the sender may send another.
-    Room {
+    Credit {
         stream: u64,
     },
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Request {
+pub(crate) enum RpcRequest {
     /// Sent by an administrator or a broker to any replica.
     Propose {
         actor: Rc<str>,
@@ -82,59 +82,59 @@ pub(crate) enum Request {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Response {
+pub(crate) enum RpcResponse {
     Proposed {
         index: u64,
-        answer: Box<Answered>,
+        answer: Box<CommandResult>,
     },
     /// No leader was found. The request had no effect and never will.
     NotDone,
     /// The request may have taken effect, or may still do so.
     Unknown,
     /// The replica is not the leader, or cannot prove that it is.
-    NotLeading,
+    NotLeader,
     Index(u64),
     /// The fence is complete.
-    Fenced(Rc<[NodeStanding]>),
-    Found(Found),
+    Fenced(Rc<[NodeFenceStatus]>),
+    CertificateLookup(CertificateLookup),
 }
 
 /// The control plane's response to a certificate lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum CertificateLookup {
     Registered(Principal),
     Denied(State),
     Unknown,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Hello {
+pub(crate) enum StreamHeader {
     /// A broker watches for events after `revision`.
     Watch { node: u64, incarnation: IncarnationId, revision: u64 },
     /// A replica relays its brokers' messages to the leader.
-    Liaise,
+    Relay,
 }
 
 /// A message on a stream.
 #[derive(Clone, Debug)]
-pub(crate) enum Said {
-    Broker(BrokerSays),
-    Control(ControlSays),
-    Peer(PeerSays),
-    Grant(Grant),
+pub(crate) enum StreamMessage {
+    Broker(BrokerMessage),
+    Control(ControlMessage),
+    Peer(PeerMessage),
+    Grant(RoutedGrant),
 }
 
 /// Models the protocol's `BrokerMessage`.
 #[derive(Clone, Debug)]
-pub(crate) enum BrokerSays {
-    Renew(Renew),
+pub(crate) enum BrokerMessage {
+    Renew(RenewalRequest),
     Ack { revision: u64, cuts: Vec<(u64, u64)> },
     Farewell,
     Usage(Vec<Fingerprint>),
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Renew {
+pub(crate) struct RenewalRequest {
     pub(crate) sequence: u64,
     pub(crate) revision: u64,
     pub(crate) sessions: u64,
@@ -142,7 +142,7 @@ pub(crate) struct Renew {
 
 /// Models the protocol's `ControlMessage`.
 #[derive(Clone, Debug)]
-pub(crate) enum ControlSays {
+pub(crate) enum ControlMessage {
     Events(Vec<Rc<Event>>),
     Snapshot { revision: u64, changes: Vec<Change>, first: bool, last: bool },
     Progress { revision: u64 },
@@ -151,14 +151,14 @@ pub(crate) enum ControlSays {
 
 /// Models the protocol's `PeerMessage`: a broker's message that a replica relays to the leader.
 #[derive(Clone, Debug)]
-pub(crate) enum PeerSays {
-    Renewal { renewal: Renewal, revision: u64, sessions: u64 },
-    Acknowledgement(Acknowledgement),
+pub(crate) enum PeerMessage {
+    Renewal { renewal: LeaseRenewal, revision: u64, sessions: u64 },
+    Acknowledgement(RevisionAck),
 }
 
 /// The leader's response to a renewal, addressed to the replica that serves the broker.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Grant {
+pub(crate) struct RoutedGrant {
     pub(crate) node: u64,
     pub(crate) incarnation: IncarnationId,
     pub(crate) sequence: u64,
@@ -168,45 +168,45 @@ pub(crate) struct Grant {
 
 /// An action that a process has scheduled for later.
 #[derive(Clone, Debug)]
-pub(crate) enum Timer {
+pub(crate) enum TimerEvent {
     // Replica timers.
     Raft,
     Flushed { upto: u64, generation: u64 },
     Apply,
     Leadership,
-    Liaise,
+    Relay,
     Serve,
     Fence { fence: u64 },
     Retry { call: u64 },
-    GiveUp { call: u64 },
+    CallTimeout { call: u64 },
     Barrier { barrier: u64 },
     Progress { stream: u64 },
     Usage,
-    Duties,
+    PeriodicTasks,
     // Broker timers.
     Watch,
     Work,
     Renew { stream: u64 },
-    Opening { stream: u64 },
+    OpenTimeout { stream: u64 },
     LeaseTick,
     Attempt { attempt: u64 },
     Publish { number: u64 },
     Deliver { number: u64 },
-    Left { attempt: u64 },
+    ClientDisconnected { attempt: u64 },
     // Administrator timers.
-    Think,
+    NextOperation,
     // Timers of the simulation itself.
     Device(usize),
-    Told { device: usize, attempt: u64, told: Told },
-    Nemesis,
-    Undo { trouble: u64 },
+    DeviceNotification { device: usize, attempt: u64, notification: DeviceNotification },
+    Disrupt,
+    Repair { disruption: u64 },
     Join { broker: u8 },
-    Survey,
+    PeriodicCheck,
 }
 
 /// A connection event that a broker reports to a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Told {
+pub(crate) enum DeviceNotification {
     Accepted { number: u64 },
     Refused,
     Closed,

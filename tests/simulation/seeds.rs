@@ -5,14 +5,14 @@ use std::ops::Range;
 use std::time::Instant;
 
 use crate::totals::Totals;
-use crate::world::{Report, run};
+use crate::world::{RunReport, run};
 
 /// The number of seeds in each of the two halves.
 const SEEDS: u64 = 1_000;
 const SEEDS_LONG: u64 = 50_000;
 
 /// The number of trace lines to print.
-const LINES: usize = 60;
+const PRINTED_LINES: usize = 60;
 
 fn half(of: u64) -> Range<u64> {
     let seeds = if std::env::var_os("REVOQ_LONG").is_some() { SEEDS_LONG } else { SEEDS };
@@ -20,13 +20,13 @@ fn half(of: u64) -> Range<u64> {
 }
 
 /// Runs the seeds and returns their totals. Panics at the first invariant violation.
-fn sweep(seeds: Range<u64>) -> Totals {
+fn run_seeds(seeds: Range<u64>) -> Totals {
     let (begun, mut totals) = (Instant::now(), Totals::default());
     let count = seeds.end - seeds.start;
     for seed in seeds {
         let report = run(seed, None, false);
         totals += report.totals;
-        if report.broken.is_some() {
+        if report.violation.is_some() {
             fail(seed);
         }
     }
@@ -40,11 +40,11 @@ fn sweep(seeds: Range<u64>) -> Totals {
 
 /// Reruns a failed seed with tracing, prints the trace and panics with the violation.
 fn fail(seed: u64) -> ! {
-    let Report { totals, broken, lines, .. } = run(seed, None, true);
+    let RunReport { totals, violation, lines, .. } = run(seed, None, true);
     print(&lines);
-    let broken = broken.expect("the rerun fails like the first run");
+    let violation = violation.expect("the rerun fails like the first run");
     panic!(
-        "seed {seed}, step {}: {broken}\nto reproduce it, run the test one_seed with REVOQ_SEED={seed}",
+        "seed {seed}, step {}: {violation}\nto reproduce it, run the test one_seed with REVOQ_SEED={seed}",
         totals.steps
     );
 }
@@ -52,24 +52,24 @@ fn fail(seed: u64) -> ! {
 /// Prints the end of a trace, or all retained lines if `REVOQ_SEED` is set.
 fn print(lines: &[String]) {
     let all = std::env::var_os("REVOQ_SEED").is_some();
-    let skip = if all { 0 } else { lines.len().saturating_sub(LINES) };
+    let skip = if all { 0 } else { lines.len().saturating_sub(PRINTED_LINES) };
     lines.iter().skip(skip).for_each(|line| println!("{line}"));
 }
 
 /// Asserts that every counted kind of event happened at least once.
-fn is_rich(totals: Totals) {
+fn assert_all_events_occurred(totals: Totals) {
     let text = totals.to_string();
     assert!(!text.split(", ").any(|part| part.starts_with("0 ")), "an event count is zero: {text}");
 }
 
 #[test]
 fn the_first_half_of_the_seeds_violates_no_invariant() {
-    is_rich(sweep(half(0)));
+    assert_all_events_occurred(run_seeds(half(0)));
 }
 
 #[test]
 fn the_second_half_of_the_seeds_violates_no_invariant() {
-    is_rich(sweep(half(1)));
+    assert_all_events_occurred(run_seeds(half(1)));
 }
 
 /// Runs the seed in `REVOQ_SEED` (1 by default) and prints its trace.
@@ -78,7 +78,7 @@ fn one_seed() {
     let seed = std::env::var("REVOQ_SEED").ok().map(|seed| seed.parse().expect("REVOQ_SEED is a number"));
     let seed = seed.unwrap_or(1);
     let report = run(seed, None, true);
-    if report.broken.is_some() {
+    if report.violation.is_some() {
         fail(seed);
     }
     print(&report.lines);

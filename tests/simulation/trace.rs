@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::fmt::Debug;
 
-use crate::clock::{SECOND, Time};
+use crate::clock::{SECOND, SimulatedTime};
 
 /// The maximum number of lines to retain.
 const LINES_MAX: usize = 4_000;
@@ -45,7 +45,7 @@ impl Trace {
     }
 
     /// Records a line if the trace is verbose.
-    pub(crate) fn line(&mut self, now: Time, what: &dyn Debug) {
+    pub(crate) fn line(&mut self, now: SimulatedTime, what: &dyn Debug) {
         let Some(lines) = &mut self.lines else { return };
         if lines.len() == LINES_MAX {
             lines.pop_front();

@@ -11,11 +11,11 @@ use super::root;
 use super::sources::{read, tracked};
 
 /// Each section with its number of statements, in the order of appendix B.
-type Sections = &'static [(&'static str, u32)];
+type StatementCountsBySection = &'static [(&'static str, u32)];
 
 /// The OASIS standard of 29 October 2014. It misprints 3.1.2-7 and 3.8.3-4 as 3.1.2.7 and 3-8.3-4.
 #[rustfmt::skip]
-const V311: Sections = &[
+const V311: StatementCountsBySection = &[
     ("1.5.3", 3), ("2.2.2", 2), ("2.3.1", 7), ("3.1.0", 2), ("3.1.2", 24), ("3.1.3", 11), ("3.1.4", 5), ("3.2.0", 1),
     ("3.2.2", 6), ("3.3.1", 12), ("3.3.2", 3), ("3.3.4", 1), ("3.3.5", 2), ("3.6.1", 1), ("3.8.1", 1), ("3.8.3", 4),
     ("3.8.4", 6), ("3.9.3", 2), ("3.10.1", 1), ("3.10.3", 2), ("3.10.4", 6), ("3.12.4", 1), ("3.14.1", 1),
@@ -26,7 +26,7 @@ const V311_TOTAL: usize = 141;
 
 /// The OASIS standard of 7 March 2019.
 #[rustfmt::skip]
-const V5: Sections = &[
+const V5: StatementCountsBySection = &[
     ("1.5.4", 3), ("1.5.5", 1), ("1.5.7", 1), ("2.1.3", 1), ("2.2.1", 6), ("2.2.2", 1), ("3.1.0", 2), ("3.1.2", 30),
     ("3.1.3", 12), ("3.1.4", 6), ("3.2.0", 2), ("3.2.2", 22), ("3.3.1", 13), ("3.3.2", 20), ("3.3.4", 10), ("3.4.2", 3),
     ("3.5.2", 3), ("3.6.1", 1), ("3.6.2", 3), ("3.7.2", 3), ("3.8.1", 1), ("3.8.3", 5), ("3.8.4", 8), ("3.9.2", 2),
@@ -38,7 +38,7 @@ const V5: Sections = &[
 ];
 const V5_TOTAL: usize = 251;
 /// MQTT 5.0 skips this number: the statements of section 2.2.1 start at 2.
-const V5_NOT_GIVEN: &str = "2.2.1-1";
+const V5_SKIPPED_NUMBER: &str = "2.2.1-1";
 
 /// Marks a statement that applies only to clients.
 const CLIENT_ONLY: &str = "client only";
@@ -47,14 +47,14 @@ const EXCUSE: &str = "excuse: ";
 /// The minimum length of that reason, in bytes.
 const EXCUSE_LENGTH_MIN: usize = 20;
 
-struct Entry {
+struct StatementEntry {
     line: usize,
     number: String,
     text: String,
     proof: String,
 }
 
-impl Entry {
+impl StatementEntry {
     fn tests(&self) -> impl Iterator<Item = &str> {
         let excused = self.proof == CLIENT_ONLY || self.proof.starts_with(EXCUSE);
         self.proof.split(' ').filter(move |_| !excused)
@@ -62,8 +62,8 @@ impl Entry {
 }
 
 /// Parses the entries and groups them by heading, which names their standard.
-fn entries(text: &str) -> BTreeMap<String, Vec<Entry>> {
-    let mut all: BTreeMap<String, Vec<Entry>> = BTreeMap::new();
+fn entries(text: &str) -> BTreeMap<String, Vec<StatementEntry>> {
+    let mut all: BTreeMap<String, Vec<StatementEntry>> = BTreeMap::new();
     let mut standard = String::new();
     for (line, content) in text.lines().enumerate().map(|(line, content)| (line + 1, content.trim())) {
         if content.is_empty() || content.starts_with('#') {
@@ -79,27 +79,28 @@ fn entries(text: &str) -> BTreeMap<String, Vec<Entry>> {
         else {
             panic!("statements.txt:{line}: expected number | text | proof");
         };
-        all.entry(standard.clone()).or_default().push(Entry { line, number, text, proof });
+        all.entry(standard.clone()).or_default().push(StatementEntry { line, number, text, proof });
     }
     all
 }
 
-fn statements() -> BTreeMap<String, Vec<Entry>> {
+fn statements() -> BTreeMap<String, Vec<StatementEntry>> {
     entries(&read(&root().join("tests/conformance/statements.txt")))
 }
 
-fn numbers(sections: Sections, not_given: &str) -> Vec<String> {
+fn numbers(sections: StatementCountsBySection, skipped: &str) -> Vec<String> {
     let all =
         sections.iter().flat_map(|(section, count)| (1..=*count).map(move |n| format!("{section}-{n}")));
-    all.filter(|number| number != not_given).collect()
+    all.filter(|number| number != skipped).collect()
 }
 
 #[test]
 fn each_statement_of_both_standards_has_an_entry() {
     let all = statements();
-    for (standard, expected, total) in
-        [("MQTT 3.1.1", numbers(V311, ""), V311_TOTAL), ("MQTT 5.0", numbers(V5, V5_NOT_GIVEN), V5_TOTAL)]
-    {
+    for (standard, expected, total) in [
+        ("MQTT 3.1.1", numbers(V311, ""), V311_TOTAL),
+        ("MQTT 5.0", numbers(V5, V5_SKIPPED_NUMBER), V5_TOTAL),
+    ] {
         assert_eq!(expected.len(), total, "{standard}: the section counts do not add up to the total");
         let found: Vec<&str> = all[standard].iter().map(|entry| &*entry.number).collect();
         let missing: Vec<_> = expected.iter().filter(|number| !found.contains(&&***number)).collect();
@@ -127,10 +128,10 @@ fn each_statement_is_proven_or_excused() {
 
 /// Returns every case that is listed in a `cases!(…)` under `tests/conformance`, as `module::case`.
 fn cases() -> BTreeSet<String> {
-    let folder = root().join("tests/conformance");
+    let directory = root().join("tests/conformance");
     let mut all = BTreeSet::new();
-    for path in tracked(&[".rs"]).iter().filter(|path| path.starts_with(&folder)) {
-        let module = path.strip_prefix(&folder).expect("the file is in the directory").with_extension("");
+    for path in tracked(&[".rs"]).iter().filter(|path| path.starts_with(&directory)) {
+        let module = path.strip_prefix(&directory).expect("the file is in the directory").with_extension("");
         let module = module.to_str().expect("names are UTF-8").replace('/', "::");
         for item in syn::parse_file(&read(path)).expect("the file parses").items {
             let syn::Item::Macro(item) = item else { continue };
@@ -148,11 +149,11 @@ fn cases() -> BTreeSet<String> {
 
 /// Returns whether the file defines a function called `name` with a `test` attribute.
 fn has_test(path: &Path, name: &str) -> bool {
-    struct Tests<'a> {
+    struct TestFunctionFinder<'a> {
         name: &'a str,
         found: bool,
     }
-    impl<'ast> Visit<'ast> for Tests<'_> {
+    impl<'ast> Visit<'ast> for TestFunctionFinder<'_> {
         fn visit_item_fn(&mut self, item: &'ast syn::ItemFn) {
             let is_test = |attribute: &syn::Attribute| {
                 attribute.path().segments.last().is_some_and(|last| last.ident == "test")
@@ -160,7 +161,7 @@ fn has_test(path: &Path, name: &str) -> bool {
             self.found |= item.sig.ident == self.name && item.attrs.iter().any(is_test);
         }
     }
-    let mut tests = Tests { name, found: false };
+    let mut tests = TestFunctionFinder { name, found: false };
     tests.visit_file(&syn::parse_file(&read(path)).expect("the file parses"));
     tests.found
 }
@@ -185,7 +186,7 @@ fn each_test_that_a_statement_names_exists() {
 #[test]
 fn each_case_proves_a_statement() {
     let all = statements();
-    let named: BTreeSet<&str> = all.values().flatten().flat_map(Entry::tests).collect();
+    let named: BTreeSet<&str> = all.values().flatten().flat_map(StatementEntry::tests).collect();
     let idle: Vec<String> = cases().into_iter().filter(|case| !named.contains(&**case)).collect();
     assert!(idle.is_empty(), "no statement names {idle:?}");
 }

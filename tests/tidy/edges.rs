@@ -55,7 +55,7 @@ const EDGES: &[(&str, &[&str])] = &[
 const OUTERMOST: &[&str] = &["revoq-benches", "revoq-simulation", "revoq-tests"];
 
 /// Libraries that only the listed crates, and those in [`OUTERMOST`], may use.
-const CONFINED: &[(&str, &[&str])] = &[
+const RESTRICTED_LIBRARIES: &[(&str, &[&str])] = &[
     ("openraft", &["revoq-consensus"]),
     ("rocksdb", &["revoq-consensus"]),
     ("rustls", &["revoq-broker", "revoq-control"]),
@@ -77,7 +77,7 @@ const SANS_IO: &[&str] = &[
     "revoq-message-log",
 ];
 /// Libraries that sans-IO crates must not use.
-const NOT_SANS_IO: &[&str] =
+const IO_LIBRARIES: &[&str] =
     &["futures-util", "mio", "rand", "rustix", "socket2", "tokio", "tokio-util", "tonic"];
 
 /// Libraries that must not appear anywhere in the dependency graph.
@@ -129,7 +129,7 @@ fn restricted_libraries_are_used_only_by_the_listed_crates() {
         if OUTERMOST.contains(&name.as_str()) {
             continue;
         }
-        for (library, allowed) in CONFINED {
+        for (library, allowed) in RESTRICTED_LIBRARIES {
             assert!(
                 !uses.contains(*library) || allowed.contains(&name.as_str()),
                 "{name} may not use {library}: only {allowed:?} may"
@@ -142,22 +142,27 @@ fn restricted_libraries_are_used_only_by_the_listed_crates() {
 fn sans_io_crates_use_no_io_libraries() {
     let dependencies = dependencies(&metadata());
     for name in SANS_IO {
-        for used in NOT_SANS_IO {
+        for used in IO_LIBRARIES {
             assert!(!dependencies[*name].contains(*used), "{name} is sans-IO and may not use {used}");
         }
     }
-    let fence = |name: &str| {
+    let clippy_config = |name: &str| {
         let control_plane = ["revoq-credentials", "revoq-lease", "revoq-rows", "revoq-message-log"];
-        let folder = if control_plane.contains(&name) { "control-plane" } else { "broker-node" };
-        let file = super::root().join(folder).join(&name["revoq-".len()..]).join("clippy.toml");
+        let directory = if control_plane.contains(&name) { "control-plane" } else { "broker-node" };
+        let file = super::root().join(directory).join(&name["revoq-".len()..]).join("clippy.toml");
         std::fs::read_to_string(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()))
     };
-    let expected = fence(SANS_IO[0]);
+    let expected = clippy_config(SANS_IO[0]);
     for used in ["Instant::now", "SystemTime::now", "std::net", "std::fs", "std::thread"] {
         assert!(expected.contains(used), "clippy.toml of sans-IO crates does not forbid {used}");
     }
     for name in SANS_IO {
-        assert_eq!(fence(name), expected, "{name}: its clippy.toml differs from that of {}", SANS_IO[0]);
+        assert_eq!(
+            clippy_config(name),
+            expected,
+            "{name}: its clippy.toml differs from that of {}",
+            SANS_IO[0]
+        );
     }
 }
 

@@ -61,16 +61,16 @@ const EDGES: &[(&str, &[&str])] = &[
 const ROOTS: &[&str] = &["lib", "main"];
 
 /// The top-level modules that one file uses, excluding its tests.
-struct Uses {
+struct ModuleDependencies {
     /// The module's path from the crate root.
     place: Vec<String>,
     /// The names that the file uses from the crate root.
     used: BTreeSet<String>,
 }
 
-impl Uses {
+impl ModuleDependencies {
     /// Returns `None` if the file contains only tests.
-    fn of(source: &Path, file: &Path) -> Option<Uses> {
+    fn from_file(source: &Path, file: &Path) -> Option<ModuleDependencies> {
         let module = file.strip_prefix(source).expect("the file is in the source tree").with_extension("");
         let mut place: Vec<String> =
             module.iter().map(|name| name.to_str().expect("names are UTF-8").to_owned()).collect();
@@ -78,12 +78,12 @@ impl Uses {
         if place.iter().any(|name| name == "tests") {
             return None;
         }
-        let mut uses = Uses { place, used: BTreeSet::new() };
+        let mut uses = ModuleDependencies { place, used: BTreeSet::new() };
         uses.visit_file(&syn::parse_file(&read(file)).expect("the file parses"));
         Some(uses)
     }
 
-    fn note(&mut self, path: &[String]) {
+    fn record_path(&mut self, path: &[String]) {
         let ups = path.iter().take_while(|name| *name == "super").count();
         let in_root = match path.first().map(String::as_str) {
             Some("crate") => path.get(1),
@@ -93,22 +93,22 @@ impl Uses {
         self.used.extend(in_root.cloned());
     }
 
-    fn note_tree(&mut self, path: &mut Vec<String>, tree: &UseTree) {
+    fn record_use_tree(&mut self, path: &mut Vec<String>, tree: &UseTree) {
         match tree {
             UseTree::Path(inner) => {
                 path.push(inner.ident.to_string());
-                self.note_tree(path, &inner.tree);
+                self.record_use_tree(path, &inner.tree);
                 path.pop();
             }
-            UseTree::Group(group) => group.items.iter().for_each(|tree| self.note_tree(path, tree)),
-            UseTree::Name(name) => self.note(&[&path[..], &[name.ident.to_string()]].concat()),
-            UseTree::Rename(name) => self.note(&[&path[..], &[name.ident.to_string()]].concat()),
-            UseTree::Glob(_) => self.note(&[&path[..], &["*".to_owned()]].concat()),
+            UseTree::Group(group) => group.items.iter().for_each(|tree| self.record_use_tree(path, tree)),
+            UseTree::Name(name) => self.record_path(&[&path[..], &[name.ident.to_string()]].concat()),
+            UseTree::Rename(name) => self.record_path(&[&path[..], &[name.ident.to_string()]].concat()),
+            UseTree::Glob(_) => self.record_path(&[&path[..], &["*".to_owned()]].concat()),
         }
     }
 }
 
-impl<'ast> Visit<'ast> for Uses {
+impl<'ast> Visit<'ast> for ModuleDependencies {
     fn visit_item_mod(&mut self, item: &'ast ItemMod) {
         if !is_for_tests(&item.attrs) {
             self.place.push(item.ident.to_string());
@@ -119,13 +119,13 @@ impl<'ast> Visit<'ast> for Uses {
 
     fn visit_item_use(&mut self, item: &'ast ItemUse) {
         if !is_for_tests(&item.attrs) {
-            self.note_tree(&mut Vec::new(), &item.tree);
+            self.record_use_tree(&mut Vec::new(), &item.tree);
         }
     }
 
     fn visit_path(&mut self, path: &'ast syn::Path) {
         let names: Vec<String> = path.segments.iter().map(|segment| segment.ident.to_string()).collect();
-        self.note(&names);
+        self.record_path(&names);
         syn::visit::visit_path(self, path);
     }
 }
@@ -141,9 +141,10 @@ fn is_for_tests(attributes: &[Attribute]) -> bool {
 fn broker_modules_use_only_their_allowed_dependencies() {
     let source = root().join("broker-node/broker/src");
     let files = tracked(&[".rs"]).into_iter().filter(|path| path.starts_with(&source));
-    let all: Vec<Uses> = files.filter_map(|file| Uses::of(&source, &file)).collect();
+    let all: Vec<ModuleDependencies> =
+        files.filter_map(|file| ModuleDependencies::from_file(&source, &file)).collect();
     assert!(all.len() > 50, "the sources were not found");
-    for Uses { place, used } in &all {
+    for ModuleDependencies { place, used } in &all {
         let module = place.first().expect("a file is a module");
         if ROOTS.contains(&module.as_str()) {
             continue;

@@ -30,12 +30,12 @@ pub(crate) fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-struct Functions<'a> {
+struct LongFunctionFinder<'a> {
     path: &'a Path,
     long: Vec<String>,
 }
 
-impl Functions<'_> {
+impl LongFunctionFinder<'_> {
     fn measure(&mut self, name: &syn::Ident, item: &impl Spanned) {
         let span = item.span();
         let lines = span.end().line - span.start().line + 1;
@@ -45,7 +45,7 @@ impl Functions<'_> {
     }
 }
 
-impl<'ast> Visit<'ast> for Functions<'_> {
+impl<'ast> Visit<'ast> for LongFunctionFinder<'_> {
     fn visit_item_fn(&mut self, item: &'ast syn::ItemFn) {
         self.measure(&item.sig.ident, &item.block);
         syn::visit::visit_item_fn(self, item);
@@ -63,7 +63,7 @@ fn functions_are_short() {
     for path in tracked(&[".rs"]) {
         let parsed =
             syn::parse_file(&read(&path)).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        let mut functions = Functions { path: &path, long: Vec::new() };
+        let mut functions = LongFunctionFinder { path: &path, long: Vec::new() };
         functions.visit_file(&parsed);
         long.append(&mut functions.long);
     }
@@ -92,7 +92,7 @@ fn no_unfinished_work_is_marked() {
 /// A run must depend only on its seed. Only `seeds.rs`, which measures seeds per second, may read a clock.
 #[test]
 fn the_simulation_is_sans_io() {
-    let beyond =
+    let forbidden =
         ["tokio", "std::thread", "std::net", "std::fs", "HashMap", "HashSet", "SystemTime", "Instant::now"];
     let simulation = super::root().join("tests/simulation");
     let files: Vec<PathBuf> =
@@ -100,7 +100,7 @@ fn the_simulation_is_sans_io() {
     assert!(files.len() > 20, "{files:?}");
     for path in files.iter().filter(|path| !path.ends_with("seeds.rs")) {
         let text = read(path);
-        let found = beyond.iter().find(|used| text.contains(**used));
+        let found = forbidden.iter().find(|used| text.contains(**used));
         assert!(found.is_none(), "{}: {found:?}", path.display());
     }
 }
@@ -124,13 +124,13 @@ fn every_module_file_is_used() {
         if ["lib", "main", "mod", "build"].contains(&name.as_str()) {
             continue;
         }
-        let folder = path.parent().expect("a file has a parent directory");
+        let directory = path.parent().expect("a file has a parent directory");
         // Binaries, integration tests, benches and examples are crate roots.
-        if ["bin", "tests", "benches", "examples"].iter().any(|root| folder.ends_with(root)) {
+        if ["bin", "tests", "benches", "examples"].iter().any(|root| directory.ends_with(root)) {
             continue;
         }
-        let parents = ["lib.rs", "main.rs", "mod.rs"].map(|file| folder.join(file));
-        let beside = folder.with_extension("rs");
+        let parents = ["lib.rs", "main.rs", "mod.rs"].map(|file| directory.join(file));
+        let beside = directory.with_extension("rs");
         let declared = parents.iter().chain([&beside]).filter(|file| file.is_file()).any(|file| {
             let text = read(file);
             text.lines().any(|line| line.trim_end().ends_with(&format!("mod {name};")))

@@ -24,13 +24,13 @@ fn the_readme_shows_the_two_commands_first() {
 #[test]
 fn links_between_documents_resolve() {
     for path in tracked(&[".md"]) {
-        let folder = path.parent().expect("a file has a parent directory");
+        let directory = path.parent().expect("a file has a parent directory");
         for link in read(&path).split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             if link.contains("://") || link.starts_with("mailto:") {
                 continue;
             }
             let (target, heading) = link.split_once('#').unwrap_or((link, ""));
-            let target = if target.is_empty() { path.clone() } else { folder.join(target) };
+            let target = if target.is_empty() { path.clone() } else { directory.join(target) };
             assert!(target.exists(), "{}: the target of {link} does not exist", path.display());
             let found = heading.is_empty() || headings(&read(&target)).any(|other| other == heading);
             assert!(found, "{}: there is no heading for {link}", path.display());
@@ -66,9 +66,9 @@ fn headings(document: &str) -> impl Iterator<Item = String> {
 fn the_architecture_document_mentions_every_crate() {
     let architecture = read(&root().join("ARCHITECTURE.md"));
     for manifest in tracked(&["Cargo.toml"]) {
-        let folder = manifest.parent().expect("a file has a parent directory");
-        let folder =
-            folder.strip_prefix(root()).expect("tracked files are below the root").display().to_string();
-        assert!(architecture.contains(&folder), "ARCHITECTURE.md does not mention {folder}");
+        let directory = manifest.parent().expect("a file has a parent directory");
+        let directory =
+            directory.strip_prefix(root()).expect("tracked files are below the root").display().to_string();
+        assert!(architecture.contains(&directory), "ARCHITECTURE.md does not mention {directory}");
     }
 }

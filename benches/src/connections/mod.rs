@@ -1,7 +1,7 @@
 //! `revoq-bench connections`: CPU time per handshake and memory per idle connection, for a broker node and
 //! other servers.
 
-mod floor;
+mod baseline;
 
 use std::time::Duration;
 
@@ -9,22 +9,22 @@ use anyhow::{Result, bail, ensure};
 use clap::Args;
 use serde::Serialize;
 
-use crate::load::{Handshakes, Idle, Load};
-use crate::machine::Machine;
-use crate::servers::{Kind, LOGIN, Server, Servers, Transport};
-use crate::statistics::Median;
+use crate::load::{HandshakesJob, IdleConnectionsJob, LoadProcess};
+use crate::machine::MachineInfo;
+use crate::servers::{ComparedServers, LOGIN, ServerKind, ServerProcess, Transport};
+use crate::statistics::MedianAndRange;
 
 /// Idle time before memory usage is read.
-const SETTLE: Duration = Duration::from_millis(1_500);
+const SETTLE_TIME: Duration = Duration::from_millis(1_500);
 /// In-memory baseline handshakes. They are repeated for each server because the machine's speed varies.
-const FLOOR: usize = 500;
+const BASELINE_HANDSHAKES: usize = 500;
 
 /// Options of `revoq-bench connections`.
 #[derive(Args, Clone, Debug, Serialize)]
-pub(crate) struct Arguments {
+pub(crate) struct ConnectionsArguments {
     /// Servers to measure, in this order.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Kind::Revoq, Kind::Mosquitto, Kind::Rumqttd])]
-    servers: Vec<Kind>,
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [ServerKind::Revoq, ServerKind::Mosquitto, ServerKind::Rumqttd])]
+    servers: Vec<ServerKind>,
     /// Worker threads of the broker node; by default one fewer than the number of CPUs. mosquitto has one.
     #[arg(long)]
     worker_threads: Option<usize>,
@@ -45,8 +45,8 @@ pub(crate) struct Arguments {
 
 /// The results for one server in one round.
 #[derive(Debug, Serialize)]
-struct Measured {
-    server: Kind,
+struct ConnectionsRun {
+    server: ServerKind,
     round: usize,
     /// Server CPU time per full handshake, from TCP connect to CONNACK, in microseconds.
     full_us: Option<f64>,
@@ -65,18 +65,18 @@ struct Measured {
 }
 
 /// Measures each server in turn, then prints a table and a line of JSON.
-pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
+pub(crate) async fn run(arguments: &ConnectionsArguments) -> Result<()> {
     ensure!(arguments.runs > 0, "--runs must be at least 1");
     ensure!(arguments.threads > 0, "--threads must be at least 1");
-    raise_descriptors(arguments.connections.max(arguments.handshakes))?;
-    let machine = Machine::read();
+    raise_file_limit(arguments.connections.max(arguments.handshakes))?;
+    let machine = MachineInfo::read();
     println!("{machine}");
     println!(
         "mutual TLS 1.3, P-256, X25519, MQTT 3.1.1; {} handshakes of each kind, {} at a time; \
          {} idle connections; {} run(s)",
         arguments.handshakes, arguments.threads, arguments.connections, arguments.runs
     );
-    let servers = Box::pin(Servers::start(&arguments.servers, arguments.worker_threads)).await?;
+    let servers = Box::pin(ComparedServers::start(&arguments.servers, arguments.worker_threads)).await?;
     servers.print();
     let mut runs = Vec::new();
     for round in 0..arguments.runs {
@@ -84,52 +84,56 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
             match measure(arguments, server, round).await {
                 Ok(measured) => runs.push(measured),
                 // Another server's failure is a result too, so continue with the rest.
-                Err(error) if server.kind != Kind::Revoq => println!("{}: {error:#}", server.kind),
+                Err(error) if server.kind != ServerKind::Revoq => println!("{}: {error:#}", server.kind),
                 Err(error) => return Err(error),
             }
         }
     }
     print(&servers, &runs);
-    servers.print_line("connections", &machine, arguments, &runs)?;
+    servers.print_json("connections", &machine, arguments, &runs)?;
     servers.stop().await
 }
 
-async fn measure(arguments: &Arguments, server: &Server, round: usize) -> Result<Measured> {
+async fn measure(
+    arguments: &ConnectionsArguments,
+    server: &ServerProcess,
+    round: usize,
+) -> Result<ConnectionsRun> {
     // Measured first, because later connections would reuse memory that earlier ones freed.
     let idle_kib =
         if round == 0 && arguments.connections > 0 { Some(idle(arguments, server).await?) } else { None };
     let (mut full, mut login, mut resumed, mut end, mut full_per_s) = (None, None, None, None, None);
     let (mut floor_full, mut floor_resumed) = (None, None);
     if arguments.handshakes > 0 {
-        let job = |resume| Handshakes {
+        let job = |resume| HandshakesJob {
             target: server.target(Transport::Tls),
             name: format!("shake-{round}-{resume}"),
             resume,
             count: arguments.handshakes,
             threads: arguments.threads,
         };
-        let shaken = Load::handshakes(job(false)).await?;
-        ensure!(shaken.resumed == 0, "{} handshakes were unexpectedly resumed", shaken.resumed);
-        full = Some(shaken.server_cpu_us / shaken.count as f64);
-        full_per_s = Some(shaken.count as f64 / shaken.seconds);
-        end = Some(shaken.ends_cpu_us / shaken.count as f64);
-        if server.kind == Kind::Revoq {
+        let results = LoadProcess::handshakes(job(false)).await?;
+        ensure!(results.resumed == 0, "{} handshakes were unexpectedly resumed", results.resumed);
+        full = Some(results.server_cpu_us / results.count as f64);
+        full_per_s = Some(results.count as f64 / results.seconds);
+        end = Some(results.ends_cpu_us / results.count as f64);
+        if server.kind == ServerKind::Revoq {
             let mut job = job(false);
             job.name = format!("login-{round}");
             job.target.login = Some(Box::new((LOGIN.0.to_owned(), LOGIN.1.to_owned())));
-            let shaken = Load::handshakes(job).await?;
-            login = Some(shaken.server_cpu_us / shaken.count as f64);
+            let results = LoadProcess::handshakes(job).await?;
+            login = Some(results.server_cpu_us / results.count as f64);
         }
-        let shaken = Load::handshakes(job(true)).await?;
-        resumed = match shaken.resumed {
+        let results = LoadProcess::handshakes(job(true)).await?;
+        resumed = match results.resumed {
             0 => None,
-            of if of == shaken.count => Some(shaken.server_cpu_us / shaken.count as f64),
-            of => bail!("only {of} of {} handshakes were resumed", shaken.count),
+            of if of == results.count => Some(results.server_cpu_us / results.count as f64),
+            of => bail!("only {of} of {} handshakes were resumed", results.count),
         };
-        floor_full = Some(floor::measure(FLOOR, false)?);
-        floor_resumed = Some(floor::measure(FLOOR, true)?);
+        floor_full = Some(baseline::measure(BASELINE_HANDSHAKES, false)?);
+        floor_resumed = Some(baseline::measure(BASELINE_HANDSHAKES, true)?);
     }
-    Ok(Measured {
+    Ok(ConnectionsRun {
         server: server.kind,
         round,
         full_us: full,
@@ -143,24 +147,24 @@ async fn measure(arguments: &Arguments, server: &Server, round: usize) -> Result
     })
 }
 
-async fn idle(arguments: &Arguments, server: &Server) -> Result<f64> {
-    tokio::time::sleep(SETTLE).await;
+async fn idle(arguments: &ConnectionsArguments, server: &ServerProcess) -> Result<f64> {
+    tokio::time::sleep(SETTLE_TIME).await;
     let before = server.memory_kib()?;
-    let job = Idle {
+    let job = IdleConnectionsJob {
         target: server.target(Transport::Tls),
         name: "idle".to_owned(),
         count: arguments.connections,
         threads: arguments.threads,
     };
-    let load = Load::idle(job).await?;
-    tokio::time::sleep(SETTLE).await;
+    let load = LoadProcess::idle(job).await?;
+    tokio::time::sleep(SETTLE_TIME).await;
     let kib = (server.memory_kib()? - before) / arguments.connections as f64;
     load.stop().await?;
     Ok(kib)
 }
 
 /// Raises the file descriptor limit, which the servers inherit.
-fn raise_descriptors(connections: usize) -> Result<()> {
+fn raise_file_limit(connections: usize) -> Result<()> {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
@@ -173,22 +177,22 @@ fn raise_descriptors(connections: usize) -> Result<()> {
     Ok(())
 }
 
-fn print(servers: &Servers, runs: &[Measured]) {
+fn print(servers: &ComparedServers, runs: &[ConnectionsRun]) {
     println!("medians of the runs [lowest – highest]");
     let row = |name: &str, figures: Vec<f64>| match figures[..] {
         [] => println!("  {name:<58} not measured"),
-        _ => println!("  {name:<58} {}", Median::of(figures)),
+        _ => println!("  {name:<58} {}", MedianAndRange::of(figures)),
     };
     println!("baseline: the server side of the TLS library alone, in memory");
     row("CPU per full handshake, µs", runs.iter().filter_map(|run| run.floor_full_us).collect());
     row("CPU per resumed handshake, µs", runs.iter().filter_map(|run| run.floor_resumed_us).collect());
     for server in &servers.running {
         println!("{}", server.kind);
-        let of_this = |figure: fn(&Measured) -> Option<f64>| {
+        let of_this = |figure: fn(&ConnectionsRun) -> Option<f64>| {
             runs.iter().filter(|run| run.server == server.kind).filter_map(figure).collect()
         };
         row("CPU per full handshake with CONNECT, µs", of_this(|run| run.full_us));
-        if server.kind == Kind::Revoq {
+        if server.kind == ServerKind::Revoq {
             row("CPU per full handshake with a cached password, µs", of_this(|run| run.login_us));
         }
         row("CPU per resumed handshake with CONNECT, µs", of_this(|run| run.resumed_us));

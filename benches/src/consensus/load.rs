@@ -6,15 +6,15 @@ use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::messages::{Entry, position};
+use super::messages::{WorkloadEntry, position};
 
 /// How often a session reports its finished messages.
-const REPORT_EVERY: Duration = Duration::from_millis(200);
+const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 /// The maximum size of the reports in one entry, which keeps it below the command size limit.
 const REPORT_BYTES_MAX: usize = 256 * 1024;
 
 /// Sessions that finish every message immediately.
-pub(super) struct Load {
+pub(super) struct ConsensusWorkload {
     /// For each session, the positions of messages that it has received but not yet reported.
     sessions: Vec<Vec<u64>>,
     /// The session that receives the next message.
@@ -25,26 +25,32 @@ pub(super) struct Load {
     noise: SmallRng,
 }
 
-impl Load {
-    pub(super) fn new(sessions: usize) -> Load {
+impl ConsensusWorkload {
+    pub(super) fn new(sessions: usize) -> ConsensusWorkload {
         let noise = SmallRng::seed_from_u64(7);
-        Load { sessions: vec![Vec::new(); sessions], next: 0, reporter: 0, due: Instant::now(), noise }
+        ConsensusWorkload {
+            sessions: vec![Vec::new(); sessions],
+            next: 0,
+            reporter: 0,
+            due: Instant::now(),
+            noise,
+        }
     }
 
     /// Returns a command that stores `messages` messages, and the sessions that receive them.
     pub(super) fn command(&mut self, messages: usize) -> (Bytes, Vec<u32>) {
         let sessions = self.sessions.len();
-        let whom = (self.next..self.next + messages).map(|session| session % sessions);
-        let stored: Vec<_> = whom.map(|session| u32::try_from(session).unwrap_or(u32::MAX)).collect();
+        let recipients = (self.next..self.next + messages).map(|session| session % sessions);
+        let stored: Vec<_> = recipients.map(|session| u32::try_from(session).unwrap_or(u32::MAX)).collect();
         self.next = (self.next + messages) % sessions;
-        let entry = Entry { stored, finished: self.finished() };
+        let entry = WorkloadEntry { stored, finished: self.finished() };
         (entry.encode(|message| self.noise.fill_bytes(message)), entry.stored)
     }
 
     /// Collects the reports that are due.
     fn finished(&mut self) -> Vec<(u32, Vec<u64>)> {
         let (now, mut bytes, mut finished) = (Instant::now(), 0, Vec::new());
-        let step = REPORT_EVERY / u32::try_from(self.sessions.len()).unwrap_or(u32::MAX);
+        let step = REPORT_INTERVAL / u32::try_from(self.sessions.len()).unwrap_or(u32::MAX);
         while self.due <= now && bytes < REPORT_BYTES_MAX {
             let positions = std::mem::take(&mut self.sessions[self.reporter]);
             bytes += positions.len() * size_of::<u64>();

@@ -8,20 +8,20 @@ use revoq_rows::{ReadError, Reader, Write};
 /// The size of a message.
 pub(super) const MESSAGE_BYTES: usize = 100;
 /// A placeholder for publisher, expiry and reader count, as large as the metadata of a real message.
-const ABOUT: [u8; 12] = [1; 12];
+const METADATA: [u8; 12] = [1; 12];
 /// Positions reserved for the messages of one entry.
-const PLACES: u64 = 4096;
+const POSITIONS_PER_ENTRY: u64 = 4096;
 
 /// A log entry: new messages, and messages that their sessions have finished.
 #[derive(Default)]
-pub(super) struct Entry {
+pub(super) struct WorkloadEntry {
     /// The recipient session of each new message.
     pub(super) stored: Vec<u32>,
     /// The positions of finished messages, by session.
     pub(super) finished: Vec<(u32, Vec<u64>)>,
 }
 
-impl Entry {
+impl WorkloadEntry {
     /// Encodes the entry as a command. `noise` fills the messages, so that they are incompressible.
     pub(super) fn encode(&self, mut noise: impl FnMut(&mut [u8])) -> Bytes {
         let mut command = BytesMut::new();
@@ -48,16 +48,16 @@ fn count<T>(list: &[T]) -> u32 {
 
 /// Returns the global position of the message at `place` in entry `index`.
 pub(super) fn position(index: u64, place: u64) -> u64 {
-    index * PLACES + place
+    index * POSITIONS_PER_ENTRY + place
 }
 
 /// Stores messages by position and indexes them by session. Each row is put once and deleted once.
-pub(super) struct Messages {
+pub(super) struct QueueStateMachine {
     /// Whether to read the rows that a real state machine would need.
     pub(super) reads: bool,
 }
 
-impl Messages {
+impl QueueStateMachine {
     fn store(&self, reader: &dyn Reader, index: u64, command: &mut Bytes) -> Result<Vec<Write>, ReadError> {
         let mut writes = Vec::new();
         for place in 0..command.get_u32() {
@@ -66,7 +66,7 @@ impl Messages {
             if self.reads {
                 reader.get(&key(b'F', session, 0))?;
             }
-            writes.push(Write::Put(key(b'M', 0, position), [&ABOUT, &message[..]].concat()));
+            writes.push(Write::Put(key(b'M', 0, position), [&METADATA, &message[..]].concat()));
             writes.push(Write::Put(key(b'Q', session, position), Vec::new()));
         }
         Ok(writes)
@@ -96,7 +96,7 @@ impl Messages {
     }
 }
 
-impl Machine for Messages {
+impl Machine for QueueStateMachine {
     type Event = ();
 
     fn apply(&self, reader: &dyn Reader, index: u64, command: &Bytes) -> Result<Applied<()>, ReadError> {
@@ -126,7 +126,7 @@ fn key(kind: u8, session: u32, position: u64) -> Vec<u8> {
 }
 
 /// Counts the messages that remain in `reader`.
-pub(super) fn left(reader: &dyn Reader) -> Result<usize> {
+pub(super) fn count_remaining(reader: &dyn Reader) -> Result<usize> {
     let (from, to) = (key(b'M', 0, 0), key(b'N', 0, 0));
     Ok(reader.scan(&from, &to, usize::MAX).context("reading the remaining messages")?.len())
 }
@@ -139,16 +139,19 @@ mod tests {
 
     #[test]
     fn finished_messages_are_deleted() -> Result<()> {
-        let (machine, mut rows) = (Messages { reads: true }, MemoryStore::new());
-        let mut apply = |index, entry: Entry| {
+        let (machine, mut rows) = (QueueStateMachine { reads: true }, MemoryStore::new());
+        let mut apply = |index, entry: WorkloadEntry| {
             let applied = machine.apply(&rows, index, &entry.encode(|_| {}))?;
             rows.commit(&applied.writes);
-            left(&rows)
+            count_remaining(&rows)
         };
-        assert_eq!(apply(1, Entry { stored: vec![7, 8, 7], finished: Vec::new() })?, 3);
+        assert_eq!(apply(1, WorkloadEntry { stored: vec![7, 8, 7], finished: Vec::new() })?, 3);
         let finished = vec![(7, vec![position(1, 0), position(1, 2)])];
-        assert_eq!(apply(2, Entry { stored: vec![8], finished: finished.clone() })?, 2);
-        assert!(apply(3, Entry { stored: Vec::new(), finished }).is_err(), "a message cannot be finished twice");
+        assert_eq!(apply(2, WorkloadEntry { stored: vec![8], finished: finished.clone() })?, 2);
+        assert!(
+            apply(3, WorkloadEntry { stored: Vec::new(), finished }).is_err(),
+            "a message cannot be finished twice"
+        );
         Ok(())
     }
 }

@@ -11,14 +11,14 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use serde::Serialize;
 
-use crate::machine::Machine;
-use crate::statistics::Median;
+use crate::machine::MachineInfo;
+use crate::statistics::MedianAndRange;
 use messages::MESSAGE_BYTES;
-use run::{MESSAGES_MAX, Pace, Run};
+use run::{ConsensusRun, MESSAGES_MAX, ProposalRate};
 
 /// Options of `revoq-bench consensus`.
 #[derive(Args, Clone, Debug, Serialize)]
-pub(crate) struct Arguments {
+pub(crate) struct ConsensusArguments {
     /// Messages per log entry. Each value is measured in turn, at the highest rate that the replicas accept.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 64, 256, 1_024])]
     messages: Vec<usize>,
@@ -57,15 +57,15 @@ pub(crate) struct Arguments {
 
 /// The JSON output.
 #[derive(Serialize)]
-struct Line<'a> {
+struct ConsensusJsonOutput<'a> {
     bench: &'static str,
-    machine: &'a Machine,
-    parameters: &'a Arguments,
-    runs: &'a [Run],
+    machine: &'a MachineInfo,
+    parameters: &'a ConsensusArguments,
+    runs: &'a [ConsensusRun],
 }
 
 /// Measures each entry size or the fixed rate, then prints a table and a line of JSON.
-pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
+pub(crate) async fn run(arguments: &ConsensusArguments) -> Result<()> {
     for (name, value) in [
         ("runs", arguments.runs),
         ("sessions", arguments.sessions),
@@ -78,7 +78,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
     ensure!(arguments.seconds > 0, "--seconds must be at least 1");
     let fits = |messages: &usize| (1..=MESSAGES_MAX).contains(messages);
     ensure!(arguments.messages.iter().all(fits), "--messages must be from 1 to {MESSAGES_MAX}");
-    let machine = Machine::read();
+    let machine = MachineInfo::read();
     println!("{machine}");
     println!(
         "three replicas in one process, each with its own store and fsync; \
@@ -87,9 +87,9 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
         arguments.sessions, arguments.in_flight, arguments.runs, arguments.seconds
     );
     println!("medians of the runs [lowest – highest]");
-    let paces: Vec<Pace> = match arguments.rate {
-        Some(rate) => vec![Pace::Steady(rate)],
-        None => arguments.messages.iter().copied().map(Pace::Full).collect(),
+    let paces: Vec<ProposalRate> = match arguments.rate {
+        Some(rate) => vec![ProposalRate::Steady(rate)],
+        None => arguments.messages.iter().copied().map(ProposalRate::Full).collect(),
     };
     let folder = arguments.folder.clone().unwrap_or_else(std::env::temp_dir);
     let mut runs = Vec::new();
@@ -101,18 +101,20 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
         }
         print(pace, &runs[first..]);
     }
-    let line = Line { bench: "consensus", machine: &machine, parameters: arguments, runs: &runs };
+    let line =
+        ConsensusJsonOutput { bench: "consensus", machine: &machine, parameters: arguments, runs: &runs };
     println!("{}", serde_json::to_string(&line)?);
     Ok(())
 }
 
-fn print(pace: Pace, runs: &[Run]) {
+fn print(pace: ProposalRate, runs: &[ConsensusRun]) {
     match pace {
-        Pace::Full(messages) => println!("{messages} message(s) per entry"),
-        Pace::Steady(rate) => println!("{rate} messages per second"),
+        ProposalRate::Full(messages) => println!("{messages} message(s) per entry"),
+        ProposalRate::Steady(rate) => println!("{rate} messages per second"),
     }
-    let row =
-        |name, figure: fn(&Run) -> f64| println!("  {name:<44} {}", Median::of(runs.iter().map(figure)));
+    let row = |name, figure: fn(&ConsensusRun) -> f64| {
+        println!("  {name:<44} {}", MedianAndRange::of(runs.iter().map(figure)))
+    };
     row("messages per second", |run| run.messages_per_s);
     row("entries per second", |run| run.entries_per_s);
     row("CPU per message, µs", |run| run.cpu_us);

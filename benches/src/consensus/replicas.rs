@@ -6,44 +6,44 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use revoq_consensus::{Config, Dial, Error, Group, Store, service, tune};
+use revoq_consensus::{Config, Dial, Error, Group, Store, service, tune_endpoint};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Endpoint, Server};
 
-use super::messages::Messages;
+use super::messages::QueueStateMachine;
 
 const GROUP: u32 = 1;
 const LOG_BYTES_MAX: u64 = 256 * 1024 * 1024;
-const PATIENCE: Duration = Duration::from_secs(10);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-struct Plaintext;
+struct PlaintextDialer;
 
-impl Dial for Plaintext {
+impl Dial for PlaintextDialer {
     fn channel(&self, address: &str) -> Result<Channel, Error> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|error| Error::Address { address: address.to_owned(), reason: error.to_string() })?;
-        Ok(tune(endpoint).connect_lazy())
+        Ok(tune_endpoint(endpoint).connect_lazy())
     }
 }
 
 /// Running replicas.
-pub(super) struct Replicas {
-    running: Vec<(Runtime, Group<Messages>, Store)>,
+pub(super) struct InProcessReplicas {
+    running: Vec<(Runtime, Group<QueueStateMachine>, Store)>,
 }
 
-impl Replicas {
+impl InProcessReplicas {
     /// Starts the replicas and waits until the first is the leader.
-    pub(super) async fn start(folder: &Path, threads: usize, reads: bool) -> Result<Replicas> {
-        let mut replicas = Replicas { running: Vec::new() };
+    pub(super) async fn start(directory: &Path, threads: usize, reads: bool) -> Result<InProcessReplicas> {
+        let mut replicas = InProcessReplicas { running: Vec::new() };
         for node in 1..=3 {
             let runtime = tokio::runtime::Builder::new_multi_thread()
                 .worker_threads(threads)
                 .thread_name(format!("replica-{node}"))
                 .enable_all()
                 .build()?;
-            let store = Store::open(folder.join(node.to_string()))?;
+            let store = Store::open(directory.join(node.to_string()))?;
             let starting = runtime.spawn(start(node, store.clone(), reads));
             let (group, address) = starting.await??;
             match replicas.running.first() {
@@ -53,12 +53,12 @@ impl Replicas {
             replicas.running.push((runtime, group, store));
         }
         let mut leadership = replicas.leader().leadership();
-        let leads = tokio::time::timeout(PATIENCE, leadership.wait_for(|now| now.is_leader)).await;
+        let leads = tokio::time::timeout(ELECTION_TIMEOUT, leadership.wait_for(|now| now.is_leader)).await;
         leads.context("the first replica did not become the leader")??;
         Ok(replicas)
     }
 
-    pub(super) fn leader(&self) -> &Group<Messages> {
+    pub(super) fn leader(&self) -> &Group<QueueStateMachine> {
         &self.running[0].1
     }
 
@@ -72,11 +72,13 @@ impl Replicas {
     }
 }
 
-async fn start(node: u64, store: Store, reads: bool) -> Result<(Group<Messages>, SocketAddr)> {
+async fn start(node: u64, store: Store, reads: bool) -> Result<(Group<QueueStateMachine>, SocketAddr)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
     let config = Config { log_bytes_max: Some(LOG_BYTES_MAX), ..Config::new(node, GROUP) };
-    let group = Group::start(config, &store, Arc::new(Messages { reads }), Arc::new(Plaintext)).await?;
+    let group =
+        Group::start(config, &store, Arc::new(QueueStateMachine { reads }), Arc::new(PlaintextDialer))
+            .await?;
     let router = Server::builder().add_service(service([group.clone().into()]));
     tokio::spawn(router.serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true))));
     Ok((group, address))

@@ -9,11 +9,11 @@ use futures_util::future::{Either, select};
 use futures_util::stream::{FuturesOrdered, StreamExt as _};
 use serde::Serialize;
 
-use super::Arguments;
-use super::load::Load;
-use super::messages::left;
-use super::replicas::Replicas;
-use crate::statistics::Spread;
+use super::ConsensusArguments;
+use super::load::ConsensusWorkload;
+use super::messages::count_remaining;
+use super::replicas::InProcessReplicas;
+use crate::statistics::LatencySummary;
 use crate::usage::cpu_us;
 
 /// The maximum number of messages per entry, which keeps it below the command size limit.
@@ -21,7 +21,7 @@ pub(super) const MESSAGES_MAX: usize = 3_500;
 
 /// How entries are filled.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(super) enum Pace {
+pub(super) enum ProposalRate {
     /// This many messages per entry, as fast as the replicas accept them.
     Full(usize),
     /// Messages arrive at this rate per second, and each entry takes those that are pending.
@@ -30,48 +30,57 @@ pub(super) enum Pace {
 
 /// The results of one measurement.
 #[derive(Debug, Serialize)]
-pub(super) struct Run {
-    pub(super) pace: Pace,
+pub(super) struct ConsensusRun {
+    pub(super) pace: ProposalRate,
     pub(super) messages_per_s: f64,
     pub(super) entries_per_s: f64,
     /// CPU time per message of all replicas and the proposer, in microseconds.
     pub(super) cpu_us: f64,
     /// Time from the arrival of an entry's first message until the leader has applied the entry.
-    pub(super) latency: Spread,
+    pub(super) latency: LatencySummary,
 }
 
 /// Starts replicas with empty stores in `folder`, runs one measurement, and stops them.
-pub(super) async fn run(arguments: &Arguments, pace: Pace, folder: &Path) -> Result<Run> {
-    let replicas = Replicas::start(folder, arguments.threads, arguments.reads).await?;
-    let mut proposer =
-        Proposer { arguments, pace, replicas: &replicas, load: Load::new(arguments.sessions), newest: 0 };
+pub(super) async fn run(
+    arguments: &ConsensusArguments,
+    pace: ProposalRate,
+    directory: &Path,
+) -> Result<ConsensusRun> {
+    let replicas = InProcessReplicas::start(directory, arguments.threads, arguments.reads).await?;
+    let mut proposer = EntryProposer {
+        arguments,
+        pace,
+        replicas: &replicas,
+        load: ConsensusWorkload::new(arguments.sessions),
+        newest: 0,
+    };
     proposer.propose(Duration::from_millis(arguments.warm_ms)).await?;
     let run = proposer.propose(Duration::from_secs(arguments.seconds)).await?;
-    let (kept, unfinished) = (left(&replicas.leader().reader()?)?, proposer.load.unfinished());
+    let (kept, unfinished) = (count_remaining(&replicas.leader().reader()?)?, proposer.load.unfinished());
     ensure!(kept == unfinished, "{kept} messages are stored, but {unfinished} are unfinished");
     replicas.stop().await;
     Ok(run)
 }
 
-struct Proposer<'a> {
-    arguments: &'a Arguments,
-    pace: Pace,
-    replicas: &'a Replicas,
-    load: Load,
+struct EntryProposer<'a> {
+    arguments: &'a ConsensusArguments,
+    pace: ProposalRate,
+    replicas: &'a InProcessReplicas,
+    load: ConsensusWorkload,
     /// Index of the last entry.
     newest: u64,
 }
 
-impl Proposer<'_> {
+impl EntryProposer<'_> {
     /// Proposes entries for `time`, then waits until all are applied.
-    async fn propose(&mut self, time: Duration) -> Result<Run> {
+    async fn propose(&mut self, time: Duration) -> Result<ConsensusRun> {
         let (begun, cpu) = (Instant::now(), cpu_us(std::process::id())?);
         let (mut sent, mut messages, mut latencies) = (0, 0, Vec::new());
         let mut next = begun;
-        let mut flying = FuturesOrdered::new();
+        let mut in_flight = FuturesOrdered::new();
         loop {
             let over = begun.elapsed() >= time;
-            let count = if over || flying.len() == self.arguments.in_flight || Instant::now() < next {
+            let count = if over || in_flight.len() == self.arguments.in_flight || Instant::now() < next {
                 0
             } else {
                 self.due(begun, sent)
@@ -80,12 +89,12 @@ impl Proposer<'_> {
                 let since = self.since(begun, sent);
                 let (command, sessions) = self.load.command(count);
                 let outcome = self.replicas.leader().submit(command).await?;
-                flying.push_back(async move { (outcome.await, since.elapsed(), sessions) });
+                in_flight.push_back(async move { (outcome.await, since.elapsed(), sessions) });
                 sent += count;
                 next = Instant::now() + Duration::from_millis(self.arguments.gap_ms);
                 continue;
             }
-            let Some((outcome, latency, sessions)) = self.next(&mut flying, over).await else {
+            let Some((outcome, latency, sessions)) = self.next(&mut in_flight, over).await else {
                 if over { break } else { continue }
             };
             let index = outcome?.index;
@@ -96,27 +105,27 @@ impl Proposer<'_> {
             latencies.push(u64::try_from(latency.as_nanos()).context("the latency overflows u64")?);
         }
         let (seconds, cpu) = (begun.elapsed().as_secs_f64(), cpu_us(std::process::id())? - cpu);
-        Ok(Run {
+        Ok(ConsensusRun {
             pace: self.pace,
             messages_per_s: messages as f64 / seconds,
             entries_per_s: latencies.len() as f64 / seconds,
             cpu_us: cpu / messages as f64,
-            latency: Spread::of(latencies),
+            latency: LatencySummary::of(latencies),
         })
     }
 
     /// Waits for the next outcome. Returns `None` if no entry is in flight or it is time to poll for
     /// messages.
-    async fn next<F: Future>(&self, flying: &mut FuturesOrdered<F>, over: bool) -> Option<F::Output> {
-        if over || (matches!(self.pace, Pace::Full(_)) && !flying.is_empty()) {
-            return flying.next().await;
+    async fn next<F: Future>(&self, in_flight: &mut FuturesOrdered<F>, over: bool) -> Option<F::Output> {
+        if over || (matches!(self.pace, ProposalRate::Full(_)) && !in_flight.is_empty()) {
+            return in_flight.next().await;
         }
         let moment = pin!(tokio::time::sleep(Duration::from_millis(1)));
-        if flying.is_empty() {
+        if in_flight.is_empty() {
             moment.await;
             return None;
         }
-        match select(flying.next(), moment).await {
+        match select(in_flight.next(), moment).await {
             Either::Left((outcome, _)) => outcome,
             Either::Right(_) => None,
         }
@@ -125,8 +134,8 @@ impl Proposer<'_> {
     /// Returns the number of messages for the next entry.
     fn due(&self, begun: Instant, sent: usize) -> usize {
         match self.pace {
-            Pace::Full(messages) => messages,
-            Pace::Steady(rate) => {
+            ProposalRate::Full(messages) => messages,
+            ProposalRate::Steady(rate) => {
                 let come = begun.elapsed().as_micros() * rate as u128 / 1_000_000;
                 usize::try_from(come).unwrap_or(usize::MAX).saturating_sub(sent).min(MESSAGES_MAX)
             }
@@ -136,8 +145,8 @@ impl Proposer<'_> {
     /// Returns the arrival time of the oldest message in the next entry.
     fn since(&self, begun: Instant, sent: usize) -> Instant {
         match self.pace {
-            Pace::Full(_) => Instant::now(),
-            Pace::Steady(rate) => begun + Duration::from_secs_f64((sent + 1) as f64 / rate as f64),
+            ProposalRate::Full(_) => Instant::now(),
+            ProposalRate::Steady(rate) => begun + Duration::from_secs_f64((sent + 1) as f64 / rate as f64),
         }
     }
 }

@@ -10,21 +10,21 @@ use revoq_mqtt::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::client::Client;
+use crate::client::MqttClient;
 
 /// The counters of one flow.
 #[derive(Default)]
-pub(crate) struct Tally {
+pub(crate) struct FlowCounters {
     pub(crate) acknowledged: u64,
     pub(crate) delivered: u64,
     pub(crate) broken: bool,
 }
 
 /// How long a stopped flow waits for messages in flight.
-const DRAIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Subscribes to the flow's own topic.
-pub(crate) async fn subscribe(client: &mut Client, topic: &str) -> Result<()> {
+pub(crate) async fn subscribe(client: &mut MqttClient, topic: &str) -> Result<()> {
     let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
     let subscribe = Subscribe {
         packet_id: PacketId::FIRST,
@@ -40,8 +40,13 @@ pub(crate) async fn subscribe(client: &mut Client, topic: &str) -> Result<()> {
 }
 
 /// Publishes at the interval `every` until `stop` is cancelled, then waits for messages in flight.
-pub(crate) async fn run(mut client: Client, topic: Topic, every: Duration, stop: CancellationToken) -> Tally {
-    let mut tally = Tally::default();
+pub(crate) async fn run(
+    mut client: MqttClient,
+    topic: Topic,
+    every: Duration,
+    stop: CancellationToken,
+) -> FlowCounters {
+    let mut counters = FlowCounters::default();
     let mut sent = 0;
     let mut id = PacketId::FIRST;
     let mut ticks = tokio::time::interval(every);
@@ -53,25 +58,25 @@ pub(crate) async fn run(mut client: Client, topic: Topic, every: Duration, stop:
                 sent += 1;
                 client.send(&Packet::Publish(message(&topic, id))).await
             }
-            packet = client.read() => take(&mut client, packet, &mut tally).await,
+            packet = client.read() => handle_packet(&mut client, packet, &mut counters).await,
         };
         if step.is_err() {
-            tally.broken = true;
-            return tally;
+            counters.broken = true;
+            return counters;
         }
     }
     let drain = async {
-        while tally.acknowledged < sent || tally.delivered < sent {
+        while counters.acknowledged < sent || counters.delivered < sent {
             let packet = client.read().await;
-            if take(&mut client, packet, &mut tally).await.is_err() {
-                tally.broken = true;
+            if handle_packet(&mut client, packet, &mut counters).await.is_err() {
+                counters.broken = true;
                 break;
             }
         }
     };
     // Messages that have not arrived by the deadline count as lost.
-    let _ = tokio::time::timeout(DRAIN, drain).await;
-    tally
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, drain).await;
+    counters
 }
 
 fn message(topic: &Topic, id: PacketId) -> Publish {
@@ -86,11 +91,15 @@ fn message(topic: &Topic, id: PacketId) -> Publish {
     }
 }
 
-async fn take(client: &mut Client, packet: Result<Option<Packet>>, tally: &mut Tally) -> Result<()> {
+async fn handle_packet(
+    client: &mut MqttClient,
+    packet: Result<Option<Packet>>,
+    counters: &mut FlowCounters,
+) -> Result<()> {
     match packet? {
-        Some(Packet::PubAck(_)) => tally.acknowledged += 1,
+        Some(Packet::PubAck(_)) => counters.acknowledged += 1,
         Some(Packet::Publish(publish)) => {
-            tally.delivered += 1;
+            counters.delivered += 1;
             if let Some(id) = publish.packet_id {
                 client.send(&Packet::PubAck(revoq_mqtt::Ack::new(id, ReasonCode::Success))).await?;
             }

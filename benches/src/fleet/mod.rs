@@ -11,25 +11,25 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use process::Fleet;
+pub(crate) use process::FleetProcess;
 pub(crate) use work::worker;
 
 /// A certificate chain and its key, in DER.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Leaf {
+pub(crate) struct ClientCertificate {
     pub(crate) chain: Vec<Vec<u8>>,
     pub(crate) key: Vec<u8>,
 }
 
 /// The parameters of a worker.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Job {
+pub(crate) struct FleetJob {
     /// The prefix of client identifiers.
     pub(crate) name: String,
     /// The trusted root certificate, in DER.
     pub(crate) root: Vec<u8>,
     pub(crate) brokers: Vec<SocketAddr>,
-    pub(crate) leaves: Vec<Leaf>,
+    pub(crate) leaves: Vec<ClientCertificate>,
     /// The number of idle sessions. Session `i` uses leaf `i % leaves` and broker
     /// `(i / leaves + i) % brokers`, so that the sessions of one certificate are spread over the brokers.
     pub(crate) sessions: usize,
@@ -41,7 +41,7 @@ pub(crate) struct Job {
 
 /// A message from a worker to its parent.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Report {
+pub(crate) enum FleetReport {
     /// All sessions are open.
     Open,
     /// The worker failed, so the run is invalid.

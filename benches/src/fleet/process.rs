@@ -2,30 +2,30 @@
 
 use anyhow::{Result, bail};
 
-use super::{Job, Report};
-use crate::process::Process;
+use super::{FleetJob, FleetReport};
+use crate::process::WorkerProcess;
 
 /// A worker process, killed on drop.
-pub(crate) struct Fleet(Process);
+pub(crate) struct FleetProcess(WorkerProcess);
 
-impl Fleet {
+impl FleetProcess {
     /// Starts a worker and returns when all its sessions are open.
-    pub(crate) async fn open(job: &Job) -> Result<Fleet> {
-        let mut fleet = Fleet(Process::start("fleet")?);
-        fleet.0.say(job).await?;
+    pub(crate) async fn open(job: &FleetJob) -> Result<FleetProcess> {
+        let mut fleet = FleetProcess(WorkerProcess::start("fleet")?);
+        fleet.0.send(job).await?;
         match fleet.next().await? {
-            Some(Report::Open) => Ok(fleet),
+            Some(FleetReport::Open) => Ok(fleet),
             other => bail!("the worker {} did not open its sessions: {other:?}", job.name),
         }
     }
 
     /// Reads the next report. Returns `None` once the worker has exited.
-    pub(crate) async fn next(&mut self) -> Result<Option<Report>> {
-        self.0.hear().await
+    pub(crate) async fn next(&mut self) -> Result<Option<FleetReport>> {
+        self.0.receive().await
     }
 
     /// Stops the worker and returns its remaining reports.
-    pub(crate) async fn stop(mut self) -> Result<Vec<Report>> {
+    pub(crate) async fn stop(mut self) -> Result<Vec<FleetReport>> {
         self.0.close_input();
         let mut rest = Vec::new();
         while let Some(report) = self.next().await? {

@@ -11,33 +11,33 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::flow::{self, Tally};
-use super::{Job, Leaf, Report};
-use crate::client::Client;
+use super::flow::{self, FlowCounters};
+use super::{ClientCertificate, FleetJob, FleetReport};
+use crate::client::MqttClient;
 use crate::clock::now_ns;
 
 /// Handshakes in flight: enough to keep two cores busy.
-const OPENING: usize = 32;
+const HANDSHAKES_IN_FLIGHT: usize = 32;
 
 /// Runs one job, then exits the process.
 pub(crate) async fn worker() -> Result<()> {
     let mut input = BufReader::new(tokio::io::stdin());
     let mut line = String::new();
     input.read_line(&mut line).await?;
-    let job: Job = serde_json::from_str(&line).context("reading the job")?;
+    let job: FleetJob = serde_json::from_str(&line).context("reading the job")?;
     let (reports, queue) = mpsc::unbounded_channel();
     let printer = tokio::spawn(print(queue));
     let stop = CancellationToken::new();
     match open(&job, &reports, &stop).await {
         Ok((flows, _sessions)) => {
-            reports.send(Report::Open)?;
+            reports.send(FleetReport::Open)?;
             // The parent closes standard input to stop the worker.
             input.read_to_end(&mut Vec::new()).await?;
             stop.cancel();
             let tallies = flows.join_all().await;
             reports.send(total(&tallies))?;
         }
-        Err(error) => reports.send(Report::Failed(format!("{error:#}")))?,
+        Err(error) => reports.send(FleetReport::Failed(format!("{error:#}")))?,
     }
     drop(reports);
     // Live sessions still hold a sender, so the printer may never finish. They have nothing to report.
@@ -45,7 +45,7 @@ pub(crate) async fn worker() -> Result<()> {
     std::process::exit(0)
 }
 
-async fn print(mut queue: mpsc::UnboundedReceiver<Report>) -> Result<()> {
+async fn print(mut queue: mpsc::UnboundedReceiver<FleetReport>) -> Result<()> {
     let mut out = tokio::io::stdout();
     let mut reports = Vec::new();
     while queue.recv_many(&mut reports, 1_024).await > 0 {
@@ -60,21 +60,21 @@ async fn print(mut queue: mpsc::UnboundedReceiver<Report>) -> Result<()> {
     Ok(())
 }
 
-fn total(tallies: &[Tally]) -> Report {
+fn total(tallies: &[FlowCounters]) -> FleetReport {
     let acknowledged = tallies.iter().map(|tally| tally.acknowledged).sum();
     let lost = tallies.iter().map(|tally| tally.acknowledged.saturating_sub(tally.delivered)).sum();
     let broken = tallies.iter().map(|tally| u64::from(tally.broken)).sum();
-    Report::Flows { acknowledged, lost, broken }
+    FleetReport::Flows { acknowledged, lost, broken }
 }
 
 /// Opens all sessions; each reports its own end.
 async fn open(
-    job: &Job,
-    reports: &mpsc::UnboundedSender<Report>,
+    job: &FleetJob,
+    reports: &mpsc::UnboundedSender<FleetReport>,
     stop: &CancellationToken,
-) -> Result<(JoinSet<Tally>, JoinSet<()>)> {
+) -> Result<(JoinSet<FlowCounters>, JoinSet<()>)> {
     let configurations = job.leaves.iter().map(|leaf| tls(&job.root, leaf)).collect::<Result<Vec<_>>>()?;
-    let permits = Arc::new(Semaphore::new(OPENING));
+    let permits = Arc::new(Semaphore::new(HANDSHAKES_IN_FLIGHT));
     let mut opening = JoinSet::new();
     for session in 0..job.sessions {
         let leaf = session % job.leaves.len();
@@ -84,7 +84,7 @@ async fn open(
         let client_id = format!("{}-{session}", job.name);
         opening.spawn(async move {
             let _permit = permits.acquire().await?;
-            Client::connect(address, config, &client_id).await.map(|client| (leaf, broker, client))
+            MqttClient::connect(address, config, &client_id).await.map(|client| (leaf, broker, client))
         });
     }
     let mut sessions = JoinSet::new();
@@ -92,16 +92,16 @@ async fn open(
         let (leaf, broker, client) = opened??;
         let reports = reports.clone();
         sessions.spawn(async move {
-            let reason = client.ended().await;
+            let reason = client.wait_for_disconnect().await;
             // The parent may have exited.
-            let _ = reports.send(Report::Closed { leaf, broker, at_ns: now_ns(), reason });
+            let _ = reports.send(FleetReport::Closed { leaf, broker, at_ns: now_ns(), reason });
         });
     }
     let mut flows = JoinSet::new();
     for (n, broker) in job.brokers.iter().flat_map(|broker| (0..job.flows).map(move |n| (n, broker))) {
         let topic = format!("{}/{}/{n}", job.name, broker.port());
         let config = configurations[n % configurations.len()].clone();
-        let mut client = Client::connect(*broker, config, &topic.replace('/', "-")).await?;
+        let mut client = MqttClient::connect(*broker, config, &topic.replace('/', "-")).await?;
         flow::subscribe(&mut client, &topic).await?;
         let every = Duration::from_millis(job.flow_every_ms);
         flows.spawn(flow::run(client, topic.parse()?, every, stop.clone()));
@@ -110,7 +110,7 @@ async fn open(
 }
 
 /// Configures TLS 1.3 without resumption, so that each session does a full handshake.
-fn tls(root: &[u8], leaf: &Leaf) -> Result<Arc<ClientConfig>> {
+fn tls(root: &[u8], leaf: &ClientCertificate) -> Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from(root.to_vec()))?;
     let chain = leaf.chain.iter().map(|der| CertificateDer::from(der.clone())).collect();

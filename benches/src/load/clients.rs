@@ -3,11 +3,11 @@
 use anyhow::{Context, Result, bail};
 use revoq_mqtt::{PacketType, QoS};
 
-use super::order::Stream;
-use super::wire::{Frame, Stamp, Template, put_ack};
+use super::order::SequenceTracker;
+use super::wire::{ParsedPacket, PayloadStamp, PublishTemplate, put_ack};
 
 pub(super) struct Publisher {
-    template: Template,
+    template: PublishTemplate,
     qos: QoS,
     pub(super) sent: u64,
     /// Messages that were acknowledged by PUBACK or PUBCOMP, or written off.
@@ -17,23 +17,25 @@ pub(super) struct Publisher {
 
 impl Publisher {
     pub(super) fn new(topic: &str, qos: QoS, payload: usize) -> Result<Publisher> {
-        let template = Template::new(topic.parse()?, qos, payload)?;
+        let template = PublishTemplate::new(topic.parse()?, qos, payload)?;
         Ok(Publisher { template, qos, sent: 0, acknowledged: 0, written_off: 0 })
     }
 
     /// Appends the next message.
     pub(super) fn put(&mut self, publisher: usize, sent_ns: u64, out: &mut Vec<u8>) {
         let publisher = u32::try_from(publisher).expect("fewer than 2^32 publishers");
-        self.template.put(Stamp { publisher, sequence: self.sent, sent_ns }, out);
+        self.template.put(PayloadStamp { publisher, sequence: self.sent, sent_ns }, out);
         self.sent += 1;
     }
 
-    pub(super) fn take(&mut self, frame: &Frame<'_>, out: &mut Vec<u8>) -> Result<()> {
+    pub(super) fn receive(&mut self, frame: &ParsedPacket<'_>, out: &mut Vec<u8>) -> Result<()> {
         match *frame {
-            Frame::Ack { kind: PacketType::PubAck | PacketType::PubComp, .. } => {
+            ParsedPacket::Ack { kind: PacketType::PubAck | PacketType::PubComp, .. } => {
                 self.acknowledged = (self.acknowledged + 1).min(self.sent);
             }
-            Frame::Ack { kind: PacketType::PubRec, packet_id } => put_ack(PacketType::PubRel, packet_id, out),
+            ParsedPacket::Ack { kind: PacketType::PubRec, packet_id } => {
+                put_ack(PacketType::PubRel, packet_id, out)
+            }
             ref other => bail!("a publisher received an unexpected packet: {other:?}"),
         }
         Ok(())
@@ -59,26 +61,26 @@ impl Publisher {
 pub(super) struct Subscriber {
     /// The publisher of the first stream. The other streams belong to consecutive publishers.
     first: usize,
-    streams: Vec<Stream>,
+    streams: Vec<SequenceTracker>,
 }
 
 impl Subscriber {
     pub(super) fn new(first: usize, publishers: usize) -> Subscriber {
-        Subscriber { first, streams: (0..publishers).map(|_| Stream::default()).collect() }
+        Subscriber { first, streams: (0..publishers).map(|_| SequenceTracker::default()).collect() }
     }
 
     /// Returns the stream of messages from `publisher`.
-    pub(super) fn of(&self, publisher: usize) -> Option<&Stream> {
+    pub(super) fn stream_from(&self, publisher: usize) -> Option<&SequenceTracker> {
         self.streams.get(publisher.checked_sub(self.first)?)
     }
 
-    pub(super) fn take(&mut self, stamp: Stamp) -> Result<()> {
+    pub(super) fn receive(&mut self, stamp: PayloadStamp) -> Result<()> {
         let index =
             usize::try_from(stamp.publisher).ok().and_then(|publisher| publisher.checked_sub(self.first));
         let stream = index.and_then(|index| self.streams.get_mut(index));
         stream
             .with_context(|| format!("received an unexpected message from publisher {}", stamp.publisher))?
-            .take(stamp.sequence);
+            .record(stamp.sequence);
         Ok(())
     }
 
@@ -90,11 +92,11 @@ impl Subscriber {
     }
 
     /// Appends the acknowledgement that `frame` requires, if any.
-    pub(super) fn answer(frame: &Frame<'_>, out: &mut Vec<u8>) {
+    pub(super) fn acknowledge(frame: &ParsedPacket<'_>, out: &mut Vec<u8>) {
         match *frame {
-            Frame::Publish { qos: 1, packet_id, .. } => put_ack(PacketType::PubAck, packet_id, out),
-            Frame::Publish { qos: 2, packet_id, .. } => put_ack(PacketType::PubRec, packet_id, out),
-            Frame::Ack { kind: PacketType::PubRel, packet_id } => {
+            ParsedPacket::Publish { qos: 1, packet_id, .. } => put_ack(PacketType::PubAck, packet_id, out),
+            ParsedPacket::Publish { qos: 2, packet_id, .. } => put_ack(PacketType::PubRec, packet_id, out),
+            ParsedPacket::Ack { kind: PacketType::PubRel, packet_id } => {
                 put_ack(PacketType::PubComp, packet_id, out);
             }
             _ => {}
@@ -103,10 +105,10 @@ impl Subscriber {
 }
 
 /// Returns the stamp of a PUBLISH, or `None` for a PUBREL.
-pub(super) fn stamped(frame: &Frame<'_>) -> Result<Option<Stamp>> {
+pub(super) fn read_stamp(frame: &ParsedPacket<'_>) -> Result<Option<PayloadStamp>> {
     match frame {
-        Frame::Publish { payload, .. } => Stamp::read(payload).map(Some),
-        Frame::Ack { kind: PacketType::PubRel, .. } => Ok(None),
+        ParsedPacket::Publish { payload, .. } => PayloadStamp::read(payload).map(Some),
+        ParsedPacket::Ack { kind: PacketType::PubRel, .. } => Ok(None),
         other => bail!("a subscriber received an unexpected packet: {other:?}"),
     }
 }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// Totals over all publishers and subscribers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Counts {
+pub(crate) struct DeliveryCounts {
     /// Expected deliveries: messages sent, multiplied by their subscribers.
     pub(crate) expected: u64,
     /// Expected deliveries that arrived.
@@ -17,8 +17,8 @@ pub(crate) struct Counts {
     pub(crate) unacknowledged: u64,
 }
 
-impl Counts {
-    pub(crate) fn add(&mut self, other: Counts) {
+impl DeliveryCounts {
+    pub(crate) fn add(&mut self, other: DeliveryCounts) {
         self.expected += other.expected;
         self.delivered += other.delivered;
         self.lost += other.lost;

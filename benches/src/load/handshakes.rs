@@ -6,22 +6,22 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use rustls::ClientConfig;
 
-use super::link::{Link, in_threads, tls};
-use super::{Handshakes, Shaken};
+use super::connection::{LoadConnection, open_in_parallel, tls};
+use super::{HandshakeResults, HandshakesJob};
 use crate::usage::cpu_us;
 
 /// Unmeasured handshakes per thread, which warm up the code and obtain tickets.
-const WARM: usize = 2;
+const WARM_UP_HANDSHAKES: usize = 2;
 /// Time for the server to finish processing the last connection.
-const SETTLE: Duration = Duration::from_millis(300);
+const SETTLE_TIME: Duration = Duration::from_millis(300);
 
 /// Opens the job's connections on several threads, then closes them.
-pub(super) fn run(job: &Handshakes) -> Result<Shaken> {
+pub(super) fn run(job: &HandshakesJob) -> Result<HandshakeResults> {
     let credentials = job.target.tls.as_ref().context("measuring handshakes requires a TLS target")?;
     // Each thread keeps its own ticket, as a device does. With a shared store, threads would take each
     // other's tickets and sometimes find none.
     let configs = (0..job.threads).map(|_| tls(credentials, job.resume)).collect::<Result<Vec<_>>>()?;
-    close(open(job, &configs, WARM * job.threads, "warm")?);
+    close(open(job, &configs, WARM_UP_HANDSHAKES * job.threads, "warm")?);
     let before = settled_cpu_us(job)?;
     let begun = Instant::now();
     let links = open(job, &configs, job.count, "counted")?;
@@ -30,7 +30,7 @@ pub(super) fn run(job: &Handshakes) -> Result<Shaken> {
     let resumed = links.iter().flatten().filter(|link| link.is_resumed()).count();
     close(links);
     let closed = settled_cpu_us(job)?;
-    Ok(Shaken {
+    Ok(HandshakeResults {
         count: job.count,
         resumed,
         seconds,
@@ -40,28 +40,28 @@ pub(super) fn run(job: &Handshakes) -> Result<Shaken> {
 }
 
 /// Waits for the server to become idle, then returns its CPU time.
-fn settled_cpu_us(job: &Handshakes) -> Result<f64> {
-    std::thread::sleep(SETTLE);
+fn settled_cpu_us(job: &HandshakesJob) -> Result<f64> {
+    std::thread::sleep(SETTLE_TIME);
     cpu_us(job.target.process)
 }
 
 /// Opens `count` connections and returns them grouped by thread.
 fn open(
-    job: &Handshakes,
+    job: &HandshakesJob,
     configs: &[Arc<ClientConfig>],
     count: usize,
     phase: &str,
-) -> Result<Vec<Vec<Link>>> {
-    in_threads(job.threads, count, |thread, n| {
-        Link::open(&job.target, Some(&configs[thread]), None, &format!("{}-{phase}-{n}", job.name))
+) -> Result<Vec<Vec<LoadConnection>>> {
+    open_in_parallel(job.threads, count, |thread, n| {
+        LoadConnection::open(&job.target, Some(&configs[thread]), None, &format!("{}-{phase}-{n}", job.name))
     })
 }
 
 /// Closes each group of connections on its own thread.
-fn close(links: Vec<Vec<Link>>) {
+fn close(links: Vec<Vec<LoadConnection>>) {
     std::thread::scope(|scope| {
         for links in links {
-            scope.spawn(move || links.into_iter().for_each(Link::close));
+            scope.spawn(move || links.into_iter().for_each(LoadConnection::close));
         }
     });
 }

@@ -4,11 +4,11 @@
 //! instance, no async runtime, and batched reads and writes.
 
 mod clients;
+mod connection;
 mod counts;
-mod drive;
+mod event_loop;
 mod handshakes;
 mod idle;
-mod link;
 mod order;
 mod wire;
 
@@ -19,19 +19,19 @@ use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-use crate::fleet::Leaf;
-use crate::process::{Orders, Process, answer};
-use crate::statistics::Spread;
+use crate::fleet::ClientCertificate;
+use crate::process::{RequestReader, WorkerProcess, respond};
+use crate::statistics::LatencySummary;
 
-pub(crate) use counts::Counts;
-pub(crate) use link::tls;
+pub(crate) use connection::tls;
+pub(crate) use counts::DeliveryCounts;
 
 /// A server's address and the parameters for connecting to it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Target {
+pub(crate) struct ServerTarget {
     pub(crate) address: SocketAddr,
     /// `None` for plain TCP.
-    pub(crate) tls: Option<Credentials>,
+    pub(crate) tls: Option<ClientTlsCredentials>,
     /// Username and password of every client.
     pub(crate) login: Option<Box<(String, String)>>,
     /// Whether clients request persistent sessions.
@@ -42,16 +42,16 @@ pub(crate) struct Target {
 
 /// A client's certificate and trust anchor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Credentials {
+pub(crate) struct ClientTlsCredentials {
     /// The trusted root certificate, in DER.
     pub(crate) root: Vec<u8>,
-    pub(crate) leaf: Leaf,
+    pub(crate) leaf: ClientCertificate,
 }
 
 /// The arrangement of publishers and subscribers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Shape {
+pub(crate) enum TrafficShape {
     /// One publisher, many subscribers to its topic.
     FanOut,
     /// Many publishers, each with its own topic, and one wildcard subscriber.
@@ -62,16 +62,16 @@ pub(crate) enum Shape {
 
 /// A job that sends messages through one server, or from one server to another.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Messages {
+pub(crate) struct MessagesJob {
     /// The server that publishers connect to.
-    pub(crate) from: Target,
+    pub(crate) from: ServerTarget,
     /// The server that subscribers connect to.
-    pub(crate) to: Target,
+    pub(crate) to: ServerTarget,
     /// The IDs of the server processes whose CPU time is measured.
     pub(crate) processes: Vec<u32>,
     /// The prefix of client identifiers and topics.
     pub(crate) name: String,
-    pub(crate) shape: Shape,
+    pub(crate) shape: TrafficShape,
     pub(crate) qos: u8,
     /// The number of subscribers (fan-out), publishers (fan-in) or pairs.
     pub(crate) clients: usize,
@@ -87,7 +87,7 @@ pub(crate) struct Messages {
 
 /// The results of a [`MessagesJob`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Delivered {
+pub(crate) struct DeliveryResults {
     /// Deliveries during the measured interval.
     pub(crate) deliveries: u64,
     pub(crate) seconds: f64,
@@ -96,15 +96,15 @@ pub(crate) struct Delivered {
     /// CPU time of the load clients during the measured interval, in microseconds.
     pub(crate) clients_cpu_us: f64,
     /// Time from just before the write to just after the read.
-    pub(crate) latency: Spread,
+    pub(crate) latency: LatencySummary,
     /// Counters for the whole job, including warm-up and drain.
-    pub(crate) counts: Counts,
+    pub(crate) counts: DeliveryCounts,
 }
 
 /// A job that opens connections, sequentially on each of several threads, and then closes them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Handshakes {
-    pub(crate) target: Target,
+pub(crate) struct HandshakesJob {
+    pub(crate) target: ServerTarget,
     pub(crate) name: String,
     pub(crate) resume: bool,
     pub(crate) count: usize,
@@ -113,7 +113,7 @@ pub(crate) struct Handshakes {
 
 /// The results of a [`HandshakesJob`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Shaken {
+pub(crate) struct HandshakeResults {
     pub(crate) count: usize,
     /// The number of resumed handshakes.
     pub(crate) resumed: usize,
@@ -126,63 +126,63 @@ pub(crate) struct Shaken {
 
 /// A job that opens connections and leaves them idle.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Idle {
-    pub(crate) target: Target,
+pub(crate) struct IdleConnectionsJob {
+    pub(crate) target: ServerTarget,
     pub(crate) name: String,
     pub(crate) count: usize,
     pub(crate) threads: usize,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Job {
-    Messages(Messages),
-    Handshakes(Handshakes),
-    Idle(Idle),
+enum LoadJob {
+    Messages(MessagesJob),
+    Handshakes(HandshakesJob),
+    Idle(IdleConnectionsJob),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Answer {
-    Delivered(Box<Delivered>),
-    Shaken(Shaken),
+enum LoadResponse {
+    Delivered(Box<DeliveryResults>),
+    Shaken(HandshakeResults),
     Open,
     Failed(String),
 }
 
 /// A process of load clients, killed on drop.
-pub(crate) struct Load(Process);
+pub(crate) struct LoadProcess(WorkerProcess);
 
-impl Load {
+impl LoadProcess {
     /// Sends messages and counts them.
-    pub(crate) async fn messages(job: Messages) -> Result<Delivered> {
-        match Load::ask(Job::Messages(job)).await?.1 {
-            Answer::Delivered(delivered) => Ok(*delivered),
-            Answer::Failed(why) => bail!(why),
+    pub(crate) async fn messages(job: MessagesJob) -> Result<DeliveryResults> {
+        match LoadProcess::submit(LoadJob::Messages(job)).await?.1 {
+            LoadResponse::Delivered(delivered) => Ok(*delivered),
+            LoadResponse::Failed(why) => bail!(why),
             other => bail!("unexpected response from the load process: {other:?}"),
         }
     }
 
     /// Opens connections and measures their handshakes.
-    pub(crate) async fn handshakes(job: Handshakes) -> Result<Shaken> {
-        match Load::ask(Job::Handshakes(job)).await?.1 {
-            Answer::Shaken(shaken) => Ok(shaken),
-            Answer::Failed(why) => bail!(why),
+    pub(crate) async fn handshakes(job: HandshakesJob) -> Result<HandshakeResults> {
+        match LoadProcess::submit(LoadJob::Handshakes(job)).await?.1 {
+            LoadResponse::Shaken(shaken) => Ok(shaken),
+            LoadResponse::Failed(why) => bail!(why),
             other => bail!("unexpected response from the load process: {other:?}"),
         }
     }
 
     /// Opens connections that stay open until the returned value is dropped.
-    pub(crate) async fn idle(job: Idle) -> Result<Load> {
-        match Load::ask(Job::Idle(job)).await? {
-            (load, Answer::Open) => Ok(load),
-            (_, Answer::Failed(why)) => bail!(why),
+    pub(crate) async fn idle(job: IdleConnectionsJob) -> Result<LoadProcess> {
+        match LoadProcess::submit(LoadJob::Idle(job)).await? {
+            (load, LoadResponse::Open) => Ok(load),
+            (_, LoadResponse::Failed(why)) => bail!(why),
             (_, other) => bail!("unexpected response from the load process: {other:?}"),
         }
     }
 
-    async fn ask(job: Job) -> Result<(Load, Answer)> {
-        let mut process = Process::start("load")?;
-        let answer = process.ask(&job).await?;
-        Ok((Load(process), answer))
+    async fn submit(job: LoadJob) -> Result<(LoadProcess, LoadResponse)> {
+        let mut process = WorkerProcess::start("load")?;
+        let answer = process.request(&job).await?;
+        Ok((LoadProcess(process), answer))
     }
 
     /// Kills the process and waits until its connections are closed.
@@ -193,22 +193,22 @@ impl Load {
 
 /// Runs one job, then exits the process when standard input closes.
 pub(crate) async fn worker() -> Result<()> {
-    let mut orders = Orders::new();
-    let job: Job = orders.next().await?.context("no job on standard input")?;
+    let mut requests = RequestReader::new();
+    let job: LoadJob = requests.next().await?.context("no job on standard input")?;
     // The connections stay open until the process exits.
-    let (done, _open) = match tokio::task::spawn_blocking(move || carry_out(job)).await? {
+    let (done, _open) = match tokio::task::spawn_blocking(move || execute(job)).await? {
         Ok((done, open)) => (done, open),
-        Err(error) => (Answer::Failed(format!("{error:#}")), Vec::new()),
+        Err(error) => (LoadResponse::Failed(format!("{error:#}")), Vec::new()),
     };
-    answer(&done).await?;
-    while orders.next::<()>().await?.is_some() {}
+    respond(&done).await?;
+    while requests.next::<()>().await?.is_some() {}
     std::process::exit(0)
 }
 
-fn carry_out(job: Job) -> Result<(Answer, Vec<link::Link>)> {
+fn execute(job: LoadJob) -> Result<(LoadResponse, Vec<connection::LoadConnection>)> {
     Ok(match job {
-        Job::Messages(job) => (Answer::Delivered(Box::new(drive::run(&job)?)), Vec::new()),
-        Job::Handshakes(job) => (Answer::Shaken(handshakes::run(&job)?), Vec::new()),
-        Job::Idle(job) => (Answer::Open, idle::run(&job)?),
+        LoadJob::Messages(job) => (LoadResponse::Delivered(Box::new(event_loop::run(&job)?)), Vec::new()),
+        LoadJob::Handshakes(job) => (LoadResponse::Shaken(handshakes::run(&job)?), Vec::new()),
+        LoadJob::Idle(job) => (LoadResponse::Open, idle::run(&job)?),
     })
 }

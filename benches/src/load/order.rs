@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::Counts;
+use super::DeliveryCounts;
 
 /// The messages that one subscriber has received from one publisher, numbered from 0.
 #[derive(Debug, Default)]
-pub(super) struct Stream {
+pub(super) struct SequenceTracker {
     /// Every lower sequence number has arrived or is in `missing`.
     next: u64,
     missing: BTreeSet<u64>,
@@ -15,9 +15,9 @@ pub(super) struct Stream {
     reordered: u64,
 }
 
-impl Stream {
+impl SequenceTracker {
     /// Records a received message.
-    pub(super) fn take(&mut self, sequence: u64) {
+    pub(super) fn record(&mut self, sequence: u64) {
         if sequence >= self.next {
             self.missing.extend(self.next..sequence);
             self.next = sequence + 1;
@@ -42,8 +42,8 @@ impl Stream {
     }
 
     /// Returns the counters, given that `sent` messages were sent.
-    pub(super) fn counts(&self, sent: u64) -> Counts {
-        Counts {
+    pub(super) fn counts(&self, sent: u64) -> DeliveryCounts {
+        DeliveryCounts {
             expected: sent,
             delivered: self.delivered,
             lost: sent - self.delivered.min(sent),
@@ -59,8 +59,8 @@ mod tests {
     use super::*;
 
     fn counts(sent: u64, came: &[u64]) -> (u64, u64, u64, u64) {
-        let mut stream = Stream::default();
-        came.iter().for_each(|sequence| stream.take(*sequence));
+        let mut stream = SequenceTracker::default();
+        came.iter().for_each(|sequence| stream.record(*sequence));
         let counts = stream.counts(sent);
         (counts.delivered, counts.lost, counts.duplicated, counts.reordered)
     }
@@ -84,12 +84,12 @@ mod tests {
 
     #[test]
     fn written_off_message_can_still_arrive() {
-        let mut stream = Stream::default();
-        stream.take(0);
+        let mut stream = SequenceTracker::default();
+        stream.record(0);
         stream.write_off(3);
         assert_eq!(stream.seen(), 3);
-        stream.take(2);
-        stream.take(3);
+        stream.record(2);
+        stream.record(3);
         assert_eq!(stream.counts(4).lost, 1);
         assert_eq!(stream.counts(4).reordered, 1);
     }

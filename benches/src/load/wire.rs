@@ -9,12 +9,12 @@ use revoq_mqtt::{
 };
 
 /// The size of the stamp at the start of each payload: publisher, sequence number and time.
-pub(super) const STAMP: usize = 4 + 8 + 8;
+pub(super) const STAMP_BYTES: usize = 4 + 8 + 8;
 const PACKET_MAX: u32 = 1024 * 1024;
 
 /// A packet, parsed only as far as the load clients need.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Frame<'a> {
+pub(super) enum ParsedPacket<'a> {
     Publish {
         qos: u8,
         packet_id: u16,
@@ -29,7 +29,7 @@ pub(super) enum Frame<'a> {
 }
 
 /// Returns the first packet in `buffer` and its length, or `None` if the packet is incomplete.
-pub(super) fn frame(buffer: &[u8]) -> Result<Option<(Frame<'_>, usize)>> {
+pub(super) fn frame(buffer: &[u8]) -> Result<Option<(ParsedPacket<'_>, usize)>> {
     let Peek::Frame(size) = peek(buffer, PACKET_MAX)? else { return Ok(None) };
     let Some(kind) = PacketType::of(buffer[0]) else { bail!("invalid packet type: {:#x}", buffer[0]) };
     let packet = &buffer[..size];
@@ -40,22 +40,22 @@ pub(super) fn frame(buffer: &[u8]) -> Result<Option<(Frame<'_>, usize)>> {
         PacketType::Publish => publish(packet[0] >> 1 & 3, body)?,
         PacketType::PubAck | PacketType::PubRec | PacketType::PubRel | PacketType::PubComp => {
             ensure!(body.len() == 2, "{kind:?} has an invalid length of {} bytes", body.len());
-            Frame::Ack { kind, packet_id: u16::from_be_bytes([body[0], body[1]]) }
+            ParsedPacket::Ack { kind, packet_id: u16::from_be_bytes([body[0], body[1]]) }
         }
-        other => Frame::Other(other),
+        other => ParsedPacket::Other(other),
     };
     Ok(Some((frame, size)))
 }
 
-fn publish(qos: u8, body: &[u8]) -> Result<Frame<'_>> {
+fn publish(qos: u8, body: &[u8]) -> Result<ParsedPacket<'_>> {
     let cut = || anyhow::anyhow!("truncated PUBLISH");
     let (length, rest) = body.split_first_chunk().ok_or_else(cut)?;
     let rest = rest.get(usize::from(u16::from_be_bytes(*length))..).ok_or_else(cut)?;
     if qos == 0 {
-        return Ok(Frame::Publish { qos, packet_id: 0, payload: rest });
+        return Ok(ParsedPacket::Publish { qos, packet_id: 0, payload: rest });
     }
     let (packet_id, payload) = rest.split_first_chunk().ok_or_else(cut)?;
-    Ok(Frame::Publish { qos, packet_id: u16::from_be_bytes(*packet_id), payload })
+    Ok(ParsedPacket::Publish { qos, packet_id: u16::from_be_bytes(*packet_id), payload })
 }
 
 /// Appends an acknowledgement.
@@ -75,7 +75,7 @@ pub(super) fn put(packet: &Packet, out: &mut Vec<u8>) -> Result<()> {
 
 /// Message metadata, carried at the start of the payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Stamp {
+pub(super) struct PayloadStamp {
     pub(super) publisher: u32,
     /// Starts at 0.
     pub(super) sequence: u64,
@@ -83,22 +83,24 @@ pub(super) struct Stamp {
     pub(super) sent_ns: u64,
 }
 
-impl Stamp {
-    pub(super) fn read(payload: &[u8]) -> Result<Stamp> {
+impl PayloadStamp {
+    pub(super) fn read(payload: &[u8]) -> Result<PayloadStamp> {
         let stamp = payload.split_first_chunk().and_then(|(publisher, rest)| {
             let (sequence, rest) = rest.split_first_chunk()?;
             let (sent, _) = rest.split_first_chunk()?;
-            Some(Stamp {
+            Some(PayloadStamp {
                 publisher: u32::from_be_bytes(*publisher),
                 sequence: u64::from_be_bytes(*sequence),
                 sent_ns: u64::from_be_bytes(*sent),
             })
         });
-        stamp.ok_or_else(|| anyhow::anyhow!("a payload of {} bytes is too short to hold a stamp", payload.len()))
+        stamp.ok_or_else(|| {
+            anyhow::anyhow!("a payload of {} bytes is too short to hold a stamp", payload.len())
+        })
     }
 
-    fn bytes(self) -> [u8; STAMP] {
-        let mut bytes = [0; STAMP];
+    fn bytes(self) -> [u8; STAMP_BYTES] {
+        let mut bytes = [0; STAMP_BYTES];
         bytes[..4].copy_from_slice(&self.publisher.to_be_bytes());
         bytes[4..12].copy_from_slice(&self.sequence.to_be_bytes());
         bytes[12..].copy_from_slice(&self.sent_ns.to_be_bytes());
@@ -108,15 +110,15 @@ impl Stamp {
 
 /// A publisher's pre-encoded PUBLISH.
 #[derive(Debug)]
-pub(super) struct Template {
+pub(super) struct PublishTemplate {
     bytes: Vec<u8>,
     payload_at: usize,
     qos: QoS,
 }
 
-impl Template {
-    pub(super) fn new(topic: Topic, qos: QoS, payload: usize) -> Result<Template> {
-        ensure!(payload >= STAMP, "--payload must be at least {STAMP} bytes");
+impl PublishTemplate {
+    pub(super) fn new(topic: Topic, qos: QoS, payload: usize) -> Result<PublishTemplate> {
+        ensure!(payload >= STAMP_BYTES, "--payload must be at least {STAMP_BYTES} bytes");
         let publish = Publish {
             dup: false,
             qos,
@@ -129,12 +131,12 @@ impl Template {
         let mut bytes = Vec::new();
         put(&Packet::Publish(publish), &mut bytes)?;
         let payload_at = bytes.len() - payload;
-        Ok(Template { bytes, payload_at, qos })
+        Ok(PublishTemplate { bytes, payload_at, qos })
     }
 
     /// Appends a message. The packet identifier is derived from the sequence number, which is safe because
     /// the window is smaller than 65,535.
-    pub(super) fn put(&self, stamp: Stamp, out: &mut Vec<u8>) {
+    pub(super) fn put(&self, stamp: PayloadStamp, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(&self.bytes);
         let payload_at = start + self.payload_at;
@@ -142,7 +144,7 @@ impl Template {
             let packet_id = u16::try_from(stamp.sequence % 65_535 + 1).expect("it is at most 65,535");
             out[payload_at - 2..payload_at].copy_from_slice(&packet_id.to_be_bytes());
         }
-        out[payload_at..payload_at + STAMP].copy_from_slice(&stamp.bytes());
+        out[payload_at..payload_at + STAMP_BYTES].copy_from_slice(&stamp.bytes());
     }
 }
 
@@ -152,23 +154,23 @@ mod tests {
 
     use super::*;
 
-    fn template(qos: QoS) -> Template {
-        Template::new("a/b".parse().expect("a topic"), qos, 200).expect("large enough")
+    fn template(qos: QoS) -> PublishTemplate {
+        PublishTemplate::new("a/b".parse().expect("a topic"), qos, 200).expect("large enough")
     }
 
     #[test]
     fn stamped_publish_decodes_with_both_parsers() {
         for (qos, packet_id) in [(QoS::AtMostOnce, 0), (QoS::AtLeastOnce, 1), (QoS::ExactlyOnce, 1)] {
-            let stamp = Stamp { publisher: 7, sequence: 65_535, sent_ns: 1 << 60 };
+            let stamp = PayloadStamp { publisher: 7, sequence: 65_535, sent_ns: 1 << 60 };
             let mut out = vec![];
             template(qos).put(stamp, &mut out);
             let packet = decode(Bytes::from(out.clone()), Version::V311).expect("well-formed");
             let Packet::Publish(publish) = packet else { panic!("{packet:?}") };
             assert_eq!((publish.qos, publish.packet_id.map_or(0, PacketId::get)), (qos, packet_id));
-            assert_eq!(Stamp::read(&publish.payload).expect("a stamped payload"), stamp);
+            assert_eq!(PayloadStamp::read(&publish.payload).expect("a stamped payload"), stamp);
             out.push(0xD0);
             let (frame, size) = frame(&out).expect("well-formed").expect("a complete packet");
-            let expected = Frame::Publish { qos: qos as u8, packet_id, payload: &publish.payload };
+            let expected = ParsedPacket::Publish { qos: qos as u8, packet_id, payload: &publish.payload };
             assert_eq!((frame, size), (expected, out.len() - 1));
         }
     }
@@ -186,14 +188,17 @@ mod tests {
                 _ => Packet::PubComp(ack),
             };
             assert_eq!(decode(Bytes::from(out.clone()), Version::V311).expect("well-formed"), expected);
-            assert_eq!(frame(&out).expect("well-formed"), Some((Frame::Ack { kind, packet_id: 258 }, 4)));
+            assert_eq!(
+                frame(&out).expect("well-formed"),
+                Some((ParsedPacket::Ack { kind, packet_id: 258 }, 4))
+            );
         }
     }
 
     #[test]
     fn incomplete_packet_is_not_parsed() {
         let mut out = vec![];
-        template(QoS::AtLeastOnce).put(Stamp { publisher: 0, sequence: 0, sent_ns: 0 }, &mut out);
+        template(QoS::AtLeastOnce).put(PayloadStamp { publisher: 0, sequence: 0, sent_ns: 0 }, &mut out);
         for size in 0..out.len() {
             assert_eq!(frame(&out[..size]).expect("well-formed so far"), None, "{size}");
         }

@@ -10,64 +10,66 @@ use revoq_proto::v1;
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
-use super::{AUTHORITY, Job, Replica, TENANT};
-use crate::usage::Usage;
+use super::{AUTHORITY, ReplicaParameters, ReplicaProcess, TENANT};
+use crate::usage::ResourceUsage;
 
-const LED_WITHIN: Duration = Duration::from_secs(20);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How many changes the replicas retain for watchers.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Kept {
+pub(crate) struct ChangeRetention {
     /// See `limits.changes_kept` of a replica.
     pub(crate) changes: u64,
     /// See `limits.changes_in_memory` of a replica.
     pub(crate) in_memory: usize,
 }
 
-impl Default for Kept {
-    fn default() -> Kept {
+impl Default for ChangeRetention {
+    fn default() -> ChangeRetention {
         let limits = revoq_control::Limits::default();
-        Kept { changes: limits.changes_kept, in_memory: limits.changes_in_memory }
+        ChangeRetention { changes: limits.changes_kept, in_memory: limits.changes_in_memory }
     }
 }
 
 /// A cluster in a temporary directory, with one process per replica and the authority [`AUTHORITY`].
-pub(crate) struct Cluster {
+pub(crate) struct ReplicaCluster {
     /// `None` for a replica that was killed.
-    replicas: Vec<Option<Replica>>,
+    replicas: Vec<Option<ReplicaProcess>>,
     pub(crate) addresses: Vec<String>,
     tls: Tls,
-    kept: Kept,
-    folder: TempDir,
+    retention: ChangeRetention,
+    directory: TempDir,
 }
 
 /// Returns the parameters of replica `n`, whose data directory is in `folder`.
-fn job(folder: &TempDir, kept: Kept, n: usize) -> Job {
-    Job {
+fn job(directory: &TempDir, retention: ChangeRetention, n: usize) -> ReplicaParameters {
+    ReplicaParameters {
         name: format!("replica-{}", n + 1),
-        data: folder.path().join(n.to_string()),
+        data: directory.path().join(n.to_string()),
         join: None,
         listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
-        changes_kept: kept.changes,
-        changes_in_memory: kept.in_memory,
+        changes_kept: retention.changes,
+        changes_in_memory: retention.in_memory,
     }
 }
 
-impl Cluster {
+impl ReplicaCluster {
     /// Bootstraps the cluster and joins the other replicas to it.
-    pub(crate) async fn start(count: usize, kept: Kept) -> Result<Cluster> {
-        let folder = TempDir::new()?;
-        let mut first = Replica::start(&job(&folder, kept, 0)).await?;
+    pub(crate) async fn start(count: usize, retention: ChangeRetention) -> Result<ReplicaCluster> {
+        let directory = TempDir::new()?;
+        let mut first = ReplicaProcess::start(&job(&directory, retention, 0)).await?;
         let tls = Tls::Mutual(Bundle::parse(&first.bundle()?)?.identity());
         let mut replicas = Vec::new();
         for n in 1..count {
             let join = Some((first.replica_token().await?, first.address.clone()));
-            replicas.push(Some(Replica::start(&Job { join, ..job(&folder, kept, n) }).await?));
+            replicas.push(Some(
+                ReplicaProcess::start(&ReplicaParameters { join, ..job(&directory, retention, n) }).await?,
+            ));
         }
         replicas.insert(0, Some(first));
         let addresses = replicas.iter().flatten().map(|replica| replica.address.clone()).collect();
-        let mut cluster = Cluster { replicas, addresses, tls, kept, folder };
+        let mut cluster = ReplicaCluster { replicas, addresses, tls, retention, directory };
         let request = v1::CreateAuthorityRequest {
             tenant: TENANT.into(),
             name: AUTHORITY.into(),
@@ -79,30 +81,30 @@ impl Cluster {
     }
 
     /// Returns replica `n`, which must be running.
-    pub(crate) fn replica(&mut self, n: usize) -> Result<&mut Replica> {
+    pub(crate) fn replica(&mut self, n: usize) -> Result<&mut ReplicaProcess> {
         self.replicas[n].as_mut().with_context(|| format!("replica {} is not running", n + 1))
     }
 
     /// Waits for a leader and returns it.
-    pub(crate) async fn leading(&mut self) -> Result<&mut Replica> {
+    pub(crate) async fn leader_process(&mut self) -> Result<&mut ReplicaProcess> {
         let leader = self.leader().await?;
         self.replica(leader)
     }
 
     /// Waits for a leader and returns its index.
     pub(crate) async fn leader(&mut self) -> Result<usize> {
-        let end = tokio::time::Instant::now() + LED_WITHIN;
+        let end = tokio::time::Instant::now() + ELECTION_TIMEOUT;
         while tokio::time::Instant::now() < end {
             for (n, replica) in self.replicas.iter_mut().enumerate() {
                 if let Some(replica) = replica
-                    && replica.leads().await?
+                    && replica.is_leader().await?
                 {
                     return Ok(n);
                 }
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        bail!("no leader was elected within {LED_WITHIN:?}")
+        bail!("no leader was elected within {ELECTION_TIMEOUT:?}")
     }
 
     /// Connects to the leader as the first administrator.
@@ -121,12 +123,14 @@ impl Cluster {
 
     /// Returns the process IDs of the running replicas.
     pub(crate) fn processes(&self) -> Vec<u32> {
-        self.replicas.iter().flatten().map(Replica::process).collect()
+        self.replicas.iter().flatten().map(ReplicaProcess::process).collect()
     }
 
     /// Returns the resource usage of each replica, or zero for one that is not running.
-    pub(crate) fn usage(&self) -> Result<Vec<Usage>> {
-        let usage = |replica: &Option<Replica>| replica.as_ref().map_or(Ok(Usage::default()), Replica::usage);
+    pub(crate) fn usage(&self) -> Result<Vec<ResourceUsage>> {
+        let usage = |replica: &Option<ReplicaProcess>| {
+            replica.as_ref().map_or(Ok(ResourceUsage::default()), ReplicaProcess::usage)
+        };
         self.replicas.iter().map(usage).collect()
     }
 
@@ -143,8 +147,11 @@ impl Cluster {
 
     /// Restarts a killed replica at its previous address.
     pub(crate) async fn restart(&mut self, n: usize) -> Result<()> {
-        let job = Job { listen: self.addresses[n].parse()?, ..job(&self.folder, self.kept, n) };
-        self.replicas[n] = Some(Replica::start(&job).await?);
+        let job = ReplicaParameters {
+            listen: self.addresses[n].parse()?,
+            ..job(&self.directory, self.retention, n)
+        };
+        self.replicas[n] = Some(ReplicaProcess::start(&job).await?);
         Ok(())
     }
 

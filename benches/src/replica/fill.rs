@@ -10,7 +10,7 @@ use revoq_credentials::{
     TenantName, Transition,
 };
 
-use super::{AUTHORITY, Fill, Filled};
+use super::{AUTHORITY, FillRequest, FillTimings};
 
 /// Commands in flight: enough that they share commits.
 const IN_FLIGHT: usize = 256;
@@ -23,7 +23,7 @@ const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 /// Adds certificates under the existing authority [`AUTHORITY`], then suspends some of them individually.
 ///
 /// Their DER is filler of a realistic size, because the state stores and hashes it but does not parse it.
-pub(super) async fn fill(replica: &Replica, wanted: Fill) -> Result<Filled> {
+pub(super) async fn fill(replica: &Replica, request: FillRequest) -> Result<FillTimings> {
     let authority: AuthorityName = AUTHORITY.parse()?;
     let not_after = revoq_control::Clock::system().now().plus(YEAR_MS);
     let begun = Instant::now();
@@ -31,7 +31,7 @@ pub(super) async fn fill(replica: &Replica, wanted: Fill) -> Result<Filled> {
         let certificate = Box::new(certificate(n, &authority, not_after));
         replica.commit(Operation::AddCertificate { certificate })
     };
-    stream::iter(0..wanted.certificates)
+    stream::iter(0..request.certificates)
         .map(|n| Ok(add(n)))
         .try_buffer_unordered(IN_FLIGHT)
         .try_for_each(async |_| Ok(()))
@@ -40,7 +40,7 @@ pub(super) async fn fill(replica: &Replica, wanted: Fill) -> Result<Filled> {
     let added_s = begun.elapsed().as_secs_f64();
     let begun = Instant::now();
     // Spread the suspensions evenly over all certificates.
-    let step = wanted.certificates / wanted.denied.max(1);
+    let step = request.certificates / request.denied.max(1);
     let suspend = |n: usize| {
         let selector = Selector::Fingerprint(fingerprint(n * step));
         replica.commit(Operation::Transition {
@@ -49,7 +49,7 @@ pub(super) async fn fill(replica: &Replica, wanted: Fill) -> Result<Filled> {
             comment: String::new(),
         })
     };
-    let revisions: Vec<u64> = stream::iter(0..wanted.denied)
+    let revisions: Vec<u64> = stream::iter(0..request.denied)
         .map(|n| Ok(suspend(n)))
         .try_buffer_unordered(IN_FLIGHT)
         .map_ok(|outcome| outcome.revision.0)
@@ -57,7 +57,7 @@ pub(super) async fn fill(replica: &Replica, wanted: Fill) -> Result<Filled> {
         .await
         .context("suspending certificates")?;
     let revision = revisions.into_iter().max().unwrap_or_default();
-    Ok(Filled { added_s, denied_s: begun.elapsed().as_secs_f64(), revision })
+    Ok(FillTimings { added_s, denied_s: begun.elapsed().as_secs_f64(), revision })
 }
 
 fn certificate(n: usize, authority: &AuthorityName, not_after: Millis) -> NewCertificate {

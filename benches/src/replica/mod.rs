@@ -10,10 +10,10 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
-use crate::process::Process;
-use crate::usage::Usage;
+use crate::process::WorkerProcess;
+use crate::usage::ResourceUsage;
 
-pub(crate) use cluster::{Cluster, Kept};
+pub(crate) use cluster::{ChangeRetention, ReplicaCluster};
 pub(crate) use fill::fingerprint;
 pub(crate) use work::worker;
 
@@ -23,7 +23,7 @@ pub(crate) const TENANT: &str = "default";
 
 /// The parameters of a replica.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Job {
+pub(crate) struct ReplicaParameters {
     pub(crate) name: String,
     pub(crate) data: PathBuf,
     /// A join token and the address of the replica to join, or `None` to bootstrap a new cluster.
@@ -38,7 +38,7 @@ pub(crate) struct Job {
 
 /// A request to a replica process.
 #[derive(Debug, Serialize, Deserialize)]
-enum Order {
+enum ReplicaRequest {
     /// Create a join token for one replica.
     ReplicaToken,
     /// Create a join token for any number of brokers.
@@ -48,14 +48,14 @@ enum Order {
     /// Report when the replica began to apply each of these revisions.
     AppliedAt(Vec<u64>),
     /// Add certificates and deny some of them.
-    Fill(Fill),
+    Fill(FillRequest),
     /// Shut down gracefully.
     Stop,
 }
 
 /// The size of the state to generate.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Fill {
+pub(crate) struct FillRequest {
     pub(crate) certificates: usize,
     /// How many of the certificates to deny.
     pub(crate) denied: usize,
@@ -63,7 +63,7 @@ pub(crate) struct Fill {
 
 /// How long it took to generate the state.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Filled {
+pub(crate) struct FillTimings {
     pub(crate) added_s: f64,
     pub(crate) denied_s: f64,
     /// The revision of the last suspension.
@@ -71,7 +71,7 @@ pub(crate) struct Filled {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Answer {
+enum ReplicaResponse {
     Started {
         address: String,
     },
@@ -79,23 +79,25 @@ enum Answer {
     Leads(bool),
     /// `CLOCK_BOOTTIME` in nanoseconds, or `None` if the time is no longer recorded.
     AppliedAt(Vec<Option<u64>>),
-    Filled(Filled),
+    Filled(FillTimings),
     Failed(String),
 }
 
 /// A replica process, killed on drop.
-pub(crate) struct Replica {
-    process: Process,
+pub(crate) struct ReplicaProcess {
+    process: WorkerProcess,
     pub(crate) address: String,
     data: PathBuf,
 }
 
-impl Replica {
+impl ReplicaProcess {
     /// Starts a replica and waits for its address.
-    pub(crate) async fn start(job: &Job) -> Result<Replica> {
-        let mut process = Process::start("replica")?;
-        match process.ask(job).await? {
-            Answer::Started { address } => Ok(Replica { process, address, data: job.data.clone() }),
+    pub(crate) async fn start(job: &ReplicaParameters) -> Result<ReplicaProcess> {
+        let mut process = WorkerProcess::start("replica")?;
+        match process.request(job).await? {
+            ReplicaResponse::Started { address } => {
+                Ok(ReplicaProcess { process, address, data: job.data.clone() })
+            }
             other => bail!("{} failed to start: {other:?}", job.name),
         }
     }
@@ -107,38 +109,38 @@ impl Replica {
     }
 
     pub(crate) async fn replica_token(&mut self) -> Result<String> {
-        self.token(&Order::ReplicaToken).await
+        self.token(&ReplicaRequest::ReplicaToken).await
     }
 
     pub(crate) async fn broker_token(&mut self) -> Result<String> {
-        self.token(&Order::BrokerToken).await
+        self.token(&ReplicaRequest::BrokerToken).await
     }
 
-    async fn token(&mut self, order: &Order) -> Result<String> {
-        match self.process.ask(order).await? {
-            Answer::Token(token) => Ok(token),
+    async fn token(&mut self, order: &ReplicaRequest) -> Result<String> {
+        match self.process.request(order).await? {
+            ReplicaResponse::Token(token) => Ok(token),
             other => bail!("expected a token, got {other:?}"),
         }
     }
 
-    pub(crate) async fn leads(&mut self) -> Result<bool> {
-        match self.process.ask(&Order::Leads).await? {
-            Answer::Leads(leads) => Ok(leads),
+    pub(crate) async fn is_leader(&mut self) -> Result<bool> {
+        match self.process.request(&ReplicaRequest::Leads).await? {
+            ReplicaResponse::Leads(leads) => Ok(leads),
             other => bail!("expected the leadership status, got {other:?}"),
         }
     }
 
     /// Returns when the replica began to apply each revision, by [`crate::clock::now_ns`].
     pub(crate) async fn applied_at(&mut self, revisions: Vec<u64>) -> Result<Vec<Option<u64>>> {
-        match self.process.ask(&Order::AppliedAt(revisions)).await? {
-            Answer::AppliedAt(moments) => Ok(moments),
+        match self.process.request(&ReplicaRequest::AppliedAt(revisions)).await? {
+            ReplicaResponse::AppliedAt(moments) => Ok(moments),
             other => bail!("expected timestamps, got {other:?}"),
         }
     }
 
-    pub(crate) async fn fill(&mut self, fill: Fill) -> Result<Filled> {
-        match self.process.ask(&Order::Fill(fill)).await? {
-            Answer::Filled(filled) => Ok(filled),
+    pub(crate) async fn fill(&mut self, fill: FillRequest) -> Result<FillTimings> {
+        match self.process.request(&ReplicaRequest::Fill(fill)).await? {
+            ReplicaResponse::Filled(filled) => Ok(filled),
             other => bail!("generating the certificates failed: {other:?}"),
         }
     }
@@ -147,8 +149,8 @@ impl Replica {
         self.process.id()
     }
 
-    pub(crate) fn usage(&self) -> Result<Usage> {
-        Usage::of(self.process.id())
+    pub(crate) fn usage(&self) -> Result<ResourceUsage> {
+        ResourceUsage::of(self.process.id())
     }
 
     /// Kills the replica to simulate a crash.
@@ -158,7 +160,7 @@ impl Replica {
 
     /// Shuts the replica down gracefully.
     pub(crate) async fn stop(mut self) -> Result<()> {
-        self.process.say(&Order::Stop).await?;
+        self.process.send(&ReplicaRequest::Stop).await?;
         self.process.wait().await
     }
 }

@@ -5,42 +5,42 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use serde::Serialize;
 
-use super::floor::{Floor, Samples};
-use super::scene::{Issued, Scene, Suspended, authority};
-use super::{Arguments, Verdict, node_rows, row};
-use crate::fleet::{Fleet, Job, Report};
-use crate::statistics::Spread;
+use super::baseline::{BaselineSamples, LatencyBaseline};
+use super::fixture::{IssuedCertificate, RevokeFixture, SuspensionTimestamps, authority};
+use super::{RevokeArguments, SessionCutCounts, node_rows, row};
+use crate::fleet::{FleetJob, FleetProcess, FleetReport};
+use crate::statistics::LatencySummary;
 
 /// Certificates of the authority that is not suspended.
-const BYSTANDERS: usize = 20;
+const UNAFFECTED_CERTIFICATES: usize = 20;
 const FLOW_EVERY_MS: u64 = 20;
 /// How long the flows run before the cut and after the last socket has closed.
-const STEADY: Duration = Duration::from_secs(2);
-const CLOSED_WITHIN: Duration = Duration::from_secs(20);
-const FLOOR_SAMPLES: usize = 50;
+const STEADY_TIME: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
+const BASELINE_SAMPLES: usize = 50;
 
 #[derive(Serialize)]
-pub(crate) struct Run {
-    floor: Floor,
+pub(crate) struct AuthorityCutRun {
+    floor: LatencyBaseline,
     /// From the leader's commit to the last gate of all nodes.
     commit_to_all_gates_us: f64,
     /// From the leader's commit to the last gate of each node.
     commit_to_gates_us: Vec<f64>,
     /// From the leader's commit until clients see their sockets close, per node.
-    commit_to_socket_closed: Vec<Spread>,
+    commit_to_socket_closed: Vec<LatencySummary>,
     commit_to_last_socket_us: f64,
-    verdict: Verdict,
+    verdict: SessionCutCounts,
     /// Acknowledged messages of the other authority's sessions.
     acknowledged: u64,
     lost: u64,
     broken_flows: u64,
 }
 
-fn job(scene: &Scene, name: &str, issued: &[Issued]) -> Job {
-    Job {
+fn job(fixture: &RevokeFixture, name: &str, issued: &[IssuedCertificate]) -> FleetJob {
+    FleetJob {
         name: name.to_owned(),
-        root: scene.root.clone(),
-        brokers: scene.brokers(),
+        root: fixture.root.clone(),
+        brokers: fixture.brokers(),
         leaves: issued.iter().map(|issued| issued.leaf.clone()).collect(),
         sessions: 0,
         flows: 0,
@@ -48,25 +48,27 @@ fn job(scene: &Scene, name: &str, issued: &[Issued]) -> Job {
     }
 }
 
-pub(crate) async fn run(arguments: &Arguments) -> Result<Run> {
-    let scene = Scene::start(arguments).await?;
-    let doomed = scene.issue("doomed", arguments.certificates).await?;
-    let others = scene.issue("others", BYSTANDERS).await?;
+pub(crate) async fn run(arguments: &RevokeArguments) -> Result<AuthorityCutRun> {
+    let fixture = RevokeFixture::start(arguments).await?;
+    let doomed = fixture.issue("doomed", arguments.certificates).await?;
+    let others = fixture.issue("others", UNAFFECTED_CERTIFICATES).await?;
     let mut idle =
-        Fleet::open(&Job { sessions: arguments.sessions, ..job(&scene, "doomed", &doomed) }).await?;
-    let flows = Fleet::open(&Job { flows: arguments.flows, ..job(&scene, "others", &others) }).await?;
-    let mut floor = Samples::default();
-    for _ in 0..FLOOR_SAMPLES {
-        floor.take(&scene).await?;
+        FleetProcess::open(&FleetJob { sessions: arguments.sessions, ..job(&fixture, "doomed", &doomed) })
+            .await?;
+    let flows =
+        FleetProcess::open(&FleetJob { flows: arguments.flows, ..job(&fixture, "others", &others) }).await?;
+    let mut floor = BaselineSamples::default();
+    for _ in 0..BASELINE_SAMPLES {
+        floor.take(&fixture).await?;
     }
-    tokio::time::sleep(STEADY).await;
+    tokio::time::sleep(STEADY_TIME).await;
 
-    let Suspended { committed, gates, .. } = scene.suspend(authority("doomed")).await?;
-    let mut verdict = Verdict::default();
+    let SuspensionTimestamps { committed, gates, .. } = fixture.suspend(authority("doomed")).await?;
+    let mut verdict = SessionCutCounts::default();
     let mut sockets = vec![Vec::new(); arguments.brokers];
     while verdict.cut < arguments.sessions {
-        match tokio::time::timeout(CLOSED_WITHIN, idle.next()).await {
-            Ok(Ok(Some(Report::Closed { broker, at_ns, reason, .. }))) => {
+        match tokio::time::timeout(CLOSE_TIMEOUT, idle.next()).await {
+            Ok(Ok(Some(FleetReport::Closed { broker, at_ns, reason, .. }))) => {
                 verdict.count_cut(reason);
                 sockets[broker].push(at_ns.saturating_sub(committed));
             }
@@ -75,18 +77,18 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<Run> {
         }
     }
     verdict.wrongly_left = arguments.sessions - verdict.cut;
-    tokio::time::sleep(STEADY).await;
-    let Some(Report::Flows { acknowledged, lost, broken }) = flows.stop().await?.pop() else {
+    tokio::time::sleep(STEADY_TIME).await;
+    let Some(FleetReport::Flows { acknowledged, lost, broken }) = flows.stop().await?.pop() else {
         bail!("the flows did not report");
     };
     verdict.wrongly_cut = usize::try_from(broken)?;
     idle.stop().await?;
-    scene.shutdown().await;
-    let gates = gates.iter().map(|gate| Spread::of([gate.saturating_sub(committed)]).max_us);
+    fixture.shutdown().await;
+    let gates = gates.iter().map(|gate| LatencySummary::of([gate.saturating_sub(committed)]).max_us);
     let commit_to_gates_us: Vec<f64> = gates.collect();
-    let commit_to_socket_closed: Vec<Spread> = sockets.into_iter().map(Spread::of).collect();
-    Ok(Run {
-        floor: floor.floor(),
+    let commit_to_socket_closed: Vec<LatencySummary> = sockets.into_iter().map(LatencySummary::of).collect();
+    Ok(AuthorityCutRun {
+        floor: floor.summarize(),
         commit_to_all_gates_us: commit_to_gates_us.iter().copied().fold(0.0, f64::max),
         commit_to_gates_us,
         commit_to_last_socket_us: commit_to_socket_closed.iter().map(|node| node.max_us).fold(0.0, f64::max),
@@ -98,7 +100,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<Run> {
     })
 }
 
-pub(crate) fn print(runs: &[Run]) {
+pub(crate) fn print(runs: &[AuthorityCutRun]) {
     println!("microseconds; medians of the runs [lowest – highest]");
     row("baseline, p50", runs, |run| run.floor.p50_us);
     row("commit → all gates of all nodes", runs, |run| run.commit_to_all_gates_us);

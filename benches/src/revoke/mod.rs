@@ -1,9 +1,9 @@
 //! `revoq-bench revoke`: the time from a suspension until gates are shut and sockets are closed.
 
 mod authority;
-mod floor;
+mod baseline;
+mod fixture;
 mod root;
-mod scene;
 mod single;
 
 use anyhow::Result;
@@ -11,15 +11,15 @@ use clap::{Args, ValueEnum};
 use revoq_mqtt::ReasonCode;
 use serde::Serialize;
 
-use crate::machine::Machine;
-use crate::statistics::{Median, Spread};
+use crate::machine::MachineInfo;
+use crate::statistics::{LatencySummary, MedianAndRange};
 
 /// Options of `revoq-bench revoke`.
 #[derive(Args, Clone, Debug, Serialize)]
-pub(crate) struct Arguments {
+pub(crate) struct RevokeArguments {
     /// Suspend one certificate at a time, a whole authority, or the root of a small and of a large fleet.
-    #[arg(long, value_enum, default_value_t = Scenario::Single)]
-    scenario: Scenario,
+    #[arg(long, value_enum, default_value_t = RevokeScenario::Single)]
+    scenario: RevokeScenario,
     /// Replicas of the control plane: 1, 3 or 5.
     #[arg(long, default_value_t = 3)]
     replicas: usize,
@@ -50,7 +50,7 @@ pub(crate) struct Arguments {
 /// The target of the suspension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-enum Scenario {
+enum RevokeScenario {
     /// One certificate at a time.
     Single,
     /// One authority with all its sessions.
@@ -61,7 +61,7 @@ enum Scenario {
 
 /// Session counts at the end of a run.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-struct Verdict {
+struct SessionCutCounts {
     /// Sessions that ended after their certificate was suspended.
     cut: usize,
     /// Sessions that ended although their certificate was not suspended.
@@ -74,17 +74,17 @@ struct Verdict {
 
 /// The JSON output.
 #[derive(Serialize)]
-struct Line<'a, R> {
+struct RevokeJsonOutput<'a, R> {
     bench: &'static str,
-    machine: &'a Machine,
-    parameters: &'a Arguments,
+    machine: &'a MachineInfo,
+    parameters: &'a RevokeArguments,
     runs: &'a [R],
 }
 
 /// Runs the scenario `--runs` times, then prints a table and a line of JSON.
-pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
+pub(crate) async fn run(arguments: &RevokeArguments) -> Result<()> {
     anyhow::ensure!(arguments.runs > 0, "--runs must be at least 1");
-    let machine = Machine::read();
+    let machine = MachineInfo::read();
     println!("{machine}");
     println!(
         "{} replicas with fsync, {} brokers, {} sessions with {} certificates, \
@@ -92,7 +92,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
         arguments.replicas, arguments.brokers, arguments.sessions, arguments.certificates, arguments.runs
     );
     match arguments.scenario {
-        Scenario::Single => {
+        RevokeScenario::Single => {
             let mut runs = Vec::new();
             for _ in 0..arguments.runs {
                 runs.push(single::run(arguments).await?);
@@ -100,7 +100,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
             single::print(&runs);
             line(&machine, arguments, &runs)
         }
-        Scenario::Authority => {
+        RevokeScenario::Authority => {
             let mut runs = Vec::new();
             for _ in 0..arguments.runs {
                 runs.push(authority::run(arguments).await?);
@@ -108,7 +108,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
             authority::print(&runs);
             line(&machine, arguments, &runs)
         }
-        Scenario::Root => {
+        RevokeScenario::Root => {
             let runs = root::run(arguments).await?;
             root::print(&runs);
             line(&machine, arguments, &runs)
@@ -116,24 +116,24 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
     }
 }
 
-fn line<R: Serialize>(machine: &Machine, parameters: &Arguments, runs: &[R]) -> Result<()> {
-    println!("{}", serde_json::to_string(&Line { bench: "revoke", machine, parameters, runs })?);
+fn line<R: Serialize>(machine: &MachineInfo, parameters: &RevokeArguments, runs: &[R]) -> Result<()> {
+    println!("{}", serde_json::to_string(&RevokeJsonOutput { bench: "revoke", machine, parameters, runs })?);
     Ok(())
 }
 
 /// Prints a table row with the median, minimum and maximum over the runs.
 fn row<R>(name: &str, runs: &[R], figure: impl Fn(&R) -> f64) {
-    println!("{name:<52} {}", Median::of(runs.iter().map(figure)));
+    println!("{name:<52} {}", MedianAndRange::of(runs.iter().map(figure)));
 }
 
 /// Prints the p50, p99 and maximum rows for one node.
-fn node_rows<R>(name: &str, node: usize, runs: &[R], spread: impl Fn(&R) -> Spread) {
+fn node_rows<R>(name: &str, node: usize, runs: &[R], spread: impl Fn(&R) -> LatencySummary) {
     row(&format!("{name}, broker {}, p50", node + 1), runs, |run| spread(run).p50_us);
     row(&format!("{name}, broker {}, p99", node + 1), runs, |run| spread(run).p99_us);
     row(&format!("{name}, broker {}, max", node + 1), runs, |run| spread(run).max_us);
 }
 
-impl Verdict {
+impl SessionCutCounts {
     /// Counts a session that ended after its certificate was suspended.
     fn count_cut(&mut self, reason: u8) {
         self.cut += 1;

@@ -12,18 +12,18 @@ use revoq_credentials::{CertificateId, NewCertificate, Operation, Registration, 
 use revoq_proto::v1;
 use serde::Serialize;
 
-use super::scene::{Scene, authority};
-use super::{Arguments, row};
-use crate::fleet::{Fleet, Job, Leaf, Report};
-use crate::statistics::Median;
+use super::fixture::{RevokeFixture, authority};
+use super::{RevokeArguments, row};
+use crate::fleet::{ClientCertificate, FleetJob, FleetProcess, FleetReport};
+use crate::statistics::MedianAndRange;
 
 /// Registrations in flight: enough that they share commits.
 const IN_FLIGHT: usize = 256;
-const CLOSED_WITHIN: Duration = Duration::from_secs(20);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The results for one cluster.
 #[derive(Serialize)]
-pub(crate) struct Run {
+pub(crate) struct RootFenceRun {
     registered: usize,
     /// From the call until the fence is complete.
     suspensions_us: Vec<f64>,
@@ -31,7 +31,7 @@ pub(crate) struct Run {
 }
 
 /// Measures `--certificates` registered certificates, then `--registered`.
-pub(crate) async fn run(arguments: &Arguments) -> Result<Vec<Run>> {
+pub(crate) async fn run(arguments: &RevokeArguments) -> Result<Vec<RootFenceRun>> {
     ensure!(
         arguments.registered >= arguments.certificates,
         "--registered must not be less than --certificates"
@@ -42,24 +42,25 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<Vec<Run>> {
     ])
 }
 
-async fn measure(arguments: &Arguments, registered: usize) -> Result<Run> {
-    let scene = Scene::start(arguments).await?;
-    let issuer = trust_hierarchy(&scene).await?;
-    let leaves = register(&scene, &issuer, registered, arguments.certificates).await?;
-    let (name, root, brokers) = ("root".to_owned(), scene.root.clone(), scene.brokers());
-    let job = Job { name, root, brokers, leaves, sessions: arguments.sessions, flows: 0, flow_every_ms: 0 };
+async fn measure(arguments: &RevokeArguments, registered: usize) -> Result<RootFenceRun> {
+    let fixture = RevokeFixture::start(arguments).await?;
+    let issuer = trust_hierarchy(&fixture).await?;
+    let leaves = register(&fixture, &issuer, registered, arguments.certificates).await?;
+    let (name, root, brokers) = ("root".to_owned(), fixture.root.clone(), fixture.brokers());
+    let job =
+        FleetJob { name, root, brokers, leaves, sessions: arguments.sessions, flows: 0, flow_every_ms: 0 };
     let mut suspensions_us = Vec::new();
     for _ in 0..arguments.runs {
-        suspensions_us.push(cut(&scene, &job, v1::Transition::Suspend, registered).await?);
-        change(&scene, v1::Transition::Reactivate).await?;
+        suspensions_us.push(cut(&fixture, &job, v1::Transition::Suspend, registered).await?);
+        change(&fixture, v1::Transition::Reactivate).await?;
     }
-    let revocation_us = cut(&scene, &job, v1::Transition::Revoke, registered).await?;
-    scene.shutdown().await;
-    Ok(Run { registered, suspensions_us, revocation_us })
+    let revocation_us = cut(&fixture, &job, v1::Transition::Revoke, registered).await?;
+    fixture.shutdown().await;
+    Ok(RootFenceRun { registered, suspensions_us, revocation_us })
 }
 
 /// Trusts a root and its intermediate, and returns the intermediate.
-async fn trust_hierarchy(scene: &Scene) -> Result<Issuer<'static, KeyPair>> {
+async fn trust_hierarchy(fixture: &RevokeFixture) -> Result<Issuer<'static, KeyPair>> {
     let mut issuer: Option<Issuer<'static, KeyPair>> = None;
     for name in ["root", "intermediate"] {
         let (mut params, key) = (named(name), KeyPair::generate()?);
@@ -71,7 +72,7 @@ async fn trust_hierarchy(scene: &Scene) -> Result<Issuer<'static, KeyPair>> {
         let (tenant, certificate) = (TenantName::default().to_string(), certificate.der().to_vec().into());
         let request =
             v1::TrustAuthorityRequest { tenant, name: name.into(), certificate, ..Default::default() };
-        v1::authorities_client::AuthoritiesClient::new(scene.channel.clone()).trust(request).await?;
+        v1::authorities_client::AuthoritiesClient::new(fixture.channel.clone()).trust(request).await?;
         issuer = Some(Issuer::new(params, key));
     }
     issuer.context("no authority was created")
@@ -86,12 +87,12 @@ fn named(name: &str) -> CertificateParams {
 /// Commits the commands that `certificate register` would, one per device. Returns `used` evenly spaced
 /// certificates. They share one key, which saves time and does not affect the measurement.
 async fn register(
-    scene: &Scene,
+    fixture: &RevokeFixture,
     issuer: &Issuer<'_, KeyPair>,
     count: usize,
     used: usize,
-) -> Result<Vec<Leaf>> {
-    let (key, leader) = (KeyPair::generate()?, scene.cluster.replica(scene.leader)?);
+) -> Result<Vec<ClientCertificate>> {
+    let (key, leader) = (KeyPair::generate()?, fixture.cluster.replica(fixture.leader)?);
     let add = async |number: usize| {
         let mut params = named(&format!("device-{number}"));
         params.serial_number = Some(SerialNumber::from(number as u64 + 1));
@@ -100,10 +101,11 @@ async fn register(
             .commit(Operation::AddCertificate { certificate: Box::new(certificate(number, der.clone())?) })
             .await?;
         let is_used = number.is_multiple_of(count / used.max(1));
-        anyhow::Ok(is_used.then(|| Leaf { chain: vec![der], key: key.serialize_der() }))
+        anyhow::Ok(is_used.then(|| ClientCertificate { chain: vec![der], key: key.serialize_der() }))
     };
     let added = stream::iter(0..count).map(add).buffer_unordered(IN_FLIGHT);
-    let mut leaves: Vec<Leaf> = added.try_filter_map(async |leaf| Ok(leaf)).try_collect().await?;
+    let mut leaves: Vec<ClientCertificate> =
+        added.try_filter_map(async |leaf| Ok(leaf)).try_collect().await?;
     leaves.truncate(used);
     Ok(leaves)
 }
@@ -130,20 +132,25 @@ fn certificate(number: usize, der: Vec<u8>) -> Result<NewCertificate> {
 
 /// Connects the sessions, denies the root, and checks that every session ends. Returns the time until the
 /// fence, in microseconds.
-async fn cut(scene: &Scene, job: &Job, transition: v1::Transition, registered: usize) -> Result<f64> {
-    let mut fleet = Fleet::open(job).await?;
+async fn cut(
+    fixture: &RevokeFixture,
+    job: &FleetJob,
+    transition: v1::Transition,
+    registered: usize,
+) -> Result<f64> {
+    let mut fleet = FleetProcess::open(job).await?;
     // Wait until the broker nodes have reported each certificate's first use, which is not being measured.
     tokio::time::sleep(Duration::from_secs(3)).await;
     let called = Instant::now();
-    let credentials = change(scene, transition).await?;
+    let credentials = change(fixture, transition).await?;
     let fence_us = called.elapsed().as_secs_f64() * 1e6;
     ensure!(
         credentials == registered as u64,
         "only {credentials} of {registered} certificates are below the root"
     );
     for closed in 0..job.sessions {
-        match tokio::time::timeout(CLOSED_WITHIN, fleet.next()).await {
-            Ok(Ok(Some(Report::Closed { .. }))) => {}
+        match tokio::time::timeout(CLOSE_TIMEOUT, fleet.next()).await {
+            Ok(Ok(Some(FleetReport::Closed { .. }))) => {}
             other => bail!("only {closed} of {} sessions ended: {other:?}", job.sessions),
         }
     }
@@ -152,17 +159,17 @@ async fn cut(scene: &Scene, job: &Job, transition: v1::Transition, registered: u
 }
 
 /// Changes the state of the root and waits for the fence. Returns the number of certificates below it.
-async fn change(scene: &Scene, transition: v1::Transition) -> Result<u64> {
+async fn change(fixture: &RevokeFixture, transition: v1::Transition) -> Result<u64> {
     let selector = Some(v1::Selector { selector: Some(authority("root")) });
     let request = v1::TransitionRequest { transition: transition.into(), selector, ..Default::default() };
-    let mut client = v1::credentials_client::CredentialsClient::new(scene.channel.clone());
+    let mut client = v1::credentials_client::CredentialsClient::new(fixture.channel.clone());
     let done = client.transition(request).await?.into_inner();
     let mut updates = client.fence(v1::FenceRequest { revision: done.revision }).await?.into_inner();
     while !updates.message().await?.context("the fence ended early")?.complete {}
     Ok(done.credentials)
 }
 
-pub(crate) fn print(runs: &[Run]) {
+pub(crate) fn print(runs: &[RootFenceRun]) {
     println!("microseconds from the call until the fence; medians of the runs [lowest – highest]");
     for run in runs {
         row(&format!("suspend the root of {} certificates", run.registered), &run.suspensions_us, |us| *us);
@@ -171,7 +178,7 @@ pub(crate) fn print(runs: &[Run]) {
         });
     }
     if let [small, large] = runs {
-        let median = |run: &Run| Median::of(run.suspensions_us.iter().copied()).median;
+        let median = |run: &RootFenceRun| MedianAndRange::of(run.suspensions_us.iter().copied()).median;
         let (suspend, revoke) = (median(large) / median(small), large.revocation_us / small.revocation_us);
         println!("large fleet / small fleet: suspend {suspend:.2}, revoke {revoke:.2}");
     }

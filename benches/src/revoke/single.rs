@@ -7,57 +7,57 @@ use anyhow::{Result, bail};
 use revoq_proto::v1::selector::Selector;
 use serde::Serialize;
 
-use super::floor::{Floor, Samples};
-use super::scene::{Scene, Suspended};
-use super::{Arguments, Verdict, node_rows, row};
-use crate::fleet::{Fleet, Job, Report};
-use crate::statistics::Spread;
+use super::baseline::{BaselineSamples, LatencyBaseline};
+use super::fixture::{RevokeFixture, SuspensionTimestamps};
+use super::{RevokeArguments, SessionCutCounts, node_rows, row};
+use crate::fleet::{FleetJob, FleetProcess, FleetReport};
+use crate::statistics::LatencySummary;
 
 /// The number of suspensions between two baseline samples.
-const FLOOR_EVERY: usize = 5;
+const BASELINE_EVERY: usize = 5;
 /// A session that is still open after this time counts as wrongly left open.
-const CLOSED_WITHIN: Duration = Duration::from_secs(10);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Serialize)]
-pub(crate) struct Run {
-    floor: Floor,
+pub(crate) struct SingleSuspensionRun {
+    floor: LatencyBaseline,
     /// From the call to the last gate on the slowest node.
-    suspension_to_farthest_gate: Spread,
+    suspension_to_farthest_gate: LatencySummary,
     /// From the leader's commit to each node's gates.
-    commit_to_gate: Vec<Spread>,
+    commit_to_gate: Vec<LatencySummary>,
     /// From the leader's commit until clients see their sockets close, per node.
-    commit_to_socket_closed: Vec<Spread>,
+    commit_to_socket_closed: Vec<LatencySummary>,
     /// The median time to the last gate, divided by the median baseline.
     ratio_p50: f64,
-    verdict: Verdict,
+    verdict: SessionCutCounts,
 }
 
-pub(crate) async fn run(arguments: &Arguments) -> Result<Run> {
-    let scene = Scene::start(arguments).await?;
-    let issued = scene.issue("bench", arguments.certificates).await?;
-    let mut fleet = Fleet::open(&Job {
+pub(crate) async fn run(arguments: &RevokeArguments) -> Result<SingleSuspensionRun> {
+    let fixture = RevokeFixture::start(arguments).await?;
+    let issued = fixture.issue("bench", arguments.certificates).await?;
+    let mut fleet = FleetProcess::open(&FleetJob {
         name: "idle".to_owned(),
-        root: scene.root.clone(),
-        brokers: scene.brokers(),
+        root: fixture.root.clone(),
+        brokers: fixture.brokers(),
         leaves: issued.iter().map(|issued| issued.leaf.clone()).collect(),
         sessions: arguments.sessions,
         flows: 0,
         flow_every_ms: 1_000,
     })
     .await?;
-    let mut floor = Samples::default();
+    let mut floor = BaselineSamples::default();
     let mut farthest = Vec::new();
     let mut nodes = vec![Vec::new(); arguments.brokers];
     let mut sockets = nodes.clone();
-    let mut verdict = Verdict::default();
+    let mut verdict = SessionCutCounts::default();
     let mut suspended = HashSet::new();
     for (n, certificate) in issued.iter().enumerate().take(arguments.suspensions.unwrap_or(usize::MAX)) {
-        if n % FLOOR_EVERY == 0 {
-            floor.take(&scene).await?;
+        if n % BASELINE_EVERY == 0 {
+            floor.take(&fixture).await?;
         }
         suspended.insert(n);
         let selector = Selector::Fingerprint(certificate.fingerprint.clone().into());
-        let Suspended { called, committed, gates } = scene.suspend(selector).await?;
+        let SuspensionTimestamps { called, committed, gates } = fixture.suspend(selector).await?;
         farthest.push(gates.iter().map(|gate| gate.saturating_sub(called)).max().unwrap_or_default());
         for (node, gate) in nodes.iter_mut().zip(&gates) {
             node.push(gate.saturating_sub(committed));
@@ -68,43 +68,45 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<Run> {
         }
     }
     for report in fleet.stop().await? {
-        if let Report::Closed { .. } = report {
+        if let FleetReport::Closed { .. } = report {
             verdict.wrongly_cut += 1;
         }
     }
-    scene.shutdown().await;
-    let floor = floor.floor();
-    let farthest = Spread::of(farthest);
-    Ok(Run {
+    fixture.shutdown().await;
+    let floor = floor.summarize();
+    let farthest = LatencySummary::of(farthest);
+    Ok(SingleSuspensionRun {
         floor,
         suspension_to_farthest_gate: farthest,
-        commit_to_gate: nodes.into_iter().map(Spread::of).collect(),
-        commit_to_socket_closed: sockets.into_iter().map(Spread::of).collect(),
+        commit_to_gate: nodes.into_iter().map(LatencySummary::of).collect(),
+        commit_to_socket_closed: sockets.into_iter().map(LatencySummary::of).collect(),
         ratio_p50: farthest.p50_us / floor.p50_us,
         verdict,
     })
 }
 
 /// How many sessions use leaf `n`.
-fn sessions_of(arguments: &Arguments, n: usize) -> usize {
+fn sessions_of(arguments: &RevokeArguments, n: usize) -> usize {
     (arguments.sessions + arguments.certificates - 1 - n) / arguments.certificates
 }
 
 /// Waits for `expected` sessions to be cut, and counts each outcome in `verdict`.
 async fn closed(
-    fleet: &mut Fleet,
+    fleet: &mut FleetProcess,
     expected: usize,
     suspended: &HashSet<usize>,
-    verdict: &mut Verdict,
+    verdict: &mut SessionCutCounts,
 ) -> Result<Vec<(usize, u64)>> {
     let mut ends = Vec::new();
     while ends.len() < expected {
-        match tokio::time::timeout(CLOSED_WITHIN, fleet.next()).await {
-            Ok(Ok(Some(Report::Closed { leaf, broker, at_ns, reason }))) if suspended.contains(&leaf) => {
+        match tokio::time::timeout(CLOSE_TIMEOUT, fleet.next()).await {
+            Ok(Ok(Some(FleetReport::Closed { leaf, broker, at_ns, reason })))
+                if suspended.contains(&leaf) =>
+            {
                 verdict.count_cut(reason);
                 ends.push((broker, at_ns));
             }
-            Ok(Ok(Some(Report::Closed { .. }))) => verdict.wrongly_cut += 1,
+            Ok(Ok(Some(FleetReport::Closed { .. }))) => verdict.wrongly_cut += 1,
             Ok(other) => bail!("the worker failed: {other:?}"),
             Err(_) => {
                 verdict.wrongly_left += expected - ends.len();
@@ -115,7 +117,7 @@ async fn closed(
     Ok(ends)
 }
 
-pub(crate) fn print(runs: &[Run]) {
+pub(crate) fn print(runs: &[SingleSuspensionRun]) {
     println!("microseconds; medians of the runs [lowest – highest]");
     row("baseline: quorum commit of an empty entry, p50", runs, |run| run.floor.empty_commit.p50_us);
     row("baseline: gRPC round trip on loopback, p50", runs, |run| run.floor.round_trip.p50_us);
@@ -128,7 +130,8 @@ pub(crate) fn print(runs: &[Run]) {
         node_rows("commit → gate", node, runs, |run| run.commit_to_gate[node]);
         node_rows("commit → socket closed", node, runs, |run| run.commit_to_socket_closed[node]);
     }
-    let total = |figure: fn(&Verdict) -> usize| runs.iter().map(|run| figure(&run.verdict)).sum::<usize>();
+    let total =
+        |figure: fn(&SessionCutCounts) -> usize| runs.iter().map(|run| figure(&run.verdict)).sum::<usize>();
     println!(
         "sessions cut {} (with DISCONNECT {}), wrongly cut {}, wrongly left open {}",
         total(|verdict| verdict.cut),

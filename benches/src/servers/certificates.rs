@@ -8,21 +8,21 @@ use rcgen::{
     PKCS_ECDSA_P256_SHA256, SanType,
 };
 
-use crate::fleet::Leaf;
-use crate::load::Credentials;
+use crate::fleet::ClientCertificate;
+use crate::load::ClientTlsCredentials;
 
 /// An authority with a server certificate and a client certificate, in files and in memory.
-pub(crate) struct Authority {
+pub(crate) struct BenchAuthority {
     /// The directory of the files. Servers also write their own files there.
-    pub(crate) folder: PathBuf,
+    pub(crate) directory: PathBuf,
     pub(crate) root: PathBuf,
     pub(crate) certificate: PathBuf,
     pub(crate) key: PathBuf,
-    pub(crate) credentials: Credentials,
+    pub(crate) credentials: ClientTlsCredentials,
 }
 
-impl Authority {
-    pub(crate) fn new(folder: &Path) -> Result<Authority> {
+impl BenchAuthority {
+    pub(crate) fn new(directory: &Path) -> Result<BenchAuthority> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut parameters = named("bench authority");
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -38,16 +38,16 @@ impl Authority {
         let client_key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let client = client.signed_by(&client_key, &issuer)?;
         let file = |name: &str, text: String| {
-            let path = folder.join(name);
+            let path = directory.join(name);
             std::fs::write(&path, text).map(|()| path)
         };
-        let leaf = Leaf { chain: vec![client.der().to_vec()], key: client_key.serialize_der() };
-        Ok(Authority {
-            folder: folder.to_owned(),
+        let leaf = ClientCertificate { chain: vec![client.der().to_vec()], key: client_key.serialize_der() };
+        Ok(BenchAuthority {
+            directory: directory.to_owned(),
             root: file("root.pem", root.pem())?,
             certificate: file("server.pem", server.pem())?,
             key: file("server.key", server_key.serialize_pem())?,
-            credentials: Credentials { root: root.der().to_vec(), leaf },
+            credentials: ClientTlsCredentials { root: root.der().to_vec(), leaf },
         })
     }
 }

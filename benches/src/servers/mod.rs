@@ -3,10 +3,10 @@
 //! Each is a separate process on loopback, with one listener for TCP and one for mutual TLS.
 
 mod certificates;
+mod cluster;
 mod mosquitto;
 mod revoq;
 mod rumqttd;
-mod site;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
@@ -20,41 +20,44 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
-use crate::load::{Credentials, Target};
-use crate::machine::Machine;
-use crate::usage::Usage;
-pub(crate) use certificates::Authority;
+use crate::load::{ClientTlsCredentials, ServerTarget};
+use crate::machine::MachineInfo;
+use crate::usage::ResourceUsage;
+pub(crate) use certificates::BenchAuthority;
+pub(crate) use cluster::{BrokerCluster, ClusterSize};
 pub(crate) use revoq::{ControlPlane, LOGIN};
-pub(crate) use site::{Site, Size};
 
-const LISTENS_WITHIN: Duration = Duration::from_secs(20);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Serialize)]
-struct Line<'a, P, S, R> {
+struct ComparisonJsonOutput<'a, P, S, R> {
     bench: &'static str,
-    machine: &'a Machine,
+    machine: &'a MachineInfo,
     parameters: &'a P,
     servers: &'a [(S, &'a str)],
     runs: &'a [R],
 }
 
 /// Prints the final JSON line of a benchmark, including each server's version.
-pub(crate) fn print_line(
+pub(crate) fn print_json(
     bench: &'static str,
-    machine: &Machine,
+    machine: &MachineInfo,
     parameters: &impl Serialize,
     servers: &[(impl Serialize, &str)],
     runs: &[impl Serialize],
 ) -> Result<()> {
-    println!("{}", serde_json::to_string(&Line { bench, machine, parameters, servers, runs })?);
+    println!(
+        "{}",
+        serde_json::to_string(&ComparisonJsonOutput { bench, machine, parameters, servers, runs })?
+    );
     Ok(())
 }
 
 /// A server to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Kind {
+pub(crate) enum ServerKind {
     /// `revoq-broker` from the directory of this binary.
     Revoq,
     /// `revoq-broker` in a separate cluster, where the last of 20 policy statements allows each message.
@@ -77,30 +80,30 @@ pub(crate) enum Transport {
 }
 
 /// A running server, killed on drop.
-pub(crate) struct Server {
-    pub(crate) kind: Kind,
+pub(crate) struct ServerProcess {
+    pub(crate) kind: ServerKind,
     /// The version that the server reports.
     pub(crate) version: String,
     process: Child,
     id: u32,
     tcp: SocketAddr,
     tls: SocketAddr,
-    credentials: Credentials,
+    credentials: ClientTlsCredentials,
 }
 
-impl Server {
+impl ServerProcess {
     /// Returns the connection parameters for `transport`.
-    pub(crate) fn target(&self, transport: Transport) -> Target {
+    pub(crate) fn target(&self, transport: Transport) -> ServerTarget {
         let (address, tls) = match transport {
             Transport::Tcp => (self.tcp, None),
             Transport::Tls => (self.tls, Some(self.credentials.clone())),
         };
-        Target { address, tls, login: None, is_kept: false, process: self.id }
+        ServerTarget { address, tls, login: None, is_kept: false, process: self.id }
     }
 
     /// Returns the private resident memory in KiB.
     pub(crate) fn memory_kib(&self) -> Result<f64> {
-        Ok(Usage::of(self.id)?.memory as f64 / 1_024.0)
+        Ok(ResourceUsage::of(self.id)?.memory as f64 / 1_024.0)
     }
 
     /// Kills the server and waits for it to exit.
@@ -110,61 +113,70 @@ impl Server {
 
     /// Starts the server and waits until it listens on both addresses.
     async fn start(
-        kind: Kind,
+        kind: ServerKind,
         version: String,
         command: &mut Command,
         (tcp, tls): (SocketAddr, SocketAddr),
-        credentials: Credentials,
-    ) -> Result<Server> {
+        credentials: ClientTlsCredentials,
+    ) -> Result<ServerProcess> {
         command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
         let mut process = command.spawn().with_context(|| format!("starting {command:?}"))?;
         let id = process.id().context("the child process has already exited")?;
-        let end = Instant::now() + LISTENS_WITHIN;
+        let end = Instant::now() + LISTEN_TIMEOUT;
         for address in [tcp, tls] {
             while tokio::net::TcpStream::connect(address).await.is_err() {
                 if let Some(status) = process.try_wait()? {
                     bail!("{command:?} exited: {status}");
                 }
-                ensure!(Instant::now() < end, "{command:?} is not listening after {LISTENS_WITHIN:?}");
-                tokio::time::sleep(LOOK_EVERY).await;
+                ensure!(Instant::now() < end, "{command:?} is not listening after {LISTEN_TIMEOUT:?}");
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
-        Ok(Server { kind, version, process, id, tcp, tls, credentials })
+        Ok(ServerProcess { kind, version, process, id, tcp, tls, credentials })
     }
 }
 
 /// All servers of a run.
-pub(crate) struct Servers {
-    pub(crate) running: Vec<Server>,
+pub(crate) struct ComparedServers {
+    pub(crate) running: Vec<ServerProcess>,
     /// Servers that are not installed, with installation instructions.
-    pub(crate) missing: Vec<(Kind, String)>,
+    pub(crate) missing: Vec<(ServerKind, String)>,
     control_planes: Vec<ControlPlane>,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
-impl Servers {
+impl ComparedServers {
     /// Starts the servers that are installed. Fails if an installed server does not start.
     ///
     /// `worker_threads` applies to broker nodes only.
-    pub(crate) async fn start(kinds: &[Kind], worker_threads: Option<usize>) -> Result<Servers> {
-        let folder = TempDir::new()?;
-        let authority = Authority::new(folder.path())?;
-        let mut servers =
-            Servers { running: Vec::new(), missing: Vec::new(), control_planes: Vec::new(), _folder: folder };
+    pub(crate) async fn start(
+        kinds: &[ServerKind],
+        worker_threads: Option<usize>,
+    ) -> Result<ComparedServers> {
+        let directory = TempDir::new()?;
+        let authority = BenchAuthority::new(directory.path())?;
+        let mut servers = ComparedServers {
+            running: Vec::new(),
+            missing: Vec::new(),
+            control_planes: Vec::new(),
+            _directory: directory,
+        };
         for kind in kinds {
             let started = match kind {
-                Kind::Revoq | Kind::RevoqPolicies => {
+                ServerKind::Revoq | ServerKind::RevoqPolicies => {
                     let mut control_plane = ControlPlane::start(1).await?;
-                    if *kind == Kind::RevoqPolicies {
+                    if *kind == ServerKind::RevoqPolicies {
                         control_plane.apply_policy().await?;
                     }
-                    let program = ControlPlane::program()?;
-                    let (server, _) = control_plane.node(&program, "broker", worker_threads).await?;
+                    let binary = ControlPlane::binary()?;
+                    let (server, _) = control_plane.node(&binary, "broker", worker_threads).await?;
                     servers.control_planes.push(control_plane);
-                    Ok(Server { kind: *kind, ..server })
+                    Ok(ServerProcess { kind: *kind, ..server })
                 }
-                Kind::Mosquitto | Kind::MosquittoPersistent => mosquitto::start(&authority, *kind).await?,
-                Kind::Rumqttd => rumqttd::start(&authority).await?,
+                ServerKind::Mosquitto | ServerKind::MosquittoPersistent => {
+                    mosquitto::start(&authority, *kind).await?
+                }
+                ServerKind::Rumqttd => rumqttd::start(&authority).await?,
             };
             match started {
                 Ok(server) => servers.running.push(server),
@@ -186,16 +198,16 @@ impl Servers {
     }
 
     /// Prints the final JSON line of a benchmark.
-    pub(crate) fn print_line(
+    pub(crate) fn print_json(
         &self,
         bench: &'static str,
-        machine: &Machine,
+        machine: &MachineInfo,
         parameters: &impl Serialize,
         runs: &[impl Serialize],
     ) -> Result<()> {
         let servers: Vec<_> =
             self.running.iter().map(|server| (server.kind, server.version.as_str())).collect();
-        print_line(bench, machine, parameters, &servers, runs)
+        print_json(bench, machine, parameters, &servers, runs)
     }
 
     /// Prints the running and the missing servers.
@@ -209,14 +221,14 @@ impl Servers {
     }
 }
 
-impl std::fmt::Display for Kind {
+impl std::fmt::Display for ServerKind {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.pad(match self {
-            Kind::Revoq => "revoq",
-            Kind::RevoqPolicies => "revoq-policies",
-            Kind::Mosquitto => "mosquitto",
-            Kind::MosquittoPersistent => "mosquitto-persistent",
-            Kind::Rumqttd => "rumqttd",
+            ServerKind::Revoq => "revoq",
+            ServerKind::RevoqPolicies => "revoq-policies",
+            ServerKind::Mosquitto => "mosquitto",
+            ServerKind::MosquittoPersistent => "mosquitto-persistent",
+            ServerKind::Rumqttd => "rumqttd",
         })
     }
 }
@@ -231,7 +243,7 @@ impl std::fmt::Display for Transport {
 }
 
 /// Returns loopback addresses that were free a moment ago.
-fn free<const N: usize>() -> Result<[SocketAddr; N]> {
+fn free_addresses<const N: usize>() -> Result<[SocketAddr; N]> {
     // Bind all at once, so that the ports differ.
     let listeners: Vec<TcpListener> =
         (0..N).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<_, _>>()?;
@@ -240,11 +252,11 @@ fn free<const N: usize>() -> Result<[SocketAddr; N]> {
 }
 
 /// Runs `program` and returns the first line of its output, or `None` if it does not exist.
-async fn first_line(program: &Path, arguments: &[&str]) -> Result<Option<String>> {
-    let output = match Command::new(program).args(arguments).stdin(Stdio::null()).output().await {
+async fn first_line(binary: &Path, arguments: &[&str]) -> Result<Option<String>> {
+    let output = match Command::new(binary).args(arguments).stdin(Stdio::null()).output().await {
         Ok(output) => output,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error).with_context(|| format!("running {}", program.display())),
+        Err(error) => return Err(error).with_context(|| format!("running {}", binary.display())),
     };
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     Ok(Some(text.lines().next().unwrap_or_default().trim().to_owned()))

@@ -6,23 +6,26 @@ use std::process::Stdio;
 use anyhow::Result;
 use tokio::process::Command;
 
-use super::certificates::Authority;
-use super::{Kind, Server, first_line, free};
+use super::certificates::BenchAuthority;
+use super::{ServerKind, ServerProcess, first_line, free_addresses};
 
 /// Starts mosquitto, or returns installation instructions if it is missing.
-pub(super) async fn start(authority: &Authority, kind: Kind) -> Result<Result<Server, String>> {
+pub(super) async fn start(
+    authority: &BenchAuthority,
+    kind: ServerKind,
+) -> Result<Result<ServerProcess, String>> {
     // It is installed in `sbin`, which may not be on the user's search path.
-    let places = ["mosquitto", "/usr/sbin/mosquitto", "/usr/local/sbin/mosquitto"].map(PathBuf::from);
-    for program in places {
-        if let Some(version) = first_line(&program, &["-h"]).await? {
-            let [tcp, tls] = free()?;
-            let path = authority.folder.join("mosquitto.conf");
+    let candidates = ["mosquitto", "/usr/sbin/mosquitto", "/usr/local/sbin/mosquitto"].map(PathBuf::from);
+    for binary in candidates {
+        if let Some(version) = first_line(&binary, &["-h"]).await? {
+            let [tcp, tls] = free_addresses()?;
+            let path = authority.directory.join("mosquitto.conf");
             std::fs::write(&path, configuration(authority, kind, tcp.port(), tls.port()))?;
-            let mut command = Command::new(program);
+            let mut command = Command::new(binary);
             // Discard the warning about running as root.
             command.arg("-c").arg(path).stderr(Stdio::null());
             let credentials = authority.credentials.clone();
-            return Server::start(kind, version, &mut command, (tcp, tls), credentials).await.map(Ok);
+            return ServerProcess::start(kind, version, &mut command, (tcp, tls), credentials).await.map(Ok);
         }
     }
     Ok(Err("not installed; on Debian: apt-get install mosquitto".to_owned()))
@@ -33,9 +36,9 @@ pub(super) async fn start(authority: &Authority, kind: Kind) -> Result<Result<Se
 ///
 /// With persistence, mosquitto writes its whole state to disk every second, and acknowledges messages before
 /// they are written.
-fn configuration(authority: &Authority, kind: Kind, tcp: u16, tls: u16) -> String {
-    let Authority { folder, root, certificate, key, .. } = authority;
-    let persistence = if kind == Kind::MosquittoPersistent {
+fn configuration(authority: &BenchAuthority, kind: ServerKind, tcp: u16, tls: u16) -> String {
+    let BenchAuthority { directory: folder, root, certificate, key, .. } = authority;
+    let persistence = if kind == ServerKind::MosquittoPersistent {
         format!("persistence true\npersistence_location {}/\nautosave_interval 1", folder.display())
     } else {
         "persistence false".to_owned()

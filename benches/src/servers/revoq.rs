@@ -9,11 +9,11 @@ use revoq_proto::v1;
 use tokio::process::Command;
 use tonic::transport::Channel;
 
-use super::{Kind, Server, first_line, free};
-use crate::fleet::Leaf;
+use super::{ServerKind, ServerProcess, first_line, free_addresses};
+use crate::fleet::ClientCertificate;
 use crate::http::until_ready;
-use crate::load::Credentials;
-use crate::replica::{AUTHORITY, Cluster, Kept, TENANT};
+use crate::load::ClientTlsCredentials;
+use crate::replica::{AUTHORITY, ChangeRetention, ReplicaCluster, TENANT};
 
 /// The username and password that devices may send in addition to their certificate.
 pub(crate) const LOGIN: (&str, &str) = ("device", "pencil");
@@ -22,14 +22,14 @@ const ITERATIONS: u32 = 4_096;
 
 /// The control plane of the broker nodes, and credentials for their clients.
 pub(crate) struct ControlPlane {
-    pub(crate) cluster: Cluster,
-    credentials: Credentials,
+    pub(crate) cluster: ReplicaCluster,
+    credentials: ClientTlsCredentials,
 }
 
 impl ControlPlane {
     /// Starts 1, 3 or 5 replicas.
     pub(crate) async fn start(replicas: usize) -> Result<ControlPlane> {
-        let mut cluster = Cluster::start(replicas, Kept::default()).await?;
+        let mut cluster = ReplicaCluster::start(replicas, ChangeRetention::default()).await?;
         let credentials = credentials(&mut cluster).await?;
         Ok(ControlPlane { cluster, credentials })
     }
@@ -52,35 +52,36 @@ impl ControlPlane {
     }
 
     /// Returns the path of `revoq-broker` in the directory of this binary.
-    pub(crate) fn program() -> Result<PathBuf> {
-        let program = std::env::current_exe()?.with_file_name("revoq-broker");
-        ensure!(program.is_file(), "{} is missing; run cargo build -p revoq-broker --bins", program.display());
-        Ok(program)
+    pub(crate) fn binary() -> Result<PathBuf> {
+        let binary = std::env::current_exe()?.with_file_name("revoq-broker");
+        ensure!(binary.is_file(), "{} is missing; run cargo build -p revoq-broker --bins", binary.display());
+        Ok(binary)
     }
 
     /// Starts a node with `worker_threads` threads or its default. Returns the node and its metrics address.
     pub(crate) async fn node(
         &mut self,
-        program: &Path,
+        binary: &Path,
         name: &str,
         worker_threads: Option<usize>,
-    ) -> Result<(Server, SocketAddr)> {
-        let version = first_line(program, &["--version"]).await?;
-        let version = version.with_context(|| format!("{} does not exist", program.display()))?;
-        let [tcp, tls, http] = free()?;
-        let mut command = Command::new(program);
+    ) -> Result<(ServerProcess, SocketAddr)> {
+        let version = first_line(binary, &["--version"]).await?;
+        let version = version.with_context(|| format!("{} does not exist", binary.display()))?;
+        let [tcp, tls, http] = free_addresses()?;
+        let mut command = Command::new(binary);
         command
             .args(["--name", name])
             .args(["--control-plane", &self.cluster.addresses.join(",")])
             .args(["--tcp-listen", &tcp.to_string(), "--tls-listen", &tls.to_string()])
             .args(["--http-listen", &http.to_string(), "--tls-names", "localhost"])
-            .env("REVOQ_BROKER_JOIN_TOKEN", self.cluster.leading().await?.broker_token().await?)
+            .env("REVOQ_BROKER_JOIN_TOKEN", self.cluster.leader_process().await?.broker_token().await?)
             .env("REVOQ_BROKER_LOG", "warn");
         if let Some(threads) = worker_threads {
             command.args(["--worker-threads", &threads.to_string()]);
         }
         let credentials = self.credentials.clone();
-        let server = Server::start(Kind::Revoq, version, &mut command, (tcp, tls), credentials).await?;
+        let server =
+            ServerProcess::start(ServerKind::Revoq, version, &mut command, (tcp, tls), credentials).await?;
         until_ready(http).await?;
         Ok((server, http))
     }
@@ -97,7 +98,7 @@ async fn set(channel: Channel, key: &str, value: &str) -> Result<()> {
 }
 
 /// Allows plain TCP clients, issues a certificate for TLS clients, and sets a password for its device.
-async fn credentials(cluster: &mut Cluster) -> Result<Credentials> {
+async fn credentials(cluster: &mut ReplicaCluster) -> Result<ClientTlsCredentials> {
     let channel = cluster.leader_channel().await?;
     set(channel.clone(), "client_certificate", "optional").await?;
     let request = v1::IssueCertificateRequest {
@@ -119,5 +120,8 @@ async fn credentials(cluster: &mut Cluster) -> Result<Credentials> {
     v1::passwords_client::PasswordsClient::new(channel).set(request).await?;
     // Only the leaf is needed, because brokers know the authority.
     let chain = vec![issued.chain.first().context("the response has no chain")?.to_vec()];
-    Ok(Credentials { root: cluster.root()?, leaf: Leaf { chain, key: issued.private_key.to_vec() } })
+    Ok(ClientTlsCredentials {
+        root: cluster.root()?,
+        leaf: ClientCertificate { chain, key: issued.private_key.to_vec() },
+    })
 }

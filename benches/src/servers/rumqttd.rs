@@ -6,36 +6,36 @@ use std::process::Stdio;
 use anyhow::Result;
 use tokio::process::Command;
 
-use super::certificates::Authority;
-use super::{Kind, Server, first_line, free};
+use super::certificates::BenchAuthority;
+use super::{ServerKind, ServerProcess, first_line, free_addresses};
 
 /// Where `cargo install --root target/rivals` puts the binary.
 const INSTALLED: &str = "rivals/bin/rumqttd";
 
 /// Starts rumqttd, or returns installation instructions if it is missing.
-pub(super) async fn start(authority: &Authority) -> Result<Result<Server, String>> {
+pub(super) async fn start(authority: &BenchAuthority) -> Result<Result<ServerProcess, String>> {
     let this = std::env::current_exe()?;
-    let beside = this.ancestors().map(|folder| folder.join(INSTALLED)).find(|program| program.is_file());
-    let program = beside.unwrap_or_else(|| PathBuf::from("rumqttd"));
-    let Some(version) = first_line(&program, &["--version"]).await? else {
+    let beside = this.ancestors().map(|directory| directory.join(INSTALLED)).find(|binary| binary.is_file());
+    let binary = beside.unwrap_or_else(|| PathBuf::from("rumqttd"));
+    let Some(version) = first_line(&binary, &["--version"]).await? else {
         let command = "cargo install rumqttd --features verify-client-cert --root target/rivals";
         return Ok(Err(format!("not installed: {command}")));
     };
-    let [tcp, tls, console] = free()?;
-    let path = authority.folder.join("rumqttd.toml");
+    let [tcp, tls, console] = free_addresses()?;
+    let path = authority.directory.join("rumqttd.toml");
     std::fs::write(
         &path,
         configuration(authority, &[tcp.to_string(), tls.to_string(), console.to_string()]),
     )?;
-    let mut command = Command::new(program);
+    let mut command = Command::new(binary);
     command.arg("-q").arg("-c").arg(path).stderr(Stdio::null());
     let credentials = authority.credentials.clone();
-    Server::start(Kind::Rumqttd, version, &mut command, (tcp, tls), credentials).await.map(Ok)
+    ServerProcess::start(ServerKind::Rumqttd, version, &mut command, (tcp, tls), credentials).await.map(Ok)
 }
 
-fn configuration(authority: &Authority, [tcp, tls, console]: &[String; 3]) -> String {
+fn configuration(authority: &BenchAuthority, [tcp, tls, console]: &[String; 3]) -> String {
     let path = |path: &Path| path.display().to_string();
-    let Authority { root, certificate, key, .. } = authority;
+    let BenchAuthority { root, certificate, key, .. } = authority;
     let connections = "connection_timeout_ms = 60000\n\
          max_payload_size = 65536\n\
          max_inflight_count = 1024\n\

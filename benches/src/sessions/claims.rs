@@ -3,9 +3,9 @@
 use anyhow::{Result, ensure};
 use serde::Serialize;
 
-use super::scene::Scene;
-use super::{Arguments, print_line, row};
-use crate::machine::Machine;
+use super::fixture::SessionsFixture;
+use super::{SessionsArguments, print_json, row};
+use crate::machine::MachineInfo;
 use crate::usage::cpu_us;
 
 /// The default number of clients.
@@ -13,44 +13,45 @@ const SESSIONS: usize = 20_000;
 
 /// The results of one round.
 #[derive(Debug, Serialize)]
-struct Measured {
+struct ClaimsRun {
     /// Claims of new sessions.
-    new: Claims,
+    new: ClaimThroughput,
     /// Claims of resumed sessions.
-    again: Claims,
+    again: ClaimThroughput,
 }
 
 /// The rate and cost of claims, each followed by a disconnect.
 #[derive(Debug, Serialize)]
-struct Claims {
+struct ClaimThroughput {
     per_s: f64,
     /// CPU time per claim of all replicas and broker nodes, in microseconds.
     cpu_us: f64,
 }
 
-pub(super) async fn run(arguments: &Arguments, machine: &Machine) -> Result<()> {
-    let Arguments { replicas, runs, .. } = arguments;
+pub(super) async fn run(arguments: &SessionsArguments, machine: &MachineInfo) -> Result<()> {
+    let SessionsArguments { replicas, runs, .. } = arguments;
     let sessions = arguments.sessions.unwrap_or(SESSIONS);
     ensure!(sessions > 0, "--sessions must be at least 1");
     println!(
         "{replicas} replicas with fsync; {sessions} clients connect and disconnect, \
          without sockets or handshakes; {runs} run(s)"
     );
-    let mut scene = Scene::start(arguments).await?;
-    let (_, mut gateway) = scene.gateway().await?;
-    let processes = scene.processes();
+    let mut fixture = SessionsFixture::start(arguments).await?;
+    let (_, mut log_client) = fixture.log_client().await?;
+    let processes = fixture.processes();
     let used = || processes.iter().map(|process| cpu_us(*process)).sum::<Result<f64>>();
     let mut all = Vec::new();
     for round in 0..*runs {
         let mut claims = Vec::new();
         for _ in 0..2 {
             let before = used()?;
-            let time = gateway.visit(round * sessions..(round + 1) * sessions, false).await?;
+            let time =
+                log_client.connect_and_disconnect(round * sessions..(round + 1) * sessions, false).await?;
             let (count, cpu_us) = (sessions as f64, used()? - before);
-            claims.push(Claims { per_s: count / time.as_secs_f64(), cpu_us: cpu_us / count });
+            claims.push(ClaimThroughput { per_s: count / time.as_secs_f64(), cpu_us: cpu_us / count });
         }
         if let (Some(again), Some(new)) = (claims.pop(), claims.pop()) {
-            all.push(Measured { new, again });
+            all.push(ClaimsRun { new, again });
         }
     }
     println!("medians of the runs [lowest – highest]");
@@ -58,7 +59,7 @@ pub(super) async fn run(arguments: &Arguments, machine: &Machine) -> Result<()> 
     row("CPU per new session, µs", &all, |run| run.new.cpu_us);
     row("resumed sessions per second", &all, |run| run.again.per_s);
     row("CPU per resumed session, µs", &all, |run| run.again.cpu_us);
-    let versions = [("revoq", scene.site.version())];
-    print_line("sessions", machine, arguments, &versions, &all)?;
-    scene.site.stop().await
+    let versions = [("revoq", fixture.cluster.version())];
+    print_json("sessions", machine, arguments, &versions, &all)?;
+    fixture.cluster.stop().await
 }

@@ -6,16 +6,17 @@ use std::ops::Range;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use revoq_message::{Epoch, Message, Tick};
+use revoq_message::{ClockEpoch, Message, Tick};
 use revoq_message_log::{
-    Applied, Batch, Command, Effect, Entry, Limits, Outcome, Position, Process, Publish, apply,
+    AppliedEntry, CommandBatch, Effect, LogCommand, MessageLogEntry, Outcome, Position, Process,
+    PublishCommand, TenantLimits, apply,
 };
 use revoq_mqtt::{Publish as Packet, PublishProperties, QoS};
 use revoq_rows::{MemoryStore, Write};
 use serde::Serialize;
 
-use super::{Arguments, print_line, visit};
-use crate::machine::Machine;
+use super::{SessionsArguments, commands, print_json};
+use crate::machine::MachineInfo;
 use crate::replica::TENANT;
 
 /// The default number of clients.
@@ -24,8 +25,8 @@ const PROCESS: Process = Process { node: 1, incarnation: [1; 16] };
 const FILTER: &str = "news/+";
 const TOPIC: &str = "news/all";
 /// Clients that connect per log entry.
-const TOGETHER: usize = 300;
-const LIMITS: Limits = Limits {
+const CLIENTS_PER_ENTRY: usize = 300;
+const LIMITS: TenantLimits = TenantLimits {
     queue_messages: u64::MAX,
     queue_bytes: u64::MAX,
     retained_messages: u64::MAX,
@@ -35,7 +36,7 @@ const LIMITS: Limits = Limits {
 
 /// The writes for one message.
 #[derive(Debug, Serialize)]
-struct Written {
+struct FanOutWrites {
     sessions: usize,
     rows: usize,
     /// The total size of keys and values.
@@ -44,24 +45,24 @@ struct Written {
 
 /// The state of one replica.
 #[derive(Default)]
-struct Log {
+struct InMemoryLog {
     rows: MemoryStore,
     index: u64,
     commands: u64,
 }
 
-pub(super) fn run(arguments: &Arguments, machine: &Machine) -> Result<()> {
+pub(super) fn run(arguments: &SessionsArguments, machine: &MachineInfo) -> Result<()> {
     let sessions = arguments.sessions.unwrap_or(SESSIONS);
     println!("one QoS 1 message to {sessions} offline persistent sessions, in memory");
-    let mut log = Log::default();
-    log.apply(None, &[Command::Greet(PROCESS)])?;
-    for first in (0..sessions).step_by(TOGETHER) {
-        log.come_and_leave(first..sessions.min(first + TOGETHER))?;
+    let mut log = InMemoryLog::default();
+    log.apply(None, &[LogCommand::RegisterProcess(PROCESS)])?;
+    for first in (0..sessions).step_by(CLIENTS_PER_ENTRY) {
+        log.create_offline_sessions(first..sessions.min(first + CLIENTS_PER_ENTRY))?;
     }
     let message = message(arguments.payload)?;
     let publish =
-        Publish { tenant: TENANT, session: None, packet_id: 0, message: &message, groups: Vec::new() };
-    let Applied { writes, effects } = log.apply(Some(PROCESS), &[Command::Publish(publish)])?;
+        PublishCommand { tenant: TENANT, session: None, packet_id: 0, message: &message, groups: Vec::new() };
+    let AppliedEntry { writes, effects } = log.apply(Some(PROCESS), &[LogCommand::Publish(publish)])?;
     let is_stored =
         |effect: &Effect| matches!(effect, Effect::Answer { outcome: Outcome::Published(true), .. });
     ensure!(effects.iter().any(is_stored), "the message was not queued for any session: {effects:?}");
@@ -69,19 +70,19 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> Result<()> {
         Write::Put(key, value) => key.len() + value.len(),
         Write::Delete(key) | Write::DeleteOnce(key) => key.len(),
     };
-    let written = Written { sessions, rows: writes.len(), bytes: writes.iter().map(size).sum() };
+    let written = FanOutWrites { sessions, rows: writes.len(), bytes: writes.iter().map(size).sum() };
     println!("  one entry, {} rows, {} bytes in total", written.rows, written.bytes);
-    print_line("sessions", machine, arguments, &[("revoq", env!("CARGO_PKG_VERSION"))], &[written])
+    print_json("sessions", machine, arguments, &[("revoq", env!("CARGO_PKG_VERSION"))], &[written])
 }
 
-impl Log {
+impl InMemoryLog {
     /// Applies an entry with these commands and commits its writes.
-    fn apply(&mut self, from: Option<Process>, commands: &[Command<'_>]) -> Result<Applied> {
+    fn apply(&mut self, from: Option<Process>, commands: &[LogCommand<'_>]) -> Result<AppliedEntry> {
         let mut encoded = Vec::new();
         commands.iter().for_each(|command| command.encode(&mut encoded));
         let first = if from.is_some() { self.commands + 1 } else { 1 };
-        let batches = vec![Batch { from, first, commands: &encoded }];
-        let entry = Entry { time: 0, limits: LIMITS, batches }.encode().into();
+        let batches = vec![CommandBatch { from, first, commands: &encoded }];
+        let entry = MessageLogEntry { time: 0, limits: LIMITS, batches }.encode().into();
         self.index += 1;
         self.commands += if from.is_some() { commands.len() as u64 } else { 0 };
         let applied = apply(&self.rows, self.index, &entry)?;
@@ -90,15 +91,15 @@ impl Log {
     }
 
     /// Connects, subscribes and disconnects each of `clients`.
-    fn come_and_leave(&mut self, clients: Range<usize>) -> Result<()> {
+    fn create_offline_sessions(&mut self, clients: Range<usize>) -> Result<()> {
         let names: Vec<String> = clients.map(|client| format!("client-{client}")).collect();
-        let claims: Vec<_> = names.iter().map(|name| visit::claim(name)).collect();
+        let claims: Vec<_> = names.iter().map(|name| commands::claim(name)).collect();
         let claimed = self.apply(Some(PROCESS), &claims)?.effects;
         let claimed: Vec<(Position, Position)> = claimed.iter().filter_map(claimed_by).collect();
         ensure!(claimed.len() == names.len(), "some claims were rejected");
-        let terms = visit::terms();
+        let terms = commands::terms();
         let rest = names.iter().zip(&claimed).flat_map(|(name, session)| {
-            [visit::subscribe(*session, FILTER, &terms), visit::detach(name, session.1)]
+            [commands::subscribe(*session, FILTER, &terms), commands::detach(name, session.1)]
         });
         self.apply(Some(PROCESS), &rest.collect::<Vec<_>>())?;
         Ok(())
@@ -125,6 +126,6 @@ fn message(payload: usize) -> Result<Vec<u8>> {
         payload: Bytes::from(vec![b'x'; payload]),
     };
     let mut bytes = Vec::new();
-    Message::new(packet, Tick(0)).encode(Epoch(0), &mut bytes);
+    Message::new(packet, Tick(0)).encode(ClockEpoch(0), &mut bytes);
     Ok(bytes)
 }

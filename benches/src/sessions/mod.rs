@@ -1,27 +1,27 @@
 //! `revoq-bench sessions`: the cost of persistent sessions with `sessions = replicated`.
 
 mod claims;
+mod commands;
 mod fan_out;
-mod gateway;
+mod fixture;
+mod log_client;
 mod offline;
 mod pairs;
-mod scene;
-mod visit;
 
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use crate::machine::Machine;
-use crate::servers::print_line;
-use crate::statistics::Median;
+use crate::machine::MachineInfo;
+use crate::servers::print_json;
+use crate::statistics::MedianAndRange;
 
 /// Options of `revoq-bench sessions`.
 #[derive(Args, Clone, Debug, Serialize)]
-pub(crate) struct Arguments {
+pub(crate) struct SessionsArguments {
     /// The scenario to measure.
-    #[arg(long, value_enum, default_value_t = Scenario::Pairs)]
-    scenario: Scenario,
+    #[arg(long, value_enum, default_value_t = SessionsScenario::Pairs)]
+    scenario: SessionsScenario,
     /// Replicas of the control plane: 1, 3 or 5.
     #[arg(long, default_value_t = 3)]
     replicas: usize,
@@ -57,7 +57,7 @@ pub(crate) struct Arguments {
 /// A scenario to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-enum Scenario {
+enum SessionsScenario {
     /// QoS 1 messages, each to a connected client with a persistent session.
     Pairs,
     /// One message to many offline sessions.
@@ -69,19 +69,19 @@ enum Scenario {
 }
 
 /// Runs the scenario, then prints a table and a line of JSON.
-pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
+pub(crate) async fn run(arguments: &SessionsArguments) -> Result<()> {
     ensure!(arguments.runs > 0, "--runs must be at least 1");
-    let machine = Machine::read();
+    let machine = MachineInfo::read();
     println!("{machine}");
     match arguments.scenario {
-        Scenario::Pairs => Box::pin(pairs::run(arguments, &machine)).await,
-        Scenario::FanOut => fan_out::run(arguments, &machine),
-        Scenario::Claims => Box::pin(claims::run(arguments, &machine)).await,
-        Scenario::Offline => Box::pin(offline::run(arguments, &machine)).await,
+        SessionsScenario::Pairs => Box::pin(pairs::run(arguments, &machine)).await,
+        SessionsScenario::FanOut => fan_out::run(arguments, &machine),
+        SessionsScenario::Claims => Box::pin(claims::run(arguments, &machine)).await,
+        SessionsScenario::Offline => Box::pin(offline::run(arguments, &machine)).await,
     }
 }
 
 /// Prints a table row with the median, minimum and maximum over the runs.
 fn row<'a, R: 'a>(name: &str, runs: impl IntoIterator<Item = &'a R>, figure: impl Fn(&R) -> f64) {
-    println!("  {name:<52} {}", Median::of(runs.into_iter().map(figure)));
+    println!("  {name:<52} {}", MedianAndRange::of(runs.into_iter().map(figure)));
 }

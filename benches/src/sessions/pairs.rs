@@ -8,48 +8,48 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde::Serialize;
 
-use super::scene::Scene;
-use super::{Arguments, print_line, row};
-use crate::load::{Counts, Delivered, Load, Messages, Shape, Target};
-use crate::machine::Machine;
-use crate::servers::{Kind, Servers, Transport};
+use super::fixture::SessionsFixture;
+use super::{SessionsArguments, print_json, row};
+use crate::load::{DeliveryCounts, DeliveryResults, LoadProcess, MessagesJob, ServerTarget, TrafficShape};
+use crate::machine::MachineInfo;
+use crate::servers::{ComparedServers, ServerKind, Transport};
 
 /// Rates are integers and must not be 0.
 const RATE_MIN: f64 = 1.0;
 
 /// The results for one server in one round.
 #[derive(Debug, Serialize)]
-struct Measured {
-    server: Kind,
+struct PairsRun {
+    server: ServerKind,
     round: usize,
     /// Messages per second of CPU time, at saturation.
     per_core: f64,
     messages_per_s: f64,
-    saturated: Delivered,
+    saturated: DeliveryResults,
     /// The results at half the saturation rate.
-    halved: Delivered,
+    halved: DeliveryResults,
 }
 
 /// A server's endpoints and the IDs of all its processes.
-struct Route {
-    server: Kind,
-    from: Target,
-    to: Target,
+struct ServerRoute {
+    server: ServerKind,
+    from: ServerTarget,
+    to: ServerTarget,
     processes: Vec<u32>,
 }
 
-pub(super) async fn run(arguments: &Arguments, machine: &Machine) -> Result<()> {
+pub(super) async fn run(arguments: &SessionsArguments, machine: &MachineInfo) -> Result<()> {
     ensure!(arguments.pairs > 0 && arguments.window > 0, "--pairs and --window must be at least 1");
-    let Arguments { replicas, pairs, window, payload, seconds, runs, .. } = arguments;
+    let SessionsArguments { replicas, pairs, window, payload, seconds, runs, .. } = arguments;
     println!(
         "{replicas} replicas with fsync, 2 broker nodes, TLS between them; clients over TCP, MQTT 3.1.1; {pairs} pairs, \
          window {window}, {payload} bytes; {seconds} s, {runs} run(s)"
     );
-    let scene = Scene::start(arguments).await?;
-    let others = if arguments.alone { &[][..] } else { &[Kind::MosquittoPersistent] };
-    let others = Servers::start(others, None).await?;
+    let fixture = SessionsFixture::start(arguments).await?;
+    let others = if arguments.alone { &[][..] } else { &[ServerKind::MosquittoPersistent] };
+    let others = ComparedServers::start(others, None).await?;
     others.print();
-    let routes = routes(&scene, &others);
+    let routes = routes(&fixture, &others);
     let mut all = Vec::new();
     for round in 0..arguments.runs {
         for route in &routes {
@@ -59,30 +59,36 @@ pub(super) async fn run(arguments: &Arguments, machine: &Machine) -> Result<()> 
     println!("medians of the runs [lowest – highest]");
     routes.iter().for_each(|route| print(route.server, &all));
     let versions = others.running.iter().map(|server| (server.kind, server.version.as_str()));
-    let versions: Vec<_> = std::iter::once((Kind::Revoq, scene.site.version())).chain(versions).collect();
-    print_line("sessions", machine, arguments, &versions, &all)?;
+    let versions: Vec<_> =
+        std::iter::once((ServerKind::Revoq, fixture.cluster.version())).chain(versions).collect();
+    print_json("sessions", machine, arguments, &versions, &all)?;
     others.stop().await?;
-    scene.site.stop().await
+    fixture.cluster.stop().await
 }
 
-fn routes(scene: &Scene, others: &Servers) -> Vec<Route> {
-    let from = Target { is_kept: false, ..scene.kept(0) };
-    let ours = Route { server: Kind::Revoq, from, to: scene.kept(1), processes: scene.processes() };
+fn routes(fixture: &SessionsFixture, others: &ComparedServers) -> Vec<ServerRoute> {
+    let from = ServerTarget { is_kept: false, ..fixture.persistent_target(0) };
+    let ours = ServerRoute {
+        server: ServerKind::Revoq,
+        from,
+        to: fixture.persistent_target(1),
+        processes: fixture.processes(),
+    };
     let theirs = others.running.iter().map(|server| {
         let from = server.target(Transport::Tcp);
-        let to = Target { is_kept: true, ..from.clone() };
-        Route { server: server.kind, processes: vec![from.process], from, to }
+        let to = ServerTarget { is_kept: true, ..from.clone() };
+        ServerRoute { server: server.kind, processes: vec![from.process], from, to }
     });
     std::iter::once(ours).chain(theirs).collect()
 }
 
-async fn measure(arguments: &Arguments, route: &Route, round: usize) -> Result<Measured> {
-    let job = |name: &str, rate| Messages {
+async fn measure(arguments: &SessionsArguments, route: &ServerRoute, round: usize) -> Result<PairsRun> {
+    let job = |name: &str, rate| MessagesJob {
         from: route.from.clone(),
         to: route.to.clone(),
         processes: route.processes.clone(),
         name: format!("{name}-{round}"),
-        shape: Shape::Pairs,
+        shape: TrafficShape::Pairs,
         qos: 1,
         clients: arguments.pairs,
         payload: arguments.payload,
@@ -91,7 +97,7 @@ async fn measure(arguments: &Arguments, route: &Route, round: usize) -> Result<M
         warm: Duration::from_millis(arguments.warm_ms),
         measured: Duration::from_secs_f64(arguments.seconds),
     };
-    let saturated = Load::messages(job("saturated", None)).await?;
+    let saturated = LoadProcess::messages(job("saturated", None)).await?;
     let messages_per_s = saturated.deliveries as f64 / saturated.seconds;
     #[expect(
         clippy::cast_possible_truncation,
@@ -99,12 +105,12 @@ async fn measure(arguments: &Arguments, route: &Route, round: usize) -> Result<M
         reason = "a rate is positive, and far below 2^32"
     )]
     let half = (messages_per_s / 2.0).max(RATE_MIN) as u32;
-    let halved = Load::messages(job("halved", Some(half))).await?;
+    let halved = LoadProcess::messages(job("halved", Some(half))).await?;
     let per_core = saturated.deliveries as f64 / (saturated.server_cpu_us / 1e6);
-    Ok(Measured { server: route.server, round, per_core, messages_per_s, saturated, halved })
+    Ok(PairsRun { server: route.server, round, per_core, messages_per_s, saturated, halved })
 }
 
-fn print(server: Kind, all: &[Measured]) {
+fn print(server: ServerKind, all: &[PairsRun]) {
     let of_this = || all.iter().filter(|run| run.server == server);
     println!("{server}");
     row("messages per second of CPU time", of_this(), |run| run.per_core);
@@ -114,9 +120,9 @@ fn print(server: Kind, all: &[Measured]) {
     row("at half that rate: CPU per message, µs", of_this(), |run| {
         run.halved.server_cpu_us / run.halved.deliveries.max(1) as f64
     });
-    let mut counts = Counts::default();
+    let mut counts = DeliveryCounts::default();
     of_this().flat_map(|run| [&run.saturated, &run.halved]).for_each(|part| counts.add(part.counts));
-    let Counts { lost, duplicated, reordered, unacknowledged, .. } = counts;
+    let DeliveryCounts { lost, duplicated, reordered, unacknowledged, .. } = counts;
     println!(
         "  lost {lost}, duplicated {duplicated}, reordered {reordered}, unacknowledged {unacknowledged}"
     );

@@ -6,13 +6,13 @@ use anyhow::Result;
 use clap::Args;
 use serde::Serialize;
 
-use crate::machine::Machine;
-use crate::replica::{Cluster, Fill, Filled, Kept};
-use crate::statistics::Median;
+use crate::machine::MachineInfo;
+use crate::replica::{ChangeRetention, FillRequest, FillTimings, ReplicaCluster};
+use crate::statistics::MedianAndRange;
 
 /// Options of `revoq-bench start`.
 #[derive(Args, Clone, Debug, Serialize)]
-pub(crate) struct Arguments {
+pub(crate) struct StartArguments {
     /// Certificates that the control plane has issued.
     #[arg(long, default_value_t = 1_000_000)]
     certificates: usize,
@@ -32,31 +32,28 @@ pub(crate) struct Arguments {
 
 /// The JSON output.
 #[derive(Serialize)]
-struct Line<'a> {
+struct StartJsonOutput<'a> {
     bench: &'static str,
-    machine: &'a Machine,
-    parameters: &'a Arguments,
-    filled: Filled,
-    runs: &'a [run::Run],
+    machine: &'a MachineInfo,
+    parameters: &'a StartArguments,
+    filled: FillTimings,
+    runs: &'a [run::BrokerStartRun],
 }
 
 /// Generates the state once and starts each broker against it, then prints a table and a line of JSON.
-pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
+pub(crate) async fn run(arguments: &StartArguments) -> Result<()> {
     anyhow::ensure!(arguments.runs > 0, "--runs must be at least 1");
-    anyhow::ensure!(
-        arguments.denied <= arguments.certificates,
-        "--denied must not exceed --certificates"
-    );
-    let machine = Machine::read();
+    anyhow::ensure!(arguments.denied <= arguments.certificates, "--denied must not exceed --certificates");
+    let machine = MachineInfo::read();
     println!("{machine}");
     println!(
         "{} replicas with fsync, each a process; {} certificates, {} of them suspended; \
          {} broker(s), each a separate process that joins with a token",
         arguments.replicas, arguments.certificates, arguments.denied, arguments.runs
     );
-    let mut cluster = Cluster::start(arguments.replicas, Kept::default()).await?;
-    let fill = Fill { certificates: arguments.certificates, denied: arguments.denied };
-    let filled = cluster.leading().await?.fill(fill).await?;
+    let mut cluster = ReplicaCluster::start(arguments.replicas, ChangeRetention::default()).await?;
+    let fill = FillRequest { certificates: arguments.certificates, denied: arguments.denied };
+    let filled = cluster.leader_process().await?.fill(fill).await?;
     println!("added in {:.1} s, suspended in {:.1} s", filled.added_s, filled.denied_s);
     let mut runs = Vec::new();
     for n in 0..arguments.runs {
@@ -70,11 +67,12 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
     row("memory of the broker, MiB", &runs, |run| run.memory_mib);
     row("commit → ack of a suspension, µs, p50", &runs, |run| run.commit_to_ack.p50_us);
     row("commit → ack of a suspension, µs, p99", &runs, |run| run.commit_to_ack.p99_us);
-    let line = Line { bench: "start", machine: &machine, parameters: arguments, filled, runs: &runs };
+    let line =
+        StartJsonOutput { bench: "start", machine: &machine, parameters: arguments, filled, runs: &runs };
     println!("{}", serde_json::to_string(&line)?);
     Ok(())
 }
 
-fn row(name: &str, runs: &[run::Run], figure: impl Fn(&run::Run) -> f64) {
-    println!("{name:<60} {}", Median::of(runs.iter().map(figure)));
+fn row(name: &str, runs: &[run::BrokerStartRun], figure: impl Fn(&run::BrokerStartRun) -> f64) {
+    println!("{name:<60} {}", MedianAndRange::of(runs.iter().map(figure)));
 }

@@ -9,15 +9,15 @@ use serde::Serialize;
 use tokio::net::TcpListener;
 use tonic::transport::Channel;
 
-use super::Arguments;
+use super::StartArguments;
 use crate::http::{metric, until_ready};
-use crate::node::{Job, Node};
-use crate::replica::{Cluster, fingerprint};
-use crate::statistics::Spread;
+use crate::node::{BrokerParameters, BrokerProcess};
+use crate::replica::{ReplicaCluster, fingerprint};
+use crate::statistics::LatencySummary;
 
 /// The results for one broker.
 #[derive(Debug, Serialize)]
-pub(crate) struct Run {
+pub(crate) struct BrokerStartRun {
     /// From the start of the process until it has joined.
     pub(crate) member_ms: f64,
     /// From the start of the process until `/readyz` returns 200.
@@ -26,20 +26,25 @@ pub(crate) struct Run {
     pub(crate) denied: f64,
     pub(crate) memory_mib: f64,
     /// From the leader's commit of a suspension until it receives this broker's ack.
-    pub(crate) commit_to_ack: Spread,
+    pub(crate) commit_to_ack: LatencySummary,
 }
 
 /// Starts broker `n`, measures it, and stops it.
-pub(crate) async fn run(cluster: &mut Cluster, arguments: &Arguments, n: usize) -> Result<Run> {
+pub(crate) async fn run(
+    cluster: &mut ReplicaCluster,
+    arguments: &StartArguments,
+    n: usize,
+) -> Result<BrokerStartRun> {
     let channel = cluster.leader_channel().await?;
-    let token = cluster.leading().await?.broker_token().await?;
+    let token = cluster.leader_process().await?.broker_token().await?;
     let http = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
-    let job = Job { name: format!("broker-{n}"), replicas: cluster.addresses.clone(), token, http };
+    let job =
+        BrokerParameters { name: format!("broker-{n}"), replicas: cluster.addresses.clone(), token, http };
     let begun = Instant::now();
-    let mut node = Node::start(&job).await?;
+    let mut node = BrokerProcess::start(&job).await?;
     let (member, ready) = tokio::try_join!(
         async {
-            node.member().await?;
+            node.wait_until_joined().await?;
             Ok::<_, anyhow::Error>(begun.elapsed())
         },
         async {
@@ -51,7 +56,7 @@ pub(crate) async fn run(cluster: &mut Cluster, arguments: &Arguments, n: usize) 
     let memory = node.usage()?.memory;
     let commit_to_ack = suspend(&channel, arguments, n).await?;
     node.stop().await?;
-    Ok(Run {
+    Ok(BrokerStartRun {
         member_ms: member.as_secs_f64() * 1e3,
         ready_ms: ready.as_secs_f64() * 1e3,
         denied,
@@ -61,7 +66,7 @@ pub(crate) async fn run(cluster: &mut Cluster, arguments: &Arguments, n: usize) 
 }
 
 /// Suspends and reactivates otherwise active certificates, one at a time.
-async fn suspend(channel: &Channel, arguments: &Arguments, n: usize) -> Result<Spread> {
+async fn suspend(channel: &Channel, arguments: &StartArguments, n: usize) -> Result<LatencySummary> {
     let mut client = CredentialsClient::new(channel.clone());
     let mut times = Vec::new();
     let step = arguments.certificates / arguments.denied.max(1);
@@ -85,5 +90,5 @@ async fn suspend(channel: &Channel, arguments: &Arguments, n: usize) -> Result<S
             }
         }
     }
-    Ok(Spread::of(times))
+    Ok(LatencySummary::of(times))
 }

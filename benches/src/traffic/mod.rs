@@ -1,6 +1,6 @@
 //! Measures the cost per delivered message by sending the same traffic through each server in turn.
 
-mod cell;
+mod case;
 mod report;
 
 use std::time::Duration;
@@ -9,23 +9,23 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use serde::Serialize;
 
-use crate::load::{Delivered, Load, Messages, Shape, Target};
+use crate::load::{DeliveryResults, LoadProcess, MessagesJob, ServerTarget, TrafficShape};
 use crate::servers::Transport;
-pub(crate) use cell::{Cell, Pressure};
-pub(crate) use report::Report;
+pub(crate) use case::{LoadMode, TrafficCase};
+pub(crate) use report::TrafficReport;
 
 /// The maximum number of messages in flight to one subscriber. By default, servers queue no more per client.
-const TO_ONE_MAX: usize = 1_000;
+const IN_FLIGHT_PER_SUBSCRIBER_MAX: usize = 1_000;
 
 /// Traffic options.
 #[derive(Args, Clone, Debug, Serialize)]
-pub(crate) struct Traffic {
+pub(crate) struct TrafficOptions {
     /// Worker threads per broker node; by default one fewer than the number of CPUs. mosquitto has one.
     #[arg(long)]
     pub(crate) worker_threads: Option<usize>,
     /// Traffic shapes: one to many, many to one, or pairs.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Shape::FanOut, Shape::FanIn, Shape::Pairs])]
-    shapes: Vec<Shape>,
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [TrafficShape::FanOut, TrafficShape::FanIn, TrafficShape::Pairs])]
+    shapes: Vec<TrafficShape>,
     /// QoS levels: 0, 1 or 2.
     #[arg(long, value_delimiter = ',', default_values_t = [0, 1])]
     qos: Vec<u8>,
@@ -33,8 +33,8 @@ pub(crate) struct Traffic {
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Transport::Tcp, Transport::Tls])]
     transports: Vec<Transport>,
     /// Send as fast as the window allows, or at a fixed rate.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Pressure::Saturation, Pressure::Rate])]
-    pressures: Vec<Pressure>,
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [LoadMode::Saturation, LoadMode::Rate])]
+    pressures: Vec<LoadMode>,
     /// Number of subscribers (fan-out), publishers (fan-in) or pairs.
     #[arg(long, default_value_t = 50)]
     clients: usize,
@@ -60,19 +60,19 @@ pub(crate) struct Traffic {
 }
 
 /// The path that messages take.
-pub(crate) struct Route {
+pub(crate) struct MessageRoute {
     /// The server that publishers connect to.
-    pub(crate) from: Target,
+    pub(crate) from: ServerTarget,
     /// The server that subscribers connect to.
-    pub(crate) to: Target,
+    pub(crate) to: ServerTarget,
     /// The IDs of all server processes on the path, whose CPU time is measured.
     pub(crate) processes: Vec<u32>,
 }
 
 /// The results for one traffic case on one server in one round. `S` identifies the server.
 #[derive(Debug, Serialize)]
-pub(crate) struct Measured<S> {
-    cell: Cell,
+pub(crate) struct TrafficRun<S> {
+    cell: TrafficCase,
     server: S,
     round: usize,
     /// Server CPU time per delivery, in microseconds.
@@ -80,13 +80,16 @@ pub(crate) struct Measured<S> {
     /// Client CPU time per delivery, in microseconds.
     clients_cpu_us: f64,
     deliveries_per_s: f64,
-    delivered: Delivered,
+    delivered: DeliveryResults,
 }
 
-impl Traffic {
+impl TrafficOptions {
     pub(crate) fn check(&self) -> Result<()> {
         ensure!(self.runs > 0, "--runs must be at least 1");
-        ensure!(self.clients > 0 && self.clients <= TO_ONE_MAX, "--clients must be from 1 to {TO_ONE_MAX}");
+        ensure!(
+            self.clients > 0 && self.clients <= IN_FLIGHT_PER_SUBSCRIBER_MAX,
+            "--clients must be from 1 to {IN_FLIGHT_PER_SUBSCRIBER_MAX}"
+        );
         ensure!(self.window > 0 && self.window < 60_000, "--window must be from 1 to 59999");
         ensure!(self.qos.iter().all(|qos| *qos <= 2), "--qos must be 0, 1 or 2");
         Ok(())
@@ -94,13 +97,13 @@ impl Traffic {
 
     pub(crate) async fn measure<S>(
         &self,
-        cell: Cell,
+        cell: TrafficCase,
         server: S,
-        route: Route,
+        route: MessageRoute,
         round: usize,
-    ) -> Result<Measured<S>> {
-        let publishers = if cell.shape == Shape::FanIn { self.clients } else { 1 };
-        let job = Messages {
+    ) -> Result<TrafficRun<S>> {
+        let publishers = if cell.shape == TrafficShape::FanIn { self.clients } else { 1 };
+        let job = MessagesJob {
             from: route.from,
             to: route.to,
             processes: route.processes,
@@ -109,14 +112,14 @@ impl Traffic {
             qos: cell.qos,
             clients: self.clients,
             payload: self.payload,
-            window: self.window.min(TO_ONE_MAX / publishers),
-            rate: (cell.pressure == Pressure::Rate).then_some(self.rate),
+            window: self.window.min(IN_FLIGHT_PER_SUBSCRIBER_MAX / publishers),
+            rate: (cell.pressure == LoadMode::Rate).then_some(self.rate),
             warm: Duration::from_millis(self.warm_ms),
             measured: Duration::from_secs_f64(self.seconds),
         };
-        let delivered = Load::messages(job).await?;
+        let delivered = LoadProcess::messages(job).await?;
         let deliveries = delivered.deliveries.max(1) as f64;
-        Ok(Measured {
+        Ok(TrafficRun {
             cell,
             server,
             round,
@@ -128,7 +131,7 @@ impl Traffic {
     }
 }
 
-impl std::fmt::Display for Traffic {
+impl std::fmt::Display for TrafficOptions {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,

@@ -9,24 +9,24 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use super::crowd::Crowd;
-use super::scene::Scene;
-use crate::statistics::Spread;
+use super::fixture::WatchFixture;
+use super::pool::WatcherPool;
+use crate::statistics::LatencySummary;
 
 /// An event that has not reached a broker within this time counts as missed.
-const REACHES_WITHIN: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of calls in flight during a burst.
 const BURST_IN_FLIGHT: usize = 64;
 
 /// Delivery statistics for the events of one phase.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct Reach {
+pub(crate) struct EventDeliveryStats {
     /// From the leader's commit until the last broker sent its ack.
-    pub(crate) commit_to_last_ack: Spread,
+    pub(crate) commit_to_last_ack: LatencySummary,
     /// From the leader's commit until it received the last ack, as reported by the fence. Empty without
     /// fences.
-    pub(crate) commit_to_fence: Spread,
+    pub(crate) commit_to_fence: LatencySummary,
     /// Events that a broker received twice or out of order.
     pub(crate) repeated: u64,
     /// Events that a broker did not receive individually.
@@ -41,7 +41,7 @@ pub(crate) struct Reach {
 
 /// The results of the calls in one phase.
 #[derive(Default)]
-pub(crate) struct Called {
+pub(crate) struct TransitionResults {
     pub(crate) revisions: Vec<u64>,
     /// Nanoseconds from commit to the last ack, for calls that waited for the fence.
     fences: Vec<u64>,
@@ -49,29 +49,34 @@ pub(crate) struct Called {
 }
 
 /// Suspends and reactivates certificates at `rate` per second. With `fences`, each call waits for its fence.
-pub(crate) async fn steady(scene: &mut Scene, events: usize, rate: u32, fences: bool) -> Result<Called> {
-    let channel = scene.cluster.leader_channel().await?;
+pub(crate) async fn steady(
+    fixture: &mut WatchFixture,
+    events: usize,
+    rate: u32,
+    fences: bool,
+) -> Result<TransitionResults> {
+    let channel = fixture.cluster.leader_channel().await?;
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
     let mut calls = JoinSet::new();
     for _ in 0..events {
         ticks.tick().await;
-        calls.spawn(call(channel.clone(), scene.next_change(), fences));
+        calls.spawn(call(channel.clone(), fixture.next_change(), fences));
     }
     gather(calls).await
 }
 
 /// Suspends and reactivates certificates as fast as possible.
-pub(crate) async fn burst(scene: &mut Scene, events: usize) -> Result<Called> {
-    let channel = scene.cluster.leader_channel().await?;
+pub(crate) async fn burst(fixture: &mut WatchFixture, events: usize) -> Result<TransitionResults> {
+    let channel = fixture.cluster.leader_channel().await?;
     let mut calls = JoinSet::new();
-    let mut done = Called::default();
+    let mut done = TransitionResults::default();
     for _ in 0..events {
         if calls.len() >= BURST_IN_FLIGHT
             && let Some(ended) = calls.join_next().await
         {
             done.take(ended?);
         }
-        calls.spawn(call(channel.clone(), scene.next_change(), false));
+        calls.spawn(call(channel.clone(), fixture.next_change(), false));
     }
     while let Some(ended) = calls.join_next().await {
         done.take(ended?);
@@ -96,15 +101,15 @@ async fn call(channel: Channel, request: v1::TransitionRequest, fence: bool) -> 
     bail!("the fence of {revision} ended before it was complete")
 }
 
-async fn gather(mut calls: JoinSet<Result<(u64, Option<u64>)>>) -> Result<Called> {
-    let mut done = Called::default();
+async fn gather(mut calls: JoinSet<Result<(u64, Option<u64>)>>) -> Result<TransitionResults> {
+    let mut done = TransitionResults::default();
     while let Some(ended) = calls.join_next().await {
         done.take(ended?);
     }
     Ok(done)
 }
 
-impl Called {
+impl TransitionResults {
     fn take(&mut self, ended: Result<(u64, Option<u64>)>) {
         match ended {
             // Revision 0 means that nothing changed, so there is no event.
@@ -122,32 +127,36 @@ impl Called {
 }
 
 /// Waits until the brokers that are not slow have acknowledged the events, and returns the statistics.
-pub(crate) async fn reach(scene: &mut Scene, crowd: &mut Crowd, called: Called) -> Result<Reach> {
-    let brokers = crowd.quick_brokers() as u64;
-    let mut tally = crowd.quick_tally().await?;
-    let last = called.revisions.iter().copied().max().context("no event was committed")?;
-    let end = tokio::time::Instant::now() + REACHES_WITHIN;
-    while tally.acknowledged.get(&last).is_none_or(|acknowledged| acknowledged.brokers < brokers)
+pub(crate) async fn measure_delivery(
+    fixture: &mut WatchFixture,
+    pool: &mut WatcherPool,
+    results: TransitionResults,
+) -> Result<EventDeliveryStats> {
+    let brokers = pool.quick_brokers() as u64;
+    let mut counters = pool.take_quick_counters().await?;
+    let last = results.revisions.iter().copied().max().context("no event was committed")?;
+    let end = tokio::time::Instant::now() + DELIVERY_TIMEOUT;
+    while counters.acknowledged.get(&last).is_none_or(|acknowledged| acknowledged.brokers < brokers)
         && tokio::time::Instant::now() < end
     {
-        tokio::time::sleep(LOOK_EVERY).await;
-        tally.add(crowd.quick_tally().await?);
+        tokio::time::sleep(POLL_INTERVAL).await;
+        counters.add(pool.take_quick_counters().await?);
     }
-    let committed = scene.cluster.leading().await?.applied_at(called.revisions.clone()).await?;
+    let committed = fixture.cluster.leader_process().await?.applied_at(results.revisions.clone()).await?;
     let (mut times, mut missed) = (Vec::new(), 0);
-    for (revision, committed) in called.revisions.iter().zip(committed) {
+    for (revision, committed) in results.revisions.iter().zip(committed) {
         let committed = committed.context("the leader has no apply time for a revision")?;
-        let acknowledged = tally.acknowledged.get(revision).copied().unwrap_or_default();
+        let acknowledged = counters.acknowledged.get(revision).copied().unwrap_or_default();
         missed += brokers - acknowledged.brokers.min(brokers);
         times.push(acknowledged.last_ns.saturating_sub(committed));
     }
-    Ok(Reach {
-        commit_to_last_ack: Spread::of(times),
-        commit_to_fence: Spread::of(called.fences),
-        repeated: tally.repeated,
+    Ok(EventDeliveryStats {
+        commit_to_last_ack: LatencySummary::of(times),
+        commit_to_fence: LatencySummary::of(results.fences),
+        repeated: counters.repeated,
         missed,
-        lapsed: tally.lapsed,
-        snapshots: tally.snapshots,
-        failed: called.failed,
+        lapsed: counters.lapsed,
+        snapshots: counters.snapshots,
+        failed: results.failed,
     })
 }

@@ -2,17 +2,17 @@
 
 use anyhow::Result;
 
-use super::crowd::Crowd;
 use super::events::burst;
-use super::run::served;
-use super::scene::Scene;
-use crate::usage::Usage;
+use super::fixture::WatchFixture;
+use super::pool::WatcherPool;
+use super::run::brokers_per_replica;
+use crate::usage::ResourceUsage;
 
 /// Each replica's baseline memory usage without watchers.
 ///
 /// The ring of recent events is full and the store's growth per change is known, so that neither is
 /// attributed to watchers.
-pub(crate) struct Alone {
+pub(crate) struct MemoryBaseline {
     /// Memory usage in bytes.
     memory: Vec<f64>,
     /// Growth per change, in bytes.
@@ -21,25 +21,30 @@ pub(crate) struct Alone {
     changes: usize,
 }
 
-impl Alone {
+impl MemoryBaseline {
     /// Measures the baseline by committing twice as many changes as the ring holds.
-    pub(crate) async fn measure(scene: &mut Scene, ring: usize) -> Result<Alone> {
-        burst(scene, ring).await?;
-        let full = bytes(&scene.cluster.usage()?);
-        burst(scene, ring).await?;
-        let memory = bytes(&scene.cluster.usage()?);
+    pub(crate) async fn measure(fixture: &mut WatchFixture, ring: usize) -> Result<MemoryBaseline> {
+        burst(fixture, ring).await?;
+        let full = bytes(&fixture.cluster.usage()?);
+        burst(fixture, ring).await?;
+        let memory = bytes(&fixture.cluster.usage()?);
         let growth = full.iter().zip(&memory).map(|(full, more)| ((more - full) / ring as f64).max(0.0));
-        Ok(Alone { growth: growth.collect(), memory, changes: scene.changes() })
+        Ok(MemoryBaseline { growth: growth.collect(), memory, changes: fixture.changes() })
     }
 
     /// Returns the current memory per watcher in KiB, on the replica where it is highest.
-    pub(crate) async fn per_watcher(&self, scene: &Scene, crowd: &mut Crowd) -> Result<f64> {
-        self.of(&scene.cluster.usage()?, scene.changes(), crowd).await
+    pub(crate) async fn per_watcher(&self, fixture: &WatchFixture, pool: &mut WatcherPool) -> Result<f64> {
+        self.of(&fixture.cluster.usage()?, fixture.changes(), pool).await
     }
 
     /// Returns the highest memory per watcher in KiB, given the `usage` after `changes` changes.
-    pub(crate) async fn of(&self, usage: &[Usage], changes: usize, crowd: &mut Crowd) -> Result<f64> {
-        let served = served(&crowd.standings().await?, usage.len());
+    pub(crate) async fn of(
+        &self,
+        usage: &[ResourceUsage],
+        changes: usize,
+        pool: &mut WatcherPool,
+    ) -> Result<f64> {
+        let served = brokers_per_replica(&pool.statuses().await?, usage.len());
         let since = (changes - self.changes) as f64;
         let watchers = bytes(usage).into_iter().zip(&self.memory).zip(&self.growth);
         let watchers = watchers.map(|((now, alone), growth)| now - alone - growth * since);
@@ -48,6 +53,6 @@ impl Alone {
     }
 }
 
-fn bytes(usage: &[Usage]) -> Vec<f64> {
+fn bytes(usage: &[ResourceUsage]) -> Vec<f64> {
     usage.iter().map(|usage| usage.memory as f64).collect()
 }

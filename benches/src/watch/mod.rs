@@ -2,22 +2,22 @@
 //!
 //! Also measures their load on the replicas, and the effects of stalled brokers and of mass reconnects.
 
-mod crowd;
 mod events;
+mod fixture;
 mod memory;
+mod pool;
 mod report;
 mod run;
-mod scene;
 
 use anyhow::Result;
 use clap::Args;
 use serde::Serialize;
 
-use crate::machine::Machine;
+use crate::machine::MachineInfo;
 
 /// Options of `revoq-bench watch`.
 #[derive(Args, Clone, Debug, Serialize)]
-pub(crate) struct Arguments {
+pub(crate) struct WatchArguments {
     /// Simulated brokers that watch the control plane.
     #[arg(long, default_value_t = 1_000)]
     watchers: usize,
@@ -56,18 +56,18 @@ pub(crate) struct Arguments {
 
 /// The JSON output.
 #[derive(Serialize)]
-struct Line<'a> {
+struct WatchJsonOutput<'a> {
     bench: &'static str,
-    machine: &'a Machine,
-    parameters: &'a Arguments,
-    runs: &'a [run::Run],
+    machine: &'a MachineInfo,
+    parameters: &'a WatchArguments,
+    runs: &'a [run::WatchRun],
 }
 
 /// Runs the benchmark `--runs` times, then prints a table and a line of JSON.
-pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
+pub(crate) async fn run(arguments: &WatchArguments) -> Result<()> {
     anyhow::ensure!(arguments.runs > 0, "--runs must be at least 1");
     anyhow::ensure!(arguments.slow < arguments.watchers, "--slow must be less than --watchers");
-    let machine = Machine::read();
+    let machine = MachineInfo::read();
     println!("{machine}");
     println!(
         "3 replicas with fsync, each a process; {} brokers that only watch, gRPC over mutual TLS 1.3, in {} processes on \
@@ -85,7 +85,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
     report::print(&runs);
     println!(
         "{}",
-        serde_json::to_string(&Line {
+        serde_json::to_string(&WatchJsonOutput {
             bench: "watch",
             machine: &machine,
             parameters: arguments,

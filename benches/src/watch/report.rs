@@ -1,13 +1,13 @@
 //! Prints the results as a table.
 
-use super::events::Reach;
-use super::run::{Gathering, Run};
-use crate::statistics::Median;
+use super::events::EventDeliveryStats;
+use super::run::{MassConnectResults, WatchRun};
+use crate::statistics::MedianAndRange;
 
-pub(crate) fn print(runs: &[Run]) {
+pub(crate) fn print(runs: &[WatchRun]) {
     println!("medians of the runs [lowest – highest]");
     row("all brokers joined, s", runs, |run| run.join_s);
-    gathering("all connect at once", runs, |run| Some(&run.connect));
+    print_reconnect("all connect at once", runs, |run| Some(&run.connect));
     row("replica memory per watcher, KiB: connected", runs, |run| run.memory.connected_kib);
     row("… after the events", runs, |run| run.memory.steady_kib);
     if runs[0].beside_slow.is_some() {
@@ -20,18 +20,18 @@ pub(crate) fn print(runs: &[Run]) {
     row("CPU per event and watcher, µs", runs, |run| run.cpu.event_watcher_us);
     row("cores in use, replicas", runs, |run| run.cpu.replicas_cores);
     row("cores in use, brokers", runs, |run| run.cpu.brokers_cores);
-    reach("steady", runs, |run| Some(&run.steady));
-    reach("with slow brokers", runs, |run| run.beside_slow.as_ref());
+    print_delivery("steady", runs, |run| Some(&run.steady));
+    print_delivery("with slow brokers", runs, |run| run.beside_slow.as_ref());
     if runs[0].beside_slow.is_some() {
         row("slow brokers: catch-up time, s", runs, |run| run.slow_caught_up_s);
     }
-    gathering("stalled brokers reconnect", runs, |run| run.returned.as_ref());
-    gathering("all connections lost at once", runs, |run| Some(&run.reconnect));
-    gathering("leader killed", runs, |run| Some(&run.failover));
+    print_reconnect("stalled brokers reconnect", runs, |run| run.returned.as_ref());
+    print_reconnect("all connections lost at once", runs, |run| Some(&run.reconnect));
+    print_reconnect("leader killed", runs, |run| Some(&run.failover));
 }
 
-fn reach(name: &str, runs: &[Run], of: impl Fn(&Run) -> Option<&Reach>) {
-    let all: Vec<&Reach> = runs.iter().filter_map(of).collect();
+fn print_delivery(name: &str, runs: &[WatchRun], of: impl Fn(&WatchRun) -> Option<&EventDeliveryStats>) {
+    let all: Vec<&EventDeliveryStats> = runs.iter().filter_map(of).collect();
     if all.is_empty() {
         return;
     }
@@ -46,7 +46,7 @@ fn reach(name: &str, runs: &[Run], of: impl Fn(&Run) -> Option<&Reach>) {
         row(&format!("{name}: … p99"), &all, |reach| ms(reach.commit_to_fence.p99_us));
         row(&format!("{name}: … max"), &all, |reach| ms(reach.commit_to_fence.max_us));
     }
-    let total = |figure: fn(&Reach) -> u64| all.iter().map(|reach| figure(reach)).sum::<u64>();
+    let total = |figure: fn(&EventDeliveryStats) -> u64| all.iter().map(|reach| figure(reach)).sum::<u64>();
     println!(
         "{name}: missed {}, repeated {}, snapshots {}, leases expired {}, calls failed {}",
         total(|reach| reach.missed),
@@ -57,8 +57,8 @@ fn reach(name: &str, runs: &[Run], of: impl Fn(&Run) -> Option<&Reach>) {
     );
 }
 
-fn gathering(name: &str, runs: &[Run], of: impl Fn(&Run) -> Option<&Gathering>) {
-    let all: Vec<&Gathering> = runs.iter().filter_map(of).collect();
+fn print_reconnect(name: &str, runs: &[WatchRun], of: impl Fn(&WatchRun) -> Option<&MassConnectResults>) {
+    let all: Vec<&MassConnectResults> = runs.iter().filter_map(of).collect();
     if all.is_empty() {
         return;
     }
@@ -76,5 +76,5 @@ fn gathering(name: &str, runs: &[Run], of: impl Fn(&Run) -> Option<&Gathering>) 
 }
 
 fn row<R>(name: &str, runs: &[R], figure: impl Fn(&R) -> f64) {
-    println!("{name:<60} {}", Median::of(runs.iter().map(figure)));
+    println!("{name:<60} {}", MedianAndRange::of(runs.iter().map(figure)));
 }

@@ -5,49 +5,49 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-use super::Arguments;
-use super::crowd::Crowd;
-use super::events::{Reach, burst, reach, steady};
-use super::memory::Alone;
-use super::scene::Scene;
+use super::WatchArguments;
+use super::events::{EventDeliveryStats, burst, measure_delivery, steady};
+use super::fixture::WatchFixture;
+use super::memory::MemoryBaseline;
+use super::pool::WatcherPool;
 use crate::clock::now_ns;
-use crate::replica::Kept;
-use crate::usage::Usage;
-use crate::watchers::Standing;
+use crate::replica::ChangeRetention;
+use crate::usage::ResourceUsage;
+use crate::watchers::WatcherStatus;
 
 /// Certificates whose state is changed. There are more of them than calls in flight.
 const CERTIFICATES: usize = 200;
 /// Divides `--events` to give the number of commits that measure the cost of an event without watchers.
-const ALONE_PART: usize = 4;
+const BASELINE_EVENTS_DIVISOR: usize = 4;
 /// Long enough for a replica's keep-alive pings to time out, so that it closes the connection.
-const STOPPED: Duration = Duration::from_secs(13);
-const GATHERED_WITHIN: Duration = Duration::from_secs(120);
+const STALL_TIME: Duration = Duration::from_secs(13);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The results of one run.
 #[derive(Debug, Serialize)]
-pub(crate) struct Run {
+pub(crate) struct WatchRun {
     /// Seconds until all brokers had joined, each with its own certificate.
     pub(crate) join_s: f64,
     /// All brokers connect at once, with empty views.
-    pub(crate) connect: Gathering,
-    pub(crate) memory: Memory,
-    pub(crate) cpu: Cpu,
-    pub(crate) steady: Reach,
+    pub(crate) connect: MassConnectResults,
+    pub(crate) memory: WatcherMemory,
+    pub(crate) cpu: ReplicaCpuTime,
+    pub(crate) steady: EventDeliveryStats,
     /// Delivery to the other brokers while the slow brokers are stalled.
-    pub(crate) beside_slow: Option<Reach>,
+    pub(crate) beside_slow: Option<EventDeliveryStats>,
     /// Seconds from resuming the slow brokers until they had acknowledged every event.
     pub(crate) slow_caught_up_s: f64,
     /// Stalled brokers reconnect after they were disconnected and their revision is no longer retained.
-    pub(crate) returned: Option<Gathering>,
+    pub(crate) returned: Option<MassConnectResults>,
     /// All brokers lose their connections at once.
-    pub(crate) reconnect: Gathering,
+    pub(crate) reconnect: MassConnectResults,
     /// The leader is killed.
-    pub(crate) failover: Gathering,
+    pub(crate) failover: MassConnectResults,
 }
 
 /// The results of a phase in which many brokers connect at once.
 #[derive(Debug, Serialize)]
-pub(crate) struct Gathering {
+pub(crate) struct MassConnectResults {
     /// Seconds until the last broker had a lease grant.
     pub(crate) seconds: f64,
     pub(crate) by_revision: usize,
@@ -64,7 +64,7 @@ pub(crate) struct Gathering {
 ///
 /// This is a replica's increase over its baseline, divided by the number of watchers that it serves.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Memory {
+pub(crate) struct WatcherMemory {
     /// Once all brokers are connected.
     pub(crate) connected_kib: f64,
     /// After the steady events.
@@ -80,7 +80,7 @@ pub(crate) struct Memory {
 
 /// Total CPU time of all replicas, in microseconds.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Cpu {
+pub(crate) struct ReplicaCpuTime {
     /// Per second, without watchers or events.
     pub(crate) alone_us: f64,
     /// Per event without watchers: the cost of a commit on three replicas.
@@ -96,52 +96,55 @@ pub(crate) struct Cpu {
     pub(crate) brokers_cores: f64,
 }
 
-pub(crate) async fn run(arguments: &Arguments) -> Result<Run> {
-    let kept = Kept { changes: arguments.changes_kept, in_memory: arguments.changes_in_memory };
-    let mut scene = Box::pin(Scene::start(kept, CERTIFICATES)).await?;
+pub(crate) async fn run(arguments: &WatchArguments) -> Result<WatchRun> {
+    let retention =
+        ChangeRetention { changes: arguments.changes_kept, in_memory: arguments.changes_in_memory };
+    let mut fixture = Box::pin(WatchFixture::start(retention, CERTIFICATES)).await?;
     let settle = Duration::from_millis(arguments.settle_ms);
-    let mut cpu = Cpu { alone_us: idle(&scene, settle).await?, ..Cpu::default() };
-    let (before, begun) = (scene.cluster.cpu_us()?, Instant::now());
-    let lonely = steady(&mut scene, arguments.events / ALONE_PART, arguments.rate, true).await?;
-    cpu.event_alone_us = share(scene.cluster.cpu_us()? - before, begun, cpu.alone_us, lonely.revisions.len());
-    let alone = Alone::measure(&mut scene, arguments.changes_in_memory).await?;
+    let mut cpu = ReplicaCpuTime { alone_us: idle(&fixture, settle).await?, ..ReplicaCpuTime::default() };
+    let (before, begun) = (fixture.cluster.cpu_us()?, Instant::now());
+    let lonely =
+        steady(&mut fixture, arguments.events / BASELINE_EVENTS_DIVISOR, arguments.rate, true).await?;
+    cpu.event_alone_us =
+        cpu_per_event(fixture.cluster.cpu_us()? - before, begun, cpu.alone_us, lonely.revisions.len());
+    let baseline = MemoryBaseline::measure(&mut fixture, arguments.changes_in_memory).await?;
     let begun = Instant::now();
-    let mut crowd = Crowd::join(&mut scene, arguments).await?;
+    let mut pool = WatcherPool::join(&mut fixture, arguments).await?;
     let join_s = begun.elapsed().as_secs_f64();
-    let mut memory = Memory { alone_mib: mib(&scene)?, ..Memory::default() };
+    let mut memory = WatcherMemory { alone_mib: mib(&fixture)?, ..WatcherMemory::default() };
 
-    let asked = now_ns();
-    crowd.watch().await?;
-    let connect = gathering(&mut crowd, asked, None).await?;
+    let requested_ns = now_ns();
+    pool.watch().await?;
+    let connect = await_connections(&mut pool, requested_ns, None).await?;
     tokio::time::sleep(settle).await;
-    memory.connected_kib = alone.per_watcher(&scene, &mut crowd).await?;
-    cpu.watchers_us = idle(&scene, settle).await? - cpu.alone_us;
+    memory.connected_kib = baseline.per_watcher(&fixture, &mut pool).await?;
+    cpu.watchers_us = idle(&fixture, settle).await? - cpu.alone_us;
 
-    let steady = steadily(&mut scene, &mut crowd, arguments, &mut cpu).await?;
-    memory.steady_kib = alone.per_watcher(&scene, &mut crowd).await?;
+    let steady = steady_phase(&mut fixture, &mut pool, arguments, &mut cpu).await?;
+    memory.steady_kib = baseline.per_watcher(&fixture, &mut pool).await?;
     let (mut beside_slow, mut returned, mut slow_caught_up_s) = (None, None, 0.0);
     if arguments.slow > 0 {
-        let (reach, usage, caught_up) = slowly(&mut scene, &mut crowd, arguments).await?;
-        memory.beside_slow_kib = alone.of(&usage, scene.changes(), &mut crowd).await?;
+        let (reach, usage, caught_up) = slow_brokers_phase(&mut fixture, &mut pool, arguments).await?;
+        memory.beside_slow_kib = baseline.of(&usage, fixture.changes(), &mut pool).await?;
         (beside_slow, slow_caught_up_s) = (Some(reach), caught_up);
         if arguments.burst > 0 {
-            returned = Some(stopped(&mut scene, &mut crowd, arguments).await?);
+            returned = Some(disconnected_brokers_phase(&mut fixture, &mut pool, arguments).await?);
         }
     }
-    crowd.tally().await?;
-    let asked = now_ns();
-    crowd.drop_connections().await?;
-    let reconnect = gathering(&mut crowd, asked, None).await?;
+    pool.take_counters().await?;
+    let requested_ns = now_ns();
+    pool.drop_connections().await?;
+    let reconnect = await_connections(&mut pool, requested_ns, None).await?;
     tokio::time::sleep(settle).await;
-    memory.end_kib = alone.per_watcher(&scene, &mut crowd).await?;
-    memory.end_mib = mib(&scene)?;
-    let leader = scene.cluster.leader().await?;
-    let asked = now_ns();
-    scene.cluster.kill(leader).await?;
-    let failover = gathering(&mut crowd, asked, Some(leader)).await?;
-    drop(crowd);
-    scene.cluster.stop().await?;
-    Ok(Run {
+    memory.end_kib = baseline.per_watcher(&fixture, &mut pool).await?;
+    memory.end_mib = mib(&fixture)?;
+    let leader = fixture.cluster.leader().await?;
+    let requested_ns = now_ns();
+    fixture.cluster.kill(leader).await?;
+    let failover = await_connections(&mut pool, requested_ns, Some(leader)).await?;
+    drop(pool);
+    fixture.cluster.stop().await?;
+    Ok(WatchRun {
         join_s,
         connect,
         memory,
@@ -155,21 +158,21 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<Run> {
     })
 }
 
-async fn steadily(
-    scene: &mut Scene,
-    crowd: &mut Crowd,
-    arguments: &Arguments,
-    cpu: &mut Cpu,
-) -> Result<Reach> {
-    crowd.tally().await?;
-    let (used, brokers_used, begun) = (scene.cluster.cpu_us()?, crowd.cpu_us()?, Instant::now());
-    let called = steady(scene, arguments.events, arguments.rate, true).await?;
+async fn steady_phase(
+    fixture: &mut WatchFixture,
+    pool: &mut WatcherPool,
+    arguments: &WatchArguments,
+    cpu: &mut ReplicaCpuTime,
+) -> Result<EventDeliveryStats> {
+    pool.take_counters().await?;
+    let (used, brokers_used, begun) = (fixture.cluster.cpu_us()?, pool.cpu_us()?, Instant::now());
+    let called = steady(fixture, arguments.events, arguments.rate, true).await?;
     let took = begun.elapsed().as_secs_f64();
     let events = called.revisions.len();
-    let (used, brokers_used) = (scene.cluster.cpu_us()? - used, crowd.cpu_us()? - brokers_used);
-    cpu.event_us = share(used, begun, cpu.alone_us + cpu.watchers_us, events);
+    let (used, brokers_used) = (fixture.cluster.cpu_us()? - used, pool.cpu_us()? - brokers_used);
+    cpu.event_us = cpu_per_event(used, begun, cpu.alone_us + cpu.watchers_us, events);
     cpu.event_watcher_us = (cpu.event_us - cpu.event_alone_us) / arguments.watchers as f64;
-    let reach = reach(scene, crowd, called).await?;
+    let reach = measure_delivery(fixture, pool, called).await?;
     cpu.replicas_cores = used as f64 / took / 1e6;
     cpu.brokers_cores = brokers_used as f64 / took / 1e6;
     Ok(reach)
@@ -177,84 +180,95 @@ async fn steadily(
 
 /// Stalls the slow brokers, then resumes them. Returns the other brokers' delivery statistics, the replicas'
 /// usage during the stall, and the seconds that the slow brokers took to catch up.
-async fn slowly(
-    scene: &mut Scene,
-    crowd: &mut Crowd,
-    arguments: &Arguments,
-) -> Result<(Reach, Vec<Usage>, f64)> {
-    crowd.tally().await?;
-    crowd.slow().context("there are no slow brokers")?.pause()?;
+async fn slow_brokers_phase(
+    fixture: &mut WatchFixture,
+    pool: &mut WatcherPool,
+    arguments: &WatchArguments,
+) -> Result<(EventDeliveryStats, Vec<ResourceUsage>, f64)> {
+    pool.take_counters().await?;
+    pool.slow().context("there are no slow brokers")?.pause()?;
     let events = usize::try_from(arguments.slow_s * u64::from(arguments.rate))?;
-    let called = steady(scene, events, arguments.rate, false).await;
-    let usage = scene.cluster.usage();
-    crowd.slow().context("there are no slow brokers")?.go_on()?;
+    let called = steady(fixture, events, arguments.rate, false).await;
+    let usage = fixture.cluster.usage();
+    pool.slow().context("there are no slow brokers")?.resume()?;
     let begun = Instant::now();
     let called = called?;
     let last = called.revisions.iter().copied().max().context("no event was committed")?;
-    crowd.slow_until(last, GATHERED_WITHIN).await?;
+    pool.wait_for_slow_acks(last, RECONNECT_TIMEOUT).await?;
     let caught_up = begun.elapsed().as_secs_f64();
-    Ok((reach(scene, crowd, called).await?, usage?, caught_up))
+    Ok((measure_delivery(fixture, pool, called).await?, usage?, caught_up))
 }
 
 /// Stalls the slow brokers until they are disconnected, while committing more changes than are retained.
-async fn stopped(scene: &mut Scene, crowd: &mut Crowd, arguments: &Arguments) -> Result<Gathering> {
-    crowd.tally().await?;
+async fn disconnected_brokers_phase(
+    fixture: &mut WatchFixture,
+    pool: &mut WatcherPool,
+    arguments: &WatchArguments,
+) -> Result<MassConnectResults> {
+    pool.take_counters().await?;
     let begun = Instant::now();
-    crowd.slow().context("there are no slow brokers")?.pause()?;
-    let bursting = burst(scene, arguments.burst).await;
-    tokio::time::sleep(STOPPED.saturating_sub(begun.elapsed())).await;
-    let asked = now_ns();
-    crowd.slow().context("there are no slow brokers")?.go_on()?;
+    pool.slow().context("there are no slow brokers")?.pause()?;
+    let bursting = burst(fixture, arguments.burst).await;
+    tokio::time::sleep(STALL_TIME.saturating_sub(begun.elapsed())).await;
+    let requested_ns = now_ns();
+    pool.slow().context("there are no slow brokers")?.resume()?;
     bursting?;
-    crowd.slow_again(asked, GATHERED_WITHIN).await?;
-    gathering_of(crowd, asked, scene.cluster.addresses.len()).await
+    pool.wait_for_slow_reconnects(requested_ns, RECONNECT_TIMEOUT).await?;
+    summarize_connections(pool, requested_ns, fixture.cluster.addresses.len()).await
 }
 
 /// Waits until every broker that had to reconnect since `asked` has a lease grant. If `gone` is set, only the
 /// brokers of that replica had to reconnect.
-async fn gathering(crowd: &mut Crowd, asked: u64, gone: Option<usize>) -> Result<Gathering> {
-    crowd
-        .until("connected", GATHERED_WITHIN, |standing| {
-            let anew = standing.asked_ns >= asked || gone.is_some_and(|gone| standing.replica != gone);
-            anew && standing.granted_ns > 0
-        })
-        .await?;
-    gathering_of(crowd, asked, 3).await
+async fn await_connections(
+    pool: &mut WatcherPool,
+    requested_ns: u64,
+    gone: Option<usize>,
+) -> Result<MassConnectResults> {
+    pool.until("connected", RECONNECT_TIMEOUT, |status| {
+        let is_current = status.asked_ns >= requested_ns || gone.is_some_and(|gone| status.replica != gone);
+        is_current && status.granted_ns > 0
+    })
+    .await?;
+    summarize_connections(pool, requested_ns, 3).await
 }
 
-async fn gathering_of(crowd: &mut Crowd, asked: u64, replicas: usize) -> Result<Gathering> {
-    let standings = crowd.standings().await?;
-    let came: Vec<_> = standings.into_iter().filter(|standing| standing.asked_ns >= asked).collect();
-    let last = came.iter().map(|standing| standing.granted_ns).max().context("no broker connected")?;
-    let by_snapshot = came.iter().filter(|standing| standing.snapshot).count();
-    let tally = crowd.tally().await?;
-    Ok(Gathering {
-        seconds: last.saturating_sub(asked) as f64 / 1e9,
+async fn summarize_connections(
+    pool: &mut WatcherPool,
+    requested_ns: u64,
+    replicas: usize,
+) -> Result<MassConnectResults> {
+    let statuses = pool.statuses().await?;
+    let came: Vec<_> = statuses.into_iter().filter(|status| status.asked_ns >= requested_ns).collect();
+    let last = came.iter().map(|status| status.granted_ns).max().context("no broker connected")?;
+    let by_snapshot = came.iter().filter(|status| status.snapshot).count();
+    let tally = pool.take_counters().await?;
+    Ok(MassConnectResults {
+        seconds: last.saturating_sub(requested_ns) as f64 / 1e9,
         by_revision: came.len() - by_snapshot,
         by_snapshot,
-        spread: served(&came, replicas),
+        spread: brokers_per_replica(&came, replicas),
         streams: tally.streams,
         lapsed: tally.lapsed,
     })
 }
 
 /// How many brokers each replica serves.
-pub(super) fn served(standings: &[Standing], replicas: usize) -> Vec<usize> {
-    (0..replicas).map(|n| standings.iter().filter(|standing| standing.replica == n).count()).collect()
+pub(super) fn brokers_per_replica(statuses: &[WatcherStatus], replicas: usize) -> Vec<usize> {
+    (0..replicas).map(|n| statuses.iter().filter(|status| status.replica == n).count()).collect()
 }
 
-fn mib(scene: &Scene) -> Result<Vec<f64>> {
-    Ok(scene.cluster.usage()?.iter().map(|usage| usage.memory as f64 / 1_048_576.0).collect())
+fn mib(fixture: &WatchFixture) -> Result<Vec<f64>> {
+    Ok(fixture.cluster.usage()?.iter().map(|usage| usage.memory as f64 / 1_048_576.0).collect())
 }
 
 /// Returns the total CPU time of the idle replicas, in microseconds per second.
-async fn idle(scene: &Scene, settle: Duration) -> Result<f64> {
-    let (before, begun) = (scene.cluster.cpu_us()?, Instant::now());
+async fn idle(fixture: &WatchFixture, settle: Duration) -> Result<f64> {
+    let (before, begun) = (fixture.cluster.cpu_us()?, Instant::now());
     tokio::time::sleep(settle).await;
-    Ok((scene.cluster.cpu_us()? - before) as f64 / begun.elapsed().as_secs_f64())
+    Ok((fixture.cluster.cpu_us()? - before) as f64 / begun.elapsed().as_secs_f64())
 }
 
 /// Returns the CPU time per event in microseconds, after subtracting the idle usage since `begun`.
-fn share(used: u64, begun: Instant, idle_us: f64, events: usize) -> f64 {
+fn cpu_per_event(used: u64, begun: Instant, idle_us: f64, events: usize) -> f64 {
     (used as f64 - idle_us * begun.elapsed().as_secs_f64()) / events.max(1) as f64
 }

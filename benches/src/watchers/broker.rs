@@ -18,8 +18,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::join::Member;
-use super::tally::{Counts, Stand};
+use super::counters::{AtomicWatcherStatus, SharedWatcherCounters};
+use super::join::JoinedNode;
 use crate::clock::now_ns;
 
 const OUTBOUND_MAX: usize = 256;
@@ -31,11 +31,11 @@ const LEASE: Duration = Duration::from_secs(5);
 const RENEWALS: u32 = 3;
 
 /// A broker node that only watches.
-pub(super) struct Broker {
-    member: Member,
+pub(super) struct SimulatedBroker {
+    member: JoinedNode,
     replicas: Arc<[String]>,
-    counts: Arc<Counts>,
-    stand: Arc<Stand>,
+    counts: Arc<SharedWatcherCounters>,
+    shared_status: Arc<AtomicWatcherStatus>,
     incarnation: [u8; 16],
     /// The revision of its view.
     revision: u64,
@@ -45,22 +45,31 @@ pub(super) struct Broker {
 }
 
 /// The state of one watch stream.
-struct Stream {
+struct WatchStreamState {
     out: mpsc::Sender<BrokerMessage>,
     renewals: VecDeque<(u64, Instant)>,
     sequence: u64,
-    heard: Instant,
+    last_received: Instant,
 }
 
-impl Broker {
+impl SimulatedBroker {
     pub(super) fn new(
-        member: Member,
+        member: JoinedNode,
         replicas: Arc<[String]>,
-        counts: Arc<Counts>,
-        stand: Arc<Stand>,
-    ) -> Broker {
+        counts: Arc<SharedWatcherCounters>,
+        shared_status: Arc<AtomicWatcherStatus>,
+    ) -> SimulatedBroker {
         let incarnation = rand::random();
-        Broker { member, replicas, counts, stand, incarnation, revision: 0, lease: LEASE, fresh_until: None }
+        SimulatedBroker {
+            member,
+            replicas,
+            counts,
+            shared_status,
+            incarnation,
+            revision: 0,
+            lease: LEASE,
+            fresh_until: None,
+        }
     }
 
     /// Watches forever. Each change of `drops` drops the connection.
@@ -78,20 +87,21 @@ impl Broker {
             loop {
                 let (address, replica) = channel.current();
                 let index = self.replicas.iter().position(|other| other == address).unwrap_or_default();
-                self.stand.ask(index, now_ns());
-                self.counts.with(|tally| tally.streams += 1);
+                self.shared_status.stream_requested(index, now_ns());
+                self.counts.with(|counters| counters.streams += 1);
                 let ended = tokio::select! {
                     ended = self.watch(replica) => Some(ended),
                     _ = drops.changed() => None,
                 };
-                let served = self.stand.granted_ns.load(Ordering::SeqCst) > 0;
-                self.stand.lose();
+                let served = self.shared_status.granted_ns.load(Ordering::SeqCst) > 0;
+                self.shared_status.stream_ended();
                 pause = if served { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
                 let Some(status) = ended else {
                     lost = 1;
                     break;
                 };
-                self.counts.with(|tally| *tally.lost.entry(status.message().to_owned()).or_default() += 1);
+                self.counts
+                    .with(|counters| *counters.lost.entry(status.message().to_owned()).or_default() += 1);
                 channel.failed(address);
                 self.wait(pause).await;
             }
@@ -113,7 +123,8 @@ impl Broker {
     /// Runs one stream and returns why it ended.
     async fn watch(&mut self, replica: Channel) -> Status {
         let (out, outbound) = mpsc::channel(OUTBOUND_MAX);
-        let mut stream = Stream { out, renewals: VecDeque::new(), sequence: 0, heard: Instant::now() };
+        let mut stream =
+            WatchStreamState { out, renewals: VecDeque::new(), sequence: 0, last_received: Instant::now() };
         match self.serve(&mut stream, replica, outbound).await {
             Ok(()) => Status::unavailable("the replica ended the stream"),
             Err(status) => status,
@@ -122,7 +133,7 @@ impl Broker {
 
     async fn serve(
         &mut self,
-        stream: &mut Stream,
+        stream: &mut WatchStreamState,
         replica: Channel,
         outbound: mpsc::Receiver<BrokerMessage>,
     ) -> Result<(), Status> {
@@ -138,18 +149,18 @@ impl Broker {
         let opening = tokio::time::timeout(OPEN_TIMEOUT, client.watch(ReceiverStream::new(outbound)));
         let late = |_| Status::deadline_exceeded("the Watch call timed out");
         let mut inbound = opening.await.map_err(late)??.into_inner();
-        stream.heard = Instant::now();
+        stream.last_received = Instant::now();
         let mut renew_at = tokio::time::Instant::now();
         loop {
             tokio::select! {
                 biased;
                 message = inbound.message() => {
                     let Some(message) = message? else { return Ok(()) };
-                    stream.heard = Instant::now();
-                    self.hear(stream, message).await?;
+                    stream.last_received = Instant::now();
+                    self.handle_message(stream, message).await?;
                 }
                 () = tokio::time::sleep_until(renew_at) => {
-                    stream.check_life(self.lease)?;
+                    stream.check_liveness(self.lease)?;
                     stream.renew(self.revision).await?;
                     renew_at = tokio::time::Instant::now() + self.lease / RENEWALS;
                 }
@@ -157,7 +168,11 @@ impl Broker {
         }
     }
 
-    async fn hear(&mut self, stream: &mut Stream, message: v1::ControlMessage) -> Result<(), Status> {
+    async fn handle_message(
+        &mut self,
+        stream: &mut WatchStreamState,
+        message: v1::ControlMessage,
+    ) -> Result<(), Status> {
         match message.message {
             Some(Inbound::Events(events)) => {
                 let mut seen = Vec::with_capacity(events.events.len());
@@ -172,8 +187,8 @@ impl Broker {
             }
             Some(Inbound::Snapshot(chunk)) => {
                 if chunk.first {
-                    self.stand.snapshot.store(true, Ordering::SeqCst);
-                    self.counts.with(|tally| tally.snapshots += 1);
+                    self.shared_status.snapshot.store(true, Ordering::SeqCst);
+                    self.counts.with(|counters| counters.snapshots += 1);
                 }
                 if chunk.last {
                     self.revision = chunk.revision;
@@ -191,34 +206,34 @@ impl Broker {
     /// Counts acknowledged events. Each item of `seen` is a revision and whether it was new.
     fn acknowledged(&self, seen: &[(u64, bool)]) {
         let now = now_ns();
-        self.counts.with(|tally| {
+        self.counts.with(|counters| {
             for (revision, new) in seen {
                 if !new {
-                    tally.repeated += 1;
+                    counters.repeated += 1;
                     continue;
                 }
-                let acknowledged = tally.acknowledged.entry(*revision).or_default();
+                let acknowledged = counters.acknowledged.entry(*revision).or_default();
                 acknowledged.brokers += 1;
                 acknowledged.last_ns = acknowledged.last_ns.max(now);
             }
         });
     }
 
-    fn grant(&mut self, stream: &mut Stream, grant: Grant) {
+    fn grant(&mut self, stream: &mut WatchStreamState, grant: Grant) {
         let Some(sent) = stream.granted(grant.sequence) else { return };
         self.lease = Duration::from_millis(grant.lease_ms);
         let lapsed = self.fresh_until.is_some_and(|until| until < Instant::now());
         self.fresh_until = Some(sent + self.lease);
-        let first = self.stand.grant(now_ns());
-        let resumed = first && !self.stand.snapshot.load(Ordering::SeqCst);
-        self.counts.with(|tally| {
-            tally.lapsed += u64::from(lapsed);
-            tally.resumed += u64::from(resumed);
+        let first = self.shared_status.grant(now_ns());
+        let resumed = first && !self.shared_status.snapshot.load(Ordering::SeqCst);
+        self.counts.with(|counters| {
+            counters.lapsed += u64::from(lapsed);
+            counters.resumed += u64::from(resumed);
         });
     }
 }
 
-impl Stream {
+impl WatchStreamState {
     async fn send(&self, message: Outbound) -> Result<(), Status> {
         let message = BrokerMessage { message: Some(message) };
         self.out.send(message).await.map_err(|_| Status::unavailable("the stream to the replica is closed"))
@@ -244,8 +259,8 @@ impl Stream {
         None
     }
 
-    fn check_life(&self, lease: Duration) -> Result<(), Status> {
-        if self.heard.elapsed() > lease {
+    fn check_liveness(&self, lease: Duration) -> Result<(), Status> {
+        if self.last_received.elapsed() > lease {
             return Err(Status::unavailable("no message from the replica for a lease duration"));
         }
         if self.renewals.front().is_some_and(|(_, sent)| sent.elapsed() > lease) {

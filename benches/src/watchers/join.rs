@@ -7,43 +7,43 @@ use revoq_proto::client::{ControlChannel, Identity, Options, Persistence, Tls};
 use revoq_proto::token::JoinToken;
 use revoq_proto::{pem, v1};
 
-use super::Job;
+use super::WatchersJob;
 
 /// Joins in flight in one process.
 const IN_FLIGHT: usize = 16;
 
 /// A node and its certificate.
-pub(crate) struct Member {
+pub(crate) struct JoinedNode {
     pub(crate) node: u64,
     pub(crate) identity: Identity,
 }
 
 /// Joins all brokers of the job, each with its own key and certificate.
-pub(super) async fn join_all(job: &Job) -> Result<Vec<Member>> {
-    let door = Door::new(&job.replicas, &job.token)?;
+pub(super) async fn join_all(job: &WatchersJob) -> Result<Vec<JoinedNode>> {
+    let join_client = JoinClient::new(&job.replicas, &job.token)?;
     stream::iter(0..job.brokers)
-        .map(|n| Ok(door.join(format!("{}-{n}", job.name))))
+        .map(|n| Ok(join_client.join(format!("{}-{n}", job.name))))
         .try_buffer_unordered(IN_FLIGHT)
         .try_collect()
         .await
 }
 
 /// A client that joins nodes with a join token.
-pub(crate) struct Door {
+pub(crate) struct JoinClient {
     token: String,
     authority_der: Vec<u8>,
     channel: ControlChannel,
 }
 
-impl Door {
-    pub(crate) fn new(replicas: &[String], token: &str) -> Result<Door> {
+impl JoinClient {
+    pub(crate) fn new(replicas: &[String], token: &str) -> Result<JoinClient> {
         let authority_der = token.parse::<JoinToken>()?.authority_der;
         let channel = ControlChannel::new(replicas, &Tls::anonymous(&authority_der), Options::default())?;
-        Ok(Door { token: token.to_owned(), authority_der, channel })
+        Ok(JoinClient { token: token.to_owned(), authority_der, channel })
     }
 
     /// Joins a broker node named `name`.
-    pub(crate) async fn join(&self, name: String) -> Result<Member> {
+    pub(crate) async fn join(&self, name: String) -> Result<JoinedNode> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let csr = CertificateParams::default().serialize_request(&key)?.der().to_vec();
         let request = v1::JoinRequest {
@@ -64,6 +64,6 @@ impl Door {
             key_pem: key.serialize_pem(),
             authority_pem: pem::encode(pem::CERTIFICATE, &self.authority_der),
         };
-        Ok(Member { node: joined.node, identity })
+        Ok(JoinedNode { node: joined.node, identity })
     }
 }

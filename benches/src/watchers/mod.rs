@@ -4,8 +4,8 @@
 //! immediately and renews its lease.
 
 mod broker;
+mod counters;
 mod join;
-mod tally;
 mod work;
 
 use std::collections::BTreeMap;
@@ -13,15 +13,15 @@ use std::collections::BTreeMap;
 use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 
-use crate::process::Process;
-use crate::usage::Usage;
+use crate::process::WorkerProcess;
+use crate::usage::ResourceUsage;
 
-pub(crate) use join::Door;
+pub(crate) use join::JoinClient;
 pub(crate) use work::worker;
 
 /// The parameters of a process of brokers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Job {
+pub(crate) struct WatchersJob {
     /// The prefix of node names.
     pub(crate) name: String,
     pub(crate) brokers: usize,
@@ -33,7 +33,7 @@ pub(crate) struct Job {
 
 /// A request to a process of brokers.
 #[derive(Debug, Serialize, Deserialize)]
-enum Order {
+enum WatchersRequest {
     /// Every broker opens its stream.
     Watch,
     /// Every broker drops its connection and fails over to its next replica, as after a lost connection.
@@ -45,19 +45,19 @@ enum Order {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Answer {
+enum WatchersResponse {
     Joined,
     Done,
-    Tally(Tally),
-    Standings(Vec<Standing>),
+    Tally(WatcherCounters),
+    Standings(Vec<WatcherStatus>),
     Failed(String),
 }
 
 /// The counters of the brokers in one process.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Tally {
+pub(crate) struct WatcherCounters {
     /// Acks, by the revision of their event.
-    pub(crate) acknowledged: BTreeMap<u64, Acknowledged>,
+    pub(crate) acknowledged: BTreeMap<u64, EventAcks>,
     /// Attempts to open a stream.
     pub(crate) streams: u64,
     /// Streams on which a broker resumed from its revision without a snapshot.
@@ -72,9 +72,9 @@ pub(crate) struct Tally {
     pub(crate) lost: BTreeMap<String, u64>,
 }
 
-impl Tally {
+impl WatcherCounters {
     /// Adds the counters of `other`.
-    pub(crate) fn add(&mut self, other: Tally) {
+    pub(crate) fn add(&mut self, other: WatcherCounters) {
         for (revision, more) in other.acknowledged {
             let sum = self.acknowledged.entry(revision).or_default();
             sum.brokers += more.brokers;
@@ -93,7 +93,7 @@ impl Tally {
 
 /// The acks of one event.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Acknowledged {
+pub(crate) struct EventAcks {
     /// The number of brokers that acknowledged the event.
     pub(crate) brokers: u64,
     /// When the last ack was sent, by [`crate::clock::now_ns`].
@@ -102,7 +102,7 @@ pub(crate) struct Acknowledged {
 
 /// The status of one broker.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Standing {
+pub(crate) struct WatcherStatus {
     /// The replica that serves its stream, as an index into [`WatchersJob::replicas`].
     pub(crate) replica: usize,
     /// When the current stream was requested, by [`crate::clock::now_ns`], or 0 without a stream.
@@ -114,53 +114,53 @@ pub(crate) struct Standing {
 }
 
 /// A process of brokers, killed on drop.
-pub(crate) struct Watchers {
-    process: Process,
+pub(crate) struct WatchersProcess {
+    process: WorkerProcess,
     /// The number of brokers in the process.
     pub(crate) brokers: usize,
 }
 
-impl Watchers {
+impl WatchersProcess {
     /// Starts a process whose brokers join the cluster. Use [`WatchersProcess::joined`] to wait for them.
-    pub(crate) async fn start(job: &Job) -> Result<Watchers> {
-        let mut process = Process::start("watchers")?;
-        process.say(job).await?;
-        Ok(Watchers { process, brokers: job.brokers })
+    pub(crate) async fn start(job: &WatchersJob) -> Result<WatchersProcess> {
+        let mut process = WorkerProcess::start("watchers")?;
+        process.send(job).await?;
+        Ok(WatchersProcess { process, brokers: job.brokers })
     }
 
     /// Waits until every broker has joined.
     pub(crate) async fn joined(&mut self) -> Result<()> {
-        match self.process.hear().await? {
-            Some(Answer::Joined) => Ok(()),
+        match self.process.receive().await? {
+            Some(WatchersResponse::Joined) => Ok(()),
             other => bail!("the brokers failed to join: {other:?}"),
         }
     }
 
     pub(crate) async fn watch(&mut self) -> Result<()> {
-        self.tell(&Order::Watch).await
+        self.execute(&WatchersRequest::Watch).await
     }
 
     pub(crate) async fn drop_connections(&mut self) -> Result<()> {
-        self.tell(&Order::Drop).await
+        self.execute(&WatchersRequest::Drop).await
     }
 
-    async fn tell(&mut self, order: &Order) -> Result<()> {
-        match self.process.ask(order).await? {
-            Answer::Done => Ok(()),
+    async fn execute(&mut self, order: &WatchersRequest) -> Result<()> {
+        match self.process.request(order).await? {
+            WatchersResponse::Done => Ok(()),
             other => bail!("the request to the brokers failed: {other:?}"),
         }
     }
 
-    pub(crate) async fn tally(&mut self) -> Result<Tally> {
-        match self.process.ask(&Order::Tally).await? {
-            Answer::Tally(tally) => Ok(tally),
+    pub(crate) async fn take_counters(&mut self) -> Result<WatcherCounters> {
+        match self.process.request(&WatchersRequest::Tally).await? {
+            WatchersResponse::Tally(tally) => Ok(tally),
             other => bail!("expected counters, got {other:?}"),
         }
     }
 
-    pub(crate) async fn standings(&mut self) -> Result<Vec<Standing>> {
-        match self.process.ask(&Order::Standings).await? {
-            Answer::Standings(standings) => Ok(standings),
+    pub(crate) async fn statuses(&mut self) -> Result<Vec<WatcherStatus>> {
+        match self.process.request(&WatchersRequest::Standings).await? {
+            WatchersResponse::Standings(statuses) => Ok(statuses),
             other => bail!("expected statuses, got {other:?}"),
         }
     }
@@ -170,11 +170,11 @@ impl Watchers {
         self.process.pause()
     }
 
-    pub(crate) fn go_on(&self) -> Result<()> {
-        self.process.go_on()
+    pub(crate) fn resume(&self) -> Result<()> {
+        self.process.resume()
     }
 
-    pub(crate) fn usage(&self) -> Result<Usage> {
-        Usage::of(self.process.id())
+    pub(crate) fn usage(&self) -> Result<ResourceUsage> {
+        ResourceUsage::of(self.process.id())
     }
 }

@@ -6,64 +6,71 @@ use anyhow::{Context, Result};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::broker::Broker;
-use super::join::{Member, join_all};
-use super::tally::{Counts, Stand};
-use super::{Answer, Job, Order};
-use crate::process::{Orders, answer};
+use super::broker::SimulatedBroker;
+use super::counters::{AtomicWatcherStatus, SharedWatcherCounters};
+use super::join::{JoinedNode, join_all};
+use super::{WatchersJob, WatchersRequest, WatchersResponse};
+use crate::process::{RequestReader, respond};
 
 /// Joins the brokers, then handles requests until standard input closes.
 pub(crate) async fn worker() -> Result<()> {
-    let mut orders = Orders::new();
-    let job: Job = orders.next().await?.context("no job on standard input")?;
+    let mut requests = RequestReader::new();
+    let job: WatchersJob = requests.next().await?.context("no job on standard input")?;
     let members = match join_all(&job).await {
         Ok(members) => members,
-        Err(error) => return answer(&Answer::Failed(format!("{error:#}"))).await,
+        Err(error) => return respond(&WatchersResponse::Failed(format!("{error:#}"))).await,
     };
-    answer(&Answer::Joined).await?;
-    let mut crew = Crew::new(members.len());
+    respond(&WatchersResponse::Joined).await?;
+    let mut tasks = WatcherTasks::new(members.len());
     let mut members = Some(members);
-    while let Some(order) = orders.next().await? {
-        let done = match order {
-            Order::Watch => {
-                crew.watch(&job, members.take().context("the brokers are already watching")?);
-                Answer::Done
+    while let Some(request) = requests.next().await? {
+        let done = match request {
+            WatchersRequest::Watch => {
+                tasks.watch(&job, members.take().context("the brokers are already watching")?);
+                WatchersResponse::Done
             }
-            Order::Drop => {
-                crew.drops.send_modify(|drops| *drops += 1);
-                Answer::Done
+            WatchersRequest::Drop => {
+                tasks.drops.send_modify(|drops| *drops += 1);
+                WatchersResponse::Done
             }
-            Order::Tally => Answer::Tally(crew.counts.take()),
-            Order::Standings => Answer::Standings(crew.stands.iter().map(|stand| stand.read()).collect()),
+            WatchersRequest::Tally => WatchersResponse::Tally(tasks.counts.take()),
+            WatchersRequest::Standings => {
+                WatchersResponse::Standings(tasks.statuses.iter().map(|status| status.read()).collect())
+            }
         };
         if let Some(Err(error)) =
-            crew.brokers.try_join_next().map(|ended| ended.map_err(Into::into).flatten())
+            tasks.brokers.try_join_next().map(|ended| ended.map_err(Into::into).flatten())
         {
-            answer(&Answer::Failed(format!("a broker failed: {error:#}"))).await?;
+            respond(&WatchersResponse::Failed(format!("a broker failed: {error:#}"))).await?;
         } else {
-            answer(&done).await?;
+            respond(&done).await?;
         }
     }
     Ok(())
 }
 
-struct Crew {
-    counts: Arc<Counts>,
-    stands: Vec<Arc<Stand>>,
+struct WatcherTasks {
+    counts: Arc<SharedWatcherCounters>,
+    statuses: Vec<Arc<AtomicWatcherStatus>>,
     drops: watch::Sender<u64>,
     brokers: JoinSet<Result<()>>,
 }
 
-impl Crew {
-    fn new(brokers: usize) -> Crew {
-        let stands = (0..brokers).map(|_| Arc::default()).collect();
-        Crew { counts: Arc::default(), stands, drops: watch::Sender::new(0), brokers: JoinSet::new() }
+impl WatcherTasks {
+    fn new(brokers: usize) -> WatcherTasks {
+        let statuses = (0..brokers).map(|_| Arc::default()).collect();
+        WatcherTasks {
+            counts: Arc::default(),
+            statuses,
+            drops: watch::Sender::new(0),
+            brokers: JoinSet::new(),
+        }
     }
 
-    fn watch(&mut self, job: &Job, members: Vec<Member>) {
+    fn watch(&mut self, job: &WatchersJob, members: Vec<JoinedNode>) {
         let replicas: Arc<[String]> = job.replicas.clone().into();
-        for (member, stand) in members.into_iter().zip(&self.stands) {
-            let broker = Broker::new(member, replicas.clone(), self.counts.clone(), stand.clone());
+        for (member, status) in members.into_iter().zip(&self.statuses) {
+            let broker = SimulatedBroker::new(member, replicas.clone(), self.counts.clone(), status.clone());
             self.brokers.spawn(broker.run(self.drops.subscribe()));
         }
     }

@@ -18,22 +18,22 @@ use crate::config::{Config, Drain, ListenerKind};
 use crate::drain;
 use crate::error::Error;
 use crate::http;
-use crate::identity::{self, Member};
-use crate::listeners::{Sockets, quic};
-use crate::messages::figures;
-use crate::messages::mesh::{self, Gateway};
-use crate::node::{Node, Parts};
-use crate::transport::tls::{Source, provider};
-use crate::watch::{Driver, Governed, Sweep};
+use crate::identity::{self, ClusterMembership};
+use crate::listeners::{ListenerSockets, quic};
+use crate::messages::mesh::{self, MeshGateway};
+use crate::messages::sys_stats;
+use crate::node::{Node, NodeDependencies};
+use crate::transport::tls::{ServerCertificateSource, provider};
+use crate::watch::{Sweep, WatchContext, WatchDriver};
 
 /// How long shutdown waits for connections to close, in addition to `cut_deadline`.
 const DRAIN_MARGIN: Duration = Duration::from_secs(3);
 /// How long the request to leave the cluster is retried. The replicas may be restarting at the same time.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(20);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout of each attempt to leave.
-const LEAVE_ANSWER: Duration = Duration::from_secs(2);
+const LEAVE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of sweeps by which a receiver may lag before it misses some.
-const SWEEPS_KEPT: usize = 64;
+const SWEEP_CHANNEL_CAPACITY: usize = 64;
 const READY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A running broker node. Dropping it stops it abruptly: sessions are cut, and the lease is left to expire.
@@ -70,20 +70,21 @@ impl Broker {
     pub async fn start(config: Config) -> Result<Broker, Error> {
         config.check()?;
         let open_files_max = revoq_proto::open_files::raise_limit();
-        let mut sockets = Sockets::bind(&config)?;
+        let mut sockets = ListenerSockets::bind(&config)?;
         // Read the files before joining, so that a single-use token is not wasted if they are unusable.
-        let source = sockets.needs_certificate().then(|| Source::open(&config)).transpose()?;
+        let source =
+            sockets.needs_certificate().then(|| ServerCertificateSource::open(&config)).transpose()?;
         let mut member = join(&config, sockets.http.as_ref()).await?;
         let tls = Tls::from(Identity::clone(&member.identity));
         let channel = ControlChannel::new(&config.control_plane, &tls, Options::default())?;
         let channel = channel.in_order_of(member.node.0);
-        let node = Arc::new(Node::new(Parts {
+        let node = Arc::new(Node::new(NodeDependencies {
             id: member.node,
             name: member.name.clone(),
             limits: config.limits.clone(),
             shared_strategy: config.shared_strategy,
             channel: channel.clone(),
-            certificate: source.as_ref().map(Source::certificate),
+            certificate: source.as_ref().map(ServerCertificateSource::certificate),
         }));
         let mut broker = Broker {
             addresses: sockets.addresses(),
@@ -93,7 +94,7 @@ impl Broker {
             stop: CancellationToken::new(),
             farewell: CancellationToken::new(),
             removed: CancellationToken::new(),
-            sweeps: broadcast::Sender::new(SWEEPS_KEPT),
+            sweeps: broadcast::Sender::new(SWEEP_CHANNEL_CAPACITY),
             watch: None,
             leaving: member.joined.then(|| channel.clone()),
         };
@@ -101,16 +102,16 @@ impl Broker {
             let reports = identity::report_exits(directory, channel.clone());
             tokio::spawn(broker.stop.clone().run_until_cancelled_owned(reports));
         }
-        let secret = quic::Secret::new(&config.name, &lasting_secret(&config, &member));
+        let secret = quic::StatelessResetSecret::new(&config.name, &stable_secret(&config, &member));
         let gateway = sockets.mesh.take().map(|socket| broker.open_mesh(&config, socket, &member.identity));
         let gateway = gateway.transpose()?.map(Arc::new);
         if let Some(source) = source {
             let stop = broker.stop.clone();
-            tokio::spawn(async move { stop.run_until_cancelled(source.keep(channel)).await });
+            tokio::spawn(async move { stop.run_until_cancelled(source.keep_current(channel)).await });
         }
         broker.serve(&config, sockets, secret)?;
-        let driver = Driver {
-            governed: Arc::new(broker.governed(gateway)),
+        let driver = WatchDriver {
+            context: Arc::new(broker.watch_context(gateway)),
             addresses: config.control_plane,
             tls,
             incarnation: rand::random(),
@@ -130,16 +131,21 @@ impl Broker {
     }
 
     /// Starts the tasks of the listeners.
-    fn serve(&self, config: &Config, sockets: Sockets, secret: quic::Secret) -> Result<(), Error> {
+    fn serve(
+        &self,
+        config: &Config,
+        sockets: ListenerSockets,
+        secret: quic::StatelessResetSecret,
+    ) -> Result<(), Error> {
         let (sessions, stop) = (self.node.sessions.clone(), self.stop.clone());
         tokio::spawn(async move { stop.run_until_cancelled(sessions.run()).await });
         let (access, stop) = (self.node.access.clone(), self.stop.clone());
-        tokio::spawn(async move { stop.run_until_cancelled(drain::obey(&access)).await });
-        let (shard, stop) = (self.node.shard.clone(), self.stop.clone());
-        tokio::spawn(async move { stop.run_until_cancelled(shard.run()).await });
+        tokio::spawn(async move { stop.run_until_cancelled(drain::run_commands(&access)).await });
+        let (log_client, stop) = (self.node.log_client.clone(), self.stop.clone());
+        tokio::spawn(async move { stop.run_until_cancelled(log_client.run()).await });
         if let Some(interval) = config.sys_interval {
             let (router, stop) = (self.node.router.clone(), self.stop.clone());
-            let figures = figures::run(router, self.node.shard.clone(), interval);
+            let figures = sys_stats::run(router, self.node.log_client.clone(), interval);
             tokio::spawn(async move { stop.run_until_cancelled(figures).await });
         }
         if let Some(socket) = sockets.http {
@@ -154,13 +160,18 @@ impl Broker {
     }
 
     /// Opens the mesh. Other broker nodes connect to `socket`.
-    fn open_mesh(&self, config: &Config, socket: TcpListener, identity: &Identity) -> Result<Gateway, Error> {
-        Gateway::open(
-            mesh::Parts {
+    fn open_mesh(
+        &self,
+        config: &Config,
+        socket: TcpListener,
+        identity: &Identity,
+    ) -> Result<MeshGateway, Error> {
+        MeshGateway::open(
+            mesh::MeshGatewayDependencies {
                 mesh: self.node.mesh.clone(),
                 inbound: self.node.router.clone(),
                 node: self.node.id,
-                credentials: mesh::Credentials::new(identity, provider())?,
+                credentials: mesh::MeshCredentials::new(identity, provider())?,
                 view: self.node.access.view.clone(),
                 advertise: config.advertise.clone(),
                 stop: self.stop.clone(),
@@ -170,15 +181,15 @@ impl Broker {
     }
 
     /// Collects the state that the watch driver needs.
-    fn governed(&self, gateway: Option<Arc<Gateway>>) -> Governed {
+    fn watch_context(&self, gateway: Option<Arc<MeshGateway>>) -> WatchContext {
         let node = &self.node;
-        Governed {
+        WatchContext {
             node: node.id,
             name: node.name.clone(),
             access: node.access.clone(),
             sessions: node.sessions.clone(),
             router: node.router.clone(),
-            shard: node.shard.clone(),
+            log_client: node.log_client.clone(),
             epoch: node.epoch.clone(),
             trust: node.trust.clone(),
             tickets: node.tickets.clone(),
@@ -226,11 +237,11 @@ impl Broker {
     /// [`NotReady`] after `timeout`, with the reason that `/readyz` gives.
     pub async fn wait_ready(&self, timeout: Duration) -> Result<(), NotReady> {
         let ready = async {
-            while self.node.unable().is_some() {
+            while self.node.unavailable_reason().is_some() {
                 tokio::time::sleep(READY_INTERVAL).await;
             }
         };
-        match (tokio::time::timeout(timeout, ready).await, self.node.unable()) {
+        match (tokio::time::timeout(timeout, ready).await, self.node.unavailable_reason()) {
             (Err(_), Some(why)) => Err(NotReady { name: self.node.name.clone(), after: timeout, why }),
             _ => Ok(()),
         }
@@ -262,8 +273,8 @@ impl Broker {
         self.node.access.drain();
         // Flush first: once the control plane knows that this node is leaving, the other nodes close their
         // links.
-        self.node.mesh.until_heard().await;
-        self.node.shard.until_answered().await;
+        self.node.mesh.until_all_acked().await;
+        self.node.log_client.until_idle().await;
         self.farewell.cancel();
         if let Some(watch) = self.watch.take() {
             let ended = tokio::task::spawn_blocking(move || watch.join()).await;
@@ -279,7 +290,7 @@ impl Broker {
 }
 
 /// Joins the cluster, and serves health checks for as long as that takes.
-async fn join(config: &Config, http: Option<&TcpListener>) -> Result<Member, Error> {
+async fn join(config: &Config, http: Option<&TcpListener>) -> Result<ClusterMembership, Error> {
     let (stop, listen) = (CancellationToken::new(), http.and_then(|socket| socket.local_addr().ok()));
     let _stopped = stop.clone().drop_guard();
     if let (Some(socket), Some(address)) = (http, listen) {
@@ -291,7 +302,7 @@ async fn join(config: &Config, http: Option<&TcpListener>) -> Result<Member, Err
 
 /// Returns a secret that is unchanged after a crash. The key of a node that joined with a token is not
 /// suitable, because it is generated at each start.
-fn lasting_secret(config: &Config, member: &Member) -> Vec<u8> {
+fn stable_secret(config: &Config, member: &ClusterMembership) -> Vec<u8> {
     match (&config.join_token, &config.join_secret) {
         (Some(token), _) => token.clone().into_bytes(),
         (None, Some(secret)) => secret.proof(),
@@ -303,11 +314,11 @@ fn lasting_secret(config: &Config, member: &Member) -> Vec<u8> {
 async fn leave(channel: &ControlChannel) {
     // The request is idempotent: a node that has already left is unknown, so a repeat changes nothing.
     let persistence =
-        Persistence { repeatable: true, patience: LEAVE_PATIENCE, answer_timeout: LEAVE_ANSWER };
+        Persistence { repeatable: true, patience: LEAVE_TIMEOUT, answer_timeout: LEAVE_ATTEMPT_TIMEOUT };
     let left = channel.call(persistence, |channel| async move {
         v1::node_client::NodeClient::new(channel).leave(v1::LeaveRequest {}).await
     });
-    if let Ok(Err(error)) = tokio::time::timeout(LEAVE_PATIENCE, left).await
+    if let Ok(Err(error)) = tokio::time::timeout(LEAVE_TIMEOUT, left).await
         && error.code() != Code::Unauthenticated
     {
         tracing::warn!(%error, "cannot tell the control plane that this node is leaving");
@@ -351,8 +362,8 @@ mod tests {
     async fn unusable_certificate_files_do_not_consume_the_join_token() {
         let replica = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         replica.set_nonblocking(true).expect("a non-blocking socket");
-        let folder = tempfile::tempdir().expect("a directory");
-        let file = folder.path().join("server.pem");
+        let directory = tempfile::tempdir().expect("a directory");
+        let file = directory.path().join("server.pem");
         let key = rcgen::KeyPair::generate().expect("a key");
         let certificate = rcgen::CertificateParams::default().self_signed(&key).expect("a certificate").pem();
         let broken = config(&replica, file.clone());
@@ -378,12 +389,12 @@ mod tests {
         }
         std::fs::write(&file, certificate + &key.serialize_pem()).expect("the write succeeds");
         let joining = tokio::spawn(Broker::start(broken));
-        let came = async {
+        let connected = async {
             while replica.accept().is_err() {
                 tokio::time::sleep(READY_INTERVAL).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), came).await.expect("the node tries to join");
+        tokio::time::timeout(Duration::from_secs(20), connected).await.expect("the node tries to join");
         joining.abort();
     }
 }

@@ -12,11 +12,11 @@ const SHARDS: usize = 16;
 /// one. A hit moves the entry into the young generation.
 pub(crate) struct Cache<V, K = Fingerprint> {
     hasher: RandomState,
-    shards: [Mutex<Generations<V, K>>; SHARDS],
+    shards: [Mutex<CacheShard<V, K>>; SHARDS],
     generation_max: usize,
 }
 
-struct Generations<V, K> {
+struct CacheShard<V, K> {
     young: HashMap<K, V>,
     old: HashMap<K, V>,
 }
@@ -24,7 +24,7 @@ struct Generations<V, K> {
 impl<V, K: Copy + Eq + Hash> Cache<V, K> {
     /// Creates a cache for `entries_max` entries, rounded up to a multiple of twice the number of shards.
     pub(crate) fn new(entries_max: usize) -> Cache<V, K> {
-        let empty = || Mutex::new(Generations { young: HashMap::new(), old: HashMap::new() });
+        let empty = || Mutex::new(CacheShard { young: HashMap::new(), old: HashMap::new() });
         let generation_max = entries_max.div_ceil(2 * SHARDS);
         Cache { hasher: RandomState::new(), shards: std::array::from_fn(|_| empty()), generation_max }
     }
@@ -38,12 +38,12 @@ impl<V, K: Copy + Eq + Hash> Cache<V, K> {
             return Some(value.clone());
         }
         let value = shard.old.remove(key)?;
-        shard.keep(*key, value.clone(), self.generation_max);
+        shard.insert(*key, value.clone(), self.generation_max);
         Some(value)
     }
 
-    pub(crate) fn keep(&self, key: K, value: V) {
-        self.shard(&key).lock().keep(key, value, self.generation_max);
+    pub(crate) fn insert(&self, key: K, value: V) {
+        self.shard(&key).lock().insert(key, value, self.generation_max);
     }
 
     /// Atomically updates the value of a key, starting from the default if it is absent.
@@ -57,7 +57,7 @@ impl<V, K: Copy + Eq + Hash> Cache<V, K> {
         }
         let mut value = shard.old.remove(&key).unwrap_or_default();
         let result = change(&mut value);
-        shard.keep(key, value, self.generation_max);
+        shard.insert(key, value, self.generation_max);
         result
     }
 
@@ -82,14 +82,14 @@ impl<V, K: Copy + Eq + Hash> Cache<V, K> {
         self.shards.iter().map(|shard| shard.lock()).map(|shard| shard.young.len() + shard.old.len()).sum()
     }
 
-    fn shard(&self, key: &K) -> &Mutex<Generations<V, K>> {
+    fn shard(&self, key: &K) -> &Mutex<CacheShard<V, K>> {
         let hash = self.hasher.hash_one(key);
         &self.shards[usize::try_from(hash % SHARDS as u64).unwrap_or(0)]
     }
 }
 
-impl<V, K: Eq + Hash> Generations<V, K> {
-    fn keep(&mut self, key: K, value: V, generation_max: usize) {
+impl<V, K: Eq + Hash> CacheShard<V, K> {
+    fn insert(&mut self, key: K, value: V, generation_max: usize) {
         if self.young.len() >= generation_max && !self.young.contains_key(&key) {
             self.old = std::mem::take(&mut self.young);
         }
@@ -110,7 +110,7 @@ mod tests {
     fn the_size_is_bounded() {
         let cache = Cache::new(320);
         for number in 0..10_000 {
-            cache.keep(fingerprint(number), number);
+            cache.insert(fingerprint(number), number);
         }
         assert!((160..=320).contains(&cache.len()), "{}", cache.len());
         assert_eq!(cache.find(&fingerprint(9_999)), Some(9_999));
@@ -122,9 +122,9 @@ mod tests {
     #[test]
     fn recently_used_entries_are_not_evicted() {
         let cache = Cache::new(320);
-        cache.keep(fingerprint(0), 0);
+        cache.insert(fingerprint(0), 0);
         for number in 1..10_000 {
-            cache.keep(fingerprint(number), number);
+            cache.insert(fingerprint(number), number);
             assert_eq!(cache.find(&fingerprint(0)), Some(0), "after {number}");
         }
     }
@@ -143,8 +143,8 @@ mod tests {
     #[test]
     fn remove_deletes_from_both_generations() {
         let cache = Cache::new(32);
-        cache.keep(fingerprint(1), 1);
-        cache.keep(fingerprint(1), 2);
+        cache.insert(fingerprint(1), 1);
+        cache.insert(fingerprint(1), 2);
         cache.remove(&fingerprint(1));
         assert_eq!(cache.find(&fingerprint(1)), None);
     }

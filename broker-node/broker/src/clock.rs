@@ -2,19 +2,22 @@
 
 use std::time::Duration;
 
-pub(crate) use revoq_lease::Now;
+pub(crate) use revoq_lease::ClockReading;
 use revoq_message::Tick;
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
 /// Reads both clocks.
 #[inline]
-pub(crate) fn now() -> Now {
-    Now { boot: millis(clock_gettime(ClockId::Boottime)), wall: millis(clock_gettime(ClockId::Realtime)) }
+pub(crate) fn now() -> ClockReading {
+    ClockReading {
+        boot: millis(clock_gettime(ClockId::Boottime)),
+        wall: millis(clock_gettime(ClockId::Realtime)),
+    }
 }
 
 /// Converts to the time type of the protocol state machine.
 #[inline]
-pub(crate) fn tick(now: Now) -> Tick {
+pub(crate) fn tick(now: ClockReading) -> Tick {
     Tick(now.boot)
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::access::{Access, Order, Shut};
+use crate::access::{AccessControl, DisconnectCause, NodeCommand};
 use crate::config::Drain;
 
 /// The minimum interval between batches of disconnects, and the interval between checks for remaining
@@ -13,28 +13,28 @@ const STEP: Duration = Duration::from_millis(100);
 
 impl Drain {
     /// Drains the node before shutdown. Returns when no clients remain or the time is up.
-    pub(crate) async fn run(self, access: &Access) {
+    pub(crate) async fn run(self, access: &AccessControl) {
         if self == Drain::default() {
             return;
         }
-        access.leave();
+        access.mark_leaving();
         tracing::info!(delay = ?self.delay, duration = ?self.duration, "no longer ready; clients will be disconnected");
         sleep(self.delay).await;
         access.stopping.cancel();
         // With few clients, the reconnects cause no noticeable load, so finish early.
         let enough = STEP.saturating_mul(u32::try_from(access.registry.len()).unwrap_or(u32::MAX));
-        send_all_away(access, self.duration.min(enough), Shut::Draining).await;
+        disconnect_all(access, self.duration.min(enough), DisconnectCause::Draining).await;
     }
 }
 
 /// Executes drain and rebalance commands. A new command cancels the previous one. Never returns.
-pub(crate) async fn obey(access: &Access) {
-    let mut orders = access.orders.subscribe();
+pub(crate) async fn run_commands(access: &AccessControl) {
+    let mut commands = access.commands.subscribe();
     loop {
-        let order = *orders.borrow_and_update();
+        let command = *commands.borrow_and_update();
         let another = tokio::select! {
-            another = orders.changed() => another,
-            () = carry_out(access, order) => orders.changed().await,
+            another = commands.changed() => another,
+            () = execute(access, command) => commands.changed().await,
         };
         if another.is_err() {
             return;
@@ -42,32 +42,32 @@ pub(crate) async fn obey(access: &Access) {
     }
 }
 
-async fn carry_out(access: &Access, order: Order) {
-    match order {
-        Order::Serve => {}
-        Order::Drain { duration, .. } => {
+async fn execute(access: &AccessControl, command: NodeCommand) {
+    match command {
+        NodeCommand::Serve => {}
+        NodeCommand::Drain { duration, .. } => {
             tracing::info!(
                 sessions = access.registry.len(),
                 ?duration,
                 "drained: sending clients to other nodes"
             );
-            send_all_away(access, duration, Shut::Moved).await;
+            disconnect_all(access, duration, DisconnectCause::Moved).await;
             tracing::info!("no clients are left on this node");
         }
-        Order::Rebalance { share, duration } => rebalance(access, share, duration).await,
+        NodeCommand::Rebalance { share, duration } => rebalance(access, share, duration).await,
     }
 }
 
 /// Returns when no clients remain, or when the time is up and all gates are shut.
-async fn send_all_away(access: &Access, duration: Duration, why: Shut) {
-    let mut pace = Pace::new(duration);
+async fn disconnect_all(access: &AccessControl, duration: Duration, why: DisconnectCause) {
+    let mut pace = DrainPacer::new(duration);
     loop {
         let count = access.registry.len();
         if count == 0 {
             return;
         }
         let now = Instant::now();
-        access.send_away(pace.due(now, count), why);
+        access.disconnect_some(pace.due(now, count), why);
         if pace.is_over(now) {
             return;
         }
@@ -77,34 +77,34 @@ async fn send_all_away(access: &Access, duration: Duration, why: Shut) {
 
 /// Disconnects the clients in excess of the node's share, oldest first. Each is disconnected at most once, so
 /// a client that reconnects may stay. No more are disconnected once enough have left on their own.
-async fn rebalance(access: &Access, share: usize, duration: Duration) {
-    let surplus = |access: &Access| access.registry.len().saturating_sub(share);
+async fn rebalance(access: &AccessControl, share: usize, duration: Duration) {
+    let surplus = |access: &AccessControl| access.registry.len().saturating_sub(share);
     let going = access.registry.oldest(surplus(access));
     if going.is_empty() {
         return;
     }
     tracing::info!(sessions = going.len(), share, ?duration, "rebalance: sending clients to other nodes");
-    let (mut rest, mut pace) = (&going[..], Pace::new(duration));
+    let (mut rest, mut pace) = (&going[..], DrainPacer::new(duration));
     while !rest.is_empty() {
         let due = pace.due(Instant::now(), rest.len());
         let (now, later) = rest.split_at(due);
         rest = later;
-        access.send_these_away(&now[..due.min(surplus(access))], Shut::Moved);
+        access.disconnect_these(&now[..due.min(surplus(access))], DisconnectCause::Moved);
         sleep_until(pace.next).await;
     }
 }
 
 /// Spreads disconnects evenly over a period.
-struct Pace {
+struct DrainPacer {
     end: Instant,
     /// When the next batch is due.
     next: Instant,
 }
 
-impl Pace {
-    fn new(duration: Duration) -> Pace {
+impl DrainPacer {
+    fn new(duration: Duration) -> DrainPacer {
         let now = Instant::now();
-        Pace { end: now + duration, next: now }
+        DrainPacer { end: now + duration, next: now }
     }
 
     fn is_over(&self, now: Instant) -> bool {
@@ -134,7 +134,7 @@ mod tests {
 
     /// Returns how many of `count` clients are disconnected in each quarter of `duration`.
     fn quarters(count: usize, duration: Duration) -> [usize; 4] {
-        let mut pace = Pace::new(duration);
+        let mut pace = DrainPacer::new(duration);
         let (start, mut left, mut gone) = (pace.next, count, [0; 4]);
         while left > 0 {
             let now = pace.next;
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_zero_duration_disconnects_all_clients_at_once() {
-        let mut pace = Pace::new(Duration::ZERO);
+        let mut pace = DrainPacer::new(Duration::ZERO);
         assert_eq!(pace.due(pace.next, 70), 70);
         assert!(pace.is_over(pace.next));
     }

@@ -52,14 +52,14 @@ pub(crate) async fn serve_joining(listener: TcpListener, stop: CancellationToken
 /// message log is reported on a second line. It affects all nodes alike, so it does not change the status
 /// code.
 async fn ready(State(node): State<Arc<Node>>) -> impl IntoResponse {
-    let outage = node.shard.outage().map(|outage| outage + "\n").unwrap_or_default();
-    match node.unready() {
+    let outage = node.log_client.outage().map(|outage| outage + "\n").unwrap_or_default();
+    match node.not_ready_reason() {
         None => (StatusCode::OK, format!("ready\n{outage}")),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n{outage}")),
     }
 }
 
 async fn metrics(State(node): State<Arc<Node>>) -> impl IntoResponse {
-    node.measure();
+    node.update_gauges();
     ([(header::CONTENT_TYPE, OPEN_METRICS)], node.metrics.encode())
 }

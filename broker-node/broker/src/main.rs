@@ -62,7 +62,7 @@ fn run(config: Config) -> anyhow::Result<()> {
 async fn serve(config: Config) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut asked = async || {
+    let mut stop_requested = async || {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
@@ -70,10 +70,10 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     };
     let broker = tokio::select! {
         broker = Broker::start(config) => broker?,
-        () = asked() => return Ok(()),
+        () = stop_requested() => return Ok(()),
     };
     tokio::select! {
-        () = asked() => {}
+        () = stop_requested() => {}
         () = broker.removed() => {
             broker.shutdown().await;
             return Err(Error::Removed.into());
@@ -82,7 +82,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     tokio::select! {
         () = broker.leave() => {}
         // A second signal skips the drain.
-        () = asked() => {}
+        () = stop_requested() => {}
     }
     broker.shutdown().await;
     Ok(())

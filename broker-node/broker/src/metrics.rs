@@ -11,38 +11,38 @@ use prometheus_client::registry::Registry;
 use revoq_credentials::will::WillDenial;
 use revoq_mqtt::ReasonCode;
 
-use crate::access::Cuts;
+use crate::access::DisconnectCounters;
 
-type Label = [(&'static str, &'static str); 1];
-pub(crate) type Level = Gauge<u64, AtomicU64>;
+type LabelSet = [(&'static str, &'static str); 1];
+pub(crate) type U64Gauge = Gauge<u64, AtomicU64>;
 
 /// Every metric of the node.
 pub(crate) struct Metrics {
     registry: Registry,
     /// Open sockets, in any state.
-    pub(crate) connections: Level,
-    pub(crate) sessions: Level,
-    pub(crate) data_streams: Level,
-    pub(crate) view_revision: Level,
-    pub(crate) denied: Level,
-    pub(crate) client_ids: Level,
-    pub(crate) sessions_away: Level,
-    pub(crate) followers: Level,
-    pub(crate) outbound_bytes: Level,
-    pub(crate) queued_bytes: Level,
-    pub(crate) connect_rate_addresses: Level,
-    pub(crate) lookups_cached: Level,
-    pub(crate) identities_cached: Level,
-    pub(crate) retained_messages: Level,
-    pub(crate) retained_bytes: Level,
-    pub(crate) lease_left_ms: Level,
-    pub(crate) clock_skew: Level,
-    pub(crate) ready: Level,
-    pub(crate) handshakes: Handshakes,
-    pub(crate) authentications: Authentications,
+    pub(crate) connections: U64Gauge,
+    pub(crate) sessions: U64Gauge,
+    pub(crate) data_streams: U64Gauge,
+    pub(crate) view_revision: U64Gauge,
+    pub(crate) denied: U64Gauge,
+    pub(crate) client_ids: U64Gauge,
+    pub(crate) sessions_away: U64Gauge,
+    pub(crate) followers: U64Gauge,
+    pub(crate) outbound_bytes: U64Gauge,
+    pub(crate) queued_bytes: U64Gauge,
+    pub(crate) connect_rate_addresses: U64Gauge,
+    pub(crate) lookups_cached: U64Gauge,
+    pub(crate) identities_cached: U64Gauge,
+    pub(crate) retained_messages: U64Gauge,
+    pub(crate) retained_bytes: U64Gauge,
+    pub(crate) lease_left_ms: U64Gauge,
+    pub(crate) clock_skew: U64Gauge,
+    pub(crate) ready: U64Gauge,
+    pub(crate) handshakes: HandshakeCounters,
+    pub(crate) authentications: AuthenticationCounters,
     pub(crate) admitted: Counter,
     pub(crate) refused: Counter,
-    pub(crate) cuts: Cuts,
+    pub(crate) cuts: DisconnectCounters,
     /// Sockets that were reset because they did not close in time.
     pub(crate) resets: Counter,
     /// The time from receiving an event to shutting the last affected gate.
@@ -60,33 +60,33 @@ pub(crate) struct Metrics {
     pub(crate) sessions_expired: Counter,
     pub(crate) watch_streams: Counter,
     pub(crate) pauses: Counter,
-    pub(crate) denials: Denials,
-    pub(crate) mesh: Mesh,
-    pub(crate) log: MessageLog,
-    pub(crate) limits: Limits,
-    faults: Counters,
-    handshake_failures: Counters,
-    dropped_wills: Counters,
+    pub(crate) denials: PolicyDenialCounters,
+    pub(crate) mesh: MeshMetrics,
+    pub(crate) log: MessageLogMetrics,
+    pub(crate) limits: LimitCounters,
+    faults: CounterFamily,
+    handshake_failures: CounterFamily,
+    dropped_wills: CounterFamily,
 }
 
 /// Increments a gauge, and decrements it when dropped.
-pub(crate) struct Counted(Level);
+pub(crate) struct GaugeGuard(U64Gauge);
 
-impl Counted {
-    pub(crate) fn new(level: &Level) -> Counted {
-        level.inc();
-        Counted(level.clone())
+impl GaugeGuard {
+    pub(crate) fn new(gauge: &U64Gauge) -> GaugeGuard {
+        gauge.inc();
+        GaugeGuard(gauge.clone())
     }
 }
 
-impl Drop for Counted {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
 }
 
 /// Handshakes by result.
-pub(crate) struct Handshakes {
+pub(crate) struct HandshakeCounters {
     pub(crate) full: Counter,
     pub(crate) resumed: Counter,
     pub(crate) failed: Counter,
@@ -101,7 +101,7 @@ pub(crate) struct Handshakes {
 }
 
 /// Password, token and SCRAM authentications by result.
-pub(crate) struct Authentications {
+pub(crate) struct AuthenticationCounters {
     /// The client proved that it knows its password.
     pub(crate) proven: Counter,
     /// The proof was wrong, or there is no such username.
@@ -115,7 +115,7 @@ pub(crate) struct Authentications {
 }
 
 /// Policy denials by action.
-pub(crate) struct Denials {
+pub(crate) struct PolicyDenialCounters {
     pub(crate) connect: Counter,
     pub(crate) publish: Counter,
     /// Counted per topic filter.
@@ -123,27 +123,27 @@ pub(crate) struct Denials {
 }
 
 /// Links to other broker nodes, and messages on them.
-pub(crate) struct Mesh {
-    pub(crate) links: Level,
+pub(crate) struct MeshMetrics {
+    pub(crate) links: U64Gauge,
     pub(crate) frames: Counter,
     /// Messages and subscription updates that other nodes have not acknowledged.
-    pub(crate) queued: Level,
+    pub(crate) queued: U64Gauge,
     /// The size of the unacknowledged items, in bytes.
-    pub(crate) queued_bytes: Level,
+    pub(crate) queued_bytes: U64Gauge,
     pub(crate) resent: Counter,
     /// By QoS.
     pub(crate) lost: [Counter; 3],
 }
 
 /// The node's connection to the message log.
-pub(crate) struct MessageLog {
-    pub(crate) available: Level,
+pub(crate) struct MessageLogMetrics {
+    pub(crate) available: U64Gauge,
     /// PUBACK and PUBREC packets that wait for a commit.
-    pub(crate) withheld: Level,
+    pub(crate) withheld: U64Gauge,
 }
 
 /// Counts how often each limit was hit.
-pub(crate) struct Limits {
+pub(crate) struct LimitCounters {
     pub(crate) connections: Counter,
     pub(crate) connections_per_address: Counter,
     pub(crate) connect_rate: Counter,
@@ -170,24 +170,24 @@ pub(crate) struct Limits {
 }
 
 /// A family of counters with one label.
-struct Counters {
-    family: Family<Label, Counter>,
+struct CounterFamily {
+    family: Family<LabelSet, Counter>,
     label: &'static str,
 }
 
-impl Counters {
+impl CounterFamily {
     fn of(&self, value: &'static str) -> Counter {
         self.family.get_or_create(&[(self.label, value)]).clone()
     }
 }
 
-struct Builder(Registry);
+struct MetricsBuilder(Registry);
 
-impl Builder {
-    fn counters(&mut self, name: &str, help: &str, label: &'static str) -> Counters {
-        let family = Family::<Label, Counter>::default();
+impl MetricsBuilder {
+    fn counters(&mut self, name: &str, help: &str, label: &'static str) -> CounterFamily {
+        let family = Family::<LabelSet, Counter>::default();
         self.0.register(name, help, family.clone());
-        Counters { family, label }
+        CounterFamily { family, label }
     }
 
     fn counter(&mut self, name: &str, help: &str) -> Counter {
@@ -196,8 +196,8 @@ impl Builder {
         counter
     }
 
-    fn level(&mut self, name: &str, help: &str) -> Level {
-        let gauge = Level::default();
+    fn gauge(&mut self, name: &str, help: &str) -> U64Gauge {
+        let gauge = U64Gauge::default();
         self.0.register(name, help, gauge.clone());
         gauge
     }
@@ -205,7 +205,7 @@ impl Builder {
 
 impl Metrics {
     pub(crate) fn new() -> Metrics {
-        let mut b = Builder(Registry::with_prefix("revoq_broker"));
+        let mut b = MetricsBuilder(Registry::with_prefix("revoq_broker"));
         // 10 microseconds to 5 seconds.
         let gate_seconds = Histogram::new(exponential_buckets(0.00001, 2.0, 20));
         b.0.register(
@@ -222,51 +222,48 @@ impl Metrics {
             b.counters("handshake_failures", "TLS handshakes that failed, by cause", "cause");
         let limits = b.counters("limit_refusals", "Times that a limit was hit", "limit");
         let denials = b.counters("policy_denials", "Actions denied by a policy", "action");
-        let mesh = Mesh::new(&mut b);
+        let mesh = MeshMetrics::new(&mut b);
         Metrics {
-            connections: b.level("connections", "Open connections"),
-            sessions: b.level("sessions", "Registered sessions"),
-            data_streams: b.level("data_streams", "Open QUIC data streams"),
-            view_revision: b.level("view_revision", "Latest credential revision that the node has applied"),
-            denied: b.level("denied_certificates", "Credentials that the node denies"),
-            client_ids: b.level("client_ids", "Client identifiers in use"),
-            sessions_away: b.level("sessions_away", "Persistent sessions of offline clients on this node"),
-            followers: b.level("followers", "Administrators following messages published on this node"),
-            outbound_bytes: b.level("outbound_bytes", "Memory of the messages queued for connected clients"),
-            queued_bytes: b.level("queued_bytes", "Bytes of messages queued for offline clients"),
+            connections: b.gauge("connections", "Open connections"),
+            sessions: b.gauge("sessions", "Registered sessions"),
+            data_streams: b.gauge("data_streams", "Open QUIC data streams"),
+            view_revision: b.gauge("view_revision", "Latest credential revision that the node has applied"),
+            denied: b.gauge("denied_certificates", "Credentials that the node denies"),
+            client_ids: b.gauge("client_ids", "Client identifiers in use"),
+            sessions_away: b.gauge("sessions_away", "Persistent sessions of offline clients on this node"),
+            followers: b.gauge("followers", "Administrators following messages published on this node"),
+            outbound_bytes: b.gauge("outbound_bytes", "Memory of the messages queued for connected clients"),
+            queued_bytes: b.gauge("queued_bytes", "Bytes of messages queued for offline clients"),
             connect_rate_addresses: b
-                .level("connect_rate_addresses", "Addresses tracked for connection rate limiting"),
-            lookups_cached: b.level("lookups_cached", "Cached results of credential lookups"),
-            identities_cached: b.level("identities_cached", "Verified client certificates in the cache"),
-            retained_messages: b.level("retained_messages", "Retained messages"),
-            retained_bytes: b.level("retained_bytes", "Total size of retained messages, in bytes"),
-            lease_left_ms: b.level("lease_left_milliseconds", "Time remaining on the node's lease"),
-            clock_skew: b.level("clock_skew_seconds", "Distance between this node's clock and cluster time"),
-            ready: b.level("ready", "1 while the node is ready, that is, while /readyz returns 200"),
-            handshakes: Handshakes::new(&handshakes),
-            authentications: Authentications::new(&authentications),
+                .gauge("connect_rate_addresses", "Addresses tracked for connection rate limiting"),
+            lookups_cached: b.gauge("lookups_cached", "Cached results of credential lookups"),
+            identities_cached: b.gauge("identities_cached", "Verified client certificates in the cache"),
+            retained_messages: b.gauge("retained_messages", "Retained messages"),
+            retained_bytes: b.gauge("retained_bytes", "Total size of retained messages, in bytes"),
+            lease_left_ms: b.gauge("lease_left_milliseconds", "Time remaining on the node's lease"),
+            clock_skew: b.gauge("clock_skew_seconds", "Distance between this node's clock and cluster time"),
+            ready: b.gauge("ready", "1 while the node is ready, that is, while /readyz returns 200"),
+            handshakes: HandshakeCounters::new(&handshakes),
+            authentications: AuthenticationCounters::new(&authentications),
             admitted: b.counter("admitted", "Clients accepted"),
             refused: b.counter("refused", "Clients refused in CONNACK"),
-            cuts: Cuts::new(|why| cuts.of(why)),
+            cuts: DisconnectCounters::new(|why| cuts.of(why)),
             resets: b.counter("resets", "Connections reset because they did not close in time"),
             gate_seconds,
             delivered: b.counter("delivered_messages", "Messages delivered, counted once per recipient"),
             published: b.counter("published_messages", "Messages received from clients"),
             dropped: b.counter("dropped_messages", "QoS 0 messages dropped because a client was too slow"),
-            expired: b
-                .counter("expired_messages", "Queued messages whose Message Expiry Interval elapsed"),
+            expired: b.counter("expired_messages", "Queued messages whose Message Expiry Interval elapsed"),
             oversized: b.counter("oversized_messages", "Messages above the client's Maximum Packet Size"),
             sessions_resumed: b.counter("sessions_resumed", "Sessions resumed on a new connection"),
-            sessions_expired: b.counter(
-                "sessions_expired",
-                "Sessions that expired while their clients were offline",
-            ),
+            sessions_expired: b
+                .counter("sessions_expired", "Sessions that expired while their clients were offline"),
             watch_streams: b.counter("watch_streams", "Watch streams opened to the control plane"),
             pauses: b.counter("pauses", "Machine pauses detected through the control plane's clock"),
-            denials: Denials::new(&denials),
+            denials: PolicyDenialCounters::new(&denials),
             mesh,
-            log: MessageLog::new(&mut b),
-            limits: Limits::new(&limits),
+            log: MessageLogMetrics::new(&mut b),
+            limits: LimitCounters::new(&limits),
             faults,
             handshake_failures,
             dropped_wills: dropped_wills(&mut b),
@@ -300,7 +297,7 @@ impl Metrics {
 }
 
 /// Every cause is exported from the start, at zero.
-fn dropped_wills(b: &mut Builder) -> Counters {
+fn dropped_wills(b: &mut MetricsBuilder) -> CounterFamily {
     let counters = b.counters("dropped_wills", "Wills that were not authorized when they were due", "cause");
     for denial in WillDenial::ALL {
         counters.of(denial.name());
@@ -308,9 +305,9 @@ fn dropped_wills(b: &mut Builder) -> Counters {
     counters
 }
 
-impl Handshakes {
-    fn new(results: &Counters) -> Handshakes {
-        Handshakes {
+impl HandshakeCounters {
+    fn new(results: &CounterFamily) -> HandshakeCounters {
+        HandshakeCounters {
             full: results.of("full"),
             resumed: results.of("resumed"),
             failed: results.of("failed"),
@@ -323,9 +320,9 @@ impl Handshakes {
     }
 }
 
-impl Authentications {
-    fn new(results: &Counters) -> Authentications {
-        Authentications {
+impl AuthenticationCounters {
+    fn new(results: &CounterFamily) -> AuthenticationCounters {
+        AuthenticationCounters {
             proven: results.of("proven"),
             wrong: results.of("wrong"),
             malformed: results.of("malformed"),
@@ -335,9 +332,9 @@ impl Authentications {
     }
 }
 
-impl Denials {
-    fn new(actions: &Counters) -> Denials {
-        Denials {
+impl PolicyDenialCounters {
+    fn new(actions: &CounterFamily) -> PolicyDenialCounters {
+        PolicyDenialCounters {
             connect: actions.of("connect"),
             publish: actions.of("publish"),
             subscribe: actions.of("subscribe"),
@@ -345,27 +342,27 @@ impl Denials {
     }
 }
 
-impl Mesh {
-    fn new(b: &mut Builder) -> Mesh {
+impl MeshMetrics {
+    fn new(b: &mut MetricsBuilder) -> MeshMetrics {
         let lost =
             b.counters("mesh_lost_messages", "Messages to another broker node that were lost, by QoS", "qos");
-        Mesh {
-            links: b.level("mesh_links", "Open links to other broker nodes"),
+        MeshMetrics {
+            links: b.gauge("mesh_links", "Open links to other broker nodes"),
             frames: b.counter("mesh_frames", "Batches sent to other broker nodes"),
-            queued: b.level("mesh_queued_items", "Items not yet acknowledged by other broker nodes"),
-            queued_bytes: b.level("mesh_queued_bytes", "Bytes not yet acknowledged by other broker nodes"),
+            queued: b.gauge("mesh_queued_items", "Items not yet acknowledged by other broker nodes"),
+            queued_bytes: b.gauge("mesh_queued_bytes", "Bytes not yet acknowledged by other broker nodes"),
             resent: b.counter("mesh_resent_items", "Items resent to a broker node after a link broke"),
             lost: ["0", "1", "2"].map(|qos| lost.of(qos)),
         }
     }
 }
 
-impl MessageLog {
-    fn new(b: &mut Builder) -> MessageLog {
-        MessageLog {
+impl MessageLogMetrics {
+    fn new(b: &mut MetricsBuilder) -> MessageLogMetrics {
+        MessageLogMetrics {
             available: b
-                .level("message_log_available", "1 while the message log serves this node, or is not used"),
-            withheld: b.level(
+                .gauge("message_log_available", "1 while the message log serves this node, or is not used"),
+            withheld: b.gauge(
                 "withheld_acknowledgements",
                 "PUBACK and PUBREC packets that wait for the message log",
             ),
@@ -373,9 +370,9 @@ impl MessageLog {
     }
 }
 
-impl Limits {
-    fn new(limits: &Counters) -> Limits {
-        Limits {
+impl LimitCounters {
+    fn new(limits: &CounterFamily) -> LimitCounters {
+        LimitCounters {
             connections: limits.of("connections"),
             connections_per_address: limits.of("connections_per_address"),
             connect_rate: limits.of("connect_rate"),
@@ -401,12 +398,12 @@ impl Limits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::Shut;
+    use crate::access::DisconnectCause;
 
     #[test]
     fn counters_and_histograms_are_encoded() {
         let metrics = Metrics::new();
-        metrics.cuts.of(Shut::Denied).inc();
+        metrics.cuts.of(DisconnectCause::Denied).inc();
         metrics.limits.handshakes.inc();
         metrics.gate_seconds.observe(0.0005);
         let text = metrics.encode();

@@ -8,33 +8,35 @@ use revoq_proto::client::ControlChannel;
 use revoq_routing::Strategy;
 use tokio_util::task::TaskTracker;
 
-use crate::access::{Access, DRAINED, LookUps, Proofs, Usage};
+use crate::access::{AccessControl, CredentialLookups, DRAINED, PasswordVerifier, UsageTracker};
 use crate::clock::{self, duration_millis};
 use crate::config::{Config, Limits};
-use crate::connection::Server;
+use crate::connection::MqttServer;
 use crate::error::Error;
 use crate::listeners::{Listeners, quic};
+use crate::messages::log_client::{self, LogClient};
 use crate::messages::mesh::Mesh;
-use crate::messages::retained::{self, NewStore};
-use crate::messages::shard::{self, Shard};
+use crate::messages::retained::{self, RetainedStoreFactory};
 use crate::messages::{ClusterEpoch, Router, Sessions, sessions};
 use crate::metrics::Metrics;
-use crate::transport::tls::{ServerCertificate, Setup, Tickets, Trust, Verifier, provider};
-use crate::transport::{Handshake, Slots};
+use crate::transport::tls::{
+    ClientCertificateVerifier, ClientTrustStore, ServerCertificate, SessionTicketKeys, TlsSetup, provider,
+};
+use crate::transport::{ConnectionLimiter, Handshaker};
 
 /// The components of a broker node. All their state is in memory, and may be lost.
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) name: String,
-    pub(crate) access: Arc<Access>,
+    pub(crate) access: Arc<AccessControl>,
     pub(crate) router: Arc<Router>,
     pub(crate) epoch: ClusterEpoch,
     pub(crate) mesh: Arc<Mesh>,
     pub(crate) sessions: Arc<Sessions>,
-    pub(crate) shard: Arc<Shard>,
-    pub(crate) server: Arc<Server>,
-    pub(crate) trust: Arc<Trust>,
-    pub(crate) tickets: Arc<Tickets>,
+    pub(crate) log_client: Arc<LogClient>,
+    pub(crate) server: Arc<MqttServer>,
+    pub(crate) trust: Arc<ClientTrustStore>,
+    pub(crate) tickets: Arc<SessionTicketKeys>,
     /// `None` if no listener needs a server certificate.
     pub(crate) certificate: Option<Arc<ServerCertificate>>,
     /// The number of listeners that do not accept clients yet.
@@ -43,7 +45,7 @@ pub(crate) struct Node {
 }
 
 /// The parameters for creating a node.
-pub(crate) struct Parts {
+pub(crate) struct NodeDependencies {
     pub(crate) id: NodeId,
     pub(crate) name: String,
     pub(crate) limits: Limits,
@@ -54,14 +56,14 @@ pub(crate) struct Parts {
 }
 
 impl Node {
-    pub(crate) fn new(parts: Parts) -> Node {
-        let Parts { id, name, limits, shared_strategy, channel, certificate } = parts;
+    pub(crate) fn new(dependencies: NodeDependencies) -> Node {
+        let NodeDependencies { id, name, limits, shared_strategy, channel, certificate } = dependencies;
         let metrics = Arc::new(Metrics::new());
         let session_config = Arc::new(session_config(&limits));
-        let lookups = LookUps::new(channel.clone(), &limits, metrics.limits.lookups.clone());
-        let usage = Usage::new(metrics.limits.usage.clone());
-        let proofs = Proofs::new(limits.lookups_cached_max, proof_threads());
-        let access = Arc::new(Access::new(lookups, usage, proofs, metrics.cuts.clone()));
+        let lookups = CredentialLookups::new(channel.clone(), &limits, metrics.limits.lookups.clone());
+        let usage = UsageTracker::new(metrics.limits.usage.clone());
+        let passwords = PasswordVerifier::new(limits.lookups_cached_max, verifier_threads());
+        let access = Arc::new(AccessControl::new(lookups, usage, passwords, metrics.cuts.clone()));
         let (epoch, queue_bytes_max) = (ClusterEpoch::default(), limits.mesh_queue_bytes_max);
         let mesh = Arc::new(Mesh::new(id, shared_strategy, queue_bytes_max, epoch.clone(), metrics.clone()));
         let router = Router::new(
@@ -73,8 +75,8 @@ impl Node {
             metrics.clone(),
         );
         let router = Arc::new(router);
-        let away = Box::new(sessions::MemoryStore::new(limits.sessions_away_max));
-        let shard = Arc::new(Shard::new(shard::Parts {
+        let offline = Box::new(sessions::MemorySessionStore::new(limits.sessions_away_max));
+        let log_client = Arc::new(LogClient::new(log_client::LogClientDependencies {
             channel,
             node: id.0,
             epoch: epoch.clone(),
@@ -83,15 +85,16 @@ impl Node {
             view: access.view.clone(),
             metrics: metrics.clone(),
         }));
-        let keeper: Weak<Shard> = Arc::downgrade(&shard);
-        mesh.set_keeper(keeper);
-        let sessions = Sessions::new(away, router.clone(), access.clone(), metrics.clone(), shard.clone());
+        let keeper: Weak<LogClient> = Arc::downgrade(&log_client);
+        mesh.set_group_store(keeper);
+        let sessions =
+            Sessions::new(offline, router.clone(), access.clone(), metrics.clone(), log_client.clone());
         let sessions = Arc::new(sessions);
         let algorithms = provider().signature_verification_algorithms;
-        let trust = Arc::new(Trust::new(algorithms, limits.identities_cached_max));
-        let server = Server {
-            slots: Slots::new(&limits, metrics.clone()),
-            handshake: Handshake {
+        let trust = Arc::new(ClientTrustStore::new(algorithms, limits.identities_cached_max));
+        let server = MqttServer {
+            limiter: ConnectionLimiter::new(&limits, metrics.clone()),
+            handshaker: Handshaker {
                 timeout: limits.handshake_timeout,
                 packet_size_max: limits.packet_size_max,
                 trust: trust.clone(),
@@ -114,7 +117,7 @@ impl Node {
             epoch,
             mesh,
             sessions,
-            shard,
+            log_client,
             server,
             trust,
             tickets,
@@ -125,27 +128,32 @@ impl Node {
     }
 
     /// Returns the setup that all TLS listeners share, or `None` if there are none.
-    pub(crate) fn tls(&self, record_size_max: Option<usize>) -> Option<Setup> {
+    pub(crate) fn tls(&self, record_size_max: Option<usize>) -> Option<TlsSetup> {
         let certificate = self.certificate.clone()?;
         let algorithms = provider().signature_verification_algorithms;
-        let verifier = Verifier::new(self.access.view.clone(), self.trust.clone(), algorithms);
-        Some(Setup { verifier, tickets: self.tickets.clone(), certificate, record_size_max })
+        let verifier =
+            ClientCertificateVerifier::new(self.access.view.clone(), self.trust.clone(), algorithms);
+        Some(TlsSetup { verifier, tickets: self.tickets.clone(), certificate, record_size_max })
     }
 
     /// Creates the listeners, which then serve the bound sockets.
-    pub(crate) fn listeners(&self, config: &Config, quic_secret: quic::Secret) -> Result<Listeners, Error> {
+    pub(crate) fn listeners(
+        &self,
+        config: &Config,
+        quic_secret: quic::StatelessResetSecret,
+    ) -> Result<Listeners, Error> {
         let tls = self.tls(config.tls_record_size_max);
         Listeners::new(config, self.server.clone(), tls, self.unopened.clone(), quic_secret)
     }
 
     /// Returns the reason that `/readyz` reports, or `None` if the node is ready.
-    pub(crate) fn unready(&self) -> Option<&'static str> {
-        self.unable().or_else(|| self.access.orders.is_drained().then_some(DRAINED))
+    pub(crate) fn not_ready_reason(&self) -> Option<&'static str> {
+        self.unavailable_reason().or_else(|| self.access.commands.is_drained().then_some(DRAINED))
     }
 
     /// Returns why the node is not ready, ignoring whether it is drained.
-    pub(crate) fn unable(&self) -> Option<&'static str> {
-        if let Some(why) = self.access.unready() {
+    pub(crate) fn unavailable_reason(&self) -> Option<&'static str> {
+        if let Some(why) = self.access.not_ready_reason() {
             return Some(why);
         }
         if self.certificate.as_ref().is_some_and(|certificate| !certificate.is_set()) {
@@ -155,34 +163,34 @@ impl Node {
     }
 
     /// Updates the gauges.
-    pub(crate) fn measure(&self) {
+    pub(crate) fn update_gauges(&self) {
         let (access, metrics) = (&self.access, &self.metrics);
         let view = access.view.load();
         metrics.sessions.set(access.registry.len() as u64);
         metrics.view_revision.set(view.revision().0);
         metrics.denied.set(view.denied_len() as u64);
-        let (held, away) = self.sessions.len();
+        let (held, offline) = self.sessions.len();
         metrics.client_ids.set(held as u64);
-        metrics.sessions_away.set(away as u64);
+        metrics.sessions_away.set(offline as u64);
         metrics.queued_bytes.set(self.router.queued() as u64);
         metrics.outbound_bytes.set(self.server.session_config.backlog.bytes() as u64);
         metrics.followers.set(self.router.taps().len() as u64);
-        metrics.connect_rate_addresses.set(self.server.slots.rated() as u64);
+        metrics.connect_rate_addresses.set(self.server.limiter.tracked_addresses() as u64);
         metrics.lookups_cached.set(access.lookups.cached() as u64);
         metrics.identities_cached.set(self.trust.cached() as u64);
-        self.mesh.measure();
+        self.mesh.update_metrics();
         let (messages, bytes) = self.router.retained();
         metrics.retained_messages.set(messages as u64);
         metrics.retained_bytes.set(bytes as u64);
-        metrics.lease_left_ms.set(access.freshness.left(clock::now()));
+        metrics.lease_left_ms.set(access.freshness.remaining_ms(clock::now()));
         metrics.clock_skew.set(self.epoch.skew_ms(clock::now()) / 1_000);
-        metrics.log.available.set(u64::from(self.shard.outage().is_none()));
-        metrics.ready.set(u64::from(self.unready().is_none()));
+        metrics.log.available.set(u64::from(self.log_client.outage().is_none()));
+        metrics.ready.set(u64::from(self.not_ready_reason().is_none()));
     }
 }
 
 /// Returns the number of password verifier threads: half the CPU count, rounded up.
-fn proof_threads() -> usize {
+fn verifier_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2))
 }
 
@@ -197,9 +205,9 @@ fn session_config(limits: &Limits) -> revoq_session::Config {
 }
 
 /// Returns a factory for each tenant's in-memory store of retained messages.
-fn new_retained(limits: &Limits) -> NewStore {
+fn new_retained(limits: &Limits) -> RetainedStoreFactory {
     let limits = limits.clone();
-    Box::new(move |_| Box::new(retained::MemoryStore::new(&limits)))
+    Box::new(move |_| Box::new(retained::MemoryRetainedStore::new(&limits)))
 }
 
 #[cfg(test)]
@@ -221,7 +229,7 @@ pub(crate) mod tests {
     });
 
     /// Creates a node without a view, whose lookups fail.
-    pub(crate) fn alone(
+    pub(crate) fn isolated_node(
         limits: Limits,
         shared_strategy: Strategy,
         certificate: Arc<ServerCertificate>,
@@ -240,7 +248,7 @@ pub(crate) mod tests {
         shared_strategy: Strategy,
         certificate: Arc<ServerCertificate>,
     ) -> Arc<Node> {
-        Arc::new(Node::new(Parts {
+        Arc::new(Node::new(NodeDependencies {
             id: NodeId(7),
             name: "node".to_owned(),
             limits,

@@ -27,7 +27,7 @@ const KEY_BYTES: usize = 32;
 
 /// The client's first message.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct ClientFirst<'a> {
+pub(crate) struct ClientFirstMessage<'a> {
     /// The GS2 header, such as `n,,`, which the client's final message repeats.
     gs2_header: &'a str,
     /// The rest of the message: `client-first-message-bare`.
@@ -36,10 +36,10 @@ pub(crate) struct ClientFirst<'a> {
     nonce: &'a str,
 }
 
-impl<'a> ClientFirst<'a> {
+impl<'a> ClientFirstMessage<'a> {
     /// Returns `None` if the message is malformed, or requests channel binding, another user's authorization
     /// identity or a mandatory extension.
-    pub(crate) fn parse(message: &'a [u8]) -> Option<ClientFirst<'a>> {
+    pub(crate) fn parse(message: &'a [u8]) -> Option<ClientFirstMessage<'a>> {
         let message = text(message)?;
         let (flag, rest) = message.split_once(',')?;
         let (authorization, bare) = rest.split_once(',')?;
@@ -50,14 +50,14 @@ impl<'a> ClientFirst<'a> {
         // A mandatory extension, `m=`, would come before the name.
         let username = saslname(attributes.next()?.strip_prefix("n=")?)?;
         let nonce = attributes.next()?.strip_prefix("r=")?;
-        let its_own = match authorization {
+        let is_same_user = match authorization {
             "" => true,
             other => saslname(other.strip_prefix("a=")?)? == username,
         };
-        let sound =
+        let is_nonce_valid =
             (1..=NONCE_BYTES_MAX).contains(&nonce.len()) && nonce.bytes().all(|b| b.is_ascii_graphic());
         let gs2_header = &message[..message.len() - bare.len()];
-        (its_own && sound && attributes.all(is_attribute)).then_some(ClientFirst {
+        (is_same_user && is_nonce_valid && attributes.all(is_attribute)).then_some(ClientFirstMessage {
             gs2_header,
             bare,
             username,
@@ -94,27 +94,27 @@ fn is_attribute(text: &str) -> bool {
 
 /// An exchange that is waiting for the client's final message.
 #[derive(Debug)]
-pub(crate) struct Exchange {
+pub(crate) struct ScramExchange {
     /// The expected `c=` and `r=` attributes of the client's final message.
     expected: String,
     /// The messages so far, which form the signed `AuthMessage`.
     messages: String,
 }
 
-impl Exchange {
+impl ScramExchange {
     /// Builds the server's first message, with the salt and iteration count for hashing the password. `nonce`
     /// is the server's nonce. It must consist of Base64 characters, and must never be reused.
     pub(crate) fn challenge(
-        first: &ClientFirst<'_>,
+        first: &ClientFirstMessage<'_>,
         nonce: &str,
         salt: &[u8],
         iterations: u32,
-    ) -> (Exchange, Bytes) {
+    ) -> (ScramExchange, Bytes) {
         let nonce = format!("{}{nonce}", first.nonce);
         let challenge = format!("r={nonce},s={},i={iterations}", STANDARD.encode(salt));
         let expected = format!("c={},r={nonce}", STANDARD.encode(first.gs2_header));
         let messages = format!("{},{challenge},", first.bare);
-        (Exchange { expected, messages }, Bytes::from(challenge))
+        (ScramExchange { expected, messages }, Bytes::from(challenge))
     }
 
     /// Verifies the client's final message, and returns the server's final message with its signature.
@@ -127,7 +127,7 @@ impl Exchange {
     ) -> Option<Bytes> {
         let (unproven, proof) = text(message)?.rsplit_once(",p=")?;
         let extensions = unproven.strip_prefix(self.expected.as_str())?;
-        let extensions_sound =
+        let extensions_valid =
             extensions.is_empty() || extensions.strip_prefix(',')?.split(',').all(is_attribute);
         let mut client_key: [u8; KEY_BYTES] = STANDARD.decode(proof).ok()?.try_into().ok()?;
         self.messages.push_str(unproven);
@@ -137,7 +137,7 @@ impl Exchange {
         }
         let right = verify_slices_are_equal(digest(&SHA256, &client_key).as_ref(), stored_key).is_ok();
         let signature = STANDARD.encode(sign(server_key));
-        (right && extensions_sound).then(|| Bytes::from(format!("v={signature}")))
+        (right && extensions_valid).then(|| Bytes::from(format!("v={signature}")))
     }
 }
 
@@ -161,10 +161,10 @@ mod tests {
     }
 
     fn verify(last: &str) -> Option<Bytes> {
-        let first = ClientFirst::parse(FIRST).expect("a valid message");
+        let first = ClientFirstMessage::parse(FIRST).expect("a valid message");
         assert_eq!(first.username, "user");
         let salt = STANDARD.decode(SALT).expect("Base64");
-        let (exchange, challenge) = Exchange::challenge(&first, NONCE, &salt, 4_096);
+        let (exchange, challenge) = ScramExchange::challenge(&first, NONCE, &salt, 4_096);
         assert_eq!(challenge, CHALLENGE);
         let stored_key = key("586e5df283e6dceb5c3e791d8b8528ec191e664045ce971792e2e6b5bb13e2a6");
         let server_key = key("c1f3cbc1c13a9d35a14c0990eed97629ea225863e566a4314ab99f3f00e5d9d5");
@@ -197,7 +197,8 @@ mod tests {
 
     #[test]
     fn only_valid_first_messages_are_parsed() {
-        let username = |message: &str| ClientFirst::parse(message.as_bytes()).map(|first| first.username);
+        let username =
+            |message: &str| ClientFirstMessage::parse(message.as_bytes()).map(|first| first.username);
         for (message, name) in [
             ("n,,n=user,r=x", "user"),
             ("y,,n=user,r=x", "user"),
@@ -236,6 +237,6 @@ mod tests {
         ] {
             assert_eq!(username(message), None, "{message:?}");
         }
-        assert_eq!(ClientFirst::parse(b"n,,n=\xff,r=x"), None);
+        assert_eq!(ClientFirstMessage::parse(b"n,,n=\xff,r=x"), None);
     }
 }

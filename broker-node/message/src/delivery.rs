@@ -36,21 +36,21 @@ impl SubscriptionTerms {
 /// A value that is kept alive while a message is queued or in flight to a client. It never leaves the
 /// process.
 #[derive(Clone)]
-pub struct Guard(pub Arc<dyn Any + Send + Sync>);
+pub struct DeliveryGuard(pub Arc<dyn Any + Send + Sync>);
 
-impl fmt::Debug for Guard {
+impl fmt::Debug for DeliveryGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("DeliveryGuard")
     }
 }
 
-impl PartialEq for Guard {
-    fn eq(&self, other: &Guard) -> bool {
+impl PartialEq for DeliveryGuard {
+    fn eq(&self, other: &DeliveryGuard) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
-impl Eq for Guard {}
+impl Eq for DeliveryGuard {}
 
 /// A message for one client, with the options of its matching subscriptions applied.
 ///
@@ -59,7 +59,7 @@ impl Eq for Guard {}
 pub struct Delivery {
     pub(crate) message: Arc<Message>,
     /// Fields that few deliveries use.
-    pub(crate) extras: Option<Box<Extras>>,
+    pub(crate) extras: Option<Box<DeliveryExtras>>,
     pub(crate) stream: StreamId,
     pub(crate) qos: QoS,
     pub(crate) retain: bool,
@@ -67,19 +67,19 @@ pub struct Delivery {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Extras {
+pub(crate) struct DeliveryExtras {
     /// The caller's identifier for the shared subscription that matched, if any.
     pub(crate) group: Option<u64>,
-    pub(crate) guard: Option<Guard>,
+    pub(crate) guard: Option<DeliveryGuard>,
     /// The position in the log that stores the message for this client.
     pub(crate) position: Option<u64>,
     pub(crate) subscription_ids: Vec<SubscriptionId>,
 }
 
-impl Extras {
+impl DeliveryExtras {
     /// Returns `None` if all fields are empty.
-    pub(crate) fn boxed(self) -> Option<Box<Extras>> {
-        (self != Extras::default()).then(|| Box::new(self))
+    pub(crate) fn boxed(self) -> Option<Box<DeliveryExtras>> {
+        (self != DeliveryExtras::default()).then(|| Box::new(self))
     }
 }
 
@@ -99,7 +99,7 @@ impl Delivery {
             message: Arc::clone(message),
             qos: message.qos().min(terms.options.qos),
             retain: message.retain() && terms.options.retain_as_published,
-            extras: identified(terms),
+            extras: subscription_id_extras(terms),
             stream: terms.stream,
             is_mapped: terms.is_mapped,
         })
@@ -112,7 +112,7 @@ impl Delivery {
             message: Arc::clone(message),
             qos: message.qos().min(terms.options.qos),
             retain: true,
-            extras: identified(terms),
+            extras: subscription_id_extras(terms),
             stream: terms.stream,
             is_mapped: terms.is_mapped,
         }
@@ -130,7 +130,7 @@ impl Delivery {
     /// Attaches a guard, which is dropped once the client has the message or it can no longer be delivered.
     #[must_use]
     #[inline]
-    pub fn guarded(mut self, guard: Guard) -> Delivery {
+    pub fn with_guard(mut self, guard: DeliveryGuard) -> Delivery {
         self.extras.get_or_insert_default().guard = Some(guard);
         self
     }
@@ -140,7 +140,7 @@ impl Delivery {
     /// it.
     #[must_use]
     #[inline]
-    pub fn stored(mut self, position: u64) -> Delivery {
+    pub fn with_position(mut self, position: u64) -> Delivery {
         self.extras.get_or_insert_default().position = Some(position);
         self
     }
@@ -156,7 +156,7 @@ impl Delivery {
     /// Merges another matching subscription of the same client and stream. The client receives one copy, with
     /// the highest QoS ([MQTT-3.3.4-2]) and all subscription identifiers ([MQTT-3.3.4-4]).
     #[inline]
-    pub fn join(&mut self, terms: &SubscriptionTerms, own: bool) {
+    pub fn merge(&mut self, terms: &SubscriptionTerms, own: bool) {
         if let Some(other) = Delivery::new(&self.message, terms, own) {
             self.qos = self.qos.max(other.qos);
             self.retain |= other.retain;
@@ -197,7 +197,7 @@ impl Delivery {
     /// See [`Delivery::with_guard`].
     #[must_use]
     #[inline]
-    pub fn guard(&self) -> Option<&Guard> {
+    pub fn guard(&self) -> Option<&DeliveryGuard> {
         self.extras.as_ref()?.guard.as_ref()
     }
 
@@ -224,7 +224,7 @@ impl Delivery {
 
     /// Returns this delivery with `message`, the same message translated to the client's topic names.
     #[must_use]
-    pub fn renamed(&self, message: Message) -> Delivery {
+    pub fn with_mapped_message(&self, message: Message) -> Delivery {
         Delivery { message: Arc::new(message), is_mapped: false, ..self.clone() }
     }
 
@@ -237,14 +237,14 @@ impl Delivery {
 
     /// Returns a copy for queueing, in which a small message no longer references a read buffer.
     #[must_use]
-    pub fn waiting(&self) -> Delivery {
-        Delivery { message: self.message.waiting(), ..self.clone() }
+    pub fn for_queue(&self) -> Delivery {
+        Delivery { message: self.message.for_queue(), ..self.clone() }
     }
 }
 
 #[inline]
-fn identified(terms: &SubscriptionTerms) -> Option<Box<Extras>> {
-    terms.id.map(|id| Box::new(Extras { subscription_ids: vec![id], ..Extras::default() }))
+fn subscription_id_extras(terms: &SubscriptionTerms) -> Option<Box<DeliveryExtras>> {
+    terms.id.map(|id| Box::new(DeliveryExtras { subscription_ids: vec![id], ..DeliveryExtras::default() }))
 }
 
 #[cfg(test)]

@@ -8,15 +8,15 @@
 //! Statement numbers `[MQTT-x.x.x-n]` refer to MQTT 5.0 unless 3.1.1 is named.
 
 mod delivery;
-mod kept;
 mod message;
+mod snapshot;
 mod stream;
 mod tick;
 mod wire;
 
-pub use delivery::{Delivery, Guard, SubscriptionTerms};
-pub use kept::{InFlight, KeptSession, Stage};
-pub use message::{Age, Message};
+pub use delivery::{Delivery, DeliveryGuard, SubscriptionTerms};
+pub use message::{ExpiryState, Message};
+pub use snapshot::{InFlightExchange, InFlightStage, SessionSnapshot};
 pub use stream::StreamId;
-pub use tick::{Epoch, Tick};
+pub use tick::{ClockEpoch, Tick};
 pub use wire::WireError;

@@ -38,11 +38,11 @@ pub struct Message {
 
 /// The state of a message's expiry interval (MQTT 3.3.2.3.3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Age {
+pub enum ExpiryState {
     /// No interval is set, or less than a second has passed. The interval is forwarded unchanged.
     Fresh,
     /// Part of the interval has elapsed ([MQTT-3.3.2-6]).
-    Waited {
+    Remaining {
         /// The remaining interval to forward, in seconds.
         expiry_s: u32,
     },
@@ -142,7 +142,7 @@ impl Message {
 
     /// Returns a copy with a different topic and forwarded properties.
     #[must_use]
-    pub fn renamed(&self, topic: Topic, forwarded: Forwarded) -> Message {
+    pub fn with_topic(&self, topic: Topic, forwarded: Forwarded) -> Message {
         let properties = PublishProperties { forwarded, ..self.publish.properties.clone() };
         let publish = Publish { topic, properties, ..self.publish.clone() };
         Message { waited_ms: self.waited_ms, ..Message::new(publish, self.received) }
@@ -152,7 +152,7 @@ impl Message {
     /// the future, and would otherwise outlive its expiry interval by the clock skew.
     #[must_use]
     #[inline]
-    pub fn received_by(self, now: Tick) -> Message {
+    pub fn clamp_received(self, now: Tick) -> Message {
         Message { received: self.received.min(now), ..self }
     }
 
@@ -168,7 +168,7 @@ impl Message {
 
     /// Returns the message for queueing. A small one is detached from its read buffer, and all queues share
     /// that copy.
-    pub(crate) fn waiting(self: &Arc<Message>) -> Arc<Message> {
+    pub(crate) fn for_queue(self: &Arc<Message>) -> Arc<Message> {
         if self.is_detached || self.size() >= DETACHED_BELOW {
             return Arc::clone(self);
         }
@@ -179,22 +179,22 @@ impl Message {
     #[must_use]
     #[inline]
     pub fn is_expired(&self, now: Tick) -> bool {
-        self.age(now) == Age::Expired
+        self.expiry_state(now) == ExpiryState::Expired
     }
 
     /// Returns the state of the expiry interval at `now`.
     #[must_use]
     #[inline]
-    pub fn age(&self, now: Tick) -> Age {
-        let Some(expiry_s) = self.publish.properties.expiry_s else { return Age::Fresh };
+    pub fn expiry_state(&self, now: Tick) -> ExpiryState {
+        let Some(expiry_s) = self.publish.properties.expiry_s else { return ExpiryState::Fresh };
         let waited_ms = now.since(self.received).saturating_add(self.waited_ms);
         if waited_ms > u64::from(expiry_s) * 1000 {
-            return Age::Expired;
+            return ExpiryState::Expired;
         }
         match u32::try_from(waited_ms / 1000) {
-            Ok(0) => Age::Fresh,
-            Ok(waited_s) => Age::Waited { expiry_s: expiry_s - waited_s },
-            Err(_) => Age::Expired,
+            Ok(0) => ExpiryState::Fresh,
+            Ok(waited_s) => ExpiryState::Remaining { expiry_s: expiry_s - waited_s },
+            Err(_) => ExpiryState::Expired,
         }
     }
 
@@ -207,21 +207,21 @@ impl Message {
         if retain {
             return packet().map(Cow::Owned);
         }
-        let shared = self.packets[kind(version, qos)].get_or_init(|| packet().map(Box::new));
+        let shared = self.packets[packet_index(version, qos)].get_or_init(|| packet().map(Box::new));
         shared.as_deref().map(Cow::Borrowed)
     }
 
     /// Like [`Message::packet`], but with DUP set for a retransmission. Also returns `None` at QoS 0, which
     /// is never retransmitted.
     #[must_use]
-    pub fn packet_again(&self, version: Version, qos: QoS, retain: bool) -> Option<EncodedPublish> {
+    pub fn retransmission_packet(&self, version: Version, qos: QoS, retain: bool) -> Option<EncodedPublish> {
         EncodedPublish::new(&self.publish, version, qos, retain, true).ok()
     }
 }
 
 /// Returns the index into `packets`. MQTT 3.1 and 3.1.1 share the same PUBLISH encoding.
 #[inline]
-fn kind(version: Version, qos: QoS) -> usize {
+fn packet_index(version: Version, qos: QoS) -> usize {
     usize::from(version.is_v5()) * 3 + qos as usize
 }
 
@@ -242,10 +242,10 @@ mod tests {
     fn a_small_queued_message_is_detached_from_the_read_buffer() {
         let mut buffer = BytesMut::from(&[0; 64 * 1024][..]);
         let message = message(buffer.split_to(100).freeze(), None);
-        let (one, two) = (message.waiting(), message.waiting());
+        let (one, two) = (message.for_queue(), message.for_queue());
         drop(message);
         assert!(Arc::ptr_eq(&one, &two), "all queues share one copy");
-        assert!(Arc::ptr_eq(&one, &one.waiting()), "a copy is not copied again");
+        assert!(Arc::ptr_eq(&one, &one.for_queue()), "a copy is not copied again");
         drop(buffer);
         assert!(one.payload().is_unique(), "the copy has its own memory");
     }
@@ -253,13 +253,17 @@ mod tests {
     #[test]
     fn a_large_queued_message_is_not_copied() {
         let message = message(Bytes::from(vec![0; DETACHED_BELOW]), None);
-        assert!(Arc::ptr_eq(&message, &message.waiting()));
+        assert!(Arc::ptr_eq(&message, &message.for_queue()));
     }
 
     #[test]
     fn a_receive_time_in_the_future_is_clamped_to_now() {
-        let message = message(Bytes::new(), Some(10)).received_at(Tick(60_000)).received_by(Tick(1_000));
-        assert_eq!(message.age(Tick(4_000)), Age::Waited { expiry_s: 7 });
-        assert_eq!(message.received_by(Tick(3_000)).age(Tick(12_000)), Age::Expired, "past times are kept");
+        let message = message(Bytes::new(), Some(10)).received_at(Tick(60_000)).clamp_received(Tick(1_000));
+        assert_eq!(message.expiry_state(Tick(4_000)), ExpiryState::Remaining { expiry_s: 7 });
+        assert_eq!(
+            message.clamp_received(Tick(3_000)).expiry_state(Tick(12_000)),
+            ExpiryState::Expired,
+            "past times are kept"
+        );
     }
 }

@@ -32,12 +32,12 @@ impl Add<u64> for Tick {
 /// It lets a time be interpreted on another machine, or after a restart. It changes when the wall clock is
 /// set, so callers obtain it again each time they encode or decode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Epoch(pub u64);
+pub struct ClockEpoch(pub u64);
 
-impl Epoch {
+impl ClockEpoch {
     /// Computes the epoch from simultaneous readings of both clocks.
     #[must_use]
-    pub fn at(now: Tick, unix_ms: u64) -> Epoch {
-        Epoch(unix_ms.saturating_sub(now.0))
+    pub fn at(now: Tick, unix_ms: u64) -> ClockEpoch {
+        ClockEpoch(unix_ms.saturating_sub(now.0))
     }
 }

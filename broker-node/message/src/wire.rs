@@ -28,8 +28,11 @@ use revoq_mqtt::{
     SubscriptionId, Topic, TopicFilter,
 };
 
-use crate::delivery::Extras;
-use crate::{Delivery, Epoch, InFlight, KeptSession, Message, Stage, StreamId, SubscriptionTerms, Tick};
+use crate::delivery::DeliveryExtras;
+use crate::{
+    ClockEpoch, Delivery, InFlightExchange, InFlightStage, Message, SessionSnapshot, StreamId,
+    SubscriptionTerms, Tick,
+};
 
 /// The wire format version. A new format gets a new number, and is written only once every node can read it.
 const VERSION: u8 = 1;
@@ -71,7 +74,7 @@ impl Message {
     ///
     /// # Panics
     /// Panics if `out` has a fixed size and less room than [`encoded_len`](Message::encoded_len).
-    pub fn encode(&self, epoch: Epoch, out: &mut impl BufMut) {
+    pub fn encode(&self, epoch: ClockEpoch, out: &mut impl BufMut) {
         out.put_u8(VERSION);
         self.put(epoch, out);
     }
@@ -94,12 +97,12 @@ impl Message {
     ///
     /// # Errors
     /// Returns the first error found. The rest of `from` is then unusable.
-    pub fn decode(from: &mut Bytes, epoch: Epoch) -> Result<Message, WireError> {
+    pub fn decode(from: &mut Bytes, epoch: ClockEpoch) -> Result<Message, WireError> {
         check_version(from)?;
         Message::take(from, epoch)
     }
 
-    fn put(&self, epoch: Epoch, out: &mut impl BufMut) {
+    fn put(&self, epoch: ClockEpoch, out: &mut impl BufMut) {
         let properties = self.properties();
         let received_ms = epoch.0.saturating_add(self.received.0).saturating_sub(self.waited_ms);
         put_flags(self.qos(), self.retain(), [properties.expiry_s.is_some(), false], out);
@@ -112,7 +115,7 @@ impl Message {
         put_bytes(self.payload(), out);
     }
 
-    fn take(from: &mut Bytes, epoch: Epoch) -> Result<Message, WireError> {
+    fn take(from: &mut Bytes, epoch: ClockEpoch) -> Result<Message, WireError> {
         let (qos, retain, [expires, unknown]) = take_flags(from)?;
         if unknown {
             return Err(WireError::Flags);
@@ -132,7 +135,7 @@ impl Message {
 
 impl Delivery {
     /// Appends the delivery and its message, as [`Message::encode`] does.
-    pub fn encode(&self, epoch: Epoch, out: &mut impl BufMut) {
+    pub fn encode(&self, epoch: ClockEpoch, out: &mut impl BufMut) {
         out.put_u8(VERSION);
         self.put(epoch, out);
     }
@@ -141,12 +144,12 @@ impl Delivery {
     ///
     /// # Errors
     /// Returns the first error found.
-    pub fn decode(from: &mut Bytes, epoch: Epoch) -> Result<Delivery, WireError> {
+    pub fn decode(from: &mut Bytes, epoch: ClockEpoch) -> Result<Delivery, WireError> {
         check_version(from)?;
         Delivery::take(from, epoch)
     }
 
-    fn put(&self, epoch: Epoch, out: &mut impl BufMut) {
+    fn put(&self, epoch: ClockEpoch, out: &mut impl BufMut) {
         put_flags(self.qos, self.retain, [self.group().is_some(), self.is_mapped], out);
         if let Some(group) = self.group() {
             out.put_u64(group);
@@ -159,7 +162,7 @@ impl Delivery {
         self.message.put(epoch, out);
     }
 
-    fn take(from: &mut Bytes, epoch: Epoch) -> Result<Delivery, WireError> {
+    fn take(from: &mut Bytes, epoch: ClockEpoch) -> Result<Delivery, WireError> {
         let (qos, retain, [is_shared, is_mapped]) = take_flags(from)?;
         let group = if is_shared { Some(from.try_get_u64()?) } else { None };
         let stream = StreamId(take_number(from)?);
@@ -168,7 +171,7 @@ impl Delivery {
             subscription_ids.push(SubscriptionId::new(take_number(from)?).ok_or(Fault::PropertyValue)?);
         }
         let message = Arc::new(Message::take(from, epoch)?);
-        let extras = Extras { group, subscription_ids, ..Extras::default() }.boxed();
+        let extras = DeliveryExtras { group, subscription_ids, ..DeliveryExtras::default() }.boxed();
         Ok(Delivery { message, extras, stream, qos, retain, is_mapped })
     }
 }
@@ -220,9 +223,9 @@ impl SubscriptionTerms {
     }
 }
 
-impl KeptSession {
+impl SessionSnapshot {
     /// Appends the session with its messages, as [`Message::encode`] does.
-    pub fn encode(&self, epoch: Epoch, out: &mut impl BufMut) {
+    pub fn encode(&self, epoch: ClockEpoch, out: &mut impl BufMut) {
         out.put_u8(VERSION);
         put_number(self.expiry_s.into(), out);
         put_number(self.streams_opened.into(), out);
@@ -239,10 +242,10 @@ impl KeptSession {
             out.put_u16(packet_id.get());
         }
         put_number(self.in_flight.len() as u64, out);
-        for InFlight { packet_id, stage } in &self.in_flight {
+        for InFlightExchange { packet_id, stage } in &self.in_flight {
             out.put_u16(packet_id.get());
-            out.put_u8(matches!(stage, Stage::Published(_)).into());
-            if let Stage::Published(delivery) = stage {
+            out.put_u8(matches!(stage, InFlightStage::Published(_)).into());
+            if let InFlightStage::Published(delivery) = stage {
                 delivery.put(epoch, out);
             }
         }
@@ -256,9 +259,9 @@ impl KeptSession {
     ///
     /// # Errors
     /// Returns the first error found.
-    pub fn decode(from: &mut Bytes, epoch: Epoch) -> Result<KeptSession, WireError> {
+    pub fn decode(from: &mut Bytes, epoch: ClockEpoch) -> Result<SessionSnapshot, WireError> {
         check_version(from)?;
-        Ok(KeptSession {
+        Ok(SessionSnapshot {
             expiry_s: take_number(from)?,
             streams_opened: take_number(from)?,
             subscriptions: take_subscriptions(from)?,
@@ -296,21 +299,24 @@ fn take_received(from: &mut Bytes) -> Result<BTreeSet<PacketId>, WireError> {
     Ok(received)
 }
 
-fn take_in_flight(from: &mut Bytes, epoch: Epoch) -> Result<Vec<InFlight>, WireError> {
+fn take_in_flight(from: &mut Bytes, epoch: ClockEpoch) -> Result<Vec<InFlightExchange>, WireError> {
     let (mut in_flight, mut packet_ids) = (Vec::new(), BTreeSet::new());
     for _ in 0..take_number(from)? {
         let packet_id = take_packet_id(from)?;
-        let stage =
-            if take_bool(from)? { Stage::Published(take_guaranteed(from, epoch)?) } else { Stage::Released };
+        let stage = if take_bool(from)? {
+            InFlightStage::Published(take_guaranteed(from, epoch)?)
+        } else {
+            InFlightStage::Released
+        };
         if !packet_ids.insert(packet_id) {
             return Err(WireError::Session);
         }
-        in_flight.push(InFlight { packet_id, stage });
+        in_flight.push(InFlightExchange { packet_id, stage });
     }
     Ok(in_flight)
 }
 
-fn take_queued(from: &mut Bytes, epoch: Epoch) -> Result<Vec<Delivery>, WireError> {
+fn take_queued(from: &mut Bytes, epoch: ClockEpoch) -> Result<Vec<Delivery>, WireError> {
     let mut queued = Vec::new();
     for _ in 0..take_number(from)? {
         queued.push(take_guaranteed(from, epoch)?);
@@ -319,7 +325,7 @@ fn take_queued(from: &mut Bytes, epoch: Epoch) -> Result<Vec<Delivery>, WireErro
 }
 
 /// Decodes a delivery at QoS 1 or 2. QoS 0 does not outlive a connection.
-fn take_guaranteed(from: &mut Bytes, epoch: Epoch) -> Result<Delivery, WireError> {
+fn take_guaranteed(from: &mut Bytes, epoch: ClockEpoch) -> Result<Delivery, WireError> {
     let delivery = Delivery::take(from, epoch)?;
     if delivery.qos == QoS::AtMostOnce { Err(WireError::Session) } else { Ok(delivery) }
 }

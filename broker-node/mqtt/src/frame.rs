@@ -8,7 +8,7 @@ use crate::packet::{
     Unsubscribe, read_protocol, read_version,
 };
 use crate::version::Version;
-use crate::wire::{Reader, VARINT_MAX, parse_varint, put_prefixed, varint_len};
+use crate::wire::{FrameReader, VARINT_MAX, parse_varint, put_prefixed, varint_len};
 
 /// The size of the largest possible packet in bytes, including the fixed header.
 pub const PACKET_SIZE_MAX: u32 = VARINT_MAX + 5;
@@ -55,8 +55,8 @@ pub fn peek(buf: &[u8], packet_size_max: u32) -> Result<Peek, DecodeError> {
 /// Returns the first protocol rule that the frame violates.
 #[expect(clippy::needless_pass_by_value, reason = "the packet keeps slices of the frame")]
 pub fn decode(frame: Bytes, version: Version) -> Result<Packet, DecodeError> {
-    let header = Header::read(&frame)?;
-    let mut reader = Reader::new(&frame, header.len);
+    let header = FixedHeader::read(&frame)?;
+    let mut reader = FrameReader::new(&frame, header.len);
     let version = match header.kind {
         PacketType::Connect => read_version(&mut reader)?,
         _ => version,
@@ -91,11 +91,11 @@ impl Connect {
 }
 
 fn protocol(frame: &Bytes) -> Option<(Version, bool)> {
-    let header = Header::read(frame).ok().filter(|header| header.kind == PacketType::Connect)?;
-    read_protocol(&mut Reader::new(frame, header.len)).ok()
+    let header = FixedHeader::read(frame).ok().filter(|header| header.kind == PacketType::Connect)?;
+    read_protocol(&mut FrameReader::new(frame, header.len)).ok()
 }
 
-struct Header {
+struct FixedHeader {
     kind: PacketType,
     flags: u8,
     /// Length of the fixed header in bytes.
@@ -104,8 +104,8 @@ struct Header {
     minimal: bool,
 }
 
-impl Header {
-    fn read(frame: &Bytes) -> Result<Header, Fault> {
+impl FixedHeader {
+    fn read(frame: &Bytes) -> Result<FixedHeader, Fault> {
         let (&first, rest) = frame.split_first().ok_or(Fault::Truncated)?;
         let kind = PacketType::of(first).ok_or(Fault::PacketType)?;
         let parsed = parse_varint(rest).map_err(|()| Fault::VariableByteInteger)?;
@@ -114,7 +114,7 @@ impl Header {
         match frame.len().cmp(&(len + remaining as usize)) {
             std::cmp::Ordering::Less => Err(Fault::Truncated),
             std::cmp::Ordering::Equal => {
-                Ok(Header { kind, flags: first & 0x0F, len, minimal: bytes == varint_len(remaining) })
+                Ok(FixedHeader { kind, flags: first & 0x0F, len, minimal: bytes == varint_len(remaining) })
             }
             std::cmp::Ordering::Greater => Err(Fault::TrailingBytes),
         }
@@ -136,7 +136,11 @@ impl Header {
     }
 }
 
-fn decode_body(header: &Header, reader: &mut Reader<'_>, version: Version) -> Result<Packet, DecodeError> {
+fn decode_body(
+    header: &FixedHeader,
+    reader: &mut FrameReader<'_>,
+    version: Version,
+) -> Result<Packet, DecodeError> {
     let kind = header.kind;
     Ok(match kind {
         PacketType::Connect => Packet::Connect(Box::new(Connect::read(version, reader)?)),

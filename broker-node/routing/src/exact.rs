@@ -1,13 +1,13 @@
 use std::hash::Hash;
 
 use crate::hash::{HashKeys, SeededMap, shrink_if_sparse};
-use crate::targets::Targets;
+use crate::targets::FilterTargets;
 
 /// Subscriptions whose filters have no wildcards.
 #[derive(Clone)]
 pub(crate) struct ExactTable<T, O> {
     /// The keys are copied, because a slice of the packet would keep its whole frame in memory.
-    filters: SeededMap<Box<[u8]>, Targets<T, O>>,
+    filters: SeededMap<Box<[u8]>, FilterTargets<T, O>>,
 }
 
 impl<T, O> ExactTable<T, O> {
@@ -25,7 +25,7 @@ impl<T: Copy + Eq + Hash, O> ExactTable<T, O> {
         if let Some(targets) = self.filters.get_mut(filter) {
             return targets.insert(target, options);
         }
-        let mut targets = Targets::default();
+        let mut targets = FilterTargets::default();
         targets.insert(target, options);
         self.filters.insert(filter.into(), targets);
         None

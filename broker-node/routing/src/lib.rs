@@ -22,9 +22,10 @@ mod trie;
 
 pub use hash::HashKeys;
 pub use interest::{
-    FilterKey, Group, Members, Notice, OwnInterest, PeerInterest, SHAPES_MAX, Shape, TENANTS_MAX, Wants,
+    FilterKey, FilterShape, InterestNotice, MemberCounts, OwnInterest, PeerInterest, QosClasses, SHAPES_MAX,
+    SharedGroup, TENANTS_MAX,
 };
-pub use retained::{RETAINED_LEVELS_MAX, Retained};
-pub use shared::Shared;
-pub use strategy::{Draw, Strategy, stable_hash};
-pub use table::Table;
+pub use retained::{RETAINED_LEVELS_MAX, RetainedTrie};
+pub use shared::SharedSubscriptions;
+pub use strategy::{SelectionInput, Strategy, stable_hash};
+pub use table::SubscriptionTable;

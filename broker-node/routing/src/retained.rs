@@ -10,38 +10,38 @@ pub const RETAINED_LEVELS_MAX: usize = 256;
 
 /// A map from topics to values that can be queried by topic filter.
 #[derive(Debug)]
-pub struct Retained<V> {
-    root: Node<V>,
+pub struct RetainedTrie<V> {
+    root: RetainedNode<V>,
     len: usize,
 }
 
 #[derive(Debug)]
-struct Node<V> {
+struct RetainedNode<V> {
     entry: Option<(Topic, V)>,
-    children: BTreeMap<Box<[u8]>, Node<V>>,
+    children: BTreeMap<Box<[u8]>, RetainedNode<V>>,
 }
 
 /// The state of a traversal: the unmatched levels of the filter, and the remaining levels of the topic to
 /// resume after. `after` is `None` once the traversal has passed that topic.
 #[derive(Clone, Copy)]
-struct Cursor<'a> {
+struct TraversalCursor<'a> {
     filter: &'a [Level<'a>],
     after: Option<&'a [&'a [u8]]>,
 }
 
-impl<V> Default for Retained<V> {
-    fn default() -> Retained<V> {
-        Retained { root: Node::default(), len: 0 }
+impl<V> Default for RetainedTrie<V> {
+    fn default() -> RetainedTrie<V> {
+        RetainedTrie { root: RetainedNode::default(), len: 0 }
     }
 }
 
-impl<V> Default for Node<V> {
-    fn default() -> Node<V> {
-        Node { entry: None, children: BTreeMap::new() }
+impl<V> Default for RetainedNode<V> {
+    fn default() -> RetainedNode<V> {
+        RetainedNode { entry: None, children: BTreeMap::new() }
     }
 }
 
-impl<V> Retained<V> {
+impl<V> RetainedTrie<V> {
     /// Returns the number of stored topics.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -75,7 +75,7 @@ impl<V> Retained<V> {
         let mut node = &mut self.root;
         for level in topic.levels() {
             if !node.children.contains_key(level) {
-                node.children.insert(level.into(), Node::default());
+                node.children.insert(level.into(), RetainedNode::default());
             }
             node = node.children.get_mut(level).expect("the child exists or was just inserted");
         }
@@ -105,11 +105,11 @@ impl<V> Retained<V> {
     ) {
         let filter: Vec<Level<'_>> = filter.levels().collect();
         let after: Option<Vec<&[u8]>> = after.map(|topic| topic.levels().collect());
-        self.root.walk(Cursor { filter: &filter, after: after.as_deref() }, true, &mut visit);
+        self.root.walk(TraversalCursor { filter: &filter, after: after.as_deref() }, true, &mut visit);
     }
 }
 
-impl<V> Node<V> {
+impl<V> RetainedNode<V> {
     fn remove(&mut self, levels: &[&[u8]]) -> Option<V> {
         let Some((level, rest)) = levels.split_first() else {
             return self.entry.take().map(|(_, value)| value);
@@ -125,7 +125,7 @@ impl<V> Node<V> {
     /// Returns false once `visit` has asked to stop.
     fn walk<'a>(
         &'a self,
-        cursor: Cursor<'_>,
+        cursor: TraversalCursor<'_>,
         is_root: bool,
         visit: &mut impl FnMut(&'a Topic, &'a V) -> bool,
     ) -> bool {
@@ -134,7 +134,7 @@ impl<V> Node<V> {
             Level::Name(name) => {
                 let Some(after) = cursor.descend(name) else { return true };
                 let child = self.children.get(*name);
-                child.is_none_or(|child| child.walk(Cursor { filter: rest, after }, false, visit))
+                child.is_none_or(|child| child.walk(TraversalCursor { filter: rest, after }, false, visit))
             }
             Level::Single => self.walk_children(cursor, rest, is_root, visit),
             // `#` also matches all descendants, so it stays in the filter.
@@ -147,7 +147,7 @@ impl<V> Node<V> {
 
     fn walk_children<'a>(
         &'a self,
-        cursor: Cursor<'_>,
+        cursor: TraversalCursor<'_>,
         filter: &[Level<'_>],
         is_root: bool,
         visit: &mut impl FnMut(&'a Topic, &'a V) -> bool,
@@ -161,7 +161,7 @@ impl<V> Node<V> {
                 continue;
             }
             let Some(after) = cursor.descend(name) else { continue };
-            if !child.walk(Cursor { filter, after }, false, visit) {
+            if !child.walk(TraversalCursor { filter, after }, false, visit) {
                 return false;
             }
         }
@@ -170,7 +170,7 @@ impl<V> Node<V> {
 
     fn visit_entry<'a>(
         &'a self,
-        cursor: Cursor<'_>,
+        cursor: TraversalCursor<'_>,
         visit: &mut impl FnMut(&'a Topic, &'a V) -> bool,
     ) -> bool {
         match &self.entry {
@@ -180,7 +180,7 @@ impl<V> Node<V> {
     }
 }
 
-impl<'a> Cursor<'a> {
+impl<'a> TraversalCursor<'a> {
     /// Returns the value of `after` for the child called `name`, or `None` if that whole subtree sorts before
     /// the resume point.
     fn descend(&self, name: &[u8]) -> Option<Option<&'a [&'a [u8]]>> {

@@ -5,48 +5,48 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use revoq_mqtt::{Topic, TopicFilter};
 
-use crate::Table;
+use crate::SubscriptionTable;
 use crate::hash::{HashKeys, SeededMap};
-use crate::strategy::{Draw, Strategy, jump_hash, scale, stable_hash};
-use crate::targets::Targets;
+use crate::strategy::{SelectionInput, Strategy, jump_hash, scale, stable_hash};
+use crate::targets::FilterTargets;
 
 /// The shared subscriptions of one broker node. Each member is a target `T` with options `O`.
 ///
 /// Filters include their prefix: `$share/NAME/FILTER`, or `$queue/FILTER` for the unnamed group. Each
 /// distinct filter is a separate group. A message goes to one member of each matching group, selected by a
 /// [`Strategy`] that applies to all groups.
-pub struct Shared<T, O> {
+pub struct SharedSubscriptions<T, O> {
     strategy: Strategy,
-    table: Table<usize, ()>,
+    table: SubscriptionTable<usize, ()>,
     /// Index into `groups`, keyed by the full filter.
     indexes: SeededMap<TopicFilter, usize>,
-    groups: Vec<Group<T, O>>,
+    groups: Vec<LocalGroup<T, O>>,
     /// Unused indexes in `groups`.
     free: Vec<usize>,
     members: usize,
 }
 
-struct Group<T, O> {
+struct LocalGroup<T, O> {
     /// [`stable_hash`] of the full filter, which identifies the group across broker nodes.
     id: u64,
-    members: Targets<T, O>,
+    members: FilterTargets<T, O>,
     /// The next round-robin member or the current sticky member, modulo the number of members.
     turn: AtomicUsize,
 }
 
-impl<T, O> Group<T, O> {
-    fn new(id: u64) -> Group<T, O> {
-        Group { id, members: Targets::default(), turn: AtomicUsize::new(0) }
+impl<T, O> LocalGroup<T, O> {
+    fn new(id: u64) -> LocalGroup<T, O> {
+        LocalGroup { id, members: FilterTargets::default(), turn: AtomicUsize::new(0) }
     }
 }
 
-impl<T, O> Shared<T, O> {
+impl<T, O> SharedSubscriptions<T, O> {
     /// Creates an empty set of groups that selects members with `strategy`.
     #[must_use]
-    pub fn new(strategy: Strategy, keys: HashKeys) -> Shared<T, O> {
-        Shared {
+    pub fn new(strategy: Strategy, keys: HashKeys) -> SharedSubscriptions<T, O> {
+        SharedSubscriptions {
             strategy,
-            table: Table::new(keys),
+            table: SubscriptionTable::new(keys),
             indexes: SeededMap::with_hasher(keys.hasher()),
             groups: Vec::new(),
             free: Vec::new(),
@@ -73,7 +73,7 @@ impl<T, O> Shared<T, O> {
     }
 }
 
-impl<T: Copy + Eq + Hash, O: Clone> Shared<T, O> {
+impl<T: Copy + Eq + Hash, O: Clone> SharedSubscriptions<T, O> {
     /// Adds `target` to the group, and returns its previous options if it was already a member. Does nothing
     /// if `filter` is not a shared subscription.
     pub fn subscribe(&mut self, filter: &TopicFilter, target: T, options: O) -> Option<O> {
@@ -81,7 +81,7 @@ impl<T: Copy + Eq + Hash, O: Clone> Shared<T, O> {
         let index = match self.indexes.get(filter) {
             Some(index) => *index,
             None => {
-                let group = Group::new(stable_hash(filter.as_bytes()));
+                let group = LocalGroup::new(stable_hash(filter.as_bytes()));
                 let index = match self.free.pop() {
                     Some(index) => {
                         self.groups[index] = group;
@@ -109,7 +109,7 @@ impl<T: Copy + Eq + Hash, O: Clone> Shared<T, O> {
         let removed = group.leave(target);
         self.members -= usize::from(removed);
         if group.members.is_empty() {
-            *group = Group::new(0);
+            *group = LocalGroup::new(0);
             self.indexes.remove(filter);
             self.free.push(index);
             if let Some(inner) = filter.inner() {
@@ -131,11 +131,11 @@ impl<T: Copy + Eq + Hash, O: Clone> Shared<T, O> {
     pub fn offer(
         &self,
         topic: &Topic,
-        draw: Draw,
+        selection: SelectionInput,
         is_selected: impl Fn(u64) -> bool,
         mut take: impl FnMut(u64, T, &O, bool) -> bool,
     ) -> usize {
-        let key = self.strategy.key(topic, draw);
+        let key = self.strategy.key(topic, selection);
         let mut taken = 0;
         self.table.matches(topic, |index, ()| {
             let group = &self.groups[index];
@@ -146,7 +146,7 @@ impl<T: Copy + Eq + Hash, O: Clone> Shared<T, O> {
     }
 }
 
-impl<T: Copy + Eq + Hash, O> Group<T, O> {
+impl<T: Copy + Eq + Hash, O> LocalGroup<T, O> {
     fn join(&mut self, target: T, options: O) -> Option<O> {
         self.normalize_turn();
         self.members.insert(target, options)

@@ -32,7 +32,7 @@ pub enum Strategy {
 
 /// The per-message inputs to a [`Strategy`], apart from the topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Draw {
+pub struct SelectionInput {
     /// [`stable_hash`] of the publisher's client id, computed once per client rather than per message.
     pub publisher: u64,
     /// A uniformly distributed random number. Used only by [`Strategy::Random`].
@@ -65,16 +65,16 @@ impl Strategy {
 
     /// Looks up a strategy by its [name](Strategy::name).
     #[must_use]
-    pub fn named(name: &str) -> Option<Strategy> {
+    pub fn from_name(name: &str) -> Option<Strategy> {
         Strategy::ALL.into_iter().find(|strategy| strategy.name() == name)
     }
 
     /// Returns the key that, together with the membership, determines the selected member.
-    pub(crate) fn key(self, topic: &Topic, draw: Draw) -> u64 {
+    pub(crate) fn key(self, topic: &Topic, selection: SelectionInput) -> u64 {
         match self {
             Strategy::RoundRobin | Strategy::LocalFirst | Strategy::Sticky => 0,
-            Strategy::Random => draw.random,
-            Strategy::HashClientId => draw.publisher,
+            Strategy::Random => selection.random,
+            Strategy::HashClientId => selection.publisher,
             Strategy::HashTopic => stable_hash(topic.as_bytes()),
         }
     }
@@ -152,8 +152,8 @@ mod tests {
     #[test]
     fn strategy_names_round_trip() {
         for strategy in Strategy::ALL {
-            assert_eq!(Strategy::named(strategy.name()), Some(strategy));
+            assert_eq!(Strategy::from_name(strategy.name()), Some(strategy));
         }
-        assert_eq!(Strategy::named("roundrobin"), None);
+        assert_eq!(Strategy::from_name("roundrobin"), None);
     }
 }

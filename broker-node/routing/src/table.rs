@@ -4,7 +4,7 @@ use revoq_mqtt::{Topic, TopicFilter};
 
 use crate::exact::ExactTable;
 use crate::hash::HashKeys;
-use crate::trie::Trie;
+use crate::trie::FilterTrie;
 
 /// A subscription table that maps topic filters to targets `T` with options `O`.
 ///
@@ -12,16 +12,16 @@ use crate::trie::Trie;
 /// Filters are matched as given. For a shared subscription, the caller passes [`TopicFilter::inner`] and
 /// tracks the group itself.
 #[derive(Clone)]
-pub struct Table<T, O> {
+pub struct SubscriptionTable<T, O> {
     exact: ExactTable<T, O>,
-    wildcard: Trie<T, O>,
+    wildcard: FilterTrie<T, O>,
     subscriptions: usize,
 }
 
-impl<T: Copy + Eq + Hash, O: Clone> Table<T, O> {
+impl<T: Copy + Eq + Hash, O: Clone> SubscriptionTable<T, O> {
     /// Creates an empty table.
-    pub fn new(keys: HashKeys) -> Table<T, O> {
-        Table { exact: ExactTable::new(keys), wildcard: Trie::new(keys), subscriptions: 0 }
+    pub fn new(keys: HashKeys) -> SubscriptionTable<T, O> {
+        SubscriptionTable { exact: ExactTable::new(keys), wildcard: FilterTrie::new(keys), subscriptions: 0 }
     }
 
     /// Subscribes `target` to `filter`, and returns its previous options if it was already subscribed.

@@ -6,37 +6,37 @@ const LINEAR_MAX: usize = 16;
 
 /// The targets of one filter, with their options. Their order is unspecified.
 #[derive(Clone)]
-pub(crate) enum Targets<T, O> {
+pub(crate) enum FilterTargets<T, O> {
     /// Zero or one target. Most filters have one, and storing it inline saves an allocation and a pointer
     /// dereference.
     Inline(Option<(T, O)>),
     /// Two or more targets.
-    Many(Box<Many<T, O>>),
+    Many(Box<TargetList<T, O>>),
 }
 
 #[derive(Clone)]
-pub(crate) struct Many<T, O> {
+pub(crate) struct TargetList<T, O> {
     entries: Vec<(T, O)>,
     /// The position of each target in `entries`. Built when there are more than [`LINEAR_MAX`] entries, and
     /// dropped by [`TargetList::shrink`].
     index: Option<HashMap<T, usize>>,
 }
 
-impl<T, O> Default for Targets<T, O> {
-    fn default() -> Targets<T, O> {
-        Targets::Inline(None)
+impl<T, O> Default for FilterTargets<T, O> {
+    fn default() -> FilterTargets<T, O> {
+        FilterTargets::Inline(None)
     }
 }
 
-impl<T: Copy + Eq + Hash, O> Targets<T, O> {
+impl<T: Copy + Eq + Hash, O> FilterTargets<T, O> {
     pub(crate) fn is_empty(&self) -> bool {
-        matches!(self, Targets::Inline(None))
+        matches!(self, FilterTargets::Inline(None))
     }
 
     pub(crate) fn as_slice(&self) -> &[(T, O)] {
         match self {
-            Targets::Inline(inline) => inline.as_slice(),
-            Targets::Many(many) => &many.entries,
+            FilterTargets::Inline(inline) => inline.as_slice(),
+            FilterTargets::Many(many) => &many.entries,
         }
     }
 
@@ -47,34 +47,34 @@ impl<T: Copy + Eq + Hash, O> Targets<T, O> {
     /// Inserts or updates `target`, and returns its previous options.
     pub(crate) fn insert(&mut self, target: T, options: O) -> Option<O> {
         match self {
-            Targets::Inline(Some((only, previous))) if *only == target => {
+            FilterTargets::Inline(Some((only, previous))) if *only == target => {
                 Some(std::mem::replace(previous, options))
             }
-            Targets::Inline(inline) => {
+            FilterTargets::Inline(inline) => {
                 let new = Some((target, options));
                 *self = match inline.take() {
-                    None => Targets::Inline(new),
+                    None => FilterTargets::Inline(new),
                     first => {
                         let entries = first.into_iter().chain(new).collect();
-                        Targets::Many(Box::new(Many { entries, index: None }))
+                        FilterTargets::Many(Box::new(TargetList { entries, index: None }))
                     }
                 };
                 None
             }
-            Targets::Many(many) => many.insert(target, options),
+            FilterTargets::Many(many) => many.insert(target, options),
         }
     }
 
     /// Removes `target`, and returns its position and options. The last target moves to that position.
     pub(crate) fn remove(&mut self, target: T) -> Option<(usize, O)> {
         match self {
-            Targets::Inline(inline) => {
+            FilterTargets::Inline(inline) => {
                 inline.take_if(|(only, _)| *only == target).map(|(_, options)| (0, options))
             }
-            Targets::Many(many) => {
+            FilterTargets::Many(many) => {
                 let removed = many.remove(target)?;
                 if many.entries.len() == 1 {
-                    *self = Targets::Inline(many.entries.pop());
+                    *self = FilterTargets::Inline(many.entries.pop());
                 }
                 Some(removed)
             }
@@ -82,7 +82,7 @@ impl<T: Copy + Eq + Hash, O> Targets<T, O> {
     }
 }
 
-impl<T: Copy + Eq + Hash, O> Many<T, O> {
+impl<T: Copy + Eq + Hash, O> TargetList<T, O> {
     fn insert(&mut self, target: T, options: O) -> Option<O> {
         if let Some(at) = self.position(target) {
             return Some(std::mem::replace(&mut self.entries[at].1, options));

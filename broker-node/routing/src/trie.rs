@@ -4,16 +4,16 @@ use revoq_mqtt::{Level, Topic, TopicFilter};
 
 use crate::hash::{HashKeys, SeededMap, shrink_if_sparse};
 use crate::level::{LevelName, next_level};
-use crate::targets::Targets;
+use crate::targets::FilterTargets;
 
 /// Subscriptions whose filters have wildcards, as a trie of topic levels.
 ///
 /// Nodes are stored in one vector and refer to each other by index. Freed slots are reused, and the vector is
 /// compacted when most slots are free.
 #[derive(Clone)]
-pub(crate) struct Trie<T, O> {
+pub(crate) struct FilterTrie<T, O> {
     /// The first node is the root, which is never freed.
-    nodes: Vec<Node<T, O>>,
+    nodes: Vec<TrieNode<T, O>>,
     /// Indexes of unused slots. Their nodes are empty.
     free: Vec<u32>,
     filters: usize,
@@ -26,19 +26,19 @@ const ROOT: u32 = 0;
 const COMPACT_MIN: usize = 64;
 
 #[derive(Clone)]
-struct Node<T, O> {
-    named: Children,
+struct TrieNode<T, O> {
+    named: TrieChildren,
     /// The child for `+`.
     single: Option<u32>,
     /// Targets of the filter that ends at this node.
-    here: Targets<T, O>,
+    here: FilterTargets<T, O>,
     /// Targets of the filter that ends with `#` directly below this node.
-    multi: Targets<T, O>,
+    multi: FilterTargets<T, O>,
 }
 
 /// The children of a node for literal levels. Most nodes have only one.
 #[derive(Clone, Default)]
-enum Children {
+enum TrieChildren {
     #[default]
     None,
     One(LevelName, u32),
@@ -47,24 +47,29 @@ enum Children {
 
 /// An edge from a node to a child: a literal level or `+`.
 #[derive(Clone, Copy)]
-enum Step<'a> {
+enum TrieEdge<'a> {
     Name(&'a [u8]),
     Single,
 }
 
-impl<T, O> Trie<T, O> {
-    pub(crate) fn new(keys: HashKeys) -> Trie<T, O> {
-        Trie { nodes: vec![Node::default()], free: Vec::new(), filters: 0, keys }
+impl<T, O> FilterTrie<T, O> {
+    pub(crate) fn new(keys: HashKeys) -> FilterTrie<T, O> {
+        FilterTrie { nodes: vec![TrieNode::default()], free: Vec::new(), filters: 0, keys }
     }
 }
 
-impl<T, O> Default for Node<T, O> {
-    fn default() -> Node<T, O> {
-        Node { named: Children::None, single: None, here: Targets::default(), multi: Targets::default() }
+impl<T, O> Default for TrieNode<T, O> {
+    fn default() -> TrieNode<T, O> {
+        TrieNode {
+            named: TrieChildren::None,
+            single: None,
+            here: FilterTargets::default(),
+            multi: FilterTargets::default(),
+        }
     }
 }
 
-impl<T: Copy + Eq + Hash, O> Trie<T, O> {
+impl<T: Copy + Eq + Hash, O> FilterTrie<T, O> {
     pub(crate) fn len(&self) -> usize {
         self.filters
     }
@@ -108,8 +113,9 @@ impl<T: Copy + Eq + Hash, O> Trie<T, O> {
     /// explicit stack.
     pub(crate) fn matches(&self, topic: &Topic, mut each: impl FnMut(T, &O)) {
         let name = topic.as_bytes();
-        let mut each =
-            |targets: &Targets<T, O>| targets.iter().for_each(|(target, options)| each(*target, options));
+        let mut each = |targets: &FilterTargets<T, O>| {
+            targets.iter().for_each(|(target, options)| each(*target, options))
+        };
         let hidden = topic.is_reserved();
         let mut stack: Vec<(u32, Option<usize>)> = Vec::new();
         let mut current = Some((ROOT, Some(0)));
@@ -125,7 +131,7 @@ impl<T: Copy + Eq + Hash, O> Trie<T, O> {
                 continue;
             };
             let (name, rest) = next_level(name, start);
-            let named = node.child(Step::Name(name)).map(|child| (child, rest));
+            let named = node.child(TrieEdge::Name(name)).map(|child| (child, rest));
             let single = node.single.filter(|_| wildcards_match).map(|child| (child, rest));
             current = match (named, single) {
                 (Some(named), Some(single)) => {
@@ -137,13 +143,13 @@ impl<T: Copy + Eq + Hash, O> Trie<T, O> {
         }
     }
 
-    fn node(&self, at: u32) -> &Node<T, O> {
+    fn node(&self, at: u32) -> &TrieNode<T, O> {
         &self.nodes[at as usize]
     }
 
-    fn add_child(&mut self, parent: u32, step: Step<'_>) -> u32 {
+    fn add_child(&mut self, parent: u32, step: TrieEdge<'_>) -> u32 {
         let child = self.free.pop().unwrap_or_else(|| {
-            self.nodes.push(Node::default());
+            self.nodes.push(TrieNode::default());
             u32::try_from(self.nodes.len() - 1).expect("memory runs out before 2^32 nodes")
         });
         self.nodes[parent as usize].link(step, child, self.keys);
@@ -172,85 +178,87 @@ impl<T: Copy + Eq + Hash, O> Trie<T, O> {
     }
 }
 
-impl<T: Copy + Eq + Hash, O> Node<T, O> {
+impl<T: Copy + Eq + Hash, O> TrieNode<T, O> {
     fn is_empty(&self) -> bool {
-        matches!(self.named, Children::None)
+        matches!(self.named, TrieChildren::None)
             && self.single.is_none()
             && self.here.is_empty()
             && self.multi.is_empty()
     }
 
-    fn targets(&mut self, multi: bool) -> &mut Targets<T, O> {
+    fn targets(&mut self, multi: bool) -> &mut FilterTargets<T, O> {
         if multi { &mut self.multi } else { &mut self.here }
     }
 
-    fn child(&self, step: Step<'_>) -> Option<u32> {
+    fn child(&self, step: TrieEdge<'_>) -> Option<u32> {
         match (step, &self.named) {
-            (Step::Single, _) => self.single,
-            (Step::Name(_), Children::None) => None,
-            (Step::Name(name), Children::One(only, child)) => (only.as_slice() == name).then_some(*child),
-            (Step::Name(name), Children::Many(children)) => children.get(name).copied(),
+            (TrieEdge::Single, _) => self.single,
+            (TrieEdge::Name(_), TrieChildren::None) => None,
+            (TrieEdge::Name(name), TrieChildren::One(only, child)) => {
+                (only.as_slice() == name).then_some(*child)
+            }
+            (TrieEdge::Name(name), TrieChildren::Many(children)) => children.get(name).copied(),
         }
     }
 
-    fn link(&mut self, step: Step<'_>, child: u32, keys: HashKeys) {
-        let Step::Name(name) = step else {
+    fn link(&mut self, step: TrieEdge<'_>, child: u32, keys: HashKeys) {
+        let TrieEdge::Name(name) = step else {
             self.single = Some(child);
             return;
         };
         self.named = match std::mem::take(&mut self.named) {
-            Children::None => Children::One(name.into(), child),
-            Children::One(other, at) => {
+            TrieChildren::None => TrieChildren::One(name.into(), child),
+            TrieChildren::One(other, at) => {
                 let mut children = SeededMap::with_hasher(keys.hasher());
                 children.extend([(other, at), (name.into(), child)]);
-                Children::Many(Box::new(children))
+                TrieChildren::Many(Box::new(children))
             }
-            Children::Many(mut children) => {
+            TrieChildren::Many(mut children) => {
                 children.insert(name.into(), child);
-                Children::Many(children)
+                TrieChildren::Many(children)
             }
         };
     }
 
-    fn unlink(&mut self, step: Step<'_>) {
-        let Step::Name(name) = step else {
+    fn unlink(&mut self, step: TrieEdge<'_>) {
+        let TrieEdge::Name(name) = step else {
             self.single = None;
             return;
         };
         self.named = match std::mem::take(&mut self.named) {
-            Children::None | Children::One(..) => Children::None,
-            Children::Many(mut children) => {
+            TrieChildren::None | TrieChildren::One(..) => TrieChildren::None,
+            TrieChildren::Many(mut children) => {
                 children.remove(name);
                 shrink_if_sparse(&mut children);
                 match children.len() {
                     1 => children
                         .into_iter()
                         .next()
-                        .map_or(Children::None, |(name, child)| Children::One(name, child)),
-                    _ => Children::Many(children),
+                        .map_or(TrieChildren::None, |(name, child)| TrieChildren::One(name, child)),
+                    _ => TrieChildren::Many(children),
                 }
             }
         };
     }
 
     /// Updates the child indexes after compaction. `new_indexes` is indexed by old index.
-    fn reindex(mut self, new_indexes: &[u32]) -> Node<T, O> {
+    fn reindex(mut self, new_indexes: &[u32]) -> TrieNode<T, O> {
         let move_to = |child: &mut u32| *child = new_indexes[*child as usize];
         self.single.iter_mut().for_each(move_to);
         match &mut self.named {
-            Children::None => {}
-            Children::One(_, child) => move_to(child),
-            Children::Many(children) => children.values_mut().for_each(move_to),
+            TrieChildren::None => {}
+            TrieChildren::One(_, child) => move_to(child),
+            TrieChildren::Many(children) => children.values_mut().for_each(move_to),
         }
         self
     }
 }
 
 /// Returns the path of `filter` through the trie, and whether the filter ends with `#`.
-fn steps(filter: &TopicFilter) -> (impl Iterator<Item = Step<'_>>, bool) {
+fn steps(filter: &TopicFilter) -> (impl Iterator<Item = TrieEdge<'_>>, bool) {
     let steps = filter.levels().filter_map(|level| match level {
-        Level::Name(name) => Some(Step::Name(name)),
-        Level::Single => Some(Step::Single),
+        Level::Name(name) => Some(TrieEdge::Name(name)),
+        Level::Single => Some(TrieEdge::Single),
         Level::Multi => None,
     });
     (steps, filter.as_bytes().ends_with(b"#"))
@@ -262,7 +270,7 @@ mod tests {
 
     #[test]
     fn removing_filters_releases_memory() {
-        let mut trie = Trie::new(HashKeys::from([1, 2, 3, 4]));
+        let mut trie = FilterTrie::new(HashKeys::from([1, 2, 3, 4]));
         let filters: Vec<TopicFilter> =
             (0..10_000).map(|n| format!("a/{}/{n}/+", n % 7).parse().expect("a filter")).collect();
         for filter in &filters {
@@ -282,7 +290,7 @@ mod tests {
 
     #[test]
     fn freed_slots_are_reused() {
-        let mut trie = Trie::new(HashKeys::from([1, 2, 3, 4]));
+        let mut trie = FilterTrie::new(HashKeys::from([1, 2, 3, 4]));
         let filter: TopicFilter = "a/b/+".parse().expect("a filter");
         for _ in 0..100 {
             trie.insert(&filter, 1, ());

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use revoq_mqtt::{QoS, Topic, TopicFilter};
 use revoq_routing::{
-    Draw, HashKeys, Notice, OwnInterest, PeerInterest, SHAPES_MAX, Strategy, Wants, stable_hash,
+    HashKeys, InterestNotice, OwnInterest, PeerInterest, QosClasses, SHAPES_MAX, SelectionInput, Strategy,
+    stable_hash,
 };
 
 const TENANT: u64 = 1;
@@ -20,15 +21,15 @@ fn filter(text: &str) -> TopicFilter {
 }
 
 /// Several nodes, and the combined interest that each of them sees.
-struct Mesh {
+struct TestMesh {
     owners: BTreeMap<u8, OwnInterest>,
     peers: PeerInterest,
 }
 
-impl Mesh {
+impl TestMesh {
     /// `members` gives the number of members of [`GROUP`] on each node.
-    fn new(members: &[(u8, u32)]) -> Mesh {
-        let mut mesh = Mesh { owners: BTreeMap::new(), peers: PeerInterest::new(keys(), 1_000) };
+    fn new(members: &[(u8, u32)]) -> TestMesh {
+        let mut mesh = TestMesh { owners: BTreeMap::new(), peers: PeerInterest::new(keys(), 1_000) };
         for (node, count) in members {
             (0..*count).for_each(|_| assert!(mesh.join(*node, GROUP)));
         }
@@ -37,13 +38,13 @@ impl Mesh {
 
     fn join(&mut self, node: u8, text: &str) -> bool {
         let own = self.owners.entry(node).or_insert_with(|| OwnInterest::new(keys()));
-        let notice = own.add(TENANT, &filter(text), Wants::EVERYTHING).expect("the count changes");
+        let notice = own.add(TENANT, &filter(text), QosClasses::EVERYTHING).expect("the count changes");
         self.peers.apply(node, &notice)
     }
 
     fn leave(&mut self, node: u8, text: &str) {
         let own = self.owners.get_mut(&node).expect("the node has members");
-        let notice = own.remove(TENANT, &filter(text), Wants::EVERYTHING).expect("the count changes");
+        let notice = own.remove(TENANT, &filter(text), QosClasses::EVERYTHING).expect("the count changes");
         assert!(self.peers.apply(node, &notice));
     }
 
@@ -51,9 +52,9 @@ impl Mesh {
     fn orders(&self, strategy: Strategy, topic: &str, number: u32) -> Vec<Vec<u8>> {
         let topic: Topic = topic.parse().expect("a topic");
         let key = stable_hash(&number.to_be_bytes());
-        let (draw, mut orders) = (Draw { publisher: key, random: key }, Vec::new());
+        let (selection, mut orders) = (SelectionInput { publisher: key, random: key }, Vec::new());
         self.peers.each_group(TENANT, &topic, |group| {
-            orders.push(group.order(strategy, 1, (&topic, QoS::AtLeastOnce), draw, u64::from).collect());
+            orders.push(group.order(strategy, 1, (&topic, QoS::AtLeastOnce), selection, u64::from).collect());
         });
         orders
     }
@@ -70,7 +71,7 @@ fn count(chosen: &[u8], node: u8) -> usize {
 
 #[test]
 fn each_owner_is_tried_once() {
-    let mesh = Mesh::new(&[(3, 2), (1, 1), (200, 3)]);
+    let mesh = TestMesh::new(&[(3, 2), (1, 1), (200, 3)]);
     for (strategy, number) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, 0), (strategy, 1)]) {
         let mut orders = mesh.orders(strategy, "a/b", number);
         orders[0].sort_unstable();
@@ -81,7 +82,7 @@ fn each_owner_is_tried_once() {
 
 #[test]
 fn owners_are_chosen_by_their_share_of_the_members() {
-    let mesh = Mesh::new(&[(1, 1), (2, 2), (3, 3)]);
+    let mesh = TestMesh::new(&[(1, 1), (2, 2), (3, 3)]);
     // The tolerance is six standard deviations, except for round robin, which is deterministic.
     for (strategy, tolerance) in [
         (Strategy::RoundRobin, 4),
@@ -102,7 +103,7 @@ fn owners_are_chosen_by_their_share_of_the_members() {
 
 #[test]
 fn local_first_prefers_the_local_node() {
-    let mut mesh = Mesh::new(&[(1, 1), (2, 100)]);
+    let mut mesh = TestMesh::new(&[(1, 1), (2, 100)]);
     assert_eq!(count(&mesh.chosen(Strategy::LocalFirst), 1), 6_000);
     mesh.leave(1, GROUP);
     assert_eq!(count(&mesh.chosen(Strategy::LocalFirst), 2), 6_000);
@@ -110,21 +111,21 @@ fn local_first_prefers_the_local_node() {
 
 #[test]
 fn a_sticky_group_keeps_its_owner() {
-    let mut mesh = Mesh::new(&[(1, 1), (2, 1), (3, 1)]);
+    let mut mesh = TestMesh::new(&[(1, 1), (2, 1), (3, 1)]);
     let owner = mesh.chosen(Strategy::Sticky)[0];
     let other = if owner == 1 { 2 } else { 1 };
     (0..10).for_each(|_| assert!(mesh.join(other, GROUP)));
     assert_eq!(count(&mesh.chosen(Strategy::Sticky), owner), 6_000);
-    mesh.peers.forget(6 - owner - other);
+    mesh.peers.remove_node(6 - owner - other);
     assert_eq!(count(&mesh.chosen(Strategy::Sticky), owner), 6_000);
-    mesh.peers.forget(owner);
+    mesh.peers.remove_node(owner);
     assert_eq!(count(&mesh.chosen(Strategy::Sticky), other), 6_000);
 }
 
 #[test]
 fn few_keys_change_owner_when_membership_changes() {
     for strategy in [Strategy::HashClientId, Strategy::HashTopic] {
-        let mut mesh = Mesh::new(&[(1, 3), (2, 3), (3, 3)]);
+        let mut mesh = TestMesh::new(&[(1, 3), (2, 3), (3, 3)]);
         let before = mesh.chosen(strategy);
         assert_eq!(mesh.chosen(strategy), before);
         assert!(mesh.join(2, GROUP));
@@ -135,7 +136,7 @@ fn few_keys_change_owner_when_membership_changes() {
             "keys move only to the owner that gained a member"
         );
         assert!((250..550).contains(&moved.len()), "{} of 6000, a fifteenth expected", moved.len());
-        mesh.peers.forget(3);
+        mesh.peers.remove_node(3);
         let last = mesh.chosen(strategy);
         assert!(after.iter().zip(&last).all(|(after, last)| *after == 3 || after == last));
     }
@@ -143,7 +144,7 @@ fn few_keys_change_owner_when_membership_changes() {
 
 #[test]
 fn each_group_has_its_own_owners() {
-    let mut mesh = Mesh::new(&[(1, 1)]);
+    let mut mesh = TestMesh::new(&[(1, 1)]);
     assert!(mesh.join(2, "$share/h/a/#") && mesh.join(3, "$queue/a/#") && mesh.join(4, "$share/g/+"));
     let mut orders = mesh.orders(Strategy::Random, "a", 0);
     orders.sort_unstable();
@@ -155,21 +156,21 @@ fn each_group_has_its_own_owners() {
 
 #[test]
 fn a_node_remains_an_owner_during_a_resync() {
-    let mut mesh = Mesh::new(&[(1, 1), (2, 2)]);
+    let mut mesh = TestMesh::new(&[(1, 1), (2, 2)]);
     assert!(mesh.join(2, "$share/gone/a"));
-    let all: Vec<Notice> = mesh.owners[&2].all().collect();
-    mesh.peers.begin(2);
+    let all: Vec<InterestNotice> = mesh.owners[&2].snapshot().collect();
+    mesh.peers.begin_resync(2);
     assert_eq!(mesh.orders(Strategy::LocalFirst, "a", 0).len(), 2);
-    let (kept, _): (Vec<Notice>, Vec<Notice>) =
-        all.iter().partition(|notice| matches!(notice, Notice::Group { members: 2, .. }));
+    let (kept, _): (Vec<InterestNotice>, Vec<InterestNotice>) =
+        all.iter().partition(|notice| matches!(notice, InterestNotice::Group { members: 2, .. }));
     kept.iter().for_each(|notice| assert!(mesh.peers.apply(2, notice)));
-    mesh.peers.complete(2);
+    mesh.peers.complete_resync(2);
     assert_eq!(mesh.orders(Strategy::LocalFirst, "a", 0), [[1, 2]]);
 }
 
 #[test]
 fn groups_over_the_shape_limit_match_the_whole_tenant() {
-    let mut mesh = Mesh::new(&[]);
+    let mut mesh = TestMesh::new(&[]);
     for number in 0..=SHAPES_MAX {
         let levels = (0..10).map(|bit| if number >> bit & 1 == 1 { "+" } else { "a" });
         let text = levels.collect::<Vec<_>>().join("/");
@@ -180,14 +181,14 @@ fn groups_over_the_shape_limit_match_the_whole_tenant() {
     mesh.leave(1, "$share/g/a/a/a/a/a/a/a/a/a/a");
     assert!(mesh.join(2, "$share/g/a/a/a/a/a/a/a/a/+/a"));
     assert_eq!(mesh.orders(Strategy::LocalFirst, "$x", 0), [[1, 2]]);
-    mesh.peers.forget(1);
-    mesh.peers.forget(2);
+    mesh.peers.remove_node(1);
+    mesh.peers.remove_node(2);
     assert!(mesh.orders(Strategy::Random, "$x", 0).is_empty());
 }
 
 #[test]
 fn groups_over_the_limit_are_ignored() {
-    let mut mesh = Mesh::new(&[(1, 1)]);
+    let mut mesh = TestMesh::new(&[(1, 1)]);
     mesh.peers = PeerInterest::new(keys(), 1);
     assert!(mesh.join(1, "$share/g/a") && !mesh.join(1, "$share/g/b") && mesh.join(2, "$share/g/b"));
     assert_eq!(mesh.orders(Strategy::LocalFirst, "b", 0), [[2]]);
@@ -199,24 +200,24 @@ fn groups_over_the_limit_are_ignored() {
 #[test]
 fn qos_0_members_are_offered_only_qos_0() {
     let (topic, only_qos_0) =
-        ("a/b".parse::<Topic>().expect("a topic"), Wants { qos_0: true, qos_1_2: false });
+        ("a/b".parse::<Topic>().expect("a topic"), QosClasses { qos_0: true, qos_1_2: false });
     let (mut owners, mut peers) = ([0, 1].map(|_| OwnInterest::new(keys())), PeerInterest::new(keys(), 100));
-    for (node, wants) in [(0, only_qos_0), (1, Wants::EVERYTHING), (0, only_qos_0)] {
+    for (node, wants) in [(0, only_qos_0), (1, QosClasses::EVERYTHING), (0, only_qos_0)] {
         let notice = owners[usize::from(node)].add(TENANT, &filter(GROUP), wants).expect("a new member");
         peers.apply(node, &notice);
     }
     let mut offered = Vec::new();
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
         peers.each_group(TENANT, &topic, |group| {
-            let draw = Draw { publisher: 0, random: 0 };
+            let selection = SelectionInput { publisher: 0, random: 0 };
             let mut owners: Vec<u8> =
-                group.order(Strategy::Random, 2, (&topic, qos), draw, u64::from).collect();
+                group.order(Strategy::Random, 2, (&topic, qos), selection, u64::from).collect();
             owners.sort_unstable();
             offered.push(owners);
         });
     }
     assert_eq!(offered, [vec![0, 1], vec![1], vec![1]]);
     for (own, node) in owners.iter().zip(0..) {
-        assert_eq!(own.sum(), peers.sum(node));
+        assert_eq!(own.checksum(), peers.checksum(node));
     }
 }

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use revoq_mqtt::{Topic, TopicFilter, matches};
-use revoq_routing::{RETAINED_LEVELS_MAX, Retained};
+use revoq_routing::{RETAINED_LEVELS_MAX, RetainedTrie};
 
 fn topic(text: &str) -> Topic {
     text.parse().expect("a topic")
 }
 
 /// Collects all matches, reading `page` entries at a time.
-fn found(retained: &Retained<u32>, filter: &str, page: usize) -> Vec<(String, u32)> {
+fn all_matches(retained: &RetainedTrie<u32>, filter: &str, page: usize) -> Vec<(String, u32)> {
     let filter: TopicFilter = filter.parse().expect("a filter");
     let mut found = Vec::new();
     let mut after = None;
@@ -32,27 +32,27 @@ fn found(retained: &Retained<u32>, filter: &str, page: usize) -> Vec<(String, u3
     }
 }
 
-fn names(retained: &Retained<u32>, filter: &str) -> Vec<String> {
-    found(retained, filter, 2).into_iter().map(|(topic, _)| topic).collect()
+fn names(retained: &RetainedTrie<u32>, filter: &str) -> Vec<String> {
+    all_matches(retained, filter, 2).into_iter().map(|(topic, _)| topic).collect()
 }
 
 #[test]
 fn insert_replaces_and_remove_deletes() {
-    let mut retained = Retained::default();
+    let mut retained = RetainedTrie::default();
     assert_eq!(retained.insert(&topic("a/b"), 1), Ok(None));
     assert_eq!(retained.insert(&topic("a/b"), 2), Ok(Some(1)));
     assert_eq!(retained.insert(&topic("a"), 3), Ok(None));
     assert_eq!((retained.len(), retained.get(&topic("a/b")), retained.get(&topic("b"))), (2, Some(&2), None));
     assert_eq!((retained.remove(&topic("a/b")), retained.remove(&topic("a/b"))), (Some(2), None));
     assert_eq!((retained.remove(&topic("x/y")), retained.len()), (None, 1));
-    assert_eq!(found(&retained, "#", 10), [("a".to_owned(), 3)]);
+    assert_eq!(all_matches(&retained, "#", 10), [("a".to_owned(), 3)]);
     assert_eq!(retained.remove(&topic("a")), Some(3));
     assert!(retained.is_empty());
 }
 
 #[test]
 fn wildcards_match_in_order_and_skip_reserved_topics() {
-    let mut retained = Retained::default();
+    let mut retained = RetainedTrie::default();
     for (value, name) in (0..).zip(["a", "a/b", "a/b/c", "a/c", "/", "b", "$SYS/a", "$SYS"]) {
         assert_eq!(retained.insert(&topic(name), value), Ok(None));
     }
@@ -66,7 +66,7 @@ fn wildcards_match_in_order_and_skip_reserved_topics() {
 
 #[test]
 fn a_topic_with_too_many_levels_is_rejected() {
-    let mut retained = Retained::default();
+    let mut retained = RetainedTrie::default();
     let deepest = topic(&vec!["a"; RETAINED_LEVELS_MAX].join("/"));
     let deeper = topic(&vec!["a"; RETAINED_LEVELS_MAX + 1].join("/"));
     assert_eq!((retained.insert(&deepest, 1), retained.insert(&deeper, 2)), (Ok(None), Err(2)));
@@ -98,7 +98,7 @@ proptest! {
         filter in filter(),
         page in 1usize..5,
     ) {
-        let mut retained = Retained::default();
+        let mut retained = RetainedTrie::default();
         let mut naive = BTreeMap::new();
         for (name, value) in steps {
             let topic = topic(&name);
@@ -111,7 +111,7 @@ proptest! {
         let mut expected: Vec<_> =
             naive.iter().filter(|(name, _)| matches(&parsed, &topic(name))).map(|(name, value)| (name.clone(), *value)).collect();
         expected.sort_by(|(a, _), (b, _)| a.split('/').cmp(b.split('/')));
-        prop_assert_eq!(found(&retained, &filter, page), expected);
+        prop_assert_eq!(all_matches(&retained, &filter, page), expected);
         prop_assert_eq!(retained.len(), naive.len());
     }
 }

@@ -1,7 +1,7 @@
 //! Group membership and member selection for shared subscriptions.
 
 use revoq_mqtt::{Topic, TopicFilter};
-use revoq_routing::{Draw, HashKeys, Shared, Strategy, stable_hash};
+use revoq_routing::{HashKeys, SelectionInput, SharedSubscriptions, Strategy, stable_hash};
 
 /// Fixed seeds are fine in tests.
 fn keys() -> HashKeys {
@@ -12,13 +12,13 @@ fn filter(text: &str) -> TopicFilter {
     text.parse().expect("a filter")
 }
 
-fn draw(random: u64) -> Draw {
-    Draw { publisher: stable_hash(b"device-1"), random }
+fn selection_input(random: u64) -> SelectionInput {
+    SelectionInput { publisher: stable_hash(b"device-1"), random }
 }
 
 /// Creates one group on `a/#` with members 1 to `count`.
-fn group(strategy: Strategy, count: u32) -> Shared<u32, u8> {
-    let mut shared = Shared::new(strategy, keys());
+fn group(strategy: Strategy, count: u32) -> SharedSubscriptions<u32, u8> {
+    let mut shared = SharedSubscriptions::new(strategy, keys());
     for target in 1..=count {
         assert_eq!(shared.subscribe(&filter("$share/g/a/#"), target, 0), None);
     }
@@ -26,12 +26,12 @@ fn group(strategy: Strategy, count: u32) -> Shared<u32, u8> {
 }
 
 /// Returns the member of each group that receives a message if the members in `declining` decline it.
-fn recipients_except(shared: &Shared<u32, u8>, topic: &str, declining: &[u32]) -> Vec<u32> {
+fn recipients_except(shared: &SharedSubscriptions<u32, u8>, topic: &str, declining: &[u32]) -> Vec<u32> {
     let topic: Topic = topic.parse().expect("a topic");
     let mut recipients = Vec::new();
     let groups = shared.offer(
         &topic,
-        draw(u64::MAX / 2),
+        selection_input(u64::MAX / 2),
         |_| true,
         |_, target, _, _| {
             let takes = !declining.contains(&target);
@@ -44,7 +44,7 @@ fn recipients_except(shared: &Shared<u32, u8>, topic: &str, declining: &[u32]) -
     recipients
 }
 
-fn recipients(shared: &Shared<u32, u8>, topic: &str) -> Vec<u32> {
+fn recipients(shared: &SharedSubscriptions<u32, u8>, topic: &str) -> Vec<u32> {
     recipients_except(shared, topic, &[])
 }
 
@@ -107,7 +107,7 @@ fn hash_strategies_select_by_publisher_or_topic() {
 
 #[test]
 fn each_group_gets_its_own_copy() {
-    let mut shared = Shared::new(Strategy::RoundRobin, keys());
+    let mut shared = SharedSubscriptions::new(Strategy::RoundRobin, keys());
     for (target, text) in
         [(1, "$share/g/a"), (2, "$share/h/a"), (3, "$share/g/#"), (4, "$queue/a"), (5, "$queue/+")]
     {
@@ -131,7 +131,7 @@ fn members_are_tried_in_two_passes_until_one_accepts() {
             offered.push((second_pass, target));
             false
         };
-        assert_eq!(shared.offer(&topic, draw(u64::MAX), |_| true, decline), 0);
+        assert_eq!(shared.offer(&topic, selection_input(u64::MAX), |_| true, decline), 0);
         assert!(offered.is_sorted_by_key(|(second_pass, _)| *second_pass), "{strategy:?}");
         offered.sort_unstable();
         assert_eq!(
@@ -144,7 +144,7 @@ fn members_are_tried_in_two_passes_until_one_accepts() {
 
 #[test]
 fn a_group_is_removed_with_its_last_member() {
-    let mut shared = Shared::new(Strategy::RoundRobin, keys());
+    let mut shared = SharedSubscriptions::new(Strategy::RoundRobin, keys());
     let group = filter("$share/g/a");
     assert_eq!(shared.subscribe(&group, 1, 7), None);
     assert_eq!(shared.subscribe(&group, 1, 8), Some(7), "resubscribing replaces the options");

@@ -6,7 +6,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::strategy::Strategy as Generate;
 use revoq_mqtt::{Topic, TopicFilter, matches};
-use revoq_routing::{Draw, HashKeys, Shared, Strategy, stable_hash};
+use revoq_routing::{HashKeys, SelectionInput, SharedSubscriptions, Strategy, stable_hash};
 
 /// Fixed seeds are fine in tests.
 fn keys() -> HashKeys {
@@ -19,7 +19,7 @@ const TOPICS: [&str; 4] = ["a/b", "a/c", "b/b", "$x/b"];
 const TARGETS: u32 = 12;
 
 #[derive(Clone, Debug)]
-enum Action {
+enum GroupAction {
     Subscribe(usize, u32),
     Unsubscribe(usize, u32),
     /// Sets the members that decline every message from now on.
@@ -31,20 +31,20 @@ enum Action {
     },
 }
 
-fn action() -> impl Generate<Value = Action> {
+fn action() -> impl Generate<Value = GroupAction> {
     let declining = prop::collection::btree_set(0..TARGETS, 0..5);
     prop_oneof![
-        3 => (0..FILTERS.len(), 0..TARGETS).prop_map(|(filter, target)| Action::Subscribe(filter, target)),
-        2 => (0..FILTERS.len(), 0..TARGETS).prop_map(|(filter, target)| Action::Unsubscribe(filter, target)),
-        1 => declining.prop_map(Action::Decline),
+        3 => (0..FILTERS.len(), 0..TARGETS).prop_map(|(filter, target)| GroupAction::Subscribe(filter, target)),
+        2 => (0..FILTERS.len(), 0..TARGETS).prop_map(|(filter, target)| GroupAction::Unsubscribe(filter, target)),
+        1 => declining.prop_map(GroupAction::Decline),
         12 => (0..TOPICS.len(), 0..4_u8, any::<u64>())
-            .prop_map(|(topic, publisher, random)| Action::Publish { topic, publisher, random }),
+            .prop_map(|(topic, publisher, random)| GroupAction::Publish { topic, publisher, random }),
     ]
 }
 
 /// A model group, with its deliveries since the membership or the declining members last changed.
 #[derive(Default)]
-struct Group {
+struct ModelGroup {
     members: BTreeSet<u32>,
     counts: BTreeMap<u32, usize>,
     by_publisher: BTreeMap<u8, u32>,
@@ -54,12 +54,12 @@ struct Group {
 }
 
 #[derive(Default)]
-struct Naive {
-    groups: BTreeMap<usize, Group>,
+struct ReferenceModel {
+    groups: BTreeMap<usize, ModelGroup>,
     declining: BTreeSet<u32>,
 }
 
-impl Naive {
+impl ReferenceModel {
     fn change(&mut self, filter: usize, change: impl FnOnce(&mut BTreeSet<u32>) -> bool) -> bool {
         let group = self.groups.entry(filter).or_default();
         let changed = change(&mut group.members);
@@ -83,7 +83,7 @@ impl Naive {
     }
 }
 
-impl Group {
+impl ModelGroup {
     fn reset_history(&mut self) {
         self.counts.clear();
         self.by_publisher.clear();
@@ -121,22 +121,22 @@ impl Group {
 }
 
 fn publish(
-    shared: &Shared<u32, usize>,
-    naive: &mut Naive,
+    shared: &SharedSubscriptions<u32, usize>,
+    model: &mut ReferenceModel,
     strategy: Strategy,
     (topic, publisher, random): (usize, u8, u64),
 ) -> Result<(), TestCaseError> {
     let name: Topic = TOPICS[topic].parse().expect("a topic");
-    let draw = Draw { publisher: stable_hash(&[publisher]), random };
+    let selection = SelectionInput { publisher: stable_hash(&[publisher]), random };
     let (mut offered, mut taken) = (BTreeSet::new(), BTreeMap::new());
     let mut twice = false;
     let groups = shared.offer(
         &name,
-        draw,
+        selection,
         |_| true,
         |_, target, filter, second_pass| {
             twice |= !offered.insert((second_pass, *filter, target)) || taken.contains_key(filter);
-            let takes = !naive.declining.contains(&target);
+            let takes = !model.declining.contains(&target);
             if takes {
                 taken.insert(*filter, target);
             }
@@ -145,9 +145,9 @@ fn publish(
     );
     prop_assert!(!twice, "offered twice in one pass, or after a member accepted");
     prop_assert_eq!(groups, taken.len());
-    for filter in naive.matching(topic) {
-        let group = naive.groups.get_mut(&filter).expect("the group exists");
-        let available: BTreeSet<u32> = group.members.difference(&naive.declining).copied().collect();
+    for filter in model.matching(topic) {
+        let group = model.groups.get_mut(&filter).expect("the group exists");
+        let available: BTreeSet<u32> = group.members.difference(&model.declining).copied().collect();
         let Some(target) = taken.remove(&filter) else {
             prop_assert!(available.is_empty(), "{} got nothing", FILTERS[filter]);
             continue;
@@ -158,34 +158,34 @@ fn publish(
     Ok(())
 }
 
-fn run(strategy: Strategy, actions: Vec<Action>) -> Result<(), TestCaseError> {
-    let (mut shared, mut naive) = (Shared::new(strategy, keys()), Naive::default());
+fn run(strategy: Strategy, actions: Vec<GroupAction>) -> Result<(), TestCaseError> {
+    let (mut shared, mut model) = (SharedSubscriptions::new(strategy, keys()), ReferenceModel::default());
     let filters = FILTERS.map(|text| text.parse::<TopicFilter>().expect("a filter"));
     for action in actions {
         match action {
-            Action::Subscribe(filter, target) => {
-                let is_new = naive.change(filter, |members| members.insert(target));
+            GroupAction::Subscribe(filter, target) => {
+                let is_new = model.change(filter, |members| members.insert(target));
                 let replaced = shared.subscribe(&filters[filter], target, filter);
                 prop_assert_eq!(replaced, (!is_new).then_some(filter));
             }
-            Action::Unsubscribe(filter, target) => {
-                let was_there = naive.change(filter, |members| members.remove(&target));
+            GroupAction::Unsubscribe(filter, target) => {
+                let was_there = model.change(filter, |members| members.remove(&target));
                 // A member that rejoins counts as a new member.
-                if let Some(group) = naive.groups.get_mut(&filter) {
+                if let Some(group) = model.groups.get_mut(&filter) {
                     group.last.take_if(|last| *last == target);
                 }
                 prop_assert_eq!(shared.unsubscribe(&filters[filter], target), was_there);
             }
-            Action::Decline(targets) => {
-                naive.declining = targets;
-                naive.groups.values_mut().for_each(Group::reset_history);
+            GroupAction::Decline(targets) => {
+                model.declining = targets;
+                model.groups.values_mut().for_each(ModelGroup::reset_history);
             }
-            Action::Publish { topic, publisher, random } => {
-                publish(&shared, &mut naive, strategy, (topic, publisher, random))?;
+            GroupAction::Publish { topic, publisher, random } => {
+                publish(&shared, &mut model, strategy, (topic, publisher, random))?;
             }
         }
-        let members = naive.groups.values().map(|group| group.members.len()).sum();
-        prop_assert_eq!((shared.len(), shared.members()), (naive.groups.len(), members));
+        let members = model.groups.values().map(|group| group.members.len()).sum();
+        prop_assert_eq!((shared.len(), shared.members()), (model.groups.len(), members));
     }
     Ok(())
 }
@@ -202,7 +202,7 @@ proptest! {
 
 #[test]
 fn sticky_does_not_return_to_a_member_that_rejoins() -> Result<(), TestCaseError> {
-    use Action::{Publish, Subscribe, Unsubscribe};
+    use GroupAction::{Publish, Subscribe, Unsubscribe};
     let publish = || Publish { topic: 0, publisher: 0, random: 0 };
     let actions =
         vec![Subscribe(1, 0), Subscribe(1, 1), publish(), Unsubscribe(1, 0), Subscribe(1, 0), publish()];
@@ -211,7 +211,7 @@ fn sticky_does_not_return_to_a_member_that_rejoins() -> Result<(), TestCaseError
 
 /// Returns how many of `count` messages each member receives.
 fn spread(strategy: Strategy, members: usize, count: u64) -> Vec<u64> {
-    let mut shared = Shared::new(strategy, keys());
+    let mut shared = SharedSubscriptions::new(strategy, keys());
     for target in 0..members {
         shared.subscribe(&"$share/g/#".parse().expect("a filter"), target, ());
     }
@@ -222,7 +222,7 @@ fn spread(strategy: Strategy, members: usize, count: u64) -> Vec<u64> {
         let random = stable_hash(&n.to_be_bytes());
         shared.offer(
             &topic,
-            Draw { publisher, random },
+            SelectionInput { publisher, random },
             |_| true,
             |_, target, (), _| {
                 counts[target] += 1;
@@ -253,14 +253,14 @@ fn messages_are_spread_evenly() {
 }
 
 /// Returns the member selected for each of 5,000 publishers.
-fn assignment(shared: &Shared<u32, ()>) -> Vec<u32> {
+fn assignment(shared: &SharedSubscriptions<u32, ()>) -> Vec<u32> {
     let topic: Topic = "t".parse().expect("a topic");
     let mut chosen = Vec::new();
     for n in 0..5_000_u32 {
-        let draw = Draw { publisher: stable_hash(&n.to_be_bytes()), random: 0 };
+        let selection = SelectionInput { publisher: stable_hash(&n.to_be_bytes()), random: 0 };
         shared.offer(
             &topic,
-            draw,
+            selection,
             |_| true,
             |_, target, (), _| {
                 chosen.push(target);
@@ -274,7 +274,7 @@ fn assignment(shared: &Shared<u32, ()>) -> Vec<u32> {
 #[test]
 fn few_publishers_change_member_when_membership_changes() {
     let filter: TopicFilter = "$share/g/t".parse().expect("a filter");
-    let mut shared = Shared::new(Strategy::HashClientId, keys());
+    let mut shared = SharedSubscriptions::new(Strategy::HashClientId, keys());
     for target in 0..10 {
         shared.subscribe(&filter, target, ());
     }

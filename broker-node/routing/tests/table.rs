@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use revoq_mqtt::{Topic, TopicFilter, matches};
-use revoq_routing::{HashKeys, Table};
+use revoq_routing::{HashKeys, SubscriptionTable};
 
 /// Fixed seeds are fine in tests.
 fn keys() -> HashKeys {
@@ -16,7 +16,7 @@ fn filter(text: &str) -> TopicFilter {
     text.parse().expect("a filter")
 }
 
-fn matched(table: &Table<u32, u8>, topic: &str) -> Vec<(u32, u8)> {
+fn matched(table: &SubscriptionTable<u32, u8>, topic: &str) -> Vec<(u32, u8)> {
     let mut found = Vec::new();
     let topic: Topic = topic.parse().expect("a topic");
     table.matches(&topic, |target, options| found.push((target, *options)));
@@ -26,7 +26,7 @@ fn matched(table: &Table<u32, u8>, topic: &str) -> Vec<(u32, u8)> {
 
 #[test]
 fn exact_and_wildcard_filters_match() {
-    let mut table = Table::new(keys());
+    let mut table = SubscriptionTable::new(keys());
     for (target, text) in ["a/b", "a/+", "a/#", "#", "+/b", "+/+/c", "a", "/", "+/+"].into_iter().enumerate()
     {
         assert_eq!(table.subscribe(&filter(text), u32::try_from(target).expect("small"), 0), None);
@@ -41,7 +41,7 @@ fn exact_and_wildcard_filters_match() {
 
 #[test]
 fn reserved_topics_are_hidden_from_leading_wildcards() {
-    let mut table = Table::new(keys());
+    let mut table = SubscriptionTable::new(keys());
     for (target, text) in ["#", "+/a", "+/#", "$SYS/#", "$SYS/+", "$SYS/a"].into_iter().enumerate() {
         table.subscribe(&filter(text), u32::try_from(target).expect("small"), 0);
     }
@@ -53,7 +53,7 @@ fn reserved_topics_are_hidden_from_leading_wildcards() {
 #[test]
 fn a_second_subscription_replaces_the_options() {
     for text in ["a/b", "a/+"] {
-        let mut table = Table::new(keys());
+        let mut table = SubscriptionTable::new(keys());
         assert_eq!(table.subscribe(&filter(text), 1, 7), None);
         assert_eq!(table.subscribe(&filter(text), 1, 8), Some(7));
         assert_eq!(matched(&table, "a/b"), [(1, 8)]);
@@ -67,7 +67,7 @@ fn a_second_subscription_replaces_the_options() {
 #[test]
 fn many_targets_on_one_filter() {
     for text in ["a/b", "a/#"] {
-        let mut table = Table::new(keys());
+        let mut table = SubscriptionTable::new(keys());
         for target in 0..50_000 {
             table.subscribe(&filter(text), target, 0);
         }
@@ -83,7 +83,7 @@ fn many_targets_on_one_filter() {
 #[test]
 fn the_deepest_filter_does_not_overflow_the_stack() {
     let deep = "a/".repeat(32_766);
-    let mut table = Table::new(keys());
+    let mut table = SubscriptionTable::new(keys());
     let wildcard = filter(&format!("{deep}+"));
     table.subscribe(&wildcard, 1, 0);
     assert_eq!(matched(&table, &format!("{deep}x")), [(1, 0)]);
@@ -92,14 +92,14 @@ fn the_deepest_filter_does_not_overflow_the_stack() {
 }
 
 #[derive(Clone, Debug)]
-enum Action {
+enum TableAction {
     Subscribe(TopicFilter, u32, u8),
     Unsubscribe(TopicFilter, u32),
     Remove(u32),
     Publish(Topic),
 }
 
-fn action() -> impl Strategy<Value = Action> {
+fn action() -> impl Strategy<Value = TableAction> {
     let level = || prop::sample::select(vec!["", "a", "b", "c", "$x", "+", "+"]);
     let filters = || {
         (vec(level(), 0..5), any::<bool>()).prop_filter_map("empty", |(mut levels, multi)| {
@@ -113,19 +113,19 @@ fn action() -> impl Strategy<Value = Action> {
         .prop_filter_map("empty", |levels| levels.join("/").parse::<Topic>().ok());
     prop_oneof![
         4 => (filters(), 0..40_u32, any::<u8>()).prop_map(|(filter, target, options)| {
-            Action::Subscribe(filter, target, options)
+            TableAction::Subscribe(filter, target, options)
         }),
-        3 => (filters(), 0..40_u32).prop_map(|(filter, target)| Action::Unsubscribe(filter, target)),
-        1 => (0..40_u32).prop_map(Action::Remove),
-        4 => topic.prop_map(Action::Publish),
+        3 => (filters(), 0..40_u32).prop_map(|(filter, target)| TableAction::Unsubscribe(filter, target)),
+        1 => (0..40_u32).prop_map(TableAction::Remove),
+        4 => topic.prop_map(TableAction::Publish),
     ]
 }
 
 /// A reference model that matches every subscription in turn.
 #[derive(Default)]
-struct Naive(BTreeMap<(TopicFilter, u32), u8>);
+struct ReferenceModel(BTreeMap<(TopicFilter, u32), u8>);
 
-impl Naive {
+impl ReferenceModel {
     fn matched(&self, topic: &Topic) -> Vec<(u32, u8)> {
         let hits = self.0.iter().filter(|((filter, _), _)| matches(filter, topic));
         let mut found: Vec<(u32, u8)> = hits.map(|((_, target), options)| (*target, *options)).collect();
@@ -138,31 +138,31 @@ impl Naive {
     }
 }
 
-fn run(actions: Vec<Action>) -> Result<(), TestCaseError> {
-    let (mut table, mut naive) = (Table::new(keys()), Naive::default());
+fn run(actions: Vec<TableAction>) -> Result<(), TestCaseError> {
+    let (mut table, mut model) = (SubscriptionTable::new(keys()), ReferenceModel::default());
     for action in actions {
         match action {
-            Action::Subscribe(filter, target, options) => {
-                let replaced = naive.0.insert((filter.clone(), target), options);
+            TableAction::Subscribe(filter, target, options) => {
+                let replaced = model.0.insert((filter.clone(), target), options);
                 prop_assert_eq!(table.subscribe(&filter, target, options), replaced);
             }
-            Action::Unsubscribe(filter, target) => {
-                let removed = naive.0.remove(&(filter.clone(), target)).is_some();
+            TableAction::Unsubscribe(filter, target) => {
+                let removed = model.0.remove(&(filter.clone(), target)).is_some();
                 prop_assert_eq!(table.unsubscribe(&filter, target), removed);
             }
-            Action::Remove(target) => {
-                table.remove(target, &naive.filters_of(target));
-                naive.0.retain(|(_, owner), _| *owner != target);
+            TableAction::Remove(target) => {
+                table.remove(target, &model.filters_of(target));
+                model.0.retain(|(_, owner), _| *owner != target);
             }
-            Action::Publish(topic) => {
-                prop_assert_eq!(matched(&table, topic.as_str()), naive.matched(&topic), "{}", topic);
+            TableAction::Publish(topic) => {
+                prop_assert_eq!(matched(&table, topic.as_str()), model.matched(&topic), "{}", topic);
             }
         }
-        let filters: BTreeSet<&TopicFilter> = naive.0.keys().map(|(filter, _)| filter).collect();
-        prop_assert_eq!((table.len(), table.filters()), (naive.0.len(), filters.len()));
+        let filters: BTreeSet<&TopicFilter> = model.0.keys().map(|(filter, _)| filter).collect();
+        prop_assert_eq!((table.len(), table.filters()), (model.0.len(), filters.len()));
     }
     for target in 0..40 {
-        table.remove(target, &naive.filters_of(target));
+        table.remove(target, &model.filters_of(target));
     }
     prop_assert!(table.is_empty() && table.filters() == 0);
     Ok(())

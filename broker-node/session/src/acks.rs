@@ -28,10 +28,10 @@ impl PublishToken {
 /// Sends PUBACK and PUBREC in the order in which the PUBLISH packets arrived ([MQTT-4.6.0-2],
 /// [MQTT-4.6.0-3]), regardless of the order in which the driver responds.
 #[derive(Debug, Default)]
-pub(crate) struct Acks {
+pub(crate) struct AckQueue {
     /// The stream on which the PUBLISH packets arrive. Each stream has its own packet identifiers.
     stream: StreamId,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<PendingAck>,
     /// The token number of the first entry in `waiting`. Later entries are numbered consecutively.
     first: u64,
     /// The number of PUBACK entries in `waiting`.
@@ -49,15 +49,15 @@ pub(crate) enum AckKind {
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingAck {
     kind: AckKind,
     packet_id: PacketId,
-    answer: Option<ReasonCode>,
+    result: Option<ReasonCode>,
 }
 
-impl Acks {
-    pub(crate) fn of(stream: StreamId) -> Acks {
-        Acks { stream, ..Acks::default() }
+impl AckQueue {
+    pub(crate) fn for_stream(stream: StreamId) -> AckQueue {
+        AckQueue { stream, ..AckQueue::default() }
     }
 
     pub(crate) fn stream(&self) -> StreamId {
@@ -84,7 +84,7 @@ impl Acks {
     }
 
     /// Registers a PUBLISH that must be acknowledged.
-    pub(crate) fn owe(&mut self, kind: AckKind, packet_id: PacketId) -> PublishToken {
+    pub(crate) fn register(&mut self, kind: AckKind, packet_id: PacketId) -> PublishToken {
         match kind {
             AckKind::PubAck => self.pubacks += 1,
             AckKind::PubRec => _ = self.received.insert(packet_id),
@@ -92,28 +92,28 @@ impl Acks {
         let is_known = kind == AckKind::PubRec && self.stream == StreamId::CONTROL;
         let number = self.first + self.waiting.len() as u64;
         let token = PublishToken { stream: self.stream, packet_id: is_known.then_some(packet_id), number };
-        self.waiting.push_back(Waiting { kind, packet_id, answer: None });
+        self.waiting.push_back(PendingAck { kind, packet_id, result: None });
         token
     }
 
     /// Registers a duplicate QoS 2 PUBLISH, which is acknowledged again, in order, but not published.
-    pub(crate) fn owe_again(&mut self, packet_id: PacketId) {
-        let answer = Some(ReasonCode::Success);
-        self.waiting.push_back(Waiting { kind: AckKind::PubRec, packet_id, answer });
+    pub(crate) fn register_duplicate(&mut self, packet_id: PacketId) {
+        let result = Some(ReasonCode::Success);
+        self.waiting.push_back(PendingAck { kind: AckKind::PubRec, packet_id, result });
     }
 
     /// Records the result of one PUBLISH. Ignores a token that is no longer pending.
-    pub(crate) fn answer(&mut self, token: PublishToken, reason: ReasonCode) {
+    pub(crate) fn set_result(&mut self, token: PublishToken, reason: ReasonCode) {
         let waiting = token.number.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
         if let Some(waiting) = waiting.and_then(|index| self.waiting.get_mut(index)) {
-            waiting.answer = Some(reason);
+            waiting.result = Some(reason);
         }
     }
 
     /// Returns the next acknowledgement that is ready to send.
     pub(crate) fn next(&mut self) -> Option<Packet> {
-        let Waiting { kind, packet_id, answer } = *self.waiting.front()?;
-        let ack = Ack::new(packet_id, answer?);
+        let PendingAck { kind, packet_id, result } = *self.waiting.front()?;
+        let ack = Ack::new(packet_id, result?);
         self.waiting.pop_front();
         self.first += 1;
         Some(match kind {
@@ -131,14 +131,14 @@ impl Acks {
     }
 
     /// Restores the state of a resumed session.
-    pub(crate) fn resume(received: BTreeSet<PacketId>) -> Acks {
-        Acks { received, ..Acks::default() }
+    pub(crate) fn resume(received: BTreeSet<PacketId>) -> AckQueue {
+        AckQueue { received, ..AckQueue::default() }
     }
 
     /// Returns the identifiers of the QoS 2 messages that the router has accepted. The client retransmits the
     /// others.
     pub(crate) fn into_received(mut self) -> BTreeSet<PacketId> {
-        for waiting in self.waiting.iter().filter(|waiting| waiting.answer.is_none_or(ReasonCode::is_error)) {
+        for waiting in self.waiting.iter().filter(|waiting| waiting.result.is_none_or(ReasonCode::is_error)) {
             self.received.remove(&waiting.packet_id);
         }
         self.received
@@ -147,11 +147,12 @@ impl Acks {
     /// Frees an identifier on PUBREL. Returns `None` if it is unknown, or `Some(false)` without freeing it if
     /// its PUBREC has not been sent yet.
     pub(crate) fn release(&mut self, packet_id: PacketId) -> Option<bool> {
-        let owed = |waiting: &Waiting| waiting.kind == AckKind::PubRec && waiting.packet_id == packet_id;
+        let is_pending =
+            |waiting: &PendingAck| waiting.kind == AckKind::PubRec && waiting.packet_id == packet_id;
         if !self.received.contains(&packet_id) {
             return None;
         }
-        let free = !self.waiting.iter().any(owed);
+        let free = !self.waiting.iter().any(is_pending);
         if free {
             self.received.remove(&packet_id);
         }
@@ -177,31 +178,31 @@ mod tests {
 
     #[test]
     fn acknowledgements_are_sent_in_arrival_order() {
-        let mut acks = Acks::default();
-        let one = acks.owe(AckKind::PubAck, id(7));
-        let two = acks.owe(AckKind::PubRec, id(5));
-        let three = acks.owe(AckKind::PubAck, id(6));
-        acks.answer(two, ReasonCode::Success);
+        let mut acks = AckQueue::default();
+        let one = acks.register(AckKind::PubAck, id(7));
+        let two = acks.register(AckKind::PubRec, id(5));
+        let three = acks.register(AckKind::PubAck, id(6));
+        acks.set_result(two, ReasonCode::Success);
         assert_eq!(acks.next(), None);
-        acks.answer(one, ReasonCode::NoMatchingSubscribers);
+        acks.set_result(one, ReasonCode::NoMatchingSubscribers);
         assert_eq!(acks.next(), puback(7, ReasonCode::NoMatchingSubscribers));
         assert_eq!(acks.next(), pubrec(5, ReasonCode::Success));
         assert_eq!(acks.next(), None);
-        acks.answer(one, ReasonCode::Success);
-        acks.answer(three, ReasonCode::Success);
+        acks.set_result(one, ReasonCode::Success);
+        acks.set_result(three, ReasonCode::Success);
         assert_eq!(acks.next(), puback(6, ReasonCode::Success));
         assert_eq!((acks.len(), acks.unfinished()), (0, 1), "identifier 5 awaits PUBREL");
     }
 
     #[test]
     fn a_qos_2_identifier_is_in_use_until_pubrel() {
-        let mut acks = Acks::default();
-        let token = acks.owe(AckKind::PubRec, id(1));
+        let mut acks = AckQueue::default();
+        let token = acks.register(AckKind::PubRec, id(1));
         assert!(acks.is_received(id(1)));
         assert_eq!(acks.release(id(1)), Some(false), "PUBREC has not been sent yet");
-        acks.answer(token, ReasonCode::Success);
+        acks.set_result(token, ReasonCode::Success);
         assert_eq!(acks.next(), pubrec(1, ReasonCode::Success));
-        acks.owe_again(id(1));
+        acks.register_duplicate(id(1));
         assert_eq!(acks.unfinished(), 1, "a duplicate counts once");
         assert_eq!(acks.next(), pubrec(1, ReasonCode::Success));
         assert_eq!(acks.release(id(1)), Some(true));
@@ -211,9 +212,9 @@ mod tests {
 
     #[test]
     fn a_refusal_frees_the_identifier() {
-        let mut acks = Acks::default();
-        let token = acks.owe(AckKind::PubRec, id(1));
-        acks.answer(token, ReasonCode::QuotaExceeded);
+        let mut acks = AckQueue::default();
+        let token = acks.register(AckKind::PubRec, id(1));
+        acks.set_result(token, ReasonCode::QuotaExceeded);
         assert_eq!(acks.next(), pubrec(1, ReasonCode::QuotaExceeded));
         assert!(!acks.is_received(id(1)));
     }

@@ -6,12 +6,12 @@ use crate::Error;
 
 /// Maps aliases to topics. Aliases last as long as the connection ([MQTT-3.3.2-7]).
 #[derive(Debug, Default)]
-pub(crate) struct Aliases {
+pub(crate) struct InboundAliases {
     /// Alias n is at index n - 1. Grows to the highest alias in use.
     topics: Vec<Option<Topic>>,
 }
 
-impl Aliases {
+impl InboundAliases {
     /// Fills in the topic of `publish` from its alias, or records the alias that it sets.
     pub(crate) fn resolve(&mut self, publish: &mut Publish, maximum: u16) -> Result<(), Error> {
         let Some(alias) = publish.properties.topic_alias.map(TopicAlias::get) else { return Ok(()) };
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn aliases_are_set_replaced_and_resolved() {
-        let mut aliases = Aliases::default();
+        let mut aliases = InboundAliases::default();
         aliases.resolve(&mut publish("a", 2), 2).expect("sets the alias");
         let mut short = publish("", 2);
         aliases.resolve(&mut short, 2).expect("resolves");
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn an_unknown_or_too_high_alias_is_rejected() {
-        let mut aliases = Aliases::default();
+        let mut aliases = InboundAliases::default();
         assert_eq!(aliases.resolve(&mut publish("", 1), 2), Err(Error::TopicAliasUnknown(1)));
         let expected = Error::TopicAliasInvalid { alias: 3, maximum: 2 };
         assert_eq!(aliases.resolve(&mut publish("a", 3), 2), Err(expected));

@@ -15,10 +15,10 @@ const SLOT_SIZE: usize = 64;
 ///
 /// Sessions only count. The driver decides which clients to disconnect when the limit is exceeded.
 #[derive(Clone, Debug)]
-pub struct Backlog(Arc<Counter>);
+pub struct Backlog(Arc<BacklogCounter>);
 
 #[derive(Debug)]
-struct Counter {
+struct BacklogCounter {
     /// Signed, because one thread may release a message before another has finished charging it.
     bytes: AtomicIsize,
     bytes_max: usize,
@@ -28,7 +28,7 @@ impl Backlog {
     /// Creates an empty backlog with a limit in bytes.
     #[must_use]
     pub fn new(bytes_max: usize) -> Backlog {
-        Backlog(Arc::new(Counter { bytes: AtomicIsize::new(0), bytes_max }))
+        Backlog(Arc::new(BacklogCounter { bytes: AtomicIsize::new(0), bytes_max }))
     }
 
     /// The memory in use, in bytes.

@@ -21,13 +21,13 @@ pub use acks::PublishToken;
 pub use backlog::Backlog;
 pub use config::Config;
 pub use error::Error;
-pub use maps::meant_will;
-pub use outbound::{Counters, Progress};
+pub use maps::map_will;
+pub use outbound::{DeliveryProgress, LimitCounters};
 pub use output::{
-    Accept, Admission, AuthenticationAnswer, AuthenticationRequest, Cause, CloseReason, ConnectRequest,
-    Output,
+    AcceptOptions, AdmissionDecision, AuthenticationRequest, AuthenticationResponse, CloseCause, CloseReason,
+    ConnectRequest, SessionOutput,
 };
-pub use rate::Rate;
+pub use rate::RateLimiter;
 pub use revoq_message::{Delivery, Message, StreamId, SubscriptionTerms, Tick};
 pub use revoq_mqtt::TopicMaps;
 pub use session::{DATA_STREAMS_MAX, Session};

@@ -11,17 +11,17 @@ use revoq_mqtt::{Forwarded, ForwardedProperty, Meant, Publish, Topic, TopicMaps}
 /// Translates an incoming message to the broker's topic names. Returns false if its topic or response topic
 /// has no translation for this client.
 #[inline]
-pub(crate) fn take_in(maps: &TopicMaps, publish: &mut Publish) -> bool {
-    maps.is_empty() || rename(maps, &mut publish.topic, &mut publish.properties.forwarded)
+pub(crate) fn map_inbound(maps: &TopicMaps, publish: &mut Publish) -> bool {
+    maps.is_empty() || map_topics(maps, &mut publish.topic, &mut publish.properties.forwarded)
 }
 
-fn rename(maps: &TopicMaps, topic: &mut Topic, forwarded: &mut Forwarded) -> bool {
+fn map_topics(maps: &TopicMaps, topic: &mut Topic, forwarded: &mut Forwarded) -> bool {
     match maps.meant_topic(topic) {
         Meant::Same => {}
         Meant::Other(ours) => *topic = ours,
         Meant::Nothing => return false,
     }
-    match forwarded.response_topic().map(|answer| maps.meant_topic(&answer)) {
+    match forwarded.response_topic().map(|response_topic| maps.meant_topic(&response_topic)) {
         None | Some(Meant::Same) => true,
         Some(Meant::Other(ours)) => {
             *forwarded = with_response_topic(forwarded, &ours);
@@ -34,23 +34,25 @@ fn rename(maps: &TopicMaps, topic: &mut Topic, forwarded: &mut Forwarded) -> boo
 /// Translates a client's will to the broker's topic names. Returns `None` if its topic or response topic has
 /// no translation for this client.
 #[must_use]
-pub fn meant_will(maps: &TopicMaps, will: Arc<Message>) -> Option<Arc<Message>> {
+pub fn map_will(maps: &TopicMaps, will: Arc<Message>) -> Option<Arc<Message>> {
     if maps.is_empty() {
         return Some(will);
     }
     let (mut topic, mut forwarded) = (will.topic().clone(), will.properties().forwarded.clone());
-    rename(maps, &mut topic, &mut forwarded).then(|| Arc::new(will.renamed(topic, forwarded).detached()))
+    map_topics(maps, &mut topic, &mut forwarded)
+        .then(|| Arc::new(will.with_topic(topic, forwarded).detached()))
 }
 
 /// Translates a delivery to the client's topic names.
-pub(crate) fn give_out(maps: &TopicMaps, delivery: &Delivery) -> Delivery {
+pub(crate) fn map_outbound(maps: &TopicMaps, delivery: &Delivery) -> Delivery {
     let message = delivery.message();
     let topic = maps.called_topic(message.topic()).unwrap_or_else(|| message.topic().clone());
     let forwarded = &message.properties().forwarded;
-    let answer = forwarded.response_topic().and_then(|answer| maps.called_topic(&answer));
-    let forwarded =
-        answer.map_or_else(|| forwarded.clone(), |answer| with_response_topic(forwarded, &answer));
-    delivery.renamed(message.renamed(topic, forwarded))
+    let response_topic =
+        forwarded.response_topic().and_then(|response_topic| maps.called_topic(&response_topic));
+    let forwarded = response_topic
+        .map_or_else(|| forwarded.clone(), |response_topic| with_response_topic(forwarded, &response_topic));
+    delivery.with_mapped_message(message.with_topic(topic, forwarded))
 }
 
 fn with_response_topic(forwarded: &Forwarded, topic: &Topic) -> Forwarded {

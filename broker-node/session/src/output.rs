@@ -10,7 +10,7 @@ use crate::{Delivery, Error, Message, PublishToken, SessionState, StreamId, Subs
 
 /// An action for the driver. Outputs must be carried out in order.
 #[derive(Debug)]
-pub enum Output {
+pub enum SessionOutput {
     /// Evaluate a step of enhanced authentication, and call
     /// [`Session::handle_authentication`](crate::Session::handle_authentication). If the client has not been
     /// accepted yet, nothing more is read from it until then.
@@ -21,7 +21,7 @@ pub enum Output {
     /// Follows [`AdmissionDecision::EarlyConnAck`], with the topic of the client's first PUBLISH or the first
     /// filter of its first SUBSCRIBE. Use it to accept or reject the client, and call
     /// [`Session::handle_admission`](crate::Session::handle_admission) again.
-    Introduced(String),
+    FirstTopic(String),
     /// Route a message. If there is a token (QoS 1 and 2), call
     /// [`Session::handle_published`](crate::Session::handle_published) once the router has accepted or
     /// rejected the message.
@@ -131,7 +131,7 @@ impl fmt::Debug for AuthenticationRequest {
 
 /// The driver's response to an [`AuthenticationRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AuthenticationAnswer {
+pub enum AuthenticationResponse {
     /// The exchange continues, and this challenge is sent to the client.
     Continue(Bytes),
     /// The client is authenticated. The data is sent in CONNACK, or in the AUTH that ends the exchange. If
@@ -143,13 +143,13 @@ pub enum AuthenticationAnswer {
 
 /// The driver's decision on a [`ConnectRequest`].
 #[derive(Debug)]
-pub enum Admission {
+pub enum AdmissionDecision {
     /// Accept the client.
-    Accept(Accept),
+    Accept(AcceptOptions),
     /// Send a successful CONNACK, and wait for the topic that identifies the client
     /// ([`SessionOutput::FirstTopic`]). Until then, the client has no session and no will. CONNACK reports
     /// that no session is present, so the driver must end any earlier one.
-    Introduce {
+    EarlyConnAck {
         /// See [`AcceptOptions::client_id`].
         client_id: Option<ClientId>,
     },
@@ -164,7 +164,7 @@ pub enum Admission {
 
 /// The settings for an accepted client.
 #[derive(Debug, Default)]
-pub struct Accept {
+pub struct AcceptOptions {
     /// The generated identifier; required when [`ConnectRequest::client_id`] was `None`, else ignored.
     pub client_id: Option<ClientId>,
     /// A keep-alive in seconds that overrides the client's. It is sent to MQTT 5.0 clients, and has no effect
@@ -184,7 +184,7 @@ pub struct Accept {
 #[derive(Debug)]
 pub struct CloseReason {
     /// The side that ended the connection, and the reason.
-    pub cause: Cause,
+    pub cause: CloseCause,
     /// The will, if it must be published. Its age counts from the end of the connection. After
     /// [`CloseCause::Cut`], the driver decides whether to publish it.
     pub will: Option<Arc<Message>>,
@@ -200,7 +200,7 @@ pub struct CloseReason {
 
 /// The side that ended a session, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Cause {
+pub enum CloseCause {
     /// The client sent DISCONNECT with this reason.
     Disconnected(ReasonCode),
     /// The connection ended without a DISCONNECT.

@@ -10,11 +10,11 @@ const BURST_US: u64 = 1_000_000;
 /// It tracks the time at which the units charged so far would have arrived at the allowed rate. While that
 /// time is ahead of the clock by more than the burst, the caller must wait.
 #[derive(Debug, Default)]
-pub struct Rate {
+pub struct RateLimiter {
     at_us: u64,
 }
 
-impl Rate {
+impl RateLimiter {
     /// Charges `units` against a limit of `per_s` per second. `None` means unlimited.
     pub fn charge(&mut self, now: Tick, units: u64, per_s: Option<u32>) {
         let Some(per_s) = per_s else { return };
@@ -24,7 +24,7 @@ impl Rate {
 
     /// Charges one unit and returns true, unless the rate is already exceeded.
     #[must_use]
-    pub fn admits(&mut self, now: Tick, per_s: Option<u32>) -> bool {
+    pub fn try_acquire(&mut self, now: Tick, per_s: Option<u32>) -> bool {
         let is_due = self.paused_until(now).is_none();
         if is_due {
             self.charge(now, 1, per_s);
@@ -46,7 +46,7 @@ mod tests {
 
     #[test]
     fn a_one_second_burst_is_allowed_before_the_rate_applies() {
-        let (mut rate, now) = (Rate::default(), Tick(5_000));
+        let (mut rate, now) = (RateLimiter::default(), Tick(5_000));
         for _ in 0..10 {
             rate.charge(now, 1, Some(10));
         }
@@ -60,15 +60,15 @@ mod tests {
 
     #[test]
     fn a_rejected_unit_is_not_charged() {
-        let (mut rate, now) = (Rate::default(), Tick(5_000));
-        let admitted = (0..100).filter(|_| rate.admits(now, Some(2))).count();
+        let (mut rate, now) = (RateLimiter::default(), Tick(5_000));
+        let admitted = (0..100).filter(|_| rate.try_acquire(now, Some(2))).count();
         assert_eq!(admitted, 3);
-        assert!(!rate.admits(Tick(5_499), Some(2)) && rate.admits(Tick(5_500), Some(2)));
+        assert!(!rate.try_acquire(Tick(5_499), Some(2)) && rate.try_acquire(Tick(5_500), Some(2)));
     }
 
     #[test]
     fn charges_without_a_limit_never_pause() {
-        let mut rate = Rate::default();
+        let mut rate = RateLimiter::default();
         rate.charge(Tick(0), u64::MAX, None);
         assert_eq!(rate.paused_until(Tick(0)), None);
         rate.charge(Tick(0), 3_000, Some(1_000));

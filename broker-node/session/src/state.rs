@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use revoq_message::{InFlight, KeptSession, Stage};
+use revoq_message::{InFlightExchange, InFlightStage, SessionSnapshot};
 use revoq_mqtt::{PacketId, QoS, ReasonCode, TopicFilter};
 
-use crate::acks::{Acks, PublishToken};
-use crate::outbound::{Offered, Queue};
+use crate::acks::{AckQueue, PublishToken};
+use crate::outbound::{EnqueueResult, OutboundQueue};
 use crate::{Config, Delivery, Tick};
 
 /// The Session State (MQTT 5.0 section 4.1) of an offline client. [`CloseReason`](crate::CloseReason) returns
@@ -21,13 +21,13 @@ pub struct SessionState {
     pub(crate) subscriptions: BTreeSet<TopicFilter>,
     /// Incoming QoS 2 messages that await PUBREL. The router may still accept pending ones until the state is
     /// returned to the driver.
-    pub(crate) acks: Acks,
+    pub(crate) acks: AckQueue,
     /// Like `acks`, for the data streams. Empty once the state is returned to the driver.
-    pub(crate) stream_acks: Vec<Acks>,
+    pub(crate) stream_acks: Vec<AckQueue>,
     /// QoS 1 and 2 messages that were sent but not acknowledged.
-    pub(crate) in_flight: Vec<InFlight>,
+    pub(crate) in_flight: Vec<InFlightExchange>,
     /// QoS 1 and 2 messages that have not been sent yet.
-    pub(crate) queue: Queue,
+    pub(crate) queue: OutboundQueue,
 }
 
 impl SessionState {
@@ -54,10 +54,10 @@ impl SessionState {
     /// that are stored in a log. They must be retransmitted with the same identifiers ([MQTT-4.4.0-1]).
     pub fn unacknowledged(&self) -> impl Iterator<Item = (PacketId, u64)> {
         self.in_flight.iter().filter_map(|exchange| match &exchange.stage {
-            Stage::Published(delivery) if delivery.qos() == QoS::AtLeastOnce => {
+            InFlightStage::Published(delivery) if delivery.qos() == QoS::AtLeastOnce => {
                 Some((exchange.packet_id, delivery.position()?))
             }
-            Stage::Published(_) | Stage::Released => None,
+            InFlightStage::Published(_) | InFlightStage::Released => None,
         })
     }
 
@@ -65,24 +65,24 @@ impl SessionState {
     /// messages that were already sent are excluded, because the client may have received them.
     pub fn into_transferable(self) -> impl Iterator<Item = Delivery> {
         let sent = self.in_flight.into_iter().filter_map(|exchange| match exchange.stage {
-            Stage::Published(delivery) if delivery.qos() == QoS::AtLeastOnce => Some(delivery),
-            Stage::Published(_) | Stage::Released => None,
+            InFlightStage::Published(delivery) if delivery.qos() == QoS::AtLeastOnce => Some(delivery),
+            InFlightStage::Published(_) | InFlightStage::Released => None,
         });
         sent.chain(self.queue.into_deliveries()).filter(Delivery::is_transferable)
     }
 
     /// Records a result from the router that arrived after the connection ended.
-    pub(crate) fn answer(&mut self, token: PublishToken, reason: ReasonCode) {
+    pub(crate) fn set_result(&mut self, token: PublishToken, reason: ReasonCode) {
         let mut all = std::iter::once(&mut self.acks).chain(&mut self.stream_acks);
         if let Some(acks) = all.find(|acks| acks.stream() == token.stream) {
-            acks.answer(token, reason);
+            acks.set_result(token, reason);
         }
     }
 
     /// Finalizes the incoming QoS 2 state once no more messages can reach the router. The client retransmits
     /// those that the router has not accepted, all on one stream. An identifier that it used on two streams
     /// is therefore forgotten: a duplicate message is better than a lost one.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn finalize(&mut self) {
         let mut received = std::mem::take(&mut self.acks).into_received();
         let mut ambiguous = Vec::new();
         for acks in std::mem::take(&mut self.stream_acks) {
@@ -91,7 +91,7 @@ impl SessionState {
         for packet_id in ambiguous {
             received.remove(&packet_id);
         }
-        self.acks = Acks::resume(received);
+        self.acks = AckQueue::resume(received);
     }
 
     /// Queues a message for the offline client. Returns false if the message is dropped, because it is QoS 0
@@ -101,8 +101,9 @@ impl SessionState {
         if delivery.qos() == QoS::AtMostOnce {
             return false;
         }
-        let offer =
-            |queue: &mut Queue| matches!(queue.offer(delivery.waiting(), config), Offered::Queued { .. });
+        let offer = |queue: &mut OutboundQueue| {
+            matches!(queue.offer(delivery.for_queue(), config), EnqueueResult::Queued { .. })
+        };
         if offer(&mut self.queue) {
             return true;
         }
@@ -111,9 +112,9 @@ impl SessionState {
 }
 
 /// The subscription terms are left as `None`.
-impl From<SessionState> for KeptSession {
-    fn from(state: SessionState) -> KeptSession {
-        KeptSession {
+impl From<SessionState> for SessionSnapshot {
+    fn from(state: SessionState) -> SessionSnapshot {
+        SessionSnapshot {
             expiry_s: state.expiry_s,
             streams_opened: state.streams_opened,
             subscriptions: state.subscriptions.into_iter().map(|filter| (filter, None)).collect(),
@@ -126,23 +127,23 @@ impl From<SessionState> for KeptSession {
 
 /// The queue limits are ignored. Small messages are copied out of the buffer from which the session was
 /// decoded, or the last of them would keep the whole buffer alive.
-impl From<KeptSession> for SessionState {
-    fn from(kept: KeptSession) -> SessionState {
-        let waiting = |exchange: InFlight| match exchange.stage {
-            Stage::Published(delivery) => {
-                InFlight { stage: Stage::Published(delivery.waiting()), ..exchange }
+impl From<SessionSnapshot> for SessionState {
+    fn from(snapshot: SessionSnapshot) -> SessionState {
+        let for_queue = |exchange: InFlightExchange| match exchange.stage {
+            InFlightStage::Published(delivery) => {
+                InFlightExchange { stage: InFlightStage::Published(delivery.for_queue()), ..exchange }
             }
-            Stage::Released => exchange,
+            InFlightStage::Released => exchange,
         };
-        let mut queue = Queue::default();
-        queue.extend(kept.queued.iter().map(Delivery::waiting));
+        let mut queue = OutboundQueue::default();
+        queue.extend(snapshot.queued.iter().map(Delivery::for_queue));
         SessionState {
-            expiry_s: kept.expiry_s,
-            streams_opened: kept.streams_opened,
-            subscriptions: kept.subscriptions.into_keys().map(|filter| filter.detached()).collect(),
-            acks: Acks::resume(kept.received),
+            expiry_s: snapshot.expiry_s,
+            streams_opened: snapshot.streams_opened,
+            subscriptions: snapshot.subscriptions.into_keys().map(|filter| filter.detached()).collect(),
+            acks: AckQueue::resume(snapshot.received),
             stream_acks: Vec::new(),
-            in_flight: kept.in_flight.into_iter().map(waiting).collect(),
+            in_flight: snapshot.in_flight.into_iter().map(for_queue).collect(),
             queue,
         }
     }

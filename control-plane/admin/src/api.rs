@@ -11,10 +11,10 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use crate::error::Error;
-use crate::progress::Progress;
+use crate::progress::ProgressIndicator;
 
 /// A client for the replicas of the context's cluster.
-pub struct Api {
+pub struct ControlPlaneClient {
     channel: ControlChannel,
     bundle: Bundle,
     timeout: Duration,
@@ -26,30 +26,30 @@ pub struct Api {
 ///
 /// # Errors
 /// [`Error::Input`] if an address is invalid.
-pub fn by_secret<A: AsRef<str>>(addresses: &[A], secret: &Secret) -> Result<ControlChannel, Error> {
+pub fn channel_with_secret<A: AsRef<str>>(addresses: &[A], secret: &Secret) -> Result<ControlChannel, Error> {
     Ok(ControlChannel::new(addresses, &secret.tls(Sharers::Replicas)?, Options::default())?)
 }
 
-impl Api {
+impl ControlPlaneClient {
     /// Creates a client that connects on first use. Must be called within a tokio runtime.
     ///
     /// # Errors
     /// [`Error::Input`] if the identity or an address is invalid.
-    pub fn new(bundle: Bundle, timeout: Duration) -> Result<Api, Error> {
+    pub fn new(bundle: Bundle, timeout: Duration) -> Result<ControlPlaneClient, Error> {
         let channel = ControlChannel::new(&bundle.endpoints, &bundle.identity().into(), Options::default())?;
-        Ok(Api { channel, bundle, timeout, is_quiet: false, scope: None })
+        Ok(ControlPlaneClient { channel, bundle, timeout, is_quiet: false, scope: None })
     }
 
     /// Disables the spinner, for a command that makes many calls and shows its own progress.
     #[must_use]
-    pub fn quiet(self) -> Api {
-        Api { is_quiet: true, ..self }
+    pub fn quiet(self) -> ControlPlaneClient {
+        ControlPlaneClient { is_quiet: true, ..self }
     }
 
     /// Limits every call to the tenant `scope`.
     #[must_use]
-    pub fn limited_to(self, scope: Option<TenantName>) -> Api {
-        Api { scope, ..self }
+    pub fn limited_to(self, scope: Option<TenantName>) -> ControlPlaneClient {
+        ControlPlaneClient { scope, ..self }
     }
 
     /// The tenant that the control plane limits these calls to. Replicas of earlier releases report none.
@@ -134,11 +134,11 @@ impl Api {
         F: Fn(Channel, Request<M>) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
-        let _progress = (!self.is_quiet).then(|| Progress::spinner("waiting for the control plane"));
+        let _progress = (!self.is_quiet).then(|| ProgressIndicator::spinner("waiting for the control plane"));
         let persistence = persistence.with_patience(self.timeout);
-        let answer =
+        let response =
             self.channel.call(persistence, |channel| call(channel, self.scoped(request.clone()))).await?;
-        Ok(answer.into_inner())
+        Ok(response.into_inner())
     }
 
     fn scoped<M>(&self, message: M) -> Request<M> {

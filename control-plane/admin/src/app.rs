@@ -5,32 +5,36 @@ use std::sync::OnceLock;
 
 use revoq_credentials::{NameError, TenantName};
 
-use crate::api::Api;
-use crate::cli::{Command, Global};
+use crate::api::ControlPlaneClient;
+use crate::cli::{Command, GlobalOptions};
 use crate::contexts;
 use crate::error::Error;
-use crate::screen::Screen;
+use crate::output::OutputPrinter;
 use crate::view::printable;
 
 const TENANT_VARIABLE: &str = "REVOQ_TENANT";
 
 /// One invocation of `revoqctl`.
-pub struct App<'a> {
+pub struct CommandContext<'a> {
     /// Standard output.
-    pub screen: Screen<'a>,
+    pub output: OutputPrinter<'a>,
     notes: &'a mut dyn Write,
-    global: Global,
+    global: GlobalOptions,
     /// The tenant that every call of the command is limited to.
     scope: Option<TenantName>,
     /// The tenant that the caller is bound to, cached after the first query.
     own_tenant: OnceLock<Option<TenantName>>,
 }
 
-impl<'a> App<'a> {
-    /// Creates an `App` that writes results to `out` and diagnostics to `notes`.
-    pub fn new(global: Global, out: &'a mut dyn Write, notes: &'a mut dyn Write) -> App<'a> {
-        App {
-            screen: Screen::new(out, global.output),
+impl<'a> CommandContext<'a> {
+    /// Creates an `CommandContext` that writes results to `out` and diagnostics to `notes`.
+    pub fn new(
+        global: GlobalOptions,
+        out: &'a mut dyn Write,
+        notes: &'a mut dyn Write,
+    ) -> CommandContext<'a> {
+        CommandContext {
+            output: OutputPrinter::new(out, global.output),
             notes,
             global,
             scope: None,
@@ -72,7 +76,7 @@ impl<'a> App<'a> {
 
     /// The global options.
     #[must_use]
-    pub fn global(&self) -> &Global {
+    pub fn global(&self) -> &GlobalOptions {
         &self.global
     }
 
@@ -105,7 +109,7 @@ impl<'a> App<'a> {
     ///
     /// # Errors
     /// Fails if the context cannot be read or is invalid.
-    pub fn api(&self) -> Result<Api, Error> {
+    pub fn api(&self) -> Result<ControlPlaneClient, Error> {
         let mut bundle = match self.global.context.as_deref() {
             // A bundle file must work without a home directory, as in a container.
             Some(file) if contexts::looks_like_path(file) => contexts::read_bundle(Path::new(file))?,
@@ -114,7 +118,7 @@ impl<'a> App<'a> {
         if !self.global.endpoint.is_empty() {
             bundle.endpoints.clone_from(&self.global.endpoint);
         }
-        Ok(Api::new(bundle, self.global.timeout)?.limited_to(self.scope.clone()))
+        Ok(ControlPlaneClient::new(bundle, self.global.timeout)?.limited_to(self.scope.clone()))
     }
 }
 

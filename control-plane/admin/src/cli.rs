@@ -6,12 +6,12 @@ use clap::{Args, Parser, Subcommand};
 use revoq_credentials::TenantName;
 
 use crate::commands::{
-    access, administrator, audit, authority, certificate, cluster, completion, context, device, message,
+    administrator, api_token, audit, authority, certificate, cluster, completion, context, device, message,
     node, password, policy, retained, session, setting, tenant, token, topic_map, watch,
 };
 use crate::error::EXIT_CODES;
+use crate::output::OutputFormat;
 use crate::parse;
-use crate::screen::Format;
 
 /// Administer a Revoq cluster: devices, certificates, passwords, tokens, policies, sessions, retained
 /// messages and nodes.
@@ -20,7 +20,7 @@ use crate::screen::Format;
 pub struct Cli {
     /// The global options.
     #[command(flatten)]
-    pub global: Global,
+    pub global: GlobalOptions,
     /// The command to run.
     #[command(subcommand)]
     pub command: Command,
@@ -29,7 +29,7 @@ pub struct Cli {
 /// Options that every command accepts.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Global options")]
-pub struct Global {
+pub struct GlobalOptions {
     /// Context to use, or a bundle file (administrator.toml) [default: the current context]
     #[arg(long, global = true, env = "REVOQ_CONTEXT", hide_env_values = true, value_name = "NAME|FILE")]
     pub context: Option<String>,
@@ -54,7 +54,7 @@ pub struct Global {
         value_name = "FORMAT",
         hide_possible_values = true
     )]
-    pub output: Format,
+    pub output: OutputFormat,
     /// How long to keep retrying while no replica responds
     #[arg(long, global = true, value_parser = parse::duration, default_value = "10s", value_name = "DURATION")]
     pub timeout: Duration,
@@ -65,43 +65,43 @@ pub struct Global {
 #[expect(missing_docs, reason = "each command's help text is defined on its own type")]
 pub enum Command {
     #[command(subcommand)]
-    Context(context::Command),
+    Context(context::ContextCommand),
     #[command(subcommand)]
-    Cluster(cluster::Command),
+    Cluster(cluster::ClusterCommand),
     #[command(subcommand)]
-    Node(node::Command),
+    Node(node::NodeCommand),
     #[command(subcommand)]
-    Administrator(administrator::Command),
+    Administrator(administrator::AdministratorCommand),
     #[command(subcommand, visible_alias = "access")]
-    ApiToken(access::Command),
+    ApiToken(api_token::ApiTokenCommand),
     /// Print a link that signs you in to the web console
     Console,
     #[command(subcommand)]
-    Tenant(tenant::Command),
+    Tenant(tenant::TenantCommand),
     #[command(subcommand)]
-    Authority(authority::Command),
+    Authority(authority::AuthorityCommand),
     #[command(subcommand)]
-    Device(device::Command),
+    Device(device::DeviceCommand),
     #[command(subcommand, visible_alias = "cert")]
-    Certificate(Box<certificate::Command>),
+    Certificate(Box<certificate::CertificateCommand>),
     #[command(subcommand)]
-    Password(Box<password::Command>),
+    Password(Box<password::PasswordCommand>),
     #[command(subcommand)]
-    Token(Box<token::Command>),
+    Token(Box<token::TokenCommand>),
     #[command(subcommand)]
-    Policy(Box<policy::Command>),
+    Policy(Box<policy::PolicyCommand>),
     #[command(subcommand)]
-    TopicMap(topic_map::Command),
+    TopicMap(topic_map::TopicMapCommand),
     #[command(subcommand)]
-    Session(Box<session::Command>),
+    Session(Box<session::SessionCommand>),
     #[command(subcommand)]
-    Message(message::Command),
+    Message(message::MessageCommand),
     #[command(subcommand)]
-    Retained(retained::Command),
+    Retained(retained::RetainedCommand),
     #[command(subcommand)]
-    Setting(setting::Command),
+    Setting(setting::SettingCommand),
     #[command(subcommand)]
-    Audit(audit::Command),
+    Audit(audit::AuditCommand),
     Watch(watch::WatchArgs),
     Completion(completion::CompletionArgs),
 }
@@ -117,7 +117,7 @@ impl Command {
                 | Command::Node(_)
                 | Command::Console
                 | Command::Tenant(_)
-                | Command::Audit(audit::Command::Verify(_) | audit::Command::Replay(_))
+                | Command::Audit(audit::AuditCommand::Verify(_) | audit::AuditCommand::Replay(_))
                 | Command::Watch(_)
                 | Command::Completion(_)
         ) || matches!(self, Command::Setting(setting) if !setting.applies_to_tenants())

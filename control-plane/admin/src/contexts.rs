@@ -16,7 +16,7 @@ const DEFAULT_PATH: &str = ".config/revoq/contexts.toml";
 
 /// The contents of the contexts file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Contexts {
+pub struct ContextsFile {
     /// The context to use if none is specified.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub current: Option<String>,
@@ -41,14 +41,14 @@ pub fn path(given: Option<&Path>, home: Option<&Path>) -> Result<PathBuf, Error>
     }
 }
 
-impl Contexts {
+impl ContextsFile {
     /// Reads the file. A missing file is treated as empty.
     ///
     /// # Errors
     /// [`Error::File`] or [`Error::Context`].
-    pub fn load(path: &Path) -> Result<Contexts, Error> {
+    pub fn load(path: &Path) -> Result<ContextsFile, Error> {
         if !path.exists() {
-            return Ok(Contexts::default());
+            return Ok(ContextsFile::default());
         }
         input::toml(&files::read_text(path)?).map_err(|reason| Error::Context {
             place: path.display().to_string(),
@@ -63,8 +63,8 @@ impl Contexts {
     /// # Errors
     /// [`Error::File`].
     pub fn save(&self, path: &Path) -> Result<(), Error> {
-        if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
-            files::make_private_folder(folder)?;
+        if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
+            files::create_private_directory(directory)?;
         }
         let text = toml::to_string_pretty(self).expect("strings, lists and tables are TOML");
         files::write(path, &text, files::PRIVATE, true)
@@ -95,13 +95,13 @@ impl Contexts {
 /// [`Error::Context`] if the context is unknown or its bundle is invalid; [`Error::File`].
 pub fn resolve(choice: Option<&str>, path: &Path) -> Result<(String, Bundle), Error> {
     let Some(choice) = choice else {
-        let contexts = Contexts::load(path)?;
-        let name = contexts.current.clone().ok_or_else(none_current)?;
+        let contexts = ContextsFile::load(path)?;
+        let name = contexts.current.clone().ok_or_else(no_current_context)?;
         let bundle = contexts.named(&name)?.clone();
         return checked(name, bundle);
     };
     if !looks_like_path(choice) {
-        let contexts = Contexts::load(path)?;
+        let contexts = ContextsFile::load(path)?;
         if contexts.contexts.contains_key(choice) || !Path::new(choice).is_file() {
             return checked(choice.to_owned(), contexts.named(choice)?.clone());
         }
@@ -122,24 +122,24 @@ pub fn looks_like_path(choice: &str) -> bool {
 /// [`Error::File`], or [`Error::Context`] if the bundle is invalid.
 pub fn read_bundle(path: &Path) -> Result<Bundle, Error> {
     if path.is_dir() {
-        return read_folder(path);
+        return read_data_directory(path);
     }
     let text = files::read_text(path)?;
-    Bundle::parse(&text).map_err(|error| unusable(path.display().to_string(), &error))
+    Bundle::parse(&text).map_err(|error| invalid_bundle(path.display().to_string(), &error))
 }
 
 /// The fields of a replica's `node.toml` that a bundle needs.
 #[derive(Deserialize)]
-struct Member {
+struct ReplicaNodeFile {
     cluster: String,
     address: String,
 }
 
 /// Builds a bundle from the replica's own identity. Anyone who can read that already has full access.
-fn read_folder(folder: &Path) -> Result<Bundle, Error> {
-    let read = |name: &str| files::read_text(&folder.join(name));
-    let member: Member = input::toml(&read("node.toml")?).map_err(|reason| Error::Context {
-        place: folder.join("node.toml").display().to_string(),
+fn read_data_directory(directory: &Path) -> Result<Bundle, Error> {
+    let read = |name: &str| files::read_text(&directory.join(name));
+    let member: ReplicaNodeFile = input::toml(&read("node.toml")?).map_err(|reason| Error::Context {
+        place: directory.join("node.toml").display().to_string(),
         reason,
         remedy: "give the data directory of a replica that belongs to a cluster".to_owned(),
     })?;
@@ -150,16 +150,16 @@ fn read_folder(folder: &Path) -> Result<Bundle, Error> {
         certificate: read("certificate.pem")?,
         key: read("key.pem")?,
     };
-    bundle.check().map_err(|error| unusable(folder.display().to_string(), &error))?;
+    bundle.check().map_err(|error| invalid_bundle(directory.display().to_string(), &error))?;
     Ok(bundle)
 }
 
 fn checked(name: String, bundle: Bundle) -> Result<(String, Bundle), Error> {
-    bundle.check().map_err(|error| unusable(format!("context {name:?}"), &error))?;
+    bundle.check().map_err(|error| invalid_bundle(format!("context {name:?}"), &error))?;
     Ok((name, bundle))
 }
 
-fn unusable(place: String, error: &revoq_proto::Error) -> Error {
+fn invalid_bundle(place: String, error: &revoq_proto::Error) -> Error {
     Error::Context {
         place,
         reason: error.to_string(),
@@ -169,7 +169,7 @@ fn unusable(place: String, error: &revoq_proto::Error) -> Error {
     }
 }
 
-fn none_current() -> Error {
+fn no_current_context() -> Error {
     Error::Context {
         place: "context".to_owned(),
         reason: "no context is selected".to_owned(),
@@ -196,16 +196,16 @@ mod tests {
 
     #[test]
     fn contexts_resolve_by_name_by_file_and_by_default() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("deep/contexts.toml");
-        let contexts = Contexts {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("deep/contexts.toml");
+        let contexts = ContextsFile {
             current: Some("north".to_owned()),
             contexts: [("north", bundle("N")), ("south", bundle("S"))].map(|(n, b)| (n.to_owned(), b)).into(),
         };
         contexts.save(&path).expect("saved");
-        assert_eq!(Contexts::load(&path).expect("own output"), contexts);
+        assert_eq!(ContextsFile::load(&path).expect("own output"), contexts);
 
-        let file = folder.path().join("administrator.toml");
+        let file = directory.path().join("administrator.toml");
         std::fs::write(&file, bundle("F").to_toml()).expect("written");
         let cluster = |choice: Option<&str>| resolve(choice, &path).map(|(_, bundle)| bundle.cluster);
         assert_eq!(cluster(None).expect("current"), "N");
@@ -217,9 +217,10 @@ mod tests {
 
     #[test]
     fn files_with_a_bom_crlf_or_utf16_are_read() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let (path, file) = (folder.path().join("contexts.toml"), folder.path().join("administrator.toml"));
-        let contexts = Contexts {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let (path, file) =
+            (directory.path().join("contexts.toml"), directory.path().join("administrator.toml"));
+        let contexts = ContextsFile {
             current: Some("n\u{f6}rd".to_owned()),
             contexts: [("n\u{f6}rd".to_owned(), bundle("N"))].into(),
         };
@@ -240,8 +241,8 @@ mod tests {
 
     #[test]
     fn missing_context_and_invalid_files_are_errors() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("contexts.toml");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("contexts.toml");
         let error = resolve(None, &path).expect_err("no context");
         assert!(error.remedy().expect("a remedy").contains("context add"));
         std::fs::write(&path, "current = 7").expect("written");

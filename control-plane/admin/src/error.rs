@@ -5,7 +5,7 @@ use revoq_credentials::{PolicyError, Username};
 use revoq_proto::repeat;
 use tonic::{Code, Status};
 
-use crate::password_list::Problems;
+use crate::password_list::LineErrors;
 
 /// Exit codes, as `revoqctl help` lists them.
 pub mod exit {
@@ -82,11 +82,11 @@ pub enum Error {
     },
     /// A password list with invalid lines. Nothing was changed.
     #[error("{}: nothing was imported, because of these errors:\n{problems}", path.display())]
-    List {
+    PasswordList {
         /// The file's path.
         path: PathBuf,
         /// The problem with each invalid line.
-        problems: Problems,
+        problems: LineErrors,
     },
     /// An import that failed before it was complete.
     #[error("{set} of {wanted} passwords were set; the import failed at {username}: {source}")]
@@ -140,7 +140,7 @@ pub enum Error {
     },
     /// The change is committed, but no replica reported its fence.
     #[error("revision {revision} is committed, but its fence cannot be followed: {}", status_text(.status))]
-    Unwatched {
+    FenceUnavailable {
         /// The revision of the change.
         revision: u64,
         /// The error from following the fence.
@@ -148,7 +148,7 @@ pub enum Error {
     },
     /// A drained node still had sessions when `--wait` timed out.
     #[error("{node} is drained, but still has sessions")]
-    Occupied {
+    DrainTimeout {
         /// The node's name.
         node: String,
     },
@@ -157,7 +157,7 @@ pub enum Error {
     Audit(String),
     /// A response lacks a field that the protocol requires.
     #[error("the control plane's response is missing {0}")]
-    Answer(&'static str),
+    IncompleteResponse(&'static str),
     /// The user did not confirm the operation.
     #[error("not confirmed: nothing was changed")]
     Declined,
@@ -189,15 +189,17 @@ impl Error {
     #[must_use]
     pub fn exit_code(&self) -> u8 {
         match self {
-            Error::Value { .. } | Error::Policy { .. } | Error::List { .. } => exit::USAGE,
+            Error::Value { .. } | Error::Policy { .. } | Error::PasswordList { .. } => exit::USAGE,
             Error::Usage(_) | Error::Input(_) => exit::USAGE,
             // Other codes would imply that nothing was changed.
             Error::Import { set: 1.., .. } => exit::FAILURE,
             Error::Import { source, .. } => source.exit_code(),
-            Error::Context { .. } | Error::File { .. } | Error::Answer(_) => exit::FAILURE,
+            Error::Context { .. } | Error::File { .. } | Error::IncompleteResponse(_) => exit::FAILURE,
             Error::Status(status) => status_exit_code(status.code()),
             Error::NotFound { .. } => exit::NOT_FOUND,
-            Error::Unconfirmed { .. } | Error::Unwatched { .. } | Error::Occupied { .. } => exit::UNCONFIRMED,
+            Error::Unconfirmed { .. } | Error::FenceUnavailable { .. } | Error::DrainTimeout { .. } => {
+                exit::UNCONFIRMED
+            }
             Error::Audit(_) => exit::AUDIT,
             Error::Declined => exit::REFUSED,
             Error::Output(_) => exit::FAILURE,
@@ -211,14 +213,16 @@ impl Error {
             Error::Context { remedy, .. } => remedy.as_str(),
             Error::NotFound { remedy, .. } => remedy,
             Error::Status(status) => return refusal_remedy(status),
-            Error::Unconfirmed { revision, .. } | Error::Unwatched { revision, .. } => {
+            Error::Unconfirmed { revision, .. } | Error::FenceUnavailable { revision, .. } => {
                 return Some(format!(
                     "keep waiting with `revoqctl cluster fence {revision}`, or find unreachable nodes with \
                      `revoqctl cluster nodes`"
                 ));
             }
             Error::Import { .. } => "fix the cause and run the same command again; it is safe to repeat",
-            Error::Occupied { .. } => "`revoqctl cluster nodes` shows the node's session count and status",
+            Error::DrainTimeout { .. } => {
+                "`revoqctl cluster nodes` shows the node's session count and status"
+            }
             Error::Audit(_) => "keep this copy, and compare it with an earlier export or another replica",
             Error::Usage(_) => "see `revoqctl help` or `revoqctl <command> --help`",
             _ => return None,
@@ -342,7 +346,7 @@ mod tests {
         }
         assert_eq!(Error::Unconfirmed { revision: 1, unconfirmed: 1, nodes: 2 }.exit_code(), 7);
         let status = Box::new(Status::unavailable("x"));
-        assert_eq!(Error::Unwatched { revision: 1, status }.exit_code(), 7, "it is committed");
+        assert_eq!(Error::FenceUnavailable { revision: 1, status }.exit_code(), 7, "it is committed");
         assert_eq!(Error::Audit(String::new()).exit_code(), 9);
     }
 

@@ -7,10 +7,10 @@ use revoq_proto::v1::{FenceRequest, FenceUpdate};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
 
-use crate::api::Api;
+use crate::api::ControlPlaneClient;
 use crate::error::Error;
 use crate::parse;
-use crate::progress::Progress;
+use crate::progress::ProgressIndicator;
 use crate::view::Fence;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -34,13 +34,13 @@ impl WaitArgs {
     ///
     /// # Errors
     /// [`Error::FenceUnavailable`] if the fence cannot be followed. The change remains committed.
-    pub async fn run(&self, api: &Api, revision: u64) -> Result<Option<Fence>, Error> {
+    pub async fn run(&self, api: &ControlPlaneClient, revision: u64) -> Result<Option<Fence>, Error> {
         if !self.wait {
             return Ok(None);
         }
         match wait(api, revision, self.wait_timeout).await {
             Ok(fence) => Ok(Some(fence)),
-            Err(Error::Status(status)) => Err(Error::Unwatched { revision, status }),
+            Err(Error::Status(status)) => Err(Error::FenceUnavailable { revision, status }),
             Err(error) => Err(error),
         }
     }
@@ -49,54 +49,54 @@ impl WaitArgs {
 /// Follows the fence until no node is waiting, or until `limit` has passed.
 ///
 /// # Errors
-/// [`Error::Status`] if the request is rejected, or no replica reports the fence within [`Api::timeout`].
-pub async fn wait(api: &Api, revision: u64, limit: Option<Duration>) -> Result<Fence, Error> {
+/// [`Error::Status`] if the request is rejected, or no replica reports the fence within [`ControlPlaneClient::timeout`].
+pub async fn wait(api: &ControlPlaneClient, revision: u64, limit: Option<Duration>) -> Result<Fence, Error> {
     let deadline = Instant::now() + limit.unwrap_or(FOREVER).min(FOREVER);
-    let progress = Progress::bar(0, format!("revision {revision}: broker nodes confirmed"));
+    let progress = ProgressIndicator::bar(0, format!("revision {revision}: broker nodes confirmed"));
     let mut last = FenceUpdate { revision, ..Default::default() };
-    let mut patience = Instant::now() + api.timeout();
+    let mut retry_deadline = Instant::now() + api.timeout();
     loop {
         let followed = timeout_at(deadline, follow(api, revision, &progress, &mut last)).await;
         let status = match followed {
             // On timeout, return the latest known state.
             Err(_) | Ok(Ok(())) => return Ok(last.into()),
-            Ok(Err(Failure { heard_something: true, status })) => {
-                patience = Instant::now() + api.timeout();
+            Ok(Err(FenceStreamError { received_update: true, status })) => {
+                retry_deadline = Instant::now() + api.timeout();
                 status
             }
-            Ok(Err(Failure { status, .. })) => status,
+            Ok(Err(FenceStreamError { status, .. })) => status,
         };
-        if !is_transient(&status) || Instant::now() > patience {
+        if !is_transient(&status) || Instant::now() > retry_deadline {
             return Err(status.into());
         }
         sleep(RETRY_PAUSE).await;
     }
 }
 
-struct Failure {
-    heard_something: bool,
+struct FenceStreamError {
+    received_update: bool,
     status: Status,
 }
 
 /// Follows one stream until the fence is complete or the stream fails.
 async fn follow(
-    api: &Api,
+    api: &ControlPlaneClient,
     revision: u64,
-    progress: &Progress,
+    progress: &ProgressIndicator,
     last: &mut FenceUpdate,
-) -> Result<(), Failure> {
+) -> Result<(), FenceStreamError> {
     let (address, channel) = api.channel().current();
-    let failed = |heard_something: bool, status: Status| {
+    let failed = |received_update: bool, status: Status| {
         api.channel().failed(address);
-        Failure { heard_something, status }
+        FenceStreamError { received_update, status }
     };
-    let answer = CredentialsClient::new(channel).fence(FenceRequest { revision }).await;
-    let mut updates = answer.map_err(|status| failed(false, status))?.into_inner();
-    let mut heard_something = false;
+    let response = CredentialsClient::new(channel).fence(FenceRequest { revision }).await;
+    let mut updates = response.map_err(|status| failed(false, status))?.into_inner();
+    let mut received_update = false;
     loop {
         match updates.message().await {
             Ok(Some(update)) => {
-                heard_something = true;
+                received_update = true;
                 let complete = update.complete;
                 show(progress, &update);
                 *last = update;
@@ -105,14 +105,14 @@ async fn follow(
                 }
             }
             Ok(None) => {
-                return Err(failed(heard_something, Status::unavailable("the fence stream ended early")));
+                return Err(failed(received_update, Status::unavailable("the fence stream ended early")));
             }
-            Err(status) => return Err(failed(heard_something, status)),
+            Err(status) => return Err(failed(received_update, status)),
         }
     }
 }
 
-fn show(progress: &Progress, update: &FenceUpdate) {
+fn show(progress: &ProgressIndicator, update: &FenceUpdate) {
     let fence = Fence::from(update.clone());
     let settled = fence.nodes.len() - fence.unsettled();
     progress.set_length(fence.nodes.len() as u64);
@@ -132,7 +132,7 @@ fn is_transient(status: &Status) -> bool {
 ///
 /// # Errors
 /// [`Error::Unconfirmed`].
-pub fn demand_effective(fence: Option<&Fence>) -> Result<(), Error> {
+pub fn require_effective(fence: Option<&Fence>) -> Result<(), Error> {
     match fence {
         Some(fence) if !fence.effective => Err(Error::Unconfirmed {
             revision: fence.revision,

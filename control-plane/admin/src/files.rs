@@ -108,17 +108,17 @@ pub fn write(path: &Path, content: &str, mode: u32, replace: bool) -> Result<(),
 /// Writes a temporary file and renames it, so that a crash leaves either the old or the new content.
 fn write_atomically(path: &Path, content: &str, mode: u32) -> Result<(), Error> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let beside = path.with_file_name(format!(".{name}.{}", std::process::id()));
-    let _ = fs::remove_file(&beside);
-    write(&beside, content, mode, false)?;
-    fs::rename(&beside, path).map_err(Error::file("write", path))
+    let temporary = path.with_file_name(format!(".{name}.{}", std::process::id()));
+    let _ = fs::remove_file(&temporary);
+    write(&temporary, content, mode, false)?;
+    fs::rename(&temporary, path).map_err(Error::file("write", path))
 }
 
 /// Creates a directory and its parents, accessible only to the owner.
 ///
 /// # Errors
 /// [`Error::File`].
-pub fn make_private_folder(path: &Path) -> Result<(), Error> {
+pub fn create_private_directory(path: &Path) -> Result<(), Error> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(Error::file("create", path))
 }
 
@@ -130,9 +130,9 @@ mod tests {
 
     #[test]
     fn write_sets_the_mode_and_overwrites_only_on_request() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("a/key.pem");
-        make_private_folder(path.parent().expect("a parent directory")).expect("created");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("a/key.pem");
+        create_private_directory(path.parent().expect("a parent directory")).expect("created");
         write(&path, "one", PRIVATE, false).expect("new");
         let error = write(&path, "two", PRIVATE, false).expect_err("exists").to_string();
         assert!(error.contains("key.pem"), "{error}");
@@ -142,7 +142,7 @@ mod tests {
         let mode = fs::metadata(&path).expect("the file exists").permissions().mode();
         assert_eq!(mode & 0o777, PRIVATE);
         assert_eq!(
-            fs::read_dir(folder.path().join("a")).expect("listed").count(),
+            fs::read_dir(directory.path().join("a")).expect("listed").count(),
             1,
             "no temporary file remains"
         );
@@ -150,8 +150,8 @@ mod tests {
 
     #[test]
     fn large_files_are_rejected() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("large");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("large");
         fs::write(&path, vec![b'x'; 1 + (1 << 20)]).expect("written");
         assert!(read(&path).expect_err("too large").to_string().contains("larger than 1 MiB"));
         assert_eq!(read_list(&path).expect("a list may be longer").len(), 1 + (1 << 20));

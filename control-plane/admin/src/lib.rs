@@ -12,23 +12,23 @@ pub mod contexts;
 pub mod error;
 pub mod fence;
 pub mod files;
+pub mod output;
 pub mod parse;
 pub mod password_list;
 pub mod progress;
 pub mod scram;
-pub mod screen;
 
 pub use revoq_view as view;
 
 use std::io::{ErrorKind, Write};
 
-use app::App;
+use app::CommandContext;
 use cli::Cli;
 use error::{Error, exit};
 
 /// Runs one command and returns the process's exit code. Must be called within a tokio runtime.
 pub async fn run(cli: Cli, out: &mut dyn Write, notes: &mut dyn Write) -> u8 {
-    let mut app = App::new(cli.global, out, notes);
+    let mut app = CommandContext::new(cli.global, out, notes);
     match commands::run(&mut app, cli.command).await {
         Ok(()) => exit::OK,
         // A closed pipe, as in `revoqctl ... | head`, is not a failure.

@@ -8,26 +8,26 @@ const SHOWN_AFTER: Duration = Duration::from_secs(1);
 const TICK: Duration = Duration::from_millis(120);
 
 /// A bar that appears after a second and vanishes when it is dropped.
-pub struct Progress {
+pub struct ProgressIndicator {
     bar: ProgressBar,
     reveal: JoinHandle<()>,
 }
 
-impl Progress {
+impl ProgressIndicator {
     /// Creates a spinner, for work of unknown length.
     #[must_use]
-    pub fn spinner(message: impl Into<String>) -> Progress {
-        Progress::start(ProgressBar::hidden(), "{spinner} {msg} {pos}", message.into())
+    pub fn spinner(message: impl Into<String>) -> ProgressIndicator {
+        ProgressIndicator::start(ProgressBar::hidden(), "{spinner} {msg} {pos}", message.into())
     }
 
     /// Creates a bar, for work of known length.
     #[must_use]
-    pub fn bar(length: u64, message: impl Into<String>) -> Progress {
+    pub fn bar(length: u64, message: impl Into<String>) -> ProgressIndicator {
         let bar = ProgressBar::with_draw_target(Some(length), ProgressDrawTarget::hidden());
-        Progress::start(bar, "{msg} [{bar:30}] {pos}/{len} {elapsed}", message.into())
+        ProgressIndicator::start(bar, "{msg} [{bar:30}] {pos}/{len} {elapsed}", message.into())
     }
 
-    fn start(bar: ProgressBar, template: &str, message: String) -> Progress {
+    fn start(bar: ProgressBar, template: &str, message: String) -> ProgressIndicator {
         bar.set_style(ProgressStyle::with_template(template).expect("the templates above are valid"));
         bar.set_message(message);
         let shown = bar.clone();
@@ -37,7 +37,7 @@ impl Progress {
             shown.set_draw_target(ProgressDrawTarget::stderr());
             shown.enable_steady_tick(TICK);
         });
-        Progress { bar, reveal }
+        ProgressIndicator { bar, reveal }
     }
 
     /// Sets the current position.
@@ -51,7 +51,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressIndicator {
     fn drop(&mut self) {
         self.reveal.abort();
         self.bar.finish_and_clear();

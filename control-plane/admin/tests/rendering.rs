@@ -2,10 +2,11 @@
 //! Review the diff, because scripts depend on this output.
 use std::path::Path;
 
-use revoq_admin::screen::{Format, Screen};
+use revoq_admin::output::{OutputFormat, OutputPrinter};
 use revoq_admin::view::{
-    AuditEntry, Authority, Certificate, Device, Event, Explanation, Fence, KeptSession, List, Node, Policy,
-    PolicyStatement, PolicyTest, Purge, RetainedMessage, Session, Setting, Status, TransitionResult, View,
+    AuditEntry, Authority, Certificate, CredentialEvent, CredentialExplanation, Device, Fence, List, Node,
+    PersistentSession, Policy, PolicyStatement, PolicyTestResult, RetainedMessage, Session,
+    SessionPurgeResult, Setting, Status, Tabular, TransitionResult,
 };
 use revoq_proto::v1;
 
@@ -13,24 +14,24 @@ const TIME: u64 = 1_772_366_400_250;
 
 /// The rendered output, with a heading for each section.
 #[derive(Default)]
-struct Album(String);
+struct RenderedOutput(String);
 
-impl Album {
-    fn add(&mut self, title: &str, print: impl Fn(&mut Screen<'_>)) {
-        for format in [Format::Table, Format::Json, Format::Yaml] {
+impl RenderedOutput {
+    fn add(&mut self, title: &str, print: impl Fn(&mut OutputPrinter<'_>)) {
+        for format in [OutputFormat::Table, OutputFormat::Json, OutputFormat::Yaml] {
             let mut out = Vec::new();
-            print(&mut Screen::new(&mut out, format));
+            print(&mut OutputPrinter::new(&mut out, format));
             let text = String::from_utf8(out).expect("text");
             self.0.push_str(&format!("=== {title}, {format:?}\n{text}"));
         }
     }
 
-    fn list<V: View + Clone>(&mut self, title: &str, items: Vec<V>) {
+    fn list<V: Tabular + Clone>(&mut self, title: &str, items: Vec<V>) {
         let list = List { revision: Some(17), items };
         self.add(title, |screen| screen.list(&list).expect("written to memory"));
     }
 
-    fn one<V: View>(&mut self, title: &str, view: &V) {
+    fn one<V: Tabular>(&mut self, title: &str, view: &V) {
         self.add(title, |screen| screen.one(view).expect("written to memory"));
     }
 }
@@ -71,27 +72,27 @@ fn denied_by_device() -> Certificate {
     })
 }
 
-fn certificates(album: &mut Album) {
+fn certificates(output: &mut RenderedOutput) {
     use v1::{RevocationReason as Reason, State};
     let active = certificate(State::Active, Reason::Unspecified);
     let revoked = certificate(State::Revoked, Reason::KeyCompromise);
-    album.one("certificate", &revoked);
-    album.list("certificates", vec![active.without_pem(), revoked.without_pem(), denied_by_device()]);
-    album.list::<Certificate>("no certificates", Vec::new());
+    output.one("certificate", &revoked);
+    output.list("certificates", vec![active.without_pem(), revoked.without_pem(), denied_by_device()]);
+    output.list::<Certificate>("no certificates", Vec::new());
     let check = |subject: &str, finding: &str, passed| v1::explain_response::Check {
         subject: subject.to_owned(),
         finding: finding.to_owned(),
         passed,
     };
-    let explanation = Explanation::from(v1::ExplainResponse {
+    let explanation = CredentialExplanation::from(v1::ExplainResponse {
         allowed: false,
         checks: vec![check("tenant default", "active", true), check("device pump-7", "suspended", false)],
         revision: 17,
     });
-    album.list("checks", explanation.checks.clone());
+    output.list("checks", explanation.checks.clone());
 }
 
-fn transitions(album: &mut Album) {
+fn transitions(output: &mut RenderedOutput) {
     let count = |node, sessions| v1::SessionCount {
         node,
         node_name: format!("broker-{node}"),
@@ -110,13 +111,15 @@ fn transitions(album: &mut Album) {
         TransitionResult::new("suspend".to_owned(), selector, "credential", dry_run, answer)
     };
     let dry = result(true, answer.clone());
-    album.add("dry run", |screen| screen.either(&dry, || dry.summary()).expect("written"));
+    output.add("dry run", |screen| screen.document_or_text(&dry, || dry.summary()).expect("written"));
     let kept = vec![v1::SessionCount { away: 1, waiting: 9, ..count(4, 1) }];
     let dry = result(true, v1::TransitionResponse { sessions: kept, ..answer.clone() });
     let dry = TransitionResult { transition: "revoke".to_owned(), ..dry };
-    album.add("dry run that discards", |screen| screen.either(&dry, || dry.summary()).expect("written"));
+    output.add("dry run that discards", |screen| {
+        screen.document_or_text(&dry, || dry.summary()).expect("written")
+    });
     let done = result(false, v1::TransitionResponse { sessions: Vec::new(), unchanged: 0, ..answer });
-    album.add("transition", |screen| screen.either(&done, || done.summary()).expect("written"));
+    output.add("transition", |screen| screen.document_or_text(&done, || done.summary()).expect("written"));
     let node = |node, state: v1::FenceState, until_ms| v1::FenceNode {
         node,
         name: format!("broker-{node}"),
@@ -138,10 +141,10 @@ fn transitions(album: &mut Album) {
         complete: true,
     });
     assert!(!fence.effective && fence.unsettled() == 2);
-    album.list("fence", fence.nodes);
+    output.list("fence", fence.nodes);
 }
 
-fn cluster(album: &mut Album) {
+fn cluster(output: &mut RenderedOutput) {
     let node = |node, kind: v1::NodeKind, status: &str| v1::NodeStatus {
         node,
         name: format!("node-{node}"),
@@ -189,18 +192,18 @@ fn cluster(album: &mut Album) {
         safe_to_stop: false,
         unsafe_to_stop_because: vec!["the message log has no leader".to_owned()],
     });
-    album.one("cluster status", &status);
-    album.list::<Node>("nodes", status.nodes);
+    output.one("cluster status", &status);
+    output.list::<Node>("nodes", status.nodes);
     let setting = v1::Setting {
         key: "lease".to_owned(),
         value: "5s".to_owned(),
         default: "5s".to_owned(),
         description: "For how long a view may be used".to_owned(),
     };
-    album.one("setting", &Setting::from(setting));
+    output.one("setting", &Setting::from(setting));
 }
 
-fn others(album: &mut Album) {
+fn others(output: &mut RenderedOutput) {
     let label = v1::Label { key: "site".to_owned(), value: "berlin".to_owned() };
     let device = v1::Device {
         tenant: "default".to_owned(),
@@ -211,7 +214,7 @@ fn others(album: &mut Album) {
         certificates: 2,
         made_by: String::new(),
     };
-    album.list("devices", vec![Device::from(device)]);
+    output.list("devices", vec![Device::from(device)]);
     let authority = v1::Authority {
         changed_revision: 0,
         tenant: "default".to_owned(),
@@ -231,17 +234,17 @@ fn others(album: &mut Album) {
         labels: vec![v1::Label { key: "site".to_owned(), value: "${dn.L}".to_owned() }],
     };
     let external = v1::Authority { signs: false, first_use: Some(first_use), ..authority.clone() };
-    album.one("authority", &Authority::from(authority));
-    album.one("external authority", &Authority::from(external));
+    output.one("authority", &Authority::from(authority));
+    output.one("external authority", &Authority::from(external));
     // Clients choose their ids: an escape sequence must not reach the terminal.
     let session =
         v1::Session { client_id: "pump\u{1b}[2J\n".to_owned(), connected_ms: TIME, ..Default::default() };
-    album.list("sessions", vec![Session::from(session)]);
+    output.list("sessions", vec![Session::from(session)]);
     let entry = v1::AuditEntry { number: 1, actor: "alice".to_owned(), time_ms: TIME, ..Default::default() };
-    album.list("audit", vec![AuditEntry::from(entry)]);
+    output.list("audit", vec![AuditEntry::from(entry)]);
 }
 
-fn policies(album: &mut Album) {
+fn policies(output: &mut RenderedOutput) {
     use v1::policy_clients::{All, Clients, WithLabel};
     let clients = |clients| v1::PolicyClients { clients: Some(clients) };
     let label =
@@ -256,7 +259,7 @@ fn policies(album: &mut Album) {
         clients: vec![label.clone(), clients(Clients::All(All {}))],
         clients_count: 2,
     };
-    album.list("policies", vec![Policy::from(listed)]);
+    output.list("policies", vec![Policy::from(listed)]);
     let statement = |text: &str, filter: &str| v1::PolicyStatement {
         policy: "own-topics".to_owned(),
         clients: Some(label.clone()),
@@ -269,17 +272,18 @@ fn policies(album: &mut Album) {
         statement("allow publish ${label.none}/#", ""),
         statement("deny publish ${label.none}/#", ""),
     ];
-    album.list("statements", statements.clone().map(PolicyStatement::from).to_vec());
+    output.list("statements", statements.clone().map(PolicyStatement::from).to_vec());
     let [_, by, ..] = statements;
     for (title, allowed, by, is_open) in
         [("yes", true, Some(by), false), ("no", false, None, false), ("yes to everything", true, None, true)]
     {
-        let test = PolicyTest::from(v1::TestPolicyResponse { allowed, by, is_open, revision: 17 });
-        album.add(title, |screen| screen.either(&test, || test.summary() + "\n").expect("written"));
+        let test = PolicyTestResult::from(v1::TestPolicyResponse { allowed, by, is_open, revision: 17 });
+        output
+            .add(title, |screen| screen.document_or_text(&test, || test.summary() + "\n").expect("written"));
     }
 }
 
-fn messages(album: &mut Album) {
+fn messages(output: &mut RenderedOutput) {
     let subscription = |filter: &str, qos| v1::kept_session::Subscription { filter: filter.to_owned(), qos };
     let wire = v1::KeptSession {
         tenant: "default".to_owned(),
@@ -316,17 +320,19 @@ fn messages(album: &mut Album) {
         ..wire.clone()
     };
     let [away, connected, idle] =
-        [wire, connected, idle].map(|wire| KeptSession::new(wire, TIME + 8_000_000));
-    album.one("kept session", &away);
-    album.one("kept session of a slow client", &connected);
-    album.one("kept session with nothing", &idle);
+        [wire, connected, idle].map(|wire| PersistentSession::new(wire, TIME + 8_000_000));
+    output.one("kept session", &away);
+    output.one("kept session of a slow client", &connected);
+    output.one("kept session with nothing", &idle);
     for (title, dry_run, session) in [
         ("purge", false, away),
         ("purge, dry run", true, connected.clone()),
         ("purge that cuts", false, connected),
     ] {
-        let purge = Purge { dry_run, session };
-        album.add(title, |screen| screen.either(&purge, || purge.summary() + "\n").expect("written"));
+        let purge = SessionPurgeResult { dry_run, session };
+        output.add(title, |screen| {
+            screen.document_or_text(&purge, || purge.summary() + "\n").expect("written")
+        });
     }
     let message = |topic: &str, payload: &[u8]| {
         let wire = v1::RetainedMessage {
@@ -344,16 +350,16 @@ fn messages(album: &mut Album) {
         message("site/\u{202e}2", b"\x1b[2J\n"),
         message("picture", &[0xff; 100]),
     ];
-    album.list("retained messages", messages);
+    output.list("retained messages", messages);
 }
 
-fn events(album: &mut Album) {
+fn events(output: &mut RenderedOutput) {
     use v1::change::Change;
     let change = |change| v1::Change { change: Some(change) };
     let denied = v1::change::Denied { fingerprint: vec![2; 32].into(), state: 3, ..Default::default() };
     let setting = v1::change::Setting { key: "lease".to_owned(), value: "7s".to_owned() };
     let event = |revision, action: &str, changes| {
-        Event::from(v1::Event {
+        CredentialEvent::from(v1::Event {
             revision,
             time_ms: TIME,
             actor: "alice".to_owned(),
@@ -383,7 +389,7 @@ fn events(album: &mut Album) {
             vec![change(Change::Policy(policy)), change(Change::PolicyAttached(attached))],
         ),
     ];
-    album.add("events", |screen| {
+    output.add("events", |screen| {
         for event in &events {
             screen.streamed(event, || event.text()).expect("written to memory");
         }
@@ -392,21 +398,21 @@ fn events(album: &mut Album) {
 
 #[test]
 fn output_matches_the_golden_file() {
-    let mut album = Album::default();
-    certificates(&mut album);
-    transitions(&mut album);
-    cluster(&mut album);
-    others(&mut album);
-    policies(&mut album);
-    messages(&mut album);
-    events(&mut album);
+    let mut output = RenderedOutput::default();
+    certificates(&mut output);
+    transitions(&mut output);
+    cluster(&mut output);
+    others(&mut output);
+    policies(&mut output);
+    messages(&mut output);
+    events(&mut output);
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/rendering.txt");
     if std::env::var_os("REVOQ_UPDATE").is_some() {
-        std::fs::write(&path, &album.0).expect("written");
+        std::fs::write(&path, &output.0).expect("written");
     }
     let expected = std::fs::read_to_string(&path).expect("the file exists; REVOQ_UPDATE=1 creates it");
-    for (number, (found, expected)) in album.0.lines().zip(expected.lines()).enumerate() {
+    for (number, (found, expected)) in output.0.lines().zip(expected.lines()).enumerate() {
         assert_eq!(found, expected, "rendering.txt line {}", number + 1);
     }
-    assert_eq!(album.0.lines().count(), expected.lines().count());
+    assert_eq!(output.0.lines().count(), expected.lines().count());
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
-use revoq_consensus::{Applied, Config, Dial, Error, Group, Machine, Store, service, tune};
+use revoq_consensus::{Applied, Config, Dial, Error, Group, Machine, Store, service, tune_endpoint};
 use revoq_rows::{ReadError, Reader, Write};
 use tokio::net::TcpListener;
 use tonic::transport::server::TcpIncoming;
@@ -35,13 +35,13 @@ impl Machine for RowWriter {
     }
 }
 
-struct Plaintext;
+struct PlaintextDialer;
 
-impl Dial for Plaintext {
+impl Dial for PlaintextDialer {
     fn channel(&self, address: &str) -> Result<Channel, Error> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|e| Error::Address { address: address.to_owned(), reason: e.to_string() })?;
-        Ok(tune(endpoint).connect_lazy())
+        Ok(tune_endpoint(endpoint).connect_lazy())
     }
 }
 
@@ -53,7 +53,7 @@ async fn main() -> Result<()> {
     let base = arguments.next().map_or_else(std::env::temp_dir, PathBuf::from);
     let cores = std::thread::available_parallelism()?;
     let profile = if cfg!(debug_assertions) { "with debug assertions" } else { "release" };
-    println!("machine: {cores} cores, {}, {profile}", machine());
+    println!("machine: {cores} cores, {}, {profile}", cpu_model());
     println!("three replicas in one process, {COMMAND_BYTES}-byte commands, directory {}", base.display());
     for run in 1..=runs {
         let dir = tempfile::tempdir_in(&base)?;
@@ -146,7 +146,8 @@ async fn cluster(dir: &Path) -> Result<Vec<Group<RowWriter>>> {
         let address = listener.local_addr()?.to_string();
         let store = Store::open(dir.join(node.to_string()))?;
         let group =
-            Group::start(Config::new(node, 1), &store, Arc::new(RowWriter), Arc::new(Plaintext)).await?;
+            Group::start(Config::new(node, 1), &store, Arc::new(RowWriter), Arc::new(PlaintextDialer))
+                .await?;
         let router = Server::builder().add_service(service([group.clone().into()]));
         tokio::spawn(router.serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true))));
         match groups.first() {
@@ -163,7 +164,7 @@ async fn cluster(dir: &Path) -> Result<Vec<Group<RowWriter>>> {
     Ok(groups.clone())
 }
 
-fn machine() -> String {
+fn cpu_model() -> String {
     let text = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = text.lines().find_map(|line| line.strip_prefix("model name"));
     model.map_or_else(

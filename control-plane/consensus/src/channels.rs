@@ -33,7 +33,7 @@ pub trait Dial: Send + Sync + 'static {
 /// Configures an endpoint for replica traffic: no delay for small messages, and keepalives to detect dead
 /// peers.
 #[must_use]
-pub fn tune(endpoint: Endpoint) -> Endpoint {
+pub fn tune_endpoint(endpoint: Endpoint) -> Endpoint {
     endpoint
         .tcp_nodelay(true)
         .connect_timeout(CONNECT_TIMEOUT)
@@ -46,28 +46,28 @@ pub fn tune(endpoint: Endpoint) -> Endpoint {
 
 /// A class of traffic with its own connection, so that bulk transfers do not delay anything else.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Lane {
+pub(crate) enum TrafficClass {
     Log,
     Heartbeat,
     Snapshot,
 }
 
 /// The channels of one group, created on first use.
-pub(crate) struct Channels {
+pub(crate) struct ReplicaChannels {
     pub(crate) group: u32,
     dial: Arc<dyn Dial>,
     features: Arc<Features>,
-    open: Mutex<HashMap<(String, Lane), RaftClient<Channel>>>,
+    open: Mutex<HashMap<(String, TrafficClass), RaftClient<Channel>>>,
 }
 
-impl Channels {
+impl ReplicaChannels {
     pub(crate) fn new(group: u32, dial: Arc<dyn Dial>, features: Arc<Features>) -> Self {
         Self { group, dial, features, open: Mutex::new(HashMap::new()) }
     }
 
-    pub(crate) fn client(&self, address: &str, lane: Lane) -> Result<RaftClient<Channel>, Error> {
+    pub(crate) fn client(&self, address: &str, class: TrafficClass) -> Result<RaftClient<Channel>, Error> {
         let mut open = self.open.lock();
-        let key = (address.to_owned(), lane);
+        let key = (address.to_owned(), class);
         if let Some(client) = open.get(&key) {
             return Ok(client.clone());
         }
@@ -82,7 +82,7 @@ impl Channels {
     /// misinterpret it, and exporting the state for an unreachable replica is wasted work.
     pub(crate) async fn probe(&self, address: &str, node: u64, timeout: Duration) -> Result<(), CallError> {
         let payload = encode(&0_u64).map_err(|e| CallError::Unsent(e.to_string()))?;
-        self.call(address, node, Lane::Snapshot, Kind::Digest, payload, timeout).await.map(drop)
+        self.call(address, node, TrafficClass::Snapshot, Kind::Digest, payload, timeout).await.map(drop)
     }
 
     /// Sends one request to this group's replica at `address`.
@@ -90,12 +90,12 @@ impl Channels {
         &self,
         address: &str,
         node: u64,
-        lane: Lane,
+        class: TrafficClass,
         kind: Kind,
         payload: Vec<u8>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        let mut client = self.client(address, lane).map_err(|e| CallError::Unsent(e.to_string()))?;
+        let mut client = self.client(address, class).map_err(|e| CallError::Unsent(e.to_string()))?;
         let (group, kind, payload) = (self.group, kind.into(), payload.into());
         let call = self.features.guard(RaftCall { group, kind, payload, node, ..RaftCall::default() });
         match tokio::time::timeout(timeout, client.call(call)).await {

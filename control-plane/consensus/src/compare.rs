@@ -14,9 +14,9 @@ use revoq_proto::v1::raft_call::Kind;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::Error;
-use crate::channels::{Channels, Lane};
+use crate::channels::{ReplicaChannels, TrafficClass};
 use crate::digest::{Digest, short_hex};
-use crate::group::{Group, Inner, Member};
+use crate::group::{Group, GroupInner, Member};
 use crate::machine::Machine;
 use crate::types::{decode, encode};
 
@@ -28,7 +28,7 @@ const UNDECIDED_ROUNDS_MAX: u32 = 3;
 
 /// The result of comparing the voters' digests at one index.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum DigestVerdict {
     /// All digests match this replica's.
     Same,
     /// A majority of the voters match this replica, and the listed nodes do not.
@@ -40,7 +40,7 @@ enum Verdict {
 }
 
 /// Compares digests periodically until the replica stops.
-pub(crate) async fn run_comparison<M: Machine>(group: Weak<Inner<M>>, every: Duration) {
+pub(crate) async fn run_comparison<M: Machine>(group: Weak<GroupInner<M>>, every: Duration) {
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut undecided_rounds = 0;
@@ -49,14 +49,15 @@ pub(crate) async fn run_comparison<M: Machine>(group: Weak<Inner<M>>, every: Dur
         let Some(group) = Group::upgrade(&group).filter(|group| group.running().is_ok()) else { return };
         // There is nothing to compare if no other replica responds.
         let Some((index, verdict)) = group.compare().await else { continue };
-        undecided_rounds = if matches!(verdict, Verdict::Undecided(_)) { undecided_rounds + 1 } else { 0 };
+        undecided_rounds =
+            if matches!(verdict, DigestVerdict::Undecided(_)) { undecided_rounds + 1 } else { 0 };
         group.handle_verdict(index, verdict, undecided_rounds).await;
     }
 }
 
 impl<M: Machine> Group<M> {
     /// Requests the voters' digests. If one differs, requests them all again at that index.
-    async fn compare(&self) -> Option<(u64, Verdict)> {
+    async fn compare(&self) -> Option<(u64, DigestVerdict)> {
         let (own, shared_state) = (self.config().node, self.shared_state());
         let members = self.status().members;
         let voters: BTreeSet<u64> =
@@ -69,27 +70,27 @@ impl<M: Machine> Group<M> {
         let Some(at) = responses.values().filter(|response| differs(response)).map(|(at, _)| *at).min()
         else {
             let last = responses.values().map(|(at, _)| *at).max()?;
-            return Some((last, Verdict::Same));
+            return Some((last, DigestVerdict::Same));
         };
         let mine = shared_state.digest_at(at)?;
         let responses = fetch_digests(self.channels(), &others, at).await;
-        let there = responses.into_iter().filter(|(_, (index, _))| *index == at);
-        let mut known: BTreeMap<u64, Digest> = there.map(|(node, (_, digest))| (node, digest)).collect();
+        let at_index = responses.into_iter().filter(|(_, (index, _))| *index == at);
+        let mut known: BTreeMap<u64, Digest> = at_index.map(|(node, (_, digest))| (node, digest)).collect();
         if voters.contains(&own) {
             known.insert(own, mine);
         }
         Some((at, evaluate(&mine, &known, voters.len() / 2 + 1)))
     }
 
-    async fn handle_verdict(&self, index: u64, verdict: Verdict, undecided_rounds: u32) {
+    async fn handle_verdict(&self, index: u64, verdict: DigestVerdict, undecided_rounds: u32) {
         let differing = match verdict {
-            Verdict::Diverged(theirs) => {
+            DigestVerdict::Diverged(theirs) => {
                 let own =
                     self.shared_state().digest_at(index).map_or_else(String::new, |own| short_hex(&own));
                 return self.stop(Error::Diverged { index, own, theirs: short_hex(&theirs) }).await;
             }
-            Verdict::Same => Vec::new(),
-            Verdict::OthersDiverged(nodes) => {
+            DigestVerdict::Same => Vec::new(),
+            DigestVerdict::OthersDiverged(nodes) => {
                 if self.set_differing(&nodes) {
                     tracing::error!(
                         ?nodes,
@@ -99,8 +100,8 @@ impl<M: Machine> Group<M> {
                 }
                 return;
             }
-            Verdict::Undecided(_) if undecided_rounds < UNDECIDED_ROUNDS_MAX => return,
-            Verdict::Undecided(nodes) => nodes,
+            DigestVerdict::Undecided(_) if undecided_rounds < UNDECIDED_ROUNDS_MAX => return,
+            DigestVerdict::Undecided(nodes) => nodes,
         };
         if self.set_differing(&differing) && !differing.is_empty() {
             tracing::error!(
@@ -121,11 +122,15 @@ impl<M: Machine> Group<M> {
 }
 
 /// Requests each replica's digest at `index`, or at the latest earlier index that it knows.
-async fn fetch_digests(channels: &Channels, others: &[Member], index: u64) -> BTreeMap<u64, (u64, Digest)> {
+async fn fetch_digests(
+    channels: &ReplicaChannels,
+    others: &[Member],
+    index: u64,
+) -> BTreeMap<u64, (u64, Digest)> {
     let requests = others.iter().map(|other| async move {
         let payload = encode(&index).ok()?;
         let response = channels
-            .call(&other.address, other.node, Lane::Log, Kind::Digest, payload, REQUEST_TIMEOUT)
+            .call(&other.address, other.node, TrafficClass::Log, Kind::Digest, payload, REQUEST_TIMEOUT)
             .await;
         // Earlier releases do not support this request.
         let response =
@@ -137,16 +142,16 @@ async fn fetch_digests(channels: &Channels, others: &[Member], index: u64) -> BT
 }
 
 /// `known` holds the voters' digests at one index, including this replica's if it is a voter.
-fn evaluate(own: &Digest, known: &BTreeMap<u64, Digest>, quorum: usize) -> Verdict {
+fn evaluate(own: &Digest, known: &BTreeMap<u64, Digest>, quorum: usize) -> DigestVerdict {
     let differing: Vec<u64> =
         known.iter().filter(|(_, digest)| *digest != own).map(|(node, _)| *node).collect();
     let has_majority = |digest: &Digest| known.values().filter(|other| *other == digest).count() >= quorum;
     let majority = known.values().find(|digest| has_majority(digest));
     match majority {
-        _ if differing.is_empty() => Verdict::Same,
-        Some(digest) if digest == own => Verdict::OthersDiverged(differing),
-        Some(digest) => Verdict::Diverged(*digest),
-        None => Verdict::Undecided(differing),
+        _ if differing.is_empty() => DigestVerdict::Same,
+        Some(digest) if digest == own => DigestVerdict::OthersDiverged(differing),
+        Some(digest) => DigestVerdict::Diverged(*digest),
+        None => DigestVerdict::Undecided(differing),
     }
 }
 
@@ -154,34 +159,37 @@ fn evaluate(own: &Digest, known: &BTreeMap<u64, Digest>, quorum: usize) -> Verdi
 mod tests {
     use super::*;
 
-    fn verdict(own: u8, known: &[(u64, u8)], quorum: usize) -> Verdict {
+    fn verdict(own: u8, known: &[(u64, u8)], quorum: usize) -> DigestVerdict {
         evaluate(&[own; 32], &known.iter().map(|(node, digest)| (*node, [*digest; 32])).collect(), quorum)
     }
 
     #[test]
     fn the_majority_digest_wins() {
-        assert_eq!(verdict(1, &[(1, 1), (2, 1), (3, 1)], 2), Verdict::Same);
-        assert_eq!(verdict(1, &[(1, 1)], 2), Verdict::Same, "no other voter responds");
-        assert_eq!(verdict(9, &[(1, 9), (2, 1), (3, 1)], 2), Verdict::Diverged([1; 32]));
-        assert_eq!(verdict(1, &[(1, 1), (2, 1), (3, 9)], 2), Verdict::OthersDiverged(vec![3]));
+        assert_eq!(verdict(1, &[(1, 1), (2, 1), (3, 1)], 2), DigestVerdict::Same);
+        assert_eq!(verdict(1, &[(1, 1)], 2), DigestVerdict::Same, "no other voter responds");
+        assert_eq!(verdict(9, &[(1, 9), (2, 1), (3, 1)], 2), DigestVerdict::Diverged([1; 32]));
+        assert_eq!(verdict(1, &[(1, 1), (2, 1), (3, 9)], 2), DigestVerdict::OthersDiverged(vec![3]));
         assert_eq!(
             verdict(9, &[(1, 1), (2, 1), (3, 1)], 2),
-            Verdict::Diverged([1; 32]),
+            DigestVerdict::Diverged([1; 32]),
             "this replica is a learner"
         );
-        assert_eq!(verdict(9, &[(1, 9), (2, 1), (3, 1), (4, 1), (5, 9)], 3), Verdict::Diverged([1; 32]));
+        assert_eq!(
+            verdict(9, &[(1, 9), (2, 1), (3, 1), (4, 1), (5, 9)], 3),
+            DigestVerdict::Diverged([1; 32])
+        );
     }
 
     #[test]
     fn without_a_majority_the_verdict_is_undecided() {
-        assert_eq!(verdict(1, &[(1, 1), (2, 2)], 2), Verdict::Undecided(vec![2]), "two voters");
+        assert_eq!(verdict(1, &[(1, 1), (2, 2)], 2), DigestVerdict::Undecided(vec![2]), "two voters");
         assert_eq!(
             verdict(1, &[(1, 1), (3, 2)], 2),
-            Verdict::Undecided(vec![3]),
+            DigestVerdict::Undecided(vec![3]),
             "the third voter is unreachable"
         );
-        assert_eq!(verdict(1, &[(1, 1), (2, 2), (3, 3)], 2), Verdict::Undecided(vec![2, 3]));
-        assert_eq!(verdict(1, &[(1, 1), (2, 2), (3, 2), (4, 1)], 3), Verdict::Undecided(vec![2, 3]));
-        assert_eq!(verdict(9, &[(1, 1)], 2), Verdict::Undecided(vec![1]), "this replica is a learner");
+        assert_eq!(verdict(1, &[(1, 1), (2, 2), (3, 3)], 2), DigestVerdict::Undecided(vec![2, 3]));
+        assert_eq!(verdict(1, &[(1, 1), (2, 2), (3, 2), (4, 1)], 3), DigestVerdict::Undecided(vec![2, 3]));
+        assert_eq!(verdict(9, &[(1, 1)], 2), DigestVerdict::Undecided(vec![1]), "this replica is a learner");
     }
 }

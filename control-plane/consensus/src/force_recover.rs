@@ -13,7 +13,7 @@ use crate::log::LogStore;
 use crate::machine::Machine;
 use crate::state::{SharedState, StateMachine};
 use crate::store::Store;
-use crate::types::{Entry, LogId, Vote, single_member};
+use crate::types::{LogEntry, LogId, Vote, single_member};
 
 /// Makes replica `node` the only member of its group. The store must not be open.
 ///
@@ -22,7 +22,12 @@ use crate::types::{Entry, LogId, Vote, single_member};
 ///
 /// # Errors
 /// As for [`Store::open`].
-pub async fn go_on_alone(store: impl AsRef<Path>, group: u32, node: u64, address: &str) -> Result<(), Error> {
+pub async fn force_single_member(
+    store: impl AsRef<Path>,
+    group: u32,
+    node: u64,
+    address: &str,
+) -> Result<(), Error> {
     let store = Store::open(store)?;
     let result = append_membership(&store, group, node, address).await;
     store.close().await;
@@ -38,7 +43,7 @@ async fn append_membership(store: &Store, group: u32, node: u64, address: &str) 
     let log_id = LogId::new_term_index(term, last.index + 1);
     log.save_vote(&Vote::new(term, node)).await.map_err(failed)?;
     let payload = EntryPayload::Membership(single_member(node, address));
-    log.append_durably(Entry { log_id, payload }).await.map_err(failed)
+    log.append_durably(LogEntry { log_id, payload }).await.map_err(failed)
 }
 
 /// The minimum number of indexes skipped after the old log. It exceeds any plausible replication lag.
@@ -53,7 +58,7 @@ const SKIPPED_MIN: u64 = 1_000_000_000;
 ///
 /// # Errors
 /// Fails if the store cannot be read or written. The operation can be repeated.
-pub async fn restart_alone<M: Machine>(
+pub async fn restart_as_single_member<M: Machine>(
     store: &Store,
     config: &Config,
     machine: Arc<M>,
@@ -61,7 +66,7 @@ pub async fn restart_alone<M: Machine>(
     (term, index): (u64, u64),
 ) -> Result<(), Error> {
     let rows = Arc::new(store.group(config.group)?);
-    crate::ending::check_not_diverged(&rows)?;
+    crate::shutdown::check_not_diverged(&rows)?;
     let mut log = LogStore::open(Arc::clone(&rows))?;
     let restart = async {
         let mut state = StateMachine::open(SharedState::open(rows, config.changes_kept)?, machine)?;
@@ -70,7 +75,7 @@ pub async fn restart_alone<M: Machine>(
         let next = apply_log(&mut log, &mut state).await?;
         let log_id = LogId::new_term_index(term, index.max(next + SKIPPED_MIN));
         let payload = EntryPayload::Membership(single_member(config.node, address));
-        state.apply(stream::iter([Ok((Entry { log_id, payload }, None))])).await?;
+        state.apply(stream::iter([Ok((LogEntry { log_id, payload }, None))])).await?;
         log.purge(log_id).await?;
         store.shared.flusher.flushed().await
     };

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
 use crate::Error;
-use crate::channels::{ANY_NODE, CallError, Lane};
+use crate::channels::{ANY_NODE, CallError, TrafficClass};
 use crate::config::{NO_LEADER_TIMEOUT, PROOF_TIMEOUT, PROPOSE_TIMEOUT};
 use crate::group::{Group, Proof, Proposed};
 use crate::machine::Machine;
@@ -123,7 +123,8 @@ impl<M: Machine> Group<M> {
         payload: Vec<u8>,
         request_timeout: Duration,
     ) -> Result<T, Error> {
-        match self.channels().call(address, ANY_NODE, Lane::Log, kind, payload, request_timeout).await {
+        match self.channels().call(address, ANY_NODE, TrafficClass::Log, kind, payload, request_timeout).await
+        {
             Ok(bytes) => match decode(&bytes) {
                 // The leader stopped before it accepted the request.
                 Ok(Err(Error::Stopped(_))) => Err(Error::NoLeader),

@@ -80,8 +80,8 @@ mod tests {
     use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 
     use super::*;
+    use crate::storage_suite::temp_dir;
     use crate::store::Store;
-    use crate::suite::temp_dir;
 
     const ENTRIES_PER_TABLE: u64 = 50;
 

@@ -12,18 +12,18 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::Error;
-use crate::channels::{Channels, Dial};
+use crate::channels::{Dial, ReplicaChannels};
 use crate::compaction::run_compaction;
 use crate::compare::run_comparison;
 use crate::config::Config;
 use crate::digest::Digest;
-use crate::ending::{check_not_diverged, supervise};
 use crate::log::LogStore;
 use crate::log_size::LogSize;
 use crate::machine::Machine;
-use crate::network::Network;
+use crate::network::NetworkFactory;
 use crate::reader::StateReader;
 use crate::reclaim::run_reclaim;
+use crate::shutdown::{check_not_diverged, supervise};
 use crate::state::{SharedState, StateMachine};
 use crate::store::Store;
 use crate::types::TypeConfig;
@@ -34,7 +34,7 @@ const LEADER_SILENCE_MIN: Duration = Duration::from_secs(3);
 
 /// One replica of a Raft group. Clones refer to the same replica.
 pub struct Group<M: Machine> {
-    pub(crate) inner: Arc<Inner<M>>,
+    pub(crate) inner: Arc<GroupInner<M>>,
 }
 
 impl<M: Machine> Clone for Group<M> {
@@ -43,17 +43,17 @@ impl<M: Machine> Clone for Group<M> {
     }
 }
 
-pub(crate) struct Inner<M: Machine> {
+pub(crate) struct GroupInner<M: Machine> {
     config: Config,
     raft: Raft<TypeConfig, StateMachine<M>>,
     shared_state: Arc<SharedState>,
-    channels: Arc<Channels>,
+    channels: Arc<ReplicaChannels>,
     log_size: Arc<LogSize>,
     leadership: watch::Receiver<Leadership>,
     /// Whether the store held a vote at startup.
     had_vote: bool,
     /// The reason why the replica stopped, once it has.
-    pub(crate) ended: watch::Sender<Option<Error>>,
+    pub(crate) stop_reason: watch::Sender<Option<Error>>,
     /// See [`Status::differing`].
     pub(crate) differing: Mutex<Vec<u64>>,
     closing: watch::Sender<bool>,
@@ -180,10 +180,10 @@ impl<M: Machine> Group<M> {
         check_not_diverged(&rows)?;
         let fault = rows.shared.database.fault();
         let shared_state = SharedState::open(Arc::clone(&rows), config.changes_kept)?;
-        let channels = Arc::new(Channels::new(config.group, dial, Arc::clone(&config.features)));
+        let channels = Arc::new(ReplicaChannels::new(config.group, dial, Arc::clone(&config.features)));
         let mut log = LogStore::open(Arc::clone(&rows))?;
         let (had_vote, log_size) = (log.read_vote().await?.is_some(), Arc::clone(log.log_size()));
-        let network = Network {
+        let network = NetworkFactory {
             node: config.node,
             channels: Arc::clone(&channels),
             store: rows,
@@ -198,12 +198,12 @@ impl<M: Machine> Group<M> {
         let state = StateReader::new(&shared_state.store)?;
         machine.restored(state.applied(), &state).map_err(|e| Error::Storage(e.to_string()))?;
         drop(state);
-        shared_state.go_live();
+        shared_state.start_publishing();
         let leadership = watch_leadership(config.node, raft.server_metrics());
         raft.run();
         let (ended, closing) = (watch::channel(None).0, watch::channel(false).0);
         let (differing, last_append) = (Mutex::default(), Mutex::new(Instant::now()));
-        let inner = Inner {
+        let inner = GroupInner {
             config,
             raft,
             shared_state,
@@ -211,14 +211,14 @@ impl<M: Machine> Group<M> {
             log_size,
             leadership,
             had_vote,
-            ended,
+            stop_reason: ended,
             differing,
             closing,
             last_append,
         };
         let group = Self { inner: Arc::new(inner) };
         group.spawn_tasks(fault);
-        group.lead_if_alone().await.map_err(|e| Error::Stopped(e.to_string()))?;
+        group.elect_if_sole_voter().await.map_err(|e| Error::Stopped(e.to_string()))?;
         Ok(group)
     }
 
@@ -240,13 +240,13 @@ impl<M: Machine> Group<M> {
         });
     }
 
-    pub(crate) fn upgrade(inner: &Weak<Inner<M>>) -> Option<Self> {
+    pub(crate) fn upgrade(inner: &Weak<GroupInner<M>>) -> Option<Self> {
         inner.upgrade().map(|inner| Self { inner })
     }
 
     /// Starts an election at once if this replica is the only voter, instead of waiting for the election
     /// timeout.
-    async fn lead_if_alone(&self) -> Result<(), Fatal<TypeConfig>> {
+    async fn elect_if_sole_voter(&self) -> Result<(), Fatal<TypeConfig>> {
         let voters = |state: &RaftState<TypeConfig>| {
             state.membership_state.effective().voter_ids().collect::<Vec<_>>()
         };
@@ -460,7 +460,7 @@ impl<M: Machine> Group<M> {
         &self.inner.log_size
     }
 
-    pub(crate) fn channels(&self) -> &Channels {
+    pub(crate) fn channels(&self) -> &ReplicaChannels {
         &self.inner.channels
     }
 }

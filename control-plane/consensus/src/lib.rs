@@ -19,7 +19,6 @@ mod compaction;
 mod compare;
 mod config;
 mod digest;
-mod ending;
 mod error;
 mod features;
 mod force_recover;
@@ -36,23 +35,24 @@ mod reader;
 mod reclaim;
 mod seed;
 mod service;
+mod shutdown;
 mod snapshot;
 mod state;
+#[cfg(test)]
+mod storage_suite;
 mod store;
 mod submit;
-#[cfg(test)]
-mod suite;
 mod types;
 
-pub use channels::{Dial, tune};
+pub use channels::{Dial, tune_endpoint};
 pub use config::{COMMAND_SIZE_MAX, COMMAND_SIZE_PORTABLE, Config, MESSAGE_SIZE_MAX};
 pub use error::{Error, replacement};
 pub use features::Features;
-pub use force_recover::{go_on_alone, restart_alone};
+pub use force_recover::{force_single_member, restart_as_single_member};
 pub use group::{Group, Leadership, Member, Progress, Proof, Proposed, Status};
 pub use machine::{Applied, Machine};
 pub use reader::StateReader;
 pub use seed::Beginning;
-pub use service::{Hosted, RaftService, service};
+pub use service::{HostedGroup, RaftService, service};
 pub use snapshot::TransferCounts;
-pub use store::{Budget, Disk, Store};
+pub use store::{Budget, DiskUsage, Store};

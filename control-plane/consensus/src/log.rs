@@ -16,7 +16,7 @@ use crate::gaps::first_gap;
 use crate::log_size::LogSize;
 use crate::reader::{upper_bound, walk};
 use crate::store::{GroupStore, state_meta};
-use crate::types::{Entry, LogId, TypeConfig, Vote, decode, encode, io_error};
+use crate::types::{LogEntry, LogId, TypeConfig, Vote, decode, encode, io_error};
 
 const VOTE: &[u8] = b"vote";
 const COMMITTED: &[u8] = b"committed";
@@ -84,7 +84,7 @@ impl LogStore {
     fn last(&self) -> io::Result<Option<LogId>> {
         let mut rows = self.store.db().raw_iterator_cf(&self.store.log_family()?);
         rows.seek_to_last();
-        let last = rows.value().map(decode::<Entry>).transpose()?;
+        let last = rows.value().map(decode::<LogEntry>).transpose()?;
         rows.status().map_err(io_error)?;
         Ok(last.map(|entry| entry.log_id))
     }
@@ -94,12 +94,12 @@ impl LogStore {
     }
 
     /// Appends an entry and waits until it is durable.
-    pub(crate) async fn append_durably(&self, entry: Entry) -> io::Result<()> {
+    pub(crate) async fn append_durably(&self, entry: LogEntry) -> io::Result<()> {
         self.add([entry])?;
         self.store.shared.flusher.flushed().await
     }
 
-    fn add(&self, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
+    fn add(&self, entries: impl IntoIterator<Item = LogEntry>) -> io::Result<()> {
         let family = self.store.log_family()?;
         let mut batch = WriteBatch::default();
         let mut sizes = Vec::new();
@@ -115,12 +115,12 @@ impl LogStore {
 
     /// Reads the entries `from..to` in one atomic read. Stops at `bytes_max`, but always returns the first
     /// entry.
-    fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<LogEntry>> {
         let family = self.store.log_family()?;
         let mut entries = Vec::new();
         if to == from + 1 {
             let value = self.store.db().get_pinned_cf(&family, key(from)).map_err(io_error)?;
-            entries.extend(value.map(|bytes| decode::<Entry>(&bytes)).transpose()?);
+            entries.extend(value.map(|bytes| decode::<LogEntry>(&bytes)).transpose()?);
             return Ok(entries);
         }
         let mut bytes = 0;
@@ -130,7 +130,7 @@ impl LogStore {
         walk(rows, &key(from), |_, value| {
             bytes += value.len();
             if entries.is_empty() || bytes <= bytes_max {
-                entries.push(decode::<Entry>(value)?);
+                entries.push(decode::<LogEntry>(value)?);
             }
             Ok(bytes < bytes_max)
         })?;
@@ -138,7 +138,11 @@ impl LogStore {
     }
 
     /// Returns the entries `from..to`, holding only one bounded read in memory at a time.
-    pub(crate) fn entries(&self, mut from: u64, to: u64) -> impl Iterator<Item = io::Result<Entry>> + use<> {
+    pub(crate) fn entries(
+        &self,
+        mut from: u64,
+        to: u64,
+    ) -> impl Iterator<Item = io::Result<LogEntry>> + use<> {
         let log = self.clone();
         let mut unread = Vec::new().into_iter();
         std::iter::from_fn(move || {
@@ -170,7 +174,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> io::Result<Vec<Entry>> {
+    ) -> io::Result<Vec<LogEntry>> {
         let (from, to) = bounds(&range);
         if from >= to { Ok(Vec::new()) } else { self.read(from, to, usize::MAX) }
     }
@@ -179,12 +183,12 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
+    ) -> impl Stream<Item = io::Result<LogEntry>> + OptionalSend {
         let (from, to) = bounds(&range);
         stream::iter(self.entries(from, to))
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
         if start >= end { Ok(Vec::new()) } else { self.read(start, end, APPEND_BYTES_MAX) }
     }
 
@@ -230,7 +234,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         self.add(entries)?;

@@ -12,7 +12,7 @@ const SEGMENT_BYTES: u64 = 64 * 1024;
 /// The size of a log, by index. Deleted entries are counted until their whole segment is deleted.
 #[derive(Default)]
 pub(crate) struct LogSize {
-    tally: Mutex<Tally>,
+    table: Mutex<LogSizeTable>,
     /// Notified when the growth reaches the awaited amount.
     grown: Notify,
     /// Entries before this index are purged, or about to be.
@@ -21,32 +21,32 @@ pub(crate) struct LogSize {
 
 /// An amount of log data. As a limit, it is reached when either the bytes or the entries reach it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Amount {
+pub(crate) struct LogAmount {
     pub(crate) bytes: u64,
     pub(crate) entries: u64,
 }
 
 #[derive(Default)]
-struct Tally {
+struct LogSizeTable {
     /// The segments that have not been purged, in log order.
-    segments: VecDeque<Segment>,
+    segments: VecDeque<LogSegment>,
     /// The offset at which the last segment ends.
     end: u64,
     /// The amount appended since [`LogSize::reset_growth`].
-    growth: Amount,
-    awaited: Option<Amount>,
+    growth: LogAmount,
+    awaited: Option<LogAmount>,
 }
 
 /// A run of entries that extends to the next segment.
 #[derive(Clone, Copy)]
-struct Segment {
+struct LogSegment {
     /// Index of the first entry.
     first: u64,
     /// Total bytes of all earlier segments, including purged ones.
     offset: u64,
 }
 
-impl Amount {
+impl LogAmount {
     fn reaches(self, limit: Self) -> bool {
         self.bytes >= limit.bytes || self.entries >= limit.entries
     }
@@ -55,52 +55,52 @@ impl Amount {
 impl LogSize {
     /// Records an entry, or a run of entries that starts at `index`.
     pub(crate) fn append(&self, index: u64, bytes: u64) {
-        let mut tally = self.tally.lock();
-        let offset = tally.end;
-        tally.end += bytes;
-        if tally.segments.back().is_none_or(|last| tally.end - last.offset > SEGMENT_BYTES) {
-            tally.segments.push_back(Segment { first: index, offset });
+        let mut table = self.table.lock();
+        let offset = table.end;
+        table.end += bytes;
+        if table.segments.back().is_none_or(|last| table.end - last.offset > SEGMENT_BYTES) {
+            table.segments.push_back(LogSegment { first: index, offset });
         }
-        tally.growth.bytes += bytes;
-        tally.growth.entries += 1;
-        let growth = tally.growth;
-        if tally.awaited.take_if(|awaited| growth.reaches(*awaited)).is_some() {
+        table.growth.bytes += bytes;
+        table.growth.entries += 1;
+        let growth = table.growth;
+        if table.awaited.take_if(|awaited| growth.reaches(*awaited)).is_some() {
             self.grown.notify_one();
         }
     }
 
     /// Waits until the log has grown by `amount` since [`LogSize::reset_growth`]. Only one task may wait.
-    pub(crate) async fn wait_for_growth(&self, amount: Amount) {
+    pub(crate) async fn wait_for_growth(&self, amount: LogAmount) {
         loop {
             {
-                let mut tally = self.tally.lock();
-                if tally.growth.reaches(amount) {
+                let mut table = self.table.lock();
+                if table.growth.reaches(amount) {
                     return;
                 }
-                tally.awaited = Some(amount);
+                table.awaited = Some(amount);
             }
             self.grown.notified().await;
         }
     }
 
     pub(crate) fn reset_growth(&self) {
-        self.tally.lock().growth = Amount::default();
+        self.table.lock().growth = LogAmount::default();
     }
 
     /// Records that the entries from `index` onwards were deleted.
     pub(crate) fn truncate(&self, index: u64) {
-        let mut tally = self.tally.lock();
-        while let Some(segment) = tally.segments.pop_back_if(|segment| segment.first >= index) {
-            tally.end = segment.offset;
+        let mut table = self.table.lock();
+        while let Some(segment) = table.segments.pop_back_if(|segment| segment.first >= index) {
+            table.end = segment.offset;
         }
     }
 
     /// Records that the entries up to and including `index` were deleted.
     pub(crate) fn purge(&self, index: u64) {
         self.mark_for_purge(index);
-        let mut tally = self.tally.lock();
-        while tally.segments.get(1).is_some_and(|next| next.first <= index + 1) {
-            tally.segments.pop_front();
+        let mut table = self.table.lock();
+        while table.segments.get(1).is_some_and(|next| next.first <= index + 1) {
+            table.segments.pop_front();
         }
     }
 
@@ -111,9 +111,9 @@ impl LogSize {
 
     /// Returns the size of the entries from `index` onwards in bytes.
     pub(crate) fn bytes_from(&self, index: u64) -> u64 {
-        let tally = self.tally.lock();
-        let at = tally.segments.partition_point(|segment| segment.first <= index).saturating_sub(1);
-        tally.segments.get(at).map_or(0, |segment| tally.end - segment.offset)
+        let table = self.table.lock();
+        let at = table.segments.partition_point(|segment| segment.first <= index).saturating_sub(1);
+        table.segments.get(at).map_or(0, |segment| table.end - segment.offset)
     }
 
     /// Marks the entries up to and including `index` as about to be purged, so that they are no longer sent
@@ -129,11 +129,11 @@ impl LogSize {
 
     /// Returns the last index before the newest `bytes_max` bytes of the log.
     pub(crate) fn last_before(&self, bytes_max: u64) -> Option<u64> {
-        let tally = self.tally.lock();
-        let older = tally.segments.partition_point(|segment| tally.end - segment.offset > bytes_max);
+        let table = self.table.lock();
+        let older = table.segments.partition_point(|segment| table.end - segment.offset > bytes_max);
         // Always keep the newest segment, however large it is.
-        let older = older.min(tally.segments.len().saturating_sub(1));
-        tally.segments.get(older).filter(|_| older > 0).map(|segment| segment.first.saturating_sub(1))
+        let older = older.min(table.segments.len().saturating_sub(1));
+        table.segments.get(older).filter(|_| older > 0).map(|segment| segment.first.saturating_sub(1))
     }
 }
 
@@ -172,7 +172,7 @@ mod tests {
     fn growth_is_awaited_in_bytes_and_in_entries() {
         let log_size = LogSize::default();
         for (first, sizes) in [(0, &[99, 1][..]), (2, &[1, 1, 1])] {
-            let mut grown = Box::pin(log_size.wait_for_growth(Amount { bytes: 100, entries: 3 }));
+            let mut grown = Box::pin(log_size.wait_for_growth(LogAmount { bytes: 100, entries: 3 }));
             for (index, bytes) in (first..).zip(sizes) {
                 assert_eq!(grown.as_mut().now_or_never(), None);
                 log_size.append(index, *bytes);

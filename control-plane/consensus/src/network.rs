@@ -22,10 +22,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use tracing::{info, warn};
 
-use crate::channels::{CallError, Channels, Lane};
+use crate::channels::{CallError, ReplicaChannels, TrafficClass};
 use crate::config::{APPEND_RATE_MIN, APPEND_TIMEOUT};
 use crate::log_size::LogSize;
-use crate::snapshot::{self, Snapshot, SnapshotData, Transfers};
+use crate::snapshot::{self, Snapshot, SnapshotData, SnapshotTransfers};
 use crate::store::GroupStore;
 use crate::types::{TypeConfig, Vote, decode, encode};
 
@@ -33,21 +33,21 @@ use crate::types::{TypeConfig, Vote, decode, encode};
 const REFUSAL_DELAY: Duration = Duration::from_secs(10);
 
 /// Creates the per-peer clients for openraft.
-pub(crate) struct Network {
+pub(crate) struct NetworkFactory {
     pub(crate) node: u64,
-    pub(crate) channels: Arc<Channels>,
+    pub(crate) channels: Arc<ReplicaChannels>,
     pub(crate) store: Arc<GroupStore>,
     pub(crate) log_size: Arc<LogSize>,
-    pub(crate) transfers: Arc<Transfers>,
+    pub(crate) transfers: Arc<SnapshotTransfers>,
 }
 
-impl Network {
-    fn peer(&self, target: u64, node: &BasicNode, lane: Lane) -> Peer {
-        Peer {
+impl NetworkFactory {
+    fn peer(&self, target: u64, node: &BasicNode, class: TrafficClass) -> PeerClient {
+        PeerClient {
             node: self.node,
             target,
             address: node.addr.clone(),
-            lane,
+            class,
             channels: Arc::clone(&self.channels),
             store: Arc::clone(&self.store),
             log_size: Arc::clone(&self.log_size),
@@ -56,35 +56,35 @@ impl Network {
     }
 }
 
-impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Peer;
+impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
+    type Network = PeerClient;
 
-    async fn new_client(&mut self, target: u64, node: &BasicNode) -> Peer {
-        self.peer(target, node, Lane::Log)
+    async fn new_client(&mut self, target: u64, node: &BasicNode) -> PeerClient {
+        self.peer(target, node, TrafficClass::Log)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> Peer {
-        self.peer(target, node, Lane::Heartbeat)
+    async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> PeerClient {
+        self.peer(target, node, TrafficClass::Heartbeat)
     }
 
-    async fn new_snapshot_client(&mut self, target: u64, node: &BasicNode) -> Peer {
-        self.peer(target, node, Lane::Snapshot)
+    async fn new_snapshot_client(&mut self, target: u64, node: &BasicNode) -> PeerClient {
+        self.peer(target, node, TrafficClass::Snapshot)
     }
 }
 
 /// A client for one other replica, used by one openraft task.
-pub(crate) struct Peer {
+pub(crate) struct PeerClient {
     node: u64,
     target: u64,
     address: String,
-    lane: Lane,
-    channels: Arc<Channels>,
+    class: TrafficClass,
+    channels: Arc<ReplicaChannels>,
     store: Arc<GroupStore>,
     log_size: Arc<LogSize>,
-    transfers: Arc<Transfers>,
+    transfers: Arc<SnapshotTransfers>,
 }
 
-impl Peer {
+impl PeerClient {
     async fn call<Req: Serialize, Resp: DeserializeOwned>(
         &self,
         kind: Kind,
@@ -95,7 +95,7 @@ impl Peer {
         let payload = encode(request).map_err(|e| NetworkError::new(&e))?;
         let timeout = timeout + Duration::from_millis(payload.len() as u64 * 1000 / APPEND_RATE_MIN);
         let response =
-            self.channels.call(&self.address, self.target, self.lane, kind, payload, timeout).await;
+            self.channels.call(&self.address, self.target, self.class, kind, payload, timeout).await;
         response.map_err(|e| self.rpc_error(&e, action)).and_then(|bytes| parse(&bytes))
     }
 
@@ -120,8 +120,10 @@ impl Peer {
         let probed = self.channels.probe(&self.address, self.target, APPEND_TIMEOUT).await;
         probed.map_err(|e| self.rpc_error(&e, RPCTypes::InstallSnapshot))?;
         let header = encode(&(self.target, vote, &snapshot.meta)).map_err(|e| NetworkError::new(&e))?;
-        let mut client =
-            self.channels.client(&self.address, self.lane).map_err(|e| Unreachable::<TypeConfig>::new(&e))?;
+        let mut client = self
+            .channels
+            .client(&self.address, self.class)
+            .map_err(|e| Unreachable::<TypeConfig>::new(&e))?;
         let (group, replica) = (self.channels.group, self.target);
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         info!(group, replica, index, "sending a snapshot");
@@ -160,7 +162,7 @@ async fn stalled(has_progressed: &AtomicBool, timeout: Duration) {
     }
 }
 
-impl RaftNetworkV2<TypeConfig> for Peer {
+impl RaftNetworkV2<TypeConfig> for PeerClient {
     type SnapshotData = SnapshotData;
 
     async fn append_entries(

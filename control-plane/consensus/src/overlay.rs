@@ -2,7 +2,7 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 
-use revoq_rows::{Pending, ReadError, Reader, Rows, Write};
+use revoq_rows::{ReadError, Reader, Rows, Write, WriteBuffer};
 
 use crate::reader::{get_row, scan_rows};
 use crate::store::GroupStore;
@@ -11,12 +11,12 @@ use crate::store::GroupStore;
 const LARGE_VALUE_BYTES: usize = 256;
 
 /// Overlays pending writes on the stored rows.
-pub(crate) struct Overlay<'a> {
-    pub(crate) pending: &'a Pending,
+pub(crate) struct OverlayReader<'a> {
+    pub(crate) pending: &'a WriteBuffer,
     pub(crate) stored: StoredRows<'a>,
 }
 
-impl Reader for Overlay<'_> {
+impl Reader for OverlayReader<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
         self.pending.get(key, &self.stored)
     }

@@ -7,7 +7,9 @@ use rocksdb::{DBAccess, DBRawIteratorWithThreadMode, ReadOptions, SnapshotWithTh
 use self_cell::self_cell;
 
 use crate::digest::Digest;
-use crate::store::{Database, Db, Family, GroupStore, ROW, StateMeta, change_key, row_key, state_meta_key};
+use crate::store::{
+    ColumnFamilyHandle, Database, Db, GroupStore, ROW, StateMeta, change_key, row_key, state_meta_key,
+};
 use crate::types::{decode, io_error};
 
 type Row = (Vec<u8>, Vec<u8>);
@@ -23,13 +25,13 @@ self_cell!(
     struct OwnedSnapshot {
         owner: Arc<Database>,
         #[not_covariant]
-        dependent: Pinned,
+        dependent: PinnedSnapshot,
     }
 );
 
-struct Pinned<'a> {
+struct PinnedSnapshot<'a> {
     snapshot: SnapshotWithThreadMode<'a, Db>,
-    family: Family<'a>,
+    family: ColumnFamilyHandle<'a>,
 }
 
 impl StateReader {
@@ -38,7 +40,7 @@ impl StateReader {
             OwnedSnapshot::try_new(Arc::clone(&store.shared.database), |database| {
                 let missing = || io::Error::other(format!("column family {name} is missing"));
                 let family = database.db.cf_handle(name).ok_or_else(missing)?;
-                Ok::<_, io::Error>(Pinned { snapshot: database.db.snapshot(), family })
+                Ok::<_, io::Error>(PinnedSnapshot { snapshot: database.db.snapshot(), family })
             })
         })?;
         let mut reader = Self { snapshot, state_meta: StateMeta::default() };
@@ -148,14 +150,14 @@ impl Reader for StateReader {
 }
 
 /// Reads the current value of the machine's row `key`.
-pub(crate) fn get_row(db: &Db, family: &Family<'_>, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+pub(crate) fn get_row(db: &Db, family: &ColumnFamilyHandle<'_>, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
     db.get_cf(family, row_key(key)).map_err(io_error)
 }
 
 /// Reads up to `limit` current rows of the machine in `from..to`.
 pub(crate) fn scan_rows(
     db: &Db,
-    family: &Family<'_>,
+    family: &ColumnFamilyHandle<'_>,
     from: &[u8],
     to: &[u8],
     limit: usize,

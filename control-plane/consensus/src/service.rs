@@ -23,9 +23,9 @@ use crate::{Error, Features};
 
 /// A group with its machine type erased, for [`service`].
 #[derive(Clone)]
-pub struct Hosted(Arc<dyn Endpoint>);
+pub struct HostedGroup(Arc<dyn GroupEndpoint>);
 
-impl<M: Machine> From<Group<M>> for Hosted {
+impl<M: Machine> From<Group<M>> for HostedGroup {
     fn from(group: Group<M>) -> Self {
         Self(Arc::new(group))
     }
@@ -33,7 +33,7 @@ impl<M: Machine> From<Group<M>> for Hosted {
 
 /// Returns the gRPC service for `groups`, to be added to a router. The caller must ensure that only replicas
 /// of the cluster can reach it.
-pub fn service(groups: impl IntoIterator<Item = Hosted>) -> RaftServer<RaftService> {
+pub fn service(groups: impl IntoIterator<Item = HostedGroup>) -> RaftServer<RaftService> {
     let groups = groups.into_iter().map(|hosted| (hosted.0.group(), hosted.0)).collect();
     RaftServer::new(RaftService { groups })
         .max_decoding_message_size(MESSAGE_SIZE_MAX)
@@ -42,11 +42,11 @@ pub fn service(groups: impl IntoIterator<Item = Hosted>) -> RaftServer<RaftServi
 
 /// Dispatches each request to the group that it names.
 pub struct RaftService {
-    groups: HashMap<u32, Arc<dyn Endpoint>>,
+    groups: HashMap<u32, Arc<dyn GroupEndpoint>>,
 }
 
 impl RaftService {
-    fn group(&self, group: u32) -> Result<&dyn Endpoint, Status> {
+    fn group(&self, group: u32) -> Result<&dyn GroupEndpoint, Status> {
         let found = self.groups.get(&group).map(|endpoint| &**endpoint);
         found.ok_or_else(|| Status::not_found(format!("this replica does not host group {group}")))
     }
@@ -79,7 +79,7 @@ impl Raft for RaftService {
 
 /// The object-safe interface of a group.
 #[tonic::async_trait]
-trait Endpoint: Send + Sync {
+trait GroupEndpoint: Send + Sync {
     fn group(&self) -> u32;
     fn features(&self) -> &Features;
     /// Checks that the request is addressed to this replica.
@@ -92,7 +92,7 @@ trait Endpoint: Send + Sync {
 }
 
 #[tonic::async_trait]
-impl<M: Machine> Endpoint for Group<M> {
+impl<M: Machine> GroupEndpoint for Group<M> {
     fn group(&self) -> u32 {
         self.config().group
     }

@@ -10,7 +10,7 @@ use futures_util::{Stream, TryStreamExt as _, stream};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftLogStorage as _, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
-use revoq_rows::{Pending, Write};
+use revoq_rows::{Write, WriteBuffer};
 use rocksdb::WriteBatch;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
@@ -19,14 +19,14 @@ use crate::config::BATCH_BYTES_MAX;
 use crate::digest::{self, Digest, RecentDigests};
 use crate::log::LogStore;
 use crate::machine::Machine;
-use crate::overlay::{Overlay, StoredRows, ValueSizes};
+use crate::overlay::{OverlayReader, StoredRows, ValueSizes};
 use crate::reader::StateReader;
-use crate::snapshot::{Builder, Snapshot, SnapshotData, Transfers};
+use crate::snapshot::{Snapshot, SnapshotData, SnapshotTransfers, StateSnapshotBuilder};
 use crate::store::{
     GroupStore, StateMeta, change_key, membership, put_membership, put_state_meta, row_key, state_meta,
     without_wal,
 };
-use crate::types::{Blob, Entry, LogId, Membership, SnapshotMeta, TypeConfig, io_error};
+use crate::types::{Blob, LogEntry, LogId, Membership, SnapshotMeta, TypeConfig, io_error};
 
 /// Up to this many change rows are deleted individually, because range deletions slow down readers.
 const POINT_DELETES_MAX: u64 = 4096;
@@ -39,7 +39,7 @@ const CONGESTION_POLL: Duration = Duration::from_millis(5);
 /// The data that the state machine shares with its group.
 pub(crate) struct SharedState {
     pub(crate) store: Arc<GroupStore>,
-    pub(crate) transfers: Arc<Transfers>,
+    pub(crate) transfers: Arc<SnapshotTransfers>,
     changes_kept: u64,
     applied: watch::Sender<u64>,
     state_meta: Mutex<StateMeta>,
@@ -104,7 +104,7 @@ impl SharedState {
     }
 
     /// Starts publishing the events of applied batches.
-    pub(crate) fn go_live(&self) {
+    pub(crate) fn start_publishing(&self) {
         self.live.store(true, Ordering::Release);
     }
 
@@ -139,7 +139,7 @@ pub(crate) struct StateMachine<M: Machine> {
 
 /// The accumulated effects of the entries applied since the last write.
 struct ApplyBatch<E> {
-    pending: Pending,
+    pending: WriteBuffer,
     sizes: ValueSizes,
     changes: Vec<(u64, Vec<u8>)>,
     events: Vec<(u64, E)>,
@@ -152,7 +152,7 @@ struct ApplyBatch<E> {
 impl<E> Default for ApplyBatch<E> {
     fn default() -> Self {
         Self {
-            pending: Pending::default(),
+            pending: WriteBuffer::default(),
             sizes: ValueSizes::default(),
             changes: Vec::new(),
             events: Vec::new(),
@@ -185,7 +185,7 @@ impl<M: Machine> StateMachine<M> {
     }
 
     /// Applies one entry on top of the pending ones.
-    fn apply_entry(&mut self, entry: Entry, work: &mut ApplyBatch<M::Event>) -> io::Result<Bytes> {
+    fn apply_entry(&mut self, entry: LogEntry, work: &mut ApplyBatch<M::Event>) -> io::Result<Bytes> {
         let index = entry.log_id.index;
         let response = match entry.payload {
             EntryPayload::Normal(command) => {
@@ -214,7 +214,7 @@ impl<M: Machine> StateMachine<M> {
         work: &mut ApplyBatch<M::Event>,
     ) -> io::Result<Bytes> {
         let stored = StoredRows { store: &self.shared_state.store, sizes: RefCell::new(&mut work.sizes) };
-        let reader = Overlay { pending: &work.pending, stored };
+        let reader = OverlayReader { pending: &work.pending, stored };
         let applied =
             self.machine.apply(&reader, index, &command.0).map_err(|e| io::Error::other(e.to_string()))?;
         self.state_meta.digest =
@@ -268,7 +268,7 @@ impl<M: Machine> StateMachine<M> {
 
     fn write(
         &self,
-        pending: Pending,
+        pending: WriteBuffer,
         sizes: &ValueSizes,
         changes: &[(u64, Vec<u8>)],
         pruned: std::ops::Range<u64>,
@@ -315,7 +315,7 @@ fn blocking_if_heavy<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
 
 impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
     type SnapshotData = SnapshotData;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = StateSnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
         Ok((self.state_meta.applied, self.membership.clone()))
@@ -339,8 +339,8 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
         if has_pending { self.commit_and_pace(&mut work).await } else { Ok(()) }
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder { store: Arc::clone(&self.shared_state.store), meta: self.meta() }
+    async fn get_snapshot_builder(&mut self) -> StateSnapshotBuilder {
+        StateSnapshotBuilder { store: Arc::clone(&self.shared_state.store), meta: self.meta() }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {

@@ -20,7 +20,7 @@ openraft::declare_raft_types!(
         LeaderId = leader_id_std::LeaderId<u64, u64>,
 );
 
-pub(crate) type Entry = EntryOf<TypeConfig>;
+pub(crate) type LogEntry = EntryOf<TypeConfig>;
 pub(crate) type LogId = LogIdOf<TypeConfig>;
 pub(crate) type Vote = VoteOf<TypeConfig>;
 pub(crate) type Membership = StoredMembershipOf<TypeConfig>;

@@ -9,28 +9,28 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use revoq_consensus::{Group, Machine};
-use revoq_credentials::{Keeping, query};
+use revoq_credentials::{SessionStorageMode, query};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use crate::error::Error;
-use crate::plane::Plane;
+use crate::plane::ControlPlane;
 
 /// A replica has caught up if it applies everything committed so far within this time.
-const CURRENT_WITHIN: Duration = Duration::from_secs(1);
+const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(1);
 /// The delay between checks doubles from the minimum to the maximum.
-const POLL_FIRST: Duration = Duration::from_millis(10);
-const POLL_LAST: Duration = Duration::from_millis(250);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// Tracks whether a starting replica has caught up.
-pub(crate) struct CatchUp {
+pub(crate) struct CatchUpTracker {
     pending: Mutex<Option<String>>,
 }
 
-impl CatchUp {
-    pub(crate) fn spawn(plane: &Arc<Plane>) -> Arc<CatchUp> {
+impl CatchUpTracker {
+    pub(crate) fn spawn(plane: &Arc<ControlPlane>) -> Arc<CatchUpTracker> {
         let pending = Mutex::new(Some("this replica is catching up with the credentials group".to_owned()));
-        let catch_up = Arc::new(CatchUp { pending });
+        let catch_up = Arc::new(CatchUpTracker { pending });
         plane.spawn(Arc::clone(&catch_up).run(Arc::clone(plane)));
         catch_up
     }
@@ -40,12 +40,12 @@ impl CatchUp {
         self.pending.lock().clone()
     }
 
-    async fn run(self: Arc<Self>, plane: Arc<Plane>) {
-        let mut delay = POLL_FIRST;
+    async fn run(self: Arc<Self>, plane: Arc<ControlPlane>) {
+        let mut delay = POLL_INTERVAL_MIN;
         while !is_current(&plane.group).await {
             delay = back_off(delay).await;
         }
-        let (mut delay, mut last_led) = (POLL_FIRST, Instant::now());
+        let (mut delay, mut last_led) = (POLL_INTERVAL_MIN, Instant::now());
         loop {
             let checked = check_messages(&plane, &mut last_led).await;
             let Some(reason) = checked.unwrap_or_else(|error| Some(error.to_string())) else { break };
@@ -59,20 +59,20 @@ impl CatchUp {
 
 async fn back_off(delay: Duration) -> Duration {
     sleep(delay).await;
-    (2 * delay).min(POLL_LAST)
+    (2 * delay).min(POLL_INTERVAL_MAX)
 }
 
 async fn is_current<M: Machine>(group: &Group<M>) -> bool {
-    group.is_voter() && matches!(timeout(CURRENT_WITHIN, group.read_barrier()).await, Ok(Ok(_)))
+    group.is_voter() && matches!(timeout(CAUGHT_UP_WITHIN, group.read_barrier()).await, Ok(Ok(_)))
 }
 
 /// Returns why the message log keeps this replica from being ready. `last_led` is when the log last had a
 /// leader.
-async fn check_messages(plane: &Plane, last_led: &mut Instant) -> Result<Option<String>, Error> {
+async fn check_messages(plane: &ControlPlane, last_led: &mut Instant) -> Result<Option<String>, Error> {
     let has_log = {
         let reader = plane.stale_read()?;
-        query::messages_founder(&reader)?.is_some()
-            || query::settings(&reader)?.sessions == Keeping::Replicated
+        query::message_log_bootstrap_replica(&reader)?.is_some()
+            || query::settings(&reader)?.sessions == SessionStorageMode::Replicated
     };
     let Some(group) = plane.messages.group() else {
         return Ok(has_log.then(|| "this replica is opening the message log".to_owned()));

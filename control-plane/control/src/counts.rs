@@ -8,11 +8,11 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use crate::messages::Figures;
+use crate::messages::MessageLogMetrics;
 
 /// Why a broker is sent a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Resync {
+pub(crate) enum ResyncReason {
     /// The broker has no view yet.
     New,
     /// The events after the broker's revision have been compacted.
@@ -25,7 +25,7 @@ pub(crate) enum Resync {
 
 /// Why a replica closes a watch stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CutOff {
+pub(crate) enum StreamCloseReason {
     /// Nothing was received from the broker.
     Silent,
     /// The broker does not read its stream.
@@ -36,7 +36,7 @@ pub(crate) enum CutOff {
 
 /// A limit that rejects or delays work. The replicated state names its own limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Limit {
+pub(crate) enum LimitKind {
     /// Connections that waited for a free slot.
     Connections,
     /// Connections that would have used the file descriptors reserved for this process.
@@ -66,41 +66,37 @@ pub(crate) enum Limit {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Reason {
+struct ReasonLabel {
     reason: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Name {
+struct LimitLabel {
     limit: String,
 }
 
 /// Counters for the watch streams and the limits. Clones are cheap and share the values.
 #[derive(Clone, Default)]
-pub(crate) struct Counts {
-    snapshots: Family<Reason, Counter<u64, AtomicU64>>,
-    cut_off: Family<Reason, Counter<u64, AtomicU64>>,
-    limits: Family<Name, Counter<u64, AtomicU64>>,
+pub(crate) struct ReplicaCounters {
+    snapshots: Family<ReasonLabel, Counter<u64, AtomicU64>>,
+    cut_off: Family<ReasonLabel, Counter<u64, AtomicU64>>,
+    limits: Family<LimitLabel, Counter<u64, AtomicU64>>,
     /// The metrics of the message log's leader.
-    pub(crate) messages: Figures,
+    pub(crate) messages: MessageLogMetrics,
     /// The size of the responses to reads of the message log that have not been sent yet.
     pub(crate) response_bytes: Gauge,
 }
 
-impl Counts {
+impl ReplicaCounters {
     pub(crate) fn register(&self, registry: &mut Registry) {
-        let Counts { snapshots, cut_off, limits, messages, response_bytes } = self;
+        let ReplicaCounters { snapshots, cut_off, limits, messages, response_bytes } = self;
         registry.register(
             "messages_response_bytes",
             "Bytes of unsent responses to reads of the message log",
             response_bytes.clone(),
         );
         messages.register(registry);
-        registry.register(
-            "watch_snapshots",
-            "Snapshots sent to broker nodes, by reason",
-            snapshots.clone(),
-        );
+        registry.register("watch_snapshots", "Snapshots sent to broker nodes, by reason", snapshots.clone());
         registry.register(
             "watch_cut_off",
             "Watch streams closed by this replica, by reason",
@@ -109,40 +105,40 @@ impl Counts {
         registry.register("limit_refusals", "Work rejected or delayed by a limit", limits.clone());
     }
 
-    pub(crate) fn snapshot(&self, why: Resync) {
+    pub(crate) fn snapshot(&self, why: ResyncReason) {
         let reason = match why {
-            Resync::New => "new",
-            Resync::Compacted => "compacted",
-            Resync::Oversized => "oversized",
-            Resync::Foreign => "foreign",
+            ResyncReason::New => "new",
+            ResyncReason::Compacted => "compacted",
+            ResyncReason::Oversized => "oversized",
+            ResyncReason::Foreign => "foreign",
         };
-        self.snapshots.get_or_create(&Reason { reason }).inc();
+        self.snapshots.get_or_create(&ReasonLabel { reason }).inc();
     }
 
-    pub(crate) fn cut_off(&self, why: CutOff) {
+    pub(crate) fn cut_off(&self, why: StreamCloseReason) {
         let reason = match why {
-            CutOff::Silent => "silent",
-            CutOff::Stalled => "stalled",
-            CutOff::Replaced => "replaced",
+            StreamCloseReason::Silent => "silent",
+            StreamCloseReason::Stalled => "stalled",
+            StreamCloseReason::Replaced => "replaced",
         };
-        self.cut_off.get_or_create(&Reason { reason }).inc();
+        self.cut_off.get_or_create(&ReasonLabel { reason }).inc();
     }
 
-    pub(crate) fn limit(&self, limit: Limit, times: usize) {
+    pub(crate) fn limit(&self, limit: LimitKind, times: usize) {
         let name = match limit {
-            Limit::Connections => "connections",
-            Limit::Descriptors => "descriptors",
-            Limit::Watchers => "watchers",
-            Limit::Snapshots => "snapshots",
-            Limit::Queries => "queries",
-            Limit::AnswerSessions => "answer_sessions",
-            Limit::AckCuts => "ack_cuts",
-            Limit::NoLinkTo => "no_link_to",
-            Limit::Outbox => "outbox",
-            Limit::Renewals => "renewals",
-            Limit::Followers => "followers",
-            Limit::Pages => "pages",
-            Limit::Responses => "responses",
+            LimitKind::Connections => "connections",
+            LimitKind::Descriptors => "descriptors",
+            LimitKind::Watchers => "watchers",
+            LimitKind::Snapshots => "snapshots",
+            LimitKind::Queries => "queries",
+            LimitKind::AnswerSessions => "answer_sessions",
+            LimitKind::AckCuts => "ack_cuts",
+            LimitKind::NoLinkTo => "no_link_to",
+            LimitKind::Outbox => "outbox",
+            LimitKind::Renewals => "renewals",
+            LimitKind::Followers => "followers",
+            LimitKind::Pages => "pages",
+            LimitKind::Responses => "responses",
         };
         if times > 0 {
             self.named_limit(name, u64::try_from(times).unwrap_or(u64::MAX));
@@ -155,24 +151,24 @@ impl Counts {
     }
 
     fn named_limit(&self, name: &str, times: u64) {
-        self.limits.get_or_create(&Name { limit: name.to_owned() }).inc_by(times);
+        self.limits.get_or_create(&LimitLabel { limit: name.to_owned() }).inc_by(times);
     }
 }
 
 #[cfg(test)]
-impl Counts {
+impl ReplicaCounters {
     /// Returns the number of snapshots sent for a reason.
     pub(crate) fn snapshots_of(&self, reason: &'static str) -> u64 {
-        self.snapshots.get_or_create(&Reason { reason }).get()
+        self.snapshots.get_or_create(&ReasonLabel { reason }).get()
     }
 
     /// Returns the number of streams closed for a reason.
     pub(crate) fn cut_off_of(&self, reason: &'static str) -> u64 {
-        self.cut_off.get_or_create(&Reason { reason }).get()
+        self.cut_off.get_or_create(&ReasonLabel { reason }).get()
     }
 
     /// Returns how often a limit was hit.
     pub(crate) fn limit_of(&self, limit: &str) -> u64 {
-        self.limits.get_or_create(&Name { limit: limit.to_owned() }).get()
+        self.limits.get_or_create(&LimitLabel { limit: limit.to_owned() }).get()
     }
 }

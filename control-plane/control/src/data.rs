@@ -43,17 +43,17 @@ const STATE: &str = "state";
 const CLOCK: &str = "clock.toml";
 const ADMINISTRATOR: &str = "administrator.toml";
 const ROOT_KEY: &str = "cluster-root-key.pem";
-const FOUNDING: &str = "founding";
-const JOINING: &str = "joining";
-const GATHERING: &str = "gathering";
+const BOOTSTRAP_MARKER: &str = "founding";
+const JOIN_MARKER: &str = "joining";
+const AWAITING_MAJORITY_MARKER: &str = "gathering";
 const MESSAGES: &str = "messages";
 const HAS_MESSAGES: &str = "has-messages";
-const SURVIVOR: &str = "survivor";
+const FORCED_RECOVERY_MARKER: &str = "survivor";
 const REMOVED: &str = "removed";
 const FORMER: &str = "former";
 /// The files that belong to a cluster member, state first. The administrator's bundle and the root key are
 /// excluded, because they belong to the operator.
-const OF_A_MEMBER: [&str; 10] = [
+const MEMBER_FILES: [&str; 10] = [
     STATE,
     MESSAGES,
     NODE,
@@ -61,8 +61,8 @@ const OF_A_MEMBER: [&str; 10] = [
     CERTIFICATE,
     KEY,
     KEY_ENCRYPTION_KEY,
-    JOINING,
-    GATHERING,
+    JOIN_MARKER,
+    AWAITING_MAJORITY_MARKER,
     HAS_MESSAGES,
 ];
 
@@ -72,7 +72,7 @@ const PUBLIC: u32 = 0o644;
 
 /// The identity of a replica, available before it reads any state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Member {
+pub(crate) struct ReplicaMetadata {
     pub(crate) cluster: String,
     pub(crate) node: u64,
     pub(crate) name: String,
@@ -84,17 +84,17 @@ pub(crate) struct Member {
 
 /// The data directory.
 #[derive(Clone, Debug)]
-pub(crate) struct DataFolder {
+pub(crate) struct DataDirectory {
     path: PathBuf,
 }
 
-impl DataFolder {
+impl DataDirectory {
     /// Opens the directory, and creates it if necessary.
-    pub(crate) fn open(path: &Path) -> Result<DataFolder, Error> {
+    pub(crate) fn open(path: &Path) -> Result<DataDirectory, Error> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(Error::file(path))?;
-        let folder = DataFolder { path: path.to_owned() };
-        folder.clear_unfinished()?;
-        Ok(folder)
+        let directory = DataDirectory { path: path.to_owned() };
+        directory.clear_unfinished()?;
+        Ok(directory)
     }
 
     /// Discards an interrupted bootstrap, which has acknowledged nothing and can start over. Rejects a member
@@ -104,14 +104,14 @@ impl DataFolder {
             return Ok(());
         }
         let complete = self.path.join(NODE).exists();
-        if self.path.join(FOUNDING).exists() {
+        if self.path.join(BOOTSTRAP_MARKER).exists() {
             if !complete {
                 for store in [self.state(), self.messages()].into_iter().filter(|store| store.exists()) {
                     fs::remove_dir_all(&store).map_err(Error::file(&store))?;
                 }
                 return self.remove(HAS_MESSAGES);
             }
-            self.remove(FOUNDING)?;
+            self.remove(BOOTSTRAP_MARKER)?;
         }
         if !complete && self.state().exists() {
             let what = format!("the data directory {}", self.path.display());
@@ -128,21 +128,21 @@ impl DataFolder {
     }
 
     /// Records that the majority is lost. At the next start, this replica becomes the only member.
-    pub(crate) fn note_survival(&self) -> Result<(), Error> {
-        self.write(SURVIVOR, PUBLIC, b"")
+    pub(crate) fn request_forced_recovery(&self) -> Result<(), Error> {
+        self.write(FORCED_RECOVERY_MARKER, PUBLIC, b"")
     }
 
-    pub(crate) fn is_survivor(&self) -> bool {
-        self.path.join(SURVIVOR).exists()
+    pub(crate) fn is_forced_recovery_pending(&self) -> bool {
+        self.path.join(FORCED_RECOVERY_MARKER).exists()
     }
 
     /// Marks the forced recovery as done.
-    pub(crate) fn end_survival(&self) -> Result<(), Error> {
-        self.remove(SURVIVOR)
+    pub(crate) fn end_forced_recovery(&self) -> Result<(), Error> {
+        self.remove(FORCED_RECOVERY_MARKER)
     }
 
     /// Records that the cluster has removed this replica, which invalidates its votes and its data.
-    pub(crate) fn note_removal(&self) -> Result<(), Error> {
+    pub(crate) fn mark_removed(&self) -> Result<(), Error> {
         self.write(REMOVED, PUBLIC, b"")
     }
 
@@ -158,7 +158,7 @@ impl DataFolder {
             fs::remove_dir_all(&former).map_err(Error::file(&former))?;
         }
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&former).map_err(Error::file(&former))?;
-        for name in OF_A_MEMBER {
+        for name in MEMBER_FILES {
             match fs::rename(self.path.join(name), former.join(name)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(Error::file(&former)(error)),
                 _ => {}
@@ -169,51 +169,51 @@ impl DataFolder {
 
     /// Marks the start of a join, which [`DataDirectory::mark_state_created`] ends.
     pub(crate) fn begin_joining(&self) -> Result<(), Error> {
-        self.write(JOINING, PUBLIC, b"")
+        self.write(JOIN_MARKER, PUBLIC, b"")
     }
 
     /// Returns whether a join has started, but the replica has not voted or acknowledged anything yet.
     pub(crate) fn is_joining(&self) -> bool {
-        self.path.join(JOINING).exists()
+        self.path.join(JOIN_MARKER).exists()
     }
 
     /// Records that the credential store exists. From now on, a missing store means data loss.
-    pub(crate) fn settle(&self) -> Result<(), Error> {
-        if self.is_joining() { self.remove(JOINING) } else { Ok(()) }
+    pub(crate) fn mark_state_created(&self) -> Result<(), Error> {
+        if self.is_joining() { self.remove(JOIN_MARKER) } else { Ok(()) }
     }
 
     /// Records that the message store exists. From now on, a missing store means data loss.
-    pub(crate) fn settle_messages(&self) -> Result<(), Error> {
+    pub(crate) fn mark_messages_created(&self) -> Result<(), Error> {
         if self.path.join(HAS_MESSAGES).exists() { Ok(()) } else { self.write(HAS_MESSAGES, PUBLIC, b"") }
     }
 
     /// Records that the cluster must wait for a majority of the replicas before it serves.
-    pub(crate) fn begin_gathering(&self) -> Result<(), Error> {
-        self.write(GATHERING, PUBLIC, b"")
+    pub(crate) fn begin_awaiting_majority(&self) -> Result<(), Error> {
+        self.write(AWAITING_MAJORITY_MARKER, PUBLIC, b"")
     }
 
-    pub(crate) fn is_gathering(&self) -> bool {
-        self.path.join(GATHERING).exists()
+    pub(crate) fn is_awaiting_majority(&self) -> bool {
+        self.path.join(AWAITING_MAJORITY_MARKER).exists()
     }
 
     /// Records that a majority of the replicas are voters.
-    pub(crate) fn end_gathering(&self) -> Result<(), Error> {
-        self.remove(GATHERING)
+    pub(crate) fn end_awaiting_majority(&self) -> Result<(), Error> {
+        self.remove(AWAITING_MAJORITY_MARKER)
     }
 
     /// Marks the start of a bootstrap, which [`DataDirectory::complete`] ends.
-    pub(crate) fn begin_founding(&self) -> Result<(), Error> {
-        self.write(FOUNDING, PUBLIC, b"")
+    pub(crate) fn begin_bootstrap(&self) -> Result<(), Error> {
+        self.write(BOOTSTRAP_MARKER, PUBLIC, b"")
     }
 
     /// Assigns the directory to this member.
-    pub(crate) fn complete(&self, member: &Member) -> Result<(), Error> {
+    pub(crate) fn complete(&self, member: &ReplicaMetadata) -> Result<(), Error> {
         self.write_toml(NODE, member)?;
-        self.remove(FOUNDING)
+        self.remove(BOOTSTRAP_MARKER)
     }
 
     /// Returns `None` if the directory is new.
-    pub(crate) fn member(&self) -> Result<Option<Member>, Error> {
+    pub(crate) fn member(&self) -> Result<Option<ReplicaMetadata>, Error> {
         self.read_toml(NODE)
     }
 
@@ -302,7 +302,7 @@ impl DataFolder {
         let path = self.path.join(name);
         let temporary = self.path.join(format!("{name}.new"));
         let write = || {
-            remove_if_there(&temporary)?;
+            remove_if_exists(&temporary)?;
             let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
             file.write_all(content)?;
             file.sync_all()?;
@@ -315,14 +315,14 @@ impl DataFolder {
     fn remove(&self, name: &str) -> Result<(), Error> {
         let path = self.path.join(name);
         let remove = || {
-            remove_if_there(&path)?;
+            remove_if_exists(&path)?;
             File::open(&self.path)?.sync_all()
         };
         remove().map_err(Error::file(&path))
     }
 }
 
-fn remove_if_there(path: &Path) -> std::io::Result<()> {
+fn remove_if_exists(path: &Path) -> std::io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         result => result,
@@ -335,16 +335,16 @@ mod tests {
 
     use super::*;
 
-    fn member() -> Member {
+    fn member() -> ReplicaMetadata {
         let listen = "127.0.0.1:1".parse().expect("an address");
-        Member { cluster: "c".into(), node: 3, name: "n".into(), listen, address: "h:1".into() }
+        ReplicaMetadata { cluster: "c".into(), node: 3, name: "n".into(), listen, address: "h:1".into() }
     }
 
     #[test]
     fn secrets_are_private_and_read_back() -> Result<(), Box<dyn std::error::Error>> {
         let root = tempfile::tempdir()?;
         let path = root.path().join("a/b");
-        let data = DataFolder::open(&path)?;
+        let data = DataDirectory::open(&path)?;
         assert_eq!(data.member()?, None);
         let key = KeyEncryptionKey::generate()?;
         let text = |text: &str| text.to_owned();
@@ -358,7 +358,7 @@ mod tests {
         }
         make_store(&data.state())?;
         data.complete(&member())?;
-        let again = DataFolder::open(&path)?;
+        let again = DataDirectory::open(&path)?;
         assert_eq!(again.member()?, Some(member()));
         assert_eq!(again.identity()?, identity);
         assert_eq!(again.key_encryption_key()?.bytes(), key.bytes());
@@ -374,21 +374,21 @@ mod tests {
     #[test]
     fn only_an_interrupted_bootstrap_is_cleared() -> Result<(), Box<dyn std::error::Error>> {
         let root = tempfile::tempdir()?;
-        let data = DataFolder::open(root.path())?;
-        data.begin_founding()?;
+        let data = DataDirectory::open(root.path())?;
+        data.begin_bootstrap()?;
         fs::create_dir(data.state())?;
         make_store(&data.messages())?;
-        data.settle_messages()?;
-        let data = DataFolder::open(root.path())?;
+        data.mark_messages_created()?;
+        let data = DataDirectory::open(root.path())?;
         assert!(!data.state().exists() && !data.messages().exists(), "the bootstrap starts again");
         make_store(&data.state())?;
         data.complete(&member())?;
         // The bootstrap was interrupted between its last two steps.
-        data.begin_founding()?;
-        assert!(DataFolder::open(root.path())?.state().exists());
-        assert!(!root.path().join(FOUNDING).exists());
+        data.begin_bootstrap()?;
+        assert!(DataDirectory::open(root.path())?.state().exists());
+        assert!(!root.path().join(BOOTSTRAP_MARKER).exists());
         fs::remove_file(root.path().join(NODE))?;
-        let error = DataFolder::open(root.path()).expect_err("state/ without node.toml").to_string();
+        let error = DataDirectory::open(root.path()).expect_err("state/ without node.toml").to_string();
         assert!(error.contains("no node.toml"), "{error}");
         assert!(data.state().exists(), "nothing is deleted");
         Ok(())
@@ -397,18 +397,18 @@ mod tests {
     #[test]
     fn a_member_that_lost_its_state_is_refused() -> Result<(), Box<dyn std::error::Error>> {
         let root = tempfile::tempdir()?;
-        let data = DataFolder::open(root.path())?;
+        let data = DataDirectory::open(root.path())?;
         // A join can be interrupted after any step.
         data.begin_joining()?;
-        assert!(DataFolder::open(root.path())?.is_joining());
+        assert!(DataDirectory::open(root.path())?.is_joining());
         data.complete(&member())?;
-        assert_eq!(DataFolder::open(root.path())?.member()?, Some(member()), "it has not voted yet");
+        assert_eq!(DataDirectory::open(root.path())?.member()?, Some(member()), "it has not voted yet");
         make_store(&data.state())?;
-        DataFolder::open(root.path())?.settle()?;
-        assert!(!DataFolder::open(root.path())?.is_joining());
+        DataDirectory::open(root.path())?.mark_state_created()?;
+        assert!(!DataDirectory::open(root.path())?.is_joining());
 
         let refused = |wiped: &str| {
-            let error = DataFolder::open(root.path()).expect_err(wiped);
+            let error = DataDirectory::open(root.path()).expect_err(wiped);
             assert_eq!(error.exit_code(), 4, "{error}");
             let text = error.to_string();
             assert!(text.contains("lost its vote history") && text.contains("cluster remove"), "{text}");
@@ -424,18 +424,18 @@ mod tests {
     #[test]
     fn a_removed_member_moves_its_data_to_former() -> Result<(), Box<dyn std::error::Error>> {
         let root = tempfile::tempdir()?;
-        let data = DataFolder::open(root.path())?;
+        let data = DataDirectory::open(root.path())?;
         data.write_root_key(b"root")?;
         for round in 0..2 {
             make_store(&data.state())?;
             data.complete(&member())?;
-            data.note_removal()?;
+            data.mark_removed()?;
             // Clearing can be interrupted after any step.
             fs::remove_file(root.path().join(NODE))?;
-            let data = DataFolder::open(root.path())?;
+            let data = DataDirectory::open(root.path())?;
             assert!(data.is_removed(), "round {round}");
             data.clear()?;
-            let data = DataFolder::open(root.path())?;
+            let data = DataDirectory::open(root.path())?;
             assert!(!data.is_removed() && data.member()?.is_none() && !data.state().exists());
             assert!(Store::is_in(root.path().join(FORMER).join(STATE)));
         }
@@ -446,17 +446,17 @@ mod tests {
     #[test]
     fn a_member_that_lost_its_messages_is_refused() -> Result<(), Box<dyn std::error::Error>> {
         let root = tempfile::tempdir()?;
-        let data = DataFolder::open(root.path())?;
+        let data = DataDirectory::open(root.path())?;
         make_store(&data.state())?;
         data.complete(&member())?;
         // The start was interrupted while the store was being created, before any other replica knew of it.
         fs::create_dir_all(data.messages().join("rocksdb"))?;
-        DataFolder::open(root.path())?;
+        DataDirectory::open(root.path())?;
         make_store(&data.messages())?;
-        data.settle_messages()?;
-        DataFolder::open(root.path())?.settle_messages()?;
+        data.mark_messages_created()?;
+        DataDirectory::open(root.path())?.mark_messages_created()?;
         fs::remove_dir_all(data.messages())?;
-        let error = DataFolder::open(root.path()).expect_err("the message store is missing");
+        let error = DataDirectory::open(root.path()).expect_err("the message store is missing");
         assert!(error.exit_code() == 4 && error.to_string().contains("/messages, "), "{error}");
         Ok(())
     }

@@ -6,24 +6,24 @@ use tonic::codegen::http::Uri;
 use tonic::transport::Channel;
 
 /// Creates channels that present this replica's certificate.
-pub(crate) struct MutualTls {
+pub(crate) struct MutualTlsDialer {
     tls: Tls,
     origin: Option<Uri>,
 }
 
-impl MutualTls {
-    pub(crate) fn new(identity: Identity) -> MutualTls {
-        MutualTls { tls: Tls::Mutual(identity), origin: None }
+impl MutualTlsDialer {
+    pub(crate) fn new(identity: Identity) -> MutualTlsDialer {
+        MutualTlsDialer { tls: Tls::Mutual(identity), origin: None }
     }
 
     /// Returns a dialer whose requests name `host` as their authority, regardless of the address.
-    pub(crate) fn to_host(&self, host: &str) -> MutualTls {
+    pub(crate) fn to_host(&self, host: &str) -> MutualTlsDialer {
         let origin = Uri::builder().scheme("https").authority(host).path_and_query("/").build();
-        MutualTls { tls: self.tls.clone(), origin: Some(origin.expect("a valid host name")) }
+        MutualTlsDialer { tls: self.tls.clone(), origin: Some(origin.expect("a valid host name")) }
     }
 }
 
-impl Dial for MutualTls {
+impl Dial for MutualTlsDialer {
     fn channel(&self, address: &str) -> Result<Channel, Error> {
         let wrong = |error: revoq_proto::Error| Error::Address {
             address: address.to_owned(),

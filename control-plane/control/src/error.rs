@@ -190,7 +190,7 @@ impl Error {
             | Error::Outdated { .. }
             | Error::Backup { .. } => 2,
             Error::Consensus(revoq_consensus::Error::Disk { .. }) => 3,
-            Error::File { cause, .. } if is_of_the_disk(cause) => 3,
+            Error::File { cause, .. } if is_disk_error(cause) => 3,
             Error::StateGone { .. } => 4,
             Error::Removed => 5,
             Error::Consensus(error) if error.needs_replacement() => 4,
@@ -215,7 +215,7 @@ impl Error {
     }
 }
 
-fn is_of_the_disk(error: &io::Error) -> bool {
+fn is_disk_error(error: &io::Error) -> bool {
     use io::ErrorKind::{FileTooLarge, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     let broken = error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error());
     broken || matches!(error.kind(), FileTooLarge | QuotaExceeded | ReadOnlyFilesystem | StorageFull)

@@ -11,16 +11,16 @@ use tokio::time::timeout;
 use tonic::Code;
 
 use crate::error::Error;
-use crate::plane::Plane;
+use crate::plane::ControlPlane;
 
 /// How long another replica may take to report its features and those of its brokers.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The features that each node reported. Nodes that did not report are absent.
 #[derive(Default)]
-pub(crate) struct Known(BTreeMap<u64, Vec<String>>);
+pub(crate) struct NodeFeatures(BTreeMap<u64, Vec<String>>);
 
-impl Known {
+impl NodeFeatures {
     /// Returns the features that this binary supports and the node does not.
     pub(crate) fn lacks(&self, node: u64) -> Vec<String> {
         let Some(known) = self.0.get(&node) else { return Vec::new() };
@@ -28,12 +28,12 @@ impl Known {
     }
 }
 
-impl Plane {
+impl ControlPlane {
     /// Queries all replicas concurrently for their features and those of the brokers they serve.
-    pub(crate) async fn known_features(&self) -> Known {
+    pub(crate) async fn node_features(&self) -> NodeFeatures {
         let status = self.group.status();
         let others = status.members.iter().filter(|member| member.node != status.node);
-        let mut known = self.features_here();
+        let mut known = self.local_broker_features();
         known.0.insert(status.node, features::known());
         for answer in join_all(others.map(|member| self.features_of(member))).await.into_iter().flatten() {
             known.0.extend(answer);
@@ -42,14 +42,14 @@ impl Plane {
     }
 
     /// Returns the features of the brokers that this replica serves.
-    fn features_here(&self) -> Known {
+    fn local_broker_features(&self) -> NodeFeatures {
         let brokers = self.watchers.all();
-        Known(brokers.iter().map(|watcher| (watcher.node.0, watcher.features.clone())).collect())
+        NodeFeatures(brokers.iter().map(|watcher| (watcher.node.0, watcher.features.clone())).collect())
     }
 
     /// Builds the response to another replica's query.
     pub(crate) fn features_for_peer(&self) -> v1::PeerFeaturesReply {
-        let brokers = self.features_here().0.into_iter();
+        let brokers = self.local_broker_features().0.into_iter();
         v1::PeerFeaturesReply {
             features: features::known(),
             brokers: brokers.map(|(node, features)| v1::BrokerFeatures { node, features }).collect(),
@@ -58,7 +58,7 @@ impl Plane {
 
     async fn features_of(&self, member: &Member) -> Option<Vec<(u64, Vec<String>)>> {
         let mut client = self.peers.client(&member.address).ok()?;
-        match timeout(ANSWER_TIMEOUT, client.features(v1::PeerFeaturesRequest {})).await.ok()? {
+        match timeout(RESPONSE_TIMEOUT, client.features(v1::PeerFeaturesRequest {})).await.ok()? {
             Ok(reply) => {
                 let reply = reply.into_inner();
                 let brokers = reply.brokers.into_iter().map(|broker| (broker.node, broker.features));
@@ -76,9 +76,9 @@ impl Plane {
     }
 
     /// Whether a connected broker node supports a feature.
-    pub(crate) async fn is_known_by_a_broker(&self, feature: Feature) -> bool {
+    pub(crate) async fn is_supported_by_a_broker(&self, feature: Feature) -> bool {
         let replicas = self.group.status().members;
-        let mut nodes = self.known_features().await.0.into_iter();
+        let mut nodes = self.node_features().await.0.into_iter();
         nodes.any(|(node, known)| {
             replicas.iter().all(|replica| replica.node != node)
                 && known.iter().any(|name| name == feature.name())
@@ -86,11 +86,11 @@ impl Plane {
     }
 
     /// Rejects the first use of a feature while a replica or a leased broker node may not support it.
-    pub(crate) async fn expect_known(&self, feature: Feature) -> Result<(), Error> {
+    pub(crate) async fn require_feature(&self, feature: Feature) -> Result<(), Error> {
         if self.is_in_use(feature) {
             return Ok(());
         }
-        let behind = self.behind(feature).await?;
+        let behind = self.nodes_without_feature(feature).await?;
         if behind.is_empty() {
             return Ok(());
         }
@@ -103,11 +103,11 @@ impl Plane {
 
     /// Rejects a query that a running node would misread. Unlike [`ControlPlane::require_feature`], it
     /// tolerates nodes that are down, because a query leaves nothing in the log for them to apply.
-    pub(crate) async fn expect_understood(&self, feature: Feature) -> Result<(), Error> {
+    pub(crate) async fn require_feature_for_query(&self, feature: Feature) -> Result<(), Error> {
         if self.is_in_use(feature) {
             return Ok(());
         }
-        let Known(known) = self.known_features().await;
+        let NodeFeatures(known) = self.node_features().await;
         if known.values().all(|names| names.iter().any(|name| name == feature.name())) {
             return Ok(());
         }
@@ -118,8 +118,8 @@ impl Plane {
     }
 
     /// Returns the replicas and leased brokers that do not support a feature or do not respond.
-    async fn behind(&self, feature: Feature) -> Result<Vec<String>, Error> {
-        let known = self.known_features().await;
+    async fn nodes_without_feature(&self, feature: Feature) -> Result<Vec<String>, Error> {
+        let known = self.node_features().await;
         let knows = |node: u64| {
             known.0.get(&node).is_some_and(|known| known.iter().any(|name| name == feature.name()))
         };

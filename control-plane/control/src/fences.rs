@@ -14,14 +14,14 @@ use tokio_stream::StreamExt;
 use tonic::{Code, Status};
 use tracing::debug;
 
-use crate::kept_fences::kept;
-use crate::plane::Plane;
+use crate::plane::ControlPlane;
+use crate::stored_fences::stored_fence;
 
 /// How long a fence waits for a leader before it gives up.
-const LEADERLESS_PATIENCE: Duration = Duration::from_secs(30);
+const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The delay between attempts. An election takes a few hundred milliseconds.
-const RETRY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The progress of a fence.
 pub(crate) struct FenceUpdate {
@@ -71,34 +71,34 @@ pub(crate) enum FenceState {
     Other(i32),
 }
 
-type Updates = Pin<Box<dyn Stream<Item = Result<v1::FenceUpdate, Status>> + Send>>;
+type FenceUpdateStream = Pin<Box<dyn Stream<Item = Result<v1::FenceUpdate, Status>> + Send>>;
 
-struct Following {
-    plane: Arc<Plane>,
+struct FenceSubscription {
+    plane: Arc<ControlPlane>,
     revision: u64,
-    updates: Option<Updates>,
+    updates: Option<FenceUpdateStream>,
     done: bool,
 }
 
 /// Streams the fence of a revision. Fails immediately if the revision is not committed.
 pub(crate) async fn fence(
-    plane: Arc<Plane>,
+    plane: Arc<ControlPlane>,
     Revision(revision): Revision,
 ) -> Result<impl Stream<Item = Result<FenceUpdate, Status>> + use<>, Status> {
-    let updates = find(&plane, revision).await?;
-    let following = Following { plane, revision, updates: Some(updates), done: false };
+    let updates = open_updates(&plane, revision).await?;
+    let following = FenceSubscription { plane, revision, updates: Some(updates), done: false };
     Ok(unfold(following, |mut following| async {
         let update = following.next().await?;
         Some((update.map(FenceUpdate::from), following))
     }))
 }
 
-impl Following {
+impl FenceSubscription {
     async fn next(&mut self) -> Option<Result<v1::FenceUpdate, Status>> {
         while !self.done {
             let updates = match &mut self.updates {
                 Some(updates) => updates,
-                None => match find(&self.plane, self.revision).await {
+                None => match open_updates(&self.plane, self.revision).await {
                     Ok(updates) => self.updates.insert(updates),
                     Err(status) => {
                         self.done = true;
@@ -111,7 +111,7 @@ impl Following {
                     self.done = update.complete;
                     return Some(Ok(update));
                 }
-                Some(Err(status)) if !moves(&status) => {
+                Some(Err(status)) if !is_retryable(&status) => {
                     self.done = true;
                     return Some(Err(status));
                 }
@@ -123,30 +123,30 @@ impl Following {
 }
 
 /// Returns whether a retry, at this or another replica, may succeed.
-fn moves(status: &Status) -> bool {
+fn is_retryable(status: &Status) -> bool {
     let codes =
         [Code::FailedPrecondition, Code::Unavailable, Code::Cancelled, Code::Unknown, Code::DeadlineExceeded];
     codes.contains(&status.code())
 }
 
 /// Returns the stored fence, or else follows it at the leader, waiting for an election if necessary.
-async fn find(plane: &Plane, revision: u64) -> Result<Updates, Status> {
-    if let Some(over) = kept(plane, revision)? {
+async fn open_updates(plane: &ControlPlane, revision: u64) -> Result<FenceUpdateStream, Status> {
+    if let Some(over) = stored_fence(plane, revision)? {
         return Ok(Box::pin(once(ready(Ok(over)))));
     }
-    let end = Instant::now() + LEADERLESS_PATIENCE;
+    let end = Instant::now() + LEADER_WAIT_TIMEOUT;
     loop {
         let status = match at_leader(plane, revision).await {
             Ok(updates) => return Ok(updates),
-            Err(status) if !moves(&status) || Instant::now() > end => return Err(status),
+            Err(status) if !is_retryable(&status) || Instant::now() > end => return Err(status),
             Err(status) => status,
         };
         debug!(revision, reason = status.message(), "cannot follow a fence at the leader; retrying");
-        sleep(RETRY).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
-async fn at_leader(plane: &Plane, revision: u64) -> Result<Updates, Status> {
+async fn at_leader(plane: &ControlPlane, revision: u64) -> Result<FenceUpdateStream, Status> {
     let leadership = plane.group.leadership().borrow().clone();
     if leadership.is_leader {
         return Ok(Box::pin(plane.leases.fence(revision).await?));

@@ -10,25 +10,25 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 use crate::backup::AWAITS_REPLAY;
-use crate::catch_up::CatchUp;
-use crate::founding::Majority;
-use crate::plane::Plane;
+use crate::bootstrap::InitialMajority;
+use crate::catch_up::CatchUpTracker;
+use crate::plane::ControlPlane;
 
 /// A replica that has not heard from a majority for this long is considered partitioned.
-const SILENCE: Duration = Duration::from_secs(3);
+const PARTITION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The readiness of a replica.
-pub(crate) struct Health {
-    plane: Arc<Plane>,
-    majority: Arc<Majority>,
-    catch_up: Arc<CatchUp>,
+pub(crate) struct ReplicaHealth {
+    plane: Arc<ControlPlane>,
+    majority: Arc<InitialMajority>,
+    catch_up: Arc<CatchUpTracker>,
     draining: CancellationToken,
 }
 
-impl Health {
-    pub(crate) fn new(plane: Arc<Plane>, majority: Arc<Majority>) -> Arc<Health> {
-        let catch_up = CatchUp::spawn(&plane);
-        Arc::new(Health { plane, majority, catch_up, draining: CancellationToken::new() })
+impl ReplicaHealth {
+    pub(crate) fn new(plane: Arc<ControlPlane>, majority: Arc<InitialMajority>) -> Arc<ReplicaHealth> {
+        let catch_up = CatchUpTracker::spawn(&plane);
+        Arc::new(ReplicaHealth { plane, majority, catch_up, draining: CancellationToken::new() })
     }
 
     /// Makes the replica unready, because it is shutting down.
@@ -42,28 +42,28 @@ impl Health {
         if let Some(fault) = self.plane.fault() {
             return Some(Cow::Owned(fault.to_string()));
         }
-        self.not_yet().map(Cow::Borrowed).or_else(|| self.founding().map(Cow::Owned))
+        self.unavailable_reason().map(Cow::Borrowed).or_else(|| self.awaiting_majority().map(Cow::Owned))
     }
 
     /// Returns why `/readyz` fails. With `ignore_messages`, the replica need not have caught up since its
     /// start.
     pub(crate) fn probe(&self, ignore_messages: bool) -> Option<Cow<'static, str>> {
         let catching_up = || self.catch_up.pending().filter(|_| !ignore_messages).map(Cow::Owned);
-        self.unready().or_else(|| self.withheld().map(Cow::Borrowed)).or_else(catching_up)
+        self.unready().or_else(|| self.awaiting_replay().map(Cow::Borrowed)).or_else(catching_up)
     }
 
     /// Returns why a restored cluster accepts no devices yet.
-    fn withheld(&self) -> Option<&'static str> {
+    fn awaiting_replay(&self) -> Option<&'static str> {
         let restored = self.plane.stale_read().and_then(|reader| Ok(query::restored(&reader)?));
         restored.is_ok_and(|restored| restored.is_some()).then_some(AWAITS_REPLAY)
     }
 
     /// Returns why a cluster that is being bootstrapped does not serve yet.
-    pub(crate) fn founding(&self) -> Option<String> {
+    pub(crate) fn awaiting_majority(&self) -> Option<String> {
         self.majority.missing(|| self.plane.group.status())
     }
 
-    fn not_yet(&self) -> Option<&'static str> {
+    fn unavailable_reason(&self) -> Option<&'static str> {
         if self.draining.is_cancelled() {
             return Some("shutting down");
         }
@@ -76,7 +76,7 @@ impl Health {
         if self.plane.group.leadership().borrow().leader.is_none() {
             return Some("no leader is known");
         }
-        if self.plane.group.is_cut_off(SILENCE) {
+        if self.plane.group.is_cut_off(PARTITION_TIMEOUT) {
             return Some("a majority of the replicas is unreachable");
         }
         let status = self.plane.group.status();
@@ -87,15 +87,15 @@ impl Health {
     /// Keeps the gRPC health service up to date until `shutdown`.
     pub(crate) async fn report(self: Arc<Self>, reporter: HealthReporter, shutdown: CancellationToken) {
         let (mut leadership, mut applied) = (self.plane.group.leadership(), self.plane.group.applied());
-        let mut told = None;
+        let mut reported = None;
         loop {
             leadership.mark_unchanged();
             applied.mark_unchanged();
             let ready = self.unready().is_none();
-            if told != Some(ready) {
+            if reported != Some(ready) {
                 let status = if ready { ServingStatus::Serving } else { ServingStatus::NotServing };
                 reporter.set_service_status("", status).await;
-                told = Some(ready);
+                reported = Some(ready);
             }
             tokio::select! {
                 changed = leadership.changed() => if changed.is_err() { break },

@@ -20,11 +20,11 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::counts::Limit;
+use crate::counts::LimitKind;
 use crate::error::Error;
-use crate::health::Health;
+use crate::health::ReplicaHealth;
 use crate::metrics::Metrics;
-use crate::plane::Plane;
+use crate::plane::ControlPlane;
 
 const PEM: (HeaderName, &str) = (header::CONTENT_TYPE, "application/x-pem-file");
 const METRICS: (HeaderName, &str) =
@@ -36,13 +36,13 @@ const SURVEY_WAIT: Duration = Duration::from_millis(100);
 
 /// The shared state of the handlers.
 #[derive(Clone)]
-pub(crate) struct Pages {
-    pub(crate) plane: Arc<Plane>,
-    pub(crate) health: Arc<Health>,
+pub(crate) struct HttpState {
+    pub(crate) plane: Arc<ControlPlane>,
+    pub(crate) health: Arc<ReplicaHealth>,
     pub(crate) metrics: Arc<Metrics>,
 }
 
-fn router(pages: Pages) -> Router {
+fn router(pages: HttpState) -> Router {
     Router::new()
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(ready))
@@ -54,7 +54,7 @@ fn router(pages: Pages) -> Router {
 
 /// Serves until `shutdown`. Returns the server's task and the bound address.
 pub(crate) async fn serve(
-    pages: Pages,
+    pages: HttpState,
     listen: SocketAddr,
     shutdown: CancellationToken,
 ) -> Result<(JoinHandle<()>, SocketAddr), Error> {
@@ -63,7 +63,7 @@ pub(crate) async fn serve(
     let address = listener.local_addr().map_err(failed)?;
     let counts = pages.metrics.counts.clone();
     let listener = listener.tap_io(move |socket| {
-        counts.limit(Limit::Descriptors, usize::from(!open_files::admits(Peer::Monitor, socket)));
+        counts.limit(LimitKind::Descriptors, usize::from(!open_files::admits(Peer::Monitor, socket)));
     });
     let server = tokio::spawn(async move {
         let serving = axum::serve(listener, router(pages)).with_graceful_shutdown(shutdown.cancelled_owned());
@@ -84,8 +84,7 @@ pub(crate) async fn serve_waiting(
     let failed = |cause| Error::Listen { address: listen.to_string(), cause };
     let listener = TcpListener::bind(listen).await.map_err(failed)?;
     let ready = async move || {
-        let text =
-            format!("not ready: this replica has no cluster yet: {}\n", waits_for.borrow().as_str());
+        let text = format!("not ready: this replica has no cluster yet: {}\n", waits_for.borrow().as_str());
         (StatusCode::SERVICE_UNAVAILABLE, text)
     };
     let router = Router::new().route("/healthz", get(async || "ok\n")).route("/readyz", get(ready));
@@ -99,24 +98,24 @@ pub(crate) async fn serve_waiting(
 
 #[derive(Deserialize)]
 struct ReadyQuery {
-    ignore: Option<Ignored>,
+    ignore: Option<IgnoredCheck>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Ignored {
+enum IgnoredCheck {
     Messages,
 }
 
-async fn ready(State(pages): State<Pages>, Query(query): Query<ReadyQuery>) -> Response {
-    match pages.health.probe(matches!(query.ignore, Some(Ignored::Messages))) {
+async fn ready(State(pages): State<HttpState>, Query(query): Query<ReadyQuery>) -> Response {
+    match pages.health.probe(matches!(query.ignore, Some(IgnoredCheck::Messages))) {
         None => "ready\n".into_response(),
         Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")).into_response(),
     }
 }
 
 /// Updates the gauges that depend on the other replicas. Concurrent scrapes share one survey.
-async fn survey(pages: &Pages) {
+async fn survey(pages: &HttpState) {
     let Ok(running) = Arc::clone(&pages.metrics.survey).try_lock_owned() else { return };
     let (plane, metrics) = (Arc::clone(&pages.plane), Arc::clone(&pages.metrics));
     pages.plane.spawn(async move {
@@ -129,7 +128,7 @@ async fn survey(pages: &Pages) {
     let _ = timeout(SURVEY_WAIT, pages.metrics.survey.lock()).await;
 }
 
-async fn metrics(State(pages): State<Pages>) -> impl IntoResponse {
+async fn metrics(State(pages): State<HttpState>) -> impl IntoResponse {
     survey(&pages).await;
     let status = pages.plane.group.status();
     pages.metrics.storage.update(&pages.plane);
@@ -153,9 +152,9 @@ async fn metrics(State(pages): State<Pages>) -> impl IntoResponse {
     ([METRICS], pages.metrics.text())
 }
 
-async fn root(State(pages): State<Pages>) -> Response {
+async fn root(State(pages): State<HttpState>) -> Response {
     // The root can still change until a majority of the replicas are voters.
-    if let Some(reason) = pages.health.founding() {
+    if let Some(reason) = pages.health.awaiting_majority() {
         return (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response();
     }
     let read = || {
@@ -165,7 +164,7 @@ async fn root(State(pages): State<Pages>) -> Response {
     certificate(read())
 }
 
-async fn authority(State(pages): State<Pages>, Path((tenant, name)): Path<(String, String)>) -> Response {
+async fn authority(State(pages): State<HttpState>, Path((tenant, name)): Path<(String, String)>) -> Response {
     let read = || {
         let reader = pages.plane.stale_read()?;
         let (Ok(tenant), Ok(name)) = (tenant.parse(), name.parse()) else { return Ok(None) };
@@ -180,8 +179,7 @@ fn certificate(found: Result<Option<Vec<u8>>, Error>) -> Response {
         Ok(None) => (StatusCode::NOT_FOUND, "no such authority\n").into_response(),
         Err(error) => {
             tracing::error!(%error, "cannot read an authority");
-            (StatusCode::INTERNAL_SERVER_ERROR, "internal error; see the replica's log\n")
-                .into_response()
+            (StatusCode::INTERNAL_SERVER_ERROR, "internal error; see the replica's log\n").into_response()
         }
     }
 }

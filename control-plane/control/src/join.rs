@@ -13,27 +13,27 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use crate::config::Join;
-use crate::data::{DataFolder, Member};
+use crate::data::{DataDirectory, ReplicaMetadata};
 use crate::error::Error;
 use crate::seal::KeyEncryptionKey;
-use crate::signer::{GeneratedKey, signing};
+use crate::signer::{GeneratedKey, signing_error};
 
 /// How long to retry the cluster's replicas before startup fails.
-const PATIENCE: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of one call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pause after a call whose outcome is unknown.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A replica that requests to join.
-pub(crate) struct Applicant {
+pub(crate) struct JoiningReplica {
     key: GeneratedKey,
     /// The join request, without its proof of authorization.
     pub(crate) request: v1::JoinRequest,
 }
 
-impl Applicant {
-    pub(crate) fn new(name: &str, address: &str) -> Result<Applicant, Error> {
+impl JoiningReplica {
+    pub(crate) fn new(name: &str, address: &str) -> Result<JoiningReplica, Error> {
         let key = GeneratedKey::new()?;
         let request = v1::JoinRequest {
             token: String::new(),
@@ -44,16 +44,16 @@ impl Applicant {
             features: features::known(),
             ..Default::default()
         };
-        Ok(Applicant { key, request })
+        Ok(JoiningReplica { key, request })
     }
 
     /// Writes the cluster's response to the data directory, which completes the directory.
-    pub(crate) fn settle(
+    pub(crate) fn store_response(
         &self,
-        data: &DataFolder,
+        data: &DataDirectory,
         response: v1::JoinResponse,
-        member: impl FnOnce(u64, String) -> Member,
-    ) -> Result<Member, Error> {
+        member: impl FnOnce(u64, String) -> ReplicaMetadata,
+    ) -> Result<ReplicaMetadata, Error> {
         let identity = Identity {
             certificates_pem: pem::encode_certificates(&response.certificates),
             key_pem: pem::encode(pem::PRIVATE_KEY, &self.key.private()),
@@ -72,22 +72,23 @@ impl Applicant {
 /// Exchanges the token for an identity and writes it to the data directory, which completes the directory.
 pub(crate) async fn join(
     join: &Join,
-    data: &DataFolder,
-    applicant: &Applicant,
-    member: impl FnOnce(u64, String) -> Member,
-) -> Result<Member, Error> {
+    data: &DataDirectory,
+    applicant: &JoiningReplica,
+    member: impl FnOnce(u64, String) -> ReplicaMetadata,
+) -> Result<ReplicaMetadata, Error> {
     let token: JoinToken =
         join.token.parse().map_err(|error: revoq_proto::Error| Error::Join(error.to_string()))?;
     let again = data.is_joining();
     data.begin_joining()?;
     let request = v1::JoinRequest { token: join.token.clone(), ..applicant.request.clone() };
-    let response =
-        call(join, &token, request).await.map_err(|error| if again { begun_before(error) } else { error })?;
-    applicant.settle(data, response, member)
+    let response = call(join, &token, request)
+        .await
+        .map_err(|error| if again { with_interrupted_join_hint(error) } else { error })?;
+    applicant.store_response(data, response, member)
 }
 
 /// Adds a hint that an interrupted earlier start may have consumed the token before the response arrived.
-fn begun_before(error: Error) -> Error {
+fn with_interrupted_join_hint(error: Error) -> Error {
     match error {
         Error::Join(reason) => Error::Join(format!(
             "{reason} (an earlier join was interrupted: if `revoqctl cluster nodes` lists this replica, \
@@ -114,8 +115,8 @@ async fn call(join: &Join, token: &JoinToken, request: v1::JoinRequest) -> Resul
 
 /// Sends a request, and repeats it while its outcome is unknown.
 async fn send(channel: &ControlChannel, request: &v1::JoinRequest) -> Result<v1::JoinResponse, Error> {
-    let deadline = Instant::now() + PATIENCE;
-    let persistence = Persistence::READ.with_patience(PATIENCE).with_answer_timeout(CALL_TIMEOUT);
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    let persistence = Persistence::READ.with_patience(JOIN_TIMEOUT).with_answer_timeout(CALL_TIMEOUT);
     loop {
         let response = channel.call(persistence, |channel| {
             let request = request.clone();
@@ -136,5 +137,5 @@ fn csr(key: &GeneratedKey, name: &str) -> Result<Vec<u8>, Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
-    Ok(params.serialize_request(key.pair()).map_err(signing)?.der().to_vec())
+    Ok(params.serialize_request(key.pair()).map_err(signing_error)?.der().to_vec())
 }

@@ -20,8 +20,8 @@ use tonic::transport::server::Connected;
 use tracing::{debug, warn};
 
 use crate::config::Config;
-use crate::counts::Limit;
-use crate::metrics::{Handshake, Metrics};
+use crate::counts::LimitKind;
+use crate::metrics::{HandshakeOutcome, Metrics};
 use crate::tls::PeerCertificate;
 
 /// The maximum number of established connections queued for the server.
@@ -34,7 +34,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const UNACKNOWLEDGED_MS_MAX: u32 = 20_000;
 
 /// The listener of a replica.
-pub(crate) struct Listener {
+pub(crate) struct TlsListener {
     pub(crate) tcp: TcpListener,
     pub(crate) tls: TlsAcceptor,
     pub(crate) handshake_timeout: Duration,
@@ -47,21 +47,21 @@ pub(crate) struct Listener {
     pub(crate) metrics: Arc<Metrics>,
 }
 
-impl Listener {
+impl TlsListener {
     /// Creates a listener with the configured limits.
     pub(crate) fn new(
         config: &Config,
         (tcp, tls): (TcpListener, TlsAcceptor),
         cut: CancellationToken,
         metrics: Arc<Metrics>,
-    ) -> Listener {
+    ) -> TlsListener {
         let (limits, handshake_timeout) = (&config.limits, config.timings.handshake_timeout);
         let (connections_max, handshakes_max) = (limits.connections, limits.handshakes);
-        Listener { tcp, tls, handshake_timeout, connections_max, handshakes_max, cut, metrics }
+        TlsListener { tcp, tls, handshake_timeout, connections_max, handshakes_max, cut, metrics }
     }
 
     /// Returns a stream of established connections, which ends at `shutdown`.
-    pub(crate) fn incoming(self, shutdown: CancellationToken) -> ReceiverStream<io::Result<Connection>> {
+    pub(crate) fn incoming(self, shutdown: CancellationToken) -> ReceiverStream<io::Result<TlsConnection>> {
         let (sender, receiver) = mpsc::channel(READY_MAX);
         tokio::spawn(async move {
             tokio::select! {
@@ -72,30 +72,32 @@ impl Listener {
         ReceiverStream::new(receiver)
     }
 
-    async fn run(self, ready: mpsc::Sender<io::Result<Connection>>) {
+    async fn run(self, ready: mpsc::Sender<io::Result<TlsConnection>>) {
         let connections = Arc::new(Semaphore::new(self.connections_max.min(Semaphore::MAX_PERMITS)));
         let handshakes = Arc::new(Semaphore::new(self.handshakes_max.min(Semaphore::MAX_PERMITS)));
         loop {
-            self.metrics.counts.limit(Limit::Connections, usize::from(connections.available_permits() == 0));
+            self.metrics
+                .counts
+                .limit(LimitKind::Connections, usize::from(connections.available_permits() == 0));
             let Ok(connection) = Arc::clone(&connections).acquire_owned().await else { return };
             let (stream, peer) = match self.tcp.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    self.metrics.counts.limit(Limit::Descriptors, 1);
+                    self.metrics.counts.limit(LimitKind::Descriptors, 1);
                     warn!(%error, "cannot accept connections");
                     sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
             };
             if !open_files::admits(Peer::Cluster, &stream) {
-                self.metrics.counts.limit(Limit::Descriptors, 1);
+                self.metrics.counts.limit(LimitKind::Descriptors, 1);
                 continue;
             }
             let Ok(handshake) = Arc::clone(&handshakes).try_acquire_owned() else {
-                self.metrics.handshake(Handshake::Dropped);
+                self.metrics.handshake(HandshakeOutcome::Dropped);
                 continue;
             };
-            let shake = self.shake(stream, peer, connection, ready.clone());
+            let shake = self.perform_handshake(stream, peer, connection, ready.clone());
             tokio::spawn(async move {
                 shake.await;
                 drop(handshake);
@@ -103,12 +105,12 @@ impl Listener {
         }
     }
 
-    fn shake(
+    fn perform_handshake(
         &self,
         stream: TcpStream,
         peer: SocketAddr,
         permit: OwnedSemaphorePermit,
-        ready: mpsc::Sender<io::Result<Connection>>,
+        ready: mpsc::Sender<io::Result<TlsConnection>>,
     ) -> impl Future<Output = ()> + Send + 'static {
         let (tls, limit, metrics) = (self.tls.clone(), self.handshake_timeout, Arc::clone(&self.metrics));
         // Every read polls the token, so connections that shared one would contend for it.
@@ -120,14 +122,14 @@ impl Listener {
             let outcome = match timeout(limit, tls.accept(stream)).await {
                 Ok(Ok(stream)) => {
                     // Fails only at shutdown, when the server no longer accepts connections.
-                    let _ = ready.send(Ok(Connection::new(stream, peer, permit, cut))).await;
-                    Handshake::Done
+                    let _ = ready.send(Ok(TlsConnection::new(stream, peer, permit, cut))).await;
+                    HandshakeOutcome::Done
                 }
                 Ok(Err(error)) => {
                     debug!(%peer, %error, "handshake failed");
-                    Handshake::Failed
+                    HandshakeOutcome::Failed
                 }
-                Err(_) => Handshake::Late,
+                Err(_) => HandshakeOutcome::TimedOut,
             };
             metrics.handshake(outcome);
         }
@@ -141,29 +143,29 @@ pub(crate) struct PeerInfo {
 }
 
 /// A connection after its handshake.
-pub(crate) struct Connection {
+pub(crate) struct TlsConnection {
     stream: TlsStream<TcpStream>,
     info: PeerInfo,
     cut: Pin<Box<WaitForCancellationFutureOwned>>,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Connection {
+impl TlsConnection {
     fn new(
         stream: TlsStream<TcpStream>,
         peer: SocketAddr,
         permit: OwnedSemaphorePermit,
         cut: CancellationToken,
-    ) -> Connection {
+    ) -> TlsConnection {
         let leaf = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let certificate = leaf.and_then(|leaf| PeerCertificate::read(leaf)).map(Arc::new);
         debug!(%peer, name = certificate.as_ref().map_or("anonymous", |c| c.name.as_str()), "connected");
         let cut = Box::pin(cut.cancelled_owned());
-        Connection { stream, info: PeerInfo { certificate }, cut, _permit: permit }
+        TlsConnection { stream, info: PeerInfo { certificate }, cut, _permit: permit }
     }
 }
 
-impl Connected for Connection {
+impl Connected for TlsConnection {
     type ConnectInfo = PeerInfo;
 
     fn connect_info(&self) -> PeerInfo {
@@ -171,7 +173,7 @@ impl Connected for Connection {
     }
 }
 
-impl AsyncRead for Connection {
+impl AsyncRead for TlsConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -185,7 +187,7 @@ impl AsyncRead for Connection {
     }
 }
 
-impl AsyncWrite for Connection {
+impl AsyncWrite for TlsConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -10,7 +10,7 @@ use revoq_consensus::{Applied, Features, Machine};
 use revoq_credentials::{
     Change, Command, Event, Feature, Operation, Outcome, Refusal, Revision, SealedTicketKeys, apply, query,
 };
-use revoq_lease::Moment;
+use revoq_lease::MonotonicTime;
 use revoq_proto::convert::event_for_broker;
 use revoq_rows::{ReadError, Reader};
 use tokio::sync::watch;
@@ -20,14 +20,14 @@ use crate::access::is_broker_node;
 use crate::lease::moment;
 use crate::seal::Seal;
 use crate::tickets::open_ticket_keys;
-use crate::watch::{EVENT_BYTES_MAX, Feed, FeedEvent};
+use crate::watch::{EVENT_BYTES_MAX, EventFeed, FeedEvent};
 
 /// Appended to the actor of a removal for which a broker node presented an exit proof. Node names contain no
 /// spaces. Replicas of release 0.2.0 treat such a removal as if the node had left by itself.
-pub(crate) const AS_SUCCESSOR: &str = " (successor)";
+pub(crate) const SUCCESSOR_SUFFIX: &str = " (successor)";
 
 /// The response to the proposer of a command.
-pub(crate) type Response = Result<Outcome, Refusal>;
+pub(crate) type CommandResult = Result<Outcome, Refusal>;
 
 /// A setting change that the lease keeper has not processed yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(crate) struct SettingChange {
 
 /// Records which parts of the state have changed. Updated before any watcher is woken.
 #[derive(Debug, Default)]
-pub(crate) struct Marks {
+pub(crate) struct ChangeTracker {
     /// The last revision that changed the node rows, or that requested or bootstrapped the message log.
     nodes: watch::Sender<u64>,
     /// When the ticket keys were last rotated, in wall-clock milliseconds.
@@ -53,7 +53,7 @@ pub(crate) struct Marks {
     exited: Mutex<Vec<(u64, u64)>>,
 }
 
-impl Marks {
+impl ChangeTracker {
     pub(crate) fn nodes(&self) -> u64 {
         *self.nodes.borrow()
     }
@@ -88,7 +88,7 @@ impl Marks {
     }
 
     /// Records the changes of an event.
-    pub(crate) fn note(&self, event: &Event) {
+    pub(crate) fn record(&self, event: &Event) {
         for change in &event.changes {
             match change {
                 Change::Setting { key, value } => self.settings.lock().push_back(SettingChange {
@@ -98,7 +98,7 @@ impl Marks {
                 }),
                 Change::TicketKeys(_) => self.ticket_keys.store(event.time.0, Ordering::SeqCst),
                 Change::NodeRemoved(node)
-                    if is_broker_node(&event.actor) && event.actor.ends_with(AS_SUCCESSOR) =>
+                    if is_broker_node(&event.actor) && event.actor.ends_with(SUCCESSOR_SUFFIX) =>
                 {
                     self.exited.lock().push((node.0, event.revision.0));
                 }
@@ -109,22 +109,26 @@ impl Marks {
     }
 }
 
-/// The state machine of the credentials group. It publishes applied events to its [`Feed`].
-pub(crate) struct Credentials {
-    feed: Arc<Feed>,
-    marks: Arc<Marks>,
+/// The state machine of the credentials group. It publishes applied events to its [`EventFeed`].
+pub(crate) struct CredentialStateMachine {
+    feed: Arc<EventFeed>,
+    marks: Arc<ChangeTracker>,
     seal: Arc<dyn Seal>,
     features: Arc<Features>,
 }
 
-impl Credentials {
+impl CredentialStateMachine {
     /// Creates a state machine that publishes to `feed` and records the required features in `features`.
     /// `seal` decrypts ticket keys for brokers.
-    pub(crate) fn new(feed: Arc<Feed>, seal: Arc<dyn Seal>, features: Arc<Features>) -> Credentials {
-        Credentials { feed, marks: Arc::default(), seal, features }
+    pub(crate) fn new(
+        feed: Arc<EventFeed>,
+        seal: Arc<dyn Seal>,
+        features: Arc<Features>,
+    ) -> CredentialStateMachine {
+        CredentialStateMachine { feed, marks: Arc::default(), seal, features }
     }
 
-    pub(crate) fn marks(&self) -> Arc<Marks> {
+    pub(crate) fn marks(&self) -> Arc<ChangeTracker> {
         Arc::clone(&self.marks)
     }
 
@@ -140,7 +144,7 @@ impl Credentials {
     }
 
     /// Encodes an event once for all brokers.
-    pub(crate) fn feed_event(&self, event: Event, nodes: bool, applied: Moment) -> FeedEvent {
+    pub(crate) fn feed_event(&self, event: Event, nodes: bool, applied: MonotonicTime) -> FeedEvent {
         let mut open = |sealed: &SealedTicketKeys| self.open(sealed);
         let wire = event_for_broker(&event, &mut open);
         let wire = (wire.encoded_len() <= EVENT_BYTES_MAX).then(|| Bytes::from(wire.encode_to_vec()));
@@ -155,7 +159,7 @@ impl Credentials {
     }
 }
 
-impl Machine for Credentials {
+impl Machine for CredentialStateMachine {
     type Event = Arc<FeedEvent>;
 
     fn apply(
@@ -188,7 +192,7 @@ impl Machine for Credentials {
 
     fn publish(&self, applied: u64, events: Vec<(u64, Arc<FeedEvent>)>) {
         for (_, event) in &events {
-            self.marks.note(&event.event);
+            self.marks.record(&event.event);
             if event.nodes {
                 self.marks.nodes.send_replace(applied);
             }
@@ -215,11 +219,11 @@ fn undecodable(error: &minicbor::decode::Error) -> Applied<Arc<FeedEvent>> {
     Applied { writes: Vec::new(), change: None, response: encode_response(&Err(refusal)), event: None }
 }
 
-fn encode_response(response: &Response) -> Vec<u8> {
+fn encode_response(response: &CommandResult) -> Vec<u8> {
     minicbor::to_vec(response).expect("writing to a Vec cannot fail")
 }
 
-pub(crate) fn decode_response(bytes: &[u8]) -> Result<Response, crate::Error> {
+pub(crate) fn decode_response(bytes: &[u8]) -> Result<CommandResult, crate::Error> {
     minicbor::decode(bytes).map_err(|error| crate::Error::corrupt("the leader's response", error))
 }
 
@@ -231,8 +235,12 @@ mod tests {
     use super::*;
     use crate::seal::KeyEncryptionKey;
 
-    fn machine() -> Result<Credentials, crate::Error> {
-        Ok(Credentials::new(Arc::default(), Arc::new(KeyEncryptionKey::generate()?), Arc::default()))
+    fn machine() -> Result<CredentialStateMachine, crate::Error> {
+        Ok(CredentialStateMachine::new(
+            Arc::default(),
+            Arc::new(KeyEncryptionKey::generate()?),
+            Arc::default(),
+        ))
     }
 
     #[test]
@@ -259,7 +267,7 @@ mod tests {
                 Change::NodeRemoved(NodeId(5)),
             ],
         };
-        let first = machine.feed_event(event("broker-7"), true, Moment::ZERO);
+        let first = machine.feed_event(event("broker-7"), true, MonotonicTime::ZERO);
         let wire = revoq_proto::v1::Event::decode(first.wire.clone().expect("small")).expect("valid");
         assert_eq!(wire.changes.len(), 2, "undecryptable keys are omitted");
         machine.publish(4, vec![(3, Arc::new(first))]);
@@ -268,7 +276,7 @@ mod tests {
         assert_eq!(marks.take_settings(), [expected]);
         assert!(marks.take_settings().is_empty());
         assert!(marks.take_gone().is_empty(), "a node removed by an administrator may still be serving");
-        marks.note(&event("broker broker-7"));
+        marks.record(&event("broker broker-7"));
         assert_eq!(marks.take_gone(), [5]);
         Ok(())
     }

@@ -10,7 +10,7 @@ use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// How long to wait for tasks that outlive the replica. They do not touch its data.
-const UNFINISHED: Duration = Duration::from_secs(1);
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns freed memory to the system. With glibc's allocator, large messages fragment the heap.
 #[global_allocator]
@@ -33,7 +33,7 @@ fn run(args: &Args) -> Result<()> {
     let runtime = Runtime::new()?;
     let ended = runtime.block_on(serve(args));
     // A pending DNS lookup cannot be cancelled.
-    runtime.shutdown_timeout(UNFINISHED);
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     ended
 }
 

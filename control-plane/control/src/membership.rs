@@ -17,14 +17,14 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use crate::error::Error;
-use crate::plane::{ACTOR, Plane};
+use crate::plane::{ACTOR, ControlPlane};
 
 /// The delay between checks. Each reads every node row, and a thousand broker nodes may join at once.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs until `stop`. `nodes` changes with the node rows.
-pub(crate) async fn keep<M: Machine>(
-    plane: Arc<Plane>,
+pub(crate) async fn run<M: Machine>(
+    plane: Arc<ControlPlane>,
     group: Group<M>,
     mut nodes: watch::Receiver<u64>,
     stop: CancellationToken,
@@ -61,7 +61,7 @@ pub(crate) async fn keep<M: Machine>(
 }
 
 /// The desired membership.
-struct Wanted {
+struct DesiredMembership {
     /// The addresses of the replicas that have joined and should stay, by node number.
     addresses: BTreeMap<u64, String>,
     /// The replicas that have joined and should be removed.
@@ -70,25 +70,25 @@ struct Wanted {
     seats: usize,
 }
 
-impl Wanted {
+impl DesiredMembership {
     /// The read is linearizable, so it includes every row that was committed before its membership change.
-    async fn read(plane: &Plane) -> Result<Wanted, Error> {
+    async fn read(plane: &ControlPlane) -> Result<DesiredMembership, Error> {
         let reader = plane.read().await?;
-        let seats = query::seats(&reader)?;
+        let seats = query::desired_replicas(&reader)?;
         let is_wanted = |node: &Node| seats.is_empty() || seats.iter().any(|seat| seat.name == node.name);
         let replicas = query::nodes(&reader)?.into_iter().filter(|node| node.kind == NodeKind::Replica);
         let (wanted, unwanted): (Vec<Node>, Vec<Node>) = replicas.partition(is_wanted);
         let addresses = wanted.into_iter().map(|node| (node.id.0, node.address.unwrap_or_default()));
         let unwanted = unwanted.into_iter().map(|node| node.id).collect();
-        Ok(Wanted { addresses: addresses.collect(), unwanted, seats: seats.len() })
+        Ok(DesiredMembership { addresses: addresses.collect(), unwanted, seats: seats.len() })
     }
 }
 
 /// Makes at most one membership change, and returns whether there was nothing to do. `tried` is the replica
 /// that was last considered for promotion. The others go first, in case it is unreachable.
-async fn adjust<M: Machine>(plane: &Plane, group: &Group<M>, tried: &mut u64) -> Result<bool, Error> {
+async fn adjust<M: Machine>(plane: &ControlPlane, group: &Group<M>, tried: &mut u64) -> Result<bool, Error> {
     group.finish_membership_change().await?;
-    let Wanted { addresses, unwanted, seats } = Wanted::read(plane).await?;
+    let DesiredMembership { addresses, unwanted, seats } = DesiredMembership::read(plane).await?;
     if addresses.is_empty() {
         return Ok(true);
     }
@@ -124,7 +124,7 @@ async fn adjust<M: Machine>(plane: &Plane, group: &Group<M>, tried: &mut u64) ->
         .collect();
     // Two voters tolerate no failure, so a single voter gets two others at once, unless the cluster already
     // depends on two.
-    let depends_on_two = plane.data.is_gathering() || voters(&plane.group.status().members) == 2;
+    let depends_on_two = plane.data.is_awaiting_majority() || voters(&plane.group.status().members) == 2;
     let together = if is_alone && seats > 2 && !depends_on_two { 2 } else { 1 };
     if waiting.len() < together {
         return Ok(waiting.is_empty() && unwanted.is_empty());

@@ -17,28 +17,28 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use crate::error::Error;
-use crate::plane::{ACTOR, Plane};
+use crate::plane::{ACTOR, ControlPlane};
 
 /// The delay between checks while no address changes.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The minimum delay between checks. Each reads every node row, and a thousand brokers may start at once.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// The number of concurrent proposals, which share writes to the log on disk.
-const AT_ONCE: usize = 16;
+const CONCURRENT_PROPOSALS: usize = 16;
 
 /// Runs until `stop`.
-pub(crate) async fn keep(plane: Arc<Plane>, stop: CancellationToken) {
+pub(crate) async fn run(plane: Arc<ControlPlane>, stop: CancellationToken) {
     let work = async {
         loop {
             if let Err(error) = adjust(&plane).await {
                 debug!(%error, "cannot store the mesh addresses of broker nodes; retrying");
             }
-            sleep(LOOK_PAUSE).await;
+            sleep(POLL_INTERVAL_MIN).await;
             tokio::select! {
-                () = plane.leases.address_moved() => {}
-                () = sleep(LOOK) => {}
+                () = plane.leases.wait_for_address_change() => {}
+                () = sleep(POLL_INTERVAL) => {}
             }
         }
     };
@@ -48,12 +48,12 @@ pub(crate) async fn keep(plane: Arc<Plane>, stop: CancellationToken) {
     }
 }
 
-async fn adjust(plane: &Plane) -> Result<(), Error> {
+async fn adjust(plane: &ControlPlane) -> Result<(), Error> {
     let due = due(plane)?;
     if due.is_empty() {
         return Ok(());
     }
-    plane.expect_known(Feature::Mesh).await?;
+    plane.require_feature(Feature::Mesh).await?;
     let propose = |operation| async move {
         match plane.propose(ACTOR, operation).await {
             Ok(Ok(_)) => {}
@@ -61,12 +61,12 @@ async fn adjust(plane: &Plane) -> Result<(), Error> {
             Err(error) => debug!(%error, "cannot store a mesh address; retrying"),
         }
     };
-    iter(due).for_each_concurrent(AT_ONCE, propose).await;
+    iter(due).for_each_concurrent(CONCURRENT_PROPOSALS, propose).await;
     Ok(())
 }
 
 /// Returns the pending address updates. There are none unless this replica is the leader.
-fn due(plane: &Plane) -> Result<Vec<Operation>, Error> {
+fn due(plane: &ControlPlane) -> Result<Vec<Operation>, Error> {
     let addresses = plane.leases.addresses();
     let mut addresses = addresses.map_err(|status| Error::Unavailable(status.message().to_owned()))?;
     if addresses.is_empty() {

@@ -11,54 +11,54 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use crate::counts::Counts;
+use crate::counts::ReplicaCounters;
 use crate::storage_metrics::StorageMetrics;
-use crate::survey::{GroupSurvey, Survey};
+use crate::survey::{ClusterSurvey, RaftGroupSurvey};
 
 /// How a handshake ended.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Handshake {
+pub(crate) enum HandshakeOutcome {
     Done,
     Failed,
     /// Timed out.
-    Late,
+    TimedOut,
     /// Too many were in flight.
     Dropped,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Outcome {
+struct OutcomeLabel {
     outcome: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Method {
+struct MethodLabels {
     service: String,
     method: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Code {
+struct StatusCodeLabel {
     code: &'static str,
 }
 
 /// The metrics of a replica.
 pub(crate) struct Metrics {
     registry: Mutex<Registry>,
-    handshakes: Family<Outcome, Counter<u64, AtomicU64>>,
-    calls: Family<Method, Counter<u64, AtomicU64>>,
-    refusals: Family<Code, Counter<u64, AtomicU64>>,
+    handshakes: Family<OutcomeLabel, Counter<u64, AtomicU64>>,
+    calls: Family<MethodLabels, Counter<u64, AtomicU64>>,
+    refusals: Family<StatusCodeLabel, Counter<u64, AtomicU64>>,
     pub(crate) certificates_issued: Counter<u64, AtomicU64>,
     pub(crate) storage: StorageMetrics,
-    pub(crate) counts: Counts,
-    pub(crate) gauges: Gauges,
+    pub(crate) counts: ReplicaCounters,
+    pub(crate) gauges: ReplicaGauges,
     /// Held while a scrape queries the other replicas.
     pub(crate) survey: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Gauges that are read from the Raft groups at each scrape.
 #[derive(Default)]
-pub(crate) struct Gauges {
+pub(crate) struct ReplicaGauges {
     pub(crate) leader: Gauge<i64, AtomicI64>,
     pub(crate) ready: Gauge<i64, AtomicI64>,
     pub(crate) term: Gauge<i64, AtomicI64>,
@@ -77,10 +77,10 @@ pub(crate) struct Gauges {
     pub(crate) clock_skew: Gauge<f64, AtomicU64>,
 }
 
-impl Gauges {
+impl ReplicaGauges {
     /// Sets the gauges that come from a survey. `node` is this replica.
-    pub(crate) fn record(&self, survey: &Survey, node: u64) {
-        let lag = |group: &GroupSurvey| {
+    pub(crate) fn record(&self, survey: &ClusterSurvey, node: u64) {
+        let lag = |group: &RaftGroupSurvey| {
             let lag = group.replica(node).and_then(|own| group.lag(own)).unwrap_or(group.committed);
             i64::try_from(lag).unwrap_or(i64::MAX)
         };
@@ -106,9 +106,9 @@ impl Metrics {
             certificates_issued.clone(),
         );
         let storage = StorageMetrics::new(&mut registry);
-        let counts = Counts::default();
+        let counts = ReplicaCounters::default();
         counts.register(&mut registry);
-        let gauges = Gauges::default();
+        let gauges = ReplicaGauges::default();
         for (name, help, gauge) in [
             ("leader", "1 on the leader", &gauges.leader),
             ("ready", "1 if this replica is ready", &gauges.ready),
@@ -151,25 +151,25 @@ impl Metrics {
         }
     }
 
-    pub(crate) fn handshake(&self, outcome: Handshake) {
+    pub(crate) fn handshake(&self, outcome: HandshakeOutcome) {
         let outcome = match outcome {
-            Handshake::Done => "done",
-            Handshake::Failed => "failed",
-            Handshake::Late => "late",
-            Handshake::Dropped => "dropped",
+            HandshakeOutcome::Done => "done",
+            HandshakeOutcome::Failed => "failed",
+            HandshakeOutcome::TimedOut => "late",
+            HandshakeOutcome::Dropped => "dropped",
         };
-        self.handshakes.get_or_create(&Outcome { outcome }).inc();
+        self.handshakes.get_or_create(&OutcomeLabel { outcome }).inc();
     }
 
     /// Counts a call. `path` must come from the role table, so that callers cannot create time series.
     pub(crate) fn call(&self, path: &str) {
         let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
-        let labels = Method { service: service.to_owned(), method: method.to_owned() };
+        let labels = MethodLabels { service: service.to_owned(), method: method.to_owned() };
         self.calls.get_or_create(&labels).inc();
     }
 
     pub(crate) fn refusal(&self, code: &'static str) {
-        self.refusals.get_or_create(&Code { code }).inc();
+        self.refusals.get_or_create(&StatusCodeLabel { code }).inc();
     }
 
     /// Encodes the metrics in the Prometheus text format.

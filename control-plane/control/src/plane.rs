@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures_util::stream::Stream;
 use revoq_consensus::{Config, Dial, Features, Group, StateReader, Store};
 use revoq_credentials::{
-    Command, Event, Millis, Node, NodeId, NodeKind, NodeName, Once, Operation, Outcome, Refusal, Revision,
-    query,
+    Command, Event, IdempotentRequest, Millis, Node, NodeId, NodeKind, NodeName, Operation, Outcome, Refusal,
+    Revision, query,
 };
 use revoq_proto::convert::values::optional_time;
 use revoq_proto::v1;
@@ -19,26 +19,26 @@ use tonic::{Status, Streaming};
 use tracing::{debug, info, warn};
 
 use crate::cluster_clock::{self, ClusterClock};
-use crate::counts::Counts;
-use crate::data::DataFolder;
-use crate::dial::MutualTls;
+use crate::counts::ReplicaCounters;
+use crate::data::DataDirectory;
+use crate::dial::MutualTlsDialer;
 use crate::error::Error;
 use crate::fences::{self, FenceUpdate};
-use crate::kept_fences;
-use crate::lease::{Due, LeaseKeeper, duties};
-use crate::machine::{Credentials, Marks, decode_response};
+use crate::lease::{DueLeaderTasks, LeaseKeeper, run_leader_tasks};
+use crate::machine::{ChangeTracker, CredentialStateMachine, decode_response};
 use crate::membership;
 use crate::memory::MemoryBudget;
 use crate::mesh;
-use crate::messages::{self, Messages};
-use crate::peer::{Liaison, Peers};
+use crate::messages::{self, MessageLogHost};
+use crate::peer::{LeaderRelay, PeerClients};
 use crate::removal;
 use crate::seal::Seal;
 use crate::status::STOPPED;
-use crate::stored::GroupState;
+use crate::stored::AppliedCredentialState;
+use crate::stored_fences;
 use crate::tickets::fresh_ticket_keys;
-use crate::topics::Taps;
-use crate::watch::{self, Feed, Links, Usage, Watchers};
+use crate::topics::MessageTaps;
+use crate::watch::{self, EventFeed, UsageReportBatcher, WatchContext, WatcherRegistry};
 
 /// The version of the commands that this binary writes.
 const COMMAND_VERSION: u16 = 1;
@@ -55,62 +55,67 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const ELECTION_PAUSE: Duration = Duration::from_millis(5);
 
 /// The dependencies of a [`ControlPlane`].
-pub(crate) struct Basis {
+pub(crate) struct ControlPlaneDependencies {
     /// The configuration of the credentials group.
     pub(crate) config: Config,
     /// The store of the credentials group.
     pub(crate) store: Store,
-    pub(crate) data: DataFolder,
-    pub(crate) dial: MutualTls,
+    pub(crate) data: DataDirectory,
+    pub(crate) dial: MutualTlsDialer,
     pub(crate) seal: Arc<dyn Seal>,
     pub(crate) clock: ClusterClock,
-    pub(crate) counts: Counts,
-    pub(crate) feed: Feed,
+    pub(crate) counts: ReplicaCounters,
+    pub(crate) feed: EventFeed,
     pub(crate) memory: MemoryBudget,
 }
 
 /// One replica's part of the control plane: its Raft groups, watch streams and lease tracking.
-pub(crate) struct Plane {
+pub(crate) struct ControlPlane {
     /// The credentials group.
-    pub(crate) group: Group<Credentials>,
+    pub(crate) group: Group<CredentialStateMachine>,
     /// The message log, if the cluster uses it.
-    pub(crate) messages: Arc<Messages>,
+    pub(crate) messages: Arc<MessageLogHost>,
     /// The shares of the memory limit.
     pub(crate) memory: MemoryBudget,
     /// Recent events.
-    pub(crate) feed: Arc<Feed>,
+    pub(crate) feed: Arc<EventFeed>,
     /// The other replicas.
-    pub(crate) peers: Arc<Peers>,
+    pub(crate) peers: Arc<PeerClients>,
     /// The leases, while this replica leads.
     pub(crate) leases: Arc<LeaseKeeper>,
     /// The brokers that this replica serves.
-    pub(crate) watchers: Arc<Watchers>,
+    pub(crate) watchers: Arc<WatcherRegistry>,
     /// Opens and seals secrets.
     pub(crate) seal: Arc<dyn Seal>,
     /// Cluster time.
     pub(crate) clock: ClusterClock,
     /// The features that this binary supports, and those that the state requires.
     pub(crate) features: Arc<Features>,
-    pub(crate) data: DataFolder,
+    pub(crate) data: DataDirectory,
     /// Cancelled when the cluster has removed this replica.
     pub(crate) removed: CancellationToken,
     /// Cancelled when this replica must restart for a forced recovery.
     pub(crate) ended: CancellationToken,
-    links: Arc<Links>,
+    links: Arc<WatchContext>,
     stop: CancellationToken,
     tasks: TaskTracker,
 }
 
-impl Plane {
+impl ControlPlane {
     /// Starts the credentials group and everything that depends on it. A replica with an empty store waits
     /// until it bootstraps a cluster or is added to one.
-    pub(crate) async fn start(basis: Basis) -> Result<Arc<Plane>, Error> {
-        let Basis { config, store, data, dial, seal, clock, counts, feed, memory } = basis;
+    pub(crate) async fn start(dependencies: ControlPlaneDependencies) -> Result<Arc<ControlPlane>, Error> {
+        let ControlPlaneDependencies { config, store, data, dial, seal, clock, counts, feed, memory } =
+            dependencies;
         let feed = Arc::new(feed);
         let to_messages = Arc::new(dial.to_host(messages::HOST));
         let dial: Arc<dyn Dial> = Arc::new(dial);
         let features = Arc::clone(&config.features);
-        let machine = Arc::new(Credentials::new(Arc::clone(&feed), Arc::clone(&seal), Arc::clone(&features)));
+        let machine = Arc::new(CredentialStateMachine::new(
+            Arc::clone(&feed),
+            Arc::clone(&seal),
+            Arc::clone(&features),
+        ));
         let marks = machine.marks();
         let group = Group::start(config.clone(), &store, Arc::clone(&machine), Arc::clone(&dial)).await?;
         let unknown = features.missing(features.known());
@@ -118,7 +123,7 @@ impl Plane {
             group.shutdown().await;
             return Err(Error::Outdated { features: unknown.join(", ") });
         }
-        let messages = Arc::new(Messages::new(config, data.clone(), to_messages, group.clone()));
+        let messages = Arc::new(MessageLogHost::new(config, data.clone(), to_messages, group.clone()));
         let leases = Arc::new(LeaseKeeper::new(
             Arc::new(group.clone()),
             Arc::clone(&feed),
@@ -126,26 +131,26 @@ impl Plane {
             clock.clone(),
             counts.clone(),
         ));
-        let watchers = Arc::new(Watchers::new(counts.clone()));
-        let liaison = Arc::new(Liaison::new(Arc::clone(&leases), Arc::clone(&watchers), counts.clone()));
-        let links = Links {
+        let watchers = Arc::new(WatcherRegistry::new(counts.clone()));
+        let relay = Arc::new(LeaderRelay::new(Arc::clone(&leases), Arc::clone(&watchers), counts.clone()));
+        let links = WatchContext {
             feed: Arc::clone(&feed),
-            stored: Arc::new(GroupState { group: group.clone(), machine }),
+            stored: Arc::new(AppliedCredentialState { group: group.clone(), machine }),
             watchers: Arc::clone(&watchers),
-            liaison: Arc::clone(&liaison),
+            liaison: Arc::clone(&relay),
             usage: Arc::default(),
             taps: Arc::default(),
             clock: clock.clone(),
-            snapshots: Links::snapshots(),
+            snapshots: WatchContext::snapshots(),
             counts,
             features: Arc::clone(&features),
         };
-        let plane = Arc::new(Plane {
+        let plane = Arc::new(ControlPlane {
             group,
             messages,
             memory,
             feed,
-            peers: Arc::new(Peers::new(dial)),
+            peers: Arc::new(PeerClients::new(dial)),
             leases,
             watchers,
             seal,
@@ -163,32 +168,34 @@ impl Plane {
         spawn_blocking(move || keeper.refresh())
             .await
             .map_err(|error| Error::Unavailable(error.to_string()))?;
-        plane.spawn_drivers(liaison, marks);
+        plane.spawn_drivers(relay, marks);
         Ok(plane)
     }
 
-    fn spawn_drivers(self: &Arc<Self>, liaison: Arc<Liaison>, marks: Arc<Marks>) {
+    fn spawn_drivers(self: &Arc<Self>, relay: Arc<LeaderRelay>, marks: Arc<ChangeTracker>) {
         let keeper = Arc::clone(&self.leases);
         self.tasks.spawn(Arc::clone(&keeper).run(self.stop.clone()));
-        self.tasks.spawn(liaison.run(self.group.leadership(), Arc::clone(&self.peers), self.stop.clone()));
-        self.tasks.spawn(watch::patience(Arc::clone(&self.links), self.stop.clone()));
+        self.tasks.spawn(relay.run(self.group.leadership(), Arc::clone(&self.peers), self.stop.clone()));
+        self.tasks.spawn(watch::enforce_timeouts(Arc::clone(&self.links), self.stop.clone()));
         self.tasks.spawn(cluster_clock::run(Arc::clone(self), self.stop.clone()));
-        self.tasks.spawn(Arc::clone(self).send_away());
+        self.tasks.spawn(Arc::clone(self).close_watches_on_fault());
         let group = self.group.clone();
-        self.tasks.spawn(membership::keep(Arc::clone(self), group, marks.watch_nodes(), self.stop.clone()));
-        self.tasks.spawn(messages::keep(Arc::clone(self), marks.watch_nodes(), self.stop.clone()));
-        self.tasks.spawn(crate::upkeep::run(Arc::clone(self), self.stop.clone()));
-        self.tasks.spawn(mesh::keep(Arc::clone(self), self.stop.clone()));
-        self.tasks.spawn(kept_fences::keep(Arc::clone(self), self.stop.clone()));
+        self.tasks.spawn(membership::run(Arc::clone(self), group, marks.watch_nodes(), self.stop.clone()));
+        self.tasks.spawn(messages::run(Arc::clone(self), marks.watch_nodes(), self.stop.clone()));
+        self.tasks.spawn(crate::maintenance::run(Arc::clone(self), self.stop.clone()));
+        self.tasks.spawn(mesh::run(Arc::clone(self), self.stop.clone()));
+        self.tasks.spawn(stored_fences::run(Arc::clone(self), self.stop.clone()));
         let (plane, nodes) = (Arc::clone(self), marks.watch_nodes());
         self.tasks.spawn(async move {
             tokio::select! {
-                () = removal::notice(&plane, nodes) => plane.removed.cancel(),
+                () = removal::detect(&plane, nodes) => plane.removed.cancel(),
                 () = plane.stop.cancelled() => {}
             }
         });
         let plane = Arc::clone(self);
-        self.tasks.spawn(duties(keeper, marks, self.stop.clone(), move |due| Arc::clone(&plane).act(due)));
+        self.tasks.spawn(run_leader_tasks(keeper, marks, self.stop.clone(), move |due| {
+            Arc::clone(&plane).run_due_tasks(due)
+        }));
         self.tasks.spawn(Arc::clone(self).record_usage());
     }
 
@@ -204,9 +211,9 @@ impl Plane {
             |status: revoq_consensus::Status| status.members.iter().all(|member| member.node != node);
         let has_left_messages = match self.messages.status() {
             Some(status) => status.leader == Some(status.node) && has_left(status),
-            None => {
-                self.stale_read().is_ok_and(|reader| matches!(query::messages_founder(&reader), Ok(None)))
-            }
+            None => self
+                .stale_read()
+                .is_ok_and(|reader| matches!(query::message_log_bootstrap_replica(&reader), Ok(None))),
         };
         has_left_messages && has_left(self.group.status())
     }
@@ -225,7 +232,7 @@ impl Plane {
     }
 
     /// Closes the watch streams when a group fails, so that the brokers fail over immediately.
-    async fn send_away(self: Arc<Self>) {
+    async fn close_watches_on_fault(self: Arc<Self>) {
         tokio::select! {
             _ = self.stopped() => self.watchers.close(&Status::unavailable(STOPPED)),
             () = self.stop.cancelled() => {}
@@ -257,13 +264,14 @@ impl Plane {
         &self,
         actor: &str,
         operation: Operation,
-        once: Option<Once>,
+        once: Option<IdempotentRequest>,
     ) -> Result<(Revision, Result<Outcome, Refusal>), Error> {
         self.verify_time().await;
         let time = self.clock.stamp();
-        let command = Command { version: COMMAND_VERSION, actor: actor.to_owned(), time, operation, once };
+        let command =
+            Command { version: COMMAND_VERSION, actor: actor.to_owned(), time, operation, idempotency: once };
         for feature in command.features() {
-            self.expect_known(feature).await?;
+            self.require_feature(feature).await?;
         }
         let proposed = self.group.propose(command.encode()).await?;
         Ok((Revision(proposed.index), decode_response(&proposed.response)?))
@@ -310,17 +318,17 @@ impl Plane {
     }
 
     /// Returns the counters for the watch streams and the limits.
-    pub(crate) fn counts(&self) -> &Counts {
+    pub(crate) fn counts(&self) -> &ReplicaCounters {
         &self.links.counts
     }
 
     /// Returns the usage reports from brokers.
-    pub(crate) fn usage(&self) -> &Usage {
+    pub(crate) fn usage(&self) -> &UsageReportBatcher {
         &self.links.usage
     }
 
     /// Returns the taps that this replica has opened.
-    pub(crate) fn taps(&self) -> &Arc<Taps> {
+    pub(crate) fn taps(&self) -> &Arc<MessageTaps> {
         &self.links.taps
     }
 
@@ -364,12 +372,12 @@ impl Plane {
         let leadership = self.group.leadership().borrow().clone();
         if leadership.is_leader {
             // The lease keeper learns of an election slightly later.
-            let told = async {
+            let elected = async {
                 while self.leases.status().is_err() && self.group.leadership().borrow().is_leader {
                     sleep(ELECTION_PAUSE).await;
                 }
             };
-            let _ = timeout(STATUS_TIMEOUT, told).await;
+            let _ = timeout(STATUS_TIMEOUT, elected).await;
             return self.leases.status();
         }
         let address = leadership.leader_address.ok_or_else(|| Status::unavailable("no leader is known"))?;
@@ -379,13 +387,13 @@ impl Plane {
     }
 
     /// Performs the leader's periodic tasks that are due.
-    async fn act(self: Arc<Self>, due: Due) {
+    async fn run_due_tasks(self: Arc<Self>, due: DueLeaderTasks) {
         if due.ticket_keys
             && let Err(error) = self.rotate_ticket_keys().await
         {
             warn!(%error, "cannot rotate the ticket keys; retrying");
         }
-        for operation in due.forget {
+        for operation in due.removals {
             match self.propose(ACTOR, operation).await {
                 Ok(Ok(_)) => info!("removed a broker node after a long absence"),
                 Ok(Err(refusal)) => debug!(%refusal, "the node was already removed"),

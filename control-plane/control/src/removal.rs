@@ -8,58 +8,58 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::error;
 
-use crate::access::UNKNOWN;
+use crate::access::UNKNOWN_CALLER;
 use crate::error::Error;
-use crate::plane::Plane;
+use crate::plane::ControlPlane;
 
 /// The interval between checks that the other replicas still know this one.
-const PAUSE: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The corresponding interval once a removal is suspected.
-const PAUSE_IN_DOUBT: Duration = Duration::from_secs(1);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const SUSPECT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of consecutive rejections that confirm a removal. Until then, the other replicas may need this
 /// one's vote to complete the membership change.
-const REFUSALS: u32 = 4;
+const REJECTIONS_TO_CONFIRM: u32 = 4;
 
 /// Returns once this replica was removed, after recording that in its data directory. `nodes` changes with
 /// the node rows.
-pub(crate) async fn notice(plane: &Plane, mut nodes: watch::Receiver<u64>) {
+pub(crate) async fn detect(plane: &ControlPlane, mut nodes: watch::Receiver<u64>) {
     let mut refusals = 0;
-    while refusals < REFUSALS {
+    while refusals < REJECTIONS_TO_CONFIRM {
         nodes.mark_unchanged();
         let is_leaving = is_leaving(plane).unwrap_or_default();
         if is_leaving {
             plane.leave();
         }
-        let pause = if is_leaving || refusals > 0 { PAUSE_IN_DOUBT } else { PAUSE };
+        let pause = if is_leaving || refusals > 0 { SUSPECT_POLL_INTERVAL } else { POLL_INTERVAL };
         tokio::select! {
             () = sleep(pause) => refusals = if is_unknown(plane).await { refusals + 1 } else { 0 },
             changed = nodes.changed() => if changed.is_err() { return std::future::pending().await },
         }
     }
     error!("this replica was removed from its cluster");
-    if let Err(error) = plane.data.note_removal() {
+    if let Err(error) = plane.data.mark_removed() {
         error!(%error, "cannot record the removal; the next start must detect it again");
     }
 }
 
 /// Returns whether the state excludes this replica. A missing row counts only once the replica has applied
 /// its own join.
-fn is_leaving(plane: &Plane) -> Result<bool, Error> {
+fn is_leaving(plane: &ControlPlane) -> Result<bool, Error> {
     let (reader, node) = (plane.stale_read()?, NodeId(plane.group.status().node));
     let Some(row) = query::node(&reader, node)? else { return Ok(query::counts(&reader)?.last_node >= node) };
-    let seats = query::seats(&reader)?;
+    let seats = query::desired_replicas(&reader)?;
     Ok(!seats.is_empty() && seats.iter().all(|seat| seat.name != row.name))
 }
 
 /// Returns whether another replica rejects this one, although it has applied this one's join. One rejection
 /// suffices, because replicas that were removed together still know each other.
-async fn is_unknown(plane: &Plane) -> bool {
+async fn is_unknown(plane: &ControlPlane) -> bool {
     let status = plane.group.status();
     for member in status.members.iter().filter(|member| member.node != status.node) {
         let Ok(mut client) = plane.peers.client(&member.address) else { continue };
-        let answer = timeout(ANSWER_TIMEOUT, client.features(v1::PeerFeaturesRequest {})).await;
-        if matches!(answer, Ok(Err(status)) if status.metadata().contains_key(UNKNOWN)) {
+        let answer = timeout(RESPONSE_TIMEOUT, client.features(v1::PeerFeaturesRequest {})).await;
+        if matches!(answer, Ok(Err(status)) if status.metadata().contains_key(UNKNOWN_CALLER)) {
             return true;
         }
     }

@@ -17,50 +17,52 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::access::{Access, Caller};
-use crate::api::{Api, Backups, Invitations};
+use crate::access::{AccessControl, Caller};
+use crate::api::{Api, BackupService, JoinTokenService};
 use crate::backup::restore;
+use crate::bootstrap::{
+    self, DiscoveryOutcome, DiscoveryService, InitialMajority, MembershipState, Roster, discover,
+};
 use crate::clock::Clock;
 use crate::cluster_clock::ClusterClock;
 use crate::config::Config;
-use crate::data::{DataFolder, Member};
-use crate::dial::MutualTls;
+use crate::data::{DataDirectory, ReplicaMetadata};
+use crate::dial::MutualTlsDialer;
 use crate::error::Error;
-use crate::founding::{self, Gathered, Host, Majority, Roster, Standing, gather};
-use crate::health::Health;
-use crate::http::{self, Pages};
-use crate::join::{self, Applicant};
+use crate::health::ReplicaHealth;
+use crate::http::{self, HttpState};
+use crate::join::{self, JoiningReplica};
 use crate::lease::millis;
-use crate::listener::Listener;
+use crate::listener::TlsListener;
 use crate::memory::MemoryBudget;
 use crate::messages::MessageLog;
 use crate::metrics::Metrics;
 use crate::operations::Operations;
-use crate::plane::{Basis, Plane};
+use crate::plane::{ControlPlane, ControlPlaneDependencies};
 use crate::seal::KeyEncryptionKey;
-use crate::server::{self, Services};
+use crate::server::{self, GrpcServices};
 use crate::tls;
-use crate::watch::{Feed, RING_BYTES_MAX};
-use crate::web::Web;
+use crate::watch::{EventFeed, RING_BYTES_MAX};
+use crate::web::WebServer;
 
 /// The ID of the credentials group among the Raft groups of a process.
 pub(crate) const GROUP: u32 = 0;
 /// How long startup waits for the state of a newly joined cluster.
-const CATCH_UP: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
 /// How long shutdown waits for the last call to release the store.
-const RELEASE: Duration = Duration::from_secs(5);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running replica. Stop it with [`Replica::shutdown`].
 pub struct Replica {
     address: SocketAddr,
     http_address: Option<SocketAddr>,
     web_address: Option<SocketAddr>,
-    data: DataFolder,
+    data: DataDirectory,
     drain: Duration,
     operations: Operations,
-    plane: Arc<Plane>,
-    health: Arc<Health>,
+    plane: Arc<ControlPlane>,
+    health: Arc<ReplicaHealth>,
     store: Store,
     shutdown: CancellationToken,
     /// Aborts the calls that are still running.
@@ -69,8 +71,8 @@ pub struct Replica {
 }
 
 /// The result of the first steps of startup.
-struct Begun {
-    member: Member,
+struct StartupState {
+    member: ReplicaMetadata,
     /// The first command of a cluster that is being bootstrapped.
     initialize: Option<Operation>,
     /// The replica has just joined, and has no state yet.
@@ -87,7 +89,7 @@ impl Replica {
     pub async fn start(config: Config) -> Result<Replica, Error> {
         config.check()?;
         let open_files_max = revoq_proto::open_files::raise_limit();
-        let data = DataFolder::open(&config.data)?;
+        let data = DataDirectory::open(&config.data)?;
         if data.is_removed() {
             if !config.can_join() {
                 return Err(Error::Removed);
@@ -96,28 +98,30 @@ impl Replica {
         }
         let (listener, address) = bind(&config, &data).await?;
         let clock = Clock::system();
-        let begun = begin(&config, &data, (&listener, address), &clock).await?;
+        let startup = begin(&config, &data, (&listener, address), &clock).await?;
         let clock = ClusterClock::open(clock, &data);
-        if begun.initialize.is_some() || begun.is_restored {
+        if startup.initialize.is_some() || startup.is_restored {
             // The cluster's first certificates were issued by this clock.
             clock.accept();
         }
-        let survives = data.is_survivor();
-        if survives {
-            survive(&data, &begun.member).await?;
+        let is_forced_recovery = data.is_forced_recovery_pending();
+        if is_forced_recovery {
+            force_recovery(&data, &startup.member).await?;
         }
-        let replica = Replica::run(&config, data, begun.member.clone(), clock, listener, address).await?;
-        match begun.initialize {
+        let replica = Replica::run(&config, data, startup.member.clone(), clock, listener, address).await?;
+        match startup.initialize {
             Some(initialize) => {
-                if let Err(error) = replica.found(&begun.member, initialize, &config).await {
+                if let Err(error) = replica.bootstrap_cluster(&startup.member, initialize, &config).await {
                     replica.shutdown().await;
                     return Err(error);
                 }
             }
-            None if survives => replica.forget_others().await?,
-            None if begun.joined => replica.catch_up().await,
-            None if begun.is_restored => {
-                if let Err(error) = replica.lead().await.and_then(|()| replica.data.complete(&begun.member)) {
+            None if is_forced_recovery => replica.remove_lost_replicas().await?,
+            None if startup.joined => replica.catch_up().await,
+            None if startup.is_restored => {
+                if let Err(error) =
+                    replica.await_leadership().await.and_then(|()| replica.data.complete(&startup.member))
+                {
                     replica.shutdown().await;
                     return Err(error);
                 }
@@ -125,10 +129,10 @@ impl Replica {
             None => {}
         }
         info!(
-            node = begun.member.node,
-            cluster = begun.member.cluster,
+            node = startup.member.node,
+            cluster = startup.member.cluster,
             %address,
-            advertised = begun.member.address,
+            advertised = startup.member.address,
             open_files_max,
             "replica started"
         );
@@ -137,8 +141,8 @@ impl Replica {
 
     async fn run(
         config: &Config,
-        data: DataFolder,
-        member: Member,
+        data: DataDirectory,
+        member: ReplicaMetadata,
         clock: ClusterClock,
         listener: TcpListener,
         address: SocketAddr,
@@ -149,40 +153,40 @@ impl Replica {
         let tls = acceptor(config, &identity, &clock)?;
         let memory = MemoryBudget::of(&config.limits);
         let store = Store::open_with(data.state(), memory.credential_store())?;
-        data.settle()?;
-        let basis = Basis {
+        data.mark_state_created()?;
+        let dependencies = ControlPlaneDependencies {
             config: group(config, &member),
             store: store.clone(),
             data: data.clone(),
-            dial: MutualTls::new(identity),
+            dial: MutualTlsDialer::new(identity),
             seal: Arc::<KeyEncryptionKey>::clone(&key),
             clock,
             counts: metrics.counts.clone(),
-            feed: Feed::new(config.limits.changes_in_memory, RING_BYTES_MAX.min(memory.changes())),
+            feed: EventFeed::new(config.limits.changes_in_memory, RING_BYTES_MAX.min(memory.changes())),
             memory,
         };
-        let plane = Plane::start(basis).await?;
+        let plane = ControlPlane::start(dependencies).await?;
         let needed = config.replicas.as_ref().map_or(1, Roster::majority);
-        let majority = Arc::new(Majority::new(data.clone(), needed));
-        let access = Access::new(plane.clone(), majority.clone(), metrics.clone(), key.clone());
+        let majority = Arc::new(InitialMajority::new(data.clone(), needed));
+        let access = AccessControl::new(plane.clone(), majority.clone(), metrics.clone(), key.clone());
         let access = Arc::new(access);
         let operations = Operations::new(plane.clone(), access.clone(), key, metrics.clone());
-        let health = Health::new(plane.clone(), majority);
+        let health = ReplicaHealth::new(plane.clone(), majority);
         let (shutdown, cut) = (CancellationToken::new(), CancellationToken::new());
-        let limited = |tcp, tls| Listener::new(config, (tcp, tls), cut.clone(), metrics.clone());
+        let limited = |tcp, tls| TlsListener::new(config, (tcp, tls), cut.clone(), metrics.clone());
         let api = Api::new(operations.clone());
-        let web = Web::new(config, &api, (&access, &metrics), shutdown.clone());
-        let services = Services {
-            founding: host(config, &api, &data),
-            joining: config.broker_secret.clone().map(|secret| Invitations::new(api.clone(), secret)),
-            backups: Backups::new(api.clone(), config.secret.clone()),
+        let web = WebServer::new(config, &api, (&access, &metrics), shutdown.clone());
+        let services = GrpcServices {
+            discovery: discovery_service(config, &api, &data),
+            joining: config.broker_secret.clone().map(|secret| JoinTokenService::new(api.clone(), secret)),
+            backups: BackupService::new(api.clone(), config.secret.clone()),
             api,
             plane: plane.clone(),
             access,
             health: health.clone(),
         };
         let mut servers = vec![server::serve(services, limited(listener, tls), shutdown.clone())?];
-        let pages = Pages { plane: plane.clone(), health: health.clone(), metrics: metrics.clone() };
+        let pages = HttpState { plane: plane.clone(), health: health.clone(), metrics: metrics.clone() };
         let mut http_address = None;
         if let Some(listen) = config.http_listen {
             let (server, bound) = http::serve(pages, listen, shutdown.clone()).await?;
@@ -214,9 +218,14 @@ impl Replica {
     }
 
     /// Bootstraps the cluster.
-    async fn found(&self, member: &Member, initialize: Operation, config: &Config) -> Result<(), Error> {
+    async fn bootstrap_cluster(
+        &self,
+        member: &ReplicaMetadata,
+        initialize: Operation,
+        config: &Config,
+    ) -> Result<(), Error> {
         self.plane.group.bootstrap(&member.address).await?;
-        self.lead().await?;
+        self.await_leadership().await?;
         let local = Caller::Local.to_string();
         self.plane.propose(&local, initialize).await??;
         self.plane.migrate().await?;
@@ -238,18 +247,18 @@ impl Replica {
     }
 
     /// Waits until this replica, the only member, is elected.
-    async fn lead(&self) -> Result<(), Error> {
+    async fn await_leadership(&self) -> Result<(), Error> {
         let mut leadership = self.plane.group.leadership();
         let elected = leadership.wait_for(|now| now.is_leader);
-        match timeout(CATCH_UP, elected).await {
+        match timeout(CATCH_UP_TIMEOUT, elected).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err(Error::Unavailable("the cluster's only replica did not become leader".to_owned())),
         }
     }
 
     /// Removes the lost replicas. One that returns is rejected and must rejoin.
-    async fn forget_others(&self) -> Result<(), Error> {
-        self.lead().await?;
+    async fn remove_lost_replicas(&self) -> Result<(), Error> {
+        self.await_leadership().await?;
         let own = self.plane.group.status().node;
         let mut others = query::nodes(&self.plane.stale_read()?)?;
         others.retain(|node| node.kind == NodeKind::Replica && node.id.0 != own);
@@ -258,7 +267,7 @@ impl Replica {
                 .propose(&Caller::Local.to_string(), Operation::RemoveNode { node: other.id })
                 .await??;
         }
-        self.data.end_survival()?;
+        self.data.end_forced_recovery()?;
         warn!("forced recovery finished: changes that this replica never received are lost");
         Ok(())
     }
@@ -267,15 +276,15 @@ impl Replica {
     async fn catch_up(&self) {
         let arrived = async {
             loop {
-                let founded =
+                let is_bootstrapped =
                     self.plane.stale_read().is_ok_and(|state| matches!(query::cluster(&state), Ok(Some(_))));
-                if founded && self.health.unready().is_none() {
+                if is_bootstrapped && self.health.unready().is_none() {
                     return;
                 }
                 sleep(CATCH_UP_PAUSE).await;
             }
         };
-        if timeout(CATCH_UP, arrived).await.is_err() {
+        if timeout(CATCH_UP_TIMEOUT, arrived).await.is_err() {
             warn!(
                 "joined, but the cluster has not sent its state yet: can the other replicas reach this one?"
             );
@@ -403,7 +412,7 @@ impl Replica {
             while servers.join_next().await.is_some() {}
             store.close().await;
         };
-        if timeout(RELEASE, released).await.is_err() {
+        if timeout(RELEASE_TIMEOUT, released).await.is_err() {
             warn!("timed out waiting for open calls to release the replica's files");
         }
         info!("replica stopped");
@@ -411,7 +420,7 @@ impl Replica {
 }
 
 /// Binds the gRPC listener. An ephemeral port is reused after a restart, because the other replicas store it.
-async fn bind(config: &Config, data: &DataFolder) -> Result<(TcpListener, SocketAddr), Error> {
+async fn bind(config: &Config, data: &DataDirectory) -> Result<(TcpListener, SocketAddr), Error> {
     let mut listen = config.listen;
     if let Some(member) = data.member()?
         && listen.port() == 0
@@ -427,20 +436,20 @@ async fn bind(config: &Config, data: &DataFolder) -> Result<(TcpListener, Socket
 /// Loads the membership from the data directory, or else bootstraps or joins a cluster.
 async fn begin(
     config: &Config,
-    data: &DataFolder,
+    data: &DataDirectory,
     (listener, listen): (&TcpListener, SocketAddr),
     clock: &Clock,
-) -> Result<Begun, Error> {
+) -> Result<StartupState, Error> {
     let address = config.advertised().map_or_else(|| listen.to_string(), str::to_owned);
     if let Some(member) = data.member()? {
         check(config, &member, &address)?;
         if let Some(backup) = &config.restore {
             info!(backup = %backup.display(), "`restore` is ignored, because the data directory already belongs to a cluster");
         }
-        return Ok(Begun { member, initialize: None, joined: false, is_restored: false });
+        return Ok(StartupState { member, initialize: None, joined: false, is_restored: false });
     }
     let (name, advertised) = (config.name.clone(), address.clone());
-    let member = |node, cluster| Member { cluster, node, name, listen, address: advertised };
+    let member = |node, cluster| ReplicaMetadata { cluster, node, name, listen, address: advertised };
     match &config.join {
         Some(join) if join.token.is_empty() => {
             let remedy =
@@ -449,21 +458,22 @@ async fn begin(
             Err(Error::Config { origin, key, value: String::new(), remedy: remedy.to_owned() })
         }
         Some(join) => {
-            let member = join::join(join, data, &Applicant::new(&config.name, &address)?, member).await?;
-            Ok(Begun { member, initialize: None, joined: true, is_restored: false })
+            let member =
+                join::join(join, data, &JoiningReplica::new(&config.name, &address)?, member).await?;
+            Ok(StartupState { member, initialize: None, joined: true, is_restored: false })
         }
         None if let (Some(replicas), Some(secret)) = (&config.replicas, &config.secret) => {
-            let applicant = Applicant::new(&config.name, &address)?;
+            let applicant = JoiningReplica::new(&config.name, &address)?;
             let listener =
                 again(listener).map_err(|cause| Error::Listen { address: listen.to_string(), cause })?;
-            let gathered = gather(config, (replicas, secret), listener, &applicant).await?;
-            data.begin_gathering()?;
-            match gathered {
-                Gathered::Founds => found(config, data, member, clock).await,
-                Gathered::Joined(response) => {
+            let outcome = discover(config, (replicas, secret), listener, &applicant).await?;
+            data.begin_awaiting_majority()?;
+            match outcome {
+                DiscoveryOutcome::Bootstrap => bootstrap_cluster(config, data, member, clock).await,
+                DiscoveryOutcome::Joined(response) => {
                     data.begin_joining()?;
-                    let member = applicant.settle(data, *response, member)?;
-                    Ok(Begun { member, initialize: None, joined: true, is_restored: false })
+                    let member = applicant.store_response(data, *response, member)?;
+                    Ok(StartupState { member, initialize: None, joined: true, is_restored: false })
                 }
             }
         }
@@ -473,35 +483,35 @@ async fn begin(
             let (origin, key) = ("configuration".to_owned(), "join.token".to_owned());
             Err(Error::Config { origin, key, value: String::new(), remedy: remedy.to_owned() })
         }
-        None => found(config, data, member, clock).await,
+        None => bootstrap_cluster(config, data, member, clock).await,
     }
 }
 
 /// Makes this replica the only member of its groups.
-async fn survive(data: &DataFolder, member: &Member) -> Result<(), Error> {
+async fn force_recovery(data: &DataDirectory, member: &ReplicaMetadata) -> Result<(), Error> {
     for (store, group) in [(data.state(), GROUP), (data.messages(), crate::messages::GROUP)] {
         if Store::is_in(&store) {
-            revoq_consensus::go_on_alone(store, group, member.node, &member.address).await?;
+            revoq_consensus::force_single_member(store, group, member.node, &member.address).await?;
         }
     }
     Ok(())
 }
 
-async fn found(
+async fn bootstrap_cluster(
     config: &Config,
-    data: &DataFolder,
-    member: impl FnOnce(u64, String) -> Member,
+    data: &DataDirectory,
+    member: impl FnOnce(u64, String) -> ReplicaMetadata,
     clock: &Clock,
-) -> Result<Begun, Error> {
+) -> Result<StartupState, Error> {
     if let (Some(backup), Some(secret)) = (&config.restore, &config.secret) {
         let member = member(0, String::new());
         let restoring = Box::pin(restore(config, (backup, secret), data, member, clock.now()));
         let member = with_health_page(config, format!("restoring {}", backup.display()), restoring).await?;
-        return Ok(Begun { member, initialize: None, joined: false, is_restored: true });
+        return Ok(StartupState { member, initialize: None, joined: false, is_restored: true });
     }
-    let founding = founding::found(config, data, member, clock.now())?;
-    let (member, initialize) = (founding.member, Some(founding.initialize));
-    Ok(Begun { member, initialize, joined: false, is_restored: false })
+    let new_cluster = bootstrap::create_cluster(config, data, member, clock.now())?;
+    let (member, initialize) = (new_cluster.member, Some(new_cluster.initialize));
+    Ok(StartupState { member, initialize, joined: false, is_restored: false })
 }
 
 /// Runs `work` while `/healthz` responds, so that a liveness probe does not kill a replica that takes
@@ -537,15 +547,15 @@ fn shared_keys(config: &Config) -> Result<Vec<(Sharers, ServerKey)>, Error> {
 }
 
 /// Creates the service for replicas that are discovering their cluster, if a replica list is configured.
-fn host(config: &Config, api: &Api, data: &DataFolder) -> Option<Host> {
+fn discovery_service(config: &Config, api: &Api, data: &DataDirectory) -> Option<DiscoveryService> {
     let (roster, secret) = (config.replicas.clone()?, config.secret.clone()?);
-    let standing = Standing::Member(Box::new(api.clone()), data.clone());
-    Some(Host { name: config.name.clone(), roster, secret, standing })
+    let membership = MembershipState::Member(Box::new(api.clone()), data.clone());
+    Some(DiscoveryService { name: config.name.clone(), roster, secret, membership })
 }
 
 /// Checks that the configured name and address match the stored ones, by which the cluster knows this
 /// replica.
-fn check(config: &Config, member: &Member, address: &str) -> Result<(), Error> {
+fn check(config: &Config, member: &ReplicaMetadata, address: &str) -> Result<(), Error> {
     let wrong = |key: &str, value: &str, stored: &str| {
         let remedy = format!(
             "the cluster knows this replica as {stored}; restore that value, or remove the replica and rejoin"
@@ -561,7 +571,7 @@ fn check(config: &Config, member: &Member, address: &str) -> Result<(), Error> {
     Ok(())
 }
 
-fn group(config: &Config, member: &Member) -> revoq_consensus::Config {
+fn group(config: &Config, member: &ReplicaMetadata) -> revoq_consensus::Config {
     revoq_consensus::Config {
         heartbeat: config.timings.heartbeat,
         election_min: config.timings.election_min,

@@ -13,15 +13,15 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 use tracing::error;
 
-use crate::access::{Access, AccessLayer};
-use crate::api::{Api, Backups, Invitations};
+use crate::access::{AccessControl, AccessLayer};
+use crate::api::{Api, BackupService, JoinTokenService};
+use crate::bootstrap::DiscoveryService;
 use crate::error::Error;
-use crate::founding::Host;
-use crate::health::Health;
-use crate::listener::Listener;
-use crate::messages::{Calls, MessagesService};
+use crate::health::ReplicaHealth;
+use crate::listener::TlsListener;
+use crate::messages::{MessagesService, RaftRouter};
 use crate::peer::PeerService;
-use crate::plane::Plane;
+use crate::plane::ControlPlane;
 
 /// A peer that does not respond to a ping is disconnected.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -32,22 +32,22 @@ const STREAM_WINDOW: u32 = 4 * 1_024 * 1_024;
 const CONNECTION_WINDOW: u32 = 16 * 1_024 * 1_024;
 
 /// The services of the gRPC server.
-pub(crate) struct Services {
+pub(crate) struct GrpcServices {
     pub(crate) api: Api,
-    pub(crate) backups: Backups,
+    pub(crate) backups: BackupService,
     /// Serves replicas that are discovering their cluster.
-    pub(crate) founding: Option<Host>,
+    pub(crate) discovery: Option<DiscoveryService>,
     /// Serves broker nodes that join with the shared secret.
-    pub(crate) joining: Option<Invitations>,
-    pub(crate) plane: Arc<Plane>,
-    pub(crate) access: Arc<Access>,
-    pub(crate) health: Arc<Health>,
+    pub(crate) joining: Option<JoinTokenService>,
+    pub(crate) plane: Arc<ControlPlane>,
+    pub(crate) access: Arc<AccessControl>,
+    pub(crate) health: Arc<ReplicaHealth>,
 }
 
 /// Serves until `shutdown`, and then until open calls have ended.
 pub(crate) fn serve(
-    services: Services,
-    listener: Listener,
+    services: GrpcServices,
+    listener: TlsListener,
     shutdown: CancellationToken,
 ) -> Result<JoinHandle<()>, Error> {
     let (reporter, health) = tonic_health::server::health_reporter();
@@ -69,12 +69,12 @@ pub(crate) fn serve(
         .routes()
         .add_service(peer)
         .add_service(messages)
-        .add_service(Calls::new(&services.plane))
+        .add_service(RaftRouter::new(&services.plane))
         .add_service(BackupsServer::new(services.backups))
         .add_service(health)
         .add_service(current)
         .add_service(older);
-    let routes = match services.founding {
+    let routes = match services.discovery {
         Some(host) => routes.add_service(FoundingServer::new(host)),
         None => routes,
     };

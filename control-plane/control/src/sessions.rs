@@ -16,9 +16,9 @@ use tokio_stream::StreamExt;
 use tonic::Status;
 use tracing::debug;
 
-use crate::counts::{Counts, Limit};
-use crate::plane::{NodeStatus, Plane};
-use crate::watch::Watcher;
+use crate::counts::{LimitKind, ReplicaCounters};
+use crate::plane::{ControlPlane, NodeStatus};
+use crate::watch::BrokerWatcher;
 
 /// How long a broker may take to respond.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -50,7 +50,7 @@ pub(crate) enum SessionFilter {
 }
 
 /// The combined responses of all broker nodes.
-pub(crate) struct FromBrokers<T> {
+pub(crate) struct BrokerResponses<T> {
     pub(crate) items: Vec<T>,
     /// The names of the nodes that may have sessions and did not respond.
     pub(crate) missing: Vec<String>,
@@ -95,29 +95,29 @@ pub(crate) struct SessionCount {
     pub(crate) node_name: String,
     pub(crate) live: u64,
     /// Persistent sessions of offline clients.
-    pub(crate) away: u64,
+    pub(crate) offline: u64,
     /// Messages queued for the offline sessions.
-    pub(crate) waiting: u64,
+    pub(crate) queued: u64,
 }
 
 impl SessionCount {
     pub(crate) fn is_empty(&self) -> bool {
-        self.live == 0 && self.away == 0
+        self.live == 0 && self.offline == 0
     }
 }
 
-impl Plane {
+impl ControlPlane {
     /// Returns at most `limit` live sessions, and their total number.
     pub(crate) async fn list_sessions(
         &self,
         filter: SessionFilter,
         limit: u32,
-    ) -> (FromBrokers<LiveSession>, u64) {
-        let (replies, missing) = self.ask_brokers(filter, Action::List, limit).await;
+    ) -> (BrokerResponses<LiveSession>, u64) {
+        let (replies, missing) = self.query_brokers(filter, Action::List, limit).await;
         let total = replies.iter().map(|reply| reply.count).sum();
         let sessions = replies.into_iter().flat_map(|reply| reply.sessions).map(LiveSession::from);
         let items = sessions.take(usize::try_from(limit).unwrap_or(usize::MAX)).collect();
-        (FromBrokers { items, missing }, total)
+        (BrokerResponses { items, missing }, total)
     }
 
     /// The most recently refused clients of one tenant, or of all; at most `limit` per broker node.
@@ -125,30 +125,30 @@ impl Plane {
         &self,
         tenant: Option<&TenantName>,
         limit: u32,
-    ) -> FromBrokers<RefusedClient> {
+    ) -> BrokerResponses<RefusedClient> {
         let filter = tenant.cloned().map_or(SessionFilter::All, SessionFilter::Tenant);
-        let (replies, missing) = self.ask_brokers(filter, Action::Refused, limit).await;
+        let (replies, missing) = self.query_brokers(filter, Action::Refused, limit).await;
         let refusals = replies.into_iter().flat_map(|reply| reply.refusals);
         // Broker nodes of earlier releases ignore the filter.
         let refusals =
             refusals.filter(|refusal| tenant.is_none_or(|tenant| tenant.as_str() == refusal.tenant));
-        FromBrokers { items: refusals.map(RefusedClient::from).collect(), missing }
+        BrokerResponses { items: refusals.map(RefusedClient::from).collect(), missing }
     }
 
     /// Returns one count per broker node.
-    pub(crate) async fn count_sessions(&self, filter: SessionFilter) -> FromBrokers<SessionCount> {
-        let (replies, missing) = self.ask_brokers(filter, Action::Count, 0).await;
-        FromBrokers { items: replies.into_iter().map(SessionCount::from).collect(), missing }
+    pub(crate) async fn count_sessions(&self, filter: SessionFilter) -> BrokerResponses<SessionCount> {
+        let (replies, missing) = self.query_brokers(filter, Action::Count, 0).await;
+        BrokerResponses { items: replies.into_iter().map(SessionCount::from).collect(), missing }
     }
 
     /// Disconnects live sessions, and counts them.
-    pub(crate) async fn disconnect_sessions(&self, filter: SessionFilter) -> FromBrokers<SessionCount> {
-        let (replies, missing) = self.ask_brokers(filter, Action::Disconnect, 0).await;
-        FromBrokers { items: replies.into_iter().map(SessionCount::from).collect(), missing }
+    pub(crate) async fn disconnect_sessions(&self, filter: SessionFilter) -> BrokerResponses<SessionCount> {
+        let (replies, missing) = self.query_brokers(filter, Action::Disconnect, 0).await;
+        BrokerResponses { items: replies.into_iter().map(SessionCount::from).collect(), missing }
     }
 
     /// Returns one response per node, and the names of the nodes that may have sessions but did not respond.
-    async fn ask_brokers(
+    async fn query_brokers(
         &self,
         filter: SessionFilter,
         action: Action,
@@ -182,7 +182,7 @@ impl Plane {
         let names = self.broker_names();
         let query = SessionsQuery { query: 0, filter: Some(filter), action: action.into(), limit };
         let watchers = self.watchers.all();
-        let answers = watchers.iter().map(|watcher| ask(watcher, &query, &names, self.counts()));
+        let answers = watchers.iter().map(|watcher| query_broker(watcher, &query, &names, self.counts()));
         join_all(answers).await.into_iter().flatten().collect()
     }
 
@@ -195,14 +195,13 @@ impl Plane {
     ) -> Vec<PeerSessionsReply> {
         let action = u32::try_from(i32::from(action)).unwrap_or_default();
         let request = v1::PeerSessionsRequest { filter: Some(filter.clone()), action, limit };
-        let gathered = timeout(REPLICA_TIMEOUT, self.ask_replica(&address, request)).await;
-        let failed =
-            |status: &Status| debug!(address, reason = status.message(), "cannot query a replica");
+        let gathered = timeout(REPLICA_TIMEOUT, self.query_replica(&address, request)).await;
+        let failed = |status: &Status| debug!(address, reason = status.message(), "cannot query a replica");
         let late = |_| Status::deadline_exceeded("the request timed out");
         gathered.map_err(late).flatten().inspect_err(failed).unwrap_or_default()
     }
 
-    async fn ask_replica(
+    async fn query_replica(
         &self,
         address: &str,
         request: v1::PeerSessionsRequest,
@@ -229,14 +228,14 @@ impl Plane {
     }
 }
 
-async fn ask(
-    watcher: &Watcher,
+async fn query_broker(
+    watcher: &BrokerWatcher,
     query: &SessionsQuery,
     names: &BTreeMap<u64, String>,
-    counts: &Counts,
+    counts: &ReplicaCounters,
 ) -> Option<PeerSessionsReply> {
-    let asked = watcher.ask(query.clone());
-    counts.limit(Limit::Queries, usize::from(asked.is_none()));
+    let asked = watcher.query_sessions(query.clone());
+    counts.limit(LimitKind::Queries, usize::from(asked.is_none()));
     let answer = timeout(BROKER_TIMEOUT, asked?).await.ok()?.ok()?;
     let node = watcher.node.0;
     let name = names.get(&node).cloned().unwrap_or_else(|| node.to_string());
@@ -256,8 +255,8 @@ async fn ask(
         node_name: name,
         count: answer.count,
         sessions,
-        away: answer.away,
-        waiting: answer.waiting,
+        away: answer.offline_sessions,
+        waiting: answer.queued_messages,
         refusals,
     })
 }
@@ -326,12 +325,12 @@ impl From<v1::Refusal> for RefusedClient {
 impl From<PeerSessionsReply> for SessionCount {
     fn from(reply: PeerSessionsReply) -> SessionCount {
         let PeerSessionsReply { node, node_name, count: live, away, waiting, .. } = reply;
-        SessionCount { node: NodeId(node), node_name, live, away, waiting }
+        SessionCount { node: NodeId(node), node_name, live, offline: away, queued: waiting }
     }
 }
 
 /// Splits a reply into parts that each fit in a message and carry the count.
-pub(crate) fn in_parts(reply: PeerSessionsReply) -> Vec<PeerSessionsReply> {
+pub(crate) fn split_reply(reply: PeerSessionsReply) -> Vec<PeerSessionsReply> {
     let PeerSessionsReply { sessions, .. } = reply;
     let first = PeerSessionsReply { sessions: Vec::new(), ..reply };
     let empty = PeerSessionsReply { refusals: Vec::new(), ..first.clone() };
@@ -368,11 +367,11 @@ mod tests {
             sessions: (0..20).map(session).collect(),
             ..Default::default()
         };
-        let parts = in_parts(reply);
+        let parts = split_reply(reply);
         assert!(parts.iter().all(|part| part.encoded_len() < 2 * PART_BYTES_MAX && part.count == 20));
         let seen: Vec<u64> =
             parts.iter().flat_map(|part| &part.sessions).map(|session| session.connection).collect();
         assert_eq!(seen, (0..20).collect::<Vec<_>>());
-        assert_eq!(in_parts(PeerSessionsReply::default()).len(), 1, "an empty reply still has one part");
+        assert_eq!(split_reply(PeerSessionsReply::default()).len(), 1, "an empty reply still has one part");
     }
 }

@@ -35,22 +35,22 @@ pub(crate) fn status(error: Error) -> Status {
         return Status::internal("internal error; see the replica's log");
     }
     let mut status = Status::new(code, message(&error));
-    let mut say = |key, text: &[u8]| {
+    let mut set_detail = |key, text: &[u8]| {
         status.metadata_mut().insert_bin(key, MetadataValue::from_bytes(text));
     };
     match &error {
         Error::Invalid { field, remedy, .. } => {
-            say(FIELD, field.as_bytes());
-            say(REMEDY, remedy.as_bytes());
+            set_detail(FIELD, field.as_bytes());
+            set_detail(REMEDY, remedy.as_bytes());
         }
         Error::Refused(Refusal::Invalid { field, remedy, .. }) => {
-            say(FIELD, field.as_bytes());
-            say(REMEDY, remedy.as_bytes());
+            set_detail(FIELD, field.as_bytes());
+            set_detail(REMEDY, remedy.as_bytes());
         }
         Error::Refused(Refusal::Illegal { from, to, .. }) if from == to => {
-            say(ALREADY, from.to_string().as_bytes());
+            set_detail(ALREADY, from.to_string().as_bytes());
         }
-        Error::Repeated(outcome) => say(REPEATED, &revoq_rows::encode(outcome)),
+        Error::Repeated(outcome) => set_detail(REPEATED, &revoq_rows::encode(outcome)),
         Error::NothingToDelete { revision, .. } => return repeat::with_revision(status, revision.0),
         _ => {}
     }
@@ -58,7 +58,7 @@ pub(crate) fn status(error: Error) -> Status {
 }
 
 /// Returns one detail of a rejection from the status metadata.
-pub(crate) fn said(status: &Status, key: &str) -> Option<String> {
+pub(crate) fn rejection_detail(status: &Status, key: &str) -> Option<String> {
     let bytes = status.metadata().get_bin(key)?.to_bytes().ok()?;
     String::from_utf8(bytes.to_vec()).ok()
 }

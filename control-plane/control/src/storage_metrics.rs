@@ -8,17 +8,17 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use revoq_consensus::{Group, Machine};
 
-use crate::plane::Plane;
+use crate::plane::ControlPlane;
 
-type Labels<const N: usize> = [(&'static str, &'static str); N];
+type MetricLabels<const N: usize> = [(&'static str, &'static str); N];
 
 /// The values are read from the groups at each scrape.
 #[derive(Default)]
 pub(crate) struct StorageMetrics {
     memory_limit: Gauge,
-    log_bytes: Family<Labels<1>, Gauge>,
-    snapshots: Family<Labels<2>, Counter>,
-    snapshot_bytes: Family<Labels<2>, Counter>,
+    log_bytes: Family<MetricLabels<1>, Gauge>,
+    snapshots: Family<MetricLabels<2>, Counter>,
+    snapshot_bytes: Family<MetricLabels<2>, Counter>,
 }
 
 impl StorageMetrics {
@@ -31,7 +31,7 @@ impl StorageMetrics {
         this
     }
 
-    pub(crate) fn update(&self, plane: &Plane) {
+    pub(crate) fn update(&self, plane: &ControlPlane) {
         self.memory_limit.set(i64::try_from(plane.memory.limit()).unwrap_or(i64::MAX));
         self.update_group("credentials", &plane.group);
         if let Some(group) = plane.messages.group() {

@@ -7,16 +7,16 @@ use revoq_proto::v1;
 
 use crate::error::Error;
 use crate::lease::moment;
-use crate::machine::Credentials;
-use crate::watch::{ChangeRows, FeedEvent, Rows, Snapshot, Stored};
+use crate::machine::CredentialStateMachine;
+use crate::watch::{AppliedState, ChangeRowSource, ChangeRows, FeedEvent, ViewSnapshotReader};
 
 /// The credentials group, and the state machine that encodes its events.
-pub(crate) struct GroupState {
-    pub(crate) group: Group<Credentials>,
-    pub(crate) machine: Arc<Credentials>,
+pub(crate) struct AppliedCredentialState {
+    pub(crate) group: Group<CredentialStateMachine>,
+    pub(crate) machine: Arc<CredentialStateMachine>,
 }
 
-impl Rows for GroupState {
+impl ChangeRowSource for AppliedCredentialState {
     fn changes(&self, after: u64, limit: usize) -> Result<Option<ChangeRows>, Error> {
         match self.group.changes(after, limit) {
             Ok(rows) => Ok(Some(rows)),
@@ -31,15 +31,15 @@ impl Rows for GroupState {
 }
 
 #[tonic::async_trait]
-impl Stored for GroupState {
-    fn as_rows(&self) -> &dyn Rows {
+impl AppliedState for AppliedCredentialState {
+    fn as_rows(&self) -> &dyn ChangeRowSource {
         self
     }
 
-    fn snapshot(&self) -> Result<Snapshot, Error> {
+    fn snapshot(&self) -> Result<ViewSnapshotReader, Error> {
         let reader = self.group.reader()?;
         let revision = reader.applied();
-        Ok(Snapshot::new(Box::new(reader), revision))
+        Ok(ViewSnapshotReader::new(Box::new(reader), revision))
     }
 
     fn open(&self, sealed: &SealedTicketKeys) -> Option<v1::TicketKeys> {

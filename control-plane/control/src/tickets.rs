@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::seal::Seal;
 
 /// The number of keys retained: the current one, and older ones that still decrypt tickets.
-const KEYS_KEPT: usize = 3;
+const RETAINED_KEYS: usize = 3;
 
 /// Returns a key list with a new current key. The retained `old` keys still decrypt their tickets. Without
 /// `old`, all issued tickets become invalid.
@@ -19,7 +19,7 @@ pub fn fresh_ticket_keys(seal: &dyn Seal, old: Option<&SealedTicketKeys>) -> Res
     if let Some(old) = old {
         keys.extend(open_ticket_keys(seal, old)?.keys);
     }
-    keys.truncate(KEYS_KEPT);
+    keys.truncate(RETAINED_KEYS);
     let plain = Zeroizing::new(v1::TicketKeys { keys }.encode_to_vec());
     Ok(SealedTicketKeys(seal.seal(&plain)?))
 }
@@ -52,8 +52,8 @@ mod tests {
         for kept in 2..=4 {
             list = fresh_ticket_keys(&seal, Some(&list))?;
             let keys = open_ticket_keys(&seal, &list)?.keys;
-            assert_eq!(keys.len(), kept.min(KEYS_KEPT));
-            assert_eq!(keys.contains(&current), kept <= KEYS_KEPT);
+            assert_eq!(keys.len(), kept.min(RETAINED_KEYS));
+            assert_eq!(keys.contains(&current), kept <= RETAINED_KEYS);
         }
         assert_eq!(open_ticket_keys(&seal, &fresh_ticket_keys(&seal, None)?)?.keys.len(), 1);
         Ok(())

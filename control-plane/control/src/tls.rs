@@ -33,7 +33,8 @@ pub(crate) fn server(identity: &Identity, shared: Vec<(Sharers, ServerKey)>) -> 
     let chain = certificates("certificate.pem", &identity.certificates_pem)?;
     let own = CertifiedKey::from_der(chain, key(&identity.key_pem)?, &provider).map_err(tls)?;
     let shared = shared.into_iter().map(|(sharers, key)| Ok((sharers.name(), certified(key)?)));
-    let keys = Keys { own: Some(Arc::new(own)), shared: shared.collect::<Result<_, Error>>()? };
+    let keys =
+        SniCertificateResolver { own: Some(Arc::new(own)), shared: shared.collect::<Result<_, Error>>()? };
     let config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13, &TLS12])
         .map_err(tls)?
@@ -49,7 +50,7 @@ pub(crate) fn before_joining(key: ServerKey) -> Result<ServerConfig, Error> {
         .with_protocol_versions(&[&TLS13])
         .map_err(tls)?
         .with_no_client_auth()
-        .with_cert_resolver(Arc::new(Keys { own: None, shared }));
+        .with_cert_resolver(Arc::new(SniCertificateResolver { own: None, shared }));
     Ok(without_resumption(config))
 }
 
@@ -68,12 +69,12 @@ fn without_resumption(mut config: ServerConfig) -> ServerConfig {
 
 /// Selects the server certificate by SNI.
 #[derive(Debug)]
-struct Keys {
+struct SniCertificateResolver {
     own: Option<Arc<CertifiedKey>>,
     shared: Vec<(&'static str, Arc<CertifiedKey>)>,
 }
 
-impl ResolvesServerCert for Keys {
+impl ResolvesServerCert for SniCertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let shared = self.shared.iter().find(|(name, _)| hello.server_name() == Some(name));
         shared.map(|(_, key)| key).or(self.own.as_ref()).cloned()

@@ -25,17 +25,17 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tower::{ServiceExt as _, service_fn};
 
-use crate::access::Access;
+use crate::access::AccessControl;
 use crate::api::Api;
 use crate::config::{Config, ServerFiles};
-use crate::console::{self, Console, Seats};
+use crate::console::{self, Console, LiveStreamSlots};
 use crate::error::Error;
-use crate::listener::{Connection, Listener};
+use crate::listener::{TlsConnection, TlsListener};
 use crate::metrics::Metrics;
-use crate::rest::{self, Rest};
+use crate::rest::{self, RestState};
 
 /// How often the certificate files are reloaded.
-const LOOK: Duration = Duration::from_secs(60);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Returns the host names that browsers may use: the configured ones and the listen address.
 fn hosts(config: &Config) -> Arc<[String]> {
@@ -45,30 +45,30 @@ fn hosts(config: &Config) -> Arc<[String]> {
 }
 
 /// The REST API and the console, which share one address.
-pub(crate) struct Web {
-    rest: Rest,
+pub(crate) struct WebServer {
+    rest: RestState,
     console: Console,
     /// The scheme and host of login links. A host without a port uses the listener's.
     origin: (&'static str, Option<String>),
 }
 
-impl Web {
+impl WebServer {
     pub(crate) fn new(
         config: &Config,
         api: &Api,
-        (access, metrics): (&Arc<Access>, &Arc<Metrics>),
+        (access, metrics): (&Arc<AccessControl>, &Arc<Metrics>),
         shutdown: CancellationToken,
-    ) -> Web {
+    ) -> WebServer {
         let (api, access, metrics) = (api.clone(), access.clone(), metrics.clone());
         let scheme = if config.web_files.is_some() { "https" } else { "http" };
-        Web {
-            rest: Rest { api: api.clone(), access: access.clone(), metrics: metrics.clone() },
+        WebServer {
+            rest: RestState { api: api.clone(), access: access.clone(), metrics: metrics.clone() },
             console: Console {
                 api,
                 access,
                 metrics,
                 hosts: hosts(config),
-                seats: Seats::default(),
+                live_slots: LiveStreamSlots::default(),
                 shutdown,
             },
             origin: (scheme, config.console_hosts.first().cloned()),
@@ -90,8 +90,8 @@ impl Web {
     fn router(self) -> Router {
         let (rest, console) = (rest::router(self.rest), console::router(self.console));
         let choose = service_fn(move |request: Request| {
-            let is_program = request.uri().path().starts_with("/api/");
-            if is_program { rest.clone() } else { console.clone() }.oneshot(request)
+            let is_api = request.uri().path().starts_with("/api/");
+            if is_api { rest.clone() } else { console.clone() }.oneshot(request)
         });
         Router::new().fallback_service(choose)
     }
@@ -102,7 +102,7 @@ impl Web {
         self,
         address: SocketAddr,
         files: Option<ServerFiles>,
-        limited: impl FnOnce(TcpListener, TlsAcceptor) -> Listener,
+        limited: impl FnOnce(TcpListener, TlsAcceptor) -> TlsListener,
         shutdown: CancellationToken,
     ) -> Result<(JoinHandle<()>, SocketAddr), Error> {
         let failed = |cause| Error::Listen { address: address.to_string(), cause };
@@ -113,15 +113,15 @@ impl Web {
         let Some(files) = files else {
             return Ok((spawn(tcp, router, shutdown), address));
         };
-        let current = Arc::new(Current { key: ArcSwap::from_pointee(files.read()?) });
-        tokio::spawn(renew(files, Arc::clone(&current), shutdown.clone()));
+        let current = Arc::new(ReloadableCertificate { key: ArcSwap::from_pointee(files.read()?) });
+        tokio::spawn(reload_certificate(files, Arc::clone(&current), shutdown.clone()));
         let listener = limited(tcp, TlsAcceptor::from(Arc::new(tls(current)?)));
-        let accepted = Accepted { connections: listener.incoming(shutdown.clone()), address };
+        let accepted = AcceptedConnections { connections: listener.incoming(shutdown.clone()), address };
         Ok((spawn(accepted, router, shutdown), address))
     }
 }
 
-fn tls(certificate: Arc<Current>) -> Result<ServerConfig, Error> {
+fn tls(certificate: Arc<ReloadableCertificate>) -> Result<ServerConfig, Error> {
     let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| Error::Tls(error.to_string()))?;
@@ -143,16 +143,16 @@ where
 }
 
 /// Connections that have completed the TLS handshake.
-struct Accepted {
-    connections: ReceiverStream<io::Result<Connection>>,
+struct AcceptedConnections {
+    connections: ReceiverStream<io::Result<TlsConnection>>,
     address: SocketAddr,
 }
 
-impl axum::serve::Listener for Accepted {
-    type Io = Connection;
+impl axum::serve::Listener for AcceptedConnections {
+    type Io = TlsConnection;
     type Addr = SocketAddr;
 
-    async fn accept(&mut self) -> (Connection, SocketAddr) {
+    async fn accept(&mut self) -> (TlsConnection, SocketAddr) {
         loop {
             match self.connections.next().await {
                 Some(Ok(connection)) => return (connection, self.address),
@@ -170,21 +170,25 @@ impl axum::serve::Listener for Accepted {
 
 /// The certificate in use.
 #[derive(Debug)]
-struct Current {
+struct ReloadableCertificate {
     key: ArcSwap<CertifiedKey>,
 }
 
-impl ResolvesServerCert for Current {
+impl ResolvesServerCert for ReloadableCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.key.load_full())
     }
 }
 
 /// Reloads the files periodically, because certificates are renewed in place.
-async fn renew(files: ServerFiles, current: Arc<Current>, shutdown: CancellationToken) {
+async fn reload_certificate(
+    files: ServerFiles,
+    current: Arc<ReloadableCertificate>,
+    shutdown: CancellationToken,
+) {
     loop {
         tokio::select! {
-            () = sleep(LOOK) => {}
+            () = sleep(RELOAD_INTERVAL) => {}
             () = shutdown.cancelled() => return,
         }
         match files.read() {

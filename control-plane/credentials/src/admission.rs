@@ -6,28 +6,28 @@
 
 use std::fmt;
 
-use crate::authority_path::{Chain, Hierarchy, PathDenial, RevokedSerial};
+use crate::authority_path::{AuthorityHierarchy, CertificateChain, PathDenial, RevokedSerial};
 use crate::event::Denial;
 use crate::ids::Millis;
 use crate::names::AuthorityName;
-use crate::principal::{Credential, Principal, Secret, SecretKind};
-use crate::settings::{Anonymous, ClientCertificate};
+use crate::principal::{Principal, SecretCredential, SecretKind, TransportCredential};
+use crate::settings::{AnonymousClientPolicy, ClientCertificateMode};
 use crate::state::State;
 use crate::view::View;
-use crate::x509::Key;
+use crate::x509::PublicKeyType;
 
 /// Whether a principal may have a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Verdict {
+pub enum AdmissionVerdict {
     /// The principal is accepted.
     Allow,
     /// The principal is rejected.
-    Deny(Cause),
+    Deny(RejectionCause),
 }
 
 /// Why a principal may not have a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Cause {
+pub enum RejectionCause {
     /// The certificate, or its device, is suspended, revoked or deleted.
     Certificate(State),
     /// The password or its device is suspended, revoked or deleted. A replaced password counts as suspended.
@@ -43,7 +43,7 @@ pub enum Cause {
     /// The certificate's validity period has not begun.
     NotYetValid,
     /// Broker nodes cannot verify signatures of the certificate's key.
-    UnusableKey(Key),
+    UnusableKey(PublicKeyType),
     /// The certificate or its authority has expired.
     Expired,
     /// The token has expired.
@@ -54,33 +54,35 @@ pub enum Cause {
     CredentialRequired,
 }
 
-impl fmt::Display for Cause {
+impl fmt::Display for RejectionCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Cause::Certificate(state) => write!(f, "certificate {state}"),
-            Cause::Password(state) => write!(f, "password {state}"),
-            Cause::Token(state) => write!(f, "token {state}"),
-            Cause::Authority(state) => write!(f, "authority {state}"),
-            Cause::Tenant(state) => write!(f, "tenant {state}"),
-            Cause::AuthorityUnknown => f.write_str("authority unknown"),
-            Cause::NotYetValid => f.write_str("certificate not valid yet"),
-            Cause::UnusableKey(key) => write!(f, "certificate key not supported: {key}"),
-            Cause::Expired => f.write_str("certificate expired"),
-            Cause::TokenExpired => f.write_str("token expired"),
-            Cause::CertificateRequired => f.write_str("certificate required"),
-            Cause::CredentialRequired => f.write_str("credential required"),
+            RejectionCause::Certificate(state) => write!(f, "certificate {state}"),
+            RejectionCause::Password(state) => write!(f, "password {state}"),
+            RejectionCause::Token(state) => write!(f, "token {state}"),
+            RejectionCause::Authority(state) => write!(f, "authority {state}"),
+            RejectionCause::Tenant(state) => write!(f, "tenant {state}"),
+            RejectionCause::AuthorityUnknown => f.write_str("authority unknown"),
+            RejectionCause::NotYetValid => f.write_str("certificate not valid yet"),
+            RejectionCause::UnusableKey(key) => write!(f, "certificate key not supported: {key}"),
+            RejectionCause::Expired => f.write_str("certificate expired"),
+            RejectionCause::TokenExpired => f.write_str("token expired"),
+            RejectionCause::CertificateRequired => f.write_str("certificate required"),
+            RejectionCause::CredentialRequired => f.write_str("credential required"),
         }
     }
 }
 
-impl From<&PathDenial> for Cause {
-    fn from(denial: &PathDenial) -> Cause {
+impl From<&PathDenial> for RejectionCause {
+    fn from(denial: &PathDenial) -> RejectionCause {
         match denial {
             PathDenial::Authority { state: State::Deleted, .. } | PathDenial::Undecided => {
-                Cause::AuthorityUnknown
+                RejectionCause::AuthorityUnknown
             }
-            PathDenial::Authority { .. } | PathDenial::IssuerSerial(_) => Cause::Authority(denial.state()),
-            PathDenial::Serial(_) => Cause::Certificate(denial.state()),
+            PathDenial::Authority { .. } | PathDenial::IssuerSerial(_) => {
+                RejectionCause::Authority(denial.state())
+            }
+            PathDenial::Serial(_) => RejectionCause::Certificate(denial.state()),
         }
     }
 }
@@ -89,43 +91,49 @@ impl View {
     /// Decides whether a principal may have a session now. The checks run in this order, and the first
     /// failure is the cause: tenant, password or token, authority path, certificate, validity period, key. A
     /// client without a certificate is checked against the settings `client_certificate` and `anonymous`.
-    pub fn verdict(&self, principal: &Principal, now: Millis) -> Verdict {
+    pub fn verdict(&self, principal: &Principal, now: Millis) -> AdmissionVerdict {
         // A credential whose denial was pruned counts as expired, even if the local clock is behind.
-        self.check(principal, now.max(self.horizon())).map_or_else(Verdict::Deny, |()| Verdict::Allow)
+        self.check(principal, now.max(self.horizon()))
+            .map_or_else(AdmissionVerdict::Deny, |()| AdmissionVerdict::Allow)
     }
 
-    fn check(&self, principal: &Principal, now: Millis) -> Result<(), Cause> {
+    fn check(&self, principal: &Principal, now: Millis) -> Result<(), RejectionCause> {
         let tenant = self.tenant(&principal.tenant).unwrap_or(State::Deleted);
-        deny_if(tenant.is_denied(), Cause::Tenant(tenant))?;
+        deny_if(tenant.is_denied(), RejectionCause::Tenant(tenant))?;
         if let Some(secret) = &principal.secret {
             self.check_secret(secret, now)?;
         }
-        let Credential::Certificate { chain, not_before, .. } = &principal.credential else {
+        let TransportCredential::Certificate { chain, not_before, .. } = &principal.credential else {
             return match (self.settings().client_certificate, self.settings().anonymous) {
-                (ClientCertificate::Required, _) => Err(Cause::CertificateRequired),
-                (_, Anonymous::Refuse) if principal.secret.is_none() => Err(Cause::CredentialRequired),
+                (ClientCertificateMode::Required, _) => Err(RejectionCause::CertificateRequired),
+                (_, AnonymousClientPolicy::Refuse) if principal.secret.is_none() => {
+                    Err(RejectionCause::CredentialRequired)
+                }
                 _ => Ok(()),
             };
         };
         if let Some(denial) = self.path_denial(principal) {
-            return Err(Cause::from(&denial));
+            return Err(RejectionCause::from(&denial));
         }
         if let Some(denial) = self.certificate_denial(principal) {
-            return Err(Cause::Certificate(denial.state));
+            return Err(RejectionCause::Certificate(denial.state));
         }
-        deny_if(now < *not_before, Cause::NotYetValid)?;
-        deny_if(self.certificate_end(principal).is_some_and(|end| now > end), Cause::Expired)?;
-        chain.as_ref().and_then(|chain| chain.unusable_key).map_or(Ok(()), |key| Err(Cause::UnusableKey(key)))
+        deny_if(now < *not_before, RejectionCause::NotYetValid)?;
+        deny_if(self.certificate_end(principal).is_some_and(|end| now > end), RejectionCause::Expired)?;
+        chain
+            .as_ref()
+            .and_then(|chain| chain.unusable_key)
+            .map_or(Ok(()), |key| Err(RejectionCause::UnusableKey(key)))
     }
 
-    fn check_secret(&self, secret: &Secret, now: Millis) -> Result<(), Cause> {
+    fn check_secret(&self, secret: &SecretCredential, now: Millis) -> Result<(), RejectionCause> {
         if let Some(denial) = self.denied(&secret.fingerprint) {
             return Err(match secret.kind {
-                SecretKind::Password => Cause::Password(denial.state),
-                SecretKind::Token => Cause::Token(denial.state),
+                SecretKind::Password => RejectionCause::Password(denial.state),
+                SecretKind::Token => RejectionCause::Token(denial.state),
             });
         }
-        deny_if(secret.not_after.is_some_and(|not_after| now > not_after), Cause::TokenExpired)
+        deny_if(secret.not_after.is_some_and(|not_after| now > not_after), RejectionCause::TokenExpired)
     }
 
     fn certificate_denial(&self, principal: &Principal) -> Option<&Denial> {
@@ -135,7 +143,9 @@ impl View {
     /// When the principal's certificate expires. A certificate issued here expires with its authority at the
     /// latest; a registered certificate outlives its external authority.
     pub fn certificate_end(&self, principal: &Principal) -> Option<Millis> {
-        let Credential::Certificate { authority, not_after, .. } = &principal.credential else { return None };
+        let TransportCredential::Certificate { authority, not_after, .. } = &principal.credential else {
+            return None;
+        };
         let issuer = authority.as_ref().and_then(|name| self.hierarchy(&principal.tenant)?.authority(name));
         Some(
             issuer
@@ -146,10 +156,13 @@ impl View {
 
     /// The most severe denial on the authority path of the principal's certificate.
     pub fn path_denial(&self, principal: &Principal) -> Option<PathDenial> {
-        let Credential::Certificate { authority, chain, .. } = &principal.credential else { return None };
-        let denial =
-            |hierarchy: &Hierarchy| hierarchy.denial(&principal.tenant, authority.as_ref(), chain.as_deref());
-        self.hierarchy(&principal.tenant).map_or_else(|| denial(&Hierarchy::default()), denial)
+        let TransportCredential::Certificate { authority, chain, .. } = &principal.credential else {
+            return None;
+        };
+        let denial = |hierarchy: &AuthorityHierarchy| {
+            hierarchy.denial(&principal.tenant, authority.as_ref(), chain.as_deref())
+        };
+        self.hierarchy(&principal.tenant).map_or_else(|| denial(&AuthorityHierarchy::default()), denial)
     }
 
     /// The authorities on the path of the principal's certificate, with their states.
@@ -177,11 +190,13 @@ impl View {
     fn on_path<T>(
         &self,
         principal: &Principal,
-        read: impl FnOnce(&Hierarchy, Option<&AuthorityName>, &Chain) -> T,
+        read: impl FnOnce(&AuthorityHierarchy, Option<&AuthorityName>, &CertificateChain) -> T,
     ) -> Option<T> {
-        let Credential::Certificate { authority, chain, .. } = &principal.credential else { return None };
+        let TransportCredential::Certificate { authority, chain, .. } = &principal.credential else {
+            return None;
+        };
         let hierarchy = self.hierarchy(&principal.tenant)?;
-        Some(read(hierarchy, authority.as_ref(), chain.as_deref().unwrap_or(&Chain::default())))
+        Some(read(hierarchy, authority.as_ref(), chain.as_deref().unwrap_or(&CertificateChain::default())))
     }
 
     /// Whether the principal's certificate is revoked because another one replaced it.
@@ -206,6 +221,6 @@ impl View {
     }
 }
 
-fn deny_if(is_denied: bool, cause: Cause) -> Result<(), Cause> {
+fn deny_if(is_denied: bool, cause: RejectionCause) -> Result<(), RejectionCause> {
     if is_denied { Err(cause) } else { Ok(()) }
 }

@@ -25,7 +25,7 @@ pub const GENESIS: [u8; 32] = [0; 32];
 
 /// A break in the hash chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum AuditFault {
+pub enum AuditChainError {
     /// An entry is missing, repeated or moved.
     #[error("found entry {found} instead of entry {expected}: entries were removed, added or moved")]
     Number {
@@ -50,28 +50,28 @@ pub enum AuditFault {
 
 /// Verifies the hash chain one entry at a time, starting at entry 1 or at any later entry.
 #[derive(Debug, Clone, Default)]
-pub struct Verifier {
+pub struct AuditChainVerifier {
     last: Option<(u64, [u8; 32])>,
 }
 
-impl Verifier {
+impl AuditChainVerifier {
     /// Creates a verifier that can start at any entry.
-    pub fn new() -> Verifier {
-        Verifier::default()
+    pub fn new() -> AuditChainVerifier {
+        AuditChainVerifier::default()
     }
 
     /// Creates a verifier that starts after the given entry.
-    pub fn after(number: u64, hash: [u8; 32]) -> Verifier {
-        Verifier { last: Some((number, hash)) }
+    pub fn after(number: u64, hash: [u8; 32]) -> AuditChainVerifier {
+        AuditChainVerifier { last: Some((number, hash)) }
     }
 
     /// Verifies the next entry. An error leaves the verifier unchanged.
-    pub fn check(&mut self, entry: &AuditEntry) -> Result<(), AuditFault> {
+    pub fn check(&mut self, entry: &AuditEntry) -> Result<(), AuditChainError> {
         let number = entry.number;
         if let Some((last, _)) = self.last
             && number != last + 1
         {
-            return Err(AuditFault::Number { expected: last + 1, found: number });
+            return Err(AuditChainError::Number { expected: last + 1, found: number });
         }
         let previous = match self.last {
             Some((_, hash)) => hash,
@@ -79,10 +79,10 @@ impl Verifier {
             None => entry.previous_hash,
         };
         if entry.previous_hash != previous {
-            return Err(AuditFault::Chain { number });
+            return Err(AuditChainError::Chain { number });
         }
         if entry.hash != hash(entry) {
-            return Err(AuditFault::Hash { number });
+            return Err(AuditChainError::Hash { number });
         }
         self.last = Some((number, entry.hash));
         Ok(())
@@ -95,8 +95,8 @@ impl Verifier {
 }
 
 /// Verifies consecutive entries, starting at any entry number.
-pub fn verify<'a>(entries: impl IntoIterator<Item = &'a AuditEntry>) -> Result<(), AuditFault> {
-    let mut verifier = Verifier::new();
+pub fn verify<'a>(entries: impl IntoIterator<Item = &'a AuditEntry>) -> Result<(), AuditChainError> {
+    let mut verifier = AuditChainVerifier::new();
     entries.into_iter().try_for_each(|entry| verifier.check(entry))
 }
 

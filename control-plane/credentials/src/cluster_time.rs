@@ -24,11 +24,11 @@ pub const SETTLING_MS: u64 = 15 * 60_000;
 pub const SLEW_RANGE_MS: u64 = 5 * 60_000;
 
 /// Slewing adjusts cluster time by at most the elapsed time divided by this number.
-const SLEW_PART: u64 = 100;
+const SLEW_DIVISOR: u64 = 100;
 
 /// Both clocks of a machine, read at the same moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Clocks {
+pub struct LocalClocks {
     /// The wall clock, which may be wrong and may jump.
     pub wall: Millis,
     /// Milliseconds since boot, including suspend.
@@ -37,7 +37,7 @@ pub struct Clocks {
 
 /// Another voter's response to a query for its clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reading {
+pub struct PeerClockReading {
     /// The voter's wall clock.
     pub wall: Millis,
     /// The voter's cluster time, if verified.
@@ -48,7 +48,7 @@ pub struct Reading {
 
 /// The replicas whose clocks count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Voters {
+pub struct VoterMembership {
     /// 0 while the membership is unknown.
     pub count: usize,
     /// False on a learner.
@@ -57,7 +57,7 @@ pub struct Voters {
 
 /// A verified cluster time, stored so that it survives a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Checkpoint {
+pub struct ClusterTimeCheckpoint {
     /// The cluster time.
     pub time: Millis,
     /// The monotonic clock at that time. Restore it as `None` if the machine has rebooted since.
@@ -66,7 +66,7 @@ pub struct Checkpoint {
 
 /// A clock's offset in milliseconds from the local monotonic clock. It changes only if the clock drifts or
 /// jumps.
-type Offset = i128;
+type ClockOffset = i128;
 
 /// One replica's estimate of cluster time.
 ///
@@ -80,9 +80,9 @@ type Offset = i128;
 /// | not verified | the latest time known to have passed | wall clock, but not before `stamp` |
 #[derive(Clone, Debug)]
 pub struct ClusterTime {
-    verified: Option<Offset>,
+    verified: Option<ClockOffset>,
     /// A lower bound from before the reboot. Dropped once the time is verified and has settled.
-    floor: Option<Offset>,
+    floor: Option<ClockOffset>,
     /// The time of the last committed command: the only bound on a replica without a checkpoint.
     committed: Millis,
     /// The monotonic clock at the start, and at the last update.
@@ -94,9 +94,9 @@ impl ClusterTime {
     /// Creates the estimate at startup. If the machine has not rebooted since the checkpoint, the time
     /// continues from the checkpoint and is verified.
     #[must_use]
-    pub fn new(local: Clocks, checkpoint: Option<Checkpoint>) -> ClusterTime {
+    pub fn new(local: LocalClocks, checkpoint: Option<ClusterTimeCheckpoint>) -> ClusterTime {
         let started = local.monotonic;
-        let verified = checkpoint.and_then(|Checkpoint { time, monotonic }| {
+        let verified = checkpoint.and_then(|ClusterTimeCheckpoint { time, monotonic }| {
             monotonic.filter(|then| *then <= started).map(|then| offset(time, then))
         });
         let floor = checkpoint.filter(|_| verified.is_none()).map(|before| offset(before.time, started));
@@ -104,11 +104,11 @@ impl ClusterTime {
     }
 
     /// Updates the estimate from one round of queries, with at most one reading from each other voter.
-    pub fn update(&mut self, local: Clocks, voters: Voters, readings: &[Reading]) {
+    pub fn update(&mut self, local: LocalClocks, voters: VoterMembership, readings: &[PeerClockReading]) {
         match (voters, readings) {
-            (Voters { count: 1, includes_self: true }, _) => self.update_alone(local),
+            (VoterMembership { count: 1, includes_self: true }, _) => self.update_alone(local),
             // The only voter may have rejected a jump of its own wall clock.
-            (Voters { count: 1, .. }, [voter]) => {
+            (VoterMembership { count: 1, .. }, [voter]) => {
                 self.verify(offset(voter.verified.unwrap_or(voter.wall), voter.monotonic));
             }
             _ => self.update_by_majority(local, voters, readings),
@@ -122,7 +122,7 @@ impl ClusterTime {
     }
 
     /// Accepts the wall clock as correct. Called at bootstrap, and when an operator confirms a jump.
-    pub fn accept(&mut self, local: Clocks) {
+    pub fn accept(&mut self, local: LocalClocks) {
         self.verify(offset(local.wall, local.monotonic));
     }
 
@@ -130,7 +130,7 @@ impl ClusterTime {
     /// available. While the time is not verified, the timestamp errs on the early side, so nothing is pruned
     /// or expires prematurely.
     #[must_use]
-    pub fn stamp(&self, local: Clocks) -> Millis {
+    pub fn stamp(&self, local: LocalClocks) -> Millis {
         match (self.verified, self.floor) {
             (Some(verified), _) => {
                 let time = time(verified, local.monotonic);
@@ -144,7 +144,7 @@ impl ClusterTime {
     /// The time for checking and issuing validity periods. It is later than [`stamp`](Self::stamp) only while
     /// the time is not verified, so that a credential that expired during a long downtime is rejected.
     #[must_use]
-    pub fn now(&self, local: Clocks) -> Millis {
+    pub fn now(&self, local: LocalClocks) -> Millis {
         let stamp = self.stamp(local);
         if self.is_verified() { stamp } else { stamp.max(local.wall) }
     }
@@ -166,12 +166,12 @@ impl ClusterTime {
     /// The state to store. `None` while the time is not verified, in which case the stored checkpoint
     /// remains.
     #[must_use]
-    pub fn checkpoint(&self, local: Clocks) -> Option<Checkpoint> {
+    pub fn checkpoint(&self, local: LocalClocks) -> Option<ClusterTimeCheckpoint> {
         let time = time(self.verified?, local.monotonic);
-        Some(Checkpoint { time, monotonic: Some(local.monotonic) })
+        Some(ClusterTimeCheckpoint { time, monotonic: Some(local.monotonic) })
     }
 
-    fn verify(&mut self, offset: Offset) {
+    fn verify(&mut self, offset: ClockOffset) {
         (self.verified, self.floor) = (Some(offset), None);
     }
 
@@ -180,10 +180,16 @@ impl ClusterTime {
     /// an odd number of voters, both bounds are the median. With fewer readings the bounds may be far apart,
     /// and the previous estimate is clamped to them. A slow clock must not move the time either: deadlines
     /// based on it would expire as soon as it is corrected.
-    fn update_by_majority(&mut self, local: Clocks, voters: Voters, readings: &[Reading]) {
+    fn update_by_majority(
+        &mut self,
+        local: LocalClocks,
+        voters: VoterMembership,
+        readings: &[PeerClockReading],
+    ) {
         let of_peers = readings.iter().filter_map(|peer| Some(offset(peer.verified?, peer.monotonic)));
         let estimate = self.verified.or_else(|| of_peers.min());
-        let mut clocks: Vec<Offset> = readings.iter().map(|peer| offset(peer.wall, peer.monotonic)).collect();
+        let mut clocks: Vec<ClockOffset> =
+            readings.iter().map(|peer| offset(peer.wall, peer.monotonic)).collect();
         clocks.extend(voters.includes_self.then(|| offset(local.wall, local.monotonic)));
         clocks.sort_unstable();
         let majority = voters.count.max(clocks.len()) / 2 + 1;
@@ -195,17 +201,17 @@ impl ClusterTime {
         }
     }
 
-    fn update_alone(&mut self, local: Clocks) {
+    fn update_alone(&mut self, local: LocalClocks) {
         let wall = offset(local.wall, local.monotonic);
         if self.is_verified() && local.monotonic.saturating_sub(self.started) > SETTLING_MS {
             self.floor = None;
         }
-        let plausible = -Offset::from(SKEW_TOLERANCE_MS)..=Offset::from(DOWNTIME_MAX_MS);
+        let plausible = -ClockOffset::from(SKEW_TOLERANCE_MS)..=ClockOffset::from(DOWNTIME_MAX_MS);
         match (self.verified, self.floor) {
             (None, None) => self.verified = Some(wall),
             (_, Some(floor)) if plausible.contains(&(wall - floor)) => self.verified = Some(wall),
-            (Some(verified), _) if (wall - verified).abs() <= Offset::from(SLEW_RANGE_MS) => {
-                let step = Offset::from(local.monotonic.saturating_sub(self.updated) / SLEW_PART);
+            (Some(verified), _) if (wall - verified).abs() <= ClockOffset::from(SLEW_RANGE_MS) => {
+                let step = ClockOffset::from(local.monotonic.saturating_sub(self.updated) / SLEW_DIVISOR);
                 self.verified = Some(wall.clamp(verified - step, verified + step));
             }
             _ => {}
@@ -213,10 +219,10 @@ impl ClusterTime {
     }
 }
 
-fn offset(time: Millis, monotonic: u64) -> Offset {
-    Offset::from(time.0) - Offset::from(monotonic)
+fn offset(time: Millis, monotonic: u64) -> ClockOffset {
+    ClockOffset::from(time.0) - ClockOffset::from(monotonic)
 }
 
-fn time(offset: Offset, monotonic: u64) -> Millis {
-    Millis(u64::try_from((offset + Offset::from(monotonic)).max(0)).unwrap_or(u64::MAX))
+fn time(offset: ClockOffset, monotonic: u64) -> Millis {
+    Millis(u64::try_from((offset + ClockOffset::from(monotonic)).max(0)).unwrap_or(u64::MAX))
 }

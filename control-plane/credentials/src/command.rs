@@ -7,12 +7,12 @@ use minicbor::{Decode, Encode};
 
 use crate::authority_path::RevokedSerial;
 use crate::first_use::{FirstUse, Taken};
+use crate::idempotency::IdempotentRequest;
 use crate::ids::{CertificateId, Fingerprint, Millis, NodeId, Revision, Serial, TokenId};
 use crate::kept_fence::KeptFence;
 use crate::names::{
     AdministratorName, AuthorityName, DeviceName, Labels, NodeName, PolicyName, TenantName, Username,
 };
-use crate::once::Once;
 use crate::password::Verifier;
 use crate::policy::{Attachment, Policy, TopicMap};
 use crate::query::AuditHead;
@@ -45,13 +45,13 @@ pub struct Command {
     pub operation: Operation,
     /// Makes the request idempotent: a retry changes nothing and returns the original outcome.
     #[n(4)]
-    pub once: Option<Once>,
+    pub idempotency: Option<IdempotentRequest>,
 }
 
 impl Command {
     /// Creates a command with this build's version.
     pub fn new(actor: impl Into<String>, time: Millis, operation: Operation) -> Command {
-        Command { version: COMMAND_VERSION, actor: actor.into(), time, operation, once: None }
+        Command { version: COMMAND_VERSION, actor: actor.into(), time, operation, idempotency: None }
     }
 
     /// Encodes the command as a log entry.

@@ -32,9 +32,9 @@ impl DeviceName {
     /// The feature that this name requires, or `None` if every release accepts it.
     pub(crate) fn feature(&self) -> Option<Feature> {
         let is_known = |character: char| character.is_ascii_alphanumeric() || "._:@-".contains(character);
-        let every_release_takes_it =
+        let is_valid_in_every_release =
             self.0.starts_with(|first: char| first.is_ascii_alphanumeric()) && self.0.chars().all(is_known);
-        (!every_release_takes_it).then_some(Feature::DeviceNames)
+        (!is_valid_in_every_release).then_some(Feature::DeviceNames)
     }
 }
 

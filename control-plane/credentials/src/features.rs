@@ -118,7 +118,7 @@ impl fmt::Display for Feature {
 impl Command {
     /// The features that a replica needs to apply the command.
     pub fn features(&self) -> impl Iterator<Item = Feature> + use<> {
-        self.operation.features().chain(self.once.map(|_| Feature::Access))
+        self.operation.features().chain(self.idempotency.map(|_| Feature::Access))
     }
 }
 

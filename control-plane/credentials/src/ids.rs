@@ -127,27 +127,27 @@ impl FromStr for Serial {
 
     /// Parses the formats of [`ParsedSerialNumber`]. Plain digits are decimal.
     fn from_str(text: &str) -> Result<Serial, NameError> {
-        text.parse().map(|SerialText { serial, .. }| serial)
+        text.parse().map(|ParsedSerialNumber { serial, .. }| serial)
     }
 }
 
 /// A serial number parsed from the output of a common tool: `0x10`, `serial=10`, `Serial Number: 16 (0x10)`,
 /// `3F:A9:10`, `3f a9 10` or `10h`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SerialText {
+pub struct ParsedSerialNumber {
     /// The number.
     pub serial: Serial,
     /// The hexadecimal interpretation of an ambiguous, digits-only text, if it differs from the decimal one.
     pub in_hexadecimal: Option<Serial>,
 }
 
-impl FromStr for SerialText {
+impl FromStr for ParsedSerialNumber {
     type Err = NameError;
 
-    fn from_str(text: &str) -> Result<SerialText, NameError> {
+    fn from_str(text: &str) -> Result<ParsedSerialNumber, NameError> {
         // Windows prepends an invisible left-to-right mark.
-        let is_seen = |character: &char| !character.is_whitespace() && *character != '\u{200e}';
-        let plain = text.chars().filter(is_seen).collect::<String>().to_ascii_lowercase();
+        let is_visible = |character: &char| !character.is_whitespace() && *character != '\u{200e}';
+        let plain = text.chars().filter(is_visible).collect::<String>().to_ascii_lowercase();
         let label = plain.strip_prefix("serial").and_then(|label| label.split_once([':', '=']));
         let number = label.map_or(plain.as_str(), |(_, number)| number);
         // `16 (0x10)`
@@ -160,9 +160,9 @@ impl FromStr for SerialText {
         let decimal = if is_hexadecimal { None } else { serial(decimal_bytes(digits)) };
         match (decimal, serial(hex_bytes(digits))) {
             (Some(serial), other) => {
-                Ok(SerialText { in_hexadecimal: other.filter(|other| *other != serial), serial })
+                Ok(ParsedSerialNumber { in_hexadecimal: other.filter(|other| *other != serial), serial })
             }
-            (None, Some(serial)) => Ok(SerialText { serial, in_hexadecimal: None }),
+            (None, Some(serial)) => Ok(ParsedSerialNumber { serial, in_hexadecimal: None }),
             (None, None) => Err(NameError::new("serial number", text, Serial::RULE)),
         }
     }

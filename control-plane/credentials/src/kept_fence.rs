@@ -74,7 +74,7 @@ numbered!(FenceEnd, "fence result");
 
 /// The range and size of the stored fence results.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
-pub struct KeptFences {
+pub struct StoredFenceRange {
     /// Fences are stored up to this revision.
     #[n(0)]
     pub until: Revision,

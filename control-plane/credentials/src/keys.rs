@@ -75,36 +75,36 @@ use crate::names::{
     Username,
 };
 use crate::policy::{Attachment, TopicMap};
-use crate::x509::Outline;
+use crate::x509::CertificateSummary;
 use revoq_rows::ReadError;
 
 /// A key under construction.
 #[derive(Debug, Clone)]
-pub(crate) struct Key(Vec<u8>);
+pub(crate) struct RowKeyBuilder(Vec<u8>);
 
-impl Key {
-    fn of(table: &[u8; 2]) -> Key {
+impl RowKeyBuilder {
+    fn of(table: &[u8; 2]) -> RowKeyBuilder {
         let mut bytes = Vec::with_capacity(64);
         bytes.extend_from_slice(table);
-        Key(bytes)
+        RowKeyBuilder(bytes)
     }
 
-    fn text(mut self, text: impl AsRef<str>) -> Key {
+    fn text(mut self, text: impl AsRef<str>) -> RowKeyBuilder {
         self.0.extend_from_slice(text.as_ref().as_bytes());
         self.0.push(0);
         self
     }
 
-    fn bytes(mut self, bytes: &[u8]) -> Key {
+    fn bytes(mut self, bytes: &[u8]) -> RowKeyBuilder {
         self.0.extend_from_slice(bytes);
         self
     }
 
-    fn number(self, number: u64) -> Key {
+    fn number(self, number: u64) -> RowKeyBuilder {
         self.bytes(&number.to_be_bytes())
     }
 
-    fn serial(self, serial: &Serial) -> Key {
+    fn serial(self, serial: &Serial) -> RowKeyBuilder {
         let length = u8::try_from(serial.as_bytes().len()).expect("a serial has at most 20 bytes");
         self.bytes(&[length]).bytes(serial.as_bytes())
     }
@@ -133,239 +133,239 @@ pub(crate) fn cluster() -> Vec<u8> {
 pub(crate) const TENANTS: [u8; 2] = *b"te";
 
 pub(crate) fn tenant(name: &TenantName) -> Vec<u8> {
-    Key::of(&TENANTS).text(name).end()
+    RowKeyBuilder::of(&TENANTS).text(name).end()
 }
 
 pub(crate) const AUTHORITIES: [u8; 2] = *b"au";
 
 pub(crate) fn authorities(tenant: &TenantName) -> Vec<u8> {
-    Key::of(&AUTHORITIES).text(tenant).end()
+    RowKeyBuilder::of(&AUTHORITIES).text(tenant).end()
 }
 
 pub(crate) fn authority(tenant: &TenantName, name: &AuthorityName) -> Vec<u8> {
-    Key::of(&AUTHORITIES).text(tenant).text(name).end()
+    RowKeyBuilder::of(&AUTHORITIES).text(tenant).text(name).end()
 }
 
 pub(crate) fn authority_fingerprint(fingerprint: &Fingerprint) -> Vec<u8> {
-    Key::of(b"af").bytes(&fingerprint.0).end()
+    RowKeyBuilder::of(b"af").bytes(&fingerprint.0).end()
 }
 
 pub(crate) fn devices(tenant: &TenantName) -> Vec<u8> {
-    Key::of(b"de").text(tenant).end()
+    RowKeyBuilder::of(b"de").text(tenant).end()
 }
 
 /// The key prefix of devices whose names start with `beginning`.
 pub(crate) fn devices_named(tenant: &TenantName, beginning: &str) -> Vec<u8> {
-    Key::of(b"de").text(tenant).bytes(beginning.as_bytes()).end()
+    RowKeyBuilder::of(b"de").text(tenant).bytes(beginning.as_bytes()).end()
 }
 
 pub(crate) fn device(tenant: &TenantName, name: &DeviceName) -> Vec<u8> {
-    Key::of(b"de").text(tenant).text(name).end()
+    RowKeyBuilder::of(b"de").text(tenant).text(name).end()
 }
 
 pub(crate) fn labelled(tenant: &TenantName, key: &LabelKey, value: &LabelValue) -> Vec<u8> {
-    Key::of(b"la").text(tenant).text(key).text(value).end()
+    RowKeyBuilder::of(b"la").text(tenant).text(key).text(value).end()
 }
 
 pub(crate) fn label(tenant: &TenantName, key: &LabelKey, value: &LabelValue, device: &DeviceName) -> Vec<u8> {
-    Key(labelled(tenant, key, value)).text(device).end()
+    RowKeyBuilder(labelled(tenant, key, value)).text(device).end()
 }
 
 pub(crate) const CERTIFICATES: [u8; 2] = *b"ce";
 
 pub(crate) fn certificate(id: &CertificateId) -> Vec<u8> {
-    Key::of(&CERTIFICATES).bytes(&id.0).end()
+    RowKeyBuilder::of(&CERTIFICATES).bytes(&id.0).end()
 }
 
 pub(crate) fn certificate_der(id: &CertificateId) -> Vec<u8> {
-    Key::of(b"cx").bytes(&id.0).end()
+    RowKeyBuilder::of(b"cx").bytes(&id.0).end()
 }
 
 pub(crate) fn certificate_fingerprint(fingerprint: &Fingerprint) -> Vec<u8> {
-    Key::of(b"cf").bytes(&fingerprint.0).end()
+    RowKeyBuilder::of(b"cf").bytes(&fingerprint.0).end()
 }
 
 pub(crate) fn registration(id: &CertificateId) -> Vec<u8> {
-    Key::of(b"cr").bytes(&id.0).end()
+    RowKeyBuilder::of(b"cr").bytes(&id.0).end()
 }
 
 /// Certificates that were registered with an intermediate from this issuer (DER); the id follows.
 pub(crate) fn companion_issuer(issuer: &[u8]) -> Vec<u8> {
-    Key::of(b"ck").bytes(&Sha256::digest(issuer)).end()
+    RowKeyBuilder::of(b"ck").bytes(&Sha256::digest(issuer)).end()
 }
 
 /// Intermediates with a subject, given as the SHA-256 of its DER.
 pub(crate) fn intermediates(subject: &Fingerprint) -> Vec<u8> {
-    Key::of(b"cs").bytes(&subject.0).end()
+    RowKeyBuilder::of(b"cs").bytes(&subject.0).end()
 }
 
 /// A tenant's certificates that were registered with this intermediate (DER); the id follows. `None` if the
 /// intermediate is malformed.
 pub(crate) fn intermediate(tenant: &TenantName, der: &[u8]) -> Option<Vec<u8>> {
     let digest = Sha256::new().chain_update(tenant.as_str()).chain_update([0]).chain_update(der).finalize();
-    Some(Key(intermediates(&Outline::of(der)?.subject)).bytes(&digest).end())
+    Some(RowKeyBuilder(intermediates(&CertificateSummary::of(der)?.subject)).bytes(&digest).end())
 }
 
 /// Registered certificates that are linked to an authority; the id follows.
 pub(crate) fn linked(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
-    Key::of(b"cb").text(tenant).text(authority).end()
+    RowKeyBuilder::of(b"cb").text(tenant).text(authority).end()
 }
 
 /// Certificates of other tenants below an authority; the id follows.
 pub(crate) fn overlaps(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
-    Key::of(b"co").text(tenant).text(authority).end()
+    RowKeyBuilder::of(b"co").text(tenant).text(authority).end()
 }
 
 pub(crate) const INCOMPLETE: [u8; 2] = *b"cu";
 
 /// Certificates that were restored without their DER; the id follows.
 pub(crate) fn incomplete(tenant: &TenantName) -> Vec<u8> {
-    Key::of(&INCOMPLETE).text(tenant).end()
+    RowKeyBuilder::of(&INCOMPLETE).text(tenant).end()
 }
 
 pub(crate) const LINKING: [u8; 2] = *b"lp";
 
 pub(crate) fn linking_in(tenant: &TenantName) -> Vec<u8> {
-    Key::of(&LINKING).text(tenant).end()
+    RowKeyBuilder::of(&LINKING).text(tenant).end()
 }
 
 pub(crate) fn linking(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
-    Key(linking_in(tenant)).text(authority).end()
+    RowKeyBuilder(linking_in(tenant)).text(authority).end()
 }
 
 pub(crate) const REVOKED_SERIALS: [u8; 2] = *b"sr";
 
 pub(crate) fn revoked_serials(tenant: &TenantName) -> Vec<u8> {
-    Key::of(&REVOKED_SERIALS).text(tenant).end()
+    RowKeyBuilder::of(&REVOKED_SERIALS).text(tenant).end()
 }
 
 pub(crate) fn revoked_serial(revoked: &RevokedSerial) -> Vec<u8> {
     let RevokedSerial { tenant, issuer, serial, issuer_key, .. } = revoked;
-    let key = Key(revoked_serials(tenant)).bytes(&Sha256::digest(issuer)).serial(serial);
+    let key = RowKeyBuilder(revoked_serials(tenant)).bytes(&Sha256::digest(issuer)).serial(serial);
     key.bytes(&Sha256::digest(issuer_key)).end()
 }
 
 pub(crate) fn revoked_serial_count(tenant: &TenantName) -> Vec<u8> {
-    Key::of(b"ns").text(tenant).end()
+    RowKeyBuilder::of(b"ns").text(tenant).end()
 }
 
 pub(crate) fn compromised_key(tenant: &TenantName, key: &Fingerprint) -> Vec<u8> {
-    Key::of(b"kc").text(tenant).bytes(&key.0).end()
+    RowKeyBuilder::of(b"kc").text(tenant).bytes(&key.0).end()
 }
 
 /// Certificates of an issuer (DER); serial and id follow.
 pub(crate) fn issuer(issuer: &[u8]) -> Vec<u8> {
-    Key::of(b"ci").bytes(&Sha256::digest(issuer)).end()
+    RowKeyBuilder::of(b"ci").bytes(&Sha256::digest(issuer)).end()
 }
 
 /// Certificates of an issuer (DER) and serial; the id follows.
 pub(crate) fn issuer_serial(issuer: &[u8], serial: &Serial) -> Vec<u8> {
-    Key(self::issuer(issuer)).serial(serial).end()
+    RowKeyBuilder(self::issuer(issuer)).serial(serial).end()
 }
 
 /// Certificates of an issuer (text in normal form) and serial; the id follows.
 pub(crate) fn issuer_text_serial(normal_form: &str, serial: &Serial) -> Vec<u8> {
-    Key::of(b"ct").bytes(&Sha256::digest(normal_form)).serial(serial).end()
+    RowKeyBuilder::of(b"ct").bytes(&Sha256::digest(normal_form)).serial(serial).end()
 }
 
 /// Certificates of a device; the id follows.
 pub(crate) fn of_device(tenant: &TenantName, device: &DeviceName) -> Vec<u8> {
-    Key::of(b"cd").text(tenant).text(device).end()
+    RowKeyBuilder::of(b"cd").text(tenant).text(device).end()
 }
 
 /// Certificates of an authority, or registered leaves; time of issue and id follow.
 pub(crate) fn of_authority(tenant: &TenantName, authority: Option<&AuthorityName>) -> Vec<u8> {
-    Key::of(b"ca").text(tenant).text(authority.map_or("", AuthorityName::as_str)).end()
+    RowKeyBuilder::of(b"ca").text(tenant).text(authority.map_or("", AuthorityName::as_str)).end()
 }
 
 /// Certificates of a tenant; time of issue and id follow.
 pub(crate) fn of_tenant(tenant: &TenantName) -> Vec<u8> {
-    Key::of(b"cn").text(tenant).end()
+    RowKeyBuilder::of(b"cn").text(tenant).end()
 }
 
 /// Appends the time of issue to an index prefix.
 pub(crate) fn issued(prefix: Vec<u8>, issued: Millis) -> Vec<u8> {
-    Key(prefix).number(issued.0).end()
+    RowKeyBuilder(prefix).number(issued.0).end()
 }
 
 /// Appends the certificate id to an index prefix.
 pub(crate) fn with_id(prefix: Vec<u8>, id: &CertificateId) -> Vec<u8> {
-    Key(prefix).bytes(&id.0).end()
+    RowKeyBuilder(prefix).bytes(&id.0).end()
 }
 
 pub(crate) fn passwords(tenant: &TenantName) -> Vec<u8> {
-    Key::of(b"pw").text(tenant).end()
+    RowKeyBuilder::of(b"pw").text(tenant).end()
 }
 
 pub(crate) fn password(tenant: &TenantName, username: &Username) -> Vec<u8> {
-    Key(passwords(tenant)).text(username).end()
+    RowKeyBuilder(passwords(tenant)).text(username).end()
 }
 
 pub(crate) fn password_fingerprint(fingerprint: &Fingerprint) -> Vec<u8> {
-    Key::of(b"pf").bytes(&fingerprint.0).end()
+    RowKeyBuilder::of(b"pf").bytes(&fingerprint.0).end()
 }
 
 pub(crate) fn passwords_of_device(tenant: &TenantName, device: &DeviceName) -> Vec<u8> {
-    Key::of(b"pd").text(tenant).text(device).end()
+    RowKeyBuilder::of(b"pd").text(tenant).text(device).end()
 }
 
 pub(crate) fn password_of_device(tenant: &TenantName, device: &DeviceName, username: &Username) -> Vec<u8> {
-    Key(passwords_of_device(tenant, device)).text(username).end()
+    RowKeyBuilder(passwords_of_device(tenant, device)).text(username).end()
 }
 
 pub(crate) const TOKENS: [u8; 2] = *b"to";
 
 pub(crate) fn token(fingerprint: &Fingerprint) -> Vec<u8> {
-    Key::of(&TOKENS).bytes(&fingerprint.0).end()
+    RowKeyBuilder::of(&TOKENS).bytes(&fingerprint.0).end()
 }
 
 /// The key prefix of the token with this id.
 pub(crate) fn token_by_id(id: &TokenId) -> Vec<u8> {
-    Key::of(&TOKENS).bytes(&id.0).end()
+    RowKeyBuilder::of(&TOKENS).bytes(&id.0).end()
 }
 
 pub(crate) fn tokens(tenant: &TenantName) -> Vec<u8> {
-    Key::of(b"td").text(tenant).end()
+    RowKeyBuilder::of(b"td").text(tenant).end()
 }
 
 pub(crate) fn tokens_of_device(tenant: &TenantName, device: &DeviceName) -> Vec<u8> {
-    Key(tokens(tenant)).text(device).end()
+    RowKeyBuilder(tokens(tenant)).text(device).end()
 }
 
 pub(crate) fn token_of_device(tenant: &TenantName, device: &DeviceName, token: &Fingerprint) -> Vec<u8> {
-    Key(tokens_of_device(tenant, device)).bytes(&token.0).end()
+    RowKeyBuilder(tokens_of_device(tenant, device)).bytes(&token.0).end()
 }
 
 pub(crate) const POLICIES: [u8; 2] = *b"po";
 
 pub(crate) fn policies(tenant: &TenantName) -> Vec<u8> {
-    Key::of(&POLICIES).text(tenant).end()
+    RowKeyBuilder::of(&POLICIES).text(tenant).end()
 }
 
 pub(crate) fn policy(tenant: &TenantName, name: &PolicyName) -> Vec<u8> {
-    Key(policies(tenant)).text(name).end()
+    RowKeyBuilder(policies(tenant)).text(name).end()
 }
 
 pub(crate) const TOPIC_MAPS: [u8; 2] = *b"tm";
 
 pub(crate) fn topic_maps(tenant: &TenantName) -> Vec<u8> {
-    Key::of(&TOPIC_MAPS).text(tenant).end()
+    RowKeyBuilder::of(&TOPIC_MAPS).text(tenant).end()
 }
 
 pub(crate) fn topic_map(tenant: &TenantName, map: &TopicMap) -> Vec<u8> {
-    Key(topic_maps(tenant)).text(map.key()).end()
+    RowKeyBuilder(topic_maps(tenant)).text(map.key()).end()
 }
 
 pub(crate) const ATTACHMENTS: [u8; 2] = *b"px";
 
 pub(crate) fn attachments(tenant: &TenantName) -> Vec<u8> {
-    Key::of(&ATTACHMENTS).text(tenant).end()
+    RowKeyBuilder::of(&ATTACHMENTS).text(tenant).end()
 }
 
 /// Policies with a given attachment; the policy name follows. A label value is prefixed with `=` to
 /// distinguish an empty value from none.
 pub(crate) fn attached(tenant: &TenantName, attachment: &Attachment) -> Vec<u8> {
-    let key = Key(attachments(tenant));
+    let key = RowKeyBuilder(attachments(tenant));
     match attachment {
         Attachment::Device(device) => key.text("d").text(device),
         Attachment::Label(label, value) => {
@@ -378,37 +378,37 @@ pub(crate) fn attached(tenant: &TenantName, attachment: &Attachment) -> Vec<u8> 
 }
 
 pub(crate) fn attachment(tenant: &TenantName, attachment: &Attachment, policy: &PolicyName) -> Vec<u8> {
-    Key(attached(tenant, attachment)).text(policy).end()
+    RowKeyBuilder(attached(tenant, attachment)).text(policy).end()
 }
 
 pub(crate) fn attachment_count(tenant: &TenantName) -> Vec<u8> {
-    Key::of(b"np").text(tenant).end()
+    RowKeyBuilder::of(b"np").text(tenant).end()
 }
 
 pub(crate) const DENIED: [u8; 2] = *b"dn";
 
 pub(crate) fn denied(fingerprint: &Fingerprint) -> Vec<u8> {
-    Key::of(&DENIED).bytes(&fingerprint.0).end()
+    RowKeyBuilder::of(&DENIED).bytes(&fingerprint.0).end()
 }
 
 /// Denials by the expiry time of their credentials; the fingerprint follows.
 pub(crate) fn denied_until(not_after: Millis) -> Vec<u8> {
-    Key::of(b"dx").number(not_after.0).end()
+    RowKeyBuilder::of(b"dx").number(not_after.0).end()
 }
 
 pub(crate) fn denied_expiry(not_after: Millis, fingerprint: &Fingerprint) -> Vec<u8> {
-    Key(denied_until(not_after)).bytes(&fingerprint.0).end()
+    RowKeyBuilder(denied_until(not_after)).bytes(&fingerprint.0).end()
 }
 
 pub(crate) const PRUNED: [u8; 2] = *b"dp";
 
 /// Pruned denials by the expiry time of their credentials; the fingerprint follows.
 pub(crate) fn pruned_until(not_after: Millis) -> Vec<u8> {
-    Key::of(&PRUNED).number(not_after.0).end()
+    RowKeyBuilder::of(&PRUNED).number(not_after.0).end()
 }
 
 pub(crate) fn pruned(not_after: Millis, fingerprint: &Fingerprint) -> Vec<u8> {
-    Key(pruned_until(not_after)).bytes(&fingerprint.0).end()
+    RowKeyBuilder(pruned_until(not_after)).bytes(&fingerprint.0).end()
 }
 
 pub(crate) fn horizon() -> Vec<u8> {
@@ -420,70 +420,70 @@ pub(crate) fn repair() -> Vec<u8> {
 }
 
 pub(crate) fn setting(key: &str) -> Vec<u8> {
-    Key::of(b"se").text(key).end()
+    RowKeyBuilder::of(b"se").text(key).end()
 }
 
 pub(crate) const QUOTAS: [u8; 2] = *b"qu";
 
 pub(crate) fn quota(tenant: Option<&TenantName>) -> Vec<u8> {
-    Key::of(&QUOTAS).text(tenant.map_or("", TenantName::as_str)).end()
+    RowKeyBuilder::of(&QUOTAS).text(tenant.map_or("", TenantName::as_str)).end()
 }
 
 pub(crate) const FEATURES: [u8; 2] = *b"fe";
 
 pub(crate) fn feature(name: &str) -> Vec<u8> {
-    Key::of(&FEATURES).text(name).end()
+    RowKeyBuilder::of(&FEATURES).text(name).end()
 }
 
 pub(crate) const NODES: [u8; 2] = *b"no";
 
 pub(crate) fn node(id: NodeId) -> Vec<u8> {
-    Key::of(&NODES).number(id.0).end()
+    RowKeyBuilder::of(&NODES).number(id.0).end()
 }
 
 pub(crate) fn node_fingerprint(fingerprint: &Fingerprint) -> Vec<u8> {
-    Key::of(b"nf").bytes(&fingerprint.0).end()
+    RowKeyBuilder::of(b"nf").bytes(&fingerprint.0).end()
 }
 
 pub(crate) const DRAINED: [u8; 2] = *b"dr";
 
 pub(crate) fn drained(name: &NodeName) -> Vec<u8> {
-    Key::of(&DRAINED).text(name).end()
+    RowKeyBuilder::of(&DRAINED).text(name).end()
 }
 
 pub(crate) const ADMINISTRATORS: [u8; 2] = *b"ad";
 
 pub(crate) fn administrator(name: &AdministratorName) -> Vec<u8> {
-    Key::of(&ADMINISTRATORS).text(name).end()
+    RowKeyBuilder::of(&ADMINISTRATORS).text(name).end()
 }
 
 /// The key of an administrator whose name is also used in another tenant. [`administrator`] is a prefix of
 /// it.
 pub(crate) fn administrator_within(name: &AdministratorName, tenant: Option<&TenantName>) -> Vec<u8> {
-    Key::of(&ADMINISTRATORS).text(name).text(tenant.map_or("", TenantName::as_str)).end()
+    RowKeyBuilder::of(&ADMINISTRATORS).text(name).text(tenant.map_or("", TenantName::as_str)).end()
 }
 
 pub(crate) fn administrator_fingerprint(fingerprint: &Fingerprint) -> Vec<u8> {
-    Key::of(b"df").bytes(&fingerprint.0).end()
+    RowKeyBuilder::of(b"df").bytes(&fingerprint.0).end()
 }
 
 pub(crate) const SIGN_INS: [u8; 2] = *b"si";
 
 pub(crate) fn sign_in(fingerprint: &Fingerprint) -> Vec<u8> {
-    Key::of(&SIGN_INS).bytes(&fingerprint.0).end()
+    RowKeyBuilder::of(&SIGN_INS).bytes(&fingerprint.0).end()
 }
 
 pub(crate) const KEPT_FENCES: [u8; 2] = *b"fk";
 
 pub(crate) fn kept_fence(revision: Revision) -> Vec<u8> {
-    Key::of(&KEPT_FENCES).number(revision.0).end()
+    RowKeyBuilder::of(&KEPT_FENCES).number(revision.0).end()
 }
 
 pub(crate) fn kept_fences() -> Vec<u8> {
     table(*b"fh")
 }
 
-pub(crate) fn messages_founder() -> Vec<u8> {
+pub(crate) fn message_log_bootstrap_replica() -> Vec<u8> {
     table(*b"mf")
 }
 
@@ -491,30 +491,30 @@ pub(crate) fn restored() -> Vec<u8> {
     table(*b"rb")
 }
 
-pub(crate) fn seats() -> Vec<u8> {
+pub(crate) fn desired_replicas() -> Vec<u8> {
     table(*b"rs")
 }
 
 pub(crate) const JOIN_TOKENS: [u8; 2] = *b"jt";
 
 pub(crate) fn join_token(hash: &[u8; 32]) -> Vec<u8> {
-    Key::of(&JOIN_TOKENS).bytes(hash).end()
+    RowKeyBuilder::of(&JOIN_TOKENS).bytes(hash).end()
 }
 
 pub(crate) fn request(key: &[u8; 32]) -> Vec<u8> {
-    Key::of(b"rq").bytes(key).end()
+    RowKeyBuilder::of(b"rq").bytes(key).end()
 }
 
 /// Stored request outcomes by expiry time; the idempotency key follows.
 pub(crate) fn requests_until(time: Millis) -> Vec<u8> {
-    Key::of(b"rx").number(time.0).end()
+    RowKeyBuilder::of(b"rx").number(time.0).end()
 }
 
 pub(crate) fn request_until(until: Millis, key: &[u8; 32]) -> Vec<u8> {
-    Key(requests_until(until)).bytes(key).end()
+    RowKeyBuilder(requests_until(until)).bytes(key).end()
 }
 
-pub(crate) fn requests_kept() -> Vec<u8> {
+pub(crate) fn stored_outcome_count() -> Vec<u8> {
     table(*b"nr")
 }
 
@@ -527,11 +527,11 @@ pub(crate) fn counts() -> Vec<u8> {
 }
 
 pub(crate) fn tenant_counts(name: &TenantName) -> Vec<u8> {
-    Key::of(b"nt").text(name).end()
+    RowKeyBuilder::of(b"nt").text(name).end()
 }
 
 pub(crate) fn authority_count(tenant: &TenantName, name: &AuthorityName) -> Vec<u8> {
-    Key::of(b"na").text(tenant).text(name).end()
+    RowKeyBuilder::of(b"na").text(tenant).text(name).end()
 }
 
 pub(crate) fn audit_head() -> Vec<u8> {
@@ -541,5 +541,5 @@ pub(crate) fn audit_head() -> Vec<u8> {
 pub(crate) const AUDIT: [u8; 2] = *b"an";
 
 pub(crate) fn audit(number: u64) -> Vec<u8> {
-    Key::of(&AUDIT).number(number).end()
+    RowKeyBuilder::of(&AUDIT).number(number).end()
 }

@@ -23,12 +23,13 @@ mod authority_path;
 pub mod cluster_time;
 mod codec;
 pub mod command;
+mod device_credential;
 mod device_name;
 pub mod duration;
 pub mod event;
 pub mod features;
 mod first_use;
-mod held;
+mod idempotency;
 pub mod ids;
 mod kept_fence;
 mod keys;
@@ -36,7 +37,6 @@ pub mod limits;
 #[cfg(test)]
 mod model;
 pub mod names;
-mod once;
 pub mod outcome;
 mod password;
 pub mod plan;
@@ -56,35 +56,39 @@ pub mod view;
 pub mod will;
 pub mod x509;
 
-pub use admission::{Cause, Verdict};
-pub use apply::{Applied, apply};
-pub use authority_path::{Chain, PathCertificate, PathDenial, RevokedSerial};
+pub use admission::{AdmissionVerdict, RejectionCause};
+pub use apply::{AppliedCommand, apply};
+pub use authority_path::{CertificateChain, PathCertificate, PathDenial, RevokedSerial};
 pub use command::{Command, NewCertificate, NewNode, NewPassword, NewToken, Operation};
+pub use device_credential::DeviceCredential;
 pub use event::{AuthorityView, Change, Denial, Event, Peer, Rebalance};
 pub use features::Feature;
-pub use first_use::{ExternalAuthorities, FirstUse, Newcomer, NotTaken, Taken, Template};
-pub use held::Held;
-pub use ids::{CertificateId, Fingerprint, Millis, NodeId, Revision, Serial, SerialText, TokenId};
-pub use kept_fence::{FenceEnd, KeptFence, KeptFenceNode, KeptFences};
+pub use first_use::{ExternalAuthorities, FirstUse, NotTaken, Taken, Template, UnregisteredCertificate};
+pub use idempotency::IdempotentRequest;
+pub use ids::{CertificateId, Fingerprint, Millis, NodeId, ParsedSerialNumber, Revision, Serial, TokenId};
+pub use kept_fence::{FenceEnd, KeptFence, KeptFenceNode, StoredFenceRange};
 pub use names::{
     AdministratorName, AuthorityName, DeviceName, LabelKey, LabelValue, Labels, NameError, NodeName,
     PolicyName, TenantName, Username,
 };
-pub use once::Once;
 pub use outcome::{Error, Outcome, Refusal};
 pub use password::{MosquittoAlgorithm, MosquittoHash, Password, ScramVerifier, Verifier, check_iterations};
-pub use policy::{Attachment, Decision, Policies, Policy, PolicyError, Rules, Subject, TopicMap};
-pub use principal::{Credential, Principal, Secret, SecretKind};
+pub use policy::{
+    Attachment, AuthorizationDecision, CompiledPolicyRules, Policy, PolicyError, Subject, TenantPolicies,
+    TopicMap,
+};
+pub use principal::{Principal, SecretCredential, SecretKind, TransportCredential};
 pub use records::{
     Administrator, AuditEntry, Authority, Certificate, Cluster, Companion, Device, Drained, JoinToken, Node,
     NodeKind, Registration, Role, SealedTicketKeys, Seat, Shown, Tenant,
 };
-pub use restored::{RecalledCertificate, ReplayProgress, Restored};
+pub use restored::{RecalledCertificate, ReplayProgress, RestoreState};
 pub use selector::{Issuer, SELECTOR_MATCH_MAX, Selector};
 pub use settings::{
-    Anonymous, ClientCertificate, DeniedPublish, Keeping, MessageAccess, Settings, StaleGrace, StaleNew,
+    AnonymousClientPolicy, ClientCertificateMode, DeniedPublishPolicy, ExpiredLeaseConnectPolicy,
+    LeaseGracePeriod, MessageAccess, SessionStorageMode, Settings,
 };
-pub use sign_in::{SignIn, SignInStep};
+pub use sign_in::{ConsoleSignIn, SignInStep};
 pub use state::{IllegalTransition, RevocationReason, State, Status, Transition};
 pub use token::{Token, TokenText};
-pub use view::{Affected, View};
+pub use view::{AffectedPrincipals, View};

@@ -288,17 +288,17 @@ impl Password {
     /// fingerprint, so it is denied independently. It cannot collide with a certificate: DER never starts
     /// with `r`.
     pub fn fingerprint_of(tenant: &TenantName, username: &Username, revision: Revision) -> Fingerprint {
-        named(b"revoq-password-1\n", tenant, username, &revision.0.to_be_bytes())
+        hash_username(b"revoq-password-1\n", tenant, username, &revision.0.to_be_bytes())
     }
 
     /// The cache key for lookups of a username, independent of its password.
     pub fn look_up_key(tenant: &TenantName, username: &Username) -> Fingerprint {
-        named(b"revoq-username-1\n", tenant, username, &[])
+        hash_username(b"revoq-username-1\n", tenant, username, &[])
     }
 }
 
 /// Hashes a tenant and username, separated by zero bytes, which no name can contain.
-fn named(domain: &[u8], tenant: &TenantName, username: &Username, rest: &[u8]) -> Fingerprint {
+fn hash_username(domain: &[u8], tenant: &TenantName, username: &Username, rest: &[u8]) -> Fingerprint {
     let parts = [domain, tenant.as_str().as_bytes(), &[0], username.as_str().as_bytes(), &[0], rest];
     Fingerprint(parts.iter().fold(Sha256::new(), Digest::chain_update).finalize().into())
 }

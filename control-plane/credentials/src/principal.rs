@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::authority_path::Chain;
+use crate::authority_path::CertificateChain;
 use crate::ids::{Fingerprint, Millis};
 use crate::names::{AuthorityName, DeviceName, TenantName};
 
@@ -14,43 +14,43 @@ pub struct Principal {
     /// The device; `None` for an anonymous client.
     pub device: Option<DeviceName>,
     /// How the client authenticated in the transport handshake.
-    pub credential: Credential,
+    pub credential: TransportCredential,
     /// The password or token that the client sent, in addition to a certificate or instead of one.
-    pub secret: Option<Secret>,
+    pub secret: Option<SecretCredential>,
 }
 
 impl Principal {
     /// The fingerprint of the client certificate.
     pub fn certificate(&self) -> Option<Fingerprint> {
         match &self.credential {
-            Credential::Certificate { fingerprint, .. } => Some(*fingerprint),
-            Credential::Anonymous => None,
+            TransportCredential::Certificate { fingerprint, .. } => Some(*fingerprint),
+            TransportCredential::Anonymous => None,
         }
     }
 
     /// The fingerprints of the credentials that the client presented.
-    pub fn shown(&self) -> impl Iterator<Item = Fingerprint> + use<> {
+    pub fn presented_fingerprints(&self) -> impl Iterator<Item = Fingerprint> + use<> {
         self.certificate().into_iter().chain(self.secret.map(|secret| secret.fingerprint))
     }
 
     /// The fingerprint of the client certificate's twin.
     pub fn twin(&self) -> Option<Fingerprint> {
         match &self.credential {
-            Credential::Certificate { twin, .. } => *twin,
-            Credential::Anonymous => None,
+            TransportCredential::Certificate { twin, .. } => *twin,
+            TransportCredential::Anonymous => None,
         }
     }
 
     /// All fingerprints under which the principal can be denied. A denial of any of them cuts the session.
     pub fn fingerprints(&self) -> impl Iterator<Item = Fingerprint> + use<> {
-        self.shown().chain(self.twin())
+        self.presented_fingerprints().chain(self.twin())
     }
 
     /// The earliest expiry time of the principal's credentials.
     pub fn not_after(&self) -> Option<Millis> {
         let of_certificate = match &self.credential {
-            Credential::Certificate { not_after, .. } => Some(*not_after),
-            Credential::Anonymous => None,
+            TransportCredential::Certificate { not_after, .. } => Some(*not_after),
+            TransportCredential::Anonymous => None,
         };
         let of_secret = self.secret.and_then(|secret| secret.not_after);
         of_certificate.into_iter().chain(of_secret).min()
@@ -59,7 +59,7 @@ impl Principal {
 
 /// A password or token, sent separately from the transport handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Secret {
+pub struct SecretCredential {
     /// The kind of secret.
     pub kind: SecretKind,
     /// The credential's fingerprint.
@@ -79,7 +79,7 @@ pub enum SecretKind {
 
 /// How a connection authenticated in the transport handshake.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Credential {
+pub enum TransportCredential {
     /// No client certificate.
     Anonymous,
     /// A client certificate.
@@ -93,7 +93,7 @@ pub enum Credential {
         authority: Option<AuthorityName>,
         /// The rest of the authority path. `None` if this cluster issued the certificate, in which case
         /// `authority` is the whole path.
-        chain: Option<Arc<Chain>>,
+        chain: Option<Arc<CertificateChain>>,
         /// The start of the validity period.
         not_before: Millis,
         /// The end of the validity period, inclusive.

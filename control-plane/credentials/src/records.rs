@@ -373,7 +373,7 @@ pub enum Shown {
 }
 
 /// The label that precedes an administrator's fingerprint in the audit log. The text is frozen.
-pub(crate) fn shown_in_log(shows: Option<Shown>) -> &'static str {
+pub(crate) fn audit_credential_label(shows: Option<Shown>) -> &'static str {
     match shows {
         None => "fingerprint",
         Some(Shown::Token) => "token",

@@ -9,7 +9,7 @@ use crate::query::AuditHead;
 /// The state of an unfinished restore. Devices are rejected while this row exists, because some may have been
 /// denied after the backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct Restored {
+pub struct RestoreState {
     /// The revision of the backup.
     #[n(0)]
     pub revision: Revision,

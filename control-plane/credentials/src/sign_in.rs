@@ -8,13 +8,13 @@ use minicbor::{Decode, Encode};
 use crate::ids::{Fingerprint, Millis};
 
 /// The idle timeout of a console session, in milliseconds.
-pub const IDLE_MS: u64 = 30 * 60_000;
+pub const IDLE_TIMEOUT_MS: u64 = 30 * 60_000;
 /// The minimum interval between updates of a session's last use, in milliseconds.
 pub const USE_RESOLUTION_MS: u64 = 60_000;
 
 /// A console session, or a sign-in link that has not been opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct SignIn {
+pub struct ConsoleSignIn {
     /// The fingerprint of the current secret: first the link's, then the cookie's.
     #[n(0)]
     pub fingerprint: Fingerprint,
@@ -29,11 +29,11 @@ pub struct SignIn {
     pub used: Option<Millis>,
 }
 
-impl SignIn {
+impl ConsoleSignIn {
     /// Whether the link or session has expired.
     #[must_use]
     pub fn has_ended(&self, now: Millis) -> bool {
-        now > self.not_after || self.used.is_some_and(|used| now > used.plus(IDLE_MS))
+        now > self.not_after || self.used.is_some_and(|used| now > used.plus(IDLE_TIMEOUT_MS))
     }
 }
 

@@ -274,7 +274,7 @@ impl Status {
 }
 
 #[derive(Encode, Decode)]
-struct Parts {
+struct EncodedStatus {
     #[n(0)]
     state: State,
     #[n(1)]
@@ -285,14 +285,14 @@ struct Parts {
 
 impl<C> Encode<C> for Status {
     fn encode<W: encode::Write>(&self, e: &mut Encoder<W>, c: &mut C) -> Result<(), encode::Error<W::Error>> {
-        Parts { state: self.state, before_suspension: self.before_suspension, reason: self.reason }
+        EncodedStatus { state: self.state, before_suspension: self.before_suspension, reason: self.reason }
             .encode(e, c)
     }
 }
 
 impl<'b, C> Decode<'b, C> for Status {
     fn decode(d: &mut Decoder<'b>, c: &mut C) -> Result<Self, decode::Error> {
-        let parts = Parts::decode(d, c)?;
+        let parts = EncodedStatus::decode(d, c)?;
         Status::from_parts(parts.state, parts.before_suspension, parts.reason)
             .ok_or_else(|| decode::Error::message("the status has inconsistent fields"))
     }

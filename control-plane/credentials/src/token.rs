@@ -33,9 +33,9 @@ impl FromStr for TokenText {
 
     /// The error omits the input, which is secret.
     fn from_str(text: &str) -> Result<TokenText, NameError> {
-        let is_taken = |byte: u8| byte.is_ascii_graphic() && !b"/+#".contains(&byte);
+        let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"/+#".contains(&byte);
         let is_long_enough = (TokenText::LENGTH_MIN..=TokenText::LENGTH_MAX).contains(&text.len());
-        if is_long_enough && text.bytes().all(is_taken) {
+        if is_long_enough && text.bytes().all(is_allowed) {
             return Ok(TokenText(text.to_owned()));
         }
         let shown = format!("… ({} characters)", text.chars().count());

@@ -7,23 +7,23 @@ use crate::features::Feature;
 use crate::ids::{Millis, Revision};
 use crate::keys;
 use crate::names::{AuthorityName, TenantName};
-use crate::query::{self, Counts, TenantCounts};
-use revoq_rows::{Pending, ReadError, Reader, Rows, Write};
+use crate::query::{self, ClusterRowCounts, TenantRowCounts};
+use revoq_rows::{ReadError, Reader, Rows, Write, WriteBuffer};
 
 /// A command in progress. Dropping it discards its writes.
 pub(crate) struct Transaction<'a> {
     reader: &'a dyn Reader,
-    pending: Pending,
+    pending: WriteBuffer,
     pub(crate) revision: Revision,
     pub(crate) time: Millis,
     pub(crate) changes: Vec<Change>,
-    pub(crate) entries: Vec<Draft>,
+    pub(crate) entries: Vec<AuditEntryDraft>,
 }
 
 /// The operation's part of an audit entry. The command supplies the rest. The wording of every field is
 /// frozen, because replicas of different releases must compute the same hash.
 #[derive(Debug, Default)]
-pub(crate) struct Draft {
+pub(crate) struct AuditEntryDraft {
     pub(crate) subject: String,
     pub(crate) before: String,
     pub(crate) after: String,
@@ -36,7 +36,7 @@ impl<'a> Transaction<'a> {
     pub(crate) fn new(reader: &'a dyn Reader, revision: Revision, time: Millis) -> Transaction<'a> {
         Transaction {
             reader,
-            pending: Pending::default(),
+            pending: WriteBuffer::default(),
             revision,
             time,
             changes: Vec::new(),
@@ -54,7 +54,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Writes an index entry, which has a key and no value.
-    pub(crate) fn mark(&mut self, key: Vec<u8>) {
+    pub(crate) fn put_index_entry(&mut self, key: Vec<u8>) {
         self.pending.put(key, Vec::new());
     }
 
@@ -73,7 +73,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Changes the counts of the cluster.
-    pub(crate) fn count(&mut self, change: impl FnOnce(&mut Counts)) -> Result<(), ReadError> {
+    pub(crate) fn count(&mut self, change: impl FnOnce(&mut ClusterRowCounts)) -> Result<(), ReadError> {
         let mut counts = query::counts(self)?;
         change(&mut counts);
         self.put(keys::counts(), &counts);
@@ -84,7 +84,7 @@ impl<'a> Transaction<'a> {
     pub(crate) fn count_tenant(
         &mut self,
         tenant: &TenantName,
-        change: impl FnOnce(&mut TenantCounts),
+        change: impl FnOnce(&mut TenantRowCounts),
     ) -> Result<(), ReadError> {
         let mut counts = query::tenant_counts(self, tenant)?;
         change(&mut counts);

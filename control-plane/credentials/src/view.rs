@@ -12,11 +12,11 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::authority_path::Hierarchy;
+use crate::authority_path::AuthorityHierarchy;
 use crate::event::{AuthorityView, Change, Denial, Event, Peer};
 use crate::ids::{Fingerprint, Millis, NodeId, Revision};
 use crate::names::{NodeName, TenantName};
-use crate::policy::Policies;
+use crate::policy::TenantPolicies;
 use crate::principal::Principal;
 use crate::records::{Drained, SealedTicketKeys};
 use crate::settings::Settings;
@@ -25,7 +25,7 @@ use crate::state::State;
 /// The principals whose verdict may have changed. Their sessions must be reevaluated and their cached lookups
 /// invalidated.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Affected {
+pub enum AffectedPrincipals {
     /// All principals.
     All,
     /// The principals with this credential, or the lookups of a username whose password was set.
@@ -40,17 +40,19 @@ pub enum Affected {
     Node(NodeId),
 }
 
-impl Affected {
+impl AffectedPrincipals {
     /// Whether the verdict on a principal may have changed.
     pub fn concerns(&self, principal: &Principal) -> bool {
         match self {
-            Affected::All | Affected::Settings => true,
-            Affected::Credential(fingerprint) => principal.fingerprints().any(|own| own == *fingerprint),
-            Affected::Tenant(tenant) => principal.tenant == *tenant,
-            Affected::Certificates(tenant) => {
+            AffectedPrincipals::All | AffectedPrincipals::Settings => true,
+            AffectedPrincipals::Credential(fingerprint) => {
+                principal.fingerprints().any(|own| own == *fingerprint)
+            }
+            AffectedPrincipals::Tenant(tenant) => principal.tenant == *tenant,
+            AffectedPrincipals::Certificates(tenant) => {
                 principal.tenant == *tenant && principal.certificate().is_some()
             }
-            Affected::Node(_) => false,
+            AffectedPrincipals::Node(_) => false,
         }
     }
 }
@@ -61,7 +63,7 @@ pub struct View {
     revision: Revision,
     tenants: OrdMap<TenantName, State>,
     /// Only for tenants that have had an authority or a revoked serial number.
-    hierarchies: OrdMap<TenantName, Arc<Hierarchy>>,
+    hierarchies: OrdMap<TenantName, Arc<AuthorityHierarchy>>,
     denied: OrdMap<Fingerprint, Denial>,
     /// Credentials that expired before this time may be missing from `denied`.
     horizon: Millis,
@@ -71,7 +73,7 @@ pub struct View {
     /// Keyed by broker node name.
     drained: OrdMap<NodeName, Drained>,
     /// Only for tenants that have policies or topic maps.
-    policies: OrdMap<TenantName, Arc<Policies>>,
+    policies: OrdMap<TenantName, Arc<TenantPolicies>>,
 }
 
 impl View {
@@ -101,7 +103,7 @@ impl View {
 
     /// Applies an event and returns the principals to sweep. An event older than the view is ignored. An
     /// event at the view's revision is applied, because events may arrive in parts.
-    pub fn apply(&mut self, event: &Event) -> Vec<Affected> {
+    pub fn apply(&mut self, event: &Event) -> Vec<AffectedPrincipals> {
         if event.revision < self.revision {
             return Vec::new();
         }
@@ -110,52 +112,54 @@ impl View {
     }
 
     /// The principals to sweep after a snapshot replaces the view: all of them.
-    pub fn affected_by_snapshot(&self) -> Vec<Affected> {
-        vec![Affected::All]
+    pub fn affected_by_snapshot(&self) -> Vec<AffectedPrincipals> {
+        vec![AffectedPrincipals::All]
     }
 
-    pub(crate) fn change(&mut self, change: &Change) -> Option<Affected> {
+    pub(crate) fn change(&mut self, change: &Change) -> Option<AffectedPrincipals> {
         match change {
             Change::Denied(denial) => {
                 self.denied.insert(denial.fingerprint, *denial);
-                Some(Affected::Credential(denial.fingerprint))
+                Some(AffectedPrincipals::Credential(denial.fingerprint))
             }
             Change::Allowed(fingerprint) => {
                 self.denied.remove(fingerprint);
-                Some(Affected::Credential(*fingerprint))
+                Some(AffectedPrincipals::Credential(*fingerprint))
             }
-            Change::Registered(fingerprint) => Some(Affected::Credential(*fingerprint)),
+            Change::Registered(fingerprint) => Some(AffectedPrincipals::Credential(*fingerprint)),
             Change::Tenant { name, state: State::Deleted, .. } => {
                 self.tenants.remove(name);
                 self.policies.remove(name);
                 self.hierarchies.remove(name);
-                Some(Affected::Tenant(name.clone()))
+                Some(AffectedPrincipals::Tenant(name.clone()))
             }
             Change::Tenant { name, state, .. } => {
                 self.tenants.insert(name.clone(), *state);
-                Some(Affected::Tenant(name.clone()))
+                Some(AffectedPrincipals::Tenant(name.clone()))
             }
             Change::Authority(authority) => self
                 .change_hierarchy(&authority.tenant, |hierarchy| hierarchy.set_authority(authority.clone())),
             Change::SerialRevoked(revoked) => {
                 self.change_hierarchy(&revoked.tenant, |hierarchy| hierarchy.revoke_serial(revoked.clone()))
             }
-            Change::Horizon(time) => nobody(std::mem::replace(&mut self.horizon, *time)),
+            Change::Horizon(time) => affects_no_principal(std::mem::replace(&mut self.horizon, *time)),
             Change::Setting { key, value } => {
                 // Ignore a key or value that only a newer control plane supports.
                 let before = self.settings.clone();
                 let _ = self.settings.set(key, Some(value));
-                (self.settings != before).then_some(Affected::Settings)
+                (self.settings != before).then_some(AffectedPrincipals::Settings)
             }
             Change::NodeRemoved(node) => {
                 self.peers.remove(node);
-                Some(Affected::Node(*node))
+                Some(AffectedPrincipals::Node(*node))
             }
-            Change::TicketKeys(keys) => nobody(self.ticket_keys.replace(keys.clone())),
-            Change::Peer(peer) => nobody(self.peers.insert(peer.node, peer.clone())),
-            Change::PeerGone(node) => nobody(self.peers.remove(node)),
-            Change::Drained(drained) => nobody(self.drained.insert(drained.name.clone(), drained.clone())),
-            Change::Undrained(name) => nobody(self.drained.remove(name)),
+            Change::TicketKeys(keys) => affects_no_principal(self.ticket_keys.replace(keys.clone())),
+            Change::Peer(peer) => affects_no_principal(self.peers.insert(peer.node, peer.clone())),
+            Change::PeerGone(node) => affects_no_principal(self.peers.remove(node)),
+            Change::Drained(drained) => {
+                affects_no_principal(self.drained.insert(drained.name.clone(), drained.clone()))
+            }
+            Change::Undrained(name) => affects_no_principal(self.drained.remove(name)),
             // A one-time request that changes no state.
             Change::Rebalance(_) => None,
             Change::Policy(tenant, policy) => {
@@ -183,8 +187,8 @@ impl View {
     fn change_policies(
         &mut self,
         tenant: &TenantName,
-        change: impl FnOnce(&mut Policies),
-    ) -> Option<Affected> {
+        change: impl FnOnce(&mut TenantPolicies),
+    ) -> Option<AffectedPrincipals> {
         let mut policies = self.policies.remove(tenant).unwrap_or_default();
         change(Arc::make_mut(&mut policies));
         if !policies.is_empty() {
@@ -197,14 +201,14 @@ impl View {
     fn change_hierarchy(
         &mut self,
         tenant: &TenantName,
-        change: impl FnOnce(&mut Hierarchy),
-    ) -> Option<Affected> {
+        change: impl FnOnce(&mut AuthorityHierarchy),
+    ) -> Option<AffectedPrincipals> {
         self.tenants.get(tenant)?;
         change(Arc::make_mut(self.hierarchies.entry(tenant.clone()).or_default()));
-        Some(Affected::Certificates(tenant.clone()))
+        Some(AffectedPrincipals::Certificates(tenant.clone()))
     }
 
-    pub(crate) fn hierarchy(&self, tenant: &TenantName) -> Option<&Hierarchy> {
+    pub(crate) fn hierarchy(&self, tenant: &TenantName) -> Option<&AuthorityHierarchy> {
         self.hierarchies.get(tenant).map(Arc::as_ref)
     }
 
@@ -218,7 +222,7 @@ impl View {
     }
 
     /// The policies of a tenant; `None` if it has none.
-    pub fn policies(&self, tenant: &TenantName) -> Option<&Arc<Policies>> {
+    pub fn policies(&self, tenant: &TenantName) -> Option<&Arc<TenantPolicies>> {
         self.policies.get(tenant)
     }
 
@@ -265,6 +269,6 @@ impl View {
 }
 
 /// Discards the previous value of a change that affects no principal.
-fn nobody<T>(_: T) -> Option<Affected> {
+fn affects_no_principal<T>(_: T) -> Option<AffectedPrincipals> {
     None
 }

@@ -1,94 +1,95 @@
 //! Fence evaluation: whether each node has confirmed a revision or has provably stopped serving.
-use revoq_credentials::StaleGrace;
+use revoq_credentials::LeaseGracePeriod;
 
-use crate::leases::{Leases, TrackedNode};
-use crate::{Cut, Moment};
+use crate::leases::{LeaseTracker, TrackedNode};
+use crate::{MonotonicTime, SessionCutReport};
 
 /// The status of one node in the fence of a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum FenceStatus {
     /// The node has not acknowledged the revision and may still be serving.
     Waiting {
         /// When the wait ends if no acknowledgement arrives.
-        until: Moment,
+        until: MonotonicTime,
     },
     /// The node has acknowledged the revision and shut the affected gates.
     Confirmed,
     /// The node's lease and grace period have expired, so it serves no client that the revision denies.
     Fenced {
         /// When they expired, or `None` if the node had no lease.
-        since: Option<Moment>,
+        since: Option<MonotonicTime>,
     },
     /// The node did not acknowledge the revision, but a successor proved that its process has exited.
     Exited,
     /// The node's lease has expired, but its grace period is unbounded, so it may still be serving.
     Unconfirmed {
         /// When the lease expired.
-        since: Moment,
+        since: MonotonicTime,
     },
 }
 
 /// One node's entry in a fence report.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeStanding {
+pub struct NodeFenceStatus {
     /// The node id.
     pub node: u64,
     /// The node's name.
     pub name: String,
     /// The node's status in the fence.
-    pub standing: Standing,
+    pub status: FenceStatus,
     /// The sessions that the revision cut on this node, if any.
-    pub cut: Option<Cut>,
+    pub cut: Option<SessionCutReport>,
     /// When the node's acknowledgement arrived.
-    pub received: Option<Moment>,
+    pub received: Option<MonotonicTime>,
 }
 
 /// The nodes that a fence is still waiting for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Waiting {
+pub struct PendingNodes {
     /// The number of such nodes.
     pub nodes: usize,
     /// The earliest time at which the wait for one of them ends without an acknowledgement.
-    pub next: Option<Moment>,
+    pub next: Option<MonotonicTime>,
 }
 
-impl Leases {
+impl LeaseTracker {
     /// Returns the status of every known node in the fence of `revision`.
     ///
     /// `target` is the last revision up to `revision` that produced an event. An acknowledgement of `target`
     /// is sufficient.
-    pub fn fence(&self, now: Moment, target: u64, revision: u64) -> Vec<NodeStanding> {
-        let entry = |node: u64, known: &TrackedNode, standing: Standing| NodeStanding {
+    pub fn fence(&self, now: MonotonicTime, target: u64, revision: u64) -> Vec<NodeFenceStatus> {
+        let entry = |node: u64, known: &TrackedNode, status: FenceStatus| NodeFenceStatus {
             node,
             name: known.name.clone(),
-            standing,
+            status,
             cut: known.incarnations.iter().find_map(|process| process.cut(revision)),
             received: known.incarnations.iter().filter_map(|process| process.received(target)).min(),
         };
-        let members = self.nodes.iter().map(|(&id, node)| entry(id, node, self.standing(node, target, now)));
+        let members =
+            self.nodes.iter().map(|(&id, node)| entry(id, node, self.fence_status(node, target, now)));
         let exited =
             self.exited.iter().filter(|exited| (exited.node.joined..exited.revision).contains(&revision));
         let exited = exited.map(|exited| {
-            let standing =
-                if exited.node.has_confirmed(target) { Standing::Confirmed } else { Standing::Exited };
-            entry(exited.id, &exited.node, standing)
+            let status =
+                if exited.node.has_confirmed(target) { FenceStatus::Confirmed } else { FenceStatus::Exited };
+            entry(exited.id, &exited.node, status)
         });
         members.chain(exited).collect()
     }
 
     /// Returns the nodes that the fence of `target` is waiting for. There are none once the fence is
     /// complete.
-    pub fn waiting(&self, now: Moment, target: u64) -> Waiting {
-        let mut waiting = Waiting::default();
+    pub fn pending_nodes(&self, now: MonotonicTime, target: u64) -> PendingNodes {
+        let mut waiting = PendingNodes::default();
         for until in self.nodes.values().filter_map(|node| self.wait_deadline(node, now, target)) {
             waiting.nodes += 1;
-            waiting.next = Some(waiting.next.map_or(until, |next: Moment| next.min(until)));
+            waiting.next = Some(waiting.next.map_or(until, |next: MonotonicTime| next.min(until)));
         }
         waiting
     }
 
     /// Iterates over the ids of all known nodes.
-    pub fn known(&self) -> impl Iterator<Item = u64> + '_ {
+    pub fn node_ids(&self) -> impl Iterator<Item = u64> + '_ {
         self.nodes.keys().copied()
     }
 
@@ -97,7 +98,12 @@ impl Leases {
     ///
     /// Calling this on every acknowledgement takes linear time overall. Rechecking all nodes each time would
     /// take a million checks for a thousand nodes.
-    pub fn waits_for_one(&self, now: Moment, target: u64, nodes: &mut Vec<u64>) -> Option<Moment> {
+    pub fn next_pending_deadline(
+        &self,
+        now: MonotonicTime,
+        target: u64,
+        nodes: &mut Vec<u64>,
+    ) -> Option<MonotonicTime> {
         while let Some(node) = nodes.last() {
             let until = self.nodes.get(node).and_then(|node| self.wait_deadline(node, now, target));
             if until.is_some() {
@@ -108,33 +114,33 @@ impl Leases {
         None
     }
 
-    fn wait_deadline(&self, node: &TrackedNode, now: Moment, target: u64) -> Option<Moment> {
-        match self.standing(node, target, now) {
-            Standing::Waiting { until } => Some(until),
-            Standing::Confirmed
-            | Standing::Fenced { .. }
-            | Standing::Exited
-            | Standing::Unconfirmed { .. } => None,
+    fn wait_deadline(&self, node: &TrackedNode, now: MonotonicTime, target: u64) -> Option<MonotonicTime> {
+        match self.fence_status(node, target, now) {
+            FenceStatus::Waiting { until } => Some(until),
+            FenceStatus::Confirmed
+            | FenceStatus::Fenced { .. }
+            | FenceStatus::Exited
+            | FenceStatus::Unconfirmed { .. } => None,
         }
     }
 
-    pub(crate) fn standing(&self, node: &TrackedNode, target: u64, now: Moment) -> Standing {
+    pub(crate) fn fence_status(&self, node: &TrackedNode, target: u64, now: MonotonicTime) -> FenceStatus {
         let mut waiting = None;
         let mut unconfirmed = None;
         let mut fenced = None;
         for (lease_end, grace) in self.blocking_leases(node, target, now) {
             let (end, state) = match grace {
-                StaleGrace::Bounded(grace) => (lease_end + with_drift(grace), &mut fenced),
-                StaleGrace::Never => (lease_end, &mut unconfirmed),
+                LeaseGracePeriod::Bounded(grace) => (lease_end + with_drift(grace), &mut fenced),
+                LeaseGracePeriod::Never => (lease_end, &mut unconfirmed),
             };
             let state = if now < end { &mut waiting } else { state };
             *state = (*state).max(Some(end));
         }
         match (waiting, unconfirmed) {
-            (Some(until), _) => Standing::Waiting { until },
-            (None, Some(since)) => Standing::Unconfirmed { since },
-            (None, None) if node.has_confirmed(target) => Standing::Confirmed,
-            (None, None) => Standing::Fenced { since: fenced },
+            (Some(until), _) => FenceStatus::Waiting { until },
+            (None, Some(since)) => FenceStatus::Unconfirmed { since },
+            (None, None) if node.has_confirmed(target) => FenceStatus::Confirmed,
+            (None, None) => FenceStatus::Fenced { since: fenced },
         }
     }
 
@@ -144,8 +150,8 @@ impl Leases {
         &self,
         node: &TrackedNode,
         target: u64,
-        now: Moment,
-    ) -> impl Iterator<Item = (Moment, StaleGrace)> {
+        now: MonotonicTime,
+    ) -> impl Iterator<Item = (MonotonicTime, LeaseGracePeriod)> {
         let presumed =
             self.presumed_lease_end(now, node).map(|end| (end, self.terms.grace(now, node.joined)));
         let processes = node.incarnations.iter().flat_map(move |process| {
@@ -164,5 +170,5 @@ impl TrackedNode {
 
 /// Adds only the drift allowance, because the lease expiry already includes the fixed margin.
 fn with_drift(grace: std::time::Duration) -> std::time::Duration {
-    grace.saturating_add(grace / crate::DRIFT_PART)
+    grace.saturating_add(grace / crate::DRIFT_DIVISOR)
 }

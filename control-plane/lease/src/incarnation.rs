@@ -2,7 +2,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::{Moment, with_margin};
+use crate::{MonotonicTime, with_margin};
 
 /// Maximum number of grants at distinct unacknowledged revisions per process. A process that reaches it is
 /// lagging, and its renewals are rejected until it acknowledges.
@@ -30,7 +30,7 @@ impl TryFrom<&[u8]> for IncarnationId {
 
 /// The sessions that one revision cut on one broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cut {
+pub struct SessionCutReport {
     /// The revision that caused the cut.
     pub revision: u64,
     /// The number of sessions cut.
@@ -41,17 +41,17 @@ pub struct Cut {
 
 /// A lease under which the process may serve with a view that lacks the revisions after `commit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct GrantedLease {
+pub(crate) struct TrackedLease {
     /// The process receives the grant only after all events up to this revision.
     pub(crate) commit: u64,
     /// Lease expiry on the leader's clock, including the margin but not the stale grace period.
-    pub(crate) lease_end: Moment,
+    pub(crate) lease_end: MonotonicTime,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct PendingRenewal {
     sequence: u64,
-    received: Moment,
+    received: MonotonicTime,
     lease: Duration,
     /// A lower bound for the commit index of the proof.
     floor: u64,
@@ -72,7 +72,7 @@ pub(crate) enum RenewOutcome {
 #[derive(Clone, Copy, Debug)]
 struct AckRecord {
     revision: u64,
-    received: Moment,
+    received: MonotonicTime,
 }
 
 /// One process of a broker node.
@@ -88,11 +88,11 @@ pub(crate) struct Incarnation {
     /// The process has announced its shutdown and will never serve again.
     pub(crate) ended: bool,
     pub(crate) sessions: u64,
-    leases: VecDeque<GrantedLease>,
+    leases: VecDeque<TrackedLease>,
     pending: VecDeque<PendingRenewal>,
     acks: VecDeque<AckRecord>,
     /// The cuts of each recent acknowledgement that had any.
-    cuts: VecDeque<Vec<Cut>>,
+    cuts: VecDeque<Vec<SessionCutReport>>,
 }
 
 impl Incarnation {
@@ -114,7 +114,13 @@ impl Incarnation {
     ///
     /// The leadership proof later decides whether it is granted, and at which commit index (`floor` or
     /// later).
-    pub(crate) fn renew(&mut self, now: Moment, sequence: u64, lease: Duration, floor: u64) -> RenewOutcome {
+    pub(crate) fn renew(
+        &mut self,
+        now: MonotonicTime,
+        sequence: u64,
+        lease: Duration,
+        floor: u64,
+    ) -> RenewOutcome {
         if self.pending.iter().any(|waiting| waiting.sequence == sequence) {
             return RenewOutcome::Repeated;
         }
@@ -129,7 +135,7 @@ impl Incarnation {
     pub(crate) fn grant(&mut self, sequence: u64, commit: u64) -> Option<Duration> {
         let renewal = self.take_pending(sequence)?;
         self.registered.get_or_insert(commit);
-        self.add_lease(GrantedLease { commit, lease_end: renewal.received + with_margin(renewal.lease) });
+        self.add_lease(TrackedLease { commit, lease_end: renewal.received + with_margin(renewal.lease) });
         Some(renewal.lease)
     }
 
@@ -144,7 +150,7 @@ impl Incarnation {
     }
 
     /// Adds a lease, keeping `leases` sorted by commit index with one entry per index.
-    pub(crate) fn add_lease(&mut self, lease: GrantedLease) {
+    pub(crate) fn add_lease(&mut self, lease: TrackedLease) {
         let at = self.leases.partition_point(|other| other.commit < lease.commit);
         match self.leases.get_mut(at).filter(|other| other.commit == lease.commit) {
             Some(same) => same.lease_end = same.lease_end.max(lease.lease_end),
@@ -154,7 +160,7 @@ impl Incarnation {
     }
 
     /// Records that the process has enforced `revision`.
-    pub(crate) fn acknowledge(&mut self, now: Moment, revision: u64, cuts: Vec<Cut>) {
+    pub(crate) fn acknowledge(&mut self, now: MonotonicTime, revision: u64, cuts: Vec<SessionCutReport>) {
         if revision > self.acknowledged || !cuts.is_empty() {
             push_bounded(&mut self.acks, AckRecord { revision, received: now });
         }
@@ -171,11 +177,11 @@ impl Incarnation {
     /// revisions.
     fn merge_acknowledged(&mut self) {
         let acknowledged = self.acknowledged;
-        let mut merged: Option<GrantedLease> = None;
+        let mut merged: Option<TrackedLease> = None;
         while let Some(lease) = self.leases.front().copied().filter(|lease| lease.commit <= acknowledged) {
             self.leases.pop_front();
             let lease_end = merged.map_or(lease.lease_end, |other| other.lease_end.max(lease.lease_end));
-            merged = Some(GrantedLease { commit: acknowledged, lease_end });
+            merged = Some(TrackedLease { commit: acknowledged, lease_end });
         }
         if let Some(lease) = merged {
             self.leases.push_front(lease);
@@ -191,7 +197,7 @@ impl Incarnation {
     }
 
     /// Returns the expiry of each lease under which the process may serve with a view older than `target`.
-    pub(crate) fn lease_ends(&self, target: u64) -> impl Iterator<Item = Moment> + '_ {
+    pub(crate) fn lease_ends(&self, target: u64) -> impl Iterator<Item = MonotonicTime> + '_ {
         let lacks = self.acknowledged < target;
         let leases = self.leases.iter().filter(move |lease| lacks && lease.commit < target);
         let pending = self.pending.iter().filter(move |renewal| lacks && renewal.floor < target);
@@ -201,12 +207,12 @@ impl Incarnation {
     }
 
     /// Returns when the first acknowledgement that covers `target` arrived.
-    pub(crate) fn received(&self, target: u64) -> Option<Moment> {
+    pub(crate) fn received(&self, target: u64) -> Option<MonotonicTime> {
         self.acks.iter().find(|record| record.revision >= target).map(|record| record.received)
     }
 
     /// Returns the sessions that `revision` cut.
-    pub(crate) fn cut(&self, revision: u64) -> Option<Cut> {
+    pub(crate) fn cut(&self, revision: u64) -> Option<SessionCutReport> {
         self.cuts.iter().flatten().find(|cut| cut.revision == revision).copied()
     }
 }

@@ -1,12 +1,12 @@
 //! Lease tracking on the leader.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use revoq_credentials::StaleGrace;
+use revoq_credentials::LeaseGracePeriod;
 
-use crate::incarnation::{GrantedLease, Incarnation, RenewOutcome};
-use crate::messages::{Acknowledgement, Granted, NodeRow, Proof, Renewal};
-use crate::terms::TermsHistory;
-use crate::{IncarnationId, Moment, Standing, Terms, with_margin};
+use crate::incarnation::{Incarnation, RenewOutcome, TrackedLease};
+use crate::messages::{BrokerNodeRow, LeadershipProof, LeaseGrant, LeaseRenewal, RevisionAck};
+use crate::terms::LeaseTermsHistory;
+use crate::{FenceStatus, IncarnationId, LeaseTerms, MonotonicTime, with_margin};
 
 /// Maximum number of processes tracked per node. A new process is rejected while this many may still be
 /// serving.
@@ -17,23 +17,23 @@ const EXITED_MAX: usize = 64;
 
 /// The renewals that one leadership proof covers.
 #[derive(Debug)]
-pub struct Batch {
+pub struct RenewalBatch {
     pub(crate) term: u64,
-    renewals: Vec<Renewal>,
+    renewals: Vec<LeaseRenewal>,
 }
 
 /// The reason why a renewal was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum RenewalError {
     /// This replica is not the leader.
     #[error("not the leader")]
-    NotLeading,
+    NotLeader,
     /// The node has no row: it was removed, or never joined.
     #[error("node {0} is not a broker node of this cluster")]
-    Unknown(u64),
+    UnknownNode(u64),
     /// The process has already announced its shutdown.
     #[error("this process of node {0} has already announced its shutdown")]
-    Ended(u64),
+    ProcessEnded(u64),
     /// The process has too many renewals, or the node has too many processes.
     #[error("node {0} has too many renewals or processes in flight")]
     TooMany(u64),
@@ -47,9 +47,9 @@ pub(crate) struct TrackedNode {
     /// A previous leader may have granted the node a lease, to an unknown process and at an unknown revision.
     pub(crate) presumed: bool,
     /// Set once the node's row is deleted. The node is tracked for as long as it may still be serving.
-    removed: Option<Removal>,
+    removed: Option<NodeRemoval>,
     /// When this leader first learned of the node.
-    pub(crate) since: Moment,
+    pub(crate) since: MonotonicTime,
     pub(crate) incarnations: Vec<Incarnation>,
 }
 
@@ -63,16 +63,16 @@ pub(crate) struct ExitedNode {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Removal {
+struct NodeRemoval {
     revision: u64,
     /// When this replica saw the removal.
-    at: Moment,
+    at: MonotonicTime,
 }
 
 #[derive(Debug)]
 struct LeaderState {
     term: u64,
-    elected: Moment,
+    elected: MonotonicTime,
     /// The commit index of the first proof, which is at or after the first entry of the term.
     floor: Option<u64>,
     /// The commit index of the latest proof.
@@ -80,7 +80,7 @@ struct LeaderState {
     /// The node rows have been read at `floor` or later, so any node that appears later joined under this
     /// leader.
     settled: bool,
-    batch: Vec<Renewal>,
+    batch: Vec<LeaseRenewal>,
 }
 
 /// The leader's record of all broker leases, from which fences are evaluated.
@@ -110,8 +110,8 @@ struct LeaderState {
 ///   leases end. Messages may arrive in any order; a late message from a dead process only adds a lease that
 ///   will expire.
 #[derive(Debug)]
-pub struct Leases {
-    pub(crate) terms: TermsHistory,
+pub struct LeaseTracker {
+    pub(crate) terms: LeaseTermsHistory,
     pub(crate) nodes: BTreeMap<u64, TrackedNode>,
     /// The ids of the removed nodes in `nodes`, so that an acknowledgement need not scan every node.
     removed: BTreeSet<u64>,
@@ -120,20 +120,26 @@ pub struct Leases {
     leading: Option<LeaderState>,
 }
 
-impl Leases {
+impl LeaseTracker {
     /// Creates a tracker that has no nodes and is not the leader.
-    pub fn new(terms: Terms) -> Leases {
+    pub fn new(terms: LeaseTerms) -> LeaseTracker {
         let (nodes, removed) = (BTreeMap::new(), BTreeSet::new());
-        Leases { terms: TermsHistory::new(terms), nodes, removed, exited: VecDeque::new(), leading: None }
+        LeaseTracker {
+            terms: LeaseTermsHistory::new(terms),
+            nodes,
+            removed,
+            exited: VecDeque::new(),
+            leading: None,
+        }
     }
 
     /// Records that this replica has applied `revision`, from which `terms` are in effect.
-    pub fn set_terms(&mut self, now: Moment, revision: u64, terms: Terms) {
+    pub fn set_terms(&mut self, now: MonotonicTime, revision: u64, terms: LeaseTerms) {
         self.terms.supersede(now, revision, terms);
     }
 
     /// Records that this replica became the leader of `term`, at or before `now`.
-    pub fn elected(&mut self, now: Moment, term: u64) {
+    pub fn elected(&mut self, now: MonotonicTime, term: u64) {
         if self.leading.as_ref().is_some_and(|leading| leading.term == term) {
             return;
         }
@@ -172,7 +178,7 @@ impl Leases {
     }
 
     /// Updates the set of nodes. `rows` must contain all broker nodes as of `revision`.
-    pub fn rows(&mut self, now: Moment, revision: u64, rows: impl IntoIterator<Item = NodeRow>) {
+    pub fn rows(&mut self, now: MonotonicTime, revision: u64, rows: impl IntoIterator<Item = BrokerNodeRow>) {
         let settled = self.settled();
         let mut gone: BTreeSet<u64> = self.nodes.keys().copied().collect();
         for row in rows {
@@ -189,7 +195,7 @@ impl Leases {
         }
         for id in gone {
             if let Some(node) = self.nodes.get_mut(&id) {
-                node.removed.get_or_insert(Removal { revision, at: now });
+                node.removed.get_or_insert(NodeRemoval { revision, at: now });
                 self.removed.insert(id);
             }
         }
@@ -216,7 +222,7 @@ impl Leases {
         self.exited.push_back(ExitedNode { id, revision, node });
     }
 
-    fn settle(&mut self, now: Moment, revision: u64) {
+    fn settle(&mut self, now: MonotonicTime, revision: u64) {
         if let Some(leading) = &mut self.leading {
             leading.settled |= leading.floor.is_some_and(|floor| floor <= revision);
         }
@@ -228,13 +234,13 @@ impl Leases {
 
     /// Forgets the removed nodes that can no longer be serving. If the grace period is unbounded, the removal
     /// counts as the administrator's declaration that the node is gone.
-    pub fn forget_removed(&mut self, now: Moment) {
+    pub fn forget_removed(&mut self, now: MonotonicTime) {
         if self.removed.is_empty() {
             return;
         }
         let longest = match self.terms.grace(now, 0) {
-            StaleGrace::Bounded(grace) => with_margin(self.terms.lease_max(now) + grace),
-            StaleGrace::Never => with_margin(self.terms.lease_max(now)),
+            LeaseGracePeriod::Bounded(grace) => with_margin(self.terms.lease_max(now) + grace),
+            LeaseGracePeriod::Never => with_margin(self.terms.lease_max(now)),
         };
         let expired = |id: &u64| {
             let Some((node, removed)) = self.nodes.get(id).and_then(|node| Some((node, node.removed?)))
@@ -242,7 +248,9 @@ impl Leases {
                 return true;
             };
             match self.leading {
-                Some(_) => !matches!(self.standing(node, removed.revision, now), Standing::Waiting { .. }),
+                Some(_) => {
+                    !matches!(self.fence_status(node, removed.revision, now), FenceStatus::Waiting { .. })
+                }
                 None => now >= removed.at + longest,
             }
         };
@@ -254,18 +262,18 @@ impl Leases {
     }
 
     /// Queues a renewal for the next leadership proof. It counts as a lease from `now`.
-    pub fn renew(&mut self, now: Moment, renewal: Renewal) -> Result<(), Refused> {
-        let floor = self.leading.as_ref().ok_or(Refused::NotLeading)?.proven;
+    pub fn renew(&mut self, now: MonotonicTime, renewal: LeaseRenewal) -> Result<(), RenewalError> {
+        let floor = self.leading.as_ref().ok_or(RenewalError::NotLeader)?.proven;
         if self.nodes.get(&renewal.node).is_none_or(|node| node.removed.is_some()) {
-            return Err(Refused::Unknown(renewal.node));
+            return Err(RenewalError::UnknownNode(renewal.node));
         }
         let lease = self.terms.current().lease;
         let process = self.track_process(now, renewal.node, renewal.incarnation)?;
         if process.ended {
-            return Err(Refused::Ended(renewal.node));
+            return Err(RenewalError::ProcessEnded(renewal.node));
         }
         match process.renew(now, renewal.sequence, lease, floor) {
-            RenewOutcome::Refused => return Err(Refused::TooMany(renewal.node)),
+            RenewOutcome::Refused => return Err(RenewalError::TooMany(renewal.node)),
             // A renewal must be in at most one batch. Otherwise it would remain in the second batch after the
             // first proof failed. If it then arrived again, a proof that started before its arrival could
             // grant it.
@@ -279,23 +287,23 @@ impl Leases {
     /// longer be serving.
     fn track_process(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         node: u64,
         id: IncarnationId,
-    ) -> Result<&mut Incarnation, Refused> {
+    ) -> Result<&mut Incarnation, RenewalError> {
         let idle = |process: &Incarnation| {
             let grace = self.terms.grace(now, process.acknowledged);
             process.lease_ends(u64::MAX).all(|end| match grace {
-                StaleGrace::Bounded(grace) => end + with_margin(grace) <= now,
-                StaleGrace::Never => false,
+                LeaseGracePeriod::Bounded(grace) => end + with_margin(grace) <= now,
+                LeaseGracePeriod::Never => false,
             })
         };
-        let known = &mut self.nodes.get_mut(&node).ok_or(Refused::Unknown(node))?.incarnations;
+        let known = &mut self.nodes.get_mut(&node).ok_or(RenewalError::UnknownNode(node))?.incarnations;
         let at = match known.iter().position(|process| process.id == id) {
             Some(at) => at,
             None => {
                 if known.len() >= INCARNATIONS_MAX {
-                    known.remove(known.iter().position(idle).ok_or(Refused::TooMany(node))?);
+                    known.remove(known.iter().position(idle).ok_or(RenewalError::TooMany(node))?);
                 }
                 known.push(Incarnation::new(id));
                 known.len() - 1
@@ -305,7 +313,7 @@ impl Leases {
     }
 
     /// Records an acknowledgement. Returns whether it contained new information that may affect a fence.
-    pub fn acknowledge(&mut self, now: Moment, ack: Acknowledgement) -> bool {
+    pub fn acknowledge(&mut self, now: MonotonicTime, ack: RevisionAck) -> bool {
         if self.leading.is_none() {
             return false;
         }
@@ -330,7 +338,7 @@ impl Leases {
     ///
     /// Leases that earlier leaders granted to the node's other processes have ended. The lease that this
     /// process may hold is recorded as an ordinary lease.
-    fn lift_presumption(&mut self, now: Moment, node: u64) {
+    fn lift_presumption(&mut self, now: MonotonicTime, node: u64) {
         let Some((floor, lease_end)) =
             self.leading.as_ref().filter(|leading| leading.settled).and_then(|leading| {
                 Some((leading.floor?, leading.elected + with_margin(self.terms.lease_max(now))))
@@ -342,42 +350,42 @@ impl Leases {
         if let Some(process) = node.incarnations.iter_mut().find(|process| process.acknowledged >= floor) {
             node.presumed = false;
             if !process.ended {
-                process.add_lease(GrantedLease { commit: 0, lease_end });
+                process.add_lease(TrackedLease { commit: 0, lease_end });
             }
         }
     }
 
-    pub(crate) fn presumed_lease_end(&self, now: Moment, node: &TrackedNode) -> Option<Moment> {
+    pub(crate) fn presumed_lease_end(&self, now: MonotonicTime, node: &TrackedNode) -> Option<MonotonicTime> {
         let leading = self.leading.as_ref().filter(|_| node.presumed)?;
         Some(leading.elected + with_margin(self.terms.lease_max(now)))
     }
 
     /// Takes the queued renewals, to be covered by a leadership proof that starts after this call.
-    pub fn begin_proof(&mut self) -> Option<Batch> {
+    pub fn begin_proof(&mut self) -> Option<RenewalBatch> {
         let leading = self.leading.as_mut().filter(|leading| !leading.batch.is_empty())?;
-        Some(Batch { term: leading.term, renewals: std::mem::take(&mut leading.batch) })
+        Some(RenewalBatch { term: leading.term, renewals: std::mem::take(&mut leading.batch) })
     }
 
     /// Grants the renewals in `batch`. `proof` must come from a quorum that was contacted after
     /// `begin_proof`.
-    pub fn proved(&mut self, batch: &Batch, proof: Proof) -> Vec<Granted> {
+    pub fn complete_proof(&mut self, batch: &RenewalBatch, proof: LeadershipProof) -> Vec<LeaseGrant> {
         if self.leading.as_ref().is_none_or(|leading| leading.term != batch.term) {
             return Vec::new();
         }
         if proof.term != batch.term {
-            self.failed(batch);
+            self.fail_proof(batch);
             return Vec::new();
         }
-        self.led(proof);
-        let grant = |renewal: &Renewal| {
+        self.record_proof(proof);
+        let grant = |renewal: &LeaseRenewal| {
             let lease = self.process(renewal)?.grant(renewal.sequence, proof.commit)?;
-            Some(Granted { renewal: *renewal, commit: proof.commit, lease })
+            Some(LeaseGrant { renewal: *renewal, commit: proof.commit, lease })
         };
         batch.renewals.iter().filter_map(grant).collect()
     }
 
     /// Discards the renewals in `batch` without granting them.
-    pub fn failed(&mut self, batch: &Batch) {
+    pub fn fail_proof(&mut self, batch: &RenewalBatch) {
         for renewal in &batch.renewals {
             if let Some(process) = self.process(renewal) {
                 process.drop_renewal(renewal.sequence);
@@ -387,7 +395,7 @@ impl Leases {
 
     /// Records a leadership proof. A proof for another term is ignored, because other leaders may have
     /// granted leases between two terms of this replica.
-    pub fn led(&mut self, proof: Proof) {
+    pub fn record_proof(&mut self, proof: LeadershipProof) {
         if let Some(leading) = self.leading.as_mut().filter(|leading| leading.term == proof.term) {
             leading.floor.get_or_insert(proof.commit);
             leading.proven = leading.proven.max(proof.commit);
@@ -399,7 +407,7 @@ impl Leases {
         self.leading.as_ref().map(|leading| leading.term)
     }
 
-    fn process(&mut self, renewal: &Renewal) -> Option<&mut Incarnation> {
+    fn process(&mut self, renewal: &LeaseRenewal) -> Option<&mut Incarnation> {
         let node = self.nodes.get_mut(&renewal.node)?;
         node.incarnations.iter_mut().find(|process| process.id == renewal.incarnation)
     }

@@ -28,27 +28,27 @@ mod model_test;
 
 use std::time::Duration;
 
-pub use fence::{NodeStanding, Standing, Waiting};
-pub use freshness::{Freshness, Now, Permitted};
-pub use incarnation::{Cut, IncarnationId};
-pub use leases::{Batch, Leases, Refused};
-pub use messages::{Acknowledgement, Granted, NodeRow, Proof, Renewal};
-pub use pauses::Pauses;
-pub use status::{NodeLease, NodeState};
-pub use terms::Terms;
+pub use fence::{FenceStatus, NodeFenceStatus, PendingNodes};
+pub use freshness::{ClockReading, LeaseFreshness, LeaseState};
+pub use incarnation::{IncarnationId, SessionCutReport};
+pub use leases::{LeaseTracker, RenewalBatch, RenewalError};
+pub use messages::{BrokerNodeRow, LeadershipProof, LeaseGrant, LeaseRenewal, RevisionAck};
+pub use pauses::PauseDetector;
+pub use status::{NodeLeaseState, NodeLeaseStatus};
+pub use terms::LeaseTerms;
 
 /// A point in time on the lease clock: the time since boot, including time spent suspended.
-pub type Moment = Duration;
+pub type MonotonicTime = Duration;
 
 /// The fixed safety margin added to any duration that another machine measures, on top of the drift
 /// allowance.
 pub const MARGIN: Duration = Duration::from_millis(100);
 
 /// Two clocks are assumed to drift apart by at most one part in this many.
-pub const DRIFT_PART: u32 = 100;
+pub const DRIFT_DIVISOR: u32 = 100;
 
 /// Returns an upper bound, on the local clock, for a duration `time` measured on another machine.
 #[must_use]
 pub fn with_margin(time: Duration) -> Duration {
-    time.saturating_add(time / DRIFT_PART).saturating_add(MARGIN)
+    time.saturating_add(time / DRIFT_DIVISOR).saturating_add(MARGIN)
 }

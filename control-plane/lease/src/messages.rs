@@ -1,11 +1,11 @@
 //! The inputs and outputs of [`LeaseTracker`](crate::LeaseTracker).
 use std::time::Duration;
 
-use crate::{Cut, IncarnationId};
+use crate::{IncarnationId, SessionCutReport};
 
 /// A broker node's row in the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeRow {
+pub struct BrokerNodeRow {
     /// The node id.
     pub node: u64,
     /// The node's name.
@@ -19,7 +19,7 @@ pub struct NodeRow {
 
 /// A broker's `Renew` request, as received by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Renewal {
+pub struct LeaseRenewal {
     /// The node id.
     pub node: u64,
     /// The process that sent the request.
@@ -30,7 +30,7 @@ pub struct Renewal {
 
 /// A broker's confirmation that it has enforced a revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Acknowledgement {
+pub struct RevisionAck {
     /// The node id.
     pub node: u64,
     /// The process that sent the acknowledgement.
@@ -40,16 +40,16 @@ pub struct Acknowledgement {
     /// The broker's session count, if reported.
     pub sessions: Option<u64>,
     /// The sessions that the acknowledged revisions cut.
-    pub cuts: Vec<Cut>,
+    pub cuts: Vec<SessionCutReport>,
     /// The process is shutting down: all its gates are shut and will not reopen.
     pub farewell: bool,
 }
 
 /// A lease grant. It must be delivered to the broker after all events up to `commit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Granted {
+pub struct LeaseGrant {
     /// The request being granted.
-    pub renewal: Renewal,
+    pub renewal: LeaseRenewal,
     /// The commit index of the leadership proof.
     pub commit: u64,
     /// The lease duration, which the broker measures on its own clock from when it sent the `Renew`.
@@ -58,7 +58,7 @@ pub struct Granted {
 
 /// A quorum's confirmation that this replica is the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Proof {
+pub struct LeadershipProof {
     /// The confirmed Raft term. It may differ from the term in [`LeaseTracker`](crate::LeaseTracker), which
     /// learns of elections with a delay.
     pub term: u64,

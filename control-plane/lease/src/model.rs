@@ -10,16 +10,19 @@ use std::time::Duration;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use revoq_credentials::StaleGrace;
+use revoq_credentials::LeaseGracePeriod;
 
-use super::{Acknowledgement, Batch, Granted, IncarnationId, Leases, Moment, NodeRow, Proof, Renewal, Terms};
+use super::{
+    BrokerNodeRow, IncarnationId, LeadershipProof, LeaseGrant, LeaseRenewal, LeaseTerms, LeaseTracker,
+    MonotonicTime, RenewalBatch, RevisionAck,
+};
 
 const REPLICAS: usize = 3;
 const BROKERS: usize = 2;
 
 /// One step of a random walk.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Action {
+pub(super) enum ModelAction {
     AdvanceTime(u16),
     Commit,
     ChangeTerms(u8, u8),
@@ -44,35 +47,35 @@ pub(super) enum Action {
 }
 
 /// Generates random walks.
-pub(super) fn actions() -> impl Strategy<Value = Vec<Action>> {
+pub(super) fn actions() -> impl Strategy<Value = Vec<ModelAction>> {
     let broker = || 0..BROKERS;
     let replica = || 0..REPLICAS;
     let action = prop_oneof![
-        5 => (1..6_000_u16).prop_map(Action::AdvanceTime),
-        3 => Just(Action::Commit),
-        1 => (1..5_u8, 0..8_u8).prop_map(|(lease, grace)| Action::ChangeTerms(lease, grace)),
-        3 => replica().prop_map(Action::Apply),
-        1 => replica().prop_map(Action::Elect),
-        1 => broker().prop_map(Action::Restart),
-        2 => broker().prop_map(Action::Join),
-        3 => (broker(), any::<u8>()).prop_map(|(b, n)| Action::Events(b, n)),
-        4 => broker().prop_map(Action::Renew),
-        3 => broker().prop_map(Action::Acknowledge),
-        6 => (any::<u8>(), replica()).prop_map(|(n, r)| Action::Deliver(n, r)),
-        5 => replica().prop_map(Action::BeginProof),
-        5 => any::<u8>().prop_map(Action::Prove),
-        5 => any::<u8>().prop_map(Action::FinishProof),
-        5 => any::<u8>().prop_map(Action::Grant),
-        4 => (broker(), replica()).prop_map(|(b, r)| Action::Lease(b, r)),
-        3 => replica().prop_map(Action::Settle),
-        6 => (replica(), any::<u8>()).prop_map(|(r, n)| Action::Fence(r, n)),
+        5 => (1..6_000_u16).prop_map(ModelAction::AdvanceTime),
+        3 => Just(ModelAction::Commit),
+        1 => (1..5_u8, 0..8_u8).prop_map(|(lease, grace)| ModelAction::ChangeTerms(lease, grace)),
+        3 => replica().prop_map(ModelAction::Apply),
+        1 => replica().prop_map(ModelAction::Elect),
+        1 => broker().prop_map(ModelAction::Restart),
+        2 => broker().prop_map(ModelAction::Join),
+        3 => (broker(), any::<u8>()).prop_map(|(b, n)| ModelAction::Events(b, n)),
+        4 => broker().prop_map(ModelAction::Renew),
+        3 => broker().prop_map(ModelAction::Acknowledge),
+        6 => (any::<u8>(), replica()).prop_map(|(n, r)| ModelAction::Deliver(n, r)),
+        5 => replica().prop_map(ModelAction::BeginProof),
+        5 => any::<u8>().prop_map(ModelAction::Prove),
+        5 => any::<u8>().prop_map(ModelAction::FinishProof),
+        5 => any::<u8>().prop_map(ModelAction::Grant),
+        4 => (broker(), replica()).prop_map(|(b, r)| ModelAction::Lease(b, r)),
+        3 => replica().prop_map(ModelAction::Settle),
+        6 => (replica(), any::<u8>()).prop_map(|(r, n)| ModelAction::Fence(r, n)),
     ];
     vec(action, 20..220)
 }
 
 /// A deliberately injected bug, to show that the walks would find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(super) enum InjectedFault {
     None,
     /// Leases are granted without a quorum.
     NoProof,
@@ -92,77 +95,80 @@ pub(super) enum Fault {
 
 /// A clock that starts at `offset` milliseconds and runs at `rate` thousandths of real time.
 #[derive(Clone, Copy, Debug)]
-struct Clock {
+struct DriftingClock {
     offset: u64,
     rate: u64,
 }
 
-impl Clock {
-    fn read(self, true_ms: u64) -> Moment {
+impl DriftingClock {
+    fn read(self, true_ms: u64) -> MonotonicTime {
         Duration::from_micros(self.offset * 1_000 + true_ms * self.rate)
     }
 }
 
 #[derive(Debug)]
-struct Broker {
-    clock: Clock,
+struct ModelBroker {
+    clock: DriftingClock,
     /// The revision at which the broker joined. The first broker exists from the start.
     joined: Option<u64>,
     incarnation: u8,
     view: u64,
     sequence: u64,
     /// When each `Renew` was sent.
-    sent: Vec<Moment>,
-    fresh_until: Option<Moment>,
+    sent: Vec<MonotonicTime>,
+    fresh_until: Option<MonotonicTime>,
 }
 
 #[derive(Clone, Debug)]
-enum Message {
-    Renewal(Renewal),
-    Ack(Acknowledgement),
+enum BrokerMessage {
+    Renewal(LeaseRenewal),
+    Ack(RevisionAck),
 }
 
-struct Replica {
-    clock: Clock,
-    leases: Leases,
+struct ModelReplica {
+    clock: DriftingClock,
+    leases: LeaseTracker,
     applied: u64,
     is_leader: bool,
 }
 
-pub(super) struct World {
-    fault: Fault,
+pub(super) struct ModelState {
+    fault: InjectedFault,
     now: u64,
     term: u64,
     /// The leader of `term`.
     leader: Option<usize>,
     /// The lease terms in effect at each revision. The length is the commit index.
-    log: Vec<Terms>,
-    replicas: Vec<Replica>,
-    brokers: Vec<Broker>,
-    network: Vec<Message>,
-    proofs: Vec<(usize, Batch, Option<Proof>)>,
-    grants: Vec<Granted>,
+    log: Vec<LeaseTerms>,
+    replicas: Vec<ModelReplica>,
+    brokers: Vec<ModelBroker>,
+    network: Vec<BrokerMessage>,
+    proofs: Vec<(usize, RenewalBatch, Option<LeadershipProof>)>,
+    grants: Vec<LeaseGrant>,
     pub(super) fenced: u64,
 }
 
-fn terms(lease: u8, grace: u8) -> Terms {
-    let grace =
-        if grace == 7 { StaleGrace::Never } else { StaleGrace::Bounded(Duration::from_secs(grace.into())) };
-    Terms { lease: Duration::from_secs(lease.into()), grace }
+fn terms(lease: u8, grace: u8) -> LeaseTerms {
+    let grace = if grace == 7 {
+        LeaseGracePeriod::Never
+    } else {
+        LeaseGracePeriod::Bounded(Duration::from_secs(grace.into()))
+    };
+    LeaseTerms { lease: Duration::from_secs(lease.into()), grace }
 }
 
-impl World {
-    pub(super) fn new(fault: Fault) -> World {
+impl ModelState {
+    pub(super) fn new(fault: InjectedFault) -> ModelState {
         let first = terms(2, 3);
-        let clock = |n: usize, rate| Clock { offset: 1_000 * n as u64, rate };
-        let replica = |n: usize| Replica {
+        let clock = |n: usize, rate| DriftingClock { offset: 1_000 * n as u64, rate };
+        let replica = |n: usize| ModelReplica {
             clock: clock(n + 5, 995 + 5 * n as u64),
-            leases: Leases::new(first),
+            leases: LeaseTracker::new(first),
             applied: 1,
             is_leader: false,
         };
-        let slow = if fault == Fault::SlowClock { 800 } else { 996 };
-        let broker = |n: usize| Broker {
+        let slow = if fault == InjectedFault::SlowClock { 800 } else { 996 };
+        let broker = |n: usize| ModelBroker {
             clock: clock(n, if n == 0 { slow } else { 1_004 }),
             joined: (n == 0).then_some(1),
             incarnation: 0,
@@ -171,7 +177,7 @@ impl World {
             sent: Vec::new(),
             fresh_until: None,
         };
-        World {
+        ModelState {
             fault,
             now: 0,
             term: 0,
@@ -190,49 +196,49 @@ impl World {
         self.log.len() as u64
     }
 
-    fn terms_at(&self, revision: u64) -> Terms {
+    fn terms_at(&self, revision: u64) -> LeaseTerms {
         let at = usize::try_from(revision.max(1)).expect("fits in usize") - 1;
         self.log[at]
     }
 
-    fn append(&mut self, terms: Terms) {
+    fn append(&mut self, terms: LeaseTerms) {
         if self.leader.is_some() {
             self.log.push(terms);
         }
     }
 
-    pub(super) fn step(&mut self, action: Action) {
+    pub(super) fn step(&mut self, action: ModelAction) {
         match action {
-            Action::AdvanceTime(ms) => self.now += u64::from(ms),
-            Action::Commit => self.append(self.terms_at(self.commit())),
-            Action::ChangeTerms(lease, grace) => self.append(terms(lease, grace)),
-            Action::Apply(replica) => self.apply(replica),
-            Action::Elect(replica) => self.elect(replica),
-            Action::Restart(broker) => {
+            ModelAction::AdvanceTime(ms) => self.now += u64::from(ms),
+            ModelAction::Commit => self.append(self.terms_at(self.commit())),
+            ModelAction::ChangeTerms(lease, grace) => self.append(terms(lease, grace)),
+            ModelAction::Apply(replica) => self.apply(replica),
+            ModelAction::Elect(replica) => self.elect(replica),
+            ModelAction::Restart(broker) => {
                 let broker = &mut self.brokers[broker];
                 (broker.incarnation, broker.view, broker.sequence) = (broker.incarnation + 1, 0, 0);
                 (broker.sent, broker.fresh_until) = (Vec::new(), None);
             }
-            Action::Join(broker) => self.join(broker),
-            Action::Events(broker, n) => {
+            ModelAction::Join(broker) => self.join(broker),
+            ModelAction::Events(broker, n) => {
                 let upto = 1 + u64::from(n) % self.commit();
                 let broker = &mut self.brokers[broker];
                 broker.view = broker.view.max(upto);
             }
-            Action::Renew(broker) => self.renew(broker),
-            Action::Acknowledge(broker) => self.acknowledge(broker),
-            Action::Deliver(n, replica) => self.deliver(n, replica),
-            Action::BeginProof(replica) => {
+            ModelAction::Renew(broker) => self.renew(broker),
+            ModelAction::Acknowledge(broker) => self.acknowledge(broker),
+            ModelAction::Deliver(n, replica) => self.deliver(n, replica),
+            ModelAction::BeginProof(replica) => {
                 if let Some(batch) = self.replicas[replica].leases.begin_proof() {
                     self.proofs.push((replica, batch, None));
                 }
             }
-            Action::Prove(n) => self.prove(n),
-            Action::FinishProof(n) => self.finish_proof(n),
-            Action::Grant(n) => self.grant(n),
-            Action::Lease(broker, replica) => self.lease(broker, replica),
-            Action::Settle(replica) => self.settle(replica),
-            Action::Fence(replica, n) => self.fence(replica, n),
+            ModelAction::Prove(n) => self.prove(n),
+            ModelAction::FinishProof(n) => self.finish_proof(n),
+            ModelAction::Grant(n) => self.grant(n),
+            ModelAction::Lease(broker, replica) => self.lease(broker, replica),
+            ModelAction::Settle(replica) => self.settle(replica),
+            ModelAction::Fence(replica, n) => self.fence(replica, n),
         }
     }
 
@@ -243,18 +249,18 @@ impl World {
         while replica.applied < log.len() as u64 {
             let terms = log[usize::try_from(replica.applied).expect("fits in usize")];
             replica.applied += 1;
-            if self.fault != Fault::TermsForgotten {
+            if self.fault != InjectedFault::TermsForgotten {
                 replica.leases.set_terms(now, replica.applied, terms);
             } else if replica.leases.terms.current() != terms {
-                replica.leases.terms = super::terms::TermsHistory::new(terms);
+                replica.leases.terms = super::terms::LeaseTermsHistory::new(terms);
             }
         }
-        let late = if self.fault == Fault::JoinedTooLate { 20 } else { 0 };
-        let row = |(node, broker): (usize, &Broker)| {
+        let late = if self.fault == InjectedFault::JoinedTooLate { 20 } else { 0 };
+        let row = |(node, broker): (usize, &ModelBroker)| {
             let joined = broker.joined.filter(|joined| *joined <= replica.applied)?;
-            Some(NodeRow { node: node as u64, name: node.to_string(), joined: joined + late })
+            Some(BrokerNodeRow { node: node as u64, name: node.to_string(), joined: joined + late })
         };
-        let rows: Vec<NodeRow> = self.brokers.iter().enumerate().filter_map(row).collect();
+        let rows: Vec<BrokerNodeRow> = self.brokers.iter().enumerate().filter_map(row).collect();
         replica.leases.rows(now, replica.applied, rows);
     }
 
@@ -267,7 +273,7 @@ impl World {
         elected.is_leader = true;
         let now = elected.clock.read(self.now);
         elected.leases.elected(now, self.term);
-        if self.fault == Fault::NothingPresumed {
+        if self.fault == InjectedFault::NothingPresumed {
             elected.leases.nodes.values_mut().for_each(|node| node.presumed = false);
         }
     }
@@ -282,7 +288,7 @@ impl World {
     fn renew(&mut self, number: usize) {
         let broker = &mut self.brokers[number];
         let incarnation = IncarnationId([broker.incarnation; 16]);
-        self.network.push(Message::Renewal(Renewal {
+        self.network.push(BrokerMessage::Renewal(LeaseRenewal {
             node: number as u64,
             incarnation,
             sequence: broker.sequence,
@@ -293,7 +299,7 @@ impl World {
 
     fn acknowledge(&mut self, number: usize) {
         let broker = &self.brokers[number];
-        self.network.push(Message::Ack(Acknowledgement {
+        self.network.push(BrokerMessage::Ack(RevisionAck {
             node: number as u64,
             incarnation: IncarnationId([broker.incarnation; 16]),
             revision: broker.view,
@@ -312,8 +318,8 @@ impl World {
         let replica = &mut self.replicas[replica];
         let now = replica.clock.read(self.now);
         match message {
-            Message::Renewal(renewal) => _ = replica.leases.renew(now, renewal),
-            Message::Ack(ack) => _ = replica.leases.acknowledge(now, ack),
+            BrokerMessage::Renewal(renewal) => _ = replica.leases.renew(now, renewal),
+            BrokerMessage::Ack(ack) => _ = replica.leases.acknowledge(now, ack),
         }
     }
 
@@ -324,9 +330,9 @@ impl World {
         };
         let is_leader = leader == Some(*replica) && batch.term == self.term;
         if is_leader {
-            *proof = Some(Proof { term: batch.term, commit });
-        } else if self.fault == Fault::NoProof {
-            *proof = Some(Proof { term: batch.term, commit: self.replicas[*replica].applied });
+            *proof = Some(LeadershipProof { term: batch.term, commit });
+        } else if self.fault == InjectedFault::NoProof {
+            *proof = Some(LeadershipProof { term: batch.term, commit: self.replicas[*replica].applied });
         }
     }
 
@@ -337,8 +343,8 @@ impl World {
         let (replica, batch, proof) = self.proofs.swap_remove(usize::from(n) % self.proofs.len());
         let leases = &mut self.replicas[replica].leases;
         match proof {
-            Some(proof) => self.grants.extend(leases.proved(&batch, proof)),
-            None => leases.failed(&batch),
+            Some(proof) => self.grants.extend(leases.complete_proof(&batch, proof)),
+            None => leases.fail_proof(&batch),
         }
     }
 
@@ -350,7 +356,7 @@ impl World {
         let number = usize::try_from(grant.renewal.node).expect("fits in usize");
         let broker = &mut self.brokers[number];
         let same = grant.renewal.incarnation == IncarnationId([broker.incarnation; 16]);
-        let events_first = broker.view >= grant.commit || self.fault == Fault::GrantOvertakes;
+        let events_first = broker.view >= grant.commit || self.fault == InjectedFault::GrantOvertakes;
         if same && events_first {
             let sent = broker.sent[usize::try_from(grant.renewal.sequence).expect("fits in usize")];
             broker.fresh_until = broker.fresh_until.max(Some(sent + grant.lease));
@@ -375,8 +381,8 @@ impl World {
 
     fn settle(&mut self, replica: usize) {
         if self.leader == Some(replica) {
-            let proof = Proof { term: self.term, commit: self.commit() };
-            self.replicas[replica].leases.led(proof);
+            let proof = LeadershipProof { term: self.term, commit: self.commit() };
+            self.replicas[replica].leases.record_proof(proof);
             self.apply(replica);
         }
     }
@@ -389,12 +395,12 @@ impl World {
             .leases
             .fence(now, revision, revision)
             .iter()
-            .all(|line| !matches!(line.standing, super::Standing::Unconfirmed { .. }));
+            .all(|line| !matches!(line.status, super::FenceStatus::Unconfirmed { .. }));
         let covers = match self.fault {
-            Fault::LateDeposed => replica.leases.settled(),
+            InjectedFault::LateDeposed => replica.leases.settled(),
             _ => replica.leases.covers(revision),
         };
-        if replica.is_leader && covers && bounded && replica.leases.waiting(now, revision).nodes == 0 {
+        if replica.is_leader && covers && bounded && replica.leases.pending_nodes(now, revision).nodes == 0 {
             self.fenced = self.fenced.max(revision);
         }
     }
@@ -404,8 +410,8 @@ impl World {
         self.brokers.iter().position(|broker| {
             let now = broker.clock.read(self.now);
             let serving = broker.fresh_until.is_some_and(|end| match self.terms_at(broker.view).grace {
-                StaleGrace::Bounded(grace) => now < end + grace,
-                StaleGrace::Never => true,
+                LeaseGracePeriod::Bounded(grace) => now < end + grace,
+                LeaseGracePeriod::Never => true,
             });
             serving && broker.view < self.fenced
         })

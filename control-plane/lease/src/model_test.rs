@@ -4,10 +4,10 @@ use std::cell::Cell;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestError, TestRng, TestRunner};
 
-use super::model::{Action, Fault, World, actions};
+use super::model::{InjectedFault, ModelAction, ModelState, actions};
 
-fn walk(fault: Fault, actions: &[Action]) -> Result<u64, TestCaseError> {
-    let mut world = World::new(fault);
+fn walk(fault: InjectedFault, actions: &[ModelAction]) -> Result<u64, TestCaseError> {
+    let mut world = ModelState::new(fault);
     for (at, action) in actions.iter().enumerate() {
         world.step(*action);
         if let Some(broker) = world.violation() {
@@ -28,7 +28,7 @@ fn no_process_serves_a_view_older_than_a_completed_fence() {
     let completed = Cell::new(0_u32);
     let walks = if std::env::var_os("REVOQ_LONG").is_some() { 400_000 } else { 6_000 };
     let outcome = runner(walks).run(&actions(), |actions| {
-        let fenced = walk(Fault::None, &actions)?;
+        let fenced = walk(InjectedFault::None, &actions)?;
         completed.set(completed.get() + u32::from(fenced > 0));
         Ok(())
     });
@@ -40,13 +40,13 @@ fn no_process_serves_a_view_older_than_a_completed_fence() {
 #[test]
 fn each_fault_is_found() {
     let faults = [
-        Fault::NoProof,
-        Fault::GrantOvertakes,
-        Fault::NothingPresumed,
-        Fault::SlowClock,
-        Fault::LateDeposed,
-        Fault::TermsForgotten,
-        Fault::JoinedTooLate,
+        InjectedFault::NoProof,
+        InjectedFault::GrantOvertakes,
+        InjectedFault::NothingPresumed,
+        InjectedFault::SlowClock,
+        InjectedFault::LateDeposed,
+        InjectedFault::TermsForgotten,
+        InjectedFault::JoinedTooLate,
     ];
     for fault in faults {
         let outcome = runner(40_000).run(&actions(), |actions| walk(fault, &actions).map(|_| ()));

@@ -2,14 +2,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use revoq_credentials::StaleGrace;
+use revoq_credentials::LeaseGracePeriod;
 
-use crate::leases::{Leases, TrackedNode};
-use crate::{Moment, with_margin};
+use crate::leases::{LeaseTracker, TrackedNode};
+use crate::{MonotonicTime, with_margin};
 
 /// The state of a broker node, as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NodeState {
+pub enum NodeLeaseState {
     /// The node holds a lease.
     Fresh,
     /// The lease has expired but the grace period has not, or a previous leader may have granted a lease.
@@ -20,71 +20,71 @@ pub enum NodeState {
     Gone,
 }
 
-impl NodeState {
+impl NodeLeaseState {
     /// Returns the name used in the API.
     pub fn name(self) -> &'static str {
         match self {
-            NodeState::Fresh => "fresh",
-            NodeState::Stale => "stale",
-            NodeState::Fenced => "fenced",
-            NodeState::Gone => "gone",
+            NodeLeaseState::Fresh => "fresh",
+            NodeLeaseState::Stale => "stale",
+            NodeLeaseState::Fenced => "fenced",
+            NodeLeaseState::Gone => "gone",
         }
     }
 }
 
 /// The lease status of one node, for administrators.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeLease {
+pub struct NodeLeaseStatus {
     /// The node id.
     pub node: u64,
     /// The node's name.
     pub name: String,
     /// The node's state, as seen by the leader.
-    pub state: NodeState,
+    pub state: NodeLeaseState,
     /// The last revision that the node acknowledged.
     pub revision: u64,
     /// The node's session count at its last renewal.
     pub sessions: u64,
     /// The lease expiry, if the node holds a lease.
-    pub until: Option<Moment>,
+    pub until: Option<MonotonicTime>,
 }
 
-impl Leases {
+impl LeaseTracker {
     /// Returns the status of every known node.
-    pub fn status(&self, now: Moment) -> Vec<NodeLease> {
+    pub fn status(&self, now: MonotonicTime) -> Vec<NodeLeaseStatus> {
         self.nodes.iter().map(|(&id, node)| self.node_status(id, node, now)).collect()
     }
 
-    fn node_status(&self, id: u64, node: &TrackedNode, now: Moment) -> NodeLease {
+    fn node_status(&self, id: u64, node: &TrackedNode, now: MonotonicTime) -> NodeLeaseStatus {
         let last = node.incarnations.iter().max_by_key(|process| process.acknowledged);
         let until = node.incarnations.iter().flat_map(|process| process.lease_ends(u64::MAX)).max();
         let grace_expiry = self.grace_expiry(now, node);
         let state = match until {
-            Some(end) if now < end => NodeState::Fresh,
+            Some(end) if now < end => NodeLeaseState::Fresh,
             None if node.incarnations.iter().all(|process| process.ended)
                 && grace_expiry.is_none_or(|end| end <= now) =>
             {
-                NodeState::Gone
+                NodeLeaseState::Gone
             }
-            _ if grace_expiry.is_none_or(|end| now < end) => NodeState::Stale,
-            _ => NodeState::Fenced,
+            _ if grace_expiry.is_none_or(|end| now < end) => NodeLeaseState::Stale,
+            _ => NodeLeaseState::Fenced,
         };
-        NodeLease {
+        NodeLeaseStatus {
             node: id,
             name: node.name.clone(),
             state,
             revision: last.map_or(0, |process| process.acknowledged),
-            sessions: last.filter(|_| state == NodeState::Fresh).map_or(0, |process| process.sessions),
+            sessions: last.filter(|_| state == NodeLeaseState::Fresh).map_or(0, |process| process.sessions),
             until: until.filter(|end| now < *end),
         }
     }
 
     /// Returns when the last lease of `node` and its grace period expire, or `None` if the grace period is
     /// unbounded.
-    fn grace_expiry(&self, now: Moment, node: &TrackedNode) -> Option<Moment> {
-        let grace_end = |end: Moment, grace| match grace {
-            StaleGrace::Bounded(grace) => Some(end + with_margin(grace)),
-            StaleGrace::Never => None,
+    fn grace_expiry(&self, now: MonotonicTime, node: &TrackedNode) -> Option<MonotonicTime> {
+        let grace_end = |end: MonotonicTime, grace| match grace {
+            LeaseGracePeriod::Bounded(grace) => Some(end + with_margin(grace)),
+            LeaseGracePeriod::Never => None,
         };
         let grace = self.terms.grace(now, node.joined);
         let presumed = self.presumed_lease_end(now, node).map(|end| grace_end(end, grace));
@@ -99,10 +99,10 @@ impl Leases {
     ///
     /// If a newer node has the same name, the grace period is ignored, because a restarted broker joins as a
     /// new node.
-    pub fn absent(&self, now: Moment, time: Duration) -> Vec<u64> {
+    pub fn absent_nodes(&self, now: MonotonicTime, time: Duration) -> Vec<u64> {
         let latest: BTreeMap<&str, u64> =
             self.nodes.iter().map(|(&id, node)| (node.name.as_str(), id)).collect();
-        let long_expired = |end: Moment| end.saturating_add(time) < now;
+        let long_expired = |end: MonotonicTime| end.saturating_add(time) < now;
         let is_absent = |&(id, node): &(&u64, &TrackedNode)| {
             let replaced = latest.get(node.name.as_str()).is_some_and(|latest| latest > id);
             self.grace_expiry(now, node).is_some_and(long_expired)
@@ -112,13 +112,13 @@ impl Leases {
     }
 
     /// Returns when the last lease of `node` expires, excluding the grace period.
-    fn lease_expiry(&self, now: Moment, node: &TrackedNode) -> Moment {
+    fn lease_expiry(&self, now: MonotonicTime, node: &TrackedNode) -> MonotonicTime {
         let processes = node.incarnations.iter().flat_map(|process| process.lease_ends(u64::MAX));
-        self.presumed_lease_end(now, node).into_iter().chain(processes).fold(node.since, Moment::max)
+        self.presumed_lease_end(now, node).into_iter().chain(processes).fold(node.since, MonotonicTime::max)
     }
 
     /// Returns the nodes whose every possible lease and grace period expired more than `time` ago.
-    pub fn forgettable(&self, now: Moment, time: Duration) -> Vec<u64> {
+    pub fn forgettable_nodes(&self, now: MonotonicTime, time: Duration) -> Vec<u64> {
         let long_expired = |node: &TrackedNode| {
             self.grace_expiry(now, node).is_some_and(|end| end.saturating_add(time) < now)
         };
@@ -129,27 +129,27 @@ impl Leases {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{IncarnationId, NodeRow, Proof, Renewal, Terms};
+    use crate::{BrokerNodeRow, IncarnationId, LeadershipProof, LeaseRenewal, LeaseTerms};
 
     const AFTER: Duration = Duration::from_secs(2);
 
-    fn s(seconds: u64) -> Moment {
-        Moment::from_secs(seconds)
+    fn s(seconds: u64) -> MonotonicTime {
+        MonotonicTime::from_secs(seconds)
     }
 
     /// Creates nodes with these names, numbered from 1. Each renews once at 1 s, with a 5 s lease and 10 s of
     /// grace.
-    fn leased(names: &[&str]) -> Leases {
-        let grace = StaleGrace::Bounded(Duration::from_secs(10));
-        let mut leases = Leases::new(Terms { lease: Duration::from_secs(5), grace });
+    fn leased(names: &[&str]) -> LeaseTracker {
+        let grace = LeaseGracePeriod::Bounded(Duration::from_secs(10));
+        let mut leases = LeaseTracker::new(LeaseTerms { lease: Duration::from_secs(5), grace });
         let nodes = || (1..).zip(names);
         leases.elected(s(0), 1);
-        leases.led(Proof { term: 1, commit: 10 });
+        leases.record_proof(LeadershipProof { term: 1, commit: 10 });
         leases.rows(s(0), 10, []);
         leases.rows(
             s(0),
             10,
-            nodes().map(|(node, name)| NodeRow { node, name: (*name).to_owned(), joined: 0 }),
+            nodes().map(|(node, name)| BrokerNodeRow { node, name: (*name).to_owned(), joined: 0 }),
         );
         for (node, _) in nodes() {
             renew(&mut leases, s(1), node);
@@ -157,27 +157,27 @@ mod tests {
         leases
     }
 
-    fn renew(leases: &mut Leases, now: Moment, node: u64) {
+    fn renew(leases: &mut LeaseTracker, now: MonotonicTime, node: u64) {
         let incarnation = IncarnationId([1; 16]);
-        leases.renew(now, Renewal { node, incarnation, sequence: now.as_secs() }).expect("accepted");
+        leases.renew(now, LeaseRenewal { node, incarnation, sequence: now.as_secs() }).expect("accepted");
         let batch = leases.begin_proof().expect("a renewal is queued");
-        leases.proved(&batch, Proof { term: 1, commit: 10 });
+        leases.complete_proof(&batch, LeadershipProof { term: 1, commit: 10 });
     }
 
     #[test]
     fn a_node_is_absent_after_its_grace_period() {
         let leases = leased(&["a", "b"]);
-        assert!(leases.absent(s(17), AFTER).is_empty());
-        assert_eq!(leases.absent(s(19), AFTER), [1, 2]);
+        assert!(leases.absent_nodes(s(17), AFTER).is_empty());
+        assert_eq!(leases.absent_nodes(s(19), AFTER), [1, 2]);
     }
 
     #[test]
     fn the_old_id_of_a_restarted_node_is_absent() {
         let mut leases = leased(&["a", "a"]);
-        assert!(leases.absent(s(5), AFTER).is_empty(), "two nodes may share a name");
+        assert!(leases.absent_nodes(s(5), AFTER).is_empty(), "two nodes may share a name");
         renew(&mut leases, s(5), 2);
-        assert_eq!(leases.absent(s(9), AFTER), [1]);
+        assert_eq!(leases.absent_nodes(s(9), AFTER), [1]);
         leases.elected(s(9), 2);
-        assert!(leases.absent(s(12), AFTER).is_empty(), "a new leader presumes that both hold leases");
+        assert!(leases.absent_nodes(s(12), AFTER).is_empty(), "a new leader presumes that both hold leases");
     }
 }

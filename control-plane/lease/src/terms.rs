@@ -1,9 +1,9 @@
 //! The lease settings, current and past.
 use std::time::Duration;
 
-use revoq_credentials::{Settings, StaleGrace};
+use revoq_credentials::{LeaseGracePeriod, Settings};
 
-use crate::{Moment, with_margin};
+use crate::{MonotonicTime, with_margin};
 
 /// Maximum number of past settings kept individually. Older ones are merged by taking the longest lease and
 /// grace.
@@ -11,34 +11,34 @@ const PAST_MAX: usize = 32;
 
 /// The settings that bound a lease. Not related to Raft terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Terms {
+pub struct LeaseTerms {
     /// How long a grant keeps a view fresh.
     pub lease: Duration,
     /// How long sessions may continue after the lease has expired.
-    pub grace: StaleGrace,
+    pub grace: LeaseGracePeriod,
 }
 
-impl From<&Settings> for Terms {
-    fn from(settings: &Settings) -> Terms {
-        Terms { lease: settings.lease, grace: settings.stale_grace }
+impl From<&Settings> for LeaseTerms {
+    fn from(settings: &Settings) -> LeaseTerms {
+        LeaseTerms { lease: settings.lease, grace: settings.stale_grace }
     }
 }
 
 /// Superseded terms that a broker with an old view may still be using.
 #[derive(Clone, Copy, Debug)]
-struct PastTerms {
-    terms: Terms,
+struct PastLeaseTerms {
+    terms: LeaseTerms,
     /// The revision that replaced these terms. A view at or after it no longer uses them.
     superseded: u64,
     /// When this replica applied that revision.
-    at: Moment,
+    at: MonotonicTime,
 }
 
-impl PastTerms {
+impl PastLeaseTerms {
     /// Returns whether no broker can still be serving under these terms. Never true if the grace period is
     /// unbounded.
-    fn is_expired(&self, cutoff: Moment) -> bool {
-        self.at < cutoff && self.terms.grace != StaleGrace::Never
+    fn is_expired(&self, cutoff: MonotonicTime) -> bool {
+        self.at < cutoff && self.terms.grace != LeaseGracePeriod::Never
     }
 }
 
@@ -47,27 +47,27 @@ impl PastTerms {
 /// A broker uses the terms in its own view, which may be older than the leader's. The leader must therefore
 /// assume the longest terms that the broker may have seen.
 #[derive(Clone, Debug)]
-pub(crate) struct TermsHistory {
-    current: Terms,
-    past: Vec<PastTerms>,
+pub(crate) struct LeaseTermsHistory {
+    current: LeaseTerms,
+    past: Vec<PastLeaseTerms>,
 }
 
-impl TermsHistory {
-    pub(crate) fn new(current: Terms) -> TermsHistory {
-        TermsHistory { current, past: Vec::new() }
+impl LeaseTermsHistory {
+    pub(crate) fn new(current: LeaseTerms) -> LeaseTermsHistory {
+        LeaseTermsHistory { current, past: Vec::new() }
     }
 
-    pub(crate) fn current(&self) -> Terms {
+    pub(crate) fn current(&self) -> LeaseTerms {
         self.current
     }
 
     /// Records that `terms` apply from `revision`, which this replica applied at `now`.
-    pub(crate) fn supersede(&mut self, now: Moment, revision: u64, terms: Terms) {
+    pub(crate) fn supersede(&mut self, now: MonotonicTime, revision: u64, terms: LeaseTerms) {
         self.prune(now);
         if terms == self.current {
             return;
         }
-        self.past.push(PastTerms { terms: self.current, superseded: revision, at: now });
+        self.past.push(PastLeaseTerms { terms: self.current, superseded: revision, at: now });
         self.current = terms;
         if self.past.len() > PAST_MAX {
             let oldest = self.past.remove(0);
@@ -79,15 +79,15 @@ impl TermsHistory {
 
     /// Returns the longest grace period that a broker may be using at `now`, if its view is at `acknowledged`
     /// or later.
-    pub(crate) fn grace(&self, now: Moment, acknowledged: u64) -> StaleGrace {
+    pub(crate) fn grace(&self, now: MonotonicTime, acknowledged: u64) -> LeaseGracePeriod {
         let cutoff = self.cutoff(now);
         let known =
             self.past.iter().filter(|past| past.superseded > acknowledged && !past.is_expired(cutoff));
-        known.map(|past| past.terms.grace).fold(self.current.grace, StaleGrace::max)
+        known.map(|past| past.terms.grace).fold(self.current.grace, LeaseGracePeriod::max)
     }
 
     /// Returns the longest lease duration under which a broker may still be serving at `now`.
-    pub(crate) fn lease_max(&self, now: Moment) -> Duration {
+    pub(crate) fn lease_max(&self, now: MonotonicTime) -> Duration {
         let cutoff = self.cutoff(now);
         let known = self.past.iter().filter(|past| past.at >= cutoff);
         known.map(|past| past.terms.lease).fold(self.current.lease, Duration::max)
@@ -98,11 +98,11 @@ impl TermsHistory {
     ///
     /// Such a lease was requested before [`PastLeaseTerms::at`], but the broker may have learned a different
     /// grace period since. The cutoff therefore combines the longest lease with the longest grace period.
-    fn cutoff(&self, now: Moment) -> Moment {
+    fn cutoff(&self, now: MonotonicTime) -> MonotonicTime {
         let mut longest = (self.current.lease, Duration::ZERO);
         for terms in self.past.iter().map(|past| past.terms).chain([self.current]) {
             longest.0 = longest.0.max(terms.lease);
-            if let StaleGrace::Bounded(grace) = terms.grace {
+            if let LeaseGracePeriod::Bounded(grace) = terms.grace {
                 longest.1 = longest.1.max(grace);
             }
         }
@@ -110,7 +110,7 @@ impl TermsHistory {
     }
 
     /// Drops the terms that no broker can still be using.
-    fn prune(&mut self, now: Moment) {
+    fn prune(&mut self, now: MonotonicTime) {
         let cutoff = self.cutoff(now);
         self.past.retain(|past| !past.is_expired(cutoff));
     }
@@ -122,19 +122,19 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn terms(lease: u32, grace: u32) -> Terms {
-        Terms { lease: SECOND * lease, grace: StaleGrace::Bounded(SECOND * grace) }
+    fn terms(lease: u32, grace: u32) -> LeaseTerms {
+        LeaseTerms { lease: SECOND * lease, grace: LeaseGracePeriod::Bounded(SECOND * grace) }
     }
 
     #[test]
     fn the_longest_terms_that_a_view_may_use_apply() {
-        let mut history = TermsHistory::new(terms(5, 300));
+        let mut history = LeaseTermsHistory::new(terms(5, 300));
         history.supersede(SECOND, 10, terms(60, 1));
         history.supersede(SECOND * 2, 20, terms(5, 2));
         let now = SECOND * 2;
-        assert_eq!(history.grace(now, 9), StaleGrace::Bounded(SECOND * 300));
-        assert_eq!(history.grace(now, 10), StaleGrace::Bounded(SECOND * 2), "10 replaced the 300 s");
-        assert_eq!(history.grace(now, 20), StaleGrace::Bounded(SECOND * 2));
+        assert_eq!(history.grace(now, 9), LeaseGracePeriod::Bounded(SECOND * 300));
+        assert_eq!(history.grace(now, 10), LeaseGracePeriod::Bounded(SECOND * 2), "10 replaced the 300 s");
+        assert_eq!(history.grace(now, 20), LeaseGracePeriod::Bounded(SECOND * 2));
         assert_eq!(history.lease_max(now), SECOND * 60);
         assert_eq!(history.past.len(), 2);
         history.supersede(SECOND * 400, 30, terms(5, 2));
@@ -143,16 +143,16 @@ mod tests {
 
     #[test]
     fn past_terms_expire_without_another_change() {
-        let mut history = TermsHistory::new(terms(5, 300));
+        let mut history = LeaseTermsHistory::new(terms(5, 300));
         history.supersede(SECOND, 10, terms(5, 2));
         let cutoff = SECOND + with_margin(SECOND * 305);
-        assert_eq!(history.grace(cutoff, 0), StaleGrace::Bounded(SECOND * 300));
-        assert_eq!(history.grace(cutoff + SECOND, 0), StaleGrace::Bounded(SECOND * 2));
+        assert_eq!(history.grace(cutoff, 0), LeaseGracePeriod::Bounded(SECOND * 300));
+        assert_eq!(history.grace(cutoff + SECOND, 0), LeaseGracePeriod::Bounded(SECOND * 2));
     }
 
     #[test]
     fn a_lease_is_remembered_as_long_as_any_grace_that_may_follow_it() {
-        let mut history = TermsHistory::new(terms(60, 1));
+        let mut history = LeaseTermsHistory::new(terms(60, 1));
         history.supersede(SECOND, 10, terms(5, 300));
         assert_eq!(history.lease_max(SECOND * 300), SECOND * 60, "the 300 s grace period still runs");
         assert_eq!(history.lease_max(SECOND * 400), SECOND * 5);
@@ -160,31 +160,33 @@ mod tests {
 
     #[test]
     fn unbounded_grace_does_not_extend_a_past_lease() {
-        let mut history = TermsHistory::new(Terms { lease: SECOND * 60, grace: StaleGrace::Never });
+        let mut history =
+            LeaseTermsHistory::new(LeaseTerms { lease: SECOND * 60, grace: LeaseGracePeriod::Never });
         history.supersede(SECOND, 10, terms(5, 10));
         assert_eq!(history.lease_max(SECOND * 70), SECOND * 60);
         assert_eq!(history.lease_max(SECOND * 100), SECOND * 5);
-        assert_eq!(history.grace(SECOND * 100, 9), StaleGrace::Never);
+        assert_eq!(history.grace(SECOND * 100, 9), LeaseGracePeriod::Never);
     }
 
     #[test]
     fn unbounded_grace_applies_until_its_replacement_is_acknowledged() {
-        let mut history = TermsHistory::new(Terms { lease: SECOND, grace: StaleGrace::Never });
+        let mut history =
+            LeaseTermsHistory::new(LeaseTerms { lease: SECOND, grace: LeaseGracePeriod::Never });
         history.supersede(SECOND, 10, terms(1, 1));
         history.supersede(SECOND * 10_000, 20, terms(1, 2));
-        assert_eq!(history.grace(SECOND * 20_000, 0), StaleGrace::Never);
-        assert_eq!(history.grace(SECOND * 20_000, 10), StaleGrace::Bounded(SECOND * 2));
+        assert_eq!(history.grace(SECOND * 20_000, 0), LeaseGracePeriod::Never);
+        assert_eq!(history.grace(SECOND * 20_000, 10), LeaseGracePeriod::Bounded(SECOND * 2));
     }
 
     #[test]
     fn the_history_is_bounded_and_stays_conservative() {
-        let mut history = TermsHistory::new(terms(1, 1_000_000));
+        let mut history = LeaseTermsHistory::new(terms(1, 1_000_000));
         for revision in 1..=100_u64 {
             let grace = 1 + u32::try_from(revision).expect("fits in u32") % 2;
             history.supersede(SECOND, revision, terms(1, grace));
         }
         assert!(history.past.len() <= PAST_MAX);
-        assert_eq!(history.grace(SECOND, 0), StaleGrace::Bounded(SECOND * 1_000_000));
-        assert_eq!(history.grace(SECOND, 100), StaleGrace::Bounded(SECOND));
+        assert_eq!(history.grace(SECOND, 0), LeaseGracePeriod::Bounded(SECOND * 1_000_000));
+        assert_eq!(history.grace(SECOND, 100), LeaseGracePeriod::Bounded(SECOND));
     }
 }

@@ -6,7 +6,7 @@
 
 use revoq_rows::{ReadError, Reader, decode, decode_row, prefix};
 
-use crate::records::{Activity, FilterRow, MessageRow, ProgressRow, Tally};
+use crate::records::{ConsumerActivity, DeliveryProgressRow, MessageRow, QueueCounters, QueueRow};
 use crate::{Position, keys, quota};
 
 /// A connected client is stalled if a message has been queued for this many milliseconds, and the client has
@@ -17,7 +17,7 @@ const SAMPLES: usize = 8;
 
 /// How the subscribers of a queue keep up with it, from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Consumer {
+pub enum ConsumerState {
     /// Connected, and acknowledging messages.
     Consuming,
     /// Connected, but not acknowledging messages. See [`STALLED_AFTER_MS`].
@@ -26,17 +26,17 @@ pub enum Consumer {
     Offline,
 }
 
-impl FilterRow {
+impl QueueRow {
     /// Creates an empty queue for one session.
-    pub(crate) fn new(number: Position, session: Position) -> FilterRow {
-        FilterRow {
+    pub(crate) fn new(number: Position, session: Position) -> QueueRow {
+        QueueRow {
             number,
             subscribers: 1,
             only: Some(session),
             count: 0,
             first: number,
             before: 0,
-            tally: None,
+            counters: None,
         }
     }
 
@@ -48,19 +48,20 @@ impl FilterRow {
     /// An upper bound on the bytes charged for the queued messages, once the row has been
     /// [measured](measure).
     pub(crate) fn bytes(&self) -> u64 {
-        self.tally.map_or(0, |tally| {
-            tally.bytes - tally.bytes_before + tally.uncounted.saturating_sub(self.before) * tally.estimate
+        self.counters.map_or(0, |counters| {
+            counters.bytes - counters.bytes_before
+                + counters.uncounted.saturating_sub(self.before) * counters.estimate
         })
     }
 
-    pub(crate) fn tally(&mut self) -> &mut Tally {
-        self.tally.get_or_insert(Tally { uncounted: self.count, ..Tally::default() })
+    pub(crate) fn counters(&mut self) -> &mut QueueCounters {
+        self.counters.get_or_insert(QueueCounters { uncounted: self.count, ..QueueCounters::default() })
     }
 
     /// Accounts for a new message, and returns the value of its queue entry.
     pub(crate) fn push(&mut self, cost: u64, time: u64) -> (u64, u64, u64) {
-        let entry = (self.count, self.tally().bytes, time);
-        self.tally().bytes += cost;
+        let entry = (self.count, self.counters().bytes, time);
+        self.counters().bytes += cost;
         self.count += 1;
         entry
     }
@@ -73,15 +74,15 @@ impl FilterRow {
             Err(_) => decode_row(key, entry)?,
         };
         (self.first, self.before) = (keys::last_number(key)?, before);
-        self.tally().bytes_before = bytes_before;
+        self.counters().bytes_before = bytes_before;
         Ok(time)
     }
 
     /// Records that the queue is empty.
     pub(crate) fn clear(&mut self) {
         self.before = self.count;
-        let tally = self.tally();
-        tally.bytes_before = tally.bytes;
+        let counters = self.counters();
+        counters.bytes_before = counters.bytes;
     }
 
     /// The range of keys that holds the queue's entries.
@@ -95,7 +96,7 @@ impl FilterRow {
 pub(crate) fn measure(
     reader: &dyn Reader,
     tenant: &str,
-    row: &mut FilterRow,
+    row: &mut QueueRow,
 ) -> Result<Option<u64>, ReadError> {
     let (from, to) = row.range(tenant);
     let oldest = if row.messages() == 0 { None } else { reader.scan(&from, &to, 1)?.pop() };
@@ -104,10 +105,10 @@ pub(crate) fn measure(
         return Ok(None);
     };
     let time = row.begin_at(&key, &entry)?;
-    let Tally { uncounted, estimate, .. } = *row.tally();
+    let QueueCounters { uncounted, estimate, .. } = *row.counters();
     if row.before < uncounted && estimate == 0 {
         let estimate = mean_cost(reader, tenant, (&key, &to))?;
-        row.tally().estimate = estimate;
+        row.counters().estimate = estimate;
     }
     Ok(Some(time))
 }
@@ -127,10 +128,10 @@ fn mean_cost(reader: &dyn Reader, tenant: &str, (from, to): (&[u8], &[u8])) -> R
 /// [`measure`].
 pub(crate) fn consumers(
     reader: &dyn Reader,
-    (tenant, row): (&str, &FilterRow),
+    (tenant, row): (&str, &QueueRow),
     (oldest, time): (Option<u64>, u64),
     limit: usize,
-) -> Result<Vec<Consumer>, ReadError> {
+) -> Result<Vec<ConsumerState>, ReadError> {
     let sessions = match row.only {
         _ if row.subscribers == 0 => Vec::new(),
         Some(only) => vec![only],
@@ -141,14 +142,14 @@ pub(crate) fn consumers(
         }
     };
     let is_recent = |then: u64| time.saturating_sub(then) < STALLED_AFTER_MS;
-    let state = |session: Position| -> Result<Consumer, ReadError> {
+    let state = |session: Position| -> Result<ConsumerState, ReadError> {
         let key = keys::progress(tenant, session);
-        let Some(progress) = reader.get(&key)? else { return Ok(Consumer::Offline) };
-        Ok(match decode_row::<ProgressRow>(&key, &progress)?.activity {
-            Some(Activity::Offline) => Consumer::Offline,
-            Some(Activity::At(then)) if is_recent(then) => Consumer::Consuming,
-            _ if oldest.is_none_or(is_recent) => Consumer::Consuming,
-            _ => Consumer::Stalled,
+        let Some(progress) = reader.get(&key)? else { return Ok(ConsumerState::Offline) };
+        Ok(match decode_row::<DeliveryProgressRow>(&key, &progress)?.activity {
+            Some(ConsumerActivity::Offline) => ConsumerState::Offline,
+            Some(ConsumerActivity::At(then)) if is_recent(then) => ConsumerState::Consuming,
+            _ if oldest.is_none_or(is_recent) => ConsumerState::Consuming,
+            _ => ConsumerState::Stalled,
         })
     };
     sessions.into_iter().map(state).collect()

@@ -3,7 +3,7 @@
 use minicbor::{Decode, Encode};
 use revoq_credentials::settings::quota::QuotaSettings;
 
-use crate::{Position, Process, Quotas};
+use crate::{ClusterQuotas, Position, Process};
 
 /// The maximum number of shared subscriptions in one command.
 pub const GROUPS_MAX: usize = 16;
@@ -49,16 +49,16 @@ pub struct Session<'b> {
 /// A command from a broker node or the leader. The behavior of an existing command never changes: new
 /// behavior needs a new command.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Command<'b> {
+pub enum LogCommand<'b> {
     /// Claims a client ID for a new connection.
     #[n(0)]
-    Claim(#[b(0)] Claim<'b>),
+    Claim(#[b(0)] ClaimCommand<'b>),
     /// Reports that a connection has ended.
     #[n(1)]
-    Detach(#[b(0)] Detach<'b>),
+    Detach(#[b(0)] DetachCommand<'b>),
     /// Adds a subscription to a persistent session.
     #[n(2)]
-    Subscribe(#[b(0)] Subscribe<'b>),
+    Subscribe(#[b(0)] SubscribeCommand<'b>),
     /// Removes a subscription from a persistent session.
     #[n(3)]
     Unsubscribe {
@@ -71,10 +71,10 @@ pub enum Command<'b> {
     },
     /// Publishes a message that is retained, or that a persistent session subscribes to.
     #[n(4)]
-    Publish(#[b(0)] Publish<'b>),
+    Publish(#[b(0)] PublishCommand<'b>),
     /// Releases a packet identifier for reuse after PUBREL.
     #[n(5)]
-    Forget {
+    ReleasePacketId {
         /// The session that published the message.
         #[b(0)]
         session: Session<'b>,
@@ -91,7 +91,7 @@ pub enum Command<'b> {
         session: Session<'b>,
         /// The messages and their packet identifiers.
         #[n(1)]
-        exchanges: Vec<Exchange>,
+        exchanges: Vec<InFlightMessage>,
     },
     /// Records PUBREC: the client has these messages, so they are never sent again.
     #[n(7)]
@@ -121,32 +121,32 @@ pub enum Command<'b> {
     },
     /// From the leader: accept commands from this broker process, and from no other process of its node.
     #[n(9)]
-    Greet(#[n(0)] Process),
+    RegisterProcess(#[n(0)] Process),
     /// From the leader: run the timers that are due at the entry's time.
     #[n(10)]
     Tick,
     /// From the leader: a broker process is lost, so its clients are offline.
     #[n(11)]
-    Lost(#[n(0)] Process),
+    ProcessLost(#[n(0)] Process),
     /// From the leader: a credential is no longer valid, so the sessions that used it end.
     #[n(12)]
-    Purge(#[n(0)] Purge),
+    Purge(#[n(0)] PurgeCredentialCommand),
     /// From the leader: remove messages that are no longer needed from a filter's queue.
     #[n(13)]
-    Sweep(#[b(0)] Sweep<'b>),
+    Sweep(#[b(0)] SweepQueueCommand<'b>),
     /// Deletes stored state, at an administrator's request or because its tenant was deleted.
     #[n(14)]
-    Discard(#[b(0)] Discard<'b>),
+    Discard(#[b(0)] DiscardTarget<'b>),
     /// Queues a message that no other member accepted for the persistent members of shared subscriptions.
     #[n(15)]
-    Share(#[b(0)] Share<'b>),
+    PublishShared(#[b(0)] SharedPublishCommand<'b>),
     /// Queues the retained messages that a persistent session has read for a subscription.
     #[n(16)]
-    Fetch(#[b(0)] Fetch<'b>),
+    FetchRetained(#[b(0)] FetchRetainedCommand<'b>),
     /// Reports that a client is still connected, after its process was silent for so long that its clients
     /// were marked offline.
     #[n(17)]
-    Return {
+    Reattach {
         /// The connected client.
         #[b(0)]
         client: Client<'b>,
@@ -156,17 +156,17 @@ pub enum Command<'b> {
     },
     /// Confirms that the will at this position was published to the clients without a persistent session.
     #[n(18)]
-    Spoken(#[n(0)] Position),
+    ConfirmWill(#[n(0)] Position),
     /// From the leader: apply this rule from this position on. Every replica must support it.
     #[n(19)]
-    Enable(#[n(0)] Rule),
+    Enable(#[n(0)] UpgradeRule),
     /// From the leader: publish or drop pending wills, at most [`WILLS_MAX`].
     #[n(20)]
     DecideWills(#[n(0)] Vec<WillDecision>),
     /// From the leader: apply these limits instead of those in each [`crate::MessageLogEntry`]. Needs
     /// [`UpgradeRule::Quotas`].
     #[n(21)]
-    SetQuotas(#[n(0)] Quotas),
+    SetQuotas(#[n(0)] ClusterQuotas),
     /// From the leader: replace a tenant's own quota settings. Needs [`UpgradeRule::Quotas`].
     #[n(22)]
     SetTenantQuota {
@@ -179,12 +179,12 @@ pub enum Command<'b> {
     },
     /// From the leader: evict the oldest messages of these queues, until their tenant is within its quota.
     #[n(23)]
-    Evict(#[n(0)] Evict),
+    Evict(#[n(0)] EvictCommand),
 }
 
 /// See [`LogCommand::Evict`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Evict {
+pub struct EvictCommand {
     /// The name of the tenant.
     #[n(0)]
     pub tenant: String,
@@ -205,7 +205,7 @@ pub struct QueueId(#[cbor(n(0), with = "minicbor::bytes")] pub(crate) Vec<u8>);
 /// replicas switch at the same position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
-pub enum Rule {
+pub enum UpgradeRule {
     /// A will that fires is pending until the leader has authorized it, unless its broker node has just done
     /// so ([`WillAuthorization`]).
     #[n(0)]
@@ -232,7 +232,7 @@ pub struct WillDecision {
 
 /// See [`LogCommand::Claim`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Claim<'b> {
+pub struct ClaimCommand<'b> {
     /// The connecting client.
     #[b(0)]
     pub client: Client<'b>,
@@ -280,7 +280,7 @@ pub struct Will<'b> {
 
 /// See [`LogCommand::Detach`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Detach<'b> {
+pub struct DetachCommand<'b> {
     /// The client whose connection ended.
     #[b(0)]
     pub client: Client<'b>,
@@ -300,12 +300,12 @@ pub struct Detach<'b> {
     pub streams_opened: u32,
     /// Present if the client left a will. Under [`UpgradeRule::AuthorizeWills`] it overrides `is_will_void`.
     #[n(5)]
-    pub will_check: Option<WillCheck>,
+    pub will_check: Option<WillAuthorization>,
 }
 
 /// The result of the broker node's authorization of a will when the connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub enum WillCheck {
+pub enum WillAuthorization {
     /// The leader decides when the will fires.
     #[n(0)]
     Deferred,
@@ -316,7 +316,7 @@ pub enum WillCheck {
 
 /// See [`LogCommand::Subscribe`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Subscribe<'b> {
+pub struct SubscribeCommand<'b> {
     /// The subscribing session.
     #[b(0)]
     pub session: Session<'b>,
@@ -334,7 +334,7 @@ pub struct Subscribe<'b> {
 
 /// See [`LogCommand::Publish`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Publish<'b> {
+pub struct PublishCommand<'b> {
     /// The name of the tenant.
     #[b(0)]
     pub tenant: &'b str,
@@ -356,7 +356,7 @@ pub struct Publish<'b> {
 
 /// See [`LogCommand::PublishShared`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Share<'b> {
+pub struct SharedPublishCommand<'b> {
     /// The name of the tenant.
     #[b(0)]
     pub tenant: &'b str,
@@ -370,7 +370,7 @@ pub struct Share<'b> {
 
 /// See [`LogCommand::FetchRetained`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Fetch<'b> {
+pub struct FetchRetainedCommand<'b> {
     /// The subscribing session.
     #[b(0)]
     pub session: Session<'b>,
@@ -380,7 +380,7 @@ pub struct Fetch<'b> {
     /// The messages above QoS 0 to queue for the session, at most [`FETCHED_MAX`]. A message that is no
     /// longer retained is skipped, because the session has received its replacement.
     #[b(2)]
-    pub messages: Vec<Stands<'b>>,
+    pub messages: Vec<RetainedRef<'b>>,
     /// The topic after which the next page starts, or `None` if this is the last page.
     #[b(3)]
     pub next: Option<&'b str>,
@@ -388,7 +388,7 @@ pub struct Fetch<'b> {
 
 /// A reference to the retained message of a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct Stands<'b> {
+pub struct RetainedRef<'b> {
     /// The position of the message in the log.
     #[n(0)]
     pub position: Position,
@@ -399,7 +399,7 @@ pub struct Stands<'b> {
 
 /// A message in flight to a client: either QoS 2, or QoS 1 and unacknowledged when the connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct Exchange {
+pub struct InFlightMessage {
     /// The packet identifier of the exchange.
     #[n(0)]
     pub packet_id: u16,
@@ -413,7 +413,7 @@ pub struct Exchange {
 
 /// See [`LogCommand::Purge`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct Purge {
+pub struct PurgeCredentialCommand {
     /// The credential that is no longer valid.
     #[n(0)]
     pub fingerprint: Fingerprint,
@@ -427,7 +427,7 @@ pub struct Purge {
 
 /// See [`LogCommand::Sweep`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Sweep<'b> {
+pub struct SweepQueueCommand<'b> {
     /// The name of the tenant.
     #[b(0)]
     pub tenant: &'b str,
@@ -441,7 +441,7 @@ pub struct Sweep<'b> {
 
 /// See [`LogCommand::Discard`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Discard<'b> {
+pub enum DiscardTarget<'b> {
     /// A session and its queued messages.
     #[n(0)]
     Session {

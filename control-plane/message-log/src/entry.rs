@@ -2,7 +2,7 @@
 
 use minicbor::{Decode, Encode};
 
-use crate::Command;
+use crate::LogCommand;
 
 /// One process of a broker node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -18,7 +18,7 @@ pub struct Process {
 /// The per-tenant limits until the first [`LogCommand::SetQuotas`]. The leader includes them in each entry,
 /// so that all replicas apply the same values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct Limits {
+pub struct TenantLimits {
     /// The maximum number of queued messages per topic filter. Beyond it, the oldest are dropped.
     #[n(0)]
     pub queue_messages: u64,
@@ -38,21 +38,21 @@ pub struct Limits {
 
 /// One entry of the log.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Entry<'b> {
+pub struct MessageLogEntry<'b> {
     /// Milliseconds since the Unix epoch, by the leader's clock.
     #[n(0)]
     pub time: u64,
     /// The limits that apply to each tenant.
     #[n(1)]
-    pub limits: Limits,
+    pub limits: TenantLimits,
     /// The batches in arrival order. Together they hold at most [`crate::POSITIONS_PER_ENTRY`] commands.
     #[b(2)]
-    pub batches: Vec<Batch<'b>>,
+    pub batches: Vec<CommandBatch<'b>>,
 }
 
 /// Consecutive commands from one broker node, the leader or an administrator.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Batch<'b> {
+pub struct CommandBatch<'b> {
     /// The sender, or `None` for the leader or an administrator.
     #[n(0)]
     pub from: Option<Process>,
@@ -65,7 +65,7 @@ pub struct Batch<'b> {
     pub commands: &'b [u8],
 }
 
-impl Entry<'_> {
+impl MessageLogEntry<'_> {
     /// Encodes the entry for the log.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -73,7 +73,7 @@ impl Entry<'_> {
     }
 }
 
-impl Command<'_> {
+impl LogCommand<'_> {
     /// Appends the command to a [batch](CommandBatch::commands).
     #[expect(clippy::missing_panics_doc, reason = "writing to memory does not fail")]
     pub fn encode(&self, out: &mut Vec<u8>) {

@@ -38,7 +38,7 @@
 
 use revoq_rows::ReadError;
 
-use crate::command::{Client, Fingerprint, Rule};
+use crate::command::{Client, Fingerprint, UpgradeRule};
 use crate::{Position, Process};
 
 /// The length of an encoded timestamp, in bytes.
@@ -70,7 +70,7 @@ pub(crate) fn client(key: &[u8]) -> Result<Client<'_>, ReadError> {
 }
 
 /// The prefix of all rows of a tenant.
-pub(crate) fn all_of(tenant: &str) -> Vec<u8> {
+pub(crate) fn tenant_prefix(tenant: &str) -> Vec<u8> {
     [tenant.as_bytes(), &[0]].concat()
 }
 
@@ -105,7 +105,7 @@ pub(crate) fn progress(tenant: &str, session: Position) -> Vec<u8> {
     of_tenant(tenant, b'P', &[&number(session)])
 }
 
-pub(crate) fn left_will(tenant: &str, claim: Position) -> Vec<u8> {
+pub(crate) fn takeover_will(tenant: &str, claim: Position) -> Vec<u8> {
     of_tenant(tenant, b'W', &[&number(claim)])
 }
 
@@ -159,7 +159,7 @@ pub(crate) fn member(tenant: &str, group: u64, queue: Position) -> Vec<u8> {
 }
 
 /// The key that marks a member of a shared subscription as connected.
-pub(crate) fn present(tenant: &str, group: u64, queue: Position) -> Vec<u8> {
+pub(crate) fn connected_member(tenant: &str, group: u64, queue: Position) -> Vec<u8> {
     of_tenant(tenant, b'Y', &[&group.to_be_bytes(), &number(queue)])
 }
 
@@ -220,7 +220,7 @@ pub(crate) fn shapes(tenant: &str) -> Vec<u8> {
     of_tenant(tenant, b'X', &[])
 }
 
-pub(crate) fn sums(tenant: &str) -> Vec<u8> {
+pub(crate) fn tenant_usage(tenant: &str) -> Vec<u8> {
     of_tenant(tenant, b'A', &[])
 }
 
@@ -245,41 +245,41 @@ pub(crate) fn holder(key: &[u8]) -> Option<Process> {
 }
 
 /// The prefix of the whole index of sessions by credential.
-pub(crate) fn all_used() -> Vec<u8> {
+pub(crate) fn all_credential_sessions() -> Vec<u8> {
     of_tenant("", b'K', &[])
 }
 
 /// The prefix of the sessions that used a credential.
-pub(crate) fn used(fingerprint: &Fingerprint) -> Vec<u8> {
+pub(crate) fn credential_sessions(fingerprint: &Fingerprint) -> Vec<u8> {
     of_tenant("", b'K', &[&fingerprint.0])
 }
 
 /// The key range of the timers that are due before `time`.
-pub(crate) fn due_before(time: u64) -> (Vec<u8>, Vec<u8>) {
+pub(crate) fn timers_before(time: u64) -> (Vec<u8>, Vec<u8>) {
     (of_tenant("", b'D', &[]), of_tenant("", b'D', &[&time.to_be_bytes()]))
 }
 
-pub(crate) fn due(time: u64, what: &[u8]) -> Vec<u8> {
-    of_tenant("", b'D', &[&time.to_be_bytes(), what])
+pub(crate) fn timer(time: u64, target: &[u8]) -> Vec<u8> {
+    of_tenant("", b'D', &[&time.to_be_bytes(), target])
 }
 
 /// Returns the time in a timer key.
-pub(crate) fn due_at(key: &[u8]) -> u64 {
+pub(crate) fn timer_time(key: &[u8]) -> u64 {
     let time = key.get(2..).and_then(|rest| rest.first_chunk());
     time.map_or(0, |time| u64::from_be_bytes(*time))
 }
 
 /// Returns the key of the row that a timer key refers to.
-pub(crate) fn what_is_due(key: &[u8]) -> &[u8] {
+pub(crate) fn timer_target(key: &[u8]) -> &[u8] {
     key.get(2 + TIME_LEN..).unwrap_or_default()
 }
 
-pub(crate) fn spoken(will: Position) -> Vec<u8> {
+pub(crate) fn unconfirmed_will(will: Position) -> Vec<u8> {
     of_tenant("", b'L', &[&number(will)])
 }
 
 /// The prefix of the wills that a broker node has yet to publish.
-pub(crate) fn all_spoken() -> Vec<u8> {
+pub(crate) fn all_unconfirmed_wills() -> Vec<u8> {
     of_tenant("", b'L', &[])
 }
 
@@ -291,7 +291,7 @@ pub(crate) fn latest_pending_will(client: &Client<'_>) -> Vec<u8> {
     of_tenant("", b'O', &[&session(client)])
 }
 
-pub(crate) fn enabled(rule: Rule) -> Vec<u8> {
+pub(crate) fn enabled(rule: UpgradeRule) -> Vec<u8> {
     of_tenant("", b'E', &[&[rule as u8]])
 }
 

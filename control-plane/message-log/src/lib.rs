@@ -20,12 +20,12 @@
 mod apply;
 mod backlog;
 mod command;
+mod command_queue;
 mod cursor;
 mod effect;
 mod entry;
 mod keys;
 pub mod leader;
-mod line;
 mod position;
 pub mod query;
 pub mod quota;
@@ -34,16 +34,19 @@ mod topics;
 mod transaction;
 mod wire;
 
-pub use apply::{Applied, apply};
+pub use apply::{AppliedEntry, apply};
 pub use command::{
-    Claim, Client, Command, Detach, Discard, EVICTED_QUEUES_MAX, Evict, Exchange, FETCHED_MAX, Fetch,
-    Fingerprint, GROUPS_MAX, Publish, Purge, QueueId, Rule, Session, Share, Stands, Subscribe, Sweep,
-    WILLS_MAX, Will, WillCheck, WillDecision,
+    ClaimCommand, Client, DetachCommand, DiscardTarget, EVICTED_QUEUES_MAX, EvictCommand, FETCHED_MAX,
+    FetchRetainedCommand, Fingerprint, GROUPS_MAX, InFlightMessage, LogCommand, PublishCommand,
+    PurgeCredentialCommand, QueueId, RetainedRef, Session, SharedPublishCommand, SubscribeCommand,
+    SweepQueueCommand, UpgradeRule, WILLS_MAX, Will, WillAuthorization, WillDecision,
 };
-pub use cursor::Cursor;
+pub use command_queue::{
+    COMMAND_BYTES_MAX, COMMAND_BYTES_PORTABLE, CommandQueue, FirstOrDuplicate, PLACEHOLDER_COMMAND,
+};
+pub use cursor::DeliveryCursor;
 pub use effect::{Effect, Outcome};
-pub use entry::{Batch, Entry, Limits, Process};
-pub use line::{COMMAND_BYTES_MAX, COMMAND_BYTES_PORTABLE, Heard, Line, NOTHING};
-pub use position::{PLACES, Position};
-pub use quota::{Quota, Quotas};
-pub use wire::{Down, Items, Up};
+pub use entry::{CommandBatch, MessageLogEntry, Process, TenantLimits};
+pub use position::{POSITIONS_PER_ENTRY, Position};
+pub use quota::{ClusterQuotas, TenantQuota};
+pub use wire::{FrameDecoder, LeaderToNode, NodeToLeader};

@@ -11,10 +11,10 @@
 
 use minicbor::{Decode, Encode};
 use revoq_credentials::settings::quota::{
-    Overflow, QuotaSettings, RETAINED_MESSAGES_DEFAULT, SESSIONS_DEFAULT,
+    QueueOverflowPolicy, QuotaSettings, RETAINED_MESSAGES_DEFAULT, SESSIONS_DEFAULT,
 };
 
-use crate::records::Sums;
+use crate::records::TenantUsage;
 
 /// The bytes charged for each stored message in addition to its encoding: its keys, queue entries and timer.
 pub const MESSAGE_OVERHEAD: u64 = 128;
@@ -26,7 +26,7 @@ pub(crate) fn cost(len: usize) -> u64 {
     len as u64 + MESSAGE_OVERHEAD
 }
 
-impl Sums {
+impl TenantUsage {
     /// The bytes charged for queued messages.
     #[must_use]
     pub fn queue_usage(&self) -> u64 {
@@ -48,10 +48,10 @@ impl Sums {
 
 /// The limits of one tenant. Sizes include [`MESSAGE_OVERHEAD`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct Quota {
+pub struct TenantQuota {
     /// The policy for full queues.
     #[n(0)]
-    pub overflow: Overflow,
+    pub overflow: QueueOverflowPolicy,
     /// The total size of queued messages.
     #[n(1)]
     pub queue_bytes: u64,
@@ -69,7 +69,7 @@ pub struct Quota {
     pub sessions: u64,
 }
 
-impl Quota {
+impl TenantQuota {
     fn margin(&self) -> u64 {
         self.queue_bytes / 8
     }
@@ -82,8 +82,8 @@ impl Quota {
     /// The usage up to which no queue is full. With `drop-oldest`, the margin gives the leader time to evict.
     pub(crate) fn threshold(&self) -> u64 {
         match self.overflow {
-            Overflow::DropOldest => self.queue_bytes.saturating_add(self.margin()),
-            Overflow::Reject => self.queue_bytes,
+            QueueOverflowPolicy::DropOldest => self.queue_bytes.saturating_add(self.margin()),
+            QueueOverflowPolicy::Reject => self.queue_bytes,
         }
     }
 
@@ -96,20 +96,20 @@ impl Quota {
     pub(crate) fn allowance(&self, usage: u64, is_consumed: bool) -> u64 {
         let (margin, excess) = (self.margin(), usage.saturating_sub(self.queue_bytes));
         match (self.overflow, is_consumed) {
-            (Overflow::DropOldest, true) => self.threshold(),
-            (Overflow::Reject, true) if excess <= 2 * margin => self.threshold(),
-            (Overflow::DropOldest, false) | (Overflow::Reject, true) => margin,
-            (Overflow::Reject, false) => margin.saturating_sub(excess) / 2,
+            (QueueOverflowPolicy::DropOldest, true) => self.threshold(),
+            (QueueOverflowPolicy::Reject, true) if excess <= 2 * margin => self.threshold(),
+            (QueueOverflowPolicy::DropOldest, false) | (QueueOverflowPolicy::Reject, true) => margin,
+            (QueueOverflowPolicy::Reject, false) => margin.saturating_sub(excess) / 2,
         }
     }
 }
 
 /// The cluster's limits, as committed by the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct Quotas {
+pub struct ClusterQuotas {
     /// The limits of a tenant that has no settings of its own.
     #[n(0)]
-    pub defaults: Quota,
+    pub defaults: TenantQuota,
     /// The limit for the messages of all tenants together. It is enforced through `share_bytes`.
     #[n(1)]
     pub total_bytes: u64,
@@ -140,18 +140,18 @@ impl DiskSpace {
     }
 }
 
-impl Quotas {
+impl ClusterQuotas {
     /// Derives the limits from the cluster's settings, the replicas' disks and each tenant's usage. Small
     /// changes in the measurements leave the `previous` values in place, so that an idle log stays idle.
     #[must_use]
     pub fn derive(
-        previous: Option<&Quotas>,
+        previous: Option<&ClusterQuotas>,
         settings: &QuotaSettings,
         disks: &[DiskSpace],
-        tenants: &[Sums],
-    ) -> Quotas {
-        let largest = |usage: fn(&Sums) -> u64| tenants.iter().map(usage).max().unwrap_or(0);
-        let mut usages: Vec<u64> = tenants.iter().map(Sums::usage).collect();
+        tenants: &[TenantUsage],
+    ) -> ClusterQuotas {
+        let largest = |usage: fn(&TenantUsage) -> u64| tenants.iter().map(usage).max().unwrap_or(0);
+        let mut usages: Vec<u64> = tenants.iter().map(TenantUsage::usage).collect();
         let sum = usages.iter().sum();
         // Rows take up to twice their size on disk, and tenants may overshoot their quotas.
         let space = disks.iter().map(|disk| disk.capacity() / 3).min().unwrap_or(0);
@@ -159,35 +159,43 @@ impl Quotas {
             automatic(space.max(TOTAL_BYTES_MIN), previous.map(|old| old.total_bytes), sum)
         });
         let old = previous.map(|old| old.defaults);
-        let defaults = Quota {
+        let defaults = TenantQuota {
             overflow: settings.overflow.unwrap_or_default(),
             queue_bytes: settings.queue_bytes.unwrap_or_else(|| {
-                automatic(total_bytes / 4 * 3, old.map(|old| old.queue_bytes), largest(Sums::queue_usage))
+                automatic(
+                    total_bytes / 4 * 3,
+                    old.map(|old| old.queue_bytes),
+                    largest(TenantUsage::queue_usage),
+                )
             }),
             queue_messages: settings.queue_messages.unwrap_or(u64::MAX),
             retained_bytes: settings.retained_bytes.unwrap_or_else(|| {
-                automatic(total_bytes / 4, old.map(|old| old.retained_bytes), largest(Sums::retained_usage))
+                automatic(
+                    total_bytes / 4,
+                    old.map(|old| old.retained_bytes),
+                    largest(TenantUsage::retained_usage),
+                )
             }),
             retained_messages: settings.retained_messages.unwrap_or(RETAINED_MESSAGES_DEFAULT),
             sessions: settings.sessions.unwrap_or(SESSIONS_DEFAULT),
         };
-        let share =
-            level(&mut usages, total_bytes).unwrap_or_else(|| total_bytes - sum + largest(Sums::usage));
-        Quotas {
+        let share = level(&mut usages, total_bytes)
+            .unwrap_or_else(|| total_bytes - sum + largest(TenantUsage::usage));
+        ClusterQuotas {
             defaults,
             total_bytes,
-            share_bytes: steady(share, previous.map(|old| old.share_bytes)),
+            share_bytes: with_hysteresis(share, previous.map(|old| old.share_bytes)),
             disk_room: disk_room(disks, previous.map(|old| old.disk_room)),
         }
     }
 
     /// Returns the limits of a tenant with these settings and this usage.
     #[must_use]
-    pub fn of(&self, own: &QuotaSettings, sums: &Sums) -> Quota {
+    pub fn for_tenant(&self, own: &QuotaSettings, usage: &TenantUsage) -> TenantQuota {
         let (defaults, share) = (&self.defaults, self.share_bytes);
         // Retained messages cannot be evicted, and must not leave the queues without any space.
-        let queue_share = share.saturating_sub(sums.retained_usage()).max(share / 8);
-        Quota {
+        let queue_share = share.saturating_sub(usage.retained_usage()).max(share / 8);
+        TenantQuota {
             overflow: own.overflow.unwrap_or(defaults.overflow),
             queue_bytes: own.queue_bytes.unwrap_or(defaults.queue_bytes).min(queue_share),
             queue_messages: own.queue_messages.unwrap_or(defaults.queue_messages),
@@ -202,10 +210,10 @@ impl Quotas {
 /// nor a smaller disk evicts anything.
 fn automatic(derived: u64, previous: Option<u64>, usage: u64) -> u64 {
     let floor = previous.unwrap_or(u64::MAX).min(usage + usage / 4);
-    steady(derived.max(floor), previous)
+    with_hysteresis(derived.max(floor), previous)
 }
 
-fn steady(value: u64, previous: Option<u64>) -> u64 {
+fn with_hysteresis(value: u64, previous: Option<u64>) -> u64 {
     previous.filter(|previous| previous.abs_diff(value) <= value / 32).unwrap_or(value)
 }
 
@@ -214,7 +222,8 @@ fn disk_room(disks: &[DiskSpace], previous: Option<i64>) -> i64 {
     match previous {
         // An overdraft must be repaid, or it would be granted again with every measurement.
         Some(overdrawn) if room == 0 && overdrawn < 0 => overdrawn,
-        _ => i64::try_from(steady(room, previous.and_then(|old| old.try_into().ok()))).unwrap_or(i64::MAX),
+        _ => i64::try_from(with_hysteresis(room, previous.and_then(|old| old.try_into().ok())))
+            .unwrap_or(i64::MAX),
     }
 }
 

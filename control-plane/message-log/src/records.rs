@@ -2,7 +2,7 @@
 
 use minicbor::{Decode, Encode};
 
-use crate::command::{Exchange, Fingerprint};
+use crate::command::{Fingerprint, InFlightMessage};
 use crate::{Position, Process};
 
 /// A client ID and its session.
@@ -22,7 +22,7 @@ pub(crate) struct SessionRow {
     pub(crate) expiry_s: u32,
     /// When the offline session expires, in ms. `None` means never.
     #[n(4)]
-    pub(crate) ends: Option<u64>,
+    pub(crate) expires_at: Option<u64>,
     /// The time under which the session is listed in the timer index.
     #[n(5)]
     pub(crate) due: Option<u64>,
@@ -40,7 +40,7 @@ pub(crate) struct SessionRow {
     pub(crate) command: u64,
     /// When the client went offline, in ms.
     #[n(10)]
-    pub(crate) away: Option<u64>,
+    pub(crate) offline_since: Option<u64>,
 }
 
 /// A will that has not fired yet.
@@ -58,12 +58,12 @@ pub(crate) struct WillRow {
     /// Set after a takeover under [`UpgradeRule::AuthorizeWills`](crate::UpgradeRule::AuthorizeWills): the
     /// session row then describes the new connection.
     #[n(3)]
-    pub(crate) author: Option<Author>,
+    pub(crate) author: Option<WillAuthor>,
 }
 
 /// The client that left a will.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Author {
+pub struct WillAuthor {
     /// The name of its device; empty for an anonymous client.
     #[n(0)]
     pub device: String,
@@ -82,7 +82,7 @@ pub(crate) struct PendingWillRow {
     pub(crate) tenant: String,
     /// As in [`WillRow`].
     #[n(1)]
-    pub(crate) author: Option<Author>,
+    pub(crate) author: Option<WillAuthor>,
     /// The message, in wire format.
     #[cbor(n(2), with = "minicbor::bytes")]
     pub(crate) message: Vec<u8>,
@@ -90,7 +90,7 @@ pub(crate) struct PendingWillRow {
 
 /// A published will that has not yet reached the clients without a persistent session.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct SpokenRow<'b> {
+pub(crate) struct UnconfirmedWillRow<'b> {
     /// The name of the tenant.
     #[b(0)]
     pub(crate) tenant: &'b str,
@@ -104,7 +104,7 @@ pub(crate) struct SpokenRow<'b> {
 
 /// The delivery progress of a persistent session.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct ProgressRow {
+pub(crate) struct DeliveryProgressRow {
     /// As in [`SessionRow`]. Commands that carry another claim are rejected.
     #[n(0)]
     pub(crate) claim: Position,
@@ -116,7 +116,7 @@ pub(crate) struct ProgressRow {
     pub(crate) finished: Vec<Position>,
     /// Messages in flight to the client, in order.
     #[n(3)]
-    pub(crate) exchanges: Vec<Exchange>,
+    pub(crate) exchanges: Vec<InFlightMessage>,
     /// The session's shared subscriptions, by [`crate::SubscribeCommand::group`], with its queue
     /// in each.
     #[n(4)]
@@ -124,15 +124,15 @@ pub(crate) struct ProgressRow {
     /// The claim of the connection that was taken over. Its node may still report progress until the new
     /// connection sends its first report.
     #[n(5)]
-    pub(crate) before: Option<Position>,
+    pub(crate) previous_claim: Option<Position>,
     /// Recorded under [`UpgradeRule::Quotas`](crate::UpgradeRule::Quotas).
     #[n(6)]
-    pub(crate) activity: Option<Activity>,
+    pub(crate) activity: Option<ConsumerActivity>,
 }
 
 /// Whether a persistent session consumes its messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Activity {
+pub(crate) enum ConsumerActivity {
     #[n(0)]
     Offline,
     /// When the client connected or last finished a message, in ms.
@@ -169,7 +169,7 @@ pub(crate) struct SubscriptionRow {
 
 /// A shared subscription with persistent members.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct GroupRow {
+pub(crate) struct SharedSubscriptionRow {
     /// The whole filter.
     #[n(0)]
     pub(crate) filter: String,
@@ -184,13 +184,13 @@ pub(crate) struct GroupRow {
     pub(crate) last: Position,
     /// While the messages of offline members are being redistributed, the queue after which to continue.
     #[n(4)]
-    pub(crate) passing_on: Option<Position>,
+    pub(crate) redistribute_after: Option<Position>,
 }
 
 /// A queue: of a filter with persistent subscribers, of one member of a shared subscription, or of the
 /// retained messages read for a subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct FilterRow {
+pub(crate) struct QueueRow {
     /// The number of the queue. A filter gets a new number if it is subscribed to again after its last
     /// subscriber left.
     #[n(0)]
@@ -213,12 +213,12 @@ pub(crate) struct FilterRow {
     pub(crate) before: u64,
     /// Added at the first use of the queue under [`UpgradeRule::Quotas`](crate::UpgradeRule::Quotas).
     #[n(6)]
-    pub(crate) tally: Option<Tally>,
+    pub(crate) counters: Option<QueueCounters>,
 }
 
 /// The byte counts and drops of a queue. See [`crate::backlog`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Tally {
+pub(crate) struct QueueCounters {
     /// The total bytes ever charged to the queue.
     #[n(0)]
     pub(crate) bytes: u64,
@@ -239,7 +239,7 @@ pub(crate) struct Tally {
 
 /// The sequence numbers of the recently rejected publishes of a broker process.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct RejectionsRow {
+pub(crate) struct RejectedPublishesRow {
     #[n(0)]
     pub(crate) process: Process,
     /// Inclusive ranges, in order.
@@ -258,7 +258,7 @@ pub(crate) struct MessageRow<'b> {
     pub(crate) publisher: Position,
     /// The queues that reference it.
     #[n(1)]
-    pub(crate) filters: Vec<Queued>,
+    pub(crate) filters: Vec<QueueMembership>,
     /// The message, in wire format.
     #[cbor(b(2), with = "minicbor::bytes")]
     pub(crate) message: &'b [u8],
@@ -272,7 +272,7 @@ pub(crate) struct MessageRow<'b> {
 
 /// A message's membership in the queue of a filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Queued {
+pub(crate) struct QueueMembership {
     /// The number of the filter.
     #[n(0)]
     pub(crate) filter: Position,
@@ -298,7 +298,7 @@ pub(crate) struct RetainedRow<'b> {
 
 /// A credential that is no longer valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct PurgedRow {
+pub(crate) struct PurgedCredentialRow {
     /// The revision that invalidated it. Clients accepted at an earlier revision must be evaluated again.
     #[n(0)]
     pub(crate) revision: u64,
@@ -309,14 +309,14 @@ pub(crate) struct PurgedRow {
 
 /// The number of filters of each shape that a tenant's persistent sessions use. See [`crate::topics`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct ShapesRow {
+pub(crate) struct FilterShapesRow {
     #[n(0)]
     pub(crate) shapes: Vec<(String, u64)>,
 }
 
 /// The usage counters of a tenant.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Sums {
+pub struct TenantUsage {
     /// The number of sessions, including those of connected clients.
     #[n(0)]
     pub sessions: u64,
@@ -350,7 +350,7 @@ pub(crate) struct NodeRow {
     pub(crate) last: u64,
     /// The previous process, and the sequence number of its last applied command.
     #[n(2)]
-    pub(crate) before: Option<(Process, u64)>,
+    pub(crate) previous: Option<(Process, u64)>,
 }
 
 #[cfg(test)]
@@ -364,16 +364,16 @@ mod tests {
             claim: Position(2),
             holder: None,
             expiry_s: 3,
-            ends: Some(4),
+            expires_at: Some(4),
             due: Some(4),
             fingerprints: Vec::new(),
             will: None,
             streams_opened: 5,
             command: 6,
-            away: None,
+            offline_since: None,
         };
-        for (away, fields) in [(None, 10), (Some(7), 11)] {
-            session.away = away;
+        for (offline_since, fields) in [(None, 10), (Some(7), 11)] {
+            session.offline_since = offline_since;
             let row = revoq_rows::encode(&session);
             assert_eq!(row[0], 0x80 + fields, "the length of the CBOR array");
             assert_eq!(revoq_rows::decode_row(b"S", &row), Ok(session.clone()));

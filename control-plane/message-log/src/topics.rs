@@ -17,14 +17,14 @@ pub(crate) fn shape(filter: &str) -> String {
 }
 
 /// A topic, split into levels for lookup.
-pub(crate) struct Levels<'a> {
+pub(crate) struct TopicLevels<'a> {
     levels: Vec<&'a str>,
     is_reserved: bool,
 }
 
-impl<'a> Levels<'a> {
-    pub(crate) fn of(topic: &'a Topic) -> Levels<'a> {
-        Levels { levels: topic.as_str().split('/').collect(), is_reserved: topic.is_reserved() }
+impl<'a> TopicLevels<'a> {
+    pub(crate) fn of(topic: &'a Topic) -> TopicLevels<'a> {
+        TopicLevels { levels: topic.as_str().split('/').collect(), is_reserved: topic.is_reserved() }
     }
 
     /// Whether a filter of this shape can match the topic.
@@ -39,14 +39,14 @@ impl<'a> Levels<'a> {
 
     /// Appends the only filter of this shape that matches the topic. The topic must fit the shape.
     pub(crate) fn put_filter(&self, shape: &str, out: &mut Vec<u8>) {
-        for (place, letter) in shape.bytes().enumerate() {
-            if place > 0 {
+        for (index, letter) in shape.bytes().enumerate() {
+            if index > 0 {
                 out.push(b'/');
             }
             match letter {
                 // `#` also matches zero levels.
                 b'+' | b'#' => out.push(letter),
-                _ => out.extend_from_slice(self.levels[place].as_bytes()),
+                _ => out.extend_from_slice(self.levels[index].as_bytes()),
             }
         }
     }
@@ -83,7 +83,7 @@ mod tests {
             let filter = if is_open { format!("{filter}/#") } else { filter };
             let (topic, parsed): (Topic, TopicFilter) =
                 (topic.parse().expect("a topic"), filter.parse().expect("a filter"));
-            let (levels, shape, mut found) = (Levels::of(&topic), shape(&filter), Vec::new());
+            let (levels, shape, mut found) = (TopicLevels::of(&topic), shape(&filter), Vec::new());
             if levels.fit(&shape) {
                 levels.put_filter(&shape, &mut found);
             }

@@ -4,43 +4,43 @@ use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
 use revoq_credentials::settings::quota::QuotaSettings;
-use revoq_rows::{Pending, ReadError, Reader, Rows, Write, decode_row};
+use revoq_rows::{ReadError, Reader, Rows, Write, WriteBuffer, decode_row};
 
-use crate::apply::Budget;
-use crate::entry::{Entry, Limits};
+use crate::apply::EvictionBudget;
+use crate::entry::{MessageLogEntry, TenantLimits};
 use crate::keys;
-use crate::records::{Activity, ShapesRow, Sums};
-use crate::{Effect, PLACES, Position, Quota, Quotas, Rule};
+use crate::records::{ConsumerActivity, FilterShapesRow, TenantUsage};
+use crate::{ClusterQuotas, Effect, POSITIONS_PER_ENTRY, Position, TenantQuota, UpgradeRule};
 
 /// The message bytes that an entry may copy before further copying is left to later entries.
 const COPIED_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 pub(crate) struct Transaction<'a> {
     reader: &'a dyn Reader,
-    pending: Pending,
+    pending: WriteBuffer,
     /// A reusable encoding buffer, so that each row needs only one allocation.
     buffer: Vec<u8>,
     index: u64,
     /// The next free offset in the entry.
-    place: u64,
+    next_offset: u64,
     pub(crate) time: u64,
-    pub(crate) limits: Limits,
+    pub(crate) limits: TenantLimits,
     /// The limits that replace `limits`, as stored and as changed by this entry.
-    stored_quotas: Option<Quotas>,
-    quotas: Option<Quotas>,
-    pub(crate) eviction_budget: Budget,
+    stored_quotas: Option<ClusterQuotas>,
+    quotas: Option<ClusterQuotas>,
+    pub(crate) eviction_budget: EvictionBudget,
     /// The message bytes that this entry has copied into queues.
     copied_bytes: usize,
     pub(crate) effects: Vec<Effect>,
     /// A per-tenant cache of the rows that almost every command reads. They are written with the other rows.
-    tenants: BTreeMap<String, Tenant>,
+    tenants: BTreeMap<String, CachedTenant>,
 }
 
 /// The cached rows of a tenant. See [`Transaction::tenants`].
 #[derive(Default)]
-pub(crate) struct Tenant {
-    pub(crate) sums: Sums,
-    pub(crate) shapes: ShapesRow,
+pub(crate) struct CachedTenant {
+    pub(crate) usage: TenantUsage,
+    pub(crate) shapes: FilterShapesRow,
     has_new_shapes: bool,
     /// Read at first use.
     settings: Option<QuotaSettings>,
@@ -53,20 +53,20 @@ impl<'a> Transaction<'a> {
     pub(crate) fn new(
         reader: &'a dyn Reader,
         index: u64,
-        entry: &Entry<'_>,
+        entry: &MessageLogEntry<'_>,
     ) -> Result<Transaction<'a>, ReadError> {
         let quotas = crate::query::quotas(reader)?;
         Ok(Transaction {
             reader,
-            pending: Pending::default(),
+            pending: WriteBuffer::default(),
             buffer: Vec::new(),
             index,
-            place: 0,
+            next_offset: 0,
             time: entry.time,
             limits: entry.limits,
             stored_quotas: quotas,
             quotas,
-            eviction_budget: Budget::FULL,
+            eviction_budget: EvictionBudget::FULL,
             copied_bytes: 0,
             effects: Vec::new(),
             tenants: BTreeMap::new(),
@@ -74,8 +74,8 @@ impl<'a> Transaction<'a> {
     }
 
     /// The number of unallocated positions in the entry.
-    pub(crate) fn places(&self) -> u64 {
-        PLACES - self.place
+    pub(crate) fn positions_left(&self) -> u64 {
+        POSITIONS_PER_ENTRY - self.next_offset
     }
 
     /// Charges a copy of a message to this entry.
@@ -90,13 +90,13 @@ impl<'a> Transaction<'a> {
 
     /// Returns the last allocated position.
     pub(crate) fn last(&self) -> Position {
-        Position::new(self.index, self.place.saturating_sub(1))
+        Position::new(self.index, self.next_offset.saturating_sub(1))
     }
 
     /// Allocates a position for a command, or for a message that a command produces.
     pub(crate) fn advance(&mut self) -> Position {
-        let position = Position::new(self.index, self.place);
-        self.place += 1;
+        let position = Position::new(self.index, self.next_offset);
+        self.next_offset += 1;
         position
     }
 
@@ -108,12 +108,12 @@ impl<'a> Transaction<'a> {
         Ok(self.get(key)?.is_some())
     }
 
-    pub(crate) fn is_enabled(&self, rule: Rule) -> Result<bool, ReadError> {
+    pub(crate) fn is_enabled(&self, rule: UpgradeRule) -> Result<bool, ReadError> {
         self.exists(&keys::enabled(rule))
     }
 
     /// Returns up to `limit` rows with this prefix.
-    pub(crate) fn below(&self, prefix: Vec<u8>, limit: usize) -> Result<Rows, ReadError> {
+    pub(crate) fn scan_prefix(&self, prefix: Vec<u8>, limit: usize) -> Result<Rows, ReadError> {
         let (from, to) = revoq_rows::prefix(prefix);
         self.scan(&from, &to, limit)
     }
@@ -138,18 +138,18 @@ impl<'a> Transaction<'a> {
         self.pending.delete_once(key);
     }
 
-    fn tenant(&mut self, name: &str) -> Result<&mut Tenant, ReadError> {
+    fn tenant(&mut self, name: &str) -> Result<&mut CachedTenant, ReadError> {
         if !self.tenants.contains_key(name) {
-            let sums = self.row(&keys::sums(name))?.unwrap_or_default();
+            let usage = self.row(&keys::tenant_usage(name))?.unwrap_or_default();
             let shapes = self.row(&keys::shapes(name))?.unwrap_or_default();
-            self.tenants.insert(name.to_owned(), Tenant { sums, shapes, ..Tenant::default() });
+            self.tenants.insert(name.to_owned(), CachedTenant { usage, shapes, ..CachedTenant::default() });
         }
         Ok(self.tenants.get_mut(name).expect("the tenant was just cached"))
     }
 
     /// Returns a tenant's usage counters. The caller must update them with every row that they count.
-    pub(crate) fn sums(&mut self, tenant: &str) -> Result<&mut Sums, ReadError> {
-        Ok(&mut self.tenant(tenant)?.sums)
+    pub(crate) fn usage(&mut self, tenant: &str) -> Result<&mut TenantUsage, ReadError> {
+        Ok(&mut self.tenant(tenant)?.usage)
     }
 
     /// Whether quotas are in force, instead of [`Transaction::limits`].
@@ -157,7 +157,7 @@ impl<'a> Transaction<'a> {
         self.quotas.is_some()
     }
 
-    pub(crate) fn set_quotas(&mut self, quotas: Quotas) {
+    pub(crate) fn set_quotas(&mut self, quotas: ClusterQuotas) {
         self.quotas = Some(quotas);
     }
 
@@ -173,14 +173,14 @@ impl<'a> Transaction<'a> {
     }
 
     /// Returns a tenant's limits, if quotas are in force.
-    pub(crate) fn quota(&mut self, name: &str) -> Result<Option<Quota>, ReadError> {
+    pub(crate) fn quota(&mut self, name: &str) -> Result<Option<TenantQuota>, ReadError> {
         let Some(quotas) = self.quotas else { return Ok(None) };
-        if let Tenant { settings: Some(settings), sums, .. } = self.tenant(name)? {
-            return Ok(Some(quotas.of(settings, sums)));
+        if let CachedTenant { settings: Some(settings), usage, .. } = self.tenant(name)? {
+            return Ok(Some(quotas.for_tenant(settings, usage)));
         }
         let settings = self.row(&keys::quota_settings(name))?.unwrap_or_default();
         let tenant = self.tenant(name)?;
-        Ok(Some(quotas.of(tenant.settings.insert(settings), &tenant.sums)))
+        Ok(Some(quotas.for_tenant(tenant.settings.insert(settings), &tenant.usage)))
     }
 
     /// Whether `bytes` more fit in the replicas' disk budget, which may be exceeded by `overdraft` bytes.
@@ -189,14 +189,14 @@ impl<'a> Transaction<'a> {
     }
 
     /// Accounts for the disk space of a stored message.
-    pub(crate) fn take_room(&mut self, bytes: u64) {
+    pub(crate) fn charge_disk(&mut self, bytes: u64) {
         if let Some(quotas) = &mut self.quotas {
             quotas.disk_room = quotas.disk_room.saturating_sub_unsigned(bytes);
         }
     }
 
     /// Accounts for the disk space of a deleted message.
-    pub(crate) fn free_room(&mut self, bytes: u64) {
+    pub(crate) fn release_disk(&mut self, bytes: u64) {
         if let Some(quotas) = &mut self.quotas {
             quotas.disk_room = quotas.disk_room.saturating_add_unsigned(bytes);
         }
@@ -204,19 +204,19 @@ impl<'a> Transaction<'a> {
 
     pub(crate) fn count_evicted(&mut self, tenant: &str) -> Result<(), ReadError> {
         let tenant = self.tenant(tenant)?;
-        (tenant.evicted, tenant.sums.dropped) = (tenant.evicted + 1, tenant.sums.dropped + 1);
+        (tenant.evicted, tenant.usage.dropped) = (tenant.evicted + 1, tenant.usage.dropped + 1);
         Ok(())
     }
 
     pub(crate) fn count_rejected(&mut self, tenant: &str) -> Result<(), ReadError> {
         let tenant = self.tenant(tenant)?;
-        (tenant.rejected, tenant.sums.dropped) = (tenant.rejected + 1, tenant.sums.dropped + 1);
+        (tenant.rejected, tenant.usage.dropped) = (tenant.rejected + 1, tenant.usage.dropped + 1);
         Ok(())
     }
 
     /// The activity to record for a session that is connected and consuming now.
-    pub(crate) fn activity(&self) -> Option<Activity> {
-        self.has_quotas().then_some(Activity::At(self.time))
+    pub(crate) fn activity(&self) -> Option<ConsumerActivity> {
+        self.has_quotas().then_some(ConsumerActivity::At(self.time))
     }
 
     /// The shapes of the filters of a tenant.
@@ -229,16 +229,16 @@ impl<'a> Transaction<'a> {
         &mut self,
         tenant: &str,
         shape: String,
-        is_more: bool,
+        is_increment: bool,
     ) -> Result<(), ReadError> {
         let tenant = self.tenant(tenant)?;
         tenant.has_new_shapes = true;
         let shapes = &mut tenant.shapes.shapes;
         match shapes.iter().position(|(known, _)| *known == shape) {
-            Some(at) if is_more => shapes[at].1 += 1,
+            Some(at) if is_increment => shapes[at].1 += 1,
             Some(at) if shapes[at].1 > 1 => shapes[at].1 -= 1,
             Some(at) => _ = shapes.remove(at),
-            None if is_more => shapes.push((shape, 1)),
+            None if is_increment => shapes.push((shape, 1)),
             None => {}
         }
         Ok(())
@@ -246,11 +246,11 @@ impl<'a> Transaction<'a> {
 
     pub(crate) fn finish(mut self) -> (Vec<Write>, Vec<Effect>) {
         for (name, tenant) in std::mem::take(&mut self.tenants) {
-            self.put(keys::sums(&name), &tenant.sums);
+            self.put(keys::tenant_usage(&name), &tenant.usage);
             if tenant.has_new_shapes {
                 self.put(keys::shapes(&name), &tenant.shapes);
             }
-            let Tenant { evicted, rejected, .. } = tenant;
+            let CachedTenant { evicted, rejected, .. } = tenant;
             if evicted + rejected > 0 {
                 self.effects.push(Effect::Dropped { tenant: name, evicted, rejected });
             }

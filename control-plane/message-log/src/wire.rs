@@ -9,7 +9,7 @@ pub(crate) const FRAME_BYTES: usize = 64 * 1024;
 
 /// From a broker node to the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Up<'b> {
+pub enum NodeToLeader<'b> {
     /// Commands numbered from `first`, encoded as in a [`crate::CommandBatch`].
     #[n(0)]
     Commands {
@@ -25,14 +25,14 @@ pub enum Up<'b> {
     },
     /// Requests the new messages of these filters' queues, for sessions connected to this node.
     #[n(1)]
-    Want(#[n(0)] Vec<Position>),
+    StartDelivery(#[n(0)] Vec<Position>),
     /// Stops delivery for these filters. No session on this node uses them any more, and none has an
     /// unanswered subscription to them, which would also make the leader deliver their messages.
     #[n(2)]
-    Leave(#[n(0)] Vec<Position>),
+    StopDelivery(#[n(0)] Vec<Position>),
     /// Acknowledges that this node knows the subscriptions of persistent sessions up to this index.
     #[n(3)]
-    Known(#[n(0)] u64),
+    AckInterest(#[n(0)] u64),
     /// Requests a lease, which bounds how long the node may rely on the subscriptions that it knows.
     #[n(4)]
     Renew(#[n(0)] u64),
@@ -40,10 +40,10 @@ pub enum Up<'b> {
 
 /// From the leader to a broker node.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Down<'b> {
+pub enum LeaderToNode<'b> {
     /// The response to a command.
     #[n(0)]
-    Answer {
+    Response {
         /// The number of the command.
         #[n(0)]
         number: u64,
@@ -78,7 +78,7 @@ pub enum Down<'b> {
     /// The response to [`NodeToLeader::StartDelivery`]. The node must read the messages up to this position;
     /// later ones are pushed.
     #[n(3)]
-    From(#[n(0)] Position),
+    DeliveryStarted(#[n(0)] Position),
     /// Whether persistent sessions subscribe to a filter.
     #[n(4)]
     Interest {
@@ -151,10 +151,10 @@ pub enum Down<'b> {
     },
     /// The claim positions of this node's connections that still own their client IDs.
     #[n(11)]
-    Held(#[n(0)] Vec<Position>),
+    HeldClaims(#[n(0)] Vec<Position>),
     /// Ends the list of held claims. Any unlisted claim up to this position has lost its client ID.
     #[n(12)]
-    HeldAll(#[n(0)] Position),
+    HeldClaimsEnd(#[n(0)] Position),
 }
 
 /// Appends an item to a frame.
@@ -163,16 +163,16 @@ pub(crate) fn put<T: Encode<()>>(item: &T, frame: &mut Vec<u8>) {
 }
 
 /// A decoder for the items of a frame. It skips items from a later release.
-pub struct Items<'b> {
+pub struct FrameDecoder<'b> {
     decoder: Decoder<'b>,
     len: usize,
 }
 
-impl<'b> Items<'b> {
+impl<'b> FrameDecoder<'b> {
     /// Creates a decoder for `frame`.
     #[must_use]
-    pub fn new(frame: &'b [u8]) -> Items<'b> {
-        Items { decoder: Decoder::new(frame), len: frame.len() }
+    pub fn new(frame: &'b [u8]) -> FrameDecoder<'b> {
+        FrameDecoder { decoder: Decoder::new(frame), len: frame.len() }
     }
 
     /// Returns the next item, or `None` at the end of the frame.

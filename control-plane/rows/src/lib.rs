@@ -10,7 +10,7 @@ mod pending;
 
 pub use codec::{decode, decode_row, encode};
 pub use memory::MemoryStore;
-pub use pending::Pending;
+pub use pending::WriteBuffer;
 
 /// Key-value pairs in key order.
 pub type Rows = Vec<(Vec<u8>, Vec<u8>)>;

@@ -8,51 +8,51 @@ use crate::{ReadError, Reader, Rows, Write};
 
 /// Uncommitted writes. They are kept in key order, so that the same changes always produce the same writes.
 #[derive(Debug, Clone, Default)]
-pub struct Pending {
-    rows: BTreeMap<Vec<u8>, Change>,
+pub struct WriteBuffer {
+    rows: BTreeMap<Vec<u8>, BufferedChange>,
 }
 
 #[derive(Debug, Clone)]
-enum Change {
+enum BufferedChange {
     Put(Vec<u8>),
     Delete,
     DeleteOnce,
 }
 
-impl Change {
-    fn from_write(write: Write) -> (Vec<u8>, Change) {
+impl BufferedChange {
+    fn from_write(write: Write) -> (Vec<u8>, BufferedChange) {
         match write {
-            Write::Put(key, value) => (key, Change::Put(value)),
-            Write::Delete(key) => (key, Change::Delete),
-            Write::DeleteOnce(key) => (key, Change::DeleteOnce),
+            Write::Put(key, value) => (key, BufferedChange::Put(value)),
+            Write::Delete(key) => (key, BufferedChange::Delete),
+            Write::DeleteOnce(key) => (key, BufferedChange::DeleteOnce),
         }
     }
 
     fn value(&self) -> Option<&Vec<u8>> {
         match self {
-            Change::Put(value) => Some(value),
-            Change::Delete | Change::DeleteOnce => None,
+            BufferedChange::Put(value) => Some(value),
+            BufferedChange::Delete | BufferedChange::DeleteOnce => None,
         }
     }
 }
 
-impl Pending {
+impl WriteBuffer {
     /// Sets a key to a value.
     pub fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
-        self.rows.insert(key, Change::Put(value));
+        self.rows.insert(key, BufferedChange::Put(value));
     }
 
     /// Deletes a key.
     pub fn delete(&mut self, key: Vec<u8>) {
-        self.rows.insert(key, Change::Delete);
+        self.rows.insert(key, BufferedChange::Delete);
     }
 
     /// Deletes a key that was written exactly once. See [`Write::DeleteOnce`].
     pub fn delete_once(&mut self, key: Vec<u8>) {
         match self.rows.entry(key) {
-            Entry::Vacant(entry) => _ = entry.insert(Change::DeleteOnce),
+            Entry::Vacant(entry) => _ = entry.insert(BufferedChange::DeleteOnce),
             // The put has not reached the store, so dropping it is enough.
-            Entry::Occupied(entry) if matches!(entry.get(), Change::Put(_)) => _ = entry.remove(),
+            Entry::Occupied(entry) if matches!(entry.get(), BufferedChange::Put(_)) => _ = entry.remove(),
             Entry::Occupied(_) => {}
         }
     }
@@ -61,7 +61,7 @@ impl Pending {
     pub fn extend(&mut self, writes: Vec<Write>) {
         if self.rows.is_empty() && writes.is_sorted_by(|one, next| one.key() < next.key()) {
             // Fast path: sorted, distinct keys can be bulk-loaded without lookups.
-            self.rows = writes.into_iter().map(Change::from_write).collect();
+            self.rows = writes.into_iter().map(BufferedChange::from_write).collect();
             return;
         }
         for write in writes {
@@ -112,9 +112,9 @@ impl Pending {
     /// Returns the writes in key order.
     pub fn into_writes(self) -> impl Iterator<Item = Write> {
         self.rows.into_iter().map(|(key, change)| match change {
-            Change::Put(value) => Write::Put(key, value),
-            Change::Delete => Write::Delete(key),
-            Change::DeleteOnce => Write::DeleteOnce(key),
+            BufferedChange::Put(value) => Write::Put(key, value),
+            BufferedChange::Delete => Write::Delete(key),
+            BufferedChange::DeleteOnce => Write::DeleteOnce(key),
         })
     }
 }
@@ -134,7 +134,7 @@ mod tests {
     fn pending_writes_overlay_stored_rows() {
         let mut store = MemoryStore::new();
         store.commit(&["b", "c", "d", "e"].map(put));
-        let mut pending = Pending::default();
+        let mut pending = WriteBuffer::default();
         pending.extend(vec![
             put("a"),
             Write::Delete("c".into()),
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn delete_once_cancels_a_pending_put() {
-        let mut pending = Pending::default();
+        let mut pending = WriteBuffer::default();
         pending.extend(vec![
             put("a"),
             Write::DeleteOnce("a".into()),
@@ -181,7 +181,7 @@ mod tests {
         ) {
             let mut store = MemoryStore::new();
             store.commit(&before.iter().map(|key| Write::Put(vec![*key], vec![0])).collect::<Vec<_>>());
-            let mut pending = Pending::default();
+            let mut pending = WriteBuffer::default();
             let changes = changes.iter().map(|(key, puts)| match puts {
                 true => Write::Put(vec![*key], vec![1]),
                 false => Write::Delete(vec![*key]),

@@ -177,7 +177,7 @@ impl Issued {
 
     /// Returns notes on results that the caller may not expect.
     #[must_use]
-    pub fn remarks(&self) -> Vec<String> {
+    pub fn notes(&self) -> Vec<String> {
         let Certificate { tenant, not_after, .. } = &self.certificate;
         let created = self.created_authority.as_ref().map(|name| {
             format!("tenant {tenant} had no authority, so {name} was created to issue its certificates")

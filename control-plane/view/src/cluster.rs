@@ -6,7 +6,7 @@ use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Timestamp, View, hex, named};
+use super::{Tabular, Timestamp, enum_name, hex};
 
 /// The maximum number of node names in a table cell.
 const NAMES_MAX: usize = 3;
@@ -86,7 +86,7 @@ impl From<v1::GroupStatus> for RaftGroup {
     }
 }
 
-impl View for RaftMember {
+impl Tabular for RaftMember {
     const COLUMNS: &'static [&'static str] = &["group", "replica", "role", "applied", "lag"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
@@ -145,7 +145,7 @@ impl From<v1::ClusterStatusResponse> for Status {
     }
 }
 
-impl View for Status {
+impl Tabular for Status {
     const COLUMNS: &'static [&'static str] = &["cluster", "leader", "revision"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
@@ -212,7 +212,7 @@ impl Node {
         Node {
             node: wire.node,
             name: wire.name,
-            kind: named(values::node_kind("kind", wire.kind), wire.kind),
+            kind: enum_name(values::node_kind("kind", wire.kind), wire.kind),
             status: wire.status,
             revision: wire.revision,
             sessions: wire.sessions,
@@ -226,7 +226,7 @@ impl Node {
     }
 }
 
-impl View for Node {
+impl Tabular for Node {
     const COLUMNS: &'static [&'static str] =
         &["node", "name", "kind", "status", "revision", "sessions", "address", "joined", "no_link_to"];
 
@@ -248,13 +248,13 @@ impl View for Node {
             ("address", self.address.clone()),
             ("joined", self.joined.to_string()),
             ("lease_until", self.lease_until.to_string()),
-            ("no_link_to", some_names(&self.no_link_to)),
+            ("no_link_to", abbreviate_names(&self.no_link_to)),
         ]
     }
 }
 
 /// Returns the first names and a count of the rest, because an isolated node lists every peer.
-fn some_names(peers: &[Peer]) -> String {
+fn abbreviate_names(peers: &[Peer]) -> String {
     let (named, others) = peers.split_at(peers.len().min(NAMES_MAX));
     let mut names: Vec<_> = named.iter().map(|peer| peer.name.clone()).collect();
     if !others.is_empty() {
@@ -282,7 +282,7 @@ impl From<v1::Administrator> for Administrator {
     fn from(wire: v1::Administrator) -> Administrator {
         Administrator {
             name: wire.name,
-            role: named(values::role("role", wire.role), wire.role),
+            role: enum_name(values::role("role", wire.role), wire.role),
             tenant: Some(wire.tenant).filter(|tenant| !tenant.is_empty()),
             shows: if wire.by_token { "token" } else { "certificate" }.to_owned(),
             fingerprint: hex(&wire.fingerprint),
@@ -291,7 +291,7 @@ impl From<v1::Administrator> for Administrator {
     }
 }
 
-impl View for Administrator {
+impl Tabular for Administrator {
     const COLUMNS: &'static [&'static str] =
         &["name", "role", "tenant", "credential", "not_after", "fingerprint"];
 
@@ -342,7 +342,7 @@ impl From<v1::Setting> for Setting {
     }
 }
 
-impl View for Setting {
+impl Tabular for Setting {
     const COLUMNS: &'static [&'static str] = &["key", "value", "default", "description"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
@@ -364,8 +364,8 @@ mod tests {
         let peers = |numbers: std::ops::Range<u64>| -> Vec<Peer> {
             numbers.map(|node| Peer { node, name: format!("b{node}") }).collect()
         };
-        assert_eq!(some_names(&peers(1..1)), "");
-        assert_eq!(some_names(&peers(1..4)), "b1, b2, b3");
-        assert_eq!(some_names(&peers(1..9)), "b1, b2, b3, 5 more");
+        assert_eq!(abbreviate_names(&peers(1..1)), "");
+        assert_eq!(abbreviate_names(&peers(1..4)), "b1, b2, b3");
+        assert_eq!(abbreviate_names(&peers(1..9)), "b1, b2, b3, 5 more");
     }
 }

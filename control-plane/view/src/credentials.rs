@@ -6,7 +6,7 @@ use revoq_proto::{pem, v1};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Password, Timestamp, Token, View, above, hex, own_state, reason, state};
+use super::{Password, Tabular, Timestamp, Token, hex, own_state, parent_denial, reason, state};
 
 /// A tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -23,7 +23,7 @@ impl From<v1::Tenant> for Tenant {
     }
 }
 
-impl View for Tenant {
+impl Tabular for Tenant {
     const COLUMNS: &'static [&'static str] = &["name", "state", "created"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
@@ -64,7 +64,7 @@ impl From<v1::Device> for Device {
     }
 }
 
-impl View for Device {
+impl Tabular for Device {
     const COLUMNS: &'static [&'static str] = &["name", "state", "certificates", "labels", "created"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
@@ -175,7 +175,7 @@ impl From<v1::Authority> for Authority {
     }
 }
 
-impl View for Authority {
+impl Tabular for Authority {
     const COLUMNS: &'static [&'static str] =
         &["name", "state", "kind", "registration", "not_after", "fingerprint"];
 
@@ -263,7 +263,7 @@ impl From<v1::Certificate> for Certificate {
         let state = state(wire.state);
         let reason = reason(&state, wire.reason);
         let serial = Serial::from_bytes(&wire.serial);
-        let (denied_by, effective_state) = above(wire.denied_by, wire.effective_state);
+        let (denied_by, effective_state) = parent_denial(wire.denied_by, wire.effective_state);
         Certificate {
             id: wire.id,
             tenant: wire.tenant,
@@ -296,7 +296,7 @@ impl Certificate {
     }
 }
 
-impl View for Certificate {
+impl Tabular for Certificate {
     const COLUMNS: &'static [&'static str] =
         &["id", "device", "state", "authority", "not_after", "serial", "denied_by"];
 
@@ -327,29 +327,29 @@ impl View for Certificate {
 /// Whether a credential would be accepted now, and why.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[expect(missing_docs, reason = "documented on `ExplainResponse`")]
-pub struct Explanation {
+pub struct CredentialExplanation {
     pub allowed: bool,
     pub revision: u64,
-    pub checks: Vec<Check>,
+    pub checks: Vec<CredentialCheck>,
 }
 
 /// One check that a broker node makes before it accepts a credential.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[expect(missing_docs, reason = "documented on `ExplainResponse.Check`")]
-pub struct Check {
+pub struct CredentialCheck {
     pub passed: bool,
     pub subject: String,
     pub finding: String,
 }
 
-impl From<v1::ExplainResponse> for Explanation {
-    fn from(wire: v1::ExplainResponse) -> Explanation {
-        let check = |c: v1::explain_response::Check| Check {
+impl From<v1::ExplainResponse> for CredentialExplanation {
+    fn from(wire: v1::ExplainResponse) -> CredentialExplanation {
+        let check = |c: v1::explain_response::Check| CredentialCheck {
             passed: c.passed,
             subject: c.subject,
             finding: c.finding,
         };
-        Explanation {
+        CredentialExplanation {
             allowed: wire.allowed,
             revision: wire.revision,
             checks: wire.checks.into_iter().map(check).collect(),
@@ -357,7 +357,7 @@ impl From<v1::ExplainResponse> for Explanation {
     }
 }
 
-impl View for Check {
+impl Tabular for CredentialCheck {
     const COLUMNS: &'static [&'static str] = &["check", "subject", "finding"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {

@@ -10,12 +10,12 @@ use revoq_proto::{convert::ConvertError, v1};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Clients, Timestamp, View, hex, state};
+use super::{Clients, Tabular, Timestamp, hex, state};
 use crate::printable;
 
 /// A committed change to the credential state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Event {
+pub struct CredentialEvent {
     /// The revision of the change.
     pub revision: u64,
     /// When it was proposed.
@@ -42,9 +42,9 @@ pub struct EventChange {
     pub value: String,
 }
 
-impl From<v1::Event> for Event {
-    fn from(wire: v1::Event) -> Event {
-        Event {
+impl From<v1::Event> for CredentialEvent {
+    fn from(wire: v1::Event) -> CredentialEvent {
+        CredentialEvent {
             revision: wire.revision,
             time: wire.time_ms.into(),
             actor: wire.actor,
@@ -72,7 +72,9 @@ impl From<WireChange> for EventChange {
             WireChange::Denied(denied) => change("denied", hex(&denied.fingerprint), state(denied.state)),
             WireChange::Allowed(allowed) => change("allowed", hex(&allowed.fingerprint), nothing()),
             WireChange::Tenant(tenant) => change("tenant", tenant.name, state(tenant.state)),
-            WireChange::Authority(of) => change("authority", format!("{}/{}", of.tenant, of.name), state(of.state)),
+            WireChange::Authority(of) => {
+                change("authority", format!("{}/{}", of.tenant, of.name), state(of.state))
+            }
             WireChange::SerialRevoked(of) => {
                 let subject =
                     RevokedSerial::try_from(&of).map_or_else(|_| hex(&of.serial), |of| of.to_string());
@@ -93,13 +95,17 @@ impl From<WireChange> for EventChange {
                 let statements = of.text.trim_end().replace('\n', "; ");
                 change("policy", format!("{}/{}", of.tenant, of.name), statements)
             }
-            WireChange::PolicyGone(of) => change("policy_gone", format!("{}/{}", of.tenant, of.name), nothing()),
+            WireChange::PolicyGone(of) => {
+                change("policy_gone", format!("{}/{}", of.tenant, of.name), nothing())
+            }
             WireChange::PolicyAttached(of) => {
                 let kind = if of.attached { "policy_attached" } else { "policy_detached" };
                 let clients = Clients::from(of.clients.unwrap_or_default());
                 change(kind, format!("{}/{}", of.tenant, of.policy), clients.to_string())
             }
-            WireChange::TopicMap(map) => change("topic_map", format!("{}/{}", map.tenant, map.theirs), map.ours),
+            WireChange::TopicMap(map) => {
+                change("topic_map", format!("{}/{}", map.tenant, map.theirs), map.ours)
+            }
             WireChange::TopicMapGone(map) => {
                 change("topic_map_gone", format!("{}/{}", map.tenant, map.theirs), nothing())
             }
@@ -108,7 +114,7 @@ impl From<WireChange> for EventChange {
     }
 }
 
-impl Event {
+impl CredentialEvent {
     /// Formats one line for the event, and one for each of its changes.
     #[must_use]
     pub fn text(&self) -> String {
@@ -192,7 +198,7 @@ impl TryFrom<AuditEntry> for revoq_credentials::AuditEntry {
     }
 }
 
-impl View for AuditEntry {
+impl Tabular for AuditEntry {
     const COLUMNS: &'static [&'static str] =
         &["number", "time", "actor", "action", "subject", "before", "after", "outcome", "detail"];
 

@@ -4,7 +4,7 @@ use revoq_proto::v1::FenceState;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Timestamp, View};
+use super::{Tabular, Timestamp};
 
 /// The progress of a revision on each broker node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -86,7 +86,7 @@ impl Fence {
     }
 }
 
-impl View for FenceNode {
+impl Tabular for FenceNode {
     const COLUMNS: &'static [&'static str] =
         &["node", "name", "state", "revision", "sessions_cut", "gate_micros", "confirmed_micros", "until"];
 

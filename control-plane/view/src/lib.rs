@@ -8,10 +8,10 @@ mod cluster;
 mod credentials;
 mod events;
 mod fence;
-mod kept;
 mod messages;
 mod nodes;
 mod passwords;
+mod persistent_sessions;
 mod policies;
 mod queues;
 mod retained;
@@ -24,21 +24,21 @@ mod topic_maps;
 pub use changes::{Change, Issued, TransitionResult, plural};
 pub use cluster::{AccessCreated, Administrator, Node, Peer, RaftGroup, RaftMember, Setting, Status};
 pub use credentials::{
-    Authority, AuthorityCreated, Certificate, Check, Device, DeviceCreated, DeviceDetails, Explanation,
-    Tenant,
+    Authority, AuthorityCreated, Certificate, CredentialCheck, CredentialExplanation, Device, DeviceCreated,
+    DeviceDetails, Tenant,
 };
-pub use events::{AuditEntry, Event};
+pub use events::{AuditEntry, CredentialEvent};
 pub use fence::{Fence, FenceNode};
-pub use kept::{KeptSession, Purge, Subscription};
 pub use messages::{Base64, FollowedMessage, FollowedNodes, LeftOut, Payload, PublishedMessage};
-pub use nodes::{NodeChange, NodeShare, Rebalance};
+pub use nodes::{NodeDrainResult, NodeSessionShare, RebalanceResult};
 pub use passwords::{Password, PasswordSet, PasswordsImported};
-pub use policies::{Clients, Policy, PolicyStatement, PolicyTest};
-pub use queues::{Queue, QueueList, TenantUsage};
+pub use persistent_sessions::{PersistentSession, SessionPurgeResult, Subscription};
+pub use policies::{Clients, Policy, PolicyStatement, PolicyTestResult};
+pub use queues::{MessageQueueStats, QueueList, TenantUsage};
 pub use retained::{PAYLOAD_BYTES_SHOWN, RetainedDeleted, RetainedList, RetainedMessage};
 pub use sessions::{NodeCount, Refusal, Session, SessionList};
-pub use target::{IssuerName, Target};
-pub use times::written_time;
+pub use target::{CommandTarget, IssuerName};
+pub use times::parse_time;
 pub use tokens::{Token, TokenCreated};
 pub use topic_maps::{TopicMap, TopicMapChange};
 
@@ -50,7 +50,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use utoipa::ToSchema;
 
 /// A record that can be printed as a table row, or in detail with one field per line.
-pub trait View: Serialize {
+pub trait Tabular: Serialize {
     /// The fields that a list shows.
     const COLUMNS: &'static [&'static str];
 
@@ -111,7 +111,7 @@ impl Serialize for Timestamp {
 impl<'de> Deserialize<'de> for Timestamp {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Timestamp, D::Error> {
         let Some(text) = Option::<String>::deserialize(deserializer)? else { return Ok(Timestamp(None)) };
-        let ms = written_time(text.trim()).and_then(|ms| u64::try_from(ms).ok());
+        let ms = parse_time(text.trim()).and_then(|ms| u64::try_from(ms).ok());
         let wrong =
             || D::Error::custom(format_args!("{text:?}: expected a time such as 2026-03-01T12:00:00.000Z"));
         Ok(Timestamp(Some(Millis(ms.ok_or_else(wrong)?))))
@@ -146,18 +146,18 @@ pub fn hex(bytes: &[u8]) -> String {
 }
 
 /// Returns the name of a wire enum value, or its number if this binary is older than the server.
-fn named<D: fmt::Display>(parsed: Result<D, revoq_proto::convert::ConvertError>, number: i32) -> String {
+fn enum_name<D: fmt::Display>(parsed: Result<D, revoq_proto::convert::ConvertError>, number: i32) -> String {
     parsed.map_or_else(|_| format!("unknown ({number})"), |value| value.to_string())
 }
 
 /// Returns the revocation reason, if any.
 fn reason(state: &str, number: i32) -> Option<String> {
     let parsed = || revoq_proto::convert::values::revocation_reason("reason", number);
-    (state == "revoked" || number != 0).then(|| named(parsed(), number))
+    (state == "revoked" || number != 0).then(|| enum_name(parsed(), number))
 }
 
 /// Returns the parent that denies a credential and the resulting effective state, or neither.
-fn above(denied_by: String, effective: i32) -> (Option<String>, Option<String>) {
+fn parent_denial(denied_by: String, effective: i32) -> (Option<String>, Option<String>) {
     let is_denied = !denied_by.is_empty();
     (is_denied.then_some(denied_by), is_denied.then(|| state(effective)))
 }
@@ -168,20 +168,20 @@ fn own_state(own: &str, denied_by: Option<&String>) -> String {
 }
 
 fn state(number: i32) -> String {
-    named(revoq_proto::convert::values::state("state", number), number)
+    enum_name(revoq_proto::convert::values::state("state", number), number)
 }
 
 /// Escapes characters that could control a terminal. Client identifiers, topics, payloads and comments are
 /// untrusted.
 #[must_use]
 pub fn printable(text: &str) -> String {
-    let is_harmless = |c: char| !c.is_control() && !turns_text(c);
+    let is_harmless = |c: char| !c.is_control() && !alters_layout(c);
     let escape = |c: char| if is_harmless(c) { c.to_string() } else { c.escape_default().to_string() };
     text.chars().map(escape).collect()
 }
 
 /// Whether a character ends the line or changes the text direction, which could spoof other columns.
-fn turns_text(c: char) -> bool {
+fn alters_layout(c: char) -> bool {
     matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 

@@ -2,11 +2,11 @@
 use revoq_proto::v1;
 use serde::Serialize;
 
-use super::{View, plural};
+use super::{Tabular, plural};
 
 /// The result of draining or undraining a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct NodeChange {
+pub struct NodeDrainResult {
     /// The node name.
     pub name: String,
     /// The revision of the change.
@@ -18,19 +18,19 @@ pub struct NodeChange {
 
 /// How sessions are spread over the broker nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Rebalance {
+pub struct RebalanceResult {
     /// Nothing was changed, only counted.
     pub dry_run: bool,
     /// The maximum number of sessions that each node keeps.
     pub share: u64,
     /// Every broker node.
-    pub nodes: Vec<NodeShare>,
+    pub nodes: Vec<NodeSessionShare>,
 }
 
 /// A broker node's share of the sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[expect(missing_docs, reason = "documented on `v1::RebalanceResponse`")]
-pub struct NodeShare {
+pub struct NodeSessionShare {
     pub node: u64,
     pub name: String,
     pub sessions: u64,
@@ -38,15 +38,15 @@ pub struct NodeShare {
     pub drained: bool,
 }
 
-impl Rebalance {
+impl RebalanceResult {
     /// Converts a response. `dry_run` is that of the request.
     #[must_use]
-    pub fn new(wire: v1::RebalanceResponse, dry_run: bool) -> Rebalance {
+    pub fn new(wire: v1::RebalanceResponse, dry_run: bool) -> RebalanceResult {
         let node = |of: v1::rebalance_response::Node| {
             let v1::rebalance_response::Node { node, name, sessions, surplus, drained } = of;
-            NodeShare { node, name, sessions, surplus, drained }
+            NodeSessionShare { node, name, sessions, surplus, drained }
         };
-        Rebalance { dry_run, share: wire.share, nodes: wire.nodes.into_iter().map(node).collect() }
+        RebalanceResult { dry_run, share: wire.share, nodes: wire.nodes.into_iter().map(node).collect() }
     }
 
     /// Returns a one-line summary.
@@ -63,16 +63,16 @@ impl Rebalance {
     }
 }
 
-impl View for NodeShare {
+impl Tabular for NodeSessionShare {
     const COLUMNS: &'static [&'static str] = &["node", "name", "sessions", "to_move"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        let sent_away = if self.drained { "all (drained)".to_owned() } else { self.surplus.to_string() };
+        let to_move = if self.drained { "all (drained)".to_owned() } else { self.surplus.to_string() };
         vec![
             ("node", self.node.to_string()),
             ("name", self.name.clone()),
             ("sessions", self.sessions.to_string()),
-            ("to_move", sent_away),
+            ("to_move", to_move),
         ]
     }
 }

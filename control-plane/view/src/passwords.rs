@@ -3,7 +3,7 @@ use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Fence, Timestamp, View, above, hex, own_state, plural, reason, state};
+use super::{Fence, Tabular, Timestamp, hex, own_state, parent_denial, plural, reason, state};
 
 /// The password of a username.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -33,7 +33,7 @@ impl From<v1::Password> for Password {
     fn from(wire: v1::Password) -> Password {
         let state = state(wire.state);
         let reason = reason(&state, wire.reason);
-        let (denied_by, effective_state) = above(wire.denied_by, wire.effective_state);
+        let (denied_by, effective_state) = parent_denial(wire.denied_by, wire.effective_state);
         Password {
             tenant: wire.tenant,
             username: wire.username,
@@ -53,7 +53,7 @@ impl From<v1::Password> for Password {
     }
 }
 
-impl View for Password {
+impl Tabular for Password {
     const COLUMNS: &'static [&'static str] =
         &["username", "device", "state", "client_id", "set", "last_used", "denied_by"];
 

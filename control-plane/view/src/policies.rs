@@ -6,7 +6,7 @@ use revoq_proto::v1::policy_clients::Clients as WireClients;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::View;
+use super::Tabular;
 
 /// The maximum number of attachments in a table cell.
 const CLIENTS_MAX: usize = 3;
@@ -33,7 +33,9 @@ impl From<v1::PolicyClients> for Clients {
     fn from(wire: v1::PolicyClients) -> Clients {
         match wire.clients {
             Some(WireClients::Device(device)) => Clients { device: Some(device), ..Clients::default() },
-            Some(WireClients::Label(of)) => Clients { label: Some(of.key), value: of.value, ..Clients::default() },
+            Some(WireClients::Label(of)) => {
+                Clients { label: Some(of.key), value: of.value, ..Clients::default() }
+            }
             Some(WireClients::All(_)) => Clients { all: true, ..Clients::default() },
             None => Clients::default(),
         }
@@ -46,7 +48,9 @@ impl TryFrom<Clients> for v1::PolicyClients {
 
     fn try_from(clients: Clients) -> Result<v1::PolicyClients, &'static str> {
         let clients = match clients {
-            Clients { device: Some(device), label: None, value: None, all: false } => WireClients::Device(device),
+            Clients { device: Some(device), label: None, value: None, all: false } => {
+                WireClients::Device(device)
+            }
             Clients { device: None, label: Some(key), value, all: false } => {
                 WireClients::Label(v1::policy_clients::WithLabel { key, value })
             }
@@ -72,7 +76,7 @@ impl fmt::Display for Clients {
 }
 
 /// Formats the first attachments and a count of the rest.
-fn few(clients: &[Clients], count: usize) -> String {
+fn abbreviate_attachments(clients: &[Clients], count: usize) -> String {
     let names: Vec<String> = clients.iter().take(CLIENTS_MAX).map(ToString::to_string).collect();
     match count - names.len() {
         0 if count == 0 => "no clients".to_owned(),
@@ -106,7 +110,7 @@ impl Policy {
     /// Formats the policy as a file for `policy apply`.
     #[must_use]
     pub fn file(&self) -> String {
-        let clients = few(&self.clients, self.clients_count);
+        let clients = abbreviate_attachments(&self.clients, self.clients_count);
         format!("# Policy {}, attached to {clients}\n{}", self.name, self.text)
     }
 }
@@ -124,11 +128,14 @@ impl From<v1::ShowPolicyResponse> for Policy {
     }
 }
 
-impl View for Policy {
+impl Tabular for Policy {
     const COLUMNS: &'static [&'static str] = &["name", "attached_to"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        vec![("name", self.name.clone()), ("attached_to", few(&self.clients, self.clients_count))]
+        vec![
+            ("name", self.name.clone()),
+            ("attached_to", abbreviate_attachments(&self.clients, self.clients_count)),
+        ]
     }
 }
 
@@ -170,7 +177,7 @@ impl PolicyStatement {
     }
 }
 
-impl View for PolicyStatement {
+impl Tabular for PolicyStatement {
     const COLUMNS: &'static [&'static str] = &["policy", "attached_to", "statement", "topics"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
@@ -185,7 +192,7 @@ impl View for PolicyStatement {
 
 /// The result of evaluating policies for a client's action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct PolicyTest {
+pub struct PolicyTestResult {
     /// Whether the action is allowed.
     pub allowed: bool,
     /// The deciding statement, or null if none matches.
@@ -196,9 +203,9 @@ pub struct PolicyTest {
     pub revision: u64,
 }
 
-impl From<v1::TestPolicyResponse> for PolicyTest {
-    fn from(wire: v1::TestPolicyResponse) -> PolicyTest {
-        PolicyTest {
+impl From<v1::TestPolicyResponse> for PolicyTestResult {
+    fn from(wire: v1::TestPolicyResponse) -> PolicyTestResult {
+        PolicyTestResult {
             allowed: wire.allowed,
             by: wire.by.map(PolicyStatement::from),
             is_open: wire.is_open,
@@ -207,7 +214,7 @@ impl From<v1::TestPolicyResponse> for PolicyTest {
     }
 }
 
-impl PolicyTest {
+impl PolicyTestResult {
     /// Returns a one-line summary.
     #[must_use]
     pub fn summary(&self) -> String {

@@ -2,20 +2,20 @@
 use revoq_proto::v1;
 use serde::Serialize;
 
-use super::View;
+use super::Tabular;
 
 /// The queues and tenants that hold the most bytes, largest first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct QueueList {
     /// The queues.
-    pub items: Vec<Queue>,
+    pub items: Vec<MessageQueueStats>,
     /// The tenants.
     pub tenants: Vec<TenantUsage>,
 }
 
 /// The queue of a topic filter, a shared subscription's member, or a subscription's retained messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Queue {
+pub struct MessageQueueStats {
     /// The name of the tenant.
     pub tenant: String,
     /// The topic filter.
@@ -53,7 +53,7 @@ pub struct TenantUsage {
 
 impl From<v1::ListQueuesResponse> for QueueList {
     fn from(wire: v1::ListQueuesResponse) -> QueueList {
-        let queue = |wire: v1::Queue| Queue {
+        let queue = |wire: v1::Queue| MessageQueueStats {
             tenant: wire.tenant,
             filter: wire.filter,
             retained: wire.retained,
@@ -80,7 +80,7 @@ impl From<v1::ListQueuesResponse> for QueueList {
     }
 }
 
-impl View for Queue {
+impl Tabular for MessageQueueStats {
     const COLUMNS: &'static [&'static str] =
         &["tenant", "filter", "subscriber", "state", "messages", "size", "evicted", "rejected"];
 
@@ -104,7 +104,7 @@ impl View for Queue {
     }
 }
 
-impl View for TenantUsage {
+impl Tabular for TenantUsage {
     const COLUMNS: &'static [&'static str] = &["tenant", "queued", "retained"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {

@@ -3,7 +3,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use revoq_proto::v1;
 use serde::{Serialize, Serializer};
 
-use super::{Timestamp, View, plural, time_span};
+use super::{Tabular, Timestamp, plural, time_span};
 
 /// The maximum number of payload bytes that a table shows.
 pub const PAYLOAD_BYTES_SHOWN: u32 = 48;
@@ -53,36 +53,36 @@ impl RetainedMessage {
     }
 
     /// Returns the start of the payload, as text if it is UTF-8 and otherwise as escaped bytes.
-    fn beginning(&self) -> String {
+    fn payload_preview(&self) -> String {
         if self.payload_withheld {
             return "(withheld)".to_owned();
         }
         let shown = self.payload.len().min(PAYLOAD_BYTES_SHOWN as usize);
-        let (shown, is_cut) = (&self.payload[..shown], (shown as u64) < self.size);
-        let Some(text) = text(shown, is_cut) else { return first_bytes(&self.payload, self.size) };
-        if is_cut { format!("{text}…") } else { text.to_owned() }
+        let (shown, is_truncated) = (&self.payload[..shown], (shown as u64) < self.size);
+        let Some(text) = text(shown, is_truncated) else { return first_bytes(&self.payload, self.size) };
+        if is_truncated { format!("{text}…") } else { text.to_owned() }
     }
 }
 
 /// Escapes the start of a payload of `size` bytes. Each byte takes up to four characters.
 pub(super) fn first_bytes(payload: &[u8], size: u64) -> String {
     let shown = &payload[..payload.len().min(PAYLOAD_BYTES_SHOWN as usize / 4)];
-    let is_cut = (shown.len() as u64) < size;
-    format!("{}{}", shown.escape_ascii(), if is_cut { "…" } else { "" })
+    let is_truncated = (shown.len() as u64) < size;
+    format!("{}{}", shown.escape_ascii(), if is_truncated { "…" } else { "" })
 }
 
 /// Decodes a payload as UTF-8. If `is_cut`, an incomplete last character is dropped.
-pub(super) fn text(shown: &[u8], is_cut: bool) -> Option<&str> {
+pub(super) fn text(shown: &[u8], is_truncated: bool) -> Option<&str> {
     match std::str::from_utf8(shown) {
         Ok(text) => Some(text),
-        Err(error) if is_cut && error.error_len().is_none() => {
+        Err(error) if is_truncated && error.error_len().is_none() => {
             std::str::from_utf8(&shown[..error.valid_up_to()]).ok()
         }
         Err(_) => None,
     }
 }
 
-impl View for RetainedMessage {
+impl Tabular for RetainedMessage {
     const COLUMNS: &'static [&'static str] = &["tenant", "topic", "size", "age", "payload"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
@@ -91,7 +91,7 @@ impl View for RetainedMessage {
             ("topic", self.topic.clone()),
             ("size", self.size.to_string()),
             ("age", time_span(self.age_ms)),
-            ("payload", self.beginning()),
+            ("payload", self.payload_preview()),
         ]
     }
 }
@@ -149,7 +149,7 @@ mod tests {
                 payload: payload.to_vec().into(),
                 ..Default::default()
             };
-            assert_eq!(RetainedMessage::new(String::new(), wire, 0).beginning(), expected);
+            assert_eq!(RetainedMessage::new(String::new(), wire, 0).payload_preview(), expected);
         }
     }
 }

@@ -3,7 +3,7 @@ use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Timestamp, View, hex};
+use super::{Tabular, Timestamp, hex};
 
 /// A live session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -26,7 +26,7 @@ pub struct Session {
     pub connected: Timestamp,
 }
 
-fn present(text: String) -> Option<String> {
+fn non_empty(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
@@ -35,11 +35,11 @@ impl From<v1::Session> for Session {
         Session {
             client_id: wire.client_id,
             tenant: wire.tenant,
-            device: present(wire.device),
-            fingerprint: present(hex(&wire.fingerprint)),
-            authority: present(wire.authority),
-            password: present(hex(&wire.password)),
-            token: present(hex(&wire.token)),
+            device: non_empty(wire.device),
+            fingerprint: non_empty(hex(&wire.fingerprint)),
+            authority: non_empty(wire.authority),
+            password: non_empty(hex(&wire.password)),
+            token: non_empty(hex(&wire.token)),
             node: wire.node,
             node_name: wire.node_name,
             connection: wire.connection,
@@ -51,7 +51,7 @@ impl From<v1::Session> for Session {
     }
 }
 
-impl View for Session {
+impl Tabular for Session {
     const COLUMNS: &'static [&'static str] =
         &["client_id", "device", "node_name", "protocol", "transport", "address", "connected"];
 
@@ -111,7 +111,7 @@ impl From<v1::SessionCount> for NodeCount {
     }
 }
 
-impl View for NodeCount {
+impl Tabular for NodeCount {
     const COLUMNS: &'static [&'static str] = &["node", "name", "sessions"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
@@ -144,15 +144,15 @@ impl From<v1::Refusal> for Refusal {
             node: wire.node,
             node_name: wire.node_name,
             address: wire.address,
-            tenant: present(wire.tenant),
-            device: present(wire.device),
-            client_id: present(wire.client_id),
+            tenant: non_empty(wire.tenant),
+            device: non_empty(wire.device),
+            client_id: non_empty(wire.client_id),
             cause: wire.cause,
         }
     }
 }
 
-impl View for Refusal {
+impl Tabular for Refusal {
     const COLUMNS: &'static [&'static str] =
         &["time", "node_name", "address", "device", "client_id", "cause"];
 

@@ -1,7 +1,7 @@
 //! The target of a command.
 use std::fmt;
 
-use revoq_credentials::{Issuer, Selector, Serial, SerialText};
+use revoq_credentials::{Issuer, ParsedSerialNumber, Selector, Serial};
 use revoq_proto::v1;
 use revoq_proto::v1::selector::Selector as WireSelector;
 
@@ -18,7 +18,7 @@ pub struct IssuerName {
 
 /// The target of a command, as a selector and for display.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Target {
+pub struct CommandTarget {
     /// The selector, without the fields that disambiguate a serial number.
     pub selector: Selector,
     /// The wire selector, including those fields.
@@ -27,16 +27,16 @@ pub struct Target {
     issuer: Option<String>,
 }
 
-impl From<Selector> for Target {
-    fn from(selector: Selector) -> Target {
-        Target { wire: v1::Selector::from(&selector), selector, issuer: None }
+impl From<Selector> for CommandTarget {
+    fn from(selector: Selector) -> CommandTarget {
+        CommandTarget { wire: v1::Selector::from(&selector), selector, issuer: None }
     }
 }
 
-impl Target {
+impl CommandTarget {
     /// Selects a certificate by issuer and serial number.
     #[must_use]
-    pub fn serial(issuer: IssuerName, number: &SerialText) -> Target {
+    pub fn serial(issuer: IssuerName, number: &ParsedSerialNumber) -> CommandTarget {
         let selector = Selector::Serial { issuer: issuer.issuer, serial: number.serial.clone() };
         let mut wire = v1::Selector::from(&selector);
         if let Some(WireSelector::Serial(wire)) = &mut wire.selector {
@@ -44,7 +44,7 @@ impl Target {
             wire.serial_in_hexadecimal = other.unwrap_or_default().into();
             wire.issuer_certificate = issuer.certificate.into();
         }
-        Target { selector, wire, issuer: Some(issuer.text) }
+        CommandTarget { selector, wire, issuer: Some(issuer.text) }
     }
 
     /// Describes the target. `serial` comes from the response, and resolves digits that could be decimal or
@@ -76,7 +76,7 @@ impl Target {
     }
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for CommandTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text(&[]))
     }

@@ -11,7 +11,7 @@ const SECONDS: &[BorrowedFormatItem<'_>] =
 
 /// Parses RFC 3339, or a date or time in UTC, into milliseconds since the Unix epoch.
 #[must_use]
-pub fn written_time(text: &str) -> Option<i128> {
+pub fn parse_time(text: &str) -> Option<i128> {
     let parsed = OffsetDateTime::parse(text, &Rfc3339)
         .or_else(|_| PrimitiveDateTime::parse(text, SECONDS).map(PrimitiveDateTime::assume_utc))
         .or_else(|_| PrimitiveDateTime::parse(text, MINUTES).map(PrimitiveDateTime::assume_utc))

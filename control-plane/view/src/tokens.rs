@@ -3,7 +3,7 @@ use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Timestamp, View, above, hex, own_state, reason, state};
+use super::{Tabular, Timestamp, hex, own_state, parent_denial, reason, state};
 
 /// A token of a device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -32,7 +32,7 @@ impl From<v1::Token> for Token {
     fn from(wire: v1::Token) -> Token {
         let state = state(wire.state);
         let reason = reason(&state, wire.reason);
-        let (denied_by, effective_state) = above(wire.denied_by, wire.effective_state);
+        let (denied_by, effective_state) = parent_denial(wire.denied_by, wire.effective_state);
         Token {
             id: wire.id,
             tenant: wire.tenant,
@@ -51,7 +51,7 @@ impl From<v1::Token> for Token {
     }
 }
 
-impl View for Token {
+impl Tabular for Token {
     const COLUMNS: &'static [&'static str] =
         &["id", "device", "state", "not_after", "created", "last_used", "denied_by"];
 

@@ -2,7 +2,7 @@
 use revoq_proto::v1;
 use serde::Serialize;
 
-use super::{Fence, View, plural};
+use super::{Fence, Tabular, plural};
 
 /// A topic map.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -21,7 +21,7 @@ impl From<v1::TopicMap> for TopicMap {
     }
 }
 
-impl View for TopicMap {
+impl Tabular for TopicMap {
     const COLUMNS: &'static [&'static str] = &["common_filter", "device_filter"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {

@@ -18,10 +18,10 @@ use crate::secret;
 
 /// How long a broker may take to join and get its server certificate, snapshot and first lease. Generous even
 /// on a busy machine.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the replicas may take to elect a leader.
-const LED_WITHIN: Duration = Duration::from_secs(20);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const BUNDLE: &str = "administrator.toml";
 const TOKEN_TTL: Duration = Duration::from_secs(600);
 
@@ -155,7 +155,7 @@ impl Cluster {
         }
         while let Some(started) = starting.join_next().await {
             let (n, replica) = started.context("starting a replica")?;
-            self.keep_replica(n, replica.with_context(|| format!("starting replica {}", n + 1))?);
+            self.register_replica(n, replica.with_context(|| format!("starting replica {}", n + 1))?);
         }
         for n in new {
             self.start_replica(n).await?;
@@ -175,12 +175,12 @@ impl Cluster {
         // Boxed here and below, because the futures are large.
         let replica =
             Box::pin(Replica::start(config)).await.with_context(|| format!("starting replica {}", n + 1))?;
-        self.keep_replica(n, replica);
+        self.register_replica(n, replica);
         Ok(())
     }
 
-    fn keep_replica(&mut self, n: usize, replica: Replica) {
-        self.layout.replicas[n].grpc = reached_at(replica.address());
+    fn register_replica(&mut self, n: usize, replica: Replica) {
+        self.layout.replicas[n].grpc = connect_address(replica.address());
         self.replicas[n] = Some(replica);
     }
 
@@ -204,7 +204,7 @@ impl Cluster {
     /// Waits until each running broker has a fresh view.
     pub async fn wait_ready(&self) -> Result<()> {
         for broker in self.brokers.iter().flatten() {
-            broker.wait_ready(READY_WITHIN).await?;
+            broker.wait_ready(READY_TIMEOUT).await?;
         }
         Ok(())
     }
@@ -291,10 +291,10 @@ impl Cluster {
         loop {
             match Box::pin(replica.create_join_token(kind, Some(1), TOKEN_TTL)).await {
                 Ok(token) => return Ok(token),
-                Err(error) if started.elapsed() > LED_WITHIN => {
+                Err(error) if started.elapsed() > ELECTION_TIMEOUT => {
                     return Err(error).context("creating a join token");
                 }
-                Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -323,7 +323,7 @@ impl Cluster {
 }
 
 /// Returns the address at which to connect to a listener, replacing a wildcard with loopback.
-fn reached_at(address: SocketAddr) -> SocketAddr {
+fn connect_address(address: SocketAddr) -> SocketAddr {
     match address {
         SocketAddr::V4(address) if address.ip().is_unspecified() => {
             (Ipv4Addr::LOCALHOST, address.port()).into()

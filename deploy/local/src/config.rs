@@ -32,12 +32,12 @@ impl ConfigFiles {
         };
         let Some(file) = &self.broker else { return Ok(config) };
         config.read(file)?;
-        leaves_out("name", config.name.is_empty(), file)?;
-        leaves_out("control_plane", config.control_plane.is_empty(), file)?;
-        leaves_out("join_token", config.join_token.is_none(), file)?;
-        leaves_out("join_secret", config.join_secret.is_none(), file)?;
-        leaves_out("identity_node", config.identity.is_none(), file)?;
-        leaves_out("worker_threads", config.worker_threads.is_none(), file)?;
+        require_unset("name", config.name.is_empty(), file)?;
+        require_unset("control_plane", config.control_plane.is_empty(), file)?;
+        require_unset("join_token", config.join_token.is_none(), file)?;
+        require_unset("join_secret", config.join_secret.is_none(), file)?;
+        require_unset("identity_node", config.identity.is_none(), file)?;
+        require_unset("worker_threads", config.worker_threads.is_none(), file)?;
         Ok(config)
     }
 
@@ -49,10 +49,10 @@ impl ConfigFiles {
         config.web_listen = addresses.console;
         let Some(file) = &self.control else { return Ok(config) };
         config.read(file)?;
-        leaves_out("name", config.name.is_empty(), file)?;
-        leaves_out("data", config.data.as_os_str().is_empty(), file)?;
-        leaves_out("join", config.join.is_none(), file)?;
-        leaves_out("replicas", config.replicas.is_none(), file)?;
+        require_unset("name", config.name.is_empty(), file)?;
+        require_unset("data", config.data.as_os_str().is_empty(), file)?;
+        require_unset("join", config.join.is_none(), file)?;
+        require_unset("replicas", config.replicas.is_none(), file)?;
         Ok(config)
     }
 
@@ -90,8 +90,8 @@ impl ConfigFiles {
     }
 }
 
-fn leaves_out(key: &str, is_left_out: bool, file: &Path) -> Result<()> {
-    ensure!(is_left_out, "{}: {key}: revoq-local sets this itself; remove the line", file.display());
+fn require_unset(key: &str, is_unset: bool, file: &Path) -> Result<()> {
+    ensure!(is_unset, "{}: {key}: revoq-local sets this itself; remove the line", file.display());
     Ok(())
 }
 
@@ -101,10 +101,10 @@ mod tests {
     use crate::layout::Ports;
 
     fn check(replicas: usize, brokers: usize, control: &str, broker: &str) -> Result<()> {
-        let folder = tempfile::tempdir()?;
-        let layout = Layout::load_or_draw(folder.path(), Ports::WellKnown, replicas, brokers, false)?;
+        let directory = tempfile::tempdir()?;
+        let layout = Layout::load_or_draw(directory.path(), Ports::WellKnown, replicas, brokers, false)?;
         let write = |name: &str, text: &str| -> Result<Option<PathBuf>> {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             std::fs::write(&path, text)?;
             Ok(Some(path))
         };

@@ -69,14 +69,14 @@ impl Layout {
         tcp: bool,
     ) -> Result<Layout> {
         let file = data.join(FILE);
-        let kept = match std::fs::read_to_string(&file) {
-            Ok(text) => Some(
-                toml::from_str::<Layout>(&text)
-                    .with_context(|| format!("{}: invalid file; remove the data directory", file.display()))?,
-            ),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-            Err(error) => return Err(error).with_context(|| format!("reading {}", file.display())),
-        };
+        let kept =
+            match std::fs::read_to_string(&file) {
+                Ok(text) => Some(toml::from_str::<Layout>(&text).with_context(|| {
+                    format!("{}: invalid file; remove the data directory", file.display())
+                })?),
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+                Err(error) => return Err(error).with_context(|| format!("reading {}", file.display())),
+            };
         let mut layout = kept.unwrap_or(Layout { replicas: Vec::new(), brokers: Vec::new() });
         let kept = layout.replicas.len();
         ensure!(
@@ -84,31 +84,31 @@ impl Layout {
             "{}: the existing cluster has {kept} replicas, not {replicas}: pass --replicas {kept}, or use another --data",
             file.display(),
         );
-        let mut draw = Draw::new(ports);
+        let mut allocator = PortAllocator::new(ports);
         while layout.replicas.len() < replicas {
             let n = layout.replicas.len();
-            let (grpc, http) = (draw.address(7400, n)?, draw.address(7440, n)?);
+            let (grpc, http) = (allocator.address(7400, n)?, allocator.address(7440, n)?);
             layout.replicas.push(ReplicaAddresses { grpc, http, console: None });
         }
         for (n, replica) in layout.replicas.iter_mut().enumerate() {
             if replica.console.is_none() {
-                replica.console = Some(draw.address(7420, n)?);
+                replica.console = Some(allocator.address(7420, n)?);
             }
         }
         layout.brokers.truncate(brokers);
         while layout.brokers.len() < brokers {
             let n = layout.brokers.len();
             layout.brokers.push(BrokerAddresses {
-                tls: draw.address(8883, n)?,
+                tls: allocator.address(8883, n)?,
                 tcp: None,
-                http: draw.address(7480, n)?,
+                http: allocator.address(7480, n)?,
             });
         }
         for (n, broker) in layout.brokers.iter_mut().enumerate() {
             broker.tcp = match (tcp, broker.tcp) {
                 (false, _) => None,
                 (true, Some(kept)) => Some(kept),
-                (true, None) => Some(draw.address(1883, n)?),
+                (true, None) => Some(allocator.address(1883, n)?),
             };
         }
         std::fs::create_dir_all(data).with_context(|| format!("creating {}", data.display()))?;
@@ -119,24 +119,24 @@ impl Layout {
 }
 
 /// The range of free ports to choose from, below Linux's default ephemeral range.
-const FREE: std::ops::Range<u16> = 12_000..32_000;
+const FREE_PORTS: std::ops::Range<u16> = 12_000..32_000;
 /// The number of consecutive ports per layout.
-const BLOCK: u16 = 40;
+const PORTS_PER_BLOCK: u16 = 40;
 
 /// Allocates addresses.
-struct Draw {
+struct PortAllocator {
     ports: Ports,
     next: u16,
 }
 
-impl Draw {
-    fn new(ports: Ports) -> Draw {
+impl PortAllocator {
+    fn new(ports: Ports) -> PortAllocator {
         let random = RandomState::new().hash_one(std::process::id());
-        let blocks = (FREE.end - FREE.start) / BLOCK;
+        let blocks = (FREE_PORTS.end - FREE_PORTS.start) / PORTS_PER_BLOCK;
         let first = u16::try_from(random % u64::from(blocks)).expect("there are fewer blocks than ports");
         let mut candidates = (first..blocks).chain(0..first).filter(|_| ports == Ports::Free);
         let block = candidates.find(|block| reserve(*block)).unwrap_or(first);
-        Draw { ports, next: FREE.start + block * BLOCK }
+        PortAllocator { ports, next: FREE_PORTS.start + block * PORTS_PER_BLOCK }
     }
 
     fn address(&mut self, base: u16, n: usize) -> Result<SocketAddr> {
@@ -148,14 +148,14 @@ impl Draw {
 
     /// Returns the next port that can be bound.
     fn free(&mut self) -> Result<SocketAddr> {
-        for _ in FREE {
+        for _ in FREE_PORTS {
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.next));
-            self.next = if self.next + 1 == FREE.end { FREE.start } else { self.next + 1 };
+            self.next = if self.next + 1 == FREE_PORTS.end { FREE_PORTS.start } else { self.next + 1 };
             if TcpListener::bind(address).is_ok() {
                 return Ok(address);
             }
         }
-        bail!("no loopback port in {}..{} is free", FREE.start, FREE.end)
+        bail!("no loopback port in {}..{} is free", FREE_PORTS.start, FREE_PORTS.end)
     }
 }
 
@@ -174,21 +174,22 @@ mod tests {
 
     #[test]
     fn layouts_never_share_a_block() {
-        let blocks: std::collections::BTreeSet<_> = (0..100).map(|_| Draw::new(Ports::Free).next).collect();
+        let blocks: std::collections::BTreeSet<_> =
+            (0..100).map(|_| PortAllocator::new(Ports::Free).next).collect();
         assert_eq!(blocks.len(), 100);
     }
 
     #[test]
     fn a_stored_layout_is_reused_and_only_brokers_can_be_added() -> Result<()> {
-        let folder = tempfile::tempdir()?;
-        let first = Layout::load_or_draw(folder.path(), Ports::Free, 3, 2, false)?;
-        let again = Layout::load_or_draw(folder.path(), Ports::Free, 3, 2, false)?;
+        let directory = tempfile::tempdir()?;
+        let first = Layout::load_or_draw(directory.path(), Ports::Free, 3, 2, false)?;
+        let again = Layout::load_or_draw(directory.path(), Ports::Free, 3, 2, false)?;
         assert_eq!(first, again);
-        let grown = Layout::load_or_draw(folder.path(), Ports::Free, 3, 3, true)?;
+        let grown = Layout::load_or_draw(directory.path(), Ports::Free, 3, 3, true)?;
         assert_eq!(grown.replicas, first.replicas);
         assert_eq!(grown.brokers[0].tls, first.brokers[0].tls);
         assert!(grown.brokers.iter().all(|broker| broker.tcp.is_some()));
-        let refused = Layout::load_or_draw(folder.path(), Ports::Free, 5, 2, false);
+        let refused = Layout::load_or_draw(directory.path(), Ports::Free, 5, 2, false);
         let message = refused.expect_err("a different number of replicas").to_string();
         assert!(message.contains("--replicas 3"), "{message}");
         Ok(())
@@ -196,8 +197,8 @@ mod tests {
 
     #[test]
     fn allocated_addresses_are_distinct() -> Result<()> {
-        let folder = tempfile::tempdir()?;
-        let layout = Layout::load_or_draw(folder.path(), Ports::Free, 3, 3, true)?;
+        let directory = tempfile::tempdir()?;
+        let layout = Layout::load_or_draw(directory.path(), Ports::Free, 3, 3, true)?;
         let mut all: Vec<SocketAddr> =
             layout.replicas.iter().flat_map(|r| [Some(r.grpc), Some(r.http), r.console]).flatten().collect();
         all.extend(layout.brokers.iter().flat_map(|b| [Some(b.tls), b.tcp, Some(b.http)]).flatten());

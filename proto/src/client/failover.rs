@@ -23,12 +23,12 @@ const ROUND_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// stream breaks, call [`ControlChannel::failed`] before reconnecting.
 #[derive(Clone)]
 pub struct ControlChannel {
-    replicas: Arc<[Replica]>,
+    replicas: Arc<[ReplicaChannel]>,
     preferred: Arc<AtomicUsize>,
 }
 
 #[derive(Clone)]
-struct Replica {
+struct ReplicaChannel {
     address: String,
     channel: Channel,
 }
@@ -64,7 +64,7 @@ impl Persistence {
         Persistence { answer_timeout, ..self }
     }
 
-    fn moves_on(self, status: &Status) -> bool {
+    fn should_fail_over(self, status: &Status) -> bool {
         is_unsent(status) || (self.repeatable && is_transient(status))
     }
 
@@ -112,9 +112,9 @@ impl ControlChannel {
             .map(|address| {
                 let address = address.as_ref();
                 let channel = endpoint(address, tls, options)?.connect_lazy();
-                Ok(Replica { address: address.to_owned(), channel })
+                Ok(ReplicaChannel { address: address.to_owned(), channel })
             })
-            .collect::<Result<Arc<[Replica]>, Error>>()?;
+            .collect::<Result<Arc<[ReplicaChannel]>, Error>>()?;
         if replicas.is_empty() {
             return Err(Error::NoEndpoint);
         }
@@ -169,19 +169,19 @@ impl ControlChannel {
             for _ in 0..self.replicas.len() {
                 let (address, channel) = self.current();
                 match persistence.limit(request(channel)).await {
-                    Err(status) if persistence.moves_on(&status) => {
+                    Err(status) if persistence.should_fail_over(&status) => {
                         self.failed(address);
                         failures.push((address, status));
                     }
                     Err(status) if status.source().is_some() => {
                         self.failed(address);
-                        return Err(unknown(address, &status));
+                        return Err(outcome_unknown(address, &status));
                     }
                     answer => return answer,
                 }
             }
             if Instant::now() + pause >= deadline {
-                return Err(unanswered(&failures));
+                return Err(all_unavailable(&failures));
             }
             sleep(pause).await;
             pause = (pause * 2).min(ROUND_PAUSE_MAX);
@@ -191,22 +191,22 @@ impl ControlChannel {
 
 /// Builds the status for a connection that broke during a request. The transport's own code would mislead: it
 /// reports an unresponsive peer as `UNAVAILABLE`, which from a replica means that nothing was changed.
-fn unknown(address: &str, status: &Status) -> Status {
-    let reason = reason(status);
+fn outcome_unknown(address: &str, status: &Status) -> Status {
+    let reason = root_cause(status);
     Status::unknown(format!("{address}: {reason}; the change may have happened: read before you try again"))
 }
 
 /// Combines the failures of all replicas into one status. Nothing was changed, because a request that may
 /// have had an effect is not retried and its status is returned directly.
-fn unanswered(failures: &[(&str, Status)]) -> Status {
+fn all_unavailable(failures: &[(&str, Status)]) -> Status {
     let each: Vec<String> =
-        failures.iter().map(|(address, status)| format!("{address}: {}", reason(status))).collect();
+        failures.iter().map(|(address, status)| format!("{address}: {}", root_cause(status))).collect();
     let each = each.join("; ");
     Status::unavailable(if failures.len() == 1 { each } else { format!("no replica answered: {each}") })
 }
 
 /// Returns the root cause, since "Connection refused" is more useful than "transport error".
-fn reason(status: &Status) -> String {
+fn root_cause(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut source = status.source();
     while let Some(error) = source {

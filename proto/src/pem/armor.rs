@@ -5,10 +5,10 @@
 const LABEL_MAX: usize = 64;
 /// A run of this many base64 characters is taken for block content. Words and paths in comments have shorter
 /// runs.
-const RUN: usize = 32;
+const BASE64_RUN_MIN: usize = 32;
 
 /// An undecoded PEM block.
-pub(super) struct Armored<'a> {
+pub(super) struct RawPemBlock<'a> {
     pub(super) label: String,
     /// The byte offset of the block in the text.
     pub(super) start: usize,
@@ -17,7 +17,7 @@ pub(super) struct Armored<'a> {
 }
 
 /// `-----BEGIN label-----` or `-----END label-----`.
-struct Boundary {
+struct PemBoundary {
     begins: bool,
     label: String,
     start: usize,
@@ -28,11 +28,11 @@ struct Boundary {
 
 /// Returns all blocks in order. An inexact boundary may be part of a comment, so it starts a block only if
 /// base64 follows.
-pub(super) fn blocks(text: &str) -> Vec<Armored<'_>> {
+pub(super) fn blocks(text: &str) -> Vec<RawPemBlock<'_>> {
     let of = |word: &'static str| {
-        text.match_indices(word).filter_map(move |(at, _)| Boundary::read(text, at, word))
+        text.match_indices(word).filter_map(move |(at, _)| PemBoundary::read(text, at, word))
     };
-    let mut boundaries: Vec<Boundary> = of("BEGIN").chain(of("END")).collect();
+    let mut boundaries: Vec<PemBoundary> = of("BEGIN").chain(of("END")).collect();
     boundaries.sort_unstable_by_key(|boundary| boundary.start);
     // Adjacent boundaries overlap if a line break was lost: `-----END a----------BEGIN b-----`.
     let between = |start: usize, end: usize| text.get(start..end).unwrap_or_default();
@@ -43,12 +43,12 @@ pub(super) fn blocks(text: &str) -> Vec<Armored<'_>> {
             let end = boundaries.next_if(|end| !end.begins && end.label == first.label);
             last = end.as_ref().map_or(first.end, |end| end.end);
             let body = end.map(|end| between(first.end, end.start));
-            blocks.push(Armored { label: first.label, start: first.start, body });
+            blocks.push(RawPemBlock { label: first.label, start: first.start, body });
         } else {
             // Report a block that lost its BEGIN line. If it were skipped, the next block would be mistaken
             // for it.
             if !first.begins && is_content(between(last, first.start)) {
-                blocks.push(Armored { label: first.label, start: last, body: None });
+                blocks.push(RawPemBlock { label: first.label, start: last, body: None });
             }
             last = first.end;
         }
@@ -64,17 +64,17 @@ pub(super) fn base64(body: &str) -> String {
     while let Some(character) = characters.next() {
         if character == '\\' {
             characters.next_if(|escaped| matches!(escaped, 'n' | 'r' | 't'));
-        } else if !is_between(character) {
+        } else if !is_filler(character) {
             bare.push(character);
         }
     }
     bare
 }
 
-impl Boundary {
+impl PemBoundary {
     /// Parses the boundary around `word` at offset `at`. Dashes may be altered or missing, but at least one
     /// must remain.
-    fn read(text: &str, at: usize, word: &str) -> Option<Boundary> {
+    fn read(text: &str, at: usize, word: &str) -> Option<PemBoundary> {
         let after = &text[at + word.len()..];
         let (label, after) = split_label(after)?;
         let before = text[..at].trim_end_matches(is_blank);
@@ -86,7 +86,7 @@ impl Boundary {
         let stands_alone = (line.is_empty() || line.ends_with(is_line_end))
             && rest.trim_start_matches(is_blank).chars().next().is_none_or(is_line_end);
         let has_five = text[lead.len()..at] == *"-----" && after[..after.len() - rest.len()] == *"-----";
-        Some(Boundary {
+        Some(PemBoundary {
             begins: word == "BEGIN",
             label: canonical(label),
             start: lead.len(),
@@ -126,18 +126,18 @@ fn canonical(label: &str) -> String {
 
 /// Returns whether `text` starts with block content, after any filler characters.
 fn is_content(text: &str) -> bool {
-    let mut body = text.trim_start_matches(is_between);
+    let mut body = text.trim_start_matches(is_filler);
     while let Some(rest) = ["\\n", "\\r", "\\"].iter().find_map(|escape| body.strip_prefix(escape)) {
-        body = rest.trim_start_matches(is_between);
+        body = rest.trim_start_matches(is_filler);
     }
     if body.starts_with(super::ENCRYPTED_HEADER) {
         return true;
     }
     let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
-    body.len() >= RUN && body.as_bytes()[..RUN].iter().all(is_base64)
+    body.len() >= BASE64_RUN_MIN && body.as_bytes()[..BASE64_RUN_MIN].iter().all(is_base64)
 }
 
-fn is_between(character: char) -> bool {
+fn is_filler(character: char) -> bool {
     is_line_end(character) || is_blank(character) || matches!(character, '"' | '\'' | '>')
 }
 

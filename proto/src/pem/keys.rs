@@ -3,10 +3,12 @@
 use crate::Error;
 
 use super::armor;
-use super::{Block, ENCRYPTED_HEADER, PRIVATE_KEY, REMEDY_ENCRYPTED, missing, open, open_body, place};
+use super::{
+    Block, ENCRYPTED_HEADER, PRIVATE_KEY, REMEDY_ENCRYPTED, decode_block, decode_body, location, missing,
+};
 
 /// PKCS#8, PKCS#1 (RFC 8017) and SEC 1 (RFC 5915).
-pub(super) const KEYS: [&str; 3] = [PRIVATE_KEY, "RSA PRIVATE KEY", "EC PRIVATE KEY"];
+pub(super) const KEY_LABELS: [&str; 3] = [PRIVATE_KEY, "RSA PRIVATE KEY", "EC PRIVATE KEY"];
 pub(super) const ENCRYPTED: &str = "ENCRYPTED PRIVATE KEY";
 /// The header that gives the cipher and initialization vector (RFC 1421 section 4.6.1.3).
 const CIPHER_HEADER: &str = "DEK-Info:";
@@ -53,15 +55,15 @@ pub enum Encryption {
 pub fn any_private_key(what: &str, text: &str) -> Result<PrivateKey, Error> {
     let blocks = armor::blocks(text);
     let with_label = |labels: &[&str]| blocks.iter().find(|block| labels.contains(&block.label.as_str()));
-    let key = with_label(&KEYS).or_else(|| with_label(&[ENCRYPTED]));
+    let key = with_label(&KEY_LABELS).or_else(|| with_label(&[ENCRYPTED]));
     let key = key.ok_or_else(|| missing(what, PRIVATE_KEY, &blocks))?;
     let (encryption, body) = match key.body {
         Some(body) if body.contains(ENCRYPTED_HEADER) => split_headers(body),
         Some(body) if key.label == ENCRYPTED => (Encryption::Pkcs8, body),
-        _ => return open(what, text, key).map(PrivateKey::Plain),
+        _ => return decode_block(what, text, key).map(PrivateKey::Plain),
     };
-    let block = open_body(what, text, key, body)?;
-    Ok(PrivateKey::Encrypted(EncryptedKey { place: place(text, key), encryption, block }))
+    let block = decode_body(what, text, key, body)?;
+    Ok(PrivateKey::Encrypted(EncryptedKey { place: location(text, key), encryption, block }))
 }
 
 /// Returns the first private key in `text`, which must be unencrypted PKCS#8, PKCS#1 or SEC 1.

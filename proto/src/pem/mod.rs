@@ -12,7 +12,7 @@ use base64::engine::general_purpose::{GeneralPurpose, STANDARD};
 use base64::engine::{DecodePaddingMode, GeneralPurposeConfig};
 
 use crate::{Error, input};
-use armor::Armored;
+use armor::RawPemBlock;
 pub use keys::{EncryptedKey, Encryption, PrivateKey, any_private_key, private_key};
 
 /// The label of a certificate.
@@ -22,7 +22,7 @@ pub const PRIVATE_KEY: &str = "PRIVATE KEY";
 /// The label of a PKCS#10 certificate signing request.
 pub const CERTIFICATE_REQUEST: &str = "CERTIFICATE REQUEST";
 
-const LINE: usize = 64;
+const LINE_LEN: usize = 64;
 /// The header that marks a legacy encrypted key (RFC 1421 section 4.6.1.1).
 const ENCRYPTED_HEADER: &str = "Proc-Type:";
 const REMEDY_ENCRYPTED: &str =
@@ -71,7 +71,7 @@ pub fn encode(label: &str, der: &[u8]) -> String {
     let mut text = format!("-----BEGIN {label}-----\n");
     let mut rest = body.as_str();
     while !rest.is_empty() {
-        let (line, tail) = rest.split_at(rest.len().min(LINE));
+        let (line, tail) = rest.split_at(rest.len().min(LINE_LEN));
         text.push_str(line);
         text.push('\n');
         rest = tail;
@@ -91,7 +91,7 @@ pub fn encode_certificates<T: AsRef<[u8]>>(chain: &[T]) -> String {
 /// # Errors
 /// [`Error::Pem`] if a block is truncated or is not valid base64. `what` names the input in the error.
 pub fn decode(what: &str, text: &str) -> Result<Vec<Block>, Error> {
-    armor::blocks(text).iter().map(|block| open(what, text, block)).collect()
+    armor::blocks(text).iter().map(|block| decode_block(what, text, block)).collect()
 }
 
 /// Decodes all blocks with this label, and ignores the others. The result is never empty.
@@ -101,7 +101,8 @@ pub fn decode(what: &str, text: &str) -> Result<Vec<Block>, Error> {
 pub fn decode_all(what: &str, label: &str, text: &str) -> Result<Vec<Vec<u8>>, Error> {
     let blocks = armor::blocks(text);
     let wanted = blocks.iter().filter(|block| block.label == label);
-    let found: Vec<_> = wanted.map(|block| Ok(open(what, text, block)?.der)).collect::<Result<_, Error>>()?;
+    let found: Vec<_> =
+        wanted.map(|block| Ok(decode_block(what, text, block)?.der)).collect::<Result<_, Error>>()?;
     if found.is_empty() { Err(missing(what, label, &blocks)) } else { Ok(found) }
 }
 
@@ -134,7 +135,7 @@ pub fn der_or_all_pem(what: &str, label: &str, bytes: &[u8]) -> Result<Vec<Vec<u
     decode_all(what, label, &text)
 }
 
-fn open(what: &str, text: &str, block: &Armored<'_>) -> Result<Block, Error> {
+fn decode_block(what: &str, text: &str, block: &RawPemBlock<'_>) -> Result<Block, Error> {
     let label = &block.label;
     let broken = |problem: &str| broken(what, text, block, problem);
     let Some(body) = block.body else {
@@ -145,26 +146,26 @@ fn open(what: &str, text: &str, block: &Armored<'_>) -> Result<Block, Error> {
     if body.contains(ENCRYPTED_HEADER) {
         return Err(broken(REMEDY_ENCRYPTED));
     }
-    open_body(what, text, block, body)
+    decode_body(what, text, block, body)
 }
 
 /// Decodes the base64 of a block, without headers.
-fn open_body(what: &str, text: &str, block: &Armored<'_>, body: &str) -> Result<Block, Error> {
+fn decode_body(what: &str, text: &str, block: &RawPemBlock<'_>, body: &str) -> Result<Block, Error> {
     let der = BASE64.decode(armor::base64(body));
     let der = der.map_err(|error| broken(what, text, block, &format!("is not base64: {error}")))?;
     Ok(Block { label: block.label.clone(), der })
 }
 
-fn broken(what: &str, text: &str, block: &Armored<'_>, problem: &str) -> Error {
-    Error::Pem { what: what.to_owned(), reason: format!("{} {problem}", place(text, block)) }
+fn broken(what: &str, text: &str, block: &RawPemBlock<'_>, problem: &str) -> Error {
+    Error::Pem { what: what.to_owned(), reason: format!("{} {problem}", location(text, block)) }
 }
 
 /// Describes a block's location for error messages.
-fn place(text: &str, block: &Armored<'_>) -> String {
+fn location(text: &str, block: &RawPemBlock<'_>) -> String {
     format!("line {}: the PEM block {}", input::line_at(text, block.start), block.label)
 }
 
-fn missing(what: &str, label: &str, blocks: &[Armored<'_>]) -> Error {
+fn missing(what: &str, label: &str, blocks: &[RawPemBlock<'_>]) -> Error {
     let found: Vec<&str> = blocks.iter().map(|block| block.label.as_str()).collect();
     let remedy = if found.contains(&"PKCS7") { REMEDY_PKCS7 } else { "" };
     let found = if found.is_empty() { "no PEM block".to_owned() } else { found.join(", ") };

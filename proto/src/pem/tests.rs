@@ -1,4 +1,4 @@
-use super::keys::{ENCRYPTED, KEYS};
+use super::keys::{ENCRYPTED, KEY_LABELS};
 use super::*;
 
 /// Returns a SEQUENCE with the size of a small certificate.
@@ -15,7 +15,7 @@ fn round_trip_of_every_length() {
     for length in 0..200_u8 {
         let der: Vec<u8> = (0..length).collect();
         let text = format!("Subject: somebody\n{}trailing\n", encode(CERTIFICATE, &der));
-        assert!(text.lines().all(|line| line.len() <= LINE));
+        assert!(text.lines().all(|line| line.len() <= LINE_LEN));
         assert_eq!(decode_all("certificate", CERTIFICATE, &text).expect("round trip"), [der]);
     }
 }
@@ -97,7 +97,7 @@ fn errors_describe_the_malformed_block() {
 #[test]
 fn only_unencrypted_keys_in_supported_formats_are_accepted() {
     let parameters = encode("EC PARAMETERS", &[6, 1]);
-    for label in KEYS {
+    for label in KEY_LABELS {
         let text = format!("{parameters}{}{}", encode(label, &der(5)), chain());
         let key = private_key("key", &text).expect(label);
         assert_eq!((key.label.as_str(), key.der), (label, der(5)));

@@ -12,36 +12,40 @@ use revoq_proto::v1;
 use revoq_proto::v1::certificates_client::CertificatesClient;
 use revoq_proto::v1::credentials_client::CredentialsClient;
 use revoq_tests::access::TENANT;
-use revoq_tests::history::{Action, Brokers, Change, Outcome, State};
+use revoq_tests::history::{BrokerSet, CredentialState, OperationOutcome, OperationRequest, StateChange};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::devices::connect;
-use super::scene::{BROKERS, Credential, REPLICAS, Scene};
+use super::workload::{BROKERS, ChaosWorkload, REPLICAS, WorkloadCredential};
 
 /// The timeout for one request.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(4);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout for a fence: longer than the lease, the grace period and an election together.
-const FENCED_WITHIN: Duration = Duration::from_secs(10);
+const FENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two operations, in milliseconds.
-const THINKS: std::ops::Range<u64> = 5..80;
+const THINK_TIME_MS: std::ops::Range<u64> = 5..80;
 /// The pause after a request that had no effect, such as during an election, in milliseconds.
-const RETRIES: std::ops::Range<u64> = 20..200;
+const RETRY_DELAY_MS: std::ops::Range<u64> = 20..200;
 
 /// A client of the control plane that runs one operation at a time.
-pub(super) struct Administrator {
-    pub(super) scene: Arc<Scene>,
+pub(super) struct AdministratorWorker {
+    pub(super) workload: Arc<ChaosWorkload>,
     pub(super) process: u32,
     pub(super) random: SmallRng,
     /// One channel per replica.
     channels: Vec<Channel>,
 }
 
-impl Administrator {
-    pub(super) fn new(scene: &Arc<Scene>, process: u32, random: SmallRng) -> Result<Administrator> {
-        let channels = (0..REPLICAS).map(|n| scene.fleet.channel(n)).collect::<Result<_>>()?;
-        Ok(Administrator { scene: Arc::clone(scene), process, random, channels })
+impl AdministratorWorker {
+    pub(super) fn new(
+        workload: &Arc<ChaosWorkload>,
+        process: u32,
+        random: SmallRng,
+    ) -> Result<AdministratorWorker> {
+        let channels = (0..REPLICAS).map(|n| workload.fleet.channel(n)).collect::<Result<_>>()?;
+        Ok(AdministratorWorker { workload: Arc::clone(workload), process, random, channels })
     }
 
     fn channel(&mut self) -> Channel {
@@ -50,119 +54,127 @@ impl Administrator {
 
     /// Changes random credentials until the workload ends.
     pub(super) async fn change_states(mut self) {
-        while self.scene.goes_on() {
-            let credential = self.scene.pick(&mut self.random);
+        while self.workload.is_running() {
+            let credential = self.workload.pick(&mut self.random);
             let change = choose(&credential, &mut self.random);
             let outcome = self.change(&credential, change).await;
-            self.go_on(&credential, outcome).await;
+            self.finish_operation(&credential, outcome).await;
         }
     }
 
     /// Changes credentials that have sessions, and waits for each fence, until the workload ends.
-    pub(super) async fn fence_off(mut self) {
-        while self.scene.goes_on() {
-            let credential = self.scene.pick_like(&mut self.random, Credential::is_connected);
+    pub(super) async fn change_and_fence(mut self) {
+        while self.workload.is_running() {
+            let credential = self.workload.pick_like(&mut self.random, WorkloadCredential::is_connected);
             let change = choose(&credential, &mut self.random);
             let outcome = self.change(&credential, change).await;
-            if let Outcome::Done { revision } = outcome {
+            if let OperationOutcome::Done { revision } = outcome {
                 let fenced = self.fence(&credential, revision).await;
-                if fenced && change != Change::Reactivate {
+                if fenced && change != StateChange::Reactivate {
                     self.probe(&credential).await;
                 }
             }
-            self.go_on(&credential, outcome).await;
+            self.finish_operation(&credential, outcome).await;
         }
     }
 
     /// Tests a completed fence, on the credential's existing sessions and with a new connection to every
     /// broker.
-    async fn probe(&self, credential: &Credential) {
+    async fn probe(&self, credential: &WorkloadCredential) {
         credential.fenced.notify_waiters();
-        join_all((0..BROKERS).map(|broker| connect(&self.scene, self.process, credential, broker))).await;
+        join_all((0..BROKERS).map(|broker| connect(&self.workload, self.process, credential, broker))).await;
     }
 
     /// Reads random credentials until the workload ends.
     pub(super) async fn read_states(mut self) {
-        while self.scene.goes_on() {
-            let credential = self.scene.pick(&mut self.random);
+        while self.workload.is_running() {
+            let credential = self.workload.pick(&mut self.random);
             let outcome = self.read(&credential).await;
-            self.go_on(&credential, outcome).await;
+            self.finish_operation(&credential, outcome).await;
         }
     }
 
-    async fn go_on(&mut self, credential: &Arc<Credential>, outcome: Outcome) {
+    async fn finish_operation(&mut self, credential: &Arc<WorkloadCredential>, outcome: OperationOutcome) {
         let state = match outcome {
-            Outcome::Refused { state } | Outcome::Seen { state, .. } => Some(state),
+            OperationOutcome::Refused { state } | OperationOutcome::Seen { state, .. } => Some(state),
             _ => None,
         };
         if let Some(state) = state {
             *credential.seen.lock() = state;
         }
-        if matches!(*credential.seen.lock(), State::Revoked | State::Gone) {
+        if matches!(*credential.seen.lock(), CredentialState::Revoked | CredentialState::Gone) {
             let replica = self.random.random_range(0..REPLICAS);
-            self.scene.replace(credential, replica).await;
+            self.workload.replace(credential, replica).await;
         }
-        let pause = if outcome == Outcome::NotDone { RETRIES } else { THINKS };
-        self.scene.pause(Duration::from_millis(self.random.random_range(pause))).await;
+        let pause = if outcome == OperationOutcome::NotDone { RETRY_DELAY_MS } else { THINK_TIME_MS };
+        self.workload.pause(Duration::from_millis(self.random.random_range(pause))).await;
     }
 
-    async fn change(&mut self, credential: &Credential, change: Change) -> Outcome {
+    async fn change(&mut self, credential: &WorkloadCredential, change: StateChange) -> OperationOutcome {
         let mut client = CredentialsClient::new(self.channel());
-        let number = self.scene.recorder.ask(self.process, credential.number, Action::Change(change));
+        let number = self.workload.recorder.invoke(
+            self.process,
+            credential.number,
+            OperationRequest::StateChange(change),
+        );
         let request = v1::TransitionRequest {
             transition: transition(change).into(),
             selector: Some(selector(credential)),
             comment: comment(number),
             ..Default::default()
         };
-        let outcome = match timeout(ANSWERS_WITHIN, client.transition(request)).await {
-            Ok(Ok(answer)) => Outcome::Done { revision: answer.into_inner().revision },
-            Ok(Err(status)) => refusal(&status),
-            Err(_) => Outcome::Unknown,
+        let outcome = match timeout(RESPONSE_TIMEOUT, client.transition(request)).await {
+            Ok(Ok(response)) => OperationOutcome::Done { revision: response.into_inner().revision },
+            Ok(Err(status)) => classify_error(&status),
+            Err(_) => OperationOutcome::Unknown,
         };
-        self.scene.recorder.answer(number, outcome);
-        if matches!(outcome, Outcome::Done { .. }) {
+        self.workload.recorder.respond(number, outcome);
+        if matches!(outcome, OperationOutcome::Done { .. }) {
             *credential.seen.lock() = after(change);
         }
         outcome
     }
 
     /// Waits for the fence, and returns whether it completed.
-    async fn fence(&mut self, credential: &Credential, revision: u64) -> bool {
+    async fn fence(&mut self, credential: &WorkloadCredential, revision: u64) -> bool {
         let client = CredentialsClient::new(self.channel());
-        let number = self.scene.recorder.ask(self.process, credential.number, Action::Fence { revision });
-        let outcome = timeout(FENCED_WITHIN, follow(client, revision)).await.ok().flatten();
-        self.scene.recorder.answer(number, outcome.unwrap_or(Outcome::Unknown));
+        let number = self.workload.recorder.invoke(
+            self.process,
+            credential.number,
+            OperationRequest::Fence { revision },
+        );
+        let outcome = timeout(FENCE_TIMEOUT, follow(client, revision)).await.ok().flatten();
+        self.workload.recorder.respond(number, outcome.unwrap_or(OperationOutcome::Unknown));
         outcome.is_some()
     }
 
-    async fn read(&mut self, credential: &Credential) -> Outcome {
+    async fn read(&mut self, credential: &WorkloadCredential) -> OperationOutcome {
         let client = CertificatesClient::new(self.channel());
-        let number = self.scene.recorder.ask(self.process, credential.number, Action::Read);
+        let number = self.workload.recorder.invoke(self.process, credential.number, OperationRequest::Read);
         let by_list = self.random.random_bool(0.6);
         let read =
             async { if by_list { list(client, credential).await } else { show(client, credential).await } };
-        let outcome = match timeout(ANSWERS_WITHIN, read).await {
+        let outcome = match timeout(RESPONSE_TIMEOUT, read).await {
             Ok(Ok(seen)) => seen,
-            Ok(Err(_)) => Outcome::NotDone,
-            Err(_) => Outcome::Unknown,
+            Ok(Err(_)) => OperationOutcome::NotDone,
+            Err(_) => OperationOutcome::Unknown,
         };
-        self.scene.recorder.answer(number, outcome);
+        self.workload.recorder.respond(number, outcome);
         outcome
     }
 }
 
 /// Picks a change: usually one that the last known state allows, and rarely a permanent one.
-pub(super) fn choose(credential: &Credential, random: &mut SmallRng) -> Change {
+pub(super) fn choose(credential: &WorkloadCredential, random: &mut SmallRng) -> StateChange {
     let fits = match *credential.seen.lock() {
-        State::Suspended => Change::Reactivate,
-        _ => Change::Suspend,
+        CredentialState::Suspended => StateChange::Reactivate,
+        _ => StateChange::Suspend,
     };
     match random.random_range(0..200) {
-        0 => Change::Revoke,
-        1 => Change::Delete,
-        2..20 if fits == Change::Suspend => Change::Reactivate,
-        2..20 => Change::Suspend,
+        0 => StateChange::Revoke,
+        1 => StateChange::Delete,
+        2..20 if fits == StateChange::Suspend => StateChange::Reactivate,
+        2..20 => StateChange::Suspend,
         _ => fits,
     }
 }
@@ -172,60 +184,59 @@ pub(super) fn comment(number: usize) -> String {
     format!("operation {number}")
 }
 
-pub(super) fn after(change: Change) -> State {
+pub(super) fn after(change: StateChange) -> CredentialState {
     match change {
-        Change::Suspend => State::Suspended,
-        Change::Reactivate => State::Active,
-        Change::Revoke => State::Revoked,
-        Change::Delete => State::Gone,
+        StateChange::Suspend => CredentialState::Suspended,
+        StateChange::Reactivate => CredentialState::Active,
+        StateChange::Revoke => CredentialState::Revoked,
+        StateChange::Delete => CredentialState::Gone,
     }
 }
 
-fn transition(change: Change) -> v1::Transition {
+fn transition(change: StateChange) -> v1::Transition {
     match change {
-        Change::Suspend => v1::Transition::Suspend,
-        Change::Reactivate => v1::Transition::Reactivate,
-        Change::Revoke => v1::Transition::Revoke,
-        Change::Delete => v1::Transition::Delete,
+        StateChange::Suspend => v1::Transition::Suspend,
+        StateChange::Reactivate => v1::Transition::Reactivate,
+        StateChange::Revoke => v1::Transition::Revoke,
+        StateChange::Delete => v1::Transition::Delete,
     }
 }
 
-fn selector(credential: &Credential) -> v1::Selector {
+fn selector(credential: &WorkloadCredential) -> v1::Selector {
     let id = credential.device.certificate.id.clone();
     v1::Selector { selector: Some(v1::selector::Selector::CertificateId(id)) }
 }
 
 /// Classifies the error of a failed change.
-fn refusal(status: &Status) -> Outcome {
+fn classify_error(status: &Status) -> OperationOutcome {
     match status.code() {
-        Code::FailedPrecondition => {
-            refused_as(status.message()).map_or(Outcome::Unknown, |state| Outcome::Refused { state })
-        }
-        _ if is_unsent(status) => Outcome::NotDone,
-        _ => Outcome::Unknown,
+        Code::FailedPrecondition => state_in_error(status.message())
+            .map_or(OperationOutcome::Unknown, |state| OperationOutcome::Refused { state }),
+        _ if is_unsent(status) => OperationOutcome::NotDone,
+        _ => OperationOutcome::Unknown,
     }
 }
 
 /// Extracts the state from an error such as "certificate … is suspended and cannot become suspended".
-pub(super) fn refused_as(text: &str) -> Option<State> {
+pub(super) fn state_in_error(text: &str) -> Option<CredentialState> {
     let (before, _) = text.split_once(" and cannot become ")?;
-    named(before.rsplit(' ').next()?)
+    parse_state(before.rsplit(' ').next()?)
 }
 
 /// Parses the display name of a state.
-pub(super) fn named(text: &str) -> Option<State> {
+pub(super) fn parse_state(text: &str) -> Option<CredentialState> {
     Some(match text {
-        "inactive" => State::Inactive,
-        "active" => State::Active,
-        "suspended" => State::Suspended,
-        "revoked" => State::Revoked,
-        "deleted" => State::Gone,
+        "inactive" => CredentialState::Inactive,
+        "active" => CredentialState::Active,
+        "suspended" => CredentialState::Suspended,
+        "revoked" => CredentialState::Revoked,
+        "deleted" => CredentialState::Gone,
         _ => return None,
     })
 }
 
 /// Follows a fence until it completes. Returns `None` if the stream breaks first.
-async fn follow(mut client: CredentialsClient<Channel>, revision: u64) -> Option<Outcome> {
+async fn follow(mut client: CredentialsClient<Channel>, revision: u64) -> Option<OperationOutcome> {
     let mut updates = client.fence(v1::FenceRequest { revision }).await.ok()?.into_inner();
     while let Some(update) = updates.message().await.ok()? {
         if update.complete {
@@ -235,8 +246,8 @@ async fn follow(mut client: CredentialsClient<Channel>, revision: u64) -> Option
     None
 }
 
-fn complete<'a>(nodes: impl Iterator<Item = (&'a str, v1::FenceState)>) -> Outcome {
-    let (mut fenced, mut unconfirmed) = (Brokers::default(), Brokers::default());
+fn complete<'a>(nodes: impl Iterator<Item = (&'a str, v1::FenceState)>) -> OperationOutcome {
+    let (mut fenced, mut unconfirmed) = (BrokerSet::default(), BrokerSet::default());
     for (name, state) in nodes {
         let Some(broker) = broker(name) else { continue };
         match state {
@@ -245,41 +256,49 @@ fn complete<'a>(nodes: impl Iterator<Item = (&'a str, v1::FenceState)>) -> Outco
             _ => unconfirmed = unconfirmed.and(broker),
         }
     }
-    Outcome::Complete { fenced, unconfirmed }
+    OperationOutcome::Complete { fenced, unconfirmed }
 }
 
 /// Parses a broker name such as `broker-1`.
-pub(super) fn broker(name: &str) -> Option<Brokers> {
+pub(super) fn broker(name: &str) -> Option<BrokerSet> {
     let number: u16 = name.strip_prefix("broker-")?.parse().ok()?;
-    Some(Brokers::one(number.checked_sub(1)?))
+    Some(BrokerSet::one(number.checked_sub(1)?))
 }
 
 /// Reads the state and the revision of the read. Deleted certificates are not listed.
-async fn list(mut client: CertificatesClient<Channel>, credential: &Credential) -> Result<Outcome, Status> {
+async fn list(
+    mut client: CertificatesClient<Channel>,
+    credential: &WorkloadCredential,
+) -> Result<OperationOutcome, Status> {
     let request = v1::ListCertificatesRequest {
         tenant: TENANT.into(),
         device: credential.device.name.clone(),
         ..Default::default()
     };
-    let answer = client.list(request).await?.into_inner();
-    let at = answer.revision;
-    Ok(match answer.certificates.first() {
-        Some(certificate) => Outcome::Seen { state: state(certificate), changed: certificate.revision, at },
-        None => Outcome::Seen { state: State::Gone, changed: 0, at },
+    let response = client.list(request).await?.into_inner();
+    let at = response.revision;
+    Ok(match response.certificates.first() {
+        Some(certificate) => {
+            OperationOutcome::Seen { state: state(certificate), changed: certificate.revision, at }
+        }
+        None => OperationOutcome::Seen { state: CredentialState::Gone, changed: 0, at },
     })
 }
 
-async fn show(mut client: CertificatesClient<Channel>, credential: &Credential) -> Result<Outcome, Status> {
+async fn show(
+    mut client: CertificatesClient<Channel>,
+    credential: &WorkloadCredential,
+) -> Result<OperationOutcome, Status> {
     let certificate = client.show(selector(credential)).await?.into_inner();
-    Ok(Outcome::Seen { state: state(&certificate), changed: certificate.revision, at: 0 })
+    Ok(OperationOutcome::Seen { state: state(&certificate), changed: certificate.revision, at: 0 })
 }
 
-fn state(certificate: &v1::Certificate) -> State {
+fn state(certificate: &v1::Certificate) -> CredentialState {
     match certificate.state() {
-        v1::State::Active => State::Active,
-        v1::State::Suspended => State::Suspended,
-        v1::State::Revoked => State::Revoked,
-        v1::State::Deleted => State::Gone,
-        v1::State::Inactive | v1::State::Unspecified => State::Inactive,
+        v1::State::Active => CredentialState::Active,
+        v1::State::Suspended => CredentialState::Suspended,
+        v1::State::Revoked => CredentialState::Revoked,
+        v1::State::Deleted => CredentialState::Gone,
+        v1::State::Inactive | v1::State::Unspecified => CredentialState::Inactive,
     }
 }

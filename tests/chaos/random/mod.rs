@@ -9,8 +9,8 @@ mod audit;
 mod command_line;
 mod devices;
 mod recorder;
-mod scene;
-mod verdict;
+mod report;
+mod workload;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,11 +20,11 @@ use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::task::JoinSet;
 
-use crate::nemesis::{BROKER_NODES, CONTROL_PLANE, Nemesis, Tempo};
-use crate::support::long;
-use administrators::Administrator;
-use scene::{BROKERS, Scene};
-use verdict::Leaders;
+use crate::nemesis::{BROKER_NODES, CONTROL_PLANE, FaultInjector, FaultRate};
+use crate::support::is_long_run;
+use administrators::AdministratorWorker;
+use report::LeaderChangeCounts;
+use workload::{BROKERS, ChaosWorkload};
 
 const CHANGERS: u32 = 24;
 const FENCERS: u32 = 8;
@@ -32,9 +32,9 @@ const READERS: u32 = 4;
 const COMMAND_LINES: u32 = 2;
 const DEVICES: u32 = 20;
 /// How long the workload continues after the last fault.
-const CALM_AT_THE_END: Duration = Duration::from_secs(3);
+const COOLDOWN: Duration = Duration::from_secs(3);
 /// Time limit for the operations in flight to finish afterwards. Each has its own timeout.
-const ENDS_WITHIN: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn from_environment(name: &str, otherwise: u64) -> Result<u64> {
     match std::env::var(name) {
@@ -49,7 +49,7 @@ fn random(seed: u64, worker: u32) -> SmallRng {
 }
 
 /// Spawns all workers, numbered from 1.
-async fn work(scene: &Arc<Scene>, seed: u64) -> Result<JoinSet<()>> {
+async fn spawn_workers(workload: &Arc<ChaosWorkload>, seed: u64) -> Result<JoinSet<()>> {
     let mut workers = JoinSet::new();
     let mut process = 0;
     let mut next = || {
@@ -58,55 +58,55 @@ async fn work(scene: &Arc<Scene>, seed: u64) -> Result<JoinSet<()>> {
     };
     for n in 0..CHANGERS + FENCERS + READERS {
         let (process, random) = next();
-        let administrator = Administrator::new(scene, process, random)?;
+        let administrator = AdministratorWorker::new(workload, process, random)?;
         match n {
             ..CHANGERS => workers.spawn(administrator.change_states()),
-            _ if n < CHANGERS + FENCERS => workers.spawn(administrator.fence_off()),
+            _ if n < CHANGERS + FENCERS => workers.spawn(administrator.change_and_fence()),
             _ => workers.spawn(administrator.read_states()),
         };
     }
     for _ in 0..COMMAND_LINES {
         let (process, random) = next();
-        workers.spawn(command_line::change_states(Arc::clone(scene), process, random));
+        workers.spawn(command_line::change_states(Arc::clone(workload), process, random));
     }
     for _ in 0..DEVICES {
         let (process, random) = next();
-        workers.spawn(devices::roam(Arc::clone(scene), process, random));
+        workers.spawn(devices::run_device(Arc::clone(workload), process, random));
     }
     for broker in 0..BROKERS {
-        let device = scene.fleet.issue(&format!("observer-{broker}")).await?;
-        workers.spawn(devices::observe(Arc::clone(scene), broker, device));
+        let device = workload.fleet.issue(&format!("observer-{broker}")).await?;
+        workers.spawn(devices::observe(Arc::clone(workload), broker, device));
     }
     Ok(workers)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_response_is_truthful_under_random_faults() -> Result<()> {
-    let seconds = from_environment("REVOQ_CHAOS_SECONDS", if long() { 30 * 60 } else { 45 })?;
+    let seconds = from_environment("REVOQ_CHAOS_SECONDS", if is_long_run() { 30 * 60 } else { 45 })?;
     let seed = from_environment("REVOQ_CHAOS_SEED", 1)?;
     eprintln!("seed {seed}, {seconds} s");
-    let scene = Arc::new(Scene::start().await?);
-    let mut workers = work(&scene, seed).await?;
-    let leaders = Leaders::count(&scene);
+    let workload = Arc::new(ChaosWorkload::start().await?);
+    let mut workers = spawn_workers(&workload, seed).await?;
+    let leaders = LeaderChangeCounts::count(&workload);
     let end = Instant::now() + Duration::from_secs(seconds);
-    let nemesis = |repertoire, worker| {
-        Nemesis::new(&scene.fleet, repertoire, Tempo::Steady, random(seed, worker)).run(end)
+    let nemesis = |weights, worker| {
+        FaultInjector::new(&workload.fleet, weights, FaultRate::Steady, random(seed, worker)).run(end)
     };
     let faults = tokio::try_join!(nemesis(CONTROL_PLANE, 0), nemesis(BROKER_NODES, u32::MAX));
-    scene.fleet.hosts().heal().await?;
-    tokio::time::sleep(CALM_AT_THE_END).await;
-    scene.stop.cancel();
+    workload.fleet.hosts().heal().await?;
+    tokio::time::sleep(COOLDOWN).await;
+    workload.stop.cancel();
     let ended = async {
         while workers.join_next().await.transpose()?.is_some() {}
         anyhow::Ok(())
     };
-    tokio::time::timeout(ENDS_WITHIN, ended).await.context("the workload did not stop")??;
+    tokio::time::timeout(STOP_TIMEOUT, ended).await.context("the workload did not stop")??;
     let leaders = leaders.await?;
     let (control_plane, broker_nodes) = faults?;
-    let verdict = verdict::reach(&scene).await?;
+    let report = report::check_run(&workload).await?;
     println!(
-        "{seconds} s of random faults, seed {seed}: {verdict}; faults: {}; {leaders}",
+        "{seconds} s of random faults, seed {seed}: {report}; faults: {}; {leaders}",
         control_plane.and(broker_nodes)
     );
-    verdict.stands()
+    report.ensure_no_violations()
 }

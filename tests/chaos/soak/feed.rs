@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use revoq_mqtt::{Connect, Packet, PacketId, Publish, PublishProperties, QoS, Version};
-use revoq_tests::{Client, Device, Fleet, until};
+use revoq_tests::{Client, Device, ProcessFleet, until};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -14,7 +14,7 @@ use super::{BROKERS, STEP_TIMEOUT};
 /// How often an idle consumer checks whether the publisher has finished.
 const IDLE_POLL: Duration = Duration::from_millis(500);
 
-pub(super) struct Feed {
+pub(super) struct MessageFeed {
     pub(super) topic: &'static str,
     /// The payload sizes, which are used in turn.
     sizes: &'static [usize],
@@ -29,15 +29,15 @@ pub(super) struct Feed {
     connections: AtomicU64,
 }
 
-impl Feed {
+impl MessageFeed {
     pub(super) fn new(
         topic: &'static str,
         sizes: &'static [usize],
         bytes_per_second: u64,
         bytes_max: u64,
-    ) -> Feed {
+    ) -> MessageFeed {
         let [acknowledged, delivered, published_bytes, delivered_bytes, connections] = Default::default();
-        Feed {
+        MessageFeed {
             topic,
             sizes,
             bytes_per_second,
@@ -51,8 +51,8 @@ impl Feed {
         }
     }
 
-    pub(super) fn consumed_every(self, pause: Duration) -> Feed {
-        Feed { consumer_pause: Some(pause), ..self }
+    pub(super) fn consumed_every(self, pause: Duration) -> MessageFeed {
+        MessageFeed { consumer_pause: Some(pause), ..self }
     }
 
     pub(super) fn is_complete(&self) -> bool {
@@ -68,12 +68,17 @@ impl Feed {
         self.published_bytes.load(SeqCst).saturating_sub(self.delivered_bytes.load(SeqCst))
     }
 
-    pub(super) async fn subscribe(&self, fleet: &Fleet, device: &Device) -> Result<()> {
+    pub(super) async fn subscribe(&self, fleet: &ProcessFleet, device: &Device) -> Result<()> {
         self.connect(fleet, device, true).await?.subscribe(self.topic).await
     }
 
     /// Publishes until `stop`, and returns once every acknowledged message has been delivered.
-    pub(super) async fn run(&self, fleet: &Fleet, device: &Device, stop: &CancellationToken) -> Result<()> {
+    pub(super) async fn run(
+        &self,
+        fleet: &ProcessFleet,
+        device: &Device,
+        stop: &CancellationToken,
+    ) -> Result<()> {
         let finished = CancellationToken::new();
         let publisher = async {
             self.publish(fleet, device, stop).await?;
@@ -84,7 +89,7 @@ impl Feed {
     }
 
     /// Connects to the broker nodes in turn until one accepts.
-    async fn connect(&self, fleet: &Fleet, device: &Device, is_consumer: bool) -> Result<Client> {
+    async fn connect(&self, fleet: &ProcessFleet, device: &Device, is_consumer: bool) -> Result<Client> {
         let client_id = format!("{}-{}", self.topic, if is_consumer { "consumer" } else { "publisher" });
         let mut connect = Connect::new(Version::V5, client_id.parse()?);
         if is_consumer {
@@ -119,7 +124,7 @@ impl Feed {
         }))
     }
 
-    async fn publish(&self, fleet: &Fleet, device: &Device, stop: &CancellationToken) -> Result<()> {
+    async fn publish(&self, fleet: &ProcessFleet, device: &Device, stop: &CancellationToken) -> Result<()> {
         let (mut client, begun) = (self.connect(fleet, device, false).await?, Instant::now());
         while !stop.is_cancelled() && !self.is_complete() {
             let number = self.acknowledged.load(SeqCst);
@@ -145,7 +150,7 @@ impl Feed {
     /// Checks that first deliveries have no gap. Messages may be repeated after a reconnection.
     async fn consume(
         &self,
-        fleet: &Fleet,
+        fleet: &ProcessFleet,
         device: &Device,
         operated: &CancellationToken,
         finished: &CancellationToken,

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use revoq_tests::Fleet;
+use revoq_tests::ProcessFleet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::{Feed, REPLICAS};
+use super::{MessageFeed, REPLICAS};
 
 const MIB: u64 = 1024 * 1024;
 const MEMORY_MAX: u64 = 768 * MIB;
@@ -20,10 +20,14 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 const RECLAIM_TIME: Duration = Duration::from_secs(60);
 
 /// Fails as soon as a replica exceeds a bound. After `drained`, waits until the backlog's space is reclaimed.
-pub(super) async fn watch(fleet: &Fleet, feeds: &[Feed], drained: &CancellationToken) -> Result<()> {
+pub(super) async fn watch(
+    fleet: &ProcessFleet,
+    feeds: &[MessageFeed],
+    drained: &CancellationToken,
+) -> Result<()> {
     let (mut recent, mut peaks) = (VecDeque::new(), [0; 3]);
     loop {
-        recent.push_back((Instant::now(), feeds.iter().map(Feed::live_bytes).sum::<u64>()));
+        recent.push_back((Instant::now(), feeds.iter().map(MessageFeed::live_bytes).sum::<u64>()));
         recent.retain(|(time, _)| time.elapsed() < RECLAIM_TIME);
         let live = recent.iter().map(|(_, live)| *live).max().unwrap_or_default();
         let mut largest = 0;

@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use revoq_proto::v1::{FenceState, Transition};
-use revoq_tests::mqtt::ANSWERS_WITHIN;
-use revoq_tests::{Device, Fleet, Plan, until};
+use revoq_tests::mqtt::RESPONSE_TIMEOUT;
+use revoq_tests::{Device, FleetConfig, ProcessFleet, until};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
-use crate::support::{Fenced, fence, long};
-use feed::Feed;
+use crate::support::{TimedFence, fence, is_long_run};
+use feed::MessageFeed;
 
 const REPLICAS: usize = 3;
 const BROKERS: usize = 2;
@@ -28,7 +28,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The size of a run.
-struct Scale {
+struct SoakScale {
     /// How long messages are published, at least. The backlog is drained afterwards.
     duration: Duration,
     backlog_bytes: u64,
@@ -36,27 +36,27 @@ struct Scale {
     pause: Duration,
 }
 
-impl Scale {
-    fn of_this_run() -> Scale {
+impl SoakScale {
+    fn of_this_run() -> SoakScale {
         let (seconds, backlog_bytes, pause) =
-            if long() { (1_800, 10_000_000_000, 20) } else { (5, 30_000_000, 0) };
-        Scale { duration: Duration::from_secs(seconds), backlog_bytes, pause: Duration::from_secs(pause) }
+            if is_long_run() { (1_800, 10_000_000_000, 20) } else { (5, 30_000_000, 0) };
+        SoakScale { duration: Duration::from_secs(seconds), backlog_bytes, pause: Duration::from_secs(pause) }
     }
 
-    fn feeds(&self) -> [Feed; 3] {
+    fn feeds(&self) -> [MessageFeed; 3] {
         // The backlog is complete halfway, so that the remaining operations see all of it.
         let rate = 2 * self.backlog_bytes / self.duration.as_secs();
         [
-            Feed::new("meter", &[100], 5_000, u64::MAX).consumed_every(Duration::ZERO),
-            Feed::new("log", &[100, 4_000, 64_000], 500_000, u64::MAX)
+            MessageFeed::new("meter", &[100], 5_000, u64::MAX).consumed_every(Duration::ZERO),
+            MessageFeed::new("log", &[100, 4_000, 64_000], 500_000, u64::MAX)
                 .consumed_every(Duration::from_millis(60)),
-            Feed::new("camera", &[100, 10_000, 500_000, 2_000_000], rate, self.backlog_bytes),
+            MessageFeed::new("camera", &[100, 10_000, 500_000, 2_000_000], rate, self.backlog_bytes),
         ]
     }
 }
 
 /// Restarts a replica, with an empty disk if `is_replaced`, and waits for `/readyz` as the manual says.
-async fn restart_replica(fleet: &Fleet, n: usize, is_replaced: bool) -> Result<()> {
+async fn restart_replica(fleet: &ProcessFleet, n: usize, is_replaced: bool) -> Result<()> {
     fleet.replica_process(n).terminate(STEP_TIMEOUT).await?;
     if is_replaced {
         std::fs::remove_dir_all(fleet.data(n))?;
@@ -77,11 +77,11 @@ async fn restart_replica(fleet: &Fleet, n: usize, is_replaced: bool) -> Result<(
 }
 
 /// Like [`fence`], but retries during an election, as `revoqctl` does.
-async fn change(fleet: &Fleet, transition: Transition, device: &Device) -> Result<Fenced> {
+async fn change(fleet: &ProcessFleet, transition: Transition, device: &Device) -> Result<TimedFence> {
     let is_unavailable = |error: &anyhow::Error| {
         error.downcast_ref::<Status>().is_some_and(|status| status.code() == Code::Unavailable)
     };
-    until("the change is committed", ANSWERS_WITHIN, || async {
+    until("the change is committed", RESPONSE_TIMEOUT, || async {
         match fence(fleet, fleet.leader().await?, transition, device).await {
             Err(error) if is_unavailable(&error) => Ok(None),
             fenced => fenced.map(Some),
@@ -91,7 +91,7 @@ async fn change(fleet: &Fleet, transition: Transition, device: &Device) -> Resul
 }
 
 /// Suspends a connected device. Every broker node must confirm, and the session must end.
-async fn revoke(fleet: &Fleet, device: &Device) -> Result<Duration> {
+async fn revoke(fleet: &ProcessFleet, device: &Device) -> Result<Duration> {
     fleet.wait_ready().await?;
     let connect = || async { Ok(fleet.connect(0, device, "revoked").await.ok()) };
     let client = until("the device connects", STEP_TIMEOUT, connect).await?;
@@ -104,7 +104,7 @@ async fn revoke(fleet: &Fleet, device: &Device) -> Result<Duration> {
 
 /// Replaces and restarts processes in turn, with a revocation after each step. Every kind of step is taken at
 /// least once, and steps continue until the time is over and the backlog is complete.
-async fn operate(fleet: &Fleet, scale: &Scale, camera: &Feed) -> Result<()> {
+async fn operate(fleet: &ProcessFleet, scale: &SoakScale, camera: &MessageFeed) -> Result<()> {
     let (device, begun) = (fleet.issue("revoked").await?, Instant::now());
     let (steps, mut fences) = (2 * REPLICAS + BROKERS, Vec::new());
     while fences.len() < steps || begun.elapsed() < scale.duration || !camera.is_complete() {
@@ -118,25 +118,25 @@ async fn operate(fleet: &Fleet, scale: &Scale, camera: &Feed) -> Result<()> {
         }
         fences.push(revoke(fleet, &device).await.with_context(|| format!("after step {}", fences.len()))?);
     }
-    eprintln!("fences: {}", crate::support::spread(&fences));
+    eprintln!("fences: {}", crate::support::format_spread(&fences));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_lost_and_replicas_stay_small_while_they_are_replaced_under_load() -> Result<()> {
     // The short run shares the machine with other tests, which must not cause elections.
-    let patient =
+    let slow_elections =
         [("REVOQ_CONTROL_TIMINGS_ELECTION_MIN", "1500ms"), ("REVOQ_CONTROL_TIMINGS_ELECTION_MAX", "3s")];
-    let plan = Plan {
-        replica_environment: if long() { Vec::new() } else { patient.into() },
+    let config = FleetConfig {
+        replica_environment: if is_long_run() { Vec::new() } else { slow_elections.into() },
         replicas: REPLICAS,
         brokers: BROKERS,
-        is_told: true,
+        has_static_peers: true,
         settings: Vec::new(),
         broker_environment: vec![("REVOQ_BROKER_PACKET_SIZE_MAX", "4194304")],
-        ..Plan::default()
+        ..FleetConfig::default()
     };
-    let (fleet, scale) = (Fleet::start(plan).await?, Scale::of_this_run());
+    let (fleet, scale) = (ProcessFleet::start(config).await?, SoakScale::of_this_run());
     let (device, feeds) = (fleet.issue("device").await?, scale.feeds());
     try_join_all(feeds.iter().map(|feed| feed.subscribe(&fleet, &device))).await?;
     // The default quotas assume that each replica has a disk of its own.

@@ -7,7 +7,7 @@ use revoq_mqtt::{QoS, Will};
 use revoq_proto::backup::Summary;
 use revoq_tests::Host;
 use revoq_tests::process::binary;
-use revoq_tests::released::{Released, SECOND};
+use revoq_tests::released::{SECOND, UnpackedRelease};
 use serde_json::Value;
 
 use super::*;
@@ -16,9 +16,9 @@ use super::*;
 const STALL: Duration = Duration::from_secs(12);
 const RESIDENT_KIB_MAX: u64 = 768 * 1024;
 
-async fn start(mut plan: Plan) -> Result<Fleet> {
+async fn start(mut plan: FleetConfig) -> Result<ProcessFleet> {
     plan.settings.push(("sessions", "replicated"));
-    Fleet::start(plan).await
+    ProcessFleet::start(plan).await
 }
 
 /// The index of the message log in a backup.
@@ -28,7 +28,7 @@ fn message_index(backup: &Path) -> Result<u64> {
 }
 
 /// Connects a client whose will is its name.
-async fn connect_with_will(fleet: &Fleet, name: &str) -> Result<Client> {
+async fn connect_with_will(fleet: &ProcessFleet, name: &str) -> Result<Client> {
     let device = fleet.issue(name).await?;
     let will = Will {
         qos: QoS::AtLeastOnce,
@@ -38,13 +38,13 @@ async fn connect_with_will(fleet: &Fleet, name: &str) -> Result<Client> {
         payload: name.to_owned().into(),
         properties: Default::default(),
     };
-    let connect = Connect { will: Some(will), ..persistent(&device)? };
+    let connect = Connect { will: Some(will), ..persistent_connect(&device)? };
     let attempt = Client::connect_with(fleet.broker(0), fleet.tls(Some(&device.leaf))?, connect).await?;
     attempt.map_err(|refused| anyhow!("{refused:?}"))
 }
 
-async fn wait_offline(fleet: &Fleet, context: &str, client_id: &str) -> Result<()> {
-    until(&format!("the claim of {client_id} ends"), RESTORES_WITHIN, || async {
+async fn wait_offline(fleet: &ProcessFleet, context: &str, client_id: &str) -> Result<()> {
+    until(&format!("the claim of {client_id} ends"), RESTORE_TIMEOUT, || async {
         let shown = run(fleet, &format!("{context} session show {client_id} --output json")).await?;
         let shown: Value = serde_json::from_str(&shown.out).unwrap_or_default();
         Ok(shown["kept"][0]["away_since"].is_string().then_some(()))
@@ -55,7 +55,8 @@ async fn wait_offline(fleet: &Fleet, context: &str, client_id: &str) -> Result<(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_and_messages_survive_the_loss_of_the_cluster() -> Result<()> {
     let settings = vec![("lease", "5s"), ("stale_grace", "5s")];
-    let fleet = start(Plan { is_told: true, brokers: 1, settings, ..Plan::default() }).await?;
+    let fleet =
+        start(FleetConfig { has_static_peers: true, brokers: 1, settings, ..FleetConfig::default() }).await?;
     fleet.set("will_on_cut", "false").await?;
     let reader = subscribe_offline(&fleet, "reader", "news").await?;
     let watcher = subscribe_offline(&fleet, "watcher", "wills").await?;
@@ -73,10 +74,10 @@ async fn sessions_and_messages_survive_the_loss_of_the_cluster() -> Result<()> {
     succeed(&fleet, "device revoke compromised --yes").await?;
     back_up(&fleet, "backups", &["--messages"]).await?;
     let [backup] =
-        <[_; 1]>::try_from(backups(&fleet.folder().join("backups"))?).map_err(|all| anyhow!("{all:?}"))?;
+        <[_; 1]>::try_from(backups(&fleet.directory().join("backups"))?).map_err(|all| anyhow!("{all:?}"))?;
 
     fleet.broker_process(0).kill().await?;
-    lose_everything(&fleet).await?;
+    destroy_all_replicas(&fleet).await?;
     let context = restore(&fleet, &backup).await?;
     // Their wills fire before the replay, and must wait for it.
     wait_offline(&fleet, &context, "compromised").await?;
@@ -84,11 +85,11 @@ async fn sessions_and_messages_survive_the_loss_of_the_cluster() -> Result<()> {
     succeed(&fleet, &format!("{context} audit replay backups --finish")).await?;
     fleet.wait_ready().await?;
     let purged = || async { Ok((run(&fleet, "session show compromised").await?.code == 3).then_some(())) };
-    until("the revoked device's session is purged", RESTORES_WITHIN, purged).await?;
+    until("the revoked device's session is purged", RESTORE_TIMEOUT, purged).await?;
     wait_replicated(&fleet, message_index(&backup)?).await?;
 
     fleet.start_broker(0).await?;
-    fleet.broker_ready(0, RESTORES_WITHIN).await?;
+    fleet.broker_ready(0, RESTORE_TIMEOUT).await?;
     let (mut reader, mut watcher) = (resume(&fleet, &reader).await?, resume(&fleet, &watcher).await?);
     ensure!(reader.is_session_present() && watcher.is_session_present(), "a session is lost");
     expect_message(&mut watcher, "honest").await?;
@@ -104,9 +105,9 @@ async fn sessions_and_messages_survive_the_loss_of_the_cluster() -> Result<()> {
 }
 
 /// Waits until every replica has the restored message log, at an index far above the backup's.
-async fn wait_replicated(fleet: &Fleet, index_of_backup: u64) -> Result<()> {
+async fn wait_replicated(fleet: &ProcessFleet, index_of_backup: u64) -> Result<()> {
     for n in 0..fleet.replicas() {
-        until("the replica has the message log", RESTORES_WITHIN, || async {
+        until("the replica has the message log", RESTORE_TIMEOUT, || async {
             let applied = fleet.replica_metric(n, "revoq_control_messages_applied").await?;
             Ok((applied > (index_of_backup + 1_000_000_000) as f64).then_some(()))
         })
@@ -116,7 +117,7 @@ async fn wait_replicated(fleet: &Fleet, index_of_backup: u64) -> Result<()> {
 }
 
 /// Runs `work`, and fails if the first replica exceeds its memory bound meanwhile.
-async fn in_bounded_memory<T>(fleet: &Fleet, work: impl Future<Output = Result<T>>) -> Result<T> {
+async fn in_bounded_memory<T>(fleet: &ProcessFleet, work: impl Future<Output = Result<T>>) -> Result<T> {
     let mut work = std::pin::pin!(work);
     loop {
         if let Ok(result) = tokio::time::timeout(Duration::from_millis(50), &mut work).await {
@@ -129,7 +130,7 @@ async fn in_bounded_memory<T>(fleet: &Fleet, work: impl Future<Output = Result<T
 }
 
 /// Writes a backup through a pipe that is not read for a while.
-async fn back_up_through_a_stalled_pipe(fleet: &Fleet, path: &Path) -> Result<()> {
+async fn back_up_through_a_stalled_pipe(fleet: &ProcessFleet, path: &Path) -> Result<()> {
     let mut command = fleet.revoqctl_command(&["cluster", "backup", "--messages", "-"])?;
     let mut child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     let mut pipe = child.stdout.take().context("stdout is piped")?;
@@ -144,7 +145,13 @@ async fn a_large_backup_streams_in_bounded_memory() -> Result<()> {
     let count = if is_long() { 20_000 } else { 40 };
     let payload = |n: usize| format!("{n:>10}").repeat(50_000);
     let broker_environment = vec![("REVOQ_BROKER_PACKET_SIZE_MAX", "33554432")];
-    let fleet = start(Plan { is_told: true, settings: Vec::new(), broker_environment, ..single() }).await?;
+    let fleet = start(FleetConfig {
+        has_static_peers: true,
+        settings: Vec::new(),
+        broker_environment,
+        ..single_replica_plan()
+    })
+    .await?;
     if is_long() {
         succeed(&fleet, "setting set quota_total_bytes 16GiB").await?;
     }
@@ -155,22 +162,25 @@ async fn a_large_backup_streams_in_bounded_memory() -> Result<()> {
         publisher.publish_acknowledged("bulk", &payload(n)).await?;
     }
     // The cluster enables large messages shortly after its start.
-    until("the largest message is retained", RESTORES_WITHIN, || async {
+    until("the largest message is retained", RESTORE_TIMEOUT, || async {
         let mut publisher = resume(&fleet, &device).await?;
         Ok(retain(&mut publisher, "largest", &largest).await.ok())
     })
     .await?;
-    let backup = fleet.folder().join("large.backup");
+    let backup = fleet.directory().join("large.backup");
     in_bounded_memory(&fleet, back_up_through_a_stalled_pipe(&fleet, &backup)).await?;
     fleet.broker_process(0).kill().await?;
-    lose_everything(&fleet).await?;
+    destroy_all_replicas(&fleet).await?;
 
     // A restore that fails partway through the message log must not prevent the next attempt.
-    let truncated = fleet.folder().join("truncated.backup");
+    let truncated = fleet.directory().join("truncated.backup");
     let mut start = std::io::Read::take(std::fs::File::open(&backup)?, 12_000_000);
     std::io::copy(&mut start, &mut std::fs::File::create(&truncated)?)?;
     fleet.start_replica_with(0, &[("REVOQ_CONTROL_RESTORE", &truncated.display().to_string())]).await?;
-    ensure!(!fleet.replica_process(0).ended(RESTORES_WITHIN).await?.success(), "truncation was ignored");
+    ensure!(
+        !fleet.replica_process(0).wait_for_exit(RESTORE_TIMEOUT).await?.success(),
+        "truncation was ignored"
+    );
     ensure!(fleet.replica_process(0).log().contains("the backup is truncated"));
 
     let context = in_bounded_memory(&fleet, restore(&fleet, &backup)).await?;
@@ -188,23 +198,26 @@ async fn a_large_backup_streams_in_bounded_memory() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_released_replica_neither_omits_messages_nor_restores_them() -> Result<()> {
-    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
     let programs = vec![(Host::Replica(0), released.path("revoq-control"))];
-    let fleet = Fleet::start(Plan { brokers: 0, programs, ..single() }).await?;
-    let backup = fleet.folder().join("all.backup");
+    let fleet = ProcessFleet::start(FleetConfig { brokers: 0, binaries, ..single_replica_plan() }).await?;
+    let backup = fleet.directory().join("all.backup");
     let refused = run(&fleet, "cluster backup --messages all.backup").await?;
     ensure!(refused.code == 4 && refused.err.contains("too old") && !backup.exists(), "{refused:?}");
 
     fleet.upgrade_replica(0).await?;
     let written =
         || async { Ok((run(&fleet, "cluster backup --messages all.backup").await?.code == 0).then_some(())) };
-    until("the upgraded replica backs up its messages", RESTORES_WITHIN, written).await?;
-    lose_everything(&fleet).await?;
-    fleet.replica_process(0).replace_program(released.path("revoq-control")).await;
+    until("the upgraded replica backs up its messages", RESTORE_TIMEOUT, written).await?;
+    destroy_all_replicas(&fleet).await?;
+    fleet.replica_process(0).replace_binary(released.path("revoq-control")).await;
     fleet.start_replica_with(0, &[("REVOQ_CONTROL_RESTORE", &backup.display().to_string())]).await?;
-    ensure!(!fleet.replica_process(0).ended(RESTORES_WITHIN).await?.success(), "the restore succeeded");
+    ensure!(
+        !fleet.replica_process(0).wait_for_exit(RESTORE_TIMEOUT).await?.success(),
+        "the restore succeeded"
+    );
     ensure!(fleet.replica_process(0).log().contains("one of a later version"));
 
-    fleet.replica_process(0).replace_program(binary("revoq-control")?).await;
+    fleet.replica_process(0).replace_binary(binary("revoq-control")?).await;
     restore(&fleet, &backup).await.map(drop)
 }

@@ -2,21 +2,21 @@
 
 use super::*;
 
-async fn export(fleet: &Fleet, name: &str) -> Result<serde_json::Value> {
+async fn export(fleet: &ProcessFleet, name: &str) -> Result<serde_json::Value> {
     let text = succeed(fleet, "audit list --all --output json").await?.out;
-    std::fs::write(fleet.folder().join(name), &text)?;
+    std::fs::write(fleet.directory().join(name), &text)?;
     Ok(serde_json::from_str(&text)?)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn finish_fails_while_the_cluster_stays_closed() -> Result<()> {
-    let fleet = Fleet::start(Plan { brokers: 0, ..single() }).await?;
+    let fleet = ProcessFleet::start(FleetConfig { brokers: 0, ..single_replica_plan() }).await?;
     succeed(&fleet, "cluster backup state.backup").await?;
     // The audit log does not hold an authority's key.
     fleet.create_authority("later").await?;
     export(&fleet, "audit.json").await?;
-    lose_everything(&fleet).await?;
-    let context = restore(&fleet, &fleet.folder().join("state.backup")).await?;
+    destroy_all_replicas(&fleet).await?;
+    let context = restore(&fleet, &fleet.directory().join("state.backup")).await?;
 
     let first = run(&fleet, &format!("{context} audit replay audit.json --finish")).await?;
     ensure!(
@@ -35,7 +35,7 @@ async fn finish_fails_while_the_cluster_stays_closed() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn finish_without_files_warns_of_a_failed_replay() -> Result<()> {
-    let fleet = Fleet::start(Plan { brokers: 0, ..single() }).await?;
+    let fleet = ProcessFleet::start(FleetConfig { brokers: 0, ..single_replica_plan() }).await?;
     succeed(&fleet, "cluster backup state.backup").await?;
     export(&fleet, "early.json").await?;
     fleet.issue("stolen").await?;
@@ -44,9 +44,9 @@ async fn finish_without_files_warns_of_a_failed_replay() -> Result<()> {
     let entries = log["items"].as_array_mut().context("a list")?;
     let last = entries.last().context("entries")?["number"].clone();
     entries.remove(entries.len() - 2);
-    std::fs::write(fleet.folder().join("gap.json"), log.to_string())?;
-    lose_everything(&fleet).await?;
-    let context = restore(&fleet, &fleet.folder().join("state.backup")).await?;
+    std::fs::write(fleet.directory().join("gap.json"), log.to_string())?;
+    destroy_all_replicas(&fleet).await?;
+    let context = restore(&fleet, &fleet.directory().join("state.backup")).await?;
 
     let failed = run(&fleet, &format!("{context} audit replay gap.json --finish")).await?;
     ensure!(failed.code == 4 && failed.err.contains("--skip-missing"), "{failed:?}");

@@ -6,19 +6,19 @@ use anyhow::{Result, ensure};
 use revoq_broker::ListenerKind;
 use revoq_mqtt::{Connect, Packet, PacketId, QoS, ReasonCode, SubscribeOptions, Version};
 use revoq_tests::mqtt::message;
-use revoq_tests::process::{Talker, run_with};
-use revoq_tests::raw::Raw;
+use revoq_tests::process::{OutputFollower, run_with};
+use revoq_tests::raw::RawMqttClient;
 use revoq_tests::transports::open;
-use revoq_tests::{Lab, until};
+use revoq_tests::{InProcessLab, until};
 use tokio::process::Command;
 
-use super::HEARD_WITHIN;
+use super::OUTPUT_TIMEOUT;
 
 const STATE: &str = "$SYS/broker/connection/edge/state";
 
-async fn subscriber(lab: &Lab, node: usize, client_id: &str, filter: &str) -> Result<Raw> {
+async fn subscriber(lab: &InProcessLab, node: usize, client_id: &str, filter: &str) -> Result<RawMqttClient> {
     let stream = open(ListenerKind::Tcp, lab.address(node, ListenerKind::Tcp)?, lab.tls(None)?).await?;
-    let mut raw = Raw::new(stream, Version::V5);
+    let mut raw = RawMqttClient::new(stream, Version::V5);
     raw.send_packet(&Packet::Connect(Box::new(Connect::new(Version::V5, client_id.parse()?)))).await?;
     let Packet::ConnAck(_) = raw.packet().await? else { return Err(raw.failed("no CONNACK")) };
     let options = SubscribeOptions { qos: QoS::AtLeastOnce, retain_as_published: true, ..Default::default() };
@@ -33,26 +33,26 @@ fn local_client(program: &str, socket: &Path) -> Command {
 }
 
 /// Starts mosquitto, which serves only `socket` and bridges all topics to broker node 0.
-fn start_bridge(lab: &Lab, socket: &Path, protocol: &str) -> Result<Talker> {
-    let config = lab.folder().join("mosquitto.conf");
+fn start_bridge(lab: &InProcessLab, socket: &Path, protocol: &str) -> Result<OutputFollower> {
+    let config = lab.directory().join("mosquitto.conf");
     let (socket, address) = (socket.display(), lab.address(0, ListenerKind::Tcp)?);
     let text = format!(
         "user root\nlistener 0 {socket}\nallow_anonymous true\nconnection revoq\naddress {address}\n\
          remote_clientid edge\nbridge_protocol_version {protocol}\ntopic # both 1\n"
     );
     std::fs::write(&config, text)?;
-    Talker::start(Command::new("/usr/sbin/mosquitto").arg("-c").arg(config))
+    OutputFollower::start(Command::new("/usr/sbin/mosquitto").arg("-c").arg(config))
 }
 
 async fn bridge_behaves_as_with_mosquitto(protocol: &str) -> Result<()> {
-    let lab = Lab::start(1, 2).await?;
+    let lab = InProcessLab::start(1, 2).await?;
     // With `sessions = node`, retained messages do not reach the other node.
     lab.set("sessions", "replicated").await?;
     lab.set("client_certificate", "optional").await?;
     lab.wait_linked().await?;
     let mut state = subscriber(&lab, 1, "monitor", STATE).await?;
     let mut cloud = subscriber(&lab, 1, "cloud", "up/#").await?;
-    let socket = lab.folder().join("mosquitto.sock");
+    let socket = lab.directory().join("mosquitto.sock");
     let bridge = start_bridge(&lab, &socket, protocol)?;
     ensure!(state.take("1").await?.retain, "the state is retained");
 
@@ -64,20 +64,20 @@ async fn bridge_behaves_as_with_mosquitto(protocol: &str) -> Result<()> {
         anyhow::Ok(revoq_mqtt::Publish { retain: true, ..publish })
     };
     cloud.publish(publish("down/ready", "ready")?).await?;
-    until("mosquitto listens", HEARD_WITHIN, || async { Ok(socket.exists().then_some(())) }).await?;
+    until("mosquitto listens", OUTPUT_TIMEOUT, || async { Ok(socket.exists().then_some(())) }).await?;
     let mut command = local_client("mosquitto_sub", &socket);
-    let mut edge = Talker::start(command.args(["-t", "#", "--retain-as-published", "-F", "%t %r"]))?;
-    edge.hear("down/ready 1", HEARD_WITHIN).await?;
+    let mut edge = OutputFollower::start(command.args(["-t", "#", "--retain-as-published", "-F", "%t %r"]))?;
+    edge.wait_for_line("down/ready 1", OUTPUT_TIMEOUT).await?;
 
     let sent =
         run_with(local_client("mosquitto_pub", &socket).args(["-t", "up/reading", "-r", "-m", "21"])).await?;
     ensure!(sent.code == 0, "{sent:?}");
     ensure!(cloud.take("21").await?.retain, "RETAIN is forwarded from the bridge");
     cloud.publish(publish("down/command", "open")?).await?;
-    let heard = edge.hear("down/command", HEARD_WITHIN).await?;
-    ensure!(heard == "down/command 1", "RETAIN is forwarded to the bridge: {heard}");
-    let copies = edge.heard().iter().filter(|line| line.starts_with("up/reading")).count();
-    ensure!(copies == 1, "the bridge's own message is not echoed: {:?}", edge.heard());
+    let line = edge.wait_for_line("down/command", OUTPUT_TIMEOUT).await?;
+    ensure!(line == "down/command 1", "RETAIN is forwarded to the bridge: {line}");
+    let copies = edge.lines_read().iter().filter(|line| line.starts_with("up/reading")).count();
+    ensure!(copies == 1, "the bridge's own message is not echoed: {:?}", edge.lines_read());
 
     let packet_id = Some(cloud.next_id());
     cloud.send_packet(&message(STATE, "forged", packet_id)?).await?;

@@ -2,11 +2,11 @@
 
 use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
-use revoq_tests::process::{Talker, node, run_with};
-use revoq_tests::{Device, Fleet, Plan, until};
+use revoq_tests::process::{OutputFollower, node, run_with};
+use revoq_tests::{Device, FleetConfig, ProcessFleet, until};
 use tokio::process::Command;
 
-use super::{HEARD_WITHIN, PACKET_SIZE_MAX, is_secure, path, script};
+use super::{OUTPUT_TIMEOUT, PACKET_SIZE_MAX, is_secure, script, url_path};
 
 const KINDS: [(&str, ListenerKind); 4] = [
     ("mqtt", ListenerKind::Tcp),
@@ -18,32 +18,32 @@ const KINDS: [(&str, ListenerKind); 4] = [
 const VERSIONS: [&str; 2] = ["4", "5"];
 const SIZES: [&str; 3] = ["1", "65536", "16777216"];
 /// The checks that `talks.js` runs. It prints the name of each one that passes.
-const THEMES: &[&str] = &["qos", "retained", "will", "shared", "resumed", "payloads"];
-const THEMES_OF_V5: &[&str] = &["properties", "aliases", "reasons"];
+const CHECKS: &[&str] = &["qos", "retained", "will", "shared", "resumed", "payloads"];
+const V5_CHECKS: &[&str] = &["properties", "aliases", "reasons"];
 
-async fn fleet() -> Result<Fleet> {
+async fn fleet() -> Result<ProcessFleet> {
     let also = [ListenerKind::Tcp, ListenerKind::WebSocket, ListenerKind::SecureWebSocket];
     let broker_environment = vec![
         ("REVOQ_BROKER_PACKET_SIZE_MAX", PACKET_SIZE_MAX),
         ("REVOQ_BROKER_RESPONSE_INFORMATION", "answers/"),
     ];
-    Fleet::start(Plan { broker_environment, ..Plan::single("optional", also) }).await
+    ProcessFleet::start(FleetConfig { broker_environment, ..FleetConfig::single("optional", also) }).await
 }
 
 fn client(
     name: &str,
-    fleet: &Fleet,
+    fleet: &ProcessFleet,
     (scheme, kind): (&str, ListenerKind),
     version: &str,
     device: &Device,
 ) -> Result<Command> {
     let mut command = node()?;
-    command.arg(script(name)).arg(format!("{scheme}://{}{}", fleet.broker_at(0, kind), path(kind)));
+    command.arg(script(name)).arg(format!("{scheme}://{}{}", fleet.broker_at(0, kind), url_path(kind)));
     command.args(["--version", version, "--id", &format!("{scheme}-{version}")]);
     if is_secure(kind) {
-        let folder = fleet.write_pem(device)?;
+        let directory = fleet.write_pem(device)?;
         for (option, file) in [("--ca", "root.pem"), ("--cert", "chain.pem"), ("--key", "key.pem")] {
-            command.arg(option).arg(folder.join(file));
+            command.arg(option).arg(directory.join(file));
         }
     }
     Ok(command)
@@ -57,10 +57,10 @@ async fn mqttjs_works_over_every_transport() -> Result<()> {
         for version in VERSIONS {
             let mut command = client("talks.js", &fleet, kind, version, &device)?;
             let done = run_with(command.args(SIZES)).await?;
-            let also = if version == "5" { THEMES_OF_V5 } else { &[] };
-            let expected = [THEMES, also].concat();
-            let said: Vec<_> = done.out.lines().collect();
-            ensure!(done.code == 0 && said == expected, "{kind:?}, MQTT {version}: {done:?}");
+            let also = if version == "5" { V5_CHECKS } else { &[] };
+            let expected = [CHECKS, also].concat();
+            let printed: Vec<_> = done.out.lines().collect();
+            ensure!(done.code == 0 && printed == expected, "{kind:?}, MQTT {version}: {done:?}");
         }
     }
     Ok(())
@@ -76,31 +76,31 @@ async fn mqttjs_is_cut_and_rejected_until_reactivated() -> Result<()> {
             let device = fleet.issue("victim").await?;
             let context = || format!("{kind:?}, MQTT {version}");
             let command = client("cut.js", &fleet, kind, version, &device)?;
-            is_cut(&fleet, command, version, &device).await.with_context(context)?;
+            check_cut(&fleet, command, version, &device).await.with_context(context)?;
         }
     }
     Ok(())
 }
 
-async fn is_cut(fleet: &Fleet, mut command: Command, version: &str, device: &Device) -> Result<()> {
-    let mut talker = Talker::start(&mut command)?;
-    talker.hear("\"subscribed\"}", HEARD_WITHIN).await?;
+async fn check_cut(fleet: &ProcessFleet, mut command: Command, version: &str, device: &Device) -> Result<()> {
+    let mut process = OutputFollower::start(&mut command)?;
+    process.wait_for_line("\"subscribed\"}", OUTPUT_TIMEOUT).await?;
     let refused = async || fleet.metric(0, "revoq_broker_refused_total", "").await;
     let before = refused().await?;
     fleet.revoqctl_ok(&["certificate", "suspend", &device.certificate.id, "--wait"]).await?;
     if version == "5" {
-        talker.hear("{\"event\":\"disconnect\",\"code\":152}", HEARD_WITHIN).await?;
+        process.wait_for_line("{\"event\":\"disconnect\",\"code\":152}", OUTPUT_TIMEOUT).await?;
     }
-    talker.hear("\"closed\"", HEARD_WITHIN).await?;
-    let told = talker.heard().iter().filter(|line| line.contains("\"disconnect\"")).count();
-    ensure!(told == usize::from(version == "5"), "{:?}", talker.heard());
+    process.wait_for_line("\"closed\"", OUTPUT_TIMEOUT).await?;
+    let disconnects = process.lines_read().iter().filter(|line| line.contains("\"disconnect\"")).count();
+    ensure!(disconnects == usize::from(version == "5"), "{:?}", process.lines_read());
     let again = || async { Ok((refused().await? >= before + 3.0).then_some(())) };
-    until("the client retries and is rejected", HEARD_WITHIN, again).await?;
+    until("the client retries and is rejected", OUTPUT_TIMEOUT, again).await?;
     ensure!(fleet.sessions().await?.total == 0, "a suspended client was accepted");
     fleet.revoqctl_ok(&["certificate", "reactivate", &device.certificate.id, "--wait"]).await?;
-    talker.hear("\"connected\"", HEARD_WITHIN).await?;
-    talker.hear("\"subscribed\"}", HEARD_WITHIN).await?;
-    let returned = talker.heard().iter().filter(|line| line.contains("\"connected\"")).count();
-    ensure!(returned == 2, "accepted while suspended: {:?}", talker.heard());
+    process.wait_for_line("\"connected\"", OUTPUT_TIMEOUT).await?;
+    process.wait_for_line("\"subscribed\"}", OUTPUT_TIMEOUT).await?;
+    let returned = process.lines_read().iter().filter(|line| line.contains("\"connected\"")).count();
+    ensure!(returned == 2, "accepted while suspended: {:?}", process.lines_read());
     Ok(())
 }

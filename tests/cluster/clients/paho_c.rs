@@ -3,11 +3,11 @@
 
 use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
-use revoq_tests::process::{Talker, run_with};
-use revoq_tests::{Device, Lab};
+use revoq_tests::process::{OutputFollower, run_with};
+use revoq_tests::{Device, InProcessLab};
 use tokio::process::Command;
 
-use super::{HEARD_WITHIN, is_secure, path, root};
+use super::{OUTPUT_TIMEOUT, is_secure, url_path, write_root_certificate};
 
 const KINDS: [(&str, ListenerKind); 4] = [
     ("tcp", ListenerKind::Tcp),
@@ -22,7 +22,7 @@ const RETAINED: usize = 20;
 
 fn client(
     program: &str,
-    lab: &Lab,
+    lab: &InProcessLab,
     (scheme, kind): (&str, ListenerKind),
     version: &str,
     device: &Device,
@@ -31,11 +31,11 @@ fn client(
     // `stdbuf` makes each line of output appear immediately.
     let mut command = Command::new("stdbuf");
     command.args(["-oL", program, "-V", version, "-i", program, "-c"]);
-    command.arg(format!("{scheme}://localhost:{port}{}", path(kind)));
+    command.arg(format!("{scheme}://localhost:{port}{}", url_path(kind)));
     if is_secure(kind) {
-        let folder = lab.write_pem(device)?;
-        command.arg("--cafile").arg(root(lab)?);
-        command.arg("--cert").arg(folder.join("chain.pem")).arg("--key").arg(folder.join("key.pem"));
+        let directory = lab.write_pem(device)?;
+        command.arg("--cafile").arg(write_root_certificate(lab)?);
+        command.arg("--cert").arg(directory.join("chain.pem")).arg("--key").arg(directory.join("key.pem"));
     }
     Ok(command)
 }
@@ -48,7 +48,7 @@ async fn publish(command: &mut Command, topic: &str, text: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paho_c_receives_a_burst_of_retained_messages() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = InProcessLab::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     let device = lab.issue("gateway").await?;
     for n in 0..RETAINED {
@@ -59,14 +59,14 @@ async fn paho_c_receives_a_burst_of_retained_messages() -> Result<()> {
         for (publisher, subscriber) in APIS {
             for version in VERSIONS {
                 let context = || format!("{subscriber}, {kind:?}, MQTT {version}");
-                let mut listens = client(subscriber, &lab, kind, version, &device)?;
-                let mut listens = Talker::start(listens.args(["-q", "2", "-t", "kept/#"]))?;
+                let mut receiver = client(subscriber, &lab, kind, version, &device)?;
+                let mut receiver = OutputFollower::start(receiver.args(["-q", "2", "-t", "kept/#"]))?;
                 for _ in 0..RETAINED {
-                    listens.hear("kept", HEARD_WITHIN).await.with_context(context)?;
+                    receiver.wait_for_line("kept", OUTPUT_TIMEOUT).await.with_context(context)?;
                 }
-                let mut says = client(publisher, &lab, kind, version, &device)?;
-                publish(says.args(["-q", "2"]), "kept/new", "new").await.with_context(context)?;
-                listens.hear("new", HEARD_WITHIN).await.with_context(context)?;
+                let mut sender = client(publisher, &lab, kind, version, &device)?;
+                publish(sender.args(["-q", "2"]), "kept/new", "new").await.with_context(context)?;
+                receiver.wait_for_line("new", OUTPUT_TIMEOUT).await.with_context(context)?;
             }
         }
     }

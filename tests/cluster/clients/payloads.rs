@@ -3,22 +3,22 @@
 use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
 use revoq_tests::process::{python, run_with};
-use revoq_tests::{Fleet, Plan};
+use revoq_tests::{FleetConfig, ProcessFleet};
 use tokio::process::Command;
 
 use super::{PACKET_SIZE_MAX, script};
 
 const SIZES: [usize; 4] = [1, 1_000, 1024 * 1024, 16 * 1024 * 1024];
 
-fn root(fleet: &Fleet) -> Result<std::path::PathBuf> {
-    let path = fleet.folder().join("root.pem");
+fn write_root_certificate(fleet: &ProcessFleet) -> Result<std::path::PathBuf> {
+    let path = fleet.directory().join("root.pem");
     std::fs::write(&path, &fleet.bundle().authority)?;
     Ok(path)
 }
 
 /// Sends a payload through mosquitto's clients. It is retained, so the subscriber can start afterwards.
-async fn mosquitto_carries(fleet: &Fleet, version: &str, size: usize, qos: &str) -> Result<()> {
-    let file = fleet.folder().join("payload");
+async fn check_mosquitto_payload(fleet: &ProcessFleet, version: &str, size: usize, qos: &str) -> Result<()> {
+    let file = fleet.directory().join("payload");
     let payload: String = ('a'..='z').cycle().take(size).collect();
     std::fs::write(&file, &payload)?;
     let address = fleet.broker(0);
@@ -26,7 +26,13 @@ async fn mosquitto_carries(fleet: &Fleet, version: &str, size: usize, qos: &str)
         let mut command = Command::new(program);
         command.args(["-V", version, "-h", &address.ip().to_string(), "-p", &address.port().to_string()]);
         // The server certificate is for a host name, but test hosts have only IP addresses.
-        command.arg("--cafile").arg(root(fleet)?).args(["--insecure", "-t", "large", "-q", qos]);
+        command.arg("--cafile").arg(write_root_certificate(fleet)?).args([
+            "--insecure",
+            "-t",
+            "large",
+            "-q",
+            qos,
+        ]);
         Ok(command)
     };
     let done = run_with(command("mosquitto_pub")?.args(["-r", "-f"]).arg(&file)).await?;
@@ -37,11 +43,19 @@ async fn mosquitto_carries(fleet: &Fleet, version: &str, size: usize, qos: &str)
     Ok(())
 }
 
-async fn paho_carries(fleet: &Fleet, kind: ListenerKind, paho: &str, version: &str) -> Result<()> {
+async fn check_paho_payloads(
+    fleet: &ProcessFleet,
+    kind: ListenerKind,
+    paho: &str,
+    version: &str,
+) -> Result<()> {
     let address = fleet.broker_at(0, kind);
     let mut command = Command::new(python(paho)?);
     command.arg(script("payloads.py")).args([address.ip().to_string(), address.port().to_string()]);
-    command.arg(root(fleet)?).args(["--version", version]).args(SIZES.map(|size| size.to_string()));
+    command
+        .arg(write_root_certificate(fleet)?)
+        .args(["--version", version])
+        .args(SIZES.map(|size| size.to_string()));
     if kind == ListenerKind::SecureWebSocket {
         command.args(["--websockets", "/mqtt"]);
     }
@@ -54,20 +68,21 @@ async fn paho_carries(fleet: &Fleet, kind: ListenerKind, paho: &str, version: &s
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn payloads_from_a_byte_to_16_mebibytes() -> Result<()> {
     let broker_environment = vec![("REVOQ_BROKER_PACKET_SIZE_MAX", PACKET_SIZE_MAX)];
-    let mut plan = Plan { broker_environment, ..Plan::single("off", [ListenerKind::SecureWebSocket]) };
+    let mut plan =
+        FleetConfig { broker_environment, ..FleetConfig::single("off", [ListenerKind::SecureWebSocket]) };
     // The largest payloads do not fit in the message log.
     plan.settings.push(("sessions", "node"));
-    let fleet = Fleet::start(plan).await?;
+    let fleet = ProcessFleet::start(plan).await?;
     for (version, qos) in [("mqttv311", "1"), ("mqttv5", "2")] {
         for size in SIZES {
             let context = || format!("mosquitto, {version}, {size} bytes");
-            mosquitto_carries(&fleet, version, size, qos).await.with_context(context)?;
+            check_mosquitto_payload(&fleet, version, size, qos).await.with_context(context)?;
         }
     }
     for (paho, version) in [("1.6.1", "3"), ("2.1.0", "5")] {
         for kind in [ListenerKind::Tls, ListenerKind::SecureWebSocket] {
             let context = || format!("paho {paho}, MQTT {version}, {kind:?}");
-            paho_carries(&fleet, kind, paho, version).await.with_context(context)?;
+            check_paho_payloads(&fleet, kind, paho, version).await.with_context(context)?;
         }
     }
     Ok(())

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
-use revoq_tests::{Fleet, Plan};
+use revoq_tests::{FleetConfig, ProcessFleet};
 use tokio::time::timeout;
 
-use super::{HEARD_WITHIN, PACKET_SIZE_MAX};
+use super::{OUTPUT_TIMEOUT, PACKET_SIZE_MAX};
 
 const MESSAGES: usize = 25;
 
@@ -55,7 +55,7 @@ macro_rules! next {
                 }
             }
         };
-        timeout(HEARD_WITHIN, listen).await.context(concat!("no ", stringify!($kind)))??
+        timeout(OUTPUT_TIMEOUT, listen).await.context(concat!("no ", stringify!($kind)))??
     }};
 }
 
@@ -113,7 +113,7 @@ macro_rules! shares {
             }
             anyhow::Ok(())
         };
-        timeout(HEARD_WITHIN, listen).await.context("some messages did not arrive")??;
+        timeout(OUTPUT_TIMEOUT, listen).await.context("some messages did not arrive")??;
         ensure!(heard.iter().all(|heard| !heard.is_empty()), "{heard:?}");
         let mut all = heard.concat();
         all.sort_unstable();
@@ -161,18 +161,18 @@ macro_rules! hears_itself {
             }
             anyhow::Ok(())
         };
-        timeout(HEARD_WITHIN, listen).await.context("some messages did not arrive")??;
+        timeout(OUTPUT_TIMEOUT, listen).await.context("some messages did not arrive")??;
         let said: Vec<_> = (0..MESSAGES).map(|number| number.to_string()).collect();
         ensure!(heard.iter().all(|heard| *heard == said), "{heard:?}");
         client.disconnect().await?;
         let end = async { while events.poll().await.is_ok() {} };
-        timeout(HEARD_WITHIN, end).await.context("the event loop did not end")?;
+        timeout(OUTPUT_TIMEOUT, end).await.context("the event loop did not end")?;
     }};
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_versions_receive_their_own_messages() -> Result<()> {
-    let fleet = Fleet::start(Plan::single("off", [ListenerKind::Tcp])).await?;
+    let fleet = ProcessFleet::start(FleetConfig::single("off", [ListenerKind::Tcp])).await?;
     hears_itself!(v311, fleet.broker_tcp(0));
     hears_itself!(v5, fleet.broker_tcp(0));
     Ok(())
@@ -181,10 +181,10 @@ async fn both_versions_receive_their_own_messages() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_versions_support_retained_messages_shared_subscriptions_and_wills() -> Result<()> {
     let broker_environment = vec![("REVOQ_BROKER_PACKET_SIZE_MAX", PACKET_SIZE_MAX)];
-    let mut plan = Plan { broker_environment, ..Plan::single("off", [ListenerKind::Tcp]) };
+    let mut plan = FleetConfig { broker_environment, ..FleetConfig::single("off", [ListenerKind::Tcp]) };
     // The largest payloads do not fit in the message log.
     plan.settings.push(("sessions", "node"));
-    let fleet = Fleet::start(plan).await?;
+    let fleet = ProcessFleet::start(plan).await?;
     let address = fleet.broker_tcp(0);
     keeps!(v311, address);
     keeps!(v5, address);

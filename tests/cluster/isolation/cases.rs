@@ -7,11 +7,11 @@ use revoq_proto::v1::topics_client::TopicsClient;
 use tokio::time::timeout;
 use tonic::Code;
 
-use super::transport::grpc;
-use super::world::{
-    ACME, PATIENCE, RIVAL, World, administrator, api_client, browser, call, call_on, change, message,
-    start_lab,
+use super::fixture::{
+    ACME, IsolationFixture, RIVAL, TIMEOUT, administrator, api_client, browser, call, call_on, change,
+    message, start_lab,
 };
+use super::transport::grpc;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn administrators_and_tokens_stop_working_with_their_tenant() -> Result<()> {
@@ -42,7 +42,7 @@ async fn administrators_and_tokens_stop_working_with_their_tenant() -> Result<()
         if state == "suspended" {
             let end = loop {
                 if let Err(status) =
-                    timeout(PATIENCE, followed.message()).await?.map(|next| next.expect("no clean end"))
+                    timeout(TIMEOUT, followed.message()).await?.map(|next| next.expect("no clean end"))
                 {
                     break status;
                 }
@@ -55,9 +55,9 @@ async fn administrators_and_tokens_stop_working_with_their_tenant() -> Result<()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_conflict_with_another_tenant_says_only_in_use() -> Result<()> {
-    let world = World::start().await?;
-    let olga = administrator(&world.lab, ACME, "olga").await?;
-    for (material, is_own) in [(&world.rival.material, false), (&world.acme.material, true)] {
+    let fixture = IsolationFixture::start().await?;
+    let olga = administrator(&fixture.lab, ACME, "olga").await?;
+    for (material, is_own) in [(&fixture.rival.credentials, false), (&fixture.acme.credentials, true)] {
         let trust =
             message!(TrustAuthorityRequest, name: "again", certificate: material.authority_pem.clone());
         let register =
@@ -80,7 +80,7 @@ async fn a_conflict_with_another_tenant_says_only_in_use() -> Result<()> {
         conflicts.len() == 6 && conflicts.iter().all(|entry| entry.detail.ends_with("in use")),
         "{conflicts:?}"
     );
-    let whole: v1::ListAuditResponse = call(&world.lab, "Audit.List", request()).await?;
+    let whole: v1::ListAuditResponse = call(&fixture.lab, "Audit.List", request()).await?;
     ensure!(
         whole.entries.iter().any(|entry| entry.detail.contains("it is authority rival/plant")),
         "{whole:?}"
@@ -90,7 +90,7 @@ async fn a_conflict_with_another_tenant_says_only_in_use() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tenant_sees_its_own_fences_refusals_and_topic_maps() -> Result<()> {
-    let World { lab, acme, rival, .. } = &World::start().await?;
+    let IsolationFixture { lab, acme, rival, .. } = &IsolationFixture::start().await?;
     let olga = administrator(lab, ACME, "olga").await?;
     let cut = async |channel, revision: u64| {
         let fence: v1::FenceUpdate =

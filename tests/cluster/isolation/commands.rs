@@ -1,14 +1,14 @@
 //! How `revoqctl` chooses the tenant.
 
 use anyhow::{Context, Result, ensure};
-use revoq_tests::Lab;
-use revoq_tests::process::{Done, run_with};
+use revoq_tests::InProcessLab;
+use revoq_tests::process::{ProcessOutput, run_with};
 use serde_json::Value;
 
-use super::world::{ACME, ISSUER, RIVAL, World, start_lab};
+use super::fixture::{ACME, ISSUER, IsolationFixture, RIVAL, start_lab};
 
 /// Runs a command line, with `REVOQ_TENANT` set to `variable` unless that is empty.
-async fn run(lab: &Lab, variable: &str, line: &str) -> Result<Done> {
+async fn run(lab: &InProcessLab, variable: &str, line: &str) -> Result<ProcessOutput> {
     let mut command = lab.revoqctl_command(&line.split(' ').collect::<Vec<_>>())?;
     if !variable.is_empty() {
         command.env("REVOQ_TENANT", variable);
@@ -17,7 +17,7 @@ async fn run(lab: &Lab, variable: &str, line: &str) -> Result<Done> {
 }
 
 /// The tenants of the items that a command lists.
-async fn tenants(lab: &Lab, variable: &str, line: &str) -> Result<Vec<String>> {
+async fn tenants(lab: &InProcessLab, variable: &str, line: &str) -> Result<Vec<String>> {
     let done = run(lab, variable, &format!("{line} --output json")).await?;
     let list: Value = serde_json::from_str(&done.out).with_context(|| format!("{line}: {done:?}"))?;
     let items = list["items"].as_array().context("a list")?.iter();
@@ -29,9 +29,9 @@ async fn tenants(lab: &Lab, variable: &str, line: &str) -> Result<Vec<String>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_flag_and_the_variable_limit_commands_that_name_no_tenant() -> Result<()> {
-    let world = World::start().await?;
-    let (lab, rival) = (&world.lab, &world.rival);
-    let before = world.state_outside_acme().await?;
+    let fixture = IsolationFixture::start().await?;
+    let (lab, rival) = (&fixture.lab, &fixture.rival);
+    let before = fixture.state_outside_acme().await?;
     for line in ["session list", "session show online", "session refused", "access list"] {
         ensure!(tenants(lab, "", line).await? == [ACME, RIVAL], "{line}");
         ensure!(tenants(lab, ACME, line).await? == [ACME], "{line}");
@@ -56,7 +56,7 @@ async fn the_flag_and_the_variable_limit_commands_that_name_no_tenant() -> Resul
     ] {
         let done = run(lab, ACME, &line).await?;
         ensure!(done.code == code, "{line}: {done:?}");
-        ensure!(world.state_outside_acme().await? == before, "{line} changed another tenant");
+        ensure!(fixture.state_outside_acme().await? == before, "{line} changed another tenant");
     }
     ensure!(tenants(lab, ACME, "certificate list --state revoked").await? == [ACME]);
     Ok(())

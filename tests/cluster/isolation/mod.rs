@@ -3,23 +3,23 @@
 
 mod cases;
 mod commands;
+mod fixture;
 mod pages;
 mod routes;
 mod rpcs;
 mod transport;
-mod world;
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 use anyhow::{Result, ensure};
 
-use transport::Reply;
-use world::{Aim, RIVAL, World};
+use fixture::{IsolationFixture, RIVAL, RequestTarget};
+use transport::RawResponse;
 
 /// The expected outcome of a call that is scoped to `acme`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Expect {
+enum ExpectedOutcome {
     /// The call succeeds within `acme`, and fails if the request refers to the other tenant.
     OwnOnly,
     /// The call always fails.
@@ -30,15 +30,15 @@ enum Expect {
 
 /// A request in one of the tables.
 #[derive(Debug, PartialEq)]
-struct Case<R> {
+struct IsolationCase<R> {
     /// `Service.Method`, or the HTTP method and route.
     name: &'static str,
-    expect: Expect,
+    expect: ExpectedOutcome,
     request: R,
 }
 
 /// Fails unless the table has a case for everything that is served, and for nothing else.
-fn check_coverage<R>(table: &[Case<R>], served: &BTreeSet<String>) -> Result<()> {
+fn check_coverage<R>(table: &[IsolationCase<R>], served: &BTreeSet<String>) -> Result<()> {
     let covered: BTreeSet<_> = table.iter().map(|case| case.name.to_owned()).collect();
     let (missing, stale): (Vec<_>, Vec<_>) =
         (served.difference(&covered).collect(), covered.difference(served).collect());
@@ -49,34 +49,45 @@ fn check_coverage<R>(table: &[Case<R>], served: &BTreeSet<String>) -> Result<()>
 /// Sends each case in three ways: naming the other tenant, using only that tenant's ids and secrets, and
 /// targeting `acme` without naming it. No call may change or reveal anything outside `acme`.
 async fn check_isolation<R: Debug + PartialEq>(
-    world: &mut World,
-    table: impl Fn(&Aim<'_>) -> Vec<Case<R>>,
-    send: impl AsyncFn(&Case<R>) -> Result<Reply>,
+    fixture: &mut IsolationFixture,
+    table: impl Fn(&RequestTarget<'_>) -> Vec<IsolationCase<R>>,
+    send: impl AsyncFn(&IsolationCase<R>) -> Result<RawResponse>,
 ) -> Result<()> {
-    let own = table(&world.aim_at_acme());
-    let by_name = table(&Aim { tenant: RIVAL, of: &world.rival, fresh: "new", spare: &world.rival.material });
-    let by_id = table(&Aim { tenant: "", of: &world.rival, fresh: "new", spare: &world.rival.material });
+    let own = table(&fixture.acme_target());
+    let by_name = table(&RequestTarget {
+        tenant: RIVAL,
+        of: &fixture.rival,
+        fresh: "new",
+        spare: &fixture.rival.credentials,
+    });
+    let by_id = table(&RequestTarget {
+        tenant: "",
+        of: &fixture.rival,
+        fresh: "new",
+        spare: &fixture.rival.credentials,
+    });
     let foreign = [by_name, by_id].into_iter().flat_map(|all| all.into_iter().zip(&own));
     let foreign: Vec<_> = foreign.filter(|(case, own)| case != *own).map(|(case, _)| (case, false)).collect();
     let mut faults = Vec::new();
-    let mut before = world.state_outside_acme().await?;
+    let mut before = fixture.state_outside_acme().await?;
     for (case, is_own) in foreign.into_iter().chain(own.into_iter().map(|case| (case, true))) {
         let reply = send(&case).await?;
         let is_expected = match case.expect {
-            Expect::OwnOnly => reply.is_ok == is_own,
-            Expect::Refused => !reply.is_ok,
-            Expect::Harmless => true,
+            ExpectedOutcome::OwnOnly => reply.is_ok == is_own,
+            ExpectedOutcome::Refused => !reply.is_ok,
+            ExpectedOutcome::Harmless => true,
         };
         if !is_expected {
             faults.push(format!("{} (own tenant: {is_own}): {reply}", case.name));
         }
-        faults
-            .extend(world.leaked(&reply).map(|secret| format!("{} reveals {secret:?}: {reply}", case.name)));
-        let after = world.state_outside_acme().await?;
+        faults.extend(
+            fixture.leaked(&reply).map(|secret| format!("{} reveals {secret:?}: {reply}", case.name)),
+        );
+        let after = fixture.state_outside_acme().await?;
         let changed = before.lines().zip(after.lines()).filter(|(before, after)| before != after);
         faults.extend(changed.map(|(before, after)| format!("{} changed {before} to {after}", case.name)));
         before = after;
     }
     ensure!(faults.is_empty(), "{}", faults.join("\n"));
-    world.expect_no_message_for_rival().await
+    fixture.expect_no_message_for_rival().await
 }

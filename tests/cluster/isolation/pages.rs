@@ -2,25 +2,25 @@
 
 use anyhow::{Context, Result, ensure};
 
-use super::Expect::{Harmless, OwnOnly, Refused};
-use super::transport::{Http, Reply, routes_in};
-use super::world::{ACME, Aim, RIVAL, World, administrator, browser};
-use super::{Case, Expect, check_coverage, check_isolation};
+use super::ExpectedOutcome::{Harmless, OwnOnly, Refused};
+use super::fixture::{ACME, IsolationFixture, RIVAL, RequestTarget, administrator, browser};
+use super::transport::{HttpClient, RawResponse, routes_in};
+use super::{ExpectedOutcome, IsolationCase, check_coverage, check_isolation};
 
 const ROUTER: &str = include_str!("../../../control-plane/control/src/console/mod.rs");
 
 /// The path with its query, and the form.
-type Page = Case<(String, String)>;
+type PageCase = IsolationCase<(String, String)>;
 
-fn table(aim: &Aim<'_>) -> Vec<Page> {
-    [pages(aim), changes(aim), forms(aim)].into_iter().flatten().collect()
+fn table(request_target: &RequestTarget<'_>) -> Vec<PageCase> {
+    [pages(request_target), changes(request_target), forms(request_target)].into_iter().flatten().collect()
 }
 
-fn page(name: &'static str, expect: Expect, target: &str, form: &str) -> Page {
-    Case { name, expect, request: (target.to_owned(), form.to_owned()) }
+fn page(name: &'static str, expect: ExpectedOutcome, target: &str, form: &str) -> PageCase {
+    IsolationCase { name, expect, request: (target.to_owned(), form.to_owned()) }
 }
 
-fn pages(&Aim { tenant, of, .. }: &Aim<'_>) -> Vec<Page> {
+fn pages(&RequestTarget { tenant, of, .. }: &RequestTarget<'_>) -> Vec<PageCase> {
     let get = |name, expect, target: &str| page(name, expect, target, "");
     let in_path = if tenant.is_empty() { ACME } else { tenant };
     let revision = of.cut_revision;
@@ -55,7 +55,7 @@ fn pages(&Aim { tenant, of, .. }: &Aim<'_>) -> Vec<Page> {
     ]
 }
 
-fn changes(&Aim { tenant, of, .. }: &Aim<'_>) -> Vec<Page> {
+fn changes(&RequestTarget { tenant, of, .. }: &RequestTarget<'_>) -> Vec<PageCase> {
     let targets = [
         ("certificate", of.registered.id.as_str(), OwnOnly),
         ("token", &of.token_id, OwnOnly),
@@ -65,7 +65,7 @@ fn changes(&Aim { tenant, of, .. }: &Aim<'_>) -> Vec<Page> {
         ("authority", "factory", OwnOnly),
         ("tenant", RIVAL, Refused),
     ];
-    let both = |(kind, name, expect): (&str, &str, Expect)| {
+    let both = |(kind, name, expect): (&str, &str, ExpectedOutcome)| {
         let target = format!("/change?transition=suspend&kind={kind}&tenant={tenant}&name={name}");
         // The preview shows an error as part of the page.
         [page("GET /change", Harmless, &target, ""), page("POST /change", expect, &target, "comment=x")]
@@ -73,7 +73,7 @@ fn changes(&Aim { tenant, of, .. }: &Aim<'_>) -> Vec<Page> {
     targets.into_iter().flat_map(both).collect()
 }
 
-fn forms(&Aim { tenant, of, fresh, .. }: &Aim<'_>) -> Vec<Page> {
+fn forms(&RequestTarget { tenant, of, fresh, .. }: &RequestTarget<'_>) -> Vec<PageCase> {
     let remove = |name: &str| format!("/access/{name}/remove?tenant={tenant}");
     let resume = format!("/change?transition=reactivate&kind=authority&tenant={tenant}&name=factory");
     vec![
@@ -88,31 +88,35 @@ fn forms(&Aim { tenant, of, fresh, .. }: &Aim<'_>) -> Vec<Page> {
     ]
 }
 
-async fn send(client: &Http, Case { name, request: (target, form), .. }: &Page) -> Result<Reply> {
+async fn send(
+    client: &HttpClient,
+    IsolationCase { name, request: (target, form), .. }: &PageCase,
+) -> Result<RawResponse> {
     client.send(name.split(' ').next().context("a method")?, target, form).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_page_lets_a_tenants_administrator_change_or_see_another_tenant() -> Result<()> {
-    let mut world = World::start().await?;
-    check_coverage(&table(&world.aim_at_acme()), &routes_in(ROUTER).collect())?;
-    let client = browser(&world.lab, administrator(&world.lab, ACME, "olga").await?).await?;
-    Box::pin(check_isolation(&mut world, table, async |case| send(&client, case).await)).await
+    let mut fixture = IsolationFixture::start().await?;
+    check_coverage(&table(&fixture.acme_target()), &routes_in(ROUTER).collect())?;
+    let client = browser(&fixture.lab, administrator(&fixture.lab, ACME, "olga").await?).await?;
+    Box::pin(check_isolation(&mut fixture, table, async |case| send(&client, case).await)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn previews_change_nothing_and_a_change_stays_in_the_tenant_it_names() -> Result<()> {
-    let world = World::start().await?;
-    let client = browser(&world.lab, world.lab.channel(0)?).await?;
-    let before = world.whole_state().await?;
-    let all = table(&Aim { tenant: ACME, ..world.aim_at_acme() });
+    let fixture = IsolationFixture::start().await?;
+    let client = browser(&fixture.lab, fixture.lab.channel(0)?).await?;
+    let before = fixture.whole_state().await?;
+    let all = table(&RequestTarget { tenant: ACME, ..fixture.acme_target() });
     for case in all.iter().filter(|case| matches!(case.name, "GET /change" | "GET /settings/{key}")) {
         let reply = send(&client, case).await?;
-        ensure!(reply.is_ok && world.whole_state().await? == before, "{case:?}: {reply}");
+        ensure!(reply.is_ok && fixture.whole_state().await? == before, "{case:?}: {reply}");
     }
-    let before = world.state_outside_acme().await?;
-    let target = format!("/change?transition=suspend&kind=token&tenant={ACME}&name={}", world.rival.token_id);
+    let before = fixture.state_outside_acme().await?;
+    let target =
+        format!("/change?transition=suspend&kind=token&tenant={ACME}&name={}", fixture.rival.token_id);
     let reply = client.send("POST", &target, "comment=x").await?;
-    ensure!(!reply.is_ok && world.state_outside_acme().await? == before, "{reply}");
+    ensure!(!reply.is_ok && fixture.state_outside_acme().await? == before, "{reply}");
     Ok(())
 }

@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::Expect::{Harmless, OwnOnly, Refused};
-use super::transport::{Http, Reply, routes_in};
-use super::world::{ACME, Aim, ISSUER, World, api_client};
-use super::{Case, Expect, check_coverage, check_isolation};
+use super::ExpectedOutcome::{Harmless, OwnOnly, Refused};
+use super::fixture::{ACME, ISSUER, IsolationFixture, RequestTarget, api_client};
+use super::transport::{HttpClient, RawResponse, routes_in};
+use super::{ExpectedOutcome, IsolationCase, check_coverage, check_isolation};
 
 const PREFIX: &str = "/api/v1";
 const ROUTER: &str = include_str!("../../../control-plane/control/src/rest/mod.rs");
 
 #[derive(Debug, PartialEq)]
-struct Request {
+struct RestRequest {
     /// Replaces the parameter in the route's path.
     argument: String,
     /// The value of `?tenant=`; empty to leave it out.
@@ -22,28 +22,28 @@ struct Request {
     body: Value,
 }
 
-type Route = Case<Request>;
+type RouteCase = IsolationCase<RestRequest>;
 
 /// `tenant` goes into the query string. Request bodies take their tenant from `target`.
-fn table(aim: &Aim<'_>, tenant: &str) -> Vec<Route> {
+fn table(target: &RequestTarget<'_>, tenant: &str) -> Vec<RouteCase> {
     let rows = [
-        reads(aim),
-        additions(aim),
-        states(aim),
-        removals(aim),
+        reads(target),
+        additions(target),
+        states(target),
+        removals(target),
         vec![("GET /audit", OwnOnly, String::new(), Value::Null)],
     ];
-    let route = |(name, expect, argument, body): Row| Case {
+    let route = |(name, expect, argument, body): RouteTableRow| IsolationCase {
         name,
         expect,
-        request: Request { argument, tenant: tenant.to_owned(), body },
+        request: RestRequest { argument, tenant: tenant.to_owned(), body },
     };
     rows.into_iter().flatten().map(route).collect()
 }
 
-type Row = (&'static str, Expect, String, Value);
+type RouteTableRow = (&'static str, ExpectedOutcome, String, Value);
 
-fn reads(Aim { of, .. }: &Aim<'_>) -> Vec<Row> {
+fn reads(RequestTarget { of, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {
     let revision = of.cut_revision.to_string();
     let all = [
         ("GET /openapi.json", Harmless, ""),
@@ -70,7 +70,7 @@ fn reads(Aim { of, .. }: &Aim<'_>) -> Vec<Row> {
     all.into_iter().map(|(name, expect, argument)| (name, expect, argument.to_owned(), Value::Null)).collect()
 }
 
-fn additions(&Aim { tenant, fresh, spare, .. }: &Aim<'_>) -> Vec<Row> {
+fn additions(&RequestTarget { tenant, fresh, spare, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {
     let tenant = Some(tenant).filter(|tenant| !tenant.is_empty());
     let all = [
         ("POST /tenants", Refused, "", json!({"name": "third"})),
@@ -98,7 +98,7 @@ fn additions(&Aim { tenant, fresh, spare, .. }: &Aim<'_>) -> Vec<Row> {
     all.into_iter().map(|(name, expect, argument, body)| (name, expect, argument.to_owned(), body)).collect()
 }
 
-fn states(&Aim { tenant, of, .. }: &Aim<'_>) -> Vec<Row> {
+fn states(&RequestTarget { tenant, of, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {
     let targets = [
         ("PUT /devices/{name}/state", "pump"),
         ("PUT /certificates/{id}/state", &of.pump.certificate.id),
@@ -129,7 +129,7 @@ fn states(&Aim { tenant, of, .. }: &Aim<'_>) -> Vec<Row> {
         .collect()
 }
 
-fn removals(Aim { of, .. }: &Aim<'_>) -> Vec<Row> {
+fn removals(RequestTarget { of, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {
     vec![
         ("POST /policies/{name}/detach", OwnOnly, "open".to_owned(), json!({"all": true})),
         ("DELETE /policies/{name}", OwnOnly, "open".to_owned(), Value::Null),
@@ -138,7 +138,11 @@ fn removals(Aim { of, .. }: &Aim<'_>) -> Vec<Row> {
     ]
 }
 
-async fn send(client: &Http, Case { name, request, .. }: &Route, extra: &str) -> Result<Reply> {
+async fn send(
+    client: &HttpClient,
+    IsolationCase { name, request, .. }: &RouteCase,
+    extra: &str,
+) -> Result<RawResponse> {
     let (method, route) = name.split_once(' ').context("a method and a route")?;
     let segment =
         |segment: &'static str| if segment.starts_with('{') { request.argument.as_str() } else { segment };
@@ -152,7 +156,7 @@ async fn send(client: &Http, Case { name, request, .. }: &Route, extra: &str) ->
 }
 
 /// The operations in `openapi.json` that `is_wanted` accepts.
-async fn documented(client: &Http, is_wanted: impl Fn(&Value) -> bool) -> Result<BTreeSet<String>> {
+async fn documented(client: &HttpClient, is_wanted: impl Fn(&Value) -> bool) -> Result<BTreeSet<String>> {
     let reply = client.send("GET", &format!("{PREFIX}/openapi.json"), "").await?.to_string();
     let document: Value = serde_json::from_str(reply.split_once("\r\n\r\n").context("a body")?.1)?;
     let mut names = BTreeSet::new();
@@ -166,13 +170,13 @@ async fn documented(client: &Http, is_wanted: impl Fn(&Value) -> bool) -> Result
 }
 
 async fn check(is_bound: bool) -> Result<()> {
-    let mut world = World::start().await?;
-    let client = api_client(&world.lab, if is_bound { ACME } else { "" }, "caller").await?;
-    let table = |aim: &Aim<'_>| table(aim, if is_bound { aim.tenant } else { ACME });
+    let mut fixture = IsolationFixture::start().await?;
+    let client = api_client(&fixture.lab, if is_bound { ACME } else { "" }, "caller").await?;
+    let table = |target: &RequestTarget<'_>| table(target, if is_bound { target.tenant } else { ACME });
     let mut served = documented(&client, |_| true).await?;
     served.extend(routes_in(ROUTER).map(|name| name.replace(PREFIX, "")));
-    check_coverage(&table(&world.aim_at_acme()), &served)?;
-    check_isolation(&mut world, table, async |case| send(&client, case, "").await).await
+    check_coverage(&table(&fixture.acme_target()), &served)?;
+    check_isolation(&mut fixture, table, async |case| send(&client, case, "").await).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -187,14 +191,15 @@ async fn no_route_leaves_the_tenant_that_a_cluster_wide_token_names() -> Result<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_route_honours_or_refuses_a_dry_run() -> Result<()> {
-    let world = World::start().await?;
-    let client = api_client(&world.lab, "", "caller").await?;
+    let fixture = IsolationFixture::start().await?;
+    let client = api_client(&fixture.lab, "", "caller").await?;
     let has_dry_run = |operation: &Value| {
         operation["parameters"].as_array().is_some_and(|all| all.iter().any(|one| one["name"] == "dry_run"))
     };
     let supported = documented(&client, has_dry_run).await?;
-    let before = world.whole_state().await?;
-    for mut case in table(&world.aim_at_acme(), ACME).into_iter().filter(|case| !case.name.starts_with("GET"))
+    let before = fixture.whole_state().await?;
+    for mut case in
+        table(&fixture.acme_target(), ACME).into_iter().filter(|case| !case.name.starts_with("GET"))
     {
         if case.expect == Refused {
             // Without a scope, these requests would succeed.
@@ -203,7 +208,7 @@ async fn every_route_honours_or_refuses_a_dry_run() -> Result<()> {
         for spelling in ["dry_run", "dry-run", "dryRun"] {
             let reply = send(&client, &case, &format!("{spelling}=true")).await?;
             ensure!(reply.is_ok == supported.contains(case.name), "{} with {spelling}: {reply}", case.name);
-            let after = world.whole_state().await?;
+            let after = fixture.whole_state().await?;
             ensure!(after == before, "{} with {spelling} changed something:\n{before}\n\n{after}", case.name);
         }
     }

@@ -10,12 +10,14 @@ use revoq_proto::v1;
 use revoq_proto::v1::Transition::{Reactivate, Suspend};
 use revoq_proto::v1::selector::Selector;
 
-use super::Expect::{Harmless, OwnOnly, Refused};
+use super::ExpectedOutcome::{Harmless, OwnOnly, Refused};
+use super::fixture::{
+    ACME, ISSUER, IsolationFixture, RequestTarget, administrator, all_clients, message, selector, verifier,
+};
 use super::transport::grpc;
-use super::world::{ACME, Aim, ISSUER, World, administrator, all_clients, message, selector, verifier};
-use super::{Case, Expect, check_coverage, check_isolation};
+use super::{ExpectedOutcome, IsolationCase, check_coverage, check_isolation};
 
-type Rpc = Case<Vec<u8>>;
+type RpcCase = IsolationCase<Vec<u8>>;
 
 /// For nodes and holders of a cluster secret, never for administrators.
 const INTERNAL: &[&str] = &[
@@ -57,21 +59,27 @@ const INTERNAL: &[&str] = &[
 ];
 
 #[expect(clippy::needless_pass_by_value, reason = "keeps the tables short")]
-fn rpc(name: &'static str, expect: Expect, request: impl Message) -> Rpc {
-    Case { name, expect, request: request.encode_to_vec() }
+fn rpc(name: &'static str, expect: ExpectedOutcome, request: impl Message) -> RpcCase {
+    IsolationCase { name, expect, request: request.encode_to_vec() }
 }
 
-fn table(aim: &Aim<'_>, csr: &[u8]) -> Vec<Rpc> {
+fn table(target: &RequestTarget<'_>, csr: &[u8]) -> Vec<RpcCase> {
     let internal = INTERNAL.iter().map(|name| rpc(name, Refused, ())).collect();
-    let parts =
-        [internal, cluster(), administrators(aim), certificates(aim, csr), logins(aim), policies(aim)];
+    let parts = [
+        internal,
+        cluster(),
+        administrators(target),
+        certificates(target, csr),
+        logins(target),
+        policies(target),
+    ];
     // Audit entries come last, so that they include the refusals of the other cases.
     let audit =
-        rpc("Audit.List", OwnOnly, message!(ListAuditRequest, tenant: aim.tenant, page_size: 1_000_u32));
-    parts.into_iter().chain([messages(aim), selected(aim)]).flatten().chain([audit]).collect()
+        rpc("Audit.List", OwnOnly, message!(ListAuditRequest, tenant: target.tenant, page_size: 1_000_u32));
+    parts.into_iter().chain([messages(target), selected(target)]).flatten().chain([audit]).collect()
 }
 
-fn cluster() -> Vec<Rpc> {
+fn cluster() -> Vec<RpcCase> {
     let seats = vec![message!(Seat, name: "elsewhere", address: "127.0.0.1:1")];
     vec![
         rpc("Cluster.Root", OwnOnly, ()),
@@ -102,7 +110,7 @@ fn cluster() -> Vec<Rpc> {
     ]
 }
 
-fn administrators(&Aim { tenant, of, fresh, .. }: &Aim<'_>) -> Vec<Rpc> {
+fn administrators(&RequestTarget { tenant, of, fresh, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
     let role = v1::Role::Auditor;
     let within = message!(RoleWithin, tenant: tenant, role: role);
     vec![
@@ -126,7 +134,7 @@ fn administrators(&Aim { tenant, of, fresh, .. }: &Aim<'_>) -> Vec<Rpc> {
     ]
 }
 
-fn certificates(&Aim { tenant, of, fresh, spare }: &Aim<'_>, csr: &[u8]) -> Vec<Rpc> {
+fn certificates(&RequestTarget { tenant, of, fresh, spare }: &RequestTarget<'_>, csr: &[u8]) -> Vec<RpcCase> {
     let (authority, leaf) = (spare.authority_pem.clone(), spare.leaf_pem.clone());
     let first_use = v1::FirstUse::default();
     let sign = message!(SignCertificateRequest, tenant: tenant, device: fresh, authority: "factory", csr: csr.to_vec());
@@ -168,11 +176,11 @@ fn certificates(&Aim { tenant, of, fresh, spare }: &Aim<'_>, csr: &[u8]) -> Vec<
     ]
 }
 
-fn logins(&Aim { tenant, of, fresh, spare }: &Aim<'_>) -> Vec<Rpc> {
+fn logins(&RequestTarget { tenant, of, fresh, spare }: &RequestTarget<'_>) -> Vec<RpcCase> {
     let password = |username: &str| message!(SetPasswordRequest, tenant: tenant, username: username, device: fresh, verifier: verifier());
     vec![
         rpc("Passwords.Set", OwnOnly, password(fresh)),
-        rpc("Passwords.Set", Refused, password(&of.material.token_text)),
+        rpc("Passwords.Set", Refused, password(&of.credentials.token_text)),
         rpc("Passwords.List", OwnOnly, message!(ListPasswordsRequest, tenant: tenant)),
         rpc("Passwords.Show", OwnOnly, message!(PasswordName, tenant: tenant, username: "user")),
         rpc(
@@ -185,7 +193,7 @@ fn logins(&Aim { tenant, of, fresh, spare }: &Aim<'_>) -> Vec<Rpc> {
     ]
 }
 
-fn policies(&Aim { tenant, fresh, .. }: &Aim<'_>) -> Vec<Rpc> {
+fn policies(&RequestTarget { tenant, fresh, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
     let policy = message!(Policy, tenant: tenant, name: fresh, text: "allow connect");
     let attach = message!(AttachPolicyRequest, tenant: tenant, policy: fresh, clients: all_clients());
     let subject = || message!(PolicySubject, tenant: tenant, device: "pump");
@@ -209,7 +217,7 @@ fn policies(&Aim { tenant, fresh, .. }: &Aim<'_>) -> Vec<Rpc> {
     ]
 }
 
-fn messages(&Aim { tenant, .. }: &Aim<'_>) -> Vec<Rpc> {
+fn messages(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
     let everything = v1::follow_request::Of::Filter("#".to_owned());
     vec![
         rpc("Topics.Follow", OwnOnly, message!(FollowRequest, tenant: tenant, of: everything)),
@@ -239,7 +247,7 @@ fn serial() -> Selector {
 }
 
 /// One selector of each kind, except the selector for a whole tenant.
-fn selectors(&Aim { tenant, of, .. }: &Aim<'_>) -> [Selector; 9] {
+fn selectors(&RequestTarget { tenant, of, .. }: &RequestTarget<'_>) -> [Selector; 9] {
     let label = message!(Label, key: "site", value: "north");
     [
         Selector::CertificateId(of.registered.id.clone()),
@@ -255,8 +263,8 @@ fn selectors(&Aim { tenant, of, .. }: &Aim<'_>) -> [Selector; 9] {
 }
 
 /// The RPCs that take a selector, once for each kind of selector.
-fn selected(aim: &Aim<'_>) -> Vec<Rpc> {
-    let cases = |of: Selector, change: Expect| {
+fn selected(target: &RequestTarget<'_>) -> Vec<RpcCase> {
+    let cases = |of: Selector, change: ExpectedOutcome| {
         let of = || selector(of.clone());
         [
             rpc("Sessions.List", OwnOnly, message!(ListSessionsRequest, selector: of())),
@@ -278,13 +286,13 @@ fn selected(aim: &Aim<'_>) -> Vec<Rpc> {
             ),
         ]
     };
-    let whole = cases(Selector::Tenant(aim.tenant.to_owned()), Harmless);
-    let fence = rpc("Credentials.Fence", Harmless, message!(FenceRequest, revision: aim.of.cut_revision));
-    selectors(aim).into_iter().flat_map(|of| cases(of, OwnOnly)).chain(whole).chain([fence]).collect()
+    let whole = cases(Selector::Tenant(target.tenant.to_owned()), Harmless);
+    let fence = rpc("Credentials.Fence", Harmless, message!(FenceRequest, revision: target.of.cut_revision));
+    selectors(target).into_iter().flat_map(|of| cases(of, OwnOnly)).chain(whole).chain([fence]).collect()
 }
 
-fn dry_runs(aim: &Aim<'_>) -> Vec<Rpc> {
-    let tenant = aim.tenant;
+fn dry_runs(target: &RequestTarget<'_>) -> Vec<RpcCase> {
+    let tenant = target.tenant;
     let map = message!(TopicMap, tenant: tenant, theirs: "state/#", ours: "all/${device}/#");
     let unmap = message!(TopicMap, tenant: tenant, theirs: "me/#");
     let purge =
@@ -302,7 +310,7 @@ fn dry_runs(aim: &Aim<'_>) -> Vec<Rpc> {
         rpc("Nodes.Rebalance", OwnOnly, message!(RebalanceRequest, dry_run: true)),
         rpc("Settings.Rehearse", OwnOnly, message!(RehearseSettingRequest, key: "anonymous", value: "allow")),
     ];
-    for of in selectors(aim).into_iter().chain([Selector::Tenant(tenant.to_owned())]) {
+    for of in selectors(target).into_iter().chain([Selector::Tenant(tenant.to_owned())]) {
         let request = message!(TransitionRequest, selector: selector(of), transition: v1::Transition::Revoke, dry_run: true);
         all.push(rpc("Credentials.Transition", OwnOnly, request));
     }
@@ -328,15 +336,15 @@ fn served(with_field: Option<&str>) -> Result<BTreeSet<String>> {
 }
 
 async fn check(is_bound: bool) -> Result<()> {
-    let mut world = World::start().await?;
+    let mut fixture = IsolationFixture::start().await?;
     let csr = CertificateParams::default().serialize_request(&KeyPair::generate()?)?.der().to_vec();
-    let table = |aim: &Aim<'_>| table(aim, &csr);
-    check_coverage(&table(&world.aim_at_acme()), &served(None)?)?;
+    let table = |target: &RequestTarget<'_>| table(target, &csr);
+    check_coverage(&table(&fixture.acme_target()), &served(None)?)?;
     let (channel, scope) = match is_bound {
-        true => (administrator(&world.lab, ACME, "olga").await?, None),
-        false => (world.lab.channel(0)?, Some(ACME)),
+        true => (administrator(&fixture.lab, ACME, "olga").await?, None),
+        false => (fixture.lab.channel(0)?, Some(ACME)),
     };
-    check_isolation(&mut world, table, async |case| {
+    check_isolation(&mut fixture, table, async |case| {
         grpc(channel.clone(), case.name, scope, &case.request).await
     })
     .await
@@ -354,18 +362,18 @@ async fn no_rpc_leaves_the_scope_that_a_cluster_administrator_requests() -> Resu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_dry_run_of_an_rpc_changes_anything() -> Result<()> {
-    let world = World::start().await?;
-    let table = dry_runs(&Aim { tenant: ACME, ..world.aim_at_acme() });
+    let fixture = IsolationFixture::start().await?;
+    let table = dry_runs(&RequestTarget { tenant: ACME, ..fixture.acme_target() });
     let mut dry = served(Some("dry_run"))?;
     dry.insert("Settings.Rehearse".to_owned());
     // A healthy cluster rejects this call. `chaos::replacement` covers its dry run.
     dry.remove("Cluster.RecoverMessages");
     check_coverage(&table, &dry)?;
-    let before = world.whole_state().await?;
-    for Case { name, request, .. } in table {
-        let reply = grpc(world.lab.channel(0)?, name, None, &request).await?;
+    let before = fixture.whole_state().await?;
+    for IsolationCase { name, request, .. } in table {
+        let reply = grpc(fixture.lab.channel(0)?, name, None, &request).await?;
         ensure!(reply.is_ok, "{name}: {reply}");
-        let after = world.whole_state().await?;
+        let after = fixture.whole_state().await?;
         ensure!(after == before, "{name} changed something:\n{before}\n\n{after}");
     }
     Ok(())

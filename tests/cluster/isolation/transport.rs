@@ -17,20 +17,25 @@ use tonic::{Request, Status};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A response, or an error with its text, and the request that caused it.
-pub(super) struct Reply {
+pub(super) struct RawResponse {
     pub(super) is_ok: bool,
     pub(super) sent: Vec<u8>,
     pub(super) received: Vec<u8>,
 }
 
-impl fmt::Display for Reply {
+impl fmt::Display for RawResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&String::from_utf8_lossy(&self.received))
     }
 }
 
 /// Calls `Service.Method`, optionally scoped to a tenant. Only the first message of a stream is read.
-pub(super) async fn grpc(channel: Channel, name: &str, scope: Option<&str>, message: &[u8]) -> Result<Reply> {
+pub(super) async fn grpc(
+    channel: Channel,
+    name: &str,
+    scope: Option<&str>,
+    message: &[u8],
+) -> Result<RawResponse> {
     let mut request = Request::new(Bytes::copy_from_slice(message));
     if let Some(tenant) = scope {
         request.metadata_mut().insert(TENANT_SCOPE, tenant.parse()?);
@@ -38,32 +43,33 @@ pub(super) async fn grpc(channel: Channel, name: &str, scope: Option<&str>, mess
     let path = format!("/revoq.v1.{}", name.replace('.', "/")).parse()?;
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await?;
-    let first = async { client.server_streaming(request, path, Raw).await?.into_inner().message().await };
+    let first =
+        async { client.server_streaming(request, path, BytesCodec).await?.into_inner().message().await };
     let (is_ok, received) = match timeout(TIMEOUT, first).await.with_context(|| name.to_owned())? {
         Ok(message) => (true, message.unwrap_or_default().to_vec()),
         Err(status) => (false, format!("{:?}: {}", status.code(), status.message()).into_bytes()),
     };
-    Ok(Reply { is_ok, sent: message.to_vec(), received })
+    Ok(RawResponse { is_ok, sent: message.to_vec(), received })
 }
 
-struct Raw;
+struct BytesCodec;
 
-impl Codec for Raw {
+impl Codec for BytesCodec {
     type Encode = Bytes;
     type Decode = Bytes;
-    type Encoder = Raw;
-    type Decoder = Raw;
+    type Encoder = BytesCodec;
+    type Decoder = BytesCodec;
 
-    fn encoder(&mut self) -> Raw {
-        Raw
+    fn encoder(&mut self) -> BytesCodec {
+        BytesCodec
     }
 
-    fn decoder(&mut self) -> Raw {
-        Raw
+    fn decoder(&mut self) -> BytesCodec {
+        BytesCodec
     }
 }
 
-impl Encoder for Raw {
+impl Encoder for BytesCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -73,7 +79,7 @@ impl Encoder for Raw {
     }
 }
 
-impl Decoder for Raw {
+impl Decoder for BytesCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -83,30 +89,33 @@ impl Decoder for Raw {
 }
 
 /// An HTTP client with its credential.
-pub(super) struct Http {
+pub(super) struct HttpClient {
     address: SocketAddr,
     headers: String,
 }
 
-impl Http {
-    pub(super) fn with_token(address: SocketAddr, token: &str) -> Http {
-        Http { address, headers: format!("Authorization: Bearer {token}\r\nContent-Type: application/json") }
+impl HttpClient {
+    pub(super) fn with_token(address: SocketAddr, token: &str) -> HttpClient {
+        HttpClient {
+            address,
+            headers: format!("Authorization: Bearer {token}\r\nContent-Type: application/json"),
+        }
     }
 
     /// Signs in to the console with a link from `Administrators.SignIn`.
-    pub(super) async fn signed_in(address: SocketAddr, link: &str) -> Result<Http> {
+    pub(super) async fn signed_in(address: SocketAddr, link: &str) -> Result<HttpClient> {
         let headers = format!("Origin: http://{address}\r\nContent-Type: application/x-www-form-urlencoded");
-        let anonymous = Http { address, headers };
+        let anonymous = HttpClient { address, headers };
         let (_, secret) = link.split_once('#').context("a link")?;
         let reply = anonymous.send("POST", "/sign-in", &format!("link={secret}")).await?.to_string();
         let cookie = reply.split_once("set-cookie: ").and_then(|(_, rest)| rest.split(';').next());
         let cookie = cookie.with_context(|| reply.clone())?;
-        Ok(Http { address, headers: format!("{}\r\nCookie: {cookie}", anonymous.headers) })
+        Ok(HttpClient { address, headers: format!("{}\r\nCookie: {cookie}", anonymous.headers) })
     }
 
     /// The reply includes the status line and headers. Only the first event of an event stream is read.
-    pub(super) async fn send(&self, method: &str, target: &str, body: &str) -> Result<Reply> {
-        let Http { address, headers } = self;
+    pub(super) async fn send(&self, method: &str, target: &str, body: &str) -> Result<RawResponse> {
+        let HttpClient { address, headers } = self;
         // HTTP/1.0, so that the response is not chunked.
         let sent = format!(
             "{method} {target} HTTP/1.0\r\nHost: {address}\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}",
@@ -124,7 +133,7 @@ impl Http {
             }
         }
         let is_ok = matches!(received.get("HTTP/1.0 ".len()), Some(b'2' | b'3'));
-        Ok(Reply { is_ok, sent: sent.into_bytes(), received })
+        Ok(RawResponse { is_ok, sent: sent.into_bytes(), received })
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use revoq_local::{Layout, Ports};
-use revoq_tests::process::{Talker, binary, run_with};
+use revoq_tests::process::{OutputFollower, binary, run_with};
 use tokio::process::Command;
 
 use super::read;
@@ -29,7 +29,7 @@ async fn getting_started_works() -> Result<()> {
 }
 
 /// An `sh` code block, and the contents of the `text` block after it, if any.
-struct Step<'a> {
+struct TutorialStep<'a> {
     commands: &'a str,
     output: &'a str,
 }
@@ -58,11 +58,11 @@ async fn follow(page: &str) -> Result<()> {
     Ok(())
 }
 
-fn steps(page: &str) -> Vec<Step<'_>> {
-    let mut steps: Vec<Step<'_>> = Vec::new();
+fn steps(page: &str) -> Vec<TutorialStep<'_>> {
+    let mut steps: Vec<TutorialStep<'_>> = Vec::new();
     for block in page.split("```").skip(1).step_by(2) {
         if let Some(commands) = block.strip_prefix("sh\n") {
-            steps.push(Step { commands, output: "" });
+            steps.push(TutorialStep { commands, output: "" });
         } else if let (Some(output), Some(step)) = (block.strip_prefix("text\n"), steps.last_mut()) {
             step.output = output;
         }
@@ -72,22 +72,23 @@ fn steps(page: &str) -> Vec<Step<'_>> {
 
 /// One shell session that stops at the first error. The final `wait` returns only if the suspension has disconnected the
 /// background client.
-fn script(steps: &[Step<'_>]) -> String {
+fn script(steps: &[TutorialStep<'_>]) -> String {
     let steps: Vec<String> =
         steps.iter().map(|step| format!("{}echo '{STEP_END}'\n", step.commands)).collect();
     format!("set -ex\ntrap 'jobs -p | xargs -r kill' EXIT\n{}wait\n", steps.concat())
 }
 
-async fn start_cluster(commands: &str, directory: &Path) -> Result<Talker> {
+async fn start_cluster(commands: &str, directory: &Path) -> Result<OutputFollower> {
     let line = format!("exec {} --free-ports", commands.trim());
-    let mut cluster = Talker::start(command("bash", directory)?.args(["-c", &line]))?;
-    cluster.hear("context ", START_TIMEOUT).await?;
+    let mut cluster = OutputFollower::start(command("bash", directory)?.args(["-c", &line]))?;
+    cluster.wait_for_line("context ", START_TIMEOUT).await?;
     Ok(cluster)
 }
 
 /// Replaces the ports that the broker nodes would have by default with those that `cluster` printed.
-fn with_actual_ports(mut script: String, cluster: &Talker) -> Result<String> {
-    let actual: Vec<&str> = cluster.heard().iter().filter_map(|line| line.strip_prefix("tls ")).collect();
+fn with_actual_ports(mut script: String, cluster: &OutputFollower) -> Result<String> {
+    let actual: Vec<&str> =
+        cluster.lines_read().iter().filter_map(|line| line.strip_prefix("tls ")).collect();
     let scratch = tempfile::tempdir()?;
     let defaults = Layout::load_or_draw(scratch.path(), Ports::WellKnown, 1, actual.len(), false)?;
     for (default, actual) in defaults.brokers.iter().zip(actual) {

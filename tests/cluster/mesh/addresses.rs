@@ -11,19 +11,19 @@ use revoq_mqtt::{QoS, Version};
 use revoq_proto::client::{Options, Tls, endpoint};
 use revoq_proto::{pem, v1};
 use revoq_tests::process::run;
-use revoq_tests::{Client, Lab, http, until};
+use revoq_tests::{Client, InProcessLab, http, until};
 
-use super::{PATIENCE, message};
+use super::{TIMEOUT, message};
 
 const TOKEN_TTL: Duration = Duration::from_secs(600);
 
-async fn token(lab: &Lab) -> Result<String> {
+async fn token(lab: &InProcessLab) -> Result<String> {
     Ok(lab.cluster.replica(0)?.create_join_token(NodeKind::Broker, Some(1), TOKEN_TTL).await?)
 }
 
 /// Creates the files for a node that starts with a certificate instead of a join token. The certificate is
 /// valid only for client authentication.
-async fn identity(lab: &Lab, name: &str) -> Result<IdentityFiles> {
+async fn identity(lab: &InProcessLab, name: &str) -> Result<IdentityFiles> {
     let key = rcgen::KeyPair::generate()?;
     let csr = rcgen::CertificateParams::default().serialize_request(&key)?;
     let request = v1::JoinRequest {
@@ -37,7 +37,7 @@ async fn identity(lab: &Lab, name: &str) -> Result<IdentityFiles> {
     let anonymous = endpoint(&lab.replica(0).to_string(), &Tls::anonymous(&lab.root), Options::default())?;
     let joined = v1::node_client::NodeClient::new(anonymous.connect_lazy()).join(request).await?.into_inner();
     let file = |name: &str, content: &str| -> Result<_> {
-        let path = lab.folder().join(name);
+        let path = lab.directory().join(name);
         std::fs::write(&path, content)?;
         Ok(path)
     };
@@ -55,7 +55,7 @@ async fn identity(lab: &Lab, name: &str) -> Result<IdentityFiles> {
 }
 
 /// A configuration that listens on ephemeral loopback ports.
-fn config(lab: &Lab, name: &str) -> Config {
+fn config(lab: &InProcessLab, name: &str) -> Config {
     let free = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     Config {
         name: name.to_owned(),
@@ -70,7 +70,7 @@ fn config(lab: &Lab, name: &str) -> Config {
 /// The node that joined later opens each link, so every address except the last node's is used.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_on_one_host_link_with_every_kind_of_address_and_identity() -> Result<()> {
-    let lab = Lab::start(1, 0).await?;
+    let lab = InProcessLab::start(1, 0).await?;
     let mut brokers = Vec::new();
     for (name, advertise) in [("plain", None), ("ipv6", Some("::1")), ("dns", Some("localhost"))] {
         let advertise = advertise.map(str::to_owned);
@@ -83,9 +83,9 @@ async fn nodes_on_one_host_link_with_every_kind_of_address_and_identity() -> Res
     brokers.push(Broker::start(Config { join_token, ..config(&lab, "last") }).await?);
 
     for broker in &brokers {
-        broker.wait_ready(PATIENCE).await?;
+        broker.wait_ready(TIMEOUT).await?;
         let address = broker.http_address().context("the node has an HTTP listener")?;
-        until(&format!("{} has its links", broker.name()), PATIENCE, || async {
+        until(&format!("{} has its links", broker.name()), TIMEOUT, || async {
             let links = http::metric(address, "revoq_broker_mesh_links", "").await?;
             Ok((links == (brokers.len() - 1) as f64).then_some(()))
         })

@@ -11,7 +11,7 @@ use revoq_tests::{Client, until};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::{NODES, PATIENCE, Site};
+use super::{MeshFixture, NODES, TIMEOUT};
 
 const ROUNDS: usize = 5;
 /// The number of messages in each write.
@@ -20,20 +20,20 @@ const LATE: &str = "sent after the fence";
 
 /// The numbers of messages that one subscriber has received.
 #[derive(Default)]
-struct Heard {
+struct ReceivedCounts {
     /// Messages sent before the fence, by the node that they were published to.
     early: [AtomicUsize; NODES],
     late: AtomicUsize,
 }
 
-impl Heard {
+impl ReceivedCounts {
     /// Subscribes on `node`, and counts messages until the test ends.
-    async fn listen(site: &Site, node: usize) -> Result<Arc<Heard>> {
-        let mut client = site.client(node, &format!("listener-{node}")).await?;
+    async fn listen(fixture: &MeshFixture, node: usize) -> Result<Arc<ReceivedCounts>> {
+        let mut client = fixture.client(node, &format!("listener-{node}")).await?;
         // QoS 0, because this subscriber sends no acknowledgements and would otherwise be disconnected.
         client.subscribe_at("flood/+", QoS::AtMostOnce).await?;
-        let heard = Arc::<Heard>::default();
-        let noted = heard.clone();
+        let received = Arc::<ReceivedCounts>::default();
+        let noted = received.clone();
         tokio::spawn(client.listen(move |publish| {
             let from =
                 publish.topic.as_str().strip_prefix("flood/").and_then(|node| node.parse::<usize>().ok());
@@ -42,7 +42,7 @@ impl Heard {
                 _ => noted.late.fetch_add(1, Ordering::SeqCst),
             };
         }));
-        Ok(heard)
+        Ok(received)
     }
 
     fn early(&self) -> [usize; NODES] {
@@ -62,39 +62,39 @@ async fn flood(mut client: Client, node: usize, mut is_fenced: watch::Receiver<b
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_that_a_device_sends_after_its_fence_reaches_another_node() -> Result<()> {
-    let site = Site::start().await?;
+    let fixture = MeshFixture::start().await?;
     // A broker node waits this long for a cut client to close its connection.
-    site.lab.set("cut_deadline", "20s").await?;
-    let denied = site.lab.issue("denied").await?;
+    fixture.lab.set("cut_deadline", "20s").await?;
+    let denied = fixture.lab.issue("denied").await?;
     let mut listeners = Vec::new();
     for node in 0..NODES {
-        listeners.push(Heard::listen(&site, node).await?);
+        listeners.push(ReceivedCounts::listen(&fixture, node).await?);
     }
     for _ in 0..ROUNDS {
-        let before: Vec<_> = listeners.iter().map(|heard| heard.early()).collect();
+        let before: Vec<_> = listeners.iter().map(|received| received.early()).collect();
         let (fence, is_fenced) = watch::channel(false);
         let mut floods = JoinSet::new();
         for node in 0..NODES {
-            let client = site.lab.connect(node, &denied, &format!("denied-{node}")).await?;
+            let client = fixture.lab.connect(node, &denied, &format!("denied-{node}")).await?;
             floods.spawn(flood(client, node, is_fenced.clone()));
         }
-        until("every node receives every flood", PATIENCE, || async {
+        until("every node receives every flood", TIMEOUT, || async {
             let mut pairs = listeners.iter().zip(&before);
-            let hears = |(heard, before): (&Arc<Heard>, &[usize; NODES])| {
-                heard.early().iter().zip(before).all(|(now, before)| now > before)
+            let has_progressed = |(received, before): (&Arc<ReceivedCounts>, &[usize; NODES])| {
+                received.early().iter().zip(before).all(|(now, before)| now > before)
             };
-            Ok(pairs.all(hears).then_some(()))
+            Ok(pairs.all(has_progressed).then_some(()))
         })
         .await?;
-        site.lab.revoqctl_ok(&["certificate", "suspend", "--device", "denied", "--wait"]).await?;
+        fixture.lab.revoqctl_ok(&["certificate", "suspend", "--device", "denied", "--wait"]).await?;
         fence.send_replace(true);
         while let Some(flood) = floods.join_next().await {
             flood??;
         }
-        site.lab.revoqctl_ok(&["certificate", "reactivate", "--device", "denied", "--wait"]).await?;
+        fixture.lab.revoqctl_ok(&["certificate", "reactivate", "--device", "denied", "--wait"]).await?;
     }
-    let late: Vec<_> = listeners.iter().map(|heard| heard.late.load(Ordering::SeqCst)).collect();
+    let late: Vec<_> = listeners.iter().map(|received| received.late.load(Ordering::SeqCst)).collect();
     ensure!(late == [0; NODES], "messages sent after the fence were delivered: {late:?}");
-    site.lab.cluster.shutdown().await;
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }

@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::QoS;
-use revoq_tests::{Fleet, Plan};
+use revoq_tests::{FleetConfig, ProcessFleet};
 
-use super::{NODES, Site, message, publish, taken};
+use super::{MeshFixture, NODES, message, pending_payloads, publish};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_message_reaches_exactly_one_member_on_any_node() -> Result<()> {
     const MESSAGES: usize = 300;
-    let site = Site::start().await?;
+    let fixture = MeshFixture::start().await?;
     let mut members = Vec::new();
     for node in 0..NODES {
-        let mut member = site.client(node, &format!("member-{node}")).await?;
+        let mut member = fixture.client(node, &format!("member-{node}")).await?;
         member.subscribe("$share/workers/jobs/#").await?;
         members.push(member);
     }
-    let mut publisher = site.client(0, "publisher").await?;
+    let mut publisher = fixture.client(0, "publisher").await?;
     for n in 0..MESSAGES {
         publish(&mut publisher, &message(&format!("jobs/{n}"), n.to_string(), QoS::AtLeastOnce)?).await?;
     }
@@ -27,7 +27,7 @@ async fn each_message_reaches_exactly_one_member_on_any_node() -> Result<()> {
     let mut total = 0;
     while total < MESSAGES {
         for (node, member) in members.iter_mut().enumerate() {
-            for payload in taken(member).await? {
+            for payload in pending_payloads(member).await? {
                 ensure!(counts.insert(payload.clone(), node).is_none(), "{payload} arrived twice");
                 total += 1;
             }
@@ -37,25 +37,25 @@ async fn each_message_reaches_exactly_one_member_on_any_node() -> Result<()> {
         let share = counts.values().filter(|of| **of == node).count();
         ensure!((MESSAGES / 6..MESSAGES / 2 + 1).contains(&share), "node {node} has {share}");
     }
-    site.lab.cluster.shutdown().await;
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unacknowledged_messages_go_to_a_member_on_another_node() -> Result<()> {
     const MESSAGES: usize = 20;
-    let site = Site::start().await?;
-    let mut leaving = site.client(1, "leaving").await?;
+    let fixture = MeshFixture::start().await?;
+    let mut leaving = fixture.client(1, "leaving").await?;
     leaving.subscribe("$share/workers/jobs/#").await?;
-    let mut publisher = site.client(0, "publisher").await?;
+    let mut publisher = fixture.client(0, "publisher").await?;
     for n in 0..MESSAGES {
         publish(&mut publisher, &message("jobs/x", n.to_string(), QoS::AtLeastOnce)?).await?;
     }
     let mut first = Vec::new();
     while first.len() < MESSAGES {
-        first.extend(taken(&mut leaving).await?);
+        first.extend(pending_payloads(&mut leaving).await?);
     }
-    let mut staying = site.client(2, "staying").await?;
+    let mut staying = fixture.client(2, "staying").await?;
     staying.subscribe("$share/workers/jobs/#").await?;
     drop(leaving);
     let mut again = Vec::new();
@@ -65,7 +65,7 @@ async fn unacknowledged_messages_go_to_a_member_on_another_node() -> Result<()> 
     first.sort();
     again.sort();
     ensure!(first == again, "{first:?} and then {again:?}");
-    site.lab.cluster.shutdown().await;
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }
 
@@ -73,7 +73,9 @@ async fn unacknowledged_messages_go_to_a_member_on_another_node() -> Result<()> 
 async fn local_first_uses_other_nodes_only_without_a_local_member() -> Result<()> {
     const MESSAGES: usize = 50;
     let broker_environment = vec![("REVOQ_BROKER_SHARED_STRATEGY", "local_first")];
-    let fleet = Fleet::start(Plan { replicas: 1, broker_environment, ..Plan::default() }).await?;
+    let fleet =
+        ProcessFleet::start(FleetConfig { replicas: 1, broker_environment, ..FleetConfig::default() })
+            .await?;
     fleet.wait_linked().await?;
     let device = fleet.issue("device").await?;
     let (mut near, mut far) =

@@ -8,12 +8,12 @@ use revoq_mqtt::{
     Connect, Packet, PacketId, QoS, ReasonCode, RetainHandling, Subscribe, SubscribeOptions, Subscription,
     Version,
 };
-use revoq_tests::{Client, Device, Fleet, Plan, until};
+use revoq_tests::{Client, Device, FleetConfig, ProcessFleet, until};
 
-use super::{PATIENCE, message, publish};
+use super::{TIMEOUT, message, publish};
 
 /// The number of filters per session, all sent in one SUBSCRIBE.
-const FILTERS_EACH: usize = 10_000;
+const FILTERS_PER_SESSION: usize = 10_000;
 /// Raises the broker nodes' limit to `FILTERS_PER_SESSION`.
 const SUBSCRIPTIONS_MAX: (&str, &str) = ("REVOQ_BROKER_SUBSCRIPTIONS_MAX", "10000");
 /// The most memory that one filter may use on another node, in bytes.
@@ -21,7 +21,7 @@ const FILTER_SIZE_MAX: usize = 32;
 /// Allowance for the buffers that receive interest announcements, which the process does not release. The run
 /// with a million filters gets a much smaller allowance.
 const BUFFERS_KIB: usize = 16 * 1_024;
-const KNOWN_WITHIN: Duration = Duration::from_secs(5);
+const INTEREST_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The topic that the device with this number subscribes to.
 fn topic(device: usize) -> String {
@@ -29,14 +29,14 @@ fn topic(device: usize) -> String {
 }
 
 /// A client that subscribes to the topics of its devices.
-async fn subscriber(fleet: &Fleet, node: usize, device: &Device, number: usize) -> Result<Client> {
+async fn subscriber(fleet: &ProcessFleet, node: usize, device: &Device, number: usize) -> Result<Client> {
     let connect = Connect { keepalive_s: 0, ..Connect::new(Version::V5, format!("gate-{number}").parse()?) };
     let tls = fleet.tls(Some(&device.leaf))?;
     let connected = Client::connect_with(fleet.broker(node), tls, connect).await?;
     let mut client = connected.map_err(|refused| anyhow::anyhow!("{refused:?}"))?;
     let retain_handling = RetainHandling::DoNotSend;
     let options = SubscribeOptions { qos: QoS::AtLeastOnce, retain_handling, ..SubscribeOptions::default() };
-    let devices = number * FILTERS_EACH..(number + 1) * FILTERS_EACH;
+    let devices = number * FILTERS_PER_SESSION..(number + 1) * FILTERS_PER_SESSION;
     let subscriptions = devices.map(|device| Ok(Subscription { filter: topic(device).parse()?, options }));
     let subscribe = Subscribe {
         packet_id: PacketId::FIRST,
@@ -45,15 +45,15 @@ async fn subscriber(fleet: &Fleet, node: usize, device: &Device, number: usize) 
         subscriptions: subscriptions.collect::<Result<_>>()?,
     };
     client.send(&Packet::Subscribe(subscribe)).await?;
-    let answer = client.receive().await?;
-    let Packet::SubAck(ack) = &answer else { anyhow::bail!("expected SUBACK, got {answer:?}") };
-    ensure!(ack.reasons == [ReasonCode::GrantedQos1; FILTERS_EACH], "a subscription was not granted");
+    let response = client.receive().await?;
+    let Packet::SubAck(ack) = &response else { anyhow::bail!("expected SUBACK, got {response:?}") };
+    ensure!(ack.reasons == [ReasonCode::GrantedQos1; FILTERS_PER_SESSION], "a subscription was not granted");
     Ok(client)
 }
 
 /// Waits until `node` is linked to both other nodes and reports no subscribers for an unused topic. A node
 /// forwards every message to a peer until it has received all of that peer's interest.
-async fn knows_all(fleet: &Fleet, node: usize, device: &Device) -> Result<Client> {
+async fn wait_for_interest(fleet: &ProcessFleet, node: usize, device: &Device) -> Result<Client> {
     fleet.wait_links(node..node + 1, 2).await?;
     let mut client = fleet.connect(node, device, "asks").await?;
     while publish(&mut client, &message("fleet/none", "", QoS::AtLeastOnce)?).await? == ReasonCode::Success {}
@@ -64,13 +64,18 @@ async fn knows_all(fleet: &Fleet, node: usize, device: &Device) -> Result<Client
 async fn filters_of_other_nodes_use_little_memory_and_reach_a_joining_node_quickly() -> Result<()> {
     let (sessions, buffers) =
         if std::env::var_os("REVOQ_LONG").is_some() { (100, 1_024) } else { (10, BUFFERS_KIB) };
-    let filters = sessions * FILTERS_EACH;
+    let filters = sessions * FILTERS_PER_SESSION;
     let (settings, broker_environment) = (Vec::new(), vec![SUBSCRIPTIONS_MAX]);
-    let fleet =
-        Fleet::start(Plan { replicas: 1, brokers: 3, settings, broker_environment, ..Plan::default() })
-            .await?;
+    let fleet = ProcessFleet::start(FleetConfig {
+        replicas: 1,
+        brokers: 3,
+        settings,
+        broker_environment,
+        ..FleetConfig::default()
+    })
+    .await?;
     let device = fleet.issue("gate").await?;
-    knows_all(&fleet, 2, &device).await?;
+    wait_for_interest(&fleet, 2, &device).await?;
     let memory =
         async || -> Result<usize> { Ok(usize::try_from(fleet.broker_process(2).resident_kib().await?)?) };
     let before = memory().await?;
@@ -82,20 +87,20 @@ async fn filters_of_other_nodes_use_little_memory_and_reach_a_joining_node_quick
         let more = memory().await?.saturating_sub(before);
         Ok((more <= filters * FILTER_SIZE_MAX / 1_024 + buffers).then_some(more))
     };
-    let more = until("remote filters fit the memory bound", PATIENCE, is_small).await?;
+    let more = until("remote filters fit the memory bound", TIMEOUT, is_small).await?;
     eprintln!("{filters} remote filters: {more} KiB, {} bytes each", more * 1_024 / filters);
 
     fleet.broker_process(2).kill().await?;
     let begin = Instant::now();
     fleet.start_broker(2).await?;
-    fleet.broker_ready(2, KNOWN_WITHIN).await?;
-    let mut publisher = knows_all(&fleet, 2, &device).await?;
+    fleet.broker_ready(2, INTEREST_SYNC_TIMEOUT).await?;
+    let mut publisher = wait_for_interest(&fleet, 2, &device).await?;
     let took = begin.elapsed();
-    let more = until("the restarted node fits the memory bound", PATIENCE, is_small).await?;
+    let more = until("the restarted node fits the memory bound", TIMEOUT, is_small).await?;
     eprintln!("a restarted node has all filters after {took:?}; {more} KiB");
-    ensure!(took < KNOWN_WITHIN, "{took:?}");
+    ensure!(took < INTEREST_SYNC_TIMEOUT, "{took:?}");
     for (number, subscriber) in subscribers.iter_mut().enumerate() {
-        let topic = topic(number * FILTERS_EACH + number);
+        let topic = topic(number * FILTERS_PER_SESSION + number);
         publish(&mut publisher, &message(&topic, "", QoS::AtLeastOnce)?).await?;
         ensure!(subscriber.next_message().await?.topic.as_str() == topic, "expected {topic}");
     }

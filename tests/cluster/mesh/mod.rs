@@ -4,10 +4,10 @@ mod addresses;
 mod denied;
 mod groups;
 mod million;
+mod mixed_config;
 mod operators;
 mod races;
 mod tenants;
-mod uneven;
 
 use std::time::{Duration, Instant};
 
@@ -16,26 +16,26 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use revoq_broker::ListenerKind;
 use revoq_mqtt::{Ack, Connect, Packet, PacketId, Publish, PublishProperties, QoS, ReasonCode, Version};
-use revoq_tests::transports::{self, Wire};
-use revoq_tests::{Client, Device, Lab};
+use revoq_tests::transports::{self, TransportStream};
+use revoq_tests::{Client, Device, InProcessLab};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const NODES: usize = 3;
 
 /// Three linked broker nodes and one device.
-struct Site {
-    lab: Lab,
+struct MeshFixture {
+    lab: InProcessLab,
     device: Device,
 }
 
-impl Site {
-    async fn start() -> Result<Site> {
-        let lab = Lab::start(1, NODES).await?;
+impl MeshFixture {
+    async fn start() -> Result<MeshFixture> {
+        let lab = InProcessLab::start(1, NODES).await?;
         lab.wait_linked().await?;
         let device = lab.issue("device").await?;
-        Ok(Site { lab, device })
+        Ok(MeshFixture { lab, device })
     }
 
     async fn client(&self, node: usize, client_id: &str) -> Result<Client> {
@@ -56,7 +56,7 @@ fn message(topic: &str, payload: impl Into<Bytes>, qos: QoS) -> Result<Packet> {
 }
 
 /// Sends PINGREQ, and returns the payloads that arrive before PINGRESP. Does not acknowledge them.
-async fn taken(client: &mut Client) -> Result<Vec<String>> {
+async fn pending_payloads(client: &mut Client) -> Result<Vec<String>> {
     client.send(&Packet::PingReq).await?;
     let mut all = Vec::new();
     loop {
@@ -92,12 +92,12 @@ async fn publish<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_qos_size_version_and_transport_crosses_nodes() -> Result<()> {
-    let site = Site::start().await?;
-    let tls = site.lab.tls(Some(&site.device.leaf))?;
+    let fixture = MeshFixture::start().await?;
+    let tls = fixture.lab.tls(Some(&fixture.device.leaf))?;
     let kinds = [ListenerKind::Tls, ListenerKind::SecureWebSocket, ListenerKind::Quic];
-    let connect = async |node: usize, kind, version, id: String| -> Result<Client<Wire>> {
+    let connect = async |node: usize, kind, version, id: String| -> Result<Client<TransportStream>> {
         let connect = Connect { keepalive_s: 60, ..Connect::new(version, id.parse()?) };
-        let opened = transports::open(kind, site.lab.address(node, kind)?, tls.clone());
+        let opened = transports::open(kind, fixture.lab.address(node, kind)?, tls.clone());
         Client::connect_over(opened, connect).await?.map_err(|refused| anyhow::anyhow!("{refused:?}"))
     };
     let versions = [Version::V5, Version::V311, Version::V5];
@@ -117,8 +117,11 @@ async fn every_qos_size_version_and_transport_crosses_nodes() -> Result<()> {
                 publish(&mut publisher, &message("size/exact", payload.clone(), qos)?).await?;
                 for client in &mut subscribers {
                     // Both filters match, but only one copy is delivered.
-                    let came = client.next_message().await?;
-                    ensure!((came.qos, came.payload == payload) == (qos, true), "{qos:?}, {size}: {came:?}");
+                    let received = client.next_message().await?;
+                    ensure!(
+                        (received.qos, received.payload == payload) == (qos, true),
+                        "{qos:?}, {size}: {received:?}"
+                    );
                 }
             }
         }
@@ -129,7 +132,7 @@ async fn every_qos_size_version_and_transport_crosses_nodes() -> Result<()> {
         client.send(&message("size/exact", "last", QoS::AtMostOnce)?).await?;
         ensure!(client.next_message().await?.payload == "last", "a message arrived twice");
     }
-    site.lab.cluster.shutdown().await;
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }
 
@@ -137,19 +140,20 @@ async fn every_qos_size_version_and_transport_crosses_nodes() -> Result<()> {
 async fn a_publishers_message_order_is_preserved_across_nodes() -> Result<()> {
     const MESSAGES: usize = 5_000;
     // The limit on messages in flight. At QoS 0, the broker drops messages if the subscriber falls behind.
-    const AHEAD: usize = 400;
-    let site = Site::start().await?;
-    let mut subscriber = site.client(1, "sub").await?;
+    const IN_FLIGHT_MAX: usize = 400;
+    let fixture = MeshFixture::start().await?;
+    let mut subscriber = fixture.client(1, "sub").await?;
     subscriber.subscribe_at("order/#", QoS::AtMostOnce).await?;
     let publishers =
-        try_join_all([0, 2].map(|node| site.client(node, if node == 0 { "pub-0" } else { "pub-2" }))).await?;
+        try_join_all([0, 2].map(|node| fixture.client(node, if node == 0 { "pub-0" } else { "pub-2" })))
+            .await?;
     let (taken, seen) = watch::channel([0, 0]);
     let mut sending = JoinSet::new();
     for (number, mut publisher) in publishers.into_iter().enumerate() {
         let mut seen = seen.clone();
         sending.spawn(async move {
             for chunk in (0..MESSAGES).collect::<Vec<_>>().chunks(50) {
-                seen.wait_for(|taken| taken[number] + AHEAD > chunk[0]).await?;
+                seen.wait_for(|taken| taken[number] + IN_FLIGHT_MAX > chunk[0]).await?;
                 let one = |n: &usize| message(&format!("order/{number}"), n.to_string(), QoS::AtMostOnce);
                 publisher.send_all(&chunk.iter().map(one).collect::<Result<Vec<_>>>()?).await?;
                 publisher.ping().await?;
@@ -162,72 +166,72 @@ async fn a_publishers_message_order_is_preserved_across_nodes() -> Result<()> {
         if expected == [MESSAGES; 2] {
             break;
         }
-        let came = subscriber.next_message().await.with_context(|| format!("received {expected:?}"))?;
-        let from: usize = came.topic.as_str().trim_start_matches("order/").parse()?;
-        ensure!(came.payload == expected[from].to_string(), "expected {expected:?}, got {came:?}");
+        let received = subscriber.next_message().await.with_context(|| format!("received {expected:?}"))?;
+        let from: usize = received.topic.as_str().trim_start_matches("order/").parse()?;
+        ensure!(received.payload == expected[from].to_string(), "expected {expected:?}, got {received:?}");
         taken.send_modify(|taken| taken[from] += 1);
     }
     for sent in sending.join_all().await {
         sent?;
     }
-    site.lab.cluster.shutdown().await;
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stalled_subscriber_does_not_block_other_clients() -> Result<()> {
-    let site = Site::start().await?;
-    let mut stuck = site.client(1, "stuck").await?;
+    let fixture = MeshFixture::start().await?;
+    let mut stuck = fixture.client(1, "stuck").await?;
     stuck.subscribe_at("load/#", QoS::AtLeastOnce).await?;
-    let mut healthy = site.client(1, "healthy").await?;
+    let mut healthy = fixture.client(1, "healthy").await?;
     healthy.subscribe_at("load/#", QoS::AtMostOnce).await?;
-    let mut publisher = site.client(0, "publisher").await?;
+    let mut publisher = fixture.client(0, "publisher").await?;
     let begin = Instant::now();
     // 64 MiB in total, none of which the stalled subscriber reads.
     for n in 0..1_024 {
         publish(&mut publisher, &message(&format!("load/{n}"), vec![0; 65_536], QoS::AtLeastOnce)?).await?;
-        let came = healthy.next_message().await?;
-        ensure!(came.topic.as_str() == format!("load/{n}"), "{came:?}");
+        let received = healthy.next_message().await?;
+        ensure!(received.topic.as_str() == format!("load/{n}"), "{received:?}");
     }
     eprintln!("1,024 messages with a stalled subscriber: {:?}", begin.elapsed());
     drop(stuck);
-    site.lab.cluster.shutdown().await;
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }
 
 /// The order must hold even though SUBACK is delayed until the other nodes have confirmed the subscription.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retained_messages_arrive_after_suback() -> Result<()> {
-    let site = Site::start().await?;
-    let mut publisher = site.client(0, "publisher").await?;
+    let fixture = MeshFixture::start().await?;
+    let mut publisher = fixture.client(0, "publisher").await?;
     let Packet::Publish(plain) = message("kept/x", "old", QoS::AtLeastOnce)? else { unreachable!() };
     publish(&mut publisher, &Packet::Publish(Publish { retain: true, ..plain })).await?;
     for _ in 0..100 {
-        let mut subscriber = site.client(0, "subscriber").await?;
+        let mut subscriber = fixture.client(0, "subscriber").await?;
         // SUBACK must be the next packet.
         subscriber.subscribe_at("kept/#", QoS::AtMostOnce).await?;
         ensure!(subscriber.next_message().await?.payload == "old", "expected the retained message");
     }
-    site.lab.cluster.shutdown().await;
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn subscription_options_apply_to_messages_from_other_nodes() -> Result<()> {
-    let site = Site::start().await?;
-    let mut publisher = site.client(0, "publisher").await?;
+    let fixture = MeshFixture::start().await?;
+    let mut publisher = fixture.client(0, "publisher").await?;
     let nobody = publish(&mut publisher, &message("asked/x", "early", QoS::AtLeastOnce)?).await?;
     ensure!(nobody == ReasonCode::NoMatchingSubscribers, "{nobody:?}");
-    let mut subscriber = site.client(2, "subscriber").await?;
+    let mut subscriber = fixture.client(2, "subscriber").await?;
     subscriber.subscribe_at("asked/#", QoS::AtMostOnce).await?;
     let Packet::Publish(plain) = message("asked/x", "late", QoS::AtLeastOnce)? else { unreachable!() };
     let properties = PublishProperties { expiry_s: Some(100), ..plain.properties.clone() };
     let somebody =
         publish(&mut publisher, &Packet::Publish(Publish { retain: true, properties, ..plain })).await?;
     ensure!(somebody == ReasonCode::Success, "{somebody:?}");
-    let came = subscriber.next_message().await?;
-    ensure!((came.qos, came.retain) == (QoS::AtMostOnce, false), "{came:?}");
-    ensure!(came.properties.expiry_s.is_some_and(|left| (90..=100).contains(&left)), "{came:?}");
-    site.lab.cluster.shutdown().await;
+    let received = subscriber.next_message().await?;
+    ensure!((received.qos, received.retain) == (QoS::AtMostOnce, false), "{received:?}");
+    ensure!(received.properties.expiry_s.is_some_and(|left| (90..=100).contains(&left)), "{received:?}");
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }

@@ -2,26 +2,27 @@
 
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::{QoS, ReasonCode};
-use revoq_tests::End;
+use revoq_tests::SessionEnd;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::{NODES, PATIENCE, Site, message, publish};
+use super::{MeshFixture, NODES, TIMEOUT, message, publish};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_on_all_nodes_are_listed_and_disconnected_with_their_subscriptions() -> Result<()> {
-    let site = Site::start().await?;
-    let other = site.lab.issue("other").await?;
+    let fixture = MeshFixture::start().await?;
+    let other = fixture.lab.issue("other").await?;
     let mut subscribers = Vec::new();
     for node in 0..NODES {
-        let mut subscriber = site.client(node, &format!("subscriber-{node}")).await?;
+        let mut subscriber = fixture.client(node, &format!("subscriber-{node}")).await?;
         subscriber.subscribe("news").await?;
         subscribers.push(subscriber);
     }
-    let mut publisher = site.lab.connect(0, &other, "publisher").await?;
+    let mut publisher = fixture.lab.connect(0, &other, "publisher").await?;
     let news = message("news", "all is well", QoS::AtLeastOnce)?;
     let list = ["session", "list", "--device", "device", "--output", "json"];
-    let list = async || -> Result<Value> { Ok(serde_json::from_str(&site.lab.revoqctl_ok(&list).await?)?) };
+    let list =
+        async || -> Result<Value> { Ok(serde_json::from_str(&fixture.lab.revoqctl_ok(&list).await?)?) };
     let sessions = list().await?;
     let items = sessions["items"].as_array().context("a list")?;
     for node in 1..=NODES {
@@ -32,18 +33,18 @@ async fn sessions_on_all_nodes_are_listed_and_disconnected_with_their_subscripti
     ensure!(items.len() == NODES, "{sessions:#}");
     ensure!(publish(&mut publisher, &news).await? == ReasonCode::Success, "the message has no subscribers");
 
-    site.lab.revoqctl_ok(&["session", "disconnect", "--device", "device"]).await?;
+    fixture.lab.revoqctl_ok(&["session", "disconnect", "--device", "device"]).await?;
     for mut subscriber in subscribers {
         subscriber.next_message().await?;
         let end = subscriber.ended().await?;
-        ensure!(matches!(end, End::Disconnect(_)), "{end:?}");
+        ensure!(matches!(end, SessionEnd::Disconnect(_)), "{end:?}");
     }
     ensure!(list().await?["items"] == Value::Array(Vec::new()), "some sessions remain");
     let unheard = async {
         while publish(&mut publisher, &news).await? != ReasonCode::NoMatchingSubscribers {}
         Ok::<_, anyhow::Error>(())
     };
-    timeout(PATIENCE, unheard).await.context("other nodes still forward to disconnected clients")??;
-    site.lab.cluster.shutdown().await;
+    timeout(TIMEOUT, unheard).await.context("other nodes still forward to disconnected clients")??;
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }

@@ -9,7 +9,7 @@ use revoq_mqtt::{
 use revoq_tests::Client;
 use tokio::task::JoinSet;
 
-use super::{NODES, Site, message, publish};
+use super::{MeshFixture, NODES, message, publish};
 
 /// The total number of rounds across all lanes.
 const ROUNDS: usize = 10_000;
@@ -37,7 +37,7 @@ async fn count_up(mut publisher: Client, topic: &str, sent: &AtomicUsize) -> Res
 }
 
 /// Sends SUBSCRIBE or UNSUBSCRIBE and waits for the acknowledgement, skipping any PUBLISH packets.
-async fn ask(client: &mut Client, packet: &Packet) -> Result<()> {
+async fn send_and_await_ack(client: &mut Client, packet: &Packet) -> Result<()> {
     client.send(packet).await?;
     loop {
         match client.receive().await? {
@@ -57,29 +57,34 @@ async fn subscribe(client: &mut Client, filter: &str) -> Result<()> {
         user_properties: UserProperties::default(),
         subscriptions: vec![Subscription { filter: filter.parse()?, options }],
     };
-    ask(client, &Packet::Subscribe(subscribe)).await
+    send_and_await_ack(client, &Packet::Subscribe(subscribe)).await
 }
 
 async fn unsubscribe(client: &mut Client, filter: &str) -> Result<()> {
     let (packet_id, user_properties) = (PacketId::FIRST, UserProperties::default());
     let unsubscribe = Unsubscribe { packet_id, user_properties, filters: vec![filter.parse()?] };
-    ask(client, &Packet::Unsubscribe(unsubscribe)).await
+    send_and_await_ack(client, &Packet::Unsubscribe(unsubscribe)).await
 }
 
 /// Subscribes repeatedly while the publisher counts. The first number sent after SUBACK must arrive, and
 /// before any higher number.
-async fn catch(mut subscriber: Client, lane: usize, topic: &str, sent: &AtomicUsize) -> Result<()> {
+async fn subscribe_repeatedly(
+    mut subscriber: Client,
+    lane: usize,
+    topic: &str,
+    sent: &AtomicUsize,
+) -> Result<()> {
     for round in 0..ROUNDS / LANES {
         let filter = filter(lane, round);
         subscribe(&mut subscriber, &filter).await?;
         let due = sent.load(Ordering::SeqCst) + 1;
         loop {
-            let came = subscriber.next_message().await;
-            let came = came.with_context(|| format!("{filter}, round {round}: {due} is missing"))?;
-            if came.topic.as_str() != topic {
+            let received = subscriber.next_message().await;
+            let received = received.with_context(|| format!("{filter}, round {round}: {due} is missing"))?;
+            if received.topic.as_str() != topic {
                 continue;
             }
-            let number: usize = std::str::from_utf8(&came.payload)?.parse()?;
+            let number: usize = std::str::from_utf8(&received.payload)?.parse()?;
             ensure!(number <= due, "{filter}, round {round}: {number} arrived before {due}");
             if number == due {
                 break;
@@ -92,22 +97,22 @@ async fn catch(mut subscriber: Client, lane: usize, topic: &str, sent: &AtomicUs
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_published_after_suback_arrive_from_every_node() -> Result<()> {
-    let site = Site::start().await?;
+    let fixture = MeshFixture::start().await?;
     let mut lanes = JoinSet::new();
     for lane in 0..LANES {
-        let subscriber = site.client(lane % NODES, &format!("sub-{lane}")).await?;
-        let publisher = site.client((lane + 1) % NODES, &format!("pub-{lane}")).await?;
+        let subscriber = fixture.client(lane % NODES, &format!("sub-{lane}")).await?;
+        let publisher = fixture.client((lane + 1) % NODES, &format!("pub-{lane}")).await?;
         lanes.spawn(async move {
             let (topic, sent) = (format!("race/{lane}"), AtomicUsize::new(0));
             tokio::select! {
                 stopped = count_up(publisher, &topic, &sent) => stopped,
-                caught = catch(subscriber, lane, &topic, &sent) => caught,
+                caught = subscribe_repeatedly(subscriber, lane, &topic, &sent) => caught,
             }
         });
     }
     while let Some(lane) = lanes.join_next().await {
         lane??;
     }
-    site.lab.cluster.shutdown().await;
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }

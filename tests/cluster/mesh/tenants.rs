@@ -7,13 +7,13 @@ use anyhow::{Result, ensure};
 use revoq_mqtt::QoS;
 use revoq_tests::{Client, Device};
 
-use super::{NODES, Site, message, publish, taken};
+use super::{MeshFixture, NODES, message, pending_payloads, publish};
 
 /// The number of messages per publisher.
 const MESSAGES: usize = 50;
 
 /// The clients of a tenant, one of each kind on every node.
-struct Tenant {
+struct TenantClients {
     name: &'static str,
     publishers: Vec<Client>,
     /// Subscribers to `#`.
@@ -22,15 +22,16 @@ struct Tenant {
     members: Vec<Client>,
 }
 
-impl Tenant {
-    async fn connect(site: &Site, name: &'static str, device: &Device) -> Result<Tenant> {
-        let mut tenant = Tenant { name, publishers: Vec::new(), listeners: Vec::new(), members: Vec::new() };
+impl TenantClients {
+    async fn connect(fixture: &MeshFixture, name: &'static str, device: &Device) -> Result<TenantClients> {
+        let mut tenant =
+            TenantClients { name, publishers: Vec::new(), listeners: Vec::new(), members: Vec::new() };
         for node in 0..NODES {
-            tenant.publishers.push(site.lab.connect(node, device, &format!("publisher-{node}")).await?);
-            let mut listener = site.lab.connect(node, device, &format!("listener-{node}")).await?;
+            tenant.publishers.push(fixture.lab.connect(node, device, &format!("publisher-{node}")).await?);
+            let mut listener = fixture.lab.connect(node, device, &format!("listener-{node}")).await?;
             listener.subscribe("#").await?;
             tenant.listeners.push(listener);
-            let mut member = site.lab.connect(node, device, &format!("member-{node}")).await?;
+            let mut member = fixture.lab.connect(node, device, &format!("member-{node}")).await?;
             member.subscribe("$share/crew/#").await?;
             tenant.members.push(member);
         }
@@ -47,24 +48,25 @@ impl Tenant {
     }
 
     /// Checks that each listener, and the group as a whole, receives each of this tenant's messages once.
-    async fn has_its_own(mut self) -> Result<()> {
-        let said = (0..NODES).flat_map(|node| (0..MESSAGES).map(move |number| (node, number)));
-        let said: BTreeSet<_> = said.map(|(node, number)| format!("{} {node} {number}", self.name)).collect();
+    async fn expect_own_messages(mut self) -> Result<()> {
+        let expected = (0..NODES).flat_map(|node| (0..MESSAGES).map(move |number| (node, number)));
+        let expected: BTreeSet<_> =
+            expected.map(|(node, number)| format!("{} {node} {number}", self.name)).collect();
         for listener in &mut self.listeners {
-            hear_all(std::slice::from_mut(listener), &said).await?;
+            expect_exactly(std::slice::from_mut(listener), &expected).await?;
         }
-        hear_all(&mut self.members, &said).await
+        expect_exactly(&mut self.members, &expected).await
     }
 }
 
 /// Checks that `clients` together receive each message in `expected` once, and nothing else.
-async fn hear_all(clients: &mut [Client], said: &BTreeSet<String>) -> Result<()> {
-    let mut heard = BTreeSet::new();
-    while heard.len() < said.len() {
+async fn expect_exactly(clients: &mut [Client], expected: &BTreeSet<String>) -> Result<()> {
+    let mut received = BTreeSet::new();
+    while received.len() < expected.len() {
         for client in &mut *clients {
-            for text in taken(client).await? {
-                ensure!(said.contains(&text), "{text:?} came from another tenant");
-                ensure!(heard.insert(text.clone()), "{text:?} arrived twice");
+            for text in pending_payloads(client).await? {
+                ensure!(expected.contains(&text), "{text:?} came from another tenant");
+                ensure!(received.insert(text.clone()), "{text:?} arrived twice");
             }
         }
     }
@@ -73,13 +75,13 @@ async fn hear_all(clients: &mut [Client], said: &BTreeSet<String>) -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tenants_with_the_same_topics_and_groups_stay_apart() -> Result<()> {
-    let site = Site::start().await?;
-    site.lab.revoqctl_ok(&["tenant", "create", "acme"]).await?;
-    site.lab.revoqctl_ok(&["authority", "create", "acme-ca", "--tenant", "acme"]).await?;
-    let stranger = site.lab.issue_in("acme", "acme-ca", "device").await?;
+    let fixture = MeshFixture::start().await?;
+    fixture.lab.revoqctl_ok(&["tenant", "create", "acme"]).await?;
+    fixture.lab.revoqctl_ok(&["authority", "create", "acme-ca", "--tenant", "acme"]).await?;
+    let stranger = fixture.lab.issue_in("acme", "acme-ca", "device").await?;
     let mut tenants = [
-        Tenant::connect(&site, "default", &site.device).await?,
-        Tenant::connect(&site, "acme", &stranger).await?,
+        TenantClients::connect(&fixture, "default", &fixture.device).await?,
+        TenantClients::connect(&fixture, "acme", &stranger).await?,
     ];
     for number in 0..MESSAGES {
         for tenant in &mut tenants {
@@ -87,8 +89,8 @@ async fn tenants_with_the_same_topics_and_groups_stay_apart() -> Result<()> {
         }
     }
     for tenant in tenants {
-        tenant.has_its_own().await?;
+        tenant.expect_own_messages().await?;
     }
-    site.lab.cluster.shutdown().await;
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Connect, QoS, ReasonCode, Version};
 use revoq_proto::v1::policy_clients::{Clients, WithLabel};
-use revoq_tests::Lab;
+use revoq_tests::InProcessLab;
 
 use super::{OPEN, client, connect, message, open_to_all, publish, subscribe, try_client};
 
@@ -13,7 +13,7 @@ fn device(name: &str) -> Clients {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn live_sessions_keep_only_the_permissions_that_remain() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = InProcessLab::start(1, 1).await?;
     let (reader, other) = (lab.issue("reader").await?, lab.issue("other").await?);
     let mut reading = client(&lab, 0, &reader, connect(Version::V5, "reader")?).await?;
     let mut others = client(&lab, 0, &other, connect(Version::V5, "other")?).await?;
@@ -50,14 +50,14 @@ async fn live_sessions_keep_only_the_permissions_that_remain() -> Result<()> {
 /// A resumed session receives only the queued messages that the current policy allows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn persistent_sessions_are_authorized_again_when_resumed() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = InProcessLab::start(1, 1).await?;
     let (reader, other) = (lab.issue("reader").await?, lab.issue("other").await?);
-    let kept = |clean_start| -> Result<Connect> {
+    let persistent = |clean_start| -> Result<Connect> {
         let mut connect = Connect { clean_start, ..connect(Version::V5, "reader")? };
         connect.properties.session_expiry_s = Some(600);
         Ok(connect)
     };
-    let mut reading = client(&lab, 0, &reader, kept(true)?).await?;
+    let mut reading = client(&lab, 0, &reader, persistent(true)?).await?;
     subscribe(&mut reading, "a/#", QoS::AtLeastOnce).await?;
     subscribe(&mut reading, "b/#", QoS::AtLeastOnce).await?;
     reading.drop_connection().await;
@@ -68,13 +68,13 @@ async fn persistent_sessions_are_authorized_again_when_resumed() -> Result<()> {
     open_to_all(&lab).await?;
     lab.apply_policy("less", "deny subscribe a/#\nallow connect\nallow subscribe #", device("reader"))
         .await?;
-    let (mut reading, _) = try_client(&lab, 0, &reader, kept(false)?).await?;
+    let (mut reading, _) = try_client(&lab, 0, &reader, persistent(false)?).await?;
     reading.take("b/1").await?;
     for topic in ["a/2", "b/2"] {
         publish(&mut writer, message(topic, topic, QoS::AtLeastOnce, false)?).await?;
     }
     reading.take("b/2").await?;
-    reading.quiet().await?;
+    reading.expect_quiet().await?;
     lab.cluster.shutdown().await;
     Ok(())
 }
@@ -82,7 +82,7 @@ async fn persistent_sessions_are_authorized_again_when_resumed() -> Result<()> {
 /// Labels are fetched when a policy first needs them, even for clients that are already connected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn label_policies_apply_to_clients_that_are_already_connected() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = InProcessLab::start(1, 1).await?;
     lab.revoqctl_ok(&["device", "create", "reader", "--label", "site=north"]).await?;
     let (reader, other) = (lab.issue("reader").await?, lab.issue("other").await?);
     let mut reading = client(&lab, 0, &reader, connect(Version::V5, "reader")?).await?;
@@ -99,7 +99,7 @@ async fn label_policies_apply_to_clients_that_are_already_connected() -> Result<
         publish(&mut writer, message(topic, payload, QoS::AtLeastOnce, false)?).await?;
     }
     reading.take("allowed").await?;
-    reading.quiet().await?;
+    reading.expect_quiet().await?;
     let mut again = client(&lab, 0, &reader, connect(Version::V5, "again")?).await?;
     ensure!(subscribe(&mut again, "north/1", QoS::AtLeastOnce).await? == ReasonCode::GrantedQos1);
     ensure!(subscribe(&mut again, "south/1", QoS::AtLeastOnce).await? == ReasonCode::NotAuthorized);

@@ -1,11 +1,11 @@
 //! Policies, tested through the operations that clients of every MQTT version are allowed or denied.
 
-mod apart;
 mod changes;
+mod diagnostics;
 mod maps;
+mod own_topics;
 mod races;
 mod storm;
-mod told;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
@@ -15,29 +15,34 @@ use revoq_mqtt::{
     Subscription, Version,
 };
 use revoq_proto::v1::policy_clients::{All, Clients};
-use revoq_tests::raw::Raw;
+use revoq_tests::raw::RawMqttClient;
 use revoq_tests::transports::open;
-use revoq_tests::{Device, Lab};
+use revoq_tests::{Device, InProcessLab};
 
 const OPEN: &str = "allow connect\nallow publish,subscribe #";
 
 /// Allows every operation that no more specific policy denies. Without this, the first policy for some
 /// clients would lock out all others.
-async fn open_to_all(lab: &Lab) -> Result<()> {
+async fn open_to_all(lab: &InProcessLab) -> Result<()> {
     lab.apply_policy("open", OPEN, Clients::All(All {})).await.map(drop)
 }
 
 /// Connects to broker node `n`, and expects the client to be accepted.
-async fn client(lab: &Lab, n: usize, device: &Device, connect: Connect) -> Result<Raw> {
+async fn client(lab: &InProcessLab, n: usize, device: &Device, connect: Connect) -> Result<RawMqttClient> {
     let (mut raw, ack) = try_client(lab, n, device, connect).await?;
     ensure!(!ack.is_error(), raw.failed("the client was refused"));
-    raw.quiet().await?;
+    raw.expect_quiet().await?;
     Ok(raw)
 }
 
-async fn try_client(lab: &Lab, n: usize, device: &Device, connect: Connect) -> Result<(Raw, ReasonCode)> {
+async fn try_client(
+    lab: &InProcessLab,
+    n: usize,
+    device: &Device,
+    connect: Connect,
+) -> Result<(RawMqttClient, ReasonCode)> {
     let stream = open(ListenerKind::Tls, lab.broker(n), lab.tls(Some(&device.leaf))?).await?;
-    let mut raw = Raw::new(stream, connect.version);
+    let mut raw = RawMqttClient::new(stream, connect.version);
     raw.send_packet(&Packet::Connect(Box::new(connect))).await?;
     let Packet::ConnAck(ack) = raw.packet().await? else { return Err(raw.failed("no CONNACK")) };
     Ok((raw, ack.reason))
@@ -54,7 +59,7 @@ fn message(topic: &str, payload: &str, qos: QoS, retain: bool) -> Result<Publish
 }
 
 /// Subscribes, and returns the reason code of SUBACK.
-async fn subscribe(raw: &mut Raw, filter: &str, qos: QoS) -> Result<ReasonCode> {
+async fn subscribe(raw: &mut RawMqttClient, filter: &str, qos: QoS) -> Result<ReasonCode> {
     let packet_id = raw.next_id();
     let options = SubscribeOptions { qos, ..SubscribeOptions::default() };
     let subscriptions = vec![Subscription { filter: filter.parse()?, options }];
@@ -73,21 +78,21 @@ async fn subscribe(raw: &mut Raw, filter: &str, qos: QoS) -> Result<ReasonCode> 
 }
 
 /// Publishes and completes the QoS exchange. Returns the reason code of PUBACK or PUBREC.
-async fn publish(raw: &mut Raw, mut publish: Publish) -> Result<ReasonCode> {
+async fn publish(raw: &mut RawMqttClient, mut publish: Publish) -> Result<ReasonCode> {
     let (qos, packet_id) = (publish.qos, raw.next_id());
     publish.packet_id = (qos != QoS::AtMostOnce).then_some(packet_id);
     raw.send_packet(&Packet::Publish(publish)).await?;
     match qos {
-        QoS::AtMostOnce => raw.quiet().await.map(|()| ReasonCode::Success),
+        QoS::AtMostOnce => raw.expect_quiet().await.map(|()| ReasonCode::Success),
         QoS::AtLeastOnce => match raw.packet().await? {
             Packet::PubAck(ack) => Ok(ack.reason),
             _ => Err(raw.failed("PUBACK was expected")),
         },
-        QoS::ExactlyOnce => finish(raw, packet_id).await,
+        QoS::ExactlyOnce => complete_qos2(raw, packet_id).await,
     }
 }
 
-async fn finish(raw: &mut Raw, packet_id: PacketId) -> Result<ReasonCode> {
+async fn complete_qos2(raw: &mut RawMqttClient, packet_id: PacketId) -> Result<ReasonCode> {
     let Packet::PubRec(ack) = raw.packet().await? else { return Err(raw.failed("PUBREC was expected")) };
     if !ack.reason.is_error() {
         raw.send_packet(&Packet::PubRel(revoq_mqtt::Ack::new(packet_id, ReasonCode::Success))).await?;

@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Result, bail, ensure};
 use revoq_mqtt::Packet;
 use revoq_proto::v1::policy_clients::Clients;
-use revoq_tests::{Client, Lab};
+use revoq_tests::{Client, InProcessLab};
 use tokio::task::JoinSet;
 
 use super::{OPEN, open_to_all};
 
-const LANES: u64 = 4;
+const WORKERS: u64 = 4;
 const BROKERS: usize = 2;
 const DENY: &str = "deny publish from/#\ndeny subscribe to/#\nallow connect\nallow publish,subscribe #";
 
@@ -21,8 +21,8 @@ fn rounds() -> u64 {
 }
 
 /// Runs the race for one device, whose policy alternates between deny and allow.
-struct Lane {
-    lab: Arc<Lab>,
+struct PolicyRaceWorker {
+    lab: Arc<InProcessLab>,
     number: u64,
     device: Client,
     /// Another client on the same broker node, which publishes to the device.
@@ -31,9 +31,9 @@ struct Lane {
     early: u64,
 }
 
-impl Lane {
+impl PolicyRaceWorker {
     async fn round(&mut self) -> Result<()> {
-        let Lane { lab, number, device, writer, early } = self;
+        let PolicyRaceWorker { lab, number, device, writer, early } = self;
         let (from, to, policy) = (format!("from/{number}"), format!("to/{number}"), format!("lane-{number}"));
         let clients = Clients::Device(format!("talker-{number}"));
         device.subscribe(&to).await?;
@@ -44,21 +44,21 @@ impl Lane {
             fenced.store(true, Ordering::SeqCst);
             anyhow::Ok(())
         };
-        let talk = async {
+        let publishing = async {
             while !fenced.load(Ordering::SeqCst) {
-                say(device, &from, "early").await?;
+                publish_and_wait(device, &from, "early").await?;
                 *early += 1;
             }
-            say(device, &from, "late").await
+            publish_and_wait(device, &from, "late").await
         };
-        tokio::try_join!(deny, talk)?;
+        tokio::try_join!(deny, publishing)?;
         lab.apply_policy(&policy, OPEN, clients).await?;
         Ok(())
     }
 }
 
 /// Publishes and waits for PUBACK. Fails if the device receives a message in the meantime.
-async fn say(device: &mut Client, topic: &str, payload: &str) -> Result<()> {
+async fn publish_and_wait(device: &mut Client, topic: &str, payload: &str) -> Result<()> {
     device.publish(topic, payload).await?;
     loop {
         match device.receive().await? {
@@ -83,30 +83,30 @@ async fn observe(mut observer: Client) -> Result<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_denied_message_passes_after_the_fence() -> Result<()> {
-    let lab = Arc::new(Lab::start(1, BROKERS).await?);
+    let lab = Arc::new(InProcessLab::start(1, BROKERS).await?);
     lab.wait_linked().await?;
     open_to_all(&lab).await?;
     let witness = lab.issue("witness").await?;
     let mut observer = lab.connect(0, &witness, "observer").await?;
     observer.subscribe("from/+").await?;
     let observer = tokio::spawn(observe(observer));
-    let mut lanes = JoinSet::new();
-    for number in 0..LANES {
+    let mut workers = JoinSet::new();
+    for number in 0..WORKERS {
         let broker = usize::try_from(number)? % BROKERS;
         let device = lab.issue(&format!("talker-{number}")).await?;
         let device = lab.connect(broker, &device, &format!("talker-{number}")).await?;
         let writer = lab.connect(broker, &witness, &format!("writer-{number}")).await?;
-        let mut lane = Lane { lab: lab.clone(), number, device, writer, early: 0 };
-        lanes.spawn(async move {
-            for _ in (number..rounds()).step_by(usize::try_from(LANES)?) {
-                lane.round().await?;
+        let mut worker = PolicyRaceWorker { lab: lab.clone(), number, device, writer, early: 0 };
+        workers.spawn(async move {
+            for _ in (number..rounds()).step_by(usize::try_from(WORKERS)?) {
+                worker.round().await?;
             }
-            anyhow::Ok(lane.early)
+            anyhow::Ok(worker.early)
         });
     }
     let mut sent = 0;
-    while let Some(lane) = lanes.join_next().await {
-        sent += lane??;
+    while let Some(worker) = workers.join_next().await {
+        sent += worker??;
     }
     lab.connect(0, &witness, "stopper").await?.publish_acknowledged("from/x", "stop").await?;
     let delivered = observer.await??;

@@ -11,13 +11,13 @@ use futures_util::future::try_join_all;
 use revoq_mqtt::QoS;
 use revoq_proto::v1::Transition;
 use revoq_proto::v1::policy_clients::{All, Clients};
-use revoq_tests::{Access, Client, Device, End, Fleet, Plan};
+use revoq_tests::{Client, ClusterAccess, Device, FleetConfig, ProcessFleet, SessionEnd};
 use tokio::task::JoinSet;
 
 /// The number of sessions that each policy change re-authorizes.
-const CROWD: usize = 300;
+const SUBSCRIBERS: usize = 300;
 /// The number of sessions that each suspension cuts.
-const CUT: usize = 5;
+const SESSIONS_CUT: usize = 5;
 const ROUNDS: usize = 15;
 /// The number of deny statements. With the two allow statements, the policy reaches the limit of 100.
 const STATEMENTS: usize = 98;
@@ -25,24 +25,31 @@ const STATEMENTS: usize = 98;
 const SLACK: Duration = Duration::from_secs(1);
 
 /// Connects subscribers, and counts the messages that they receive.
-async fn gather(access: &Access, heard: &Arc<AtomicU64>) -> Result<JoinSet<End>> {
+async fn connect_subscribers(
+    access: &ClusterAccess,
+    received: &Arc<AtomicU64>,
+) -> Result<JoinSet<SessionEnd>> {
     let device = access.issue("crowd").await?;
-    let mut crowd = JoinSet::new();
-    for n in 0..CROWD {
+    let mut subscribers = JoinSet::new();
+    for n in 0..SUBSCRIBERS {
         let mut client = access.connect(0, &device, &format!("crowd-{n}")).await?;
         client.subscribe_at("news", QoS::AtMostOnce).await?;
-        let heard = heard.clone();
+        let received = received.clone();
         let count = move |_| {
-            heard.fetch_add(1, Ordering::Relaxed);
+            received.fetch_add(1, Ordering::Relaxed);
         };
-        crowd.spawn(client.listen(count));
+        subscribers.spawn(client.listen(count));
     }
-    Ok(crowd)
+    Ok(subscribers)
 }
 
 /// Repeatedly changes the policy of all clients and publishes to them. Each session must be re-authorized
 /// before it receives the message.
-async fn change_policies(access: &Access, writer: &mut Client, changes: &AtomicU64) -> Result<Infallible> {
+async fn change_policies(
+    access: &ClusterAccess,
+    writer: &mut Client,
+    changes: &AtomicU64,
+) -> Result<Infallible> {
     loop {
         let change = changes.fetch_add(1, Ordering::Relaxed);
         let mut text = String::new();
@@ -56,11 +63,11 @@ async fn change_policies(access: &Access, writer: &mut Client, changes: &AtomicU
 }
 
 /// Returns the median time from a suspension request to the end of the last session.
-async fn suspend(access: &Access, victim: &Device) -> Result<Duration> {
+async fn median_suspension_time(access: &ClusterAccess, victim: &Device) -> Result<Duration> {
     let mut took = Vec::new();
     for _ in 0..ROUNDS {
         let mut sessions = Vec::new();
-        for n in 0..CUT {
+        for n in 0..SESSIONS_CUT {
             sessions.push(access.connect(0, victim, &format!("victim-{n}")).await?);
         }
         let begun = Instant::now();
@@ -77,19 +84,22 @@ async fn suspend(access: &Access, victim: &Device) -> Result<Duration> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn policy_changes_do_not_delay_a_suspension() -> Result<()> {
-    let fleet = Fleet::start(Plan::single("required", [])).await?;
-    let (heard, changes) = (Arc::default(), AtomicU64::new(0));
-    let mut crowd = gather(&fleet, &heard).await?;
+    let fleet = ProcessFleet::start(FleetConfig::single("required", [])).await?;
+    let (received, changes) = (Arc::default(), AtomicU64::new(0));
+    let mut subscribers = connect_subscribers(&fleet, &received).await?;
     let victim = fleet.issue("victim").await?;
     let mut writer = fleet.connect(0, &fleet.issue("writer").await?, "writer").await?;
-    let alone = suspend(&fleet, &victim).await?;
+    let alone = median_suspension_time(&fleet, &victim).await?;
     let beside = tokio::select! {
-        beside = suspend(&fleet, &victim) => beside?,
+        beside = median_suspension_time(&fleet, &victim) => beside?,
         Err(error) = change_policies(&fleet, &mut writer, &changes) => return Err(error),
     };
-    let (changes, heard) = (changes.into_inner(), heard.load(Ordering::Relaxed));
-    println!("{alone:.1?} when idle, {beside:.1?} during {changes} changes; {heard} messages received");
-    ensure!(crowd.try_join_next().is_none() && heard >= CROWD as u64, "subscribers were cut or not served");
+    let (changes, received) = (changes.into_inner(), received.load(Ordering::Relaxed));
+    println!("{alone:.1?} when idle, {beside:.1?} during {changes} changes; {received} messages received");
+    ensure!(
+        subscribers.try_join_next().is_none() && received >= SUBSCRIBERS as u64,
+        "subscribers were cut or not served"
+    );
     ensure!(beside < alone * 20 + SLACK, "{alone:?} when idle, {beside:?} during policy changes");
     Ok(())
 }

@@ -7,35 +7,35 @@ use anyhow::{Result, ensure};
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::{self, Transition};
 use revoq_tests::access::AUTHORITY;
-use revoq_tests::{Client, Device, Lab, until};
+use revoq_tests::{Client, Device, InProcessLab, until};
 
-use super::{come, lab, next, nothing_more, retain};
+use super::{connect_persistent, expect_no_message, lab, next, retain};
 
-const PURGED_WITHIN: Duration = Duration::from_secs(20);
+const PURGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A device with a persistent session subscribed to `news` and a retained message on `state`, and a separate
 /// publisher.
-struct Scene {
-    lab: Lab,
+struct PersistentSessionFixture {
+    lab: InProcessLab,
     device: Device,
     client: Client,
     publisher: Client,
 }
 
-impl Scene {
-    async fn start() -> Result<Scene> {
+impl PersistentSessionFixture {
+    async fn start() -> Result<PersistentSessionFixture> {
         let lab = lab(1, 2).await?;
         let device = lab.issue("device").await?;
-        let (mut client, _) = come(&lab, 0, &device, "lasting").await?;
+        let (mut client, _) = connect_persistent(&lab, 0, &device, "lasting").await?;
         client.subscribe("news").await?;
         retain(&mut client, "state", "on").await?;
         let publisher = lab.connect(1, &lab.issue("publisher").await?, "publisher").await?;
-        Ok(Scene { lab, device, client, publisher })
+        Ok(PersistentSessionFixture { lab, device, client, publisher })
     }
 }
 
 /// Checks that a new subscriber receives the retained message on `state`.
-async fn is_state_retained(client: &mut Client) -> Result<()> {
+async fn expect_state_retained(client: &mut Client) -> Result<()> {
     client.subscribe("state").await?;
     let value = next(client).await?;
     ensure!(value == "on", "{value:?} is retained");
@@ -44,41 +44,41 @@ async fn is_state_retained(client: &mut Client) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_suspended_session_queues_messages_until_its_device_reconnects() -> Result<()> {
-    let mut scene = Scene::start().await?;
-    scene.lab.change(0, Transition::Suspend, scene.device.selector()).await?;
-    scene.client.ended().await?;
-    scene.publisher.publish_acknowledged("news", "while it was suspended").await?;
-    is_state_retained(&mut scene.publisher).await?;
-    scene.lab.change(0, Transition::Reactivate, scene.device.selector()).await?;
-    let (mut client, present) = come(&scene.lab, 1, &scene.device, "lasting").await?;
+    let mut fixture = PersistentSessionFixture::start().await?;
+    fixture.lab.change(0, Transition::Suspend, fixture.device.selector()).await?;
+    fixture.client.ended().await?;
+    fixture.publisher.publish_acknowledged("news", "while it was suspended").await?;
+    expect_state_retained(&mut fixture.publisher).await?;
+    fixture.lab.change(0, Transition::Reactivate, fixture.device.selector()).await?;
+    let (mut client, present) = connect_persistent(&fixture.lab, 1, &fixture.device, "lasting").await?;
     ensure!(present, "the suspension discarded the session");
     ensure!(next(&mut client).await? == "while it was suspended");
-    nothing_more(&mut client).await?;
-    scene.lab.cluster.shutdown().await;
+    expect_no_message(&mut client).await?;
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_resumes_with_the_certificate_that_supersedes_its_own() -> Result<()> {
-    let mut scene = Scene::start().await?;
-    let new = scene.lab.issue("device").await?;
-    supersede(&scene.lab, &scene.device).await?;
-    scene.client.ended().await?;
-    scene.publisher.publish_acknowledged("news", "between two certificates").await?;
-    is_state_retained(&mut scene.publisher).await?;
-    let (mut client, present) = come(&scene.lab, 1, &new, "lasting").await?;
+    let mut fixture = PersistentSessionFixture::start().await?;
+    let new = fixture.lab.issue("device").await?;
+    supersede(&fixture.lab, &fixture.device).await?;
+    fixture.client.ended().await?;
+    fixture.publisher.publish_acknowledged("news", "between two certificates").await?;
+    expect_state_retained(&mut fixture.publisher).await?;
+    let (mut client, present) = connect_persistent(&fixture.lab, 1, &new, "lasting").await?;
     ensure!(present, "the session was lost with the superseded certificate");
     ensure!(next(&mut client).await? == "between two certificates");
-    nothing_more(&mut client).await?;
+    expect_no_message(&mut client).await?;
     // The session now belongs to the new certificate, and ends when that is revoked.
-    scene.lab.change(0, Transition::Revoke, new.selector()).await?;
+    fixture.lab.change(0, Transition::Revoke, new.selector()).await?;
     client.ended().await?;
-    begins_anew(&scene.lab, &scene.lab.issue("device").await?).await?;
-    scene.lab.cluster.shutdown().await;
+    wait_for_new_session(&fixture.lab, &fixture.lab.issue("device").await?).await?;
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }
 
-async fn supersede(lab: &Lab, device: &Device) -> Result<()> {
+async fn supersede(lab: &InProcessLab, device: &Device) -> Result<()> {
     let selector = v1::Selector { selector: Some(Selector::CertificateId(device.certificate.id.clone())) };
     let request = v1::TransitionRequest {
         transition: Transition::Revoke.into(),
@@ -93,9 +93,9 @@ async fn supersede(lab: &Lab, device: &Device) -> Result<()> {
 }
 
 /// Waits until the session of the revoked certificate is discarded, and connects with a new session.
-async fn begins_anew(lab: &Lab, device: &Device) -> Result<Client> {
-    until("a session of a revoked certificate is discarded", PURGED_WITHIN, || async {
-        let (client, present) = come(lab, 1, device, "lasting").await?;
+async fn wait_for_new_session(lab: &InProcessLab, device: &Device) -> Result<Client> {
+    until("a session of a revoked certificate is discarded", PURGE_TIMEOUT, || async {
+        let (client, present) = connect_persistent(lab, 1, device, "lasting").await?;
         Ok((!present).then_some(client))
     })
     .await
@@ -103,21 +103,21 @@ async fn begins_anew(lab: &Lab, device: &Device) -> Result<Client> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revocation_discards_only_the_queue_of_its_device() -> Result<()> {
-    let mut scene = Scene::start().await?;
-    let other = scene.lab.issue("other").await?;
-    let (mut bystander, _) = come(&scene.lab, 0, &other, "lasting").await?;
+    let mut fixture = PersistentSessionFixture::start().await?;
+    let other = fixture.lab.issue("other").await?;
+    let (mut bystander, _) = connect_persistent(&fixture.lab, 0, &other, "lasting").await?;
     bystander.subscribe("news").await?;
-    drop((bystander, scene.client));
-    scene.publisher.publish_acknowledged("news", "for both").await?;
-    scene.lab.change(0, Transition::Revoke, scene.device.selector()).await?;
-    let mut client = begins_anew(&scene.lab, &scene.lab.issue("device").await?).await?;
+    drop((bystander, fixture.client));
+    fixture.publisher.publish_acknowledged("news", "for both").await?;
+    fixture.lab.change(0, Transition::Revoke, fixture.device.selector()).await?;
+    let mut client = wait_for_new_session(&fixture.lab, &fixture.lab.issue("device").await?).await?;
     client.subscribe("news").await?;
-    nothing_more(&mut client).await?;
-    let (mut bystander, present) = come(&scene.lab, 1, &other, "lasting").await?;
+    expect_no_message(&mut client).await?;
+    let (mut bystander, present) = connect_persistent(&fixture.lab, 1, &other, "lasting").await?;
     ensure!(present && next(&mut bystander).await? == "for both", "another device lost its queue");
     // A retained message belongs to its topic, whoever published it.
-    is_state_retained(&mut scene.publisher).await?;
-    scene.lab.cluster.shutdown().await;
+    expect_state_retained(&mut fixture.publisher).await?;
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }
 
@@ -128,12 +128,12 @@ fn discarded(sessions: &[v1::SessionCount]) -> (u64, u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dry_run_counts_offline_sessions_and_their_queued_messages() -> Result<()> {
-    let mut scene = Scene::start().await?;
-    drop(scene.client);
-    scene.publisher.publish_acknowledged("news", "one").await?;
-    scene.publisher.publish_acknowledged("news", "two").await?;
-    let channel = scene.lab.channel(0)?;
-    let rehearse = |transition: Transition, selector| {
+    let mut fixture = PersistentSessionFixture::start().await?;
+    drop(fixture.client);
+    fixture.publisher.publish_acknowledged("news", "one").await?;
+    fixture.publisher.publish_acknowledged("news", "two").await?;
+    let channel = fixture.lab.channel(0)?;
+    let dry_run = |transition: Transition, selector| {
         let mut client = v1::credentials_client::CredentialsClient::new(channel.clone());
         let selector = Some(v1::Selector { selector: Some(selector) });
         let request = v1::TransitionRequest {
@@ -144,9 +144,9 @@ async fn a_dry_run_counts_offline_sessions_and_their_queued_messages() -> Result
         };
         async move { anyhow::Ok(discarded(&client.transition(request).await?.into_inner().sessions)) }
     };
-    let certificate = || Selector::CertificateId(scene.device.certificate.id.clone());
-    until("the client counts as offline", PURGED_WITHIN, || async {
-        Ok((rehearse(Transition::Revoke, certificate()).await? == (1, 2)).then_some(()))
+    let certificate = || Selector::CertificateId(fixture.device.certificate.id.clone());
+    until("the client counts as offline", PURGE_TIMEOUT, || async {
+        Ok((dry_run(Transition::Revoke, certificate()).await? == (1, 2)).then_some(()))
     })
     .await?;
     let tenant = || Selector::Tenant("default".to_owned());
@@ -155,7 +155,7 @@ async fn a_dry_run_counts_offline_sessions_and_their_queued_messages() -> Result
         (Transition::Suspend, tenant(), (0, 0)),
         (Transition::Revoke, tenant(), (1, 2)),
     ] {
-        let counted = rehearse(transition, selector.clone()).await?;
+        let counted = dry_run(transition, selector.clone()).await?;
         ensure!(counted == expected, "{transition:?} {selector:?}: {counted:?}");
     }
     for (theirs, expected) in [("news/#", (1, 2)), ("other/#", (0, 0))] {
@@ -168,9 +168,9 @@ async fn a_dry_run_counts_offline_sessions_and_their_queued_messages() -> Result
     // Revoking an authority also discards the sessions of its suspended certificates.
     let authority =
         || Selector::Authority(v1::AuthorityName { tenant: "default".into(), name: AUTHORITY.to_owned() });
-    ensure!(rehearse(Transition::Revoke, authority()).await? == (1, 2));
-    scene.lab.change(0, Transition::Suspend, scene.device.selector()).await?;
-    ensure!(rehearse(Transition::Revoke, authority()).await? == (1, 2));
-    scene.lab.cluster.shutdown().await;
+    ensure!(dry_run(Transition::Revoke, authority()).await? == (1, 2));
+    fixture.lab.change(0, Transition::Suspend, fixture.device.selector()).await?;
+    ensure!(dry_run(Transition::Revoke, authority()).await? == (1, 2));
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }

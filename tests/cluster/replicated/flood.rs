@@ -7,35 +7,35 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use revoq_control::Replica;
 use revoq_mqtt::{Packet, PacketId};
 use revoq_proto::v1::Transition;
-use revoq_tests::{Client, Device, Lab, mqtt};
+use revoq_tests::{Client, Device, InProcessLab, mqtt};
 use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use super::{come, lab, long};
+use super::{connect_persistent, is_long, lab};
 
 const PUBLISHERS: usize = 4;
 const SUBSCRIBERS: usize = 2;
 /// The number of messages that a publisher sends in one write.
 const BATCH: u16 = 32;
 /// How long the saturation rate is measured.
-const SATURATED_FOR: Duration = Duration::from_secs(2);
+const SATURATION_PERIOD: Duration = Duration::from_secs(2);
 
 /// Publishers and subscribers on a dedicated thread, so that the suspensions do not slow them down.
-struct Flood {
+struct MessageFlood {
     end: watch::Sender<bool>,
     /// Returns the number of acknowledged messages.
     running: JoinHandle<Result<u64>>,
     begun: Instant,
 }
 
-impl Flood {
+impl MessageFlood {
     /// Each publisher sends one batch per `period`, but never before the previous batch is acknowledged.
-    async fn start(lab: &Lab, devices: &[Device], period: Duration) -> Result<Flood> {
+    async fn start(lab: &InProcessLab, devices: &[Device], period: Duration) -> Result<MessageFlood> {
         let (mut publishers, mut subscribers) = (Vec::new(), Vec::new());
         for (n, device) in devices.iter().enumerate() {
-            let (mut client, _) = come(lab, n % 2, device, "flood").await?;
+            let (mut client, _) = connect_persistent(lab, n % 2, device, "flood").await?;
             if n < SUBSCRIBERS {
                 if !client.is_session_present() {
                     client.subscribe("flood").await?;
@@ -57,7 +57,7 @@ impl Flood {
                 published.into_iter().sum()
             })
         });
-        Ok(Flood { end, running, begun: Instant::now() })
+        Ok(MessageFlood { end, running, begun: Instant::now() })
     }
 
     /// Stops the flood, and returns its rate in messages per second.
@@ -94,7 +94,7 @@ async fn publish(mut client: Client, period: Duration, end: watch::Receiver<bool
 }
 
 /// Suspends a device with a session on each node. Returns the time from the commit until the last gate shuts.
-async fn suspend(lab: &Lab, leader: &Replica, device: &Device) -> Result<Duration> {
+async fn suspend(lab: &InProcessLab, leader: &Replica, device: &Device) -> Result<Duration> {
     let sessions = (lab.connect(0, device, "first").await?, lab.connect(1, device, "second").await?);
     let sweeps = (0..lab.brokers()).map(|n| Ok(lab.cluster.broker(n)?.sweeps()));
     let sweeps = sweeps.collect::<Result<Vec<_>>>()?;
@@ -119,7 +119,7 @@ async fn suspend(lab: &Lab, leader: &Replica, device: &Device) -> Result<Duratio
 async fn a_message_flood_does_not_delay_a_suspension() -> Result<()> {
     // The short run has so few samples that p99 is the maximum.
     let (suspensions, limit) =
-        if long() { (500, Duration::from_millis(20)) } else { (20, Duration::from_millis(500)) };
+        if is_long() { (500, Duration::from_millis(20)) } else { (20, Duration::from_millis(500)) };
     let lab = lab(3, 2).await?;
     let (mut flooding, mut suspended) = (Vec::new(), Vec::new());
     for n in 0..SUBSCRIBERS + PUBLISHERS {
@@ -128,11 +128,11 @@ async fn a_message_flood_does_not_delay_a_suspension() -> Result<()> {
     for n in 0..suspensions {
         suspended.push(lab.issue(&format!("suspended-{n}")).await?);
     }
-    let flood = Flood::start(&lab, &flooding, Duration::from_micros(1)).await?;
-    sleep(SATURATED_FOR).await;
+    let flood = MessageFlood::start(&lab, &flooding, Duration::from_micros(1)).await?;
+    sleep(SATURATION_PERIOD).await;
     let saturated = flood.stop()?;
     let batches = saturated / 2.0 / f64::from(BATCH) / PUBLISHERS as f64;
-    let flood = Flood::start(&lab, &flooding, Duration::from_secs_f64(1.0 / batches)).await?;
+    let flood = MessageFlood::start(&lab, &flooding, Duration::from_secs_f64(1.0 / batches)).await?;
     let leader = (0..lab.replicas()).filter_map(|n| lab.cluster.replica(n).ok()).find(|one| one.is_leader());
     let leader = leader.context("no replica is the leader")?;
     let mut took = Vec::new();

@@ -6,23 +6,23 @@ use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use revoq_mqtt::{Packet, PacketId, Publish, QoS, ReasonCode, Version};
 use revoq_proto::{GRPC_PAGE_MAX, v1};
-use revoq_tests::{Client, Device, Fleet, Host, Plan, Released, released, until};
+use revoq_tests::{Client, Device, FleetConfig, Host, ProcessFleet, UnpackedRelease, released, until};
 
-use super::{LED_WITHIN, come, long, next, retain, retained};
+use super::{LEADER_TIMEOUT, connect_persistent, is_long, next, retain, retained};
 
 const MIB: usize = 1024 * 1024;
 /// The largest payload that the log must store.
 const LARGEST: usize = 16 * MIB;
 const TOO_LARGE: usize = 18 * MIB;
 
-fn plan(replicas: usize, brokers: usize) -> Plan {
+fn plan(replicas: usize, brokers: usize) -> FleetConfig {
     let broker_environment = vec![("REVOQ_BROKER_PACKET_SIZE_MAX", "33554432")];
     let settings = vec![("sessions", "replicated")];
-    Plan { replicas, brokers, settings, broker_environment, ..Plan::default() }
+    FleetConfig { replicas, brokers, settings, broker_environment, ..FleetConfig::default() }
 }
 
 /// Publishes with RETAIN, and returns the reason code.
-async fn answer(client: &mut Client, topic: &str, size: usize) -> Result<ReasonCode> {
+async fn publish_retained(client: &mut Client, topic: &str, size: usize) -> Result<ReasonCode> {
     client.send(&retained(topic, &"x".repeat(size))?).await?;
     match client.receive().await? {
         Packet::PubAck(ack) => Ok(ack.reason),
@@ -30,34 +30,34 @@ async fn answer(client: &mut Client, topic: &str, size: usize) -> Result<ReasonC
     }
 }
 
-async fn connect_v3(fleet: &Fleet, device: &Device, client_id: &str) -> Result<Client> {
+async fn connect_v3(fleet: &ProcessFleet, device: &Device, client_id: &str) -> Result<Client> {
     let tls = fleet.tls(Some(&device.leaf))?;
     let attempt = Client::connect(fleet.broker(0), tls, Version::V311, client_id).await?;
     attempt.map_err(|refused| anyhow::anyhow!("{refused:?}"))
 }
 
 /// Waits until the cluster has enabled messages above 1 MiB, which happens shortly after startup.
-async fn until_enabled(fleet: &Fleet, device: &Device) -> Result<()> {
-    until("large messages are stored", LED_WITHIN, || async {
+async fn until_enabled(fleet: &ProcessFleet, device: &Device) -> Result<()> {
+    until("large messages are stored", LEADER_TIMEOUT, || async {
         let mut probe = fleet.connect(0, device, "probe").await?;
-        Ok((!answer(&mut probe, "probe", 2 * MIB).await?.is_error()).then_some(()))
+        Ok((!publish_retained(&mut probe, "probe", 2 * MIB).await?.is_error()).then_some(()))
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_up_to_16_mib_are_queued_and_retained() -> Result<()> {
-    let fleet = Fleet::start(plan(if long() { 3 } else { 1 }, 1)).await?;
+    let fleet = ProcessFleet::start(plan(if is_long() { 3 } else { 1 }, 1)).await?;
     let device = fleet.issue("device").await?;
     until_enabled(&fleet, &device).await?;
-    let (mut connected, _) = come(&fleet, 0, &device, "connected").await?;
+    let (mut connected, _) = connect_persistent(&fleet, 0, &device, "connected").await?;
     connected.subscribe("large/#").await?;
-    come(&fleet, 0, &device, "offline").await?.0.subscribe("large/+").await?;
+    connect_persistent(&fleet, 0, &device, "offline").await?.0.subscribe("large/+").await?;
     let (sizes, mut publisher) = ([2_000_000, LARGEST, 1], connect_v3(&fleet, &device, "publisher").await?);
     for (number, size) in sizes.into_iter().enumerate() {
-        answer(&mut publisher, &format!("large/{number}"), size).await?;
+        publish_retained(&mut publisher, &format!("large/{number}"), size).await?;
     }
-    let (offline, _) = come(&fleet, 0, &device, "offline").await?;
+    let (offline, _) = connect_persistent(&fleet, 0, &device, "offline").await?;
     let mut late = fleet.connect(0, &device, "late").await?;
     late.subscribe("large/#").await?;
     for (name, mut client) in [("connected", connected), ("offline", offline), ("late", late)] {
@@ -78,11 +78,14 @@ async fn messages_up_to_16_mib_are_queued_and_retained() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refused_message_is_never_acknowledged_as_stored() -> Result<()> {
-    let fleet = Fleet::start(plan(1, 1)).await?;
+    let fleet = ProcessFleet::start(plan(1, 1)).await?;
     let device = fleet.issue("device").await?;
     let mut publisher = fleet.connect(0, &device, "modern").await?;
-    ensure!(answer(&mut publisher, "large", TOO_LARGE).await? == ReasonCode::ImplementationSpecificError);
-    ensure!(!answer(&mut publisher, "large", 1).await?.is_error(), "the next message was refused");
+    ensure!(
+        publish_retained(&mut publisher, "large", TOO_LARGE).await?
+            == ReasonCode::ImplementationSpecificError
+    );
+    ensure!(!publish_retained(&mut publisher, "large", 1).await?.is_error(), "the next message was refused");
     let Packet::Publish(large) = retained("large", &"x".repeat(TOO_LARGE))? else { bail!("no PUBLISH") };
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
         let mut publisher = connect_v3(&fleet, &device, "legacy").await?;
@@ -104,27 +107,27 @@ async fn a_refused_message_is_never_acknowledged_as_stored() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn delivery_continues_after_a_full_socket_without_any_acknowledgement() -> Result<()> {
     const MESSAGES: usize = 200;
-    let fleet = Fleet::start(plan(1, 1)).await?;
+    let fleet = ProcessFleet::start(plan(1, 1)).await?;
     let device = fleet.issue("device").await?;
-    let (mut persistent, _) = come(&fleet, 0, &device, "persistent").await?;
+    let (mut persistent, _) = connect_persistent(&fleet, 0, &device, "persistent").await?;
     persistent.subscribe("large/#").await?;
     let mut publisher = fleet.connect(0, &device, "publisher").await?;
     for number in 0..MESSAGES {
-        answer(&mut publisher, &format!("large/{number}"), 100_000).await?;
+        publish_retained(&mut publisher, &format!("large/{number}"), 100_000).await?;
     }
     let mut clean = fleet.connect(0, &device, "clean").await?;
     clean.subscribe_at("large/#", QoS::AtMostOnce).await?;
     // Each client's socket fills up while the other client is being read.
     for client in [&mut persistent, &mut clean] {
         for number in 0..MESSAGES {
-            unacknowledged(client).await.with_context(|| format!("message {number}"))?;
+            receive_unacknowledged(client).await.with_context(|| format!("message {number}"))?;
         }
     }
     Ok(())
 }
 
 /// Receives a PUBLISH without acknowledging it.
-async fn unacknowledged(client: &mut Client) -> Result<Publish> {
+async fn receive_unacknowledged(client: &mut Client) -> Result<Publish> {
     match client.receive().await? {
         Packet::Publish(publish) => Ok(publish),
         other => bail!("expected PUBLISH, received {other:?}"),
@@ -132,9 +135,9 @@ async fn unacknowledged(client: &mut Client) -> Result<Publish> {
 }
 
 /// Leaves 600 messages of 8 kB unacknowledged on broker node 0, and resumes the session on node `n`.
-async fn resume_in_flight(fleet: &Fleet, n: usize, qos: QoS) -> Result<()> {
+async fn resume_in_flight(fleet: &ProcessFleet, n: usize, qos: QoS) -> Result<()> {
     let (name, device) = (format!("qos-{}", qos as u8), fleet.issue(&format!("device-{}", qos as u8)).await?);
-    let (mut client, _) = come(fleet, 0, &device, &name).await?;
+    let (mut client, _) = connect_persistent(fleet, 0, &device, &name).await?;
     client.subscribe_at(&name, qos).await?;
     let (mut publisher, mut sent) = (fleet.connect(0, &device, "publisher").await?, Vec::new());
     for batch in 0..6_u16 {
@@ -147,23 +150,23 @@ async fn resume_in_flight(fleet: &Fleet, n: usize, qos: QoS) -> Result<()> {
         }
         for _ in 0..100 {
             publisher.receive().await?;
-            sent.push(unacknowledged(&mut client).await?);
+            sent.push(receive_unacknowledged(&mut client).await?);
         }
         // Reconnect, so that incomplete QoS 2 exchanges do not reach the Receive Maximum.
         publisher = fleet.connect(0, &device, "publisher").await?;
     }
     drop(client);
     // The node reports the packet identifiers of QoS 1 messages when it notices the end of the connection.
-    until("the client is offline", LED_WITHIN, || async {
+    until("the client is offline", LEADER_TIMEOUT, || async {
         let request = v1::ShowSessionsRequest { client_id: name.clone(), ..Default::default() };
         let shown = v1::sessions_client::SessionsClient::new(fleet.channel(0)?).show(request).await?;
         Ok(shown.into_inner().sessions.first().filter(|session| session.node == 0).map(|_| ()))
     })
     .await?;
-    let (mut client, present) = come(fleet, n, &device, &name).await?;
+    let (mut client, present) = connect_persistent(fleet, n, &device, &name).await?;
     ensure!(present, "the session is lost");
     for first in sent {
-        let again = unacknowledged(&mut client).await?;
+        let again = receive_unacknowledged(&mut client).await?;
         ensure!(
             again.dup && again.packet_id == first.packet_id,
             "{qos:?}: {:?} is not resent",
@@ -176,24 +179,24 @@ async fn resume_in_flight(fleet: &Fleet, n: usize, qos: QoS) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_resumes_with_600_messages_in_flight() -> Result<()> {
-    let fleet = Fleet::start(plan(1, 2)).await?;
+    let fleet = ProcessFleet::start(plan(1, 2)).await?;
     resume_in_flight(&fleet, 1, QoS::AtLeastOnce).await?;
     resume_in_flight(&fleet, 1, QoS::ExactlyOnce).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_resumes_with_megabytes_of_subscriptions() -> Result<()> {
-    let fleet = Fleet::start(plan(1, 1)).await?;
+    let fleet = ProcessFleet::start(plan(1, 1)).await?;
     let device = fleet.issue("device").await?;
     let topics: Vec<_> =
-        (0..if long() { 1000 } else { 80 }).map(|number| format!("{number:060000}")).collect();
-    let (mut client, _) = come(&fleet, 0, &device, "many").await?;
+        (0..if is_long() { 1000 } else { 80 }).map(|number| format!("{number:060000}")).collect();
+    let (mut client, _) = connect_persistent(&fleet, 0, &device, "many").await?;
     for topic in &topics {
         client.subscribe(topic).await?;
     }
     // A restarted broker node receives all filters at the start of its stream.
     fleet.upgrade_broker(0).await?;
-    let (mut client, present) = come(&fleet, 0, &device, "many").await?;
+    let (mut client, present) = connect_persistent(&fleet, 0, &device, "many").await?;
     ensure!(present, "the session is lost");
     let mut publisher = fleet.connect(0, &device, "publisher").await?;
     for (number, topic) in topics.iter().enumerate() {
@@ -204,7 +207,7 @@ async fn a_session_resumes_with_megabytes_of_subscriptions() -> Result<()> {
 }
 
 /// Returns the replica's peak response bytes and peak resident memory in KiB while `work` runs.
-async fn peaks(fleet: &Fleet, work: impl Future<Output = Result<()>>) -> Result<(f64, u64)> {
+async fn peaks(fleet: &ProcessFleet, work: impl Future<Output = Result<()>>) -> Result<(f64, u64)> {
     let (mut work, mut responses, mut resident) = (std::pin::pin!(work), 0.0_f64, 0);
     loop {
         responses = responses.max(fleet.replica_metric(0, "revoq_control_messages_response_bytes").await?);
@@ -220,9 +223,9 @@ async fn reads_of_retained_pictures_share_one_budget() -> Result<()> {
     const PICTURE: usize = 500_000;
     // The budget is 20 MiB, of which one broker node may hold a quarter.
     const SHARE: f64 = (5 * MIB) as f64;
-    let (clients, pictures) = if long() { (100, 40) } else { (20, 6) };
+    let (clients, pictures) = if is_long() { (100, 40) } else { (20, 6) };
     let replica_environment = vec![("REVOQ_CONTROL_LIMITS_MEMORY", "256MiB")];
-    let fleet = Fleet::start(Plan { replica_environment, ..plan(1, 1) }).await?;
+    let fleet = ProcessFleet::start(FleetConfig { replica_environment, ..plan(1, 1) }).await?;
     let device = fleet.issue("device").await?;
     let mut publisher = fleet.connect(0, &device, "camera").await?;
     for number in 0..pictures {
@@ -245,7 +248,7 @@ async fn reads_of_retained_pictures_share_one_budget() -> Result<()> {
     let (responses, resident) = peaks(&fleet, async { try_join_all(views).await.map(drop) }).await?;
     println!("responses peaked at {responses} bytes, and the replica at {resident} KiB");
     ensure!(responses <= SHARE && resident < 256 * 1024, "{responses} bytes of responses, {resident} KiB");
-    until("the budget is free", LED_WITHIN, || async {
+    until("the budget is free", LEADER_TIMEOUT, || async {
         Ok((fleet.replica_metric(0, "revoq_control_messages_response_bytes").await? == 0.0).then_some(()))
     })
     .await
@@ -253,33 +256,36 @@ async fn reads_of_retained_pictures_share_one_budget() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_the_previous_release_work_with_current_ones() -> Result<()> {
-    let Some(release) = Released::unpack(released::SECOND)? else { return Ok(()) };
+    let Some(release) = UnpackedRelease::unpack(released::SECOND)? else { return Ok(()) };
     let programs = vec![
         (Host::Replica(0), release.path("revoq-control")),
         (Host::Broker(1), release.path("revoq-broker")),
     ];
-    let fleet = Fleet::start(Plan { programs, ..plan(1, 2) }).await?;
+    let fleet = ProcessFleet::start(FleetConfig { binaries, ..plan(1, 2) }).await?;
     let device = fleet.issue("device").await?;
-    moves_a_session(&fleet, &device, "old-replica").await?;
+    expect_session_moves(&fleet, &device, "old-replica").await?;
     fleet.upgrade_replica(0).await?;
-    moves_a_session(&fleet, &device, "new-replica").await?;
+    expect_session_moves(&fleet, &device, "new-replica").await?;
     resume_in_flight(&fleet, 1, QoS::AtLeastOnce).await
 }
 
 /// Checks that the limit is still 1 MiB, and that a session moves from broker node 0 to 1 and back.
-async fn moves_a_session(fleet: &Fleet, device: &Device, name: &str) -> Result<()> {
-    let first = || async { Ok(come(fleet, 0, device, name).await.ok()) };
-    let (mut client, _) = until("the message log is available", LED_WITHIN, first).await?;
+async fn expect_session_moves(fleet: &ProcessFleet, device: &Device, name: &str) -> Result<()> {
+    let first = || async { Ok(connect_persistent(fleet, 0, device, name).await.ok()) };
+    let (mut client, _) = until("the message log is available", LEADER_TIMEOUT, first).await?;
     client.subscribe(name).await?;
     let mut publisher = fleet.connect(0, device, "publisher").await?;
-    let reason = answer(&mut publisher, name, 5 * MIB).await?;
+    let reason = publish_retained(&mut publisher, name, 5 * MIB).await?;
     ensure!(reason == ReasonCode::ImplementationSpecificError, "{name}: {reason:?}");
-    ensure!(answer(&mut publisher, name, MIB).await? == ReasonCode::Success, "{name}");
-    ensure!(unacknowledged(&mut client).await?.payload.len() == MIB, "{name}");
+    ensure!(publish_retained(&mut publisher, name, MIB).await? == ReasonCode::Success, "{name}");
+    ensure!(receive_unacknowledged(&mut client).await?.payload.len() == MIB, "{name}");
     for n in [1, 0] {
-        let resume = || async { Ok(come(fleet, n, device, name).await.ok()) };
-        let (mut client, present) = until("the session resumes", LED_WITHIN, resume).await?;
-        ensure!(present && unacknowledged(&mut client).await?.payload.len() == MIB, "{name} on node {n}");
+        let resume = || async { Ok(connect_persistent(fleet, n, device, name).await.ok()) };
+        let (mut client, present) = until("the session resumes", LEADER_TIMEOUT, resume).await?;
+        ensure!(
+            present && receive_unacknowledged(&mut client).await?.payload.len() == MIB,
+            "{name} on node {n}"
+        );
     }
     Ok(())
 }

@@ -16,36 +16,41 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Connect, Packet, PacketId, Publish, QoS, ReasonCode, Version, Will};
-use revoq_tests::{Access, Client, Device, End, Fleet, Lab, mqtt, until};
+use revoq_tests::{Client, ClusterAccess, Device, InProcessLab, ProcessFleet, SessionEnd, mqtt, until};
 use tokio::time::timeout;
 
 /// How long to wait before concluding that no further message will arrive.
-const QUIET: Duration = Duration::from_millis(300);
+const QUIET_PERIOD: Duration = Duration::from_millis(300);
 
 /// The time allowed for a leader election, even on a very busy machine.
-const LED_WITHIN: Duration = Duration::from_secs(60);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns whether to run the long variants of the tests.
-fn long() -> bool {
+fn is_long() -> bool {
     std::env::var_os("REVOQ_LONG").is_some()
 }
 
-async fn lab(replicas: usize, brokers: usize) -> Result<Lab> {
-    let lab = Lab::start(replicas, brokers).await?;
+async fn lab(replicas: usize, brokers: usize) -> Result<InProcessLab> {
+    let lab = InProcessLab::start(replicas, brokers).await?;
     lab.set("sessions", "replicated").await?;
     lab.wait_linked().await?;
     Ok(lab)
 }
 
-fn lasting(client_id: &str) -> Result<Connect> {
+fn persistent_connect_packet(client_id: &str) -> Result<Connect> {
     let mut connect = Connect::new(Version::V5, client_id.parse()?);
     (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(3600));
     Ok(connect)
 }
 
 /// Connects to broker node `n` with a persistent session. Returns the client and Session Present.
-async fn come(cluster: &Access, n: usize, device: &Device, client_id: &str) -> Result<(Client, bool)> {
-    let connect = lasting(client_id)?;
+async fn connect_persistent(
+    cluster: &ClusterAccess,
+    n: usize,
+    device: &Device,
+    client_id: &str,
+) -> Result<(Client, bool)> {
+    let connect = persistent_connect_packet(client_id)?;
     let attempt = Client::connect_with(cluster.broker(n), cluster.tls(Some(&device.leaf))?, connect).await?;
     let client = attempt.map_err(|refused| anyhow::anyhow!("{refused:?}"))?;
     let present = client.is_session_present();
@@ -53,8 +58,8 @@ async fn come(cluster: &Access, n: usize, device: &Device, client_id: &str) -> R
 }
 
 /// Returns the replica that leads the message log.
-async fn messages_leader(fleet: &Fleet) -> Result<usize> {
-    until("the message log has a leader", LED_WITHIN, || async {
+async fn message_log_leader(fleet: &ProcessFleet) -> Result<usize> {
+    until("the message log has a leader", LEADER_TIMEOUT, || async {
         for n in fleet.running_replicas().await? {
             if fleet.replica_metric(n, "revoq_control_messages_leader").await? > 0.0 {
                 return Ok(Some(n));
@@ -73,8 +78,8 @@ async fn next(client: &mut Client) -> Result<String> {
     Ok(text(&client.next_message().await?))
 }
 
-async fn nothing_more(client: &mut Client) -> Result<()> {
-    match timeout(QUIET, client.next_message()).await {
+async fn expect_no_message(client: &mut Client) -> Result<()> {
+    match timeout(QUIET_PERIOD, client.next_message()).await {
         Err(_) => Ok(()),
         Ok(message) => anyhow::bail!("unexpected message {:?}", text(&message?)),
     }
@@ -84,7 +89,7 @@ async fn nothing_more(client: &mut Client) -> Result<()> {
 async fn a_session_resumes_on_any_node() -> Result<()> {
     let lab = lab(1, 2).await?;
     let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
-    let (mut client, present) = come(&lab, 0, &device, "lasting").await?;
+    let (mut client, present) = connect_persistent(&lab, 0, &device, "lasting").await?;
     ensure!(!present, "Session Present is set for a new session");
     client.subscribe_at("commands/+", QoS::ExactlyOnce).await?;
     let mut publisher = lab.connect(1, &other, "publisher").await?;
@@ -94,13 +99,13 @@ async fn a_session_resumes_on_any_node() -> Result<()> {
     for number in 0..20 {
         publisher.publish_acknowledged("commands/2", &number.to_string()).await?;
     }
-    let (mut client, present) = come(&lab, 1, &device, "lasting").await?;
+    let (mut client, present) = connect_persistent(&lab, 1, &device, "lasting").await?;
     ensure!(present, "the session is lost");
     for number in 0..20 {
         let message = next(&mut client).await?;
         ensure!(message == number.to_string(), "expected {number}, received {message}");
     }
-    nothing_more(&mut client).await?;
+    expect_no_message(&mut client).await?;
     publisher.publish_acknowledged("commands/3", "after that").await?;
     ensure!(next(&mut client).await? == "after that");
     lab.cluster.shutdown().await;
@@ -111,12 +116,12 @@ async fn a_session_resumes_on_any_node() -> Result<()> {
 async fn one_client_id_of_a_device_has_one_connection() -> Result<()> {
     let lab = lab(1, 2).await?;
     let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
-    let (first, _) = come(&lab, 0, &device, "same").await?;
-    let (mut undisturbed, _) = come(&lab, 0, &other, "same").await?;
-    let (mut second, present) = come(&lab, 1, &device, "same").await?;
+    let (first, _) = connect_persistent(&lab, 0, &device, "same").await?;
+    let (mut undisturbed, _) = connect_persistent(&lab, 0, &other, "same").await?;
+    let (mut second, present) = connect_persistent(&lab, 1, &device, "same").await?;
     ensure!(present, "the session is lost");
     let end = first.ended().await?;
-    ensure!(end == End::Disconnect(ReasonCode::SessionTakenOver), "{end:?}");
+    ensure!(end == SessionEnd::Disconnect(ReasonCode::SessionTakenOver), "{end:?}");
     second.ping().await?;
     undisturbed.ping().await?;
     lab.cluster.shutdown().await;
@@ -127,7 +132,7 @@ async fn one_client_id_of_a_device_has_one_connection() -> Result<()> {
 async fn a_full_restart_preserves_sessions_and_retained_messages() -> Result<()> {
     let lab = lab(1, 1).await?;
     let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
-    let (mut client, _) = come(&lab, 0, &device, "lasting").await?;
+    let (mut client, _) = connect_persistent(&lab, 0, &device, "lasting").await?;
     client.subscribe("news").await?;
     drop(client);
     let mut publisher = lab.connect(0, &other, "publisher").await?;
@@ -135,7 +140,7 @@ async fn a_full_restart_preserves_sessions_and_retained_messages() -> Result<()>
     retain(&mut publisher, "state", "on").await?;
     drop(publisher);
     let lab = lab.restart().await?;
-    let (mut client, present) = come(&lab, 0, &device, "lasting").await?;
+    let (mut client, present) = connect_persistent(&lab, 0, &device, "lasting").await?;
     ensure!(present && next(&mut client).await? == "it is there", "the queued message is lost");
     client.subscribe("state").await?;
     ensure!(next(&mut client).await? == "on", "the retained message is lost");
@@ -178,7 +183,7 @@ async fn retained_messages_are_shared_by_all_nodes() -> Result<()> {
     let mut late = lab.connect(1, &device, "late").await?;
     late.subscribe("rooms/#").await?;
     ensure!(next(&mut late).await? == "mild");
-    nothing_more(&mut late).await?;
+    expect_no_message(&mut late).await?;
     lab.cluster.shutdown().await;
     Ok(())
 }
@@ -187,10 +192,10 @@ async fn retained_messages_are_shared_by_all_nodes() -> Result<()> {
 async fn a_will_reaches_every_kind_of_subscriber_once() -> Result<()> {
     let lab = lab(1, 2).await?;
     let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
-    let (mut kept, _) = come(&lab, 1, &other, "kept").await?;
-    kept.subscribe("gone").await?;
-    let mut transient = lab.connect(1, &other, "transient").await?;
-    transient.subscribe("gone").await?;
+    let (mut persistent, _) = connect_persistent(&lab, 1, &other, "kept").await?;
+    persistent.subscribe("gone").await?;
+    let mut clean = lab.connect(1, &other, "transient").await?;
+    clean.subscribe("gone").await?;
     let will = Will {
         qos: QoS::AtLeastOnce,
         retain: false,
@@ -199,12 +204,12 @@ async fn a_will_reaches_every_kind_of_subscriber_once() -> Result<()> {
         payload: "it went without a word".into(),
         properties: Default::default(),
     };
-    let connect = Connect { will: Some(will), ..lasting("mortal")? };
-    let mortal = Client::connect_with(lab.broker(0), lab.tls(Some(&device.leaf))?, connect).await?;
-    drop(mortal.map_err(|refused| anyhow::anyhow!("{refused:?}"))?);
-    for client in [&mut kept, &mut transient] {
+    let connect = Connect { will: Some(will), ..persistent_connect_packet("mortal")? };
+    let will_client = Client::connect_with(lab.broker(0), lab.tls(Some(&device.leaf))?, connect).await?;
+    drop(will_client.map_err(|refused| anyhow::anyhow!("{refused:?}"))?);
+    for client in [&mut persistent, &mut clean] {
         ensure!(next(client).await? == "it went without a word");
-        nothing_more(client).await?;
+        expect_no_message(client).await?;
     }
     lab.cluster.shutdown().await;
     Ok(())

@@ -5,25 +5,30 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use revoq_mqtt::{Ack, Packet, PacketId, Publish, QoS, ReasonCode};
-use revoq_tests::{Client, Device, End, Fleet, Plan, Refused, fleet, mqtt, until};
+use revoq_tests::{
+    Client, ConnectRejection, Device, FleetConfig, ProcessFleet, SessionEnd, fleet, mqtt, until,
+};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use super::{LED_WITHIN, QUIET, come, lasting, next, nothing_more, retain, retained};
+use super::{
+    LEADER_TIMEOUT, QUIET_PERIOD, connect_persistent, expect_no_message, next, persistent_connect_packet,
+    retain, retained,
+};
 
 const AVAILABLE: &str = "revoq_broker_message_log_available";
 const WITHHELD: &str = "revoq_broker_withheld_acknowledgements";
 
 /// Broker nodes keep their sessions, and accept new ones, for longer than the test takes.
-fn plan(lease: &'static str) -> Plan {
+fn plan(lease: &'static str) -> FleetConfig {
     let settings =
         vec![("sessions", "replicated"), ("lease", lease), ("stale_grace", "1h"), ("stale_new", "serve")];
-    Plan { replicas: 1, brokers: 1, settings, ..Plan::default() }
+    FleetConfig { replicas: 1, brokers: 1, settings, ..FleetConfig::default() }
 }
 
-async fn until_metric(fleet: &Fleet, name: &str, value: f64) -> Result<()> {
+async fn until_metric(fleet: &ProcessFleet, name: &str, value: f64) -> Result<()> {
     let has_value = || async { Ok((fleet.metric(0, name, "").await? == value).then_some(())) };
-    until(&format!("{name} is {value}"), LED_WITHIN, has_value).await
+    until(&format!("{name} is {value}"), LEADER_TIMEOUT, has_value).await
 }
 
 async fn publish(client: &mut Client, topic: &str, payload: &str, qos: QoS) -> Result<()> {
@@ -39,23 +44,23 @@ async fn acknowledgement(client: &mut Client) -> Result<Ack> {
     }
 }
 
-async fn is_silent(client: &mut Client) -> Result<()> {
-    let packet = timeout(QUIET, client.receive()).await;
+async fn expect_silence(client: &mut Client) -> Result<()> {
+    let packet = timeout(QUIET_PERIOD, client.receive()).await;
     ensure!(packet.is_err(), "received {packet:?}");
     Ok(())
 }
 
 /// The clients that are connected when the replica stops.
-struct Clients {
+struct OutageClients {
     device: Device,
     publisher: Client,
     clean: Client,
     persistent: Client,
 }
 
-async fn stop_replica(fleet: &Fleet) -> Result<Clients> {
+async fn stop_replica(fleet: &ProcessFleet) -> Result<OutageClients> {
     let device = fleet.issue("device").await?;
-    let (mut persistent, _) = come(fleet, 0, &device, "persistent").await?;
+    let (mut persistent, _) = connect_persistent(fleet, 0, &device, "persistent").await?;
     persistent.subscribe("stored").await?;
     let mut clean = fleet.connect(0, &device, "clean").await?;
     clean.subscribe("live").await?;
@@ -64,13 +69,13 @@ async fn stop_replica(fleet: &Fleet) -> Result<Clients> {
     until_metric(fleet, AVAILABLE, 1.0).await?;
     fleet.replica_process(0).kill().await?;
     until_metric(fleet, AVAILABLE, 0.0).await?;
-    Ok(Clients { device, publisher, clean, persistent })
+    Ok(OutageClients { device, publisher, clean, persistent })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn within_the_lease_only_messages_that_need_storage_are_held() -> Result<()> {
-    let fleet = Fleet::start(plan("40s")).await?;
-    let Clients { device, mut publisher, mut clean, mut persistent } = stop_replica(&fleet).await?;
+    let fleet = ProcessFleet::start(plan("40s")).await?;
+    let OutageClients { device, mut publisher, mut clean, mut persistent } = stop_replica(&fleet).await?;
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
         publish(&mut publisher, "live", "delivered", qos).await?;
         ensure!(next(&mut clean).await? == "delivered");
@@ -80,8 +85,8 @@ async fn within_the_lease_only_messages_that_need_storage_are_held() -> Result<(
     }
     publish(&mut publisher, "stored", "withheld", QoS::AtLeastOnce).await?;
     until_metric(&fleet, WITHHELD, 1.0).await?;
-    is_silent(&mut publisher).await?;
-    nothing_more(&mut persistent).await?;
+    expect_silence(&mut publisher).await?;
+    expect_no_message(&mut persistent).await?;
     let (is_ready, text) = fleet.readiness(0).await?;
     ensure!(is_ready && text.contains("the message log is unavailable (replica "), "{text}");
     fleet.connect(0, &device, "new").await?.ping().await
@@ -89,11 +94,11 @@ async fn within_the_lease_only_messages_that_need_storage_are_held() -> Result<(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_the_lease_acknowledgements_wait_for_the_log() -> Result<()> {
-    let fleet = Fleet::start(plan("2s")).await?;
-    let Clients { device, mut publisher, mut clean, mut persistent } = stop_replica(&fleet).await?;
+    let fleet = ProcessFleet::start(plan("2s")).await?;
+    let OutageClients { device, mut publisher, mut clean, mut persistent } = stop_replica(&fleet).await?;
     let is_logged = |text| fleet.broker_process(0).log().contains(text).then_some(());
     // The outage is logged once it has lasted for one lease.
-    until("the outage is logged", LED_WITHIN, || async {
+    until("the outage is logged", LEADER_TIMEOUT, || async {
         Ok(is_logged("the message log is unavailable"))
     })
     .await?;
@@ -109,11 +114,18 @@ async fn after_the_lease_acknowledgements_wait_for_the_log() -> Result<()> {
     publisher.send(&retained("live", "retained")?).await?;
     until_metric(&fleet, WITHHELD, 4.0).await?;
     for client in [&mut publisher, &mut clean, &mut persistent, &mut new] {
-        is_silent(client).await?;
+        expect_silence(client).await?;
     }
-    let attempt =
-        Client::connect_with(fleet.broker(0), fleet.tls(Some(&device.leaf))?, lasting("other")?).await?;
-    ensure!(matches!(attempt, Err(Refused::ConnAck(ReasonCode::ServerUnavailable))), "expected a refusal");
+    let attempt = Client::connect_with(
+        fleet.broker(0),
+        fleet.tls(Some(&device.leaf))?,
+        persistent_connect_packet("other")?,
+    )
+    .await?;
+    ensure!(
+        matches!(attempt, Err(ConnectRejection::ConnAck(ReasonCode::ServerUnavailable))),
+        "expected a refusal"
+    );
 
     fleet.start_replica(0).await?;
     until_metric(&fleet, AVAILABLE, 1.0).await?;
@@ -124,12 +136,12 @@ async fn after_the_lease_acknowledgements_wait_for_the_log() -> Result<()> {
         ensure!(next(client).await? == expected, "{expected}");
     }
     until_metric(&fleet, WITHHELD, 0.0).await?;
-    until("the recovery is logged", LED_WITHIN, || async { Ok(is_logged("is available again")) }).await
+    until("the recovery is logged", LEADER_TIMEOUT, || async { Ok(is_logged("is available again")) }).await
 }
 
 /// Gives the broker node state that the log is about to lose, and returns the clients that hold it.
-async fn diverge(fleet: &Fleet, device: &Device) -> Result<[Client; 2]> {
-    let (mut persistent, _) = come(fleet, 0, device, "persistent").await?;
+async fn diverge(fleet: &ProcessFleet, device: &Device) -> Result<[Client; 2]> {
+    let (mut persistent, _) = connect_persistent(fleet, 0, device, "persistent").await?;
     persistent.subscribe("lost").await?;
     let mut clean = fleet.connect(0, device, "clean").await?;
     // The node remembers the position of the last retained message. The log will be far behind it.
@@ -140,18 +152,23 @@ async fn diverge(fleet: &Fleet, device: &Device) -> Result<[Client; 2]> {
 }
 
 /// Checks that the node, without a restart, disconnects these idle clients and serves new ones.
-async fn recovers(fleet: &Fleet, device: &Device, stale: [Client; 2], is_restored: bool) -> Result<()> {
+async fn expect_recovery(
+    fleet: &ProcessFleet,
+    device: &Device,
+    stale: [Client; 2],
+    is_restored: bool,
+) -> Result<()> {
     let cut = || async {
         let cut = fleet.metric(0, "revoq_broker_gates_shut_total", "log_replaced").await?;
         Ok((cut >= 2.0).then_some(()))
     };
-    until("the clients are disconnected", LED_WITHIN, cut).await?;
+    until("the clients are disconnected", LEADER_TIMEOUT, cut).await?;
     for client in stale {
         let end = client.ended().await?;
-        ensure!(end == End::Disconnect(ReasonCode::UseAnotherServer), "{end:?}");
+        ensure!(end == SessionEnd::Disconnect(ReasonCode::UseAnotherServer), "{end:?}");
     }
     until_metric(fleet, AVAILABLE, 1.0).await?;
-    let (mut persistent, present) = come(fleet, 0, device, "persistent").await?;
+    let (mut persistent, present) = connect_persistent(fleet, 0, device, "persistent").await?;
     ensure!(present == is_restored, "Session Present is {present}");
     if !present {
         persistent.subscribe("news").await?;
@@ -172,10 +189,10 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_node_recovers_from_an_older_message_log() -> Result<()> {
-    let fleet = Fleet::start(plan("5s")).await?;
+    let fleet = ProcessFleet::start(plan("5s")).await?;
     let device = fleet.issue("device").await?;
-    come(&fleet, 0, &device, "persistent").await?.0.subscribe("news").await?;
-    let (log, older) = (fleet.data(0).join("messages"), fleet.folder().join("older"));
+    connect_persistent(&fleet, 0, &device, "persistent").await?.0.subscribe("news").await?;
+    let (log, older) = (fleet.data(0).join("messages"), fleet.directory().join("older"));
     fleet.replica_process(0).terminate(Duration::from_secs(60)).await?;
     until_metric(&fleet, AVAILABLE, 0.0).await?;
     copy(&log, &older)?;
@@ -186,13 +203,13 @@ async fn a_broker_node_recovers_from_an_older_message_log() -> Result<()> {
     std::fs::remove_dir_all(&log)?;
     copy(&older, &log)?;
     fleet.start_replica(0).await?;
-    recovers(&fleet, &device, stale, true).await
+    expect_recovery(&fleet, &device, stale, true).await
 }
 
 async fn recovers_from_a_restore(flags: &[&str]) -> Result<()> {
-    let fleet = Fleet::start(Plan { is_told: true, ..plan("5s") }).await?;
+    let fleet = ProcessFleet::start(FleetConfig { has_static_peers: true, ..plan("5s") }).await?;
     let device = fleet.issue("device").await?;
-    come(&fleet, 0, &device, "persistent").await?.0.subscribe("news").await?;
+    connect_persistent(&fleet, 0, &device, "persistent").await?.0.subscribe("news").await?;
     let directory = TempDir::new()?;
     let path = directory.path().to_str().context("the path is not UTF-8")?;
     let endpoint = fleet.replica(0).to_string();
@@ -209,13 +226,13 @@ async fn recovers_from_a_restore(flags: &[&str]) -> Result<()> {
     std::fs::remove_dir_all(fleet.data(0))?;
     fleet.start_replica_with(0, &[("REVOQ_CONTROL_RESTORE", &file)]).await?;
     let context = fleet.data(0).display().to_string();
-    until("the audit log is replayed", LED_WITHIN, || async {
+    until("the audit log is replayed", LEADER_TIMEOUT, || async {
         let done = fleet.revoqctl(&["--context", &context, "audit", "replay", path, "--finish"]).await?;
         Ok((done.code == 0).then_some(()))
     })
     .await?;
     fleet.wait_ready().await?;
-    recovers(&fleet, &device, stale, !flags.is_empty()).await
+    expect_recovery(&fleet, &device, stale, !flags.is_empty()).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

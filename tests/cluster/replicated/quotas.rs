@@ -8,33 +8,40 @@ use base64::Engine as _;
 use rand::Rng as _;
 use revoq_mqtt::{Packet, PacketId, ReasonCode};
 use revoq_proto::v1::Transition;
-use revoq_tests::released::{Released, SECOND};
-use revoq_tests::{Access, Client, Device, Fleet, Host, Plan, mqtt, until};
+use revoq_tests::released::{SECOND, UnpackedRelease};
+use revoq_tests::{Client, ClusterAccess, Device, FleetConfig, Host, ProcessFleet, mqtt, until};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::{come, long, next, nothing_more};
+use super::{connect_persistent, expect_no_message, is_long, next};
 
-const WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const MIB: u64 = 1024 * 1024;
 const PICTURE_BYTES: usize = 64 * 1024;
 
 /// Starts one broker node and a device, and waits until quotas are in force.
-async fn start(replicas: usize, small_disk: Option<usize>) -> Result<(Fleet, Device)> {
+async fn start(replicas: usize, small_disk: Option<usize>) -> Result<(ProcessFleet, Device)> {
     let settings = vec![("sessions", "replicated")];
-    let fleet = Fleet::start(Plan { replicas, brokers: 1, settings, small_disk, ..Plan::default() }).await?;
+    let fleet = ProcessFleet::start(FleetConfig {
+        replicas,
+        brokers: 1,
+        settings,
+        small_disk,
+        ..FleetConfig::default()
+    })
+    .await?;
     let device = fleet.issue("device").await?;
     go_offline(&fleet, &device, "first", "unused").await?;
     wait_for_quota(&fleet, |_| true).await?;
     Ok((fleet, device))
 }
 
-async fn json(cluster: &Access, arguments: &[&str]) -> Result<Value> {
+async fn json(cluster: &ClusterAccess, arguments: &[&str]) -> Result<Value> {
     Ok(serde_json::from_str(&cluster.revoqctl_ok(&[arguments, &["--output", "json"]].concat()).await?)?)
 }
 
-async fn wait_for_quota(cluster: &Access, is_expected: impl Fn(u64) -> bool) -> Result<()> {
-    until("the quota is in force", WITHIN, || async {
+async fn wait_for_quota(cluster: &ClusterAccess, is_expected: impl Fn(u64) -> bool) -> Result<()> {
+    until("the quota is in force", TIMEOUT, || async {
         let listed = json(cluster, &["session", "queues"]).await?;
         Ok(listed["tenants"][0]["quota_queue_bytes"].as_u64().filter(|quota| is_expected(*quota)).map(drop))
     })
@@ -42,15 +49,15 @@ async fn wait_for_quota(cluster: &Access, is_expected: impl Fn(u64) -> bool) -> 
 }
 
 /// Changes a setting for the tenant `default` only.
-async fn set_for_tenant(cluster: &Access, key: &str, value: &str) -> Result<()> {
+async fn set_for_tenant(cluster: &ClusterAccess, key: &str, value: &str) -> Result<()> {
     cluster.revoqctl_ok(&["setting", "set", key, value, "--tenant", "default"]).await.map(drop)
 }
 
 /// Creates a persistent session, and waits until the message log knows that its client is offline.
-async fn go_offline(cluster: &Access, device: &Device, client_id: &str, filter: &str) -> Result<()> {
-    let connect = || async { Ok(come(cluster, 0, device, client_id).await.ok()) };
-    until("the message log accepts sessions", WITHIN, connect).await?.0.subscribe(filter).await?;
-    until("the client is offline", WITHIN, || async {
+async fn go_offline(cluster: &ClusterAccess, device: &Device, client_id: &str, filter: &str) -> Result<()> {
+    let connect = || async { Ok(connect_persistent(cluster, 0, device, client_id).await.ok()) };
+    until("the message log accepts sessions", TIMEOUT, connect).await?.0.subscribe(filter).await?;
+    until("the client is offline", TIMEOUT, || async {
         let shown = json(cluster, &["session", "show", client_id]).await?;
         Ok(shown["kept"][0]["away_since"].is_string().then_some(()))
     })
@@ -91,12 +98,12 @@ async fn expect_reading(publisher: &mut Client, meter: &mut Client, number: u64)
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_quota_evicts_from_the_offline_session() -> Result<()> {
     let (fleet, device) = start(1, None).await?;
-    let quota = if long() { 4096 * MIB } else { 4 * MIB };
+    let quota = if is_long() { 4096 * MIB } else { 4 * MIB };
     fleet.set("quota_queue_bytes", &quota.to_string()).await?;
     wait_for_quota(&fleet, |bytes| bytes == quota).await?;
     go_offline(&fleet, &device, "archive", "camera/#").await?;
     go_offline(&fleet, &device, "valve", "valve/#").await?;
-    let (mut meter, _) = come(&fleet, 0, &device, "meter").await?;
+    let (mut meter, _) = connect_persistent(&fleet, 0, &device, "meter").await?;
     meter.subscribe("meter/#").await?;
     let mut publisher = fleet.connect(0, &device, "publisher").await?;
     ensure!(publish(&mut publisher, "valve/1", "close").await?);
@@ -108,7 +115,7 @@ async fn a_full_quota_evicts_from_the_offline_session() -> Result<()> {
         );
         expect_reading(&mut publisher, &mut meter, number).await?;
     }
-    let queue = until("the leader has evicted messages", WITHIN, || async {
+    let queue = until("the leader has evicted messages", TIMEOUT, || async {
         let listed = json(&fleet, &["session", "queues"]).await?;
         let is_within = listed["tenants"][0]["queued_bytes"].as_u64().is_some_and(|bytes| bytes <= quota);
         Ok(is_within.then(|| listed["items"][0].clone()))
@@ -118,16 +125,16 @@ async fn a_full_quota_evicts_from_the_offline_session() -> Result<()> {
     let evicted = queue["evicted"].as_u64().context("evictions are not listed")?;
     ensure!(json(&fleet, &["session", "show", "archive"]).await?["kept"][0]["messages_evicted"] == evicted);
     ensure!(fleet.replica_metric(0, "revoq_control_messages_evicted_total").await? == evicted as f64);
-    until("the drops are logged", WITHIN, || async {
+    until("the drops are logged", TIMEOUT, || async {
         Ok(fleet.replica_process(0).log().contains("messages were dropped").then_some(()))
     })
     .await?;
 
-    let (mut archive, _) = come(&fleet, 0, &device, "archive").await?;
+    let (mut archive, _) = connect_persistent(&fleet, 0, &device, "archive").await?;
     for number in evicted..pictures {
         ensure!(next_picture(&mut archive).await? == number, "picture {number} is missing");
     }
-    ensure!(next(&mut come(&fleet, 0, &device, "valve").await?.0).await? == "close");
+    ensure!(next(&mut connect_persistent(&fleet, 0, &device, "valve").await?.0).await? == "close");
     Ok(())
 }
 
@@ -143,7 +150,7 @@ async fn a_tenant_can_reject_instead_of_evicting() -> Result<()> {
             == "reject"
     );
     go_offline(&fleet, &device, "archive", "camera/#").await?;
-    let (mut meter, _) = come(&fleet, 0, &device, "meter").await?;
+    let (mut meter, _) = connect_persistent(&fleet, 0, &device, "meter").await?;
     meter.subscribe("meter/#").await?;
     let mut publisher = fleet.connect(0, &device, "publisher").await?;
     for number in 0..20 {
@@ -152,22 +159,22 @@ async fn a_tenant_can_reject_instead_of_evicting() -> Result<()> {
         expect_reading(&mut publisher, &mut meter, number).await?;
     }
     ensure!(fleet.replica_metric(0, "revoq_control_messages_rejected_total").await? == 5.0);
-    until("the usage is exported", WITHIN, || async {
+    until("the usage is exported", TIMEOUT, || async {
         Ok((fleet.replica_metric(0, "revoq_control_messages_quota_used_ratio").await? > 0.9).then_some(()))
     })
     .await?;
-    let (mut archive, _) = come(&fleet, 0, &device, "archive").await?;
+    let (mut archive, _) = connect_persistent(&fleet, 0, &device, "archive").await?;
     for number in 0..15 {
         ensure!(next_picture(&mut archive).await? == number, "picture {number} is missing");
     }
-    nothing_more(&mut archive).await
+    expect_no_message(&mut archive).await
 }
 
 /// Even the short run exceeds the 100,000 messages per queue that earlier releases allowed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_backlog_is_delivered_in_full_by_default() -> Result<()> {
     const BATCH: u16 = 100;
-    let messages: usize = if long() { 300_000 } else { 101_000 };
+    let messages: usize = if is_long() { 300_000 } else { 101_000 };
     let (fleet, device) = start(1, None).await?;
     go_offline(&fleet, &device, "backend", "readings").await?;
     let mut publisher = fleet.connect(0, &device, "publisher").await?;
@@ -181,7 +188,7 @@ async fn a_long_backlog_is_delivered_in_full_by_default() -> Result<()> {
             ensure!(matches!(&answer, Packet::PubAck(ack) if !ack.reason.is_error()), "{answer:?}");
         }
     }
-    let (mut backend, _) = come(&fleet, 0, &device, "backend").await?;
+    let (mut backend, _) = connect_persistent(&fleet, 0, &device, "backend").await?;
     for number in 0..messages {
         ensure!(next(&mut backend).await?.parse::<usize>()? == number, "message {number} is missing");
     }
@@ -200,13 +207,13 @@ async fn a_disk_filled_by_messages_does_not_stop_a_revocation() -> Result<()> {
     let size = metric("disk_size_bytes").await?;
     wait_for_quota(&fleet, |bytes| (bytes as f64) < size / 2.0).await?;
     // Other data leaves about 50 MiB for messages, so that the test is short.
-    if !long() {
+    if !is_long() {
         std::fs::write(fleet.data(SMALL).join("ballast"), vec![0_u8; 240 << 20])?;
     }
     fleet.set("quota_total_bytes", "100GiB").await?;
     wait_for_quota(&fleet, |bytes| bytes as f64 > size).await?;
     go_offline(&fleet, &device, "archive", "camera/#").await?;
-    let (mut meter, _) = come(&fleet, 0, &device, "meter").await?;
+    let (mut meter, _) = connect_persistent(&fleet, 0, &device, "meter").await?;
     meter.subscribe("meter/#").await?;
     let mut publisher = fleet.connect(0, &device, "publisher").await?;
     let (mut accepted, reserve) = (0, metric("disk_reserve_bytes").await?);
@@ -231,7 +238,7 @@ async fn a_disk_filled_by_messages_does_not_stop_a_revocation() -> Result<()> {
     ensure!(fleet.fence(SMALL, revision).await?.complete);
     session.ended().await?;
 
-    let (mut archive, _) = come(&fleet, 0, &device, "archive").await?;
+    let (mut archive, _) = connect_persistent(&fleet, 0, &device, "archive").await?;
     for number in 0..accepted {
         ensure!(next_picture(&mut archive).await? == number, "picture {number} is missing");
     }
@@ -240,13 +247,20 @@ async fn a_disk_filled_by_messages_does_not_stop_a_revocation() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgrade_evicts_nothing() -> Result<()> {
-    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
     let programs = vec![
         (Host::Replica(0), released.path("revoq-control")),
         (Host::Broker(0), released.path("revoq-broker")),
     ];
     let settings = vec![("sessions", "replicated")];
-    let fleet = Fleet::start(Plan { replicas: 1, brokers: 1, settings, programs, ..Plan::default() }).await?;
+    let fleet = ProcessFleet::start(FleetConfig {
+        replicas: 1,
+        brokers: 1,
+        settings,
+        binaries,
+        ..FleetConfig::default()
+    })
+    .await?;
     let device = fleet.issue("device").await?;
     go_offline(&fleet, &device, "archive", "camera/#").await?;
     let publish_pictures = async |numbers: std::ops::Range<u64>| {
@@ -261,7 +275,7 @@ async fn an_upgrade_evicts_nothing() -> Result<()> {
     fleet.upgrade_broker(0).await?;
     wait_for_quota(&fleet, |_| true).await?;
     publish_pictures(100..120).await?;
-    let (mut archive, _) = come(&fleet, 0, &device, "archive").await?;
+    let (mut archive, _) = connect_persistent(&fleet, 0, &device, "archive").await?;
     for number in 0..120 {
         ensure!(next_picture(&mut archive).await? == number, "picture {number} was lost");
     }

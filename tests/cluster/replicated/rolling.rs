@@ -6,40 +6,45 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use revoq_mqtt::{Packet, Publish};
-use revoq_tests::{Client, Device, Fleet, Plan, until};
+use revoq_tests::{Client, Device, FleetConfig, ProcessFleet, until};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{come, long, text};
+use super::{connect_persistent, is_long, text};
 
 /// The time allowed for a node to shut down or become ready, even on a very busy machine.
-const RESTARTS_WITHIN: Duration = Duration::from_secs(60);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time allowed for all acknowledged messages to arrive.
-const COMES_WITHIN: Duration = Duration::from_secs(60);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the load runs between restarts.
-const BETWEEN: Duration = Duration::from_millis(500);
+const RESTART_INTERVAL: Duration = Duration::from_millis(500);
 const PUBLISHERS: usize = 3;
 const SUBSCRIBERS: usize = 3;
 /// The number of messages that each publisher has in flight.
 const BATCH: u64 = 16;
 
 /// Connects to the next node that accepts the device.
-async fn come_anywhere(fleet: &Fleet, node: &mut usize, device: &Device) -> Result<Client> {
-    until("a node accepts the client", RESTARTS_WITHIN, || {
+async fn connect_to_any_node(fleet: &ProcessFleet, node: &mut usize, device: &Device) -> Result<Client> {
+    until("a node accepts the client", RESTART_TIMEOUT, || {
         *node = (*node + 1) % fleet.brokers();
         let node = *node;
-        async move { Ok(come(fleet, node, device, "lasting").await.ok().map(|(client, _)| client)) }
+        async move { Ok(connect_persistent(fleet, node, device, "lasting").await.ok().map(|(client, _)| client)) }
     })
     .await
 }
 
 /// Publishes consecutive numbers until `end` is set, resending unacknowledged ones. Returns the number of
 /// acknowledged messages.
-async fn publish(fleet: Arc<Fleet>, n: usize, device: Device, end: watch::Receiver<bool>) -> Result<u64> {
+async fn publish(
+    fleet: Arc<ProcessFleet>,
+    n: usize,
+    device: Device,
+    end: watch::Receiver<bool>,
+) -> Result<u64> {
     let (mut node, mut acknowledged, topic) = (n, 0, format!("count/{n}"));
     while !*end.borrow() {
-        let mut client = come_anywhere(&fleet, &mut node, &device).await?;
+        let mut client = connect_to_any_node(&fleet, &mut node, &device).await?;
         while !*end.borrow() && publish_batch(&mut client, &topic, &mut acknowledged).await.is_ok() {}
     }
     Ok(acknowledged)
@@ -59,11 +64,11 @@ async fn publish_batch(client: &mut Client, topic: &str, acknowledged: &mut u64)
 }
 
 /// For each topic, a number below which all messages have been received or acknowledged.
-type Count = BTreeMap<String, u64>;
+type TopicCounts = BTreeMap<String, u64>;
 
 /// Records a message. Duplicates are allowed. A gap is a loss, because each publisher's messages are stored
 /// in order.
-fn count(counts: &mut Count, publish: &Publish) -> Result<()> {
+fn count(counts: &mut TopicCounts, publish: &Publish) -> Result<()> {
     let due = counts.entry(publish.topic.to_string()).or_default();
     let number: u64 = text(publish).parse()?;
     ensure!(number <= *due, "received {number} on {}, expected {due}", publish.topic);
@@ -72,20 +77,20 @@ fn count(counts: &mut Count, publish: &Publish) -> Result<()> {
 }
 
 /// Returns whether every acknowledged message has arrived. Unacknowledged ones may have arrived too.
-fn is_complete(counts: &Count, published: &Count) -> bool {
+fn is_complete(counts: &TopicCounts, published: &TopicCounts) -> bool {
     published.iter().all(|(topic, published)| counts.get(topic) >= Some(published))
 }
 
 /// Receives until `published` holds the final counts and all of those messages have arrived.
 async fn receive(
-    fleet: Arc<Fleet>,
+    fleet: Arc<ProcessFleet>,
     n: usize,
     device: Device,
-    mut published: watch::Receiver<Option<Count>>,
+    mut published: watch::Receiver<Option<TopicCounts>>,
 ) -> Result<()> {
-    let (mut node, mut counts) = (n, Count::new());
+    let (mut node, mut counts) = (n, TopicCounts::new());
     loop {
-        let mut client = come_anywhere(&fleet, &mut node, &device).await?;
+        let mut client = connect_to_any_node(&fleet, &mut node, &device).await?;
         loop {
             if published.borrow_and_update().as_ref().is_some_and(|all| is_complete(&counts, all)) {
                 return Ok(());
@@ -104,12 +109,13 @@ async fn receive(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_loses_no_acknowledged_message() -> Result<()> {
     let settings = vec![("sessions", "replicated")];
-    let fleet = Arc::new(Fleet::start(Plan { brokers: 3, settings, ..Plan::default() }).await?);
-    let (say, published) = watch::channel(None);
+    let fleet =
+        Arc::new(ProcessFleet::start(FleetConfig { brokers: 3, settings, ..FleetConfig::default() }).await?);
+    let (final_counts, published) = watch::channel(None);
     let mut receiving = JoinSet::new();
     for n in 0..SUBSCRIBERS {
         let device = fleet.issue(&format!("subscriber-{n}")).await?;
-        come(&fleet, n, &device, "lasting").await?.0.subscribe("count/+").await?;
+        connect_persistent(&fleet, n, &device, "lasting").await?.0.subscribe("count/+").await?;
         receiving.spawn(receive(fleet.clone(), n, device, published.clone()));
     }
     let (end, ended) = watch::channel(false);
@@ -118,23 +124,23 @@ async fn a_rolling_restart_loses_no_acknowledged_message() -> Result<()> {
         let device = fleet.issue(&format!("publisher-{n}")).await?;
         publishing.push(tokio::spawn(publish(fleet.clone(), n, device, ended.clone())));
     }
-    for n in (0..if long() { 20 } else { 1 }).flat_map(|_| 0..fleet.brokers()) {
-        sleep(BETWEEN).await;
-        fleet.broker_process(n).terminate(RESTARTS_WITHIN).await?;
+    for n in (0..if is_long() { 20 } else { 1 }).flat_map(|_| 0..fleet.brokers()) {
+        sleep(RESTART_INTERVAL).await;
+        fleet.broker_process(n).terminate(RESTART_TIMEOUT).await?;
         fleet.start_broker(n).await?;
-        fleet.broker_ready(n, RESTARTS_WITHIN).await?;
+        fleet.broker_ready(n, RESTART_TIMEOUT).await?;
     }
-    sleep(BETWEEN).await;
+    sleep(RESTART_INTERVAL).await;
     end.send_replace(true);
-    let mut all = Count::new();
+    let mut all = TopicCounts::new();
     for (n, publishing) in publishing.into_iter().enumerate() {
         all.insert(format!("count/{n}"), publishing.await??);
     }
     eprintln!("acknowledged: {all:?}");
     ensure!(all.values().all(|count| *count > 0), "a publisher was never served: {all:?}");
-    say.send_replace(Some(all));
-    match timeout(COMES_WITHIN, receiving.join_all()).await {
+    final_counts.send_replace(Some(all));
+    match timeout(DELIVERY_TIMEOUT, receiving.join_all()).await {
         Ok(results) => results.into_iter().collect(),
-        Err(_) => bail!("some acknowledged messages did not arrive within {COMES_WITHIN:?}"),
+        Err(_) => bail!("some acknowledged messages did not arrive within {DELIVERY_TIMEOUT:?}"),
     }
 }

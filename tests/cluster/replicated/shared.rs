@@ -8,7 +8,7 @@ use super::*;
 const GROUP: &str = "$share/workers/jobs/+";
 
 /// Collects payloads until none arrives for `within`.
-async fn all(client: &mut Client, within: Duration) -> Result<Vec<String>> {
+async fn receive_all(client: &mut Client, within: Duration) -> Result<Vec<String>> {
     let mut found = Vec::new();
     while let Ok(message) = timeout(within, client.next_message()).await {
         found.push(text(&message?));
@@ -20,10 +20,10 @@ async fn all(client: &mut Client, within: Duration) -> Result<Vec<String>> {
 async fn unacknowledged_messages_of_a_member_go_to_another_member() -> Result<()> {
     let lab = lab(1, 2).await?;
     let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
-    let (mut first, _) = come(&lab, 0, &device, "first").await?;
-    let (mut second, _) = come(&lab, 1, &device, "second").await?;
-    let mut brief = lab.connect(0, &device, "brief").await?;
-    for member in [&mut first, &mut second, &mut brief] {
+    let (mut first, _) = connect_persistent(&lab, 0, &device, "first").await?;
+    let (mut second, _) = connect_persistent(&lab, 1, &device, "second").await?;
+    let mut clean = lab.connect(0, &device, "brief").await?;
+    for member in [&mut first, &mut second, &mut clean] {
         member.subscribe(GROUP).await?;
     }
     let mut publisher = lab.connect(1, &other, "publisher").await?;
@@ -32,13 +32,10 @@ async fn unacknowledged_messages_of_a_member_go_to_another_member() -> Result<()
     }
     // This member disconnects without reading anything.
     drop(first);
-    let mut done = all(&mut second, Duration::from_secs(3)).await?;
-    let brief = all(&mut brief, QUIET).await?;
-    ensure!(
-        !brief.is_empty() && brief.len() < 30,
-        "expected the clean session to get a share: {brief:?}"
-    );
-    done.extend(brief);
+    let mut done = receive_all(&mut second, Duration::from_secs(3)).await?;
+    let clean = receive_all(&mut clean, QUIET_PERIOD).await?;
+    ensure!(!clean.is_empty() && clean.len() < 30, "expected the clean session to get a share: {clean:?}");
+    done.extend(clean);
     let each: BTreeSet<&String> = done.iter().collect();
     ensure!((each.len(), done.len()) == (30, 30), "expected each message once: {done:?}");
     lab.cluster.shutdown().await;
@@ -50,15 +47,15 @@ async fn messages_for_an_offline_group_go_to_the_first_member_that_reconnects() 
     let lab = lab(1, 2).await?;
     let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
     for (n, id) in [(0, "first"), (1, "second")] {
-        let (mut member, _) = come(&lab, n, &device, id).await?;
+        let (mut member, _) = connect_persistent(&lab, n, &device, id).await?;
         member.subscribe(GROUP).await?;
     }
     let mut publisher = lab.connect(1, &other, "publisher").await?;
     for number in 0..10 {
         publisher.publish_acknowledged("jobs/1", &number.to_string()).await?;
     }
-    let (mut back, _) = come(&lab, 0, &device, "second").await?;
-    let mut found = all(&mut back, Duration::from_secs(3)).await?;
+    let (mut back, _) = connect_persistent(&lab, 0, &device, "second").await?;
+    let mut found = receive_all(&mut back, Duration::from_secs(3)).await?;
     found.sort();
     ensure!(found == ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"], "{found:?}");
     lab.cluster.shutdown().await;
@@ -74,11 +71,11 @@ async fn undelivered_retained_messages_arrive_after_a_reconnect() -> Result<()> 
     for topic in &topics {
         retain(&mut publisher, topic, topic).await?;
     }
-    let (mut client, _) = come(&lab, 0, &device, "lasting").await?;
+    let (mut client, _) = connect_persistent(&lab, 0, &device, "lasting").await?;
     client.subscribe("rooms/+").await?;
     let mut found = vec![next(&mut client).await?, next(&mut client).await?];
     drop(client);
-    let (mut client, present) = come(&lab, 1, &device, "lasting").await?;
+    let (mut client, present) = connect_persistent(&lab, 1, &device, "lasting").await?;
     ensure!(present, "the session is lost");
     while found.iter().collect::<BTreeSet<_>>().len() < topics.len() {
         let message = client.next_message().await?;

@@ -2,16 +2,16 @@
 
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::QoS;
-use revoq_tests::{Device, Fleet, Plan};
+use revoq_tests::{Device, FleetConfig, ProcessFleet};
 use tokio::time::timeout;
 
-use super::{LED_WITHIN, come, next, retain, text};
+use super::{LEADER_TIMEOUT, connect_persistent, next, retain, text};
 
 /// The number of `$SYS` topics, which count as retained messages.
 const TOPICS: usize = 11;
 
 /// Waits until each statistic has been published with its expected value.
-async fn expect(fleet: &Fleet, device: &Device, mut expected: Vec<(&str, usize)>) -> Result<()> {
+async fn expect(fleet: &ProcessFleet, device: &Device, mut expected: Vec<(&str, usize)>) -> Result<()> {
     let mut observer = fleet.connect(0, device, "observer").await?;
     observer.subscribe_at("$SYS/broker/#", QoS::AtMostOnce).await?;
     let observe = async {
@@ -22,7 +22,7 @@ async fn expect(fleet: &Fleet, device: &Device, mut expected: Vec<(&str, usize)>
         }
         Ok(())
     };
-    let observed = timeout(LED_WITHIN, observe).await;
+    let observed = timeout(LEADER_TIMEOUT, observe).await;
     observed.with_context(|| format!("never published: {expected:?}"))?
 }
 
@@ -30,10 +30,11 @@ async fn expect(fleet: &Fleet, device: &Device, mut expected: Vec<(&str, usize)>
 async fn statistics_count_the_message_log_per_tenant() -> Result<()> {
     let (settings, broker_environment) =
         (vec![("sessions", "replicated")], vec![("REVOQ_BROKER_SYS_INTERVAL", "1s")]);
-    let plan = Plan { replicas: 1, brokers: 1, settings, broker_environment, ..Plan::default() };
-    let fleet = Fleet::start(plan).await?;
+    let plan =
+        FleetConfig { replicas: 1, brokers: 1, settings, broker_environment, ..FleetConfig::default() };
+    let fleet = ProcessFleet::start(plan).await?;
     let device = fleet.issue("device").await?;
-    let (mut persistent, _) = come(&fleet, 0, &device, "persistent").await?;
+    let (mut persistent, _) = connect_persistent(&fleet, 0, &device, "persistent").await?;
     persistent.subscribe("a").await?;
     persistent.subscribe("b").await?;
     let mut publisher = fleet.connect(0, &device, "publisher").await?;
@@ -60,7 +61,7 @@ async fn statistics_count_the_message_log_per_tenant() -> Result<()> {
     fleet.revoqctl_ok(&["--tenant", "other", "authority", "create", "own"]).await?;
     expect(&fleet, &fleet.issue_in("other", "own", "stranger").await?, counts(0, 0, 0, 0, 0)).await?;
 
-    let (mut persistent, _) = come(&fleet, 0, &device, "persistent").await?;
+    let (mut persistent, _) = connect_persistent(&fleet, 0, &device, "persistent").await?;
     for _ in 0..4 {
         next(&mut persistent).await?;
     }

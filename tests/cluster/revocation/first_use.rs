@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use revoq_proto::pem;
 use revoq_tests::process::run_with;
-use revoq_tests::{Access, Lab, Leaf};
+use revoq_tests::{ClusterAccess, InProcessLab, LeafCertificate};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::*;
@@ -11,8 +11,14 @@ use super::*;
 const CA: &str = "basicConstraints=critical,CA:TRUE\nkeyUsage=keyCertSign";
 
 /// Writes `NAME.pem` and `NAME.key`. Without extensions the certificate is X.509 v1.
-async fn sign(cluster: &Access, name: &str, issuer: &str, extensions: &str, digest: &str) -> Result<()> {
-    std::fs::write(cluster.folder().join("extensions"), extensions)?;
+async fn sign(
+    cluster: &ClusterAccess,
+    name: &str,
+    issuer: &str,
+    extensions: &str,
+    digest: &str,
+) -> Result<()> {
+    std::fs::write(cluster.directory().join("extensions"), extensions)?;
     let extensions = if extensions.is_empty() { "" } else { "-extfile extensions" };
     let signer = if name == issuer {
         format!("-key {name}.key")
@@ -26,17 +32,17 @@ async fn sign(cluster: &Access, name: &str, issuer: &str, extensions: &str, dige
         format!("x509 -req -in request {signer} -days 2 -{digest} {extensions} -out {name}.pem"),
     ] {
         let mut openssl = tokio::process::Command::new("openssl");
-        let done = run_with(openssl.args(line.split_whitespace()).current_dir(cluster.folder())).await?;
+        let done = run_with(openssl.args(line.split_whitespace()).current_dir(cluster.directory())).await?;
         ensure!(done.code == 0, "openssl {line}: {done:?}");
     }
     Ok(())
 }
 
-fn leaf(cluster: &Access, chain: &[&str]) -> Result<Leaf> {
-    let read = |file: String| std::fs::read_to_string(cluster.folder().join(file));
+fn leaf(cluster: &ClusterAccess, chain: &[&str]) -> Result<LeafCertificate> {
+    let read = |file: String| std::fs::read_to_string(cluster.directory().join(file));
     let text = chain.iter().map(|name| read(format!("{name}.pem"))).collect::<Result<String, _>>()?;
     let key = pem::private_key("key", &read(format!("{}.key", chain[0]))?)?;
-    Ok(Leaf {
+    Ok(LeafCertificate {
         chain: pem::decode_all("chain", pem::CERTIFICATE, &text)?
             .into_iter()
             .map(CertificateDer::from)
@@ -45,8 +51,8 @@ fn leaf(cluster: &Access, chain: &[&str]) -> Result<Leaf> {
     })
 }
 
-async fn with_root() -> Result<Lab> {
-    let lab = Lab::start(1, 1).await?;
+async fn with_root() -> Result<InProcessLab> {
+    let lab = InProcessLab::start(1, 1).await?;
     sign(&lab, "root", "root", CA, "sha256").await?;
     succeed(&lab, "authority trust root --certificate root.pem --registration on-first-use").await?;
     Ok(lab)
@@ -74,7 +80,7 @@ async fn version_1_leaves_are_registered_on_first_use() -> Result<()> {
             revoq_credentials::x509::parse(&leaf.chain[0])?.version == 1,
             "this openssl writes no v1 certificates"
         );
-        until_known(&lab).await?;
+        wait_for_latest_revision(&lab).await?;
         ensure!(is_rejected(&lab, &leaf).await? != is_accepted, "{chain:?}");
     }
     lab.cluster.shutdown().await;
@@ -82,7 +88,7 @@ async fn version_1_leaves_are_registered_on_first_use() -> Result<()> {
 }
 
 /// Waits until the broker node has every change so far.
-async fn until_known(cluster: &Access) -> Result<()> {
+async fn wait_for_latest_revision(cluster: &ClusterAccess) -> Result<()> {
     cluster.fence(0, cluster.status(0).await?.revision).await.map(drop)
 }
 
@@ -91,7 +97,7 @@ async fn an_intermediate_without_key_cert_sign_is_rejected() -> Result<()> {
     let lab = with_root().await?;
     sign(&lab, "line", "root", "basicConstraints=critical,CA:TRUE\nkeyUsage=digitalSignature", "sha256")
         .await?;
-    until_known(&lab).await?;
+    wait_for_latest_revision(&lab).await?;
     for (name, extensions) in [("v1", ""), ("v3", "extendedKeyUsage=clientAuth")] {
         sign(&lab, name, "line", extensions, "sha256").await?;
         let leaf = leaf(&lab, &[name, "line"])?;

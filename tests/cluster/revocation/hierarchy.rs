@@ -3,14 +3,14 @@
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Connect, Version};
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::{Client, Lab, until};
+use revoq_tests::{Client, InProcessLab, until};
 
 use super::*;
 
 /// With `--long`, this exceeds the limit of 50,000 certificates that can be denied individually.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoking_a_root_cuts_every_certificate_below_its_intermediate() -> Result<()> {
-    let (lab, count) = (Lab::start(1, 1).await?, if is_long() { 55_000 } else { 60 });
+    let (lab, count) = (InProcessLab::start(1, 1).await?, if is_long() { 55_000 } else { 60 });
     let root = ExternalAuthority::root("Root")?;
     let line = root.intermediate("Line")?;
     trust(&lab, "root", &root, "").await?;
@@ -44,7 +44,7 @@ async fn revoking_a_root_cuts_every_certificate_below_its_intermediate() -> Resu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn denying_an_authority_that_was_trusted_later_cuts_existing_sessions() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = InProcessLab::start(1, 1).await?;
     let (root, namesake) = (ExternalAuthority::root("Root")?, ExternalAuthority::root("Root")?);
     let (sent, trusted) = (root.intermediate("Sent")?, root.intermediate("Trusted")?);
     let leaves = [root.leaf("a", 1)?, sent.leaf("b", 1)?, trusted.leaf("c", 1)?];
@@ -82,7 +82,7 @@ async fn denying_an_authority_that_was_trusted_later_cuts_existing_sessions() ->
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deleted_root_keeps_denying_and_ends_persistent_sessions() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = InProcessLab::start(1, 1).await?;
     let root = ExternalAuthority::root("Root")?;
     let line = root.intermediate("Line")?;
     let leaf = line.leaf("pump", 1)?;
@@ -98,18 +98,18 @@ async fn a_deleted_root_keeps_denying_and_ends_persistent_sessions() -> Result<(
     ensure!(is_stored().await?, "the session was not stored");
 
     succeed(&lab, "authority delete root --yes --wait").await?;
-    until("the session is discarded", WITHIN, || async { Ok((!is_stored().await?).then_some(())) }).await?;
+    until("the session is discarded", TIMEOUT, || async { Ok((!is_stored().await?).then_some(())) }).await?;
     let lab = lab.restart().await?;
     ensure!(is_rejected(&lab, &leaf).await?, "the deleted root stopped denying after the restart");
     trust(&lab, "again", &root, "").await?;
-    until("the device is accepted again", WITHIN, || connect(&lab, &leaf)).await?;
+    until("the device is accepted again", TIMEOUT, || connect(&lab, &leaf)).await?;
     lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleting_a_revoked_authority_does_not_admit_new_certificates() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = InProcessLab::start(1, 1).await?;
     let root = ExternalAuthority::root("Root")?;
     let line = root.intermediate("Line")?;
     trust(&lab, "root", &root, " --registration on-first-use").await?;
@@ -132,7 +132,7 @@ async fn deleting_a_revoked_authority_does_not_admit_new_certificates() -> Resul
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_missing_intermediate_is_taken_from_other_registrations_or_reported() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = InProcessLab::start(1, 1).await?;
     let root = ExternalAuthority::root("Root")?;
     let line = root.intermediate("Line")?;
     let [before, whole, after] = [line.leaf("before", 1)?, line.leaf("whole", 2)?, line.leaf("after", 3)?];
@@ -153,7 +153,7 @@ async fn a_missing_intermediate_is_taken_from_other_registrations_or_reported() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewed_authority_does_not_undo_the_revocation_of_its_predecessor() -> Result<()> {
-    let lab = Lab::start(1, 0).await?;
+    let lab = InProcessLab::start(1, 0).await?;
     let key = rcgen::KeyPair::generate()?;
     for (name, serial) in [("old", 1), ("new", 2)] {
         let mut params = rcgen::CertificateParams::default();

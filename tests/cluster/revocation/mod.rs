@@ -14,55 +14,64 @@ use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use revoq_mqtt::Version;
 use revoq_proto::{pem, v1};
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::process::Done;
-use revoq_tests::{Access, Client, Leaf};
+use revoq_tests::process::ProcessOutput;
+use revoq_tests::{Client, ClusterAccess, LeafCertificate};
 
-const WITHIN: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// `None` if the handshake or CONNECT is rejected.
-async fn connect(cluster: &Access, leaf: &Leaf) -> Result<Option<Client>> {
+async fn connect(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<Option<Client>> {
     let client_id = revoq_credentials::Fingerprint::of(&leaf.chain[0]).to_string();
     Ok(Client::connect(cluster.broker(0), cluster.tls(Some(leaf))?, Version::V5, &client_id).await?.ok())
 }
 
-async fn session(cluster: &Access, leaf: &Leaf) -> Result<Client> {
+async fn session(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<Client> {
     connect(cluster, leaf).await?.context("the certificate is rejected")
 }
 
-async fn is_rejected(cluster: &Access, leaf: &Leaf) -> Result<bool> {
+async fn is_rejected(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<bool> {
     Ok(connect(cluster, leaf).await?.is_none())
 }
 
 /// Runs `revoqctl` with space-separated arguments.
-async fn run(cluster: &Access, line: &str) -> Result<Done> {
+async fn run(cluster: &ClusterAccess, line: &str) -> Result<ProcessOutput> {
     cluster.revoqctl(&line.split(' ').collect::<Vec<_>>()).await
 }
 
 /// Like [`run`], but the command must succeed.
-async fn succeed(cluster: &Access, line: &str) -> Result<Done> {
+async fn succeed(cluster: &ClusterAccess, line: &str) -> Result<ProcessOutput> {
     let done = run(cluster, line).await?;
     ensure!(done.code == 0, "revoqctl {line}: {done:?}");
     Ok(done)
 }
 
 /// Writes certificates to `NAME.pem`.
-fn write(cluster: &Access, name: &str, chain: &[&[u8]]) -> Result<()> {
-    Ok(std::fs::write(cluster.folder().join(format!("{name}.pem")), pem::encode_certificates(chain))?)
+fn write(cluster: &ClusterAccess, name: &str, chain: &[&[u8]]) -> Result<()> {
+    Ok(std::fs::write(cluster.directory().join(format!("{name}.pem")), pem::encode_certificates(chain))?)
 }
 
 /// Trusts an external authority. `options` must be empty or begin with a space.
-async fn trust(cluster: &Access, name: &str, authority: &ExternalAuthority, options: &str) -> Result<Done> {
+async fn trust(
+    cluster: &ClusterAccess,
+    name: &str,
+    authority: &ExternalAuthority,
+    options: &str,
+) -> Result<ProcessOutput> {
     write(cluster, name, &[&authority.chain[0]])?;
     succeed(cluster, &format!("authority trust {name} --certificate {name}.pem{options}")).await
 }
 
-async fn register(cluster: &Access, device: &str, chain: &[&[u8]]) -> Result<Done> {
+async fn register(cluster: &ClusterAccess, device: &str, chain: &[&[u8]]) -> Result<ProcessOutput> {
     write(cluster, device, chain)?;
     succeed(cluster, &format!("certificate register {device} {device}.pem")).await
 }
 
 /// Registers `count` devices, and returns an evenly spaced sample of about 20.
-async fn register_many(cluster: &Access, issuer: &ExternalAuthority, count: u64) -> Result<Vec<Leaf>> {
+async fn register_many(
+    cluster: &ClusterAccess,
+    issuer: &ExternalAuthority,
+    count: u64,
+) -> Result<Vec<LeafCertificate>> {
     let client = v1::certificates_client::CertificatesClient::new(cluster.channel(0)?);
     let add = async |number: u64| {
         let (device, mut client) = (format!("many-{number}"), client.clone());
@@ -80,7 +89,7 @@ async fn register_many(cluster: &Access, issuer: &ExternalAuthority, count: u64)
 }
 
 /// Appends the issuer to the chain that the client presents.
-fn with_issuer(mut leaf: Leaf, issuer: &ExternalAuthority) -> Leaf {
+fn with_issuer(mut leaf: LeafCertificate, issuer: &ExternalAuthority) -> LeafCertificate {
     leaf.chain.push(issuer.chain[0].clone());
     leaf
 }

@@ -4,29 +4,29 @@
 use anyhow::{Context, Result, ensure};
 use revoq_credentials::Fingerprint;
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::process::{Done, binary};
-use revoq_tests::released::{Released, SECOND};
-use revoq_tests::{Fleet, Host, Leaf, Plan, fleet, until};
+use revoq_tests::process::{ProcessOutput, binary};
+use revoq_tests::released::{SECOND, UnpackedRelease};
+use revoq_tests::{FleetConfig, Host, LeafCertificate, ProcessFleet, fleet, until};
 
 use super::*;
 
 const SECRET: (&str, &str) = ("REVOQ_CONTROL_SECRET", fleet::SECRET);
 
 /// Starts a cluster of one replica that was never resized, using the given binaries.
-async fn start(programs: Vec<(Host, std::path::PathBuf)>) -> Result<Fleet> {
-    Fleet::start(Plan {
+async fn start(programs: Vec<(Host, std::path::PathBuf)>) -> Result<ProcessFleet> {
+    ProcessFleet::start(FleetConfig {
         replicas: 1,
         brokers: 1,
         replica_environment: vec![SECRET],
-        programs,
-        ..Plan::default()
+        binaries: programs,
+        ..FleetConfig::default()
     })
     .await
 }
 
 /// Takes a backup, then registers a certificate below each of two authorities. Revokes one through its root,
 /// and the other by issue time.
-async fn revoke_after_a_backup(fleet: &Fleet) -> Result<[Leaf; 2]> {
+async fn revoke_after_a_backup(fleet: &ProcessFleet) -> Result<[LeafCertificate; 2]> {
     let (root, other) = (ExternalAuthority::root("Root")?, ExternalAuthority::root("Other")?);
     let line = root.intermediate("Line")?;
     trust(fleet, "root", &root, "").await?;
@@ -42,24 +42,24 @@ async fn revoke_after_a_backup(fleet: &Fleet) -> Result<[Leaf; 2]> {
 
 /// Deletes the replica's data, and restores it from the backup using the given binary. Returns the
 /// `--context` option for the replay.
-pub(super) async fn restore(fleet: &Fleet, program: std::path::PathBuf) -> Result<String> {
+pub(super) async fn restore(fleet: &ProcessFleet, executable: std::path::PathBuf) -> Result<String> {
     std::fs::write(
-        fleet.folder().join("audit.json"),
+        fleet.directory().join("audit.json"),
         succeed(fleet, "audit list --all --output json").await?.out,
     )?;
     fleet.replica_process(0).kill().await?;
     std::fs::remove_dir_all(fleet.data(0))?;
-    fleet.replica_process(0).replace_program(program).await;
-    let backup = fleet.folder().join("state.backup");
+    fleet.replica_process(0).replace_binary(executable).await;
+    let backup = fleet.directory().join("state.backup");
     fleet.start_replica_with(0, &[("REVOQ_CONTROL_RESTORE", backup.to_str().context("bad path")?)]).await?;
     let context = format!("--context {}", fleet.data(0).display());
-    let answers =
+    let responds =
         || async { Ok((run(fleet, &format!("{context} audit list")).await?.code == 0).then_some(())) };
-    until("the restored replica responds", WITHIN, answers).await?;
+    until("the restored replica responds", TIMEOUT, responds).await?;
     Ok(context)
 }
 
-async fn replay(fleet: &Fleet, context: &str) -> Result<Done> {
+async fn replay(fleet: &ProcessFleet, context: &str) -> Result<ProcessOutput> {
     succeed(fleet, &format!("{context} audit replay audit.json --finish")).await
 }
 
@@ -70,24 +70,24 @@ async fn replay_repeats_revocations_of_external_authorities() -> Result<()> {
     let late = ExternalAuthority::root("Late")?;
     let (good, unseen) = (late.leaf("good", 0x1c)?, late.leaf("unseen", 0x1d)?);
     trust(&fleet, "late", &late, " --registration on-first-use").await?;
-    until("the certificate is registered", WITHIN, || connect(&fleet, &good)).await?;
+    until("the certificate is registered", TIMEOUT, || connect(&fleet, &good)).await?;
     succeed(&fleet, "certificate revoke --issuer CN=Late --serial 0x1d --yes").await?;
     let context = restore(&fleet, binary("revoq-control")?).await?;
 
-    let export = std::fs::read_to_string(fleet.folder().join("audit.json"))?;
+    let export = std::fs::read_to_string(fleet.directory().join("audit.json"))?;
     let mut changed: serde_json::Value = serde_json::from_str(&export)?;
     let entries = changed["items"].as_array_mut().context("`items` is not an array")?;
     let revocations: Vec<_> = entries.iter_mut().filter(|entry| entry["action"] == "revoke").collect();
     let [first, second, _] = <[_; 3]>::try_from(revocations).map_err(|all| anyhow::anyhow!("{all:?}"))?;
     first["record"] = second["record"].clone();
-    std::fs::write(fleet.folder().join("changed.json"), changed.to_string())?;
+    std::fs::write(fleet.directory().join("changed.json"), changed.to_string())?;
     let refused = run(&fleet, &format!("{context} audit replay changed.json --finish")).await?;
     ensure!(refused.code != 0 && refused.err.contains("was changed"), "{refused:?}");
 
     let done = replay(&fleet, &context).await?;
     ensure!(done.out.contains("devices can connect"), "the replay did not finish: {done:?}");
     fleet.wait_ready().await?;
-    until("a good device is accepted", WITHIN, || connect(&fleet, &good)).await?;
+    until("a good device is accepted", TIMEOUT, || connect(&fleet, &good)).await?;
     for leaf in revoked.iter().chain([&unseen]) {
         ensure!(is_rejected(&fleet, leaf).await?);
     }
@@ -96,13 +96,13 @@ async fn replay_repeats_revocations_of_external_authorities() -> Result<()> {
     Ok(())
 }
 
-pub(super) async fn start_released(released: &Released) -> Result<Fleet> {
+pub(super) async fn start_released(released: &UnpackedRelease) -> Result<ProcessFleet> {
     start(vec![(Host::Replica(0), released.path("revoq-control"))]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_released_audit_log_fails_closed_and_names_the_devices() -> Result<()> {
-    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
     let fleet = start_released(&released).await?;
     let revoked = revoke_after_a_backup(&fleet).await?;
     let later = ExternalAuthority::root("Later")?.leaf("later", 1)?;
@@ -115,7 +115,7 @@ async fn a_released_audit_log_fails_closed_and_names_the_devices() -> Result<()>
     ensure!(!done.out.contains("default/later") && !done.out.contains("devices can connect"), "{done:?}");
     succeed(&fleet, &format!("{context} audit replay --finish")).await?;
     fleet.wait_ready().await?;
-    until("a certificate that no denial may affect is accepted", WITHIN, || connect(&fleet, &later)).await?;
+    until("a certificate that no denial may affect is accepted", TIMEOUT, || connect(&fleet, &later)).await?;
     ensure!(is_rejected(&fleet, &revoked[0]).await? && is_rejected(&fleet, &revoked[1]).await?);
 
     // A later denial also fails closed, until the certificate is registered again.
@@ -132,13 +132,13 @@ async fn a_released_audit_log_fails_closed_and_names_the_devices() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_upgrade_suspends_what_a_released_replay_missed() -> Result<()> {
-    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
     let fleet = start_released(&released).await?;
     let revoked = revoke_after_a_backup(&fleet).await?;
     let context = restore(&fleet, released.path("revoq-control")).await?;
     replay(&fleet, &context).await?;
     fleet.wait_ready().await?;
-    let wrongly_accepted = until("the device connects", WITHIN, || connect(&fleet, &revoked[0])).await?;
+    let wrongly_accepted = until("the device connects", TIMEOUT, || connect(&fleet, &revoked[0])).await?;
 
     fleet.upgrade_replica(0).await?;
     upgrade::until_upgraded(&fleet).await?;

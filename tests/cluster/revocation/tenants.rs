@@ -1,21 +1,21 @@
 //! Certificates of one tenant below an authority of another.
 
 use anyhow::{Result, ensure};
-use revoq_tests::Lab;
+use revoq_tests::InProcessLab;
 use revoq_tests::external::ExternalAuthority;
 
 use super::*;
 
 /// Tenants `a` and `b`. The context `a.toml` is an administrator of `a`.
-async fn two_tenants() -> Result<Lab> {
-    let lab = Lab::start(1, 1).await?;
+async fn two_tenants() -> Result<InProcessLab> {
+    let lab = InProcessLab::start(1, 1).await?;
     succeed(&lab, "tenant create a").await?;
     succeed(&lab, "tenant create b").await?;
     succeed(&lab, "administrator issue ann --role administrator --tenant a --out a.toml").await?;
     Ok(lab)
 }
 
-async fn is_forbidden(lab: &Lab, line: &str) -> Result<()> {
+async fn expect_forbidden(lab: &InProcessLab, line: &str) -> Result<()> {
     let refused = run(lab, &format!("--context a.toml {line}")).await?;
     ensure!(refused.code != 0 && refused.err.contains("whole cluster"), "{line}: {refused:?}");
     ensure!(
@@ -33,7 +33,7 @@ async fn only_a_cluster_administrator_registers_below_another_tenants_first_use_
     trust(&lab, "root", &root, " --tenant b --registration on-first-use").await?;
     let (direct, below) = (root.leaf("pump", 1)?, line.leaf("valve", 1)?);
     write(&lab, "pump", &[&direct.chain[0]])?;
-    is_forbidden(&lab, "certificate register pump pump.pem").await?;
+    expect_forbidden(&lab, "certificate register pump pump.pem").await?;
     // Omitting the intermediate does not help, once a device has presented it.
     drop(session(&lab, &with_issuer(line.leaf("first", 2)?, &line)).await?);
     // Nor does hiding it among intermediates of the same name.
@@ -43,7 +43,7 @@ async fn only_a_cluster_administrator_registers_below_another_tenants_first_use_
         succeed(&lab, &format!("--context a.toml certificate register decoy-{number} decoy.pem")).await?;
     }
     write(&lab, "valve", &[&below.chain[0]])?;
-    is_forbidden(&lab, "certificate register valve valve.pem").await?;
+    expect_forbidden(&lab, "certificate register valve valve.pem").await?;
     // Revoking the ECDSA twin of a certificate would cut the original's sessions.
     succeed(&lab, "authority create own --tenant b").await?;
     let issued = lab.issue_in("b", "own", "meter").await?;
@@ -52,7 +52,7 @@ async fn only_a_cluster_administrator_registers_below_another_tenants_first_use_
         "twin",
         &[&revoq_credentials::x509::twin(&issued.leaf.chain[0]).expect("the signature is ECDSA")],
     )?;
-    is_forbidden(&lab, "certificate register twin twin.pem").await?;
+    expect_forbidden(&lab, "certificate register twin twin.pem").await?;
 
     succeed(&lab, "certificate register pump pump.pem --tenant a").await?;
     let mut overlapping = session(&lab, &direct).await?;
@@ -71,7 +71,7 @@ async fn only_a_cluster_administrator_trusts_a_ca_above_another_tenants_certific
     write(&lab, "pump", &[&leaf.chain[0]])?;
     succeed(&lab, "certificate register pump pump.pem --tenant b").await?;
     write(&lab, "root", &[&root.chain[0]])?;
-    is_forbidden(&lab, "authority trust root --certificate root.pem").await?;
+    expect_forbidden(&lab, "authority trust root --certificate root.pem").await?;
     trust(&lab, "namesake", &namesake, " --context a.toml").await?;
 
     trust(&lab, "root", &root, " --tenant a").await?;

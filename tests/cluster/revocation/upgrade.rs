@@ -5,29 +5,30 @@ use rcgen::KeyUsagePurpose;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::faketime::FakeClock;
 use revoq_tests::process::run_with;
-use revoq_tests::released::{Released, SECOND};
-use revoq_tests::{Fleet, Host, Plan, until};
+use revoq_tests::released::{SECOND, UnpackedRelease};
+use revoq_tests::{FleetConfig, Host, ProcessFleet, until};
 
 use super::*;
 
-async fn is_upgraded(fleet: &Fleet) -> Result<bool> {
+async fn is_upgraded(fleet: &ProcessFleet) -> Result<bool> {
     Ok(fleet.status(0).await?.features.iter().any(|name| name == "durable-revocation"))
 }
 
-pub(super) async fn until_upgraded(fleet: &Fleet) -> Result<()> {
-    until("the feature is in use", WITHIN, || async { Ok(is_upgraded(fleet).await?.then_some(())) }).await
+pub(super) async fn until_upgraded(fleet: &ProcessFleet) -> Result<()> {
+    until("the feature is in use", TIMEOUT, || async { Ok(is_upgraded(fleet).await?.then_some(())) }).await
 }
 
-async fn start(released: &Released, replicas: usize) -> Result<Fleet> {
+async fn start(released: &UnpackedRelease, replicas: usize) -> Result<ProcessFleet> {
     let mut programs: Vec<_> =
         (0..replicas).map(|n| (Host::Replica(n), released.path("revoq-control"))).collect();
     programs.push((Host::Broker(0), released.path("revoq-broker")));
-    Fleet::start(Plan { replicas, brokers: 1, programs, ..Plan::default() }).await
+    ProcessFleet::start(FleetConfig { replicas, brokers: 1, binaries: programs, ..FleetConfig::default() })
+        .await
 }
 
 /// Suspends the root, which must cut the session, and reactivates it.
-async fn cut_by_root(fleet: &Fleet, leaf: &Leaf) -> Result<()> {
-    let client = until("the device is accepted", WITHIN, || connect(fleet, leaf)).await?;
+async fn cut_by_root(fleet: &ProcessFleet, leaf: &LeafCertificate) -> Result<()> {
+    let client = until("the device is accepted", TIMEOUT, || connect(fleet, leaf)).await?;
     succeed(fleet, "authority suspend root --wait").await?;
     client.ended().await?;
     ensure!(is_rejected(fleet, leaf).await?);
@@ -36,7 +37,7 @@ async fn cut_by_root(fleet: &Fleet, leaf: &Leaf) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revocations_hold_at_every_step_of_a_rolling_upgrade() -> Result<()> {
-    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
     let fleet = start(&released, 3).await?;
     let root = ExternalAuthority::root("Root")?;
     let line =
@@ -47,7 +48,7 @@ async fn revocations_hold_at_every_step_of_a_rolling_upgrade() -> Result<()> {
     for n in 0..3 {
         cut_by_root(&fleet, &pump).await?;
         fleet.upgrade_replica(n).await?;
-        fleet.agreed(WITHIN).await?;
+        fleet.wait_for_agreement(TIMEOUT).await?;
     }
     cut_by_root(&fleet, &pump).await?;
     // The old broker node cannot fully enforce these revocations.
@@ -64,7 +65,7 @@ async fn revocations_hold_at_every_step_of_a_rolling_upgrade() -> Result<()> {
     fleet.upgrade_broker(0).await?;
     until_upgraded(&fleet).await?;
     let is_repaired = || async { Ok((fleet.status(0).await?.denied == 0).then_some(())) };
-    until("the authority alone denies the certificate", WITHIN, is_repaired).await?;
+    until("the authority alone denies the certificate", TIMEOUT, is_repaired).await?;
     ensure!(is_rejected(&fleet, &pump).await?);
     succeed(&fleet, "authority reactivate root --wait").await?;
     cut_by_root(&fleet, &pump).await?;
@@ -80,7 +81,7 @@ async fn revocations_hold_at_every_step_of_a_rolling_upgrade() -> Result<()> {
             .iter()
             .any(|warning| warning.contains("default/line lacks keyCertSign"))
     );
-    fleet.agreed(WITHIN).await?;
+    fleet.wait_for_agreement(TIMEOUT).await?;
 
     let mut old = tokio::process::Command::new(released.path("revoqctl"));
     let verified = run_with(old.args(["audit", "verify"]).env("REVOQ_CONTEXT", fleet.bundle_path())).await?;
@@ -90,7 +91,7 @@ async fn revocations_hold_at_every_step_of_a_rolling_upgrade() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_upgrade_restores_denials_that_a_wrong_clock_pruned() -> Result<()> {
-    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
     let fleet = start(&released, 1).await?;
     const WEEK_MS: u64 = 7 * 86_400_000;
     let (revoked, deleted) =
@@ -104,15 +105,15 @@ async fn the_upgrade_restores_denials_that_a_wrong_clock_pruned() -> Result<()> 
         run(&fleet, "token create other").await?;
         Ok(fleet.status(0).await.is_ok_and(|status| status.denied == 0).then_some(()))
     };
-    until("the release prunes both denials", WITHIN, is_pruned).await?;
+    until("the release prunes both denials", TIMEOUT, is_pruned).await?;
     fleet.replica_process(0).kill().await?;
     fleet.start_replica(0).await?;
     fleet.wait_ready().await?;
-    until("the release accepts a revoked device", WITHIN, || connect(&fleet, &revoked.leaf)).await?;
+    until("the release accepts a revoked device", TIMEOUT, || connect(&fleet, &revoked.leaf)).await?;
 
     fleet.upgrade_replica(0).await?;
     fleet.upgrade_broker(0).await?;
-    until("both denials are back", WITHIN, || async {
+    until("both denials are back", TIMEOUT, || async {
         Ok((fleet.status(0).await?.denied == 2).then_some(()))
     })
     .await?;
@@ -125,7 +126,7 @@ async fn the_upgrade_restores_denials_that_a_wrong_clock_pruned() -> Result<()> 
 /// of two.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_root_above_too_many_certificates_waits_for_the_upgrade() -> Result<()> {
-    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
     let (fleet, count) = (start(&released, 1).await?, if is_long() { 55_000 } else { 60 });
     let root = ExternalAuthority::root("Root")?;
     let line = root.intermediate("Line")?;
@@ -148,7 +149,7 @@ async fn a_root_above_too_many_certificates_waits_for_the_upgrade() -> Result<()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_intermediate_that_the_release_deleted_keeps_denying() -> Result<()> {
-    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
     let fleet = start(&released, 1).await?;
     let root = ExternalAuthority::root("Root")?;
     let line = root.intermediate("Line")?;
@@ -165,5 +166,5 @@ async fn an_intermediate_that_the_release_deleted_keeps_denying() -> Result<()> 
     fleet.fence(0, fleet.status(0).await?.revision).await?;
     ensure!(is_rejected(&fleet, &pump).await?, "trusting the root undid the revocation");
     trust(&fleet, "again", &line, "").await?;
-    until("the device is accepted again", WITHIN, || connect(&fleet, &pump)).await.map(drop)
+    until("the device is accepted again", TIMEOUT, || connect(&fleet, &pump)).await.map(drop)
 }

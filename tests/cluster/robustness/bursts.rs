@@ -6,23 +6,33 @@ use std::ops::Range;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use revoq_mqtt::{Ack, Packet, QoS, ReasonCode, Version};
-use revoq_tests::link::Link;
-use revoq_tests::{Fleet, until};
+use revoq_tests::link::PacketConnection;
+use revoq_tests::{ProcessFleet, until};
 
-use super::{WITHIN, connected, fleet, next, publish, refused, subscribe, tcp};
+use super::{TIMEOUT, connected, fleet, limit_refusals, next, publish, subscribe, tcp};
 
 const OUTBOUND_BYTES: &str = "revoq_broker_outbound_bytes";
 /// PUBLISH packets in flight, below the broker's Receive Maximum.
 const WINDOW: usize = 200;
 
-async fn subscriber(fleet: &Fleet, client_id: &str, version: Version, topic: &str) -> Result<Link> {
+async fn subscriber(
+    fleet: &ProcessFleet,
+    client_id: &str,
+    version: Version,
+    topic: &str,
+) -> Result<PacketConnection> {
     let mut link = connected(&tcp(fleet), version, client_id).await?;
     subscribe(&mut link, &[topic], QoS::AtLeastOnce).await?;
     Ok(link)
 }
 
 /// Publishes numbered QoS 1 messages of `size` bytes, and waits for their acknowledgements.
-async fn publish_all(link: &mut Link, topic: &str, numbers: Range<u32>, size: usize) -> Result<()> {
+async fn publish_all(
+    link: &mut PacketConnection,
+    topic: &str,
+    numbers: Range<u32>,
+    size: usize,
+) -> Result<()> {
     for window in numbers.collect::<Vec<_>>().chunks(WINDOW) {
         let mut packets = Vec::new();
         for (id, number) in (1..).zip(window) {
@@ -39,7 +49,7 @@ async fn publish_all(link: &mut Link, topic: &str, numbers: Range<u32>, size: us
     Ok(())
 }
 
-async fn receive_all(link: &mut Link, numbers: Range<u32>) -> Result<()> {
+async fn receive_all(link: &mut PacketConnection, numbers: Range<u32>) -> Result<()> {
     for expected in numbers {
         let packet = next(link).await.with_context(|| format!("message {expected}"))?;
         let Packet::Publish(publish) = packet else { bail!("{packet:?} instead of message {expected}") };
@@ -50,9 +60,9 @@ async fn receive_all(link: &mut Link, numbers: Range<u32>) -> Result<()> {
     Ok(())
 }
 
-async fn wait_for_empty_queues(fleet: &Fleet) -> Result<()> {
+async fn wait_for_empty_queues(fleet: &ProcessFleet) -> Result<()> {
     let is_empty = || async { Ok((fleet.metric(0, OUTBOUND_BYTES, "").await? < 1.0).then_some(())) };
-    until("no queue holds memory", WITHIN, is_empty).await
+    until("no queue holds memory", TIMEOUT, is_empty).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -84,10 +94,13 @@ async fn the_node_limit_disconnects_the_largest_queue_and_counts_shared_messages
     let mut stalled = subscriber(&fleet, "stalled", Version::V5, "camera").await?;
     // This is below the limit per client.
     publish_all(&mut publisher, "camera", 0..350, 10_000).await?;
-    super::ended(&mut stalled, Some(ReasonCode::QuotaExceeded)).await?;
+    super::expect_closed(&mut stalled, Some(ReasonCode::QuotaExceeded)).await?;
     for link in &mut paused {
         receive_all(link, 0..100).await?;
     }
-    ensure!((refused(&fleet, "outbound").await? - 1.0).abs() < 0.5, "expected exactly one disconnection");
+    ensure!(
+        (limit_refusals(&fleet, "outbound").await? - 1.0).abs() < 0.5,
+        "expected exactly one disconnection"
+    );
     wait_for_empty_queues(&fleet).await
 }

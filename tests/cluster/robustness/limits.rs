@@ -9,12 +9,13 @@ use revoq_mqtt::{
     Connect, Forwarded, ForwardedProperty, Packet, PublishProperties, QoS, ReasonCode, Text, UserProperties,
     Version,
 };
-use revoq_tests::Fleet;
-use revoq_tests::link::Link;
+use revoq_tests::ProcessFleet;
+use revoq_tests::link::PacketConnection;
 use tokio::time::timeout;
 
 use super::{
-    Bystander, WITHIN, connected, ended, faults, fleet, is_well, next, open, publish, refused, subscribe,
+    TIMEOUT, WellBehavedClient, connected, expect_closed, expect_healthy, faults, fleet, limit_refusals,
+    next, open, publish, subscribe,
 };
 use super::{tcp, tls};
 
@@ -23,7 +24,7 @@ const V5: Version = Version::V5;
 const V311: Version = Version::V311;
 
 /// Runs `work`, and expects `counter` to increase by `by`.
-async fn counts<F: Future<Output = Result<f64>>>(
+async fn expect_counted<F: Future<Output = Result<f64>>>(
     what: &str,
     counter: impl Fn() -> F,
     by: f64,
@@ -32,44 +33,44 @@ async fn counts<F: Future<Output = Result<f64>>>(
     let before = counter().await?;
     work.await.with_context(|| what.to_owned())?;
     let counted = || async { Ok((counter().await? == before + by).then_some(())) };
-    revoq_tests::until(&format!("{what}: counted {by} times"), WITHIN, counted).await
+    revoq_tests::until(&format!("{what}: counted {by} times"), TIMEOUT, counted).await
 }
 
 /// Sends an invalid packet. An MQTT 5.0 client must get `reason`, and an MQTT 3.1.1 client must be
 /// disconnected without one.
-async fn fault(fleet: &Fleet, what: &str, reason: ReasonCode, packet: &Packet) -> Result<()> {
+async fn expect_fault(fleet: &ProcessFleet, what: &str, reason: ReasonCode, packet: &Packet) -> Result<()> {
     let work = async {
         let mut link = connected(&tls(fleet)?, V5, "fault-5").await?;
         link.send(std::slice::from_ref(packet)).await?;
-        ended(&mut link, Some(reason)).await?;
+        expect_closed(&mut link, Some(reason)).await?;
         let mut link = connected(&tcp(fleet), V311, "fault-3").await?;
         link.send(std::slice::from_ref(packet)).await?;
-        ended(&mut link, None).await
+        expect_closed(&mut link, None).await
     };
-    counts(what, || faults(fleet, reason), 2.0, work).await
+    expect_counted(what, || faults(fleet, reason), 2.0, work).await
 }
 
-async fn long_client_ids(fleet: &Fleet) -> Result<()> {
+async fn long_client_ids(fleet: &ProcessFleet) -> Result<()> {
     let work = async {
         for (version, size) in [(V5, 65_535), (V5, 1025), (V311, 65_535), (V311, 1025)] {
             let (mut link, answer) =
                 open(&tcp(fleet), Connect::new(version, "i".repeat(size).parse()?)).await?;
-            let told =
+            let has_reason =
                 matches!(&answer, Packet::ConnAck(ack) if ack.reason == ReasonCode::ClientIdentifierNotValid);
-            ensure!(told, "{version:?}, {size} bytes: {answer:?}");
-            ended(&mut link, None).await?;
+            ensure!(has_reason, "{version:?}, {size} bytes: {answer:?}");
+            expect_closed(&mut link, None).await?;
         }
         Ok(())
     };
     let counter = || fleet.metric(0, "revoq_broker_refused_total", "");
-    counts("client ids of 64 kB", counter, 4.0, work).await?;
+    expect_counted("client ids of 64 kB", counter, 4.0, work).await?;
     connected(&tcp(fleet), V311, &"i".repeat(1024)).await.map(drop)
 }
 
-async fn deep_topics(fleet: &Fleet) -> Result<()> {
+async fn deep_topics(fleet: &ProcessFleet) -> Result<()> {
     for levels in [129, 5_000, 65_535] {
         let deep = publish(&"/".repeat(levels - 1), QoS::AtMostOnce, 0, Bytes::new())?;
-        fault(fleet, "a deep topic", ReasonCode::TopicNameInvalid, &Packet::Publish(deep)).await?;
+        expect_fault(fleet, "a deep topic", ReasonCode::TopicNameInvalid, &Packet::Publish(deep)).await?;
     }
     let work = async {
         for (route, version, code) in [
@@ -83,11 +84,11 @@ async fn deep_topics(fleet: &Fleet) -> Result<()> {
         }
         Ok(())
     };
-    counts("deep filters", || refused(fleet, "filters"), 4.0, work).await
+    expect_counted("deep filters", || limit_refusals(fleet, "filters"), 4.0, work).await
 }
 
 /// A session is granted at most 10,000 subscriptions.
-async fn many_subscriptions(fleet: &Fleet) -> Result<()> {
+async fn many_subscriptions(fleet: &ProcessFleet) -> Result<()> {
     let work = async {
         let mut link = connected(&tls(fleet)?, V5, "many").await?;
         let mut codes = Vec::new();
@@ -103,7 +104,7 @@ async fn many_subscriptions(fleet: &Fleet) -> Result<()> {
         ensure!(again == [ReasonCode::GrantedQos1], "{again:?}");
         Ok(())
     };
-    counts("many subscriptions", || refused(fleet, "filters"), 500.0, work).await
+    expect_counted("many subscriptions", || limit_refusals(fleet, "filters"), 500.0, work).await
 }
 
 fn pairs(count: usize) -> Result<Vec<ForwardedProperty>> {
@@ -115,7 +116,7 @@ fn pairs(count: usize) -> Result<Vec<ForwardedProperty>> {
 
 /// Thousands of user properties are legal, and are forwarded unchanged. A CONNECT above the size limit closes
 /// the connection.
-async fn property_bombs(fleet: &Fleet) -> Result<()> {
+async fn property_bombs(fleet: &ProcessFleet) -> Result<()> {
     let with = |count: usize| -> Result<Connect> {
         let mut connect = Connect::new(V5, "bomb".parse()?);
         let pair =
@@ -133,16 +134,16 @@ async fn property_bombs(fleet: &Fleet) -> Result<()> {
         PublishProperties { forwarded: Forwarded::new(pairs(50_000)?)?, ..PublishProperties::default() };
     link.send(&[Packet::Publish(bomb.clone())]).await?;
     match next(&mut link).await? {
-        Packet::Publish(came) if came.properties.forwarded == bomb.properties.forwarded => {}
+        Packet::Publish(received) if received.properties.forwarded == bomb.properties.forwarded => {}
         _ => bail!("a message with 50,000 properties was not forwarded unchanged"),
     }
     let work = async {
-        let mut link = Link::open(&tcp(fleet), V5).await?;
+        let mut link = PacketConnection::open(&tcp(fleet), V5).await?;
         // The broker may close the connection before it has read the whole packet.
         let _ = link.send(&[Packet::Connect(Box::new(with(20_000)?))]).await;
-        ended(&mut link, None).await
+        expect_closed(&mut link, None).await
     };
-    counts("a large CONNECT", || faults(fleet, ReasonCode::PacketTooLarge), 1.0, work).await
+    expect_counted("a large CONNECT", || faults(fleet, ReasonCode::PacketTooLarge), 1.0, work).await
 }
 
 /// Encodes a PUBLISH and a SUBSCRIBE for the topic `t` with the given properties.
@@ -154,7 +155,7 @@ fn with_properties(properties: &[u8]) -> [Vec<u8>; 2] {
 }
 
 /// Repeating a property that may appear only once is a protocol error in any packet.
-async fn repeated_properties(fleet: &Fleet) -> Result<()> {
+async fn repeated_properties(fleet: &ProcessFleet) -> Result<()> {
     let expiry = [2, 0, 0, 0, 9, 2, 0, 0, 0, 9];
     let identifier = [0x0B, 1, 0x0B, 2];
     let [publish, _] = with_properties(&expiry);
@@ -163,23 +164,23 @@ async fn repeated_properties(fleet: &Fleet) -> Result<()> {
         for bytes in [publish, subscribe] {
             let mut link = connected(&tls(fleet)?, V5, "twice").await?;
             link.send_bytes(&bytes).await?;
-            ended(&mut link, Some(ReasonCode::ProtocolError)).await?;
+            expect_closed(&mut link, Some(ReasonCode::ProtocolError)).await?;
         }
-        let mut link = Link::open(&tcp(fleet), V5).await?;
+        let mut link = PacketConnection::open(&tcp(fleet), V5).await?;
         let twice = [0x11, 0, 0, 0, 9, 0x11, 0, 0, 0, 9];
         let connect =
             [&[0x10, 24, 0, 4, b'M', b'Q', b'T', b'T', 5, 2, 0, 60, 10][..], &twice, &[0, 1, b'a']].concat();
         link.send_bytes(&connect).await?;
         let answer = next(&mut link).await?;
-        let told = matches!(&answer, Packet::ConnAck(ack) if ack.reason == ReasonCode::ProtocolError);
-        ensure!(told, "{answer:?}");
-        ended(&mut link, None).await
+        let has_reason = matches!(&answer, Packet::ConnAck(ack) if ack.reason == ReasonCode::ProtocolError);
+        ensure!(has_reason, "{answer:?}");
+        expect_closed(&mut link, None).await
     };
-    counts("repeated properties", || faults(fleet, ReasonCode::ProtocolError), 3.0, work).await
+    expect_counted("repeated properties", || faults(fleet, ReasonCode::ProtocolError), 3.0, work).await
 }
 
 /// An oversized packet is refused from its header alone. Its body is neither awaited nor buffered.
-async fn large_packets(fleet: &Fleet) -> Result<()> {
+async fn large_packets(fleet: &ProcessFleet) -> Result<()> {
     let work = async {
         for (version, told) in [(V5, Some(ReasonCode::PacketTooLarge)), (V311, None)] {
             let mut link = connected(&tcp(fleet), version, "large").await?;
@@ -187,15 +188,15 @@ async fn large_packets(fleet: &Fleet) -> Result<()> {
             // 268,435,455 is the largest Remaining Length.
             header.put_slice(&[0xff, 0xff, 0xff, 0x7f, 0]);
             link.send_bytes(&header).await?;
-            timeout(WITHIN, ended(&mut link, told)).await??;
+            timeout(TIMEOUT, expect_closed(&mut link, told)).await??;
         }
         Ok(())
     };
-    counts("large packets", || faults(fleet, ReasonCode::PacketTooLarge), 2.0, work).await
+    expect_counted("large packets", || faults(fleet, ReasonCode::PacketTooLarge), 2.0, work).await
 }
 
 /// Messages are retained up to the limit. Further ones are accepted but not retained.
-async fn retained_floods(fleet: &Fleet) -> Result<()> {
+async fn retained_floods(fleet: &ProcessFleet) -> Result<()> {
     // The limit applies only to retained messages that are stored on the broker node.
     fleet.set("sessions", "node").await?;
     let more = 30;
@@ -211,9 +212,9 @@ async fn retained_floods(fleet: &Fleet) -> Result<()> {
         }
         Ok(())
     };
-    counts("retained messages", || refused(fleet, "retained"), more as f64, work).await?;
-    let kept = fleet.metric(0, "revoq_broker_retained_messages", "").await?;
-    ensure!(kept == RETAINED_MAX as f64, "{kept} are retained");
+    expect_counted("retained messages", || limit_refusals(fleet, "retained"), more as f64, work).await?;
+    let retained = fleet.metric(0, "revoq_broker_retained_messages", "").await?;
+    ensure!(retained == RETAINED_MAX as f64, "{retained} are retained");
     let mut link = connected(&tcp(fleet), V311, "reads").await?;
     subscribe(&mut link, &["kept/+"], QoS::AtMostOnce).await?;
     for _ in 0..RETAINED_MAX {
@@ -229,7 +230,7 @@ async fn retained_floods(fleet: &Fleet) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_limit_gives_the_standard_reason_code_and_is_counted() -> Result<()> {
     let fleet = fleet(vec![("REVOQ_BROKER_RETAINED_MESSAGES_MAX", "50")]).await?;
-    let bystander = Bystander::start(&fleet).await?;
+    let bystander = WellBehavedClient::start(&fleet).await?;
     long_client_ids(&fleet).await?;
     deep_topics(&fleet).await?;
     many_subscriptions(&fleet).await?;
@@ -238,5 +239,5 @@ async fn each_limit_gives_the_standard_reason_code_and_is_counted() -> Result<()
     large_packets(&fleet).await?;
     retained_floods(&fleet).await?;
     bystander.finish(10).await?;
-    is_well(&fleet, 0.0).await
+    expect_healthy(&fleet, 0.0).await
 }

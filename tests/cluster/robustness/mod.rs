@@ -3,11 +3,11 @@
 //! requires.
 
 mod bursts;
-mod carriers;
 mod limits;
 mod readers;
 mod slow;
 mod streams;
+mod transports;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,79 +20,83 @@ use revoq_mqtt::{
     Connect, Packet, PacketId, Publish, PublishProperties, QoS, ReasonCode, Subscribe, SubscribeOptions,
     Subscription, TopicFilter, Version,
 };
-use revoq_tests::link::{Link, Route};
-use revoq_tests::{Fleet, Plan};
+use revoq_tests::link::{BrokerRoute, PacketConnection};
+use revoq_tests::{FleetConfig, ProcessFleet};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 /// The time allowed for the broker to respond or close a connection, even on a very busy machine.
-const WITHIN: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum round-trip time of a well-behaved client, whatever other clients do.
-const EXCHANGE_WITHIN: Duration = Duration::from_secs(5);
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(5);
 /// The pause between round trips. Even a test that takes 100 ms sees dozens of them.
-const PAUSE: Duration = Duration::from_millis(2);
+const ROUND_TRIP_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The broker's listeners in addition to MQTT over TLS.
-const BESIDE_TLS: [ListenerKind; 4] =
+const OTHER_LISTENERS: [ListenerKind; 4] =
     [ListenerKind::Tcp, ListenerKind::WebSocket, ListenerKind::SecureWebSocket, ListenerKind::Quic];
 
-fn long() -> bool {
+fn is_long() -> bool {
     std::env::var_os("REVOQ_LONG").is_some()
 }
 
 /// Starts a replica, and a broker node with these environment variables. Client certificates are optional.
-async fn fleet(broker_environment: Vec<(&'static str, &'static str)>) -> Result<Fleet> {
-    Fleet::start(Plan { broker_environment, ..Plan::single("optional", BESIDE_TLS) }).await
+async fn fleet(broker_environment: Vec<(&'static str, &'static str)>) -> Result<ProcessFleet> {
+    ProcessFleet::start(FleetConfig {
+        broker_environment,
+        ..FleetConfig::single("optional", OTHER_LISTENERS)
+    })
+    .await
 }
 
-fn tcp(fleet: &Fleet) -> Route {
-    Route::Tcp(fleet.broker_tcp(0))
+fn tcp(fleet: &ProcessFleet) -> BrokerRoute {
+    BrokerRoute::Tcp(fleet.broker_tcp(0))
 }
 
-fn over(fleet: &Fleet, kind: ListenerKind) -> Result<Route> {
-    Ok(Route::Over(kind, fleet.broker_at(0, kind), fleet.tls(None)?))
+fn over(fleet: &ProcessFleet, kind: ListenerKind) -> Result<BrokerRoute> {
+    Ok(BrokerRoute::Over(kind, fleet.broker_at(0, kind), fleet.tls(None)?))
 }
 
-fn tls(fleet: &Fleet) -> Result<Route> {
-    Ok(Route::Tls(fleet.broker(0), fleet.tls(None)?))
+fn tls(fleet: &ProcessFleet) -> Result<BrokerRoute> {
+    Ok(BrokerRoute::Tls(fleet.broker(0), fleet.tls(None)?))
 }
 
 /// Returns the number of refusals caused by the named limit.
-async fn refused(fleet: &Fleet, limit: &str) -> Result<f64> {
+async fn limit_refusals(fleet: &ProcessFleet, limit: &str) -> Result<f64> {
     fleet.metric(0, "revoq_broker_limit_refusals_total", &format!("limit=\"{limit}\"")).await
 }
 
 /// Returns the number of sessions that a client fault ended with this reason code.
-async fn faults(fleet: &Fleet, reason: ReasonCode) -> Result<f64> {
+async fn faults(fleet: &ProcessFleet, reason: ReasonCode) -> Result<f64> {
     fleet.metric(0, "revoq_broker_session_faults_total", &format!("reason=\"{}\"", reason.name())).await
 }
 
 /// Sends CONNECT, and returns the connection and the broker's response.
-async fn open(route: &Route, connect: Connect) -> Result<(Link, Packet)> {
+async fn open(route: &BrokerRoute, connect: Connect) -> Result<(PacketConnection, Packet)> {
     let attempt = async {
-        let mut link = Link::open(route, connect.version).await?;
+        let mut link = PacketConnection::open(route, connect.version).await?;
         link.send(&[Packet::Connect(Box::new(connect))]).await?;
         let answer = link.read().await?.context("the stream ended before CONNACK")?;
         anyhow::Ok((link, answer))
     };
-    timeout(WITHIN, attempt).await.context("no CONNACK")?
+    timeout(TIMEOUT, attempt).await.context("no CONNACK")?
 }
 
 /// Connects, and expects the client to be accepted.
-async fn connected(route: &Route, version: Version, client_id: &str) -> Result<Link> {
+async fn connected(route: &BrokerRoute, version: Version, client_id: &str) -> Result<PacketConnection> {
     match open(route, Connect::new(version, client_id.parse()?)).await? {
         (link, Packet::ConnAck(ack)) if ack.reason == ReasonCode::Success => Ok(link),
         (_, other) => bail!("{client_id}: {other:?}"),
     }
 }
 
-async fn next(link: &mut Link) -> Result<Packet> {
-    let packet = timeout(WITHIN, link.read()).await.context("no packet arrived")??;
+async fn next(link: &mut PacketConnection) -> Result<Packet> {
+    let packet = timeout(TIMEOUT, link.read()).await.context("no packet arrived")??;
     packet.context("the stream ended")
 }
 
 /// Subscribes, and returns the reason codes of SUBACK.
-async fn subscribe(link: &mut Link, filters: &[&str], qos: QoS) -> Result<Vec<ReasonCode>> {
+async fn subscribe(link: &mut PacketConnection, filters: &[&str], qos: QoS) -> Result<Vec<ReasonCode>> {
     let options = SubscribeOptions { qos, ..SubscribeOptions::default() };
     let subscription = |filter: &&str| -> Result<Subscription> {
         Ok(Subscription { filter: filter.parse::<TopicFilter>()?, options })
@@ -115,28 +119,28 @@ fn publish(topic: &str, qos: QoS, packet_id: u16, payload: Bytes) -> Result<Publ
 
 /// Expects the connection to close after DISCONNECT with `reason`, or without DISCONNECT if `reason` is
 /// `None`.
-async fn ended(link: &mut Link, reason: Option<ReasonCode>) -> Result<()> {
-    let mut told = None;
-    let end = timeout(WITHIN, async {
+async fn expect_closed(link: &mut PacketConnection, reason: Option<ReasonCode>) -> Result<()> {
+    let mut received = None;
+    let end = timeout(TIMEOUT, async {
         while let Ok(Some(packet)) = link.read().await {
             if let Packet::Disconnect(disconnect) = packet {
-                told = Some(disconnect.reason);
+                received = Some(disconnect.reason);
             }
         }
     });
     end.await.with_context(|| format!("the connection is still open; expected {reason:?}"))?;
-    ensure!(told == reason, "expected {reason:?}, received {told:?}");
+    ensure!(received == reason, "expected {reason:?}, received {received:?}");
     Ok(())
 }
 
-/// A well-behaved client that exchanges messages until [`Bystander::finish`] is called.
-struct Bystander {
+/// A well-behaved client that exchanges messages until [`WellBehavedClient::finish`] is called.
+struct WellBehavedClient {
     is_over: Arc<AtomicBool>,
     task: JoinHandle<Result<usize>>,
 }
 
-impl Bystander {
-    async fn start(fleet: &Fleet) -> Result<Bystander> {
+impl WellBehavedClient {
+    async fn start(fleet: &ProcessFleet) -> Result<WellBehavedClient> {
         let mut link = connected(&tls(fleet)?, Version::V5, "bystander").await?;
         subscribe(&mut link, &["bystander"], QoS::AtLeastOnce).await?;
         let is_over = Arc::<AtomicBool>::default();
@@ -145,15 +149,15 @@ impl Bystander {
             let mut exchanges = 0;
             while !over.load(Ordering::SeqCst) {
                 let begun = Instant::now();
-                timeout(WITHIN, exchange(&mut link)).await.context("the well-behaved client hangs")??;
+                timeout(TIMEOUT, exchange(&mut link)).await.context("the well-behaved client hangs")??;
                 let took = begun.elapsed();
-                ensure!(took < EXCHANGE_WITHIN, "a round trip of the well-behaved client took {took:?}");
+                ensure!(took < ROUND_TRIP_MAX, "a round trip of the well-behaved client took {took:?}");
                 exchanges += 1;
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ROUND_TRIP_INTERVAL).await;
             }
             Ok(exchanges)
         });
-        Ok(Bystander { is_over, task })
+        Ok(WellBehavedClient { is_over, task })
     }
 
     /// Checks that the client was never disrupted, and completed at least `at_least` round trips.
@@ -166,17 +170,17 @@ impl Bystander {
 }
 
 /// Publishes to the client's own subscription, and acknowledges the delivery.
-async fn exchange(link: &mut Link) -> Result<()> {
+async fn exchange(link: &mut PacketConnection) -> Result<()> {
     let packet = publish("bystander", QoS::AtLeastOnce, 1, Bytes::from_static(b"well"))?;
     link.send(&[Packet::Publish(packet)]).await?;
-    let (mut acknowledged, mut came) = (false, false);
-    while !(acknowledged && came) {
+    let (mut acknowledged, mut delivered) = (false, false);
+    while !(acknowledged && delivered) {
         match next(link).await? {
             Packet::PubAck(_) => acknowledged = true,
             Packet::Publish(publish) => {
                 let id = publish.packet_id.context("no packet identifier")?;
                 link.send(&[Packet::PubAck(revoq_mqtt::Ack::new(id, ReasonCode::Success))]).await?;
-                came = true;
+                delivered = true;
             }
             other => bail!("{other:?}"),
         }
@@ -186,10 +190,10 @@ async fn exchange(link: &mut Link) -> Result<()> {
 
 /// Checks that the broker is running and ready, has not panicked, and has at most `connections` connections
 /// left.
-async fn is_well(fleet: &Fleet, connections: f64) -> Result<()> {
+async fn expect_healthy(fleet: &ProcessFleet, connections: f64) -> Result<()> {
     ensure!(fleet.broker_process(0).is_running().await?, "the broker has exited");
     ensure!(!fleet.broker_process(0).log().contains("panicked"), "the broker panicked");
-    revoq_tests::until("the remaining connections are closed", WITHIN, || async {
+    revoq_tests::until("the remaining connections are closed", TIMEOUT, || async {
         Ok((fleet.metric(0, "revoq_broker_connections", "").await? <= connections).then_some(()))
     })
     .await?;

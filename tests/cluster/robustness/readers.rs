@@ -7,11 +7,13 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use revoq_broker::ListenerKind;
 use revoq_mqtt::{Ack, Packet, PacketId, QoS, ReasonCode, Version};
-use revoq_tests::link::Link;
-use revoq_tests::{Fleet, until};
+use revoq_tests::link::PacketConnection;
+use revoq_tests::{ProcessFleet, until};
 use tokio::sync::Semaphore;
 
-use super::{Bystander, connected, faults, fleet, is_well, next, over, publish, subscribe, tcp, tls};
+use super::{
+    WellBehavedClient, connected, expect_healthy, faults, fleet, next, over, publish, subscribe, tcp, tls,
+};
 
 /// Stalled subscribers: one with QoS 0 and one with QoS 1 on each transport.
 const READERS: usize = 10;
@@ -21,16 +23,16 @@ const PAYLOAD: usize = 8 * 1024;
 const WINDOW: u32 = 64;
 /// Allows for one shared copy of every message, and for socket buffers. This is far less than a copy per
 /// subscriber.
-const GAIN_KIB_MAX: u64 = 96 * 1024;
+const GROWTH_KIB_MAX: u64 = 96 * 1024;
 const CONNECTIONS: &str = "revoq_broker_connections";
-const WITHIN: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Publishes all messages one window at a time. Paced by the reading subscriber, whose queue is bounded too.
-async fn publish_all(mut link: Link, room: &Semaphore) -> Result<()> {
+async fn publish_all(mut link: PacketConnection, credit: &Semaphore) -> Result<()> {
     let filling = vec![b'.'; PAYLOAD];
     for first in (0..MESSAGES).step_by(WINDOW as usize) {
         let end = MESSAGES.min(first + WINDOW);
-        room.acquire_many(end - first).await?.forget();
+        credit.acquire_many(end - first).await?.forget();
         let packets: Result<Vec<Packet>> = (first..end)
             .map(|number| -> Result<Packet> {
                 let payload = Bytes::from([&number.to_be_bytes()[..], &filling].concat());
@@ -50,19 +52,19 @@ async fn publish_all(mut link: Link, room: &Semaphore) -> Result<()> {
 }
 
 /// Expects every message, in order.
-async fn read_all(mut link: Link, room: &Semaphore) -> Result<()> {
+async fn read_all(mut link: PacketConnection, credit: &Semaphore) -> Result<()> {
     for expected in 0..MESSAGES {
         let Packet::Publish(publish) = next(&mut link).await? else { bail!("PUBLISH expected") };
         let number = publish.payload.first_chunk().map(|bytes| u32::from_be_bytes(*bytes));
         ensure!(number == Some(expected), "expected {expected}, received {number:?}");
         let id: PacketId = publish.packet_id.context("no packet identifier")?;
         link.send(&[Packet::PubAck(Ack::new(id, ReasonCode::Success))]).await?;
-        room.add_permits(1);
+        credit.add_permits(1);
     }
     Ok(())
 }
 
-async fn cut(fleet: &Fleet) -> Result<f64> {
+async fn sessions_cut(fleet: &ProcessFleet) -> Result<f64> {
     let too_slow = fleet.metric(0, "revoq_broker_gates_shut_total", "cause=\"too_slow\"").await?;
     Ok(too_slow + faults(fleet, ReasonCode::QuotaExceeded).await?)
 }
@@ -75,7 +77,7 @@ async fn stalled_subscribers_lose_qos_0_messages_or_their_connection_and_disturb
         ("REVOQ_BROKER_MAILBOX_BYTES_MAX", "2097152"),
     ])
     .await?;
-    let bystander = Bystander::start(&fleet).await?;
+    let bystander = WellBehavedClient::start(&fleet).await?;
     let others = fleet.metric(0, CONNECTIONS, "").await?;
     let mut idle = Vec::new();
     for n in 0..READERS {
@@ -95,17 +97,19 @@ async fn stalled_subscribers_lose_qos_0_messages_or_their_connection_and_disturb
     subscribe(&mut reader, &["flood"], QoS::AtLeastOnce).await?;
     let publisher = connected(&tcp(&fleet), Version::V5, "publisher").await?;
     let before = fleet.broker_process(0).resident_kib().await?;
-    let room = Semaphore::new(2 * WINDOW as usize);
-    tokio::try_join!(publish_all(publisher, &room), read_all(reader, &room))?;
+    let credit = Semaphore::new(2 * WINDOW as usize);
+    tokio::try_join!(publish_all(publisher, &credit), read_all(reader, &credit))?;
     let after = fleet.broker_process(0).resident_kib().await?;
     eprintln!("resident: {before} KiB before, {after} KiB after");
-    ensure!(after < before + GAIN_KIB_MAX, "memory grew from {before} KiB to {after} KiB");
+    ensure!(after < before + GROWTH_KIB_MAX, "memory grew from {before} KiB to {after} KiB");
     let half = (READERS / 2) as f64;
-    until("the QoS 1 readers are cut", WITHIN, || async { Ok((cut(&fleet).await? >= half).then_some(())) })
-        .await?;
-    ensure!(cut(&fleet).await? == half, "other clients were cut too");
+    until("the QoS 1 readers are cut", TIMEOUT, || async {
+        Ok((sessions_cut(&fleet).await? >= half).then_some(()))
+    })
+    .await?;
+    ensure!(sessions_cut(&fleet).await? == half, "other clients were cut too");
     let left = || async { Ok((fleet.metric(0, CONNECTIONS, "").await? == others + half).then_some(())) };
-    until("their connections are closed", WITHIN, left).await?;
+    until("their connections are closed", TIMEOUT, left).await?;
     // The QUIC subscriber may avoid a reset, because its QUIC stack may still accept the final packet.
     let resets = fleet.metric(0, "revoq_broker_resets_total", "").await?;
     ensure!(resets >= half - 1.0, "{resets} of {half} sockets were reset");
@@ -118,5 +122,5 @@ async fn stalled_subscribers_lose_qos_0_messages_or_their_connection_and_disturb
     }
     bystander.finish(20).await?;
     drop(idle);
-    is_well(&fleet, 0.0).await
+    expect_healthy(&fleet, 0.0).await
 }

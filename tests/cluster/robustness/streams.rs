@@ -13,14 +13,14 @@ use revoq_mqtt::{
     Ack, Connect, Disconnect, Packet, PacketId, QoS, ReasonCode, Subscribe, SubscribeOptions, Subscription,
     Unsubscribe, Version, Will, encode,
 };
-use revoq_tests::Fleet;
-use revoq_tests::link::{Link, Route};
+use revoq_tests::ProcessFleet;
+use revoq_tests::link::{BrokerRoute, PacketConnection};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{Bystander, WITHIN, fleet, is_well, long, publish, tls};
+use super::{TIMEOUT, WellBehavedClient, expect_healthy, fleet, is_long, publish, tls};
 
 const STREAMS: u64 = 20_000;
 const STREAMS_LONG: u64 = 1_000_000;
@@ -28,18 +28,18 @@ const STREAMS_LONG: u64 = 1_000_000;
 const WORKERS: u64 = 32;
 /// Sampling intervals: one stream in 40 is sent over TLS, one in 10 as plaintext to the TLS port, and for one
 /// in 10 the test waits until the broker closes the connection.
-const WITHIN_TLS: u64 = 40;
-const FOR_TLS: u64 = 10;
-const AWAITED: u64 = 10;
+const OVER_TLS_EVERY: u64 = 40;
+const TO_TLS_PORT_EVERY: u64 = 10;
+const AWAIT_CLOSE_EVERY: u64 = 10;
 /// Other connections are abandoned if they are still open after this long.
-const LEFT_AFTER: Duration = Duration::from_millis(3);
+const ABANDON_AFTER: Duration = Duration::from_millis(3);
 /// The allowed memory growth after the first tenth of the streams. Allocators retain some freed memory.
-const GAIN_KIB_MAX: u64 = 48 * 1024;
+const GROWTH_KIB_MAX: u64 = 48 * 1024;
 const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
 
-struct Streams(ChaCha8Rng);
+struct StreamGenerator(ChaCha8Rng);
 
-impl Streams {
+impl StreamGenerator {
     fn below(&mut self, end: usize) -> usize {
         self.0.random_range(0..end)
     }
@@ -144,31 +144,32 @@ impl Streams {
 async fn send(address: std::net::SocketAddr, bytes: &[u8], awaited: bool) -> Result<()> {
     let mut stream = TcpStream::connect(address).await?;
     // A write error is acceptable: the broker may close the connection before it has read everything.
-    let written = timeout(WITHIN, stream.write_all(bytes)).await.context("the broker does not read")?;
-    let mut scrap = vec![0; 4096];
+    let written = timeout(TIMEOUT, stream.write_all(bytes)).await.context("the broker does not read")?;
+    let mut buffer = vec![0; 4096];
     if awaited && written.is_ok() && stream.shutdown().await.is_ok() {
-        let end = async { while let Ok(1..) = stream.read(&mut scrap).await {} };
-        return timeout(WITHIN, end).await.context("the broker did not close the connection after EOF");
+        let end = async { while let Ok(1..) = stream.read(&mut buffer).await {} };
+        return timeout(TIMEOUT, end).await.context("the broker did not close the connection after EOF");
     }
-    let end = async { while let Ok(1..) = stream.read(&mut scrap).await {} };
-    let _ = timeout(LEFT_AFTER, end).await;
+    let end = async { while let Ok(1..) = stream.read(&mut buffer).await {} };
+    let _ = timeout(ABANDON_AFTER, end).await;
     // Avoid `TIME_WAIT`, because there are fewer ports than streams.
     stream.set_zero_linger()?;
     Ok(())
 }
 
-async fn send_within(route: &Route, bytes: &[u8]) -> Result<()> {
-    let mut link = timeout(WITHIN, Link::open(route, Version::V5)).await.context("no handshake")??;
+async fn send_over_tls(route: &BrokerRoute, bytes: &[u8]) -> Result<()> {
+    let mut link =
+        timeout(TIMEOUT, PacketConnection::open(route, Version::V5)).await.context("no handshake")??;
     if link.send_bytes(bytes).await.is_ok() {
         let end = async { while !link.read_bytes().await.is_empty() {} };
-        let _ = timeout(LEFT_AFTER, end).await;
+        let _ = timeout(ABANDON_AFTER, end).await;
     }
     link.reset();
     Ok(())
 }
 
 /// Claims stream numbers and sends those streams, up to `end`.
-async fn work(fleet: Arc<Fleet>, next: Arc<AtomicU64>, end: u64, seed: u64) -> Result<()> {
+async fn work(fleet: Arc<ProcessFleet>, next: Arc<AtomicU64>, end: u64, seed: u64) -> Result<()> {
     let secure = tls(&fleet)?;
     loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
@@ -176,22 +177,22 @@ async fn work(fleet: Arc<Fleet>, next: Arc<AtomicU64>, end: u64, seed: u64) -> R
             return Ok(());
         }
         let mut streams =
-            Streams(ChaCha8Rng::seed_from_u64(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ number));
+            StreamGenerator(ChaCha8Rng::seed_from_u64(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ number));
         let bytes = streams.stream();
         let sent = match number {
-            number if number.is_multiple_of(WITHIN_TLS) => send_within(&secure, &bytes).await,
-            number if number.is_multiple_of(FOR_TLS) => {
+            number if number.is_multiple_of(OVER_TLS_EVERY) => send_over_tls(&secure, &bytes).await,
+            number if number.is_multiple_of(TO_TLS_PORT_EVERY) => {
                 // Half of these streams start like a `ClientHello`.
                 let hello = [&[0x16, 3, 1, 0, 200, 1, 0, 0, 196, 3, 3][..], &bytes].concat();
                 send(fleet.broker(0), &hello[streams.below(2) * 11..], true).await
             }
-            number => send(fleet.broker_tcp(0), &bytes, number % AWAITED == 1).await,
+            number => send(fleet.broker_tcp(0), &bytes, number % AWAIT_CLOSE_EVERY == 1).await,
         };
         sent.with_context(|| format!("stream {number} of REVOQ_STREAMS_SEED={seed}: {bytes:02x?}"))?;
     }
 }
 
-async fn send_all(fleet: &Arc<Fleet>, from: u64, to: u64, seed: u64) -> Result<()> {
+async fn send_all(fleet: &Arc<ProcessFleet>, from: u64, to: u64, seed: u64) -> Result<()> {
     let next = Arc::new(AtomicU64::new(from));
     let mut workers = JoinSet::new();
     for _ in 0..WORKERS {
@@ -216,16 +217,16 @@ async fn the_broker_survives_random_truncated_and_mutated_streams() -> Result<()
         ])
         .await?,
     );
-    let bystander = Bystander::start(&fleet).await?;
-    let streams = if long() { STREAMS_LONG } else { STREAMS };
+    let bystander = WellBehavedClient::start(&fleet).await?;
+    let streams = if is_long() { STREAMS_LONG } else { STREAMS };
     send_all(&fleet, 0, streams / 10, seed).await?;
     let before = fleet.broker_process(0).resident_kib().await?;
     send_all(&fleet, streams / 10, streams, seed).await?;
     bystander.finish(20).await?;
-    is_well(&fleet, 0.0).await?;
+    expect_healthy(&fleet, 0.0).await?;
     let after = fleet.broker_process(0).resident_kib().await?;
     eprintln!("resident: {before} KiB after the first tenth, {after} KiB after all");
-    ensure!(after < before + GAIN_KIB_MAX, "memory grew from {before} KiB to {after} KiB");
+    ensure!(after < before + GROWTH_KIB_MAX, "memory grew from {before} KiB to {after} KiB");
     let faults = fleet.metric(0, "revoq_broker_session_faults_total", "").await?;
     let admitted = fleet.metric(0, "revoq_broker_admitted_total", "").await?;
     ensure!(faults > 100.0 && admitted > 100.0, "too few faults ({faults}) or admissions ({admitted})");

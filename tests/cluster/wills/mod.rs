@@ -14,20 +14,22 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow, bail, ensure};
 use revoq_mqtt::{Connect, PublishProperties, QoS, Version, Will};
 use revoq_proto::v1::policy_clients::{All, Clients};
-use revoq_tests::{Client, Device, Fleet, Plan, until};
+use revoq_tests::{Client, Device, FleetConfig, ProcessFleet, until};
 use tokio::time::timeout;
 
-const WITHIN: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a subscriber waits to confirm that no further message arrives.
-const QUIET: Duration = Duration::from_millis(300);
+const QUIET_PERIOD: Duration = Duration::from_millis(300);
 /// A delay or session expiry that no test outlasts, in seconds.
 const NEVER: u32 = 3600;
 const OPEN: &str = "allow connect\nallow publish,subscribe #\nallow publish,subscribe $SYS/#";
 
 /// Starts one replica and two broker nodes.
-async fn start(sessions: &'static str, more: &[(&'static str, &'static str)]) -> Result<Fleet> {
+async fn start(sessions: &'static str, more: &[(&'static str, &'static str)]) -> Result<ProcessFleet> {
     let settings = [&[("sessions", sessions)], more].concat();
-    let fleet = Fleet::start(Plan { replicas: 1, brokers: 2, settings, ..Plan::default() }).await?;
+    let fleet =
+        ProcessFleet::start(FleetConfig { replicas: 1, brokers: 2, settings, ..FleetConfig::default() })
+            .await?;
     fleet.wait_linked().await?;
     if sessions == "replicated" {
         wait_enabled(&fleet).await?;
@@ -37,8 +39,8 @@ async fn start(sessions: &'static str, more: &[(&'static str, &'static str)]) ->
 
 /// Waits until the message log authorizes wills. The leader enables `member-search` after it has submitted
 /// the rule for wills.
-async fn wait_enabled(fleet: &Fleet) -> Result<()> {
-    until("the message log authorizes wills", WITHIN, || async {
+async fn wait_enabled(fleet: &ProcessFleet) -> Result<()> {
+    until("the message log authorizes wills", TIMEOUT, || async {
         let features = fleet.status(0).await.map(|status| status.features).unwrap_or_default();
         Ok(features.iter().any(|name| name == "member-search").then_some(()))
     })
@@ -47,7 +49,7 @@ async fn wait_enabled(fleet: &Fleet) -> Result<()> {
 
 /// Sets the policy of all clients, and waits for its fence. Operations that `statements` do not match are
 /// allowed.
-async fn set_policy(fleet: &Fleet, statements: &str) -> Result<()> {
+async fn set_policy(fleet: &ProcessFleet, statements: &str) -> Result<()> {
     fleet.apply_policy("all", &format!("{statements}\n{OPEN}"), Clients::All(All {})).await.map(drop)
 }
 
@@ -71,8 +73,8 @@ fn with_will(topic: &str, delay_s: u32, expiry_s: u32) -> Result<Connect> {
 }
 
 /// Retries while the broker node is not serving.
-async fn connect(fleet: &Fleet, n: usize, device: &Device, connect: Connect) -> Result<Client> {
-    until("a client connects", WITHIN, || async {
+async fn connect(fleet: &ProcessFleet, n: usize, device: &Device, connect: Connect) -> Result<Client> {
+    until("a client connects", TIMEOUT, || async {
         let tls = fleet.tls(Some(&device.leaf))?;
         Ok(Client::connect_with(fleet.broker(n), tls, connect.clone()).await?.ok())
     })
@@ -80,15 +82,15 @@ async fn connect(fleet: &Fleet, n: usize, device: &Device, connect: Connect) -> 
 }
 
 /// Waits until the broker nodes have noticed which connections are closed.
-async fn wait_connected(fleet: &Fleet, expected: usize) -> Result<()> {
-    until("the other clients are offline", WITHIN, || async {
+async fn wait_connected(fleet: &ProcessFleet, expected: usize) -> Result<()> {
+    until("the other clients are offline", TIMEOUT, || async {
         Ok((fleet.sessions().await?.sessions.len() == expected).then_some(()))
     })
     .await
 }
 
 /// Waits until the running processes have counted `expected` dropped wills for this cause.
-async fn wait_dropped(fleet: &Fleet, cause: &str, expected: usize) -> Result<()> {
+async fn wait_dropped(fleet: &ProcessFleet, cause: &str, expected: usize) -> Result<()> {
     let count = || async {
         let mut pages = Vec::new();
         for n in 0..fleet.brokers() {
@@ -101,7 +103,7 @@ async fn wait_dropped(fleet: &Fleet, cause: &str, expected: usize) -> Result<()>
         let rows = pages.iter().flat_map(|page| page.lines()).filter_map(|row| row.split_once(&series));
         anyhow::Ok(rows.map(|(_, count)| count.parse::<usize>()).sum::<Result<usize, _>>()?)
     };
-    let reached = until(cause, WITHIN, || async { Ok((count().await? >= expected).then_some(())) }).await;
+    let reached = until(cause, TIMEOUT, || async { Ok((count().await? >= expected).then_some(())) }).await;
     let counted = count().await?;
     ensure!(
         reached.is_ok() && counted == expected,
@@ -117,14 +119,14 @@ async fn expect(subscriber: &mut Client, topics: &[String]) -> Result<()> {
         let message = subscriber.next_message().await.map_err(|error| anyhow!("{missing:?}: {error}"))?;
         ensure!(missing.remove(&message.topic.to_string()), "a will on {} was published", message.topic);
     }
-    match timeout(QUIET, subscriber.next_message()).await {
+    match timeout(QUIET_PERIOD, subscriber.next_message()).await {
         Err(_) => Ok(()),
         Ok(message) => bail!("a will on {} was published", message?.topic),
     }
 }
 
 /// Checks that broker node `n` has retained messages on exactly these topics below `wills`.
-async fn expect_retained(fleet: &Fleet, n: usize, topics: &[String]) -> Result<()> {
+async fn expect_retained(fleet: &ProcessFleet, n: usize, topics: &[String]) -> Result<()> {
     let mut reader = connect(fleet, n, &fleet.issue("reader").await?, without_will("reader", 0)?).await?;
     reader.subscribe("wills/#").await?;
     expect(&mut reader, topics).await
@@ -132,12 +134,12 @@ async fn expect_retained(fleet: &Fleet, n: usize, topics: &[String]) -> Result<(
 
 /// A will delay or session expiry during which a test has to complete a change.
 #[derive(Clone, Copy)]
-struct Timer {
+struct WillTimer {
     seconds: u32,
     started: Instant,
 }
 
-impl Timer {
+impl WillTimer {
     fn is_running(self) -> bool {
         self.started.elapsed() < Duration::from_secs(self.seconds.into())
     }

@@ -4,16 +4,16 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Connect, Packet, PacketId, Publish, Version};
-use revoq_tests::{Client, Device, Fleet, mqtt};
+use revoq_tests::{Client, Device, ProcessFleet, mqtt};
 
 use super::{
-    NEVER, Timer, connect, expect, expect_retained, set_policy, start, wait_connected, wait_dropped,
+    NEVER, WillTimer, connect, expect, expect_retained, set_policy, start, wait_connected, wait_dropped,
     with_timers, with_will, without_will,
 };
 
 /// An event that fires a will.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Way {
+enum WillTrigger {
     CleanSessionBreaks,
     PersistentSessionBreaks,
     Version3Breaks,
@@ -25,51 +25,63 @@ enum Way {
     Purge,
 }
 
-impl Way {
-    fn all(sessions: &str) -> Vec<Way> {
-        let mut ways = vec![
-            Way::CleanSessionBreaks,
-            Way::PersistentSessionBreaks,
-            Way::Version3Breaks,
-            Way::Takeover,
-            Way::DelayEnds,
-            Way::SessionExpires,
-            Way::CleanStart,
+impl WillTrigger {
+    fn all(sessions: &str) -> Vec<WillTrigger> {
+        let mut triggers = vec![
+            WillTrigger::CleanSessionBreaks,
+            WillTrigger::PersistentSessionBreaks,
+            WillTrigger::Version3Breaks,
+            WillTrigger::Takeover,
+            WillTrigger::DelayEnds,
+            WillTrigger::SessionExpires,
+            WillTrigger::CleanStart,
         ];
         if sessions == "replicated" {
-            ways.extend([Way::TakeoverOnOtherNode, Way::Purge]);
+            triggers.extend([WillTrigger::TakeoverOnOtherNode, WillTrigger::Purge]);
         }
-        ways
+        triggers
     }
 
     fn connect(self, topic: &str, seconds: u32) -> Result<Connect> {
         match self {
-            Way::CleanSessionBreaks => with_will(topic, 0, 0),
-            Way::Version3Breaks => {
+            WillTrigger::CleanSessionBreaks => with_will(topic, 0, 0),
+            WillTrigger::Version3Breaks => {
                 let will = with_will(topic, 0, 0)?.will;
                 Ok(Connect { will, keepalive_s: 0, ..Connect::new(Version::V311, topic.parse()?) })
             }
-            Way::PersistentSessionBreaks | Way::Takeover | Way::TakeoverOnOtherNode => {
-                with_will(topic, 0, NEVER)
-            }
-            Way::DelayEnds => with_will(topic, seconds, NEVER),
-            Way::SessionExpires => with_will(topic, NEVER, seconds),
-            Way::CleanStart | Way::Purge => with_will(topic, NEVER, NEVER),
+            WillTrigger::PersistentSessionBreaks
+            | WillTrigger::Takeover
+            | WillTrigger::TakeoverOnOtherNode => with_will(topic, 0, NEVER),
+            WillTrigger::DelayEnds => with_will(topic, seconds, NEVER),
+            WillTrigger::SessionExpires => with_will(topic, NEVER, seconds),
+            WillTrigger::CleanStart | WillTrigger::Purge => with_will(topic, NEVER, NEVER),
         }
     }
 
     /// Returns whether the client is offline when the policy changes.
     fn is_offline(self) -> bool {
-        matches!(self, Way::DelayEnds | Way::SessionExpires | Way::CleanStart | Way::Purge)
+        matches!(
+            self,
+            WillTrigger::DelayEnds
+                | WillTrigger::SessionExpires
+                | WillTrigger::CleanStart
+                | WillTrigger::Purge
+        )
     }
 
-    async fn fire(self, fleet: &Fleet, device: &Device, topic: &str, client: Option<Client>) -> Result<()> {
+    async fn fire(
+        self,
+        fleet: &ProcessFleet,
+        device: &Device,
+        topic: &str,
+        client: Option<Client>,
+    ) -> Result<()> {
         match self {
-            Way::Takeover | Way::TakeoverOnOtherNode | Way::CleanStart => {
-                let n = usize::from(self == Way::TakeoverOnOtherNode);
+            WillTrigger::Takeover | WillTrigger::TakeoverOnOtherNode | WillTrigger::CleanStart => {
+                let n = usize::from(self == WillTrigger::TakeoverOnOtherNode);
                 connect(fleet, n, device, without_will(topic, 0)?).await?;
             }
-            Way::Purge => _ = fleet.revoqctl_ok(&["session", "purge", topic, "--yes"]).await?,
+            WillTrigger::Purge => _ = fleet.revoqctl_ok(&["session", "purge", topic, "--yes"]).await?,
             _ => {}
         }
         drop(client);
@@ -77,9 +89,9 @@ impl Way {
     }
 }
 
-async fn every_way(sessions: &'static str, seconds: u32) -> Result<bool> {
+async fn every_trigger(sessions: &'static str, seconds: u32) -> Result<bool> {
     let fleet = start(sessions, &[]).await?;
-    let (device, ways) = (fleet.issue("device").await?, Way::all(sessions));
+    let (device, triggers) = (fleet.issue("device").await?, WillTrigger::all(sessions));
     set_policy(&fleet, "deny publish wills/granted/#").await?;
     let mut subscribers = Vec::new();
     for (n, expiry_s) in [(0, NEVER), (1, 0)] {
@@ -90,26 +102,26 @@ async fn every_way(sessions: &'static str, seconds: u32) -> Result<bool> {
     }
     let mut clients = Vec::new();
     for prefix in ["wills/kept", "wills/granted", "wills/removed", "$SYS/wills"] {
-        for way in &ways {
-            let topic = format!("{prefix}/{way:?}");
-            let client = connect(&fleet, 0, &device, way.connect(&topic, seconds)?).await?;
-            clients.push((*way, topic, Some(client)));
+        for trigger in &triggers {
+            let topic = format!("{prefix}/{trigger:?}");
+            let client = connect(&fleet, 0, &device, trigger.connect(&topic, seconds)?).await?;
+            clients.push((*trigger, topic, Some(client)));
         }
     }
-    let timer = Timer { seconds, started: Instant::now() };
-    clients.iter_mut().filter(|(way, ..)| way.is_offline()).for_each(|(.., client)| *client = None);
+    let timer = WillTimer { seconds, started: Instant::now() };
+    clients.iter_mut().filter(|(trigger, ..)| trigger.is_offline()).for_each(|(.., client)| *client = None);
     wait_connected(&fleet, 2 + clients.iter().filter(|(.., client)| client.is_some()).count()).await?;
     set_policy(&fleet, "deny publish wills/removed/#").await?;
     if !timer.is_running() {
         return Ok(false);
     }
     let mut allowed = Vec::new();
-    for (way, topic, client) in clients {
-        way.fire(&fleet, &device, &topic, client).await?;
+    for (trigger, topic, client) in clients {
+        trigger.fire(&fleet, &device, &topic, client).await?;
         allowed.extend((topic.contains("kept") || topic.contains("granted")).then_some(topic));
     }
-    wait_dropped(&fleet, "policy", ways.len()).await?;
-    wait_dropped(&fleet, "reserved_topic", ways.len()).await?;
+    wait_dropped(&fleet, "policy", triggers.len()).await?;
+    wait_dropped(&fleet, "reserved_topic", triggers.len()).await?;
     for subscriber in &mut subscribers {
         expect(subscriber, &allowed).await?;
     }
@@ -119,12 +131,12 @@ async fn every_way(sessions: &'static str, seconds: u32) -> Result<bool> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_policy_at_the_time_of_firing_decides_with_replicated_sessions() -> Result<()> {
-    with_timers(async |seconds| every_way("replicated", seconds).await).await
+    with_timers(async |seconds| every_trigger("replicated", seconds).await).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_policy_at_the_time_of_firing_decides_with_node_sessions() -> Result<()> {
-    with_timers(async |seconds| every_way("node", seconds).await).await
+    with_timers(async |seconds| every_trigger("node", seconds).await).await
 }
 
 /// No policy needed the labels, username or certificate while the clients were connected.

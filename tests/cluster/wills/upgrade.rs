@@ -2,21 +2,22 @@
 
 use anyhow::{Result, ensure};
 use revoq_tests::process::binary;
-use revoq_tests::released::Released;
-use revoq_tests::{Fleet, Host, Plan};
+use revoq_tests::released::UnpackedRelease;
+use revoq_tests::{FleetConfig, Host, ProcessFleet};
 
 use super::{
-    NEVER, WITHIN, connect, expect_retained, set_policy, wait_connected, wait_dropped, wait_enabled,
+    NEVER, TIMEOUT, connect, expect_retained, set_policy, wait_connected, wait_dropped, wait_enabled,
     with_will, without_will,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wills_stored_by_a_release_are_authorized_after_a_rolling_upgrade() -> Result<()> {
-    let Some(released) = Released::unpack(revoq_tests::released::SECOND)? else { return Ok(()) };
+    let Some(released) = UnpackedRelease::unpack(revoq_tests::released::SECOND)? else { return Ok(()) };
     let mut programs: Vec<_> = (0..3).map(|n| (Host::Replica(n), released.path("revoq-control"))).collect();
     programs.push((Host::Broker(0), released.path("revoq-broker")));
     let settings = vec![("sessions", "replicated")];
-    let fleet = Fleet::start(Plan { brokers: 1, settings, programs, ..Plan::default() }).await?;
+    let fleet =
+        ProcessFleet::start(FleetConfig { brokers: 1, settings, binaries, ..FleetConfig::default() }).await?;
     let device = fleet.issue("device").await?;
     let stored = ["wills/kept", "wills/removed", "$SYS/wills"];
     for topic in stored {
@@ -25,8 +26,8 @@ async fn wills_stored_by_a_release_are_authorized_after_a_rolling_upgrade() -> R
     wait_connected(&fleet, 0).await?;
     set_policy(&fleet, "deny publish wills/removed").await?;
 
-    fleet.broker_process(0).terminate(WITHIN).await?;
-    fleet.broker_process(0).replace_program(binary("revoq-broker")?).await;
+    fleet.broker_process(0).terminate(TIMEOUT).await?;
+    fleet.broker_process(0).replace_binary(binary("revoq-broker")?).await;
     fleet.start_broker(0).await?;
     fleet.upgrade_replica(0).await?;
     fleet.upgrade_replica(1).await?;

@@ -8,8 +8,8 @@ use revoq_mqtt::{
 };
 use tokio::time::sleep;
 
-use super::{LONG, absent, join, lasting, leave};
-use crate::site::{STANDARDS, Site, message_at};
+use super::{LONG_EXPIRY_S, disconnect_normally, join, offline_session, persistent_connect};
+use crate::context::{STANDARD_VERSIONS, TestCaseContext, message_at};
 use crate::wire::{frame, properties};
 
 crate::cases!(
@@ -27,123 +27,123 @@ crate::cases!(
 
 const V5: Version = Version::V5;
 
-async fn a_session_is_resumed(site: Site) -> Result<()> {
-    for version in STANDARDS {
-        let topic = site.topic("t");
-        let connect = absent(&site, version, &topic).await?;
+async fn a_session_is_resumed(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        let topic = context.topic("t");
+        let connect = offline_session(&context, version, &topic).await?;
         for round in 0..3 {
-            let mut raw = join(&site, &connect, true).await?;
-            site.client(version).await?.publish(message_at(&topic, "x", QoS::AtLeastOnce)).await?;
+            let mut raw = join(&context, &connect, true).await?;
+            context.client(version).await?.publish(message_at(&topic, "x", QoS::AtLeastOnce)).await?;
             raw.take("x").await?;
-            raw.quiet().await?;
-            if round % 2 == 0 { raw.drop_connection().await } else { leave(raw).await? }
+            raw.expect_quiet().await?;
+            if round % 2 == 0 { raw.drop_connection().await } else { disconnect_normally(raw).await? }
         }
     }
     Ok(())
 }
 
-async fn a_session_belongs_to_its_client_identifier(site: Site) -> Result<()> {
-    for version in STANDARDS {
-        let topic = site.topic("t");
-        let connect = absent(&site, version, &topic).await?;
-        let mut other = join(&site, &lasting(&site, version), false).await?;
-        site.client(version).await?.publish(message_at(&topic, "x", QoS::AtLeastOnce)).await?;
-        other.quiet().await?;
-        join(&site, &connect, true).await?.take("x").await?;
+async fn a_session_belongs_to_its_client_identifier(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        let topic = context.topic("t");
+        let connect = offline_session(&context, version, &topic).await?;
+        let mut other = join(&context, &persistent_connect(&context, version), false).await?;
+        context.client(version).await?.publish(message_at(&topic, "x", QoS::AtLeastOnce)).await?;
+        other.expect_quiet().await?;
+        join(&context, &connect, true).await?.take("x").await?;
     }
     Ok(())
 }
 
-async fn a_clean_start_discards_the_session(site: Site) -> Result<()> {
-    for version in STANDARDS {
-        let topic = site.topic("t");
-        let connect = absent(&site, version, &topic).await?;
-        let mut publisher = site.client(version).await?;
+async fn a_clean_start_discards_the_session(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        let topic = context.topic("t");
+        let connect = offline_session(&context, version, &topic).await?;
+        let mut publisher = context.client(version).await?;
         publisher.publish(message_at(&topic, "waits", QoS::AtLeastOnce)).await?;
-        let mut raw = join(&site, &Connect { clean_start: true, ..connect.clone() }, false).await?;
+        let mut raw = join(&context, &Connect { clean_start: true, ..connect.clone() }, false).await?;
         publisher.publish(message_at(&topic, "not subscribed", QoS::AtLeastOnce)).await?;
-        raw.quiet().await?;
-        leave(raw).await?;
+        raw.expect_quiet().await?;
+        disconnect_normally(raw).await?;
         // The new session persists in MQTT 5.0 but not in 3.1.1. Neither has any state of the old session.
-        let mut raw = join(&site, &connect, version.is_v5()).await?;
+        let mut raw = join(&context, &connect, version.is_v5()).await?;
         publisher.publish(message_at(&topic, "not subscribed", QoS::AtLeastOnce)).await?;
-        raw.quiet().await?;
+        raw.expect_quiet().await?;
     }
     Ok(())
 }
 
-async fn a_session_without_expiry_is_not_persistent(site: Site) -> Result<()> {
+async fn a_session_without_expiry_is_not_persistent(context: TestCaseContext) -> Result<()> {
     for asked in [None, Some(0)] {
-        let mut connect = lasting(&site, V5);
+        let mut connect = persistent_connect(&context, V5);
         connect.properties.session_expiry_s = asked;
         for _ in 0..2 {
-            join(&site, &connect, false).await?.drop_connection().await;
+            join(&context, &connect, false).await?.drop_connection().await;
         }
     }
     Ok(())
 }
 
 /// If the broker grants a shorter interval, as it may for a session that never expires, CONNACK reports it.
-async fn the_requested_expiry_is_granted(site: Site) -> Result<()> {
-    for asked in [LONG, u32::MAX] {
-        let mut connect = lasting(&site, V5);
+async fn the_requested_expiry_is_granted(context: TestCaseContext) -> Result<()> {
+    for asked in [LONG_EXPIRY_S, u32::MAX] {
+        let mut connect = persistent_connect(&context, V5);
         connect.properties.session_expiry_s = Some(asked);
-        let (raw, ack) = site.join(&connect).await?;
+        let (raw, ack) = context.join(&connect).await?;
         let granted = ack.properties.session_expiry_s.unwrap_or(asked);
-        ensure!(granted == asked || granted > LONG, raw.failed("the granted expiry is too short"));
-        leave(raw).await?;
-        join(&site, &connect, true).await?;
+        ensure!(granted == asked || granted > LONG_EXPIRY_S, raw.failed("the granted expiry is too short"));
+        disconnect_normally(raw).await?;
+        join(&context, &connect, true).await?;
     }
     Ok(())
 }
 
-async fn an_offline_session_expires(site: Site) -> Result<()> {
-    let topic = site.topic("t");
-    let mut connect = lasting(&site, V5);
+async fn an_offline_session_expires(context: TestCaseContext) -> Result<()> {
+    let topic = context.topic("t");
+    let mut connect = persistent_connect(&context, V5);
     connect.properties.session_expiry_s = Some(1);
-    let mut raw = join(&site, &connect, false).await?;
+    let mut raw = join(&context, &connect, false).await?;
     raw.subscribe_at(&topic, QoS::AtLeastOnce).await?;
     // The session does not expire while its client is connected.
     sleep(Duration::from_millis(2_500)).await;
-    let mut publisher = site.client(V5).await?;
+    let mut publisher = context.client(V5).await?;
     publisher.publish(message_at(&topic, "x", QoS::AtLeastOnce)).await?;
     raw.take("x").await?;
     raw.drop_connection().await;
     sleep(Duration::from_millis(3_000)).await;
-    let mut raw = join(&site, &connect, false).await?;
+    let mut raw = join(&context, &connect, false).await?;
     publisher.publish(message_at(&topic, "x", QoS::AtLeastOnce)).await?;
-    raw.quiet().await
+    raw.expect_quiet().await
 }
 
-async fn disconnect_changes_the_expiry(site: Site) -> Result<()> {
+async fn disconnect_changes_the_expiry(context: TestCaseContext) -> Result<()> {
     let disconnect = |expiry_s: u32| {
         let property = [&[0x11][..], &expiry_s.to_be_bytes()].concat();
         frame(0xE0, &[&[0], &properties(&[&property])])
     };
-    let connect = lasting(&site, V5);
-    let mut raw = join(&site, &connect, false).await?;
+    let connect = persistent_connect(&context, V5);
+    let mut raw = join(&context, &connect, false).await?;
     raw.send(disconnect(0)).await?;
     raw.ended().await?;
     let mut short = connect.clone();
     short.properties.session_expiry_s = Some(1);
-    let mut raw = join(&site, &short, false).await?;
-    raw.send(disconnect(LONG)).await?;
+    let mut raw = join(&context, &short, false).await?;
+    raw.send(disconnect(LONG_EXPIRY_S)).await?;
     raw.ended().await?;
     sleep(Duration::from_millis(2_500)).await;
-    join(&site, &short, true).await?;
+    join(&context, &short, true).await?;
     Ok(())
 }
 
-async fn a_takeover_resumes_the_session(site: Site) -> Result<()> {
-    for version in STANDARDS {
-        let topic = site.topic("t");
-        let connect = lasting(&site, version);
-        let mut first = join(&site, &connect, false).await?;
+async fn a_takeover_resumes_the_session(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        let topic = context.topic("t");
+        let connect = persistent_connect(&context, version);
+        let mut first = join(&context, &connect, false).await?;
         first.subscribe_at(&topic, QoS::ExactlyOnce).await?;
-        let mut publisher = site.client(version).await?;
+        let mut publisher = context.client(version).await?;
         publisher.publish(message_at(&topic, "x", QoS::AtLeastOnce)).await?;
         let unacknowledged = first.delivery().await?;
-        let mut second = join(&site, &connect, true).await?;
+        let mut second = join(&context, &connect, true).await?;
         first.disconnected(ReasonCode::SessionTakenOver).await?;
         let again = second.take("x").await?;
         ensure!(
@@ -156,10 +156,10 @@ async fn a_takeover_resumes_the_session(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn subscriptions_keep_their_options(site: Site) -> Result<()> {
-    let topic = site.topic("t");
-    let connect = lasting(&site, V5);
-    let mut raw = join(&site, &connect, false).await?;
+async fn subscriptions_keep_their_options(context: TestCaseContext) -> Result<()> {
+    let topic = context.topic("t");
+    let connect = persistent_connect(&context, V5);
+    let mut raw = join(&context, &connect, false).await?;
     let id = SubscriptionId::new(42);
     let retain_handling = RetainHandling::DoNotSend;
     let options = SubscribeOptions {
@@ -170,9 +170,9 @@ async fn subscriptions_keep_their_options(site: Site) -> Result<()> {
     };
     raw.subscribe_as(id, &topic, options).await?;
     raw.drop_connection().await;
-    let mut raw = join(&site, &connect, true).await?;
+    let mut raw = join(&context, &connect, true).await?;
     raw.publish(message_at(&topic, "own", QoS::AtMostOnce)).await?;
-    let mut publisher = site.client(V5).await?;
+    let mut publisher = context.client(V5).await?;
     publisher.publish(Publish { retain: true, ..message_at(&topic, "x", QoS::ExactlyOnce) }).await?;
     let got = raw.take("x").await?;
     let ids: Vec<_> = id.into_iter().collect();
@@ -181,28 +181,28 @@ async fn subscriptions_keep_their_options(site: Site) -> Result<()> {
     // The options also apply to messages that are queued while the client is offline.
     raw.drop_connection().await;
     publisher.publish(message_at(&topic, "y", QoS::AtLeastOnce)).await?;
-    let mut raw = join(&site, &connect, true).await?;
+    let mut raw = join(&context, &connect, true).await?;
     let got = raw.take("y").await?;
     ensure!(
         got.properties.subscription_ids == ids && !got.retain,
         raw.failed("expected the subscription identifier")
     );
-    raw.quiet().await
+    raw.expect_quiet().await
 }
 
-async fn a_resumed_subscription_is_not_new_for_retain_handling(site: Site) -> Result<()> {
-    let topic = site.topic("t");
-    let mut publisher = site.client(V5).await?;
+async fn a_resumed_subscription_is_not_new_for_retain_handling(context: TestCaseContext) -> Result<()> {
+    let topic = context.topic("t");
+    let mut publisher = context.client(V5).await?;
     publisher.publish(Publish { retain: true, ..message_at(&topic, "x", QoS::AtLeastOnce) }).await?;
-    let connect = lasting(&site, V5);
-    let mut raw = join(&site, &connect, false).await?;
+    let connect = persistent_connect(&context, V5);
+    let mut raw = join(&context, &connect, false).await?;
     let options =
         SubscribeOptions { retain_handling: RetainHandling::SendIfNew, ..SubscribeOptions::default() };
     raw.subscribe(&topic, options).await?;
     raw.take("x").await?;
     raw.drop_connection().await;
-    let mut raw = join(&site, &connect, true).await?;
-    raw.quiet().await?;
+    let mut raw = join(&context, &connect, true).await?;
+    raw.expect_quiet().await?;
     raw.subscribe(&topic, options).await?;
-    raw.quiet().await
+    raw.expect_quiet().await
 }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use revoq_mqtt::{Connect, PublishProperties, QoS, ReasonCode, Version, Will};
 use tokio::time::sleep;
 
-use super::{LONG, join, lasting, leave};
-use crate::site::{STANDARDS, Site};
+use super::{LONG_EXPIRY_S, disconnect_normally, join, persistent_connect};
+use crate::context::{STANDARD_VERSIONS, TestCaseContext};
 use crate::wire::publish;
 
 crate::cases!(
@@ -29,70 +29,70 @@ fn with_will(connect: Connect, topic: &str, delay_s: u32) -> Result<Connect> {
     Ok(Connect { will: Some(will), ..connect })
 }
 
-async fn a_will_waits_for_its_delay(site: Site) -> Result<()> {
-    let topic = site.topic("will");
-    let mut watcher = site.subscriber(V5, &topic, QoS::AtLeastOnce).await?;
-    let connect = with_will(lasting(&site, V5), &topic, 2)?;
-    join(&site, &connect, false).await?.drop_connection().await;
+async fn a_will_waits_for_its_delay(context: TestCaseContext) -> Result<()> {
+    let topic = context.topic("will");
+    let mut watcher = context.subscriber(V5, &topic, QoS::AtLeastOnce).await?;
+    let connect = with_will(persistent_connect(&context, V5), &topic, 2)?;
+    join(&context, &connect, false).await?.drop_connection().await;
     let gone = Instant::now();
     watcher.take("gone").await?;
     let after = gone.elapsed();
     ensure!(after > Duration::from_millis(1_800), "the will arrived too early, after {after:?}");
     ensure!(after < Duration::from_secs(10), "the will arrived too late, after {after:?}");
     // The session still exists, but its will does not.
-    let raw = join(&site, &Connect { will: None, ..connect }, true).await?;
+    let raw = join(&context, &Connect { will: None, ..connect }, true).await?;
     raw.drop_connection().await;
-    watcher.quiet().await
+    watcher.expect_quiet().await
 }
 
-async fn reconnecting_cancels_a_delayed_will(site: Site) -> Result<()> {
-    let topic = site.topic("will");
-    let mut watcher = site.subscriber(V5, &topic, QoS::AtLeastOnce).await?;
-    let connect = with_will(lasting(&site, V5), &topic, 4)?;
-    join(&site, &connect, false).await?.drop_connection().await;
-    let first = join(&site, &connect, true).await?;
+async fn reconnecting_cancels_a_delayed_will(context: TestCaseContext) -> Result<()> {
+    let topic = context.topic("will");
+    let mut watcher = context.subscriber(V5, &topic, QoS::AtLeastOnce).await?;
+    let connect = with_will(persistent_connect(&context, V5), &topic, 4)?;
+    join(&context, &connect, false).await?.drop_connection().await;
+    let first = join(&context, &connect, true).await?;
     // A takeover by another connection also cancels the will.
-    let mut second = join(&site, &connect, true).await?;
+    let mut second = join(&context, &connect, true).await?;
     first.disconnected(ReasonCode::SessionTakenOver).await?;
     sleep(Duration::from_millis(5_500)).await;
-    second.quiet().await?;
-    watcher.quiet().await?;
+    second.expect_quiet().await?;
+    watcher.expect_quiet().await?;
     // A clean start ends the session, and the will is due.
-    join(&site, &Connect { clean_start: true, will: None, ..connect }, false).await?;
+    join(&context, &Connect { clean_start: true, will: None, ..connect }, false).await?;
     watcher.take("gone").await?;
     Ok(())
 }
 
-async fn a_delayed_will_is_published_when_the_session_ends(site: Site) -> Result<()> {
-    let topic = site.topic("will");
-    let mut watcher = site.subscriber(V5, &topic, QoS::AtLeastOnce).await?;
-    let mut connect = with_will(lasting(&site, V5), &topic, LONG)?;
+async fn a_delayed_will_is_published_when_the_session_ends(context: TestCaseContext) -> Result<()> {
+    let topic = context.topic("will");
+    let mut watcher = context.subscriber(V5, &topic, QoS::AtLeastOnce).await?;
+    let mut connect = with_will(persistent_connect(&context, V5), &topic, LONG_EXPIRY_S)?;
     connect.properties.session_expiry_s = Some(1);
-    join(&site, &connect, false).await?.drop_connection().await;
+    join(&context, &connect, false).await?.drop_connection().await;
     let gone = Instant::now();
     watcher.take("gone").await?;
     ensure!(gone.elapsed() > Duration::from_millis(800), "the will arrived after only {:?}", gone.elapsed());
-    join(&site, &connect, false).await?;
+    join(&context, &connect, false).await?;
     Ok(())
 }
 
-async fn a_normal_disconnect_discards_the_will(site: Site) -> Result<()> {
-    for version in STANDARDS {
-        let topic = site.topic("will");
-        let mut watcher = site.subscriber(version, &topic, QoS::AtLeastOnce).await?;
-        let connect = with_will(lasting(&site, version), &topic, 1)?;
-        leave(join(&site, &connect, false).await?).await?;
+async fn a_normal_disconnect_discards_the_will(context: TestCaseContext) -> Result<()> {
+    for version in STANDARD_VERSIONS {
+        let topic = context.topic("will");
+        let mut watcher = context.subscriber(version, &topic, QoS::AtLeastOnce).await?;
+        let connect = with_will(persistent_connect(&context, version), &topic, 1)?;
+        disconnect_normally(join(&context, &connect, false).await?).await?;
         sleep(Duration::from_millis(2_500)).await;
-        watcher.quiet().await?;
+        watcher.expect_quiet().await?;
     }
     Ok(())
 }
 
-async fn an_mqtt_3_will_has_no_delay(site: Site) -> Result<()> {
-    let topic = site.topic("will");
-    let mut watcher = site.subscriber(Version::V311, &topic, QoS::AtMostOnce).await?;
-    let connect = with_will(lasting(&site, Version::V311), &topic, 0)?;
-    join(&site, &connect, false).await?.drop_connection().await;
+async fn an_mqtt_3_will_has_no_delay(context: TestCaseContext) -> Result<()> {
+    let topic = context.topic("will");
+    let mut watcher = context.subscriber(Version::V311, &topic, QoS::AtMostOnce).await?;
+    let connect = with_will(persistent_connect(&context, Version::V311), &topic, 0)?;
+    join(&context, &connect, false).await?.drop_connection().await;
     watcher.expect(publish(Version::V311, &topic, "gone")).await?;
-    join(&site, &connect, true).await?.quiet().await
+    join(&context, &connect, true).await?.expect_quiet().await
 }

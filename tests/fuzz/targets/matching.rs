@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use revoq_mqtt::{Topic, TopicFilter, matches};
-use revoq_routing::{Draw, HashKeys, RETAINED_LEVELS_MAX, Retained, Shared, Strategy, Table};
+use revoq_routing::{
+    HashKeys, RETAINED_LEVELS_MAX, RetainedTrie, SelectionInput, SharedSubscriptions, Strategy,
+    SubscriptionTable,
+};
 
 use super::input::{Input, Outcome};
 
@@ -21,9 +24,9 @@ struct Naive {
 }
 
 struct Side {
-    table: Table<u8, u8>,
-    shared: Shared<u8, TopicFilter>,
-    retained: Retained<u8>,
+    table: SubscriptionTable<u8, u8>,
+    shared: SharedSubscriptions<u8, TopicFilter>,
+    retained: RetainedTrie<u8>,
     naive: Naive,
     outcome: Outcome,
 }
@@ -34,9 +37,9 @@ pub(super) fn run(data: &[u8]) -> Outcome {
     let mut input = Input::new(data);
     let strategy = Strategy::ALL[usize::from(input.below(6).unwrap_or(0))];
     let mut side = Side {
-        table: Table::new(keys()),
-        shared: Shared::new(strategy, keys()),
-        retained: Retained::default(),
+        table: SubscriptionTable::new(keys()),
+        shared: SharedSubscriptions::new(strategy, keys()),
+        retained: RetainedTrie::default(),
         naive: Naive::default(),
         outcome: Outcome::default(),
     };
@@ -134,7 +137,7 @@ impl Side {
 
     /// Offers a message to the shared groups. Targets below 5 reject it.
     fn offer(&mut self, topic: &Topic, publisher: u8) -> usize {
-        let draw = Draw { publisher: u64::from(publisher), random: u64::from(publisher) << 56 };
+        let draw = SelectionInput { publisher: u64::from(publisher), random: u64::from(publisher) << 56 };
         let mut taken: BTreeSet<TopicFilter> = BTreeSet::new();
         let members = &self.naive.members;
         let groups = self.shared.offer(

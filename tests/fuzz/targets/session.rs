@@ -12,8 +12,8 @@ use revoq_mqtt::{
     Version, decode, peek,
 };
 use revoq_session::{
-    Accept, Admission, AuthenticationAnswer, AuthenticationRequest, Config, Delivery, Message, Output,
-    PublishToken, Session, StreamId, SubscriptionTerms, Tick,
+    AcceptOptions, AdmissionDecision, AuthenticationRequest, AuthenticationResponse, Config, Delivery,
+    Message, PublishToken, Session, SessionOutput, StreamId, SubscriptionTerms, Tick,
 };
 
 use super::input::{Input, Outcome};
@@ -159,24 +159,27 @@ impl Side {
         self.asked = false;
         let client_id: Option<ClientId> = "generated".parse().ok();
         let admission = if accepts {
-            Admission::Accept(Accept { client_id, ..Accept::default() })
+            AdmissionDecision::Accept(AcceptOptions { client_id, ..AcceptOptions::default() })
         } else {
-            Admission::Refuse { reason: ReasonCode::NotAuthorized, text: None }
+            AdmissionDecision::Refuse { reason: ReasonCode::NotAuthorized, text: None }
         };
         self.session.handle_admission(self.now, admission);
     }
 
     fn introduce(&mut self) {
         self.asked = false;
-        self.session.handle_admission(self.now, Admission::Introduce { client_id: "generated".parse().ok() });
+        self.session.handle_admission(
+            self.now,
+            AdmissionDecision::EarlyConnAck { client_id: "generated".parse().ok() },
+        );
     }
 
     /// Responds to an authentication request according to the first byte of its data.
     fn authenticate(&mut self, request: &AuthenticationRequest) {
         let answer = match request.data.first() {
-            Some(0..=99) => AuthenticationAnswer::Continue(Bytes::from_static(b"more")),
-            Some(100..=199) | None => AuthenticationAnswer::Success(None),
-            Some(200..) => AuthenticationAnswer::Failure(ReasonCode::NotAuthorized),
+            Some(0..=99) => AuthenticationResponse::Continue(Bytes::from_static(b"more")),
+            Some(100..=199) | None => AuthenticationResponse::Success(None),
+            Some(200..) => AuthenticationResponse::Failure(ReasonCode::NotAuthorized),
         };
         self.session.handle_authentication(self.now, answer);
     }
@@ -246,22 +249,22 @@ impl Side {
         panic!("the session produces output endlessly");
     }
 
-    fn take(&mut self, output: Output) {
+    fn take(&mut self, output: SessionOutput) {
         match output {
-            Output::Authenticate(request) => self.authenticate(&request),
-            Output::Connect(request) => (self.asked, self.version) = (true, Some(request.version)),
-            Output::Introduced(_) => self.asked = true,
-            Output::Publish { token, .. } => self.tokens.extend(token),
-            Output::Subscribe { stream, packet_id, filters } => {
+            SessionOutput::Authenticate(request) => self.authenticate(&request),
+            SessionOutput::Connect(request) => (self.asked, self.version) = (true, Some(request.version)),
+            SessionOutput::FirstTopic(_) => self.asked = true,
+            SessionOutput::Publish { token, .. } => self.tokens.extend(token),
+            SessionOutput::Subscribe { stream, packet_id, filters } => {
                 self.subscribes.push((stream, packet_id, filters.len()));
             }
-            Output::Unsubscribe { stream, packet_id, filters } => {
+            SessionOutput::Unsubscribe { stream, packet_id, filters } => {
                 self.unsubscribes.push((stream, packet_id, filters.len()));
             }
-            Output::Sending(_) | Output::Received(_) | Output::Released(_) => {
+            SessionOutput::Sending(_) | SessionOutput::Received(_) | SessionOutput::Released(_) => {
                 panic!("unexpected output without a message log: {output:?}")
             }
-            Output::Closed(reason) => {
+            SessionOutput::Closed(reason) => {
                 self.closed += 1;
                 self.outcome.note(discriminant(&reason.cause));
             }

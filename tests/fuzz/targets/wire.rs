@@ -4,11 +4,13 @@
 use std::mem::discriminant;
 
 use bytes::{Bytes, BytesMut};
-use revoq_message::{Delivery, Epoch, KeptSession, Message, Stage, SubscriptionTerms, WireError};
+use revoq_message::{
+    ClockEpoch, Delivery, InFlightStage, Message, SessionSnapshot, SubscriptionTerms, WireError,
+};
 
 use super::input::{Input, Outcome};
 
-const EPOCH: Epoch = Epoch(1 << 40);
+const EPOCH: ClockEpoch = ClockEpoch(1 << 40);
 
 /// The first byte selects the type to decode the rest as.
 pub(super) fn run(data: &[u8]) -> Outcome {
@@ -59,11 +61,11 @@ fn terms(bytes: &Bytes, outcome: &mut Outcome) -> Result<(), WireError> {
 
 fn session(bytes: &Bytes, outcome: &mut Outcome) -> Result<(), WireError> {
     let mut rest = bytes.clone();
-    let session = KeptSession::decode(&mut rest, EPOCH)?;
+    let session = SessionSnapshot::decode(&mut rest, EPOCH)?;
     outcome.note((session.subscriptions.len(), session.received.len(), session.queued.len()));
     for exchange in &session.in_flight {
         outcome.note(discriminant(&exchange.stage));
-        if let Stage::Published(delivery) = &exchange.stage {
+        if let InFlightStage::Published(delivery) = &exchange.stage {
             note(delivery.message(), outcome);
         }
     }
@@ -71,7 +73,7 @@ fn session(bytes: &Bytes, outcome: &mut Outcome) -> Result<(), WireError> {
     // A broker node that receives the session resumes it.
     let state = revoq_session::SessionState::from(session.clone());
     assert_eq!(state.queued().0, session.queued.len());
-    let mut again = KeptSession::from(state);
+    let mut again = SessionSnapshot::from(state);
     // The router holds the subscription terms, so they do not survive this round trip.
     for (filter, terms) in &mut again.subscriptions {
         *terms = session.subscriptions[filter];

@@ -1,12 +1,12 @@
 //! Lower bounds on the revision of a broker's view, derived from the guarantees.
 
-use super::History;
-use super::record::{Action, Outcome, Time};
+use super::OperationHistory;
+use super::record::{HistoryTime, OperationOutcome, OperationRequest};
 
 /// A guarantee that from `since` on, no client is served from a view older than `revision`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Floor {
-    pub(super) since: Time,
+pub(super) struct RevisionFloor {
+    pub(super) since: HistoryTime,
     pub(super) revision: u64,
     /// The record that establishes the guarantee.
     pub(super) by: usize,
@@ -14,11 +14,11 @@ pub(super) struct Floor {
 
 /// The guarantees of one kind for one broker, ascending in both time and revision.
 #[derive(Debug, Default)]
-pub(super) struct Floors(Vec<Floor>);
+pub(super) struct RevisionFloors(Vec<RevisionFloor>);
 
-impl Floors {
-    fn of(promises: impl Iterator<Item = Floor>) -> Floors {
-        let mut floors: Vec<Floor> = promises.collect();
+impl RevisionFloors {
+    fn of(promises: impl Iterator<Item = RevisionFloor>) -> RevisionFloors {
+        let mut floors: Vec<RevisionFloor> = promises.collect();
         floors.sort_by_key(|floor| floor.since);
         let mut highest = 0;
         floors.retain(|floor| {
@@ -26,17 +26,17 @@ impl Floors {
             highest = highest.max(floor.revision);
             higher
         });
-        Floors(floors)
+        RevisionFloors(floors)
     }
 
     /// The floors that completed fences set for `broker`.
-    pub(super) fn by_fences(history: &History, broker: u16) -> Floors {
-        Floors::of(history.records.iter().enumerate().filter_map(|(by, record)| {
+    pub(super) fn by_fences(history: &OperationHistory, broker: u16) -> RevisionFloors {
+        RevisionFloors::of(history.records.iter().enumerate().filter_map(|(by, record)| {
             match (record.action, record.outcome) {
-                (Action::Fence { revision }, Outcome::Complete { unconfirmed, .. })
+                (OperationRequest::Fence { revision }, OperationOutcome::Complete { unconfirmed, .. })
                     if !unconfirmed.contains(broker) =>
                 {
-                    Some(Floor { since: record.responded, revision, by })
+                    Some(RevisionFloor { since: record.responded, revision, by })
                 }
                 _ => None,
             }
@@ -44,18 +44,20 @@ impl Floors {
     }
 
     /// The floors that acknowledged changes set for every broker, `nanoseconds` after each response.
-    pub(super) fn by_bound(history: &History, nanoseconds: Option<u64>) -> Floors {
-        let Some(nanoseconds) = nanoseconds else { return Floors::default() };
-        Floors::of(history.records.iter().enumerate().filter_map(|(by, record)| match record.outcome {
-            Outcome::Done { revision } => {
-                Some(Floor { since: record.responded.plus(nanoseconds), revision, by })
-            }
-            _ => None,
-        }))
+    pub(super) fn by_bound(history: &OperationHistory, nanoseconds: Option<u64>) -> RevisionFloors {
+        let Some(nanoseconds) = nanoseconds else { return RevisionFloors::default() };
+        RevisionFloors::of(history.records.iter().enumerate().filter_map(
+            |(by, record)| match record.outcome {
+                OperationOutcome::Done { revision } => {
+                    Some(RevisionFloor { since: record.responded.plus(nanoseconds), revision, by })
+                }
+                _ => None,
+            },
+        ))
     }
 
     /// The floor that applies to an operation invoked at the given time.
-    pub(super) fn at(&self, invoked: Time) -> Option<Floor> {
+    pub(super) fn at(&self, invoked: HistoryTime) -> Option<RevisionFloor> {
         let until = self.0.partition_point(|floor| floor.since < invoked);
         self.0[..until].last().copied()
     }

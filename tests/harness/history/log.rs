@@ -2,105 +2,107 @@
 
 use std::collections::BTreeMap;
 
-use super::record::{Change, State};
-use super::register::Register;
-use super::{Rule, Violation};
+use super::record::{CredentialState, StateChange};
+use super::register::CredentialRegister;
+use super::{HistoryRule, RuleViolation};
 
 /// The event that an entry records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Event {
+pub enum AuditEvent {
     /// The credential was issued.
     Issued,
     /// The credential's first use was reported.
     Used,
     /// An administrator changed the credential's state.
-    Changed(Change),
+    Changed(StateChange),
 }
 
 /// An audit log entry for an event that took effect on one credential.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct AuditLogEntry {
     /// The entry's position in the log of changes.
     pub revision: u64,
     /// The credential's number.
     pub credential: u32,
     /// The recorded event.
-    pub event: Event,
+    pub event: AuditEvent,
     /// The recorded state before the event, or `None` if the credential was just issued.
-    pub before: Option<State>,
+    pub before: Option<CredentialState>,
     /// The recorded state after the event.
-    pub after: State,
+    pub after: CredentialState,
     /// The recorded number of the operation that requested the event.
     pub operation: Option<usize>,
 }
 
 /// A value that a credential had from a revision on.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Value {
-    pub(super) entry: Entry,
-    pub(super) register: Register,
+pub(super) struct RegisterVersion {
+    pub(super) entry: AuditLogEntry,
+    pub(super) register: CredentialRegister,
 }
 
 /// The log, replayed.
 #[derive(Debug, Default)]
-pub(super) struct Replay {
+pub(super) struct ReplayedLog {
     /// The values of each credential, ascending by revision.
-    values: BTreeMap<u32, Vec<Value>>,
+    values: BTreeMap<u32, Vec<RegisterVersion>>,
     /// The entries of each operation.
-    effects: BTreeMap<usize, Vec<Entry>>,
+    effects: BTreeMap<usize, Vec<AuditLogEntry>>,
     /// Changes without an operation.
-    strangers: Vec<Entry>,
+    unattributed: Vec<AuditLogEntry>,
 }
 
-impl Replay {
+impl ReplayedLog {
     /// Replays a log in the given order. An entry that does not follow from earlier ones is reported, and
     /// then assumed to be true.
-    pub(super) fn of(log: &[Entry]) -> (Replay, Vec<Violation>) {
-        let mut replay = Replay::default();
+    pub(super) fn of(log: &[AuditLogEntry]) -> (ReplayedLog, Vec<RuleViolation>) {
+        let mut replay = ReplayedLog::default();
         let mut violations = Vec::new();
-        let mut broken = |entry: &Entry, text: String| {
+        let mut broken = |entry: &AuditLogEntry, text: String| {
             let records: Vec<usize> = entry.operation.into_iter().collect();
-            violations.push(Violation::new(Rule::Log, entry.credential, text, &records));
+            violations.push(RuleViolation::new(HistoryRule::Log, entry.credential, text, &records));
         };
         let mut last = None;
         for entry in log {
-            let changed = matches!(entry.event, Event::Changed(_));
+            let changed = matches!(entry.event, AuditEvent::Changed(_));
             if last.is_some_and(|(revision, also)| {
                 entry.revision < revision || entry.revision == revision && (changed || also)
             }) {
                 broken(entry, format!("revision {} is duplicated or out of order", entry.revision));
             }
             last = Some((entry.revision, changed));
-            match replay.follow(entry) {
+            match replay.apply(entry) {
                 Ok(()) => {}
                 Err(text) => broken(entry, text),
             }
             match (entry.operation, entry.event) {
                 (Some(operation), _) => replay.effects.entry(operation).or_default().push(*entry),
-                (None, Event::Changed(_)) => replay.strangers.push(*entry),
+                (None, AuditEvent::Changed(_)) => replay.unattributed.push(*entry),
                 (None, _) => {}
             }
         }
         (replay, violations)
     }
 
-    fn follow(&mut self, entry: &Entry) -> Result<(), String> {
+    fn apply(&mut self, entry: &AuditLogEntry) -> Result<(), String> {
         let values = self.values.entry(entry.credential).or_default();
         let before = values.last().map(|value| value.register);
         let followed = match (entry.event, before) {
-            (Event::Issued, None) => Some(Register::Inactive),
-            (Event::Used, Some(before)) => before.used(),
-            (Event::Changed(change), Some(before)) => before.after(change),
+            (AuditEvent::Issued, None) => Some(CredentialRegister::Inactive),
+            (AuditEvent::Used, Some(before)) => before.used(),
+            (AuditEvent::Changed(change), Some(before)) => before.after(change),
             _ => None,
         };
-        let said = |state: State| Register::ALL.into_iter().find(|register| register.state() == state);
-        let register = followed.or(said(entry.after)).unwrap_or(Register::Gone);
-        values.push(Value { entry: *entry, register });
-        let Entry { revision, event, .. } = entry;
+        let said = |state: CredentialState| {
+            CredentialRegister::ALL.into_iter().find(|register| register.state() == state)
+        };
+        let register = followed.or(said(entry.after)).unwrap_or(CredentialRegister::Gone);
+        values.push(RegisterVersion { entry: *entry, register });
+        let AuditLogEntry { revision, event, .. } = entry;
         if followed.is_none() {
             return Err(format!("{event:?} at revision {revision} is not valid in state {before:?}"));
         }
-        if entry.before != before.map(Register::state) || entry.after != register.state() {
+        if entry.before != before.map(CredentialRegister::state) || entry.after != register.state() {
             let (said, was) = (entry.before, entry.after);
             return Err(format!(
                 "{event:?} at revision {revision}: logged {said:?} to {was:?}, not {before:?} to {register:?}"
@@ -110,35 +112,35 @@ impl Replay {
     }
 
     /// The credential's values, ascending by revision.
-    pub(super) fn values(&self, credential: u32) -> &[Value] {
+    pub(super) fn values(&self, credential: u32) -> &[RegisterVersion] {
         self.values.get(&credential).map_or(&[], Vec::as_slice)
     }
 
     /// The credential's value at a revision, or `None` if it had not been issued yet.
-    pub(super) fn at(&self, credential: u32, revision: u64) -> Option<&Value> {
+    pub(super) fn at(&self, credential: u32, revision: u64) -> Option<&RegisterVersion> {
         let values = self.values(credential);
         let after = values.partition_point(|value| value.entry.revision <= revision);
         values[..after].last()
     }
 
     /// The credential's values after a revision.
-    pub(super) fn after(&self, credential: u32, revision: u64) -> &[Value] {
+    pub(super) fn after(&self, credential: u32, revision: u64) -> &[RegisterVersion] {
         let values = self.values(credential);
         &values[values.partition_point(|value| value.entry.revision <= revision)..]
     }
 
     /// The entries of an operation.
-    pub(super) fn effects(&self, operation: usize) -> &[Entry] {
+    pub(super) fn effects(&self, operation: usize) -> &[AuditLogEntry] {
         self.effects.get(&operation).map_or(&[], Vec::as_slice)
     }
 
     /// Operations with an entry.
-    pub(super) fn operations(&self) -> impl Iterator<Item = (usize, &[Entry])> {
+    pub(super) fn operations(&self) -> impl Iterator<Item = (usize, &[AuditLogEntry])> {
         self.effects.iter().map(|(operation, entries)| (*operation, entries.as_slice()))
     }
 
     /// Changes for which no operation is named.
-    pub(super) fn strangers(&self) -> &[Entry] {
-        &self.strangers
+    pub(super) fn unattributed(&self) -> &[AuditLogEntry] {
+        &self.unattributed
     }
 }

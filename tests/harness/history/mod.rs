@@ -20,7 +20,7 @@
 
 mod effect;
 mod floors;
-mod linear;
+mod linearizability;
 mod log;
 mod order;
 mod record;
@@ -32,25 +32,27 @@ mod tests;
 
 use std::fmt;
 
-pub use log::{Entry, Event};
-pub use record::{Action, Brokers, Change, Outcome, Record, State, Time};
-pub use register::Register;
-pub use summary::Summary;
+pub use log::{AuditEvent, AuditLogEntry};
+pub use record::{
+    BrokerSet, CredentialState, HistoryTime, OperationOutcome, OperationRecord, OperationRequest, StateChange,
+};
+pub use register::CredentialRegister;
+pub use summary::HistorySummary;
 
-use log::Replay;
+use log::ReplayedLog;
 
 /// Everything that was recorded in a run.
 #[derive(Clone, Debug, Default)]
-pub struct History {
+pub struct OperationHistory {
     /// The operations, in any order. An operation's number is its index here.
-    pub records: Vec<Record>,
+    pub records: Vec<OperationRecord>,
     /// The bounds in force, if [`HistoryRule::Serve`] must also hold without a fence.
-    pub bounds: Option<Bounds>,
+    pub bounds: Option<StalenessBounds>,
 }
 
 /// How long a broker may serve from a view that lacks an acknowledged change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bounds {
+pub struct StalenessBounds {
     /// The limit for accepting new sessions, in nanoseconds after the response: the lease.
     pub admit: u64,
     /// The limit for serving existing sessions, in nanoseconds after the response: lease plus grace period.
@@ -60,7 +62,7 @@ pub struct Bounds {
 /// A rule that a history can violate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[expect(missing_docs, reason = "the module documentation describes each rule")]
-pub enum Rule {
+pub enum HistoryRule {
     Linearizable,
     Log,
     Effect,
@@ -71,9 +73,9 @@ pub enum Rule {
 
 /// A violation of a rule, with the records that demonstrate it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
+pub struct RuleViolation {
     /// The violated rule.
-    pub rule: Rule,
+    pub rule: HistoryRule,
     /// The affected credential.
     pub credential: u32,
     /// A description of the violation.
@@ -85,26 +87,26 @@ pub struct Violation {
 /// The maximum number of records shown for a violation.
 const SHOWN_MAX: usize = 24;
 
-impl Violation {
-    fn new(rule: Rule, credential: u32, text: impl Into<String>, records: &[usize]) -> Violation {
-        Violation { rule, credential, text: text.into(), records: records.to_vec() }
+impl RuleViolation {
+    fn new(rule: HistoryRule, credential: u32, text: impl Into<String>, records: &[usize]) -> RuleViolation {
+        RuleViolation { rule, credential, text: text.into(), records: records.to_vec() }
     }
 
     /// Formats the description, followed by the records in invocation order.
     #[must_use]
-    pub fn show<'a>(&'a self, history: &'a History) -> impl fmt::Display + 'a {
-        Shown { violation: self, history }
+    pub fn show<'a>(&'a self, history: &'a OperationHistory) -> impl fmt::Display + 'a {
+        ViolationDisplay { violation: self, history }
     }
 }
 
-struct Shown<'a> {
-    violation: &'a Violation,
-    history: &'a History,
+struct ViolationDisplay<'a> {
+    violation: &'a RuleViolation,
+    history: &'a OperationHistory,
 }
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for ViolationDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Violation { rule, credential, text, records } = self.violation;
+        let RuleViolation { rule, credential, text, records } = self.violation;
         writeln!(f, "{rule:?}: credential {credential}: {text}")?;
         let mut numbers = records.clone();
         numbers.sort_by_key(|number| (self.history.records[*number].invoked, *number));
@@ -123,9 +125,9 @@ impl fmt::Display for Shown<'_> {
 ///
 /// `log` must contain all audit log entries about certificates, in order.
 #[must_use]
-pub fn check(history: &History, log: &[Entry]) -> Vec<Violation> {
+pub fn check(history: &OperationHistory, log: &[AuditLogEntry]) -> Vec<RuleViolation> {
     let mut violations = linearizable(history);
-    let (replay, broken) = Replay::of(log);
+    let (replay, broken) = ReplayedLog::of(log);
     violations.extend(broken);
     violations.extend(effect::check(history, &replay));
     violations.extend(order::check(history, &replay));
@@ -135,7 +137,7 @@ pub fn check(history: &History, log: &[Entry]) -> Vec<Violation> {
 
 /// Checks [`HistoryRule::Linearizable`], which needs no log. Returns at most one violation per credential.
 #[must_use]
-pub fn linearizable(history: &History) -> Vec<Violation> {
+pub fn linearizable(history: &OperationHistory) -> Vec<RuleViolation> {
     let mut by_credential: Vec<Vec<usize>> = Vec::new();
     for (number, record) in history.records.iter().enumerate() {
         let credential = record.credential as usize;
@@ -144,5 +146,5 @@ pub fn linearizable(history: &History) -> Vec<Violation> {
         }
         by_credential[credential].push(number);
     }
-    by_credential.iter().filter_map(|of| linear::check(history, of)).collect()
+    by_credential.iter().filter_map(|of| linearizability::check(history, of)).collect()
 }

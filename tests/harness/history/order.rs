@@ -1,20 +1,20 @@
 //! Checks revisions against real time, and reads against the replayed log.
 
-use super::log::Replay;
-use super::record::{Action, Outcome, Record, Time};
-use super::{History, Rule, Violation};
+use super::log::ReplayedLog;
+use super::record::{HistoryTime, OperationOutcome, OperationRecord, OperationRequest};
+use super::{HistoryRule, OperationHistory, RuleViolation};
 
 /// A revision known to exist from `since` on, as shown by record `by`.
 #[derive(Clone, Copy)]
-struct Known {
-    since: Time,
+struct KnownRevision {
+    since: HistoryTime,
     revision: u64,
     by: usize,
 }
 
-pub(super) fn check(history: &History, replay: &Replay) -> Vec<Violation> {
+pub(super) fn check(history: &OperationHistory, replay: &ReplayedLog) -> Vec<RuleViolation> {
     let known = known(history);
-    let before = |invoked: Time| {
+    let before = |invoked: HistoryTime| {
         let until = known.partition_point(|known| known.since < invoked);
         known[..until].last()
     };
@@ -22,34 +22,38 @@ pub(super) fn check(history: &History, replay: &Replay) -> Vec<Violation> {
     for (number, record) in history.records.iter().enumerate() {
         let before = before(record.invoked);
         let (rule, broken) = match (record.action, record.outcome) {
-            (Action::Change(_), Outcome::Done { revision }) => (Rule::Order, later(revision, before)),
-            (Action::Change(_), Outcome::Unknown) => {
-                let revisions = replay.effects(number).iter().map(|entry| entry.revision);
-                (Rule::Order, revisions.min().map_or(Ok(()), |revision| later(revision, before)))
+            (OperationRequest::StateChange(_), OperationOutcome::Done { revision }) => {
+                (HistoryRule::Order, check_later(revision, before))
             }
-            (Action::Read, Outcome::Seen { .. }) => (Rule::Read, agrees(record, replay, before)),
+            (OperationRequest::StateChange(_), OperationOutcome::Unknown) => {
+                let revisions = replay.effects(number).iter().map(|entry| entry.revision);
+                (HistoryRule::Order, revisions.min().map_or(Ok(()), |revision| check_later(revision, before)))
+            }
+            (OperationRequest::Read, OperationOutcome::Seen { .. }) => {
+                (HistoryRule::Read, check_read(record, replay, before))
+            }
             _ => continue,
         };
         if let Err(text) = broken {
             let records: Vec<usize> = before.iter().map(|known| known.by).chain([number]).collect();
-            violations.push(Violation::new(rule, record.credential, text, &records));
+            violations.push(RuleViolation::new(rule, record.credential, text, &records));
         }
     }
     violations
 }
 
 /// The highest revision that was known at each moment, ascending.
-fn known(history: &History) -> Vec<Known> {
-    let told = |(by, record): (usize, &Record)| {
+fn known(history: &OperationHistory) -> Vec<KnownRevision> {
+    let told = |(by, record): (usize, &OperationRecord)| {
         let revision = match (record.action, record.outcome) {
-            (_, Outcome::Done { revision }) => revision,
-            (_, Outcome::Seen { changed, at, .. }) => changed.max(at),
-            (Action::Fence { revision }, Outcome::Complete { .. }) => revision,
+            (_, OperationOutcome::Done { revision }) => revision,
+            (_, OperationOutcome::Seen { changed, at, .. }) => changed.max(at),
+            (OperationRequest::Fence { revision }, OperationOutcome::Complete { .. }) => revision,
             _ => return None,
         };
-        Some(Known { since: record.responded, revision, by })
+        Some(KnownRevision { since: record.responded, revision, by })
     };
-    let mut known: Vec<Known> = history.records.iter().enumerate().filter_map(told).collect();
+    let mut known: Vec<KnownRevision> = history.records.iter().enumerate().filter_map(told).collect();
     known.sort_by_key(|known| known.since);
     let mut highest = 0;
     known.retain(|known| {
@@ -60,7 +64,7 @@ fn known(history: &History) -> Vec<Known> {
     known
 }
 
-fn later(revision: u64, before: Option<&Known>) -> Result<(), String> {
+fn check_later(revision: u64, before: Option<&KnownRevision>) -> Result<(), String> {
     match before {
         Some(known) if revision <= known.revision => Err(format!(
             "a change got revision {revision}, although revision {} was reported before its request",
@@ -71,8 +75,12 @@ fn later(revision: u64, before: Option<&Known>) -> Result<(), String> {
 }
 
 /// Checks that a read returns a value from the log, no older than the revision known at its invocation.
-fn agrees(record: &Record, replay: &Replay, before: Option<&Known>) -> Result<(), String> {
-    let Outcome::Seen { state, changed, at } = record.outcome else { return Ok(()) };
+fn check_read(
+    record: &OperationRecord,
+    replay: &ReplayedLog,
+    before: Option<&KnownRevision>,
+) -> Result<(), String> {
+    let OperationOutcome::Seen { state, changed, at } = record.outcome else { return Ok(()) };
     let known = before.map_or(0, |known| known.revision);
     if at != 0 && (at < known || changed > at) {
         return Err(format!(

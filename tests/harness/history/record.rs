@@ -4,22 +4,22 @@ use std::fmt;
 
 /// Nanoseconds since the start of the run, on one monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Time(pub u64);
+pub struct HistoryTime(pub u64);
 
-impl Time {
+impl HistoryTime {
     /// Later than any other time. Used as the response time of an operation with an unknown outcome.
-    pub const NEVER: Time = Time(u64::MAX);
+    pub const NEVER: HistoryTime = HistoryTime(u64::MAX);
 
     /// Adds `nanoseconds`, saturating.
     #[must_use]
-    pub fn plus(self, nanoseconds: u64) -> Time {
-        Time(self.0.saturating_add(nanoseconds))
+    pub fn plus(self, nanoseconds: u64) -> HistoryTime {
+        HistoryTime(self.0.saturating_add(nanoseconds))
     }
 }
 
-impl fmt::Display for Time {
+impl fmt::Display for HistoryTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if *self == Time::NEVER {
+        if *self == HistoryTime::NEVER {
             return f.pad("never");
         }
         f.pad(&format!("{}.{:06}", self.0 / 1_000_000_000, self.0 / 1_000 % 1_000_000))
@@ -28,7 +28,7 @@ impl fmt::Display for Time {
 
 /// A state of a credential as administrators see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum State {
+pub enum CredentialState {
     /// Registered, never used.
     Inactive,
     /// In use.
@@ -41,33 +41,38 @@ pub enum State {
     Gone,
 }
 
-impl State {
+impl CredentialState {
     /// All states.
-    pub const ALL: [State; 5] =
-        [State::Inactive, State::Active, State::Suspended, State::Revoked, State::Gone];
+    pub const ALL: [CredentialState; 5] = [
+        CredentialState::Inactive,
+        CredentialState::Active,
+        CredentialState::Suspended,
+        CredentialState::Revoked,
+        CredentialState::Gone,
+    ];
 
     /// Whether a credential in this state is rejected.
     #[must_use]
     pub fn is_denied(self) -> bool {
-        self >= State::Suspended
+        self >= CredentialState::Suspended
     }
 }
 
-impl fmt::Display for State {
+impl fmt::Display for CredentialState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            State::Inactive => "inactive",
-            State::Active => "active",
-            State::Suspended => "suspended",
-            State::Revoked => "revoked",
-            State::Gone => "gone",
+            CredentialState::Inactive => "inactive",
+            CredentialState::Active => "active",
+            CredentialState::Suspended => "suspended",
+            CredentialState::Revoked => "revoked",
+            CredentialState::Gone => "gone",
         })
     }
 }
 
 /// A change that an administrator requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Change {
+pub enum StateChange {
     /// Rejects the credential until it is reactivated.
     Suspend,
     /// Ends a suspension.
@@ -78,50 +83,51 @@ pub enum Change {
     Delete,
 }
 
-impl Change {
+impl StateChange {
     /// All changes.
-    pub const ALL: [Change; 4] = [Change::Suspend, Change::Reactivate, Change::Revoke, Change::Delete];
+    pub const ALL: [StateChange; 4] =
+        [StateChange::Suspend, StateChange::Reactivate, StateChange::Revoke, StateChange::Delete];
 }
 
-impl fmt::Display for Change {
+impl fmt::Display for StateChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Change::Suspend => "suspend",
-            Change::Reactivate => "reactivate",
-            Change::Revoke => "revoke",
-            Change::Delete => "delete",
+            StateChange::Suspend => "suspend",
+            StateChange::Reactivate => "reactivate",
+            StateChange::Revoke => "revoke",
+            StateChange::Delete => "delete",
         })
     }
 }
 
 /// A set of broker nodes by number, 0 to 63. A node keeps its number when its process restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Brokers(pub u64);
+pub struct BrokerSet(pub u64);
 
-impl Brokers {
+impl BrokerSet {
     /// The set that contains only `broker`.
     ///
     /// # Panics
     /// If `broker` is above 63.
     #[must_use]
-    pub fn one(broker: u16) -> Brokers {
-        Brokers(1_u64.checked_shl(broker.into()).expect("a run has at most 64 brokers"))
+    pub fn one(broker: u16) -> BrokerSet {
+        BrokerSet(1_u64.checked_shl(broker.into()).expect("a run has at most 64 brokers"))
     }
 
     /// Returns the union of two sets.
     #[must_use]
-    pub fn and(self, others: Brokers) -> Brokers {
-        Brokers(self.0 | others.0)
+    pub fn and(self, others: BrokerSet) -> BrokerSet {
+        BrokerSet(self.0 | others.0)
     }
 
     /// Whether the set contains `broker`.
     #[must_use]
     pub fn contains(self, broker: u16) -> bool {
-        self.0 & Brokers::one(broker).0 != 0
+        self.0 & BrokerSet::one(broker).0 != 0
     }
 }
 
-impl fmt::Display for Brokers {
+impl fmt::Display for BrokerSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries((0..64).filter(|broker| self.contains(*broker))).finish()
     }
@@ -129,9 +135,9 @@ impl fmt::Display for Brokers {
 
 /// The request of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum OperationRequest {
     /// A change of the credential's state.
-    Change(Change),
+    StateChange(StateChange),
     /// A linearizable read of the credential's state.
     Read,
     /// A wait for a revision to be effective everywhere. The record names the credential that it changed.
@@ -158,7 +164,7 @@ pub enum Action {
 
 /// The response to an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum OperationOutcome {
     /// No conclusive response. The operation may take effect at any time after its invocation, or never.
     Unknown,
     /// The operation had no effect and will have none.
@@ -171,12 +177,12 @@ pub enum Outcome {
     /// The state does not allow the change.
     Refused {
         /// The state that prevented the change.
-        state: State,
+        state: CredentialState,
     },
     /// The result of a read.
     Seen {
         /// The state that was read.
-        state: State,
+        state: CredentialState,
         /// The revision of the last change, or zero if not reported.
         changed: u64,
         /// The revision of the read, or zero if not reported.
@@ -185,9 +191,9 @@ pub enum Outcome {
     /// The fence is complete.
     Complete {
         /// The nodes whose lease and grace period were reported as expired.
-        fenced: Brokers,
+        fenced: BrokerSet,
         /// The nodes for which no bound was reported to hold.
-        unconfirmed: Brokers,
+        unconfirmed: BrokerSet,
     },
     /// The fence ended, and some nodes had not confirmed.
     Incomplete,
@@ -199,70 +205,71 @@ pub enum Outcome {
 
 /// One operation. Its number is its index in the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct OperationRecord {
     /// The issuing process. Each process runs one operation at a time.
     pub process: u32,
     /// The credential's number.
     pub credential: u32,
     /// The request.
-    pub action: Action,
+    pub action: OperationRequest,
     /// The time of the request.
-    pub invoked: Time,
+    pub invoked: HistoryTime,
     /// The time of the response, or [`HistoryTime::NEVER`] if the outcome is unknown.
-    pub responded: Time,
+    pub responded: HistoryTime,
     /// The response.
-    pub outcome: Outcome,
+    pub outcome: OperationOutcome,
 }
 
-impl Record {
+impl OperationRecord {
     /// Whether this operation completed before `other` was invoked.
     #[must_use]
-    pub fn precedes(&self, other: &Record) -> bool {
+    pub fn precedes(&self, other: &OperationRecord) -> bool {
         self.responded < other.invoked
     }
 
     /// Whether this operation was concurrent with `other`.
     #[must_use]
-    pub fn overlaps(&self, other: &Record) -> bool {
+    pub fn overlaps(&self, other: &OperationRecord) -> bool {
         !self.precedes(other) && !other.precedes(self)
     }
 }
 
-impl Outcome {
+impl OperationOutcome {
     /// A fence that every node confirmed.
-    pub const CONFIRMED: Outcome = Outcome::Complete { fenced: Brokers(0), unconfirmed: Brokers(0) };
+    pub const CONFIRMED: OperationOutcome =
+        OperationOutcome::Complete { fenced: BrokerSet(0), unconfirmed: BrokerSet(0) };
 }
 
-impl fmt::Display for Record {
+impl fmt::Display for OperationRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Record { process, credential, invoked, responded, .. } = self;
+        let OperationRecord { process, credential, invoked, responded, .. } = self;
         write!(f, "{invoked:>13} to {responded:>13}  process {process:<4} credential {credential:<4} ")?;
         match self.action {
-            Action::Change(change) => write!(f, "{change}"),
-            Action::Read => f.write_str("read"),
-            Action::Fence { revision } => write!(f, "fence of {revision}"),
-            Action::Connect { broker } => write!(f, "connect at broker {broker}"),
-            Action::Publish { broker } => write!(f, "publish at broker {broker}"),
-            Action::Ping { broker } => write!(f, "ping at broker {broker}"),
+            OperationRequest::StateChange(change) => write!(f, "{change}"),
+            OperationRequest::Read => f.write_str("read"),
+            OperationRequest::Fence { revision } => write!(f, "fence of {revision}"),
+            OperationRequest::Connect { broker } => write!(f, "connect at broker {broker}"),
+            OperationRequest::Publish { broker } => write!(f, "publish at broker {broker}"),
+            OperationRequest::Ping { broker } => write!(f, "ping at broker {broker}"),
         }?;
         match self.outcome {
-            Outcome::Unknown => f.write_str(": unknown"),
-            Outcome::NotDone => f.write_str(": not done"),
-            Outcome::Done { revision } => write!(f, ": done at {revision}"),
-            Outcome::Refused { state } => write!(f, ": refused in state {state}"),
-            Outcome::Seen { state, changed, at } => {
+            OperationOutcome::Unknown => f.write_str(": unknown"),
+            OperationOutcome::NotDone => f.write_str(": not done"),
+            OperationOutcome::Done { revision } => write!(f, ": done at {revision}"),
+            OperationOutcome::Refused { state } => write!(f, ": refused in state {state}"),
+            OperationOutcome::Seen { state, changed, at } => {
                 write!(f, ": {state}, changed at {changed}, read at {at}")
             }
-            Outcome::Complete { fenced, unconfirmed } => {
+            OperationOutcome::Complete { fenced, unconfirmed } => {
                 f.write_str(": complete")?;
                 [(fenced, "fenced"), (unconfirmed, "unconfirmed")]
                     .into_iter()
-                    .filter(|(brokers, _)| *brokers != Brokers::default())
+                    .filter(|(brokers, _)| *brokers != BrokerSet::default())
                     .try_for_each(|(brokers, how)| write!(f, ", {brokers} {how}"))
             }
-            Outcome::Incomplete => f.write_str(": incomplete"),
-            Outcome::Served => f.write_str(": served"),
-            Outcome::Denied => f.write_str(": denied"),
+            OperationOutcome::Incomplete => f.write_str(": incomplete"),
+            OperationOutcome::Served => f.write_str(": served"),
+            OperationOutcome::Denied => f.write_str(": denied"),
         }
     }
 }

@@ -8,11 +8,11 @@
 //!
 //! Written from the diagram, independently of the code under test.
 
-use super::record::{Change, State};
+use super::record::{CredentialState, StateChange};
 
 /// The register's value. It holds more than a reader sees, because reactivation restores the earlier state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Register {
+pub enum CredentialRegister {
     /// Never used.
     Inactive,
     /// In use.
@@ -27,52 +27,56 @@ pub enum Register {
     Gone,
 }
 
-impl Register {
+impl CredentialRegister {
     /// All values.
-    pub const ALL: [Register; 6] = [
-        Register::Inactive,
-        Register::Active,
-        Register::SuspendedUnused,
-        Register::SuspendedUsed,
-        Register::Revoked,
-        Register::Gone,
+    pub const ALL: [CredentialRegister; 6] = [
+        CredentialRegister::Inactive,
+        CredentialRegister::Active,
+        CredentialRegister::SuspendedUnused,
+        CredentialRegister::SuspendedUsed,
+        CredentialRegister::Revoked,
+        CredentialRegister::Gone,
     ];
 
     /// The state that a reader sees.
     #[must_use]
-    pub fn state(self) -> State {
+    pub fn state(self) -> CredentialState {
         match self {
-            Register::Inactive => State::Inactive,
-            Register::Active => State::Active,
-            Register::SuspendedUnused | Register::SuspendedUsed => State::Suspended,
-            Register::Revoked => State::Revoked,
-            Register::Gone => State::Gone,
+            CredentialRegister::Inactive => CredentialState::Inactive,
+            CredentialRegister::Active => CredentialState::Active,
+            CredentialRegister::SuspendedUnused | CredentialRegister::SuspendedUsed => {
+                CredentialState::Suspended
+            }
+            CredentialRegister::Revoked => CredentialState::Revoked,
+            CredentialRegister::Gone => CredentialState::Gone,
         }
     }
 
     /// Returns the value after a change, or `None` if the state does not allow it.
     #[must_use]
-    pub fn after(self, change: Change) -> Option<Register> {
+    pub fn after(self, change: StateChange) -> Option<CredentialRegister> {
         match (change, self) {
-            (Change::Suspend, Register::Inactive) => Some(Register::SuspendedUnused),
-            (Change::Suspend, Register::Active) => Some(Register::SuspendedUsed),
-            (Change::Reactivate, Register::SuspendedUnused) => Some(Register::Inactive),
-            (Change::Reactivate, Register::SuspendedUsed) => Some(Register::Active),
-            (Change::Suspend | Change::Reactivate, _) => None,
-            (Change::Revoke, Register::Revoked | Register::Gone) => None,
-            (Change::Revoke, _) => Some(Register::Revoked),
-            (Change::Delete, Register::Gone) => None,
-            (Change::Delete, _) => Some(Register::Gone),
+            (StateChange::Suspend, CredentialRegister::Inactive) => Some(CredentialRegister::SuspendedUnused),
+            (StateChange::Suspend, CredentialRegister::Active) => Some(CredentialRegister::SuspendedUsed),
+            (StateChange::Reactivate, CredentialRegister::SuspendedUnused) => {
+                Some(CredentialRegister::Inactive)
+            }
+            (StateChange::Reactivate, CredentialRegister::SuspendedUsed) => Some(CredentialRegister::Active),
+            (StateChange::Suspend | StateChange::Reactivate, _) => None,
+            (StateChange::Revoke, CredentialRegister::Revoked | CredentialRegister::Gone) => None,
+            (StateChange::Revoke, _) => Some(CredentialRegister::Revoked),
+            (StateChange::Delete, CredentialRegister::Gone) => None,
+            (StateChange::Delete, _) => Some(CredentialRegister::Gone),
         }
     }
 
     /// Returns the value after the first use is reported, or `None` if it is unchanged. The report may arrive
     /// after a suspension.
     #[must_use]
-    pub fn used(self) -> Option<Register> {
+    pub fn used(self) -> Option<CredentialRegister> {
         match self {
-            Register::Inactive => Some(Register::Active),
-            Register::SuspendedUnused => Some(Register::SuspendedUsed),
+            CredentialRegister::Inactive => Some(CredentialRegister::Active),
+            CredentialRegister::SuspendedUnused => Some(CredentialRegister::SuspendedUsed),
             _ => None,
         }
     }

@@ -7,26 +7,26 @@
 
 use std::collections::BTreeMap;
 
-use super::floors::{Floor, Floors};
-use super::log::{Event, Replay, Value};
-use super::record::{Action, Outcome, Record, Time};
-use super::{History, Rule, Violation};
+use super::floors::{RevisionFloor, RevisionFloors};
+use super::log::{AuditEvent, RegisterVersion, ReplayedLog};
+use super::record::{HistoryTime, OperationOutcome, OperationRecord, OperationRequest};
+use super::{HistoryRule, OperationHistory, RuleViolation};
 
-pub(super) fn check(history: &History, replay: &Replay) -> Vec<Violation> {
-    let admit = Floors::by_bound(history, history.bounds.map(|bounds| bounds.admit));
-    let serve = Floors::by_bound(history, history.bounds.map(|bounds| bounds.serve));
-    let mut fences: BTreeMap<u16, Floors> = BTreeMap::new();
+pub(super) fn check(history: &OperationHistory, replay: &ReplayedLog) -> Vec<RuleViolation> {
+    let admit = RevisionFloors::by_bound(history, history.bounds.map(|bounds| bounds.admit));
+    let serve = RevisionFloors::by_bound(history, history.bounds.map(|bounds| bounds.serve));
+    let mut fences: BTreeMap<u16, RevisionFloors> = BTreeMap::new();
     let mut violations = Vec::new();
     for (number, record) in history.records.iter().enumerate() {
         let (broker, bound) = match record.action {
-            Action::Connect { broker } => (broker, &admit),
-            Action::Publish { broker } | Action::Ping { broker } => (broker, &serve),
+            OperationRequest::Connect { broker } => (broker, &admit),
+            OperationRequest::Publish { broker } | OperationRequest::Ping { broker } => (broker, &serve),
             _ => continue,
         };
-        if record.outcome != Outcome::Served {
+        if record.outcome != OperationOutcome::Served {
             continue;
         }
-        let fences = fences.entry(broker).or_insert_with(|| Floors::by_fences(history, broker));
+        let fences = fences.entry(broker).or_insert_with(|| RevisionFloors::by_fences(history, broker));
         let floors = [fences.at(record.invoked), bound.at(record.invoked)];
         let Some(floor) = floors.into_iter().flatten().max_by_key(|floor| floor.revision) else { continue };
         if let Some(denied) = denied(history, replay, record, floor) {
@@ -37,22 +37,32 @@ pub(super) fn check(history: &History, replay: &Replay) -> Vec<Violation> {
 }
 
 /// Returns the value at the floor, if it and every later value that a view could hold deny the credential.
-fn denied<'a>(history: &History, replay: &'a Replay, record: &Record, floor: Floor) -> Option<&'a Value> {
+fn denied<'a>(
+    history: &OperationHistory,
+    replay: &'a ReplayedLog,
+    record: &OperationRecord,
+    floor: RevisionFloor,
+) -> Option<&'a RegisterVersion> {
     let value = replay.at(record.credential, floor.revision)?;
-    let asked = |value: &Value| match (value.entry.event, value.entry.operation) {
-        (Event::Changed(_), Some(operation)) => {
-            history.records.get(operation).map_or(Time(0), |record| record.invoked)
+    let requested_at = |value: &RegisterVersion| match (value.entry.event, value.entry.operation) {
+        (AuditEvent::Changed(_), Some(operation)) => {
+            history.records.get(operation).map_or(HistoryTime(0), |record| record.invoked)
         }
-        _ => Time(0),
+        _ => HistoryTime(0),
     };
-    let lets_in = |value: &Value| !value.register.state().is_denied();
+    let allows = |value: &RegisterVersion| !value.register.state().is_denied();
     let later = replay.after(record.credential, floor.revision);
-    let let_in =
-        lets_in(value) || later.iter().any(|value| lets_in(value) && asked(value) <= record.responded);
-    (!let_in).then_some(value)
+    let is_allowed =
+        allows(value) || later.iter().any(|value| allows(value) && requested_at(value) <= record.responded);
+    (!is_allowed).then_some(value)
 }
 
-fn violation(number: usize, record: &Record, floor: Floor, denied: &Value) -> Violation {
+fn violation(
+    number: usize,
+    record: &OperationRecord,
+    floor: RevisionFloor,
+    denied: &RegisterVersion,
+) -> RuleViolation {
     let text = format!(
         "served by a view older than revision {}, which is forbidden from {} on; {} since revision {}",
         floor.revision,
@@ -61,5 +71,5 @@ fn violation(number: usize, record: &Record, floor: Floor, denied: &Value) -> Vi
         denied.entry.revision
     );
     let records: Vec<usize> = denied.entry.operation.into_iter().chain([floor.by, number]).collect();
-    Violation::new(Rule::Serve, record.credential, text, &records)
+    RuleViolation::new(HistoryRule::Serve, record.credential, text, &records)
 }

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use super::History;
-use super::record::{Action, Brokers, Outcome};
+use super::OperationHistory;
+use super::record::{BrokerSet, OperationOutcome, OperationRequest};
 
 /// The outcomes of one kind of operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Ended {
+pub struct OutcomeCounts {
     /// All invocations.
     pub invoked: u64,
     /// Successful: done, seen, complete or served.
@@ -20,23 +20,24 @@ pub struct Ended {
     pub unknown: u64,
 }
 
-impl Ended {
-    fn add(&mut self, outcome: Outcome) {
+impl OutcomeCounts {
+    fn add(&mut self, outcome: OperationOutcome) {
         self.invoked += 1;
         *match outcome {
-            Outcome::Unknown => &mut self.unknown,
-            Outcome::NotDone | Outcome::Incomplete => &mut self.not_done,
-            Outcome::Refused { .. } | Outcome::Denied => &mut self.refused,
-            Outcome::Done { .. } | Outcome::Seen { .. } | Outcome::Complete { .. } | Outcome::Served => {
-                &mut self.acknowledged
-            }
+            OperationOutcome::Unknown => &mut self.unknown,
+            OperationOutcome::NotDone | OperationOutcome::Incomplete => &mut self.not_done,
+            OperationOutcome::Refused { .. } | OperationOutcome::Denied => &mut self.refused,
+            OperationOutcome::Done { .. }
+            | OperationOutcome::Seen { .. }
+            | OperationOutcome::Complete { .. }
+            | OperationOutcome::Served => &mut self.acknowledged,
         } += 1;
     }
 }
 
-impl fmt::Display for Ended {
+impl fmt::Display for OutcomeCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Ended { invoked, acknowledged, refused, not_done, unknown } = self;
+        let OutcomeCounts { invoked, acknowledged, refused, not_done, unknown } = self;
         write!(
             f,
             "{invoked} ({acknowledged} acknowledged, {refused} refused, {not_done} not done, {unknown} unknown)"
@@ -46,48 +47,48 @@ impl fmt::Display for Ended {
 
 /// Counts by kind of operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
+pub struct HistorySummary {
     /// All operations.
-    pub operations: Ended,
+    pub operations: OutcomeCounts,
     /// Changes of state.
-    pub changes: Ended,
+    pub changes: OutcomeCounts,
     /// Reads of a state.
-    pub reads: Ended,
+    pub reads: OutcomeCounts,
     /// Fences.
-    pub fences: Ended,
+    pub fences: OutcomeCounts,
     /// Fences that completed because a node's lease and grace period had expired.
     pub fenced: u64,
     /// Connection attempts.
-    pub connects: Ended,
+    pub connects: OutcomeCounts,
     /// Publishes and pings on existing sessions.
-    pub uses: Ended,
+    pub uses: OutcomeCounts,
 }
 
-impl Summary {
+impl HistorySummary {
     /// Counts the operations of a history.
     #[must_use]
-    pub fn of(history: &History) -> Summary {
-        let mut summary = Summary::default();
+    pub fn of(history: &OperationHistory) -> HistorySummary {
+        let mut summary = HistorySummary::default();
         for record in &history.records {
             summary.operations.add(record.outcome);
             let of = match record.action {
-                Action::Change(_) => &mut summary.changes,
-                Action::Read => &mut summary.reads,
-                Action::Fence { .. } => &mut summary.fences,
-                Action::Connect { .. } => &mut summary.connects,
-                Action::Publish { .. } | Action::Ping { .. } => &mut summary.uses,
+                OperationRequest::StateChange(_) => &mut summary.changes,
+                OperationRequest::Read => &mut summary.reads,
+                OperationRequest::Fence { .. } => &mut summary.fences,
+                OperationRequest::Connect { .. } => &mut summary.connects,
+                OperationRequest::Publish { .. } | OperationRequest::Ping { .. } => &mut summary.uses,
             };
             of.add(record.outcome);
-            let fenced = matches!(record.outcome, Outcome::Complete { fenced: Brokers(1..), .. });
+            let fenced = matches!(record.outcome, OperationOutcome::Complete { fenced: BrokerSet(1..), .. });
             summary.fenced += u64::from(fenced);
         }
         summary
     }
 }
 
-impl fmt::Display for Summary {
+impl fmt::Display for HistorySummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Summary { operations, changes, reads, fences, fenced, connects, uses } = self;
+        let HistorySummary { operations, changes, reads, fences, fenced, connects, uses } = self;
         write!(
             f,
             "operations {operations}; changes {changes}; reads {reads}; fences {fences}, {fenced} with a fenced node; connects {connects}; \

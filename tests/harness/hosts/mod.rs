@@ -17,8 +17,8 @@ use anyhow::{Context, Result, bail};
 use tokio::process::Command;
 use tokio::sync::Mutex;
 
-use namespaces::Namespaces;
-use proxies::Proxies;
+use namespaces::NetworkNamespaces;
+use proxies::LoopbackProxies;
 
 /// One host of a test cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -42,49 +42,49 @@ impl fmt::Display for Host {
 }
 
 /// The packet loss from the first host to the second, in percent. At 100 the direction is blocked.
-pub(crate) type Faults = BTreeMap<(Host, Host), u8>;
+pub(crate) type PacketLossMap = BTreeMap<(Host, Host), u8>;
 
 /// Total packet loss, in percent.
-pub(crate) const ALL: u8 = 100;
+pub(crate) const TOTAL_LOSS: u8 = 100;
 
 /// A listener of a host.
 #[derive(Clone, Copy, Debug)]
-pub struct Listener {
+pub struct ListenerAddresses {
     /// The address that the process binds.
     pub listen: SocketAddr,
     /// The address that other hosts connect to.
     pub reached: SocketAddr,
 }
 
-enum Network {
-    Namespaces(Namespaces),
-    Proxies(Proxies),
+enum NetworkBackend {
+    Namespaces(NetworkNamespaces),
+    Proxies(LoopbackProxies),
 }
 
 /// The hosts of one test cluster, removed on drop.
-pub struct Hosts {
+pub struct TestHosts {
     members: Vec<Host>,
-    network: Network,
-    faults: Mutex<Faults>,
+    network: NetworkBackend,
+    faults: Mutex<PacketLossMap>,
 }
 
-impl Hosts {
+impl TestHosts {
     /// Creates the given hosts. [`Host::Test`] always exists.
-    pub async fn start(members: &[Host]) -> Result<Hosts> {
+    pub async fn start(members: &[Host]) -> Result<TestHosts> {
         let wanted = std::env::var("REVOQ_TEST_NETWORK").ok();
         let network = match wanted.as_deref() {
-            Some("namespaces") => Network::Namespaces(Namespaces::start(members).await?),
-            Some("proxies") => Network::Proxies(Proxies::default()),
+            Some("namespaces") => NetworkBackend::Namespaces(NetworkNamespaces::start(members).await?),
+            Some("proxies") => NetworkBackend::Proxies(LoopbackProxies::default()),
             Some(other) => bail!("REVOQ_TEST_NETWORK is {other:?}: expected namespaces or proxies"),
-            None => match Namespaces::start(members).await {
-                Ok(namespaces) => Network::Namespaces(namespaces),
+            None => match NetworkNamespaces::start(members).await {
+                Ok(namespaces) => NetworkBackend::Namespaces(namespaces),
                 Err(error) => {
                     eprintln!("network namespaces are unavailable: {error:#}");
-                    Network::Proxies(Proxies::default())
+                    NetworkBackend::Proxies(LoopbackProxies::default())
                 }
             },
         };
-        let hosts = Hosts { members: members.to_owned(), network, faults: Mutex::default() };
+        let hosts = TestHosts { members: members.to_owned(), network, faults: Mutex::default() };
         eprintln!("hosts: {}", hosts.kind());
         Ok(hosts)
     }
@@ -92,59 +92,59 @@ impl Hosts {
     /// Returns the network mode: `network namespaces` or `proxies`.
     pub fn kind(&self) -> &'static str {
         match &self.network {
-            Network::Namespaces(_) => "network namespaces",
-            Network::Proxies(_) => "proxies",
+            NetworkBackend::Namespaces(_) => "network namespaces",
+            NetworkBackend::Proxies(_) => "proxies",
         }
     }
 
     /// Builds a command that runs `program` on `host`.
     pub fn command(&self, host: Host, program: impl AsRef<OsStr>) -> Command {
         match &self.network {
-            Network::Namespaces(namespaces) => namespaces.command(host, program.as_ref()),
-            Network::Proxies(_) => Command::new(program),
+            NetworkBackend::Namespaces(namespaces) => namespaces.command(host, program.as_ref()),
+            NetworkBackend::Proxies(_) => Command::new(program),
         }
     }
 
     /// Allocates a listener on `host`. `port` is used only if the host has its own address.
-    pub async fn listener(&self, host: Host, port: u16) -> Result<Listener> {
+    pub async fn listener(&self, host: Host, port: u16) -> Result<ListenerAddresses> {
         match &self.network {
-            Network::Namespaces(namespaces) => {
+            NetworkBackend::Namespaces(namespaces) => {
                 let address = SocketAddr::new(namespaces.address(host).into(), port);
-                Ok(Listener { listen: address, reached: address })
+                Ok(ListenerAddresses { listen: address, reached: address })
             }
-            Network::Proxies(proxies) => proxies.listener(host).await,
+            NetworkBackend::Proxies(proxies) => proxies.listener(host).await,
         }
     }
 
     /// Records that process `pid` runs on `host`. Call this before the process opens any connection.
     pub(crate) fn started(&self, host: Host, pid: u32) {
-        if let Network::Proxies(proxies) = &self.network {
+        if let NetworkBackend::Proxies(proxies) = &self.network {
             proxies.started(host, pid);
         }
     }
 
     /// Drops all packets between two hosts, in both directions.
     pub async fn cut(&self, a: Host, b: Host) -> Result<()> {
-        self.change(|faults| faults.extend([((a, b), ALL), ((b, a), ALL)])).await
+        self.change(|faults| faults.extend([((a, b), TOTAL_LOSS), ((b, a), TOTAL_LOSS)])).await
     }
 
     /// Drops all packets from `from` to `to`. The reverse direction is unaffected.
     pub async fn cut_oneway(&self, from: Host, to: Host) -> Result<()> {
-        self.lose(from, to, ALL).await
+        self.set_loss(from, to, TOTAL_LOSS).await
     }
 
     /// Drops all packets from the first host of each pair to the second.
-    pub async fn cut_ways(&self, ways: &[(Host, Host)]) -> Result<()> {
-        self.change(|faults| faults.extend(ways.iter().map(|way| (*way, ALL)))).await
+    pub async fn cut_directions(&self, ways: &[(Host, Host)]) -> Result<()> {
+        self.change(|faults| faults.extend(ways.iter().map(|way| (*way, TOTAL_LOSS)))).await
     }
 
     /// Drops `percent` percent of the packets from `from` to `to`. 0 clears the fault.
-    pub async fn lose(&self, from: Host, to: Host, percent: u8) -> Result<()> {
+    pub async fn set_loss(&self, from: Host, to: Host, percent: u8) -> Result<()> {
         self.change(|faults| set(faults, (from, to), percent)).await
     }
 
     /// Drops `percent` percent of the packets between `host` and the other cluster hosts, in both directions.
-    pub async fn loss(&self, host: Host, percent: u8) -> Result<()> {
+    pub async fn set_host_loss(&self, host: Host, percent: u8) -> Result<()> {
         self.change(|faults| {
             for other in self.others(host) {
                 set(faults, (host, other), percent);
@@ -156,14 +156,14 @@ impl Hosts {
 
     /// Isolates `host` from the other cluster hosts. The test can still reach it.
     pub async fn isolate(&self, host: Host) -> Result<()> {
-        self.loss(host, ALL).await
+        self.set_host_loss(host, TOTAL_LOSS).await
     }
 
     /// Partitions the hosts in `one` from those in `other`.
-    pub async fn split(&self, one: &[Host], other: &[Host]) -> Result<()> {
+    pub async fn partition(&self, one: &[Host], other: &[Host]) -> Result<()> {
         self.change(|faults| {
             for (a, b) in one.iter().flat_map(|a| other.iter().map(|b| (*a, *b))) {
-                faults.extend([((a, b), ALL), ((b, a), ALL)]);
+                faults.extend([((a, b), TOTAL_LOSS), ((b, a), TOTAL_LOSS)]);
             }
         })
         .await
@@ -171,21 +171,21 @@ impl Hosts {
 
     /// Clears all faults.
     pub async fn heal(&self) -> Result<()> {
-        self.change(Faults::clear).await
+        self.change(PacketLossMap::clear).await
     }
 
     fn others(&self, host: Host) -> impl Iterator<Item = Host> + '_ {
         self.members.iter().copied().filter(move |other| *other != host)
     }
 
-    async fn change(&self, change: impl FnOnce(&mut Faults)) -> Result<()> {
+    async fn change(&self, change: impl FnOnce(&mut PacketLossMap)) -> Result<()> {
         let mut faults = self.faults.lock().await;
         change(&mut faults);
         match &self.network {
-            Network::Namespaces(namespaces) => {
+            NetworkBackend::Namespaces(namespaces) => {
                 namespaces.apply(&faults).await.context("applying network faults")
             }
-            Network::Proxies(proxies) => {
+            NetworkBackend::Proxies(proxies) => {
                 proxies.apply(&faults);
                 Ok(())
             }
@@ -193,10 +193,10 @@ impl Hosts {
     }
 }
 
-fn set(faults: &mut Faults, way: (Host, Host), percent: u8) {
+fn set(faults: &mut PacketLossMap, way: (Host, Host), percent: u8) {
     if percent == 0 {
         faults.remove(&way);
     } else {
-        faults.insert(way, percent.min(ALL));
+        faults.insert(way, percent.min(TOTAL_LOSS));
     }
 }

@@ -16,14 +16,14 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::sync::Mutex;
 
-use super::{ALL, Faults, Host};
+use super::{Host, PacketLossMap, TOTAL_LOSS};
 
 const PREFIX: &str = "revoq-";
 const SWITCH: &str = "switch";
 /// The last byte of the test's own address; hosts have 1, 2, ….
-const OWN: u8 = 254;
+const TEST_HOST_OCTET: u8 = 254;
 const HOSTS_MAX: usize = 100;
-const LABS_MAX: u32 = 250;
+const NETWORKS_MAX: u32 = 250;
 
 const CHAINS: &str = "table inet faults {
   chain in { type filter hook input priority filter; }
@@ -32,59 +32,62 @@ const CHAINS: &str = "table inet faults {
 ";
 
 /// The namespaces of one test cluster, removed on drop.
-pub(super) struct Namespaces {
-    lab: u8,
+pub(super) struct NetworkNamespaces {
+    network: u8,
     hosts: Vec<Host>,
     /// The rules in force on each host.
     rules: Mutex<BTreeMap<Host, String>>,
 }
 
-impl Namespaces {
+impl NetworkNamespaces {
     /// Creates the namespaces. Fails if the privileges or tools are missing.
-    pub(super) async fn start(hosts: &[Host]) -> Result<Namespaces> {
+    pub(super) async fn start(hosts: &[Host]) -> Result<NetworkNamespaces> {
         ensure!(hosts.len() <= HOSTS_MAX, "{} hosts exceed the limit of {HOSTS_MAX}", hosts.len());
         ensure!(rustix::process::geteuid().is_root(), "creating namespaces requires root");
         remove_leftovers().await?;
-        let namespaces =
-            Namespaces { lab: take_number().await?, hosts: hosts.to_owned(), rules: Mutex::default() };
+        let namespaces = NetworkNamespaces {
+            network: reserve_network_number().await?,
+            hosts: hosts.to_owned(),
+            rules: Mutex::default(),
+        };
         namespaces.build().await?;
         Ok(namespaces)
     }
 
     async fn build(&self) -> Result<()> {
-        let (own, switch) = (interface(self.lab), self.name(SWITCH));
+        let (own, switch) = (interface(self.network), self.name(SWITCH));
         let mut add = format!("netns add {switch}\n");
         for host in &self.hosts {
             writeln!(add, "netns add {}", self.name(host))?;
         }
         writeln!(add, "link set {own}p netns {switch} name uplink")?;
         writeln!(add, "addr add {}/24 dev {own}\nlink set {own} up", self.address(Host::Test))?;
-        feed("ip", &["-batch", "-"], &add).await?;
+        run_with_input("ip", &["-batch", "-"], &add).await?;
         let mut ports = String::from("link add name br0 type bridge\nlink set br0 up\n");
         ports.push_str("link set uplink master br0 up\n");
         for (n, host) in self.hosts.iter().enumerate() {
             writeln!(ports, "link add name port{n} type veth peer name eth0 netns {}", self.name(host))?;
             writeln!(ports, "link set port{n} master br0 up")?;
         }
-        feed("ip", &["-n", &switch, "-batch", "-"], &ports).await?;
+        run_with_input("ip", &["-n", &switch, "-batch", "-"], &ports).await?;
         for host in &self.hosts {
             let name = self.name(host);
             let up =
                 format!("addr add {}/24 dev eth0\nlink set eth0 up\nlink set lo up\n", self.address(*host));
-            feed("ip", &["-n", &name, "-batch", "-"], &up).await?;
-            feed("ip", &["netns", "exec", &name, "nft", "-f", "-"], CHAINS).await?;
+            run_with_input("ip", &["-n", &name, "-batch", "-"], &up).await?;
+            run_with_input("ip", &["netns", "exec", &name, "nft", "-f", "-"], CHAINS).await?;
         }
         Ok(())
     }
 
     fn name(&self, of: impl std::fmt::Display) -> String {
-        format!("{PREFIX}{}-{}-{of}", std::process::id(), self.lab)
+        format!("{PREFIX}{}-{}-{of}", std::process::id(), self.network)
     }
 
     pub(super) fn address(&self, host: Host) -> Ipv4Addr {
         let place = self.hosts.iter().position(|other| *other == host);
-        let last = place.and_then(|place| u8::try_from(place + 1).ok()).unwrap_or(OWN);
-        Ipv4Addr::new(10, 77, self.lab, last)
+        let last = place.and_then(|place| u8::try_from(place + 1).ok()).unwrap_or(TEST_HOST_OCTET);
+        Ipv4Addr::new(10, 77, self.network, last)
     }
 
     pub(super) fn command(&self, host: Host, program: &OsStr) -> Command {
@@ -97,7 +100,7 @@ impl Namespaces {
     }
 
     /// Replaces the active faults with `faults`.
-    pub(super) async fn apply(&self, faults: &Faults) -> Result<()> {
+    pub(super) async fn apply(&self, faults: &PacketLossMap) -> Result<()> {
         let mut rules = self.rules.lock().await;
         for host in &self.hosts {
             let wanted = self.rules(*host, faults);
@@ -105,7 +108,7 @@ impl Namespaces {
             if known != wanted {
                 let text = format!("flush chain inet faults in\nflush chain inet faults out\n{wanted}");
                 let name = self.name(host);
-                feed("ip", &["netns", "exec", &name, "nft", "-f", "-"], &text).await?;
+                run_with_input("ip", &["netns", "exec", &name, "nft", "-f", "-"], &text).await?;
                 rules.insert(*host, wanted);
             }
         }
@@ -114,7 +117,7 @@ impl Namespaces {
 
     /// Packets are dropped at the receiver. The test's host has no rules, so packets to it are dropped at the
     /// sender.
-    fn rules(&self, host: Host, faults: &Faults) -> String {
+    fn rules(&self, host: Host, faults: &PacketLossMap) -> String {
         let mut rules = String::new();
         for ((from, to), percent) in faults {
             let way = match (*from, *to) {
@@ -124,8 +127,8 @@ impl Namespaces {
             };
             // nft rejects a comparison that is always true.
             let share = match *percent {
-                ALL => String::new(),
-                percent => format!("numgen random mod {ALL} < {percent} "),
+                TOTAL_LOSS => String::new(),
+                percent => format!("numgen random mod {TOTAL_LOSS} < {percent} "),
             };
             rules.push_str(&format!("add rule inet faults {way} {share}drop\n"));
         }
@@ -133,7 +136,7 @@ impl Namespaces {
     }
 }
 
-impl Drop for Namespaces {
+impl Drop for NetworkNamespaces {
     fn drop(&mut self) {
         // Deleting the switch removes the interface, whose peer is there. Also delete the interface by name,
         // in case the switch was never created.
@@ -142,41 +145,41 @@ impl Drop for Namespaces {
         for name in names {
             run_and_forget(&["netns", "del", &name]);
         }
-        run_and_forget(&["link", "del", &interface(self.lab)]);
+        run_and_forget(&["link", "del", &interface(self.network)]);
     }
 }
 
-fn interface(lab: u8) -> String {
-    format!("revoq{lab}")
+fn interface(network: u8) -> String {
+    format!("revoq{network}")
 }
 
 /// Reserves the first free network number by creating its interface.
-async fn take_number() -> Result<u8> {
+async fn reserve_network_number() -> Result<u8> {
     let start = std::process::id();
-    for offset in 0..LABS_MAX {
-        let lab = u8::try_from((start + offset) % LABS_MAX + 1).expect("at most 250");
-        let own = interface(lab);
+    for offset in 0..NETWORKS_MAX {
+        let network = u8::try_from((start + offset) % NETWORKS_MAX + 1).expect("at most 250");
+        let own = interface(network);
         let peer = format!("{own}p");
         let add = ["link", "add", "name", &own, "type", "veth", "peer", "name", &peer];
-        match feed("ip", &add, "").await {
-            Ok(_) => return Ok(lab),
+        match run_with_input("ip", &add, "").await {
+            Ok(_) => return Ok(network),
             Err(error) if format!("{error:#}").contains("File exists") => {}
             Err(error) => return Err(error),
         }
     }
-    bail!("all {LABS_MAX} network numbers are in use: see `ip link`")
+    bail!("all {NETWORKS_MAX} network numbers are in use: see `ip link`")
 }
 
 /// Removes the namespaces of killed tests, and any processes still running in them.
 async fn remove_leftovers() -> Result<()> {
-    let list = feed("ip", &["netns", "list"], "").await?;
+    let list = run_with_input("ip", &["netns", "list"], "").await?;
     for name in list.lines().filter_map(|line| line.split(' ').next()) {
         let Some(pid) = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next()) else { continue };
         if pid.parse::<u32>().is_err() || Path::new("/proc").join(pid).exists() {
             continue;
         }
         // Another test may be cleaning up concurrently, so ignore anything that is already gone.
-        let inside = feed("ip", &["netns", "pids", name], "").await.unwrap_or_default();
+        let inside = run_with_input("ip", &["netns", "pids", name], "").await.unwrap_or_default();
         for pid in inside.lines().filter_map(|pid| rustix::process::Pid::from_raw(pid.parse().ok()?)) {
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
         }
@@ -186,7 +189,7 @@ async fn remove_leftovers() -> Result<()> {
 }
 
 /// Runs a program with `input` and returns its standard output. An error includes its standard error.
-async fn feed(program: &str, arguments: &[&str], input: &str) -> Result<String> {
+async fn run_with_input(program: &str, arguments: &[&str], input: &str) -> Result<String> {
     let shown = || format!("{program} {}", arguments.join(" "));
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -20,11 +20,11 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
-use super::{ALL, Faults, Host, Listener};
+use super::{Host, ListenerAddresses, PacketLossMap, TOTAL_LOSS};
 
 /// The minimum TCP retransmission timeout.
-const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
-const CHUNK: usize = 16 * 1024;
+const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
+const CHUNK_BYTES: usize = 16 * 1024;
 
 /// Below the usual ephemeral port range, so that a free port is still free when the process binds it.
 const PORTS: std::ops::Range<u16> = 10_000..30_000;
@@ -44,27 +44,27 @@ async fn free_port() -> Result<SocketAddr> {
 
 /// The relays of one test cluster, stopped on drop.
 #[derive(Default)]
-pub(super) struct Proxies {
-    shared: Arc<Shared>,
+pub(super) struct LoopbackProxies {
+    shared: Arc<ProxyState>,
     relays: std::sync::Mutex<Vec<AbortHandle>>,
 }
 
 #[derive(Default)]
-struct Shared {
-    faults: watch::Sender<Faults>,
+struct ProxyState {
+    faults: watch::Sender<PacketLossMap>,
     /// The host of every process started so far.
     processes: std::sync::Mutex<Vec<(u32, Host)>>,
 }
 
-impl Drop for Proxies {
+impl Drop for LoopbackProxies {
     fn drop(&mut self) {
         self.relays.lock().expect("not poisoned").iter().for_each(AbortHandle::abort);
     }
 }
 
-impl Proxies {
+impl LoopbackProxies {
     /// Allocates a free port for a process on `host`, and starts a relay in front of it.
-    pub(super) async fn listener(&self, host: Host) -> Result<Listener> {
+    pub(super) async fn listener(&self, host: Host) -> Result<ListenerAddresses> {
         let listen = free_port().await?;
         let relay = TcpListener::bind("127.0.0.1:0").await?;
         let reached = relay.local_addr()?;
@@ -80,19 +80,19 @@ impl Proxies {
             }
         });
         self.relays.lock().expect("not poisoned").push(serving.abort_handle());
-        Ok(Listener { listen, reached })
+        Ok(ListenerAddresses { listen, reached })
     }
 
     pub(super) fn started(&self, host: Host, pid: u32) {
         self.shared.processes.lock().expect("not poisoned").push((pid, host));
     }
 
-    pub(super) fn apply(&self, faults: &Faults) {
+    pub(super) fn apply(&self, faults: &PacketLossMap) {
         self.shared.faults.send_replace(faults.clone());
     }
 }
 
-impl Shared {
+impl ProxyState {
     /// Relays one connection until it closes.
     async fn relay(&self, client: TcpStream, ends: (SocketAddr, SocketAddr), server: SocketAddr, host: Host) {
         let from = self.owner(ends).unwrap_or(Host::Test);
@@ -114,7 +114,7 @@ impl Shared {
 
     /// Relays one direction of a connection until end of stream.
     async fn pump(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, way: (Host, Host)) {
-        let mut chunk = vec![0; CHUNK];
+        let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             let count = from.read(&mut chunk).await.unwrap_or(0);
             self.pass(way).await;
@@ -129,8 +129,8 @@ impl Shared {
     /// Waits until the direction is unblocked, plus any delay due to packet loss.
     async fn pass(&self, way: (Host, Host)) {
         self.open(way).await;
-        while rand::rng().random_range(0..ALL) < self.lost(way) {
-            sleep(SENT_AGAIN_AFTER).await;
+        while rand::rng().random_range(0..TOTAL_LOSS) < self.lost(way) {
+            sleep(RETRANSMISSION_TIMEOUT).await;
             self.open(way).await;
         }
     }
@@ -141,7 +141,7 @@ impl Shared {
 
     async fn open(&self, way: (Host, Host)) {
         let mut faults = self.faults.subscribe();
-        let open = faults.wait_for(|faults| faults.get(&way).is_none_or(|percent| *percent < ALL));
+        let open = faults.wait_for(|faults| faults.get(&way).is_none_or(|percent| *percent < TOTAL_LOSS));
         // This cannot fail, because `self` owns the sender.
         let _ = open.await;
     }
@@ -152,7 +152,7 @@ impl Shared {
         let inode = inode(ends).ok()?;
         let link = format!("socket:[{inode}]");
         let processes = self.processes.lock().expect("not poisoned").clone();
-        processes.into_iter().find(|(pid, _)| holds(*pid, &link)).map(|(_, host)| host)
+        processes.into_iter().find(|(pid, _)| owns_socket(*pid, &link)).map(|(_, host)| host)
     }
 }
 
@@ -169,7 +169,7 @@ fn inode((local, remote): (SocketAddr, SocketAddr)) -> Result<String> {
     Ok(row[9].to_owned())
 }
 
-fn holds(pid: u32, link: &str) -> bool {
+fn owns_socket(pid: u32, link: &str) -> bool {
     let Ok(descriptors) = std::fs::read_dir(Path::new("/proc").join(pid.to_string()).join("fd")) else {
         return false;
     };

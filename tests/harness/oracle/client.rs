@@ -13,121 +13,121 @@ use revoq_mqtt::{
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::book::{Book, Key, Span, payload};
-use super::faults::Node;
-use super::plan::{Draft, Draw, Leave, Part, Step};
-use crate::link::{Link, Route};
+use super::faults::NodeHealth;
+use super::ledger::{DeliveryLedger, MessageKey, SubscriptionSpan, payload};
+use super::plan::{ClientPlan, ClientStep, DisconnectKind, PlanRng, PlannedMessage};
+use crate::link::{BrokerRoute, PacketConnection};
 
 /// Time limit for the broker to respond, even under heavy load.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The response timeout of a client that can fail over to another node.
-const PATIENCE: Duration = Duration::from_secs(5);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client keeps retrying.
-const PERSISTS_FOR: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay between attempts to reach a failing node.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The limit on PUBLISH packets in flight, well below the broker's Receive Maximum.
-const FLIGHTS_MAX: usize = 200;
+const IN_FLIGHT_MAX: usize = 200;
 
 /// An outgoing PUBLISH whose exchange is incomplete.
-pub(super) struct Flight {
+pub(super) struct InFlightPublish {
     pub(super) packet_id: PacketId,
     pub(super) publish: Publish,
-    pub(super) key: Key,
+    pub(super) key: MessageKey,
     /// Whether PUBREC has arrived.
     pub(super) is_received: bool,
 }
 
-pub(super) struct Client {
+pub(super) struct OracleClient {
     pub(super) number: usize,
-    pub(super) part: Part,
-    pub(super) book: Arc<Mutex<Book>>,
-    pub(super) routes: Vec<Route>,
+    pub(super) plan: ClientPlan,
+    pub(super) ledger: Arc<Mutex<DeliveryLedger>>,
+    pub(super) routes: Vec<BrokerRoute>,
     pub(super) client_id: String,
-    draw: Draw,
+    random: PlanRng,
     /// The node's `deaths` count when the session was last connected, or `None` without a session.
     session: Option<u32>,
     /// In the order sent.
-    pub(super) flights: Vec<Flight>,
+    pub(super) in_flight: Vec<InFlightPublish>,
     /// Received QoS 2 messages that await PUBREL, each with the index of its receipt, if any.
-    pub(super) taken: BTreeMap<PacketId, (Key, Option<usize>)>,
+    pub(super) awaiting_pubrel: BTreeMap<PacketId, (MessageKey, Option<usize>)>,
     /// Received QoS 1 messages that have not been acknowledged.
-    pub(super) withheld: BTreeMap<PacketId, Key>,
-    link: Option<Link>,
+    pub(super) withheld: BTreeMap<PacketId, MessageKey>,
+    link: Option<PacketConnection>,
     // Per-connection state:
     /// The node's state when the connection was opened.
-    found: Node,
+    node_at_connect: NodeHealth,
     pub(super) aliases: BTreeMap<u16, Topic>,
     /// The incoming PUBLISH packets that count against the client's Receive Maximum.
     pub(super) open: BTreeSet<PacketId>,
     /// The number of responses to SUBSCRIBE, UNSUBSCRIBE and PINGREQ.
-    pub(super) answers: usize,
+    pub(super) responses: usize,
     pub(super) acknowledges: bool,
 }
 
-impl Client {
+impl OracleClient {
     pub(super) fn new(
         number: usize,
-        part: Part,
-        book: Arc<Mutex<Book>>,
-        routes: Vec<Route>,
+        plan: ClientPlan,
+        ledger: Arc<Mutex<DeliveryLedger>>,
+        routes: Vec<BrokerRoute>,
         client_id: String,
-    ) -> Client {
-        let draw = Draw::new(part.seed, number);
-        Client {
+    ) -> OracleClient {
+        let random = PlanRng::new(plan.seed, number);
+        OracleClient {
             number,
-            part,
-            book,
+            plan,
+            ledger,
             routes,
             client_id,
-            draw,
+            random,
             session: None,
-            flights: Vec::new(),
-            taken: BTreeMap::new(),
+            in_flight: Vec::new(),
+            awaiting_pubrel: BTreeMap::new(),
             withheld: BTreeMap::new(),
             link: None,
-            found: Node::default(),
+            node_at_connect: NodeHealth::default(),
             aliases: BTreeMap::new(),
             open: BTreeSet::new(),
-            answers: 0,
+            responses: 0,
             acknowledges: true,
         }
     }
 
     /// Runs steps until `should_continue`, which is called after each step, returns `false`.
-    pub(super) async fn play(&mut self, mut goes_on: impl FnMut(usize) -> bool) -> Result<()> {
+    pub(super) async fn run(&mut self, mut should_continue: impl FnMut(usize) -> bool) -> Result<()> {
         for taken in 1.. {
-            let step = self.part.steps.draw();
+            let step = self.plan.steps.next_step();
             let context = format!("client {}: {step:?}", self.client_id);
-            if let Err(error) = self.play_step(step).await {
+            if let Err(error) = self.run_step(step).await {
                 self.excuse(error).await.context(context)?;
             }
-            if !goes_on(taken) {
+            if !should_continue(taken) {
                 break;
             }
         }
         Ok(())
     }
 
-    async fn play_step(&mut self, step: Step) -> Result<()> {
+    async fn run_step(&mut self, step: ClientStep) -> Result<()> {
         if self.link.is_none() {
-            let pause = self.draw.ms(0, 80);
+            let pause = self.random.ms(0, 80);
             sleep(pause).await;
         }
-        self.enter().await?;
-        self.take(step).await
+        self.ensure_connected().await?;
+        self.execute(step).await
     }
 
     /// Connects if necessary, and subscribes if the session is new.
-    pub(super) async fn enter(&mut self) -> Result<()> {
+    pub(super) async fn ensure_connected(&mut self) -> Result<()> {
         let node = self.node();
-        if node != self.found && !node.fails() {
+        if node != self.node_at_connect && !node.is_failing() {
             self.drop_link();
         }
         if self.link.is_none() {
             self.connect().await?;
-            for filter in 0..self.part.filters.len() {
-                if !self.has_asked_for(filter)? {
+            for filter in 0..self.plan.filters.len() {
+                if !self.has_subscribed(filter)? {
                     self.toggle(filter).await?;
                 }
             }
@@ -136,25 +136,25 @@ impl Client {
     }
 
     /// Like `ensure_connected`, but retries after tolerated errors.
-    pub(super) async fn arrive(&mut self) -> Result<()> {
-        let deadline = Instant::now() + PERSISTS_FOR;
-        while let Err(error) = self.enter().await {
+    pub(super) async fn connect_with_retries(&mut self) -> Result<()> {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        while let Err(error) = self.ensure_connected().await {
             self.excuse_until(deadline, error).await?;
         }
         Ok(())
     }
 
     /// Whether the client has ever subscribed to the filter in this session.
-    fn has_asked_for(&self, filter: usize) -> Result<bool> {
-        let filter: TopicFilter = self.part.filters[filter].0.parse()?;
-        let book = self.book.lock();
-        let record = &book.records[self.number];
+    fn has_subscribed(&self, filter: usize) -> Result<bool> {
+        let filter: TopicFilter = self.plan.filters[filter].0.parse()?;
+        let ledger = self.ledger.lock();
+        let record = &ledger.records[self.number];
         Ok(record.spans.iter().any(|span| span.epoch == record.epoch && span.filter == filter))
     }
 
-    fn node(&self) -> Node {
-        let book = self.book.lock();
-        book.nodes[book.records[self.number].node]
+    fn node(&self) -> NodeHealth {
+        let ledger = self.ledger.lock();
+        ledger.nodes[ledger.records[self.number].node]
     }
 
     /// Whether closed and refused connections are tolerated.
@@ -163,17 +163,17 @@ impl Client {
     /// sessions they always are, because leases can expire on a busy machine without an injected fault.
     fn is_excused(&self) -> bool {
         let node = self.node();
-        node.fails() || node != self.found || self.book.lock().is_replicated
+        node.is_failing() || node != self.node_at_connect || self.ledger.lock().is_replicated
     }
 
     /// The response timeout.
-    fn patience(&self) -> Duration {
-        if self.book.lock().is_replicated { PATIENCE } else { ANSWERS_WITHIN }
+    fn response_timeout(&self) -> Duration {
+        if self.ledger.lock().is_replicated { FAILOVER_TIMEOUT } else { RESPONSE_TIMEOUT }
     }
 
     async fn excuse_until(&mut self, deadline: Instant, error: anyhow::Error) -> Result<()> {
         if Instant::now() > deadline {
-            return Err(error.context(format!("{} gave up after {PERSISTS_FOR:?}", self.client_id)));
+            return Err(error.context(format!("{} gave up after {RETRY_TIMEOUT:?}", self.client_id)));
         }
         self.excuse(error).await
     }
@@ -183,19 +183,19 @@ impl Client {
             return Err(error);
         }
         self.drop_link();
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
         Ok(())
     }
 
     fn drop_link(&mut self) {
         if self.link.take().is_some() {
-            self.book.lock().leaves(self.number);
+            self.ledger.lock().leaves(self.number);
         }
     }
 
     /// Completes all outgoing exchanges. Afterwards, everything sent earlier has arrived or never will.
     pub(super) async fn finish(&mut self) -> Result<()> {
-        let deadline = Instant::now() + PERSISTS_FOR;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         while let Err(error) = self.try_finish().await {
             self.excuse_until(deadline, error).await?;
         }
@@ -203,8 +203,8 @@ impl Client {
     }
 
     /// Handles incoming packets for `time`, reconnecting first if necessary. Ignores tolerated errors.
-    pub(super) async fn attend(&mut self, time: Duration) -> Result<()> {
-        self.arrive().await?;
+    pub(super) async fn receive_for(&mut self, time: Duration) -> Result<()> {
+        self.connect_with_retries().await?;
         match self.listen(time).await {
             Ok(()) => Ok(()),
             Err(error) => self.excuse(error).await,
@@ -212,80 +212,80 @@ impl Client {
     }
 
     async fn try_finish(&mut self) -> Result<()> {
-        self.enter().await?;
-        let deadline = Instant::now() + ANSWERS_WITHIN;
-        while !self.flights.is_empty() {
+        self.ensure_connected().await?;
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
+        while !self.in_flight.is_empty() {
             ensure!(
                 Instant::now() < deadline,
                 "{} exchanges of {} did not complete",
-                self.flights.len(),
+                self.in_flight.len(),
                 self.client_id
             );
             self.listen(Duration::from_millis(20)).await?;
         }
-        self.answered(&Packet::PingReq).await
+        self.request(&Packet::PingReq).await
     }
 
-    async fn take(&mut self, step: Step) -> Result<()> {
+    async fn execute(&mut self, step: ClientStep) -> Result<()> {
         match step {
-            Step::Publish(drafts) => {
-                if self.flights.len() + drafts.len() > FLIGHTS_MAX {
+            ClientStep::Publish(drafts) => {
+                if self.in_flight.len() + drafts.len() > IN_FLIGHT_MAX {
                     return self.listen(Duration::from_millis(100)).await;
                 }
                 let packets: Vec<Packet> = drafts.iter().map(|draft| self.publish(draft)).collect();
                 self.send(&packets).await?;
                 self.listen(Duration::from_millis(5)).await
             }
-            Step::Listen(time) => self.listen(time).await,
-            Step::Stall(time) => {
+            ClientStep::Listen(time) => self.listen(time).await,
+            ClientStep::Stall(time) => {
                 sleep(time).await;
                 Ok(())
             }
-            Step::Withhold(time) => {
+            ClientStep::Withhold(time) => {
                 self.acknowledges = false;
                 let result = self.listen(time).await;
                 self.acknowledges = true;
                 result?;
-                self.leave(Leave::Reset).await
+                self.leave(DisconnectKind::Reset).await
             }
-            Step::Toggle(filter) => self.toggle(filter).await,
-            Step::Leave(leave) => self.leave(leave).await,
-            Step::TakeOver => self.take_over().await,
+            ClientStep::Toggle(filter) => self.toggle(filter).await,
+            ClientStep::DisconnectKind(leave) => self.leave(leave).await,
+            ClientStep::TakeOver => self.take_over().await,
         }
     }
 
     async fn connect(&mut self) -> Result<()> {
-        self.found = self.node();
-        let route = usize::try_from(self.draw.below(self.routes.len() as u64))?;
-        let (will, connect) = self.introduce()?;
+        self.node_at_connect = self.node();
+        let route = usize::try_from(self.random.below(self.routes.len() as u64))?;
+        let (will, connect) = self.build_connect()?;
         let attempt = async {
-            let mut link = Link::open(&self.routes[route], self.part.version).await?;
+            let mut link = PacketConnection::open(&self.routes[route], self.plan.version).await?;
             link.send(&[Packet::Connect(Box::new(connect))]).await?;
             let answer = link.read().await?;
             anyhow::Ok((link, answer))
         };
-        let (link, answer) = timeout(self.patience(), attempt).await.context("no CONNACK")??;
+        let (link, answer) = timeout(self.response_timeout(), attempt).await.context("no CONNACK")??;
         let Some(Packet::ConnAck(ack)) = answer else { bail!("CONNACK expected, not {answer:?}") };
         ensure!(ack.reason == ReasonCode::Success, "refused: {:?}", ack.reason);
         // A killed node loses its sessions.
-        let has_session = self.session == Some(self.found.deaths);
+        let has_session = self.session == Some(self.node_at_connect.deaths);
         if ack.session_present != has_session {
             let what = if has_session { "the session is lost" } else { "unexpected Session Present" };
-            self.book.lock().fault(self.number, what);
+            self.ledger.lock().fault(self.number, what);
         }
         if !ack.session_present {
             self.forget();
-            self.book.lock().session_begins(self.number);
+            self.ledger.lock().session_begins(self.number);
         }
-        self.session = Some(self.found.deaths);
+        self.session = Some(self.node_at_connect.deaths);
         self.link = Some(link);
         self.aliases.clear();
         self.open.clear();
         {
-            let mut book = self.book.lock();
-            book.connects(self.number);
-            book.records[self.number].will = will;
-            if book.is_replicated {
+            let mut ledger = self.ledger.lock();
+            ledger.connects(self.number);
+            ledger.records[self.number].will = will;
+            if ledger.is_replicated {
                 // Another node may assign a different packet identifier to a QoS 1 message.
                 self.withheld.clear();
             }
@@ -294,23 +294,23 @@ impl Client {
     }
 
     /// Builds a CONNECT, and returns it with the key of its will, if any.
-    fn introduce(&mut self) -> Result<(Option<Key>, Connect)> {
-        let is_v5 = self.part.version == Version::V5;
-        let mut connect = Connect::new(self.part.version, self.client_id.parse()?);
+    fn build_connect(&mut self) -> Result<(Option<MessageKey>, Connect)> {
+        let is_v5 = self.plan.version == Version::V5;
+        let mut connect = Connect::new(self.plan.version, self.client_id.parse()?);
         connect.clean_start = is_v5 && self.session.is_none();
         if is_v5 {
             connect.properties.session_expiry_s = Some(3600);
-            connect.properties.receive_max = NonZeroU16::new(self.part.receive_max);
-            connect.properties.topic_alias_max = self.part.topic_alias_max;
+            connect.properties.receive_max = NonZeroU16::new(self.plan.receive_max);
+            connect.properties.topic_alias_max = self.plan.topic_alias_max;
         }
-        let mut book = self.book.lock();
-        if !book.is_replicated {
+        let mut ledger = self.ledger.lock();
+        if !ledger.is_replicated {
             return Ok((None, connect));
         }
         let topic: Topic = format!("o/{}/will", self.number).parse()?;
-        let qos = if self.draw.below(2) == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
-        let key = book.publishes(self.number, &topic, qos, 0);
-        book.sent[key].is_will = true;
+        let qos = if self.random.below(2) == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
+        let key = ledger.publishes(self.number, &topic, qos, 0);
+        ledger.sent[key].is_will = true;
         let (payload, properties) = (payload(key, 0).into(), Default::default());
         connect.will = Some(Will { qos, retain: false, delay_s: 0, topic, payload, properties });
         Ok((Some(key), connect))
@@ -319,11 +319,11 @@ impl Client {
     /// Resends the packets in flight, in order ([MQTT-4.4.0-1]).
     async fn send_again(&mut self) -> Result<()> {
         let mut packets = Vec::new();
-        for flight in &self.flights {
+        for flight in &self.in_flight {
             if flight.is_received {
                 packets.push(Packet::PubRel(Ack::new(flight.packet_id, ReasonCode::Success)));
             } else {
-                self.book.lock().publishes_again(flight.key);
+                self.ledger.lock().publishes_again(flight.key);
                 packets.push(Packet::Publish(Publish { dup: true, ..flight.publish.clone() }));
             }
         }
@@ -331,19 +331,19 @@ impl Client {
     }
 
     fn forget(&mut self) {
-        self.flights.clear();
-        self.taken.clear();
+        self.in_flight.clear();
+        self.awaiting_pubrel.clear();
         self.withheld.clear();
     }
 
     /// Records a message and builds its packet.
-    fn publish(&mut self, draft: &Draft) -> Packet {
+    fn publish(&mut self, draft: &PlannedMessage) -> Packet {
         let topic: Topic = format!("o/{}/{}", self.number, draft.topic).parse().expect("a topic");
         let (key, retain) = {
-            let mut book = self.book.lock();
-            let key = book.publishes(self.number, &topic, draft.qos, draft.size);
-            let retain = draft.retain && book.is_replicated;
-            book.sent[key].retain = retain;
+            let mut ledger = self.ledger.lock();
+            let key = ledger.publishes(self.number, &topic, draft.qos, draft.size);
+            let retain = draft.retain && ledger.is_replicated;
+            ledger.sent[key].retain = retain;
             (key, retain)
         };
         let mut publish = Publish {
@@ -358,7 +358,12 @@ impl Client {
         if draft.qos > QoS::AtMostOnce {
             let packet_id = self.free_id();
             publish.packet_id = Some(packet_id);
-            self.flights.push(Flight { packet_id, publish: publish.clone(), key, is_received: false });
+            self.in_flight.push(InFlightPublish {
+                packet_id,
+                publish: publish.clone(),
+                key,
+                is_received: false,
+            });
         }
         Packet::Publish(publish)
     }
@@ -366,16 +371,16 @@ impl Client {
     /// Returns the lowest free identifier. Early reuse exposes a broker that remembers identifiers too long.
     fn free_id(&self) -> PacketId {
         let mut id = PacketId::FIRST;
-        while self.flights.iter().any(|flight| flight.packet_id == id) {
+        while self.in_flight.iter().any(|flight| flight.packet_id == id) {
             id = id.next();
         }
         id
     }
 
     pub(super) async fn send(&mut self, packets: &[Packet]) -> Result<()> {
-        let patience = self.patience();
+        let response_timeout = self.response_timeout();
         let link = self.link.as_mut().context("not connected")?;
-        let sent = timeout(patience, link.send(packets)).await.context("the broker does not read")?;
+        let sent = timeout(response_timeout, link.send(packets)).await.context("the broker does not read")?;
         sent.with_context(|| format!("the broker disconnected {}", self.client_id))
     }
 
@@ -392,11 +397,11 @@ impl Client {
     }
 
     /// Sends a request and waits for its response.
-    async fn answered(&mut self, packet: &Packet) -> Result<()> {
-        let before = self.answers;
+    async fn request(&mut self, packet: &Packet) -> Result<()> {
+        let before = self.responses;
         self.send(std::slice::from_ref(packet)).await?;
-        let deadline = Instant::now() + self.patience();
-        while self.answers == before {
+        let deadline = Instant::now() + self.response_timeout();
+        while self.responses == before {
             ensure!(Instant::now() < deadline, "no response to {packet:?}");
             self.listen(Duration::from_millis(2)).await?;
         }
@@ -405,22 +410,22 @@ impl Client {
 
     async fn toggle(&mut self, filter: usize) -> Result<()> {
         let packet_id = self.free_id();
-        let (text, qos) = self.part.filters[filter].clone();
+        let (text, qos) = self.plan.filters[filter].clone();
         let filter: TopicFilter = text.parse()?;
-        let lives = |span: &Span| span.filter == filter && span.left.is_none();
+        let lives = |span: &SubscriptionSpan| span.filter == filter && span.left.is_none();
         let user_properties = Default::default();
         let at = {
-            let mut book = self.book.lock();
-            let now = book.tick();
-            let record = &mut book.records[self.number];
+            let mut ledger = self.ledger.lock();
+            let now = ledger.tick();
+            let record = &mut ledger.records[self.number];
             let at = record.spans.iter().position(lives);
             match at {
                 Some(at) => record.spans[at].left = Some(now),
-                None => record.spans.push(Span {
+                None => record.spans.push(SubscriptionSpan {
                     filter: filter.clone(),
                     qos,
                     epoch: record.epoch,
-                    asked: now,
+                    requested: now,
                     granted: None,
                     left: None,
                     gone: None,
@@ -430,11 +435,12 @@ impl Client {
         };
         if let Some(at) = at {
             let filters = vec![filter.clone()];
-            self.answered(&Packet::Unsubscribe(Unsubscribe { packet_id, user_properties, filters })).await?;
-            let mut book = self.book.lock();
-            let now = book.tick();
+            self.request(&Packet::Unsubscribe(Unsubscribe { packet_id, user_properties, filters })).await?;
+            let mut ledger = self.ledger.lock();
+            let now = ledger.tick();
             // Include earlier subscriptions whose end was never confirmed because a node failed.
-            for span in book.records[self.number].spans[..=at].iter_mut().filter(|span| span.filter == filter)
+            for span in
+                ledger.records[self.number].spans[..=at].iter_mut().filter(|span| span.filter == filter)
             {
                 span.gone.get_or_insert(now);
             }
@@ -443,38 +449,42 @@ impl Client {
         let options = SubscribeOptions { qos, ..SubscribeOptions::default() };
         let subscriptions = vec![Subscription { filter, options }];
         let subscribe = Subscribe { packet_id, subscription_id: None, user_properties, subscriptions };
-        self.answered(&Packet::Subscribe(subscribe)).await?;
-        let mut book = self.book.lock();
-        let now = book.tick();
-        book.records[self.number].spans.last_mut().context("no subscription")?.granted = Some(now);
+        self.request(&Packet::Subscribe(subscribe)).await?;
+        let mut ledger = self.ledger.lock();
+        let now = ledger.tick();
+        ledger.records[self.number].spans.last_mut().context("no subscription")?.granted = Some(now);
         Ok(())
     }
 
-    async fn leave(&mut self, leave: Leave) -> Result<()> {
+    async fn leave(&mut self, leave: DisconnectKind) -> Result<()> {
         let last = match &leave {
-            Leave::MidPacket(draft) | Leave::PublishAndDisconnect(draft) => Some(self.publish(draft)),
+            DisconnectKind::MidPacket(draft) | DisconnectKind::PublishAndDisconnect(draft) => {
+                Some(self.publish(draft))
+            }
             _ => None,
         };
         let mut link = self.link.take().context("not connected")?;
         match leave {
-            Leave::Close | Leave::Reset | Leave::MidPacket(_) => self.book.lock().leaves(self.number),
-            _ => self.book.lock().says_goodbye(self.number),
+            DisconnectKind::Close | DisconnectKind::Reset | DisconnectKind::MidPacket(_) => {
+                self.ledger.lock().leaves(self.number)
+            }
+            _ => self.ledger.lock().sends_disconnect(self.number),
         }
         let mut disconnect = Disconnect::new(ReasonCode::Success);
         match leave {
-            Leave::Close => link.close().await,
-            Leave::Reset => link.reset(),
-            Leave::MidPacket(_) => {
+            DisconnectKind::Close => link.close().await,
+            DisconnectKind::Reset => link.reset(),
+            DisconnectKind::MidPacket(_) => {
                 link.send_half(&last.context("the step has no message")?).await?;
                 link.close().await;
             }
-            Leave::Disconnect | Leave::PublishAndDisconnect(_) => {
+            DisconnectKind::Disconnect | DisconnectKind::PublishAndDisconnect(_) => {
                 let packets: Vec<Packet> = last.into_iter().chain([Packet::Disconnect(disconnect)]).collect();
                 link.send(&packets).await?;
                 link.close().await;
             }
-            Leave::EndSession => {
-                self.book.lock().session_ends(self.number);
+            DisconnectKind::EndSession => {
+                self.ledger.lock().session_ends(self.number);
                 self.session = None;
                 disconnect.session_expiry_s = Some(0);
                 link.send(&[Packet::Disconnect(disconnect)]).await?;
@@ -489,10 +499,10 @@ impl Client {
     /// messages on it are ignored.
     async fn take_over(&mut self) -> Result<()> {
         let mut before = self.link.take().context("not connected")?;
-        self.book.lock().leaves(self.number);
-        self.enter().await?;
+        self.ledger.lock().leaves(self.number);
+        self.ensure_connected().await?;
         let mut last = None;
-        let ended = timeout(self.patience(), async {
+        let ended = timeout(self.response_timeout(), async {
             while let Ok(Some(packet)) = before.read().await {
                 last = Some(packet);
             }
@@ -503,7 +513,7 @@ impl Client {
             && said.reason != ReasonCode::SessionTakenOver
             && !self.is_excused()
         {
-            self.book.lock().fault(self.number, format_args!("wrong reason for a takeover: {said:?}"));
+            self.ledger.lock().fault(self.number, format_args!("wrong reason for a takeover: {said:?}"));
         }
         Ok(())
     }
@@ -513,10 +523,10 @@ impl Client {
         if let Some(link) = self.link.take() {
             link.close().await;
         }
-        let connect = Connect::new(self.part.version, self.client_id.parse()?);
-        let mut link = Link::open(&self.routes[0], self.part.version).await?;
+        let connect = Connect::new(self.plan.version, self.client_id.parse()?);
+        let mut link = PacketConnection::open(&self.routes[0], self.plan.version).await?;
         link.send(&[Packet::Connect(Box::new(connect))]).await?;
-        let answer = timeout(ANSWERS_WITHIN, link.read()).await.context("no CONNACK")??;
+        let answer = timeout(RESPONSE_TIMEOUT, link.read()).await.context("no CONNACK")??;
         ensure!(matches!(answer, Some(Packet::ConnAck(_))), "CONNACK expected, not {answer:?}");
         link.send(&[Packet::Disconnect(Disconnect::new(ReasonCode::Success))]).await?;
         link.close().await;

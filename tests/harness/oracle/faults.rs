@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::book::{Book, Moment, Sent};
+use super::ledger::{DeliveryLedger, LogicalTime, PublishedMessage};
 
 /// An injected fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum InjectedFault {
     /// The link between two nodes is cut.
     Cut(usize, usize),
     /// A node is paused for longer than its lease and grace period, and then resumes.
@@ -22,56 +22,56 @@ pub enum Fault {
     Storm,
 }
 
-impl Fault {
+impl InjectedFault {
     /// The node that fails, if one does.
     fn node(self) -> Option<usize> {
         match self {
-            Fault::Cut(..) => None,
-            Fault::Stopped(node) | Fault::Killed(node) => Some(node),
-            Fault::Storm => Some(0),
+            InjectedFault::Cut(..) => None,
+            InjectedFault::Stopped(node) | InjectedFault::Killed(node) => Some(node),
+            InjectedFault::Storm => Some(0),
         }
     }
 
     fn is_between(self, a: usize, b: usize) -> bool {
         match self {
-            Fault::Cut(one, other) => (one, other) == (a, b) || (one, other) == (b, a),
-            Fault::Stopped(node) | Fault::Killed(node) => node == a || node == b,
-            Fault::Storm => false,
+            InjectedFault::Cut(one, other) => (one, other) == (a, b) || (one, other) == (b, a),
+            InjectedFault::Stopped(node) | InjectedFault::Killed(node) => node == a || node == b,
+            InjectedFault::Storm => false,
         }
     }
 }
 
 /// One node, as its clients see it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Node {
+pub(super) struct NodeHealth {
     /// The number of failures and recoveries. Odd while the node is failing.
-    pub(super) turns: u32,
+    pub(super) transitions: u32,
     /// The number of times the node was killed.
     pub(super) deaths: u32,
 }
 
-impl Node {
-    pub(super) fn fails(self) -> bool {
-        !self.turns.is_multiple_of(2)
+impl NodeHealth {
+    pub(super) fn is_failing(self) -> bool {
+        !self.transitions.is_multiple_of(2)
     }
 }
 
 /// A fault, from before it begins until messages cross every link again.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Outage {
-    pub(super) fault: Fault,
-    pub(super) from: Moment,
-    pub(super) until: Option<Moment>,
-    pub(super) given_up: Option<GivenUp>,
+    pub(super) fault: InjectedFault,
+    pub(super) from: LogicalTime,
+    pub(super) until: Option<LogicalTime>,
+    pub(super) given_up: Option<NodeAbandonment>,
     /// When the other nodes stopped offering messages to the failed node.
-    pub(super) forgotten: Option<Moment>,
+    pub(super) forgotten: Option<LogicalTime>,
 }
 
 /// Records that the other nodes declared a paused node gone and dropped the messages queued for it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct GivenUp {
+pub(super) struct NodeAbandonment {
     /// The earliest time at which this can have happened.
-    pub(super) at: Moment,
+    pub(super) at: LogicalTime,
     /// Messages that they counted as lost, by QoS.
     pub(super) counted: [f64; 3],
 }
@@ -79,30 +79,40 @@ pub(super) struct GivenUp {
 impl Outage {
     /// Whether the other nodes gave up on a node.
     pub(super) fn loses_a_node(&self) -> bool {
-        matches!(self.fault, Fault::Killed(_)) || self.given_up.is_some()
+        matches!(self.fault, InjectedFault::Killed(_)) || self.given_up.is_some()
     }
 
-    pub(super) fn is_over_before(&self, moment: Moment) -> bool {
+    pub(super) fn is_over_before(&self, moment: LogicalTime) -> bool {
         self.until.is_some_and(|until| until < moment)
     }
 
     /// Whether a shared subscription's message may be offered to a node that is lost, and later to another.
-    pub(super) fn diverts(&self, sent: &Sent) -> bool {
+    pub(super) fn may_divert(&self, sent: &PublishedMessage) -> bool {
         self.loses_a_node() && self.forgotten.is_none_or(|forgotten| forgotten >= sent.first)
     }
 
     /// Whether node `from` may be unaware, when it receives a message, of a subscription that has been active
     /// on node `to` since `known`.
-    pub(super) fn deafens(&self, (from, to): (usize, usize), known: Moment, sent: &Sent) -> bool {
+    pub(super) fn may_hide_subscription(
+        &self,
+        (from, to): (usize, usize),
+        known: LogicalTime,
+        sent: &PublishedMessage,
+    ) -> bool {
         self.fault.is_between(from, to) && known >= self.from && !self.is_over_before(sent.first)
     }
 
     /// Whether a message may be lost between two nodes. By `arrived`, it has reached `to` or never will.
-    pub(super) fn swallows(&self, (from, to): (usize, usize), sent: &Sent, arrived: Option<Moment>) -> bool {
+    pub(super) fn may_lose(
+        &self,
+        (from, to): (usize, usize),
+        sent: &PublishedMessage,
+        arrived: Option<LogicalTime>,
+    ) -> bool {
         let is_lost = match self.fault {
-            Fault::Cut(..) | Fault::Storm => false,
-            Fault::Killed(node) => node == from,
-            Fault::Stopped(node) => node == to && self.given_up.is_some(),
+            InjectedFault::Cut(..) | InjectedFault::Storm => false,
+            InjectedFault::Killed(node) => node == from,
+            InjectedFault::Stopped(node) => node == to && self.given_up.is_some(),
         };
         is_lost && !self.is_over_before(sent.first) && arrived.is_none_or(|arrived| arrived > self.from)
     }
@@ -112,30 +122,30 @@ impl Outage {
 ///
 /// Call [`begin`](Self::begin), then [`disconnect`](Self::disconnect) unless only a link is cut, then
 /// [`end`](Self::end), and finally [`forget`](Self::forget) for a killed node.
-pub struct Faults(pub(super) Arc<Mutex<Book>>);
+pub struct FaultReporter(pub(super) Arc<Mutex<DeliveryLedger>>);
 
-impl Faults {
+impl FaultReporter {
     /// Records that a fault is about to begin.
-    pub fn begin(&self, fault: Fault) {
-        let mut book = self.0.lock();
-        let from = book.tick();
-        book.outages.push(Outage { fault, from, until: None, given_up: None, forgotten: None });
+    pub fn begin(&self, fault: InjectedFault) {
+        let mut ledger = self.0.lock();
+        let from = ledger.tick();
+        ledger.outages.push(Outage { fault, from, until: None, given_up: None, forgotten: None });
         if let Some(node) = fault.node() {
-            book.nodes[node].turns += 1;
+            ledger.nodes[node].transitions += 1;
         }
     }
 
     /// Records that the node has lost its clients, because it was killed or is about to resume.
     pub fn disconnect(&self) {
-        let mut book = self.0.lock();
-        let Some(outage) = book.outages.last().copied() else { return };
-        for client in 0..book.records.len() {
-            if Some(book.records[client].node) == outage.fault.node() {
-                book.leaves(client);
+        let mut ledger = self.0.lock();
+        let Some(outage) = ledger.outages.last().copied() else { return };
+        for client in 0..ledger.records.len() {
+            if Some(ledger.records[client].node) == outage.fault.node() {
+                ledger.leaves(client);
             }
         }
-        if let Fault::Killed(node) = outage.fault {
-            book.nodes[node].deaths += 1;
+        if let InjectedFault::Killed(node) = outage.fault {
+            ledger.nodes[node].deaths += 1;
         }
     }
 
@@ -148,29 +158,29 @@ impl Faults {
     /// of messages that they counted as lost, by QoS.
     pub fn give_up(&self, at: u64, counted: [f64; 3]) {
         if let Some(outage) = self.0.lock().outages.last_mut() {
-            outage.given_up = Some(GivenUp { at, counted });
+            outage.given_up = Some(NodeAbandonment { at, counted });
         }
     }
 
     /// Records that messages cross every link again.
     pub fn end(&self) {
-        let mut book = self.0.lock();
-        let now = book.tick();
-        let Some(outage) = book.outages.last_mut() else { return };
+        let mut ledger = self.0.lock();
+        let now = ledger.tick();
+        let Some(outage) = ledger.outages.last_mut() else { return };
         outage.until = Some(now);
-        if !matches!(outage.fault, Fault::Killed(_)) {
+        if !matches!(outage.fault, InjectedFault::Killed(_)) {
             outage.forgotten = Some(now);
         }
         if let Some(node) = outage.fault.node() {
-            book.nodes[node].turns += 1;
+            ledger.nodes[node].transitions += 1;
         }
     }
 
     /// Records that no other node considers the killed node a member any more.
     pub fn forget(&self) {
-        let mut book = self.0.lock();
-        let now = book.tick();
-        if let Some(outage) = book.outages.last_mut() {
+        let mut ledger = self.0.lock();
+        let now = ledger.tick();
+        if let Some(outage) = ledger.outages.last_mut() {
             outage.forgotten = Some(now);
         }
     }

@@ -3,10 +3,10 @@
 use anyhow::{Context, Result, bail, ensure};
 use revoq_mqtt::{Ack, Packet, Publish, QoS, ReasonCode, Version};
 
-use super::book::Key;
-use super::client::{Client, Flight};
+use super::client::{InFlightPublish, OracleClient};
+use super::ledger::MessageKey;
 
-impl Client {
+impl OracleClient {
     pub(super) async fn handle(&mut self, packet: Packet) -> Result<()> {
         match packet {
             Packet::Publish(publish) => self.handle_publish(publish).await,
@@ -16,15 +16,15 @@ impl Client {
             Packet::PubComp(ack) => self.end_flight(&ack, QoS::ExactlyOnce),
             Packet::SubAck(ack) => {
                 ensure!(ack.reasons.iter().all(|reason| !reason.is_error()), "{ack:?}");
-                self.answers += 1;
+                self.responses += 1;
                 Ok(())
             }
             Packet::UnsubAck(_) | Packet::PingResp => {
-                self.answers += 1;
+                self.responses += 1;
                 Ok(())
             }
-            Packet::Disconnect(said) if is_reproach(said.reason) => {
-                self.book.lock().fault(self.number, format_args!("disconnected with {said:?}"));
+            Packet::Disconnect(said) if blames_client(said.reason) => {
+                self.ledger.lock().fault(self.number, format_args!("disconnected with {said:?}"));
                 bail!("the broker sent {said:?} to {}", self.client_id)
             }
             other => bail!("the broker sent {other:?} to {}", self.client_id),
@@ -32,8 +32,8 @@ impl Client {
     }
 
     async fn handle_publish(&mut self, mut publish: Publish) -> Result<()> {
-        self.resolve(&mut publish)?;
-        let Some(key) = self.book.lock().recognise(self.number, &publish.topic, &publish.payload) else {
+        self.resolve_topic_alias(&mut publish)?;
+        let Some(key) = self.ledger.lock().identify(self.number, &publish.topic, &publish.payload) else {
             return Ok(());
         };
         let Some(packet_id) = publish.packet_id else {
@@ -41,15 +41,15 @@ impl Client {
             return Ok(());
         };
         self.open.insert(packet_id);
-        if self.part.version == Version::V5 && self.open.len() > usize::from(self.part.receive_max) {
-            self.book.lock().fault(self.number, "more PUBLISH packets than Receive Maximum");
+        if self.plan.version == Version::V5 && self.open.len() > usize::from(self.plan.receive_max) {
+            self.ledger.lock().fault(self.number, "more PUBLISH packets than Receive Maximum");
         }
         let before = match publish.qos {
-            QoS::ExactlyOnce => self.taken.get(&packet_id).map(|(key, _)| *key),
+            QoS::ExactlyOnce => self.awaiting_pubrel.get(&packet_id).map(|(key, _)| *key),
             _ => self.withheld.get(&packet_id).copied(),
         };
         if before.is_some_and(|before| before != key || !publish.dup) {
-            self.book
+            self.ledger
                 .lock()
                 .fault(self.number, format_args!("packet identifier {packet_id} was reused for {key}"));
         }
@@ -57,7 +57,7 @@ impl Client {
         if publish.qos == QoS::ExactlyOnce {
             if before.is_none() {
                 let receipt = self.receives(key, &publish);
-                self.taken.insert(packet_id, (key, receipt));
+                self.awaiting_pubrel.insert(packet_id, (key, receipt));
             }
             return if self.acknowledges { self.send(&[Packet::PubRec(ack)]).await } else { Ok(()) };
         }
@@ -73,20 +73,20 @@ impl Client {
     }
 
     /// Records a receipt, except for retained messages sent on subscribe, which are checked at the end.
-    fn receives(&self, key: Key, publish: &Publish) -> Option<usize> {
-        (!publish.retain).then(|| self.book.lock().receives(self.number, key, publish))
+    fn receives(&self, key: MessageKey, publish: &Publish) -> Option<usize> {
+        (!publish.retain).then(|| self.ledger.lock().receives(self.number, key, publish))
     }
 
     fn complete(&self, receipt: Option<usize>) {
         if let Some(receipt) = receipt {
-            self.book.lock().records[self.number].receipts[receipt].is_complete = true;
+            self.ledger.lock().records[self.number].receipts[receipt].is_complete = true;
         }
     }
 
-    fn resolve(&mut self, publish: &mut Publish) -> Result<()> {
+    fn resolve_topic_alias(&mut self, publish: &mut Publish) -> Result<()> {
         let Some(alias) = publish.properties.topic_alias else { return Ok(()) };
         ensure!(
-            alias.get() <= self.part.topic_alias_max,
+            alias.get() <= self.plan.topic_alias_max,
             "topic alias {} exceeds the maximum of {}",
             alias.get(),
             self.client_id
@@ -103,7 +103,7 @@ impl Client {
         if !self.acknowledges {
             return Ok(());
         }
-        if let Some((_, receipt)) = self.taken.remove(&ack.packet_id) {
+        if let Some((_, receipt)) = self.awaiting_pubrel.remove(&ack.packet_id) {
             self.complete(receipt);
         }
         self.open.remove(&ack.packet_id);
@@ -111,15 +111,15 @@ impl Client {
     }
 
     async fn handle_pubrec(&mut self, ack: &Ack) -> Result<()> {
-        let mine = |flight: &&mut Flight| {
+        let mine = |flight: &&mut InFlightPublish| {
             flight.packet_id == ack.packet_id && flight.publish.qos == QoS::ExactlyOnce
         };
-        let Some(flight) = self.flights.iter_mut().find(mine).filter(|_| !ack.reason.is_error()) else {
-            self.book.lock().fault(self.number, format_args!("unexpected or negative {ack:?}"));
+        let Some(flight) = self.in_flight.iter_mut().find(mine).filter(|_| !ack.reason.is_error()) else {
+            self.ledger.lock().fault(self.number, format_args!("unexpected or negative {ack:?}"));
             return Ok(());
         };
         flight.is_received = true;
-        self.book.lock().acknowledged(flight.key);
+        self.ledger.lock().acknowledged(flight.key);
         if !self.acknowledges {
             return Ok(());
         }
@@ -128,24 +128,24 @@ impl Client {
 
     /// Handles PUBACK or PUBCOMP.
     fn end_flight(&mut self, ack: &Ack, qos: QoS) -> Result<()> {
-        let mine = |flight: &Flight| {
+        let mine = |flight: &InFlightPublish| {
             let in_turn = qos == QoS::AtLeastOnce || flight.is_received;
             flight.packet_id == ack.packet_id && flight.publish.qos == qos && in_turn
         };
-        let mut book = self.book.lock();
+        let mut ledger = self.ledger.lock();
         // The response to a resent PUBREL may report that the exchange is already complete.
-        let well = !ack.reason.is_error()
+        let is_success = !ack.reason.is_error()
             || (qos == QoS::ExactlyOnce && ack.reason == ReasonCode::PacketIdentifierNotFound);
-        match self.flights.iter().position(mine).filter(|_| well) {
-            Some(at) => book.acknowledged(self.flights.remove(at).key),
-            None => book.fault(self.number, format_args!("unexpected or negative {ack:?}")),
+        match self.in_flight.iter().position(mine).filter(|_| is_success) {
+            Some(at) => ledger.acknowledged(self.in_flight.remove(at).key),
+            None => ledger.fault(self.number, format_args!("unexpected or negative {ack:?}")),
         }
         Ok(())
     }
 }
 
 /// Whether the reason code blames the client. No node failure excuses such a code.
-fn is_reproach(reason: ReasonCode) -> bool {
+fn blames_client(reason: ReasonCode) -> bool {
     matches!(
         reason,
         ReasonCode::MalformedPacket

@@ -12,7 +12,7 @@ const QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
 /// A message to be published.
 #[derive(Clone, Debug)]
-pub(super) struct Draft {
+pub(super) struct PlannedMessage {
     pub(super) topic: u64,
     pub(super) qos: QoS,
     pub(super) size: usize,
@@ -21,9 +21,9 @@ pub(super) struct Draft {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Step {
+pub(super) enum ClientStep {
     /// Publishes the messages in one write.
-    Publish(Vec<Draft>),
+    Publish(Vec<PlannedMessage>),
     /// Reads for the given time.
     Listen(Duration),
     /// Stops reading for the given time.
@@ -32,28 +32,28 @@ pub(super) enum Step {
     Withhold(Duration),
     /// Unsubscribes from a filter, or subscribes to it again.
     Toggle(usize),
-    Leave(Leave),
+    DisconnectKind(DisconnectKind),
     /// Connects with the same client identifier while the current connection is open.
     TakeOver,
 }
 
 /// How a connection ends.
 #[derive(Clone, Debug)]
-pub(super) enum Leave {
+pub(super) enum DisconnectKind {
     Close,
     Reset,
     /// Closes in the middle of a PUBLISH.
-    MidPacket(Draft),
+    MidPacket(PlannedMessage),
     Disconnect,
     /// PUBLISH and DISCONNECT in one write.
-    PublishAndDisconnect(Draft),
+    PublishAndDisconnect(PlannedMessage),
     /// Also ends the session, so that its undelivered messages are no longer due.
     EndSession,
 }
 
 /// The configuration and steps of one client.
 #[derive(Debug)]
-pub(super) struct Part {
+pub(super) struct ClientPlan {
     pub(super) version: Version,
     /// Whether the client presents a certificate, and therefore connects only over TLS.
     pub(super) is_certified: bool,
@@ -62,15 +62,15 @@ pub(super) struct Part {
     /// Receive Maximum and Topic Alias Maximum of MQTT 5.0.
     pub(super) receive_max: u16,
     pub(super) topic_alias_max: u16,
-    pub(super) steps: Steps,
+    pub(super) steps: StepGenerator,
     /// Seeds the choice of each connection's transport and the delay before it.
     pub(super) seed: u64,
 }
 
 /// An endless sequence of steps for one client.
 #[derive(Debug)]
-pub(super) struct Steps {
-    draw: Draw,
+pub(super) struct StepGenerator {
+    draw: PlanRng,
     publishes: bool,
     /// Whether the client may end its sessions.
     ends: bool,
@@ -79,46 +79,48 @@ pub(super) struct Steps {
 }
 
 /// Generates all clients. The first half publishes, and the last three form the shared group.
-pub(super) fn draw(seed: u64, clients: usize) -> Vec<Part> {
-    (0..clients).map(|client| Draw::new(seed, client).part(client, clients)).collect()
+pub(super) fn generate_plans(seed: u64, clients: usize) -> Vec<ClientPlan> {
+    (0..clients).map(|client| PlanRng::new(seed, client).client_plan(client, clients)).collect()
 }
 
-impl Steps {
+impl StepGenerator {
     /// Generates the next step.
-    pub(super) fn draw(&mut self) -> Step {
-        let Steps { draw, publishes, toggles, .. } = self;
+    pub(super) fn next_step(&mut self) -> ClientStep {
+        let StepGenerator { draw, publishes, toggles, .. } = self;
         match draw.below(100) {
-            0..45 if *publishes => Step::Publish((0..=draw.below(10)).map(|_| draw.draft()).collect()),
-            0..50 => Step::Listen(draw.ms(1, 60)),
-            50..56 => Step::Stall(draw.ms(20, 250)),
-            56..66 => Step::Withhold(draw.ms(1, 60)),
-            66..72 if *toggles > 0 => Step::Toggle(draw.pick(&(0..*toggles).collect::<Vec<_>>())),
-            66..76 => Step::TakeOver,
-            76..92 => Step::Leave(self.leave()),
-            _ => Step::Listen(draw.ms(1, 20)),
+            0..45 if *publishes => {
+                ClientStep::Publish((0..=draw.below(10)).map(|_| draw.planned_message()).collect())
+            }
+            0..50 => ClientStep::Listen(draw.ms(1, 60)),
+            50..56 => ClientStep::Stall(draw.ms(20, 250)),
+            56..66 => ClientStep::Withhold(draw.ms(1, 60)),
+            66..72 if *toggles > 0 => ClientStep::Toggle(draw.pick(&(0..*toggles).collect::<Vec<_>>())),
+            66..76 => ClientStep::TakeOver,
+            76..92 => ClientStep::DisconnectKind(self.leave()),
+            _ => ClientStep::Listen(draw.ms(1, 20)),
         }
     }
 
-    fn leave(&mut self) -> Leave {
-        let Steps { draw, publishes, ends, .. } = self;
+    fn leave(&mut self) -> DisconnectKind {
+        let StepGenerator { draw, publishes, ends, .. } = self;
         match draw.below(6) {
-            0 => Leave::Close,
-            1 => Leave::Reset,
-            2 if *publishes => Leave::MidPacket(draw.draft()),
-            3 if *publishes => Leave::PublishAndDisconnect(draw.draft()),
-            4 if *ends => Leave::EndSession,
-            2 | 3 => Leave::Reset,
-            _ => Leave::Disconnect,
+            0 => DisconnectKind::Close,
+            1 => DisconnectKind::Reset,
+            2 if *publishes => DisconnectKind::MidPacket(draw.planned_message()),
+            3 if *publishes => DisconnectKind::PublishAndDisconnect(draw.planned_message()),
+            4 if *ends => DisconnectKind::EndSession,
+            2 | 3 => DisconnectKind::Reset,
+            _ => DisconnectKind::Disconnect,
         }
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Draw(ChaCha8Rng);
+pub(super) struct PlanRng(ChaCha8Rng);
 
-impl Draw {
-    pub(super) fn new(seed: u64, of: usize) -> Draw {
-        Draw(ChaCha8Rng::seed_from_u64(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(of as u64)))
+impl PlanRng {
+    pub(super) fn new(seed: u64, of: usize) -> PlanRng {
+        PlanRng(ChaCha8Rng::seed_from_u64(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(of as u64)))
     }
 
     pub(super) fn below(&mut self, end: u64) -> u64 {
@@ -137,7 +139,7 @@ impl Draw {
         from[usize::try_from(self.below(from.len() as u64)).expect("the index is below a length")]
     }
 
-    fn part(mut self, client: usize, clients: usize) -> Part {
+    fn client_plan(mut self, client: usize, clients: usize) -> ClientPlan {
         let publishes = client < clients / 2;
         let shares = client + 3 >= clients;
         let filters = match (publishes, shares) {
@@ -153,8 +155,8 @@ impl Draw {
         let receive_max = self.pick(&[1, 2, 7, 20, 100]);
         let topic_alias_max = self.pick(&[0, 2, 10]);
         let (is_certified, seed) = (client % 4 == 3, self.below(u64::MAX));
-        let steps = Steps { draw: self, publishes, ends, toggles };
-        Part { version, is_certified, shares, filters, receive_max, topic_alias_max, steps, seed }
+        let steps = StepGenerator { draw: self, publishes, ends, toggles };
+        ClientPlan { version, is_certified, shares, filters, receive_max, topic_alias_max, steps, seed }
     }
 
     /// Generates one to four filters, which usually overlap.
@@ -178,13 +180,13 @@ impl Draw {
         filters
     }
 
-    fn draft(&mut self) -> Draft {
+    fn planned_message(&mut self) -> PlannedMessage {
         let size = match self.below(20) {
             0 => 20_000 + self.below(20_000),
             1..4 => 1_000 + self.below(8_000),
             _ => 10 + self.below(200),
         };
         let size = usize::try_from(size).expect("a few kilobytes");
-        Draft { topic: self.below(TOPICS), qos: self.pick(&QOS), size, retain: self.one_in(8) }
+        PlannedMessage { topic: self.below(TOPICS), qos: self.pick(&QOS), size, retain: self.one_in(8) }
     }
 }

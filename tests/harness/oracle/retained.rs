@@ -12,61 +12,64 @@ use revoq_mqtt::{Packet, PacketId, Publish, Topic, Version};
 use rustls::ClientConfig;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::book::{Book, Key, Sent};
+use super::ledger::{DeliveryLedger, MessageKey, PublishedMessage};
 use crate::mqtt::{Client, message};
-use crate::{Access, Device};
+use crate::{ClusterAccess, Device};
 
 /// Time limit for the expected retained messages to arrive.
-const COMES_WITHIN: Duration = Duration::from_secs(10);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for unexpected extra messages.
-const QUIET: Duration = Duration::from_millis(200);
+const QUIET_PERIOD: Duration = Duration::from_millis(200);
 /// Matches whatever the clients publish.
-const EVERYTHING: &str = "o/#";
+const ALL_TOPICS: &str = "o/#";
 
 /// An endpoint for a new subscriber.
-pub(super) type Door = (SocketAddr, Arc<ClientConfig>);
+pub(super) type BrokerEndpoint = (SocketAddr, Arc<ClientConfig>);
 
 /// Returns one endpoint per node.
-pub(super) fn doors(access: &Access, device: &Device) -> Result<Vec<Door>> {
+pub(super) fn endpoints(access: &ClusterAccess, device: &Device) -> Result<Vec<BrokerEndpoint>> {
     (0..access.brokers()).map(|node| Ok((access.broker(node), access.tls(Some(&device.leaf))?))).collect()
 }
 
 /// Records the retained messages that each node delivers, and deletes them for the next round.
-pub(super) async fn look(doors: &[Door], book: &Mutex<Book>) -> Result<()> {
-    let expected = last(&book.lock()).values().filter(|of_topic| of_topic.is_owed()).count();
-    for (node, (address, config)) in doors.iter().enumerate() {
+pub(super) async fn collect_retained(
+    endpoints: &[BrokerEndpoint],
+    ledger: &Mutex<DeliveryLedger>,
+) -> Result<()> {
+    let expected = retained_by_topic(&ledger.lock()).values().filter(|of_topic| of_topic.is_due()).count();
+    for (node, (address, config)) in endpoints.iter().enumerate() {
         let client =
             Client::connect(*address, config.clone(), Version::V5, &format!("new at {node}")).await?;
         let mut client = client.map_err(|refused| anyhow::anyhow!("node {node}: {refused:?}"))?;
-        client.subscribe(EVERYTHING).await?;
+        client.subscribe(ALL_TOPICS).await?;
         let found = find(&mut client, expected).await?;
-        if node + 1 == doors.len() {
+        if node + 1 == endpoints.len() {
             for topic in found.keys() {
                 remove(&mut client, topic).await?;
             }
         }
-        let mut book = book.lock();
+        let mut ledger = ledger.lock();
         let known =
-            found.iter().filter_map(|(topic, payload)| Some((topic.clone(), book.find(topic, payload)?)));
-        let known: BTreeMap<Topic, Key> = known.collect();
+            found.iter().filter_map(|(topic, payload)| Some((topic.clone(), ledger.find(topic, payload)?)));
+        let known: BTreeMap<Topic, MessageKey> = known.collect();
         if known.len() < found.len() {
-            book.faults.push(format!("node {node}: a retained message was never published"));
+            ledger.faults.push(format!("node {node}: a retained message was never published"));
         }
-        book.retained.push(known);
+        ledger.retained.push(known);
     }
     Ok(())
 }
 
 async fn find(client: &mut Client, expected: usize) -> Result<BTreeMap<Topic, bytes::Bytes>> {
     let mut found = BTreeMap::new();
-    let deadline = Instant::now() + COMES_WITHIN;
+    let deadline = Instant::now() + DELIVERY_TIMEOUT;
     while found.len() < expected
         && let Ok(publish) = timeout_at(deadline, client.next_message()).await
     {
         let publish = publish?;
         found.insert(publish.topic, publish.payload);
     }
-    while let Ok(publish) = timeout(QUIET, client.next_message()).await {
+    while let Ok(publish) = timeout(QUIET_PERIOD, client.next_message()).await {
         let publish = publish?;
         found.insert(publish.topic, publish.payload);
     }
@@ -91,18 +94,18 @@ async fn remove(client: &mut Client, topic: &Topic) -> Result<()> {
 
 /// The retained messages of one topic.
 #[derive(Default)]
-struct OfTopic<'a>(Vec<(Key, &'a Sent)>);
+struct TopicRetainedHistory<'a>(Vec<(MessageKey, &'a PublishedMessage)>);
 
-impl OfTopic<'_> {
+impl TopicRetainedHistory<'_> {
     /// Whether any message was acknowledged, so that the topic must have a retained message.
-    fn is_owed(&self) -> bool {
+    fn is_due(&self) -> bool {
         self.0.iter().any(|(_, sent)| sent.acknowledged.is_some())
     }
 
     /// Finds an acknowledged message that the broker certainly received after the last transmission of `key`.
-    fn later(&self, key: Key) -> Option<Key> {
+    fn later(&self, key: MessageKey) -> Option<MessageKey> {
         let (_, found) = self.0.iter().find(|(other, _)| *other == key)?;
-        let is_later = |sent: &Sent| {
+        let is_later = |sent: &PublishedMessage| {
             // A resent QoS 2 message may have been accepted the first time.
             let since = if sent.routed() > 1 { sent.last } else { sent.first };
             sent.acknowledged.is_some() && since > found.last
@@ -111,22 +114,22 @@ impl OfTopic<'_> {
     }
 }
 
-fn last(book: &Book) -> BTreeMap<&Topic, OfTopic<'_>> {
-    let mut topics: BTreeMap<&Topic, OfTopic<'_>> = BTreeMap::new();
-    for (key, sent) in book.sent.iter().enumerate().filter(|(_, sent)| sent.retain) {
+fn retained_by_topic(ledger: &DeliveryLedger) -> BTreeMap<&Topic, TopicRetainedHistory<'_>> {
+    let mut topics: BTreeMap<&Topic, TopicRetainedHistory<'_>> = BTreeMap::new();
+    for (key, sent) in ledger.sent.iter().enumerate().filter(|(_, sent)| sent.retain) {
         topics.entry(&sent.topic).or_default().0.push((key, sent));
     }
     topics
 }
 
 /// Returns the violations among the retained messages that new subscribers received.
-pub(super) fn judge(book: &Book) -> Vec<String> {
-    let topics = last(book);
+pub(super) fn find_violations(ledger: &DeliveryLedger) -> Vec<String> {
+    let topics = retained_by_topic(ledger);
     let mut wrong = Vec::new();
-    for (node, found) in book.retained.iter().enumerate() {
+    for (node, found) in ledger.retained.iter().enumerate() {
         for (topic, of_topic) in &topics {
             match found.get(topic) {
-                None if of_topic.is_owed() => {
+                None if of_topic.is_due() => {
                     wrong.push(format!("node {node}: no retained message on {topic}"));
                 }
                 None => {}
@@ -146,23 +149,23 @@ mod tests {
     use super::*;
 
     /// Four retained messages to one topic, the last of which is not acknowledged.
-    fn book() -> (Book, Topic) {
-        let (mut book, topic) = (Book::default(), "o/1/2".parse::<Topic>().expect("a topic"));
+    fn ledger() -> (DeliveryLedger, Topic) {
+        let (mut ledger, topic) = (DeliveryLedger::default(), "o/1/2".parse::<Topic>().expect("a topic"));
         for n in 0..4 {
-            let key = book.publishes(1, &topic, QoS::AtLeastOnce, 10);
-            book.sent[key].retain = true;
+            let key = ledger.publishes(1, &topic, QoS::AtLeastOnce, 10);
+            ledger.sent[key].retain = true;
             if n < 3 {
-                book.acknowledged(key);
+                ledger.acknowledged(key);
             }
         }
-        (book, topic)
+        (ledger, topic)
     }
 
-    fn verdict(found: Option<Key>, change: impl Fn(&mut Book)) -> Vec<String> {
-        let (mut book, topic) = book();
-        book.retained.push(found.map(|key| (topic, key)).into_iter().collect());
-        change(&mut book);
-        judge(&book)
+    fn verdict(found: Option<MessageKey>, change: impl Fn(&mut DeliveryLedger)) -> Vec<String> {
+        let (mut ledger, topic) = ledger();
+        ledger.retained.push(found.map(|key| (topic, key)).into_iter().collect());
+        change(&mut ledger);
+        find_violations(&ledger)
     }
 
     #[test]
@@ -175,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_resent_message_is_ordered_by_its_last_transmission() {
-        assert_eq!(verdict(Some(1), |book| book.publishes_again(1)), Vec::<String>::new());
-        assert!(!verdict(Some(2), |book| book.publishes_again(1)).is_empty(), "1 was resent after 2");
+        assert_eq!(verdict(Some(1), |ledger| ledger.publishes_again(1)), Vec::<String>::new());
+        assert!(!verdict(Some(2), |ledger| ledger.publishes_again(1)).is_empty(), "1 was resent after 2");
     }
 }

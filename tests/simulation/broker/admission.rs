@@ -2,25 +2,27 @@
 //! client ID. Models `connection/admission.rs`, `transport/handshake.rs` and `transport/tls/verifier.rs` of
 //! broker-node/broker.
 
-use revoq_credentials::{Credential, Fingerprint, Millis, Principal, TenantName, Verdict};
-use revoq_lease::Now;
+use revoq_credentials::{AdmissionVerdict, Fingerprint, Millis, Principal, TenantName, TransportCredential};
+use revoq_lease::ClockReading;
 
-use super::Broker;
-use super::registry::judge;
-use crate::clock::{SECOND, Time};
-use crate::engine::Engine;
-use crate::fault::Fault;
-use crate::oracle::Fact;
-use crate::packet::{Address, Found, Packet, Request, Timer, Told};
+use super::SimulatedBroker;
+use super::registry::denial_cause;
+use crate::clock::{SECOND, SimulatedTime};
+use crate::engine::SimulationEngine;
+use crate::fault::InjectedFault;
+use crate::oracle::Observation;
+use crate::packet::{
+    CertificateLookup, DeviceNotification, NetworkPacket, RpcRequest, SimAddress, TimerEvent,
+};
 
-const LOOKUP_TIMEOUT: Time = 5 * SECOND;
+const LOOKUP_TIMEOUT: SimulatedTime = 5 * SECOND;
 
 /// The client identity that the transport established.
 #[derive(Clone, Debug)]
-pub(crate) enum Evidence {
+pub(crate) enum HandshakeIdentity {
     Anonymous,
     /// A certificate that a known authority issued.
-    Vouched(Principal),
+    IssuedByAuthority(Principal),
     /// A certificate without a known authority. It may be registered individually.
     Leaf {
         fingerprint: Fingerprint,
@@ -30,30 +32,30 @@ pub(crate) enum Evidence {
 
 /// A client that is trying to connect.
 #[derive(Clone, Debug)]
-pub(crate) struct Arrival {
+pub(crate) struct IncomingClient {
     pub(crate) device: usize,
     pub(crate) attempt: u64,
-    pub(crate) evidence: Evidence,
+    pub(crate) identity: HandshakeIdentity,
     /// The TLS session was resumed, so the certificate verifier did not run.
     pub(crate) resumed: bool,
 }
 
 /// A client whose admission is in progress.
 #[derive(Debug)]
-pub(super) struct Attempt {
-    arrival: Arrival,
-    stage: Stage,
+pub(super) struct ConnectAttempt {
+    arrival: IncomingClient,
+    stage: AdmissionStage,
     /// The clock reading from before the registration.
-    now: Option<Now>,
+    now: Option<ClockReading>,
     /// The number of replicas that refused the connection for the lookup.
-    asked: u8,
+    refusals: u8,
     /// The lookup cache's invalidation count when the lookup was sent.
-    voids: u64,
+    invalidations: u64,
 }
 
 /// The next step of an admission.
 #[derive(Clone, Debug)]
-enum Stage {
+enum AdmissionStage {
     Handshake,
     Identify,
     /// A lookup is in flight.
@@ -65,12 +67,18 @@ enum Stage {
     Claim(u64),
 }
 
-impl Broker {
-    pub(crate) fn arrive(&mut self, engine: &mut Engine, arrival: Arrival) {
+impl SimulatedBroker {
+    pub(crate) fn arrive(&mut self, engine: &mut SimulationEngine, arrival: IncomingClient) {
         let attempt = arrival.attempt;
-        let waiting = Attempt { arrival, stage: Stage::Handshake, now: None, asked: 0, voids: 0 };
+        let waiting = ConnectAttempt {
+            arrival,
+            stage: AdmissionStage::Handshake,
+            now: None,
+            refusals: 0,
+            invalidations: 0,
+        };
         self.attempts.insert(attempt, waiting);
-        engine.after(0, self.address(), Timer::Attempt { attempt });
+        engine.after(0, self.address(), TimerEvent::Attempt { attempt });
     }
 
     /// Discards an attempt that the client has abandoned.
@@ -79,62 +87,75 @@ impl Broker {
     }
 
     /// Performs the next step of an admission.
-    pub(super) fn advance(&mut self, engine: &mut Engine, attempt: u64) {
+    pub(super) fn advance(&mut self, engine: &mut SimulationEngine, attempt: u64) {
         let Some(waiting) = self.attempts.get(&attempt) else { return };
         let now = self.now(engine);
         let next = match waiting.stage.clone() {
-            Stage::Handshake => self.handshake(&waiting.arrival, now),
-            Stage::Identify => self.identify(engine, attempt, now),
-            Stage::LookUp => return,
-            Stage::Register(principal) => self.register(engine, attempt, principal, now),
-            Stage::Enter(principal) => self.enter(engine, attempt, &principal),
-            Stage::Decide(number) => self.decide(engine, attempt, number),
-            Stage::Claim(number) => return self.finish_attempt(engine, attempt, number),
+            AdmissionStage::Handshake => self.handshake(&waiting.arrival, now),
+            AdmissionStage::Identify => self.identify(engine, attempt, now),
+            AdmissionStage::LookUp => return,
+            AdmissionStage::Register(principal) => self.register(engine, attempt, principal, now),
+            AdmissionStage::Enter(principal) => self.enter(engine, attempt, &principal),
+            AdmissionStage::Decide(number) => self.decide(engine, attempt, number),
+            AdmissionStage::Claim(number) => return self.finish_attempt(engine, attempt, number),
         };
         match next {
-            Some(stage) => self.go_on(engine, attempt, stage),
+            Some(stage) => self.schedule_stage(engine, attempt, stage),
             None => self.refuse(engine, attempt),
         }
     }
 
-    fn go_on(&mut self, engine: &mut Engine, attempt: u64, stage: Stage) {
+    fn schedule_stage(&mut self, engine: &mut SimulationEngine, attempt: u64, stage: AdmissionStage) {
         let Some(waiting) = self.attempts.get_mut(&attempt) else { return };
         waiting.stage = stage;
         let delay = engine.connection_delay();
-        engine.after(delay, self.address(), Timer::Attempt { attempt });
+        engine.after(delay, self.address(), TimerEvent::Attempt { attempt });
     }
 
-    fn refuse(&mut self, engine: &mut Engine, attempt: u64) {
+    fn refuse(&mut self, engine: &mut SimulationEngine, attempt: u64) {
         let Some(waiting) = self.attempts.remove(&attempt) else { return };
-        if let Stage::Decide(number) | Stage::Claim(number) = waiting.stage {
+        if let AdmissionStage::Decide(number) | AdmissionStage::Claim(number) = waiting.stage {
             self.registry.remove(number);
         }
-        self.tell(engine, waiting.arrival.device, attempt, Told::Refused);
+        self.notify_device(engine, waiting.arrival.device, attempt, DeviceNotification::Refused);
     }
 
     /// Applies the certificate verifier's checks, which a resumed handshake skips.
-    fn handshake(&self, arrival: &Arrival, now: Now) -> Option<Stage> {
-        let refused = match &arrival.evidence {
-            Evidence::Vouched(principal) => judge(&self.view, principal, now.millis()).is_some(),
-            Evidence::Leaf { fingerprint, .. } => self.view.denied(fingerprint).is_some(),
-            Evidence::Anonymous => false,
+    fn handshake(&self, arrival: &IncomingClient, now: ClockReading) -> Option<AdmissionStage> {
+        let refused = match &arrival.identity {
+            HandshakeIdentity::IssuedByAuthority(principal) => {
+                denial_cause(&self.view, principal, now.millis()).is_some()
+            }
+            HandshakeIdentity::Leaf { fingerprint, .. } => self.view.denied(fingerprint).is_some(),
+            HandshakeIdentity::Anonymous => false,
         };
-        (!refused || arrival.resumed).then_some(Stage::Identify)
+        (!refused || arrival.resumed).then_some(AdmissionStage::Identify)
     }
 
-    fn identify(&mut self, engine: &mut Engine, attempt: u64, now: Now) -> Option<Stage> {
-        if !self.serves_new(now) {
+    fn identify(
+        &mut self,
+        engine: &mut SimulationEngine,
+        attempt: u64,
+        now: ClockReading,
+    ) -> Option<AdmissionStage> {
+        if !self.accepts_new_clients(now) {
             return None;
         }
-        let (fingerprint, not_after) = match self.attempts[&attempt].arrival.evidence.clone() {
-            Evidence::Anonymous => {
+        let (fingerprint, not_after) = match self.attempts[&attempt].arrival.identity.clone() {
+            HandshakeIdentity::Anonymous => {
                 let tenant = TenantName::default();
-                let anonymous =
-                    Principal { tenant, device: None, credential: Credential::Anonymous, secret: None };
-                return Some(Stage::Register(anonymous));
+                let anonymous = Principal {
+                    tenant,
+                    device: None,
+                    credential: TransportCredential::Anonymous,
+                    secret: None,
+                };
+                return Some(AdmissionStage::Register(anonymous));
             }
-            Evidence::Vouched(principal) => return Some(Stage::Register(principal)),
-            Evidence::Leaf { fingerprint, not_after } => (fingerprint, not_after),
+            HandshakeIdentity::IssuedByAuthority(principal) => {
+                return Some(AdmissionStage::Register(principal));
+            }
+            HandshakeIdentity::Leaf { fingerprint, not_after } => (fingerprint, not_after),
         };
         if self.view.denied(&fingerprint).is_some() || not_after < now.millis() {
             return None;
@@ -142,118 +163,136 @@ impl Broker {
         if let Some(found) = self.lookups.find(&fingerprint, now.boot) {
             return registered(found);
         }
-        let voids = self.lookups.voids(&fingerprint);
+        let invalidations = self.lookups.invalidations(&fingerprint);
         if let Some(waiting) = self.attempts.get_mut(&attempt) {
-            waiting.voids = voids;
+            waiting.invalidations = invalidations;
         }
-        self.ask(engine, attempt, fingerprint);
-        Some(Stage::LookUp)
+        self.send_lookup(engine, attempt, fingerprint);
+        Some(AdmissionStage::LookUp)
     }
 
-    fn ask(&mut self, engine: &mut Engine, attempt: u64, fingerprint: Fingerprint) {
-        let call = engine.name();
+    fn send_lookup(&mut self, engine: &mut SimulationEngine, attempt: u64, fingerprint: Fingerprint) {
+        let call = engine.next_id();
         self.lookups.calls.insert(call, attempt);
-        let replica = Address::Replica(self.preferred);
-        engine.send(self.address(), replica, Packet::Call { call, request: Request::LookUp { fingerprint } });
-        engine.after(LOOKUP_TIMEOUT, self.address(), Timer::GiveUp { call });
+        let replica = SimAddress::Replica(self.preferred);
+        engine.send(
+            self.address(),
+            replica,
+            NetworkPacket::Call { call, request: RpcRequest::LookUp { fingerprint } },
+        );
+        engine.after(LOOKUP_TIMEOUT, self.address(), TimerEvent::CallTimeout { call });
     }
 
     /// Retries a lookup at the next replica after a refused connection. Each replica is tried once.
-    pub(super) fn asked_in_vain(&mut self, engine: &mut Engine, call: u64) {
+    pub(super) fn retry_lookup(&mut self, engine: &mut SimulationEngine, call: u64) {
         let Some(attempt) = self.lookups.calls.remove(&call) else { return };
         let Some(waiting) = self.attempts.get_mut(&attempt) else { return };
-        waiting.asked += 1;
-        let Evidence::Leaf { fingerprint, .. } = waiting.arrival.evidence else { return };
-        if waiting.asked >= engine.plan.replicas {
+        waiting.refusals += 1;
+        let HandshakeIdentity::Leaf { fingerprint, .. } = waiting.arrival.identity else { return };
+        if waiting.refusals >= engine.plan.replicas {
             return self.refuse(engine, attempt);
         }
         self.preferred = (self.preferred + 1) % engine.plan.replicas;
-        self.ask(engine, attempt, fingerprint);
+        self.send_lookup(engine, attempt, fingerprint);
     }
 
     /// Handles the response to a lookup. `None` means that the lookup failed.
-    pub(super) fn found(&mut self, engine: &mut Engine, call: u64, found: Option<Found>) {
+    pub(super) fn found(
+        &mut self,
+        engine: &mut SimulationEngine,
+        call: u64,
+        found: Option<CertificateLookup>,
+    ) {
         let Some(attempt) = self.lookups.calls.remove(&call) else { return };
         let now = self.now(engine).boot;
         let Some(waiting) = self.attempts.get(&attempt) else { return };
-        let Evidence::Leaf { fingerprint, .. } = waiting.arrival.evidence else { return };
+        let HandshakeIdentity::Leaf { fingerprint, .. } = waiting.arrival.identity else { return };
         let next = found.and_then(|found| {
-            self.lookups.keep(fingerprint, &found, now, waiting.voids);
+            self.lookups.store(fingerprint, &found, now, waiting.invalidations);
             registered(found)
         });
         match next {
-            Some(stage) => self.go_on(engine, attempt, stage),
+            Some(stage) => self.schedule_stage(engine, attempt, stage),
             None => self.refuse(engine, attempt),
         }
     }
 
     fn register(
         &mut self,
-        engine: &mut Engine,
+        engine: &mut SimulationEngine,
         attempt: u64,
         principal: Principal,
-        now: Now,
-    ) -> Option<Stage> {
+        now: ClockReading,
+    ) -> Option<AdmissionStage> {
         let device = self.attempts[&attempt].arrival.device;
-        if engine.has(Fault::DecideBeforeRegister) {
-            return judge(&self.view, &principal, now.millis()).is_none().then_some(Stage::Enter(principal));
+        if engine.has_fault(InjectedFault::DecideBeforeRegister) {
+            return denial_cause(&self.view, &principal, now.millis())
+                .is_none()
+                .then_some(AdmissionStage::Enter(principal));
         }
         if let Some(waiting) = self.attempts.get_mut(&attempt) {
             waiting.now = Some(now);
         }
-        Some(Stage::Decide(self.registry.register(device, attempt, principal)))
+        Some(AdmissionStage::Decide(self.registry.register(device, attempt, principal)))
     }
 
     /// Registers a connection that was already authorized, and so misses any change in between.
-    fn enter(&mut self, engine: &mut Engine, attempt: u64, principal: &Principal) -> Option<Stage> {
+    fn enter(
+        &mut self,
+        engine: &mut SimulationEngine,
+        attempt: u64,
+        principal: &Principal,
+    ) -> Option<AdmissionStage> {
         let now = self.now(engine);
-        if !self.serves_new(now) {
+        if !self.accepts_new_clients(now) {
             return None;
         }
         let device = self.attempts[&attempt].arrival.device;
         let number = self.registry.register(device, attempt, principal.clone());
         self.registry.get_mut(number)?.admitted = true;
-        engine.tell(Fact::Admitted { broker: self.seat, number });
-        Some(Stage::Claim(number))
+        engine.observe(Observation::Admitted { broker: self.slot, number });
+        Some(AdmissionStage::Claim(number))
     }
 
     /// Authorizes a connection. It is already registered, so the sweep of any later event will find it.
-    fn decide(&mut self, engine: &mut Engine, attempt: u64, number: u64) -> Option<Stage> {
+    fn decide(&mut self, engine: &mut SimulationEngine, attempt: u64, number: u64) -> Option<AdmissionStage> {
         let before = self.attempts[&attempt].now?;
-        let now = if engine.has(Fault::AgeBeforeRegister) { before } else { self.now(engine) };
-        if !self.serves_new(now) {
+        let now =
+            if engine.has_fault(InjectedFault::LeaseCheckBeforeRegister) { before } else { self.now(engine) };
+        if !self.accepts_new_clients(now) {
             return None;
         }
         let session = self.registry.get_mut(number)?;
-        if let Verdict::Deny(_) = self.view.verdict(&session.principal, now.millis()) {
+        if let AdmissionVerdict::Deny(_) = self.view.verdict(&session.principal, now.millis()) {
             return None;
         }
         session.admitted = true;
         if session.shut.is_some() {
             return None;
         }
-        engine.tell(Fact::Admitted { broker: self.seat, number });
-        Some(Stage::Claim(number))
+        engine.observe(Observation::Admitted { broker: self.slot, number });
+        Some(AdmissionStage::Claim(number))
     }
 
-    fn finish_attempt(&mut self, engine: &mut Engine, attempt: u64, number: u64) {
+    fn finish_attempt(&mut self, engine: &mut SimulationEngine, attempt: u64, number: u64) {
         let Some(waiting) = self.attempts.remove(&attempt) else { return };
         self.claim(engine, number);
-        if let Evidence::Vouched(Principal {
-            credential: Credential::Certificate { fingerprint, .. }, ..
+        if let HandshakeIdentity::IssuedByAuthority(Principal {
+            credential: TransportCredential::Certificate { fingerprint, .. },
+            ..
         })
-        | Evidence::Leaf { fingerprint, .. } = waiting.arrival.evidence
+        | HandshakeIdentity::Leaf { fingerprint, .. } = waiting.arrival.identity
             && self.reported.insert(fingerprint)
         {
             self.used.insert(fingerprint);
         }
-        self.tell(engine, waiting.arrival.device, attempt, Told::Accepted { number });
+        self.notify_device(engine, waiting.arrival.device, attempt, DeviceNotification::Accepted { number });
     }
 }
 
-fn registered(found: Found) -> Option<Stage> {
+fn registered(found: CertificateLookup) -> Option<AdmissionStage> {
     match found {
-        Found::Registered(principal) => Some(Stage::Register(principal)),
-        Found::Denied(_) | Found::Unknown => None,
+        CertificateLookup::Registered(principal) => Some(AdmissionStage::Register(principal)),
+        CertificateLookup::Denied(_) | CertificateLookup::Unknown => None,
     }
 }

@@ -5,49 +5,55 @@ use std::collections::BTreeMap;
 
 use revoq_credentials::Fingerprint;
 
-use crate::packet::Found;
+use crate::packet::CertificateLookup;
 
 /// How long a result is cached, in milliseconds of the boot clock.
-const KEPT_MS: u64 = 300_000;
+const TTL_MS: u64 = 300_000;
 /// How long a "not registered" result is cached.
-const KEPT_UNKNOWN_MS: u64 = 5_000;
+const UNKNOWN_TTL_MS: u64 = 5_000;
 
 /// Cached lookup results, each with its expiry time.
 #[derive(Debug, Default)]
-pub(super) struct LookUps {
-    answers: BTreeMap<Fingerprint, (Found, u64)>,
+pub(super) struct LookupCache {
+    results: BTreeMap<Fingerprint, (CertificateLookup, u64)>,
     /// Incremented when an event invalidates the cached result for a certificate.
-    voids: BTreeMap<Fingerprint, u64>,
-    all_voids: u64,
+    invalidations: BTreeMap<Fingerprint, u64>,
+    global_invalidations: u64,
     /// The calls in flight, each with the ID of the connection attempt that made it.
     pub(super) calls: BTreeMap<u64, u64>,
 }
 
-impl LookUps {
-    pub(super) fn find(&self, fingerprint: &Fingerprint, now: u64) -> Option<Found> {
-        self.answers.get(fingerprint).filter(|(_, until)| now < *until).map(|(found, _)| found.clone())
+impl LookupCache {
+    pub(super) fn find(&self, fingerprint: &Fingerprint, now: u64) -> Option<CertificateLookup> {
+        self.results.get(fingerprint).filter(|(_, until)| now < *until).map(|(found, _)| found.clone())
     }
 
     /// Returns a certificate's invalidation count. A result must not be cached if the count changed during
     /// the lookup.
-    pub(super) fn voids(&self, fingerprint: &Fingerprint) -> u64 {
-        self.voids.get(fingerprint).copied().unwrap_or(0) + self.all_voids
+    pub(super) fn invalidations(&self, fingerprint: &Fingerprint) -> u64 {
+        self.invalidations.get(fingerprint).copied().unwrap_or(0) + self.global_invalidations
     }
 
-    pub(super) fn keep(&mut self, fingerprint: Fingerprint, found: &Found, now: u64, asked: u64) {
-        let kept = if *found == Found::Unknown { KEPT_UNKNOWN_MS } else { KEPT_MS };
-        if self.voids(&fingerprint) == asked {
-            self.answers.insert(fingerprint, (found.clone(), now + kept));
+    pub(super) fn store(
+        &mut self,
+        fingerprint: Fingerprint,
+        found: &CertificateLookup,
+        now: u64,
+        asked: u64,
+    ) {
+        let ttl = if *found == CertificateLookup::Unknown { UNKNOWN_TTL_MS } else { TTL_MS };
+        if self.invalidations(&fingerprint) == asked {
+            self.results.insert(fingerprint, (found.clone(), now + ttl));
         }
     }
 
-    pub(super) fn void(&mut self, fingerprint: Fingerprint) {
-        *self.voids.entry(fingerprint).or_default() += 1;
-        self.answers.remove(&fingerprint);
+    pub(super) fn invalidate(&mut self, fingerprint: Fingerprint) {
+        *self.invalidations.entry(fingerprint).or_default() += 1;
+        self.results.remove(&fingerprint);
     }
 
-    pub(super) fn void_all(&mut self) {
-        self.all_voids += 1;
-        self.answers.clear();
+    pub(super) fn invalidate_all(&mut self) {
+        self.global_invalidations += 1;
+        self.results.clear();
     }
 }

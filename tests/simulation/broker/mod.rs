@@ -12,104 +12,109 @@ mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use revoq_credentials::{Fingerprint, StaleNew, View};
-use revoq_lease::{Freshness, IncarnationId, Now, Permitted};
+use revoq_credentials::{ExpiredLeaseConnectPolicy, Fingerprint, View};
+use revoq_lease::{ClockReading, IncarnationId, LeaseFreshness, LeaseState};
 
-use admission::Attempt;
-pub(crate) use admission::{Arrival, Evidence};
-use lookups::LookUps;
-use registry::Registry;
-use stream::Stream;
-use watch::{Job, WatchThread};
+use admission::ConnectAttempt;
+pub(crate) use admission::{HandshakeIdentity, IncomingClient};
+use lookups::LookupCache;
+use registry::ConnectionRegistry;
+use stream::WatchStream;
+use watch::{WatchJob, WatchThread};
 
-use crate::clock::{Clock, MILLISECOND, SECOND, Time};
-use crate::engine::{Engine, What};
-use crate::packet::{Address, Packet, Response, Said, Timer, Told};
+use crate::clock::{MILLISECOND, SECOND, SimulatedClock, SimulatedTime};
+use crate::engine::{SimulationEngine, SimulationEvent};
+use crate::packet::{DeviceNotification, NetworkPacket, RpcResponse, SimAddress, StreamMessage, TimerEvent};
 
 /// The bounds of the backoff before the watch stream is reopened.
-const PAUSE_MIN: Time = 20 * MILLISECOND;
-const PAUSE_MAX: Time = SECOND;
+const BACKOFF_MIN: SimulatedTime = 20 * MILLISECOND;
+const BACKOFF_MAX: SimulatedTime = SECOND;
 
 /// How often the lease is checked on behalf of idle sessions.
-const LEASE_INTERVAL: Time = 50 * MILLISECOND;
+const LEASE_CHECK_INTERVAL: SimulatedTime = 50 * MILLISECOND;
 
 /// One process of a broker node. A restart creates a new value.
 #[derive(Debug)]
-pub(crate) struct Broker {
-    pub(crate) seat: u8,
+pub(crate) struct SimulatedBroker {
+    pub(crate) slot: u8,
     pub(crate) node: u64,
     incarnation: IncarnationId,
-    pub(crate) clock: Clock,
+    pub(crate) clock: SimulatedClock,
     pub(crate) view: View,
-    pub(crate) freshness: Freshness,
-    pub(crate) registry: Registry,
-    lookups: LookUps,
-    attempts: BTreeMap<u64, Attempt>,
+    pub(crate) freshness: LeaseFreshness,
+    pub(crate) registry: ConnectionRegistry,
+    lookups: LookupCache,
+    attempts: BTreeMap<u64, ConnectAttempt>,
     /// Certificates that clients authenticated with. `used` holds those that have not been reported yet, and
     /// `reported` prevents duplicates.
     used: BTreeSet<Fingerprint>,
     reported: BTreeSet<Fingerprint>,
-    stream: Option<Stream>,
+    stream: Option<WatchStream>,
     /// The sequence number of this process's last renewal, across all streams.
     sequence: u64,
     watch: WatchThread,
     /// The replica to try first.
     preferred: u8,
-    pause: Time,
+    backoff: SimulatedTime,
     draining: bool,
     pub(crate) removed: bool,
-    permitted: Permitted,
+    lease_state: LeaseState,
 }
 
-impl Broker {
+impl SimulatedBroker {
     /// Creates a process with an empty view and no lease.
-    pub(crate) fn new(seat: u8, node: u64, clock: Clock, engine: &mut Engine) -> Broker {
+    pub(crate) fn new(
+        slot: u8,
+        node: u64,
+        clock: SimulatedClock,
+        engine: &mut SimulationEngine,
+    ) -> SimulatedBroker {
         let mut incarnation = [0; 16];
-        incarnation[..8].copy_from_slice(&engine.name().to_be_bytes());
-        Broker {
-            seat,
+        incarnation[..8].copy_from_slice(&engine.next_id().to_be_bytes());
+        SimulatedBroker {
+            slot,
             node,
             incarnation: IncarnationId(incarnation),
             clock,
             view: View::new(),
-            freshness: Freshness::default(),
-            registry: Registry::default(),
-            lookups: LookUps::default(),
+            freshness: LeaseFreshness::default(),
+            registry: ConnectionRegistry::default(),
+            lookups: LookupCache::default(),
             attempts: BTreeMap::new(),
             used: BTreeSet::new(),
             reported: BTreeSet::new(),
             stream: None,
             sequence: 0,
             watch: WatchThread::default(),
-            preferred: seat % engine.plan.replicas,
-            pause: PAUSE_MIN,
+            preferred: slot % engine.plan.replicas,
+            backoff: BACKOFF_MIN,
             draining: false,
             removed: false,
-            permitted: Permitted::Never,
+            lease_state: LeaseState::NotGranted,
         }
     }
 
-    pub(crate) fn address(&self) -> Address {
-        Address::Broker(self.seat)
+    pub(crate) fn address(&self) -> SimAddress {
+        SimAddress::Broker(self.slot)
     }
 
-    pub(crate) fn start(&mut self, engine: &mut Engine) {
+    pub(crate) fn start(&mut self, engine: &mut SimulationEngine) {
         engine.start(self.address());
-        engine.after(0, self.address(), Timer::Watch);
-        let first = engine.chance.below(LEASE_INTERVAL);
-        engine.after(first, self.address(), Timer::LeaseTick);
+        engine.after(0, self.address(), TimerEvent::Watch);
+        let first = engine.rng.below(LEASE_CHECK_INTERVAL);
+        engine.after(first, self.address(), TimerEvent::LeaseTick);
     }
 
-    fn now(&self, engine: &Engine) -> Now {
+    fn now(&self, engine: &SimulationEngine) -> ClockReading {
         self.clock.read(engine.now)
     }
 
     /// Returns the state of the lease. For a frozen machine, returns the state it would have if it resumed
     /// now.
-    pub(crate) fn permitted(&self, now: Time) -> Permitted {
+    pub(crate) fn lease_state(&self, now: SimulatedTime) -> LeaseState {
         let mut clock = self.clock.clone();
         clock.thaw(now);
-        self.freshness.permitted(clock.read(now))
+        self.freshness.state(clock.read(now))
     }
 
     /// Returns whether the broker is neither draining nor aware of its removal.
@@ -118,64 +123,74 @@ impl Broker {
     }
 
     /// Returns whether the lease state allows new clients. Models `Access::accepts_new_clients`.
-    fn serves_new(&self, now: Now) -> bool {
+    fn accepts_new_clients(&self, now: ClockReading) -> bool {
         if self.draining || self.removed {
             return false;
         }
-        match self.freshness.permitted(now) {
-            Permitted::Fresh => true,
-            Permitted::Stale => self.view.settings().stale_new == StaleNew::Serve,
-            Permitted::Never | Permitted::Lapsed => false,
+        match self.freshness.state(now) {
+            LeaseState::Fresh => true,
+            LeaseState::Stale => self.view.settings().stale_new == ExpiredLeaseConnectPolicy::Serve,
+            LeaseState::NotGranted | LeaseState::Lapsed => false,
         }
     }
 
     /// Returns whether the broker must cut all sessions. Models `Access::is_lapsed`.
-    fn is_lapsed(&self, now: Now) -> bool {
-        self.freshness.permitted(now) == Permitted::Lapsed || self.removed
+    fn is_lapsed(&self, now: ClockReading) -> bool {
+        self.freshness.state(now) == LeaseState::Lapsed || self.removed
     }
 
-    pub(crate) fn handle(&mut self, engine: &mut Engine, what: What) {
-        match what {
-            What::Packet { packet, .. } => self.receive(engine, packet),
-            What::Timer(timer) => self.wake(engine, timer),
+    pub(crate) fn handle(&mut self, engine: &mut SimulationEngine, event: SimulationEvent) {
+        match event {
+            SimulationEvent::Packet { packet, .. } => self.receive(engine, packet),
+            SimulationEvent::Timer(timer) => self.wake(engine, timer),
         }
     }
 
-    fn receive(&mut self, engine: &mut Engine, packet: Packet) {
+    fn receive(&mut self, engine: &mut SimulationEngine, packet: NetworkPacket) {
         match packet {
-            Packet::Said { stream, said: Said::Control(message) } => {
-                self.give(engine, Job::Said(stream, message));
+            NetworkPacket::StreamMessage { stream, message: StreamMessage::Control(message) } => {
+                self.enqueue(engine, WatchJob::Message(stream, message));
             }
-            Packet::Accepted { stream } => self.give(engine, Job::Accepted(stream)),
-            Packet::Closed { stream } => self.give(engine, Job::Closed(stream)),
-            Packet::Answer { call, response: Response::Found(found) } => {
+            NetworkPacket::Accepted { stream } => self.enqueue(engine, WatchJob::Accepted(stream)),
+            NetworkPacket::Closed { stream } => self.enqueue(engine, WatchJob::Closed(stream)),
+            NetworkPacket::Reply { call, response: RpcResponse::CertificateLookup(found) } => {
                 self.found(engine, call, Some(found));
             }
-            Packet::Answer { call, .. } => self.found(engine, call, None),
-            Packet::Unsent { call } => self.asked_in_vain(engine, call),
+            NetworkPacket::Reply { call, .. } => self.found(engine, call, None),
+            NetworkPacket::ConnectionRefused { call } => self.retry_lookup(engine, call),
             other => unreachable!("unexpected packet for a broker: {other:?}"),
         }
     }
 
-    fn wake(&mut self, engine: &mut Engine, timer: Timer) {
+    fn wake(&mut self, engine: &mut SimulationEngine, timer: TimerEvent) {
         match timer {
-            Timer::Watch => self.give(engine, Job::Open),
-            Timer::Work => self.work(engine),
-            Timer::Renew { stream } => self.give(engine, Job::Renew(stream)),
-            Timer::Opening { stream } => self.give(engine, Job::Late(stream)),
-            Timer::LeaseTick => self.give(engine, Job::LeaseTick),
-            Timer::Attempt { attempt } => self.advance(engine, attempt),
-            Timer::GiveUp { call } => self.found(engine, call, None),
-            Timer::Publish { number } => self.publish(engine, number),
-            Timer::Deliver { number } => self.deliver(engine, number),
-            Timer::Left { attempt } => self.left(engine, attempt),
+            TimerEvent::Watch => self.enqueue(engine, WatchJob::Open),
+            TimerEvent::Work => self.work(engine),
+            TimerEvent::Renew { stream } => self.enqueue(engine, WatchJob::Renew(stream)),
+            TimerEvent::OpenTimeout { stream } => self.enqueue(engine, WatchJob::OpenTimeout(stream)),
+            TimerEvent::LeaseTick => self.enqueue(engine, WatchJob::LeaseTick),
+            TimerEvent::Attempt { attempt } => self.advance(engine, attempt),
+            TimerEvent::CallTimeout { call } => self.found(engine, call, None),
+            TimerEvent::Publish { number } => self.publish(engine, number),
+            TimerEvent::Deliver { number } => self.deliver(engine, number),
+            TimerEvent::ClientDisconnected { attempt } => self.handle_disconnect(engine, attempt),
             other => unreachable!("unexpected timer for a broker: {other:?}"),
         }
     }
 
     /// Notifies a device over a connection that never fails.
-    fn tell(&self, engine: &mut Engine, device: usize, attempt: u64, told: Told) {
-        let delay = engine.chance.between(50, 500);
-        engine.after(delay, Address::World, Timer::Told { device, attempt, told });
+    fn notify_device(
+        &self,
+        engine: &mut SimulationEngine,
+        device: usize,
+        attempt: u64,
+        notification: DeviceNotification,
+    ) {
+        let delay = engine.rng.between(50, 500);
+        engine.after(
+            delay,
+            SimAddress::World,
+            TimerEvent::DeviceNotification { device, attempt, notification },
+        );
     }
 }

@@ -4,18 +4,18 @@
 
 use std::collections::BTreeMap;
 
-use revoq_credentials::{Affected, Cause, Millis, Principal, Verdict, View};
-use revoq_lease::Now;
+use revoq_credentials::{AdmissionVerdict, AffectedPrincipals, Millis, Principal, RejectionCause, View};
+use revoq_lease::ClockReading;
 
-use super::Broker;
-use crate::engine::Engine;
-use crate::fault::Fault;
-use crate::oracle::{Direction, Fact};
-use crate::packet::{Timer, Told};
+use super::SimulatedBroker;
+use crate::engine::SimulationEngine;
+use crate::fault::InjectedFault;
+use crate::oracle::{Observation, PacketDirection};
+use crate::packet::{DeviceNotification, TimerEvent};
 
 /// Why a gate was shut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shut {
+pub(crate) enum DisconnectCause {
     Denied,
     Expired,
     Lapsed,
@@ -32,7 +32,7 @@ pub(crate) struct Session {
     pub(crate) attempt: u64,
     pub(crate) principal: Principal,
     /// `None` while the gate is open.
-    pub(crate) shut: Option<Shut>,
+    pub(crate) shut: Option<DisconnectCause>,
     /// Whether the connection was authorized.
     pub(crate) admitted: bool,
     /// The number of messages queued for the client.
@@ -46,7 +46,7 @@ impl Session {
     }
 
     /// Shuts the gate, and returns whether that ended a live session.
-    fn shut(&mut self, why: Shut) -> bool {
+    fn shut(&mut self, why: DisconnectCause) -> bool {
         let live = self.is_live();
         self.shut.get_or_insert(why);
         live
@@ -55,12 +55,12 @@ impl Session {
 
 /// All connections, by connection number.
 #[derive(Debug, Default)]
-pub(crate) struct Registry {
+pub(crate) struct ConnectionRegistry {
     last: u64,
     sessions: BTreeMap<u64, Session>,
 }
 
-impl Registry {
+impl ConnectionRegistry {
     /// Registers a connection. It must not be authorized before this.
     pub(super) fn register(&mut self, device: usize, attempt: u64, principal: Principal) -> u64 {
         self.last += 1;
@@ -93,11 +93,11 @@ impl Registry {
     }
 
     /// Re-authorizes every connection that a change affects, and returns the number of live sessions cut.
-    pub(super) fn sweep(&mut self, affected: &[Affected], view: &View, now: Millis) -> u64 {
+    pub(super) fn sweep(&mut self, affected: &[AffectedPrincipals], view: &View, now: Millis) -> u64 {
         let mut ended = 0;
         for session in self.sessions.values_mut() {
             if affected.iter().any(|one| one.concerns(&session.principal))
-                && let Some(why) = judge(view, &session.principal, now)
+                && let Some(why) = denial_cause(view, &session.principal, now)
             {
                 ended += u64::from(session.shut(why));
             }
@@ -106,12 +106,12 @@ impl Registry {
     }
 
     /// Shuts every gate, and returns the number of live sessions cut.
-    pub(super) fn shut_all(&mut self, why: Shut) -> u64 {
+    pub(super) fn shut_all(&mut self, why: DisconnectCause) -> u64 {
         self.sessions.values_mut().map(|session| u64::from(session.shut(why))).sum()
     }
 
     /// Returns the connections whose gates are shut, and which therefore have to close.
-    pub(super) fn shut_ones(&self) -> Vec<u64> {
+    pub(super) fn shut_connections(&self) -> Vec<u64> {
         self.sessions
             .iter()
             .filter(|(_, session)| session.shut.is_some())
@@ -121,21 +121,26 @@ impl Registry {
 }
 
 /// Returns the reason to shut a principal's gate, or `None` if the principal is allowed.
-pub(super) fn judge(view: &View, principal: &Principal, now: Millis) -> Option<Shut> {
+pub(super) fn denial_cause(view: &View, principal: &Principal, now: Millis) -> Option<DisconnectCause> {
     match view.verdict(principal, now) {
-        Verdict::Allow => None,
-        Verdict::Deny(Cause::Expired) => Some(Shut::Expired),
-        Verdict::Deny(_) => Some(Shut::Denied),
+        AdmissionVerdict::Allow => None,
+        AdmissionVerdict::Deny(RejectionCause::Expired) => Some(DisconnectCause::Expired),
+        AdmissionVerdict::Deny(_) => Some(DisconnectCause::Denied),
     }
 }
 
-impl Broker {
+impl SimulatedBroker {
     /// Returns why the gate is shut, if it is. Shuts it first if the lease and grace period have expired at
     /// `now`. Models `Connection::shut_by`.
-    fn shut_by(&mut self, engine: &mut Engine, number: u64, now: Now) -> Option<Shut> {
-        let lapsed = self.is_lapsed(now) && !engine.has(Fault::FreshnessByTimer);
+    fn shut_by(
+        &mut self,
+        engine: &mut SimulationEngine,
+        number: u64,
+        now: ClockReading,
+    ) -> Option<DisconnectCause> {
+        let lapsed = self.is_lapsed(now) && !engine.has_fault(InjectedFault::FreshnessByTimer);
         let session = self.registry.get_mut(number)?;
-        if session.shut.is_none() && lapsed && session.shut(Shut::Lapsed) {
+        if session.shut.is_none() && lapsed && session.shut(DisconnectCause::Lapsed) {
             engine.totals.lapsed += 1;
         }
         session.shut
@@ -143,7 +148,7 @@ impl Broker {
 
     /// Handles a client's PUBLISH. Queues it for the tenant's other sessions on this broker, or closes the
     /// connection if its gate is shut.
-    pub(super) fn publish(&mut self, engine: &mut Engine, number: u64) {
+    pub(super) fn publish(&mut self, engine: &mut SimulationEngine, number: u64) {
         let now = self.now(engine);
         if self.registry.get_mut(number).is_none() {
             return;
@@ -153,11 +158,11 @@ impl Broker {
         }
         let session = self.registry.get_mut(number).expect("checked above");
         let principal = session.principal.clone();
-        engine.tell(Fact::Passed {
-            broker: self.seat,
+        engine.observe(Observation::Passed {
+            broker: self.slot,
             number,
             principal: principal.clone(),
-            direction: Direction::In,
+            direction: PacketDirection::In,
         });
         let mut woken = Vec::new();
         for (other, session) in &mut self.registry.sessions {
@@ -170,12 +175,12 @@ impl Broker {
         }
         for other in woken {
             let delay = engine.step_delay();
-            engine.after(delay, self.address(), Timer::Deliver { number: other });
+            engine.after(delay, self.address(), TimerEvent::Deliver { number: other });
         }
     }
 
     /// Sends a connection's queued messages to its client.
-    pub(super) fn deliver(&mut self, engine: &mut Engine, number: u64) {
+    pub(super) fn deliver(&mut self, engine: &mut SimulationEngine, number: u64) {
         let now = self.now(engine);
         if self.registry.get_mut(number).is_none() {
             return;
@@ -185,44 +190,45 @@ impl Broker {
         }
         let session = self.registry.get_mut(number).expect("checked above");
         for _ in 0..std::mem::take(&mut session.mailbox) {
-            let (principal, direction) = (session.principal.clone(), Direction::Out);
-            engine.tell(Fact::Passed { broker: self.seat, number, principal, direction });
+            let (principal, direction) = (session.principal.clone(), PacketDirection::Out);
+            engine.observe(Observation::Passed { broker: self.slot, number, principal, direction });
         }
     }
 
     /// Closes the connections whose gates are shut.
-    pub(super) fn close_shut(&mut self, engine: &mut Engine) {
-        for number in self.registry.shut_ones() {
+    pub(super) fn close_shut(&mut self, engine: &mut SimulationEngine) {
+        for number in self.registry.shut_connections() {
             self.end(engine, number);
         }
     }
 
     /// Removes a connection and notifies its client.
-    fn end(&mut self, engine: &mut Engine, number: u64) {
+    fn end(&mut self, engine: &mut SimulationEngine, number: u64) {
         let Some(session) = self.registry.remove(number) else { return };
-        if session.admitted && session.shut != Some(Shut::Left) {
-            self.tell(engine, session.device, session.attempt, Told::Closed);
+        if session.admitted && session.shut != Some(DisconnectCause::Left) {
+            self.notify_device(engine, session.device, session.attempt, DeviceNotification::Closed);
         }
     }
 
     /// Handles a client that has disconnected.
-    pub(super) fn left(&mut self, engine: &mut Engine, attempt: u64) {
+    pub(super) fn handle_disconnect(&mut self, engine: &mut SimulationEngine, attempt: u64) {
         self.abandon(attempt);
         if let Some(number) = self.registry.of_attempt(attempt) {
             if let Some(session) = self.registry.get_mut(number) {
-                session.shut = Some(Shut::Left);
+                session.shut = Some(DisconnectCause::Left);
             }
             self.end(engine, number);
         }
     }
 
     /// Assigns the client ID to a connection, and cuts the session that held it before.
-    pub(super) fn claim(&mut self, engine: &mut Engine, number: u64) {
+    pub(super) fn claim(&mut self, engine: &mut SimulationEngine, number: u64) {
         let Some(device) = self.registry.get_mut(number).map(|session| session.device) else { return };
         let others = self.registry.sessions.iter_mut();
         let others = others
             .filter(|(other, session)| **other != number && session.device == device && session.admitted);
-        let ended = others.map(|(_, session)| u64::from(session.shut(Shut::TakenOver))).sum::<u64>();
+        let ended =
+            others.map(|(_, session)| u64::from(session.shut(DisconnectCause::TakenOver))).sum::<u64>();
         if ended > 0 {
             engine.totals.cut += ended;
             self.close_shut(engine);

@@ -4,24 +4,24 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use revoq_credentials::{Affected, Change, Event, NodeId, Revision, View};
-use revoq_lease::Permitted;
+use revoq_credentials::{AffectedPrincipals, Change, Event, NodeId, Revision, View};
+use revoq_lease::LeaseState;
 
-use super::registry::Shut;
-use super::{Broker, LEASE_INTERVAL};
-use crate::engine::Engine;
-use crate::fault::Fault;
-use crate::oracle::{Fact, Seen};
-use crate::packet::{BrokerSays, ControlSays, Timer};
+use super::registry::DisconnectCause;
+use super::{LEASE_CHECK_INTERVAL, SimulatedBroker};
+use crate::engine::SimulationEngine;
+use crate::fault::InjectedFault;
+use crate::oracle::{Observation, ViewUpdate};
+use crate::packet::{BrokerMessage, ControlMessage, TimerEvent};
 
 /// A unit of work for the watch thread, which runs one job at a time.
 #[derive(Debug)]
-pub(super) enum Job {
+pub(super) enum WatchJob {
     Open,
     Accepted(u64),
     /// The deadline for the replica to accept the stream has passed.
-    Late(u64),
-    Said(u64, ControlSays),
+    OpenTimeout(u64),
+    Message(u64, ControlMessage),
     Closed(u64),
     Renew(u64),
     LeaseTick,
@@ -29,13 +29,13 @@ pub(super) enum Job {
 
 /// An atomic step of a job.
 #[derive(Debug)]
-enum Step {
+enum WatchStep {
     /// Publishes a view, which all later authorization decisions use.
-    Publish(Box<View>, Seen),
-    Sweep(Revision, Vec<Affected>),
+    Publish(Box<View>, ViewUpdate),
+    Sweep(Revision, Vec<AffectedPrincipals>),
     Acknowledge,
     /// Cleanup that can wait until after the acknowledgement.
-    Finish(Vec<Affected>),
+    Finish(Vec<AffectedPrincipals>),
     /// This node was removed from the cluster.
     Removed,
     EndStream,
@@ -43,16 +43,16 @@ enum Step {
 
 #[derive(Debug, Default)]
 pub(super) struct WatchThread {
-    jobs: VecDeque<Job>,
-    steps: VecDeque<Step>,
+    jobs: VecDeque<WatchJob>,
+    steps: VecDeque<WatchStep>,
     /// Whether the thread's next step is already scheduled.
     awake: bool,
     /// The sessions that the current job's sweeps have cut, as pairs of revision and count.
     cuts: Vec<(u64, u64)>,
 }
 
-impl Broker {
-    pub(super) fn give(&mut self, engine: &mut Engine, job: Job) {
+impl SimulatedBroker {
+    pub(super) fn enqueue(&mut self, engine: &mut SimulationEngine, job: WatchJob) {
         self.watch.jobs.push_back(job);
         if !self.watch.awake {
             self.watch.awake = true;
@@ -61,7 +61,7 @@ impl Broker {
     }
 
     /// Runs the thread's next step.
-    pub(super) fn work(&mut self, engine: &mut Engine) {
+    pub(super) fn work(&mut self, engine: &mut SimulationEngine) {
         if let Some(step) = self.watch.steps.pop_front() {
             self.take_step(engine, step);
         } else if let Some(job) = self.watch.jobs.pop_front() {
@@ -72,87 +72,93 @@ impl Broker {
             return;
         }
         let delay = engine.step_delay();
-        engine.after(delay, self.address(), Timer::Work);
+        engine.after(delay, self.address(), TimerEvent::Work);
     }
 
-    fn begin_job(&mut self, engine: &mut Engine, job: Job) {
+    fn begin_job(&mut self, engine: &mut SimulationEngine, job: WatchJob) {
         match job {
-            Job::Open => self.open_stream(engine),
-            Job::Accepted(stream) => self.accepted(engine, stream),
-            Job::Late(stream) => self.late(engine, stream),
-            Job::Said(stream, message) => self.hear(engine, stream, message),
-            Job::Closed(stream) => self.lost(engine, stream),
-            Job::Renew(stream) => self.renew_due(engine, stream),
-            Job::LeaseTick => self.lease_tick(engine),
+            WatchJob::Open => self.open_stream(engine),
+            WatchJob::Accepted(stream) => self.accepted(engine, stream),
+            WatchJob::OpenTimeout(stream) => self.handle_open_timeout(engine, stream),
+            WatchJob::Message(stream, message) => self.handle_message(engine, stream, message),
+            WatchJob::Closed(stream) => self.handle_stream_end(engine, stream),
+            WatchJob::Renew(stream) => self.renew_due(engine, stream),
+            WatchJob::LeaseTick => self.lease_tick(engine),
         }
     }
 
-    fn hear(&mut self, engine: &mut Engine, stream: u64, message: ControlSays) {
-        if !self.heard(engine.now, stream) {
+    fn handle_message(&mut self, engine: &mut SimulationEngine, stream: u64, message: ControlMessage) {
+        if !self.record_activity(engine.now, stream) {
             return;
         }
         match message {
-            ControlSays::Events(events) => self.hear_events(&events, engine),
-            ControlSays::Snapshot { revision, changes, first, last } => {
+            ControlMessage::Events(events) => self.handle_events(&events, engine),
+            ControlMessage::Snapshot { revision, changes, first, last } => {
                 if let Some(changes) = self.collect(changes, first, last) {
                     engine.totals.snapshots += 1;
-                    self.hear_snapshot(engine, Revision(revision), changes);
+                    self.handle_snapshot(engine, Revision(revision), changes);
                 }
             }
-            ControlSays::Progress { revision } => {
+            ControlMessage::Progress { revision } => {
                 self.view.advance(Revision(revision));
-                let (view, seen) = (self.view.clone(), Seen::Progress);
-                engine.tell(Fact::Viewed { broker: self.seat, view, seen });
+                let (view, seen) = (self.view.clone(), ViewUpdate::Progress);
+                engine.observe(Observation::ViewUpdated { broker: self.slot, view, seen });
             }
-            ControlSays::Grant { sequence, lease_ms } => self.handle_grant(engine, sequence, lease_ms),
+            ControlMessage::Grant { sequence, lease_ms } => self.handle_grant(engine, sequence, lease_ms),
         }
     }
 
-    fn hear_events(&mut self, events: &[Rc<Event>], engine: &Engine) {
+    fn handle_events(&mut self, events: &[Rc<Event>], engine: &SimulationEngine) {
         let mut view = self.view.clone();
         let affected: Vec<_> = events.iter().map(|event| (event.revision, view.apply(event))).collect();
-        let me = Affected::Node(NodeId(self.node));
+        let me = AffectedPrincipals::Node(NodeId(self.node));
         let removed = affected.iter().any(|(_, affected)| affected.contains(&me));
-        let seen = Seen::Events(events.iter().map(|event| event.revision.0).collect());
+        let seen = ViewUpdate::Events(events.iter().map(|event| event.revision.0).collect());
         if removed {
-            self.watch.steps.push_back(Step::Removed);
+            self.watch.steps.push_back(WatchStep::Removed);
         }
         self.plan(engine, view, seen, affected);
         if removed {
-            self.watch.steps.push_back(Step::EndStream);
+            self.watch.steps.push_back(WatchStep::EndStream);
         }
     }
 
-    fn hear_snapshot(&mut self, engine: &Engine, revision: Revision, changes: Vec<Change>) {
+    fn handle_snapshot(&mut self, engine: &SimulationEngine, revision: Revision, changes: Vec<Change>) {
         let view = View::from_snapshot(revision, changes.into_iter());
         let affected = view.affected_by_snapshot();
-        self.plan(engine, view, Seen::Snapshot, vec![(revision, affected)]);
+        self.plan(engine, view, ViewUpdate::Snapshot, vec![(revision, affected)]);
     }
 
-    fn plan(&mut self, engine: &Engine, view: View, seen: Seen, affected: Vec<(Revision, Vec<Affected>)>) {
+    fn plan(
+        &mut self,
+        engine: &SimulationEngine,
+        view: View,
+        seen: ViewUpdate,
+        affected: Vec<(Revision, Vec<AffectedPrincipals>)>,
+    ) {
         let named: Vec<_> = affected.iter().flat_map(|(_, affected)| affected.clone()).collect();
         let sweeps = affected.into_iter().filter(|(_, affected)| !affected.is_empty());
-        let sweeps = sweeps.map(|(revision, affected)| Step::Sweep(revision, affected));
+        let sweeps = sweeps.map(|(revision, affected)| WatchStep::Sweep(revision, affected));
         let steps = &mut self.watch.steps;
-        steps.push_back(Step::Publish(Box::new(view), seen));
-        if engine.has(Fault::AckBeforeSweep) {
-            steps.push_back(Step::Acknowledge);
+        steps.push_back(WatchStep::Publish(Box::new(view), seen));
+        if engine.has_fault(InjectedFault::AckBeforeSweep) {
+            steps.push_back(WatchStep::Acknowledge);
             steps.extend(sweeps);
         } else {
             steps.extend(sweeps);
-            steps.push_back(Step::Acknowledge);
+            steps.push_back(WatchStep::Acknowledge);
         }
-        steps.push_back(Step::Finish(named));
+        steps.push_back(WatchStep::Finish(named));
     }
 
-    fn take_step(&mut self, engine: &mut Engine, step: Step) {
+    fn take_step(&mut self, engine: &mut SimulationEngine, step: WatchStep) {
         match step {
-            Step::Publish(view, seen) => {
+            WatchStep::Publish(view, seen) => {
                 self.freshness.set_grace(view.settings().stale_grace);
                 self.view = View::clone(&view);
-                engine.tell(Fact::Viewed { broker: self.seat, view: *view, seen });
+                engine.observe(Observation::ViewUpdated { broker: self.slot, view: *view, seen });
             }
-            Step::Sweep(revision, affected) => {
+            WatchStep::Sweep(revision, affected) => {
                 let now = self.now(engine).millis();
                 let ended = self.registry.sweep(&affected, &self.view, now);
                 if ended > 0 {
@@ -160,55 +166,55 @@ impl Broker {
                     engine.totals.cut += ended;
                 }
             }
-            Step::Acknowledge => {
+            WatchStep::Acknowledge => {
                 let (revision, cuts) = (self.view.revision().0, std::mem::take(&mut self.watch.cuts));
-                self.say(engine, BrokerSays::Ack { revision, cuts });
+                self.send_message(engine, BrokerMessage::Ack { revision, cuts });
             }
-            Step::Finish(affected) => {
+            WatchStep::Finish(affected) => {
                 for affected in affected {
                     match affected {
-                        Affected::Credential(fingerprint) => {
-                            self.lookups.void(fingerprint);
+                        AffectedPrincipals::Credential(fingerprint) => {
+                            self.lookups.invalidate(fingerprint);
                             self.reported.remove(&fingerprint);
                         }
-                        Affected::All => self.lookups.void_all(),
+                        AffectedPrincipals::All => self.lookups.invalidate_all(),
                         _ => {}
                     }
                 }
                 self.close_shut(engine);
             }
-            Step::Removed => {
+            WatchStep::Removed => {
                 self.removed = true;
-                self.shut_all(engine, Shut::Lapsed);
+                self.shut_all(engine, DisconnectCause::Lapsed);
             }
-            Step::EndStream => self.end_stream(engine),
+            WatchStep::EndStream => self.end_stream(engine),
         }
     }
 
     /// Tracks the lease state, and closes all sessions when the lease and grace period have expired.
-    fn lease_tick(&mut self, engine: &mut Engine) {
-        let permitted = self.freshness.permitted(self.now(engine));
-        if permitted != self.permitted && permitted == Permitted::Lapsed {
-            self.shut_all(engine, Shut::Lapsed);
+    fn lease_tick(&mut self, engine: &mut SimulationEngine) {
+        let permitted = self.freshness.state(self.now(engine));
+        if permitted != self.lease_state && permitted == LeaseState::Lapsed {
+            self.shut_all(engine, DisconnectCause::Lapsed);
         }
-        self.permitted = permitted;
-        engine.tell(Fact::Ticked { broker: self.seat });
-        engine.after(LEASE_INTERVAL, self.address(), Timer::LeaseTick);
+        self.lease_state = permitted;
+        engine.observe(Observation::LeaseChecked { broker: self.slot });
+        engine.after(LEASE_CHECK_INTERVAL, self.address(), TimerEvent::LeaseTick);
     }
 
-    fn shut_all(&mut self, engine: &mut Engine, why: Shut) {
+    fn shut_all(&mut self, engine: &mut SimulationEngine, why: DisconnectCause) {
         let ended = self.registry.shut_all(why);
-        if why == Shut::Lapsed {
+        if why == DisconnectCause::Lapsed {
             engine.totals.lapsed += ended;
         }
         self.close_shut(engine);
     }
 
     /// Shuts down gracefully: stops accepting clients, shuts every gate and notifies the leader.
-    pub(crate) fn farewell(&mut self, engine: &mut Engine) {
+    pub(crate) fn shut_down(&mut self, engine: &mut SimulationEngine) {
         self.draining = true;
-        self.shut_all(engine, Shut::Draining);
-        self.say(engine, BrokerSays::Farewell);
+        self.shut_all(engine, DisconnectCause::Draining);
+        self.send_message(engine, BrokerMessage::Farewell);
         self.end_stream(engine);
     }
 }

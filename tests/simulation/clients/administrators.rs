@@ -5,35 +5,35 @@
 use std::rc::Rc;
 
 use revoq_credentials::{NewCertificate, Operation};
-use revoq_lease::Standing;
+use revoq_lease::FenceStatus;
 
-use super::book::{Book, evidence};
-use super::devices::Device;
-use super::operations::Generator;
-use crate::clock::{MILLISECOND, SECOND, Time};
-use crate::engine::{Engine, What};
-use crate::oracle::{Fact, Known, actor};
-use crate::packet::{Address, Packet, Request, Response, Timer};
+use super::devices::SimulatedDevice;
+use super::inventory::{AdminInventory, handshake_identity};
+use super::operations::OperationGenerator;
+use crate::clock::{MILLISECOND, SECOND, SimulatedTime};
+use crate::engine::{SimulationEngine, SimulationEvent};
+use crate::oracle::{Observation, ObservedOutcome, actor};
+use crate::packet::{NetworkPacket, RpcRequest, RpcResponse, SimAddress, TimerEvent};
 
 /// The delay before a failed fence request is retried.
-const FENCE_PAUSE: Time = 200 * MILLISECOND;
+const FENCE_RETRY_DELAY: SimulatedTime = 200 * MILLISECOND;
 
 /// A fence request that gets no response within this time is sent to another replica.
-const FENCE_PATIENCE: Time = 8 * SECOND;
+const FENCE_TIMEOUT: SimulatedTime = 8 * SECOND;
 
 #[derive(Debug)]
-pub(crate) struct Operator {
-    seat: u8,
+pub(crate) struct AdminClient {
+    slot: u8,
     /// The replica to try first.
     preferred: u8,
-    state: State,
+    state: AdminClientState,
     /// Set once the administrator must not start new operations.
     pub(crate) retired: bool,
 }
 
 #[derive(Debug)]
-enum State {
-    Thinking,
+enum AdminClientState {
+    Idle,
     Changing {
         operation: u64,
         asked: u8,
@@ -46,171 +46,216 @@ enum State {
     },
 }
 
-impl Operator {
-    pub(crate) fn new(seat: u8, engine: &Engine) -> Operator {
-        Operator { seat, preferred: seat % engine.plan.replicas, state: State::Thinking, retired: false }
+impl AdminClient {
+    pub(crate) fn new(slot: u8, engine: &SimulationEngine) -> AdminClient {
+        AdminClient {
+            slot,
+            preferred: slot % engine.plan.replicas,
+            state: AdminClientState::Idle,
+            retired: false,
+        }
     }
 
-    fn address(&self) -> Address {
-        Address::Operator(self.seat)
+    fn address(&self) -> SimAddress {
+        SimAddress::Administrator(self.slot)
     }
 
-    pub(crate) fn start(&mut self, engine: &mut Engine) {
+    pub(crate) fn start(&mut self, engine: &mut SimulationEngine) {
         engine.start(self.address());
-        self.think(engine);
+        self.schedule_next(engine);
     }
 
     /// Returns whether the administrator is waiting for a response.
-    pub(crate) fn waits(&self) -> bool {
-        !matches!(self.state, State::Thinking)
+    pub(crate) fn is_waiting(&self) -> bool {
+        !matches!(self.state, AdminClientState::Idle)
     }
 
-    fn think(&mut self, engine: &mut Engine) {
-        self.state = State::Thinking;
-        let (least, most) = engine.plan.think;
-        let delay = engine.chance.between(least, most);
-        engine.after(delay, self.address(), Timer::Think);
+    fn schedule_next(&mut self, engine: &mut SimulationEngine) {
+        self.state = AdminClientState::Idle;
+        let (least, most) = engine.plan.think_time;
+        let delay = engine.rng.between(least, most);
+        engine.after(delay, self.address(), TimerEvent::NextOperation);
     }
 
     pub(crate) fn handle(
         &mut self,
-        engine: &mut Engine,
-        book: &mut Book,
-        devices: &mut [Device],
-        what: What,
+        engine: &mut SimulationEngine,
+        inventory: &mut AdminInventory,
+        devices: &mut [SimulatedDevice],
+        what: SimulationEvent,
     ) {
         match what {
-            What::Timer(Timer::Think) => self.decide(engine, book),
-            What::Timer(Timer::GiveUp { call }) => self.answered(engine, devices, call, Response::Unknown),
-            What::Packet { packet: Packet::Answer { call, response }, .. } => {
-                self.answered(engine, devices, call, response);
+            SimulationEvent::Timer(TimerEvent::NextOperation) => self.decide(engine, inventory),
+            SimulationEvent::Timer(TimerEvent::CallTimeout { call }) => {
+                self.handle_response(engine, devices, call, RpcResponse::Unknown)
             }
-            What::Packet { packet: Packet::Unsent { call }, .. } => self.unsent(engine, devices, call),
+            SimulationEvent::Packet { packet: NetworkPacket::Reply { call, response }, .. } => {
+                self.handle_response(engine, devices, call, response);
+            }
+            SimulationEvent::Packet { packet: NetworkPacket::ConnectionRefused { call }, .. } => {
+                self.handle_refused(engine, devices, call)
+            }
             other => unreachable!("unexpected event for an administrator: {other:?}"),
         }
     }
 
-    fn decide(&mut self, engine: &mut Engine, book: &mut Book) {
-        if let State::Fencing { revision, .. } = self.state {
+    fn decide(&mut self, engine: &mut SimulationEngine, inventory: &mut AdminInventory) {
+        if let AdminClientState::Fencing { revision, .. } = self.state {
             return self.fence(engine, revision);
         }
-        if self.retired || self.waits() {
+        if self.retired || self.is_waiting() {
             return;
         }
-        let mut generator = Generator { book, chance: &mut engine.chance, plan: &engine.plan };
+        let mut generator = OperationGenerator { inventory, rng: &mut engine.rng, plan: &engine.plan };
         let (operation, certificate) = generator.next();
-        self.ask(engine, book, operation, certificate);
+        self.request_change(engine, inventory, operation, certificate);
     }
 
     /// Requests a change.
-    pub(crate) fn ask(
+    pub(crate) fn request_change(
         &mut self,
-        engine: &mut Engine,
-        book: &mut Book,
+        engine: &mut SimulationEngine,
+        inventory: &mut AdminInventory,
         what: Operation,
         certificate: Option<(usize, NewCertificate)>,
     ) {
-        book.certificates.extend(certificate.clone());
-        let (operation, what) = (engine.name(), Rc::new(what));
+        inventory.certificates.extend(certificate.clone());
+        let (operation, what) = (engine.next_id(), Rc::new(what));
         engine.totals.operations += 1;
-        engine.tell(Fact::Invoked { operation, what: Rc::clone(&what) });
+        engine.observe(Observation::Invoked { operation, what: Rc::clone(&what) });
         self.send(engine, operation, Rc::clone(&what));
-        self.state = State::Changing { operation, asked: 0, what, certificate: certificate.map(Box::new) };
-        let patience = engine.chance.pick(&[SECOND, 3 * SECOND, 12 * SECOND]);
-        engine.after(patience, self.address(), Timer::GiveUp { call: operation });
+        self.state =
+            AdminClientState::Changing { operation, asked: 0, what, certificate: certificate.map(Box::new) };
+        let timeout = engine.rng.pick(&[SECOND, 3 * SECOND, 12 * SECOND]);
+        engine.after(timeout, self.address(), TimerEvent::CallTimeout { call: operation });
     }
 
-    fn send(&self, engine: &mut Engine, call: u64, operation: Rc<Operation>) {
-        let actor = actor(&format!("operator-{}", self.seat), call);
-        let request = Request::Propose { actor, operation };
-        engine.send(self.address(), Address::Replica(self.preferred), Packet::Call { call, request });
+    fn send(&self, engine: &mut SimulationEngine, call: u64, operation: Rc<Operation>) {
+        let actor = actor(&format!("operator-{}", self.slot), call);
+        let request = RpcRequest::Propose { actor, operation };
+        engine.send(
+            self.address(),
+            SimAddress::Replica(self.preferred),
+            NetworkPacket::Call { call, request },
+        );
     }
 
     /// Handles a refused connection by trying the next replica. Each replica is tried once.
-    fn unsent(&mut self, engine: &mut Engine, devices: &mut [Device], call: u64) {
+    fn handle_refused(&mut self, engine: &mut SimulationEngine, devices: &mut [SimulatedDevice], call: u64) {
         self.preferred = (self.preferred + 1) % engine.plan.replicas;
         match &mut self.state {
-            State::Changing { operation, asked, what, .. } if *operation == call => {
+            AdminClientState::Changing { operation, asked, what, .. } if *operation == call => {
                 *asked += 1;
                 if *asked < engine.plan.replicas {
                     let what = Rc::clone(what);
                     return self.send(engine, call, what);
                 }
-                self.answered(engine, devices, call, Response::NotDone);
+                self.handle_response(engine, devices, call, RpcResponse::NotDone);
             }
-            _ => self.answered(engine, devices, call, Response::NotDone),
+            _ => self.handle_response(engine, devices, call, RpcResponse::NotDone),
         }
     }
 
-    fn answered(&mut self, engine: &mut Engine, devices: &mut [Device], call: u64, response: Response) {
+    fn handle_response(
+        &mut self,
+        engine: &mut SimulationEngine,
+        devices: &mut [SimulatedDevice],
+        call: u64,
+        response: RpcResponse,
+    ) {
         match &self.state {
-            State::Changing { operation, .. } if *operation == call => {
-                self.changed(engine, devices, call, response);
+            AdminClientState::Changing { operation, .. } if *operation == call => {
+                self.handle_change_response(engine, devices, call, response);
             }
-            State::Fencing { revision, call: asked } if *asked == call => {
+            AdminClientState::Fencing { revision, call: asked } if *asked == call => {
                 let revision = *revision;
-                self.fenced(engine, revision, &response);
+                self.handle_fence_response(engine, revision, &response);
             }
             _ => {}
         }
     }
 
-    fn changed(&mut self, engine: &mut Engine, devices: &mut [Device], operation: u64, response: Response) {
+    fn handle_change_response(
+        &mut self,
+        engine: &mut SimulationEngine,
+        devices: &mut [SimulatedDevice],
+        operation: u64,
+        response: RpcResponse,
+    ) {
         let known = match response {
-            Response::Proposed { answer, .. } if answer.is_ok() => Known::Done(answer.expect("is Ok")),
-            Response::Proposed { index, .. } => Known::Refused { index },
-            Response::NotDone | Response::NotLeading => Known::NotDone,
-            _ => Known::Unknown,
+            RpcResponse::Proposed { answer, .. } if answer.is_ok() => {
+                ObservedOutcome::Done(answer.expect("is Ok"))
+            }
+            RpcResponse::Proposed { index, .. } => ObservedOutcome::Refused { index },
+            RpcResponse::NotDone | RpcResponse::NotLeader => ObservedOutcome::NotDone,
+            _ => ObservedOutcome::Unknown,
         };
-        engine.tell(Fact::Answered { operation, known });
-        let State::Changing { certificate, .. } = std::mem::replace(&mut self.state, State::Thinking) else {
+        engine.observe(Observation::Answered { operation, outcome: known });
+        let AdminClientState::Changing { certificate, .. } =
+            std::mem::replace(&mut self.state, AdminClientState::Idle)
+        else {
             return;
         };
         let totals = &mut engine.totals;
         match known {
-            Known::Done(_) => totals.acknowledged += 1,
-            Known::Refused { .. } => totals.refused += 1,
-            Known::NotDone => totals.not_done += 1,
-            Known::Unknown => totals.unknown += 1,
+            ObservedOutcome::Done(_) => totals.acknowledged += 1,
+            ObservedOutcome::Refused { .. } => totals.refused += 1,
+            ObservedOutcome::NotDone => totals.not_done += 1,
+            ObservedOutcome::Unknown => totals.unknown += 1,
         }
-        if !matches!(known, Known::Done(_)) {
+        if !matches!(known, ObservedOutcome::Done(_)) {
             self.preferred = (self.preferred + 1) % engine.plan.replicas;
         }
-        if let (Known::Done(_), Some((device, new))) = (known, certificate.map(|certificate| *certificate)) {
-            devices[device].wallet.push(evidence(&new));
+        if let (ObservedOutcome::Done(_), Some((device, new))) =
+            (known, certificate.map(|certificate| *certificate))
+        {
+            devices[device].credentials.push(handshake_identity(&new));
         }
         match known {
-            Known::Done(outcome) if engine.chance.percent(65) => self.fence(engine, outcome.revision.0),
-            _ => self.think(engine),
+            ObservedOutcome::Done(outcome) if engine.rng.percent(65) => {
+                self.fence(engine, outcome.revision.0)
+            }
+            _ => self.schedule_next(engine),
         }
     }
 
     /// Requests the fence of a revision from the preferred replica.
-    fn fence(&mut self, engine: &mut Engine, revision: u64) {
-        let call = engine.name();
-        self.state = State::Fencing { revision, call };
-        let request = Request::Fence { revision };
-        engine.send(self.address(), Address::Replica(self.preferred), Packet::Call { call, request });
-        engine.after(FENCE_PATIENCE, self.address(), Timer::GiveUp { call });
+    fn fence(&mut self, engine: &mut SimulationEngine, revision: u64) {
+        let call = engine.next_id();
+        self.state = AdminClientState::Fencing { revision, call };
+        let request = RpcRequest::Fence { revision };
+        engine.send(
+            self.address(),
+            SimAddress::Replica(self.preferred),
+            NetworkPacket::Call { call, request },
+        );
+        engine.after(FENCE_TIMEOUT, self.address(), TimerEvent::CallTimeout { call });
     }
 
-    fn fenced(&mut self, engine: &mut Engine, revision: u64, response: &Response) {
-        let Response::Fenced(lines) = response else {
+    fn handle_fence_response(
+        &mut self,
+        engine: &mut SimulationEngine,
+        revision: u64,
+        response: &RpcResponse,
+    ) {
+        let RpcResponse::Fenced(lines) = response else {
             self.preferred = (self.preferred + 1) % engine.plan.replicas;
             // Clear the call ID, so that a late response to the abandoned call is ignored.
-            self.state = State::Fencing { revision, call: 0 };
-            engine.after(FENCE_PAUSE, self.address(), Timer::Think);
+            self.state = AdminClientState::Fencing { revision, call: 0 };
+            engine.after(FENCE_RETRY_DELAY, self.address(), TimerEvent::NextOperation);
             return;
         };
         engine.totals.fences += 1;
         for line in lines.iter() {
-            match line.standing {
-                Standing::Confirmed => engine.totals.confirmed += 1,
-                Standing::Fenced { .. } => engine.totals.fenced += 1,
-                Standing::Exited => engine.totals.exited += 1,
-                Standing::Unconfirmed { .. } | Standing::Waiting { .. } => engine.totals.unconfirmed += 1,
+            match line.status {
+                FenceStatus::Confirmed => engine.totals.confirmed += 1,
+                FenceStatus::Fenced { .. } => engine.totals.fenced += 1,
+                FenceStatus::Exited => engine.totals.exited += 1,
+                FenceStatus::Unconfirmed { .. } | FenceStatus::Waiting { .. } => {
+                    engine.totals.unconfirmed += 1
+                }
             }
         }
-        self.think(engine);
+        self.schedule_next(engine);
     }
 }

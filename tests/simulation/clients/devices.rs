@@ -1,20 +1,20 @@
 //! Simulated devices. Each connects to a random broker, publishes for a while and then reconnects. A rejected
 //! device retries.
 
-use crate::broker::Evidence;
+use crate::broker::HandshakeIdentity;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum DeviceState {
     /// Waiting before the next connection attempt.
     Idle,
     Connecting {
         broker: u8,
-        life: u32,
+        generation: u32,
         attempt: u64,
     },
     Connected {
         broker: u8,
-        life: u32,
+        generation: u32,
         attempt: u64,
         number: u64,
     },
@@ -22,20 +22,24 @@ pub(crate) enum State {
 
 /// A device and all credentials that it can present.
 #[derive(Debug)]
-pub(crate) struct Device {
-    pub(crate) wallet: Vec<Evidence>,
+pub(crate) struct SimulatedDevice {
+    pub(crate) credentials: Vec<HandshakeIdentity>,
     /// If set, the device always connects to this broker.
     pub(crate) home: Option<u8>,
-    pub(crate) state: State,
+    pub(crate) state: DeviceState,
 }
 
-impl Device {
+impl SimulatedDevice {
     /// Creates a device without credentials.
-    pub(crate) fn anonymous() -> Device {
-        Device { wallet: vec![Evidence::Anonymous], home: None, state: State::Idle }
+    pub(crate) fn anonymous() -> SimulatedDevice {
+        SimulatedDevice {
+            credentials: vec![HandshakeIdentity::Anonymous],
+            home: None,
+            state: DeviceState::Idle,
+        }
     }
 
-    pub(crate) fn with(evidence: Evidence) -> Device {
-        Device { wallet: vec![evidence], home: None, state: State::Idle }
+    pub(crate) fn with(identity: HandshakeIdentity) -> SimulatedDevice {
+        SimulatedDevice { credentials: vec![identity], home: None, state: DeviceState::Idle }
     }
 }

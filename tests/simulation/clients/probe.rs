@@ -3,25 +3,25 @@
 
 use revoq_credentials::{NewCertificate, Operation};
 
-use super::beginning::START;
-use super::book::{Book, authority, evidence, name};
-use super::devices::Device;
+use super::devices::SimulatedDevice;
+use super::initial_cluster::START_TIME;
+use super::inventory::{AdminInventory, authority, handshake_identity, name};
 
 const TENANT: &str = "probe";
 
 fn certificate() -> NewCertificate {
-    Book::with_number(1_000_000).certificate(TENANT, "p", Some("ca"), START)
+    AdminInventory::with_number(1_000_000).certificate(TENANT, "p", Some("ca"), START_TIME)
 }
 
 /// Returns the operations that create the tenant and permit its device.
 pub(crate) fn setup() -> Vec<Operation> {
     vec![
         Operation::CreateTenant { name: name(TENANT) },
-        Operation::CreateAuthority { authority: authority(TENANT, "ca", START) },
+        Operation::CreateAuthority { authority: authority(TENANT, "ca", START_TIME) },
         Operation::AddCertificate { certificate: Box::new(certificate()) },
     ]
 }
 
-pub(crate) fn device() -> Device {
-    Device::with(evidence(&certificate()))
+pub(crate) fn device() -> SimulatedDevice {
+    SimulatedDevice::with(handshake_identity(&certificate()))
 }

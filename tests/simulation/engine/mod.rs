@@ -5,196 +5,201 @@ mod network;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use network::Network;
+use network::SimulatedNetwork;
 
-use crate::chance::Chance;
-use crate::clock::Time;
-use crate::fault::Fault;
-use crate::oracle::Fact;
-use crate::packet::{Address, Packet, Said, Timer};
-use crate::plan::Plan;
+use crate::clock::SimulatedTime;
+use crate::fault::InjectedFault;
+use crate::oracle::Observation;
+use crate::packet::{NetworkPacket, SimAddress, StreamMessage, TimerEvent};
+use crate::plan::ScenarioPlan;
+use crate::rng::SeededRng;
 use crate::totals::Totals;
 use crate::trace::Trace;
 
 /// The state that all processes share. A process may observe other processes only through the network.
 #[derive(Debug)]
-pub(crate) struct Engine {
-    pub(crate) now: Time,
-    pub(crate) plan: Plan,
-    pub(crate) fault: Option<Fault>,
-    pub(crate) chance: Chance,
+pub(crate) struct SimulationEngine {
+    pub(crate) now: SimulatedTime,
+    pub(crate) plan: ScenarioPlan,
+    pub(crate) fault: Option<InjectedFault>,
+    pub(crate) rng: SeededRng,
     pub(crate) trace: Trace,
     pub(crate) totals: Totals,
     /// Observations that the invariants have not checked yet.
-    pub(crate) facts: Vec<Fact>,
-    queue: BinaryHeap<Scheduled>,
+    pub(crate) observations: Vec<Observation>,
+    queue: BinaryHeap<ScheduledEvent>,
     sequence: u64,
-    names: u64,
-    processes: BTreeMap<Address, Process>,
-    network: Network,
+    last_id: u64,
+    processes: BTreeMap<SimAddress, ProcessState>,
+    network: SimulatedNetwork,
 }
 
 /// An event that is scheduled for a process.
 #[derive(Debug)]
-pub(crate) struct Scheduled {
-    at: Time,
+pub(crate) struct ScheduledEvent {
+    at: SimulatedTime,
     sequence: u64,
-    pub(crate) to: Address,
+    pub(crate) to: SimAddress,
     /// The generation of the target process, which distinguishes successive processes at one address.
-    life: u32,
-    pub(crate) what: What,
+    generation: u32,
+    pub(crate) event: SimulationEvent,
 }
 
 #[derive(Debug)]
-pub(crate) enum What {
-    Packet { from: Address, packet: Packet },
-    Timer(Timer),
+pub(crate) enum SimulationEvent {
+    Packet { from: SimAddress, packet: NetworkPacket },
+    Timer(TimerEvent),
 }
 
-impl PartialEq for Scheduled {
-    fn eq(&self, other: &Scheduled) -> bool {
+impl PartialEq for ScheduledEvent {
+    fn eq(&self, other: &ScheduledEvent) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for Scheduled {}
+impl Eq for ScheduledEvent {}
 
-impl PartialOrd for Scheduled {
-    fn partial_cmp(&self, other: &Scheduled) -> Option<Ordering> {
+impl PartialOrd for ScheduledEvent {
+    fn partial_cmp(&self, other: &ScheduledEvent) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
 /// Reversed, so that the max-heap yields the earliest event first.
-impl Ord for Scheduled {
-    fn cmp(&self, other: &Scheduled) -> Ordering {
+impl Ord for ScheduledEvent {
+    fn cmp(&self, other: &ScheduledEvent) -> Ordering {
         (other.at, other.sequence).cmp(&(self.at, self.sequence))
     }
 }
 
 #[derive(Debug, Default)]
-struct Process {
-    life: u32,
+struct ProcessState {
+    generation: u32,
     up: bool,
     paused: bool,
     /// Events that arrived while the process was paused.
-    held: Vec<Scheduled>,
+    held: Vec<ScheduledEvent>,
 }
 
-impl Engine {
-    pub(crate) fn new(plan: Plan, mut chance: Chance, fault: Option<Fault>, verbose: bool) -> Engine {
+impl SimulationEngine {
+    pub(crate) fn new(
+        plan: ScenarioPlan,
+        mut rng: SeededRng,
+        fault: Option<InjectedFault>,
+        verbose: bool,
+    ) -> SimulationEngine {
         let mut trace = Trace::new(verbose);
-        trace.mix(chance.below(u64::MAX));
-        Engine {
+        trace.mix(rng.below(u64::MAX));
+        SimulationEngine {
             now: 0,
             plan,
             fault,
-            chance,
+            rng,
             trace,
             totals: Totals::default(),
-            facts: Vec::new(),
+            observations: Vec::new(),
             queue: BinaryHeap::new(),
             sequence: 0,
-            names: 0,
+            last_id: 0,
             processes: BTreeMap::new(),
-            network: Network::default(),
+            network: SimulatedNetwork::default(),
         }
     }
 
     /// Returns whether `fault` is injected in this run.
-    pub(crate) fn has(&self, fault: Fault) -> bool {
+    pub(crate) fn has_fault(&self, fault: InjectedFault) -> bool {
         self.fault == Some(fault)
     }
 
     /// Returns a unique ID, for example for a call or a stream.
-    pub(crate) fn name(&mut self) -> u64 {
-        self.names += 1;
-        self.names
+    pub(crate) fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
     }
 
-    pub(crate) fn tell(&mut self, fact: Fact) {
-        self.facts.push(fact);
+    pub(crate) fn observe(&mut self, observation: Observation) {
+        self.observations.push(observation);
     }
 
-    fn life(&self, address: Address) -> u32 {
-        self.processes.get(&address).map_or(0, |process| process.life)
+    fn generation(&self, address: SimAddress) -> u32 {
+        self.processes.get(&address).map_or(0, |process| process.generation)
     }
 
     /// Returns the generation of the process at `address`, or `None` if no process is running there.
-    pub(crate) fn alive(&self, address: Address) -> Option<u32> {
-        self.processes.get(&address).filter(|process| process.up).map(|process| process.life)
+    pub(crate) fn alive(&self, address: SimAddress) -> Option<u32> {
+        self.processes.get(&address).filter(|process| process.up).map(|process| process.generation)
     }
 
-    pub(crate) fn is_paused(&self, address: Address) -> bool {
+    pub(crate) fn is_paused(&self, address: SimAddress) -> bool {
         self.processes.get(&address).is_some_and(|process| process.paused)
     }
 
     /// Starts a new process at `address`.
-    pub(crate) fn start(&mut self, address: Address) {
+    pub(crate) fn start(&mut self, address: SimAddress) {
         let process = self.processes.entry(address).or_default();
-        process.life += 1;
+        process.generation += 1;
         process.up = true;
     }
 
     /// Stops a process. If `silent` is set, the whole machine fails and the peers are not notified.
-    pub(crate) fn stop(&mut self, address: Address, silent: bool) {
+    pub(crate) fn stop(&mut self, address: SimAddress, silent: bool) {
         let Some(process) = self.processes.get_mut(&address) else { return };
         (process.up, process.paused) = (false, false);
         process.held.clear();
-        self.cut_streams(address, silent);
+        self.close_streams_of(address, silent);
     }
 
     /// Pauses a process, for SIGSTOP or a frozen machine.
-    pub(crate) fn pause(&mut self, address: Address) {
+    pub(crate) fn pause(&mut self, address: SimAddress) {
         if let Some(process) = self.processes.get_mut(&address) {
             process.paused = process.up;
         }
     }
 
     /// Resumes a process and delivers the events that arrived while it was paused.
-    pub(crate) fn resume(&mut self, address: Address) {
+    pub(crate) fn resume(&mut self, address: SimAddress) {
         let now = self.now;
         let Some(process) = self.processes.get_mut(&address) else { return };
         process.paused = false;
         for held in std::mem::take(&mut process.held) {
-            self.queue.push(Scheduled { at: now, ..held });
+            self.queue.push(ScheduledEvent { at: now, ..held });
         }
     }
 
-    fn schedule(&mut self, at: Time, to: Address, life: u32, what: What) {
+    fn schedule(&mut self, at: SimulatedTime, to: SimAddress, generation: u32, event: SimulationEvent) {
         self.sequence += 1;
         let at = at.max(self.now);
-        self.queue.push(Scheduled { at, sequence: self.sequence, to, life, what });
+        self.queue.push(ScheduledEvent { at, sequence: self.sequence, to, generation, event });
     }
 
     /// Schedules a timer for the process at `to`. The timer is discarded if the process exits first.
-    pub(crate) fn after(&mut self, delay: Time, to: Address, timer: Timer) {
+    pub(crate) fn after(&mut self, delay: SimulatedTime, to: SimAddress, timer: TimerEvent) {
         self.at(self.now + delay, to, timer);
     }
 
-    pub(crate) fn at(&mut self, at: Time, to: Address, timer: Timer) {
-        self.schedule(at, to, self.life(to), What::Timer(timer));
+    pub(crate) fn at(&mut self, at: SimulatedTime, to: SimAddress, timer: TimerEvent) {
+        self.schedule(at, to, self.generation(to), SimulationEvent::Timer(timer));
     }
 
     /// Returns the delay before a thread's next step: microseconds, or up to 40 ms if it is preempted.
-    pub(crate) fn step_delay(&mut self) -> Time {
-        if self.chance.below(1_000) < self.plan.preempted_permille {
-            return self.chance.between(1_000, 40_000);
+    pub(crate) fn step_delay(&mut self) -> SimulatedTime {
+        if self.rng.below(1_000) < self.plan.preempted_permille {
+            return self.rng.between(1_000, 40_000);
         }
-        self.chance.between(2, 60)
+        self.rng.between(2, 60)
     }
 
     /// Like `step_delay`, for a connection task. It competes with many others, so it can be preempted for up
     /// to a second.
-    pub(crate) fn connection_delay(&mut self) -> Time {
-        if self.chance.below(1_000) < self.plan.preempted_permille {
-            return self.chance.between(1_000, 1_000_000);
+    pub(crate) fn connection_delay(&mut self) -> SimulatedTime {
+        if self.rng.below(1_000) < self.plan.preempted_permille {
+            return self.rng.between(1_000, 1_000_000);
         }
-        self.chance.between(2, 60)
+        self.rng.between(2, 60)
     }
 
     /// Advances time to the next event and returns it. Returns `None` if no event is due by `end`.
-    pub(crate) fn next(&mut self, end: Time) -> Option<Scheduled> {
+    pub(crate) fn next(&mut self, end: SimulatedTime) -> Option<ScheduledEvent> {
         loop {
             if self.queue.peek()?.at > end {
                 self.now = end;
@@ -202,9 +207,9 @@ impl Engine {
             }
             let next = self.queue.pop()?;
             self.now = next.at;
-            if next.to != Address::World {
+            if next.to != SimAddress::World {
                 let Some(process) = self.processes.get_mut(&next.to) else { continue };
-                if process.life != next.life || !process.up {
+                if process.generation != next.generation || !process.up {
                     continue;
                 }
                 if process.paused {
@@ -216,20 +221,20 @@ impl Engine {
             self.trace.mix(next.at);
             self.trace.mix(next.sequence);
             self.note_delivery(&next);
-            self.trace.line(next.at, &(next.to, &next.what));
+            self.trace.line(next.at, &(next.to, &next.event));
             return Some(next);
         }
     }
 
     /// Returns flow-control credit to the replica when a broker receives a message, and removes closed
     /// streams.
-    fn note_delivery(&mut self, next: &Scheduled) {
-        let What::Packet { from, packet } = &next.what else { return };
+    fn note_delivery(&mut self, next: &ScheduledEvent) {
+        let SimulationEvent::Packet { from, packet } = &next.event else { return };
         match packet {
-            Packet::Said { stream, said: Said::Control(_) } => {
-                self.send(next.to, *from, Packet::Room { stream: *stream });
+            NetworkPacket::StreamMessage { stream, message: StreamMessage::Control(_) } => {
+                self.send(next.to, *from, NetworkPacket::Credit { stream: *stream });
             }
-            Packet::Closed { stream } => self.forget_stream(*stream),
+            NetworkPacket::Closed { stream } => self.forget_stream(*stream),
             _ => {}
         }
     }

@@ -4,69 +4,77 @@
 use std::collections::BTreeMap;
 
 use super::Invariant;
-use crate::oracle::{Fact, Known, Scene, Truth};
+use crate::oracle::{InvariantContext, Observation, ObservedOutcome, ReferenceModel};
 
 #[derive(Debug, Default)]
-pub(super) struct Acknowledged {
+pub(super) struct AcknowledgedChangesInvariant {
     /// The log index of each committed operation, by operation ID.
-    places: BTreeMap<u64, u64>,
+    indices: BTreeMap<u64, u64>,
     /// The index of the last entry that was scanned.
     read: u64,
 }
 
-impl Acknowledged {
-    fn read(&mut self, truth: &Truth) -> Result<(), String> {
-        for index in self.read.max(truth.first()) + 1..=truth.last() {
+impl AcknowledgedChangesInvariant {
+    fn read(&mut self, reference: &ReferenceModel) -> Result<(), String> {
+        for index in self.read.max(reference.first()) + 1..=reference.last() {
             self.read = index;
-            let Some(operation) = truth.at(index).and_then(|change| change.operation) else { continue };
-            if let Some(before) = self.places.insert(operation, index) {
+            let Some(operation) = reference.at(index).and_then(|change| change.operation) else { continue };
+            if let Some(before) = self.indices.insert(operation, index) {
                 return Err(format!("change {operation} is in the log twice, at {before} and at {index}"));
             }
         }
         Ok(())
     }
 
-    fn judge(&self, operation: u64, known: Known, truth: &Truth) -> Result<(), String> {
-        let place = self.places.get(&operation).copied();
-        let answer = place.and_then(|index| truth.at(index)?.answer.as_ref());
+    fn check_outcome(
+        &self,
+        operation: u64,
+        known: ObservedOutcome,
+        reference: &ReferenceModel,
+    ) -> Result<(), String> {
+        let log_index = self.indices.get(&operation).copied();
+        let answer = log_index.and_then(|index| reference.at(index)?.answer.as_ref());
         match known {
-            Known::Done(outcome) => match answer {
+            ObservedOutcome::Done(outcome) => match answer {
                 Some(Ok(real)) if *real == outcome => Ok(()),
                 _ => Err(format!(
-                    "change {operation} was acknowledged as {outcome:?}, but the log has {answer:?} at {place:?}"
+                    "change {operation} was acknowledged as {outcome:?}, but the log has {answer:?} at {log_index:?}"
                 )),
             },
-            Known::Refused { index } => match answer {
-                Some(Err(_)) if place == Some(index) => Ok(()),
+            ObservedOutcome::Refused { index } => match answer {
+                Some(Err(_)) if log_index == Some(index) => Ok(()),
                 _ => Err(format!(
-                    "change {operation} was refused at {index}, but the log has {answer:?} at {place:?}"
+                    "change {operation} was refused at {index}, but the log has {answer:?} at {log_index:?}"
                 )),
             },
-            Known::NotDone if place.is_some() => {
-                Err(format!("change {operation} was reported as not applied, but is at {place:?}"))
+            ObservedOutcome::NotDone if log_index.is_some() => {
+                Err(format!("change {operation} was reported as not applied, but is at {log_index:?}"))
             }
-            Known::NotDone | Known::Unknown => Ok(()),
+            ObservedOutcome::NotDone | ObservedOutcome::Unknown => Ok(()),
         }
     }
 }
 
-impl Invariant for Acknowledged {
+impl Invariant for AcknowledgedChangesInvariant {
     fn name(&self) -> &'static str {
         "acknowledged"
     }
 
-    fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), String> {
-        match fact {
-            Fact::Committed { .. } => self.read(scene.truth),
-            Fact::Answered { operation, known } => self.judge(*operation, *known, scene.truth),
+    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
+        match observation {
+            Observation::Committed { .. } => self.read(context.reference),
+            Observation::Answered { operation, outcome: known } => {
+                self.check_outcome(*operation, *known, context.reference)
+            }
             _ => Ok(()),
         }
     }
 
-    fn end(&mut self, scene: &Scene<'_>) -> Result<(), String> {
-        let answered = scene.history.iter().filter_map(|(operation, asked)| Some((operation, asked.known?)));
+    fn check_final(&mut self, context: &InvariantContext<'_>) -> Result<(), String> {
+        let answered =
+            context.history.iter().filter_map(|(operation, asked)| Some((operation, asked.known?)));
         for (operation, known) in answered {
-            self.judge(operation, known, scene.truth)?;
+            self.check_outcome(operation, known, context.reference)?;
         }
         Ok(())
     }

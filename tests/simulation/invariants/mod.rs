@@ -1,21 +1,21 @@
 //! The invariants of the simulation, one per file.
 
 mod acknowledged;
-mod audited;
-mod bounded;
-mod fenced_out;
-mod leased;
-mod named;
-mod none_behind;
+mod audit_chain;
+mod fence_deadline;
+mod fence_enforced;
+mod fence_report;
+mod lease_expiry;
+mod no_stale_view;
 mod recovered;
 mod same_state;
-mod watched_once;
+mod watch_order;
 
 use std::fmt;
 
 pub(crate) use recovered::unrecovered;
 
-use crate::oracle::{Fact, Scene};
+use crate::oracle::{InvariantContext, Observation};
 
 /// A property that must hold throughout every run.
 pub(crate) trait Invariant: fmt::Debug {
@@ -23,75 +23,83 @@ pub(crate) trait Invariant: fmt::Debug {
     fn name(&self) -> &'static str;
 
     /// Checks an observation. The reference model and the operation history already include it.
-    fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), String>;
+    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String>;
 
     /// Checks the whole cluster periodically.
-    fn survey(&mut self, _scene: &Scene<'_>) -> Result<(), String> {
+    fn check_periodically(&mut self, _context: &InvariantContext<'_>) -> Result<(), String> {
         Ok(())
     }
 
     /// Checks the final state of the run.
-    fn end(&mut self, _scene: &Scene<'_>) -> Result<(), String> {
+    fn check_final(&mut self, _context: &InvariantContext<'_>) -> Result<(), String> {
         Ok(())
     }
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Broken {
+pub(crate) struct InvariantViolation {
     /// The name of the violated invariant.
     pub(crate) invariant: &'static str,
     /// A description of the violation.
-    pub(crate) how: String,
+    pub(crate) description: String,
 }
 
-impl fmt::Display for Broken {
+impl fmt::Display for InvariantViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.invariant, self.how)
+        write!(f, "{}: {}", self.invariant, self.description)
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct Invariants(Vec<Box<dyn Invariant>>);
+pub(crate) struct InvariantSet(Vec<Box<dyn Invariant>>);
 
-impl Invariants {
-    pub(crate) fn new() -> Invariants {
-        Invariants(vec![
-            Box::<fenced_out::FencedOut>::default(),
-            Box::<acknowledged::Acknowledged>::default(),
-            Box::<same_state::SameState>::default(),
-            Box::<watched_once::WatchedOnce>::default(),
-            Box::<leased::Leased>::default(),
-            Box::<named::Named>::default(),
-            Box::<none_behind::NoneBehind>::default(),
-            Box::<bounded::Bounded>::default(),
-            Box::<audited::Audited>::default(),
+impl InvariantSet {
+    pub(crate) fn new() -> InvariantSet {
+        InvariantSet(vec![
+            Box::<fence_enforced::FenceEnforcedInvariant>::default(),
+            Box::<acknowledged::AcknowledgedChangesInvariant>::default(),
+            Box::<same_state::SameStateInvariant>::default(),
+            Box::<watch_order::WatchOrderInvariant>::default(),
+            Box::<lease_expiry::LeaseExpiryInvariant>::default(),
+            Box::<fence_report::FenceReportInvariant>::default(),
+            Box::<no_stale_view::NoStaleViewInvariant>::default(),
+            Box::<fence_deadline::FenceDeadlineInvariant>::default(),
+            Box::<audit_chain::AuditChainInvariant>::default(),
         ])
     }
 
     /// Returns an empty set, as a placeholder while the real set is moved out to be checked.
-    pub(crate) fn none() -> Invariants {
-        Invariants(Vec::new())
+    pub(crate) fn none() -> InvariantSet {
+        InvariantSet(Vec::new())
     }
 
-    pub(crate) fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), Broken> {
-        self.each(|invariant| invariant.check(fact, scene))
+    pub(crate) fn check(
+        &mut self,
+        observation: &Observation,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), InvariantViolation> {
+        self.each(|invariant| invariant.check(observation, context))
     }
 
-    pub(crate) fn survey(&mut self, scene: &Scene<'_>) -> Result<(), Broken> {
-        self.each(|invariant| invariant.survey(scene))
+    pub(crate) fn check_periodically(
+        &mut self,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), InvariantViolation> {
+        self.each(|invariant| invariant.check_periodically(context))
     }
 
-    pub(crate) fn end(&mut self, scene: &Scene<'_>) -> Result<(), Broken> {
-        self.each(|invariant| invariant.end(scene))
+    pub(crate) fn check_final(&mut self, context: &InvariantContext<'_>) -> Result<(), InvariantViolation> {
+        self.each(|invariant| invariant.check_final(context))
     }
 
     fn each(
         &mut self,
         mut check: impl FnMut(&mut dyn Invariant) -> Result<(), String>,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), InvariantViolation> {
         for invariant in &mut self.0 {
             let name = invariant.name();
-            check(invariant.as_mut()).map_err(|how| Broken { invariant: name, how })?;
+            check(invariant.as_mut())
+                .map_err(|description| InvariantViolation { invariant: name, description })?;
         }
         Ok(())
     }

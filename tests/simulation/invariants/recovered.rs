@@ -2,39 +2,39 @@
 //! latest revision, every fence completes, a new change succeeds, and a permitted device can connect and
 //! publish on every broker.
 
-use revoq_lease::Permitted;
+use revoq_lease::LeaseState;
 
-use crate::oracle::Scene;
+use crate::oracle::InvariantContext;
 
 /// Describes the first thing that has not recovered yet, or returns `None` if the cluster has recovered.
 /// `waiting` is the number of administrators that are waiting for a response.
-pub(crate) fn unrecovered(scene: &Scene<'_>, waiting: usize) -> Option<String> {
-    let last = scene.truth.last();
-    let leads = scene.replicas.iter().filter(|replica| replica.leads()).count();
+pub(crate) fn unrecovered(context: &InvariantContext<'_>, waiting: usize) -> Option<String> {
+    let last = context.reference.last();
+    let leads = context.replicas.iter().filter(|replica| replica.is_leader()).count();
     if leads != 1 {
         return Some(format!("there are {leads} leaders"));
     }
-    for replica in scene.replicas {
+    for replica in context.replicas {
         if replica.machine.at.index != last {
             return Some(format!(
                 "replica {} is at revision {} of {last}",
-                replica.seat, replica.machine.at.index
+                replica.slot, replica.machine.at.index
             ));
         }
     }
-    for broker in scene.brokers {
-        let permitted = broker.permitted(scene.now);
-        if permitted != Permitted::Fresh {
-            return Some(format!("broker {} is {permitted:?}", broker.seat));
+    for broker in context.brokers {
+        let permitted = broker.lease_state(context.now);
+        if permitted != LeaseState::Fresh {
+            return Some(format!("broker {} is {permitted:?}", broker.slot));
         }
-        if broker.view != scene.truth.latest().view {
+        if broker.view != context.reference.latest().view {
             return Some(format!(
                 "the view of broker {} is at revision {} of {last}",
-                broker.seat,
+                broker.slot,
                 broker.view.revision()
             ));
         }
     }
-    let fences: usize = scene.replicas.iter().map(|replica| replica.keeper.fences.len()).sum();
+    let fences: usize = context.replicas.iter().map(|replica| replica.keeper.fences.len()).sum();
     (fences > 0 || waiting > 0).then(|| format!("{fences} fences and {waiting} requests are pending"))
 }

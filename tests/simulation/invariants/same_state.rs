@@ -1,38 +1,36 @@
 //! Replicas at the same log index have the same state.
 
 use super::Invariant;
-use crate::oracle::{Digest, Fact, Scene};
+use crate::oracle::{InvariantContext, Observation, StoreDigest};
 
 #[derive(Debug, Default)]
-pub(super) struct SameState;
+pub(super) struct SameStateInvariant;
 
-impl Invariant for SameState {
+impl Invariant for SameStateInvariant {
     fn name(&self) -> &'static str {
         "same_state"
     }
 
-    fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), String> {
-        let Fact::Applied { replica, at, digest } = fact else { return Ok(()) };
-        let Some(change) = scene.truth.at(at.index) else {
+    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
+        let Observation::Applied { replica, at, digest } = observation else { return Ok(()) };
+        let Some(change) = context.reference.at(at.index) else {
             return Err(format!("replica {replica} applied {at:?}, which was never committed"));
         };
         if change.digest != *digest {
-            return Err(format!(
-                "replica {replica} differs from the reference model at {at:?}"
-            ));
+            return Err(format!("replica {replica} differs from the reference model at {at:?}"));
         }
         Ok(())
     }
 
-    fn end(&mut self, scene: &Scene<'_>) -> Result<(), String> {
-        for replica in scene.replicas {
+    fn check_final(&mut self, context: &InvariantContext<'_>) -> Result<(), String> {
+        for replica in context.replicas {
             let machine = &replica.machine;
-            if Digest::of(&machine.store) != machine.digest {
-                return Err(format!("the digest of replica {} does not match its rows", replica.seat));
+            if StoreDigest::of(&machine.store) != machine.digest {
+                return Err(format!("the digest of replica {} does not match its rows", replica.slot));
             }
-            let truth = scene.truth.machine();
-            if machine.at == truth.at && machine.store != truth.store {
-                return Err(format!("the rows of replica {} differ from the reference model", replica.seat));
+            let reference = context.reference.machine();
+            if machine.at == reference.at && machine.store != reference.store {
+                return Err(format!("the rows of replica {} differ from the reference model", replica.slot));
             }
         }
         Ok(())

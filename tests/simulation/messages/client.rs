@@ -4,250 +4,278 @@ use std::collections::{BTreeSet, VecDeque};
 
 use revoq_message_log::Position;
 
-use super::fact::Fact;
-use super::letter::{Letter, TOPICS};
-use super::packet::{Connect, Load, Packet, Place, What};
-use super::people;
-use super::stage::Stage;
-use crate::clock::{MILLISECOND, SECOND, Time};
+use super::engine::SimulationEngine;
+use super::identities;
+use super::observation::Observation;
+use super::packet::{ConnectPacket, ConnectionPayload, MqttPacket, SimAddress, SimulationEvent};
+use super::test_message::{TOPICS, TestMessage};
+use crate::clock::{MILLISECOND, SECOND, SimulatedTime};
 
 /// The maximum number of unacknowledged messages.
 const OUTBOX_MAX: usize = 6;
 /// The expiry interval of a persistent session, which is longer than any run.
-const KEPT_S: u32 = 3_600;
+const SESSION_EXPIRY_S: u32 = 3_600;
 
 #[derive(Debug)]
-pub(super) struct Client {
+pub(super) struct SimulatedClient {
     pub(super) index: usize,
-    pub(super) phase: Phase,
+    pub(super) phase: ConnectionPhase,
     /// The current connection. The client may have left earlier ones open.
-    wire: Option<u64>,
+    connection: Option<u64>,
     pub(super) credential: u8,
     /// Whether to connect with Clean Start. It stays set until a CONNACK arrives.
-    is_cleaning: bool,
+    wants_clean_start: bool,
     session: Position,
-    era: u64,
-    pub(super) outbox: VecDeque<Out>,
+    session_count: u64,
+    pub(super) outbox: VecDeque<UnacknowledgedPublish>,
     last_id: u16,
     /// The packet IDs of received QoS 2 messages that are waiting for PUBREL.
     received: BTreeSet<u16>,
     /// The packet IDs of unacknowledged SUBSCRIBE and UNSUBSCRIBE packets on this connection.
-    asked: BTreeSet<u16>,
+    pending_subscriptions: BTreeSet<u16>,
     /// Set once the client must only stay connected and start nothing new.
     pub(super) is_retired: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
-    Away,
-    Waiting { since: Time },
-    Up,
+pub(super) enum ConnectionPhase {
+    Offline,
+    Connecting { since: SimulatedTime },
+    Connected,
 }
 
 /// A published message that has not been acknowledged yet.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Out {
+pub(super) struct UnacknowledgedPublish {
     packet_id: u16,
-    letter: u64,
+    message_id: u64,
     qos: u8,
     /// Whether PUBREC has arrived.
-    is_recorded: bool,
+    has_pubrec: bool,
 }
 
-impl Client {
-    pub(super) fn new(index: usize) -> Client {
-        Client {
+impl SimulatedClient {
+    pub(super) fn new(index: usize) -> SimulatedClient {
+        SimulatedClient {
             index,
-            phase: Phase::Away,
-            wire: None,
+            phase: ConnectionPhase::Offline,
+            connection: None,
             credential: 0,
-            is_cleaning: true,
+            wants_clean_start: true,
             session: Position::START,
-            era: 0,
+            session_count: 0,
             outbox: VecDeque::new(),
             last_id: 0,
             received: BTreeSet::new(),
-            asked: BTreeSet::new(),
+            pending_subscriptions: BTreeSet::new(),
             is_retired: false,
         }
     }
 
-    pub(super) fn look_later(&self, stage: &mut Stage) {
-        let think = if self.is_retired { 50 } else { stage.plan.think_ms };
-        let delay = stage.chance.between(think / 2 + 1, think * 2) * MILLISECOND;
-        stage.after(delay, What::Duty { place: Place::Client(self.index), life: 0 });
+    pub(super) fn schedule_action(&self, engine: &mut SimulationEngine) {
+        let think = if self.is_retired { 50 } else { engine.plan.think_ms };
+        let delay = engine.rng.between(think / 2 + 1, think * 2) * MILLISECOND;
+        engine.after(delay, SimulationEvent::Tick { address: SimAddress::Client(self.index), generation: 0 });
     }
 
     /// Performs the client's next random action.
-    pub(super) fn act(&mut self, stage: &mut Stage) {
-        self.look_later(stage);
+    pub(super) fn act(&mut self, engine: &mut SimulationEngine) {
+        self.schedule_action(engine);
         match self.phase {
             // A client that acts rarely reconnects more readily, so that it is connected most of the time.
-            Phase::Away if self.is_retired || stage.chance.percent(stage.plan.think_ms.max(20)) => {
-                self.connect(stage);
+            ConnectionPhase::Offline
+                if self.is_retired || engine.rng.percent(engine.plan.think_ms.max(20)) =>
+            {
+                self.connect(engine);
             }
-            Phase::Waiting { since } if stage.now > since + 4 * SECOND => self.leave(stage),
-            Phase::Up if !self.is_retired => self.use_connection(stage),
+            ConnectionPhase::Connecting { since } if engine.now > since + 4 * SECOND => {
+                self.disconnect(engine)
+            }
+            ConnectionPhase::Connected if !self.is_retired => self.use_connection(engine),
             _ => {}
         }
     }
 
-    fn use_connection(&mut self, stage: &mut Stage) {
-        let topic = u8::try_from(stage.chance.index(TOPICS.len())).expect("few topics");
+    fn use_connection(&mut self, engine: &mut SimulationEngine) {
+        let topic = u8::try_from(engine.rng.index(TOPICS.len())).expect("few topics");
         let packet_id = 1_000 + u16::from(topic);
-        match stage.chance.weighted(&[70, 12, 3, 2, 2, 3]) {
-            0 => self.publish(stage, topic),
-            change @ (1 | 2) if people::is_kept(self.index) && self.asked.insert(packet_id) => {
-                let subscribe = Packet::Subscribe { packet_id, topic };
-                self.say(
-                    stage,
-                    if change == 1 { subscribe } else { Packet::Unsubscribe { packet_id, topic } },
+        match engine.rng.weighted(&[70, 12, 3, 2, 2, 3]) {
+            0 => self.publish(engine, topic),
+            change @ (1 | 2)
+                if identities::is_persistent(self.index) && self.pending_subscriptions.insert(packet_id) =>
+            {
+                let subscribe = MqttPacket::Subscribe { packet_id, topic };
+                self.send_packet(
+                    engine,
+                    if change == 1 { subscribe } else { MqttPacket::Unsubscribe { packet_id, topic } },
                 );
             }
             3 => {
-                self.say(stage, Packet::Disconnect);
-                self.leave(stage);
-                self.is_cleaning = stage.chance.percent(15);
+                self.send_packet(engine, MqttPacket::Disconnect);
+                self.disconnect(engine);
+                self.wants_clean_start = engine.rng.percent(15);
             }
-            4 => self.leave(stage),
+            4 => self.disconnect(engine),
             // The old connection stays open.
-            5 => self.connect(stage),
+            5 => self.connect(engine),
             _ => {}
         }
     }
 
     /// Connects to a random broker node.
-    fn connect(&mut self, stage: &mut Stage) {
-        let node = u8::try_from(stage.chance.below(u64::from(stage.plan.nodes))).expect("few nodes");
-        let wire = stage.open(Place::Client(self.index), Place::Node(node), None);
-        if self.is_cleaning {
-            self.forget();
+    fn connect(&mut self, engine: &mut SimulationEngine) {
+        let node = u8::try_from(engine.rng.below(u64::from(engine.plan.nodes))).expect("few nodes");
+        let connection = engine.open(SimAddress::Client(self.index), SimAddress::Node(node), None);
+        if self.wants_clean_start {
+            self.reset_session();
         }
         let tenant = self.index % 2;
-        let will = stage.chance.percent(60).then(|| {
+        let will = engine.rng.percent(60).then(|| {
             let qos = 1;
-            let letter = Letter { tenant, topic: 0, qos, by: self.index, era: self.era, is_will: true };
-            (stage.write(letter), if stage.chance.percent(30) { 2 } else { 0 })
+            let message = TestMessage {
+                tenant,
+                topic: 0,
+                qos,
+                publisher: self.index,
+                session_count: self.session_count,
+                is_will: true,
+            };
+            (engine.register_message(message), if engine.rng.percent(30) { 2 } else { 0 })
         });
-        let connect = Connect {
-            clean_start: self.is_cleaning,
-            expiry_s: if people::is_kept(self.index) { KEPT_S } else { 0 },
+        let connect = ConnectPacket {
+            clean_start: self.wants_clean_start,
+            expiry_s: if identities::is_persistent(self.index) { SESSION_EXPIRY_S } else { 0 },
             credential: self.credential,
             will,
         };
-        self.asked.clear();
-        (self.wire, self.phase) = (Some(wire), Phase::Waiting { since: stage.now });
-        self.say(stage, Packet::Connect(connect));
+        self.pending_subscriptions.clear();
+        (self.connection, self.phase) = (Some(connection), ConnectionPhase::Connecting { since: engine.now });
+        self.send_packet(engine, MqttPacket::Connect(connect));
     }
 
-    fn leave(&mut self, stage: &mut Stage) {
-        if let Some(wire) = self.wire.take() {
-            stage.hang_up(wire, 0);
+    fn disconnect(&mut self, engine: &mut SimulationEngine) {
+        if let Some(connection) = self.connection.take() {
+            engine.close(connection, 0);
         }
-        self.phase = Phase::Away;
+        self.phase = ConnectionPhase::Offline;
     }
 
     /// Discards the client's session state.
-    fn forget(&mut self) {
+    fn reset_session(&mut self) {
         self.outbox.clear();
         self.received.clear();
-        self.era += 1;
+        self.session_count += 1;
     }
 
-    fn say(&self, stage: &mut Stage, packet: Packet) {
-        if let Some(wire) = self.wire {
-            stage.say(wire, 0, Load::Packet(packet));
+    fn send_packet(&self, engine: &mut SimulationEngine, packet: MqttPacket) {
+        if let Some(connection) = self.connection {
+            engine.send(connection, 0, ConnectionPayload::MqttPacket(packet));
         }
     }
 
-    fn publish(&mut self, stage: &mut Stage, topic: u8) {
+    fn publish(&mut self, engine: &mut SimulationEngine, topic: u8) {
         if self.outbox.len() == OUTBOX_MAX {
             return;
         }
-        let qos = stage.chance.pick(&[1, 2]);
-        let (tenant, by, era) = (self.index % 2, self.index, self.era);
-        let letter = stage.write(Letter { tenant, topic, qos, by, era, is_will: false });
-        stage.totals.published += 1;
+        let qos = engine.rng.pick(&[1, 2]);
+        let (tenant, by, session_count) = (self.index % 2, self.index, self.session_count);
+        let message_id = engine.register_message(TestMessage {
+            tenant,
+            topic,
+            qos,
+            publisher: by,
+            session_count,
+            is_will: false,
+        });
+        engine.totals.published += 1;
         self.last_id = self.last_id % 10 + 1;
         while self.outbox.iter().any(|out| out.packet_id == self.last_id) {
             self.last_id = self.last_id % 10 + 1;
         }
-        let out = Out { packet_id: self.last_id, letter, qos, is_recorded: false };
+        let out = UnacknowledgedPublish { packet_id: self.last_id, message_id, qos, has_pubrec: false };
         self.outbox.push_back(out);
-        self.send(stage, out);
+        self.send(engine, out);
     }
 
-    fn send(&self, stage: &mut Stage, Out { packet_id, letter, qos, is_recorded }: Out) {
-        if is_recorded {
-            self.say(stage, Packet::Pubrel(packet_id));
+    fn send(
+        &self,
+        engine: &mut SimulationEngine,
+        UnacknowledgedPublish { packet_id, message_id: letter, qos, has_pubrec }: UnacknowledgedPublish,
+    ) {
+        if has_pubrec {
+            self.send_packet(engine, MqttPacket::Pubrel(packet_id));
         } else {
-            self.say(stage, Packet::Publish { packet_id, letter, qos });
+            self.send_packet(engine, MqttPacket::Publish { packet_id, message_id: letter, qos });
         }
     }
 
-    pub(super) fn close(&mut self, wire: u64) {
-        if self.wire == Some(wire) {
-            (self.wire, self.phase) = (None, Phase::Away);
+    pub(super) fn close(&mut self, connection: u64) {
+        if self.connection == Some(connection) {
+            (self.connection, self.phase) = (None, ConnectionPhase::Offline);
         }
     }
 
-    pub(super) fn receive(&mut self, stage: &mut Stage, wire: u64, packet: Packet) {
-        if self.wire != Some(wire) {
+    pub(super) fn receive(&mut self, engine: &mut SimulationEngine, connection: u64, packet: MqttPacket) {
+        if self.connection != Some(connection) {
             return;
         }
         match packet {
-            Packet::Connack { is_present, session } => self.begin(stage, is_present, session),
-            Packet::Puback(packet_id) => self.finish(stage, packet_id),
-            Packet::Pubrec(packet_id) => {
+            MqttPacket::Connack { is_present, session } => self.handle_connack(engine, is_present, session),
+            MqttPacket::Puback(packet_id) => self.handle_puback(engine, packet_id),
+            MqttPacket::Pubrec(packet_id) => {
                 if let Some(out) =
                     self.outbox.iter_mut().find(|out| out.packet_id == packet_id && out.qos == 2)
                 {
-                    out.is_recorded = true;
-                    stage.tell(Fact::Acknowledged { letter: out.letter });
+                    out.has_pubrec = true;
+                    engine.observe(Observation::Acknowledged { message_id: out.message_id });
                 }
-                self.say(stage, Packet::Pubrel(packet_id));
+                self.send_packet(engine, MqttPacket::Pubrel(packet_id));
             }
-            Packet::Suback(packet_id) | Packet::Unsuback(packet_id) => _ = self.asked.remove(&packet_id),
-            Packet::Pubcomp(packet_id) => self.outbox.retain(|out| out.packet_id != packet_id),
-            Packet::Publish { packet_id, letter, qos } => self.take(stage, packet_id, letter, qos),
-            Packet::Pubrel(packet_id) => {
+            MqttPacket::Suback(packet_id) | MqttPacket::Unsuback(packet_id) => {
+                _ = self.pending_subscriptions.remove(&packet_id)
+            }
+            MqttPacket::Pubcomp(packet_id) => self.outbox.retain(|out| out.packet_id != packet_id),
+            MqttPacket::Publish { packet_id, message_id: letter, qos } => {
+                self.handle_publish(engine, packet_id, letter, qos)
+            }
+            MqttPacket::Pubrel(packet_id) => {
                 self.received.remove(&packet_id);
-                self.say(stage, Packet::Pubcomp(packet_id));
+                self.send_packet(engine, MqttPacket::Pubcomp(packet_id));
             }
             _ => {}
         }
     }
 
     /// Handles PUBACK.
-    fn finish(&mut self, stage: &mut Stage, packet_id: u16) {
+    fn handle_puback(&mut self, engine: &mut SimulationEngine, packet_id: u16) {
         if let Some(at) = self.outbox.iter().position(|out| out.packet_id == packet_id && out.qos == 1) {
-            let letter = self.outbox.remove(at).expect("the index was just found").letter;
-            stage.tell(Fact::Acknowledged { letter });
+            let message_id = self.outbox.remove(at).expect("the index was just found").message_id;
+            engine.observe(Observation::Acknowledged { message_id });
         }
     }
 
     /// Handles CONNACK. Resends the unacknowledged messages in order, or discards them if the session is new.
-    fn begin(&mut self, stage: &mut Stage, is_present: bool, session: Position) {
-        (self.phase, self.is_cleaning) = (Phase::Up, false);
+    fn handle_connack(&mut self, engine: &mut SimulationEngine, is_present: bool, session: Position) {
+        (self.phase, self.wants_clean_start) = (ConnectionPhase::Connected, false);
         // A late claim from an earlier connection may have started another session. A real client cannot
         // detect that.
         let is_same = session == self.session;
         self.session = session;
         if !is_present || !is_same {
-            return self.forget();
+            return self.reset_session();
         }
-        stage.totals.resumed += 1;
-        self.outbox.iter().for_each(|out| self.send(stage, *out));
+        engine.totals.resumed += 1;
+        self.outbox.iter().for_each(|out| self.send(engine, *out));
     }
 
-    fn take(&mut self, stage: &mut Stage, packet_id: u16, letter: u64, qos: u8) {
+    fn handle_publish(&mut self, engine: &mut SimulationEngine, packet_id: u16, message_id: u64, qos: u8) {
         if qos == 1 {
-            stage.tell(Fact::Delivered { client: self.index, letter, qos });
-            return self.say(stage, Packet::Puback(packet_id));
+            engine.observe(Observation::Delivered { client: self.index, message_id, qos });
+            return self.send_packet(engine, MqttPacket::Puback(packet_id));
         }
         if self.received.insert(packet_id) {
-            stage.tell(Fact::Delivered { client: self.index, letter, qos });
+            engine.observe(Observation::Delivered { client: self.index, message_id, qos });
         }
-        self.say(stage, Packet::Pubrec(packet_id));
+        self.send_packet(engine, MqttPacket::Pubrec(packet_id));
     }
 }

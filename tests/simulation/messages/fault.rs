@@ -2,17 +2,17 @@
 
 /// A deliberate bug in a simulated broker node or replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(super) enum InjectedFault {
     /// A node trusts its table of persistent subscriptions without holding a lease.
     TableWithoutLease,
     /// A node acknowledges a QoS 1 message before it is committed.
     AcknowledgedBeforeCommit,
     /// A node sends PUBCOMP before the log has released the packet ID.
-    ReleasedBeforeForgotten,
+    PubcompBeforeRelease,
     /// A node sends PUBREL before the client's PUBREC is committed.
-    ReleasedBeforeNoted,
+    PubrelBeforeCommit,
     /// A node sends a QoS 2 PUBLISH before its packet ID is committed.
-    SentBeforeBound,
+    PublishBeforeIdCommit,
     /// A node does not read the messages that may have been queued before its subscription was confirmed.
     SubscribedWithoutReading,
     /// A node delivers pushed messages before the leader pushes all of the session's queues.
@@ -20,13 +20,13 @@ pub(super) enum Fault {
     /// A node delivers a page of messages in reverse order.
     PageBackwards,
     /// A node stops delivery for a filter while another session's subscription to it is pending.
-    LeftWhileSubscribing,
+    StoppedWhileSubscribing,
     /// A node does not check on a new stream whether its clients were taken over.
     TakeoversMissed,
     /// A node resends unanswered commands with new sequence numbers.
-    AskedAnew,
+    CommandsRenumbered,
     /// A node claims client IDs with a credential revision that it has not seen.
-    JudgedTooLate,
+    UnseenRevisionClaimed,
     /// A node publishes the messages of clean sessions in the wrong tenant.
     TenantsMixedUp,
     /// A replica serves a read before it has reached the required position.
@@ -34,7 +34,7 @@ pub(super) enum Fault {
     /// A replica skips some writes.
     WriteSkipped,
     /// Messages that no session needs are occasionally not deleted.
-    DeletionForgotten,
+    DeletionSkipped,
     /// A leader's clock is two hours ahead.
     ClockAhead,
     /// A replica acts as leader before it has applied the entries of earlier leaders.
@@ -45,27 +45,27 @@ pub(super) enum Fault {
     WillsUnchecked,
 }
 
-impl Fault {
-    pub(super) const ALL: [Fault; 20] = [
-        Fault::TableWithoutLease,
-        Fault::AcknowledgedBeforeCommit,
-        Fault::ReleasedBeforeForgotten,
-        Fault::ReleasedBeforeNoted,
-        Fault::SentBeforeBound,
-        Fault::SubscribedWithoutReading,
-        Fault::FollowedTooSoon,
-        Fault::PageBackwards,
-        Fault::LeftWhileSubscribing,
-        Fault::TakeoversMissed,
-        Fault::AskedAnew,
-        Fault::JudgedTooLate,
-        Fault::TenantsMixedUp,
-        Fault::ReadTooEarly,
-        Fault::WriteSkipped,
-        Fault::DeletionForgotten,
-        Fault::ClockAhead,
-        Fault::LeadsTooEarly,
-        Fault::LostTooSoon,
-        Fault::WillsUnchecked,
+impl InjectedFault {
+    pub(super) const ALL: [InjectedFault; 20] = [
+        InjectedFault::TableWithoutLease,
+        InjectedFault::AcknowledgedBeforeCommit,
+        InjectedFault::PubcompBeforeRelease,
+        InjectedFault::PubrelBeforeCommit,
+        InjectedFault::PublishBeforeIdCommit,
+        InjectedFault::SubscribedWithoutReading,
+        InjectedFault::FollowedTooSoon,
+        InjectedFault::PageBackwards,
+        InjectedFault::StoppedWhileSubscribing,
+        InjectedFault::TakeoversMissed,
+        InjectedFault::CommandsRenumbered,
+        InjectedFault::UnseenRevisionClaimed,
+        InjectedFault::TenantsMixedUp,
+        InjectedFault::ReadTooEarly,
+        InjectedFault::WriteSkipped,
+        InjectedFault::DeletionSkipped,
+        InjectedFault::ClockAhead,
+        InjectedFault::LeadsTooEarly,
+        InjectedFault::LostTooSoon,
+        InjectedFault::WillsUnchecked,
     ];
 }

@@ -1,55 +1,57 @@
 //! Verifies that each invariant can fail: every injected fault must be detected within a bounded number of
 //! seeds, and by an invariant that it is expected to violate.
 
-use super::fault::Fault;
+use super::fault::InjectedFault;
 use super::world::run;
 
 /// Only seeds below this limit are tried.
 const SEEDS_MAX: u64 = 2_000;
 
 /// Returns the names of the invariants that a fault may violate.
-fn breaks(fault: Fault) -> &'static [&'static str] {
+fn expected_violations(fault: InjectedFault) -> &'static [&'static str] {
     match fault {
-        Fault::TableWithoutLease | Fault::LeadsTooEarly => &["interest_table", "acknowledged"],
-        Fault::AcknowledgedBeforeCommit | Fault::ReleasedBeforeForgotten => &["acknowledged"],
-        Fault::ReleasedBeforeNoted | Fault::SentBeforeBound => &["exactly_once"],
-        Fault::ReadTooEarly => &["exactly_once", "acknowledged", "queue_accounting"],
-        // A message that is never delivered is never removed from its queue either.
-        Fault::SubscribedWithoutReading | Fault::FollowedTooSoon | Fault::LeftWhileSubscribing => {
-            &["acknowledged", "ordered", "queue_accounting"]
+        InjectedFault::TableWithoutLease | InjectedFault::LeadsTooEarly => {
+            &["interest_table", "acknowledged"]
         }
-        Fault::PageBackwards => &["ordered"],
-        Fault::TakeoversMissed => &["takeover"],
-        Fault::AskedAnew => &["applied_once"],
-        Fault::JudgedTooLate => &["purged"],
-        Fault::TenantsMixedUp => &["tenant_isolation"],
-        Fault::WriteSkipped => &["same_rows"],
+        InjectedFault::AcknowledgedBeforeCommit | InjectedFault::PubcompBeforeRelease => &["acknowledged"],
+        InjectedFault::PubrelBeforeCommit | InjectedFault::PublishBeforeIdCommit => &["exactly_once"],
+        InjectedFault::ReadTooEarly => &["exactly_once", "acknowledged", "queue_accounting"],
+        // A message that is never delivered is never removed from its queue either.
+        InjectedFault::SubscribedWithoutReading
+        | InjectedFault::FollowedTooSoon
+        | InjectedFault::StoppedWhileSubscribing => &["acknowledged", "ordered", "queue_accounting"],
+        InjectedFault::PageBackwards => &["ordered"],
+        InjectedFault::TakeoversMissed => &["takeover"],
+        InjectedFault::CommandsRenumbered => &["applied_once"],
+        InjectedFault::UnseenRevisionClaimed => &["purged"],
+        InjectedFault::TenantsMixedUp => &["tenant_isolation"],
+        InjectedFault::WriteSkipped => &["same_rows"],
         // Deletion is the only record that a session has finished with a message.
-        Fault::DeletionForgotten => &["queue_accounting", "exactly_once"],
-        Fault::ClockAhead => &["session_persistence"],
-        Fault::LostTooSoon | Fault::WillsUnchecked => &["wills"],
+        InjectedFault::DeletionSkipped => &["queue_accounting", "exactly_once"],
+        InjectedFault::ClockAhead => &["session_persistence"],
+        InjectedFault::LostTooSoon | InjectedFault::WillsUnchecked => &["wills"],
     }
 }
 
 /// Returns the first seed to try. Few seeds detect these faults, so the search starts near one that does.
-fn skipped(fault: Fault) -> u64 {
+fn first_seed(fault: InjectedFault) -> u64 {
     match fault {
-        Fault::LeadsTooEarly => 785,
-        Fault::TableWithoutLease => 200,
-        Fault::SubscribedWithoutReading => 60,
-        Fault::FollowedTooSoon => 35,
+        InjectedFault::LeadsTooEarly => 785,
+        InjectedFault::TableWithoutLease => 200,
+        InjectedFault::SubscribedWithoutReading => 60,
+        InjectedFault::FollowedTooSoon => 35,
         _ => 0,
     }
 }
 
 /// Runs seeds until one detects the fault.
-fn find(fault: Fault) {
-    for seed in skipped(fault)..SEEDS_MAX {
-        let Some(broken) = run(seed, Some(fault), false).broken else { continue };
-        println!("{fault:?} was detected by seed {seed}: {broken}");
+fn assert_detected(fault: InjectedFault) {
+    for seed in first_seed(fault)..SEEDS_MAX {
+        let Some(violation) = run(seed, Some(fault), false).violation else { continue };
+        println!("{fault:?} was detected by seed {seed}: {violation}");
         assert!(
-            breaks(fault).contains(&broken.invariant),
-            "{fault:?} violates an unexpected invariant at seed {seed}: {broken}"
+            expected_violations(fault).contains(&violation.invariant),
+            "{fault:?} violates an unexpected invariant at seed {seed}: {violation}"
         );
         return;
     }
@@ -61,13 +63,13 @@ macro_rules! faults {
         $(
             #[test]
             fn $test() {
-                find(Fault::$fault);
+                assert_detected(InjectedFault::$fault);
             }
         )*
 
         #[test]
         fn every_fault_has_a_test() {
-            assert_eq!([$(Fault::$fault),*], Fault::ALL);
+            assert_eq!([$(InjectedFault::$fault),*], InjectedFault::ALL);
         }
     };
 }
@@ -75,20 +77,20 @@ macro_rules! faults {
 faults! {
     detects_an_interest_table_trusted_without_a_lease: TableWithoutLease,
     detects_an_ack_before_the_commit: AcknowledgedBeforeCommit,
-    detects_pubcomp_before_the_packet_id_is_released: ReleasedBeforeForgotten,
-    detects_pubrel_before_pubrec_is_committed: ReleasedBeforeNoted,
-    detects_publish_before_its_packet_id_is_committed: SentBeforeBound,
+    detects_pubcomp_before_the_packet_id_is_released: PubcompBeforeRelease,
+    detects_pubrel_before_pubrec_is_committed: PubrelBeforeCommit,
+    detects_publish_before_its_packet_id_is_committed: PublishBeforeIdCommit,
     detects_a_subscription_that_skips_queued_messages: SubscribedWithoutReading,
     detects_pushed_messages_delivered_too_soon: FollowedTooSoon,
     detects_a_page_delivered_in_reverse: PageBackwards,
-    detects_delivery_stopped_during_a_subscribe: LeftWhileSubscribing,
+    detects_delivery_stopped_during_a_subscribe: StoppedWhileSubscribing,
     detects_missed_takeovers: TakeoversMissed,
-    detects_commands_resent_with_new_numbers: AskedAnew,
-    detects_a_claim_with_an_unseen_revision: JudgedTooLate,
+    detects_commands_resent_with_new_numbers: CommandsRenumbered,
+    detects_a_claim_with_an_unseen_revision: UnseenRevisionClaimed,
     detects_a_publish_in_the_wrong_tenant: TenantsMixedUp,
     detects_a_stale_read: ReadTooEarly,
     detects_a_skipped_write: WriteSkipped,
-    detects_a_skipped_deletion: DeletionForgotten,
+    detects_a_skipped_deletion: DeletionSkipped,
     detects_a_leader_whose_clock_is_ahead: ClockAhead,
     detects_a_leader_that_starts_before_catching_up: LeadsTooEarly,
     detects_nodes_declared_lost_too_soon: LostTooSoon,

@@ -4,45 +4,45 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use revoq_message_log::{Applied, Command, Entry, Items, Process, apply};
+use revoq_message_log::{AppliedEntry, FrameDecoder, LogCommand, MessageLogEntry, Process, apply};
 use revoq_rows::{MemoryStore, Write};
 
-use super::fault::Fault;
-use super::packet::What;
-use super::stage::Stage;
-use crate::clock::{MILLISECOND, Time};
+use super::engine::SimulationEngine;
+use super::fault::InjectedFault;
+use super::packet::SimulationEvent;
+use crate::clock::{MILLISECOND, SimulatedTime};
 
 /// A committed entry and the result of applying it.
 #[derive(Clone, Debug)]
-pub(super) struct Committed {
+pub(super) struct CommittedEntry {
     pub(super) entry: Bytes,
     /// The term in which the entry was submitted.
     pub(super) term: u64,
-    pub(super) applied: Rc<Applied>,
+    pub(super) applied: Rc<AppliedEntry>,
 }
 
 #[derive(Debug)]
-pub(super) struct Log {
+pub(super) struct SimulatedLog {
     /// The current leader and its term.
     pub(super) leader: u8,
     pub(super) term: u64,
-    pub(super) entries: Vec<Committed>,
+    pub(super) entries: Vec<CommittedEntry>,
     /// The rows after the last committed entry.
     pub(super) rows: MemoryStore,
-    under_way: VecDeque<Bytes>,
+    in_flight: VecDeque<Bytes>,
     /// When the last in-flight entry will be committed.
-    last: Time,
-    fault: Option<Fault>,
+    last: SimulatedTime,
+    fault: Option<InjectedFault>,
 }
 
-impl Log {
-    pub(super) fn new(fault: Option<Fault>) -> Log {
-        Log {
+impl SimulatedLog {
+    pub(super) fn new(fault: Option<InjectedFault>) -> SimulatedLog {
+        SimulatedLog {
             leader: 0,
             term: 1,
             entries: Vec::new(),
             rows: MemoryStore::new(),
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             last: 0,
             fault,
         }
@@ -56,31 +56,31 @@ impl Log {
     /// Returns whether `index` is the last entry and none is in flight, so that no entry of an earlier leader
     /// can still be committed.
     pub(super) fn ends_at(&self, index: u64) -> bool {
-        index == self.committed() && self.under_way.is_empty()
+        index == self.committed() && self.in_flight.is_empty()
     }
 
     /// Submits an entry. It is dropped unless the replica really is the leader of `term`.
-    pub(super) fn submit(&mut self, stage: &mut Stage, seat: u8, term: u64, entry: Vec<u8>) {
-        if (seat, term) != (self.leader, self.term) {
+    pub(super) fn submit(&mut self, engine: &mut SimulationEngine, slot: u8, term: u64, entry: Vec<u8>) {
+        if (slot, term) != (self.leader, self.term) {
             return;
         }
-        self.under_way.push_back(entry.into());
-        let delay = stage.delay() + stage.chance.between(0, 2 * MILLISECOND);
-        self.last = (stage.now + delay).max(self.last + 1);
-        stage.at(self.last, What::Commit);
+        self.in_flight.push_back(entry.into());
+        let delay = engine.delay() + engine.rng.between(0, 2 * MILLISECOND);
+        self.last = (engine.now + delay).max(self.last + 1);
+        engine.at(self.last, SimulationEvent::Commit);
     }
 
     /// Commits the oldest in-flight entry. Returns false if an election has already committed or dropped it.
     pub(super) fn commit_next(&mut self) -> bool {
-        let next = self.under_way.pop_front();
+        let next = self.in_flight.pop_front();
         next.map(|entry| self.commit(entry)).is_some()
     }
 
     /// Starts a new term, possibly with the same leader. A random prefix of the in-flight entries is
     /// committed.
-    pub(super) fn elect(&mut self, stage: &mut Stage, leader: u8) {
-        let kept = stage.chance.index(self.under_way.len() + 1);
-        for entry in std::mem::take(&mut self.under_way).into_iter().take(kept) {
+    pub(super) fn elect(&mut self, engine: &mut SimulationEngine, leader: u8) {
+        let kept = engine.rng.index(self.in_flight.len() + 1);
+        for entry in std::mem::take(&mut self.in_flight).into_iter().take(kept) {
             self.commit(entry);
         }
         (self.leader, self.term) = (leader, self.term + 1);
@@ -90,22 +90,22 @@ impl Log {
     fn commit(&mut self, entry: Bytes) {
         let index = self.committed() + 1;
         let mut applied = apply(&self.rows, index, &entry).expect("in-memory reads cannot fail");
-        if self.fault == Some(Fault::DeletionForgotten) {
+        if self.fault == Some(InjectedFault::DeletionSkipped) {
             applied
                 .writes
                 .retain(|write| !matches!(write, Write::DeleteOnce(_)) || !index.is_multiple_of(50));
         }
         self.rows.commit(&applied.writes);
-        self.entries.push(Committed { entry, term: self.term, applied: Rc::new(applied) });
+        self.entries.push(CommittedEntry { entry, term: self.term, applied: Rc::new(applied) });
     }
 }
 
 /// Returns the commands of an entry, each with its process and sequence number.
-pub(super) fn commands(entry: &Bytes) -> Vec<(Option<Process>, u64, Command<'_>)> {
-    let Ok(entry) = revoq_rows::decode::<Entry<'_>>(entry) else { return Vec::new() };
+pub(super) fn commands(entry: &Bytes) -> Vec<(Option<Process>, u64, LogCommand<'_>)> {
+    let Ok(entry) = revoq_rows::decode::<MessageLogEntry<'_>>(entry) else { return Vec::new() };
     let mut all = Vec::new();
     for batch in entry.batches {
-        let mut items = Items::new(batch.commands);
+        let mut items = FrameDecoder::new(batch.commands);
         let mut number = batch.first;
         while let Some(command) = items.take().expect("commands are CBOR") {
             all.push((batch.from, number, command));

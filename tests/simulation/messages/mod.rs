@@ -12,20 +12,20 @@
 //! ```
 
 mod client;
-mod fact;
+mod engine;
 mod fault;
 mod faults;
+mod identities;
 mod invariants;
-mod letter;
 mod log;
 mod nemesis;
 mod node;
+mod observation;
 mod packet;
-mod people;
 mod plan;
 mod recovery;
 mod replica;
 mod seeds;
-mod stage;
+mod test_message;
 mod totals;
 mod world;

@@ -1,11 +1,11 @@
 //! The packets between clients, broker nodes and replicas, and the events of the simulation.
 
-use revoq_message_log::query::{Page, Resumed};
+use revoq_message_log::query::{MessagePage, SessionResumeState};
 use revoq_message_log::{Position, Process};
 
 /// The address of a client, broker node or replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Place {
+pub(super) enum SimAddress {
     Client(usize),
     Node(u8),
     Replica(u8),
@@ -13,18 +13,18 @@ pub(super) enum Place {
 
 /// The data that a connection carries.
 #[derive(Clone, Debug)]
-pub(super) enum Load {
+pub(super) enum ConnectionPayload {
     /// A frame between a broker node and the leader.
     Frame(Vec<u8>),
     /// An MQTT packet between a client and its broker node.
-    Packet(Packet),
+    MqttPacket(MqttPacket),
 }
 
 /// The subset of MQTT that the simulation needs. A message is represented by the ID of its
 /// [`TestMessage`](super::test_message::TestMessage).
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Packet {
-    Connect(Connect),
+pub(super) enum MqttPacket {
+    Connect(ConnectPacket),
     /// Includes the session number, which a real client does not see.
     Connack {
         is_present: bool,
@@ -33,7 +33,7 @@ pub(super) enum Packet {
     Refused,
     Publish {
         packet_id: u16,
-        letter: u64,
+        message_id: u64,
         qos: u8,
     },
     Puback(u16),
@@ -54,7 +54,7 @@ pub(super) enum Packet {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Connect {
+pub(super) struct ConnectPacket {
     pub(super) clean_start: bool,
     pub(super) expiry_s: u32,
     /// The index of the certificate that the client presents.
@@ -65,19 +65,19 @@ pub(super) struct Connect {
 
 /// A broker node's read request, which any replica may serve.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reading {
+pub(super) struct ReadRequest {
     pub(super) node: u8,
-    pub(super) life: u32,
+    pub(super) generation: u32,
     pub(super) link: u64,
     pub(super) client: usize,
     pub(super) session: Position,
     /// A replica must have applied this position to serve the read.
     pub(super) least: Position,
-    pub(super) wanted: Wanted,
+    pub(super) query: ReadQuery,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Wanted {
+pub(super) enum ReadQuery {
     /// The current holder of the client ID.
     Holder,
     /// The state needed to resume the session.
@@ -87,36 +87,36 @@ pub(super) enum Wanted {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Found {
+pub(super) enum ReadResponse {
     /// The current claim on the client ID.
     Holder(Option<Position>),
-    Resumed(Resumed),
-    Page(Page),
+    Resumed(SessionResumeState),
+    Page(MessagePage),
     /// The replica is too far behind or unreachable.
-    Nothing,
+    Unavailable,
 }
 
 /// An event in the simulation's queue.
 #[derive(Clone, Debug)]
-pub(super) enum What {
+pub(super) enum SimulationEvent {
     /// A connection reaches its accepting end. A broker node identifies its process.
     Opened {
-        wire: u64,
+        connection: u64,
         process: Option<Process>,
     },
     Arrived {
-        wire: u64,
+        connection: u64,
         to: usize,
-        load: Load,
+        payload: ConnectionPayload,
     },
     Closed {
-        wire: u64,
+        connection: u64,
         to: usize,
     },
     /// A `Closed` event that the engine has resolved to an endpoint.
     Ended {
-        wire: u64,
-        place: Place,
+        connection: u64,
+        address: SimAddress,
     },
     /// The next entry is committed.
     Commit,
@@ -124,37 +124,37 @@ pub(super) enum What {
     Apply(u8),
     /// A quorum responds to a leader's request for a leadership proof.
     Proven {
-        seat: u8,
+        slot: u8,
         term: u64,
         commit: u64,
     },
     /// A leader learns that it was deposed.
     Deposed {
-        seat: u8,
+        slot: u8,
         term: u64,
     },
     /// The leader announces the remaining filters of persistent sessions.
     Announce {
-        seat: u8,
+        slot: u8,
         term: u64,
-        to: revoq_message_log::leader::Output,
+        to: revoq_message_log::leader::LeaderAction,
         index: u64,
         filters: Vec<(String, String)>,
     },
-    Read(Reading),
-    Found(Reading, Found),
+    Read(ReadRequest),
+    ReadResponse(ReadRequest, ReadResponse),
     /// The periodic timer of a process fires.
-    Duty {
-        place: Place,
-        life: u32,
+    Tick {
+        address: SimAddress,
+        generation: u32,
     },
-    Trouble,
-    Undo(Undo),
+    Disrupt,
+    DisruptionRepair(DisruptionRepair),
 }
 
 /// The action that ends a disruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Undo {
+pub(super) enum DisruptionRepair {
     Start(u8),
-    Join(Place, Place),
+    Reconnect(SimAddress, SimAddress),
 }

@@ -1,11 +1,11 @@
 //! The random parameters of a run.
 
-use crate::chance::Chance;
-use crate::clock::{SECOND, Time};
+use crate::clock::{SECOND, SimulatedTime};
+use crate::rng::SeededRng;
 
 /// A kind of failure that the simulation inflicts on the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Havoc {
+pub(super) enum Disruption {
     /// A broker process is killed, and a new one starts later.
     Kill,
     /// A new leader is elected.
@@ -26,25 +26,25 @@ pub(super) enum Havoc {
     Renew,
 }
 
-const HAVOC: [(Havoc, u64); 9] = [
-    (Havoc::Kill, 60),
-    (Havoc::Elect, 60),
-    (Havoc::Restart, 40),
-    (Havoc::CutOff, 50),
-    (Havoc::LinkDown, 30),
-    (Havoc::StreamBreak, 50),
-    (Havoc::ClientBreak, 60),
-    (Havoc::Lag, 50),
-    (Havoc::Renew, 25),
+const DISRUPTIONS: [(Disruption, u64); 9] = [
+    (Disruption::Kill, 60),
+    (Disruption::Elect, 60),
+    (Disruption::Restart, 40),
+    (Disruption::CutOff, 50),
+    (Disruption::LinkDown, 30),
+    (Disruption::StreamBreak, 50),
+    (Disruption::ClientBreak, 60),
+    (Disruption::Lag, 50),
+    (Disruption::Renew, 25),
 ];
 
 #[derive(Clone, Debug)]
-pub(super) struct Plan {
+pub(super) struct ScenarioPlan {
     pub(super) nodes: u8,
     pub(super) replicas: u8,
     pub(super) clients: usize,
     /// The length of the phase with disruptions.
-    pub(super) trouble: Time,
+    pub(super) disruption_phase: SimulatedTime,
     /// The maximum network delay, except for the `slow_permille` share of messages.
     pub(super) delay_ms: u64,
     pub(super) slow_permille: u64,
@@ -52,8 +52,8 @@ pub(super) struct Plan {
     /// The typical interval between a client's actions.
     pub(super) think_ms: u64,
     /// The typical interval between disruptions.
-    pub(super) calm_ms: u64,
-    pub(super) havoc: Vec<Havoc>,
+    pub(super) disruption_interval_ms: u64,
+    pub(super) disruptions: Vec<Disruption>,
     /// The maximum number of queued messages per filter. Most runs never reach it.
     pub(super) queue_messages: u64,
     /// The clients' Receive Maximum.
@@ -61,36 +61,39 @@ pub(super) struct Plan {
 }
 
 /// A queue limit that no run reaches.
-const PLENTY: u64 = 100_000;
+const HIGH_QUEUE_LIMIT: u64 = 100_000;
 
-impl Plan {
+impl ScenarioPlan {
     /// Returns whether messages may be dropped from full queues.
     pub(super) fn has_full_queues(&self) -> bool {
-        self.queue_messages < PLENTY
+        self.queue_messages < HIGH_QUEUE_LIMIT
     }
 
-    pub(super) fn draw(chance: &mut Chance) -> Plan {
-        let mut havoc: Vec<Havoc> =
-            HAVOC.iter().filter(|(_, percent)| chance.percent(*percent)).map(|(havoc, _)| *havoc).collect();
-        if chance.percent(25) {
-            havoc.truncate(2);
+    pub(super) fn random(rng: &mut SeededRng) -> ScenarioPlan {
+        let mut disruptions: Vec<Disruption> = DISRUPTIONS
+            .iter()
+            .filter(|(_, percent)| rng.percent(*percent))
+            .map(|(disruptions, _)| *disruptions)
+            .collect();
+        if rng.percent(25) {
+            disruptions.truncate(2);
         }
         // In some runs, both the lease and some outages last longer than it takes to declare a node lost.
-        let is_long = chance.one_in(10);
-        let trouble = if is_long { chance.between(20, 24) } else { chance.between(4, 14) };
-        Plan {
-            nodes: chance.pick(&[2, 3, 3]),
+        let is_long = rng.one_in(10);
+        let disruption_phase = if is_long { rng.between(20, 24) } else { rng.between(4, 14) };
+        ScenarioPlan {
+            nodes: rng.pick(&[2, 3, 3]),
             replicas: 3,
-            clients: 3 + chance.index(3),
-            trouble: trouble * SECOND,
-            delay_ms: chance.pick(&[1, 2, 5, 20]),
-            slow_permille: chance.pick(&[0, 0, 5, 30]),
-            lease_ms: if is_long { 60_000 } else { chance.pick(&[300, 1_000, 2_000]) },
-            think_ms: if is_long { 3_000 } else { chance.pick(&[10, 30, 100]) },
-            calm_ms: chance.pick(&[200, 500, 1_500]),
-            havoc,
-            queue_messages: if chance.percent(15) { chance.between(2, 12) } else { PLENTY },
-            receive_max: chance.pick(&[1, 2, 4, 16]),
+            clients: 3 + rng.index(3),
+            disruption_phase: disruption_phase * SECOND,
+            delay_ms: rng.pick(&[1, 2, 5, 20]),
+            slow_permille: rng.pick(&[0, 0, 5, 30]),
+            lease_ms: if is_long { 60_000 } else { rng.pick(&[300, 1_000, 2_000]) },
+            think_ms: if is_long { 3_000 } else { rng.pick(&[10, 30, 100]) },
+            disruption_interval_ms: rng.pick(&[200, 500, 1_500]),
+            disruptions,
+            queue_messages: if rng.percent(15) { rng.between(2, 12) } else { HIGH_QUEUE_LIMIT },
+            receive_max: rng.pick(&[1, 2, 4, 16]),
         }
     }
 }

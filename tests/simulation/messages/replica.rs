@@ -4,21 +4,24 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use revoq_lease::{NodeRow, Proof};
-use revoq_message_log::leader::{Desk, Output};
-use revoq_message_log::{Command, Limits, Position, Process, Purge, Rule, Sweep, WillDecision, query};
+use revoq_lease::{BrokerNodeRow, LeadershipProof};
+use revoq_message_log::leader::{LeaderAction, LogLeader};
+use revoq_message_log::{
+    LogCommand, Position, Process, PurgeCredentialCommand, SweepQueueCommand, TenantLimits, UpgradeRule,
+    WillDecision, query,
+};
 use revoq_mqtt::TopicFilter;
 use revoq_rows::{MemoryStore, Write};
 
-use super::fault::Fault;
-use super::log::Log;
-use super::packet::{Found, Load, Reading, Wanted, What};
-use super::people;
-use super::stage::Stage;
-use crate::clock::{Clock, MILLISECOND, SECOND, Time};
+use super::engine::SimulationEngine;
+use super::fault::InjectedFault;
+use super::identities;
+use super::log::SimulatedLog;
+use super::packet::{ConnectionPayload, ReadQuery, ReadRequest, ReadResponse, SimulationEvent};
+use crate::clock::{MILLISECOND, SECOND, SimulatedClock, SimulatedTime};
 
 /// Limits that no run reaches. The plan overrides `queue_messages`.
-const LIMITS: Limits = Limits {
+const LIMITS: TenantLimits = TenantLimits {
     queue_messages: 0,
     queue_bytes: 100_000_000,
     retained_messages: 1_000,
@@ -27,64 +30,71 @@ const LIMITS: Limits = Limits {
 };
 
 /// How often the leader runs its periodic maintenance.
-const CHORES: Time = 400 * MILLISECOND;
+const MAINTENANCE_INTERVAL: SimulatedTime = 400 * MILLISECOND;
 
 #[derive(Debug)]
-pub(super) struct Replica {
-    pub(super) seat: u8,
-    pub(super) clock: Clock,
+pub(super) struct SimulatedReplica {
+    pub(super) slot: u8,
+    pub(super) clock: SimulatedClock,
     pub(super) rows: MemoryStore,
     pub(super) applied: u64,
     /// The replica applies no entries before this time.
-    pub(super) lags_until: Time,
-    pub(super) leading: Option<Leading>,
+    pub(super) lags_until: SimulatedTime,
+    pub(super) leading: Option<LeaderState>,
 }
 
 /// The state of a replica that believes it is the leader.
 #[derive(Debug)]
-pub(super) struct Leading {
+pub(super) struct LeaderState {
     pub(super) term: u64,
-    desk: Desk,
+    log_leader: LogLeader,
     /// The connection of each broker node.
-    wires: BTreeMap<u64, u64>,
+    connections: BTreeMap<u64, u64>,
     /// When the periodic maintenance last ran.
-    chores: Time,
+    last_maintenance: SimulatedTime,
     purged: usize,
 }
 
-impl Replica {
-    pub(super) fn new(seat: u8, clock: Clock) -> Replica {
-        Replica { seat, clock, rows: MemoryStore::new(), applied: 0, lags_until: 0, leading: None }
+impl SimulatedReplica {
+    pub(super) fn new(slot: u8, clock: SimulatedClock) -> SimulatedReplica {
+        SimulatedReplica { slot, clock, rows: MemoryStore::new(), applied: 0, lags_until: 0, leading: None }
     }
 
     /// Starts to act as leader if this replica was elected. It must first apply all entries of earlier
     /// leaders, and its own entries from before a restart.
-    pub(super) fn lead(&mut self, stage: &mut Stage, log: &Log) {
+    pub(super) fn lead(&mut self, engine: &mut SimulationEngine, log: &SimulatedLog) {
         let leads = self.leading.as_ref().is_some_and(|leading| leading.term == log.term);
-        let is_ready = log.ends_at(self.applied) || stage.has(Fault::LeadsTooEarly);
-        if leads || log.leader != self.seat || !is_ready {
+        let is_ready = log.ends_at(self.applied) || engine.has_fault(InjectedFault::LeadsTooEarly);
+        if leads || log.leader != self.slot || !is_ready {
             return;
         }
-        self.depose(stage);
-        let (now, lease) = (self.clock.moment(stage.now), Duration::from_millis(stage.plan.lease_ms));
-        let mut desk = Desk::new(now, log.term, self.applied, lease);
-        desk.handle_nodes(now, nodes(stage));
-        self.leading =
-            Some(Leading { term: log.term, desk, wires: BTreeMap::new(), chores: stage.now, purged: 0 });
+        self.depose(engine);
+        let (now, lease) = (self.clock.monotonic(engine.now), Duration::from_millis(engine.plan.lease_ms));
+        let mut log_leader = LogLeader::new(now, log.term, self.applied, lease);
+        log_leader.handle_nodes(now, nodes(engine));
+        self.leading = Some(LeaderState {
+            term: log.term,
+            log_leader,
+            connections: BTreeMap::new(),
+            last_maintenance: engine.now,
+            purged: 0,
+        });
     }
 
     /// Gives up leadership and closes the nodes' streams.
-    pub(super) fn depose(&mut self, stage: &mut Stage) {
-        for wire in self.leading.take().into_iter().flat_map(|leading| leading.wires.into_values()) {
-            stage.hang_up(wire, 1);
+    pub(super) fn depose(&mut self, engine: &mut SimulationEngine) {
+        for connection in
+            self.leading.take().into_iter().flat_map(|leading| leading.connections.into_values())
+        {
+            engine.close(connection, 1);
         }
     }
 
     /// Applies all committed entries, unless the replica is lagging.
-    pub(super) fn apply(&mut self, stage: &mut Stage, log: &Log) {
-        while self.applied < log.committed() && stage.now >= self.lags_until {
+    pub(super) fn apply(&mut self, engine: &mut SimulationEngine, log: &SimulatedLog) {
+        while self.applied < log.committed() && engine.now >= self.lags_until {
             let next = &log.entries[usize::try_from(self.applied).expect("few entries")];
-            if stage.has(Fault::WriteSkipped) && self.seat == 1 {
+            if engine.has_fault(InjectedFault::WriteSkipped) && self.slot == 1 {
                 // Skip the processes' sequence numbers, which no reader queries.
                 let is_number =
                     |write: &&Write| matches!(write, Write::Put(key, _) if key.starts_with(b"\0N"));
@@ -94,147 +104,167 @@ impl Replica {
                 self.rows.commit(&next.applied.writes);
             }
             self.applied += 1;
-            let now = self.clock.moment(stage.now);
-            if let Some(Leading { term, desk, .. }) = &mut self.leading {
-                desk.handle_applied(now, self.applied, &next.applied.effects);
+            let now = self.clock.monotonic(engine.now);
+            if let Some(LeaderState { term, log_leader, .. }) = &mut self.leading {
+                log_leader.handle_applied(now, self.applied, &next.applied.effects);
                 if next.term == *term && !next.entry.is_empty() {
-                    desk.handle_landed();
+                    log_leader.handle_entry_completed();
                 }
             }
         }
         // Make followers lag, so that a new leader has unapplied entries.
-        let is_troubled = stage.now < stage.plan.trouble && stage.now >= self.lags_until;
-        if stage.has(Fault::LeadsTooEarly) && self.leading.is_none() && is_troubled {
-            self.lags_until = stage.now + SECOND;
+        let is_troubled = engine.now < engine.plan.disruption_phase && engine.now >= self.lags_until;
+        if engine.has_fault(InjectedFault::LeadsTooEarly) && self.leading.is_none() && is_troubled {
+            self.lags_until = engine.now + SECOND;
         }
-        self.lead(stage, log);
+        self.lead(engine, log);
     }
 
     /// Accepts a broker node's stream.
-    pub(super) fn open(&mut self, stage: &mut Stage, wire: u64, process: Process) {
-        let now = self.clock.moment(stage.now);
-        let Some(leading) = &mut self.leading else { return stage.hang_up(wire, 1) };
-        if let Some(before) = leading.wires.insert(process.node, wire) {
-            stage.hang_up(before, 1);
+    pub(super) fn open(&mut self, engine: &mut SimulationEngine, connection: u64, process: Process) {
+        let now = self.clock.monotonic(engine.now);
+        let Some(leading) = &mut self.leading else { return engine.close(connection, 1) };
+        if let Some(before) = leading.connections.insert(process.node, connection) {
+            engine.close(before, 1);
         }
-        leading.desk.open(now, process);
+        leading.log_leader.open(now, process);
     }
 
-    pub(super) fn hear(&mut self, stage: &mut Stage, wire: u64, frame: &[u8]) {
-        let now = self.clock.moment(stage.now);
+    pub(super) fn handle_frame(&mut self, engine: &mut SimulationEngine, connection: u64, frame: &[u8]) {
+        let now = self.clock.monotonic(engine.now);
         let Some(leading) = &mut self.leading else { return };
-        if let Some((node, _)) = leading.wires.iter().find(|(_, known)| **known == wire) {
-            leading.desk.handle_frame(now, *node, frame).expect("broker nodes send frames");
+        if let Some((node, _)) = leading.connections.iter().find(|(_, known)| **known == connection) {
+            leading.log_leader.handle_frame(now, *node, frame).expect("broker nodes send frames");
         }
     }
 
-    pub(super) fn close(&mut self, stage: &mut Stage, wire: u64) {
-        let now = self.clock.moment(stage.now);
+    pub(super) fn close(&mut self, engine: &mut SimulationEngine, connection: u64) {
+        let now = self.clock.monotonic(engine.now);
         let Some(leading) = &mut self.leading else { return };
-        if let Some(node) = leading.wires.iter().find(|(_, known)| **known == wire).map(|(node, _)| *node) {
-            leading.wires.remove(&node);
-            leading.desk.close(now, node);
+        if let Some(node) =
+            leading.connections.iter().find(|(_, known)| **known == connection).map(|(node, _)| *node)
+        {
+            leading.connections.remove(&node);
+            leading.log_leader.close(now, node);
         }
     }
 
     /// Handles the quorum's response to a request for a leadership proof.
-    pub(super) fn prove(&mut self, stage: &mut Stage, log: &Log, term: u64, commit: u64) {
-        let now = self.clock.moment(stage.now);
-        let is_true = (log.leader, log.term) == (self.seat, term);
+    pub(super) fn prove(
+        &mut self,
+        engine: &mut SimulationEngine,
+        log: &SimulatedLog,
+        term: u64,
+        commit: u64,
+    ) {
+        let now = self.clock.monotonic(engine.now);
+        let is_true = (log.leader, log.term) == (self.slot, term);
         let Some(leading) = self.leading.as_mut().filter(|leading| leading.term == term) else { return };
-        leading.desk.proved(now, is_true.then_some(Proof { term, commit }));
-        leading.desk.handle_nodes(now, nodes(stage));
+        leading.log_leader.handle_proof(now, is_true.then_some(LeadershipProof { term, commit }));
+        leading.log_leader.handle_nodes(now, nodes(engine));
     }
 
     /// Announces the remaining filters of persistent sessions.
-    pub(super) fn announce(&mut self, term: u64, to: &Output, index: u64, filters: &[(String, String)]) {
+    pub(super) fn announce(
+        &mut self,
+        term: u64,
+        to: &LeaderAction,
+        index: u64,
+        filters: &[(String, String)],
+    ) {
         let Some(leading) = self.leading.as_mut().filter(|leading| leading.term == term) else { return };
-        if let Output::Announce(node) = to {
-            leading.desk.announce(*node, index, names(filters), true);
+        if let LeaderAction::Announce(node) = to {
+            leading.log_leader.announce(*node, index, names(filters), true);
         }
     }
 
     /// Runs the leader's timeouts and periodic maintenance.
-    pub(super) fn look(&mut self, stage: &mut Stage) {
-        let now = self.clock.moment(stage.now);
+    pub(super) fn tick(&mut self, engine: &mut SimulationEngine) {
+        let now = self.clock.monotonic(engine.now);
         let Some(leading) = &mut self.leading else { return };
-        leading.desk.handle_timeout(now);
-        if stage.now < leading.chores + CHORES {
+        leading.log_leader.handle_timeout(now);
+        if engine.now < leading.last_maintenance + MAINTENANCE_INTERVAL {
             return;
         }
-        leading.chores = stage.now;
+        leading.last_maintenance = engine.now;
         let holders = query::processes(&self.rows).expect("in-memory reads cannot fail");
-        if stage.has(Fault::LostTooSoon) {
-            holders.iter().for_each(|holder| leading.desk.command(&Command::Lost(*holder)));
+        if engine.has_fault(InjectedFault::LostTooSoon) {
+            holders.iter().for_each(|holder| leading.log_leader.command(&LogCommand::ProcessLost(*holder)));
         }
-        leading.desk.handle_holders(now, holders);
-        leading.desk.command(&Command::Tick);
-        authorize_wills(stage, &self.rows, &mut leading.desk);
-        for (fingerprint, revision) in stage.credentials.ended.iter().skip(leading.purged) {
+        leading.log_leader.handle_holders(now, holders);
+        leading.log_leader.command(&LogCommand::Tick);
+        authorize_wills(engine, &self.rows, &mut leading.log_leader);
+        for (fingerprint, revision) in engine.credentials.revoked.iter().skip(leading.purged) {
             let (fingerprint, revision) = (*fingerprint, *revision);
-            leading.desk.command(&Command::Purge(Purge { fingerprint, revision, publishes_wills: true }));
+            leading.log_leader.command(&LogCommand::Purge(PurgeCredentialCommand {
+                fingerprint,
+                revision,
+                publishes_wills: true,
+            }));
         }
-        leading.purged = stage.credentials.ended.len();
-        for tenant in super::letter::TENANTS {
-            for (filter, until) in query::lingering(&self.rows, tenant).expect("in-memory reads cannot fail") {
-                leading.desk.command(&Command::Sweep(Sweep { tenant, filter, until }));
+        leading.purged = engine.credentials.revoked.len();
+        for tenant in super::test_message::TENANTS {
+            for (filter, until) in
+                query::sweepable_queues(&self.rows, tenant).expect("in-memory reads cannot fail")
+            {
+                leading.log_leader.command(&LogCommand::Sweep(SweepQueueCommand { tenant, filter, until }));
             }
         }
     }
 
     /// Performs the actions that the `LogLeader` requests.
-    pub(super) fn drain(&mut self, stage: &mut Stage, log: &mut Log) {
-        let ahead = if stage.has(Fault::ClockAhead) && self.seat == 1 { 7_200_000 } else { 0 };
-        let unix_ms = self.clock.wall(stage.now).0 + ahead;
+    pub(super) fn drain(&mut self, engine: &mut SimulationEngine, log: &mut SimulatedLog) {
+        let ahead = if engine.has_fault(InjectedFault::ClockAhead) && self.slot == 1 { 7_200_000 } else { 0 };
+        let unix_ms = self.clock.wall(engine.now).0 + ahead;
         let Some(leading) = &mut self.leading else { return };
-        let (seat, term) = (self.seat, leading.term);
-        let limits = Limits { queue_messages: stage.plan.queue_messages, ..LIMITS };
-        while let Some(entry) = leading.desk.next_entry(unix_ms, limits) {
-            log.submit(stage, seat, term, entry);
+        let (slot, term) = (self.slot, leading.term);
+        let limits = TenantLimits { queue_messages: engine.plan.queue_messages, ..LIMITS };
+        while let Some(entry) = leading.log_leader.next_entry(unix_ms, limits) {
+            log.submit(engine, slot, term, entry);
         }
-        while let Some(output) = leading.desk.poll() {
+        while let Some(output) = leading.log_leader.poll() {
             match output {
-                Output::Prove => {
-                    let delay = 2 * stage.delay();
-                    stage.after(delay, What::Proven { seat, term, commit: log.committed() });
+                LeaderAction::ConfirmLeadership => {
+                    let delay = 2 * engine.delay();
+                    engine.after(delay, SimulationEvent::Proven { slot, term, commit: log.committed() });
                 }
-                Output::Announce(node) => {
+                LeaderAction::Announce(node) => {
                     let mut filters = filters(&self.rows);
-                    let rest = filters.split_off(stage.chance.index(filters.len() + 1));
-                    leading.desk.announce(node, self.applied, names(&filters), false);
-                    let delay = stage.delay();
+                    let rest = filters.split_off(engine.rng.index(filters.len() + 1));
+                    leading.log_leader.announce(node, self.applied, names(&filters), false);
+                    let delay = engine.delay();
                     let (to, index) = (output, self.applied);
-                    stage.after(delay, What::Announce { seat, term, to, index, filters: rest });
+                    engine.after(delay, SimulationEvent::Announce { slot, term, to, index, filters: rest });
                 }
             }
         }
-        let ready: Vec<u64> = leading.desk.ready().collect();
+        let ready: Vec<u64> = leading.log_leader.ready().collect();
         for node in ready {
-            while let Some(frame) = leading.desk.take_frame(node) {
-                stage.say(leading.wires[&node], 1, Load::Frame(frame));
+            while let Some(frame) = leading.log_leader.take_frame(node) {
+                engine.send(leading.connections[&node], 1, ConnectionPayload::Frame(frame));
             }
         }
     }
 
     /// Serves a broker node's read request.
-    pub(super) fn read(&self, stage: &Stage, reading: &Reading) -> Found {
-        if self.applied < reading.least.index() && !stage.has(Fault::ReadTooEarly) {
-            return Found::Nothing;
+    pub(super) fn read(&self, engine: &SimulationEngine, request: &ReadRequest) -> ReadResponse {
+        if self.applied < request.least.index() && !engine.has_fault(InjectedFault::ReadTooEarly) {
+            return ReadResponse::Unavailable;
         }
-        let (client, session) = (people::name(reading.client), reading.session);
+        let (client, session) = (identities::name(request.client), request.session);
         let tenant = client.tenant;
-        match reading.wanted {
-            Wanted::Holder => {
+        match request.query {
+            ReadQuery::Holder => {
                 let stored = query::session(&self.rows, &client).expect("in-memory reads cannot fail");
-                Found::Holder(stored.map(|stored| stored.claim))
+                ReadResponse::Holder(stored.map(|stored| stored.claim))
             }
-            Wanted::Resumed => {
-                Found::Resumed(query::resumed(&self.rows, tenant, session).expect("in-memory reads cannot fail"))
-            }
-            Wanted::Page(after, messages) => {
+            ReadQuery::Resumed => ReadResponse::Resumed(
+                query::resume_state(&self.rows, tenant, session).expect("in-memory reads cannot fail"),
+            ),
+            ReadQuery::Page(after, messages) => {
                 let page =
                     query::page(&self.rows, (tenant, session), after, self.applied, (messages, 100_000));
-                Found::Page(page.expect("in-memory reads cannot fail"))
+                ReadResponse::Page(page.expect("in-memory reads cannot fail"))
             }
         }
     }
@@ -242,23 +272,31 @@ impl Replica {
 
 /// Decides the pending wills, and repeats each decision until this replica has applied it. The cluster is
 /// upgraded to authorize wills a quarter of the way through the disruption phase.
-fn authorize_wills(stage: &Stage, rows: &MemoryStore, desk: &mut Desk) {
-    let is_enabled = query::is_enabled(rows, Rule::AuthorizeWills).expect("in-memory reads cannot fail");
-    if !is_enabled && stage.now >= stage.plan.trouble / 4 {
-        desk.command(&Command::Enable(Rule::AuthorizeWills));
+fn authorize_wills(engine: &SimulationEngine, rows: &MemoryStore, log_leader: &mut LogLeader) {
+    let is_enabled =
+        query::is_enabled(rows, UpgradeRule::AuthorizeWills).expect("in-memory reads cannot fail");
+    if !is_enabled && engine.now >= engine.plan.disruption_phase / 4 {
+        log_leader.command(&LogCommand::Enable(UpgradeRule::AuthorizeWills));
     }
     let pending = query::pending_wills(rows, Position::START).expect("in-memory reads cannot fail");
     let decide = |will: &query::PendingWill| {
-        let is_denied = people::is_will_denied(super::letter::number_in(&will.message));
-        WillDecision { will: will.position, is_authorized: !is_denied || stage.has(Fault::WillsUnchecked) }
+        let is_denied = identities::is_will_denied(super::test_message::id_of(&will.message));
+        WillDecision {
+            will: will.position,
+            is_authorized: !is_denied || engine.has_fault(InjectedFault::WillsUnchecked),
+        }
     };
     if !pending.is_empty() {
-        desk.command(&Command::DecideWills(pending.iter().map(decide).collect()));
+        log_leader.command(&LogCommand::DecideWills(pending.iter().map(decide).collect()));
     }
 }
 
-fn nodes(stage: &Stage) -> impl Iterator<Item = NodeRow> + use<> {
-    (1..=u64::from(stage.plan.nodes)).map(|node| NodeRow { node, name: format!("broker-{node}"), joined: 0 })
+fn nodes(engine: &SimulationEngine) -> impl Iterator<Item = BrokerNodeRow> + use<> {
+    (1..=u64::from(engine.plan.nodes)).map(|node| BrokerNodeRow {
+        node,
+        name: format!("broker-{node}"),
+        joined: 0,
+    })
 }
 
 fn names(filters: &[(String, String)]) -> impl Iterator<Item = (&str, &str)> {

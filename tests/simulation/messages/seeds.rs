@@ -4,22 +4,22 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use super::totals::Totals;
-use super::world::{Report, run};
+use super::world::{RunReport, run};
 
 /// The number of seeds in each of the two halves.
 const SEEDS: u64 = 80;
 const SEEDS_LONG: u64 = 10_000;
 
 /// The number of trace lines to print.
-const LINES: usize = 80;
+const PRINTED_LINES: usize = 80;
 
 /// Reruns a failed seed with tracing, prints the trace and panics with the violation.
 fn fail(seed: u64) -> ! {
-    let Report { totals, broken, lines, .. } = run(seed, None, true);
+    let RunReport { totals, violation, lines, .. } = run(seed, None, true);
     print(&lines);
-    let broken = broken.expect("the rerun fails like the first run");
+    let violation = violation.expect("the rerun fails like the first run");
     panic!(
-        "seed {seed}, step {}: {broken}\nto reproduce it, run the test one_seed with REVOQ_SEED={seed}",
+        "seed {seed}, step {}: {violation}\nto reproduce it, run the test one_seed with REVOQ_SEED={seed}",
         totals.steps
     );
 }
@@ -27,19 +27,19 @@ fn fail(seed: u64) -> ! {
 /// Prints the end of a trace, or all retained lines if `REVOQ_SEED` is set.
 fn print(lines: &[String]) {
     let all = std::env::var_os("REVOQ_SEED").is_some();
-    let skip = if all { 0 } else { lines.len().saturating_sub(LINES) };
+    let skip = if all { 0 } else { lines.len().saturating_sub(PRINTED_LINES) };
     lines.iter().skip(skip).for_each(|line| println!("{line}"));
 }
 
 /// Runs half of the seeds. Asserts that no invariant is violated and that every counted kind of event
 /// happens.
-fn sweep(half: u64) {
+fn run_seeds(half: u64) {
     let seeds = if std::env::var_os("REVOQ_LONG").is_some() { SEEDS_LONG } else { SEEDS };
     let (begun, mut totals) = (Instant::now(), Totals::default());
     for seed in half * seeds..(half + 1) * seeds {
         let report = run(seed, None, false);
         totals += report.totals;
-        if report.broken.is_some() {
+        if report.violation.is_some() {
             fail(seed);
         }
     }
@@ -50,12 +50,12 @@ fn sweep(half: u64) {
 
 #[test]
 fn the_first_half_of_the_seeds_violates_no_invariant() {
-    sweep(0);
+    run_seeds(0);
 }
 
 #[test]
 fn the_second_half_of_the_seeds_violates_no_invariant() {
-    sweep(1);
+    run_seeds(1);
 }
 
 /// Runs the seed in `REVOQ_SEED` (1 by default) and prints its trace.
@@ -64,7 +64,7 @@ fn one_seed() {
     let seed = std::env::var("REVOQ_SEED").ok().map(|seed| seed.parse().expect("REVOQ_SEED is a number"));
     let seed = seed.unwrap_or(1);
     let report = run(seed, None, true);
-    if report.broken.is_some() {
+    if report.violation.is_some() {
         fail(seed);
     }
     print(&report.lines);

@@ -1,295 +1,301 @@
 //! The simulated cluster of one run.
 
-use super::client::Client;
-use super::fact::Fact;
-use super::fault::Fault;
-use super::invariants::{Invariants, Scene};
-use super::log::Log;
-use super::node::Node;
-use super::packet::{Load, Place, What};
-use super::replica::Replica;
-use super::stage::Stage;
+use super::client::SimulatedClient;
+use super::engine::SimulationEngine;
+use super::fault::InjectedFault;
+use super::invariants::{InvariantContext, InvariantSet};
+use super::log::SimulatedLog;
+use super::node::SimulatedBroker;
+use super::observation::Observation;
+use super::packet::{ConnectionPayload, SimAddress, SimulationEvent};
+use super::replica::SimulatedReplica;
 use super::totals::Totals;
-use crate::clock::{Clock, MILLISECOND, SECOND, Time};
-use crate::invariants::Broken;
-use crate::plan::Plan;
+use crate::clock::{MILLISECOND, SECOND, SimulatedClock, SimulatedTime};
+use crate::invariants::InvariantViolation;
+use crate::plan::ScenarioPlan;
 
 /// The interval between checks of the whole cluster.
-const SURVEY: Time = 500 * MILLISECOND;
+const CHECK_INTERVAL: SimulatedTime = 500 * MILLISECOND;
 /// The interval of a replica's periodic timer.
-const LOOK: Time = 20 * MILLISECOND;
+const TICK_INTERVAL: SimulatedTime = 20 * MILLISECOND;
 /// The Unix time at the start of the run, in milliseconds.
-const START: u64 = 1_700_000_000_000;
+const START_UNIX_MS: u64 = 1_700_000_000_000;
 
 #[derive(Debug)]
-pub(super) struct World {
-    pub(super) stage: Stage,
-    pub(super) log: Log,
-    pub(super) replicas: Vec<Replica>,
-    pub(super) nodes: Vec<Node>,
-    pub(super) clients: Vec<Client>,
-    pub(super) invariants: Invariants,
+pub(super) struct SimulatedCluster {
+    pub(super) engine: SimulationEngine,
+    pub(super) log: SimulatedLog,
+    pub(super) replicas: Vec<SimulatedReplica>,
+    pub(super) nodes: Vec<SimulatedBroker>,
+    pub(super) clients: Vec<SimulatedClient>,
+    pub(super) invariants: InvariantSet,
     /// The index of the last entry that the invariants have checked.
-    shown: usize,
-    surveyed: Time,
+    checked_index: usize,
+    last_checked: SimulatedTime,
 }
 
 /// The result of a run.
 #[derive(Clone, Debug)]
-pub(super) struct Report {
+pub(super) struct RunReport {
     pub(super) hash: u64,
     pub(super) totals: Totals,
-    pub(super) broken: Option<Broken>,
+    pub(super) violation: Option<InvariantViolation>,
     /// The last lines of the trace. Empty unless the run was verbose.
     pub(super) lines: Vec<String>,
 }
 
 /// Runs one seed to completion.
-pub(super) fn run(seed: u64, fault: Option<Fault>, is_verbose: bool) -> Report {
-    let mut world = World::new(seed, fault, is_verbose);
-    let broken = world.live().err();
-    let mut totals = world.stage.totals;
-    (totals.steps, totals.entries) = (world.stage.trace.steps(), world.log.committed());
-    let lines = world.stage.trace.lines().map(str::to_owned).collect();
-    Report { hash: world.stage.trace.hash(), totals, broken, lines }
+pub(super) fn run(seed: u64, fault: Option<InjectedFault>, is_verbose: bool) -> RunReport {
+    let mut world = SimulatedCluster::new(seed, fault, is_verbose);
+    let violation = world.run_scenario().err();
+    let mut totals = world.engine.totals;
+    (totals.steps, totals.entries) = (world.engine.trace.steps(), world.log.committed());
+    let lines = world.engine.trace.lines().map(str::to_owned).collect();
+    RunReport { hash: world.engine.trace.hash(), totals, violation, lines }
 }
 
-fn clock(stage: &mut Stage) -> Clock {
-    let rate = Plan::rate(&mut stage.chance);
-    let boot = stage.chance.between(0, 1_000 * SECOND);
-    let unix_ms = START + stage.chance.below(100);
-    let ahead = i64::try_from(unix_ms).expect("the value is small") - i64::try_from(boot / MILLISECOND).expect("the value is small");
-    Clock::new(boot, rate, ahead)
+fn clock(engine: &mut SimulationEngine) -> SimulatedClock {
+    let rate = ScenarioPlan::random_drift(&mut engine.rng);
+    let boot = engine.rng.between(0, 1_000 * SECOND);
+    let unix_ms = START_UNIX_MS + engine.rng.below(100);
+    let ahead = i64::try_from(unix_ms).expect("the value is small")
+        - i64::try_from(boot / MILLISECOND).expect("the value is small");
+    SimulatedClock::new(boot, rate, ahead)
 }
 
-impl World {
-    fn new(seed: u64, fault: Option<Fault>, is_verbose: bool) -> World {
-        let mut stage = Stage::new(seed, fault, is_verbose);
-        let replicas = (0..stage.plan.replicas).map(|seat| Replica::new(seat, clock(&mut stage))).collect();
-        let nodes = (0..stage.plan.nodes).map(|seat| Node::new(seat, clock(&mut stage))).collect();
-        let clients = (0..stage.plan.clients).map(Client::new).collect();
-        World {
-            stage,
-            log: Log::new(fault),
+impl SimulatedCluster {
+    fn new(seed: u64, fault: Option<InjectedFault>, is_verbose: bool) -> SimulatedCluster {
+        let mut engine = SimulationEngine::new(seed, fault, is_verbose);
+        let replicas =
+            (0..engine.plan.replicas).map(|slot| SimulatedReplica::new(slot, clock(&mut engine))).collect();
+        let nodes =
+            (0..engine.plan.nodes).map(|slot| SimulatedBroker::new(slot, clock(&mut engine))).collect();
+        let clients = (0..engine.plan.clients).map(SimulatedClient::new).collect();
+        SimulatedCluster {
+            engine,
+            log: SimulatedLog::new(fault),
             replicas,
             nodes,
             clients,
-            invariants: Invariants::new(),
-            shown: 0,
-            surveyed: 0,
+            invariants: InvariantSet::new(),
+            checked_index: 0,
+            last_checked: 0,
         }
     }
 
-    fn live(&mut self) -> Result<(), Broken> {
+    fn run_scenario(&mut self) -> Result<(), InvariantViolation> {
         self.elect(0);
-        for seat in 0..self.stage.plan.replicas {
-            self.stage.after(LOOK, What::Duty { place: Place::Replica(seat), life: 0 });
+        for slot in 0..self.engine.plan.replicas {
+            self.engine.after(
+                TICK_INTERVAL,
+                SimulationEvent::Tick { address: SimAddress::Replica(slot), generation: 0 },
+            );
         }
-        self.nodes.iter_mut().for_each(|node| node.start(&mut self.stage));
-        self.clients.iter().for_each(|client| client.look_later(&mut self.stage));
-        self.stage.after(SECOND, What::Trouble);
-        self.run_until(self.stage.plan.trouble)?;
+        self.nodes.iter_mut().for_each(|node| node.start(&mut self.engine));
+        self.clients.iter().for_each(|client| client.schedule_action(&mut self.engine));
+        self.engine.after(SECOND, SimulationEvent::Disrupt);
+        self.run_until(self.engine.plan.disruption_phase)?;
         self.recover()
     }
 
     pub(super) fn elect(&mut self, leader: u8) {
-        self.log.elect(&mut self.stage, leader);
+        self.log.elect(&mut self.engine, leader);
         self.apply_later();
-        self.replicas[usize::from(leader)].lead(&mut self.stage, &self.log);
+        self.replicas[usize::from(leader)].lead(&mut self.engine, &self.log);
     }
 
-    pub(super) fn run_until(&mut self, end: Time) -> Result<(), Broken> {
-        while let Some(next) = self.stage.next(end) {
+    pub(super) fn run_until(&mut self, end: SimulatedTime) -> Result<(), InvariantViolation> {
+        while let Some(next) = self.engine.next(end) {
             let touched = self.dispatch(next);
             match touched {
-                Some(Place::Replica(seat)) => {
-                    self.replicas[usize::from(seat)].drain(&mut self.stage, &mut self.log);
+                Some(SimAddress::Replica(slot)) => {
+                    self.replicas[usize::from(slot)].drain(&mut self.engine, &mut self.log);
                 }
-                Some(Place::Node(seat)) => self.nodes[usize::from(seat)].drain(&mut self.stage),
+                Some(SimAddress::Node(slot)) => self.nodes[usize::from(slot)].drain(&mut self.engine),
                 _ => {}
             }
-            self.judge()?;
+            self.check_invariants()?;
         }
         Ok(())
     }
 
     /// Handles an event, and returns the process that may now have output to send.
-    fn dispatch(&mut self, next: What) -> Option<Place> {
+    fn dispatch(&mut self, next: SimulationEvent) -> Option<SimAddress> {
         match next {
-            What::Opened { wire, process } => self.opened(wire, process),
-            What::Arrived { wire, to, load } => self.arrived(wire, to, load),
-            What::Closed { .. } => unreachable!("the engine converts Closed to Ended"),
-            What::Ended { wire, place } => self.ended(wire, place),
-            What::Commit => {
+            SimulationEvent::Opened { connection, process } => self.opened(connection, process),
+            SimulationEvent::Arrived { connection, to, payload: load } => self.arrived(connection, to, load),
+            SimulationEvent::Closed { .. } => unreachable!("the engine converts Closed to Ended"),
+            SimulationEvent::Ended { connection, address } => self.ended(connection, address),
+            SimulationEvent::Commit => {
                 if self.log.commit_next() {
                     self.apply_later();
                 }
                 None
             }
-            What::Apply(seat) => {
-                self.replicas[usize::from(seat)].apply(&mut self.stage, &self.log);
-                Some(Place::Replica(seat))
+            SimulationEvent::Apply(slot) => {
+                self.replicas[usize::from(slot)].apply(&mut self.engine, &self.log);
+                Some(SimAddress::Replica(slot))
             }
-            What::Proven { seat, term, commit } => {
-                self.replicas[usize::from(seat)].prove(&mut self.stage, &self.log, term, commit);
-                Some(Place::Replica(seat))
+            SimulationEvent::Proven { slot, term, commit } => {
+                self.replicas[usize::from(slot)].prove(&mut self.engine, &self.log, term, commit);
+                Some(SimAddress::Replica(slot))
             }
-            What::Deposed { seat, term } => {
-                let replica = &mut self.replicas[usize::from(seat)];
+            SimulationEvent::Deposed { slot, term } => {
+                let replica = &mut self.replicas[usize::from(slot)];
                 if replica.leading.as_ref().is_some_and(|leading| leading.term == term) {
-                    replica.depose(&mut self.stage);
+                    replica.depose(&mut self.engine);
                 }
                 None
             }
-            What::Announce { seat, term, to, index, filters } => {
-                self.replicas[usize::from(seat)].announce(term, &to, index, &filters);
-                Some(Place::Replica(seat))
+            SimulationEvent::Announce { slot, term, to, index, filters } => {
+                self.replicas[usize::from(slot)].announce(term, &to, index, &filters);
+                Some(SimAddress::Replica(slot))
             }
-            What::Read(reading) => {
-                let seat = self.stage.chance.index(self.replicas.len());
-                let (found, delay) = (self.replicas[seat].read(&self.stage, &reading), self.stage.delay());
-                self.stage.after(delay, What::Found(reading, found));
+            SimulationEvent::Read(reading) => {
+                let slot = self.engine.rng.index(self.replicas.len());
+                let (found, delay) = (self.replicas[slot].read(&self.engine, &reading), self.engine.delay());
+                self.engine.after(delay, SimulationEvent::ReadResponse(reading, found));
                 None
             }
-            What::Found(reading, found) => {
+            SimulationEvent::ReadResponse(reading, found) => {
                 let node = &mut self.nodes[usize::from(reading.node)];
-                if node.is_up && node.life == reading.life {
-                    node.found(&mut self.stage, &reading, found);
+                if node.is_up && node.generation == reading.generation {
+                    node.found(&mut self.engine, &reading, found);
                 }
-                Some(node.place())
+                Some(node.address())
             }
-            What::Duty { place, life } => self.look(place, life),
-            What::Trouble => {
-                self.trouble();
+            SimulationEvent::Tick { address, generation } => self.tick(address, generation),
+            SimulationEvent::Disrupt => {
+                self.disrupt();
                 None
             }
-            What::Undo(undo) => {
-                self.undo(undo);
+            SimulationEvent::DisruptionRepair(undo) => {
+                self.repair(undo);
                 None
             }
         }
     }
 
-    fn opened(&mut self, wire: u64, process: Option<revoq_message_log::Process>) -> Option<Place> {
-        let (place, process) = (self.stage.end(wire, 1)?, process?);
-        if let Place::Replica(seat) = place {
-            self.replicas[usize::from(seat)].open(&mut self.stage, wire, process);
+    fn opened(&mut self, connection: u64, process: Option<revoq_message_log::Process>) -> Option<SimAddress> {
+        let (address, process) = (self.engine.end(connection, 1)?, process?);
+        if let SimAddress::Replica(slot) = address {
+            self.replicas[usize::from(slot)].open(&mut self.engine, connection, process);
         }
-        Some(place)
+        Some(address)
     }
 
-    fn arrived(&mut self, wire: u64, to: usize, load: Load) -> Option<Place> {
-        let (place, from) = (self.stage.end(wire, to)?, self.stage.end(wire, 1 - to)?);
-        let stage = &mut self.stage;
-        match (place, load) {
-            (Place::Replica(seat), Load::Frame(frame)) => {
-                self.replicas[usize::from(seat)].hear(stage, wire, &frame);
+    fn arrived(&mut self, connection: u64, to: usize, load: ConnectionPayload) -> Option<SimAddress> {
+        let (address, from) = (self.engine.end(connection, to)?, self.engine.end(connection, 1 - to)?);
+        let engine = &mut self.engine;
+        match (address, load) {
+            (SimAddress::Replica(slot), ConnectionPayload::Frame(frame)) => {
+                self.replicas[usize::from(slot)].handle_frame(engine, connection, &frame);
             }
-            (Place::Node(seat), Load::Frame(frame)) => {
-                self.nodes[usize::from(seat)].hear(stage, wire, &frame);
+            (SimAddress::Node(slot), ConnectionPayload::Frame(frame)) => {
+                self.nodes[usize::from(slot)].handle_frame(engine, connection, &frame);
             }
-            (Place::Node(seat), Load::Packet(packet)) => {
-                let Place::Client(client) = from else { unreachable!("only clients send packets") };
-                self.nodes[usize::from(seat)].receive(stage, wire, client, packet);
+            (SimAddress::Node(slot), ConnectionPayload::MqttPacket(packet)) => {
+                let SimAddress::Client(client) = from else { unreachable!("only clients send packets") };
+                self.nodes[usize::from(slot)].receive(engine, connection, client, packet);
             }
-            (Place::Client(client), Load::Packet(packet)) => {
-                self.clients[client].receive(stage, wire, packet);
+            (SimAddress::Client(client), ConnectionPayload::MqttPacket(packet)) => {
+                self.clients[client].receive(engine, connection, packet);
             }
-            (place, load) => unreachable!("unexpected payload for {place:?}: {load:?}"),
+            (address, load) => unreachable!("unexpected payload for {address:?}: {load:?}"),
         }
-        Some(place)
+        Some(address)
     }
 
     /// Notifies one end that its connection has closed.
-    fn ended(&mut self, wire: u64, place: Place) -> Option<Place> {
-        match place {
-            Place::Replica(seat) => self.replicas[usize::from(seat)].close(&mut self.stage, wire),
-            Place::Node(seat) => self.nodes[usize::from(seat)].close(&mut self.stage, wire),
-            Place::Client(client) => self.clients[client].close(wire),
+    fn ended(&mut self, connection: u64, address: SimAddress) -> Option<SimAddress> {
+        match address {
+            SimAddress::Replica(slot) => self.replicas[usize::from(slot)].close(&mut self.engine, connection),
+            SimAddress::Node(slot) => self.nodes[usize::from(slot)].close(&mut self.engine, connection),
+            SimAddress::Client(client) => self.clients[client].close(connection),
         }
-        Some(place)
+        Some(address)
     }
 
-    fn look(&mut self, place: Place, life: u32) -> Option<Place> {
-        match place {
-            Place::Replica(seat) => {
-                let replica = &mut self.replicas[usize::from(seat)];
-                replica.apply(&mut self.stage, &self.log);
-                replica.look(&mut self.stage);
-                self.stage.after(LOOK, What::Duty { place, life });
+    fn tick(&mut self, address: SimAddress, generation: u32) -> Option<SimAddress> {
+        match address {
+            SimAddress::Replica(slot) => {
+                let replica = &mut self.replicas[usize::from(slot)];
+                replica.apply(&mut self.engine, &self.log);
+                replica.tick(&mut self.engine);
+                self.engine.after(TICK_INTERVAL, SimulationEvent::Tick { address, generation });
             }
-            Place::Node(seat) => {
-                let node = &mut self.nodes[usize::from(seat)];
-                if node.is_up && node.life == life {
-                    node.look(&mut self.stage);
+            SimAddress::Node(slot) => {
+                let node = &mut self.nodes[usize::from(slot)];
+                if node.is_up && node.generation == generation {
+                    node.tick(&mut self.engine);
                 }
             }
-            Place::Client(client) => self.clients[client].act(&mut self.stage),
+            SimAddress::Client(client) => self.clients[client].act(&mut self.engine),
         }
-        Some(place)
+        Some(address)
     }
 
     /// Schedules each replica to apply the committed entries. The leader tends to do so first.
     fn apply_later(&mut self) {
-        for seat in 0..self.stage.plan.replicas {
-            let most = if seat == self.log.leader { MILLISECOND } else { 8 * MILLISECOND };
-            let delay = self.stage.chance.between(0, most);
-            self.stage.after(delay, What::Apply(seat));
+        for slot in 0..self.engine.plan.replicas {
+            let most = if slot == self.log.leader { MILLISECOND } else { 8 * MILLISECOND };
+            let delay = self.engine.rng.between(0, most);
+            self.engine.after(delay, SimulationEvent::Apply(slot));
         }
     }
 
     /// Passes the new log entries and observations to every invariant.
-    fn judge(&mut self) -> Result<(), Broken> {
-        let mut facts = Vec::new();
-        while self.shown < self.log.entries.len() {
-            let committed = &self.log.entries[self.shown];
-            self.shown += 1;
+    fn check_invariants(&mut self) -> Result<(), InvariantViolation> {
+        let mut observations = Vec::new();
+        while self.checked_index < self.log.entries.len() {
+            let committed = &self.log.entries[self.checked_index];
+            self.checked_index += 1;
             let (entry, applied) = (committed.entry.clone(), committed.applied.clone());
-            facts.push(Fact::Committed { index: self.shown as u64, entry, applied });
+            observations.push(Observation::Committed { index: self.checked_index as u64, entry, applied });
         }
-        facts.append(&mut self.stage.facts);
-        for fact in facts {
-            self.count(&fact);
-            let scene = scene(&self.stage, &self.log, &self.replicas, &self.nodes, &self.clients);
-            self.invariants.check(&fact, &scene)?;
+        observations.append(&mut self.engine.observations);
+        for observation in observations {
+            self.count(&observation);
+            let context = context(&self.engine, &self.log, &self.replicas, &self.nodes, &self.clients);
+            self.invariants.check(&observation, &context)?;
         }
-        if self.stage.now >= self.surveyed + SURVEY {
-            self.surveyed = self.stage.now;
-            let scene = scene(&self.stage, &self.log, &self.replicas, &self.nodes, &self.clients);
-            self.invariants.survey(&scene)?;
+        if self.engine.now >= self.last_checked + CHECK_INTERVAL {
+            self.last_checked = self.engine.now;
+            let context = context(&self.engine, &self.log, &self.replicas, &self.nodes, &self.clients);
+            self.invariants.check_periodically(&context)?;
         }
         Ok(())
     }
 
-    fn count(&mut self, fact: &Fact) {
-        let totals = &mut self.stage.totals;
-        match fact {
-            Fact::Committed { applied, .. } => {
+    fn count(&mut self, observation: &Observation) {
+        let totals = &mut self.engine.totals;
+        match observation {
+            Observation::Committed { applied, .. } => {
                 for effect in &applied.effects {
                     totals.wills += u64::from(matches!(effect, revoq_message_log::Effect::Will { .. }));
                     totals.taken_over +=
                         u64::from(matches!(effect, revoq_message_log::Effect::TakenOver { .. }));
                 }
-                self.stage.trace.line(self.stage.now, fact);
+                self.engine.trace.line(self.engine.now, observation);
             }
-            Fact::Connected { .. } => totals.connected += 1,
-            Fact::Trusted { .. } => totals.trusted += 1,
-            Fact::Subscribed { .. } => totals.subscribed += 1,
-            Fact::Delivered { letter, .. } => {
+            Observation::Connected { .. } => totals.connected += 1,
+            Observation::AcknowledgedWithoutLog { .. } => totals.trusted += 1,
+            Observation::Subscribed { .. } => totals.subscribed += 1,
+            Observation::Delivered { message_id, .. } => {
                 totals.delivered += 1;
-                self.stage.trace.mix(*letter);
+                self.engine.trace.mix(*message_id);
             }
             _ => {}
         }
     }
 }
 
-pub(super) fn scene<'a>(
-    stage: &'a Stage,
-    log: &'a Log,
-    replicas: &'a [Replica],
-    nodes: &'a [Node],
-    clients: &'a [Client],
-) -> Scene<'a> {
-    Scene { stage, log, replicas, nodes, clients }
+pub(super) fn context<'a>(
+    engine: &'a SimulationEngine,
+    log: &'a SimulatedLog,
+    replicas: &'a [SimulatedReplica],
+    nodes: &'a [SimulatedBroker],
+    clients: &'a [SimulatedClient],
+) -> InvariantContext<'a> {
+    InvariantContext { engine, log, replicas, nodes, clients }
 }

@@ -5,12 +5,12 @@ use revoq_rows::{MemoryStore, Write};
 
 /// The sum of the hashes of all rows. It is independent of order, and a row can be subtracted again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Digest(u128);
+pub(crate) struct StoreDigest(u128);
 
-impl Digest {
+impl StoreDigest {
     /// Computes the digest of a whole store.
-    pub(crate) fn of(store: &MemoryStore) -> Digest {
-        Digest(store.rows().fold(0, |sum, (key, value)| sum.wrapping_add(row(key, value))))
+    pub(crate) fn of(store: &MemoryStore) -> StoreDigest {
+        StoreDigest(store.rows().fold(0, |sum, (key, value)| sum.wrapping_add(row(key, value))))
     }
 
     /// Commits writes to the store and updates the digest from the resulting rows.
@@ -55,12 +55,12 @@ mod tests {
 
     #[test]
     fn digest_depends_only_on_the_final_rows() {
-        let (mut store, mut digest) = (MemoryStore::new(), Digest::default());
+        let (mut store, mut digest) = (MemoryStore::new(), StoreDigest::default());
         digest.write(&mut store, &[put("a", "1"), put("b", "2"), put("ab", "")]);
         digest
             .write(&mut store, &[put("a", "3"), Write::Delete(b"b".to_vec()), Write::Delete(b"x".to_vec())]);
-        assert_eq!(digest, Digest::of(&store));
-        let (mut other, mut direct) = (MemoryStore::new(), Digest::default());
+        assert_eq!(digest, StoreDigest::of(&store));
+        let (mut other, mut direct) = (MemoryStore::new(), StoreDigest::default());
         direct.write(&mut other, &[put("ab", ""), put("a", "3")]);
         assert_eq!(digest, direct);
         direct.write(&mut other, &[put("a", "4")]);

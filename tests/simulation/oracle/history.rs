@@ -6,11 +6,11 @@ use std::rc::Rc;
 
 use revoq_credentials::{Operation, Outcome};
 
-use super::Fact;
+use super::Observation;
 
 /// The outcome of an operation, as observed by the administrator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Known {
+pub(crate) enum ObservedOutcome {
     /// The operation succeeded.
     Done(Outcome),
     /// The state machine rejected the operation at this index. It changed nothing but has an audit entry.
@@ -22,35 +22,35 @@ pub(crate) enum Known {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct RequestedOperation {
     pub(crate) what: Rc<Operation>,
     /// `None` while the operation is in flight.
-    pub(crate) known: Option<Known>,
+    pub(crate) known: Option<ObservedOutcome>,
 }
 
 /// All requested operations, by operation ID.
 #[derive(Debug, Default)]
-pub(crate) struct History {
-    asked: BTreeMap<u64, Asked>,
+pub(crate) struct OperationHistory {
+    requested: BTreeMap<u64, RequestedOperation>,
 }
 
-impl History {
-    pub(crate) fn note(&mut self, fact: &Fact) {
-        match fact {
-            Fact::Invoked { operation, what } => {
-                self.asked.insert(*operation, Asked { what: Rc::clone(what), known: None });
+impl OperationHistory {
+    pub(crate) fn record(&mut self, observation: &Observation) {
+        match observation {
+            Observation::Invoked { operation, what } => {
+                self.requested.insert(*operation, RequestedOperation { what: Rc::clone(what), known: None });
             }
-            Fact::Answered { operation, known } => {
-                if let Some(asked) = self.asked.get_mut(operation) {
-                    asked.known.get_or_insert(*known);
+            Observation::Answered { operation, outcome: known } => {
+                if let Some(requested) = self.requested.get_mut(operation) {
+                    requested.known.get_or_insert(*known);
                 }
             }
             _ => {}
         }
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Asked)> {
-        self.asked.iter().map(|(number, asked)| (*number, asked))
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &RequestedOperation)> {
+        self.requested.iter().map(|(number, requested)| (*number, requested))
     }
 }
 
@@ -61,6 +61,6 @@ pub(crate) fn actor(of: &str, operation: u64) -> Rc<str> {
 }
 
 /// Extracts the operation ID from an actor name.
-pub(super) fn number(actor: &str) -> Option<u64> {
+pub(super) fn operation_id(actor: &str) -> Option<u64> {
     actor.rsplit_once('/')?.1.parse().ok()
 }

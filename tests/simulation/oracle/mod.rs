@@ -3,53 +3,53 @@
 
 mod digest;
 mod history;
-mod truth;
+mod reference;
 
 use std::rc::Rc;
 
 use revoq_credentials::{Operation, Principal, View};
-use revoq_lease::NodeStanding;
+use revoq_lease::NodeFenceStatus;
 
-pub(crate) use digest::Digest;
-pub(crate) use history::{History, Known, actor};
-pub(crate) use truth::Truth;
+pub(crate) use digest::StoreDigest;
+pub(crate) use history::{ObservedOutcome, OperationHistory, actor};
+pub(crate) use reference::ReferenceModel;
 
-use crate::broker::Broker;
-use crate::clock::Time;
-use crate::engine::Engine;
-use crate::raft::{Entry, Position};
-use crate::replica::Replica;
+use crate::broker::SimulatedBroker;
+use crate::clock::SimulatedTime;
+use crate::engine::SimulationEngine;
+use crate::raft::{LogEntry, LogPosition};
+use crate::replica::SimulatedReplica;
 
 /// An event that is reported to the oracle and the invariants.
 #[derive(Clone, Debug)]
-pub(crate) enum Fact {
+pub(crate) enum Observation {
     /// A leader considers an entry committed.
-    Committed { index: u64, entry: Entry },
+    Committed { index: u64, entry: LogEntry },
     /// A replica's state machine has reached this position.
-    Applied { replica: u8, at: Position, digest: Digest },
+    Applied { replica: u8, at: LogPosition, digest: StoreDigest },
     /// An administrator requested an operation.
     Invoked { operation: u64, what: Rc<Operation> },
     /// An administrator observed the outcome of an operation.
-    Answered { operation: u64, known: Known },
+    Answered { operation: u64, outcome: ObservedOutcome },
     /// A broker process started.
-    Began { broker: u8 },
+    BrokerStarted { broker: u8 },
     /// A broker now authorizes clients against this view.
-    Viewed { broker: u8, view: View, seen: Seen },
+    ViewUpdated { broker: u8, view: View, seen: ViewUpdate },
     /// A broker received a lease of `lease_ms`, which it requested at the true time `asked`.
-    Granted { broker: u8, asked: Time, lease_ms: u64 },
+    Granted { broker: u8, asked: SimulatedTime, lease_ms: u64 },
     /// A broker accepted a client.
     Admitted { broker: u8, number: u64 },
     /// A packet passed a connection's gate.
-    Passed { broker: u8, number: u64, principal: Principal, direction: Direction },
+    Passed { broker: u8, number: u64, principal: Principal, direction: PacketDirection },
     /// A broker checked its lease on a timer.
-    Ticked { broker: u8 },
+    LeaseChecked { broker: u8 },
     /// A leader reported a fence as complete.
-    Fence { revision: u64, lines: Rc<[NodeStanding]> },
+    Fence { revision: u64, statuses: Rc<[NodeFenceStatus]> },
 }
 
 /// The update that produced a view.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Seen {
+pub(crate) enum ViewUpdate {
     /// Events with these revisions.
     Events(Vec<u64>),
     /// A snapshot at the view's revision.
@@ -59,7 +59,7 @@ pub(crate) enum Seen {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Direction {
+pub(crate) enum PacketDirection {
     /// From a client.
     In,
     /// To a client.
@@ -68,23 +68,24 @@ pub(crate) enum Direction {
 
 /// The state of the whole simulation, as the invariants see it.
 #[derive(Clone, Copy)]
-pub(crate) struct Scene<'a> {
-    pub(crate) now: Time,
-    pub(crate) engine: &'a Engine,
-    pub(crate) truth: &'a Truth,
-    pub(crate) history: &'a History,
-    pub(crate) replicas: &'a [Replica],
-    pub(crate) brokers: &'a [Broker],
+pub(crate) struct InvariantContext<'a> {
+    pub(crate) now: SimulatedTime,
+    pub(crate) engine: &'a SimulationEngine,
+    pub(crate) reference: &'a ReferenceModel,
+    pub(crate) history: &'a OperationHistory,
+    pub(crate) replicas: &'a [SimulatedReplica],
+    pub(crate) brokers: &'a [SimulatedBroker],
 }
 
-impl Scene<'_> {
-    pub(crate) fn broker(&self, seat: u8) -> &Broker {
-        &self.brokers[usize::from(seat)]
+impl InvariantContext<'_> {
+    pub(crate) fn broker(&self, slot: u8) -> &SimulatedBroker {
+        &self.brokers[usize::from(slot)]
     }
 
     /// Returns the running broker process of `node`, if there is one.
-    pub(crate) fn process_of(&self, node: u64) -> Option<&Broker> {
-        let alive = |broker: &&Broker| broker.node == node && self.engine.alive(broker.address()).is_some();
+    pub(crate) fn process_of(&self, node: u64) -> Option<&SimulatedBroker> {
+        let alive =
+            |broker: &&SimulatedBroker| broker.node == node && self.engine.alive(broker.address()).is_some();
         self.brokers.iter().find(alive)
     }
 }

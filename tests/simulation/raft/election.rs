@@ -2,40 +2,43 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::log::{Entry, Payload, Position};
-use super::message::Body;
-use super::{ELECTION_MAX, ELECTION_MIN, HEARTBEAT, Leading, Progress, Raft, Role};
-use crate::chance::Chance;
-use crate::clock::Time;
+use super::log::{EntryPayload, LogEntry, LogPosition};
+use super::message::RaftMessageBody;
+use super::{
+    ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, HEARTBEAT_INTERVAL, LeaderState, PeerProgress, RaftMember,
+    RaftRole,
+};
+use crate::clock::SimulatedTime;
+use crate::rng::SeededRng;
 
-impl Raft {
-    pub(super) fn postpone_election(&mut self, now: Time, chance: &mut Chance) {
-        self.due = now + chance.between(ELECTION_MIN, ELECTION_MAX);
+impl RaftMember {
+    pub(super) fn postpone_election(&mut self, now: SimulatedTime, rng: &mut SeededRng) {
+        self.due = now + rng.between(ELECTION_TIMEOUT_MIN, ELECTION_TIMEOUT_MAX);
     }
 
     /// Returns whether this member heard from a leader recently enough to refuse votes to other candidates.
-    pub(super) fn is_loyal(&self, now: Time) -> bool {
-        let heard = self.heard.is_some_and(|heard| now < heard + ELECTION_MIN);
+    pub(super) fn has_recent_leader(&self, now: SimulatedTime) -> bool {
+        let heard = self.last_heard.is_some_and(|heard| now < heard + ELECTION_TIMEOUT_MIN);
         heard && self.leader.is_some_and(|leader| leader != self.id)
     }
 
-    pub(super) fn step_down(&mut self, now: Time, chance: &mut Chance, term: u64) {
+    pub(super) fn step_down(&mut self, now: SimulatedTime, rng: &mut SeededRng, term: u64) {
         if term > self.term {
             (self.term, self.voted, self.leader) = (term, None, None);
         }
-        if let Role::Leader(leading) = std::mem::replace(&mut self.role, Role::Follower) {
-            self.fail(leading.reads);
-            self.postpone_election(now, chance);
+        if let RaftRole::Leader(leading) = std::mem::replace(&mut self.role, RaftRole::Follower) {
+            self.fail_reads(leading.reads);
+            self.postpone_election(now, rng);
         }
     }
 
-    pub(super) fn follow(&mut self, now: Time, chance: &mut Chance, leader: u64) {
-        (self.role, self.leader, self.heard) = (Role::Follower, Some(leader), Some(now));
-        self.postpone_election(now, chance);
+    pub(super) fn follow(&mut self, now: SimulatedTime, rng: &mut SeededRng, leader: u64) {
+        (self.role, self.leader, self.last_heard) = (RaftRole::Follower, Some(leader), Some(now));
+        self.postpone_election(now, rng);
     }
 
     /// Starts a pre-vote or an election, if this member is a voter.
-    pub(super) fn stand(&mut self, now: Time, pre: bool) {
+    pub(super) fn campaign(&mut self, now: SimulatedTime, pre: bool) {
         let members = self.log.members().clone();
         if !members.voters.contains(&self.id) {
             return;
@@ -45,69 +48,76 @@ impl Raft {
         }
         let votes = BTreeSet::from([self.id]);
         if members.is_quorum(&votes) {
-            return if pre { self.stand(now, false) } else { self.lead(now) };
+            return if pre { self.campaign(now, false) } else { self.become_leader(now) };
         }
-        self.role = Role::Candidate { pre, votes };
+        self.role = RaftRole::Candidate { pre, votes };
         let (last, term) = (self.log.last(), self.term + u64::from(pre));
         let me = self.id;
         for voter in members.voters.iter().filter(|voter| **voter != me) {
-            self.send(*voter, Body::Vote { last, pre });
+            self.send(*voter, RaftMessageBody::Vote { last, pre });
             self.set_term_of_last(term);
         }
     }
 
     /// Overrides the term of the last queued message, because a pre-vote carries the proposed term.
     fn set_term_of_last(&mut self, term: u64) {
-        if let Some(super::Output::Send(message)) = self.outputs.last_mut() {
+        if let Some(super::RaftAction::Send(message)) = self.outputs.last_mut() {
             message.term = term;
         }
     }
 
     pub(super) fn handle_vote(
         &mut self,
-        now: Time,
-        chance: &mut Chance,
+        now: SimulatedTime,
+        rng: &mut SeededRng,
         from: u64,
         term: u64,
-        last: Position,
+        last: LogPosition,
         pre: bool,
     ) {
         let up_to_date = last.is_up_to_date(self.log.last());
         let granted = if pre {
-            let leads = matches!(self.role, Role::Leader(_));
-            term > self.term && up_to_date && !leads && !self.is_loyal(now)
+            let leads = matches!(self.role, RaftRole::Leader(_));
+            term > self.term && up_to_date && !leads && !self.has_recent_leader(now)
         } else {
             term == self.term && up_to_date && self.voted.is_none_or(|voted| voted == from)
         };
         if granted && !pre {
             self.voted = Some(from);
-            self.postpone_election(now, chance);
+            self.postpone_election(now, rng);
         }
-        self.send(from, Body::Voted { granted, pre });
+        self.send(from, RaftMessageBody::Voted { granted, pre });
         if granted {
             self.set_term_of_last(term);
         }
     }
 
-    pub(super) fn handle_voted(&mut self, now: Time, from: u64, term: u64, granted: bool, pre: bool) {
+    pub(super) fn handle_voted(
+        &mut self,
+        now: SimulatedTime,
+        from: u64,
+        term: u64,
+        granted: bool,
+        pre: bool,
+    ) {
         let asked = self.term + u64::from(pre);
-        let Role::Candidate { pre: asking, votes } = &mut self.role else { return };
+        let RaftRole::Candidate { pre: asking, votes } = &mut self.role else { return };
         if !granted || term != asked || *asking != pre {
             return;
         }
         votes.insert(from);
         if self.log.members().is_quorum(votes) {
-            if pre { self.stand(now, false) } else { self.lead(now) }
+            if pre { self.campaign(now, false) } else { self.become_leader(now) }
         }
     }
 
-    fn lead(&mut self, now: Time) {
+    fn become_leader(&mut self, now: SimulatedTime) {
         let next = self.log.last().index + 1;
-        let progress = Progress { next, matched: 0, image_sent: None };
+        let progress = PeerProgress { next, matched: 0, snapshot_sent: None };
         let peers: BTreeMap<_, _> = self.log.members().others(self.id).map(|id| (id, progress)).collect();
-        let leading = Leading { peers, first: next, round: 0, reads: Vec::new() };
-        (self.role, self.leader) = (Role::Leader(leading), Some(self.id));
-        self.append_own(now, Entry { term: self.term, payload: Payload::Blank });
-        self.due = now + HEARTBEAT;
+        let leading = LeaderState { peers, first: next, round: 0, reads: Vec::new() };
+        (self.role, self.leader) = (RaftRole::Leader(leading), Some(self.id));
+        self.append_own(now, LogEntry { term: self.term, payload: EntryPayload::Blank });
+        self.due = now + HEARTBEAT_INTERVAL;
     }
 }

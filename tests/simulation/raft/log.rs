@@ -5,31 +5,31 @@ use std::fmt;
 use std::rc::Rc;
 
 #[derive(Clone)]
-pub(crate) enum Payload {
+pub(crate) enum EntryPayload {
     /// The first entry of a term.
     Blank,
     /// An encoded [`Command`](revoq_credentials::Command).
     Command(Rc<[u8]>),
     /// The membership from this entry onward.
-    Members(Rc<Members>),
+    Membership(Rc<Membership>),
 }
 
-impl fmt::Debug for Payload {
+impl fmt::Debug for EntryPayload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Payload::Blank => f.write_str("blank"),
-            Payload::Command(bytes) => write!(f, "{} bytes", bytes.len()),
-            Payload::Members(members) => write!(f, "{:?}", members.voters),
+            EntryPayload::Blank => f.write_str("blank"),
+            EntryPayload::Command(bytes) => write!(f, "{} bytes", bytes.len()),
+            EntryPayload::Membership(members) => write!(f, "{:?}", members.voters),
         }
     }
 }
 
-impl PartialEq for Payload {
-    fn eq(&self, other: &Payload) -> bool {
+impl PartialEq for EntryPayload {
+    fn eq(&self, other: &EntryPayload) -> bool {
         match (self, other) {
-            (Payload::Blank, Payload::Blank) => true,
-            (Payload::Command(one), Payload::Command(other)) => one == other,
-            (Payload::Members(one), Payload::Members(other)) => one == other,
+            (EntryPayload::Blank, EntryPayload::Blank) => true,
+            (EntryPayload::Command(one), EntryPayload::Command(other)) => one == other,
+            (EntryPayload::Membership(one), EntryPayload::Membership(other)) => one == other,
             _ => false,
         }
     }
@@ -37,22 +37,22 @@ impl PartialEq for Payload {
 
 /// A log entry. Its index follows from its position in the log.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Entry {
+pub(crate) struct LogEntry {
     pub(crate) term: u64,
-    pub(crate) payload: Payload,
+    pub(crate) payload: EntryPayload,
 }
 
 /// The members of the Raft group. A change adds or removes one voter at a time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Members {
+pub(crate) struct Membership {
     pub(crate) voters: BTreeSet<u64>,
     /// Members that receive all entries but do not count toward a quorum.
     pub(crate) learners: BTreeSet<u64>,
     /// The address slot of each member.
-    pub(crate) seats: BTreeMap<u64, u8>,
+    pub(crate) slots: BTreeMap<u64, u8>,
 }
 
-impl Members {
+impl Membership {
     /// Returns whether `of` contains a majority of the voters.
     pub(crate) fn is_quorum(&self, of: &BTreeSet<u64>) -> bool {
         of.intersection(&self.voters).count() * 2 > self.voters.len()
@@ -66,44 +66,44 @@ impl Members {
 
 /// An index and the term of its entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Position {
+pub(crate) struct LogPosition {
     pub(crate) index: u64,
     pub(crate) term: u64,
 }
 
-impl Position {
+impl LogPosition {
     /// Returns whether a log that ends here is at least as up to date as one that ends at `other`.
-    pub(crate) fn is_up_to_date(self, other: Position) -> bool {
+    pub(crate) fn is_up_to_date(self, other: LogPosition) -> bool {
         (self.term, self.index) >= (other.term, other.index)
     }
 }
 
 /// The Raft log. Entries up to `base` have been compacted into the state.
 #[derive(Clone, Debug)]
-pub(crate) struct Log {
-    base: Position,
-    entries: VecDeque<Entry>,
+pub(crate) struct RaftLog {
+    base: LogPosition,
+    entries: VecDeque<LogEntry>,
     /// Every entry up to this index is on disk.
     durable: u64,
     /// Incremented by each truncation, so that an earlier flush does not mark newer entries as durable.
     generation: u64,
     /// Each membership in the log with its index, starting with the one in effect at `base`.
-    members: Vec<(u64, Rc<Members>)>,
+    members: Vec<(u64, Rc<Membership>)>,
 }
 
-impl Log {
-    pub(crate) fn new(base: Position, members: Rc<Members>) -> Log {
+impl RaftLog {
+    pub(crate) fn new(base: LogPosition, members: Rc<Membership>) -> RaftLog {
         let members = vec![(base.index, members)];
-        Log { base, entries: VecDeque::new(), durable: base.index, generation: 0, members }
+        RaftLog { base, entries: VecDeque::new(), durable: base.index, generation: 0, members }
     }
 
-    pub(crate) fn base(&self) -> Position {
+    pub(crate) fn base(&self) -> LogPosition {
         self.base
     }
 
-    pub(crate) fn last(&self) -> Position {
+    pub(crate) fn last(&self) -> LogPosition {
         let index = self.base.index + self.entries.len() as u64;
-        Position { index, term: self.entries.back().map_or(self.base.term, |entry| entry.term) }
+        LogPosition { index, term: self.entries.back().map_or(self.base.term, |entry| entry.term) }
     }
 
     pub(crate) fn durable(&self) -> u64 {
@@ -114,7 +114,7 @@ impl Log {
         self.generation
     }
 
-    pub(crate) fn members(&self) -> &Rc<Members> {
+    pub(crate) fn members(&self) -> &Rc<Membership> {
         &self.members.last().expect("the base has a membership").1
     }
 
@@ -124,13 +124,13 @@ impl Log {
     }
 
     /// Returns the membership in effect at `index`.
-    pub(crate) fn members_of(&self, index: u64) -> Rc<Members> {
+    pub(crate) fn members_of(&self, index: u64) -> Rc<Membership> {
         let mut known = self.members.iter().rev();
         let known = known.find(|(at, _)| *at <= index).unwrap_or(&self.members[0]);
         Rc::clone(&known.1)
     }
 
-    pub(crate) fn get(&self, index: u64) -> Option<&Entry> {
+    pub(crate) fn get(&self, index: u64) -> Option<&LogEntry> {
         let place = index.checked_sub(self.base.index + 1)?;
         self.entries.get(usize::try_from(place).ok()?)
     }
@@ -141,14 +141,14 @@ impl Log {
     }
 
     /// Returns up to `most` entries, starting at `index`.
-    pub(crate) fn from(&self, index: u64, most: usize) -> Vec<Entry> {
+    pub(crate) fn from(&self, index: u64, most: usize) -> Vec<LogEntry> {
         let place = usize::try_from(index - self.base.index - 1).expect("a log is short");
         self.entries.iter().skip(place).take(most).cloned().collect()
     }
 
-    pub(crate) fn append(&mut self, entry: Entry) -> u64 {
+    pub(crate) fn append(&mut self, entry: LogEntry) -> u64 {
         let index = self.last().index + 1;
-        if let Payload::Members(members) = &entry.payload {
+        if let EntryPayload::Membership(members) = &entry.payload {
             self.members.push((index, Rc::clone(members)));
         }
         self.entries.push_back(entry);
@@ -183,17 +183,17 @@ impl Log {
         let members = self.members_of(index);
         self.members.retain(|(at, _)| *at > index);
         self.members.insert(0, (index, members));
-        self.base = Position { index, term };
+        self.base = LogPosition { index, term };
         self.durable = self.durable.max(index);
     }
 
     /// Installs a snapshot. Later entries are retained if the log matches the snapshot's position.
-    pub(crate) fn install(&mut self, at: Position, members: &Rc<Members>) {
+    pub(crate) fn install(&mut self, at: LogPosition, members: &Rc<Membership>) {
         if self.term(at.index) == Some(at.term) {
             self.compact(at.index);
             return;
         }
         let generation = self.generation + 1;
-        *self = Log { generation, ..Log::new(at, Rc::clone(members)) };
+        *self = RaftLog { generation, ..RaftLog::new(at, Rc::clone(members)) };
     }
 }

@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use revoq_lease::Proof;
+use revoq_lease::LeadershipProof;
 
-use super::log::{Entry, Position};
-use crate::replica::Image;
+use super::log::{LogEntry, LogPosition};
+use crate::replica::StateSnapshot;
 
 /// A message from one member to another.
 #[derive(Clone, Debug)]
@@ -14,14 +14,14 @@ pub(crate) struct RaftMessage {
     pub(crate) to: u64,
     /// The sender's term or, in a pre-vote, the proposed term.
     pub(crate) term: u64,
-    pub(crate) body: Body,
+    pub(crate) body: RaftMessageBody,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Body {
+pub(crate) enum RaftMessageBody {
     /// Requests a vote, or a pre-vote if `pre` is set.
     Vote {
-        last: Position,
+        last: LogPosition,
         pre: bool,
     },
     Voted {
@@ -30,25 +30,25 @@ pub(crate) enum Body {
     },
     /// The entries that follow `previous`. A heartbeat has none.
     Append {
-        previous: Position,
-        entries: Vec<Entry>,
+        previous: LogPosition,
+        entries: Vec<LogEntry>,
         commit: u64,
         round: u64,
     },
     /// If `accepted`, the log matches and is durable up to `index`. Otherwise the entries were rejected, and
     /// the leader should retry after `index`.
     Appended {
-        taken: bool,
+        accepted: bool,
         index: u64,
         round: u64,
     },
     /// A snapshot that replaces compacted entries.
-    Install(Rc<Image>),
+    Install(Rc<StateSnapshot>),
 }
 
 /// An action that the driver must perform for a member.
 #[derive(Debug)]
-pub(crate) enum Output {
+pub(crate) enum RaftAction {
     Send(RaftMessage),
     /// Write the entries up to `upto` to disk, then call [`RaftMember::flushed`](super::RaftMember::flushed).
     Flush {
@@ -62,13 +62,13 @@ pub(crate) enum Output {
     /// A read has finished, either with a quorum's confirmation of leadership or without one.
     Read {
         read: u64,
-        outcome: Result<Proof, NoQuorum>,
+        outcome: Result<LeadershipProof, NoQuorum>,
     },
     /// Replace the state with a snapshot.
-    Install(Rc<Image>),
+    Install(Rc<StateSnapshot>),
     /// Create a snapshot for a member and pass it to
     /// [`RaftMember::send_snapshot`](super::RaftMember::send_snapshot).
-    Image {
+    CreateSnapshot {
         to: u64,
     },
 }

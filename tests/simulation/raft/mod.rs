@@ -11,85 +11,85 @@ mod replication;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-pub(crate) use log::{Entry, Log, Members, Payload, Position};
-pub(crate) use message::{Body, NoQuorum, Output, RaftMessage};
+pub(crate) use log::{EntryPayload, LogEntry, LogPosition, Membership, RaftLog};
+pub(crate) use message::{NoQuorum, RaftAction, RaftMessage, RaftMessageBody};
 
-use crate::chance::Chance;
-use crate::clock::{MILLISECOND, Time};
-use crate::fault::Fault;
-use crate::replica::Image;
+use crate::clock::{MILLISECOND, SimulatedTime};
+use crate::fault::InjectedFault;
+use crate::replica::StateSnapshot;
+use crate::rng::SeededRng;
 
-const HEARTBEAT: Time = 250 * MILLISECOND;
+const HEARTBEAT_INTERVAL: SimulatedTime = 250 * MILLISECOND;
 /// The minimum election timeout. A member also refuses votes for this long after it hears from a leader.
-const ELECTION_MIN: Time = 1_000 * MILLISECOND;
-const ELECTION_MAX: Time = 2_000 * MILLISECOND;
+const ELECTION_TIMEOUT_MIN: SimulatedTime = 1_000 * MILLISECOND;
+const ELECTION_TIMEOUT_MAX: SimulatedTime = 2_000 * MILLISECOND;
 /// A read fails if no quorum confirms it within this time.
-const READ_TIMEOUT: Time = 2_000 * MILLISECOND;
+const READ_TIMEOUT: SimulatedTime = 2_000 * MILLISECOND;
 /// A snapshot is resent if it is not installed within this time.
-const IMAGE_TIMEOUT: Time = 1_000 * MILLISECOND;
+const SNAPSHOT_TIMEOUT: SimulatedTime = 1_000 * MILLISECOND;
 
 /// One member of the Raft group.
 #[derive(Debug)]
-pub(crate) struct Raft {
+pub(crate) struct RaftMember {
     pub(crate) id: u64,
-    fault: Option<Fault>,
+    fault: Option<InjectedFault>,
     // Persistent state.
     term: u64,
     voted: Option<u64>,
-    log: Log,
+    log: RaftLog,
     // Volatile state.
     commit: u64,
-    role: Role,
+    role: RaftRole,
     leader: Option<u64>,
     /// When this member last heard from the leader.
-    heard: Option<Time>,
+    last_heard: Option<SimulatedTime>,
     /// When the next election or heartbeat is due.
-    due: Time,
+    due: SimulatedTime,
     /// Whether this follower has entries to acknowledge after the next flush.
     unconfirmed: bool,
-    outputs: Vec<Output>,
+    outputs: Vec<RaftAction>,
 }
 
 #[derive(Debug)]
-enum Role {
+enum RaftRole {
     Follower,
     /// `pre` is set during the pre-vote phase.
     Candidate {
         pre: bool,
         votes: BTreeSet<u64>,
     },
-    Leader(Leading),
+    Leader(LeaderState),
 }
 
 #[derive(Debug)]
-struct Leading {
-    peers: BTreeMap<u64, Progress>,
+struct LeaderState {
+    peers: BTreeMap<u64, PeerProgress>,
     /// The index of the first entry of the term.
     first: u64,
     /// Counts the heartbeat rounds that were started for reads.
     round: u64,
-    reads: Vec<Read>,
+    reads: Vec<PendingRead>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Progress {
+struct PeerProgress {
     next: u64,
     matched: u64,
-    image_sent: Option<Time>,
+    snapshot_sent: Option<SimulatedTime>,
 }
 
 #[derive(Debug)]
-struct Read {
+struct PendingRead {
     read: u64,
     round: u64,
     index: u64,
     confirmed: BTreeSet<u64>,
-    give_up: Time,
+    deadline: SimulatedTime,
 }
 
 /// The current leader and term, as known to one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Leadership {
+pub(crate) struct LeadershipStatus {
     pub(crate) leader: Option<u64>,
     pub(crate) term: u64,
     pub(crate) is_leader: bool,
@@ -99,20 +99,20 @@ pub(crate) struct Leadership {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NotLeader;
 
-impl Raft {
+impl RaftMember {
     /// Creates a follower with the given log.
-    pub(crate) fn new(id: u64, log: Log, fault: Option<Fault>) -> Raft {
+    pub(crate) fn new(id: u64, log: RaftLog, fault: Option<InjectedFault>) -> RaftMember {
         let commit = log.base().index;
-        Raft {
+        RaftMember {
             id,
             fault,
             term: log.base().term,
             voted: None,
             log,
             commit,
-            role: Role::Follower,
+            role: RaftRole::Follower,
             leader: None,
-            heard: None,
+            last_heard: None,
             due: 0,
             unconfirmed: false,
             outputs: Vec::new(),
@@ -120,16 +120,16 @@ impl Raft {
     }
 
     /// Takes the pending actions.
-    pub(crate) fn take_outputs(&mut self) -> Vec<Output> {
+    pub(crate) fn take_outputs(&mut self) -> Vec<RaftAction> {
         std::mem::take(&mut self.outputs)
     }
 
     /// Returns when [`RaftMember::timeout`] must be called next.
-    pub(crate) fn due(&self) -> Time {
+    pub(crate) fn due(&self) -> SimulatedTime {
         self.due
     }
 
-    pub(crate) fn log(&self) -> &Log {
+    pub(crate) fn log(&self) -> &RaftLog {
         &self.log
     }
 
@@ -138,9 +138,9 @@ impl Raft {
         self.commit
     }
 
-    pub(crate) fn leadership(&self) -> Leadership {
-        let is_leader = matches!(self.role, Role::Leader(_));
-        Leadership { leader: self.leader, term: self.term, is_leader }
+    pub(crate) fn leadership(&self) -> LeadershipStatus {
+        let is_leader = matches!(self.role, RaftRole::Leader(_));
+        LeadershipStatus { leader: self.leader, term: self.term, is_leader }
     }
 
     /// Discards the entries up to `index`, which the durable state already includes.
@@ -157,90 +157,97 @@ impl Raft {
     }
 
     /// Restarts the member with its state machine at index `applied`.
-    pub(crate) fn restart(&mut self, now: Time, chance: &mut Chance, applied: u64) {
+    pub(crate) fn restart(&mut self, now: SimulatedTime, rng: &mut SeededRng, applied: u64) {
         // The kernel completes the writes of a process that has crashed.
         let (upto, generation) = (self.log.last().index, self.log.generation());
         self.log.flushed(upto, generation);
         self.commit = applied;
-        (self.role, self.leader, self.heard, self.unconfirmed) = (Role::Follower, None, None, false);
-        self.postpone_election(now, chance);
+        (self.role, self.leader, self.last_heard, self.unconfirmed) = (RaftRole::Follower, None, None, false);
+        self.postpone_election(now, rng);
     }
 
     /// Handles the election or heartbeat timer.
-    pub(crate) fn timeout(&mut self, now: Time, chance: &mut Chance) {
+    pub(crate) fn timeout(&mut self, now: SimulatedTime, rng: &mut SeededRng) {
         if now < self.due {
             return;
         }
-        if let Role::Leader(leading) = &mut self.role {
-            let (late, reads) =
-                std::mem::take(&mut leading.reads).into_iter().partition(|read: &Read| read.give_up <= now);
+        if let RaftRole::Leader(leading) = &mut self.role {
+            let (late, reads) = std::mem::take(&mut leading.reads)
+                .into_iter()
+                .partition(|read: &PendingRead| read.deadline <= now);
             leading.reads = reads;
-            self.fail(late);
+            self.fail_reads(late);
             self.broadcast(now);
-            self.due = now + HEARTBEAT;
+            self.due = now + HEARTBEAT_INTERVAL;
         } else {
-            self.postpone_election(now, chance);
-            self.stand(now, true);
+            self.postpone_election(now, rng);
+            self.campaign(now, true);
         }
     }
 
-    pub(crate) fn handle(&mut self, now: Time, chance: &mut Chance, message: RaftMessage) {
+    pub(crate) fn handle(&mut self, now: SimulatedTime, rng: &mut SeededRng, message: RaftMessage) {
         if message.to != self.id {
             return;
         }
-        let asks =
-            matches!(message.body, Body::Vote { pre: true, .. } | Body::Voted { pre: true, granted: true });
+        let asks = matches!(
+            message.body,
+            RaftMessageBody::Vote { pre: true, .. } | RaftMessageBody::Voted { pre: true, granted: true }
+        );
         if message.term > self.term && !asks {
-            if let Body::Vote { .. } = message.body
-                && self.is_loyal(now)
+            if let RaftMessageBody::Vote { .. } = message.body
+                && self.has_recent_leader(now)
             {
                 return;
             }
-            self.step_down(now, chance, message.term);
+            self.step_down(now, rng, message.term);
         }
         match message.body {
-            Body::Vote { last, pre } => self.handle_vote(now, chance, message.from, message.term, last, pre),
-            Body::Voted { granted, pre } => self.handle_voted(now, message.from, message.term, granted, pre),
-            Body::Append { previous, entries, commit, round } if message.term == self.term => {
-                self.follow(now, chance, message.from);
+            RaftMessageBody::Vote { last, pre } => {
+                self.handle_vote(now, rng, message.from, message.term, last, pre)
+            }
+            RaftMessageBody::Voted { granted, pre } => {
+                self.handle_voted(now, message.from, message.term, granted, pre)
+            }
+            RaftMessageBody::Append { previous, entries, commit, round } if message.term == self.term => {
+                self.follow(now, rng, message.from);
                 self.handle_append(previous, entries, commit, round);
             }
-            Body::Install(image) if message.term == self.term => {
-                self.follow(now, chance, message.from);
-                self.handle_install(&image);
+            RaftMessageBody::Install(snapshot) if message.term == self.term => {
+                self.follow(now, rng, message.from);
+                self.handle_install(&snapshot);
             }
             // Send the current term to a deposed leader.
-            Body::Append { round, .. } => self.answer(message.from, false, 0, round),
-            Body::Install(_) => self.answer(message.from, false, 0, 0),
-            Body::Appended { taken, index, round } if message.term == self.term => {
-                self.handle_appended(now, message.from, taken, index, round);
+            RaftMessageBody::Append { round, .. } => self.send_appended(message.from, false, 0, round),
+            RaftMessageBody::Install(_) => self.send_appended(message.from, false, 0, 0),
+            RaftMessageBody::Appended { accepted, index, round } if message.term == self.term => {
+                self.handle_appended(now, message.from, accepted, index, round);
             }
-            Body::Appended { .. } => {}
+            RaftMessageBody::Appended { .. } => {}
         }
     }
 
-    fn answer(&mut self, to: u64, taken: bool, index: u64, round: u64) {
-        self.send(to, Body::Appended { taken, index, round });
+    fn send_appended(&mut self, to: u64, accepted: bool, index: u64, round: u64) {
+        self.send(to, RaftMessageBody::Appended { accepted, index, round });
     }
 
-    fn send(&mut self, to: u64, body: Body) {
-        self.outputs.push(Output::Send(RaftMessage { from: self.id, to, term: self.term, body }));
+    fn send(&mut self, to: u64, body: RaftMessageBody) {
+        self.outputs.push(RaftAction::Send(RaftMessage { from: self.id, to, term: self.term, body }));
     }
 
-    fn fail(&mut self, reads: Vec<Read>) {
-        let failed = |read: Read| Output::Read { read: read.read, outcome: Err(NoQuorum) };
+    fn fail_reads(&mut self, reads: Vec<PendingRead>) {
+        let failed = |read: PendingRead| RaftAction::Read { read: read.read, outcome: Err(NoQuorum) };
         self.outputs.extend(reads.into_iter().map(failed));
     }
 
-    fn handle_install(&mut self, image: &Rc<Image>) {
-        if image.at.index > self.commit {
-            self.log.install(image.at, &image.members);
-            self.commit = image.at.index;
-            self.outputs.push(Output::Install(Rc::clone(image)));
+    fn handle_install(&mut self, snapshot: &Rc<StateSnapshot>) {
+        if snapshot.at.index > self.commit {
+            self.log.install(snapshot.at, &snapshot.members);
+            self.commit = snapshot.at.index;
+            self.outputs.push(RaftAction::Install(Rc::clone(snapshot)));
         }
         if let Some(leader) = self.leader {
             // An installed snapshot is on disk before it is used.
-            self.answer(leader, true, self.commit.min(self.log.durable()), 0);
+            self.send_appended(leader, true, self.commit.min(self.log.durable()), 0);
         }
     }
 }

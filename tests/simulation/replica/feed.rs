@@ -6,8 +6,8 @@ use std::rc::Rc;
 
 use revoq_credentials::Event;
 
-use super::Machine;
-use crate::clock::Time;
+use super::StateMachine;
+use crate::clock::SimulatedTime;
 
 /// The maximum number of events in one message to a broker.
 const BATCH_EVENTS_MAX: usize = 8;
@@ -18,12 +18,12 @@ pub(crate) struct FeedEvent {
     pub(crate) revision: u64,
     pub(crate) event: Rc<Event>,
     /// When this replica applied the event, in true time.
-    pub(crate) applied: Time,
+    pub(crate) applied: SimulatedTime,
 }
 
 /// The result of reading after a cursor.
 #[derive(Debug)]
-pub(crate) enum Next {
+pub(crate) enum FeedReadResult {
     /// The next events and the new cursor.
     Events { events: Vec<Rc<Event>>, cursor: u64 },
     /// There are no events up to the new cursor.
@@ -34,7 +34,7 @@ pub(crate) enum Next {
 
 /// Recent events. Readers keep their own cursors.
 #[derive(Debug)]
-pub(crate) struct Feed {
+pub(crate) struct EventFeed {
     events: VecDeque<FeedEvent>,
     events_max: usize,
     /// Every event after this revision is in `events`.
@@ -42,9 +42,9 @@ pub(crate) struct Feed {
     applied: u64,
 }
 
-impl Feed {
-    pub(crate) fn new(events_max: usize) -> Feed {
-        Feed { events: VecDeque::new(), events_max, floor: 0, applied: 0 }
+impl EventFeed {
+    pub(crate) fn new(events_max: usize) -> EventFeed {
+        EventFeed { events: VecDeque::new(), events_max, floor: 0, applied: 0 }
     }
 
     pub(crate) fn events_max(&self) -> usize {
@@ -77,7 +77,7 @@ impl Feed {
     }
 
     /// Returns when `revision` was applied, if its event is still in the ring buffer.
-    pub(crate) fn applied_at(&self, revision: u64) -> Option<Time> {
+    pub(crate) fn applied_at(&self, revision: u64) -> Option<SimulatedTime> {
         let at = self.events.binary_search_by_key(&revision, |event| event.revision).ok()?;
         Some(self.events[at].applied)
     }
@@ -86,35 +86,39 @@ impl Feed {
         self.floor
     }
 
-    fn after(&self, cursor: u64) -> Next {
+    fn after(&self, cursor: u64) -> FeedReadResult {
         let from = self.events.partition_point(|event| event.revision <= cursor);
         let batch = self.events.range(from..).take(BATCH_EVENTS_MAX);
         let events: Vec<_> = batch.map(|event| Rc::clone(&event.event)).collect();
         match events.last() {
-            None => Next::Idle { cursor: cursor.max(self.applied) },
+            None => FeedReadResult::Idle { cursor: cursor.max(self.applied) },
             Some(_) if from + events.len() == self.events.len() => {
-                Next::Events { events, cursor: self.applied }
+                FeedReadResult::Events { events, cursor: self.applied }
             }
-            Some(last) => Next::Events { cursor: last.revision.0, events },
+            Some(last) => FeedReadResult::Events { cursor: last.revision.0, events },
         }
     }
 }
 
-impl Machine {
+impl StateMachine {
     /// Reads the events after `cursor` from the ring buffer, or from the change rows if they are older.
-    pub(crate) fn read_on(&self, cursor: u64) -> Next {
+    pub(crate) fn read_after(&self, cursor: u64) -> FeedReadResult {
         let floor = self.feed.floor();
         if cursor >= floor {
             return self.feed.after(cursor);
         }
-        if self.passes_compaction_over() {
+        if self.skips_compacted_events() {
             return self.feed.after(floor);
         }
-        let Some(changes) = self.changes(cursor) else { return Next::Resync };
+        let Some(changes) = self.changes(cursor) else { return FeedReadResult::Resync };
         let events: Vec<_> = changes.take(BATCH_EVENTS_MAX).collect();
         let all = events.len() < BATCH_EVENTS_MAX;
         let last = events.last().map_or(cursor, |event| event.revision.0);
         let cursor = if all { last.max(floor) } else { last };
-        if events.is_empty() { Next::Idle { cursor } } else { Next::Events { events, cursor } }
+        if events.is_empty() {
+            FeedReadResult::Idle { cursor }
+        } else {
+            FeedReadResult::Events { events, cursor }
+        }
     }
 }

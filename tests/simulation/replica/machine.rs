@@ -7,16 +7,16 @@ use std::rc::Rc;
 use revoq_credentials::{Change, Command, Event, Operation, Outcome, Refusal, Revision, apply};
 use revoq_rows::{MemoryStore, Write};
 
-use super::feed::{Feed, FeedEvent};
-use crate::clock::Time;
-use crate::fault::Fault;
-use crate::oracle::Digest;
-use crate::raft::{Entry, Members, Payload, Position};
+use super::feed::{EventFeed, FeedEvent};
+use crate::clock::SimulatedTime;
+use crate::fault::InjectedFault;
+use crate::oracle::StoreDigest;
+use crate::raft::{EntryPayload, LogEntry, LogPosition, Membership};
 
 /// The actor of a removal with an exit proof.
-pub(crate) const SUCCESSOR: &str = "broker (successor)";
+pub(crate) const SUCCESSOR_ACTOR: &str = "broker (successor)";
 
-pub(crate) type Answered = Result<Outcome, Refusal>;
+pub(crate) type CommandResult = Result<Outcome, Refusal>;
 
 /// A setting change that the lease keeper has not seen yet.
 #[derive(Clone, Debug)]
@@ -28,7 +28,7 @@ pub(crate) struct SettingChange {
 
 /// The state changes since the lease keeper last caught up.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Marks {
+pub(crate) struct ChangeMarkers {
     /// The revision at which the node rows last changed.
     pub(crate) nodes: u64,
     /// The number of times that the whole state was replaced.
@@ -38,7 +38,7 @@ pub(crate) struct Marks {
     pub(crate) exited: Vec<(u64, u64)>,
 }
 
-impl Marks {
+impl ChangeMarkers {
     pub(crate) fn note(&mut self, event: &Event) {
         for change in &event.changes {
             if let Change::Setting { key, value } = change {
@@ -46,7 +46,7 @@ impl Marks {
                 self.settings.push_back(SettingChange { revision, key, value });
             }
             if let Change::NodeRemoved(node) = change
-                && event.actor == SUCCESSOR
+                && event.actor == SUCCESSOR_ACTOR
             {
                 self.exited.push((node.0, event.revision.0));
             }
@@ -56,81 +56,86 @@ impl Marks {
 
 /// The state at a log index. It is sent to lagging members and serves as the checkpoint for restarts.
 #[derive(Clone, Debug)]
-pub(crate) struct Image {
-    pub(crate) at: Position,
-    pub(crate) members: Rc<Members>,
+pub(crate) struct StateSnapshot {
+    pub(crate) at: LogPosition,
+    pub(crate) members: Rc<Membership>,
     store: MemoryStore,
-    digest: Digest,
+    digest: StoreDigest,
     changes: BTreeMap<u64, Rc<[u8]>>,
     changes_floor: u64,
 }
 
-impl Image {
+impl StateSnapshot {
     /// Creates a snapshot without any history, such as the initial state of a run.
-    pub(crate) fn new(at: Position, members: Rc<Members>, store: MemoryStore) -> Image {
-        let digest = Digest::of(&store);
-        Image { at, members, store, digest, changes: BTreeMap::new(), changes_floor: at.index }
+    pub(crate) fn new(at: LogPosition, members: Rc<Membership>, store: MemoryStore) -> StateSnapshot {
+        let digest = StoreDigest::of(&store);
+        StateSnapshot { at, members, store, digest, changes: BTreeMap::new(), changes_floor: at.index }
     }
 }
 
 /// The state machine of one replica.
 #[derive(Debug)]
-pub(crate) struct Machine {
+pub(crate) struct StateMachine {
     pub(crate) store: MemoryStore,
-    pub(crate) at: Position,
-    pub(crate) digest: Digest,
-    pub(crate) marks: Marks,
-    pub(crate) feed: Feed,
+    pub(crate) at: LogPosition,
+    pub(crate) digest: StoreDigest,
+    pub(crate) markers: ChangeMarkers,
+    pub(crate) feed: EventFeed,
     /// Encoded events, as in the change rows. Contains every event after `changes_floor`.
     changes: BTreeMap<u64, Rc<[u8]>>,
     changes_floor: u64,
     changes_kept: u64,
     /// The state that a restart recovers.
-    checkpoint: Rc<Image>,
-    fault: Option<Fault>,
+    checkpoint: Rc<StateSnapshot>,
+    fault: Option<InjectedFault>,
 }
 
-impl Machine {
-    pub(crate) fn new(image: &Rc<Image>, ring: usize, changes_kept: u64, fault: Option<Fault>) -> Machine {
-        let mut machine = Machine {
+impl StateMachine {
+    pub(crate) fn new(
+        snapshot: &Rc<StateSnapshot>,
+        ring: usize,
+        changes_kept: u64,
+        fault: Option<InjectedFault>,
+    ) -> StateMachine {
+        let mut machine = StateMachine {
             store: MemoryStore::new(),
-            at: Position::default(),
-            digest: Digest::default(),
-            marks: Marks::default(),
-            feed: Feed::new(ring),
+            at: LogPosition::default(),
+            digest: StoreDigest::default(),
+            markers: ChangeMarkers::default(),
+            feed: EventFeed::new(ring),
             changes: BTreeMap::new(),
             changes_floor: 0,
             changes_kept,
-            checkpoint: Rc::clone(image),
+            checkpoint: Rc::clone(snapshot),
             fault,
         };
-        machine.restore(image);
+        machine.restore(snapshot);
         machine.restored();
         machine
     }
 
-    fn restore(&mut self, image: &Image) {
-        self.store = image.store.clone();
-        (self.at, self.digest) = (image.at, image.digest);
-        (self.changes, self.changes_floor) = (image.changes.clone(), image.changes_floor);
+    fn restore(&mut self, snapshot: &StateSnapshot) {
+        self.store = snapshot.store.clone();
+        (self.at, self.digest) = (snapshot.at, snapshot.digest);
+        (self.changes, self.changes_floor) = (snapshot.changes.clone(), snapshot.changes_floor);
     }
 
     /// Replaces the state with a snapshot from another replica.
-    pub(crate) fn install(&mut self, image: &Rc<Image>) {
-        self.restore(image);
-        self.checkpoint = Rc::clone(image);
+    pub(crate) fn install(&mut self, snapshot: &Rc<StateSnapshot>) {
+        self.restore(snapshot);
+        self.checkpoint = Rc::clone(snapshot);
         self.restored();
     }
 
     fn restored(&mut self) {
-        self.marks.nodes = self.at.index;
-        self.marks.restored += 1;
+        self.markers.nodes = self.at.index;
+        self.markers.restored += 1;
         self.feed.restored(self.at.index);
     }
 
     /// Takes a snapshot of the current state.
-    pub(crate) fn image(&self, members: Rc<Members>) -> Rc<Image> {
-        Rc::new(Image {
+    pub(crate) fn snapshot(&self, members: Rc<Membership>) -> Rc<StateSnapshot> {
+        Rc::new(StateSnapshot {
             at: self.at,
             members,
             store: self.store.clone(),
@@ -141,38 +146,39 @@ impl Machine {
     }
 
     /// Saves the current state as the checkpoint.
-    pub(crate) fn keep(&mut self, members: Rc<Members>) {
-        self.checkpoint = self.image(members);
+    pub(crate) fn save_checkpoint(&mut self, members: Rc<Membership>) {
+        self.checkpoint = self.snapshot(members);
     }
 
-    pub(crate) fn checkpoint(&self) -> &Image {
+    pub(crate) fn checkpoint(&self) -> &StateSnapshot {
         &self.checkpoint
     }
 
     /// Recovers from a crash by replaying `entries`, the committed entries after the checkpoint. Their events
     /// are not published again.
-    pub(crate) fn restart(&mut self, entries: impl Iterator<Item = Entry>) {
+    pub(crate) fn restart(&mut self, entries: impl Iterator<Item = LogEntry>) {
         let checkpoint = Rc::clone(&self.checkpoint);
         self.restore(&checkpoint);
-        let (ring, restored) = (self.feed.events_max(), self.marks.restored);
-        (self.marks, self.feed) = (Marks { restored, ..Marks::default() }, Feed::new(ring));
+        let (ring, restored) = (self.feed.events_max(), self.markers.restored);
+        (self.markers, self.feed) =
+            (ChangeMarkers { restored, ..ChangeMarkers::default() }, EventFeed::new(ring));
         for entry in entries {
-            self.take(&entry);
+            self.apply_entry(&entry);
         }
         self.prune();
         self.restored();
     }
 
     /// Applies the next entry and publishes its event. Returns the result if the entry is a command.
-    pub(crate) fn apply(&mut self, now: Time, entry: &Entry) -> Option<Answered> {
-        let (answer, event, nodes) = self.take(entry);
+    pub(crate) fn apply(&mut self, now: SimulatedTime, entry: &LogEntry) -> Option<CommandResult> {
+        let (answer, event, nodes) = self.apply_entry(entry);
         self.prune();
         let applied = self.at.index;
         if let Some(event) = event {
-            self.marks.note(&event);
+            self.markers.note(&event);
             let nodes = nodes || event.changes.iter().any(|change| matches!(change, Change::NodeRemoved(_)));
             if nodes {
-                self.marks.nodes = applied;
+                self.markers.nodes = applied;
             }
             self.feed.publish(applied, Some(FeedEvent { revision: applied, event, applied: now }));
         } else {
@@ -181,9 +187,9 @@ impl Machine {
         answer
     }
 
-    fn take(&mut self, entry: &Entry) -> (Option<Answered>, Option<Rc<Event>>, bool) {
-        self.at = Position { index: self.at.index + 1, term: entry.term };
-        let Payload::Command(bytes) = &entry.payload else { return (None, None, false) };
+    fn apply_entry(&mut self, entry: &LogEntry) -> (Option<CommandResult>, Option<Rc<Event>>, bool) {
+        self.at = LogPosition { index: self.at.index + 1, term: entry.term };
+        let EntryPayload::Command(bytes) = &entry.payload else { return (None, None, false) };
         let command = Command::decode(bytes).expect("the log holds valid commands");
         let applied = apply(&self.store, Revision(self.at.index), &command).expect("the rows are valid");
         self.write(applied.writes);
@@ -196,10 +202,10 @@ impl Machine {
 
     fn write(&mut self, mut writes: Vec<Write>) {
         match self.fault {
-            Some(Fault::SkippedWrite) if self.at.index.is_multiple_of(16) => {
+            Some(InjectedFault::SkippedWrite) if self.at.index.is_multiple_of(16) => {
                 writes.pop();
             }
-            Some(Fault::AuditGap) if self.at.index.is_multiple_of(16) => {
+            Some(InjectedFault::AuditGap) if self.at.index.is_multiple_of(16) => {
                 writes.retain(|write| !matches!(write, Write::Put(key, _) if key.starts_with(b"an")));
             }
             _ => {}
@@ -225,7 +231,7 @@ impl Machine {
         self.changes_floor
     }
 
-    pub(super) fn passes_compaction_over(&self) -> bool {
-        self.fault == Some(Fault::CompactionPassedOver)
+    pub(super) fn skips_compacted_events(&self) -> bool {
+        self.fault == Some(InjectedFault::CompactedEventsSkipped)
     }
 }

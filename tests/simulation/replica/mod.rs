@@ -3,187 +3,208 @@
 //! It uses the real `revoq_credentials::apply` and `revoq_lease::LeaseTracker`, and drives them in the same
 //! order as control-plane/control. Each file names the code that it models.
 
-mod asking;
 mod feed;
 mod fences;
 mod keeper;
-mod liaison;
+mod leader_requests;
 mod machine;
 mod outbound;
 mod process;
+mod relay;
 mod watchers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use revoq_credentials::Fingerprint;
-use revoq_lease::Batch;
+use revoq_lease::RenewalBatch;
 
-use asking::{Ask, Awaiting, Reply, Waiting};
-pub(crate) use feed::Next;
-pub(crate) use fences::Watched;
-use keeper::Keeper;
-use liaison::Liaison;
-pub(crate) use machine::{Answered, Image, Machine, SUCCESSOR};
-use watchers::Watcher;
+pub(crate) use feed::FeedReadResult;
+pub(crate) use fences::PendingFence;
+use keeper::LeaseKeeper;
+use leader_requests::{LeaderRequest, PendingProposal, ReadBarrier, ReplyTarget};
+pub(crate) use machine::{CommandResult, SUCCESSOR_ACTOR, StateMachine, StateSnapshot};
+use relay::LeaderRelay;
+use watchers::BrokerWatcher;
 
-use crate::clock::{Clock, Time};
-use crate::engine::{Engine, What};
-use crate::fault::Fault;
-use crate::packet::{Address, Packet, Request, Response, Said, Timer};
-use crate::raft::{Leadership, Log, Raft};
+use crate::clock::{SimulatedClock, SimulatedTime};
+use crate::engine::{SimulationEngine, SimulationEvent};
+use crate::fault::InjectedFault;
+use crate::packet::{NetworkPacket, RpcRequest, RpcResponse, SimAddress, StreamMessage, TimerEvent};
+use crate::raft::{LeadershipStatus, RaftLog, RaftMember};
 
 #[derive(Debug)]
-pub(crate) struct Replica {
-    pub(crate) seat: u8,
-    pub(crate) clock: Clock,
-    pub(crate) raft: Raft,
-    pub(crate) machine: Machine,
-    pub(crate) keeper: Keeper,
-    liaison: Liaison,
+pub(crate) struct SimulatedReplica {
+    pub(crate) slot: u8,
+    pub(crate) clock: SimulatedClock,
+    pub(crate) raft: RaftMember,
+    pub(crate) machine: StateMachine,
+    pub(crate) keeper: LeaseKeeper,
+    relay: LeaderRelay,
     /// The brokers' watch streams by stream ID, and the stream ID of each node.
-    watchers: BTreeMap<u64, Watcher>,
+    watchers: BTreeMap<u64, BrokerWatcher>,
     stream_of: BTreeMap<u64, u64>,
     /// The relay streams of other replicas, while this one is the leader.
-    liaisons: BTreeSet<u64>,
-    asks: BTreeMap<u64, Ask>,
+    relay_streams: BTreeSet<u64>,
+    requests: BTreeMap<u64, LeaderRequest>,
     /// The ID of the request that each call to the leader belongs to.
     calls: BTreeMap<u64, u64>,
     /// Pending proposals by log index.
-    waiting: BTreeMap<u64, Waiting>,
-    awaiting: Vec<Awaiting>,
+    proposals: BTreeMap<u64, PendingProposal>,
+    read_barriers: Vec<ReadBarrier>,
     /// Leadership proofs in flight.
-    reads: BTreeMap<u64, Purpose>,
+    reads: BTreeMap<u64, ProofPurpose>,
     /// Certificates whose use brokers have reported, but which is not in the log yet.
     used: BTreeSet<Fingerprint>,
     /// The last index that was reported to the oracle as committed.
-    told_committed: u64,
+    reported_committed: u64,
     applying: bool,
-    raft_timer: Time,
-    noticed: Leadership,
+    raft_timer: SimulatedTime,
+    noticed: LeadershipStatus,
     /// The address that each member last sent from. A replica that has just joined has no other way to reach
     /// them.
-    heard_from: BTreeMap<u64, Address>,
+    sender_addresses: BTreeMap<u64, SimAddress>,
 }
 
 /// The reason for a leadership proof.
 #[derive(Debug)]
-enum Purpose {
-    Grants(Batch),
+enum ProofPurpose {
+    Grants(RenewalBatch),
     /// Lets the keeper serve `revision`, either for a fence or after an election.
     Settle {
         revision: u64,
         fence: Option<u64>,
     },
-    Index(Reply),
+    Index(ReplyTarget),
 }
 
-impl Replica {
+impl SimulatedReplica {
     /// Creates a replica from a snapshot, with a log that starts after it.
-    pub(crate) fn new(seat: u8, id: u64, clock: Clock, image: &Rc<Image>, engine: &Engine) -> Replica {
+    pub(crate) fn new(
+        slot: u8,
+        id: u64,
+        clock: SimulatedClock,
+        snapshot: &Rc<StateSnapshot>,
+        engine: &SimulationEngine,
+    ) -> SimulatedReplica {
         // `SkippedWrite` affects a single replica, so that its digest differs from the others.
-        let fault = engine.fault.filter(|fault| *fault != Fault::SkippedWrite || seat == 1);
-        let log = Log::new(image.at, Rc::clone(&image.members));
-        Replica {
-            seat,
+        let fault = engine.fault.filter(|fault| *fault != InjectedFault::SkippedWrite || slot == 1);
+        let log = RaftLog::new(snapshot.at, Rc::clone(&snapshot.members));
+        SimulatedReplica {
+            slot,
             clock,
-            raft: Raft::new(id, log, fault),
-            machine: Machine::new(image, engine.plan.ring, engine.plan.changes_kept, fault),
-            keeper: Keeper::new(&engine.plan),
-            liaison: Liaison::default(),
+            raft: RaftMember::new(id, log, fault),
+            machine: StateMachine::new(snapshot, engine.plan.ring, engine.plan.changes_kept, fault),
+            keeper: LeaseKeeper::new(&engine.plan),
+            relay: LeaderRelay::default(),
             watchers: BTreeMap::new(),
             stream_of: BTreeMap::new(),
-            liaisons: BTreeSet::new(),
-            asks: BTreeMap::new(),
+            relay_streams: BTreeSet::new(),
+            requests: BTreeMap::new(),
             calls: BTreeMap::new(),
-            waiting: BTreeMap::new(),
-            awaiting: Vec::new(),
+            proposals: BTreeMap::new(),
+            read_barriers: Vec::new(),
             reads: BTreeMap::new(),
             used: BTreeSet::new(),
-            told_committed: image.at.index,
+            reported_committed: snapshot.at.index,
             applying: false,
             raft_timer: 0,
-            noticed: Leadership::default(),
-            heard_from: BTreeMap::new(),
+            noticed: LeadershipStatus::default(),
+            sender_addresses: BTreeMap::new(),
         }
     }
 
-    pub(crate) fn address(&self) -> Address {
-        Address::Replica(self.seat)
+    pub(crate) fn address(&self) -> SimAddress {
+        SimAddress::Replica(self.slot)
     }
 
     /// Returns whether the replica has state. One that has just joined must receive it first.
-    pub(super) fn is_founded(&self) -> bool {
+    pub(super) fn has_state(&self) -> bool {
         self.machine.at.index > 0
     }
 
     /// Returns whether the replica believes that it is the leader.
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.raft.leadership().is_leader
     }
 
-    pub(crate) fn handle(&mut self, engine: &mut Engine, what: What) {
-        match what {
-            What::Packet { from, packet } => self.receive(engine, from, packet),
-            What::Timer(timer) => self.wake(engine, timer),
+    pub(crate) fn handle(&mut self, engine: &mut SimulationEngine, event: SimulationEvent) {
+        match event {
+            SimulationEvent::Packet { from, packet } => self.receive(engine, from, packet),
+            SimulationEvent::Timer(timer) => self.wake(engine, timer),
         }
         self.drain(engine);
     }
 
-    fn receive(&mut self, engine: &mut Engine, from: Address, packet: Packet) {
+    fn receive(&mut self, engine: &mut SimulationEngine, from: SimAddress, packet: NetworkPacket) {
         match packet {
-            Packet::Raft(message) => {
-                self.heard_from.insert(message.from, from);
-                self.raft.handle(engine.now, &mut engine.chance, *message);
+            NetworkPacket::Raft(message) => {
+                self.sender_addresses.insert(message.from, from);
+                self.raft.handle(engine.now, &mut engine.rng, *message);
             }
-            Packet::Call { call, request } => self.called(engine, from, call, request),
-            Packet::Answer { call, response } => self.answered(engine, call, response),
-            Packet::Unsent { call } => self.answered(engine, call, Response::NotLeading),
-            Packet::Open { stream, hello } => self.opened(engine, from, stream, &hello),
-            Packet::Said { stream, said: Said::Broker(message) } => self.hear_broker(engine, stream, message),
-            Packet::Said { stream, said: Said::Peer(message) } => self.hear_peer(engine, stream, message),
-            Packet::Said { stream, said: Said::Grant(grant) } => self.hear_grant(engine, stream, grant),
+            NetworkPacket::Call { call, request } => self.handle_call(engine, from, call, request),
+            NetworkPacket::Reply { call, response } => self.handle_response(engine, call, response),
+            NetworkPacket::ConnectionRefused { call } => {
+                self.handle_response(engine, call, RpcResponse::NotLeader)
+            }
+            NetworkPacket::Open { stream, header: hello } => self.opened(engine, from, stream, &hello),
+            NetworkPacket::StreamMessage { stream, message: StreamMessage::Broker(message) } => {
+                self.handle_broker_message(engine, stream, message)
+            }
+            NetworkPacket::StreamMessage { stream, message: StreamMessage::Peer(message) } => {
+                self.handle_peer_message(engine, stream, message)
+            }
+            NetworkPacket::StreamMessage { stream, message: StreamMessage::Grant(grant) } => {
+                self.handle_grant(engine, stream, grant)
+            }
             // A relay sends to the leader without waiting for its stream to be accepted.
-            Packet::Accepted { .. } | Packet::Said { said: Said::Control(_), .. } => {}
-            Packet::Closed { stream } => self.closed(engine, stream),
-            Packet::Room { stream } => self.has_room(engine, stream),
+            NetworkPacket::Accepted { .. }
+            | NetworkPacket::StreamMessage { message: StreamMessage::Control(_), .. } => {}
+            NetworkPacket::Closed { stream } => self.closed(engine, stream),
+            NetworkPacket::Credit { stream } => self.add_credit(engine, stream),
         }
     }
 
-    fn called(&mut self, engine: &mut Engine, from: Address, call: u64, request: Request) {
-        if !self.is_founded() && !matches!(from, Address::Replica(_)) {
+    fn handle_call(
+        &mut self,
+        engine: &mut SimulationEngine,
+        from: SimAddress,
+        call: u64,
+        request: RpcRequest,
+    ) {
+        if !self.has_state() && !matches!(from, SimAddress::Replica(_)) {
             // A replica without state reports that the call had no effect.
-            return engine.send(self.address(), from, Packet::Unsent { call });
+            return engine.send(self.address(), from, NetworkPacket::ConnectionRefused { call });
         }
-        let reply = Reply::Peer { to: from, call };
+        let reply = ReplyTarget::Peer { to: from, call };
         match request {
-            Request::Propose { actor, operation } => {
+            RpcRequest::Propose { actor, operation } => {
                 let command = self.command(engine.now, &actor, &operation);
-                self.ask_propose(engine, command, Some((from, call)));
+                self.request_proposal(engine, command, Some((from, call)));
             }
-            Request::Fence { revision } => self.ask_fence(engine, revision, from, call),
-            Request::LookUp { fingerprint } => self.ask_look_up(engine, fingerprint, from, call),
-            Request::Forward { command } => self.propose_here(engine, command, reply),
-            Request::ReadIndex => self.prove(engine, Purpose::Index(reply)),
-            Request::PeerFence { revision } => self.fence_here(engine, revision, reply),
+            RpcRequest::Fence { revision } => self.request_fence(engine, revision, from, call),
+            RpcRequest::LookUp { fingerprint } => self.request_lookup(engine, fingerprint, from, call),
+            RpcRequest::Forward { command } => self.propose_here(engine, command, reply),
+            RpcRequest::ReadIndex => self.prove(engine, ProofPurpose::Index(reply)),
+            RpcRequest::PeerFence { revision } => self.fence_here(engine, revision, reply),
         }
     }
 
-    fn wake(&mut self, engine: &mut Engine, timer: Timer) {
+    fn wake(&mut self, engine: &mut SimulationEngine, timer: TimerEvent) {
         match timer {
-            Timer::Raft => self.raft.timeout(engine.now, &mut engine.chance),
-            Timer::Flushed { upto, generation } => self.raft.flushed(engine.now, upto, generation),
-            Timer::Apply => self.apply(engine),
-            Timer::Leadership => self.follow(engine),
-            Timer::Liaise => self.liaise(engine),
-            Timer::Serve => self.serve(engine),
-            Timer::Fence { fence } => self.look(engine, fence),
-            Timer::Retry { call } => self.attempt(engine, call),
-            Timer::GiveUp { call } => self.answered(engine, call, Response::Unknown),
-            Timer::Barrier { barrier } => self.give_up_waiting(engine, barrier),
-            Timer::Progress { stream } => self.progress_due(engine, stream),
-            Timer::Usage => self.record_usage(engine),
-            Timer::Duties => self.do_duties(engine),
+            TimerEvent::Raft => self.raft.timeout(engine.now, &mut engine.rng),
+            TimerEvent::Flushed { upto, generation } => self.raft.flushed(engine.now, upto, generation),
+            TimerEvent::Apply => self.apply(engine),
+            TimerEvent::Leadership => self.handle_leadership(engine),
+            TimerEvent::Relay => self.open_relay(engine),
+            TimerEvent::Serve => self.serve(engine),
+            TimerEvent::Fence { fence } => self.evaluate_fence(engine, fence),
+            TimerEvent::Retry { call } => self.attempt(engine, call),
+            TimerEvent::CallTimeout { call } => self.handle_response(engine, call, RpcResponse::Unknown),
+            TimerEvent::Barrier { barrier } => self.expire_read_barrier(engine, barrier),
+            TimerEvent::Progress { stream } => self.progress_due(engine, stream),
+            TimerEvent::Usage => self.record_usage(engine),
+            TimerEvent::PeriodicTasks => self.run_periodic_tasks(engine),
             other => unreachable!("unexpected timer for a replica: {other:?}"),
         }
     }

@@ -7,28 +7,28 @@ use std::rc::Rc;
 use revoq_credentials::query::{self, SnapshotCursor};
 use revoq_credentials::{Change, Event};
 
-use super::watchers::Watcher;
-use super::{Machine, Next, Replica};
-use crate::clock::{SECOND, Time};
-use crate::engine::Engine;
-use crate::fault::Fault;
-use crate::packet::{ControlSays, Said};
+use super::watchers::BrokerWatcher;
+use super::{FeedReadResult, SimulatedReplica, StateMachine};
+use crate::clock::{SECOND, SimulatedTime};
+use crate::engine::SimulationEngine;
+use crate::fault::InjectedFault;
+use crate::packet::{ControlMessage, StreamMessage};
 
 /// How long a removed node has to acknowledge its removal before its stream is closed.
-const REMOVED_LINGER: Time = 2 * SECOND;
+const REMOVED_LINGER: SimulatedTime = 2 * SECOND;
 
 /// The maximum number of changes in one part of a snapshot.
 const PART_CHANGES: usize = 8;
 
 #[derive(Debug)]
-pub(super) struct Sending {
+pub(super) struct OutgoingSnapshot {
     revision: u64,
     parts: VecDeque<Vec<Change>>,
     begun: bool,
 }
 
-impl Replica {
-    pub(super) fn pump_all(&mut self, engine: &mut Engine) {
+impl SimulatedReplica {
+    pub(super) fn pump_all(&mut self, engine: &mut SimulationEngine) {
         let streams: Vec<u64> = self.watchers.keys().copied().collect();
         for stream in streams {
             self.pump(engine, stream);
@@ -36,21 +36,21 @@ impl Replica {
     }
 
     /// Sends a broker its pending messages while flow control allows.
-    pub(super) fn pump(&mut self, engine: &mut Engine, stream: u64) {
+    pub(super) fn pump(&mut self, engine: &mut SimulationEngine, stream: u64) {
         let me = self.address();
         while let Some(watcher) = self.watchers.get_mut(&stream) {
-            if watcher.room == 0 || watcher.opening {
+            if watcher.credit == 0 || watcher.opening {
                 return;
             }
-            let overtakes = engine.has(Fault::GrantOvertakesEvents);
+            let overtakes = engine.has_fault(InjectedFault::GrantOvertakesEvents);
             let Some(message) = watcher.next(&self.machine, engine.now, overtakes) else { break };
-            watcher.room -= 1;
-            engine.say(me, stream, Said::Control(message));
+            watcher.credit -= 1;
+            engine.send_on_stream(me, stream, StreamMessage::Control(message));
         }
         self.end_if_removed(engine, stream);
     }
 
-    pub(super) fn end_if_removed(&mut self, engine: &mut Engine, stream: u64) {
+    pub(super) fn end_if_removed(&mut self, engine: &mut SimulationEngine, stream: u64) {
         let Some(watcher) = self.watchers.get(&stream) else { return };
         let over = |(revision, end)| watcher.acknowledged >= revision || engine.now >= end;
         if watcher.removed.is_some_and(over) {
@@ -59,13 +59,18 @@ impl Replica {
     }
 }
 
-impl Watcher {
+impl BrokerWatcher {
     /// Returns the next message, in the same order of priority as the production code.
-    fn next(&mut self, machine: &Machine, now: Time, overtakes: bool) -> Option<ControlSays> {
+    fn next(
+        &mut self,
+        machine: &StateMachine,
+        now: SimulatedTime,
+        overtakes: bool,
+    ) -> Option<ControlMessage> {
         loop {
             if std::mem::take(&mut self.wants_snapshot) {
                 let (revision, parts) = (machine.at.index, snapshot(machine));
-                self.sending = Some(Sending { revision, parts, begun: false });
+                self.sending = Some(OutgoingSnapshot { revision, parts, begun: false });
             }
             if let Some(part) = self.next_part() {
                 return Some(part);
@@ -73,62 +78,62 @@ impl Watcher {
             if let Some(grant) = self.next_grant_message(overtakes) {
                 return Some(grant);
             }
-            match machine.read_on(self.cursor) {
-                Next::Events { events, cursor } => {
+            match machine.read_after(self.cursor) {
+                FeedReadResult::Events { events, cursor } => {
                     self.cursor = cursor;
                     return Some(self.events(events, now));
                 }
-                Next::Idle { cursor } if cursor > self.cursor => self.cursor = cursor,
-                Next::Idle { .. } => break,
-                Next::Resync => self.wants_snapshot = true,
+                FeedReadResult::Idle { cursor } if cursor > self.cursor => self.cursor = cursor,
+                FeedReadResult::Idle { .. } => break,
+                FeedReadResult::Resync => self.wants_snapshot = true,
             }
         }
         let due = std::mem::take(&mut self.progress_due);
-        (due && self.told < self.cursor).then(|| self.progress())
+        (due && self.announced < self.cursor).then(|| self.progress())
     }
 
-    fn next_part(&mut self) -> Option<ControlSays> {
+    fn next_part(&mut self) -> Option<ControlMessage> {
         let sending = self.sending.as_mut()?;
         let changes = sending.parts.pop_front()?;
         let (revision, first, last) = (sending.revision, !sending.begun, sending.parts.is_empty());
         sending.begun = true;
         if last {
-            (self.cursor, self.told) = (revision, revision);
+            (self.cursor, self.announced) = (revision, revision);
             self.sending = None;
         }
-        Some(ControlSays::Snapshot { revision, changes, first, last })
+        Some(ControlMessage::Snapshot { revision, changes, first, last })
     }
 
-    fn next_grant_message(&mut self, overtakes: bool) -> Option<ControlSays> {
+    fn next_grant_message(&mut self, overtakes: bool) -> Option<ControlMessage> {
         if self.granted.is_none() {
             self.granted = self.next_grant(if overtakes { u64::MAX } else { self.cursor });
-            if self.granted.is_some() && self.told < self.cursor {
+            if self.granted.is_some() && self.announced < self.cursor {
                 return Some(self.progress());
             }
         }
         let grant = self.granted.take()?;
-        Some(ControlSays::Grant { sequence: grant.sequence, lease_ms: grant.lease_ms })
+        Some(ControlMessage::Grant { sequence: grant.sequence, lease_ms: grant.lease_ms })
     }
 
-    fn events(&mut self, events: Vec<Rc<Event>>, now: Time) -> ControlSays {
+    fn events(&mut self, events: Vec<Rc<Event>>, now: SimulatedTime) -> ControlMessage {
         let named = |change: &Change| matches!(change, Change::NodeRemoved(node) if node.0 == self.node);
         for event in &events {
-            self.told = event.revision.0;
+            self.announced = event.revision.0;
             if event.changes.iter().any(named) {
                 self.removed = Some((event.revision.0, now + REMOVED_LINGER));
             }
         }
-        ControlSays::Events(events)
+        ControlMessage::Events(events)
     }
 
-    fn progress(&mut self) -> ControlSays {
-        self.told = self.cursor;
-        ControlSays::Progress { revision: self.cursor }
+    fn progress(&mut self) -> ControlMessage {
+        self.announced = self.cursor;
+        ControlMessage::Progress { revision: self.cursor }
     }
 }
 
 /// Returns a consistent snapshot of the state, split into parts.
-fn snapshot(machine: &Machine) -> VecDeque<Vec<Change>> {
+fn snapshot(machine: &StateMachine) -> VecDeque<Vec<Change>> {
     let mut parts = VecDeque::new();
     let mut cursor: Option<SnapshotCursor> = None;
     loop {

@@ -4,75 +4,75 @@
 use std::rc::Rc;
 
 use revoq_credentials::{Command, Operation};
-use revoq_lease::Proof;
+use revoq_lease::LeadershipProof;
 
-use super::{Purpose, Replica};
-use crate::clock::{SECOND, Time};
-use crate::engine::Engine;
-use crate::oracle::Fact;
-use crate::packet::{Address, Packet, Response, Timer};
-use crate::raft::{NoQuorum, Output};
+use super::{ProofPurpose, SimulatedReplica};
+use crate::clock::{SECOND, SimulatedTime};
+use crate::engine::SimulationEngine;
+use crate::oracle::Observation;
+use crate::packet::{NetworkPacket, RpcResponse, SimAddress, TimerEvent};
+use crate::raft::{NoQuorum, RaftAction};
 
 /// Usage reports are batched into one command per interval.
-const USAGE_INTERVAL: Time = SECOND;
+const USAGE_INTERVAL: SimulatedTime = SECOND;
 
 /// How often a replica runs its periodic tasks.
-const DUTIES_INTERVAL: Time = SECOND;
+const PERIODIC_TASK_INTERVAL: SimulatedTime = SECOND;
 
 /// The maximum number of entries to apply in one step.
 const APPLY_MAX: u64 = 6;
 
-impl Replica {
-    pub(crate) fn start(&mut self, engine: &mut Engine) {
+impl SimulatedReplica {
+    pub(crate) fn start(&mut self, engine: &mut SimulationEngine) {
         let me = self.address();
         engine.start(me);
-        self.raft.restart(engine.now, &mut engine.chance, self.machine.at.index);
+        self.raft.restart(engine.now, &mut engine.rng, self.machine.at.index);
         self.raft_timer = 0;
         self.leases(engine.now);
-        let first = engine.chance.below(SECOND);
-        engine.after(first, me, Timer::Usage);
-        engine.after(first, me, Timer::Duties);
+        let first = engine.rng.below(SECOND);
+        engine.after(first, me, TimerEvent::Usage);
+        engine.after(first, me, TimerEvent::PeriodicTasks);
         self.drain(engine);
     }
 
     /// Crashes the process, which loses its memory. If `power` is set, unflushed writes are lost too.
-    pub(crate) fn crash(&mut self, engine: &mut Engine, power: bool) {
+    pub(crate) fn crash(&mut self, engine: &mut SimulationEngine, power: bool) {
         engine.stop(self.address(), power);
         self.raft.crash(power);
         // Replay the entries since the last checkpoint, as far as the log knows that they are committed.
         let (least, most) = (self.machine.checkpoint().at.index, self.raft.log().durable());
         let most = most.min(self.machine.at.index).max(least);
-        let upto = engine.chance.pick(&[least, most, most]);
+        let upto = engine.rng.pick(&[least, most, most]);
         let entries =
             (least + 1..=upto).map(|index| self.raft.log().get(index).cloned().expect("not compacted"));
         self.machine.restart(entries);
         self.forget_streams(&engine.plan);
-        self.told_committed = upto;
+        self.reported_committed = upto;
         self.applying = false;
         self.noticed = Default::default();
     }
 
     /// Performs the Raft member's pending actions, and reacts to changes in its state.
-    pub(super) fn drain(&mut self, engine: &mut Engine) {
+    pub(super) fn drain(&mut self, engine: &mut SimulationEngine) {
         loop {
             let outputs = self.raft.take_outputs();
             if outputs.is_empty() {
                 break;
             }
             for output in outputs {
-                self.carry_out(engine, output);
+                self.perform(engine, output);
             }
         }
         let me = self.address();
         if self.raft.commit() > self.machine.at.index && !self.applying {
             self.applying = true;
             let delay = engine.step_delay();
-            engine.after(delay, me, Timer::Apply);
+            engine.after(delay, me, TimerEvent::Apply);
         }
         let due = self.raft.due();
         if self.raft_timer <= engine.now || due < self.raft_timer {
             self.raft_timer = due.max(engine.now + 1);
-            engine.at(self.raft_timer, me, Timer::Raft);
+            engine.at(self.raft_timer, me, TimerEvent::Raft);
         }
         let leadership = self.raft.leadership();
         if leadership != self.noticed {
@@ -81,137 +81,144 @@ impl Replica {
             }
             self.noticed = leadership;
             let delay = engine.step_delay();
-            engine.after(delay, me, Timer::Leadership);
+            engine.after(delay, me, TimerEvent::Leadership);
         }
     }
 
-    fn carry_out(&mut self, engine: &mut Engine, output: Output) {
+    fn perform(&mut self, engine: &mut SimulationEngine, output: RaftAction) {
         match output {
-            Output::Send(message) => {
-                let known = self.raft.log().members().seats.get(&message.to).copied().map(Address::Replica);
-                let Some(to) = known.or(self.heard_from.get(&message.to).copied()) else { return };
-                engine.send(self.address(), to, Packet::Raft(Box::new(message)));
+            RaftAction::Send(message) => {
+                let known =
+                    self.raft.log().members().slots.get(&message.to).copied().map(SimAddress::Replica);
+                let Some(to) = known.or(self.sender_addresses.get(&message.to).copied()) else { return };
+                engine.send(self.address(), to, NetworkPacket::Raft(Box::new(message)));
             }
-            Output::Flush { upto, generation } => {
+            RaftAction::Flush { upto, generation } => {
                 let (least, most) = engine.plan.flush;
-                let delay = engine.chance.between(least, most);
-                engine.after(delay, self.address(), Timer::Flushed { upto, generation });
+                let delay = engine.rng.between(least, most);
+                engine.after(delay, self.address(), TimerEvent::Flushed { upto, generation });
             }
-            Output::Committed { upto } => self.tell_committed(engine, upto),
-            Output::Read { read, outcome } => {
+            RaftAction::Committed { upto } => self.report_committed(engine, upto),
+            RaftAction::Read { read, outcome } => {
                 if let Some(purpose) = self.reads.remove(&read) {
                     self.proven(engine, purpose, outcome);
                 }
             }
-            Output::Install(image) => {
+            RaftAction::Install(image) => {
                 self.machine.install(&image);
                 engine.totals.installed += 1;
                 let (index, digest) = (self.machine.at.index, self.machine.digest);
-                engine.tell(Fact::Applied { replica: self.seat, at: self.machine.at, digest });
-                self.told_committed = self.told_committed.max(index);
-                self.lose_waiting(engine, index);
-                self.state_moved(engine);
+                engine.observe(Observation::Applied { replica: self.slot, at: self.machine.at, digest });
+                self.reported_committed = self.reported_committed.max(index);
+                self.abandon_proposals(engine, index);
+                self.state_advanced(engine);
             }
-            Output::Image { to } => {
+            RaftAction::CreateSnapshot { to } => {
                 let members = self.raft.log().members_of(self.machine.at.index);
-                self.raft.send_image(to, self.machine.image(members));
+                self.raft.send_snapshot(to, self.machine.snapshot(members));
             }
         }
     }
 
-    fn tell_committed(&mut self, engine: &mut Engine, upto: u64) {
-        for index in self.told_committed.max(self.machine.at.index) + 1..=upto {
+    fn report_committed(&mut self, engine: &mut SimulationEngine, upto: u64) {
+        for index in self.reported_committed.max(self.machine.at.index) + 1..=upto {
             let entry = self.raft.log().get(index).expect("not applied, hence not compacted").clone();
             engine.totals.committed += 1;
-            engine.tell(Fact::Committed { index, entry });
+            engine.observe(Observation::Committed { index, entry });
         }
-        self.told_committed = upto.max(self.told_committed);
+        self.reported_committed = upto.max(self.reported_committed);
     }
 
     /// Applies a random number of committed entries.
-    pub(super) fn apply(&mut self, engine: &mut Engine) {
+    pub(super) fn apply(&mut self, engine: &mut SimulationEngine) {
         self.applying = false;
-        let most = engine.chance.between(1, APPLY_MAX);
+        let most = engine.rng.between(1, APPLY_MAX);
         let upto = self.raft.commit().min(self.machine.at.index + most);
         while self.machine.at.index < upto {
             let index = self.machine.at.index + 1;
             let entry =
                 self.raft.log().get(index).expect("committed and not applied, hence in the log").clone();
             let answer = self.machine.apply(engine.now, &entry);
-            engine.tell(Fact::Applied {
-                replica: self.seat,
+            engine.observe(Observation::Applied {
+                replica: self.slot,
                 at: self.machine.at,
                 digest: self.machine.digest,
             });
-            self.answer_waiting(engine, index, entry.term, answer);
+            self.complete_proposal(engine, index, entry.term, answer);
         }
         self.compact(engine);
-        self.state_moved(engine);
+        self.state_advanced(engine);
     }
 
-    fn compact(&mut self, engine: &Engine) {
+    fn compact(&mut self, engine: &SimulationEngine) {
         let (at, kept) = (self.machine.at.index, self.machine.checkpoint().at.index);
         if at < kept + engine.plan.compaction || at > self.raft.log().durable() {
             return;
         }
-        self.machine.keep(self.raft.log().members_of(at));
+        self.machine.save_checkpoint(self.raft.log().members_of(at));
         self.raft.compact(at.saturating_sub(engine.plan.log_kept));
     }
 
     /// Wakes everything that is waiting for the state to advance.
-    fn state_moved(&mut self, engine: &mut Engine) {
-        self.check_awaiting(engine);
+    fn state_advanced(&mut self, engine: &mut SimulationEngine) {
+        self.check_read_barriers(engine);
         self.check_settling(engine);
         self.pump_all(engine);
     }
 
     /// Asks a quorum to confirm this replica's leadership.
-    pub(super) fn prove(&mut self, engine: &mut Engine, purpose: Purpose) {
-        let read = engine.name();
+    pub(super) fn prove(&mut self, engine: &mut SimulationEngine, purpose: ProofPurpose) {
+        let read = engine.next_id();
         if self.raft.read(engine.now, read).is_err() {
             return self.proven(engine, purpose, Err(NoQuorum));
         }
         self.reads.insert(read, purpose);
     }
 
-    fn proven(&mut self, engine: &mut Engine, purpose: Purpose, outcome: Result<Proof, NoQuorum>) {
+    fn proven(
+        &mut self,
+        engine: &mut SimulationEngine,
+        purpose: ProofPurpose,
+        outcome: Result<LeadershipProof, NoQuorum>,
+    ) {
         match purpose {
-            Purpose::Grants(batch) => self.granted(engine, &batch, outcome),
-            Purpose::Settle { revision, fence } => self.settle_proven(engine, revision, fence, outcome),
-            Purpose::Index(reply) => {
-                let response = outcome.map_or(Response::NotLeading, |proof| Response::Index(proof.commit));
+            ProofPurpose::Grants(batch) => self.granted(engine, &batch, outcome),
+            ProofPurpose::Settle { revision, fence } => self.settle_proven(engine, revision, fence, outcome),
+            ProofPurpose::Index(reply) => {
+                let response =
+                    outcome.map_or(RpcResponse::NotLeader, |proof| RpcResponse::Index(proof.commit));
                 self.reply(engine, reply, response);
             }
         }
     }
 
     /// Encodes a command, stamped with this replica's wall-clock time.
-    pub(super) fn command(&self, now: Time, actor: &str, operation: &Operation) -> Rc<[u8]> {
+    pub(super) fn command(&self, now: SimulatedTime, actor: &str, operation: &Operation) -> Rc<[u8]> {
         Command::new(actor, self.clock.wall(now), operation.clone()).encode().into()
     }
 
-    pub(super) fn record_usage(&mut self, engine: &mut Engine) {
-        engine.after(USAGE_INTERVAL, self.address(), Timer::Usage);
+    pub(super) fn record_usage(&mut self, engine: &mut SimulationEngine) {
+        engine.after(USAGE_INTERVAL, self.address(), TimerEvent::Usage);
         if self.used.is_empty() {
             return;
         }
         let used = std::mem::take(&mut self.used).into_iter().collect();
         let operation = Operation::RecordUsage { used, time: self.clock.wall(engine.now) };
         let command = self.command(engine.now, "control-plane", &operation);
-        self.ask_propose(engine, command, None);
+        self.request_proposal(engine, command, None);
     }
 
     /// Updates the lease keeper from the state, even if no request does so.
-    pub(super) fn do_duties(&mut self, engine: &mut Engine) {
-        engine.after(DUTIES_INTERVAL, self.address(), Timer::Duties);
+    pub(super) fn run_periodic_tasks(&mut self, engine: &mut SimulationEngine) {
+        engine.after(PERIODIC_TASK_INTERVAL, self.address(), TimerEvent::PeriodicTasks);
         self.leases(engine.now);
     }
 
     /// Proposes one membership change of a replica replacement. Returns false if that is not possible yet.
     pub(crate) fn change_members(
         &mut self,
-        engine: &mut Engine,
-        change: impl FnOnce(&mut crate::raft::Members),
+        engine: &mut SimulationEngine,
+        change: impl FnOnce(&mut crate::raft::Membership),
     ) -> bool {
         let changed = self.raft.change_members(engine.now, change);
         self.drain(engine);

@@ -5,78 +5,80 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use revoq_credentials::{NodeId, query};
-use revoq_lease::{Acknowledgement, Cut, IncarnationId, Renewal};
+use revoq_lease::{IncarnationId, LeaseRenewal, RevisionAck, SessionCutReport};
 
-use super::Replica;
-use super::keeper::Keeper;
-use super::liaison::bare;
-use super::outbound::Sending;
-use crate::clock::{SECOND, Time};
-use crate::engine::Engine;
-use crate::fault::Fault;
-use crate::packet::{Address, BrokerSays, Grant, Hello, PeerSays, Renew, Timer};
-use crate::plan::Plan;
+use super::SimulatedReplica;
+use super::keeper::LeaseKeeper;
+use super::outbound::OutgoingSnapshot;
+use super::relay::revision_ack;
+use crate::clock::{SECOND, SimulatedTime};
+use crate::engine::SimulationEngine;
+use crate::fault::InjectedFault;
+use crate::packet::{
+    BrokerMessage, PeerMessage, RenewalRequest, RoutedGrant, SimAddress, StreamHeader, TimerEvent,
+};
+use crate::plan::ScenarioPlan;
 
 /// The maximum number of grants that can wait for their events to be sent.
 const GRANTS_MAX: usize = 4;
 
 /// A broker's stream is closed after it has been silent for the lease duration plus this time.
-const SILENCE: Time = 10 * SECOND;
+const SILENCE_TIMEOUT: SimulatedTime = 10 * SECOND;
 
 /// The number of messages that the transport buffers before the broker reads them.
-const ROOM: u32 = 3;
+const INITIAL_CREDIT: u32 = 3;
 
 /// How often a broker is sent a progress message for revisions without events.
-pub(super) const PROGRESS: Time = SECOND;
+pub(super) const PROGRESS_INTERVAL: SimulatedTime = SECOND;
 
 /// The replica's side of a broker's watch stream.
 #[derive(Debug)]
-pub(super) struct Watcher {
+pub(super) struct BrokerWatcher {
     pub(super) node: u64,
     incarnation: IncarnationId,
     pub(super) acknowledged: u64,
-    renewals: VecDeque<Renew>,
-    grants: VecDeque<Grant>,
-    cuts: Vec<Cut>,
+    renewals: VecDeque<RenewalRequest>,
+    grants: VecDeque<RoutedGrant>,
+    cuts: Vec<SessionCutReport>,
     farewell: bool,
-    heard: Time,
+    last_heard: SimulatedTime,
     /// Set while the replica checks whether the resume revision belongs to this cluster's history.
     pub(super) opening: bool,
     /// All events up to this revision have been sent.
     pub(super) cursor: u64,
     /// The revision up to which the broker knows that it has all events.
-    pub(super) told: u64,
+    pub(super) announced: u64,
     pub(super) progress_due: bool,
     pub(super) wants_snapshot: bool,
-    pub(super) sending: Option<Sending>,
+    pub(super) sending: Option<OutgoingSnapshot>,
     /// A grant to send next. The progress message that must precede it has been sent.
-    pub(super) granted: Option<Grant>,
+    pub(super) granted: Option<RoutedGrant>,
     /// If the node was removed: the revision of the removal, and the deadline for closing the stream.
-    pub(super) removed: Option<(u64, Time)>,
-    pub(super) room: u32,
+    pub(super) removed: Option<(u64, SimulatedTime)>,
+    pub(super) credit: u32,
 }
 
-impl Watcher {
+impl BrokerWatcher {
     /// Returns the messages that bring a new leader up to date on this broker.
-    pub(super) fn standing(&self) -> Vec<PeerSays> {
-        let ack = Acknowledgement {
+    pub(super) fn messages_for_new_leader(&self) -> Vec<PeerMessage> {
+        let ack = RevisionAck {
             cuts: self.cuts.clone(),
             farewell: self.farewell,
-            ..bare(self.node, self.incarnation, self.acknowledged)
+            ..revision_ack(self.node, self.incarnation, self.acknowledged)
         };
         let renewals = self.renewals.iter().map(|renew| self.renewal(renew));
-        [PeerSays::Acknowledgement(ack)].into_iter().chain(renewals).collect()
+        [PeerMessage::Acknowledgement(ack)].into_iter().chain(renewals).collect()
     }
 
-    fn renewal(&self, renew: &Renew) -> PeerSays {
-        let Renew { sequence, revision, sessions } = *renew;
-        let renewal = Renewal { node: self.node, incarnation: self.incarnation, sequence };
-        PeerSays::Renewal { renewal, revision, sessions }
+    fn renewal(&self, renew: &RenewalRequest) -> PeerMessage {
+        let RenewalRequest { sequence, revision, sessions } = *renew;
+        let renewal = LeaseRenewal { node: self.node, incarnation: self.incarnation, sequence };
+        PeerMessage::Renewal { renewal, revision, sessions }
     }
 
-    fn hear(&mut self, message: BrokerSays) -> Option<PeerSays> {
+    fn handle_message(&mut self, message: BrokerMessage) -> Option<PeerMessage> {
         match message {
-            BrokerSays::Renew(renew) => {
+            BrokerMessage::Renew(renew) => {
                 self.acknowledged = self.acknowledged.max(renew.revision);
                 if self.renewals.len() == GRANTS_MAX {
                     self.renewals.pop_front();
@@ -84,24 +86,25 @@ impl Watcher {
                 self.renewals.push_back(renew);
                 Some(self.renewal(&renew))
             }
-            BrokerSays::Ack { revision, cuts } => {
+            BrokerMessage::Ack { revision, cuts } => {
                 self.acknowledged = self.acknowledged.max(revision);
-                let cut = |(revision, sessions)| Cut { revision, sessions, gate: Duration::ZERO };
-                let cuts: Vec<Cut> = cuts.into_iter().map(cut).collect();
+                let cut =
+                    |(revision, sessions)| SessionCutReport { revision, sessions, gate: Duration::ZERO };
+                let cuts: Vec<SessionCutReport> = cuts.into_iter().map(cut).collect();
                 self.cuts.extend(cuts.iter().copied());
-                let ack = Acknowledgement { cuts, ..bare(self.node, self.incarnation, revision) };
-                Some(PeerSays::Acknowledgement(ack))
+                let ack = RevisionAck { cuts, ..revision_ack(self.node, self.incarnation, revision) };
+                Some(PeerMessage::Acknowledgement(ack))
             }
-            BrokerSays::Farewell => {
+            BrokerMessage::Farewell => {
                 self.farewell = true;
-                self.standing().into_iter().next()
+                self.messages_for_new_leader().into_iter().next()
             }
-            BrokerSays::Usage(_) => None,
+            BrokerMessage::Usage(_) => None,
         }
     }
 
     /// Queues a grant. Returns false if it does not match a pending renewal of this process.
-    fn take(&mut self, grant: Grant) -> bool {
+    fn queue_grant(&mut self, grant: RoutedGrant) -> bool {
         let asked = self.renewals.iter().any(|renew| renew.sequence == grant.sequence);
         if !asked || grant.incarnation != self.incarnation {
             return false;
@@ -115,25 +118,35 @@ impl Watcher {
     }
 
     /// Takes the next grant that depends on no event after revision `sent`.
-    pub(super) fn next_grant(&mut self, sent: u64) -> Option<Grant> {
+    pub(super) fn next_grant(&mut self, sent: u64) -> Option<RoutedGrant> {
         let ready = self.grants.iter().position(|grant| grant.commit <= sent)?;
         self.grants.remove(ready)
     }
 }
 
-impl Replica {
+impl SimulatedReplica {
     /// Handles a newly opened stream.
-    pub(super) fn opened(&mut self, engine: &mut Engine, _from: Address, stream: u64, hello: &Hello) {
-        let Hello::Watch { node, incarnation, revision } = *hello else {
-            return self.accept_liaison(engine, stream);
+    pub(super) fn opened(
+        &mut self,
+        engine: &mut SimulationEngine,
+        _from: SimAddress,
+        stream: u64,
+        header: &StreamHeader,
+    ) {
+        let StreamHeader::Watch { node, incarnation, revision } = *header else {
+            return self.accept_relay(engine, stream);
         };
         // As in `access/mod.rs`, authorize the node against this replica's own state.
         if query::node(&self.machine.store, NodeId(node)).expect("the rows are valid").is_none() {
-            return engine.hang_up(self.address(), stream);
+            return engine.close_stream(self.address(), stream);
         }
-        let cursor = if engine.has(Fault::ResumeSkips) && revision > 0 { revision + 1 } else { revision };
+        let cursor = if engine.has_fault(InjectedFault::ResumeSkips) && revision > 0 {
+            revision + 1
+        } else {
+            revision
+        };
         let ahead = revision > self.machine.feed.revision();
-        let watcher = Watcher {
+        let watcher = BrokerWatcher {
             node,
             incarnation,
             acknowledged: 0,
@@ -141,80 +154,85 @@ impl Replica {
             grants: VecDeque::new(),
             cuts: Vec::new(),
             farewell: false,
-            heard: engine.now,
+            last_heard: engine.now,
             opening: ahead,
             cursor,
-            told: cursor,
+            announced: cursor,
             progress_due: false,
             wants_snapshot: revision == 0,
             sending: None,
             granted: None,
             removed: None,
-            room: ROOM,
+            credit: INITIAL_CREDIT,
         };
         self.watchers.insert(stream, watcher);
         if let Some(earlier) = self.stream_of.insert(node, stream) {
             self.close(engine, earlier);
         }
         engine.accept(self.address(), stream);
-        engine.after(PROGRESS, self.address(), Timer::Progress { stream });
+        engine.after(PROGRESS_INTERVAL, self.address(), TimerEvent::Progress { stream });
         if ahead {
-            return self.ask_opening(engine, stream);
+            return self.request_resume_check(engine, stream);
         }
         self.pump(engine, stream);
     }
 
     /// Starts a stream whose resume revision was ahead of this replica. If it is also ahead of the read index
     /// `barrier`, the broker gets a snapshot. Without a read index, the revision is trusted.
-    pub(super) fn begin(&mut self, engine: &mut Engine, stream: u64, barrier: Option<u64>) {
+    pub(super) fn begin(&mut self, engine: &mut SimulationEngine, stream: u64, barrier: Option<u64>) {
         let Some(watcher) = self.watchers.get_mut(&stream) else { return };
         watcher.opening = false;
         watcher.wants_snapshot |= barrier.is_some_and(|index| watcher.cursor > index);
         self.pump(engine, stream);
     }
 
-    pub(super) fn hear_broker(&mut self, engine: &mut Engine, stream: u64, message: BrokerSays) {
+    pub(super) fn handle_broker_message(
+        &mut self,
+        engine: &mut SimulationEngine,
+        stream: u64,
+        message: BrokerMessage,
+    ) {
         let Some(watcher) = self.watchers.get_mut(&stream) else { return };
-        watcher.heard = engine.now;
-        if let BrokerSays::Usage(used) = message {
+        watcher.last_heard = engine.now;
+        if let BrokerMessage::Usage(used) = message {
             self.used.extend(used);
             return;
         }
-        if let Some(message) = watcher.hear(message) {
-            self.say_to_leader(engine, message);
+        if let Some(message) = watcher.handle_message(message) {
+            self.send_to_leader(engine, message);
         }
         self.end_if_removed(engine, stream);
     }
 
     /// Delivers a grant to a broker that this replica serves.
-    pub(super) fn grant(&mut self, engine: &mut Engine, grant: Grant) {
+    pub(super) fn grant(&mut self, engine: &mut SimulationEngine, grant: RoutedGrant) {
         let Some(stream) = self.stream_of.get(&grant.node).copied() else { return };
-        if self.watchers.get_mut(&stream).is_some_and(|watcher| watcher.take(grant)) {
+        if self.watchers.get_mut(&stream).is_some_and(|watcher| watcher.queue_grant(grant)) {
             self.pump(engine, stream);
         }
     }
 
-    pub(super) fn has_room(&mut self, engine: &mut Engine, stream: u64) {
+    pub(super) fn add_credit(&mut self, engine: &mut SimulationEngine, stream: u64) {
         if let Some(watcher) = self.watchers.get_mut(&stream) {
-            watcher.room += 1;
+            watcher.credit += 1;
             self.pump(engine, stream);
         }
     }
 
-    pub(super) fn progress_due(&mut self, engine: &mut Engine, stream: u64) {
+    pub(super) fn progress_due(&mut self, engine: &mut SimulationEngine, stream: u64) {
         let lease = u64::try_from(self.lease().as_micros()).expect("a lease is short");
         let Some(watcher) = self.watchers.get_mut(&stream) else { return };
-        if engine.now > watcher.heard + lease + SILENCE {
+        if engine.now > watcher.last_heard + lease + SILENCE_TIMEOUT {
             return self.close(engine, stream);
         }
         watcher.progress_due = true;
-        engine.after(PROGRESS, self.address(), Timer::Progress { stream });
+        engine.after(PROGRESS_INTERVAL, self.address(), TimerEvent::Progress { stream });
         self.pump(engine, stream);
     }
 
     /// Closes a broker's stream.
-    pub(super) fn close(&mut self, engine: &mut Engine, stream: u64) {
-        engine.hang_up(self.address(), stream);
+    pub(super) fn close(&mut self, engine: &mut SimulationEngine, stream: u64) {
+        engine.close_stream(self.address(), stream);
         self.forget_watcher(stream);
     }
 
@@ -227,22 +245,22 @@ impl Replica {
     }
 
     /// Handles a stream that broke or that the other side closed.
-    pub(super) fn closed(&mut self, engine: &mut Engine, stream: u64) {
+    pub(super) fn closed(&mut self, engine: &mut SimulationEngine, stream: u64) {
         self.forget_watcher(stream);
-        self.liaison_closed(engine, stream);
+        self.relay_closed(engine, stream);
     }
 
     /// Discards the in-memory state of a crashed process.
-    pub(super) fn forget_streams(&mut self, plan: &Plan) {
+    pub(super) fn forget_streams(&mut self, plan: &ScenarioPlan) {
         self.watchers.clear();
         self.stream_of.clear();
-        self.forget_liaison();
-        self.asks.clear();
+        self.reset_relay();
+        self.requests.clear();
         self.calls.clear();
-        self.waiting.clear();
-        self.awaiting.clear();
+        self.proposals.clear();
+        self.read_barriers.clear();
         self.reads.clear();
         self.used.clear();
-        self.keeper = Keeper::new(plan);
+        self.keeper = LeaseKeeper::new(plan);
     }
 }

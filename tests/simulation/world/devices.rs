@@ -1,79 +1,92 @@
 //! The behavior of the simulated devices.
 
-use super::World;
-use crate::broker::Arrival;
-use crate::clients::State;
-use crate::clock::{MILLISECOND, SECOND, Time};
-use crate::packet::{Address, Timer, Told};
+use super::SimulatedCluster;
+use crate::broker::IncomingClient;
+use crate::clients::DeviceState;
+use crate::clock::{MILLISECOND, SECOND, SimulatedTime};
+use crate::packet::{DeviceNotification, SimAddress, TimerEvent};
 
 /// A device that is not accepted within this time gives up and reconnects.
-const PATIENCE: Time = 3 * SECOND;
+const CONNECT_TIMEOUT: SimulatedTime = 3 * SECOND;
 
-impl World {
+impl SimulatedCluster {
     /// Performs a device's next action.
     pub(super) fn device_due(&mut self, device: usize) {
         match self.devices[device].state {
-            State::Idle => self.connect(device),
-            State::Connecting { broker, life, attempt } => self.abandon(device, broker, life, attempt),
-            State::Connected { broker, life, attempt, number } => {
-                let gone = self.engine.alive(Address::Broker(broker)) != Some(life);
-                if gone || self.engine.chance.one_in(60) {
-                    return self.abandon(device, broker, life, attempt);
+            DeviceState::Idle => self.connect(device),
+            DeviceState::Connecting { broker, generation, attempt } => {
+                self.abandon(device, broker, generation, attempt)
+            }
+            DeviceState::Connected { broker, generation, attempt, number } => {
+                let gone = self.engine.alive(SimAddress::Broker(broker)) != Some(generation);
+                if gone || self.engine.rng.one_in(60) {
+                    return self.abandon(device, broker, generation, attempt);
                 }
-                let delay = self.engine.chance.between(50, 2 * MILLISECOND);
-                self.engine.after(delay, Address::Broker(broker), Timer::Publish { number });
-                let next = self.engine.chance.between(60 * MILLISECOND, 300 * MILLISECOND);
-                self.engine.after(next, Address::World, Timer::Device(device));
+                let delay = self.engine.rng.between(50, 2 * MILLISECOND);
+                self.engine.after(delay, SimAddress::Broker(broker), TimerEvent::Publish { number });
+                let next = self.engine.rng.between(60 * MILLISECOND, 300 * MILLISECOND);
+                self.engine.after(next, SimAddress::World, TimerEvent::Device(device));
             }
         }
     }
 
     fn connect(&mut self, device: usize) {
         let engine = &mut self.engine;
-        let seat = self.devices[device]
+        let slot = self.devices[device]
             .home
-            .unwrap_or_else(|| u8::try_from(engine.chance.index(self.brokers.len())).expect("few brokers"));
-        let Some(life) = engine.alive(Address::Broker(seat)) else { return self.rest(device) };
-        let wallet = &self.devices[device].wallet;
+            .unwrap_or_else(|| u8::try_from(engine.rng.index(self.brokers.len())).expect("few brokers"));
+        let Some(generation) = engine.alive(SimAddress::Broker(slot)) else {
+            return self.reconnect_later(device);
+        };
+        let credentials = &self.devices[device].credentials;
         // Usually present the newest credential, and occasionally an older one.
         let place =
-            if engine.chance.percent(75) { wallet.len() - 1 } else { engine.chance.index(wallet.len()) };
-        let evidence = wallet[place].clone();
-        let (attempt, resumed) = (engine.name(), engine.chance.percent(40));
-        self.devices[device].state = State::Connecting { broker: seat, life, attempt };
-        let arrival = Arrival { device, attempt, evidence, resumed };
-        engine.after(PATIENCE, Address::World, Timer::Told { device, attempt, told: Told::Refused });
-        self.brokers[usize::from(seat)].arrive(engine, arrival);
+            if engine.rng.percent(75) { credentials.len() - 1 } else { engine.rng.index(credentials.len()) };
+        let identity = credentials[place].clone();
+        let (attempt, resumed) = (engine.next_id(), engine.rng.percent(40));
+        self.devices[device].state = DeviceState::Connecting { broker: slot, generation, attempt };
+        let arrival = IncomingClient { device, attempt, identity, resumed };
+        engine.after(
+            CONNECT_TIMEOUT,
+            SimAddress::World,
+            TimerEvent::DeviceNotification { device, attempt, notification: DeviceNotification::Refused },
+        );
+        self.brokers[usize::from(slot)].arrive(engine, arrival);
     }
 
     /// Disconnects from a broker, or abandons a connection attempt.
-    fn abandon(&mut self, device: usize, broker: u8, life: u32, attempt: u64) {
-        if self.engine.alive(Address::Broker(broker)) == Some(life) {
-            let delay = self.engine.chance.between(50, 2 * MILLISECOND);
-            self.engine.after(delay, Address::Broker(broker), Timer::Left { attempt });
+    fn abandon(&mut self, device: usize, broker: u8, generation: u32, attempt: u64) {
+        if self.engine.alive(SimAddress::Broker(broker)) == Some(generation) {
+            let delay = self.engine.rng.between(50, 2 * MILLISECOND);
+            self.engine.after(delay, SimAddress::Broker(broker), TimerEvent::ClientDisconnected { attempt });
         }
-        self.rest(device);
+        self.reconnect_later(device);
     }
 
-    fn rest(&mut self, device: usize) {
-        self.devices[device].state = State::Idle;
-        let pause = self.engine.chance.between(30 * MILLISECOND, 1_200 * MILLISECOND);
-        self.engine.after(pause, Address::World, Timer::Device(device));
+    fn reconnect_later(&mut self, device: usize) {
+        self.devices[device].state = DeviceState::Idle;
+        let pause = self.engine.rng.between(30 * MILLISECOND, 1_200 * MILLISECOND);
+        self.engine.after(pause, SimAddress::World, TimerEvent::Device(device));
     }
 
     /// Handles a notification from a broker, or the device's connect timeout.
-    pub(super) fn device_told(&mut self, device: usize, attempt: u64, told: Told) {
-        match (self.devices[device].state, told) {
-            (State::Connecting { broker, life, attempt: asked }, Told::Accepted { number })
+    pub(super) fn notify_device(&mut self, device: usize, attempt: u64, notification: DeviceNotification) {
+        match (self.devices[device].state, notification) {
+            (
+                DeviceState::Connecting { broker, generation, attempt: asked },
+                DeviceNotification::Accepted { number },
+            ) if asked == attempt => {
+                self.devices[device].state = DeviceState::Connected { broker, generation, attempt, number };
+                self.engine.after(MILLISECOND, SimAddress::World, TimerEvent::Device(device));
+            }
+            (DeviceState::Connecting { broker, generation, attempt: asked }, _) if asked == attempt => {
+                self.abandon(device, broker, generation, attempt);
+            }
+            (DeviceState::Connected { attempt: asked, .. }, DeviceNotification::Closed)
                 if asked == attempt =>
             {
-                self.devices[device].state = State::Connected { broker, life, attempt, number };
-                self.engine.after(MILLISECOND, Address::World, Timer::Device(device));
+                self.reconnect_later(device)
             }
-            (State::Connecting { broker, life, attempt: asked }, _) if asked == attempt => {
-                self.abandon(device, broker, life, attempt);
-            }
-            (State::Connected { attempt: asked, .. }, Told::Closed) if asked == attempt => self.rest(device),
             _ => {}
         }
     }

@@ -7,177 +7,185 @@ mod recovery;
 mod replacement;
 mod successors;
 
-use joins::Joins;
-use nemesis::Nemesis;
-use replacement::Replacement;
-use successors::Successors;
+use joins::PendingJoins;
+use nemesis::ActiveDisruptions;
+use replacement::ReplicaReplacement;
+use successors::PredecessorExitReports;
 
-use crate::broker::Broker;
-use crate::chance::Chance;
-use crate::clients::{Beginning, Book, Device, Operator, begin};
-use crate::clock::{Clock, MILLISECOND, SECOND, Time};
-use crate::engine::{Engine, Scheduled, What};
-use crate::fault::Fault;
-use crate::invariants::{Broken, Invariants};
-use crate::oracle::{Fact, History, Scene, Truth};
-use crate::packet::{Address, Packet, Timer};
-use crate::plan::Plan;
-use crate::replica::Replica;
+use crate::broker::SimulatedBroker;
+use crate::clients::{AdminClient, AdminInventory, InitialCluster, SimulatedDevice, build_cluster};
+use crate::clock::{MILLISECOND, SECOND, SimulatedClock, SimulatedTime};
+use crate::engine::{ScheduledEvent, SimulationEngine, SimulationEvent};
+use crate::fault::InjectedFault;
+use crate::invariants::{InvariantSet, InvariantViolation};
+use crate::oracle::{InvariantContext, Observation, OperationHistory, ReferenceModel};
+use crate::packet::{NetworkPacket, SimAddress, TimerEvent};
+use crate::plan::ScenarioPlan;
+use crate::replica::SimulatedReplica;
+use crate::rng::SeededRng;
 use crate::totals::Totals;
 
 /// The interval between checks of the whole cluster.
-const SURVEY: Time = 100 * MILLISECOND;
+const CHECK_INTERVAL: SimulatedTime = 100 * MILLISECOND;
 
 #[derive(Debug)]
-pub(crate) struct World {
-    pub(crate) engine: Engine,
-    replicas: Vec<Replica>,
-    brokers: Vec<Broker>,
-    operators: Vec<Operator>,
-    devices: Vec<Device>,
-    book: Book,
-    nemesis: Nemesis,
-    joins: Joins,
-    successors: Successors,
-    replacement: Option<Replacement>,
+pub(crate) struct SimulatedCluster {
+    pub(crate) engine: SimulationEngine,
+    replicas: Vec<SimulatedReplica>,
+    brokers: Vec<SimulatedBroker>,
+    administrators: Vec<AdminClient>,
+    devices: Vec<SimulatedDevice>,
+    inventory: AdminInventory,
+    nemesis: ActiveDisruptions,
+    joins: PendingJoins,
+    successors: PredecessorExitReports,
+    replacement: Option<ReplicaReplacement>,
     /// The highest Raft ID assigned to a replica so far.
     last_replica: u64,
-    truth: Truth,
-    history: History,
-    invariants: Invariants,
+    reference: ReferenceModel,
+    history: OperationHistory,
+    invariants: InvariantSet,
 }
 
 /// The result of a run.
 #[derive(Clone, Debug)]
-pub(crate) struct Report {
+pub(crate) struct RunReport {
     pub(crate) hash: u64,
     pub(crate) totals: Totals,
-    pub(crate) broken: Option<Broken>,
+    pub(crate) violation: Option<InvariantViolation>,
     /// The last lines of the trace. Empty unless the run was verbose.
     pub(crate) lines: Vec<String>,
 }
 
 /// Runs one seed to completion.
-pub(crate) fn run(seed: u64, fault: Option<Fault>, verbose: bool) -> Report {
-    let mut world = World::new(seed, fault, verbose);
-    let broken = world.live().err();
+pub(crate) fn run(seed: u64, fault: Option<InjectedFault>, verbose: bool) -> RunReport {
+    let mut world = SimulatedCluster::new(seed, fault, verbose);
+    let violation = world.run_scenario().err();
     world.engine.totals.steps = world.engine.trace.steps();
     let lines = world.engine.trace.lines().map(str::to_owned).collect();
-    Report { hash: world.engine.trace.hash(), totals: world.engine.totals, broken, lines }
+    RunReport { hash: world.engine.trace.hash(), totals: world.engine.totals, violation, lines }
 }
 
-fn clock(engine: &mut Engine) -> Clock {
-    let rate = Plan::rate(&mut engine.chance);
-    let boot = engine.chance.between(0, 1_000_000 * SECOND);
-    let wall = crate::clients::START.0 + engine.chance.below(3_600_000);
+fn clock(engine: &mut SimulationEngine) -> SimulatedClock {
+    let rate = ScenarioPlan::random_drift(&mut engine.rng);
+    let boot = engine.rng.between(0, 1_000_000 * SECOND);
+    let wall = crate::clients::START_TIME.0 + engine.rng.below(3_600_000);
     let ahead = i64::try_from(wall).expect("the time fits in 64 bits")
         - i64::try_from(boot / MILLISECOND).expect("the value is small");
-    Clock::new(boot, rate, ahead)
+    SimulatedClock::new(boot, rate, ahead)
 }
 
-impl World {
-    fn new(seed: u64, fault: Option<Fault>, verbose: bool) -> World {
-        let mut chance = Chance::new(seed);
-        let plan = Plan::draw(&mut chance);
-        let mut engine = Engine::new(plan, chance, fault, verbose);
-        let Beginning { image, book, devices, nodes, leaves } = begin(&mut engine);
+impl SimulatedCluster {
+    fn new(seed: u64, fault: Option<InjectedFault>, verbose: bool) -> SimulatedCluster {
+        let mut rng = SeededRng::new(seed);
+        let plan = ScenarioPlan::random(&mut rng);
+        let mut engine = SimulationEngine::new(plan, rng, fault, verbose);
+        let InitialCluster { snapshot: image, inventory, devices, nodes, leaves } =
+            build_cluster(&mut engine);
         let mut replicas = Vec::new();
-        for seat in 0..engine.plan.replicas {
+        for slot in 0..engine.plan.replicas {
             let clock = clock(&mut engine);
-            replicas.push(Replica::new(seat, u64::from(seat) + 1, clock, &image, &engine));
+            replicas.push(SimulatedReplica::new(slot, u64::from(slot) + 1, clock, &image, &engine));
         }
         let mut brokers = Vec::new();
-        for (seat, node) in (0..).zip(nodes) {
+        for (slot, node) in (0..).zip(nodes) {
             let clock = clock(&mut engine);
-            brokers.push(Broker::new(seat, node, clock, &mut engine));
+            brokers.push(SimulatedBroker::new(slot, node, clock, &mut engine));
         }
-        let operators = (0..engine.plan.operators).map(|seat| Operator::new(seat, &engine)).collect();
-        World {
+        let administrators =
+            (0..engine.plan.administrators).map(|slot| AdminClient::new(slot, &engine)).collect();
+        SimulatedCluster {
             last_replica: replicas.len() as u64,
             replicas,
             brokers,
-            operators,
+            administrators,
             devices,
-            book,
-            nemesis: Nemesis::default(),
-            joins: Joins::default(),
-            successors: Successors::new(seed),
+            inventory,
+            nemesis: ActiveDisruptions::default(),
+            joins: PendingJoins::default(),
+            successors: PredecessorExitReports::new(seed),
             replacement: None,
-            truth: Truth::new(&image, leaves, fault),
-            history: History::default(),
-            invariants: Invariants::new(),
+            reference: ReferenceModel::new(&image, leaves, fault),
+            history: OperationHistory::default(),
+            invariants: InvariantSet::new(),
             engine,
         }
     }
 
-    fn live(&mut self) -> Result<(), Broken> {
+    fn run_scenario(&mut self) -> Result<(), InvariantViolation> {
         self.start();
-        let end = self.engine.plan.trouble;
+        let end = self.engine.plan.disruption_phase;
         self.run_until(end)?;
         self.recover()
     }
 
     fn start(&mut self) {
         let engine = &mut self.engine;
-        engine.start(Address::World);
+        engine.start(SimAddress::World);
         self.replicas.iter_mut().for_each(|replica| replica.start(engine));
         for broker in &mut self.brokers {
             broker.start(engine);
-            engine.tell(Fact::Began { broker: broker.seat });
+            engine.observe(Observation::BrokerStarted { broker: broker.slot });
         }
-        self.operators.iter_mut().for_each(|operator| operator.start(engine));
+        self.administrators.iter_mut().for_each(|administrator| administrator.start(engine));
         for device in 0..self.devices.len() {
-            let delay = engine.chance.between(0, 3 * SECOND);
-            engine.after(delay, Address::World, Timer::Device(device));
+            let delay = engine.rng.between(0, 3 * SECOND);
+            engine.after(delay, SimAddress::World, TimerEvent::Device(device));
         }
-        let first = engine.chance.between(SECOND, 3 * SECOND);
-        engine.after(first, Address::World, Timer::Nemesis);
-        engine.after(SURVEY, Address::World, Timer::Survey);
+        let first = engine.rng.between(SECOND, 3 * SECOND);
+        engine.after(first, SimAddress::World, TimerEvent::Disrupt);
+        engine.after(CHECK_INTERVAL, SimAddress::World, TimerEvent::PeriodicCheck);
     }
 
-    fn run_until(&mut self, end: Time) -> Result<(), Broken> {
+    fn run_until(&mut self, end: SimulatedTime) -> Result<(), InvariantViolation> {
         while let Some(next) = self.engine.next(end) {
             self.dispatch(next)?;
         }
         Ok(())
     }
 
-    fn dispatch(&mut self, next: Scheduled) -> Result<(), Broken> {
+    fn dispatch(&mut self, next: ScheduledEvent) -> Result<(), InvariantViolation> {
         let engine = &mut self.engine;
         match next.to {
-            Address::Replica(seat) => self.replicas[usize::from(seat)].handle(engine, next.what),
-            Address::Broker(seat) => self.brokers[usize::from(seat)].handle(engine, next.what),
-            Address::Operator(seat) => {
-                self.operators[usize::from(seat)].handle(
+            SimAddress::Replica(slot) => self.replicas[usize::from(slot)].handle(engine, next.event),
+            SimAddress::Broker(slot) => self.brokers[usize::from(slot)].handle(engine, next.event),
+            SimAddress::Administrator(slot) => {
+                self.administrators[usize::from(slot)].handle(
                     engine,
-                    &mut self.book,
+                    &mut self.inventory,
                     &mut self.devices,
-                    next.what,
+                    next.event,
                 );
             }
-            Address::World => self.handle(next.what)?,
+            SimAddress::World => self.handle(next.event)?,
         }
-        self.judge()
+        self.check_invariants()
     }
 
-    fn handle(&mut self, what: What) -> Result<(), Broken> {
-        match what {
-            What::Timer(Timer::Device(device)) => self.device_due(device),
-            What::Timer(Timer::Told { device, attempt, told }) => self.device_told(device, attempt, told),
-            What::Timer(Timer::Nemesis) => self.trouble(),
-            What::Timer(Timer::Undo { trouble }) => self.undo(trouble),
-            What::Timer(Timer::Join { broker }) => self.join(broker),
-            What::Timer(Timer::GiveUp { call }) => self.join_answered(call, None),
-            What::Packet { packet: Packet::Answer { call, response }, .. } => {
-                self.join_answered(call, Some(response));
+    fn handle(&mut self, event: SimulationEvent) -> Result<(), InvariantViolation> {
+        match event {
+            SimulationEvent::Timer(TimerEvent::Device(device)) => self.device_due(device),
+            SimulationEvent::Timer(TimerEvent::DeviceNotification {
+                device,
+                attempt,
+                notification: told,
+            }) => self.notify_device(device, attempt, told),
+            SimulationEvent::Timer(TimerEvent::Disrupt) => self.disrupt(),
+            SimulationEvent::Timer(TimerEvent::Repair { disruption: trouble }) => self.repair(trouble),
+            SimulationEvent::Timer(TimerEvent::Join { broker }) => self.join(broker),
+            SimulationEvent::Timer(TimerEvent::CallTimeout { call }) => self.handle_join_response(call, None),
+            SimulationEvent::Packet { packet: NetworkPacket::Reply { call, response }, .. } => {
+                self.handle_join_response(call, Some(response));
             }
-            What::Packet { packet: Packet::Unsent { call }, .. } => self.join_unsent(call),
-            What::Timer(Timer::Survey) => {
-                self.engine.after(SURVEY, Address::World, Timer::Survey);
-                self.go_on_replacing();
+            SimulationEvent::Packet { packet: NetworkPacket::ConnectionRefused { call }, .. } => {
+                self.handle_join_refused(call)
+            }
+            SimulationEvent::Timer(TimerEvent::PeriodicCheck) => {
+                self.engine.after(CHECK_INTERVAL, SimAddress::World, TimerEvent::PeriodicCheck);
+                self.continue_replacement();
                 self.rejoin_removed();
                 self.report_exits();
-                return self.survey();
+                return self.check_periodically();
             }
             other => unreachable!("unexpected event for the world: {other:?}"),
         }
@@ -185,62 +193,62 @@ impl World {
     }
 
     /// Passes the pending observations to the oracle and to every invariant.
-    fn judge(&mut self) -> Result<(), Broken> {
-        let mut facts = std::mem::take(&mut self.engine.facts);
-        for fact in facts.drain(..) {
-            self.engine.trace.line(self.engine.now, &fact);
-            if let Fact::Committed { index, entry, .. } = &fact {
-                let broken = |how| Broken { invariant: "acknowledged", how };
-                self.truth.commit(*index, entry).map_err(broken)?;
+    fn check_invariants(&mut self) -> Result<(), InvariantViolation> {
+        let mut observations = std::mem::take(&mut self.engine.observations);
+        for observation in observations.drain(..) {
+            self.engine.trace.line(self.engine.now, &observation);
+            if let Observation::Committed { index, entry, .. } = &observation {
+                let violation = |how| InvariantViolation { invariant: "acknowledged", description: how };
+                self.reference.commit(*index, entry).map_err(violation)?;
             }
-            self.count(&fact);
-            self.history.note(&fact);
-            let scene = Scene {
+            self.count(&observation);
+            self.history.record(&observation);
+            let context = InvariantContext {
                 now: self.engine.now,
                 engine: &self.engine,
-                truth: &self.truth,
+                reference: &self.reference,
                 history: &self.history,
                 replicas: &self.replicas,
                 brokers: &self.brokers,
             };
-            self.invariants.check(&fact, &scene)?;
+            self.invariants.check(&observation, &context)?;
         }
-        self.engine.facts = facts;
+        self.engine.observations = observations;
         Ok(())
     }
 
-    fn count(&mut self, fact: &Fact) {
-        let mixed = match fact {
-            Fact::Applied { at, digest, .. } => at.index ^ digest.short(),
-            Fact::Admitted { number, .. } => {
+    fn count(&mut self, observation: &Observation) {
+        let mixed = match observation {
+            Observation::Applied { at, digest, .. } => at.index ^ digest.short(),
+            Observation::Admitted { number, .. } => {
                 self.engine.totals.admitted += 1;
                 *number
             }
-            Fact::Passed { number, .. } => {
+            Observation::Passed { number, .. } => {
                 self.engine.totals.passed += 1;
                 *number
             }
-            Fact::Fence { revision, lines, .. } => revision + lines.len() as u64,
-            Fact::Viewed { view, .. } => view.revision().0,
+            Observation::Fence { revision, statuses: lines, .. } => revision + lines.len() as u64,
+            Observation::ViewUpdated { view, .. } => view.revision().0,
             _ => 0,
         };
         self.engine.trace.mix(mixed);
     }
 
-    fn scene(&self) -> Scene<'_> {
-        Scene {
+    fn context(&self) -> InvariantContext<'_> {
+        InvariantContext {
             now: self.engine.now,
             engine: &self.engine,
-            truth: &self.truth,
+            reference: &self.reference,
             history: &self.history,
             replicas: &self.replicas,
             brokers: &self.brokers,
         }
     }
 
-    fn survey(&mut self) -> Result<(), Broken> {
-        let mut invariants = std::mem::replace(&mut self.invariants, Invariants::none());
-        let outcome = invariants.survey(&self.scene());
+    fn check_periodically(&mut self) -> Result<(), InvariantViolation> {
+        let mut invariants = std::mem::replace(&mut self.invariants, InvariantSet::none());
+        let outcome = invariants.check_periodically(&self.context());
         self.invariants = invariants;
         outcome
     }

@@ -2,61 +2,61 @@
 
 use std::collections::BTreeMap;
 
-use super::World;
+use super::SimulatedCluster;
 use crate::clock::{MILLISECOND, SECOND};
-use crate::packet::{Address, Timer};
-use crate::plan::Havoc;
+use crate::packet::{SimAddress, TimerEvent};
+use crate::plan::Disruption;
 
 /// The action that ends a disruption.
 #[derive(Clone, Debug)]
-enum Undo {
-    Unblock(Vec<(Address, Address)>),
-    Start(Address),
-    Resume(Address),
-    Thaw(Address),
-    Fast(Vec<(Address, Address)>),
+enum DisruptionRepair {
+    Unblock(Vec<(SimAddress, SimAddress)>),
+    Start(SimAddress),
+    Resume(SimAddress),
+    Thaw(SimAddress),
+    Fast(Vec<(SimAddress, SimAddress)>),
 }
 
 /// The disruptions that have not been repaired yet.
 #[derive(Debug, Default)]
-pub(super) struct Nemesis {
-    open: BTreeMap<u64, Undo>,
+pub(super) struct ActiveDisruptions {
+    open: BTreeMap<u64, DisruptionRepair>,
     /// Set once no more disruptions may start.
     pub(super) retired: bool,
 }
 
-impl World {
+impl SimulatedCluster {
     /// Starts a random disruption and schedules the next one.
-    pub(super) fn trouble(&mut self) {
-        if self.nemesis.retired || self.engine.plan.havoc.is_empty() {
+    pub(super) fn disrupt(&mut self) {
+        if self.nemesis.retired || self.engine.plan.disruptions.is_empty() {
             return;
         }
-        let havoc = self.engine.chance.index(self.engine.plan.havoc.len());
-        self.wreak(self.engine.plan.havoc[havoc]);
-        let (least, most) = self.engine.plan.calm;
-        let calm = self.engine.chance.between(least, most);
-        self.engine.after(calm, Address::World, Timer::Nemesis);
+        let kind = self.engine.rng.index(self.engine.plan.disruptions.len());
+        self.inflict(self.engine.plan.disruptions[kind]);
+        let (least, most) = self.engine.plan.disruption_interval;
+        let calm = self.engine.rng.between(least, most);
+        self.engine.after(calm, SimAddress::World, TimerEvent::Disrupt);
     }
 
-    fn wreak(&mut self, havoc: Havoc) {
-        match havoc {
-            Havoc::Partition => self.partition(),
-            Havoc::OneWay => {
+    fn inflict(&mut self, kind: Disruption) {
+        match kind {
+            Disruption::Partition => self.partition(),
+            Disruption::OneWay => {
                 let one = self.any_process();
                 let links: Vec<_> = self.others(one).into_iter().collect();
-                let deaf = self.engine.chance.percent(50);
+                let deaf = self.engine.rng.percent(50);
                 self.block(
                     links.into_iter().map(|other| if deaf { (other, one) } else { (one, other) }).collect(),
                 );
             }
-            Havoc::LeaderCutOff => {
+            Disruption::LeaderCutOff => {
                 let Some(leader) = self.leader() else { return };
-                let replicas_only = self.engine.chance.percent(50);
-                let reach = |other: &Address| !replicas_only || matches!(other, Address::Replica(_));
+                let replicas_only = self.engine.rng.percent(50);
+                let reach = |other: &SimAddress| !replicas_only || matches!(other, SimAddress::Replica(_));
                 let others = self.others(leader).into_iter().filter(reach);
                 self.block(others.flat_map(|other| [(leader, other), (other, leader)]).collect());
             }
-            Havoc::BrokerCutOff => {
+            Disruption::BrokerCutOff => {
                 let broker = self.any_broker();
                 self.block(
                     self.others(broker)
@@ -65,92 +65,96 @@ impl World {
                         .collect(),
                 );
             }
-            Havoc::LinkDown => {
+            Disruption::LinkDown => {
                 let (one, other) = (self.any_replica(), self.any_replica());
                 self.block(vec![(one, other), (other, one)]);
             }
-            Havoc::CrashReplica => {
+            Disruption::CrashReplica => {
                 let replica = match self.leader() {
-                    Some(leader) if self.engine.chance.percent(40) => leader,
+                    Some(leader) if self.engine.rng.percent(40) => leader,
                     _ => self.any_replica(),
                 };
-                let power = self.engine.chance.percent(50);
+                let power = self.engine.rng.percent(50);
                 self.crash_replica(replica, power);
             }
-            Havoc::PowerCut => {
-                for seat in 0..self.engine.plan.replicas {
-                    self.crash_replica(Address::Replica(seat), true);
+            Disruption::PowerCut => {
+                for slot in 0..self.engine.plan.replicas {
+                    self.crash_replica(SimAddress::Replica(slot), true);
                 }
             }
-            Havoc::CrashBroker => self.end_broker(false),
-            Havoc::StopBroker => self.end_broker(true),
-            Havoc::Pause => self.pause(),
-            Havoc::Freeze => self.freeze(),
-            Havoc::WallStep => {
-                let step = self.engine.chance.pick(&[-20_000, -1_500, -700, 300, 900, 1_500, 20_000]);
-                let broker = self.engine.chance.index(self.brokers.len());
+            Disruption::CrashBroker => self.stop_broker(false),
+            Disruption::StopBroker => self.stop_broker(true),
+            Disruption::Pause => self.pause(),
+            Disruption::Freeze => self.freeze(),
+            Disruption::WallStep => {
+                let step = self.engine.rng.pick(&[-20_000, -1_500, -700, 300, 900, 1_500, 20_000]);
+                let broker = self.engine.rng.index(self.brokers.len());
                 self.brokers[broker].clock.step_wall(step);
             }
-            Havoc::StreamBreak => {
+            Disruption::StreamBreak => {
                 let process = self.any_process();
-                if let Some(stream) = self.engine.any_stream(process) {
+                if let Some(stream) = self.engine.random_stream(process) {
                     self.engine.break_stream(stream);
                 }
             }
-            Havoc::SlowLinks => self.slow_links(),
-            Havoc::Replace => {
-                let seat = u8::try_from(self.engine.chance.index(self.replicas.len())).expect("few replicas");
+            Disruption::SlowLinks => self.slow_links(),
+            Disruption::Replace => {
+                let slot = u8::try_from(self.engine.rng.index(self.replicas.len())).expect("few replicas");
                 let up = (0..self.engine.plan.replicas)
-                    .all(|seat| self.engine.alive(Address::Replica(seat)).is_some());
+                    .all(|slot| self.engine.alive(SimAddress::Replica(slot)).is_some());
                 if self.replacement.is_none() && up {
-                    self.replace(seat);
+                    self.replace(slot);
                 }
             }
         }
     }
 
     /// Schedules a repair. Most happen soon, but some late enough for leases and grace periods to expire.
-    fn undo_later(&mut self, undo: Undo) {
-        let trouble = self.engine.name();
-        self.nemesis.open.insert(trouble, undo);
-        let while_ = match self.engine.chance.weighted(&[40, 40, 20]) {
-            0 => self.engine.chance.between(10 * MILLISECOND, 500 * MILLISECOND),
-            1 => self.engine.chance.between(500 * MILLISECOND, 4 * SECOND),
-            _ => self.engine.chance.between(4 * SECOND, 9 * SECOND),
+    fn repair_later(&mut self, repair: DisruptionRepair) {
+        let disruption = self.engine.next_id();
+        self.nemesis.open.insert(disruption, repair);
+        let delay = match self.engine.rng.weighted(&[40, 40, 20]) {
+            0 => self.engine.rng.between(10 * MILLISECOND, 500 * MILLISECOND),
+            1 => self.engine.rng.between(500 * MILLISECOND, 4 * SECOND),
+            _ => self.engine.rng.between(4 * SECOND, 9 * SECOND),
         };
-        self.engine.after(while_, Address::World, Timer::Undo { trouble });
+        self.engine.after(delay, SimAddress::World, TimerEvent::Repair { disruption });
     }
 
-    pub(super) fn undo(&mut self, trouble: u64) {
-        let Some(undo) = self.nemesis.open.remove(&trouble) else { return };
-        match undo {
-            Undo::Unblock(links) => links.into_iter().for_each(|(from, to)| self.engine.unblock(from, to)),
-            Undo::Fast(links) => links.into_iter().for_each(|(from, to)| self.engine.slow_down(from, to, 0)),
-            Undo::Resume(address) => self.resume(address),
-            Undo::Thaw(address) => {
+    pub(super) fn repair(&mut self, disruption: u64) {
+        let Some(repair) = self.nemesis.open.remove(&disruption) else { return };
+        match repair {
+            DisruptionRepair::Unblock(links) => {
+                links.into_iter().for_each(|(from, to)| self.engine.unblock(from, to))
+            }
+            DisruptionRepair::Fast(links) => {
+                links.into_iter().for_each(|(from, to)| self.engine.slow_down(from, to, 0))
+            }
+            DisruptionRepair::Resume(address) => self.resume(address),
+            DisruptionRepair::Thaw(address) => {
                 let now = self.engine.now;
                 match address {
-                    Address::Replica(seat) => self.replicas[usize::from(seat)].clock.thaw(now),
-                    Address::Broker(seat) => self.brokers[usize::from(seat)].clock.thaw(now),
-                    Address::World | Address::Operator(_) => {}
+                    SimAddress::Replica(slot) => self.replicas[usize::from(slot)].clock.thaw(now),
+                    SimAddress::Broker(slot) => self.brokers[usize::from(slot)].clock.thaw(now),
+                    SimAddress::World | SimAddress::Administrator(_) => {}
                 }
                 self.resume(address);
             }
-            Undo::Start(Address::Replica(seat)) => {
-                if self.engine.alive(Address::Replica(seat)).is_none() {
-                    self.replicas[usize::from(seat)].start(&mut self.engine);
+            DisruptionRepair::Start(SimAddress::Replica(slot)) => {
+                if self.engine.alive(SimAddress::Replica(slot)).is_none() {
+                    self.replicas[usize::from(slot)].start(&mut self.engine);
                 }
             }
-            Undo::Start(Address::Broker(seat)) => self.start_again(seat),
-            Undo::Start(_) => {}
+            DisruptionRepair::Start(SimAddress::Broker(slot)) => self.start_again(slot),
+            DisruptionRepair::Start(_) => {}
         }
     }
 
     /// Repairs all disruptions and prevents new ones.
-    pub(super) fn mend(&mut self) {
+    pub(super) fn repair_all(&mut self) {
         self.nemesis.retired = true;
         let open: Vec<u64> = self.nemesis.open.keys().copied().collect();
-        open.into_iter().for_each(|trouble| self.undo(trouble));
+        open.into_iter().for_each(|disruption| self.repair(disruption));
         self.engine.unblock_all();
         // No lease can stay fresh if a renewal takes longer than the lease itself.
         self.engine.plan.delay = (100, 2 * MILLISECOND);
@@ -158,23 +162,23 @@ impl World {
         self.engine.plan.preempted_permille = 0;
     }
 
-    fn resume(&mut self, address: Address) {
+    fn resume(&mut self, address: SimAddress) {
         self.engine.resume(address);
-        if let Address::Replica(seat) = address {
-            self.replicas[usize::from(seat)].keeper.troubled = self.engine.now;
+        if let SimAddress::Replica(slot) = address {
+            self.replicas[usize::from(slot)].keeper.last_disturbed = self.engine.now;
         }
     }
 
-    fn block(&mut self, links: Vec<(Address, Address)>) {
+    fn block(&mut self, links: Vec<(SimAddress, SimAddress)>) {
         self.engine.totals.partitions += 1;
         links.iter().for_each(|(from, to)| self.engine.block(*from, *to));
-        self.undo_later(Undo::Unblock(links));
+        self.repair_later(DisruptionRepair::Unblock(links));
     }
 
     fn partition(&mut self) {
         let mut parts = [Vec::new(), Vec::new()];
         for process in self.processes() {
-            parts[self.engine.chance.index(2)].push(process);
+            parts[self.engine.rng.index(2)].push(process);
         }
         let [one, other] = parts;
         let pairs = one.iter().flat_map(|a| other.iter().flat_map(move |b| [(*a, *b), (*b, *a)]));
@@ -182,48 +186,48 @@ impl World {
     }
 
     fn slow_links(&mut self) {
-        let (one, most) = (self.any_process(), self.engine.chance.between(50, 800) * MILLISECOND);
+        let (one, most) = (self.any_process(), self.engine.rng.between(50, 800) * MILLISECOND);
         let links: Vec<_> =
             self.others(one).into_iter().flat_map(|other| [(one, other), (other, one)]).collect();
         links.iter().for_each(|(from, to)| self.engine.slow_down(*from, *to, most));
-        self.undo_later(Undo::Fast(links));
+        self.repair_later(DisruptionRepair::Fast(links));
     }
 
-    fn crash_replica(&mut self, address: Address, power: bool) {
-        let Address::Replica(seat) = address else { return };
-        if self.engine.alive(address).is_none() || self.is_replacing(seat) {
+    fn crash_replica(&mut self, address: SimAddress, power: bool) {
+        let SimAddress::Replica(slot) = address else { return };
+        if self.engine.alive(address).is_none() || self.is_replacing(slot) {
             return;
         }
         self.engine.totals.crashes += 1;
-        self.replicas[usize::from(seat)].crash(&mut self.engine, power);
-        self.undo_later(Undo::Start(address));
+        self.replicas[usize::from(slot)].crash(&mut self.engine, power);
+        self.repair_later(DisruptionRepair::Start(address));
     }
 
-    fn end_broker(&mut self, in_order: bool) {
+    fn stop_broker(&mut self, is_graceful: bool) {
         let address = self.any_broker();
-        let Address::Broker(seat) = address else { return };
+        let SimAddress::Broker(slot) = address else { return };
         if self.engine.alive(address).is_none() || self.engine.is_paused(address) {
             return;
         }
         self.engine.totals.crashes += 1;
-        if in_order {
-            self.brokers[usize::from(seat)].farewell(&mut self.engine);
+        if is_graceful {
+            self.brokers[usize::from(slot)].shut_down(&mut self.engine);
         }
-        let silent = !in_order && self.engine.chance.percent(30);
+        let silent = !is_graceful && self.engine.rng.percent(30);
         self.engine.stop(address, silent);
-        self.undo_later(Undo::Start(address));
+        self.repair_later(DisruptionRepair::Start(address));
     }
 
     /// Restarts a broker as the same node if it stored its certificate on disk, or else as a new node.
-    fn start_again(&mut self, seat: u8) {
-        if self.engine.alive(Address::Broker(seat)).is_some() {
+    fn start_again(&mut self, slot: u8) {
+        if self.engine.alive(SimAddress::Broker(slot)).is_some() {
             return;
         }
-        if self.engine.chance.percent(65) {
-            return self.restart_broker(seat);
+        if self.engine.rng.percent(65) {
+            return self.restart_broker(slot);
         }
-        self.give_up_node(seat);
-        self.join(seat);
+        self.retire_node(slot);
+        self.join(slot);
     }
 
     fn pause(&mut self) {
@@ -231,7 +235,7 @@ impl World {
         if self.engine.alive(address).is_some() && !self.engine.is_paused(address) {
             self.engine.totals.pauses += 1;
             self.engine.pause(address);
-            self.undo_later(Undo::Resume(address));
+            self.repair_later(DisruptionRepair::Resume(address));
         }
     }
 
@@ -243,39 +247,41 @@ impl World {
         }
         let now = self.engine.now;
         match address {
-            Address::Replica(seat) => self.replicas[usize::from(seat)].clock.freeze(now),
-            Address::Broker(seat) => self.brokers[usize::from(seat)].clock.freeze(now),
-            Address::World | Address::Operator(_) => {}
+            SimAddress::Replica(slot) => self.replicas[usize::from(slot)].clock.freeze(now),
+            SimAddress::Broker(slot) => self.brokers[usize::from(slot)].clock.freeze(now),
+            SimAddress::World | SimAddress::Administrator(_) => {}
         }
         self.engine.totals.pauses += 1;
         self.engine.pause(address);
-        self.undo_later(Undo::Thaw(address));
+        self.repair_later(DisruptionRepair::Thaw(address));
     }
 
-    fn processes(&self) -> Vec<Address> {
-        let replicas = (0..self.engine.plan.replicas).map(Address::Replica);
-        replicas.chain((0..self.engine.plan.brokers).map(Address::Broker)).collect()
+    fn processes(&self) -> Vec<SimAddress> {
+        let replicas = (0..self.engine.plan.replicas).map(SimAddress::Replica);
+        replicas.chain((0..self.engine.plan.brokers).map(SimAddress::Broker)).collect()
     }
 
-    fn others(&self, than: Address) -> Vec<Address> {
+    fn others(&self, than: SimAddress) -> Vec<SimAddress> {
         self.processes().into_iter().filter(|process| *process != than).collect()
     }
 
-    fn any_process(&mut self) -> Address {
+    fn any_process(&mut self) -> SimAddress {
         let processes = self.processes();
-        self.engine.chance.pick(&processes)
+        self.engine.rng.pick(&processes)
     }
 
-    fn any_replica(&mut self) -> Address {
-        Address::Replica(u8::try_from(self.engine.chance.index(self.replicas.len())).expect("few replicas"))
+    fn any_replica(&mut self) -> SimAddress {
+        SimAddress::Replica(u8::try_from(self.engine.rng.index(self.replicas.len())).expect("few replicas"))
     }
 
-    fn any_broker(&mut self) -> Address {
-        Address::Broker(u8::try_from(self.engine.chance.index(self.brokers.len())).expect("few brokers"))
+    fn any_broker(&mut self) -> SimAddress {
+        SimAddress::Broker(u8::try_from(self.engine.rng.index(self.brokers.len())).expect("few brokers"))
     }
 
-    fn leader(&self) -> Option<Address> {
-        let leaders = self.replicas.iter().filter(|replica| replica.leads());
-        leaders.max_by_key(|replica| replica.raft.leadership().term).map(crate::replica::Replica::address)
+    fn leader(&self) -> Option<SimAddress> {
+        let leaders = self.replicas.iter().filter(|replica| replica.is_leader());
+        leaders
+            .max_by_key(|replica| replica.raft.leadership().term)
+            .map(crate::replica::SimulatedReplica::address)
     }
 }

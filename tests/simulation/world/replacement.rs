@@ -6,47 +6,48 @@ use std::rc::Rc;
 
 use revoq_rows::MemoryStore;
 
-use super::{World, clock};
-use crate::packet::Address;
-use crate::raft::{Members, Position};
-use crate::replica::{Image, Replica};
+use super::{SimulatedCluster, clock};
+use crate::packet::SimAddress;
+use crate::raft::{LogPosition, Membership};
+use crate::replica::{SimulatedReplica, StateSnapshot};
 
 /// A replacement in progress, with the Raft IDs of the old and the new replica.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Replacement {
-    seat: u8,
+pub(super) struct ReplicaReplacement {
+    slot: u8,
     old: u64,
     new: u64,
 }
 
-impl World {
+impl SimulatedCluster {
     /// Destroys the replica at `slot`, including its disk, and starts an empty one.
-    pub(super) fn replace(&mut self, seat: u8) {
-        let lost = &mut self.replicas[usize::from(seat)];
+    pub(super) fn replace(&mut self, slot: u8) {
+        let lost = &mut self.replicas[usize::from(slot)];
         lost.crash(&mut self.engine, true);
         let old = lost.raft.id;
         self.last_replica += 1;
         let new = self.last_replica;
-        let nothing = Image::new(Position::default(), Rc::<Members>::default(), MemoryStore::new());
+        let nothing =
+            StateSnapshot::new(LogPosition::default(), Rc::<Membership>::default(), MemoryStore::new());
         let clock = clock(&mut self.engine);
-        let mut replica = Replica::new(seat, new, clock, &Rc::new(nothing), &self.engine);
+        let mut replica = SimulatedReplica::new(slot, new, clock, &Rc::new(nothing), &self.engine);
         replica.start(&mut self.engine);
-        self.replicas[usize::from(seat)] = replica;
-        self.replacement = Some(Replacement { seat, old, new });
+        self.replicas[usize::from(slot)] = replica;
+        self.replacement = Some(ReplicaReplacement { slot, old, new });
         self.engine.totals.replaced += 1;
     }
 
-    pub(super) fn is_replacing(&self, seat: u8) -> bool {
-        self.replacement.is_some_and(|replacement| replacement.seat == seat)
+    pub(super) fn is_replacing(&self, slot: u8) -> bool {
+        self.replacement.is_some_and(|replacement| replacement.slot == slot)
     }
 
     /// Performs the next membership change of the replacement, if a leader is running.
-    pub(super) fn go_on_replacing(&mut self) {
-        let Some(Replacement { seat, old, new }) = self.replacement else { return };
+    pub(super) fn continue_replacement(&mut self) {
+        let Some(ReplicaReplacement { slot, old, new }) = self.replacement else { return };
         let engine = &mut self.engine;
-        let runs = |replica: &&mut Replica| {
-            let address = Address::Replica(replica.seat);
-            replica.leads() && engine.alive(address).is_some() && !engine.is_paused(address)
+        let runs = |replica: &&mut SimulatedReplica| {
+            let address = SimAddress::Replica(replica.slot);
+            replica.is_leader() && engine.alive(address).is_some() && !engine.is_paused(address)
         };
         let leaders = self.replicas.iter_mut().filter(runs);
         let Some(leader) = leaders.max_by_key(|replica| replica.raft.leadership().term) else { return };
@@ -61,7 +62,7 @@ impl World {
         } else if !members.learners.contains(&new) {
             leader.change_members(engine, |members| {
                 members.learners = BTreeSet::from([new]);
-                members.seats.insert(new, seat);
+                members.slots.insert(new, slot);
             });
         } else if matched + 4 >= leader.raft.commit() && matched > 0 {
             leader.change_members(engine, |members| {

@@ -10,7 +10,7 @@ use revoq_mqtt::ReasonCode;
 /// Why a gate was shut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
-pub(crate) enum Shut {
+pub(crate) enum DisconnectCause {
     /// The credential, its device, authority or tenant was suspended, revoked or deleted.
     Denied = 1,
     /// The certificate or token expired.
@@ -18,7 +18,7 @@ pub(crate) enum Shut {
     /// Client certificates became required, and this client has none.
     CertificateRequired = 3,
     /// An administrator disconnected the session.
-    Ordered = 4,
+    AdminDisconnect = 4,
     /// The node's lease and grace period expired, or the node was removed from the cluster.
     Lapsed = 5,
     /// Another connection claimed the client identifier.
@@ -39,21 +39,21 @@ pub(crate) enum Shut {
     LogReplaced = 13,
 }
 
-impl Shut {
-    pub(crate) const ALL: [Shut; 13] = [
-        Shut::Denied,
-        Shut::Expired,
-        Shut::CertificateRequired,
-        Shut::Ordered,
-        Shut::Lapsed,
-        Shut::TakenOver,
-        Shut::TooSlow,
-        Shut::Draining,
-        Shut::CredentialRequired,
-        Shut::Policy,
-        Shut::TopicMap,
-        Shut::Moved,
-        Shut::LogReplaced,
+impl DisconnectCause {
+    pub(crate) const ALL: [DisconnectCause; 13] = [
+        DisconnectCause::Denied,
+        DisconnectCause::Expired,
+        DisconnectCause::CertificateRequired,
+        DisconnectCause::AdminDisconnect,
+        DisconnectCause::Lapsed,
+        DisconnectCause::TakenOver,
+        DisconnectCause::TooSlow,
+        DisconnectCause::Draining,
+        DisconnectCause::CredentialRequired,
+        DisconnectCause::Policy,
+        DisconnectCause::TopicMap,
+        DisconnectCause::Moved,
+        DisconnectCause::LogReplaced,
     ];
 
     /// Returns the index in [`DisconnectCause::ALL`].
@@ -64,14 +64,19 @@ impl Shut {
     /// Returns the reason code for DISCONNECT (MQTT 5.0 section 3.14.2.1).
     pub(crate) fn reason_code(self) -> ReasonCode {
         match self {
-            Shut::Denied | Shut::Ordered | Shut::TopicMap => ReasonCode::AdministrativeAction,
-            Shut::Expired | Shut::CertificateRequired | Shut::CredentialRequired | Shut::Policy => {
-                ReasonCode::NotAuthorized
+            DisconnectCause::Denied | DisconnectCause::AdminDisconnect | DisconnectCause::TopicMap => {
+                ReasonCode::AdministrativeAction
             }
-            Shut::Lapsed | Shut::Moved | Shut::LogReplaced => ReasonCode::UseAnotherServer,
-            Shut::TakenOver => ReasonCode::SessionTakenOver,
-            Shut::TooSlow => ReasonCode::QuotaExceeded,
-            Shut::Draining => ReasonCode::ServerShuttingDown,
+            DisconnectCause::Expired
+            | DisconnectCause::CertificateRequired
+            | DisconnectCause::CredentialRequired
+            | DisconnectCause::Policy => ReasonCode::NotAuthorized,
+            DisconnectCause::Lapsed | DisconnectCause::Moved | DisconnectCause::LogReplaced => {
+                ReasonCode::UseAnotherServer
+            }
+            DisconnectCause::TakenOver => ReasonCode::SessionTakenOver,
+            DisconnectCause::TooSlow => ReasonCode::QuotaExceeded,
+            DisconnectCause::Draining => ReasonCode::ServerShuttingDown,
         }
     }
 
@@ -79,45 +84,45 @@ impl Shut {
     pub(crate) fn is_cut(self) -> bool {
         matches!(
             self,
-            Shut::Denied
-                | Shut::Expired
-                | Shut::CertificateRequired
-                | Shut::CredentialRequired
-                | Shut::Lapsed
+            DisconnectCause::Denied
+                | DisconnectCause::Expired
+                | DisconnectCause::CertificateRequired
+                | DisconnectCause::CredentialRequired
+                | DisconnectCause::Lapsed
         )
     }
 
     /// Returns the name used in logs and metrics.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Shut::Denied => "denied",
-            Shut::Expired => "expired",
-            Shut::CertificateRequired => "certificate_required",
-            Shut::Ordered => "ordered",
-            Shut::Lapsed => "lapsed",
-            Shut::TakenOver => "taken_over",
-            Shut::TooSlow => "too_slow",
-            Shut::Draining => "draining",
-            Shut::CredentialRequired => "credential_required",
-            Shut::Policy => "policy",
-            Shut::TopicMap => "topic_map",
-            Shut::Moved => "moved",
-            Shut::LogReplaced => "log_replaced",
+            DisconnectCause::Denied => "denied",
+            DisconnectCause::Expired => "expired",
+            DisconnectCause::CertificateRequired => "certificate_required",
+            DisconnectCause::AdminDisconnect => "ordered",
+            DisconnectCause::Lapsed => "lapsed",
+            DisconnectCause::TakenOver => "taken_over",
+            DisconnectCause::TooSlow => "too_slow",
+            DisconnectCause::Draining => "draining",
+            DisconnectCause::CredentialRequired => "credential_required",
+            DisconnectCause::Policy => "policy",
+            DisconnectCause::TopicMap => "topic_map",
+            DisconnectCause::Moved => "moved",
+            DisconnectCause::LogReplaced => "log_replaced",
         }
     }
 }
 
 /// Counts the live sessions whose gate was shut, by cause.
 #[derive(Clone)]
-pub(crate) struct Cuts([Counter; Shut::ALL.len()]);
+pub(crate) struct DisconnectCounters([Counter; DisconnectCause::ALL.len()]);
 
-impl Cuts {
+impl DisconnectCounters {
     /// Creates the counters. `counter` returns the counter for the name of a cause.
-    pub(crate) fn new(counter: impl Fn(&'static str) -> Counter) -> Cuts {
-        Cuts(Shut::ALL.map(|why| counter(why.name())))
+    pub(crate) fn new(counter: impl Fn(&'static str) -> Counter) -> DisconnectCounters {
+        DisconnectCounters(DisconnectCause::ALL.map(|why| counter(why.name())))
     }
 
-    pub(crate) fn of(&self, why: Shut) -> &Counter {
+    pub(crate) fn of(&self, why: DisconnectCause) -> &Counter {
         &self.0[why.index()]
     }
 }
@@ -136,24 +141,24 @@ impl Gate {
     ///
     /// After a takeover, the client's final packets are still processed. If its credential becomes invalid in
     /// the meantime, that replaces the cause, and the packets are discarded.
-    pub(crate) fn shut(&self, why: Shut) -> bool {
+    pub(crate) fn shut(&self, why: DisconnectCause) -> bool {
         let replace =
             |state| self.state.compare_exchange(state, why as u8, Ordering::SeqCst, Ordering::SeqCst).is_ok();
         let was_open = replace(0);
         if !was_open && why.is_cut() {
-            replace(Shut::TakenOver as u8);
+            replace(DisconnectCause::TakenOver as u8);
         }
         was_open
     }
 
     /// Returns why the gate was shut, or `None` while it is open.
     #[inline]
-    pub(crate) fn shut_by(&self) -> Option<Shut> {
+    pub(crate) fn shut_by(&self) -> Option<DisconnectCause> {
         let state = self.state.load(Ordering::SeqCst);
         if state == 0 {
             return None;
         }
-        Shut::ALL.into_iter().find(|why| *why as u8 == state)
+        DisconnectCause::ALL.into_iter().find(|why| *why as u8 == state)
     }
 
     #[inline]
@@ -184,9 +189,9 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Count(AtomicUsize);
+    struct WakeCounter(AtomicUsize);
 
-    impl Wake for Count {
+    impl Wake for WakeCounter {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::SeqCst);
         }
@@ -196,16 +201,19 @@ mod tests {
     fn the_first_cause_is_preserved() {
         let gate = Gate::default();
         assert!(gate.is_open() && gate.shut_by().is_none());
-        assert!(gate.shut(Shut::Denied));
-        assert!(!gate.shut(Shut::Draining));
-        assert_eq!(gate.shut_by(), Some(Shut::Denied));
+        assert!(gate.shut(DisconnectCause::Denied));
+        assert!(!gate.shut(DisconnectCause::Draining));
+        assert_eq!(gate.shut_by(), Some(DisconnectCause::Denied));
     }
 
     #[test]
     fn a_denial_after_a_takeover_replaces_the_cause() {
-        for (why, expected) in [(Shut::Denied, Shut::Denied), (Shut::TooSlow, Shut::TakenOver)] {
+        for (why, expected) in [
+            (DisconnectCause::Denied, DisconnectCause::Denied),
+            (DisconnectCause::TooSlow, DisconnectCause::TakenOver),
+        ] {
             let gate = Gate::default();
-            assert!(gate.shut(Shut::TakenOver));
+            assert!(gate.shut(DisconnectCause::TakenOver));
             assert!(!gate.shut(why), "the gate was already shut");
             assert_eq!(gate.shut_by(), Some(expected));
         }
@@ -213,7 +221,7 @@ mod tests {
 
     #[test]
     fn every_cause_round_trips() {
-        for why in Shut::ALL {
+        for why in DisconnectCause::ALL {
             let gate = Gate::default();
             assert!(gate.shut(why));
             assert_eq!(gate.shut_by(), Some(why));
@@ -222,9 +230,9 @@ mod tests {
 
     #[test]
     fn shutting_does_not_wake_the_task() {
-        let (gate, count) = (Gate::default(), Arc::new(Count::default()));
+        let (gate, count) = (Gate::default(), Arc::new(WakeCounter::default()));
         gate.register(&count.clone().into());
-        gate.shut(Shut::Ordered);
+        gate.shut(DisconnectCause::AdminDisconnect);
         assert_eq!(count.0.load(Ordering::SeqCst), 0);
         gate.wake();
         assert_eq!(count.0.load(Ordering::SeqCst), 1);
@@ -236,7 +244,9 @@ mod tests {
         let won = AtomicUsize::new(0);
         std::thread::scope(|scope| {
             for _ in 0..8 {
-                scope.spawn(|| won.fetch_add(usize::from(gate.shut(Shut::Denied)), Ordering::SeqCst));
+                scope.spawn(|| {
+                    won.fetch_add(usize::from(gate.shut(DisconnectCause::Denied)), Ordering::SeqCst)
+                });
             }
         });
         assert_eq!(won.load(Ordering::SeqCst), 1);

@@ -1,9 +1,9 @@
 //! Access control: decides which clients may be served, and tracks those that are connected.
 
+mod command;
 mod gate;
 mod lookup;
-mod order;
-mod proofs;
+mod password_verifier;
 mod refusals;
 mod registry;
 mod rights;
@@ -13,35 +13,43 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
-use revoq_credentials::{Affected, Cause, Millis, Principal, StaleNew, Verdict, View};
-use revoq_lease::{Freshness, Permitted};
+use revoq_credentials::{
+    AdmissionVerdict, AffectedPrincipals, ExpiredLeaseConnectPolicy, Millis, Principal, RejectionCause, View,
+};
+use revoq_lease::{LeaseFreshness, LeaseState};
 use revoq_mqtt::ClientId;
 use tokio_util::sync::CancellationToken;
 
-use crate::clock::{self, Now};
-pub(crate) use gate::{Cuts, Shut};
-pub(crate) use lookup::{Details, Found, FoundPassword, KnownPassword, KnownToken, LookUps, NoAnswer, User};
-pub(crate) use order::{DRAINED, Order, Orders};
-pub(crate) use proofs::{Proof, Proofs};
-pub(crate) use refusals::{Refusal, Refusals};
-pub(crate) use registry::{Entry, NewEntry, Posted, Registered, Registry, Swept, Transport};
-pub(crate) use rights::{Renewed, Rights};
-pub(crate) use usage::Usage;
+use crate::clock::{self, ClockReading};
+pub(crate) use command::{DRAINED, NodeCommand, NodeCommandChannel};
+pub(crate) use gate::{DisconnectCause, DisconnectCounters};
+pub(crate) use lookup::{
+    CertificateLookup, ClientDetails, CredentialLookups, LookupError, PasswordLookup, StoredPassword,
+    StoredToken, UsernameLookup,
+};
+pub(crate) use password_verifier::{PasswordVerdict, PasswordVerifier};
+pub(crate) use refusals::{RefusalLog, RefusedClient};
+pub(crate) use registry::{
+    ConnectionEntry, ConnectionRegistry, EnqueueResult, NewConnection, RegistrationGuard, SweepResult,
+    Transport,
+};
+pub(crate) use rights::{ClientRights, RightsUpdate};
+pub(crate) use usage::UsageTracker;
 
 /// The view and its lease, by which clients are authorized, and the registry of their connections.
-pub(crate) struct Access {
+pub(crate) struct AccessControl {
     /// Only the watch driver replaces the view, and always before it sweeps the registry.
     pub(crate) view: Arc<ArcSwap<View>>,
     /// How long the view may still be used.
-    pub(crate) freshness: Freshness,
-    pub(crate) registry: Arc<Registry>,
-    pub(crate) lookups: LookUps,
-    pub(crate) usage: Usage,
-    pub(crate) proofs: Proofs,
-    pub(crate) refusals: Arc<Refusals>,
+    pub(crate) freshness: LeaseFreshness,
+    pub(crate) registry: Arc<ConnectionRegistry>,
+    pub(crate) lookups: CredentialLookups,
+    pub(crate) usage: UsageTracker,
+    pub(crate) passwords: PasswordVerifier,
+    pub(crate) refusals: Arc<RefusalLog>,
     /// The current drain or rebalance command.
-    pub(crate) orders: Orders,
-    cuts: Cuts,
+    pub(crate) commands: NodeCommandChannel,
+    cuts: DisconnectCounters,
     /// Cancelled when the node drains. Connections that have not been accepted yet then close immediately.
     pub(crate) stopping: CancellationToken,
     /// The node is about to drain. It still serves clients, but reports that it is not ready.
@@ -52,18 +60,23 @@ pub(crate) struct Access {
     policy_changes: AtomicU64,
 }
 
-impl Access {
+impl AccessControl {
     /// Starts without a view, so all clients are rejected.
-    pub(crate) fn new(lookups: LookUps, usage: Usage, proofs: Proofs, cuts: Cuts) -> Access {
-        Access {
+    pub(crate) fn new(
+        lookups: CredentialLookups,
+        usage: UsageTracker,
+        passwords: PasswordVerifier,
+        cuts: DisconnectCounters,
+    ) -> AccessControl {
+        AccessControl {
             view: Arc::new(ArcSwap::from_pointee(View::new())),
-            freshness: Freshness::default(),
-            registry: Registry::new(),
+            freshness: LeaseFreshness::default(),
+            registry: ConnectionRegistry::new(),
             lookups,
             usage,
-            proofs,
+            passwords,
             refusals: Arc::default(),
-            orders: Orders::new(),
+            commands: NodeCommandChannel::new(),
             cuts,
             stopping: CancellationToken::new(),
             is_leaving: AtomicBool::new(false),
@@ -73,38 +86,42 @@ impl Access {
     }
 
     /// Returns whether the node's state and the age of its view allow it to accept a new client.
-    pub(crate) fn serves_new(&self, now: Now) -> bool {
-        if self.stopping.is_cancelled() || self.is_removed.load(Ordering::SeqCst) || self.orders.is_drained()
+    pub(crate) fn accepts_new_clients(&self, now: ClockReading) -> bool {
+        if self.stopping.is_cancelled()
+            || self.is_removed.load(Ordering::SeqCst)
+            || self.commands.is_drained()
         {
             return false;
         }
-        match self.freshness.permitted(now) {
-            Permitted::Fresh => true,
-            Permitted::Stale => self.view.load().settings().stale_new == StaleNew::Serve,
-            Permitted::Never | Permitted::Lapsed => false,
+        match self.freshness.state(now) {
+            LeaseState::Fresh => true,
+            LeaseState::Stale => self.view.load().settings().stale_new == ExpiredLeaseConnectPolicy::Serve,
+            LeaseState::NotGranted | LeaseState::Lapsed => false,
         }
     }
 
     /// Returns whether packets must no longer be processed, because the grace period has expired or the node
     /// was removed.
     #[inline]
-    pub(crate) fn is_lapsed(&self, now: Now) -> bool {
-        self.freshness.permitted(now) == Permitted::Lapsed || self.is_removed.load(Ordering::SeqCst)
+    pub(crate) fn is_lapsed(&self, now: ClockReading) -> bool {
+        self.freshness.state(now) == LeaseState::Lapsed || self.is_removed.load(Ordering::SeqCst)
     }
 
     /// Returns why clients should use another node, or `None` if the view is fresh and the node is running.
-    pub(crate) fn unready(&self) -> Option<&'static str> {
+    pub(crate) fn not_ready_reason(&self) -> Option<&'static str> {
         if self.stopping.is_cancelled() || self.is_leaving.load(Ordering::Relaxed) {
             return Some("the node is shutting down");
         }
         if self.is_removed.load(Ordering::SeqCst) {
             return Some("the node was removed from the cluster");
         }
-        match self.freshness.permitted(clock::now()) {
-            Permitted::Never => Some("no view yet: the control plane has not granted a lease"),
-            Permitted::Stale => Some("the view is stale: the lease expired, and the grace period is running"),
-            Permitted::Lapsed => Some("the view is stale: grace period expired, all sessions are closed"),
-            Permitted::Fresh => None,
+        match self.freshness.state(clock::now()) {
+            LeaseState::NotGranted => Some("no view yet: the control plane has not granted a lease"),
+            LeaseState::Stale => {
+                Some("the view is stale: the lease expired, and the grace period is running")
+            }
+            LeaseState::Lapsed => Some("the view is stale: grace period expired, all sessions are closed"),
+            LeaseState::Fresh => None,
         }
     }
 
@@ -134,27 +151,27 @@ impl Access {
         principal: &Principal,
         client_id: &ClientId,
         now: u64,
-    ) -> Result<(Rights, u64), NoAnswer> {
-        let mut rights = Rights::default();
+    ) -> Result<(ClientRights, u64), LookupError> {
+        let mut rights = ClientRights::default();
         loop {
             let changes = self.policy_changes();
-            if rights.renew(&self.view.load(), principal, client_id) != Renewed::NeedDetails {
+            if rights.renew(&self.view.load(), principal, client_id) != RightsUpdate::NeedDetails {
                 return Ok((rights, changes));
             }
-            rights.know(self.lookups.find_details(principal, now).await?);
+            rights.set_details(self.lookups.find_details(principal, now).await?);
         }
     }
 
     /// Shuts the gates of the affected connections that the current view denies. The caller acknowledges the
     /// change, then calls [`AccessControl::finish`].
-    pub(crate) fn sweep(&self, affected: &[Affected]) -> Swept {
+    pub(crate) fn sweep(&self, affected: &[AffectedPrincipals]) -> SweepResult {
         let (view, now) = (self.view.load(), clock::now().millis());
-        self.registry.sweep(affected, |principal| judge(&view, principal, now))
+        self.registry.sweep(affected, |principal| evaluate(&view, principal, now))
     }
 
     /// Counts the swept sessions, and wakes their tasks to close the connections.
-    pub(crate) fn finish(&self, swept: Swept) {
-        for why in Shut::ALL {
+    pub(crate) fn finish(&self, swept: SweepResult) {
+        for why in DisconnectCause::ALL {
             self.cuts.of(why).inc_by(swept.sessions_by(why));
         }
         swept.wake();
@@ -162,7 +179,7 @@ impl Access {
 
     /// Closes every session, and returns how many there were. [`AccessControl::accepts_new_clients`] decides
     /// whether clients may reconnect.
-    pub(crate) fn shut_all(&self, why: Shut) -> u64 {
+    pub(crate) fn shut_all(&self, why: DisconnectCause) -> u64 {
         let swept = self.registry.shut_all(why);
         let sessions = swept.sessions;
         self.finish(swept);
@@ -170,41 +187,47 @@ impl Access {
     }
 
     /// Marks the node as not ready. It still accepts new clients.
-    pub(crate) fn leave(&self) {
+    pub(crate) fn mark_leaving(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
     }
 
     /// Disconnects up to `most` clients, so that they move to another node.
-    pub(crate) fn send_away(&self, most: usize, why: Shut) {
+    pub(crate) fn disconnect_some(&self, most: usize, why: DisconnectCause) {
         self.finish(self.registry.shut_some(most, why));
     }
 
     /// Disconnects the given connections, if they are still open.
-    pub(crate) fn send_these_away(&self, connections: &[u64], why: Shut) {
+    pub(crate) fn disconnect_these(&self, connections: &[u64], why: DisconnectCause) {
         self.finish(self.registry.shut_these(connections, why));
     }
 
     /// Stops accepting clients and closes all sessions. Returns how many there were.
     pub(crate) fn drain(&self) -> u64 {
         self.stopping.cancel();
-        self.shut_all(Shut::Draining)
+        self.shut_all(DisconnectCause::Draining)
     }
 
     /// Closes all sessions after the cluster has removed this node, whose view can no longer be trusted.
     pub(crate) fn remove(&self) -> u64 {
         self.is_removed.store(true, Ordering::SeqCst);
-        self.shut_all(Shut::Lapsed)
+        self.shut_all(DisconnectCause::Lapsed)
     }
 }
 
 /// Evaluates a principal against the view. Returns the cause for shutting its gate, or `None` if it is
 /// allowed.
-fn judge(view: &View, principal: &Principal, now: Millis) -> Option<Shut> {
+fn evaluate(view: &View, principal: &Principal, now: Millis) -> Option<DisconnectCause> {
     match view.verdict(principal, now) {
-        Verdict::Allow => None,
-        Verdict::Deny(Cause::Expired | Cause::TokenExpired) => Some(Shut::Expired),
-        Verdict::Deny(Cause::CertificateRequired) => Some(Shut::CertificateRequired),
-        Verdict::Deny(Cause::CredentialRequired) => Some(Shut::CredentialRequired),
-        Verdict::Deny(_) => Some(Shut::Denied),
+        AdmissionVerdict::Allow => None,
+        AdmissionVerdict::Deny(RejectionCause::Expired | RejectionCause::TokenExpired) => {
+            Some(DisconnectCause::Expired)
+        }
+        AdmissionVerdict::Deny(RejectionCause::CertificateRequired) => {
+            Some(DisconnectCause::CertificateRequired)
+        }
+        AdmissionVerdict::Deny(RejectionCause::CredentialRequired) => {
+            Some(DisconnectCause::CredentialRequired)
+        }
+        AdmissionVerdict::Deny(_) => Some(DisconnectCause::Denied),
     }
 }

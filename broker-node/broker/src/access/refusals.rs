@@ -9,15 +9,15 @@ use revoq_credentials::{DeviceName, Millis, TenantName};
 
 /// Refusals kept in memory. Beyond that, the tenant with the most loses its oldest, so no tenant can displace
 /// another.
-const REMEMBERED_MAX: usize = 1_000;
+const RECENT_MAX: usize = 1_000;
 /// Each cause is logged at most once per address in this interval, in milliseconds.
-const QUIET_MS: u64 = 60_000;
+const LOG_INTERVAL_MS: u64 = 60_000;
 /// The maximum number of refusals logged per interval. Further ones are only recorded.
-const TOLD_MAX: usize = 1_000;
+const LOGGED_MAX: usize = 1_000;
 
 /// A client that was refused.
 #[derive(Clone, Debug)]
-pub(crate) struct Refusal {
+pub(crate) struct RefusedClient {
     pub(crate) time: Millis,
     pub(crate) address: SocketAddr,
     /// The client's tenant and device, if known.
@@ -28,34 +28,34 @@ pub(crate) struct Refusal {
     pub(crate) cause: String,
 }
 
-impl Refusal {
+impl RefusedClient {
     /// Returns `tenant/device` for logs, or an empty string if the device is unknown.
-    pub(crate) fn who(&self) -> String {
+    pub(crate) fn device_path(&self) -> String {
         self.device.as_ref().map(|(tenant, device)| format!("{tenant}/{device}")).unwrap_or_default()
     }
 }
 
 /// The most recent refusals.
 #[derive(Default)]
-pub(crate) struct Refusals {
-    recent: Mutex<Recent>,
-    told: Mutex<HashMap<(IpAddr, String), u64>>,
+pub(crate) struct RefusalLog {
+    recent: Mutex<RecentRefusals>,
+    logged: Mutex<HashMap<(IpAddr, String), u64>>,
 }
 
 #[derive(Default)]
-struct Recent {
+struct RecentRefusals {
     /// Numbered in order of arrival, oldest first; no queue is empty. `None` holds clients of no known
     /// tenant.
-    by_tenant: HashMap<Option<TenantName>, VecDeque<(u64, Refusal)>>,
+    by_tenant: HashMap<Option<TenantName>, VecDeque<(u64, RefusedClient)>>,
     total: u64,
 }
 
-impl Recent {
-    fn push(&mut self, refusal: Refusal) {
+impl RecentRefusals {
+    fn push(&mut self, refusal: RefusedClient) {
         let tenant = refusal.device.as_ref().map(|(tenant, _)| tenant.clone());
         self.total += 1;
         self.by_tenant.entry(tenant).or_default().push_back((self.total, refusal));
-        if self.total > REMEMBERED_MAX as u64 {
+        if self.total > RECENT_MAX as u64 {
             self.evict();
         }
     }
@@ -69,40 +69,40 @@ impl Recent {
     }
 }
 
-impl Refusals {
+impl RefusalLog {
     /// Records a refusal, and returns whether to log it. Each cause is logged once per `network` and
     /// interval. `now` is boot time.
-    pub(crate) fn note(&self, refusal: Refusal, network: IpAddr, now: u64) -> bool {
+    pub(crate) fn record(&self, refusal: RefusedClient, network: IpAddr, now: u64) -> bool {
         let cause = refusal.cause.split(';').next().unwrap_or_default().to_owned();
         self.recent.lock().push(refusal);
-        self.is_news((network, cause), now)
+        self.should_log((network, cause), now)
     }
 
-    fn is_news(&self, what: (IpAddr, String), now: u64) -> bool {
-        let mut told = self.told.lock();
-        let is_fresh = |at: u64| now < at.saturating_add(QUIET_MS);
-        if told.len() >= TOLD_MAX {
-            told.retain(|_, at| is_fresh(*at));
+    fn should_log(&self, what: (IpAddr, String), now: u64) -> bool {
+        let mut logged = self.logged.lock();
+        let is_fresh = |at: u64| now < at.saturating_add(LOG_INTERVAL_MS);
+        if logged.len() >= LOGGED_MAX {
+            logged.retain(|_, at| is_fresh(*at));
         }
-        let was_told = told.get(&what).is_some_and(|at| is_fresh(*at));
-        if was_told || told.len() >= TOLD_MAX {
+        let was_logged = logged.get(&what).is_some_and(|at| is_fresh(*at));
+        if was_logged || logged.len() >= LOGGED_MAX {
             return false;
         }
-        told.insert(what, now);
+        logged.insert(what, now);
         true
     }
 
     /// The most recent refusals, newest first.
-    pub(crate) fn last(&self, count: usize) -> Vec<Refusal> {
+    pub(crate) fn last(&self, count: usize) -> Vec<RefusedClient> {
         self.newest(count, |_| true)
     }
 
     /// The most recent refusals of one tenant's devices, newest first.
-    pub(crate) fn last_of(&self, tenant: &str, count: usize) -> Vec<Refusal> {
+    pub(crate) fn last_of(&self, tenant: &str, count: usize) -> Vec<RefusedClient> {
         self.newest(count, |owner| owner.is_some_and(|owner| owner.as_str() == tenant))
     }
 
-    fn newest(&self, count: usize, is_wanted: impl Fn(Option<&TenantName>) -> bool) -> Vec<Refusal> {
+    fn newest(&self, count: usize, is_wanted: impl Fn(Option<&TenantName>) -> bool) -> Vec<RefusedClient> {
         let recent = self.recent.lock();
         let queues = recent.by_tenant.iter().filter(|(owner, _)| is_wanted(owner.as_ref()));
         let mut found: Vec<_> = queues.flat_map(|(_, queue)| queue).collect();
@@ -117,52 +117,53 @@ mod tests {
 
     use super::*;
 
-    fn refusal(number: u32, cause: &str) -> Refusal {
+    fn refusal(number: u32, cause: &str) -> RefusedClient {
         let address = SocketAddr::from((Ipv4Addr::from_bits(number), 1));
         let cause = cause.to_owned();
-        Refusal { time: Millis(number.into()), address, device: None, client_id: String::new(), cause }
+        RefusedClient { time: Millis(number.into()), address, device: None, client_id: String::new(), cause }
     }
 
-    fn note(refusals: &Refusals, number: u32, cause: &str, now: u64) -> bool {
+    fn record(refusals: &RefusalLog, number: u32, cause: &str, now: u64) -> bool {
         let refusal = refusal(number, cause);
         let network = refusal.address.ip();
-        refusals.note(refusal, network, now)
+        refusals.record(refusal, network, now)
     }
 
     #[test]
     fn logging_is_limited_per_address_and_cause_and_in_total() {
-        let refusals = Refusals::default();
-        assert!(note(&refusals, 0, "slow; 1 s", 5));
-        assert!(!note(&refusals, 0, "slow; 2 s", 4 + QUIET_MS));
-        assert!(note(&refusals, 0, "other", 5));
-        assert!(note(&refusals, 0, "slow", 5 + QUIET_MS));
-        let news = (1..100_000).filter(|number| note(&refusals, *number, "slow", 5 + QUIET_MS)).count();
-        assert!((TOLD_MAX - 2..TOLD_MAX).contains(&news), "{news}");
-        assert!(note(&refusals, 7, "slow", 5 + 2 * QUIET_MS));
+        let refusals = RefusalLog::default();
+        assert!(record(&refusals, 0, "slow; 1 s", 5));
+        assert!(!record(&refusals, 0, "slow; 2 s", 4 + LOG_INTERVAL_MS));
+        assert!(record(&refusals, 0, "other", 5));
+        assert!(record(&refusals, 0, "slow", 5 + LOG_INTERVAL_MS));
+        let news =
+            (1..100_000).filter(|number| record(&refusals, *number, "slow", 5 + LOG_INTERVAL_MS)).count();
+        assert!((LOGGED_MAX - 2..LOGGED_MAX).contains(&news), "{news}");
+        assert!(record(&refusals, 7, "slow", 5 + 2 * LOG_INTERVAL_MS));
     }
 
     #[test]
     fn the_most_recent_refusals_are_retained() {
-        let refusals = Refusals::default();
+        let refusals = RefusalLog::default();
         for number in 0..2_000 {
-            note(&refusals, number, "x", 1);
+            record(&refusals, number, "x", 1);
         }
         let times: Vec<_> = refusals.last(2).into_iter().map(|refusal| refusal.time.0).collect();
         assert_eq!(times, [1_999, 1_998]);
-        assert_eq!(refusals.last(usize::MAX).len(), REMEMBERED_MAX);
+        assert_eq!(refusals.last(usize::MAX).len(), RECENT_MAX);
     }
 
     #[test]
     fn a_flood_in_one_tenant_does_not_displace_another() {
-        let refusals = Refusals::default();
+        let refusals = RefusalLog::default();
         for number in 0..3_000 {
             let tenant = if number < 3 { "quiet" } else { "noisy" };
             let device = Some((tenant.parse().expect("a name"), "pump".parse().expect("a name")));
-            refusals.note(Refusal { device, ..refusal(number, "x") }, Ipv4Addr::LOCALHOST.into(), 1);
+            refusals.record(RefusedClient { device, ..refusal(number, "x") }, Ipv4Addr::LOCALHOST.into(), 1);
         }
-        let times = |found: Vec<Refusal>| found.iter().map(|one| one.time.0).collect::<Vec<_>>();
+        let times = |found: Vec<RefusedClient>| found.iter().map(|one| one.time.0).collect::<Vec<_>>();
         assert_eq!(times(refusals.last_of("quiet", 20)), [2, 1, 0]);
         assert_eq!(times(refusals.last(3)), [2_999, 2_998, 2_997]);
-        assert_eq!(refusals.last(usize::MAX).len(), REMEMBERED_MAX);
+        assert_eq!(refusals.last(usize::MAX).len(), RECENT_MAX);
     }
 }

@@ -3,46 +3,48 @@
 use std::sync::Arc;
 
 use revoq_credentials::policy::{self, Value};
-use revoq_credentials::{DeviceName, Policies, Principal, Rules, SecretKind, Subject, View};
+use revoq_credentials::{
+    CompiledPolicyRules, DeviceName, Principal, SecretKind, Subject, TenantPolicies, View,
+};
 use revoq_mqtt::{ClientId, QoS, TopicFilter};
 use revoq_session::{Delivery, Message, TopicMaps};
 
-use super::lookup::Details;
-use crate::config::OwnToken;
+use super::lookup::ClientDetails;
+use crate::config::TopicTokenRestriction;
 
 /// The compiled policies that apply to one client. If its tenant has no policies in force, everything is
 /// allowed.
 #[derive(Clone, Default)]
-pub(crate) struct Rights {
+pub(crate) struct ClientRights {
     /// `None` if no policies are in force.
-    rules: Option<Arc<Rules>>,
+    rules: Option<Arc<CompiledPolicyRules>>,
     /// The tenant's policies from which `rules` was compiled.
-    policies: Option<Arc<Policies>>,
+    policies: Option<Arc<TenantPolicies>>,
     /// The topic maps, resolved for this client.
     topic_maps: TopicMaps,
     /// The client's details, if they have been looked up.
-    details: Option<Arc<Details>>,
+    details: Option<Arc<ClientDetails>>,
     /// Set if the client's listener has `topic_token_required`.
-    pub(crate) own_token: Option<Arc<OwnToken>>,
+    pub(crate) own_token: Option<Arc<TopicTokenRestriction>>,
 }
 
 /// The result of recomputing a client's rights.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Renewed {
+pub(crate) enum RightsUpdate {
     /// The policies have not changed.
     Same,
     /// The policies have changed.
     Changed,
     /// The policies have changed, and the client's subscriptions would map to other topics, so its session
     /// ends.
-    Renamed,
+    TopicsRemapped,
     /// The new policies need the client's details. The old rights apply until those are set.
     NeedDetails,
 }
 
-impl Rights {
+impl ClientRights {
     /// Recomputes the rights from the policies in `view`, if they have changed.
-    pub(crate) fn renew(&mut self, view: &View, principal: &Principal, client_id: &ClientId) -> Renewed {
+    pub(crate) fn renew(&mut self, view: &View, principal: &Principal, client_id: &ClientId) -> RightsUpdate {
         let policies = view.policies(&principal.tenant);
         let is_same = match (policies, &self.policies) {
             (None, None) => true,
@@ -50,32 +52,32 @@ impl Rights {
             _ => false,
         };
         if is_same {
-            return Renewed::Same;
+            return RightsUpdate::Same;
         }
         let needs_details =
             || principal.device.as_ref().zip(policies).is_some_and(|(of, all)| all.need_details(of));
         if self.details.is_none() && needs_details() {
-            return Renewed::NeedDetails;
+            return RightsUpdate::NeedDetails;
         }
         self.policies = policies.cloned();
         (self.rules, self.topic_maps) = match policies {
             None => Default::default(),
             Some(policies) => self.compile(policies, principal, client_id),
         };
-        Renewed::Changed
+        RightsUpdate::Changed
     }
 
     /// Sets the client's details, as returned by the control plane.
-    pub(crate) fn know(&mut self, details: Arc<Details>) {
+    pub(crate) fn set_details(&mut self, details: Arc<ClientDetails>) {
         self.details = Some(details);
     }
 
     fn compile(
         &self,
-        policies: &Policies,
+        policies: &TenantPolicies,
         principal: &Principal,
         client_id: &ClientId,
-    ) -> (Option<Arc<Rules>>, TopicMaps) {
+    ) -> (Option<Arc<CompiledPolicyRules>>, TopicMaps) {
         let details = self.details.clone().unwrap_or_default();
         let has_token = principal.secret.is_some_and(|secret| secret.kind == SecretKind::Token);
         let subject = Subject {
@@ -89,7 +91,8 @@ impl Rights {
         };
         let of_client = policies.of(principal.device.as_ref(), &details.labels);
         let statements = of_client.iter().flat_map(|(_, policy)| policy.statements());
-        let rules = policies.are_in_force().then(|| Arc::new(Rules::compile(statements, &subject)));
+        let rules =
+            policies.are_in_force().then(|| Arc::new(CompiledPolicyRules::compile(statements, &subject)));
         let maps = policies.maps().map(|map| map.resolve(&subject)).collect();
         (rules, maps)
     }
@@ -99,7 +102,7 @@ impl Rights {
         &self.topic_maps
     }
 
-    fn allow(&self, may: impl FnOnce(&Rules) -> policy::Decision) -> bool {
+    fn allow(&self, may: impl FnOnce(&CompiledPolicyRules) -> policy::AuthorizationDecision) -> bool {
         self.rules.as_ref().is_none_or(|rules| may(rules).allowed)
     }
 
@@ -109,7 +112,7 @@ impl Rights {
     }
 
     pub(crate) fn may_connect(&self) -> bool {
-        self.allow(Rules::connect)
+        self.allow(CompiledPolicyRules::connect)
     }
 
     #[inline]
@@ -126,14 +129,16 @@ impl Rights {
 
     /// Returns whether the client may receive a queued message, which requires the right to subscribe to its
     /// topic.
-    pub(crate) fn may_have(&self, delivery: &Delivery) -> bool {
+    pub(crate) fn may_receive(&self, delivery: &Delivery) -> bool {
         self.allow(|rules| rules.subscribe(delivery.message().topic().as_bytes(), delivery.qos().into()))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use revoq_credentials::{Attachment, Change, Credential, Event, Millis, Policy, Revision, TenantName};
+    use revoq_credentials::{
+        Attachment, Change, Event, Millis, Policy, Revision, TenantName, TransportCredential,
+    };
 
     use super::*;
 
@@ -150,7 +155,12 @@ mod tests {
 
     fn principal(device: Option<&str>) -> Principal {
         let device = device.map(|device| device.parse().expect("a name"));
-        Principal { tenant: TenantName::default(), device, credential: Credential::Anonymous, secret: None }
+        Principal {
+            tenant: TenantName::default(),
+            device,
+            credential: TransportCredential::Anonymous,
+            secret: None,
+        }
     }
 
     fn filter(text: &str) -> TopicFilter {
@@ -160,16 +170,16 @@ mod tests {
     #[test]
     fn rights_follow_policy_changes() {
         let client_id = "c".parse().expect("a client id");
-        let (mut rights, pump) = (Rights::default(), principal(Some("pump")));
-        let may = |rights: &Rights, text: &str| rights.may_subscribe(&filter(text), QoS::AtMostOnce);
-        assert_eq!(rights.renew(&View::new(), &pump, &client_id), Renewed::Same);
+        let (mut rights, pump) = (ClientRights::default(), principal(Some("pump")));
+        let may = |rights: &ClientRights, text: &str| rights.may_subscribe(&filter(text), QoS::AtMostOnce);
+        assert_eq!(rights.renew(&View::new(), &pump, &client_id), RightsUpdate::Same);
         assert!(rights.may_connect() && may(&rights, "#"), "without any policy");
         let own = view("allow subscribe ${device}/${client_id}/#", Attachment::Tenant);
-        assert_eq!(rights.renew(&own, &pump, &client_id), Renewed::Changed);
-        assert_eq!(rights.renew(&own.clone(), &pump, &client_id), Renewed::Same);
+        assert_eq!(rights.renew(&own, &pump, &client_id), RightsUpdate::Changed);
+        assert_eq!(rights.renew(&own.clone(), &pump, &client_id), RightsUpdate::Same);
         assert!(!rights.may_connect() && may(&rights, "pump/c/+") && !may(&rights, "pump/#"));
         let other = view("allow connect", Attachment::Device("valve".parse().expect("a name")));
-        assert_eq!(rights.renew(&other, &pump, &client_id), Renewed::Changed);
+        assert_eq!(rights.renew(&other, &pump, &client_id), RightsUpdate::Changed);
         assert!(!rights.may_connect() && !may(&rights, "x"), "only others have a policy");
     }
 
@@ -178,17 +188,17 @@ mod tests {
         let client_id = "c".parse().expect("a client id");
         let labelled =
             view("allow subscribe ${label.site}/#", Attachment::Label("site".parse().expect("a key"), None));
-        let mut rights = Rights::default();
+        let mut rights = ClientRights::default();
         assert_eq!(
             rights.renew(&labelled, &principal(None), &client_id),
-            Renewed::Changed,
+            RightsUpdate::Changed,
             "an anonymous client has no labels"
         );
-        let (mut rights, pump) = (Rights::default(), principal(Some("pump")));
-        assert_eq!(rights.renew(&labelled, &pump, &client_id), Renewed::NeedDetails);
+        let (mut rights, pump) = (ClientRights::default(), principal(Some("pump")));
+        assert_eq!(rights.renew(&labelled, &pump, &client_id), RightsUpdate::NeedDetails);
         let site = ("site".parse().expect("a key"), "north".parse().expect("a value"));
-        rights.know(Arc::new(Details { labels: [site].into(), ..Details::default() }));
-        assert_eq!(rights.renew(&labelled, &pump, &client_id), Renewed::Changed);
+        rights.set_details(Arc::new(ClientDetails { labels: [site].into(), ..ClientDetails::default() }));
+        assert_eq!(rights.renew(&labelled, &pump, &client_id), RightsUpdate::Changed);
         let may = |text: &str| rights.may_subscribe(&filter(text), QoS::AtMostOnce);
         assert!(may("north/#") && may("$share/g/north/1") && !may("south/#") && !may("#"));
     }

@@ -9,62 +9,62 @@ use revoq_credentials::{Fingerprint, Principal};
 use crate::cache::Cache;
 
 /// A credential is reported at most once in this interval, in milliseconds, so `last_used` is approximate.
-const REPORT_INTERVAL: u64 = 3_600_000;
+const REPORT_INTERVAL_MS: u64 = 3_600_000;
 /// The maximum number of credentials that are remembered as reported.
 const REPORTED_MAX: usize = 262_144;
 /// The maximum number of pending reports. Further credentials are reported at their next connect.
-const WAITING_MAX: usize = 65_536;
+const PENDING_MAX: usize = 65_536;
 
 /// Collects the usage reports that the watch driver sends.
-pub(crate) struct Usage {
+pub(crate) struct UsageTracker {
     reported: Cache<u64>,
-    waiting: Mutex<HashSet<Fingerprint>>,
+    pending: Mutex<HashSet<Fingerprint>>,
     /// Counts the reports that were deferred to the next connect.
     refused: Counter,
 }
 
-impl Usage {
+impl UsageTracker {
     /// Creates the tracker. `refused` counts the reports that it has no room for.
-    pub(crate) fn new(refused: Counter) -> Usage {
-        Usage { reported: Cache::new(REPORTED_MAX), waiting: Mutex::default(), refused }
+    pub(crate) fn new(refused: Counter) -> UsageTracker {
+        UsageTracker { reported: Cache::new(REPORTED_MAX), pending: Mutex::default(), refused }
     }
 
     /// Records that a client authenticated at `now`, in boot time.
-    pub(crate) fn note(&self, principal: &Principal, now: u64) {
-        for fingerprint in principal.shown() {
-            if !self.note_one(fingerprint, now) {
+    pub(crate) fn record(&self, principal: &Principal, now: u64) {
+        for fingerprint in principal.presented_fingerprints() {
+            if !self.record_one(fingerprint, now) {
                 self.refused.inc();
             }
         }
     }
 
     /// Returns false if too many reports are pending.
-    fn note_one(&self, fingerprint: Fingerprint, now: u64) -> bool {
-        if self.reported.find(&fingerprint).is_some_and(|at| now < at.saturating_add(REPORT_INTERVAL)) {
+    fn record_one(&self, fingerprint: Fingerprint, now: u64) -> bool {
+        if self.reported.find(&fingerprint).is_some_and(|at| now < at.saturating_add(REPORT_INTERVAL_MS)) {
             return true;
         }
-        let mut waiting = self.waiting.lock();
-        let room = waiting.len() < WAITING_MAX || waiting.contains(&fingerprint);
+        let mut pending = self.pending.lock();
+        let room = pending.len() < PENDING_MAX || pending.contains(&fingerprint);
         if room {
-            waiting.insert(fingerprint);
-            self.reported.keep(fingerprint, now);
+            pending.insert(fingerprint);
+            self.reported.insert(fingerprint, now);
         }
         room
     }
 
     /// Takes up to `max` credentials to report.
     pub(crate) fn take(&self, max: usize) -> Vec<Fingerprint> {
-        let mut waiting = self.waiting.lock();
-        let batch: Vec<_> = waiting.iter().take(max).copied().collect();
+        let mut pending = self.pending.lock();
+        let batch: Vec<_> = pending.iter().take(max).copied().collect();
         for fingerprint in &batch {
-            waiting.remove(fingerprint);
+            pending.remove(fingerprint);
         }
         batch
     }
 
     /// Requeues a batch that could not be sent.
     pub(crate) fn put_back(&self, batch: Vec<Fingerprint>) {
-        self.waiting.lock().extend(batch);
+        self.pending.lock().extend(batch);
     }
 
     /// Makes the next use of a credential be reported. One that is registered again is inactive until then.
@@ -79,34 +79,34 @@ mod tests {
 
     #[test]
     fn a_certificate_is_reported_once_per_interval() {
-        let (usage, one) = (Usage::new(Counter::default()), Fingerprint([1; 32]));
-        usage.note_one(one, 0);
-        usage.note_one(one, 1);
+        let (usage, one) = (UsageTracker::new(Counter::default()), Fingerprint([1; 32]));
+        usage.record_one(one, 0);
+        usage.record_one(one, 1);
         assert_eq!(usage.take(10), [one]);
-        usage.note_one(one, 2);
+        usage.record_one(one, 2);
         assert!(usage.take(10).is_empty());
-        usage.note_one(one, REPORT_INTERVAL);
+        usage.record_one(one, REPORT_INTERVAL_MS);
         assert_eq!(usage.take(10), [one]);
         usage.forget(&one);
-        usage.note_one(one, REPORT_INTERVAL + 1);
+        usage.record_one(one, REPORT_INTERVAL_MS + 1);
         assert_eq!(usage.take(10), [one]);
     }
 
     #[test]
     fn a_report_is_deferred_when_too_many_are_pending() {
-        let usage = Usage::new(Counter::default());
+        let usage = UsageTracker::new(Counter::default());
         let numbered = |number: usize| Fingerprint::of(&number.to_be_bytes());
-        assert!((0..WAITING_MAX).all(|number| usage.note_one(numbered(number), 0)));
-        assert!(!usage.note_one(numbered(WAITING_MAX), 0));
+        assert!((0..PENDING_MAX).all(|number| usage.record_one(numbered(number), 0)));
+        assert!(!usage.record_one(numbered(PENDING_MAX), 0));
         usage.take(1);
-        assert!(usage.note_one(numbered(WAITING_MAX), 1), "the next use is reported");
+        assert!(usage.record_one(numbered(PENDING_MAX), 1), "the next use is reported");
     }
 
     #[test]
     fn a_batch_is_bounded_and_can_be_requeued() {
-        let usage = Usage::new(Counter::default());
+        let usage = UsageTracker::new(Counter::default());
         for number in 0..10 {
-            usage.note_one(Fingerprint([number; 32]), 0);
+            usage.record_one(Fingerprint([number; 32]), 0);
         }
         let batch = usage.take(4);
         assert_eq!(batch.len(), 4);

@@ -12,13 +12,13 @@ use revoq_routing::Strategy;
 
 use super::limits::LIMITS;
 use super::values::{
-    addresses, advertised, duration, list, listen, one_address, origins, parse, path, paths, pause, truth,
+    addresses, advertised, boolean, duration, list, listen, one_address, origins, parse, path, paths, pause,
     url_path, within,
 };
 use super::{Config, IdentityFiles, Passphrase};
 
 /// A configuration key and the parser for its value.
-pub(super) struct Key {
+pub(super) struct ConfigKey {
     pub(super) name: &'static str,
     pub(super) help: &'static str,
     /// Whether the value is redacted in error messages.
@@ -26,7 +26,7 @@ pub(super) struct Key {
     pub(super) set: fn(&mut Config, &str) -> Result<(), String>,
 }
 
-impl Key {
+impl ConfigKey {
     /// Returns the command-line flag, without the leading dashes.
     pub(super) fn flag(&self) -> String {
         self.name.replace('_', "-")
@@ -39,7 +39,7 @@ impl Key {
 }
 
 /// Returns all keys, in the order of `--help`.
-pub(super) fn keys() -> impl Iterator<Item = &'static Key> {
+pub(super) fn keys() -> impl Iterator<Item = &'static ConfigKey> {
     KEYS.iter().chain(LIMITS)
 }
 
@@ -50,7 +50,7 @@ macro_rules! key {
         key!($name => $name, $read, $help)
     };
     ($name:ident => $($field:ident).+, $read:expr, $help:literal) => {
-        Key {
+        ConfigKey {
             name: stringify!($name),
             help: $help,
             secret: false,
@@ -66,7 +66,7 @@ pub(super) use key;
 /// Defines a key that sets a field of the node's identity.
 macro_rules! identity {
     ($name:ident => $field:ident, $read:expr, $help:literal) => {
-        Key {
+        ConfigKey {
             name: stringify!($name),
             help: $help,
             secret: false,
@@ -78,10 +78,10 @@ macro_rules! identity {
     };
 }
 
-const KEYS: &[Key] = &[
+const KEYS: &[ConfigKey] = &[
     key!(name, node_name, "Name of the node [default: the host name]"),
     key!(control_plane, addresses, "Replica addresses (host:port), separated by commas"),
-    Key {
+    ConfigKey {
         name: "join_token",
         help: "Token from `revoqctl cluster join` (prefer the environment or a file)",
         secret: true,
@@ -90,7 +90,7 @@ const KEYS: &[Key] = &[
             Ok(())
         },
     },
-    Key {
+    ConfigKey {
         name: "join_token_file",
         help: "File that contains the join token",
         secret: false,
@@ -103,7 +103,7 @@ const KEYS: &[Key] = &[
             Ok(())
         },
     },
-    Key {
+    ConfigKey {
         name: "join_secret",
         help: "The replicas' `broker_secret`, to join without a token (prefer the environment)",
         secret: true,
@@ -132,19 +132,19 @@ const KEYS: &[Key] = &[
     key!(quic_listen, listen, "UDP addresses for MQTT over QUIC [default: off]"),
     key!(
         quic_multi_stream,
-        truth,
+        boolean,
         "Allow multiple streams per QUIC connection: true or false [default: false]"
     ),
     key!(
         limits_by_memory,
-        truth,
+        boolean,
         "Scale the default limits to the available memory: true or false [default: false]"
     ),
     key!(ws_path, url_path, "URL path for WebSocket connections [default: /mqtt]"),
     key!(ws_origins, origins, "Allowed WebSocket Origin headers, separated by commas [default: all]"),
     key!(
         proxy_protocol,
-        truth,
+        boolean,
         "Require a PROXY protocol header on each connection: true or false [default: false]"
     ),
     key!(
@@ -168,7 +168,7 @@ const KEYS: &[Key] = &[
         "Server certificate files (PEM or PKCS#12), separated by commas and selected by SNI [default: issued by the control plane]"
     ),
     key!(tls_key, paths, "Key files for tls_certificate, in the same order [default: in those files]"),
-    Key {
+    ConfigKey {
         name: "tls_passphrase",
         help: "Passphrase of the server's certificate and key files (prefer the environment or a file)",
         secret: true,
@@ -177,7 +177,7 @@ const KEYS: &[Key] = &[
             Ok(())
         },
     },
-    Key {
+    ConfigKey {
         name: "tls_passphrase_file",
         help: "File that contains the TLS passphrase",
         secret: false,
@@ -199,11 +199,7 @@ const KEYS: &[Key] = &[
         record_size,
         "Maximum TLS record size for devices with small buffers, 512 to 16384 bytes, or off [default: off]"
     ),
-    key!(
-        sys_interval,
-        interval,
-        "Interval at which the $SYS topics are published, or off [default: 10s]"
-    ),
+    key!(sys_interval, interval, "Interval at which the $SYS topics are published, or off [default: 10s]"),
     key!(shared_strategy, strategy, "How a shared subscription selects a member [default: round_robin]"),
     key!(drain_delay => drain.delay, pause, "On shutdown, how long to keep accepting new clients [default: 0s]"),
     key!(drain_duration => drain.duration, pause, "After drain_delay, disconnect clients evenly over this period [default: 0s]"),
@@ -236,7 +232,7 @@ fn interval(text: &str) -> Result<Option<Duration>, String> {
 
 fn strategy(text: &str) -> Result<Strategy, String> {
     let names = || Strategy::ALL.map(Strategy::name).join(", ");
-    Strategy::named(text.trim()).ok_or_else(|| format!("expected one of {}", names()))
+    Strategy::from_name(text.trim()).ok_or_else(|| format!("expected one of {}", names()))
 }
 
 fn node_name(text: &str) -> Result<String, String> {

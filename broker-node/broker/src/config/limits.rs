@@ -5,8 +5,8 @@ use std::str::FromStr;
 
 use revoq_mqtt::{QoS, Text, Topic};
 
-use super::keys::{Key, key};
-use super::values::{duration, expiry, parse, positive, truth, within};
+use super::keys::{ConfigKey, key};
+use super::values::{boolean, duration, expiry, parse, positive, within};
 
 /// Defines a key that sets a limit.
 macro_rules! limit {
@@ -18,7 +18,7 @@ macro_rules! limit {
     };
 }
 
-pub(super) const LIMITS: &[Key] = &[
+pub(super) const LIMITS: &[ConfigKey] = &[
     limit!(connections_max, positive, "Maximum connections, across all listeners"),
     limit!(connections_per_address_max, parse, "Maximum connections per address; 0: no limit"),
     limit!(connect_rate_max, rate, "Maximum new connections per second; 0: no limit"),
@@ -57,25 +57,25 @@ pub(super) const LIMITS: &[Key] = &[
     limit!(retained_bytes_max, positive, "Maximum bytes of retained messages per tenant"),
     limit!(mesh_queue_bytes_max, positive, "Maximum bytes queued for each other broker node"),
     limit!(qos_max => session.qos_max, qos, "Maximum QoS: 0, 1 or 2"),
-    limit!(retain_available => session.retain_available, truth, "Allow retained messages: true or false"),
+    limit!(retain_available => session.retain_available, boolean, "Allow retained messages: true or false"),
     limit!(
         wildcard_subscription_available => session.wildcard_subscription_available,
-        truth,
+        boolean,
         "Allow wildcard subscriptions: true or false"
     ),
     limit!(
         shared_subscription_available => session.shared_subscription_available,
-        truth,
+        boolean,
         "Allow shared subscriptions: true or false"
     ),
     limit!(
         subscription_id_available => session.subscription_id_available,
-        truth,
+        boolean,
         "Allow subscription identifiers: true or false"
     ),
     limit!(
         payload_format_checked => session.payload_format_checked,
-        truth,
+        boolean,
         "Validate payloads that are marked as UTF-8: true or false"
     ),
     limit!(

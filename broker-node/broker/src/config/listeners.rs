@@ -48,7 +48,7 @@ impl ListenerKind {
     }
 
     /// Returns the description used in error messages.
-    pub(crate) fn what(self) -> &'static str {
+    pub(crate) fn description(self) -> &'static str {
         match self {
             ListenerKind::Tcp => "MQTT over TCP",
             ListenerKind::Tls => "MQTT over TLS",

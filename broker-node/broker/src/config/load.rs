@@ -8,7 +8,7 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 use revoq_credentials::NodeName;
 use revoq_proto::input;
 
-use super::keys::{Key, keys};
+use super::keys::{ConfigKey, keys};
 use super::values::flatten;
 use super::{Config, Limits, memory, tables};
 use crate::error::Error;
@@ -23,13 +23,13 @@ where
     T: Into<OsString> + Clone,
 {
     let matches = command().try_get_matches_from(arguments)?;
-    let mut config = given(&matches, Limits::default())?;
+    let mut config = apply_sources(&matches, Limits::default())?;
     if config.limits_by_memory
         && let Some(memory) = revoq_proto::memory::available()
     {
         // Load again, so that explicit settings override the scaled defaults.
-        config = given(&matches, memory::limits(memory))?;
-        memory::tell(memory, &config.limits);
+        config = apply_sources(&matches, memory::limits(memory))?;
+        memory::log_limits(memory, &config.limits);
     }
     if config.name.is_empty() {
         config.name = host_name()?;
@@ -40,12 +40,12 @@ where
 }
 
 /// Applies the file, environment and flags on top of the default configuration with the given `limits`.
-fn given(matches: &ArgMatches, limits: Limits) -> Result<Config, Error> {
+fn apply_sources(matches: &ArgMatches, limits: Limits) -> Result<Config, Error> {
     let mut config = Config { limits, ..Config::default() };
     if let Some(path) = matches.get_one::<PathBuf>("config") {
         read_file(&mut config, path)?;
     }
-    keys().try_for_each(|key| set_given(&mut config, key, matches))?;
+    keys().try_for_each(|key| set_from_matches(&mut config, key, matches))?;
     Ok(config)
 }
 
@@ -73,7 +73,7 @@ fn command() -> Command {
         .args(keys)
 }
 
-fn set_given(config: &mut Config, key: &Key, matches: &ArgMatches) -> Result<(), Error> {
+fn set_from_matches(config: &mut Config, key: &ConfigKey, matches: &ArgMatches) -> Result<(), Error> {
     let Some(value) = matches.get_one::<String>(key.name) else { return Ok(()) };
     let (origin, name) = match matches.value_source(key.name) {
         Some(ValueSource::EnvVariable) => ("environment", key.variable()),
@@ -82,20 +82,20 @@ fn set_given(config: &mut Config, key: &Key, matches: &ArgMatches) -> Result<(),
     set(config, key, value, origin, &name)
 }
 
-fn set(config: &mut Config, key: &Key, value: &str, origin: &str, name: &str) -> Result<(), Error> {
+fn set(config: &mut Config, key: &ConfigKey, value: &str, origin: &str, name: &str) -> Result<(), Error> {
     (key.set)(config, value).map_err(|problem| Error::Config {
         origin: origin.to_owned(),
         key: name.to_owned(),
-        value: shown(key, value),
+        value: redacted(key, value),
         problem,
     })
 }
 
-fn shown(key: &Key, value: &str) -> String {
-    if key.secret { "(not shown)".to_owned() } else { shortened(value) }
+fn redacted(key: &ConfigKey, value: &str) -> String {
+    if key.secret { "(not shown)".to_owned() } else { truncated(value) }
 }
 
-pub(super) fn shortened(value: &str) -> String {
+pub(super) fn truncated(value: &str) -> String {
     value.chars().take(VALUE_SHOWN_MAX).collect()
 }
 

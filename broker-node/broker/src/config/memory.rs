@@ -30,7 +30,7 @@ pub(super) fn limits(memory: usize) -> Limits {
 }
 
 /// Logs the effective values of the limits that scale with memory.
-pub(super) fn tell(memory: usize, limits: &Limits) {
+pub(super) fn log_limits(memory: usize, limits: &Limits) {
     tracing::info!(
         memory,
         connections_max = limits.connections_max,

@@ -23,8 +23,8 @@ use revoq_routing::Strategy;
 use crate::error::Error;
 pub use listeners::{Listener, ListenerKind};
 pub use passphrase::Passphrase;
-pub(crate) use topic_token::OwnToken;
 pub use topic_token::TopicToken;
+pub(crate) use topic_token::TopicTokenRestriction;
 pub(crate) use values::with_port;
 
 /// The configuration of a broker node.

@@ -33,15 +33,15 @@ impl TopicToken {
 }
 
 /// Restricts a client to its own token, in the topics that hold one.
-pub(crate) struct OwnToken {
-    pub(crate) form: TopicToken,
+pub(crate) struct TopicTokenRestriction {
+    pub(crate) pattern: TopicToken,
     /// `None` if the client did not authenticate with a token.
     pub(crate) token: Option<String>,
 }
 
-impl OwnToken {
+impl TopicTokenRestriction {
     pub(crate) fn allows(&self, topic: &str) -> bool {
-        self.form.token(topic).is_none_or(|token| Some(token) == self.token.as_deref())
+        self.pattern.token(topic).is_none_or(|token| Some(token) == self.token.as_deref())
     }
 }
 
@@ -51,13 +51,13 @@ impl FromStr for TopicToken {
     fn from_str(text: &str) -> Result<TopicToken, String> {
         let levels: Vec<String> = text.trim().split('/').map(str::to_owned).collect();
         let last = levels.len() - 1;
-        let is_sound = |(place, level): (usize, &String)| match level.as_str() {
+        let is_valid = |(place, level): (usize, &String)| match level.as_str() {
             "#" => place == last,
             "+" | TOKEN => true,
             level => !level.contains(['+', '#', '{', '}']),
         };
         let count = levels.iter().filter(|level| *level == TOKEN).count();
-        if count == 1 && levels.iter().enumerate().all(is_sound) {
+        if count == 1 && levels.iter().enumerate().all(is_valid) {
             return Ok(TopicToken { levels });
         }
         Err(format!("expected a topic filter with {TOKEN} for one of its levels, such as kp1/+/+/{TOKEN}/#"))
@@ -85,8 +85,8 @@ mod tests {
             ("devices/{token}/up", "devices/secret/down", None),
             ("devices/{token}/up", "", None),
         ] {
-            let form: TopicToken = form.parse().expect("a pattern");
-            assert_eq!(form.token(topic), token, "{topic} by {form:?}");
+            let pattern: TopicToken = form.parse().expect("a pattern");
+            assert_eq!(pattern.token(topic), token, "{topic} by {pattern:?}");
         }
     }
 

@@ -92,7 +92,7 @@ pub(super) fn origins(text: &str) -> Result<Vec<String>, String> {
     }
 }
 
-pub(super) fn truth(text: &str) -> Result<bool, String> {
+pub(super) fn boolean(text: &str) -> Result<bool, String> {
     text.trim().parse().map_err(|_| "expected true or false".to_owned())
 }
 
@@ -146,7 +146,7 @@ pub(super) fn flatten(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Integer(number) => Some(number.to_string()),
-        Value::Boolean(truth) => Some(truth.to_string()),
+        Value::Boolean(boolean) => Some(boolean.to_string()),
         Value::Array(values) => {
             let texts: Option<Vec<_>> = values.iter().map(Value::as_str).collect();
             texts.map(|texts| texts.join(","))

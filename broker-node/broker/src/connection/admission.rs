@@ -6,30 +6,33 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use revoq_credentials::{
-    Cause, Credential, DeviceName, Keeping, Principal, SecretKind, State, TenantName, Verdict,
+    AdmissionVerdict, DeviceName, Principal, RejectionCause, SecretKind, SessionStorageMode, State,
+    TenantName, TransportCredential,
 };
 use revoq_mqtt::{ClientId, ReasonCode};
-use revoq_session::{Accept, Admission, ConnectRequest, SessionState, meant_will};
+use revoq_session::{AcceptOptions, AdmissionDecision, ConnectRequest, SessionState, map_will};
 use rustls::CertificateError;
 use tokio::time::Instant;
 
-use super::login::Saying;
-use super::{Server, login};
-use crate::access::{Access, DRAINED, Found, NewEntry, Registered, Rights};
-use crate::clock::{self, Now};
+use super::login::AuthMethod;
+use super::{MqttServer, login};
+use crate::access::{
+    AccessControl, CertificateLookup, ClientRights, DRAINED, NewConnection, RegistrationGuard,
+};
+use crate::clock::{self, ClockReading};
 use crate::messages::Subscriptions;
-use crate::messages::sessions::Busy;
-use crate::messages::shard::{NotHeld, Wish};
-use crate::transport::{Arrival, Evidence, OwnToken, TopicToken};
+use crate::messages::log_client::{ClaimError, ClaimRequest};
+use crate::messages::sessions::ClientIdBusy;
+use crate::transport::{HandshakeIdentity, PeerInfo, TopicToken, TopicTokenRestriction};
 
 /// How long to wait for a credential change to reach this node. A node that takes longer soon loses its
 /// lease.
-const NEWS_WITHIN: Duration = Duration::from_secs(1);
-const NEWS_INTERVAL: Duration = Duration::from_millis(10);
+const REVISION_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
+const REVISION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The reason for rejecting a client, reported in CONNACK.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Refused {
+pub(super) struct ConnectRejection {
     pub(super) reason: ReasonCode,
     pub(super) text: String,
     /// Whether `text` ends in advice for the operator. The client only sees the text before the semicolon.
@@ -38,37 +41,37 @@ pub(super) struct Refused {
     device: Option<(TenantName, DeviceName)>,
 }
 
-impl Refused {
-    pub(super) fn new(reason: ReasonCode, text: impl Into<String>) -> Refused {
-        Refused { reason, text: text.into(), has_remedy: false, device: None }
+impl ConnectRejection {
+    pub(super) fn new(reason: ReasonCode, text: impl Into<String>) -> ConnectRejection {
+        ConnectRejection { reason, text: text.into(), has_remedy: false, device: None }
     }
 
     /// Creates a rejection whose text has advice for the operator after a semicolon.
-    fn with_remedy(text: String) -> Refused {
-        Refused { has_remedy: true, ..Refused::new(ReasonCode::NotAuthorized, text) }
+    fn with_remedy(text: String) -> ConnectRejection {
+        ConnectRejection { has_remedy: true, ..ConnectRejection::new(ReasonCode::NotAuthorized, text) }
     }
 
-    pub(super) fn denied(cause: Cause) -> Refused {
-        Refused::new(ReasonCode::NotAuthorized, cause.to_string())
+    pub(super) fn denied(cause: RejectionCause) -> ConnectRejection {
+        ConnectRejection::new(ReasonCode::NotAuthorized, cause.to_string())
     }
 }
 
-impl From<Refused> for Admission {
-    fn from(Refused { reason, mut text, has_remedy, .. }: Refused) -> Admission {
+impl From<ConnectRejection> for AdmissionDecision {
+    fn from(ConnectRejection { reason, mut text, has_remedy, .. }: ConnectRejection) -> AdmissionDecision {
         if let Some(end) = text.find(';').filter(|_| has_remedy) {
             text.truncate(end);
         }
-        Admission::Refuse { reason, text: Some(text) }
+        AdmissionDecision::Refuse { reason, text: Some(text) }
     }
 }
 
 /// An accepted client.
-pub(super) struct Admitted {
-    pub(super) registered: Registered,
+pub(super) struct AdmittedClient {
+    pub(super) registered: RegistrationGuard,
     pub(super) subscriptions: Subscriptions,
     /// The policy change count at which the client's rights were evaluated.
-    pub(super) judged: u64,
-    pub(super) accept: Accept,
+    pub(super) policy_version: u64,
+    pub(super) accept: AcceptOptions,
 }
 
 /// Authenticates and admits a client.
@@ -77,89 +80,97 @@ pub(super) struct Admitted {
 /// client ID. It may publish to topics that match the pattern `required` only under its own token. `owner` is
 /// set to the client's device if that is known, even if the client is rejected.
 pub(super) async fn admit(
-    server: &Server,
-    arrival: &Arrival,
+    server: &MqttServer,
+    peer_info: &PeerInfo,
     request: &ConnectRequest,
-    saying: Saying,
+    auth_method: AuthMethod,
     required: Option<TopicToken>,
-    who: &mut Option<(TenantName, DeviceName)>,
-) -> Result<Admitted, Refused> {
+    owner: &mut Option<(TenantName, DeviceName)>,
+) -> Result<AdmittedClient, ConnectRejection> {
     let access = &*server.access;
     check_service(server, clock::now())?;
-    let shown = principal(access, &arrival.evidence).await;
-    let mut principal = shown.inspect_err(|refused| who.clone_from(&refused.device))?;
-    *who = principal.device.clone().map(|device| (principal.tenant.clone(), device));
-    let said = match &saying {
-        Saying::Proven(password) => Some(password.clone().into()),
-        Saying::InTopic(token) => Some(login::token(server, token.as_deref(), who).await?),
-        Saying::InConnect => login::said(server, arrival, &principal, request, who).await?,
+    let presented = principal(access, &peer_info.identity).await;
+    let mut principal = presented.inspect_err(|rejection| owner.clone_from(&rejection.device))?;
+    *owner = principal.device.clone().map(|device| (principal.tenant.clone(), device));
+    let verified = match &auth_method {
+        AuthMethod::Enhanced(password) => Some(password.clone().into()),
+        AuthMethod::TopicToken(token) => {
+            Some(login::verify_topic_token(server, token.as_deref(), owner).await?)
+        }
+        AuthMethod::ConnectFields => {
+            login::verify_connect_fields(server, peer_info, &principal, request, owner).await?
+        }
     };
-    if let Some(said) = said {
-        principal = said.beside(principal, request.client_id.as_ref())?;
+    if let Some(verified) = verified {
+        principal = verified.combine_with(principal, request.client_id.as_ref())?;
     }
-    let own_token = required.map(|form| own_token(form, &principal, saying, request)).transpose()?;
+    let own_token =
+        required.map(|pattern| own_token(pattern, &principal, auth_method, request)).transpose()?;
     let assigned = request.client_id.is_none().then(new_client_id).transpose()?;
     // Copy the ID, because a slice would keep the whole CONNECT packet in memory.
     let client_id = request.client_id.as_ref().map(ClientId::detached).or_else(|| assigned.clone());
-    let client_id =
-        client_id.ok_or_else(|| Refused::new(ReasonCode::ClientIdentifierNotValid, "missing client ID"))?;
+    let client_id = client_id
+        .ok_or_else(|| ConnectRejection::new(ReasonCode::ClientIdentifierNotValid, "missing client ID"))?;
     let now = clock::now();
-    let registered = access.registry.register(NewEntry {
+    let registered = access.registry.register(NewConnection {
         principal,
         client_id,
         version: request.version,
-        address: arrival.address,
-        transport: arrival.transport,
+        address: peer_info.address,
+        transport: peer_info.transport,
         connected: now.millis(),
-        outlives: request.session_expiry_s > 0,
-        keeping: access.view.load().settings().sessions,
+        is_persistent: request.session_expiry_s > 0,
+        storage: access.view.load().settings().sessions,
     });
     // Check only after registering, so that any event missing from this view finds the connection in the
     // registry.
-    let revision = decide(server, &registered)?;
+    let revision = check_against_view(server, &registered)?;
     let entry = registered.entry();
     let rights = access.rights(&entry.principal, &entry.client_id, now.boot).await;
-    let (mut rights, judged) = rights.map_err(login::no_answer)?;
+    let (mut rights, policy_version) = rights.map_err(login::lookup_failure)?;
     rights.own_token = own_token.map(Arc::new);
     if !rights.may_connect() {
         server.metrics.denials.connect.inc();
-        return Err(Refused::new(ReasonCode::NotAuthorized, "connection denied by policy"));
+        return Err(ConnectRejection::new(ReasonCode::NotAuthorized, "connection denied by policy"));
     }
-    let (subscriptions, session) = match entry.keeping {
-        Keeping::Node => {
+    let (subscriptions, session) = match entry.storage {
+        SessionStorageMode::Node => {
             let claimed = server.sessions.claim(entry, request.clean_start, rights).await;
-            claimed.map_err(|Busy| busy())?
+            claimed.map_err(|ClientIdBusy| busy())?
         }
-        Keeping::Replicated => claim_logged(server, &registered, request, revision, rights).await?,
+        SessionStorageMode::Replicated => {
+            claim_logged(server, &registered, request, revision, rights).await?
+        }
     };
     // A client that was denied while it claimed its client ID is not accepted, so it does not count as usage.
     if registered.entry().gate.is_open() {
-        access.usage.note(&registered.entry().principal, now.boot);
+        access.usage.record(&registered.entry().principal, now.boot);
     }
     let topic_maps = subscriptions.rights.topic_maps().clone();
-    let is_logged = subscriptions.held.as_ref().is_some_and(|held| held.is_kept());
-    let accept = Accept { client_id: assigned, session, topic_maps, is_logged, ..Accept::default() };
-    Ok(Admitted { registered, subscriptions, judged, accept })
+    let is_logged = subscriptions.claim.as_ref().is_some_and(|held| held.is_persistent());
+    let accept =
+        AcceptOptions { client_id: assigned, session, topic_maps, is_logged, ..AcceptOptions::default() };
+    Ok(AdmittedClient { registered, subscriptions, policy_version, accept })
 }
 
 /// Restricts a client to the token with which it authenticated. Its will is checked now, because the message
 /// log does not know the listener when the will fires.
 fn own_token(
-    form: TopicToken,
+    pattern: TopicToken,
     principal: &Principal,
-    saying: Saying,
+    auth_method: AuthMethod,
     request: &ConnectRequest,
-) -> Result<OwnToken, Refused> {
+) -> Result<TopicTokenRestriction, ConnectRejection> {
     let has_token = principal.secret.is_some_and(|secret| secret.kind == SecretKind::Token);
-    let token = match saying {
-        Saying::InTopic(token) => token,
-        Saying::InConnect | Saying::Proven(_) => {
+    let token = match auth_method {
+        AuthMethod::TopicToken(token) => token,
+        AuthMethod::ConnectFields | AuthMethod::Enhanced(_) => {
             request.username.as_ref().filter(|_| has_token).map(|token| token.as_str().to_owned())
         }
     };
-    let own = OwnToken { form, token };
+    let own = TopicTokenRestriction { pattern, token };
     if request.will.as_ref().is_some_and(|will| !own.allows(will.topic().as_str())) {
-        return Err(Refused::new(
+        return Err(ConnectRejection::new(
             ReasonCode::NotAuthorized,
             "the will topic contains a token that does not belong to this client",
         ));
@@ -167,95 +178,115 @@ fn own_token(
     Ok(own)
 }
 
-fn check_service(server: &Server, now: Now) -> Result<(), Refused> {
+fn check_service(server: &MqttServer, now: ClockReading) -> Result<(), ConnectRejection> {
     let access = &server.access;
-    if access.serves_new(now) {
+    if access.accepts_new_clients(now) {
         return Ok(());
     }
-    if access.orders.is_drained() {
-        let names_another = server.session_config.server_reference.is_some();
-        let reason = if names_another { ReasonCode::UseAnotherServer } else { ReasonCode::ServerUnavailable };
-        return Err(Refused::new(reason, DRAINED));
+    if access.commands.is_drained() {
+        let has_server_reference = server.session_config.server_reference.is_some();
+        let reason =
+            if has_server_reference { ReasonCode::UseAnotherServer } else { ReasonCode::ServerUnavailable };
+        return Err(ConnectRejection::new(reason, DRAINED));
     }
-    Err(Refused::new(ReasonCode::ServerUnavailable, access.unready().unwrap_or("not ready")))
+    Err(ConnectRejection::new(
+        ReasonCode::ServerUnavailable,
+        access.not_ready_reason().unwrap_or("not ready"),
+    ))
 }
 
-fn busy() -> Refused {
-    Refused::new(ReasonCode::ServerBusy, "the previous connection with this client ID is still closing")
+fn busy() -> ConnectRejection {
+    ConnectRejection::new(
+        ReasonCode::ServerBusy,
+        "the previous connection with this client ID is still closing",
+    )
 }
 
 /// Claims the client ID in the message log. If the log knows of a credential change that this node has not
 /// yet received, re-evaluates the client and retries once.
 async fn claim_logged(
-    server: &Server,
-    registered: &Registered,
+    server: &MqttServer,
+    registered: &RegistrationGuard,
     request: &ConnectRequest,
     revision: u64,
-    rights: Rights,
-) -> Result<(Subscriptions, Option<Box<SessionState>>), Refused> {
+    rights: ClientRights,
+) -> Result<(Subscriptions, Option<Box<SessionState>>), ConnectRejection> {
     let (clean_start, expiry_s) = (request.clean_start, request.session_expiry_s);
-    let will = request.will.clone().and_then(|will| meant_will(rights.topic_maps(), will));
+    let will = request.will.clone().and_then(|will| map_will(rights.topic_maps(), will));
     let client_id = registered.entry().client_id.as_bytes();
     let is_will_allowed = will
         .as_ref()
         .is_some_and(|will| !will.topic().is_reserved_for(client_id) && rights.may_publish(will));
     let will = will.map(|will| (will, request.will_delay_s));
-    let mut wish = Wish { clean_start, expiry_s, revision, will, is_will_allowed };
-    let mut claimed = server.sessions.claim_logged(registered.entry(), wish.clone(), rights.clone()).await;
-    if matches!(claimed, Err(NotHeld::JudgeAgain)) {
+    let mut claim_request = ClaimRequest { clean_start, expiry_s, revision, will, is_will_allowed };
+    let mut claimed =
+        server.sessions.claim_replicated(registered.entry(), claim_request.clone(), rights.clone()).await;
+    if matches!(claimed, Err(ClaimError::CredentialsChanged)) {
         let is_later = || server.access.view.load().revision().0 > revision;
-        let end = Instant::now() + NEWS_WITHIN;
+        let end = Instant::now() + REVISION_WAIT_TIMEOUT;
         while !is_later() && Instant::now() < end {
-            tokio::time::sleep(NEWS_INTERVAL).await;
+            tokio::time::sleep(REVISION_POLL_INTERVAL).await;
         }
-        wish.revision = decide(server, registered)?;
-        claimed = server.sessions.claim_logged(registered.entry(), wish, rights).await;
+        claim_request.revision = check_against_view(server, registered)?;
+        claimed = server.sessions.claim_replicated(registered.entry(), claim_request, rights).await;
     }
     claimed.map_err(|why| match why {
-        NotHeld::Busy => busy(),
-        NotHeld::NoAnswer => {
-            Refused::new(ReasonCode::ServerUnavailable, "the message log is not responding")
+        ClaimError::Busy => busy(),
+        ClaimError::NoResponse => {
+            ConnectRejection::new(ReasonCode::ServerUnavailable, "the message log is not responding")
         }
-        NotHeld::JudgeAgain => {
-            Refused::new(ReasonCode::ServerUnavailable, "this node is behind on credential changes")
+        ClaimError::CredentialsChanged => {
+            ConnectRejection::new(ReasonCode::ServerUnavailable, "this node is behind on credential changes")
         }
-        NotHeld::Full => Refused::new(ReasonCode::QuotaExceeded, "the tenant has too many sessions"),
-        NotHeld::Refused => {
-            Refused::new(ReasonCode::ClientIdentifierNotValid, "the message log rejected the session")
+        ClaimError::Full => {
+            ConnectRejection::new(ReasonCode::QuotaExceeded, "the tenant has too many sessions")
         }
+        ClaimError::Refused => ConnectRejection::new(
+            ReasonCode::ClientIdentifierNotValid,
+            "the message log rejected the session",
+        ),
     })
 }
 
 /// Checks the client against the current view, and returns the revision that allowed it.
-fn decide(server: &Server, registered: &Registered) -> Result<u64, Refused> {
+fn check_against_view(server: &MqttServer, registered: &RegistrationGuard) -> Result<u64, ConnectRejection> {
     // Read the clock again: since registration, the process may have been suspended beyond its lease.
     let now = clock::now();
     check_service(server, now)?;
     let entry = registered.entry();
     let view = server.access.view.load();
-    if let Verdict::Deny(cause) = view.verdict(&entry.principal, now.millis()) {
-        return Err(Refused::denied(cause));
+    if let AdmissionVerdict::Deny(cause) = view.verdict(&entry.principal, now.millis()) {
+        return Err(ConnectRejection::denied(cause));
     }
     // The order matters: a sweep that shuts the gate after this counts the session as cut.
     entry.admit();
     match entry.gate.shut_by() {
         None => Ok(view.revision().0),
-        Some(why) => Err(Refused::new(ReasonCode::NotAuthorized, why.name())),
+        Some(why) => Err(ConnectRejection::new(ReasonCode::NotAuthorized, why.name())),
     }
 }
 
 /// Identifies a client from its transport handshake.
-pub(super) async fn principal(access: &Access, evidence: &Evidence) -> Result<Principal, Refused> {
-    let (fingerprint, not_after, candidate) = match evidence {
-        Evidence::Anonymous => {
+pub(super) async fn principal(
+    access: &AccessControl,
+    identity: &HandshakeIdentity,
+) -> Result<Principal, ConnectRejection> {
+    let (fingerprint, not_after, candidate) = match identity {
+        HandshakeIdentity::Anonymous => {
             let tenant = TenantName::default();
-            let credential = Credential::Anonymous;
+            let credential = TransportCredential::Anonymous;
             return Ok(Principal { tenant, device: None, credential, secret: None });
         }
-        Evidence::Invalid(CertificateError::Expired) => return Err(Refused::denied(Cause::Expired)),
-        Evidence::Invalid(_) => return Err(Refused::new(ReasonCode::NotAuthorized, "certificate not valid")),
-        Evidence::Vouched(principal) => return Ok(principal.clone()),
-        Evidence::Leaf { fingerprint, not_after, candidate } => (*fingerprint, *not_after, candidate),
+        HandshakeIdentity::Invalid(CertificateError::Expired) => {
+            return Err(ConnectRejection::denied(RejectionCause::Expired));
+        }
+        HandshakeIdentity::Invalid(_) => {
+            return Err(ConnectRejection::new(ReasonCode::NotAuthorized, "certificate not valid"));
+        }
+        HandshakeIdentity::Issued(principal) => return Ok(principal.clone()),
+        HandshakeIdentity::UnknownLeaf { fingerprint, not_after, candidate } => {
+            (*fingerprint, *not_after, candidate)
+        }
     };
     // Skip the lookup for a certificate that is known to be denied, because rejected clients retry
     // immediately and indefinitely. A certificate that may be awaiting approval still needs a lookup, whose
@@ -267,31 +298,38 @@ pub(super) async fn principal(access: &Access, evidence: &Evidence) -> Result<Pr
     }
     let now = clock::now();
     if not_after < now.millis() {
-        return Err(Refused::denied(Cause::Expired));
+        return Err(ConnectRejection::denied(RejectionCause::Expired));
     }
     let mut found = access.lookups.find(fingerprint, now.boot).await;
-    if let (Ok(Found::Unknown), Some(candidate)) = (&found, candidate) {
-        found = access.lookups.introduce(fingerprint, candidate.judge(now.millis()), now.boot).await;
+    if let (Ok(CertificateLookup::Unknown), Some(candidate)) = (&found, candidate) {
+        found = access
+            .lookups
+            .register_on_first_use(fingerprint, candidate.evaluate(now.millis()), now.boot)
+            .await;
     }
-    match found.map_err(login::no_answer)? {
-        Found::Registered(principal) => Ok(principal),
-        Found::Denied(state) => Err(denied(state)),
-        Found::AwaitsApproval { tenant, device, id } => {
+    match found.map_err(login::lookup_failure)? {
+        CertificateLookup::Registered(principal) => Ok(principal),
+        CertificateLookup::Denied(state) => Err(denied(state)),
+        CertificateLookup::AwaitsApproval { tenant, device, id } => {
             let text = format!("awaiting approval; `revoqctl certificate reactivate {id}` approves it");
-            Err(Refused { device: Some((tenant, device)), ..Refused::with_remedy(text) })
+            Err(ConnectRejection { device: Some((tenant, device)), ..ConnectRejection::with_remedy(text) })
         }
-        Found::NotTaken { why, device } => Err(Refused { device, ..Refused::with_remedy(why) }),
-        Found::Unknown => Err(Refused::new(ReasonCode::NotAuthorized, "certificate not registered")),
+        CertificateLookup::Rejected { why, device } => {
+            Err(ConnectRejection { device, ..ConnectRejection::with_remedy(why) })
+        }
+        CertificateLookup::Unknown => {
+            Err(ConnectRejection::new(ReasonCode::NotAuthorized, "certificate not registered"))
+        }
     }
 }
 
-fn denied(state: State) -> Refused {
-    Refused::denied(Cause::Certificate(state))
+fn denied(state: State) -> ConnectRejection {
+    ConnectRejection::denied(RejectionCause::Certificate(state))
 }
 
 /// Generates an ID for a client that lets the server assign one (MQTT 5.0 section 3.1.3.1).
-pub(super) fn new_client_id() -> Result<ClientId, Refused> {
+pub(super) fn new_client_id() -> Result<ClientId, ConnectRejection> {
     let id = format!("revoq-{:032x}", rand::random::<u128>());
     ClientId::try_from(Bytes::from(id))
-        .map_err(|_| Refused::new(ReasonCode::UnspecifiedError, "cannot generate a client ID"))
+        .map_err(|_| ConnectRejection::new(ReasonCode::UnspecifiedError, "cannot generate a client ID"))
 }

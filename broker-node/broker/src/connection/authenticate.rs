@@ -15,126 +15,133 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use revoq_credentials::{DeviceName, TenantName, Username, Verifier};
 use revoq_mqtt::{ClientId, ReasonCode};
-use revoq_session::{AuthenticationAnswer, AuthenticationRequest, Cause, Error};
+use revoq_session::{AuthenticationRequest, AuthenticationResponse, CloseCause, Error};
 
-use super::admission::{Refused, principal};
+use super::admission::{ConnectRejection, principal};
 use super::{Connection, login};
-use crate::access::{Access, FoundPassword, KnownPassword};
-use crate::clock::{self, Now};
-use crate::scram::{self, ClientFirst};
-use crate::transport::{Arrival, network};
+use crate::access::{AccessControl, PasswordLookup, StoredPassword};
+use crate::clock::{self, ClockReading};
+use crate::scram::{self, ClientFirstMessage};
+use crate::transport::{PeerInfo, network};
 
 /// The length of the server's part of the nonce.
 const NONCE_BYTES: usize = 18;
 
 /// The state of an enhanced authentication exchange.
-pub(super) struct Authentication {
+pub(super) struct EnhancedAuthentication {
     client_id: Option<ClientId>,
-    stage: Stage,
+    stage: ScramStage,
 }
 
 /// The stage that the exchange has reached.
-enum Stage {
-    LookingUp(BoxFuture<'static, Result<Challenged, Refused>>),
-    Challenged(Challenged),
+enum ScramStage {
+    LookingUp(BoxFuture<'static, Result<ScramChallenge, ConnectRejection>>),
+    Challenged(ScramChallenge),
     /// The client is authenticated. Includes the server-final message.
-    Proven(KnownPassword, Bytes),
+    Verified(StoredPassword, Bytes),
     /// The client is rejected. Includes the device that the username belongs to, if known.
-    Refused(Refused, Option<(TenantName, DeviceName)>),
+    Rejected(ConnectRejection, Option<(TenantName, DeviceName)>),
 }
 
 /// An exchange whose challenge has been generated.
-struct Challenged {
-    scram: scram::Exchange,
+struct ScramChallenge {
+    scram: scram::ScramExchange,
     challenge: Bytes,
-    password: Arc<FoundPassword>,
+    password: Arc<PasswordLookup>,
 }
 
 /// The default tenant for a username that does not specify one.
-enum Home {
+enum DefaultTenant {
     /// After admission: the client's tenant.
     Tenant(TenantName),
     /// Before admission: the tenant of the client's certificate.
-    Arrival(Arc<Arrival>),
+    FromCertificate(Arc<PeerInfo>),
 }
 
-impl Authentication {
-    pub(super) fn proven(self) -> Option<KnownPassword> {
+impl EnhancedAuthentication {
+    pub(super) fn into_verified_password(self) -> Option<StoredPassword> {
         match self.stage {
-            Stage::Proven(password, _) => Some(password),
-            Stage::LookingUp(_) | Stage::Challenged(_) | Stage::Refused(..) => None,
+            ScramStage::Verified(password, _) => Some(password),
+            ScramStage::LookingUp(_) | ScramStage::Challenged(_) | ScramStage::Rejected(..) => None,
         }
     }
 }
 
 impl Connection {
-    pub(super) fn authenticate(&mut self, now: Now, request: AuthenticationRequest) {
+    pub(super) fn authenticate(&mut self, now: ClockReading, request: AuthenticationRequest) {
         let stage = match self.authentication.take().map(|before| before.stage) {
             _ if request.begins => self.begin(request.data),
-            Some(Stage::Challenged(challenged)) => self.go_on(now, challenged, &request.data),
-            _ => Stage::Refused(unproven("received a SCRAM response without a pending challenge"), None),
+            Some(ScramStage::Challenged(challenged)) => {
+                self.continue_exchange(now, challenged, &request.data)
+            }
+            _ => ScramStage::Rejected(
+                not_authorized("received a SCRAM response without a pending challenge"),
+                None,
+            ),
         };
         self.enter(now, request.client_id, stage);
     }
 
     /// Enters `stage` and responds to the client, unless a lookup is pending.
-    fn enter(&mut self, now: Now, client_id: Option<ClientId>, stage: Stage) {
-        let answer = match &stage {
-            Stage::LookingUp(_) => None,
-            Stage::Challenged(challenged) => {
-                Some(AuthenticationAnswer::Continue(challenged.challenge.clone()))
+    fn enter(&mut self, now: ClockReading, client_id: Option<ClientId>, stage: ScramStage) {
+        let response = match &stage {
+            ScramStage::LookingUp(_) => None,
+            ScramStage::Challenged(challenged) => {
+                Some(AuthenticationResponse::Continue(challenged.challenge.clone()))
             }
-            Stage::Proven(_, proof) => Some(AuthenticationAnswer::Success(Some(proof.clone()))),
-            Stage::Refused(refused, _) => Some(AuthenticationAnswer::Failure(refused.reason)),
+            ScramStage::Verified(_, proof) => Some(AuthenticationResponse::Success(Some(proof.clone()))),
+            ScramStage::Rejected(rejection, _) => Some(AuthenticationResponse::Failure(rejection.reason)),
         };
         // After a re-authentication, nothing consumes the result.
-        let is_done = self.attached.is_some() && matches!(stage, Stage::Proven(..));
-        self.authentication = (!is_done).then(|| Box::new(Authentication { client_id, stage }));
-        if let Some(answer) = answer {
-            self.session.handle_authentication(clock::tick(now), answer);
+        let is_done = self.accepted.is_some() && matches!(stage, ScramStage::Verified(..));
+        self.authentication = (!is_done).then(|| Box::new(EnhancedAuthentication { client_id, stage }));
+        if let Some(response) = response {
+            self.session.handle_authentication(clock::tick(now), response);
         }
     }
 
-    fn begin(&self, data: Bytes) -> Stage {
-        if ClientFirst::parse(&data).is_none() {
+    fn begin(&self, data: Bytes) -> ScramStage {
+        if ClientFirstMessage::parse(&data).is_none() {
             self.server.metrics.authentications.malformed.inc();
             let text = "malformed SCRAM-SHA-256 message; channel binding is not supported";
-            return Stage::Refused(unproven(text), None);
+            return ScramStage::Rejected(not_authorized(text), None);
         }
-        let home = match (&self.attached, &self.arrival) {
-            (Some(attached), _) => Home::Tenant(attached.registered.entry().principal.tenant.clone()),
-            (None, Some(arrival)) => Home::Arrival(arrival.clone()),
-            (None, None) => Home::Tenant(TenantName::default()),
+        let default_tenant = match (&self.accepted, &self.peer_info) {
+            (Some(accepted), _) => {
+                DefaultTenant::Tenant(accepted.registered.entry().principal.tenant.clone())
+            }
+            (None, Some(peer_info)) => DefaultTenant::FromCertificate(peer_info.clone()),
+            (None, None) => DefaultTenant::Tenant(TenantName::default()),
         };
-        Stage::LookingUp(look_up(self.server.access.clone(), home, data).boxed())
+        ScramStage::LookingUp(look_up(self.server.access.clone(), default_tenant, data).boxed())
     }
 
-    fn go_on(&self, now: Now, challenged: Challenged, data: &[u8]) -> Stage {
+    fn continue_exchange(&self, now: ClockReading, challenged: ScramChallenge, data: &[u8]) -> ScramStage {
         let device = challenged.password.device();
-        match self.prove(now, challenged, data) {
-            Ok((known, proof)) => Stage::Proven(known, proof),
-            Err(refused) => Stage::Refused(refused, device),
+        match self.verify_proof(now, challenged, data) {
+            Ok((known, proof)) => ScramStage::Verified(known, proof),
+            Err(rejection) => ScramStage::Rejected(rejection, device),
         }
     }
 
     /// Verifies the client's proof, and returns the password record and the server-final message.
-    fn prove(
+    fn verify_proof(
         &self,
-        now: Now,
-        challenged: Challenged,
+        now: ClockReading,
+        challenged: ScramChallenge,
         data: &[u8],
-    ) -> Result<(KnownPassword, Bytes), Refused> {
+    ) -> Result<(StoredPassword, Bytes), ConnectRejection> {
         let authentications = &self.server.metrics.authentications;
         let known = challenged.password.known.clone();
         // Verify first, so that unknown usernames take the same time.
         let proof = challenged.verify(data);
         let Some(known) = known else {
             authentications.unknown.inc();
-            return Err(unproven("unknown username"));
+            return Err(not_authorized("unknown username"));
         };
         let wrong = |text| {
             authentications.wrong.inc();
-            unproven(text)
+            not_authorized(text)
         };
         if matches!(known.verifier, Verifier::Mosquitto(_)) {
             return Err(wrong(
@@ -142,34 +149,39 @@ impl Connection {
             ));
         }
         // An accepted client cannot change its identity, because the registry indexes it by that identity.
-        let principal = self.attached.as_ref().map(|attached| &attached.registered.entry().principal);
+        let principal = self.accepted.as_ref().map(|accepted| &accepted.registered.entry().principal);
         let own = principal.map(|principal| principal.secret.map(|secret| secret.fingerprint));
         if own.is_some_and(|own| own != Some(known.fingerprint)) {
             return Err(wrong("re-authentication must use the session's password"));
         }
-        let address = self.address().ok_or_else(|| unproven("admission is already in progress"))?;
+        let address = self.address().ok_or_else(|| not_authorized("admission is already in progress"))?;
         let network = network(address.ip());
-        let judged = self.server.access.proofs.judge(known.fingerprint, proof.is_some(), network, now.boot);
+        let outcome = self.server.access.passwords.record_scram_result(
+            known.fingerprint,
+            proof.is_some(),
+            network,
+            now.boot,
+        );
         // Use one reason code for all failures, so as not to reveal which usernames exist.
-        login::judged(&self.server, judged).map_err(|refused| unproven(&refused.text))?;
+        login::count_outcome(&self.server, outcome).map_err(|rejection| not_authorized(&rejection.text))?;
         if let Some(principal) = principal {
-            self.server.access.usage.note(principal, now.boot);
+            self.server.access.usage.record(principal, now.boot);
         }
-        Ok((known, proof.ok_or_else(|| unproven("wrong password"))?))
+        Ok((known, proof.ok_or_else(|| not_authorized("wrong password"))?))
     }
 
     /// Returns `true` if a password lookup completed.
-    pub(super) fn poll_authentication(&mut self, cx: &mut Context<'_>, now: Now) -> bool {
+    pub(super) fn poll_authentication(&mut self, cx: &mut Context<'_>, now: ClockReading) -> bool {
         let Some(authentication) = self.authentication.as_deref_mut() else { return false };
-        let Stage::LookingUp(looking_up) = &mut authentication.stage else { return false };
+        let ScramStage::LookingUp(looking_up) = &mut authentication.stage else { return false };
         let Poll::Ready(found) = Pin::new(looking_up).poll(cx) else { return false };
         let client_id = authentication.client_id.take();
         let stage = found.map_or_else(
-            |refused| {
+            |rejection| {
                 self.server.metrics.authentications.no_answer.inc();
-                Stage::Refused(refused, None)
+                ScramStage::Rejected(rejection, None)
             },
-            Stage::Challenged,
+            ScramStage::Challenged,
         );
         self.enter(now, client_id, stage);
         true
@@ -177,85 +189,94 @@ impl Connection {
 
     /// Reports to the operator a client that was rejected before admission, or that failed to
     /// re-authenticate.
-    pub(super) fn tell_unauthenticated(&mut self, cause: &Cause) {
-        let is_under_way = self.arrival.is_some() && self.authentication.is_some();
+    pub(super) fn record_authentication_failure(&mut self, cause: &CloseCause) {
+        let is_in_progress = self.peer_info.is_some() && self.authentication.is_some();
         let text = match cause {
-            Cause::Refused(reason) => reason.name().to_owned(),
-            Cause::Failed(error @ (Error::NotAuthenticated(_) | Error::AuthenticationTimeout(_))) => {
+            CloseCause::Refused(reason) => reason.name().to_owned(),
+            CloseCause::Failed(error @ (Error::NotAuthenticated(_) | Error::AuthenticationTimeout(_))) => {
                 error.to_string()
             }
-            Cause::Failed(error) if is_under_way => error.to_string(),
+            CloseCause::Failed(error) if is_in_progress => error.to_string(),
             _ => return,
         };
         // A client that was rejected by admission has already been reported.
         let Some(address) = self.address() else { return };
         let Some(authentication) = self.authentication.take() else {
-            return self.tell(address, None, &text, None);
+            return self.record_rejection(address, None, &text, None);
         };
-        let Authentication { client_id, stage } = *authentication;
+        let EnhancedAuthentication { client_id, stage } = *authentication;
         let (text, device) = match stage {
-            Stage::Refused(refused, device) => (refused.text, device),
-            Stage::Challenged(challenged) => (text, challenged.password.device()),
-            Stage::LookingUp(_) | Stage::Proven(..) => (text, None),
+            ScramStage::Rejected(rejection, device) => (rejection.text, device),
+            ScramStage::Challenged(challenged) => (text, challenged.password.device()),
+            ScramStage::LookingUp(_) | ScramStage::Verified(..) => (text, None),
         };
-        self.tell(address, client_id.as_ref(), &text, device);
+        self.record_rejection(address, client_id.as_ref(), &text, device);
     }
 
     /// Returns the client's address, or `None` during admission and after a rejection.
     fn address(&self) -> Option<SocketAddr> {
-        match (&self.arrival, &self.attached) {
-            (Some(arrival), _) => Some(arrival.address),
-            (None, Some(attached)) => Some(attached.registered.entry().address),
+        match (&self.peer_info, &self.accepted) {
+            (Some(peer_info), _) => Some(peer_info.address),
+            (None, Some(accepted)) => Some(accepted.registered.entry().address),
             (None, None) => None,
         }
     }
 }
 
-impl Challenged {
+impl ScramChallenge {
     /// Returns the server-final message if the client's proof is valid.
     fn verify(self, last: &[u8]) -> Option<Bytes> {
-        let nobodys = [0; 32];
+        let dummy_key = [0; 32];
         let (stored_key, server_key) = match self.password.known.as_ref().map(|known| &known.verifier) {
             Some(Verifier::Scram(scram)) => (scram.stored_key(), scram.server_key()),
-            Some(Verifier::Mosquitto(_)) | None => (&nobodys, &nobodys),
+            Some(Verifier::Mosquitto(_)) | None => (&dummy_key, &dummy_key),
         };
         self.scram.verify(last, stored_key, server_key)
     }
 }
 
-fn unproven(text: &str) -> Refused {
-    Refused::new(ReasonCode::NotAuthorized, text)
+fn not_authorized(text: &str) -> ConnectRejection {
+    ConnectRejection::new(ReasonCode::NotAuthorized, text)
 }
 
 /// Looks up the password and builds the challenge for a client-first message that has already been validated.
-async fn look_up(access: Arc<Access>, home: Home, data: Bytes) -> Result<Challenged, Refused> {
-    let first = ClientFirst::parse(&data).ok_or_else(|| unproven("malformed message"))?;
-    let password = match name(&access, home, &first.username).await {
+async fn look_up(
+    access: Arc<AccessControl>,
+    default_tenant: DefaultTenant,
+    data: Bytes,
+) -> Result<ScramChallenge, ConnectRejection> {
+    let first = ClientFirstMessage::parse(&data).ok_or_else(|| not_authorized("malformed message"))?;
+    let password = match parse_username(&access, default_tenant, &first.username).await {
         Some((tenant, username)) => {
             let found = access.lookups.find_password(&tenant, &username, clock::now().boot).await;
-            found.map_err(login::no_answer)?
+            found.map_err(login::lookup_failure)?
         }
-        None => Arc::new(FoundPassword::impossible(&first.username)),
+        None => Arc::new(PasswordLookup::for_invalid_username(&first.username)),
     };
     let mut nonce = [0; NONCE_BYTES];
-    let no_nonce = |_| Refused::new(ReasonCode::UnspecifiedError, "cannot generate a nonce");
+    let no_nonce = |_| ConnectRejection::new(ReasonCode::UnspecifiedError, "cannot generate a nonce");
     rand::fill(&mut nonce).map_err(no_nonce)?;
     let nonce = STANDARD.encode(nonce);
-    let (scram, challenge) = scram::Exchange::challenge(&first, &nonce, &password.salt, password.iterations);
-    Ok(Challenged { scram, challenge, password })
+    let (scram, challenge) =
+        scram::ScramExchange::challenge(&first, &nonce, &password.salt, password.iterations);
+    Ok(ScramChallenge { scram, challenge, password })
 }
 
 /// Parses `tenant/username`, or a bare username in the default tenant. Returns `None` if the name is invalid.
-async fn name(access: &Access, home: Home, text: &str) -> Option<(TenantName, Username)> {
-    let home = match home {
+async fn parse_username(
+    access: &AccessControl,
+    default_tenant: DefaultTenant,
+    text: &str,
+) -> Option<(TenantName, Username)> {
+    let default_tenant = match default_tenant {
         // The name includes its tenant.
         _ if text.contains('/') => TenantName::default(),
-        Home::Tenant(tenant) => tenant,
+        DefaultTenant::Tenant(tenant) => tenant,
         // A client whose certificate is not accepted is rejected later, by admission.
-        Home::Arrival(arrival) => {
-            let shown = principal(access, &arrival.evidence).await;
-            shown.map_or_else(|_| TenantName::default(), |principal| principal.tenant)
+        DefaultTenant::FromCertificate(peer_info) => {
+            let presented = principal(access, &peer_info.identity).await;
+            presented.map_or_else(|_| TenantName::default(), |principal| principal.tenant)
         }
     };
-    Username::within(text, home)
+    Username::within(text, default_tenant)
 }

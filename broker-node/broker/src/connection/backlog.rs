@@ -4,22 +4,22 @@
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
 
-use super::{Connection, Server};
-use crate::access::Shut;
+use super::{Connection, MqttServer};
+use crate::access::DisconnectCause;
 use crate::clock;
 
 /// The minimum time between two searches of the registry, in milliseconds.
 const SHED_INTERVAL_MS: u64 = 20;
 /// A search frees the excess plus the limit divided by this value, so that the next search is not needed
 /// immediately.
-const HEADROOM_PART: usize = 8;
+const HEADROOM_DIVISOR: usize = 8;
 
 impl Connection {
     /// Publishes the size of this client's queue. If it has grown, checks the node's limit.
     #[inline]
     pub(super) fn report_backlog(&self) {
-        let Some(attached) = &self.attached else { return };
-        let reported = &attached.registered.entry().queue_memory;
+        let Some(accepted) = &self.accepted else { return };
+        let reported = &accepted.registered.entry().queue_memory;
         let (before, now) = (reported.load(Ordering::Relaxed), self.session.queue_memory());
         if now != before {
             reported.store(now, Ordering::Relaxed);
@@ -31,7 +31,7 @@ impl Connection {
     }
 }
 
-impl Server {
+impl MqttServer {
     #[cold]
     fn shed(&self) {
         let now = clock::now().boot;
@@ -47,17 +47,17 @@ impl Server {
         // Connections that are already closing come first, because their memory is about to be freed.
         queues.sort_by_cached_key(|(bytes, entry)| (entry.gate.is_open(), Reverse(*bytes)));
         let backlog = &self.session_config.backlog;
-        let target = backlog.bytes_max() - backlog.bytes_max() / HEADROOM_PART;
+        let target = backlog.bytes_max() - backlog.bytes_max() / HEADROOM_DIVISOR;
         let (mut excess, mut disconnected) = (backlog.bytes().saturating_sub(target), 0);
         for (bytes, entry) in queues {
             if excess == 0 {
                 break;
             }
             excess = excess.saturating_sub(bytes);
-            disconnected += u64::from(entry.cut(Shut::TooSlow));
+            disconnected += u64::from(entry.cut(DisconnectCause::TooSlow));
         }
         if disconnected > 0 {
-            self.metrics.cuts.of(Shut::TooSlow).inc_by(disconnected);
+            self.metrics.cuts.of(DisconnectCause::TooSlow).inc_by(disconnected);
             self.metrics.limits.outbound.inc_by(disconnected);
             tracing::warn!(
                 disconnected,

@@ -7,32 +7,37 @@ use std::task::{Context, Poll, ready};
 use bytes::Buf;
 use revoq_credentials::will::WillDenial;
 use revoq_mqtt::ReasonCode;
-use revoq_session::{Cause, CloseReason, Output};
+use revoq_session::{CloseCause, CloseReason, SessionOutput};
 
-use super::{Attached, Connection, Event};
-use crate::access::Shut;
+use super::{AcceptedClient, Connection, ConnectionEvent};
+use crate::access::DisconnectCause;
 use crate::clock;
 
 impl Connection {
     /// Closes the connection within the deadline. Afterwards, the socket only needs to be dropped.
-    pub(super) async fn close(&mut self, event: Event) {
-        let event = self.hear_last_words(event).await;
+    pub(super) async fn close(&mut self, event: ConnectionEvent) {
+        let event = self.process_final_input(event).await;
         let why = match &event {
-            Event::Shut(why) => Some(*why),
-            Event::Closed(_) | Event::Connect(_) | Event::Introduced(_) | Event::Broken => None,
+            ConnectionEvent::Shut(why) => Some(*why),
+            ConnectionEvent::Closed(_)
+            | ConnectionEvent::Connect(_)
+            | ConnectionEvent::FirstTopic(_)
+            | ConnectionEvent::WriteFailed => None,
         };
         let reason = match event {
-            Event::Closed(reason) => Some(reason),
-            Event::Shut(why) => self.cut(why),
-            Event::Connect(_) | Event::Introduced(_) | Event::Broken => None,
+            ConnectionEvent::Closed(reason) => Some(reason),
+            ConnectionEvent::Shut(why) => self.cut(why),
+            ConnectionEvent::Connect(_) | ConnectionEvent::FirstTopic(_) | ConnectionEvent::WriteFailed => {
+                None
+            }
         };
         if let Some(reason) = &reason {
-            self.tell_unauthenticated(&reason.cause);
+            self.record_authentication_failure(&reason.cause);
         }
         match reason.as_ref().map(|reason| &reason.cause) {
-            Some(Cause::Failed(fault)) => _ = self.server.metrics.faults(fault.reason_code()).inc(),
-            Some(Cause::Refused(_)) => _ = self.server.metrics.refused.inc(),
-            Some(Cause::Disconnected(_) | Cause::ConnectionLost | Cause::Cut(_)) | None => {}
+            Some(CloseCause::Failed(fault)) => _ = self.server.metrics.faults(fault.reason_code()).inc(),
+            Some(CloseCause::Refused(_)) => _ = self.server.metrics.refused.inc(),
+            Some(CloseCause::Disconnected(_) | CloseCause::ConnectionLost | CloseCause::Cut(_)) | None => {}
         }
         self.detach(reason, why);
         let deadline = self.server.access.view.load().settings().cut_deadline;
@@ -45,40 +50,40 @@ impl Connection {
 
     /// Stops all session output except the final packet. A partially written packet stays truncated, and then
     /// the final packet cannot be sent.
-    fn cut(&mut self, why: Shut) -> Option<CloseReason> {
+    fn cut(&mut self, why: DisconnectCause) -> Option<CloseReason> {
         if let Some(streams) = self.stream.take_data_streams() {
             streams.reset();
         }
         let unwritten = std::mem::take(&mut self.unwritten);
-        let is_half = (self.is_midway && !unwritten.is_empty()) || self.stream.is_midway();
-        if !is_half {
+        let is_truncated = (self.is_partially_written && !unwritten.is_empty()) || self.stream.is_mid_frame();
+        if !is_truncated {
             self.session.put_back(unwritten);
         }
         self.session.handle_cut(clock::tick(clock::now()), self.reason_code(why));
-        if is_half {
+        if is_truncated {
             self.session.write_buffer().clear();
         }
         loop {
             match self.session.poll_output()? {
-                Output::Closed(reason) => return Some(reason),
-                Output::Authenticate(_)
-                | Output::Connect(_)
-                | Output::Introduced(_)
-                | Output::Publish { .. }
-                | Output::Subscribe { .. }
-                | Output::Unsubscribe { .. }
-                | Output::Sending(_)
-                | Output::Received(_)
-                | Output::Released(_) => {}
+                SessionOutput::Closed(reason) => return Some(reason),
+                SessionOutput::Authenticate(_)
+                | SessionOutput::Connect(_)
+                | SessionOutput::FirstTopic(_)
+                | SessionOutput::Publish { .. }
+                | SessionOutput::Subscribe { .. }
+                | SessionOutput::Unsubscribe { .. }
+                | SessionOutput::Sending(_)
+                | SessionOutput::Received(_)
+                | SessionOutput::Released(_) => {}
             }
         }
     }
 
     /// Returns the reason code for a client whose gate was shut. A draining node refers the client to another
     /// server, if one is configured.
-    fn reason_code(&self, why: Shut) -> ReasonCode {
+    fn reason_code(&self, why: DisconnectCause) -> ReasonCode {
         match why {
-            Shut::Draining if self.server.session_config.server_reference.is_some() => {
+            DisconnectCause::Draining if self.server.session_config.server_reference.is_some() => {
                 ReasonCode::UseAnotherServer
             }
             why => why.reason_code(),
@@ -87,15 +92,15 @@ impl Connection {
 
     /// Removes the client from the registry and router, or leaves its persistent session there. Publishes or
     /// schedules its will.
-    fn detach(&mut self, reason: Option<CloseReason>, why: Option<Shut>) {
+    fn detach(&mut self, reason: Option<CloseReason>, why: Option<DisconnectCause>) {
         self.end_log();
-        let Some(Attached { registered, subscriptions, .. }) = self.attached.take() else { return };
+        let Some(AcceptedClient { registered, subscriptions, .. }) = self.accepted.take() else { return };
         let entry = registered.entry();
         // Shut the gate after a clean disconnect too, because nothing would read messages posted from now on.
-        entry.gate.shut(Shut::Ordered);
+        entry.gate.shut(DisconnectCause::AdminDisconnect);
         if let Some(mut reason) = reason {
             tracing::debug!(connection = entry.id, cause = ?reason.cause, "connection ended");
-            let is_cut = why.is_some_and(Shut::is_cut);
+            let is_cut = why.is_some_and(DisconnectCause::is_cut);
             if is_cut
                 && !self.server.access.view.load().settings().will_on_cut
                 && reason.will.take().is_some()
@@ -138,8 +143,8 @@ impl Connection {
         }
         ready!(self.stream.poll_flush(cx))?;
         ready!(self.stream.poll_shutdown(cx))?;
-        let mut scrap = [0; 512];
-        let count = ready!(self.stream.poll_read(cx, &mut scrap))?;
+        let mut discarded = [0; 512];
+        let count = ready!(self.stream.poll_read(cx, &mut discarded))?;
         Poll::Ready(Ok(count > 0))
     }
 }

@@ -1,19 +1,19 @@
 //! A client connection, from accept to close. Each connection has one task, which polls both directions.
 
 mod admission;
-mod answers;
 mod authenticate;
 mod backlog;
 mod close;
-mod introduce;
-mod last_words;
-mod logged;
+mod final_input;
 mod login;
+mod message_log;
+mod responses;
 mod rights;
 mod run;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod topic_token;
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -23,28 +23,33 @@ use std::sync::atomic::AtomicU64;
 
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
-use revoq_credentials::{DeniedPublish, DeviceName, TenantName};
+use revoq_credentials::{DeniedPublishPolicy, DeviceName, TenantName};
 use revoq_mqtt::ClientId;
-use revoq_session::{Admission, CloseReason, ConnectRequest, Session};
+use revoq_session::{AdmissionDecision, CloseReason, ConnectRequest, Session};
 use tokio::time::Sleep;
 use tokio_util::task::TaskTracker;
 
-use crate::access::{Access, Details, Entry, Refusal, Registered, Shut};
+use crate::access::{
+    AccessControl, ClientDetails, ConnectionEntry, DisconnectCause, RefusedClient, RegistrationGuard,
+};
 use crate::clock;
 use crate::messages::{Sessions, Subscriptions};
 use crate::metrics::Metrics;
-use crate::transport::{Arrival, Entrance, Handshake, Slot, Slots, Stream, TopicToken, network};
-use admission::{Admitted, admit};
-use answers::Delayed;
-use authenticate::Authentication;
-use logged::LogSide;
-use login::Saying;
+use crate::transport::{
+    ConnectionLimiter, ConnectionPermit, Handshaker, IncomingConnection, PeerInfo, TopicToken,
+    TransportStream, network,
+};
+use admission::{AdmittedClient, admit};
+use authenticate::EnhancedAuthentication;
+use login::AuthMethod;
+use message_log::MessageLogState;
+use responses::DeferredResponse;
 
 /// The state shared by all client connections of a node.
-pub(crate) struct Server {
-    pub(crate) slots: Arc<Slots>,
-    pub(crate) handshake: Handshake,
-    pub(crate) access: Arc<Access>,
+pub(crate) struct MqttServer {
+    pub(crate) limiter: Arc<ConnectionLimiter>,
+    pub(crate) handshaker: Handshaker,
+    pub(crate) access: Arc<AccessControl>,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) session_config: Arc<revoq_session::Config>,
     pub(crate) metrics: Arc<Metrics>,
@@ -54,25 +59,26 @@ pub(crate) struct Server {
     pub(crate) tasks: TaskTracker,
 }
 
-impl Server {
+impl MqttServer {
     /// Spawns a task that serves a connection until it ends.
-    pub(crate) fn serve(self: &Arc<Server>, entrance: Entrance, slot: Slot) {
-        self.tasks.spawn(serve(self.clone(), entrance, slot));
+    pub(crate) fn serve(self: &Arc<MqttServer>, incoming: IncomingConnection, permit: ConnectionPermit) {
+        self.tasks.spawn(serve(self.clone(), incoming, permit));
     }
 
     /// Closes the connection after a denied PUBLISH, if the setting requires it and the client's MQTT version
     /// cannot report the denial. Returns whether it did.
-    fn disconnects_for_publish(&self, entry: &Entry) -> bool {
-        let disconnects = self.access.view.load().settings().denied_publish == DeniedPublish::Disconnect;
+    fn disconnects_for_publish(&self, entry: &ConnectionEntry) -> bool {
+        let disconnects =
+            self.access.view.load().settings().denied_publish == DeniedPublishPolicy::Disconnect;
         let ends = disconnects && !entry.version.is_v5();
         if ends {
-            self.shut(entry, Shut::Policy);
+            self.shut(entry, DisconnectCause::Policy);
         }
         ends
     }
 
     /// Shuts the gate, which stops all traffic. The connection's task notices and closes it.
-    fn shut(&self, entry: &Entry, why: Shut) {
+    fn shut(&self, entry: &ConnectionEntry, why: DisconnectCause) {
         if entry.gate.shut(why) {
             self.metrics.cuts.of(why).inc();
         }
@@ -84,37 +90,37 @@ impl Server {
 /// An idle connection is deliberately small: buffers exist only while they hold data, and the handshake
 /// future is boxed and has been dropped.
 struct Connection {
-    server: Arc<Server>,
-    stream: Stream,
+    server: Arc<MqttServer>,
+    stream: TransportStream,
     session: Session,
     /// The start of an incomplete packet.
     unread: BytesMut,
     /// Bytes waiting to be written to the client.
     unwritten: BytesMut,
     /// Whether part of `unwritten` has been written, in which case the rest must come next.
-    is_midway: bool,
+    is_partially_written: bool,
     needs_flush: bool,
     /// Whether a message that needs an acknowledgement was posted to a subscriber.
     has_posted: bool,
     /// Whether this task last yielded to let that subscriber run first.
-    gave_way: bool,
+    has_yielded: bool,
     /// How many more bytes may be drained from a connection that has ended. Zero when not draining.
-    last_words: u32,
-    timer: Option<Timer>,
+    final_input_left: u32,
+    timer: Option<ConnectionTimer>,
     /// Present once the client is accepted.
-    attached: Option<Attached>,
+    accepted: Option<AcceptedClient>,
     /// Present until CONNECT is received.
-    arrival: Option<Arc<Arrival>>,
+    peer_info: Option<Arc<PeerInfo>>,
     /// Present during enhanced authentication.
-    authentication: Option<Box<Authentication>>,
+    authentication: Option<Box<EnhancedAuthentication>>,
     /// Responses that are waiting for other nodes.
-    answers: Vec<Delayed>,
+    responses: Vec<DeferredResponse>,
     /// Present if the client's session is in the message log.
-    log: Option<Box<LogSide>>,
+    log: Option<Box<MessageLogState>>,
 }
 
 /// A timer that fires at `at`, in milliseconds on the boot clock.
-struct Timer {
+struct ConnectionTimer {
     at: u64,
     /// Whether the connection's task has polled the timer and will be woken by it.
     is_armed: bool,
@@ -122,32 +128,32 @@ struct Timer {
 }
 
 /// The state of an accepted client.
-struct Attached {
-    registered: Registered,
+struct AcceptedClient {
+    registered: RegistrationGuard,
     subscriptions: Subscriptions,
     /// The policy change count at which the client's rights were evaluated.
-    judged: u64,
+    policy_version: u64,
     /// A pending lookup of client details that new policies need.
-    asked: Option<BoxFuture<'static, Arc<Details>>>,
+    details_lookup: Option<BoxFuture<'static, Arc<ClientDetails>>>,
 }
 
 /// Why the task stopped handling packets.
-enum Event {
+enum ConnectionEvent {
     /// The client sent CONNECT.
     Connect(Box<ConnectRequest>),
     /// A client that has already received CONNACK authenticates with this topic.
-    Introduced(String),
+    FirstTopic(String),
     /// The session ended on its own. Its final bytes remain to be written.
     Closed(CloseReason),
     /// The gate was shut, so no more traffic passes.
-    Shut(Shut),
+    Shut(DisconnectCause),
     /// Writing failed. Input that the client sent earlier may still be unread.
-    Broken,
+    WriteFailed,
 }
 
-async fn serve(server: Arc<Server>, entrance: Entrance, slot: Slot) {
+async fn serve(server: Arc<MqttServer>, incoming: IncomingConnection, permit: ConnectionPermit) {
     let stopping = server.access.stopping.clone();
-    let start = Box::pin(start(server, entrance, &slot));
+    let start = Box::pin(start(server, incoming, &permit));
     let Some(Some((mut connection, ended))) = stopping.run_until_cancelled(start).await else { return };
     let event = match ended {
         Some(event) => event,
@@ -161,37 +167,37 @@ async fn serve(server: Arc<Server>, entrance: Entrance, slot: Slot) {
 ///
 /// If an event is returned, the connection has already ended. Returns `None` if the handshake failed.
 async fn start(
-    server: Arc<Server>,
-    entrance: Entrance,
-    slot: &Slot,
-) -> Option<(Box<Connection>, Option<Event>)> {
-    let topic_token = entrance.topic_token();
-    let (stream, arrival) = server.handshake.perform(slot, entrance).await?;
-    let arrival = Arc::new(arrival);
-    let mut connection = Box::new(Connection::new(server, stream, arrival.clone()));
+    server: Arc<MqttServer>,
+    incoming: IncomingConnection,
+    permit: &ConnectionPermit,
+) -> Option<(Box<Connection>, Option<ConnectionEvent>)> {
+    let topic_token = incoming.topic_token();
+    let (stream, peer_info) = server.handshaker.perform(permit, incoming).await?;
+    let peer_info = Arc::new(peer_info);
+    let mut connection = Box::new(Connection::new(server, stream, peer_info.clone()));
     let event = poll_fn(|cx| connection.poll(cx)).await;
-    let Event::Connect(mut request) = event else { return Some((connection, Some(event))) };
-    connection.arrival = None;
-    let saying = match &topic_token {
-        Some((form, is_required)) if connection.needs_topic_token(&arrival, &request, *is_required) => {
-            match connection.introduce(&mut request, form).await {
-                Ok(saying) => saying,
+    let ConnectionEvent::Connect(mut request) = event else { return Some((connection, Some(event))) };
+    connection.peer_info = None;
+    let auth_method = match &topic_token {
+        Some((pattern, is_required)) if connection.needs_topic_token(&peer_info, &request, *is_required) => {
+            match connection.await_topic_token(&mut request, pattern).await {
+                Ok(auth_method) => auth_method,
                 Err(event) => return Some((connection, Some(event))),
             }
         }
-        _ => connection.take_proven(),
+        _ => connection.take_auth_method(),
     };
-    let required = topic_token.and_then(|(form, is_required)| is_required.then_some(form));
-    let admission = connection.admit(&arrival, &request, saying, required).await;
+    let required = topic_token.and_then(|(pattern, is_required)| is_required.then_some(pattern));
+    let admission = connection.admit(&peer_info, &request, auth_method, required).await;
     let now = clock::now();
     connection.session.handle_admission(clock::tick(now), admission);
     // A resumed session may hold subscriptions and messages that the client is no longer authorized for.
-    connection.narrow(now);
+    connection.withdraw_unauthorized(now);
     Some((connection, None))
 }
 
 impl Connection {
-    fn new(server: Arc<Server>, stream: Stream, arrival: Arc<Arrival>) -> Connection {
+    fn new(server: Arc<MqttServer>, stream: TransportStream, peer_info: Arc<PeerInfo>) -> Connection {
         let session = Session::new(server.session_config.clone(), clock::tick(clock::now()));
         Connection {
             server,
@@ -199,22 +205,22 @@ impl Connection {
             session,
             unread: BytesMut::new(),
             unwritten: BytesMut::new(),
-            is_midway: false,
+            is_partially_written: false,
             needs_flush: false,
             has_posted: false,
-            gave_way: false,
-            last_words: 0,
+            has_yielded: false,
+            final_input_left: 0,
             timer: None,
-            attached: None,
-            arrival: Some(arrival),
+            accepted: None,
+            peer_info: Some(peer_info),
             authentication: None,
-            answers: Vec::new(),
+            responses: Vec::new(),
             log: None,
         }
     }
 
     /// Records a rejected client for the operator. Repeats are only logged at debug level.
-    fn tell(
+    fn record_rejection(
         &self,
         address: SocketAddr,
         client_id: Option<&ClientId>,
@@ -223,41 +229,43 @@ impl Connection {
     ) {
         let now = clock::now();
         let client_id = client_id.map(|id| id.as_str().to_owned()).unwrap_or_default();
-        let refusal = Refusal { time: now.millis(), address, device, client_id, cause: cause.to_owned() };
-        let who = refusal.who();
-        if self.server.access.refusals.note(refusal, network(address.ip()), now.boot) {
-            tracing::info!(address = %address.ip(), device = who, cause, "client rejected");
+        let refusal =
+            RefusedClient { time: now.millis(), address, device, client_id, cause: cause.to_owned() };
+        let owner = refusal.device_path();
+        if self.server.access.refusals.record(refusal, network(address.ip()), now.boot) {
+            tracing::info!(address = %address.ip(), device = owner, cause, "client rejected");
         } else {
-            tracing::debug!(%address, device = who, cause, "client rejected");
+            tracing::debug!(%address, device = owner, cause, "client rejected");
         }
     }
 
     /// Takes the result of enhanced authentication, if there is one.
-    fn take_proven(&mut self) -> Saying {
+    fn take_auth_method(&mut self) -> AuthMethod {
         let authentication = self.authentication.take();
         authentication
-            .and_then(|authentication| authentication.proven())
-            .map_or(Saying::InConnect, Saying::Proven)
+            .and_then(|authentication| authentication.into_verified_password())
+            .map_or(AuthMethod::ConnectFields, AuthMethod::Enhanced)
     }
 
     async fn admit(
         &mut self,
-        arrival: &Arrival,
+        peer_info: &PeerInfo,
         request: &ConnectRequest,
-        saying: Saying,
+        auth_method: AuthMethod,
         required: Option<TopicToken>,
-    ) -> Admission {
-        let mut who = None;
-        match admit(&self.server, arrival, request, saying, required, &mut who).await {
-            Ok(Admitted { registered, subscriptions, judged, accept }) => {
+    ) -> AdmissionDecision {
+        let mut owner = None;
+        match admit(&self.server, peer_info, request, auth_method, required, &mut owner).await {
+            Ok(AdmittedClient { registered, subscriptions, policy_version, accept }) => {
                 self.server.metrics.admitted.inc();
-                self.log = subscriptions.held.as_ref().map(|_| Box::default());
-                self.attached = Some(Attached { registered, subscriptions, judged, asked: None });
-                Admission::Accept(accept)
+                self.log = subscriptions.claim.as_ref().map(|_| Box::default());
+                self.accepted =
+                    Some(AcceptedClient { registered, subscriptions, policy_version, details_lookup: None });
+                AdmissionDecision::Accept(accept)
             }
-            Err(refused) => {
-                self.tell(arrival.address, request.client_id.as_ref(), &refused.text, who);
-                refused.into()
+            Err(rejection) => {
+                self.record_rejection(peer_info.address, request.client_id.as_ref(), &rejection.text, owner);
+                rejection.into()
             }
         }
     }

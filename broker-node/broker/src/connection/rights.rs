@@ -9,20 +9,20 @@ use futures_util::FutureExt;
 use revoq_credentials::Principal;
 use revoq_session::Delivery;
 
-use super::{Attached, Connection, Server};
-use crate::access::{Details, Renewed, Shut};
-use crate::clock::{self, Now};
+use super::{AcceptedClient, Connection, MqttServer};
+use crate::access::{ClientDetails, DisconnectCause, RightsUpdate};
+use crate::clock::{self, ClockReading};
 
 /// The delay between lookup retries. If the control plane stays unavailable, the lease and grace period
 /// expire.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const LOOKUP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Looks up the client's details, retrying until it succeeds.
-async fn ask(server: Arc<Server>, principal: Principal) -> Arc<Details> {
+async fn look_up_details(server: Arc<MqttServer>, principal: Principal) -> Arc<ClientDetails> {
     loop {
         match server.access.lookups.find_details(&principal, clock::now().boot).await {
             Ok(details) => return details,
-            Err(_) => tokio::time::sleep(ASK_AGAIN).await,
+            Err(_) => tokio::time::sleep(LOOKUP_RETRY_DELAY).await,
         }
     }
 }
@@ -31,37 +31,43 @@ impl Connection {
     /// Returns whether the client's rights reflect the current policies.
     #[inline]
     fn is_current(&self) -> bool {
-        self.attached.as_ref().is_none_or(|attached| attached.judged == self.server.access.policy_changes())
+        self.accepted
+            .as_ref()
+            .is_none_or(|accepted| accepted.policy_version == self.server.access.policy_changes())
     }
 
     /// Brings the client's rights up to date. Returns `false` if that needs a control plane lookup, in which
     /// case the client is not served until the lookup completes.
     #[inline]
-    pub(super) fn is_judged(&mut self, now: Now) -> bool {
-        self.is_current() || self.judge(now)
+    pub(super) fn ensure_rights_current(&mut self, now: ClockReading) -> bool {
+        self.is_current() || self.reevaluate_rights(now)
     }
 
     #[cold]
-    fn judge(&mut self, now: Now) -> bool {
+    fn reevaluate_rights(&mut self, now: ClockReading) -> bool {
         let access = &self.server.access;
         let changes = access.policy_changes();
-        let Some(Attached { registered, subscriptions, judged, asked }) = &mut self.attached else {
+        let Some(AcceptedClient { registered, subscriptions, policy_version, details_lookup }) =
+            &mut self.accepted
+        else {
             return true;
         };
         let entry = registered.entry();
         match subscriptions.renew(&access.view.load(), &entry.principal, &entry.client_id) {
-            Renewed::Same => *judged = changes,
-            Renewed::Changed => {
-                *judged = changes;
+            RightsUpdate::Same => *policy_version = changes,
+            RightsUpdate::Changed => {
+                *policy_version = changes;
                 self.session.handle_topic_maps(subscriptions.rights.topic_maps().clone());
-                self.narrow(now);
+                self.withdraw_unauthorized(now);
             }
-            Renewed::Renamed => {
-                *judged = changes;
-                self.server.shut(entry, Shut::TopicMap);
+            RightsUpdate::TopicsRemapped => {
+                *policy_version = changes;
+                self.server.shut(entry, DisconnectCause::TopicMap);
             }
-            Renewed::NeedDetails => {
-                asked.get_or_insert_with(|| ask(self.server.clone(), entry.principal.clone()).boxed());
+            RightsUpdate::NeedDetails => {
+                details_lookup.get_or_insert_with(|| {
+                    look_up_details(self.server.clone(), entry.principal.clone()).boxed()
+                });
                 return false;
             }
         }
@@ -70,56 +76,56 @@ impl Connection {
 
     /// Waits for the pending details lookup, if any.
     pub(super) fn poll_details(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if let Some(Attached { subscriptions, asked, .. }) = &mut self.attached
-            && let Some(answer) = asked
+        if let Some(AcceptedClient { subscriptions, details_lookup, .. }) = &mut self.accepted
+            && let Some(lookup) = details_lookup
         {
-            let details = ready!(answer.poll_unpin(cx));
-            subscriptions.rights.know(details);
-            *asked = None;
+            let details = ready!(lookup.poll_unpin(cx));
+            subscriptions.rights.set_details(details);
+            *details_lookup = None;
         }
         Poll::Ready(())
     }
 
     /// Returns whether a details lookup is pending.
     pub(super) fn awaits_details(&self) -> bool {
-        self.attached.as_ref().is_some_and(|attached| attached.asked.is_some())
+        self.accepted.as_ref().is_some_and(|accepted| accepted.details_lookup.is_some())
     }
 
     /// Withdraws the subscriptions and messages that the client is no longer authorized for.
-    pub(super) fn narrow(&mut self, now: Now) {
-        let Some(Attached { registered, subscriptions, .. }) = &mut self.attached else { return };
+    pub(super) fn withdraw_unauthorized(&mut self, now: ClockReading) {
+        let Some(AcceptedClient { registered, subscriptions, .. }) = &mut self.accepted else { return };
         if subscriptions.rights.are_unlimited() {
             return;
         }
         let entry = registered.entry();
         if !subscriptions.rights.may_connect() {
-            return self.server.shut(entry, Shut::Policy);
+            return self.server.shut(entry, DisconnectCause::Policy);
         }
         // After this, no more messages arrive through the withdrawn subscriptions.
-        let filters = subscriptions.narrow();
-        let may_have = |delivery: &Delivery| subscriptions.rights.may_have(delivery);
-        let mut taken = self.session.handle_withdrawn(clock::tick(now), &filters, &may_have);
-        taken.extend(entry.mailbox.withdraw(may_have));
-        if let Some(follower) = subscriptions.held.as_ref().and_then(|held| held.follower()) {
-            follower.withdraw(may_have);
+        let filters = subscriptions.remove_unauthorized();
+        let may_receive = |delivery: &Delivery| subscriptions.rights.may_receive(delivery);
+        let mut withdrawn = self.session.handle_withdrawn(clock::tick(now), &filters, &may_receive);
+        withdrawn.extend(entry.mailbox.withdraw(may_receive));
+        if let Some(reader) = subscriptions.claim.as_ref().and_then(|held| held.queue_reader()) {
+            reader.retain_authorized(may_receive);
         }
-        for delivery in &taken {
-            subscriptions.give_up(delivery);
+        for delivery in &withdrawn {
+            subscriptions.abandon(delivery);
         }
     }
 
     /// Passes deliveries to the session. They were taken from the mailbox before the policy check, so a
     /// message published after a policy change is never evaluated against the old policies.
-    pub(super) fn hand_over(&mut self, now: Now, deliveries: &mut Vec<Delivery>) {
+    pub(super) fn deliver_to_session(&mut self, now: ClockReading, deliveries: &mut Vec<Delivery>) {
         while !deliveries.is_empty() && !self.is_current() {
             // Put them back, so that they are re-evaluated with the rest of the mailbox.
-            let Some(attached) = &self.attached else { return };
-            attached.registered.entry().mailbox.put_back(deliveries);
-            if !self.is_judged(now) {
+            let Some(accepted) = &self.accepted else { return };
+            accepted.registered.entry().mailbox.put_back(deliveries);
+            if !self.ensure_rights_current(now) {
                 return;
             }
-            let Some(attached) = &self.attached else { return };
-            attached.registered.entry().mailbox.take(deliveries);
+            let Some(accepted) = &self.accepted else { return };
+            accepted.registered.entry().mailbox.take(deliveries);
         }
         for delivery in deliveries.drain(..) {
             if !self.is_in_order(&delivery) {

@@ -11,24 +11,24 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use futures_util::FutureExt;
 use revoq_mqtt::{QoS, ReasonCode};
-use revoq_session::{Counters, Delivery, Output, StreamId};
+use revoq_session::{Delivery, LimitCounters, SessionOutput, StreamId};
 use tokio::runtime::Handle;
 use tokio::task::coop::has_budget_remaining;
 use tokio::time::Instant;
 
-use super::answers::{Answer, Delayed};
-use super::logged::subscribed;
-use super::{Attached, Connection, Event, Timer};
-use crate::access::Shut;
-use crate::clock::{self, Now};
-use crate::messages::Added;
+use super::message_log::suback_when_logged;
+use super::responses::{ClientResponse, DeferredResponse};
+use super::{AcceptedClient, Connection, ConnectionEvent, ConnectionTimer};
+use crate::access::DisconnectCause;
+use crate::clock::{self, ClockReading};
+use crate::messages::SubscribeOutcome;
 
 const READ_SIZE: usize = 16 * 1024;
 /// The maximum number of rounds before yielding to other tasks.
 const ROUNDS_MAX: u32 = 16;
 /// The longest timer interval, in milliseconds. Later deadlines are rechecked, because notAfter is in
 /// wall-clock time and the wall clock may be adjusted.
-const TIMER_MAX: u64 = 3_600_000;
+const TIMER_MAX_MS: u64 = 3_600_000;
 
 thread_local! {
     /// A per-thread buffer for all reads, so that idle connections hold no buffer.
@@ -37,11 +37,11 @@ thread_local! {
 }
 
 /// Whether a step made progress, so that another round is worthwhile.
-pub(super) type Progress = bool;
+pub(super) type MadeProgress = bool;
 
 impl Connection {
     /// Drives the connection until it needs a decision or ends.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionEvent> {
         let polled = self.poll_rounds(cx);
         self.count_losses();
         self.report_backlog();
@@ -51,11 +51,11 @@ impl Connection {
     /// Counts undelivered messages as they occur, because a session may last for months.
     pub(super) fn count_losses(&mut self) {
         let lost = self.session.take_counters();
-        if lost != Counters::default() {
+        if lost != LimitCounters::default() {
             let metrics = &self.server.metrics;
             metrics.dropped.inc_by(lost.dropped_queue_full);
-            if let Some(attached) = &self.attached {
-                attached.subscriptions.count_dropped(lost.dropped_queue_full);
+            if let Some(accepted) = &self.accepted {
+                accepted.subscriptions.count_dropped(lost.dropped_queue_full);
             }
             metrics.expired.inc_by(lost.dropped_expired);
             metrics.oversized.inc_by(lost.dropped_too_large);
@@ -64,28 +64,28 @@ impl Connection {
         }
     }
 
-    fn poll_rounds(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
+    fn poll_rounds(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionEvent> {
         // Register the waker before checking state, so that any later change wakes the task.
-        if let Some(attached) = &self.attached {
-            attached.registered.entry().gate.register(cx.waker());
+        if let Some(accepted) = &self.accepted {
+            accepted.registered.entry().gate.register(cx.waker());
         }
         for _ in 0..ROUNDS_MAX {
             let now = clock::now();
-            if let Some(why) = self.shut_by(now).filter(|why| !self.hears_last_words(*why)) {
-                return Poll::Ready(Event::Shut(why));
+            if let Some(why) = self.shut_by(now).filter(|why| !self.accepts_final_input(*why)) {
+                return Poll::Ready(ConnectionEvent::Shut(why));
             }
             if self.poll_details(cx).is_pending() {
                 return Poll::Pending;
             }
-            self.take_mail(now);
+            self.drain_mailbox(now);
             let served = match self.poll_streams(cx, now) {
                 Ok(served) => served,
                 Err(event) => return Poll::Ready(event),
             };
             // Input stalled by backpressure resumes once writing makes room. Handle buffered input first,
             // before an EOF can be read.
-            let mut held = !self.session.wants_bytes();
-            if !held
+            let mut is_stalled = !self.session.wants_bytes();
+            if !is_stalled
                 && !self.unread.is_empty()
                 && let Some(event) = self.drain_outputs(now)
             {
@@ -96,10 +96,10 @@ impl Connection {
                 return Poll::Ready(event);
             }
             let fetched = self.take_retained(now);
-            let answered =
-                self.poll_authentication(cx, now) | self.poll_log(cx, now) | self.poll_answers(cx, now);
-            held |= !self.session.wants_bytes();
-            if read.is_ok() && self.gives_way() {
+            let responded =
+                self.poll_authentication(cx, now) | self.poll_log(cx, now) | self.poll_responses(cx, now);
+            is_stalled |= !self.session.wants_bytes();
+            if read.is_ok() && self.should_yield() {
                 // Yield to the tasks that are ready.
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
@@ -108,8 +108,8 @@ impl Connection {
             let fired = self.poll_timer(cx, now);
             match (read, written) {
                 (Ok(read), Ok(written)) => {
-                    let progress = read || fired || fetched || answered || written || served;
-                    if !(progress || held && self.session.wants_bytes() || self.awaits_details()) {
+                    let progress = read || fired || fetched || responded || written || served;
+                    if !(progress || is_stalled && self.session.wants_bytes() || self.awaits_details()) {
                         return Poll::Pending;
                     }
                 }
@@ -119,7 +119,7 @@ impl Connection {
                 }
                 (Ok(_), Err(error)) => {
                     tracing::debug!(%error, "connection lost");
-                    return Poll::Ready(Event::Broken);
+                    return Poll::Ready(ConnectionEvent::WriteFailed);
                 }
             }
         }
@@ -133,27 +133,27 @@ impl Connection {
     /// is written. The task yields only every other time, so that a continuous publisher is still
     /// acknowledged. With several workers, yielding would wake another thread, which costs more than it
     /// gains.
-    fn gives_way(&mut self) -> bool {
+    fn should_yield(&mut self) -> bool {
         let has_posted = std::mem::take(&mut self.has_posted);
-        self.gave_way = !self.gave_way
+        self.has_yielded = !self.has_yielded
             && has_posted
             && !self.session.write_buffer().is_empty()
             && Handle::current().metrics().num_workers() == 1;
-        self.gave_way
+        self.has_yielded
     }
 
     /// Returns why the gate is shut, if it is. Shuts it first if the lease and grace period, or the
     /// credential, have expired by `now`.
-    pub(super) fn shut_by(&self, now: Now) -> Option<Shut> {
-        let entry = self.attached.as_ref()?.registered.entry();
+    pub(super) fn shut_by(&self, now: ClockReading) -> Option<DisconnectCause> {
+        let entry = self.accepted.as_ref()?.registered.entry();
         let shut = entry.gate.shut_by();
-        if !matches!(shut, None | Some(Shut::TakenOver)) {
+        if !matches!(shut, None | Some(DisconnectCause::TakenOver)) {
             return shut;
         }
         let why = if self.server.access.is_lapsed(now) {
-            Shut::Lapsed
+            DisconnectCause::Lapsed
         } else if entry.not_after().is_some_and(|not_after| not_after < now.millis()) {
-            Shut::Expired
+            DisconnectCause::Expired
         } else {
             return shut;
         };
@@ -163,43 +163,45 @@ impl Connection {
         entry.gate.shut_by()
     }
 
-    fn take_mail(&mut self, now: Now) {
+    fn drain_mailbox(&mut self, now: ClockReading) {
         // Once the session is closed, leave messages in the mailbox for the persistent session to collect.
         if self.session.is_closed() {
             return;
         }
         DELIVERIES.with_borrow_mut(|deliveries| {
-            let Some(attached) = &self.attached else { return };
-            attached.registered.entry().mailbox.take(deliveries);
-            self.hand_over(now, deliveries);
+            let Some(accepted) = &self.accepted else { return };
+            accepted.registered.entry().mailbox.take(deliveries);
+            self.deliver_to_session(now, deliveries);
         });
     }
 
     /// Delivers retained messages at the client's pace, reading a page once it has taken the previous one.
-    fn take_retained(&mut self, now: Now) -> Progress {
-        if self.owes_suback() {
+    fn take_retained(&mut self, now: ClockReading) -> MadeProgress {
+        if self.has_pending_suback() {
             return false;
         }
         DELIVERIES.with_borrow_mut(|deliveries| {
-            let Some(attached) = &mut self.attached else { return false };
+            let Some(accepted) = &mut self.accepted else { return false };
             let flows = |stream| self.session.wants_stream_deliveries(stream);
-            let fetched = attached.subscriptions.read_retained(clock::tick(now), flows, deliveries);
-            self.hand_over(now, deliveries);
+            let fetched = accepted.subscriptions.read_retained(clock::tick(now), flows, deliveries);
+            self.deliver_to_session(now, deliveries);
             fetched
         })
     }
 
     /// Returns whether there is now room for pending retained or stored messages.
     pub(super) fn wants_retained(&mut self) -> bool {
-        if self.wants_logged() {
+        if self.can_deliver_from_log() {
             return true;
         }
-        let Some(attached) = self.attached.as_ref().filter(|_| !self.owes_suback()) else { return false };
-        attached.subscriptions.awaits_retained(|stream| self.session.wants_stream_deliveries(stream))
+        let Some(accepted) = self.accepted.as_ref().filter(|_| !self.has_pending_suback()) else {
+            return false;
+        };
+        accepted.subscriptions.awaits_retained(|stream| self.session.wants_stream_deliveries(stream))
     }
 
-    pub(super) fn poll_read(&mut self, cx: &mut Context<'_>, now: Now) -> io::Result<Progress> {
-        if self.is_held_back() || !self.session.wants_bytes() {
+    pub(super) fn poll_read(&mut self, cx: &mut Context<'_>, now: ClockReading) -> io::Result<MadeProgress> {
+        if self.is_backpressured() || !self.session.wants_bytes() {
             return Ok(false);
         }
         match self.read_once(cx) {
@@ -217,12 +219,12 @@ impl Connection {
 
     fn read_once(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let read = read_once(&mut self.unread, |scratch| self.stream.poll_read(cx, scratch));
-        self.count_last_words(&read);
+        self.count_final_input(&read);
         read
     }
 
     /// Feeds buffered input to the session and handles its output, until both are exhausted.
-    pub(super) fn drain_outputs(&mut self, now: Now) -> Option<Event> {
+    pub(super) fn drain_outputs(&mut self, now: ClockReading) -> Option<ConnectionEvent> {
         let mut unread = std::mem::take(&mut self.unread);
         let event = self.drain(now, StreamId::CONTROL, &mut unread);
         self.unread = unread;
@@ -230,10 +232,15 @@ impl Connection {
     }
 
     /// Like `drain_outputs`, but for any stream.
-    pub(super) fn drain(&mut self, now: Now, stream: StreamId, unread: &mut BytesMut) -> Option<Event> {
+    pub(super) fn drain(
+        &mut self,
+        now: ClockReading,
+        stream: StreamId,
+        unread: &mut BytesMut,
+    ) -> Option<ConnectionEvent> {
         loop {
             // Update the rights before parsing, because a topic map change affects the topics of later input.
-            if !self.is_judged(now) || self.waits_for_log() {
+            if !self.ensure_rights_current(now) || self.waits_for_log() {
                 return None;
             }
             if !unread.is_empty() {
@@ -244,12 +251,12 @@ impl Connection {
                 }
             }
             let mut any = false;
-            while self.is_judged(now)
+            while self.ensure_rights_current(now)
                 && !self.waits_for_log()
                 && let Some(output) = self.session.poll_output()
             {
                 any = true;
-                if let Some(event) = self.carry_out(now, output) {
+                if let Some(event) = self.handle_output(now, output) {
                     return Some(event);
                 }
             }
@@ -259,87 +266,100 @@ impl Connection {
         }
     }
 
-    fn carry_out(&mut self, now: Now, output: Output) -> Option<Event> {
+    fn handle_output(&mut self, now: ClockReading, output: SessionOutput) -> Option<ConnectionEvent> {
         // Check before each packet, with a fresh clock reading: one read may yield hundreds of packets, and
         // between two of them the process may be suspended for longer than the lease and grace period.
-        if matches!(output, Output::Publish { .. })
+        if matches!(output, SessionOutput::Publish { .. })
             && let Some(why) = self.shut_by(clock::now())
             // Packets read before a takeover are still processed.
-            && why != Shut::TakenOver
+            && why != DisconnectCause::TakenOver
         {
-            return Some(Event::Shut(why));
+            return Some(ConnectionEvent::Shut(why));
         }
-        if self.is_named_in_log(&output) {
+        if self.is_tracked_by_packet_id(&output) {
             // An identifier that the client reuses must first be freed in the log.
-            self.note_progress(now);
+            self.collect_progress(now);
         }
         let tick = clock::tick(now);
-        match (output, &mut self.attached) {
-            (Output::Authenticate(request), _) => self.authenticate(now, *request),
-            (Output::Connect(request), _) => return Some(Event::Connect(request)),
-            (Output::Introduced(topic), _) => return Some(Event::Introduced(topic)),
-            (Output::Closed(reason), _) => return Some(Event::Closed(reason)),
-            (Output::Publish { message, token }, Some(Attached { registered, subscriptions, .. })) => {
-                if let (Some(log), Some(held)) = (&mut self.log, &subscriptions.held)
+        match (output, &mut self.accepted) {
+            (SessionOutput::Authenticate(request), _) => self.authenticate(now, *request),
+            (SessionOutput::Connect(request), _) => return Some(ConnectionEvent::Connect(request)),
+            (SessionOutput::FirstTopic(topic), _) => return Some(ConnectionEvent::FirstTopic(topic)),
+            (SessionOutput::Closed(reason), _) => return Some(ConnectionEvent::Closed(reason)),
+            (
+                SessionOutput::Publish { message, token },
+                Some(AcceptedClient { registered, subscriptions, .. }),
+            ) => {
+                if let (Some(log), Some(claim)) = (&mut self.log, &subscriptions.claim)
                     && subscriptions.may_publish(registered.entry(), &message)
                 {
-                    subscriptions.show(registered.entry(), &message);
-                    log.publish(held, subscriptions, message, token);
+                    subscriptions.copy_to_taps(registered.entry(), &message);
+                    log.publish(claim, subscriptions, message, token);
                     return None;
                 }
                 let (reason, room) = subscriptions.publish(registered.entry(), &message);
                 if reason == ReasonCode::NotAuthorized
                     && self.server.disconnects_for_publish(registered.entry())
                 {
-                    return Some(Event::Shut(Shut::Policy));
+                    return Some(ConnectionEvent::Shut(DisconnectCause::Policy));
                 }
                 if let Some(token) = token {
                     self.has_posted |= reason == ReasonCode::Success;
                     // Do not delay QoS 2 responses: if the connection ended first, the client would publish
                     // the message a second time.
                     let until = room.filter(|_| message.qos() == QoS::AtLeastOnce);
-                    self.answer(now, Answer::Published(token, reason), until);
+                    self.respond(now, ClientResponse::Published(token, reason), until);
                 }
             }
             (
-                Output::Subscribe { stream, packet_id, filters },
-                Some(Attached { registered, subscriptions, .. }),
+                SessionOutput::Subscribe { stream, packet_id, filters },
+                Some(AcceptedClient { registered, subscriptions, .. }),
             ) => {
-                let Added { reasons, told, logged } = subscriptions.add(registered.entry(), filters);
+                let SubscribeOutcome { reasons, peers_acked: announced, log_results: logged } =
+                    subscriptions.add(registered.entry(), filters);
                 if logged.is_empty() {
-                    let answer = Answer::Subscribed(stream, packet_id, reasons, Vec::new());
-                    self.answer(now, answer, told);
+                    let response = ClientResponse::Subscribed(stream, packet_id, reasons, Vec::new());
+                    self.respond(now, response, announced);
                 } else {
-                    let answer = subscribed((stream, packet_id), reasons, told, logged).boxed();
-                    self.answers.push(Delayed::Logged { answer, is_suback: true });
+                    let response =
+                        suback_when_logged((stream, packet_id), reasons, announced, logged).boxed();
+                    self.responses.push(DeferredResponse::Logged { response, is_suback: true });
                 }
             }
-            (Output::Unsubscribe { stream, packet_id, filters }, Some(Attached { subscriptions, .. })) => {
+            (
+                SessionOutput::Unsubscribe { stream, packet_id, filters },
+                Some(AcceptedClient { subscriptions, .. }),
+            ) => {
                 let (reasons, logged) = subscriptions.remove(&filters);
-                self.unsubscribed(now, (stream, packet_id), reasons, logged);
+                self.unsuback_when_logged(now, (stream, packet_id), reasons, logged);
             }
             // A session only emits these after admission.
-            (Output::Publish { .. } | Output::Subscribe { .. } | Output::Unsubscribe { .. }, None) => {
+            (
+                SessionOutput::Publish { .. }
+                | SessionOutput::Subscribe { .. }
+                | SessionOutput::Unsubscribe { .. },
+                None,
+            ) => {
                 tracing::error!("the session emitted a request before the client was accepted");
                 self.session.handle_eof(tick);
             }
-            (Output::Sending(exchanges), _) => self.name(now, &exchanges),
-            (Output::Received(packet_ids), _) => self.note_received(packet_ids),
-            (Output::Released(packet_ids), _) => self.note_released(packet_ids),
+            (SessionOutput::Sending(exchanges), _) => self.record_sending(now, &exchanges),
+            (SessionOutput::Received(packet_ids), _) => self.record_received(packet_ids),
+            (SessionOutput::Released(packet_ids), _) => self.record_released(packet_ids),
         }
         None
     }
 
     /// Writes everything that can be written now. Returns `true` if another round is needed.
-    pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> io::Result<Progress> {
-        if self.last_words > 0 {
+    pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> io::Result<MadeProgress> {
+        if self.final_input_left > 0 {
             // Only the final packet may still be sent.
             return Ok(false);
         }
         loop {
             if self.unwritten.is_empty() {
                 self.unwritten = std::mem::take(self.session.write_buffer());
-                self.is_midway = false;
+                self.is_partially_written = false;
             }
             if self.unwritten.is_empty() {
                 break;
@@ -354,12 +374,12 @@ impl Connection {
                 Poll::Ready(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
                 Poll::Ready(Ok(count)) => {
                     self.unwritten.advance(count);
-                    (self.is_midway, self.needs_flush) = (true, true);
+                    (self.is_partially_written, self.needs_flush) = (true, true);
                 }
             }
         }
         self.unwritten = BytesMut::new();
-        if (self.needs_flush || self.stream.owes()) && self.stream.poll_flush(cx)?.is_ready() {
+        if (self.needs_flush || self.stream.has_pending_control()) && self.stream.poll_flush(cx)?.is_ready() {
             self.needs_flush = false;
         }
         Ok(self.wants_retained())
@@ -367,17 +387,17 @@ impl Connection {
 
     /// Returns `true` if the timer fired. The timer is reset only if it would fire too late. If it fires
     /// early, it is set again.
-    fn poll_timer(&mut self, cx: &mut Context<'_>, now: Now) -> Progress {
+    fn poll_timer(&mut self, cx: &mut Context<'_>, now: ClockReading) -> MadeProgress {
         let Some(due) = self.due(now) else { return false };
-        let at = due.min(now.boot.saturating_add(TIMER_MAX));
-        let armed = |timer: &Timer| timer.is_armed && timer.at <= at && now.boot < timer.at;
+        let at = due.min(now.boot.saturating_add(TIMER_MAX_MS));
+        let armed = |timer: &ConnectionTimer| timer.is_armed && timer.at <= at && now.boot < timer.at;
         if self.timer.as_ref().is_some_and(armed) {
             return false;
         }
         let until = Instant::now() + Duration::from_millis(at.saturating_sub(now.boot));
         let timer = self.timer.get_or_insert_with(|| {
             let sleep = Box::pin(tokio::time::sleep_until(until));
-            Timer { at, is_armed: false, sleep }
+            ConnectionTimer { at, is_armed: false, sleep }
         });
         if at < timer.at {
             timer.at = at;
@@ -389,16 +409,16 @@ impl Connection {
             return false;
         }
         self.timer = None;
-        if !self.was_held_back() {
+        if !self.was_backpressured() {
             self.session.handle_timeout(clock::tick(now));
         }
         true
     }
 
-    fn due(&self, now: Now) -> Option<u64> {
+    fn due(&self, now: ClockReading) -> Option<u64> {
         // Suspend the session's timeouts during backpressure, because the client's packets are not read.
-        let session = self.session.next_timeout().filter(|_| !self.was_held_back()).map(|tick| tick.0);
-        let not_after = self.attached.as_ref().and_then(|attached| attached.registered.entry().not_after());
+        let session = self.session.next_timeout().filter(|_| !self.was_backpressured()).map(|tick| tick.0);
+        let not_after = self.accepted.as_ref().and_then(|accepted| accepted.registered.entry().not_after());
         let expiry = not_after
             .map(|not_after| now.boot.saturating_add(not_after.0.saturating_sub(now.wall)).saturating_add(1));
         let report = self.log.as_ref().and_then(|log| log.due());

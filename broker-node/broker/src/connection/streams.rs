@@ -5,15 +5,19 @@ use std::task::{Context, Poll};
 
 use revoq_session::StreamId;
 
-use super::run::{Progress, read_once};
-use super::{Connection, Event};
-use crate::clock::{self, Now};
+use super::run::{MadeProgress, read_once};
+use super::{Connection, ConnectionEvent};
+use crate::clock::{self, ClockReading};
 use crate::transport::quic::{DataStream, DataStreams};
 
 impl Connection {
     /// Accepts, reads, writes and closes data streams. They are not read until the client has been accepted.
-    pub(super) fn poll_streams(&mut self, cx: &mut Context<'_>, now: Now) -> Result<Progress, Event> {
-        if self.attached.is_none() {
+    pub(super) fn poll_streams(
+        &mut self,
+        cx: &mut Context<'_>,
+        now: ClockReading,
+    ) -> Result<MadeProgress, ConnectionEvent> {
+        if self.accepted.is_none() {
             return Ok(false);
         }
         let Some(mut streams) = self.stream.take_data_streams() else { return Ok(false) };
@@ -25,9 +29,9 @@ impl Connection {
     fn serve_streams(
         &mut self,
         cx: &mut Context<'_>,
-        now: Now,
+        now: ClockReading,
         streams: &mut DataStreams,
-    ) -> Result<Progress, Event> {
+    ) -> Result<MadeProgress, ConnectionEvent> {
         while let Poll::Ready(opened) = streams.poll_accept(cx) {
             // The transport allows no more streams than the session accepts.
             if let Some(id) = self.session.open_stream() {
@@ -37,7 +41,7 @@ impl Connection {
         let (mut progress, mut index) = (false, 0);
         while let Some(stream) = streams.open.get_mut(index) {
             progress |= self.serve_stream(cx, now, stream)?;
-            if stream.is_over() {
+            if stream.is_closed() {
                 streams.open.swap_remove(index);
             } else {
                 index += 1;
@@ -49,20 +53,21 @@ impl Connection {
     fn serve_stream(
         &mut self,
         cx: &mut Context<'_>,
-        now: Now,
+        now: ClockReading,
         stream: &mut DataStream,
-    ) -> Result<Progress, Event> {
-        let mut held = !stream.is_ending() && !self.reads_on(stream.id);
-        let read = if held || stream.is_ending() { Poll::Pending } else { self.read_stream(cx, stream) };
+    ) -> Result<MadeProgress, ConnectionEvent> {
+        let mut is_stalled = !stream.is_ending() && !self.can_read_stream(stream.id);
+        let read =
+            if is_stalled || stream.is_ending() { Poll::Pending } else { self.read_stream(cx, stream) };
         // As on the control stream, read again to register the waker.
         let mut progress = matches!(read, Poll::Ready(Ok(1..))) && self.read_stream(cx, stream).is_ready();
         if let Some(event) = self.drain(now, stream.id, &mut stream.unread) {
             return Err(event);
         }
-        held |= !stream.is_ending() && !self.reads_on(stream.id);
+        is_stalled |= !stream.is_ending() && !self.can_read_stream(stream.id);
         let ended = match read {
             // Under backpressure, complete packets may remain buffered. The EOF is seen again later.
-            Poll::Ready(Ok(0)) if !held => {
+            Poll::Ready(Ok(0)) if !is_stalled => {
                 stream.end(self.session.close_stream(clock::tick(now), stream.id));
                 Ok(())
             }
@@ -77,11 +82,11 @@ impl Connection {
                 stream.reset();
             }
         }
-        Ok(progress || held && self.reads_on(stream.id))
+        Ok(progress || is_stalled && self.can_read_stream(stream.id))
     }
 
     /// Returns whether more input from a data stream can be processed now.
-    fn reads_on(&mut self, stream: StreamId) -> bool {
+    fn can_read_stream(&mut self, stream: StreamId) -> bool {
         !self.waits_for_log() && self.session.wants_stream_bytes(stream)
     }
 
@@ -89,13 +94,13 @@ impl Connection {
         let read = read_once(&mut stream.unread, |scratch| {
             stream.receive.poll_read(cx, scratch).map_err(Into::into)
         });
-        self.count_last_words(&read);
+        self.count_final_input(&read);
         read
     }
 
     /// Like [`Connection::poll_write`], but for a data stream.
-    fn write_stream(&mut self, cx: &mut Context<'_>, stream: &mut DataStream) -> io::Result<Progress> {
-        if self.last_words > 0 {
+    fn write_stream(&mut self, cx: &mut Context<'_>, stream: &mut DataStream) -> io::Result<MadeProgress> {
+        if self.final_input_left > 0 {
             return Ok(false);
         }
         loop {

@@ -22,11 +22,11 @@ use crate::error::Error;
 pub(crate) use predecessors::report_exits;
 use runtime_directory::RuntimeDirectory;
 
-const PAUSE_MIN: Duration = Duration::from_millis(200);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// A member of the cluster.
-pub(crate) struct Member {
+pub(crate) struct ClusterMembership {
     pub(crate) node: NodeId,
     /// The node's name in the cluster.
     pub(crate) name: String,
@@ -38,13 +38,17 @@ pub(crate) struct Member {
 }
 
 /// Becomes a member. Waits for the control plane indefinitely, but fails if it rejects the node.
-pub(crate) async fn obtain(config: &Config) -> Result<Member, Error> {
+pub(crate) async fn obtain(config: &Config) -> Result<ClusterMembership, Error> {
     let directory = config.runtime_directory.as_deref().map(RuntimeDirectory::open).transpose()?.flatten();
     match (&config.identity, &config.join_token, &config.join_secret) {
         // The next process is the same node, so this one must not leave an exit proof.
-        (Some(files), ..) => Ok(Member { runtime_directory: directory, ..from_files(config, files)? }),
+        (Some(files), ..) => {
+            Ok(ClusterMembership { runtime_directory: directory, ..from_files(config, files)? })
+        }
         (None, Some(token), _) => join(config, &token.parse()?, directory).await,
-        (None, None, Some(secret)) => join(config, &invitation(config, secret).await?, directory).await,
+        (None, None, Some(secret)) => {
+            join(config, &request_join_token(config, secret).await?, directory).await
+        }
         (None, None, None) => {
             Err(Error::Incomplete("neither a join token nor a node certificate is set".to_owned()))
         }
@@ -52,11 +56,11 @@ pub(crate) async fn obtain(config: &Config) -> Result<Member, Error> {
 }
 
 /// Requests a join token from replicas that share the secret.
-async fn invitation(config: &Config, secret: &Secret) -> Result<JoinToken, Error> {
+async fn request_join_token(config: &Config, secret: &Secret) -> Result<JoinToken, Error> {
     let tls = secret.tls(Sharers::Brokers)?;
     let channel = ControlChannel::new(&config.control_plane, &tls, Options::default())?;
     let proof = secret.proof();
-    let response = until_answered(|| {
+    let response = retry_until_final(|| {
         channel.call(Persistence::CHANGE, |channel| {
             let request = v1::InviteRequest { proof: proof.clone().into() };
             async move { JoiningClient::new(channel).invite(request).await }
@@ -69,7 +73,7 @@ async fn invitation(config: &Config, secret: &Secret) -> Result<JoinToken, Error
     Ok(response?.token.parse()?)
 }
 
-fn from_files(config: &Config, files: &IdentityFiles) -> Result<Member, Error> {
+fn from_files(config: &Config, files: &IdentityFiles) -> Result<ClusterMembership, Error> {
     let read = |what: &'static str, path: &Path| -> Result<String, Error> {
         let content = input::read(path);
         let content = content.map_err(|source| Error::File { what, path: path.to_owned(), source })?;
@@ -81,7 +85,7 @@ fn from_files(config: &Config, files: &IdentityFiles) -> Result<Member, Error> {
         authority_pem: read("cluster authority", &files.authority)?,
     };
     let name = common_name(&identity)?.unwrap_or_else(|| config.name.clone());
-    Ok(Member { node: NodeId(files.node), name, identity, joined: false, runtime_directory: None })
+    Ok(ClusterMembership { node: NodeId(files.node), name, identity, joined: false, runtime_directory: None })
 }
 
 /// The name with which the node joined.
@@ -97,11 +101,11 @@ async fn join(
     config: &Config,
     token: &JoinToken,
     mut directory: Option<RuntimeDirectory>,
-) -> Result<Member, Error> {
-    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| own(&error))?;
+) -> Result<ClusterMembership, Error> {
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| key_error(&error))?;
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name.push(DnType::CommonName, config.name.as_str());
-    let csr = parameters.serialize_request(&key).map_err(|error| own(&error))?;
+    let csr = parameters.serialize_request(&key).map_err(|error| key_error(&error))?;
     let mut request = v1::JoinRequest {
         token: token.to_string(),
         kind: v1::NodeKind::Broker.into(),
@@ -118,26 +122,24 @@ async fn join(
     )?;
     let mut deposit = |response: &v1::JoinResponse| match (&mut directory, response.certificates.first()) {
         (Some(directory), Some(leaf)) => {
-            directory.deposit(&v1::ExitProof::sign(leaf, &key).map_err(|error| own(&error))?)
+            directory.write_proof(&v1::ExitProof::sign(leaf, &key).map_err(|error| key_error(&error))?)
         }
         _ => Ok(()),
     };
-    let mut response = ask(&channel, &request).await?;
+    let mut response = send_join(&channel, &request).await?;
     // Write the proof before the node exists, so that no crash can leave a node without one.
     deposit(&response)?;
     if !response.offer.is_empty() {
         (request.prepare, request.offer) = (false, response.offer);
         let offered = response.certificates;
-        response = ask(&channel, &request).await?;
+        response = send_join(&channel, &request).await?;
         // A replica of an earlier release ignores the offer and issues another certificate.
         if response.certificates != offered {
             deposit(&response)?;
         }
     }
     if response.cluster_authority[..] != token.authority_der[..] {
-        return Err(Error::Join(
-            "the cluster's CA certificate differs from the one in the token".to_owned(),
-        ));
+        return Err(Error::Join("the cluster's CA certificate differs from the one in the token".to_owned()));
     }
     tracing::info!(node = response.node, cluster = %response.cluster, "joined");
     let identity = Identity {
@@ -145,7 +147,7 @@ async fn join(
         key_pem: key.serialize_pem(),
         authority_pem: pem::encode(pem::CERTIFICATE, &token.authority_der),
     };
-    Ok(Member {
+    Ok(ClusterMembership {
         node: NodeId(response.node),
         name: config.name.clone(),
         identity,
@@ -154,8 +156,8 @@ async fn join(
     })
 }
 
-async fn ask(channel: &ControlChannel, request: &v1::JoinRequest) -> Result<v1::JoinResponse, Error> {
-    until_answered(|| {
+async fn send_join(channel: &ControlChannel, request: &v1::JoinRequest) -> Result<v1::JoinResponse, Error> {
+    retry_until_final(|| {
         channel.call(Persistence::CHANGE, |channel| {
             let mut client = v1::node_client::NodeClient::new(channel);
             let request = request.clone();
@@ -166,19 +168,19 @@ async fn ask(channel: &ControlChannel, request: &v1::JoinRequest) -> Result<v1::
 }
 
 /// Repeats an idempotent request until it succeeds or is rejected.
-async fn until_answered<T, F>(mut ask: impl FnMut() -> F) -> Result<T, Error>
+async fn retry_until_final<T, F>(mut send: impl FnMut() -> F) -> Result<T, Error>
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    let mut pause = PAUSE_MIN;
+    let mut pause = BACKOFF_MIN;
     loop {
-        match ask().await {
+        match send().await {
             Ok(response) => return Ok(response.into_inner()),
             Err(status) if is_final(&status) => return Err(Error::Join(status.message().to_owned())),
             Err(status) => tracing::warn!(reason = status.message(), "cannot join yet"),
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = (pause * 2).min(BACKOFF_MAX);
     }
 }
 
@@ -196,6 +198,6 @@ fn is_final(status: &Status) -> bool {
     )
 }
 
-fn own(error: &rcgen::Error) -> Error {
+fn key_error(error: &rcgen::Error) -> Error {
     Error::Certificate { what: "the node's key and signing request".to_owned(), problem: error.to_string() }
 }

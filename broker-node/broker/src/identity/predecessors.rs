@@ -12,36 +12,36 @@ use revoq_proto::v1::ExitProof;
 use revoq_proto::v1::node_client::NodeClient;
 use tonic::{Code, Status};
 
-use super::runtime_directory::{Evidence, RuntimeDirectory};
+use super::runtime_directory::{ExitProofStatus, RuntimeDirectory};
 
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs until the directory has no file of another process. A predecessor may still be exiting when this
 /// process starts.
 pub(crate) async fn report_exits(directory: RuntimeDirectory, channel: ControlChannel) {
-    let (mut pause, mut has_warned) = (PAUSE_MIN, false);
+    let (mut pause, mut has_warned) = (BACKOFF_MIN, false);
     loop {
         match report_once(&directory, &channel).await {
             Ok(0) => return,
             Ok(_) => {}
             // The first attempts can reach a replica that has not applied this node's join yet.
-            Err(error) if pause == PAUSE_MAX && !has_warned => {
+            Err(error) if pause == BACKOFF_MAX && !has_warned => {
                 tracing::warn!(%error, "cannot report the exit of an earlier process, so fences wait for it; retrying");
                 has_warned = true;
             }
             Err(error) => tracing::debug!(%error, "cannot report the exit of an earlier process yet"),
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = (pause * 2).min(BACKOFF_MAX);
     }
 }
 
 /// Handles every file, even if some fail. Returns how many are still locked.
 async fn report_once(directory: &RuntimeDirectory, channel: &ControlChannel) -> io::Result<usize> {
     let directory = directory.clone();
-    let examine = move || -> io::Result<Vec<(io::Result<Evidence>, PathBuf)>> {
+    let examine = move || -> io::Result<Vec<(io::Result<ExitProofStatus>, PathBuf)>> {
         Ok(directory.others()?.into_iter().map(|path| (directory.examine(&path), path)).collect())
     };
     let (mut locked, mut failure) = (0, None);
@@ -57,16 +57,20 @@ async fn report_once(directory: &RuntimeDirectory, channel: &ControlChannel) -> 
 }
 
 /// Returns whether the file is still locked.
-async fn handle(evidence: io::Result<Evidence>, path: &Path, channel: &ControlChannel) -> io::Result<bool> {
+async fn handle(
+    evidence: io::Result<ExitProofStatus>,
+    path: &Path,
+    channel: &ControlChannel,
+) -> io::Result<bool> {
     let file = path.display();
     match evidence? {
-        Evidence::Locked => return Ok(true),
+        ExitProofStatus::Locked => return Ok(true),
         // This is normal after a reboot, if the directory is on disk.
-        Evidence::Invalid => tracing::info!(
+        ExitProofStatus::Invalid => tracing::info!(
             %file,
             "discarding an exit proof that was copied or is from another boot; fences wait for that node if it did not stop normally"
         ),
-        Evidence::Exited(proof) => match report(channel, &proof).await {
+        ExitProofStatus::Exited(proof) => match report(channel, &proof).await {
             Ok(0) => {}
             Ok(node) => tracing::info!(node, "an earlier process has exited; fences no longer wait for it"),
             Err(status) if status.code() == Code::InvalidArgument => {
@@ -85,7 +89,7 @@ async fn handle(evidence: io::Result<Evidence>, path: &Path, channel: &ControlCh
 
 /// Returns the id of the node that was removed, or 0 if it was not a member.
 async fn report(channel: &ControlChannel, proof: &ExitProof) -> Result<u64, Status> {
-    let response = channel.call(Persistence::READ.with_answer_timeout(ANSWER_TIMEOUT), |channel| {
+    let response = channel.call(Persistence::READ.with_answer_timeout(RESPONSE_TIMEOUT), |channel| {
         let proof = proof.clone();
         async move { NodeClient::new(channel).report_exit(proof).await }
     });

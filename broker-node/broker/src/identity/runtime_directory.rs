@@ -50,7 +50,7 @@ pub(crate) struct RuntimeDirectory {
 
 /// The result of examining another process's proof file.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Evidence {
+pub(super) enum ExitProofStatus {
     /// The file is locked, so the process may be running.
     Locked,
     /// The process has exited.
@@ -86,7 +86,7 @@ impl RuntimeDirectory {
     }
 
     /// Writes the proof of this process's exit, and locks it until the process exits.
-    pub(super) fn deposit(&mut self, proof: &ExitProof) -> Result<(), Error> {
+    pub(super) fn write_proof(&mut self, proof: &ExitProof) -> Result<(), Error> {
         let (path, file) = self.write_locked(proof).map_err(|source| unusable(&self.path, source))?;
         // Only the kernel may release the lock: connection tasks can outlive any value that would own the
         // file.
@@ -127,18 +127,20 @@ impl RuntimeDirectory {
 
     /// The lock, the identity and the content all come from one descriptor, so replacing the file cannot mix
     /// them.
-    pub(super) fn examine(&self, path: &Path) -> io::Result<Evidence> {
+    pub(super) fn examine(&self, path: &Path) -> io::Result<ExitProofStatus> {
         let file = File::open(path)?;
         // Take a shared lock, so that two successors do not mistake each other for the writer.
         match file.try_lock_shared() {
             Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Ok(Evidence::Locked),
+            Err(TryLockError::WouldBlock) => return Ok(ExitProofStatus::Locked),
             Err(TryLockError::Error(error)) => return Err(error),
         }
         let mut content = Vec::new();
         (&file).take(FILE_BYTES_MAX).read_to_end(&mut content)?;
         let proof = content.strip_prefix(self.identity(&file)?.as_bytes());
-        Ok(proof.and_then(|proof| ExitProof::decode(proof).ok()).map_or(Evidence::Invalid, Evidence::Exited))
+        Ok(proof
+            .and_then(|proof| ExitProof::decode(proof).ok())
+            .map_or(ExitProofStatus::Invalid, ExitProofStatus::Exited))
     }
 
     /// Returns the first line of a proof file.
@@ -177,12 +179,12 @@ mod tests {
         let (path, lock) = directory.write_locked(&proof())?;
         assert_eq!(fs::metadata(&path)?.mode() & 0o077, 0);
         assert_eq!(directory.others()?, std::slice::from_ref(&path));
-        assert_eq!(directory.examine(&path)?, Evidence::Locked);
+        assert_eq!(directory.examine(&path)?, ExitProofStatus::Locked);
         let link = temporary.path().join("link");
         fs::hard_link(&path, &link)?;
-        assert_eq!(directory.examine(&link)?, Evidence::Locked);
+        assert_eq!(directory.examine(&link)?, ExitProofStatus::Locked);
         lock.unlock()?;
-        assert_eq!(directory.examine(&path)?, Evidence::Exited(proof()));
+        assert_eq!(directory.examine(&path)?, ExitProofStatus::Exited(proof()));
         Ok(())
     }
 
@@ -190,11 +192,11 @@ mod tests {
     fn the_lock_outlives_the_node() -> Result<()> {
         let temporary = TempDir::new()?;
         let mut first = open(temporary.path())?;
-        first.deposit(&proof())?;
+        first.write_proof(&proof())?;
         assert!(first.others()?.is_empty());
         drop(first);
         let second = open(temporary.path())?;
-        assert_eq!(second.examine(&second.others()?[0])?, Evidence::Locked);
+        assert_eq!(second.examine(&second.others()?[0])?, ExitProofStatus::Locked);
         Ok(())
     }
 
@@ -210,15 +212,15 @@ mod tests {
         fs::write(&exited, &content)?;
         assert_eq!(
             directory.examine(&exited)?,
-            Evidence::Invalid,
+            ExitProofStatus::Invalid,
             "copied over the file of an exited process"
         );
 
         fs::remove_file(&path)?;
         fs::write(&path, &content)?;
-        assert_eq!(directory.examine(&path)?, Evidence::Invalid, "deleted and restored");
+        assert_eq!(directory.examine(&path)?, ExitProofStatus::Invalid, "deleted and restored");
         fs::write(&path, "")?;
-        assert_eq!(directory.examine(&path)?, Evidence::Invalid, "empty");
+        assert_eq!(directory.examine(&path)?, ExitProofStatus::Invalid, "empty");
         Ok(())
     }
 
@@ -230,7 +232,7 @@ mod tests {
         lock.unlock()?;
         // A cloned disk has the same device, inode and birth time, and no locks.
         let clone = RuntimeDirectory { boot_id: "another".to_owned(), ..directory };
-        assert_eq!(clone.examine(&path)?, Evidence::Invalid);
+        assert_eq!(clone.examine(&path)?, ExitProofStatus::Invalid);
         Ok(())
     }
 

@@ -10,47 +10,47 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use revoq_lease::Permitted;
+use revoq_lease::LeaseState;
 use rustls::ServerConfig;
 use socket2::Socket;
 use tokio::net::TcpListener;
 
 use crate::clock;
 use crate::config::{Config, Listener};
-use crate::connection::Server;
+use crate::connection::MqttServer;
 use crate::error::Error;
-use crate::transport::Layers;
-use crate::transport::tls::{Acceptor, Carries, ServerCertificate, Setup};
-use crate::transport::websocket::Terms;
-pub(crate) use sockets::Sockets;
-use sockets::{Bound, listen};
+use crate::transport::TransportLayers;
+use crate::transport::tls::{AlpnProtocol, ClientTlsAcceptor, ServerCertificate, TlsSetup};
+use crate::transport::websocket::WebSocketOptions;
+pub(crate) use sockets::ListenerSockets;
+use sockets::{BoundSocket, listen};
 #[cfg(test)]
 pub(crate) use sockets::{bind, bind_udp};
 
 /// The interval between checks of whether the node is ready for clients.
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The delay between attempts to listen on a port that another process has taken.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts listening on bound sockets, and builds their transport layers.
 pub(crate) struct Listeners {
-    server: Arc<Server>,
+    server: Arc<MqttServer>,
     /// The number of sockets that do not yet accept clients.
     unopened: Arc<AtomicUsize>,
     /// Present if any listener uses TLS.
-    tls: Option<Tls>,
+    tls: Option<TlsAcceptors>,
     /// The defaults for WebSocket listeners.
-    terms: Terms,
+    websocket_defaults: WebSocketOptions,
     proxy_protocol: bool,
     quic_multi_stream: bool,
     quic_streams_max: u32,
-    quic_secret: quic::Secret,
+    quic_secret: quic::StatelessResetSecret,
 }
 
 /// The TLS configuration for each protocol.
-struct Tls {
-    mqtt: Acceptor,
-    http: Acceptor,
+struct TlsAcceptors {
+    mqtt: ClientTlsAcceptor,
+    http: ClientTlsAcceptor,
     quic: Arc<ServerConfig>,
     certificate: Arc<ServerCertificate>,
 }
@@ -60,16 +60,19 @@ impl Listeners {
     /// if no listener uses TLS.
     pub(crate) fn new(
         config: &Config,
-        server: Arc<Server>,
-        tls: Option<Setup>,
+        server: Arc<MqttServer>,
+        tls: Option<TlsSetup>,
         unopened: Arc<AtomicUsize>,
-        quic_secret: quic::Secret,
+        quic_secret: quic::StatelessResetSecret,
     ) -> Result<Listeners, Error> {
         Ok(Listeners {
             server,
             unopened,
-            tls: tls.map(Tls::new).transpose()?,
-            terms: Terms { path: config.ws_path.clone(), origins: config.ws_origins.clone() },
+            tls: tls.map(TlsAcceptors::new).transpose()?,
+            websocket_defaults: WebSocketOptions {
+                path: config.ws_path.clone(),
+                origins: config.ws_origins.clone(),
+            },
             proxy_protocol: config.proxy_protocol,
             quic_multi_stream: config.quic_multi_stream,
             quic_streams_max: config.limits.quic_streams_max,
@@ -78,13 +81,14 @@ impl Listeners {
     }
 
     /// Accepts connections from when the node is ready until it stops.
-    pub(crate) fn serve(&self, listener: &Listener, socket: Bound) -> Result<(), Error> {
-        let (server, unopened, what) = (self.server.clone(), self.unopened.clone(), listener.kind.what());
+    pub(crate) fn serve(&self, listener: &Listener, socket: BoundSocket) -> Result<(), Error> {
+        let (server, unopened, what) =
+            (self.server.clone(), self.unopened.clone(), listener.kind.description());
         let tls = self.tls.as_ref().filter(|_| listener.kind.is_secure());
         let ready = wait_until_ready(server.clone(), tls.map(|tls| tls.certificate.clone()));
         unopened.fetch_add(1, Ordering::SeqCst);
         match (socket, tls) {
-            (Bound::Tcp(socket), _) => {
+            (BoundSocket::Tcp(socket), _) => {
                 let layers = self.layers(listener);
                 self.server.tasks.spawn(async move {
                     let opening = async {
@@ -97,7 +101,7 @@ impl Listeners {
                     tcp::serve(&server, socket, layers).await;
                 });
             }
-            (Bound::Udp(socket), Some(tls)) => {
+            (BoundSocket::Udp(socket), Some(tls)) => {
                 let multi_stream = listener.multi_stream.unwrap_or(self.quic_multi_stream);
                 let data_streams_max = if multi_stream { self.quic_streams_max } else { 0 };
                 let endpoint = quic::endpoint(socket, tls.quic.clone(), data_streams_max, &self.quic_secret)?;
@@ -110,47 +114,47 @@ impl Listeners {
                 });
             }
             // Cannot happen: QUIC always uses TLS, so a node with a QUIC listener has a TLS configuration.
-            (Bound::Udp(_), None) => {}
+            (BoundSocket::Udp(_), None) => {}
         }
         Ok(())
     }
 
-    fn layers(&self, listener: &Listener) -> Arc<Layers> {
+    fn layers(&self, listener: &Listener) -> Arc<TransportLayers> {
         let is_websocket = listener.kind.is_websocket();
         let tls = self.tls.as_ref().filter(|_| listener.kind.is_secure());
-        let terms = || Terms {
-            path: listener.path.as_ref().unwrap_or(&self.terms.path).clone(),
-            origins: listener.origins.as_ref().unwrap_or(&self.terms.origins).clone(),
+        let options = || WebSocketOptions {
+            path: listener.path.as_ref().unwrap_or(&self.websocket_defaults.path).clone(),
+            origins: listener.origins.as_ref().unwrap_or(&self.websocket_defaults.origins).clone(),
         };
-        Arc::new(Layers {
+        Arc::new(TransportLayers {
             proxy: listener.proxy_protocol.unwrap_or(self.proxy_protocol),
             tls: tls.map(|tls| if is_websocket { &tls.http } else { &tls.mqtt }).cloned(),
-            websocket: is_websocket.then(terms),
+            websocket: is_websocket.then(options),
             topic_token: listener.topic_token.clone(),
             topic_token_required: listener.topic_token_required,
         })
     }
 }
 
-impl Tls {
-    fn new(setup: Setup) -> Result<Tls, Error> {
-        Ok(Tls {
-            mqtt: setup.acceptor(Carries::Mqtt)?,
-            http: setup.acceptor(Carries::Http)?,
-            quic: Arc::new(setup.config(Carries::Mqtt)?),
+impl TlsAcceptors {
+    fn new(setup: TlsSetup) -> Result<TlsAcceptors, Error> {
+        Ok(TlsAcceptors {
+            mqtt: setup.acceptor(AlpnProtocol::Mqtt)?,
+            http: setup.acceptor(AlpnProtocol::Http)?,
+            quic: Arc::new(setup.config(AlpnProtocol::Mqtt)?),
             certificate: setup.certificate,
         })
     }
 }
 
 /// Waits until the view is fresh and, if one is needed, a server certificate is available.
-async fn wait_until_ready(server: Arc<Server>, certificate: Option<Arc<ServerCertificate>>) {
+async fn wait_until_ready(server: Arc<MqttServer>, certificate: Option<Arc<ServerCertificate>>) {
     let is_ready = || {
-        server.access.freshness.permitted(clock::now()) == Permitted::Fresh
+        server.access.freshness.state(clock::now()) == LeaseState::Fresh
             && certificate.as_ref().is_none_or(|certificate| certificate.is_set())
     };
     while !is_ready() {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -17,34 +17,34 @@ const BACKLOG: i32 = 4096;
 const UDP_BUFFER: usize = 4 * 1024 * 1024;
 
 /// The node's bound sockets. The MQTT sockets do not accept clients yet.
-pub(crate) struct Sockets {
-    pub(crate) mqtt: Vec<(Listener, Bound)>,
+pub(crate) struct ListenerSockets {
+    pub(crate) mqtt: Vec<(Listener, BoundSocket)>,
     pub(crate) http: Option<TcpListener>,
     /// The listener for other broker nodes.
     pub(crate) mesh: Option<TcpListener>,
 }
 
 /// A bound socket.
-pub(crate) enum Bound {
+pub(crate) enum BoundSocket {
     Tcp(Socket),
     Udp(UdpSocket),
 }
 
-impl Sockets {
+impl ListenerSockets {
     /// Binds all configured sockets. Must be called within a tokio runtime.
-    pub(crate) fn bind(config: &Config) -> Result<Sockets, Error> {
+    pub(crate) fn bind(config: &Config) -> Result<ListenerSockets, Error> {
         let listeners = config.all_listeners();
         let bind_one = |listener: Listener| {
             let is_udp = listener.kind == ListenerKind::Quic;
             let others = listeners.iter().filter(|other| (other.kind == ListenerKind::Quic) == is_udp);
             let addresses = others.map(|other| other.address);
-            let (what, address) = (listener.kind.what(), listener.address);
+            let (what, address) = (listener.kind.description(), listener.address);
             let socket = if is_udp {
-                Bound::Udp(bind_udp(what, address, is_shared(address, addresses))?)
+                BoundSocket::Udp(bind_udp(what, address, is_shared(address, addresses))?)
             } else {
                 let only_v6 = is_shared(address, addresses.chain(config.http_listen));
                 let socket = bind_tcp(address, only_v6);
-                Bound::Tcp(socket.map_err(|source| Error::Listen { what, address, source })?)
+                BoundSocket::Tcp(socket.map_err(|source| Error::Listen { what, address, source })?)
             };
             Ok((listener, socket))
         };
@@ -53,7 +53,7 @@ impl Sockets {
             let is_shared = is_shared(address, others.map(|other| other.address));
             bind("health and metrics", address, is_shared)
         };
-        Ok(Sockets {
+        Ok(ListenerSockets {
             mqtt: listeners.iter().cloned().map(bind_one).collect::<Result<_, Error>>()?,
             http: config.http_listen.map(bind_http).transpose()?,
             mesh: config.mesh_listen.map(|address| bind("other broker nodes", address, false)).transpose()?,
@@ -62,9 +62,9 @@ impl Sockets {
 
     /// Returns the bound addresses, with the ephemeral port in place of port 0.
     pub(crate) fn addresses(&self) -> Vec<(ListenerKind, SocketAddr)> {
-        let address = |socket: &Bound| match socket {
-            Bound::Tcp(socket) => socket.local_addr().ok()?.as_socket(),
-            Bound::Udp(socket) => socket.local_addr().ok(),
+        let address = |socket: &BoundSocket| match socket {
+            BoundSocket::Tcp(socket) => socket.local_addr().ok()?.as_socket(),
+            BoundSocket::Udp(socket) => socket.local_addr().ok(),
         };
         let each = self.mqtt.iter();
         each.filter_map(|(listener, socket)| Some((listener.kind, address(socket)?))).collect()

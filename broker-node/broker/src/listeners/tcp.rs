@@ -8,14 +8,14 @@ use std::time::Duration;
 use revoq_proto::open_files::{self, Peer};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::connection::Server;
-use crate::transport::{Entrance, Layers, canonical};
+use crate::connection::MqttServer;
+use crate::transport::{IncomingConnection, TransportLayers, canonical};
 
 /// The delay after running out of file descriptors, to let other connections close before a retry.
-const PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Serves a socket until the node stops.
-pub(crate) async fn serve(server: &Arc<Server>, listener: TcpListener, layers: Arc<Layers>) {
+pub(crate) async fn serve(server: &Arc<MqttServer>, listener: TcpListener, layers: Arc<TransportLayers>) {
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -25,26 +25,31 @@ pub(crate) async fn serve(server: &Arc<Server>, listener: TcpListener, layers: A
             Ok((socket, _)) if !open_files::admits(Peer::Client, &socket) => {
                 server.metrics.limits.descriptors.inc();
             }
-            Ok((socket, address)) => take_in(server, socket, canonical(address), &layers),
-            Err(error) => failed(server, &error).await,
+            Ok((socket, address)) => accept_connection(server, socket, canonical(address), &layers),
+            Err(error) => handle_accept_error(server, &error).await,
         }
     }
 }
 
-fn take_in(server: &Arc<Server>, socket: TcpStream, address: SocketAddr, layers: &Arc<Layers>) {
+fn accept_connection(
+    server: &Arc<MqttServer>,
+    socket: TcpStream,
+    address: SocketAddr,
+    layers: &Arc<TransportLayers>,
+) {
     // Behind a load balancer, the client's address is only known after the PROXY header.
     let known = (!layers.proxy).then_some(address);
     // Without a slot, drop the socket, which is the cheapest way to reject it.
-    let Some(slot) = server.slots.take(known) else { return };
-    server.serve(Entrance::Socket(socket, address, layers.clone()), slot);
+    let Some(slot) = server.limiter.try_acquire(known) else { return };
+    server.serve(IncomingConnection::Socket(socket, address, layers.clone()), slot);
 }
 
-async fn failed(server: &Server, error: &io::Error) {
+async fn handle_accept_error(server: &MqttServer, error: &io::Error) {
     // A peer that disconnects before it is accepted is not a server failure.
     if matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset) {
         return;
     }
     server.metrics.limits.descriptors.inc();
     tracing::warn!(%error, "cannot accept connections");
-    tokio::time::sleep(PAUSE).await;
+    tokio::time::sleep(ACCEPT_BACKOFF).await;
 }

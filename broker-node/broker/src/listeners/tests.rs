@@ -1,23 +1,23 @@
 use std::net::TcpStream;
 
-use revoq_credentials::StaleGrace;
+use revoq_credentials::LeaseGracePeriod;
 use revoq_routing::Strategy;
 use rustls::sign::CertifiedKey;
 
 use super::sockets::bind;
 use super::*;
 use crate::config::{Limits, ListenerKind};
-use crate::node::tests::alone;
+use crate::node::tests::isolated_node;
 use crate::transport::tls::provider;
 use crate::transport::tls::tests::certificates::self_signed_ca;
 
 /// A timeout that only a hang exceeds.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-fn opened(sockets: &[(Listener, Bound)]) -> Vec<TcpListener> {
+fn opened(sockets: &[(Listener, BoundSocket)]) -> Vec<TcpListener> {
     let tcp = sockets.iter().filter_map(|(_, socket)| match socket {
-        Bound::Tcp(socket) => Some(listen(socket).expect("no other listener")),
-        Bound::Udp(_) => None,
+        BoundSocket::Tcp(socket) => Some(listen(socket).expect("no other listener")),
+        BoundSocket::Udp(_) => None,
     });
     tcp.collect()
 }
@@ -32,7 +32,7 @@ async fn ipv4_and_ipv6_share_a_port_and_a_lone_ipv6_socket_is_dual_stack() {
     let bind = |addresses: &[&str]| {
         let addresses = addresses.iter().map(|host| format!("{host}:{port}").parse().expect("an address"));
         let config = Config { tls_listen: addresses.collect(), http_listen: None, ..Config::default() };
-        Sockets::bind(&config).map(|sockets| sockets.mqtt)
+        ListenerSockets::bind(&config).map(|sockets| sockets.mqtt)
     };
     let reaches = |host: &str| TcpStream::connect(format!("{host}:{port}")).is_ok();
     let both = bind(&["127.0.0.1", "[::]"]).expect("one socket per family");
@@ -64,10 +64,10 @@ async fn accepted_sockets_have_nodelay_and_do_not_block_rebinding() {
 async fn until(what: &str, is_true: impl Fn() -> bool) {
     let wait = async {
         while !is_true() {
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, wait).await.is_ok(), "timed out waiting for: {what}");
+    assert!(tokio::time::timeout(TIMEOUT, wait).await.is_ok(), "timed out waiting for: {what}");
 }
 
 #[tokio::test]
@@ -81,22 +81,22 @@ async fn listeners_open_when_the_node_is_ready_and_stay_open() {
         ..Config::default()
     };
     let certificate = Arc::<ServerCertificate>::default();
-    let node = alone(Limits::default(), Strategy::default(), certificate.clone());
-    let sockets = Sockets::bind(&config).expect("free ports");
+    let node = isolated_node(Limits::default(), Strategy::default(), certificate.clone());
+    let sockets = ListenerSockets::bind(&config).expect("free ports");
     let address = |kind| {
         let addresses = sockets.addresses();
         addresses.into_iter().find(|(served, _)| *served == kind).expect("a bound socket").1
     };
     let [tcp, tls] = [ListenerKind::Tcp, ListenerKind::Tls].map(address);
-    let secret = quic::Secret::new("node", b"secret");
+    let secret = quic::StatelessResetSecret::new("node", b"secret");
     let listeners = node.listeners(&config, secret).expect("TLS is configured");
     for (listener, socket) in sockets.mqtt {
         listeners.serve(&listener, socket).expect("the listener starts");
     }
     let reaches = |address| TcpStream::connect(address).is_ok();
-    tokio::time::sleep(LOOK_INTERVAL * 5).await;
+    tokio::time::sleep(POLL_INTERVAL * 5).await;
     assert!(!reaches(tcp) && !reaches(tls), "there is no view yet");
-    node.access.freshness.set_grace(StaleGrace::Never);
+    node.access.freshness.set_grace(LeaseGracePeriod::Never);
     node.access.freshness.grant(clock::now(), 600_000);
     until("a view", || reaches(tcp)).await;
     assert!(!reaches(tls), "there is no certificate yet");
@@ -106,7 +106,7 @@ async fn listeners_open_when_the_node_is_ready_and_stay_open() {
     until("a certificate", || reaches(tls)).await;
     until("open listeners", || node.unopened.load(Ordering::SeqCst) == 0).await;
     node.access.freshness.grant(clock::now(), 1);
-    until("the view is stale", || node.access.freshness.permitted(clock::now()) != Permitted::Fresh).await;
+    until("the view is stale", || node.access.freshness.state(clock::now()) != LeaseState::Fresh).await;
     assert!(reaches(tcp) && reaches(tls), "clients can connect to receive a rejection");
     node.access.drain();
 }

@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use revoq_credentials::cluster_time::SKEW_TOLERANCE_MS;
-use revoq_message::{Epoch, Message};
+use revoq_message::{ClockEpoch, Message};
 
-use crate::clock::{self, Now};
+use crate::clock::{self, ClockReading};
 
 /// The cluster time at which this machine's monotonic clock was zero, or 0 until a replica reports it. Clones
 /// share the value.
@@ -22,7 +22,7 @@ impl ClusterEpoch {
     /// Records that cluster time was `time_ms` at some moment between `sent` and `received`. A `time_ms` of 0
     /// means that the replica does not know it. The estimate moves only as far as necessary, so a delayed
     /// response does not disturb it.
-    pub(crate) fn observe(&self, sent: Now, received: Now, time_ms: u64) {
+    pub(crate) fn observe(&self, sent: ClockReading, received: ClockReading, time_ms: u64) {
         if time_ms > 0 {
             let (earliest, latest) =
                 (time_ms.saturating_sub(received.boot), time_ms.saturating_sub(sent.boot));
@@ -31,12 +31,12 @@ impl ClusterEpoch {
     }
 
     /// The epoch for encoding and decoding messages: that of the wall clock, unless it is skewed.
-    pub(crate) fn at(&self, now: Now) -> Epoch {
-        Epoch(if self.skew_ms(now) <= SKEW_TOLERANCE_MS { local(now) } else { self.cluster(now) })
+    pub(crate) fn at(&self, now: ClockReading) -> ClockEpoch {
+        ClockEpoch(if self.skew_ms(now) <= SKEW_TOLERANCE_MS { local(now) } else { self.cluster(now) })
     }
 
     /// The distance between the wall clock and cluster time.
-    pub(crate) fn skew_ms(&self, now: Now) -> u64 {
+    pub(crate) fn skew_ms(&self, now: ClockReading) -> u64 {
         local(now).abs_diff(self.cluster(now))
     }
 
@@ -50,16 +50,16 @@ impl ClusterEpoch {
     /// Decodes a message from the message log.
     pub(crate) fn decode(&self, mut message: Bytes) -> Option<Message> {
         let now = clock::now();
-        Some(Message::decode(&mut message, self.at(now)).ok()?.received_by(clock::tick(now)))
+        Some(Message::decode(&mut message, self.at(now)).ok()?.clamp_received(clock::tick(now)))
     }
 
-    fn cluster(&self, now: Now) -> u64 {
+    fn cluster(&self, now: ClockReading) -> u64 {
         Some(self.0.load(Ordering::Relaxed)).filter(|epoch| *epoch > 0).unwrap_or_else(|| local(now))
     }
 }
 
-fn local(now: Now) -> u64 {
-    Epoch::at(clock::tick(now), now.wall).0
+fn local(now: ClockReading) -> u64 {
+    ClockEpoch::at(clock::tick(now), now.wall).0
 }
 
 #[cfg(test)]
@@ -69,8 +69,8 @@ mod tests {
     const BOOTED: u64 = 1_800_000_000_000;
     const DAY: i64 = 86_400_000;
 
-    fn at(boot: u64, error: i64) -> Now {
-        Now { boot, wall: (BOOTED + boot).saturating_add_signed(error) }
+    fn at(boot: u64, error: i64) -> ClockReading {
+        ClockReading { boot, wall: (BOOTED + boot).saturating_add_signed(error) }
     }
 
     #[test]
@@ -79,7 +79,7 @@ mod tests {
             let epoch = ClusterEpoch::default();
             epoch.observe(at(1_000, error), at(1_010, error), BOOTED + 1_005);
             assert_eq!(epoch.at(at(2_000, error)).0.abs_diff(BOOTED), 5);
-            assert_eq!(epoch.at(at(3_000, 0)), Epoch(BOOTED), "corrected");
+            assert_eq!(epoch.at(at(3_000, 0)), ClockEpoch(BOOTED), "corrected");
         }
     }
 
@@ -89,7 +89,7 @@ mod tests {
         epoch.observe(at(1_000, 0), at(1_010, 0), BOOTED + 1_005);
         epoch.observe(at(2_000, 0), at(62_000, DAY), BOOTED + 2_005);
         epoch.observe(at(63_000, DAY), at(63_010, DAY), 0);
-        assert_eq!(epoch.at(at(64_000, DAY)), Epoch(BOOTED));
+        assert_eq!(epoch.at(at(64_000, DAY)), ClockEpoch(BOOTED));
         assert_eq!(epoch.skew_ms(at(64_000, DAY)), DAY.unsigned_abs());
     }
 }

@@ -2,18 +2,18 @@
 //! messages.
 
 mod cluster_epoch;
-pub(crate) mod figures;
+pub(crate) mod log_client;
 pub(crate) mod mesh;
 pub(crate) mod retained;
 mod router;
 pub(crate) mod sessions;
-pub(crate) mod shard;
-mod space;
 mod subscriptions;
+pub(crate) mod sys_stats;
 pub(crate) mod taps;
+mod tenant_router;
 
 pub(crate) use cluster_epoch::ClusterEpoch;
 pub(crate) use router::Router;
 pub(crate) use sessions::Sessions;
-pub(crate) use space::{Publisher, Space, position_of};
-pub(crate) use subscriptions::{Added, Subscriptions};
+pub(crate) use subscriptions::{SubscribeOutcome, Subscriptions};
+pub(crate) use tenant_router::{Publisher, TenantRouter, retained_position};

@@ -8,21 +8,21 @@ use parking_lot::RwLock;
 use revoq_credentials::TenantName;
 use revoq_routing::Strategy;
 
-use super::mesh::{Inbound, Mesh, Offered, Peer, Publish, SpaceName};
-use super::retained::NewStore;
-use super::space::{Delivering, Space};
-use super::taps::Taps;
+use super::mesh::{ForwardedMessage, InboundHandler, Mesh, MeshPeer, OfferedMessage, TenantKey};
+use super::retained::RetainedStoreFactory;
+use super::taps::TapRegistry;
+use super::tenant_router::{DeliveryContext, TenantRouter};
 use crate::config::Limits;
 use crate::metrics::Metrics;
 
 /// The routers of all tenants. Every publish and every subscription change on this node goes through one of
 /// them.
 pub(crate) struct Router {
-    spaces: RwLock<HashMap<TenantName, Arc<Space>>>,
+    tenants: RwLock<HashMap<TenantName, Arc<TenantRouter>>>,
     /// The strategy for all shared subscriptions.
     strategy: Strategy,
-    new_retained: NewStore,
-    delivering: Arc<Delivering>,
+    new_retained: RetainedStoreFactory,
+    context: Arc<DeliveryContext>,
 }
 
 impl Router {
@@ -31,60 +31,60 @@ impl Router {
         limits: &Limits,
         session_config: Arc<revoq_session::Config>,
         strategy: Strategy,
-        new_retained: NewStore,
+        new_retained: RetainedStoreFactory,
         mesh: Arc<Mesh>,
         metrics: Arc<Metrics>,
     ) -> Router {
-        let delivering = Arc::new(Delivering::new(limits, session_config, mesh, metrics));
-        Router { spaces: RwLock::default(), strategy, new_retained, delivering }
+        let context = Arc::new(DeliveryContext::new(limits, session_config, mesh, metrics));
+        Router { tenants: RwLock::default(), strategy, new_retained, context }
     }
 
     /// Returns a tenant's router, creating it if needed. Every tenant that has had a client has one.
-    pub(crate) fn space(&self, tenant: &TenantName) -> Arc<Space> {
-        if let Some(space) = self.spaces.read().get(tenant) {
-            return space.clone();
+    pub(crate) fn for_tenant(&self, tenant: &TenantName) -> Arc<TenantRouter> {
+        if let Some(tenant_router) = self.tenants.read().get(tenant) {
+            return tenant_router.clone();
         }
         let retained = || (self.new_retained)(tenant);
-        let name = || SpaceName::new(tenant.clone());
-        let new = || Arc::new(Space::new(name(), self.strategy, retained(), self.delivering.clone()));
-        self.spaces.write().entry(tenant.clone()).or_insert_with(new).clone()
+        let name = || TenantKey::new(tenant.clone());
+        let new = || Arc::new(TenantRouter::new(name(), self.strategy, retained(), self.context.clone()));
+        self.tenants.write().entry(tenant.clone()).or_insert_with(new).clone()
     }
 
     /// The taps of all tenants.
-    pub(crate) fn taps(&self) -> &Arc<Taps> {
-        &self.delivering.taps
+    pub(crate) fn taps(&self) -> &Arc<TapRegistry> {
+        &self.context.taps
     }
 
     /// The total bytes of messages queued for offline clients.
     pub(crate) fn queued(&self) -> usize {
-        self.delivering.queued.load(Ordering::Relaxed)
+        self.context.queued.load(Ordering::Relaxed)
     }
 
     /// Returns every tenant that has had a client.
     pub(crate) fn tenants(&self) -> Vec<TenantName> {
-        self.spaces.read().keys().cloned().collect()
+        self.tenants.read().keys().cloned().collect()
     }
 
     /// Returns the number of retained messages across all tenants, and their size in bytes.
     pub(crate) fn retained(&self) -> (usize, usize) {
-        let stores = self.spaces.read();
+        let stores = self.tenants.read();
         stores
             .values()
-            .map(|space| space.retained.len())
+            .map(|tenant_router| tenant_router.retained.len())
             .fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
     }
 }
 
-impl Inbound for Router {
-    fn receive(&self, publish: Publish, from: &Arc<Peer>) {
+impl InboundHandler for Router {
+    fn receive(&self, publish: ForwardedMessage, from: &Arc<MeshPeer>) {
         // A tenant that has never had a client here has no subscribers.
-        let space = self.spaces.read().get(&publish.tenant).cloned();
-        if let Some(space) = space {
-            space.receive(&publish, from);
+        let tenant_router = self.tenants.read().get(&publish.tenant).cloned();
+        if let Some(tenant_router) = tenant_router {
+            tenant_router.receive(&publish, from);
         }
     }
 
-    fn offer_again(&self, offered: Offered) {
-        self.space(&offered.tenant).offer_again(offered);
+    fn offer_again(&self, offered: OfferedMessage) {
+        self.for_tenant(&offered.tenant).offer_again(offered);
     }
 }

@@ -8,59 +8,63 @@ use futures_util::future::BoxFuture;
 use revoq_credentials::{Principal, View};
 use revoq_message_log::Position;
 use revoq_mqtt::{ClientId, Meant, QoS, ReasonCode, TopicFilter};
-use revoq_routing::{Wants, stable_hash};
+use revoq_routing::{QosClasses, stable_hash};
 use revoq_session::{Delivery, Message, SessionState, StreamId, SubscriptionTerms, Tick, TopicMaps};
 use tokio::sync::oneshot;
 
-use super::figures::{Figures, SYS};
-use super::mesh::Told;
-use super::retained::Cursor;
-use super::shard::{Held, Logged, RetainedPage, Subscribed};
-use super::{Publisher, Space};
-use crate::access::{Entry, Renewed, Rights};
+use super::log_client::{CommandResult, RestoredSubscription, RetainedPage, SessionClaim};
+use super::mesh::PeerAckFuture;
+use super::retained::RetainedCursor;
+use super::sys_stats::{SYS, TenantStats};
+use super::{Publisher, TenantRouter};
+use crate::access::{ClientRights, ConnectionEntry, RightsUpdate};
 
 /// The maximum number of retained messages per read.
 const RETAINED_PAGE: usize = 32;
 
 /// A client's subscriptions. Dropping this removes them all.
 pub(crate) struct Subscriptions {
-    space: Arc<Space>,
+    tenant_router: Arc<TenantRouter>,
     /// The client's slot. Allocated on the first subscription, because most devices only publish.
     target: Option<usize>,
     /// The key by which shared subscriptions may select a member for this client's messages.
     publisher: u64,
     is_counted: bool,
     /// The client's permissions.
-    pub(crate) rights: Rights,
+    pub(crate) rights: ClientRights,
     filters: Vec<(TopicFilter, SubscriptionTerms)>,
     /// Subscriptions with retained messages still to read. At most one cursor per filter and store.
-    cursors: VecDeque<Cursor>,
+    cursors: VecDeque<RetainedCursor>,
     /// The client's claim in the message log. `None` if this node stores the session.
-    pub(crate) held: Option<Box<Held>>,
+    pub(crate) claim: Option<Box<SessionClaim>>,
 }
 
 /// The result of a SUBSCRIBE.
-pub(crate) struct Added {
+pub(crate) struct SubscribeOutcome {
     /// The reason code for each filter, normally the granted QoS.
     pub(crate) reasons: Vec<ReasonCode>,
     /// Resolves when other nodes know of the subscriptions. The SUBACK waits for it.
-    pub(crate) told: Option<Told>,
+    pub(crate) peers_acked: Option<PeerAckFuture>,
     /// The log's responses, each with its filter's index in `reasons`. The SUBACK waits for these too.
-    pub(crate) logged: Vec<(usize, TopicFilter, oneshot::Receiver<Logged>)>,
+    pub(crate) log_results: Vec<(usize, TopicFilter, oneshot::Receiver<CommandResult>)>,
 }
 
 impl Subscriptions {
     /// Creates an empty set of subscriptions for a client with these rights.
-    pub(crate) fn new(space: Arc<Space>, client_id: &ClientId, rights: Rights) -> Subscriptions {
+    pub(crate) fn new(
+        tenant_router: Arc<TenantRouter>,
+        client_id: &ClientId,
+        rights: ClientRights,
+    ) -> Subscriptions {
         let mut new = Subscriptions {
-            space,
+            tenant_router,
             target: None,
             publisher: stable_hash(client_id.as_bytes()),
             is_counted: false,
             rights,
             filters: Vec::new(),
             cursors: VecDeque::new(),
-            held: None,
+            claim: None,
         };
         new.count(true);
         new
@@ -71,28 +75,32 @@ impl Subscriptions {
     }
 
     /// Whether the message log stores the session.
-    fn is_kept(&self) -> bool {
-        self.held.as_ref().is_some_and(|held| held.is_kept())
+    fn is_replicated(&self) -> bool {
+        self.claim.as_ref().is_some_and(|claim| claim.is_persistent())
     }
 
     /// Returns each filter, with the messages that other nodes should forward for it.
-    fn wanted(&self) -> impl Iterator<Item = (&TopicFilter, Wants)> {
-        let is_kept = self.is_kept();
-        self.filters.iter().map(move |(filter, terms)| (filter, wants(*terms, is_kept)))
+    fn wanted(&self) -> impl Iterator<Item = (&TopicFilter, QosClasses)> {
+        let is_replicated = self.is_replicated();
+        self.filters.iter().map(move |(filter, terms)| (filter, wants(*terms, is_replicated)))
     }
 
-    fn place(&mut self, entry: &Arc<Entry>) -> usize {
-        let is_kept = self.is_kept();
+    fn ensure_slot(&mut self, entry: &Arc<ConnectionEntry>) -> usize {
+        let is_replicated = self.is_replicated();
         *self.target.get_or_insert_with(|| {
-            if is_kept { self.space.enter_kept(entry) } else { self.space.enter(entry) }
+            if is_replicated {
+                self.tenant_router.add_replicated_connection(entry)
+            } else {
+                self.tenant_router.add_connection(entry)
+            }
         })
     }
 
     /// Adds the client to the count of connected clients, or removes it.
     fn count(&mut self, is_counted: bool) {
         match (self.is_counted, is_counted) {
-            (false, true) => _ = self.space.figures.clients.fetch_add(1, Ordering::Relaxed),
-            (true, false) => _ = self.space.figures.clients.fetch_sub(1, Ordering::Relaxed),
+            (false, true) => _ = self.tenant_router.stats.clients.fetch_add(1, Ordering::Relaxed),
+            (true, false) => _ = self.tenant_router.stats.clients.fetch_sub(1, Ordering::Relaxed),
             (true, true) | (false, false) => {}
         }
         self.is_counted = is_counted;
@@ -101,100 +109,107 @@ impl Subscriptions {
     /// Ends the session. Transferable messages, including those queued while the client was offline, go to
     /// other members of their groups.
     pub(crate) fn end(mut self, transferable: impl IntoIterator<Item = Delivery>) {
-        let held = self.leave().into_iter().flat_map(|state| state.into_transferable());
-        for delivery in transferable.into_iter().chain(held).filter(Delivery::is_transferable) {
-            self.space.transfer(&delivery);
+        let queued = self.remove_from_router().into_iter().flat_map(|state| state.into_transferable());
+        for delivery in transferable.into_iter().chain(queued).filter(Delivery::is_transferable) {
+            self.tenant_router.transfer(&delivery);
         }
     }
 
-    fn leave(&mut self) -> Option<Box<SessionState>> {
+    fn remove_from_router(&mut self) -> Option<Box<SessionState>> {
         self.withdraw();
-        self.space.leave(self.target.take()?, self.filters())
+        self.tenant_router.remove_target(self.target.take()?, self.filters())
     }
 
     /// Withdraws the client's interest from other nodes once it has disconnected.
     fn withdraw(&mut self) {
         if self.is_counted {
-            self.space.withdraw_filters(self.wanted());
+            self.tenant_router.withdraw_filters(self.wanted());
         }
         self.count(false);
     }
 
     /// Takes the client's claim in the message log after the connection has ended.
-    pub(crate) fn take_held(&mut self) -> Option<Box<Held>> {
-        if self.held.is_some() {
+    pub(crate) fn take_claim(&mut self) -> Option<Box<SessionClaim>> {
+        if self.claim.is_some() {
             // The announced interest depends on the claim, so withdraw it first.
             self.withdraw();
         }
-        self.held.take()
+        self.claim.take()
     }
 
     /// The router of the client's tenant.
-    pub(crate) fn space(&self) -> &Arc<Space> {
-        &self.space
+    pub(crate) fn tenant_router(&self) -> &Arc<TenantRouter> {
+        &self.tenant_router
     }
 
     /// Stores the session when the client goes offline. From now on, the session queues its messages.
-    pub(crate) fn keep(&mut self, entry: &Arc<Entry>, state: Box<SessionState>) {
+    pub(crate) fn set_offline(&mut self, entry: &Arc<ConnectionEntry>, state: Box<SessionState>) {
         self.withdraw();
-        let target = *self.target.get_or_insert_with(|| self.space.enter(entry));
-        self.space.keep(target, entry, state);
+        let target = *self.target.get_or_insert_with(|| self.tenant_router.add_connection(entry));
+        self.tenant_router.set_offline(target, entry, state);
     }
 
     /// Resumes the session when the client reconnects. The CONNACK must wait for the returned future.
-    pub(crate) fn resume(&mut self, entry: &Arc<Entry>) -> (Option<Box<SessionState>>, Option<Told>) {
+    pub(crate) fn resume(
+        &mut self,
+        entry: &Arc<ConnectionEntry>,
+    ) -> (Option<Box<SessionState>>, Option<PeerAckFuture>) {
         self.count(true);
-        let state = self.target.and_then(|target| self.space.resume(target, entry));
-        (state, self.space.announce_filters(self.wanted()))
+        let state = self.target.and_then(|target| self.tenant_router.resume(target, entry));
+        (state, self.tenant_router.announce_filters(self.wanted()))
     }
 
     /// Restores subscriptions from the log when the client reconnects. The CONNACK must wait for the returned
     /// future.
-    pub(crate) fn restore(&mut self, entry: &Arc<Entry>, subscribed: Vec<Subscribed>) -> Option<Told> {
-        let target = self.place(entry);
-        for Subscribed { filter, terms, reads_after, .. } in subscribed {
-            self.space.subscribe(&filter, target, terms);
+    pub(crate) fn restore(
+        &mut self,
+        entry: &Arc<ConnectionEntry>,
+        subscribed: Vec<RestoredSubscription>,
+    ) -> Option<PeerAckFuture> {
+        let target = self.ensure_slot(entry);
+        for RestoredSubscription { filter, terms, reads_after, .. } in subscribed {
+            self.tenant_router.subscribe(&filter, target, terms);
             if let Some(after) = reads_after {
-                let mut cursor = Cursor::logged(filter.clone(), terms);
+                let mut cursor = RetainedCursor::from_log(filter.clone(), terms);
                 after.into_iter().for_each(|after| cursor.advance(after));
                 self.cursors.push_back(cursor);
             }
             self.filters.push((filter, terms));
         }
-        self.space.announce_filters(self.wanted())
+        self.tenant_router.announce_filters(self.wanted())
     }
 
     pub(crate) fn add(
         &mut self,
-        entry: &Arc<Entry>,
+        entry: &Arc<ConnectionEntry>,
         filters: Vec<(TopicFilter, SubscriptionTerms)>,
-    ) -> Added {
-        let target = self.place(entry);
+    ) -> SubscribeOutcome {
+        let target = self.ensure_slot(entry);
         let mut reasons = Vec::with_capacity(filters.len());
-        let (mut known, is_kept) = (self.filters.len(), self.is_kept());
-        let (mut logged, mut replaced) = (Vec::new(), Vec::new());
+        let (mut known, is_replicated) = (self.filters.len(), self.is_replicated());
+        let (mut log_results, mut replaced) = (Vec::new(), Vec::new());
         for (filter, terms) in filters {
             if !self.rights.may_subscribe(&filter, terms.options.qos) {
-                self.space.count_denied_subscription();
+                self.tenant_router.count_denied_subscription();
                 reasons.push(ReasonCode::NotAuthorized);
                 continue;
             }
             // Copy the filter: a slice would keep the whole SUBSCRIBE packet in memory.
             let filter = filter.detached();
-            let is_new = self.space.subscribe(&filter, target, terms);
-            if let Some(held) = &self.held
-                && let Some(answer) = held.subscribe(&filter, terms)
+            let is_new = self.tenant_router.subscribe(&filter, target, terms);
+            if let Some(claim) = &self.claim
+                && let Some(log_result) = claim.subscribe(&filter, terms)
             {
-                logged.push((reasons.len(), filter.clone(), answer));
+                log_results.push((reasons.len(), filter.clone(), log_result));
             }
-            let place = self.filters.iter().position(|(other, _)| !is_new && *other == filter);
-            if let Some(place) = place {
-                let (_, before) = std::mem::replace(&mut self.filters[place], (filter.clone(), terms));
-                let before = wants(before, is_kept);
-                if place < known && before != wants(terms, is_kept) {
+            let index = self.filters.iter().position(|(other, _)| !is_new && *other == filter);
+            if let Some(index) = index {
+                let (_, before) = std::mem::replace(&mut self.filters[index], (filter.clone(), terms));
+                let before = wants(before, is_replicated);
+                if index < known && before != wants(terms, is_replicated) {
                     // Announce it to other nodes as a new subscription, then withdraw the old one.
                     known -= 1;
-                    self.filters.swap(place, known);
+                    self.filters.swap(index, known);
                     replaced.push((filter.clone(), before));
                 }
             } else {
@@ -203,9 +218,9 @@ impl Subscriptions {
             self.begin_retained(filter, terms, is_new);
             reasons.push(terms.granted());
         }
-        let told = self.space.announce_filters(self.wanted().skip(known));
-        self.space.withdraw_filters(replaced.iter().map(|(filter, wants)| (filter, *wants)));
-        Added { reasons, told, logged }
+        let peers_acked = self.tenant_router.announce_filters(self.wanted().skip(known));
+        self.tenant_router.withdraw_filters(replaced.iter().map(|(filter, wants)| (filter, *wants)));
+        SubscribeOutcome { reasons, peers_acked, log_results }
     }
 
     /// Removes subscriptions. Returns a reason code for each filter, and any log responses that the UNSUBACK
@@ -213,29 +228,29 @@ impl Subscriptions {
     pub(crate) fn remove(
         &mut self,
         filters: &[TopicFilter],
-    ) -> (Vec<ReasonCode>, Vec<oneshot::Receiver<Logged>>) {
-        let mut logged = Vec::new();
+    ) -> (Vec<ReasonCode>, Vec<oneshot::Receiver<CommandResult>>) {
+        let mut log_results = Vec::new();
         let Some(target) = self.target else {
-            return (vec![ReasonCode::NoSubscriptionExisted; filters.len()], logged);
+            return (vec![ReasonCode::NoSubscriptionExisted; filters.len()], log_results);
         };
-        let is_kept = self.is_kept();
+        let is_replicated = self.is_replicated();
         let remove = |filter: &TopicFilter| {
-            if !self.space.unsubscribe(filter, target) {
+            if !self.tenant_router.unsubscribe(filter, target) {
                 return ReasonCode::NoSubscriptionExisted;
             }
-            if let Some(place) = self.filters.iter().position(|(other, _)| other == filter) {
-                let (filter, terms) = self.filters.remove(place);
-                self.space.withdraw_filters(std::iter::once((&filter, wants(terms, is_kept))));
+            if let Some(index) = self.filters.iter().position(|(other, _)| other == filter) {
+                let (filter, terms) = self.filters.remove(index);
+                self.tenant_router.withdraw_filters(std::iter::once((&filter, wants(terms, is_replicated))));
             }
-            logged.extend(self.held.as_ref().and_then(|held| held.unsubscribe(filter)));
+            log_results.extend(self.claim.as_ref().and_then(|claim| claim.unsubscribe(filter)));
             self.cursors.retain(|cursor| cursor.filter != *filter);
             ReasonCode::Success
         };
-        (filters.iter().map(remove).collect(), logged)
+        (filters.iter().map(remove).collect(), log_results)
     }
 
     /// Removes the subscriptions that are no longer authorized, and returns their filters.
-    pub(crate) fn narrow(&mut self) -> Vec<TopicFilter> {
+    pub(crate) fn remove_unauthorized(&mut self) -> Vec<TopicFilter> {
         let may = |filter, terms: &SubscriptionTerms| self.rights.may_subscribe(filter, terms.options.qos);
         let denied = self.filters.iter().filter(|(filter, terms)| !may(filter, terms));
         let denied: Vec<_> = denied.map(|(filter, _)| filter.clone()).collect();
@@ -243,37 +258,37 @@ impl Subscriptions {
         denied
     }
 
-    /// Updates the client's rights; see [`Rights::renew`]. The old rights remain if the new ones would change
+    /// Updates the client's rights; see [`ClientRights::renew`]. The old rights remain if the new ones would change
     /// the meaning of its subscriptions.
-    pub(crate) fn renew(&mut self, view: &View, principal: &Principal, client_id: &ClientId) -> Renewed {
+    pub(crate) fn renew(&mut self, view: &View, principal: &Principal, client_id: &ClientId) -> RightsUpdate {
         let mut rights = self.rights.clone();
         let renewed = rights.renew(view, principal, client_id);
-        if renewed == Renewed::Changed && self.are_touched(rights.topic_maps()) {
-            return Renewed::Renamed;
+        if renewed == RightsUpdate::Changed && self.are_remapped_by(rights.topic_maps()) {
+            return RightsUpdate::TopicsRemapped;
         }
         self.rights = rights;
         renewed
     }
 
     /// Whether these topic maps would change the meaning of the client's subscriptions.
-    pub(crate) fn are_touched(&self, after: &TopicMaps) -> bool {
+    pub(crate) fn are_remapped_by(&self, after: &TopicMaps) -> bool {
         let before = self.rights.topic_maps();
         before != after
-            && self.filters.iter().any(|(filter, terms)| is_touched((filter, terms), before, after))
+            && self.filters.iter().any(|(filter, terms)| is_remapped((filter, terms), before, after))
     }
 
     /// Whether the client has a subscription below these topic levels, before topic mapping. An example is
     /// `v1/devices/me/#`.
-    pub(crate) fn are_below(&self, levels: &str) -> bool {
-        let names = self.rights.topic_maps();
-        self.filters.iter().any(|(filter, terms)| names.is_called_below(filter, terms.is_mapped, levels))
+    pub(crate) fn has_filter_below(&self, levels: &str) -> bool {
+        let topic_maps = self.rights.topic_maps();
+        self.filters.iter().any(|(filter, terms)| topic_maps.is_called_below(filter, terms.is_mapped, levels))
     }
 
     /// Abandons a message that the client may no longer receive. If it came through a shared subscription,
     /// another member gets it.
-    pub(crate) fn give_up(&self, delivery: &Delivery) {
+    pub(crate) fn abandon(&self, delivery: &Delivery) {
         if delivery.is_transferable() {
-            self.space.transfer(delivery);
+            self.tenant_router.transfer(delivery);
         }
     }
 
@@ -284,18 +299,18 @@ impl Subscriptions {
         if terms.options.retain_handling.sends(is_new) && !filter.is_shared() {
             self.cursors.retain(|cursor| cursor.filter != filter);
             // Under `$SYS`, the node's statistics are local and the states of bridges are in the log.
-            if self.held.is_none() || filter.as_bytes().starts_with(SYS) {
-                self.cursors.push_back(Cursor::new(filter.clone(), terms));
+            if self.claim.is_none() || filter.as_bytes().starts_with(SYS) {
+                self.cursors.push_back(RetainedCursor::new(filter.clone(), terms));
             }
-            if self.held.is_some() {
-                self.cursors.push_back(Cursor::logged(filter, terms));
+            if self.claim.is_some() {
+                self.cursors.push_back(RetainedCursor::from_log(filter, terms));
             }
         }
     }
 
     /// Whether locally stored retained messages may remain to be read for a stream that `is_ready`.
-    pub(crate) fn awaits_retained(&self, mut flows: impl FnMut(StreamId) -> bool) -> bool {
-        self.cursors.iter().any(|cursor| !cursor.is_logged && flows(cursor.stream()))
+    pub(crate) fn awaits_retained(&self, mut is_ready: impl FnMut(StreamId) -> bool) -> bool {
+        self.cursors.iter().any(|cursor| !cursor.is_from_log && is_ready(cursor.stream()))
     }
 
     /// Reads up to a page of retained messages for a stream that `is_ready`. Returns `false` if there are
@@ -303,12 +318,12 @@ impl Subscriptions {
     pub(crate) fn read_retained(
         &mut self,
         now: Tick,
-        mut flows: impl FnMut(StreamId) -> bool,
+        mut is_ready: impl FnMut(StreamId) -> bool,
         out: &mut Vec<Delivery>,
     ) -> bool {
-        let is_next = |cursor: &Cursor| !cursor.is_logged && flows(cursor.stream());
+        let is_next = |cursor: &RetainedCursor| !cursor.is_from_log && is_ready(cursor.stream());
         let Some(index) = self.cursors.iter().position(is_next) else { return false };
-        if !self.space.retained.read(&mut self.cursors[index], now, RETAINED_PAGE, out) {
+        if !self.tenant_router.retained.read(&mut self.cursors[index], now, RETAINED_PAGE, out) {
             self.cursors.remove(index);
             if self.cursors.is_empty() {
                 self.cursors = VecDeque::new();
@@ -318,37 +333,40 @@ impl Subscriptions {
     }
 
     /// Returns the next cursor into the message log's retained messages, for a stream that `is_ready`.
-    pub(crate) fn next_logged(&self, mut flows: impl FnMut(StreamId) -> bool) -> Option<&Cursor> {
-        self.cursors.iter().find(|cursor| cursor.is_logged && flows(cursor.stream()))
+    pub(crate) fn next_log_cursor(
+        &self,
+        mut is_ready: impl FnMut(StreamId) -> bool,
+    ) -> Option<&RetainedCursor> {
+        self.cursors.iter().find(|cursor| cursor.is_from_log && is_ready(cursor.stream()))
     }
 
     /// Whether retained messages remain to be read from the log.
     pub(crate) fn reads_log(&self) -> bool {
-        self.cursors.iter().any(|cursor| cursor.is_logged)
+        self.cursors.iter().any(|cursor| cursor.is_from_log)
     }
 
     /// Handles a page of retained messages from the log, and returns the deliveries to send directly. There
     /// are none if the client has unsubscribed. Messages that must outlive the connection are queued through
     /// the log instead, and the returned future resolves once they are.
-    pub(crate) fn take_logged(
+    pub(crate) fn handle_retained_page(
         &mut self,
         page: RetainedPage,
     ) -> (Vec<(Position, Delivery)>, Option<BoxFuture<'static, ()>>) {
         let RetainedPage { filter, messages, next } = page;
-        let is_its = |cursor: &Cursor| cursor.is_logged && cursor.filter == filter;
-        let Some(index) = self.cursors.iter().position(is_its) else { return (Vec::new(), None) };
+        let is_match = |cursor: &RetainedCursor| cursor.is_from_log && cursor.filter == filter;
+        let Some(index) = self.cursors.iter().position(is_match) else { return (Vec::new(), None) };
         let cursor = &self.cursors[index];
         let is_first = cursor.after().is_none();
         let deliveries = messages.iter().map(|(position, message)| (*position, cursor.delivery(message)));
-        let is_kept = self.is_kept();
-        let (kept, deliveries): (Vec<_>, Vec<_>) =
-            deliveries.partition(|(_, delivery)| is_kept && delivery.qos() > QoS::AtMostOnce);
+        let is_replicated = self.is_replicated();
+        let (via_log, deliveries): (Vec<_>, Vec<_>) =
+            deliveries.partition(|(_, delivery)| is_replicated && delivery.qos() > QoS::AtMostOnce);
         // If nothing is retained, the log already knows that.
-        let is_news = is_kept && !(is_first && messages.is_empty());
-        let fetched = self.held.as_ref().filter(|_| is_news).and_then(|held| {
-            let stands =
-                kept.iter().map(|(position, delivery)| (*position, delivery.message().topic().clone()));
-            held.fetch(&filter, &stands.collect::<Vec<_>>(), next.as_ref())
+        let must_report = is_replicated && !(is_first && messages.is_empty());
+        let fetched = self.claim.as_ref().filter(|_| must_report).and_then(|claim| {
+            let references =
+                via_log.iter().map(|(position, delivery)| (*position, delivery.message().topic().clone()));
+            claim.queue_retained(&filter, &references.collect::<Vec<_>>(), next.as_ref())
         });
         match next {
             Some(after) => self.cursors[index].advance(after),
@@ -358,8 +376,8 @@ impl Subscriptions {
     }
 
     /// The number of messages queued while the client is offline.
-    pub(crate) fn waiting(&self) -> usize {
-        self.target.map_or(0, |target| self.space.waiting(target))
+    pub(crate) fn queued_count(&self) -> usize {
+        self.target.map_or(0, |target| self.tenant_router.queued_count(target))
     }
 
     /// The client's identity as a publisher.
@@ -369,46 +387,50 @@ impl Subscriptions {
 
     /// Counts messages that were dropped because the client's session was full.
     pub(crate) fn count_dropped(&self, dropped: u64) {
-        Figures::add(&self.space.figures.dropped, dropped);
+        TenantStats::add(&self.tenant_router.stats.dropped, dropped);
     }
 
     /// Whether the client may publish a message.
-    pub(crate) fn may_publish(&self, entry: &Entry, message: &Message) -> bool {
+    pub(crate) fn may_publish(&self, entry: &ConnectionEntry, message: &Message) -> bool {
         !message.topic().is_reserved_for(entry.client_id.as_bytes()) && self.rights.may_publish(message)
     }
 
     /// Copies a message from this client to the administrators who watch it.
     #[inline]
-    pub(crate) fn show(&self, entry: &Entry, message: &Arc<Message>) {
-        self.space.show(message, Some((&entry.principal, &entry.client_id)));
+    pub(crate) fn copy_to_taps(&self, entry: &ConnectionEntry, message: &Arc<Message>) {
+        self.tenant_router.copy_to_taps(message, Some((&entry.principal, &entry.client_id)));
     }
 
     /// Authorizes and publishes a message. Returns the acknowledgement's reason code, which tells whether
     /// there was a subscriber, and a future that the acknowledgement should wait for. An unauthorized message
     /// is not delivered.
-    pub(crate) fn publish(&self, entry: &Entry, message: &Arc<Message>) -> (ReasonCode, Option<Told>) {
+    pub(crate) fn publish(
+        &self,
+        entry: &ConnectionEntry,
+        message: &Arc<Message>,
+    ) -> (ReasonCode, Option<PeerAckFuture>) {
         if message.topic().is_reserved_for(entry.client_id.as_bytes()) {
             return (ReasonCode::NotAuthorized, None);
         }
         if !self.rights.may_publish(message) {
-            self.space.count_denied_publish();
+            self.tenant_router.count_denied_publish();
             return (ReasonCode::NotAuthorized, None);
         }
-        self.show(entry, message);
-        let published = self.space.publish(message, self.publisher());
+        self.copy_to_taps(entry, message);
+        let published = self.tenant_router.publish(message, self.publisher());
         let is_wanted = published.is_wanted;
         (if is_wanted { ReasonCode::Success } else { ReasonCode::NoMatchingSubscribers }, published.room)
     }
 }
 
 /// Whether a subscription made under the topic maps `before` has a different meaning under `after`.
-pub(super) fn is_touched(
+pub(super) fn is_remapped(
     (filter, terms): (&TopicFilter, &SubscriptionTerms),
     before: &TopicMaps,
     after: &TopicMaps,
 ) -> bool {
-    let theirs = before.called_filter(filter).filter(|_| terms.is_mapped);
-    match after.meant_filter(theirs.as_ref().unwrap_or(filter)) {
+    let client_filter = before.called_filter(filter).filter(|_| terms.is_mapped);
+    match after.meant_filter(client_filter.as_ref().unwrap_or(filter)) {
         Meant::Same => terms.is_mapped,
         Meant::Other(meant) => !terms.is_mapped || meant != *filter,
         Meant::Nothing => true,
@@ -417,13 +439,13 @@ pub(super) fn is_touched(
 
 /// The messages that other nodes should forward for a subscription. Stored messages come from the log
 /// instead.
-fn wants(terms: SubscriptionTerms, is_kept: bool) -> Wants {
-    let is_stored = is_kept && terms.options.qos > QoS::AtMostOnce;
-    if is_stored { Wants { qos_0: true, qos_1_2: false } } else { Wants::EVERYTHING }
+fn wants(terms: SubscriptionTerms, is_replicated: bool) -> QosClasses {
+    let is_stored = is_replicated && terms.options.qos > QoS::AtMostOnce;
+    if is_stored { QosClasses { qos_0: true, qos_1_2: false } } else { QosClasses::EVERYTHING }
 }
 
 impl Drop for Subscriptions {
     fn drop(&mut self) {
-        self.leave();
+        self.remove_from_router();
     }
 }

@@ -21,39 +21,39 @@ const COPIES_MAX: usize = 100;
 const BYTES_MAX: usize = 256 * 1024;
 /// The byte budget of all taps on a node together. They share the path to the control plane with the traffic
 /// that ends sessions.
-const ALL_BYTES_MAX: usize = 1024 * 1024;
+const TOTAL_BYTES_MAX: usize = 1024 * 1024;
 /// The maximum number of payload bytes displayed.
-pub(crate) const PAYLOAD_BYTES_SHOWN: usize = 16 * 1024;
+pub(crate) const PAYLOAD_PREVIEW_BYTES: usize = 16 * 1024;
 
 /// All taps of a node.
 #[derive(Default)]
-pub(crate) struct Taps {
+pub(crate) struct TapRegistry {
     /// The number of open taps. While it is zero, a PUBLISH reads nothing else.
     count: AtomicUsize,
-    open: ArcSwap<Vec<Arc<Tap>>>,
+    open: ArcSwap<Vec<Arc<MessageTap>>>,
 }
 
 /// Selects the messages to copy.
 #[derive(Debug)]
-pub(crate) enum Tapped {
+pub(crate) enum TapFilter {
     Device(DeviceName),
     Topics(TopicFilter),
 }
 
 /// Copies selected messages of a tenant.
-pub(crate) struct Tap {
+pub(crate) struct MessageTap {
     tenant: TenantName,
-    of: Tapped,
+    filter: TapFilter,
     /// The remaining budget in copies.
     copies_left: AtomicUsize,
     /// The remaining budget in bytes.
     bytes_left: AtomicUsize,
-    left_out: AtomicU64,
-    copies: mpsc::Sender<Copied>,
+    skipped: AtomicU64,
+    copies: mpsc::Sender<TappedMessage>,
 }
 
 /// A copied message and its publisher, if known.
-pub(crate) struct Copied {
+pub(crate) struct TappedMessage {
     pub(crate) time: Millis,
     pub(crate) device: String,
     pub(crate) client_id: String,
@@ -61,32 +61,32 @@ pub(crate) struct Copied {
 }
 
 /// An open tap and the receiver for its copies. Dropping it closes the tap.
-pub(crate) struct Opened {
-    taps: Arc<Taps>,
-    tap: Arc<Tap>,
-    pub(crate) copies: mpsc::Receiver<Copied>,
+pub(crate) struct TapHandle {
+    taps: Arc<TapRegistry>,
+    tap: Arc<MessageTap>,
+    pub(crate) copies: mpsc::Receiver<TappedMessage>,
 }
 
 /// The publisher of a message, or `None` if it did not come from a client.
-pub(crate) type Author<'a> = Option<(&'a Principal, &'a ClientId)>;
+pub(crate) type MessageAuthor<'a> = Option<(&'a Principal, &'a ClientId)>;
 
-impl Taps {
+impl TapRegistry {
     /// Opens a tap with a full budget.
-    pub(crate) fn open(self: &Arc<Taps>, tenant: TenantName, of: Tapped) -> Opened {
+    pub(crate) fn open(self: &Arc<TapRegistry>, tenant: TenantName, filter: TapFilter) -> TapHandle {
         let (sender, copies) = mpsc::channel(COPIES_MAX);
-        let tap = Arc::new(Tap {
+        let tap = Arc::new(MessageTap {
             tenant,
-            of,
+            filter,
             copies_left: AtomicUsize::new(0),
             bytes_left: AtomicUsize::new(0),
-            left_out: AtomicU64::new(0),
+            skipped: AtomicU64::new(0),
             copies: sender,
         });
-        let opened = Opened { taps: Arc::clone(self), tap, copies };
-        opened.fill();
-        self.change(|open| open.push(Arc::clone(&opened.tap)));
+        let handle = TapHandle { taps: Arc::clone(self), tap, copies };
+        handle.refill();
+        self.change(|open| open.push(Arc::clone(&handle.tap)));
         self.count.fetch_add(1, Ordering::Relaxed);
-        opened
+        handle
     }
 
     /// The number of open taps.
@@ -94,7 +94,7 @@ impl Taps {
         self.count.load(Ordering::Relaxed)
     }
 
-    fn change(&self, change: impl Fn(&mut Vec<Arc<Tap>>)) {
+    fn change(&self, change: impl Fn(&mut Vec<Arc<MessageTap>>)) {
         self.open.rcu(|open| {
             let mut open = Vec::clone(open);
             change(&mut open);
@@ -104,44 +104,44 @@ impl Taps {
 
     /// Copies a published message to the tenant's matching taps.
     #[inline]
-    pub(crate) fn copy(&self, tenant: &TenantName, message: &Arc<Message>, author: Author<'_>) {
+    pub(crate) fn copy(&self, tenant: &TenantName, message: &Arc<Message>, author: MessageAuthor<'_>) {
         if self.count.load(Ordering::Relaxed) > 0 {
             self.copy_to_each(tenant, message, author);
         }
     }
 
     #[cold]
-    fn copy_to_each(&self, tenant: &TenantName, message: &Arc<Message>, author: Author<'_>) {
+    fn copy_to_each(&self, tenant: &TenantName, message: &Arc<Message>, author: MessageAuthor<'_>) {
         for tap in self.open.load().iter().filter(|tap| tap.tenant == *tenant) {
-            if tap.of.is(message, author) {
+            if tap.filter.selects(message, author) {
                 tap.take(message, author);
             }
         }
     }
 }
 
-impl Tapped {
-    fn is(&self, message: &Message, author: Author<'_>) -> bool {
+impl TapFilter {
+    fn selects(&self, message: &Message, author: MessageAuthor<'_>) -> bool {
         match self {
-            Tapped::Device(device) => {
+            TapFilter::Device(device) => {
                 author.is_some_and(|(principal, _)| principal.device.as_ref() == Some(device))
             }
-            Tapped::Topics(filter) => matches(filter, message.topic()),
+            TapFilter::Topics(filter) => matches(filter, message.topic()),
         }
     }
 }
 
-impl Tap {
-    fn take(&self, message: &Arc<Message>, author: Author<'_>) {
+impl MessageTap {
+    fn take(&self, message: &Arc<Message>, author: MessageAuthor<'_>) {
         let (device, client_id) = match author {
             Some((principal, client_id)) => {
                 (principal.device.as_ref().map_or("", DeviceName::as_str), client_id.as_str())
             }
             None => Default::default(),
         };
-        let shown = message.payload().len().min(PAYLOAD_BYTES_SHOWN);
+        let shown = message.payload().len().min(PAYLOAD_PREVIEW_BYTES);
         let bytes = device.len() + client_id.len() + message.topic().len() + shown;
-        let copy = || Copied {
+        let copy = || TappedMessage {
             time: clock::now().millis(),
             device: device.to_owned(),
             client_id: client_id.to_owned(),
@@ -149,23 +149,23 @@ impl Tap {
         };
         let has_room = spend(&self.copies_left, 1) && spend(&self.bytes_left, bytes);
         if !has_room || self.copies.try_send(copy()).is_err() {
-            self.left_out.fetch_add(1, Ordering::Relaxed);
+            self.skipped.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
-impl Opened {
+impl TapHandle {
     /// Counts messages that did not reach the watcher.
-    pub(crate) fn leave_out(&self, messages: u64) {
-        self.tap.left_out.fetch_add(messages, Ordering::Relaxed);
+    pub(crate) fn count_skipped(&self, messages: u64) {
+        self.tap.skipped.fetch_add(messages, Ordering::Relaxed);
     }
 
     /// Refills the tap's budget. Returns the number of messages skipped since the last refill.
-    pub(crate) fn fill(&self) -> u64 {
-        let share = ALL_BYTES_MAX / self.taps.len().max(1);
+    pub(crate) fn refill(&self) -> u64 {
+        let share = TOTAL_BYTES_MAX / self.taps.len().max(1);
         self.tap.copies_left.store(COPIES_MAX, Ordering::Relaxed);
         self.tap.bytes_left.store(share.min(BYTES_MAX), Ordering::Relaxed);
-        self.tap.left_out.swap(0, Ordering::Relaxed)
+        self.tap.skipped.swap(0, Ordering::Relaxed)
     }
 }
 
@@ -174,7 +174,7 @@ fn spend(left: &AtomicUsize, cost: usize) -> bool {
     left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(cost)).is_ok()
 }
 
-impl Drop for Opened {
+impl Drop for TapHandle {
     fn drop(&mut self) {
         self.taps.change(|open| open.retain(|tap| !Arc::ptr_eq(tap, &self.tap)));
         self.taps.count.fetch_sub(1, Ordering::Relaxed);
@@ -184,7 +184,7 @@ impl Drop for Opened {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use revoq_credentials::Credential;
+    use revoq_credentials::TransportCredential;
     use revoq_mqtt::{Publish, PublishProperties, QoS};
 
     use super::*;
@@ -206,30 +206,30 @@ mod tests {
         Arc::new(Message::new(publish, clock::tick(clock::now())))
     }
 
-    fn topics(filter: &str) -> Tapped {
-        Tapped::Topics(filter.parse().expect("a filter"))
+    fn topics(filter: &str) -> TapFilter {
+        TapFilter::Topics(filter.parse().expect("a filter"))
     }
 
-    fn taken(opened: &mut Opened) -> Vec<String> {
-        std::iter::from_fn(|| opened.copies.try_recv().ok())
+    fn taken(handle: &mut TapHandle) -> Vec<String> {
+        std::iter::from_fn(|| handle.copies.try_recv().ok())
             .map(|copied| format!("{} {}", copied.device, copied.message.topic().as_str()))
             .collect()
     }
 
     #[test]
     fn a_tap_copies_only_matching_messages_of_its_tenant() {
-        let taps = Arc::new(Taps::default());
+        let taps = Arc::new(TapRegistry::default());
         let (acme, other) = (tenant("acme"), tenant("other"));
         let pump = Principal {
             tenant: acme.clone(),
             device: "pump".parse().ok(),
-            credential: Credential::Anonymous,
+            credential: TransportCredential::Anonymous,
             secret: None,
         };
         let client_id = "c".parse().expect("a client id");
         taps.copy(&acme, &message("a/0", 1), None);
-        let mut of_topics = taps.open(acme.clone(), topics("a/+"));
-        let mut of_device = taps.open(acme.clone(), Tapped::Device("pump".parse().expect("a name")));
+        let mut topic_tap = taps.open(acme.clone(), topics("a/+"));
+        let mut device_tap = taps.open(acme.clone(), TapFilter::Device("pump".parse().expect("a name")));
         for (tenant, topic, author) in [
             (&acme, "a/1", None),
             (&acme, "a/2", Some((&pump, &client_id))),
@@ -238,32 +238,32 @@ mod tests {
         ] {
             taps.copy(tenant, &message(topic, 1), author);
         }
-        assert_eq!(taken(&mut of_topics), [" a/1", "pump a/2"]);
-        assert_eq!(taken(&mut of_device), ["pump a/2", "pump b"]);
-        drop(of_topics);
+        assert_eq!(taken(&mut topic_tap), [" a/1", "pump a/2"]);
+        assert_eq!(taken(&mut device_tap), ["pump a/2", "pump b"]);
+        drop(topic_tap);
         assert_eq!(taps.len(), 1);
-        drop(of_device);
+        drop(device_tap);
         assert_eq!(taps.len(), 0, "with no open tap, a PUBLISH reads only the count");
     }
 
     #[test]
     fn messages_beyond_the_count_or_byte_budget_are_skipped_and_counted() {
-        let taps = Arc::new(Taps::default());
+        let taps = Arc::new(TapRegistry::default());
         let acme = tenant("acme");
-        let mut opened = taps.open(acme.clone(), topics("#"));
+        let mut handle = taps.open(acme.clone(), topics("#"));
         let mut flood = |size: usize, times: usize| {
-            opened.fill();
+            handle.refill();
             for _ in 0..times {
                 taps.copy(&acme, &message("t", size), None);
             }
-            (taken(&mut opened).len(), opened.fill())
+            (taken(&mut handle).len(), handle.refill())
         };
         assert_eq!(flood(1, COPIES_MAX + 7), (COPIES_MAX, 7));
         // Only the displayed part of a payload counts, however long the payload is.
-        let shown = PAYLOAD_BYTES_SHOWN + 1;
+        let shown = PAYLOAD_PREVIEW_BYTES + 1;
         assert_eq!(flood(10 * shown, 20), (BYTES_MAX / shown, 20 - (BYTES_MAX / shown) as u64));
         let others: Vec<_> = (1..16).map(|_| taps.open(acme.clone(), topics("of/others"))).collect();
-        assert_eq!(flood(shown, 20).0, ALL_BYTES_MAX / 16 / shown, "all taps share one byte budget");
+        assert_eq!(flood(shown, 20).0, TOTAL_BYTES_MAX / 16 / shown, "all taps share one byte budget");
         drop(others);
         assert_eq!(flood(1, 1), (1, 0));
     }

@@ -11,68 +11,88 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use super::quic::Quic;
-use super::slots::{canonical, network};
-use super::tls::{Acceptor, Cause, Identity, Objection, TlsSocket, Trust, WRITE_BUFFER_MAX};
-use super::websocket::{self, Terms};
-use super::{Arrival, Entrance, Evidence, Layers, Slot, Stream, proxy};
-use crate::access::{Refusal, Refusals, Transport};
+use super::limiter::{canonical, network};
+use super::quic::QuicConnection;
+use super::tls::{
+    CertificateIdentity, CertificateRejection, ClientTlsAcceptor, ClientTrustStore, HandshakeFailureCause,
+    TlsSocket, WRITE_BUFFER_MAX,
+};
+use super::websocket::{self, WebSocketOptions};
+use super::{
+    ConnectionPermit, HandshakeIdentity, IncomingConnection, PeerInfo, TransportLayers, TransportStream,
+    proxy,
+};
+use crate::access::{RefusalLog, RefusedClient, Transport};
 use crate::clock;
 use crate::metrics::Metrics;
 
 /// How long the client has to read the alert or HTTP response after a failed handshake.
-const REFUSAL_LINGER: Duration = Duration::from_secs(1);
+const REJECTION_LINGER: Duration = Duration::from_secs(1);
 /// The maximum number of bytes to read and discard during that time.
-const REFUSAL_LINGER_BYTES: u64 = 64 * 1024;
+const REJECTION_LINGER_BYTES: u64 = 64 * 1024;
 
 /// The node's configuration and shared state for client handshakes.
-pub(crate) struct Handshake {
+pub(crate) struct Handshaker {
     /// The time limit for all handshakes of one connection.
     pub(crate) timeout: Duration,
     /// The maximum MQTT packet size in bytes, which a WebSocket message must be able to hold.
     pub(crate) packet_size_max: u32,
     /// Identifies clients by certificate.
-    pub(crate) trust: Arc<Trust>,
+    pub(crate) trust: Arc<ClientTrustStore>,
     /// Records failed handshakes.
-    pub(crate) refusals: Arc<Refusals>,
+    pub(crate) refusals: Arc<RefusalLog>,
     pub(crate) metrics: Arc<Metrics>,
 }
 
-impl Handshake {
+impl Handshaker {
     /// Performs all handshakes. On failure, counts the cause and returns `None`.
-    pub(crate) async fn perform(&self, slot: &Slot, entrance: Entrance) -> Option<(Stream, Arrival)> {
-        let entrance = match entrance {
-            Entrance::Socket(socket, address, layers) if layers.are_none() => {
-                let arrival = Arrival { evidence: Evidence::Anonymous, address, transport: Transport::Tcp };
-                return Some((Stream::Plain(socket), arrival));
+    pub(crate) async fn perform(
+        &self,
+        connection_permit: &ConnectionPermit,
+        incoming_connection: IncomingConnection,
+    ) -> Option<(TransportStream, PeerInfo)> {
+        let incoming_connection = match incoming_connection {
+            IncomingConnection::Socket(socket, address, layers) if layers.is_plain_tcp() => {
+                let peer_info =
+                    PeerInfo { identity: HandshakeIdentity::Anonymous, address, transport: Transport::Tcp };
+                return Some((TransportStream::Plain(socket), peer_info));
             }
-            entrance => entrance,
+            incoming_connection => incoming_connection,
         };
-        let Ok(permit) = slot.slots().handshakes.try_acquire() else {
+        let Ok(permit) = connection_permit.limiter().handshakes.try_acquire() else {
             self.metrics.limits.handshakes.inc();
             return None;
         };
-        let objection = Arc::<Objection>::default();
-        let attempt = Attempt { handshake: self, slot, greeted: OnceLock::new(), objection: &objection };
+        let rejection = Arc::<CertificateRejection>::default();
+        let attempt = HandshakeAttempt {
+            handshake: self,
+            connection_permit,
+            hello_address: OnceLock::new(),
+            rejection: &rejection,
+        };
         let accepted = async {
-            match entrance {
-                Entrance::Socket(socket, address, layers) => attempt.accept(socket, address, &layers).await,
-                Entrance::Quic(incoming, multi_stream) => attempt.accept_quic(*incoming, multi_stream).await,
+            match incoming_connection {
+                IncomingConnection::Socket(socket, address, layers) => {
+                    attempt.accept(socket, address, &layers).await
+                }
+                IncomingConnection::Quic(incoming, multi_stream) => {
+                    attempt.accept_quic(*incoming, multi_stream).await
+                }
             }
         };
-        let accepted = tokio::time::timeout(self.timeout, objection.clone().within(accepted)).await;
+        let accepted = tokio::time::timeout(self.timeout, rejection.clone().scope(accepted)).await;
         drop(permit);
         match accepted {
             Ok(Ok(accepted)) => Some(accepted),
-            Ok(Err(NoConnection::Closed)) => None,
-            Ok(Err(NoConnection::Told(wire))) => {
-                let _ = tokio::time::timeout(REFUSAL_LINGER, linger(wire)).await;
+            Ok(Err(HandshakeFailure::Closed)) => None,
+            Ok(Err(HandshakeFailure::ErrorSent(stream))) => {
+                let _ = tokio::time::timeout(REJECTION_LINGER, linger(stream)).await;
                 None
             }
-            Err(late) => {
+            Err(elapsed) => {
                 self.metrics.handshakes.timed_out.inc();
-                if let Some(address) = attempt.greeted.get() {
-                    attempt.tell(*address, Cause::TOO_SLOW, &late);
+                if let Some(address) = attempt.hello_address.get() {
+                    attempt.record_failure(*address, HandshakeFailureCause::TOO_SLOW, &elapsed);
                 }
                 None
             }
@@ -81,65 +101,73 @@ impl Handshake {
 
     /// Identifies the client from the connection's certificate chain. The verifier cannot supply this,
     /// because resumed handshakes skip it.
-    fn evidence(&self, chain: Option<&[CertificateDer<'_>]>) -> Evidence {
+    fn identify(&self, chain: Option<&[CertificateDer<'_>]>) -> HandshakeIdentity {
         let Some((chain, leaf)) = chain.and_then(|chain| Some((chain, chain.first()?))) else {
-            return Evidence::Anonymous;
+            return HandshakeIdentity::Anonymous;
         };
         match self.trust.identify(leaf, clock::now().millis()) {
-            Ok(Identity::Vouched(principal)) => Evidence::Vouched(principal),
-            Ok(Identity::Unknown { fingerprint, not_after }) => {
-                Evidence::Leaf { fingerprint, not_after, candidate: self.trust.candidate(chain) }
-            }
-            Err(error) => Evidence::Invalid(error),
+            Ok(CertificateIdentity::Issued(principal)) => HandshakeIdentity::Issued(principal),
+            Ok(CertificateIdentity::Unknown { fingerprint, not_after }) => HandshakeIdentity::UnknownLeaf {
+                fingerprint,
+                not_after,
+                candidate: self.trust.candidate(chain),
+            },
+            Err(error) => HandshakeIdentity::Invalid(error),
         }
     }
 }
 
 /// The outcome of a failed handshake.
-enum NoConnection {
+enum HandshakeFailure {
     /// There is no error to send, or the peer has gone.
     Closed,
     /// An error was sent, and the client needs time to read it.
-    Told(Box<dyn Wire>),
+    ErrorSent(Box<dyn AsyncStream>),
 }
 
-trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
+trait AsyncStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Wire for S {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> AsyncStream for S {}
 
 /// The handshakes of one connection.
-struct Attempt<'a> {
-    handshake: &'a Handshake,
-    slot: &'a Slot,
+struct HandshakeAttempt<'a> {
+    handshake: &'a Handshaker,
+    connection_permit: &'a ConnectionPermit,
     /// The client's address, set once it has sent a `ClientHello`.
-    greeted: OnceLock<SocketAddr>,
+    hello_address: OnceLock<SocketAddr>,
     /// The verifier's reason for rejecting the client's certificate, if any.
-    objection: &'a Objection,
+    rejection: &'a CertificateRejection,
 }
 
-impl Attempt<'_> {
+impl HandshakeAttempt<'_> {
     async fn accept(
         &self,
         mut socket: TcpStream,
         peer: SocketAddr,
-        layers: &Layers,
-    ) -> Result<(Stream, Arrival), NoConnection> {
+        layers: &TransportLayers,
+    ) -> Result<(TransportStream, PeerInfo), HandshakeFailure> {
         let address = if layers.proxy { self.client_address(&mut socket, peer).await? } else { peer };
-        let arrival = |evidence, transport| Arrival { evidence, address, transport };
+        let peer_info = |identity, transport| PeerInfo { identity, address, transport };
         let Some(tls) = &layers.tls else {
-            let arrival = arrival(Evidence::Anonymous, Transport::WebSocket);
+            let peer_info = peer_info(HandshakeIdentity::Anonymous, Transport::WebSocket);
             return match &layers.websocket {
-                Some(terms) => Ok((Stream::WebSocket(self.upgrade(socket, terms).await?), arrival)),
-                None => Ok((Stream::Plain(socket), Arrival { transport: Transport::Tcp, ..arrival })),
+                Some(options) => {
+                    Ok((TransportStream::WebSocket(self.upgrade(socket, options).await?), peer_info))
+                }
+                None => {
+                    Ok((TransportStream::Plain(socket), PeerInfo { transport: Transport::Tcp, ..peer_info }))
+                }
             };
         };
-        let stream = self.secure(socket, address, tls).await?;
+        let stream = self.accept_tls(socket, address, tls).await?;
         let connection = stream.get_ref().1;
-        let evidence = self.handshake.evidence(connection.peer_certificates());
-        let arrival = arrival(evidence, transport(connection, layers.websocket.is_some()));
+        let identity = self.handshake.identify(connection.peer_certificates());
+        let peer_info = peer_info(identity, transport(connection, layers.websocket.is_some()));
         match &layers.websocket {
-            Some(terms) => Ok((Stream::SecureWebSocket(self.upgrade(stream, terms).await?), arrival)),
-            None => Ok((Stream::Tls(Box::new(stream)), arrival)),
+            Some(options) => {
+                Ok((TransportStream::SecureWebSocket(self.upgrade(stream, options).await?), peer_info))
+            }
+            None => Ok((TransportStream::Tls(Box::new(stream)), peer_info)),
         }
     }
 
@@ -149,27 +177,27 @@ impl Attempt<'_> {
         &self,
         socket: &mut TcpStream,
         peer: SocketAddr,
-    ) -> Result<SocketAddr, NoConnection> {
+    ) -> Result<SocketAddr, HandshakeFailure> {
         let named = proxy::read(socket).await.map_err(|fault| {
             tracing::debug!(%peer, %fault, "connection closed: no valid PROXY header");
             self.handshake.metrics.handshakes.no_proxy_header.inc();
-            NoConnection::Closed
+            HandshakeFailure::Closed
         })?;
         let address = canonical(named.unwrap_or(peer));
-        if self.slot.arrive(address) { Ok(address) } else { Err(NoConnection::Closed) }
+        if self.connection_permit.set_address(address) { Ok(address) } else { Err(HandshakeFailure::Closed) }
     }
 
-    async fn secure(
+    async fn accept_tls(
         &self,
         socket: TcpStream,
         address: SocketAddr,
-        tls: &Acceptor,
-    ) -> Result<TlsStream<TlsSocket>, NoConnection> {
+        tls: &ClientTlsAcceptor,
+    ) -> Result<TlsStream<TlsSocket>, HandshakeFailure> {
         let handshakes = &self.handshake.metrics.handshakes;
         let mut socket = TlsSocket::new(socket);
-        let accepted = match socket.greet().await {
+        let accepted = match socket.read_client_hello().await {
             Ok(()) => {
-                self.greeted.get_or_init(|| address);
+                self.hello_address.get_or_init(|| address);
                 tls.accept(socket).await
             }
             Err(error) => Err((error, socket)),
@@ -185,31 +213,31 @@ impl Attempt<'_> {
                 };
                 Ok(stream)
             }
-            Err((_, socket)) if socket.is_silent() => Err(NoConnection::Closed),
-            Err((error, socket)) if socket.is_foreign() => {
+            Err((_, socket)) if socket.is_silent() => Err(HandshakeFailure::Closed),
+            Err((error, socket)) if socket.is_not_tls() => {
                 handshakes.not_tls.inc();
-                self.tell(address, Cause::NO_TLS, &error);
-                Err(NoConnection::Closed)
+                self.record_failure(address, HandshakeFailureCause::NO_TLS, &error);
+                Err(HandshakeFailure::Closed)
             }
             Err((error, socket)) => {
                 handshakes.failed.inc();
-                self.tell(address, Cause::of(&error), &error);
-                Err(NoConnection::Told(Box::new(socket)))
+                self.record_failure(address, HandshakeFailureCause::of(&error), &error);
+                Err(HandshakeFailure::ErrorSent(Box::new(socket)))
             }
         }
     }
 
-    async fn upgrade<S: Wire + 'static>(
+    async fn upgrade<S: AsyncStream + 'static>(
         &self,
         stream: S,
-        terms: &Terms,
-    ) -> Result<Box<websocket::WebSocket<S>>, NoConnection> {
-        match websocket::upgrade(stream, terms, self.handshake.packet_size_max).await {
+        options: &WebSocketOptions,
+    ) -> Result<Box<websocket::WebSocket<S>>, HandshakeFailure> {
+        match websocket::upgrade(stream, options, self.handshake.packet_size_max).await {
             Ok(stream) => Ok(Box::new(stream)),
-            Err(websocket::NoWebSocket::Gone) => Err(NoConnection::Closed),
-            Err(websocket::NoWebSocket::Told(stream)) => {
+            Err(websocket::WebSocketUpgradeError::Disconnected) => Err(HandshakeFailure::Closed),
+            Err(websocket::WebSocketUpgradeError::ErrorSent(stream)) => {
                 self.handshake.metrics.handshakes.no_websocket.inc();
-                Err(NoConnection::Told(Box::new(stream)))
+                Err(HandshakeFailure::ErrorSent(Box::new(stream)))
             }
         }
     }
@@ -219,50 +247,53 @@ impl Attempt<'_> {
         &self,
         incoming: quinn::Incoming,
         multi_stream: bool,
-    ) -> Result<(Stream, Arrival), NoConnection> {
+    ) -> Result<(TransportStream, PeerInfo), HandshakeFailure> {
         let address = canonical(incoming.remote_address());
         let connecting = async { incoming.accept()?.await };
         let connection = connecting.await.map_err(|error| {
             self.handshake.metrics.handshakes.failed.inc();
-            self.tell(address, Cause::of_quic(&error, self.objection), &error);
-            NoConnection::Closed
+            self.record_failure(address, HandshakeFailureCause::of_quic(&error, self.rejection), &error);
+            HandshakeFailure::Closed
         })?;
         self.handshake.metrics.handshakes.quic.inc();
-        let streams = connection.accept_bi().await.map_err(|_| NoConnection::Closed)?;
+        let streams = connection.accept_bi().await.map_err(|_| HandshakeFailure::Closed)?;
         let identity = connection.peer_identity();
         let chain = identity.and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok());
-        let arrival = Arrival {
-            evidence: self.handshake.evidence(chain.as_ref().map(|chain| &chain[..])),
+        let peer_info = PeerInfo {
+            identity: self.handshake.identify(chain.as_ref().map(|chain| &chain[..])),
             address: canonical(connection.remote_address()),
             transport: Transport::Quic,
         };
-        Ok((Stream::Quic(Box::new(Quic::new(connection, streams, multi_stream))), arrival))
+        Ok((
+            TransportStream::Quic(Box::new(QuicConnection::new(connection, streams, multi_stream))),
+            peer_info,
+        ))
     }
 
     /// Counts a failure by cause and records it for the operator. Repeats are only logged at debug level.
-    fn tell(&self, address: SocketAddr, cause: Cause, error: &dyn Display) {
+    fn record_failure(&self, address: SocketAddr, cause: HandshakeFailureCause, error: &dyn Display) {
         self.handshake.metrics.handshake_failures(cause.name).inc();
-        let Cause { name, remedy } = cause;
+        let HandshakeFailureCause { name, remedy } = cause;
         let now = clock::now();
-        let (device, cause) = (self.objection.device(), name.to_owned());
-        let refusal = Refusal { time: now.millis(), address, device, client_id: String::new(), cause };
-        let who = refusal.who();
-        if self.handshake.refusals.note(refusal, network(address.ip()), now.boot) {
-            tracing::info!(address = %address.ip(), device = who, cause = name, remedy, %error, "handshake failed");
+        let (device, cause) = (self.rejection.device(), name.to_owned());
+        let refusal = RefusedClient { time: now.millis(), address, device, client_id: String::new(), cause };
+        let owner = refusal.device_path();
+        if self.handshake.refusals.record(refusal, network(address.ip()), now.boot) {
+            tracing::info!(address = %address.ip(), device = owner, cause = name, remedy, %error, "handshake failed");
         } else {
-            tracing::debug!(%address, device = who, cause = name, %error, "handshake failed");
+            tracing::debug!(%address, device = owner, cause = name, %error, "handshake failed");
         }
     }
 }
 
 /// Lets the client read the error. Closing a socket with unread data sends a reset, which may lose it.
-async fn linger(mut wire: Box<dyn Wire>) {
-    if wire.shutdown().await.is_err() {
+async fn linger(mut stream: Box<dyn AsyncStream>) {
+    if stream.shutdown().await.is_err() {
         return;
     }
-    let mut left = REFUSAL_LINGER_BYTES;
-    let mut scrap = [0; 512];
-    while let Ok(count @ 1..) = wire.read(&mut scrap).await {
+    let mut left = REJECTION_LINGER_BYTES;
+    let mut discarded = [0; 512];
+    while let Ok(count @ 1..) = stream.read(&mut discarded).await {
         left = left.saturating_sub(count as u64);
         if left == 0 {
             return;

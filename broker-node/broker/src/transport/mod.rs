@@ -1,9 +1,9 @@
 //! The layers between a socket and MQTT: connection limits, handshakes and byte streams.
 
 mod handshake;
+mod limiter;
 mod proxy;
 pub(crate) mod quic;
-mod slots;
 mod stream;
 pub(crate) mod tls;
 pub(crate) mod websocket;
@@ -15,76 +15,76 @@ use revoq_credentials::{Fingerprint, Millis, Principal};
 use rustls::CertificateError;
 use tokio::net::TcpStream;
 
-pub(crate) use handshake::Handshake;
-pub(crate) use slots::{Slot, Slots, canonical, network};
-pub(crate) use stream::Stream;
+pub(crate) use handshake::Handshaker;
+pub(crate) use limiter::{ConnectionLimiter, ConnectionPermit, canonical, network};
+pub(crate) use stream::TransportStream;
 
 use crate::access::Transport;
-pub(crate) use crate::config::{OwnToken, TopicToken};
-use tls::{Acceptor, Candidate};
-use websocket::Terms;
+pub(crate) use crate::config::{TopicToken, TopicTokenRestriction};
+use tls::{ClientTlsAcceptor, FirstUseCandidate};
+use websocket::WebSocketOptions;
 
 /// A connection accepted by a listener.
-pub(crate) enum Entrance {
+pub(crate) enum IncomingConnection {
     /// A TCP socket, its peer address and its transport layers.
-    Socket(TcpStream, SocketAddr, Arc<Layers>),
+    Socket(TcpStream, SocketAddr, Arc<TransportLayers>),
     /// An incoming QUIC connection, and whether it may have data streams.
     Quic(Box<quinn::Incoming>, bool),
 }
 
-impl Entrance {
+impl IncomingConnection {
     /// Returns the listener's `topic_token` and `topic_token_required` options.
     pub(crate) fn topic_token(&self) -> Option<(TopicToken, bool)> {
         match self {
-            Entrance::Socket(_, _, layers) => {
+            IncomingConnection::Socket(_, _, layers) => {
                 Some((layers.topic_token.clone()?, layers.topic_token_required))
             }
-            Entrance::Quic(..) => None,
+            IncomingConnection::Quic(..) => None,
         }
     }
 }
 
 /// The layers between the socket and MQTT, outermost first, and the listener's authentication options.
 #[derive(Default)]
-pub(crate) struct Layers {
+pub(crate) struct TransportLayers {
     /// Whether a PROXY protocol header is expected.
     pub(crate) proxy: bool,
-    pub(crate) tls: Option<Acceptor>,
-    pub(crate) websocket: Option<Terms>,
+    pub(crate) tls: Option<ClientTlsAcceptor>,
+    pub(crate) websocket: Option<WebSocketOptions>,
     /// The position of the token in the topics of clients that connect without credentials.
     pub(crate) topic_token: Option<TopicToken>,
     /// Whether every client needs its own token to publish to those topics.
     pub(crate) topic_token_required: bool,
 }
 
-impl Layers {
+impl TransportLayers {
     /// Returns whether this is plain MQTT over TCP, which has no handshake.
-    pub(crate) fn are_none(&self) -> bool {
+    pub(crate) fn is_plain_tcp(&self) -> bool {
         !self.proxy && self.tls.is_none() && self.websocket.is_none()
     }
 }
 
 /// The client's identity, as established by the transport handshake.
 #[derive(Debug)]
-pub(crate) enum Evidence {
+pub(crate) enum HandshakeIdentity {
     /// The client presented no certificate.
     Anonymous,
     /// The client holds the key of a certificate issued by one of our authorities.
-    Vouched(Principal),
+    Issued(Principal),
     /// The client holds the key of some other certificate, which may be registered.
-    Leaf {
+    UnknownLeaf {
         fingerprint: Fingerprint,
         not_after: Millis,
         /// Used if the certificate is not registered.
-        candidate: Option<Box<Candidate>>,
+        candidate: Option<Box<FirstUseCandidate>>,
     },
     /// A resumed handshake restored a certificate that would no longer be accepted.
     Invalid(CertificateError),
 }
 
 /// A connected client's address, transport and handshake identity.
-pub(crate) struct Arrival {
-    pub(crate) evidence: Evidence,
+pub(crate) struct PeerInfo {
+    pub(crate) identity: HandshakeIdentity,
     pub(crate) address: SocketAddr,
     pub(crate) transport: Transport,
 }

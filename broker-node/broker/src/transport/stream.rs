@@ -8,29 +8,29 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use super::quic::{DataStreams, Quic};
+use super::quic::{DataStreams, QuicConnection};
 use super::tls::TlsSocket;
 use super::websocket::WebSocket;
 
 /// The transport of a connection.
-pub(crate) enum Stream {
+pub(crate) enum TransportStream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TlsSocket>>),
     WebSocket(Box<WebSocket<TcpStream>>),
     SecureWebSocket(Box<WebSocket<TlsStream<TlsSocket>>>),
-    Quic(Box<Quic>),
+    Quic(Box<QuicConnection>),
 }
 
-impl Stream {
+impl TransportStream {
     /// Reads into `buffer`. Returns zero at the end of the stream, even if the peer closed TLS without
     /// `close_notify`.
     pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         let read = match self {
-            Stream::Plain(socket) => poll_read(socket, cx, buffer),
-            Stream::Tls(stream) => poll_read(&mut **stream, cx, buffer),
-            Stream::WebSocket(stream) => stream.poll_read(cx, buffer),
-            Stream::SecureWebSocket(stream) => stream.poll_read(cx, buffer),
-            Stream::Quic(stream) => stream.poll_read(cx, buffer),
+            TransportStream::Plain(socket) => poll_read(socket, cx, buffer),
+            TransportStream::Tls(stream) => poll_read(&mut **stream, cx, buffer),
+            TransportStream::WebSocket(stream) => stream.poll_read(cx, buffer),
+            TransportStream::SecureWebSocket(stream) => stream.poll_read(cx, buffer),
+            TransportStream::Quic(stream) => stream.poll_read(cx, buffer),
         };
         match read {
             Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(0)),
@@ -41,22 +41,22 @@ impl Stream {
     /// Writes part of `bytes`. A partial write must be continued: see [`Self::is_mid_frame`].
     pub(crate) fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self {
-            Stream::Plain(socket) => Pin::new(socket).poll_write(cx, bytes),
-            Stream::Tls(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Stream::WebSocket(stream) => stream.poll_write(cx, bytes),
-            Stream::SecureWebSocket(stream) => stream.poll_write(cx, bytes),
-            Stream::Quic(stream) => stream.poll_write(cx, bytes),
+            TransportStream::Plain(socket) => Pin::new(socket).poll_write(cx, bytes),
+            TransportStream::Tls(stream) => Pin::new(stream).poll_write(cx, bytes),
+            TransportStream::WebSocket(stream) => stream.poll_write(cx, bytes),
+            TransportStream::SecureWebSocket(stream) => stream.poll_write(cx, bytes),
+            TransportStream::Quic(stream) => stream.poll_write(cx, bytes),
         }
     }
 
     pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
-            Stream::Plain(socket) => Pin::new(socket).poll_flush(cx),
-            Stream::Tls(stream) => Pin::new(stream).poll_flush(cx),
-            Stream::WebSocket(stream) => stream.poll_flush(cx),
-            Stream::SecureWebSocket(stream) => stream.poll_flush(cx),
+            TransportStream::Plain(socket) => Pin::new(socket).poll_flush(cx),
+            TransportStream::Tls(stream) => Pin::new(stream).poll_flush(cx),
+            TransportStream::WebSocket(stream) => stream.poll_flush(cx),
+            TransportStream::SecureWebSocket(stream) => stream.poll_flush(cx),
             // quinn sends without a flush.
-            Stream::Quic(_) => Poll::Ready(Ok(())),
+            TransportStream::Quic(_) => Poll::Ready(Ok(())),
         }
     }
 
@@ -64,44 +64,47 @@ impl Stream {
     /// closes the connection.
     pub(crate) fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
-            Stream::Plain(socket) => Pin::new(socket).poll_shutdown(cx),
-            Stream::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
-            Stream::WebSocket(stream) => stream.poll_shutdown(cx),
-            Stream::SecureWebSocket(stream) => stream.poll_shutdown(cx),
-            Stream::Quic(stream) => stream.poll_shutdown(cx),
+            TransportStream::Plain(socket) => Pin::new(socket).poll_shutdown(cx),
+            TransportStream::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
+            TransportStream::WebSocket(stream) => stream.poll_shutdown(cx),
+            TransportStream::SecureWebSocket(stream) => stream.poll_shutdown(cx),
+            TransportStream::Quic(stream) => stream.poll_shutdown(cx),
         }
     }
 
     /// Returns whether a transport frame is partially written. Nothing else can be written until it is
     /// complete.
-    pub(crate) fn is_midway(&self) -> bool {
+    pub(crate) fn is_mid_frame(&self) -> bool {
         match self {
-            Stream::Plain(_) | Stream::Tls(_) | Stream::Quic(_) => false,
-            Stream::WebSocket(stream) => stream.is_midway(),
-            Stream::SecureWebSocket(stream) => stream.is_midway(),
+            TransportStream::Plain(_) | TransportStream::Tls(_) | TransportStream::Quic(_) => false,
+            TransportStream::WebSocket(stream) => stream.is_mid_frame(),
+            TransportStream::SecureWebSocket(stream) => stream.is_mid_frame(),
         }
     }
 
     /// Returns whether the transport has its own data to write, such as a pong. Flushing writes it.
-    pub(crate) fn owes(&self) -> bool {
+    pub(crate) fn has_pending_control(&self) -> bool {
         match self {
-            Stream::Plain(_) | Stream::Tls(_) | Stream::Quic(_) => false,
-            Stream::WebSocket(stream) => stream.owes(),
-            Stream::SecureWebSocket(stream) => stream.owes(),
+            TransportStream::Plain(_) | TransportStream::Tls(_) | TransportStream::Quic(_) => false,
+            TransportStream::WebSocket(stream) => stream.has_pending_control(),
+            TransportStream::SecureWebSocket(stream) => stream.has_pending_control(),
         }
     }
 
     /// Takes the data streams, if the connection may have any.
     pub(crate) fn take_data_streams(&mut self) -> Option<Box<DataStreams>> {
         match self {
-            Stream::Quic(stream) => stream.data.take(),
-            Stream::Plain(_) | Stream::Tls(_) | Stream::WebSocket(_) | Stream::SecureWebSocket(_) => None,
+            TransportStream::Quic(stream) => stream.data.take(),
+            TransportStream::Plain(_)
+            | TransportStream::Tls(_)
+            | TransportStream::WebSocket(_)
+            | TransportStream::SecureWebSocket(_) => None,
         }
     }
 
     /// Puts back the data streams after [`Self::take_data_streams`].
     pub(crate) fn put_data_streams(&mut self, streams: Box<DataStreams>) {
-        if let Stream::Quic(stream) = self {
+        if let TransportStream::Quic(stream) = self {
             stream.data = Some(streams);
         }
     }
@@ -110,11 +113,11 @@ impl Stream {
     /// cannot make it linger.
     pub(crate) fn reset_on_drop(&self) {
         let socket = match self {
-            Stream::Plain(socket) => socket,
-            Stream::Tls(stream) => stream.get_ref().0.tcp(),
-            Stream::WebSocket(stream) => stream.get_ref(),
-            Stream::SecureWebSocket(stream) => stream.get_ref().get_ref().0.tcp(),
-            Stream::Quic(stream) => return stream.close(),
+            TransportStream::Plain(socket) => socket,
+            TransportStream::Tls(stream) => stream.get_ref().0.tcp(),
+            TransportStream::WebSocket(stream) => stream.get_ref(),
+            TransportStream::SecureWebSocket(stream) => stream.get_ref().get_ref().0.tcp(),
+            TransportStream::Quic(stream) => return stream.close(),
         };
         if let Err(error) = socket.set_zero_linger() {
             tracing::debug!(%error, "cannot set SO_LINGER");
@@ -137,14 +140,14 @@ mod tests {
 
     /// The baseline for the size check: the rare transports must not make the stream type larger.
     #[expect(dead_code, reason = "only its size is used")]
-    enum WithoutTheOthers {
+    enum TcpOrTlsStream {
         Plain(TcpStream),
         Tls(Box<TlsStream<TlsSocket>>),
     }
 
     #[test]
     fn other_transports_do_not_enlarge_tcp_and_tls_connections() {
-        assert_eq!(size_of::<Stream>(), size_of::<WithoutTheOthers>());
+        assert_eq!(size_of::<TransportStream>(), size_of::<TcpOrTlsStream>());
         assert!(size_of::<WebSocket<TcpStream>>() <= 384, "{}", size_of::<WebSocket<TcpStream>>());
     }
 }

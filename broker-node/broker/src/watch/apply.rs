@@ -4,46 +4,48 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use prost::Message as _;
-use revoq_credentials::{Affected, Change, Event, Revision, View};
+use revoq_credentials::{AffectedPrincipals, Change, Event, Revision, View};
 use revoq_proto::{NO_LINK_TO_MAX, v1};
 use v1::broker_message::Cut;
 
-use super::{Governed, Sweep};
-use crate::access::Swept;
+use super::{Sweep, WatchContext};
+use crate::access::SweepResult;
 use crate::clock::since_boot;
 
 /// The result of applying a batch of events or a snapshot. The gates are shut, but the connections are not
 /// yet closed.
-pub(super) struct Applied {
+pub(super) struct AppliedChanges {
     /// The view's revision, for the acknowledgement.
     pub(super) revision: u64,
     pub(super) cuts: Vec<Cut>,
     /// Whether this node was removed from the cluster.
     pub(super) is_removed: bool,
-    sweeps: Vec<Swept>,
+    sweeps: Vec<SweepResult>,
     /// The credentials affected by the changes.
-    credentials: Vec<Affected>,
+    credentials: Vec<AffectedPrincipals>,
 }
 
 /// Applies events that arrived at `received`.
-pub(super) fn events(governed: &Governed, events: &[Event], received: Instant) -> Applied {
-    let mut view = View::clone(&governed.access.view.load());
+pub(super) fn events(context: &WatchContext, events: &[Event], received: Instant) -> AppliedChanges {
+    let mut view = View::clone(&context.access.view.load());
     let affected: Vec<_> = events.iter().map(|event| (event.revision, view.apply(event))).collect();
-    let is_removed = affected.iter().any(|(_, affected)| affected.contains(&Affected::Node(governed.node)));
+    let is_removed =
+        affected.iter().any(|(_, affected)| affected.contains(&AffectedPrincipals::Node(context.node)));
     if is_removed {
         // This must precede the acknowledgement, after which no fence waits for this node.
-        let sessions = governed.access.remove();
+        let sessions = context.access.remove();
         tracing::error!(sessions, "this node was removed from the cluster; its sessions are closed");
     }
-    governed.publish(view);
-    let mut applied = Applied { is_removed, ..Applied::new(governed.access.view.load().revision()) };
+    context.publish(view);
+    let mut applied =
+        AppliedChanges { is_removed, ..AppliedChanges::new(context.access.view.load().revision()) };
     for (revision, affected) in affected {
-        applied.sweep(governed, revision, affected, received);
+        applied.sweep(context, revision, affected, received);
     }
-    applied.tell(governed);
+    applied.notify(context);
     for change in events.iter().flat_map(|event| &event.changes) {
         if let Change::Rebalance(rebalance) = change {
-            governed.access.orders.rebalance(*rebalance);
+            context.access.commands.rebalance(*rebalance);
         }
     }
     applied
@@ -51,32 +53,32 @@ pub(super) fn events(governed: &Governed, events: &[Event], received: Instant) -
 
 /// Replaces the view with a snapshot, and re-evaluates every session.
 pub(super) fn snapshot(
-    governed: &Governed,
+    context: &WatchContext,
     revision: Revision,
     changes: Vec<Change>,
     received: Instant,
-) -> Applied {
+) -> AppliedChanges {
     let view = View::from_snapshot(revision, changes.into_iter());
     let affected = view.affected_by_snapshot();
-    governed.publish(view);
-    let mut applied = Applied::new(revision);
-    applied.sweep(governed, revision, affected, received);
-    applied.tell(governed);
+    context.publish(view);
+    let mut applied = AppliedChanges::new(revision);
+    applied.sweep(context, revision, affected, received);
+    applied.notify(context);
     applied
 }
 
 /// Advances the view to a revision up to which no relevant event occurred.
-pub(super) fn progress(governed: &Governed, revision: u64) {
-    let mut view = View::clone(&governed.access.view.load());
+pub(super) fn progress(context: &WatchContext, revision: u64) {
+    let mut view = View::clone(&context.access.view.load());
     view.advance(Revision(revision));
-    governed.access.view.store(Arc::new(view));
+    context.access.view.store(Arc::new(view));
 }
 
-impl Governed {
+impl WatchContext {
     /// Installs a view. From here on, all verdicts use it, and traffic from nodes that are not in it is
     /// ignored.
     fn publish(&self, view: View) {
-        self.access.orders.set_drained(view.drained(&self.name));
+        self.access.commands.set_drained(view.drained(&self.name));
         self.access.publish(view);
         self.sessions.prepare();
         if let Some(gateway) = &self.gateway {
@@ -86,15 +88,15 @@ impl Governed {
 
     /// Returns the broker nodes that this one has no link to. The list is for display, so it is truncated.
     pub(super) fn no_link_to(&self) -> Vec<u64> {
-        let mut missing = self.gateway.as_ref().map(|gateway| gateway.missing()).unwrap_or_default();
+        let mut missing = self.gateway.as_ref().map(|gateway| gateway.unlinked_peers()).unwrap_or_default();
         missing.truncate(NO_LINK_TO_MAX);
         missing
     }
 }
 
-impl Applied {
-    fn new(revision: Revision) -> Applied {
-        Applied {
+impl AppliedChanges {
+    fn new(revision: Revision) -> AppliedChanges {
+        AppliedChanges {
             revision: revision.0,
             cuts: Vec::new(),
             is_removed: false,
@@ -103,14 +105,20 @@ impl Applied {
         }
     }
 
-    fn sweep(&mut self, governed: &Governed, revision: Revision, affected: Vec<Affected>, received: Instant) {
+    fn sweep(
+        &mut self,
+        context: &WatchContext,
+        revision: Revision,
+        affected: Vec<AffectedPrincipals>,
+        received: Instant,
+    ) {
         if affected.is_empty() {
             return;
         }
-        let swept = governed.access.sweep(&affected);
+        let swept = context.access.sweep(&affected);
         let took = received.elapsed();
         if swept.sessions > 0 {
-            governed.metrics.gate_seconds.observe(took.as_secs_f64());
+            context.metrics.gate_seconds.observe(took.as_secs_f64());
             let gate_micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
             self.cuts.push(Cut { revision: revision.0, sessions: swept.sessions, gate_micros });
         }
@@ -119,37 +127,39 @@ impl Applied {
     }
 
     /// Notifies subscribers that the gates are shut, so that they can measure the latency.
-    fn tell(&self, governed: &Governed) {
-        if governed.sweeps.receiver_count() > 0 {
+    fn notify(&self, context: &WatchContext) {
+        if context.sweeps.receiver_count() > 0 {
             // The receiver may have been dropped since the check.
-            let _ = governed.sweeps.send(Sweep { revision: self.revision, at: since_boot() });
+            let _ = context.sweeps.send(Sweep { revision: self.revision, at: since_boot() });
         }
     }
 
     /// Does the work that can wait until after the acknowledgement: closing connections, and updating state
     /// derived from the view.
-    pub(super) fn finish(self, governed: &Governed) {
+    pub(super) fn finish(self, context: &WatchContext) {
         for swept in self.sweeps {
-            governed.access.finish(swept);
+            context.access.finish(swept);
         }
         for affected in &self.credentials {
             match affected {
-                Affected::Credential(fingerprint) => {
-                    governed.access.lookups.void(fingerprint);
-                    governed.access.usage.forget(fingerprint);
-                    governed.sessions.discard(Some(fingerprint));
+                AffectedPrincipals::Credential(fingerprint) => {
+                    context.access.lookups.invalidate(fingerprint);
+                    context.access.usage.forget(fingerprint);
+                    context.sessions.discard(Some(fingerprint));
                 }
-                Affected::All => {
-                    governed.access.lookups.void_all();
-                    governed.sessions.discard(None);
+                AffectedPrincipals::All => {
+                    context.access.lookups.invalidate_all();
+                    context.sessions.discard(None);
                 }
-                Affected::Tenant(_) | Affected::Certificates(_) => governed.sessions.discard(None),
-                Affected::Settings | Affected::Node(_) => {}
+                AffectedPrincipals::Tenant(_) | AffectedPrincipals::Certificates(_) => {
+                    context.sessions.discard(None)
+                }
+                AffectedPrincipals::Settings | AffectedPrincipals::Node(_) => {}
             }
         }
-        let view = governed.access.view.load();
-        governed.trust.update(&view);
-        update_tickets(governed, &view);
+        let view = context.access.view.load();
+        context.trust.update(&view);
+        update_tickets(context, &view);
         for cut in &self.cuts {
             tracing::info!(cut.revision, cut.sessions, cut.gate_micros, "sessions cut");
         }
@@ -157,14 +167,14 @@ impl Applied {
 }
 
 /// Updates the ticket keys. A broker's view holds them in wire format, unencrypted.
-fn update_tickets(governed: &Governed, view: &View) {
-    governed.tickets.set_rotation(view.settings().ticket_rotation);
+fn update_tickets(context: &WatchContext, view: &View) {
+    context.tickets.set_rotation(view.settings().ticket_rotation);
     let Some(keys) = view.ticket_keys() else { return };
     let Ok(keys) = v1::TicketKeys::decode(keys.0.as_slice()) else {
         tracing::warn!("cannot decode the session ticket keys");
         return;
     };
-    let refused = governed.tickets.set(keys.keys.iter().map(|key| (&key.name[..], &key.key[..])));
+    let refused = context.tickets.set(keys.keys.iter().map(|key| (&key.name[..], &key.key[..])));
     if refused > 0 {
         tracing::warn!(refused, "ignoring session ticket keys of the wrong length");
     }

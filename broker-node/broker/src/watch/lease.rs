@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_lease::Permitted;
+use revoq_lease::LeaseState;
 
-use crate::access::{Access, Shut};
+use crate::access::{AccessControl, DisconnectCause};
 use crate::clock;
 
 /// The minimum interval between checks. Packets are checked on arrival, so only idle sessions depend on this.
@@ -16,25 +16,25 @@ const INTERVAL_MAX: Duration = Duration::from_millis(500);
 
 /// Logs changes in the lease state, and closes all sessions when the lease and grace period have expired.
 /// Never returns.
-pub(super) async fn watch(access: Arc<Access>) {
-    let mut before = Permitted::Never;
+pub(super) async fn watch(access: Arc<AccessControl>) {
+    let mut before = LeaseState::NotGranted;
     loop {
         let now = clock::now();
-        let permitted = access.freshness.permitted(now);
+        let permitted = access.freshness.state(now);
         if permitted == before {
-            let left = Duration::from_millis(access.freshness.left(now));
+            let left = Duration::from_millis(access.freshness.remaining_ms(now));
             tokio::time::sleep(left.clamp(INTERVAL, INTERVAL_MAX)).await;
             continue;
         }
         match permitted {
-            Permitted::Never => {}
-            Permitted::Fresh => {
+            LeaseState::NotGranted => {}
+            LeaseState::Fresh => {
                 let revision = access.view.load().revision().0;
                 tracing::info!(revision, "the view is fresh");
             }
-            Permitted::Stale => tracing::warn!("the lease expired: not ready; the grace period begins"),
-            Permitted::Lapsed => {
-                let sessions = access.shut_all(Shut::Lapsed);
+            LeaseState::Stale => tracing::warn!("the lease expired: not ready; the grace period begins"),
+            LeaseState::Lapsed => {
+                let sessions = access.shut_all(DisconnectCause::Lapsed);
                 tracing::error!(sessions, "the grace period expired: all sessions are closed");
             }
         }

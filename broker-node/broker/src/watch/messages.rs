@@ -16,73 +16,73 @@ use v1::broker_message::{Message as Outbound, Published, Tapped};
 use v1::control_message::{Publish, Tap};
 use v1::follow_request::Of;
 
-use super::Governed;
+use super::WatchContext;
 use crate::clock;
-use crate::messages::taps::{self, Copied, Opened, PAYLOAD_BYTES_SHOWN};
+use crate::messages::taps::{self, PAYLOAD_PREVIEW_BYTES, TapHandle, TappedMessage};
 
 /// A tap is closed if it is not renewed within this time.
-const ORDERED_FOR: Duration = Duration::from_secs(3);
+const TAP_TTL: Duration = Duration::from_secs(3);
 /// The maximum number of copies in one message to the control plane.
 const BATCH: usize = 16;
 
 /// The taps that the control plane requested on one stream. They close with that stream.
 #[derive(Default)]
-pub(super) struct Taps(HashMap<u64, watch::Sender<()>>);
+pub(super) struct RequestedTaps(HashMap<u64, watch::Sender<()>>);
 
-impl Taps {
+impl RequestedTaps {
     /// Opens a tap, or renews it and refills its quota.
-    pub(super) fn order(
+    pub(super) fn open_or_renew(
         &mut self,
-        governed: &Governed,
-        order: Tap,
+        context: &WatchContext,
+        request: Tap,
         out: &mpsc::Sender<v1::BrokerMessage>,
         workers: &Handle,
     ) {
         self.0.retain(|_, tap| !tap.is_closed());
-        if let Some(tap) = self.0.get(&order.tap) {
+        if let Some(tap) = self.0.get(&request.tap) {
             tap.send_replace(());
             return;
         }
-        let Some((tenant, of)) = order.of.and_then(read) else {
+        let Some((tenant, of)) = request.of.and_then(decode) else {
             return tracing::debug!("cannot decode the request to follow messages");
         };
-        let opened = governed.router.taps().open(tenant, of);
-        let (again, ordered) = watch::channel(());
-        self.0.insert(order.tap, again);
-        workers.spawn(pass_on(order.tap, opened, ordered, out.clone()));
+        let opened = context.router.taps().open(tenant, of);
+        let (again, renewals) = watch::channel(());
+        self.0.insert(request.tap, again);
+        workers.spawn(forward_copies(request.tap, opened, renewals, out.clone()));
     }
 }
 
-fn read(wire: v1::FollowRequest) -> Option<(TenantName, taps::Tapped)> {
+fn decode(wire: v1::FollowRequest) -> Option<(TenantName, taps::TapFilter)> {
     let of = match wire.of? {
-        Of::Device(device) => taps::Tapped::Device(device.parse().ok()?),
-        Of::Filter(filter) => taps::Tapped::Topics(filter.parse().ok()?),
+        Of::Device(device) => taps::TapFilter::Device(device.parse().ok()?),
+        Of::Filter(filter) => taps::TapFilter::Topics(filter.parse().ok()?),
     };
     Some((wire.tenant.parse().ok()?, of))
 }
 
 /// Forwards copies for as long as the tap is renewed.
-async fn pass_on(
+async fn forward_copies(
     number: u64,
-    mut opened: Opened,
-    mut ordered: watch::Receiver<()>,
+    mut opened: TapHandle,
+    mut renewals: watch::Receiver<()>,
     out: mpsc::Sender<v1::BrokerMessage>,
 ) {
     // The first request needs a response too.
-    ordered.mark_changed();
-    let (mut until, mut copies) = (Instant::now() + ORDERED_FOR, Vec::with_capacity(BATCH));
+    renewals.mark_changed();
+    let (mut until, mut copies) = (Instant::now() + TAP_TTL, Vec::with_capacity(BATCH));
     loop {
         let mut tapped = Tapped { tap: number, ..Tapped::default() };
         tokio::select! {
-            again = ordered.changed() => {
+            again = renewals.changed() => {
                 if again.is_err() {
                     return;
                 }
-                until = Instant::now() + ORDERED_FOR;
-                tapped.left_out = opened.fill();
+                until = Instant::now() + TAP_TTL;
+                tapped.left_out = opened.refill();
             }
             _ = opened.copies.recv_many(&mut copies, BATCH) => {
-                tapped.messages = copies.drain(..).map(shown).collect();
+                tapped.messages = copies.drain(..).map(to_wire).collect();
             }
             () = sleep_until(until) => return,
         }
@@ -91,13 +91,13 @@ async fn pass_on(
         let has_room = out.capacity() > out.max_capacity() / 2;
         let message = v1::BrokerMessage { message: Some(Outbound::Tapped(tapped)) };
         if !has_room || out.try_send(message).is_err() {
-            opened.leave_out(messages);
+            opened.count_skipped(messages);
         }
     }
 }
 
-fn shown(copied: Copied) -> v1::FollowedMessage {
-    let Copied { time, device, client_id, message } = copied;
+fn to_wire(copied: TappedMessage) -> v1::FollowedMessage {
+    let TappedMessage { time, device, client_id, message } = copied;
     let payload = message.payload();
     v1::FollowedMessage {
         time_ms: time.0,
@@ -108,25 +108,29 @@ fn shown(copied: Copied) -> v1::FollowedMessage {
         retain: message.retain(),
         size: payload.len() as u64,
         // Copy the payload, because a slice would keep the whole read buffer alive until it has been sent.
-        payload: payload[..payload.len().min(PAYLOAD_BYTES_SHOWN)].to_vec().into(),
+        payload: payload[..payload.len().min(PAYLOAD_PREVIEW_BYTES)].to_vec().into(),
     }
 }
 
 /// Publishes an administrator's message and reports the outcome.
-pub(super) async fn publish(governed: Arc<Governed>, order: Publish, out: mpsc::Sender<v1::BrokerMessage>) {
-    let answer = try_publish(&governed, order.message.unwrap_or_default()).await;
+pub(super) async fn publish(
+    context: Arc<WatchContext>,
+    request: Publish,
+    out: mpsc::Sender<v1::BrokerMessage>,
+) {
+    let answer = try_publish(&context, request.message.unwrap_or_default()).await;
     let (response, problem) = match answer {
         Ok(has_subscribers) => (Some(v1::PublishResponse { has_subscribers }), String::new()),
         Err(problem) => (None, problem),
     };
-    let published = Published { publish: order.publish, response, problem };
+    let published = Published { publish: request.publish, response, problem };
     // If the stream has closed, the administrator is told that the outcome is unknown.
     let _ = out.send(v1::BrokerMessage { message: Some(Outbound::Published(published)) }).await;
 }
 
 /// Publishes a message, and returns whether it has subscribers.
-async fn try_publish(governed: &Governed, wire: v1::PublishRequest) -> Result<bool, String> {
-    if let Some(why) = governed.access.unready() {
+async fn try_publish(context: &WatchContext, wire: v1::PublishRequest) -> Result<bool, String> {
+    if let Some(why) = context.access.not_ready_reason() {
         return Err(why.to_owned());
     }
     let tenant = wire.tenant.parse::<TenantName>().map_err(|error| error.to_string())?;
@@ -141,7 +145,7 @@ async fn try_publish(governed: &Governed, wire: v1::PublishRequest) -> Result<bo
         payload: wire.payload,
     };
     let message = Arc::new(Message::new(publish, clock::tick(clock::now())));
-    match governed.shard.publish(&tenant, message).await {
+    match context.log_client.publish(&tenant, message).await {
         Some(ReasonCode::Success) => Ok(true),
         Some(ReasonCode::NoMatchingSubscribers) => Ok(false),
         Some(reason) => Err(reason.to_string()),
@@ -156,9 +160,9 @@ mod tests {
     use futures_util::poll;
 
     use super::*;
-    use crate::messages::taps::Taps as NodeTaps;
+    use crate::messages::taps::TapRegistry as NodeTaps;
 
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     fn message(payload: &str) -> Arc<Message> {
         let publish = revoq_mqtt::Publish {
@@ -183,10 +187,10 @@ mod tests {
     #[tokio::test]
     async fn each_tap_request_gets_a_response_and_acknowledgements_have_room() {
         let (open, tenant) = (Arc::<NodeTaps>::default(), TenantName::default());
-        let topics = || taps::Tapped::Topics("#".parse().expect("a filter"));
+        let topics = || taps::TapFilter::Topics("#".parse().expect("a filter"));
         let (out, mut sent) = mpsc::channel(4);
-        let (again, ordered) = watch::channel(());
-        let mut passing = pin!(pass_on(7, open.open(tenant.clone(), topics()), ordered, out));
+        let (again, renewals) = watch::channel(());
+        let mut passing = pin!(forward_copies(7, open.open(tenant.clone(), topics()), renewals, out));
         assert!(poll!(&mut passing).is_pending());
         assert_eq!(tapped(sent.try_recv().expect("a response")), Tapped { tap: 7, ..Tapped::default() });
         for payload in ["1", "2", "3"] {
@@ -207,10 +211,11 @@ mod tests {
     #[tokio::test]
     async fn a_tap_closes_unless_it_is_renewed() {
         let (open, tenant) = (Arc::<NodeTaps>::default(), TenantName::default());
-        let device = taps::Tapped::Device("pump".parse().expect("a name"));
+        let device = taps::TapFilter::Device("pump".parse().expect("a name"));
         let (out, _sent) = mpsc::channel(4);
-        let (_again, ordered) = watch::channel(());
-        let passed = tokio::time::timeout(PATIENCE, pass_on(7, open.open(tenant, device), ordered, out));
+        let (_again, renewals) = watch::channel(());
+        let passed =
+            tokio::time::timeout(TIMEOUT, forward_copies(7, open.open(tenant, device), renewals, out));
         passed.await.expect("the tap expires");
     }
 }

@@ -13,26 +13,26 @@ use std::time::{Duration, Instant};
 
 use rand::RngExt as _;
 use revoq_credentials::NodeId;
-use revoq_lease::Pauses;
+use revoq_lease::PauseDetector;
 use revoq_proto::client::{ControlChannel, Options, Tls};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
-use crate::access::Access;
+use crate::access::AccessControl;
 use crate::error::Error;
-use crate::messages::mesh::Gateway;
-use crate::messages::shard::Shard;
+use crate::messages::log_client::LogClient;
+use crate::messages::mesh::MeshGateway;
 use crate::messages::{ClusterEpoch, Router, Sessions};
 use crate::metrics::Metrics;
-use crate::transport::tls::{Tickets, Trust};
-use stream::Ended;
+use crate::transport::tls::{ClientTrustStore, SessionTicketKeys};
+use stream::WatchEnd;
 
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// If no replica has recognized this node for this long, it was removed while partitioned. A node that has
 /// just joined may be known to only some replicas.
-const UNKNOWN_FOR: Duration = Duration::from_secs(10);
+const UNKNOWN_NODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for sending the farewell, including on a stream that is still being opened.
 const FAREWELL_MAX: Duration = Duration::from_secs(3);
 
@@ -46,26 +46,26 @@ pub struct Sweep {
 }
 
 /// The node state that the watch driver uses. Events update it, and queries read it.
-pub(crate) struct Governed {
+pub(crate) struct WatchContext {
     pub(crate) node: NodeId,
     pub(crate) name: String,
-    pub(crate) access: Arc<Access>,
+    pub(crate) access: Arc<AccessControl>,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) router: Arc<Router>,
-    pub(crate) shard: Arc<Shard>,
+    pub(crate) log_client: Arc<LogClient>,
     pub(crate) epoch: ClusterEpoch,
-    pub(crate) trust: Arc<Trust>,
-    pub(crate) tickets: Arc<Tickets>,
+    pub(crate) trust: Arc<ClientTrustStore>,
+    pub(crate) tickets: Arc<SessionTicketKeys>,
     /// `None` if this node has no links to other broker nodes.
-    pub(crate) gateway: Option<Arc<Gateway>>,
+    pub(crate) gateway: Option<Arc<MeshGateway>>,
     /// Broadcasts each sweep to the subscribers of [`crate::Broker::sweeps`].
     pub(crate) sweeps: broadcast::Sender<Sweep>,
     pub(crate) metrics: Arc<Metrics>,
 }
 
 /// The watch driver's configuration and shared state.
-pub(crate) struct Driver {
-    pub(crate) governed: Arc<Governed>,
+pub(crate) struct WatchDriver {
+    pub(crate) context: Arc<WatchContext>,
     pub(crate) addresses: Vec<String>,
     pub(crate) tls: Tls,
     /// Generated randomly at each process start.
@@ -80,7 +80,7 @@ pub(crate) struct Driver {
     pub(crate) removed: CancellationToken,
 }
 
-impl Driver {
+impl WatchDriver {
     /// Starts the thread.
     pub(crate) fn spawn(self) -> Result<JoinHandle<()>, Error> {
         let failed = |error| Error::Thread("watch", error);
@@ -93,7 +93,7 @@ impl Driver {
 
     async fn run(self) {
         // A separate task, so that its timer wakeups do not poll the stream.
-        tokio::spawn(lease::watch(self.governed.access.clone()));
+        tokio::spawn(lease::watch(self.context.access.clone()));
         tokio::select! {
             biased;
             () = self.kill.cancelled() => {}
@@ -103,7 +103,7 @@ impl Driver {
 
     /// Returns the address at which other broker nodes reach this one, or an empty string if there is none.
     async fn mesh_address(&self) -> String {
-        let Some(gateway) = &self.governed.gateway else { return String::new() };
+        let Some(gateway) = &self.context.gateway else { return String::new() };
         gateway.address(&self.addresses).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "no links to other broker nodes: set `advertise` to this node's address");
             String::new()
@@ -121,14 +121,14 @@ impl Driver {
         // The channels' tasks run on this thread too.
         let channel = ControlChannel::new(&self.addresses, &self.tls, Options::default());
         let channel = match channel {
-            Ok(channel) => channel.in_order_of(self.governed.node.0),
+            Ok(channel) => channel.in_order_of(self.context.node.0),
             Err(error) => {
                 tracing::error!(%error, "cannot create a channel to the control plane");
                 return std::future::pending().await;
             }
         };
-        let (mut pause, mut unknown_since) = (PAUSE_MIN, None);
-        let (mut sequence, mut pauses) = (0, Pauses::default());
+        let (mut pause, mut unknown_since) = (BACKOFF_MIN, None);
+        let (mut sequence, mut pauses) = (0, PauseDetector::default());
         loop {
             let (address, replica) = channel.current();
             let ended = tokio::select! {
@@ -136,16 +136,16 @@ impl Driver {
                 () = self.give_up() => return,
             };
             match ended {
-                Ended::Farewell => return,
-                Ended::Removed => return self.removed.cancel(),
-                Ended::Lost { reason, served, is_unknown } => {
+                WatchEnd::Farewell => return,
+                WatchEnd::Removed => return self.removed.cancel(),
+                WatchEnd::Lost { reason, served, is_unknown } => {
                     tracing::warn!(replica = address, %reason, "lost the watch stream to the control plane");
-                    pause = if served { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
+                    pause = if served { BACKOFF_MIN } else { (pause * 2).min(BACKOFF_MAX) };
                     unknown_since = is_unknown.then(|| unknown_since.unwrap_or_else(Instant::now));
-                    if unknown_since.is_some_and(|since| since.elapsed() > UNKNOWN_FOR)
-                        && self.governed.access.unready().is_some()
+                    if unknown_since.is_some_and(|since| since.elapsed() > UNKNOWN_NODE_TIMEOUT)
+                        && self.context.access.not_ready_reason().is_some()
                     {
-                        self.governed.access.remove();
+                        self.context.access.remove();
                         return self.removed.cancel();
                     }
                 }

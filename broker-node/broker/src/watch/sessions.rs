@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use revoq_credentials::{Credential, Fingerprint, Principal, RevokedSerial, SecretKind, View};
+use revoq_credentials::{Fingerprint, Principal, RevokedSerial, SecretKind, TransportCredential, View};
 use revoq_mqtt::{ClientId, Version};
 use revoq_proto::v1;
 use tokio::sync::mpsc;
@@ -11,35 +11,35 @@ use v1::broker_message::{Message, SessionsReply};
 use v1::control_message::{Action, SessionsQuery};
 use v1::session_filter::{Filter, Fingerprints};
 
-use super::Governed;
-use crate::access::{Entry, Shut};
-use crate::messages::sessions::{Away, Waiting};
+use super::WatchContext;
+use crate::access::{ConnectionEntry, DisconnectCause};
+use crate::messages::sessions::{OfflineCounts, OfflineSession};
 
 /// The maximum number of sessions per reply. At about 150 bytes each, this is far below the message size
 /// limit.
 const SESSIONS_MAX: usize = 500;
 
 /// Responds to one query. Runs on the worker runtime, because a long list is not urgent.
-pub(super) async fn answer(
-    governed: Arc<Governed>,
+pub(super) async fn respond(
+    context: Arc<WatchContext>,
     query: SessionsQuery,
     out: mpsc::Sender<v1::BrokerMessage>,
 ) {
     let filter = query.filter.as_ref().and_then(|filter| filter.filter.as_ref());
     if query.action() == Action::Refused {
-        let refusals = refusals(&governed, filter, usize::try_from(query.limit).unwrap_or(usize::MAX));
+        let refusals = refusals(&context, filter, usize::try_from(query.limit).unwrap_or(usize::MAX));
         let reply = SessionsReply { query: query.query, refusals, ..SessionsReply::default() };
         // The stream may have closed.
         let _ = out.send(v1::BrokerMessage { message: Some(Message::Sessions(reply)) }).await;
         return;
     }
-    let found = find(&governed, filter);
-    let waiting = match query.action() {
-        Action::Count => count_waiting(&governed, filter),
-        _ => Waiting::default(),
+    let found = find(&context, filter);
+    let offline = match query.action() {
+        Action::Count => count_offline(&context, filter),
+        _ => OfflineCounts::default(),
     };
     let count = match query.action() {
-        Action::Disconnect => found.iter().filter(|entry| disconnect(&governed, entry)).count(),
+        Action::Disconnect => found.iter().filter(|entry| disconnect(&context, entry)).count(),
         _ => found.len(),
     };
     let listed = match query.action() {
@@ -53,10 +53,10 @@ pub(super) async fn answer(
         let reply = SessionsReply {
             query: query.query,
             count: count as u64,
-            sessions: now.iter().map(|entry| describe(&governed, entry)).collect(),
+            sessions: now.iter().map(|entry| describe(&context, entry)).collect(),
             more: !rest.is_empty(),
-            away: waiting.sessions,
-            waiting: waiting.messages,
+            away: offline.sessions,
+            waiting: offline.messages,
             refusals: Vec::new(),
         };
         let message = v1::BrokerMessage { message: Some(Message::Sessions(reply)) };
@@ -68,8 +68,8 @@ pub(super) async fn answer(
 }
 
 /// Returns the most recently rejected clients.
-fn refusals(governed: &Governed, filter: Option<&Filter>, count: usize) -> Vec<v1::Refusal> {
-    let (refusals, count) = (&governed.access.refusals, count.min(SESSIONS_MAX));
+fn refusals(context: &WatchContext, filter: Option<&Filter>, count: usize) -> Vec<v1::Refusal> {
+    let (refusals, count) = (&context.access.refusals, count.min(SESSIONS_MAX));
     let last = match filter {
         Some(Filter::Tenant(tenant)) => refusals.last_of(tenant, count),
         _ => refusals.last(count),
@@ -92,17 +92,17 @@ fn refusals(governed: &Governed, filter: Option<&Filter>, count: usize) -> Vec<v
     wire.collect()
 }
 
-fn disconnect(governed: &Governed, entry: &Entry) -> bool {
-    let cut = entry.cut(Shut::Ordered);
+fn disconnect(context: &WatchContext, entry: &ConnectionEntry) -> bool {
+    let cut = entry.cut(DisconnectCause::AdminDisconnect);
     if cut {
-        governed.metrics.cuts.of(Shut::Ordered).inc();
+        context.metrics.cuts.of(DisconnectCause::AdminDisconnect).inc();
     }
     cut
 }
 
-fn find(governed: &Governed, filter: Option<&Filter>) -> Vec<Arc<Entry>> {
-    let (view, mut found) = (governed.access.view.load_full(), Vec::new());
-    let mut take = |entry: &Arc<Entry>| {
+fn find(context: &WatchContext, filter: Option<&Filter>) -> Vec<Arc<ConnectionEntry>> {
+    let (view, mut found) = (context.access.view.load_full(), Vec::new());
+    let mut take = |entry: &Arc<ConnectionEntry>| {
         if entry.is_live() {
             found.push(entry.clone());
         }
@@ -111,13 +111,13 @@ fn find(governed: &Governed, filter: Option<&Filter>) -> Vec<Arc<Entry>> {
         None => {}
         Some(Filter::Fingerprints(wanted)) => {
             for fingerprint in &fingerprints(wanted) {
-                governed.access.registry.of_fingerprint(fingerprint).iter().for_each(&mut take);
+                context.access.registry.of_fingerprint(fingerprint).iter().for_each(&mut take);
             }
             // A session may match by both its certificate and its password.
             found.sort_unstable_by_key(|entry| entry.id);
             found.dedup_by_key(|entry| entry.id);
         }
-        Some(filter) => governed.access.registry.each(|entry| {
+        Some(filter) => context.access.registry.each(|entry| {
             if matches(&view, filter, &entry.principal, &entry.client_id) {
                 take(entry);
             }
@@ -127,25 +127,27 @@ fn find(governed: &Governed, filter: Option<&Filter>) -> Vec<Arc<Entry>> {
 }
 
 /// Counts the sessions of offline clients, and their queued messages.
-fn count_waiting(governed: &Governed, filter: Option<&Filter>) -> Waiting {
+fn count_offline(context: &WatchContext, filter: Option<&Filter>) -> OfflineCounts {
     let Some(Filter::Fingerprints(wanted)) = filter else {
-        let view = governed.access.view.load_full();
-        let is_meant = |away: &Away| match filter {
+        let view = context.access.view.load_full();
+        let is_match = |session: &OfflineSession| match filter {
             None => false,
             Some(Filter::TopicMap(map)) => {
-                away.principal.tenant.as_ref() == map.tenant && away.subscriptions.are_below(&map.theirs)
+                session.principal.tenant.as_ref() == map.tenant
+                    && session.subscriptions.has_filter_below(&map.theirs)
             }
-            Some(filter) => matches(&view, filter, &away.principal, &away.client_id),
+            Some(filter) => matches(&view, filter, &session.principal, &session.client_id),
         };
-        return governed.sessions.count(None, &is_meant);
+        return context.sessions.count(None, &is_match);
     };
     let wanted = fingerprints(wanted);
-    let mut all = Waiting::default();
+    let mut all = OfflineCounts::default();
     for fingerprint in &wanted {
         // Count a session once, even if both its certificate and its password match.
-        let is_meant =
-            |away: &Away| away.principal.fingerprints().find(|of| wanted.contains(of)) == Some(*fingerprint);
-        let of_one = governed.sessions.count(Some(fingerprint), &is_meant);
+        let is_match = |session: &OfflineSession| {
+            session.principal.fingerprints().find(|of| wanted.contains(of)) == Some(*fingerprint)
+        };
+        let of_one = context.sessions.count(Some(fingerprint), &is_match);
         all.sessions += of_one.sessions;
         all.messages += of_one.messages;
     }
@@ -169,7 +171,7 @@ fn matches(view: &View, filter: &Filter, principal: &Principal, client_id: &Clie
             principal.tenant.as_ref() == wanted.tenant && client_id.as_bytes() == wanted.client_id.as_bytes()
         }
         Filter::WithoutCertificate(wanted) => *wanted && principal.certificate().is_none(),
-        Filter::WithoutCredential(wanted) => *wanted && principal.shown().next().is_none(),
+        Filter::WithoutCredential(wanted) => *wanted && principal.presented_fingerprints().next().is_none(),
     }
 }
 
@@ -180,20 +182,20 @@ fn fingerprints(wanted: &Fingerprints) -> HashSet<Fingerprint> {
 
 fn authority_of(principal: &Principal) -> &str {
     match &principal.credential {
-        Credential::Certificate { authority: Some(authority), .. } => authority.as_ref(),
-        Credential::Certificate { authority: None, .. } | Credential::Anonymous => "",
+        TransportCredential::Certificate { authority: Some(authority), .. } => authority.as_ref(),
+        TransportCredential::Certificate { authority: None, .. } | TransportCredential::Anonymous => "",
     }
 }
 
-fn describe(governed: &Governed, entry: &Entry) -> v1::Session {
+fn describe(context: &WatchContext, entry: &ConnectionEntry) -> v1::Session {
     let bytes = |of: Option<Fingerprint>| of.map(|of| of.0.to_vec()).unwrap_or_default().into();
     let secret = |kind: SecretKind| {
         let secret = entry.principal.secret.filter(|secret| secret.kind == kind);
         secret.map(|secret| secret.fingerprint)
     };
     v1::Session {
-        node: governed.node.0,
-        node_name: governed.name.clone(),
+        node: context.node.0,
+        node_name: context.name.clone(),
         connection: entry.id,
         client_id: entry.client_id.as_str().to_owned(),
         tenant: entry.principal.tenant.to_string(),

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use revoq_credentials::{Change, Event, Revision, features};
-use revoq_lease::Pauses;
+use revoq_lease::PauseDetector;
 use revoq_proto::{GRPC_MESSAGE_MAX, v1};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -14,9 +14,9 @@ use tonic::{Code, Status, Streaming};
 use v1::broker_message::{Ack, Farewell, Hello, Message as Outbound, Renew, Usage};
 use v1::control_message::{Grant, Message as Inbound, SnapshotChunk};
 
-use super::apply::{self, Applied};
-use super::{Driver, messages, sessions};
-use crate::clock::{self, Now, duration_millis};
+use super::apply::{self, AppliedChanges};
+use super::{WatchDriver, messages, sessions};
+use crate::clock::{self, ClockReading, duration_millis};
 
 /// The capacity of the outbound queue. Messages are small, and few unless sessions are being listed.
 const OUTBOUND_MAX: usize = 256;
@@ -32,7 +32,7 @@ const USAGE_MAX: usize = 4096;
 const RENEWALS: u32 = 3;
 
 /// Why a stream ended.
-pub(super) enum Ended {
+pub(super) enum WatchEnd {
     /// The node is shutting down.
     Farewell,
     /// An event reported that this node was removed from the cluster. A replica that does not recognize the
@@ -43,18 +43,18 @@ pub(super) enum Ended {
     Lost { reason: String, served: bool, is_unknown: bool },
 }
 
-struct Stream<'a> {
-    driver: &'a Driver,
+struct WatchStream<'a> {
+    driver: &'a WatchDriver,
     out: mpsc::Sender<v1::BrokerMessage>,
     /// Outstanding renewals, each with the time just before it was sent.
-    renewals: VecDeque<(u64, Now)>,
+    renewals: VecDeque<(u64, ClockReading)>,
     /// The sequence number of this process's last renewal, on any stream.
     sequence: &'a mut u64,
-    pauses: &'a mut Pauses,
+    pauses: &'a mut PauseDetector,
     /// The chunks received so far of an incomplete snapshot.
     snapshot: Option<Vec<Change>>,
-    taps: messages::Taps,
-    heard: Instant,
+    taps: messages::RequestedTaps,
+    last_received: Instant,
     /// When the last renewal was sent, and when the next is due.
     renewed: tokio::time::Instant,
     renew_at: tokio::time::Instant,
@@ -68,30 +68,30 @@ struct Stream<'a> {
 /// time, and the leader would count the lease from the wrong one. `pauses` outlives the stream, because a
 /// pause often ends it.
 pub(super) async fn watch(
-    driver: &Driver,
+    driver: &WatchDriver,
     replica: Channel,
     sequence: &mut u64,
-    pauses: &mut Pauses,
-) -> Ended {
+    pauses: &mut PauseDetector,
+) -> WatchEnd {
     let (out, outbound) = mpsc::channel(OUTBOUND_MAX);
-    let mut stream = Stream {
+    let mut stream = WatchStream {
         driver,
         out,
         renewals: VecDeque::new(),
         sequence,
         pauses,
         snapshot: None,
-        taps: messages::Taps::default(),
-        heard: Instant::now(),
+        taps: messages::RequestedTaps::default(),
+        last_received: Instant::now(),
         renewed: tokio::time::Instant::now(),
         renew_at: tokio::time::Instant::now(),
         served: false,
         is_removed: false,
     };
     match stream.run(replica, outbound).await {
-        Ok(()) => Ended::Farewell,
-        Err(_) if stream.is_removed => Ended::Removed,
-        Err(status) => Ended::Lost {
+        Ok(()) => WatchEnd::Farewell,
+        Err(_) if stream.is_removed => WatchEnd::Removed,
+        Err(status) => WatchEnd::Lost {
             reason: status.message().to_owned(),
             served: stream.served,
             is_unknown: status.code() == Code::Unauthenticated,
@@ -99,17 +99,17 @@ pub(super) async fn watch(
     }
 }
 
-impl Stream<'_> {
+impl WatchStream<'_> {
     async fn run(
         &mut self,
         replica: Channel,
         outbound: mpsc::Receiver<v1::BrokerMessage>,
     ) -> Result<(), Status> {
-        let governed = &self.driver.governed;
+        let context = &self.driver.context;
         // Queue this before opening the stream, because a server may wait for it before responding.
         self.send(Outbound::Hello(Hello {
             incarnation: self.driver.incarnation.to_vec().into(),
-            revision: governed.access.view.load().revision().0,
+            revision: context.access.view.load().revision().0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             features: features::known(),
             address: self.driver.mesh_address().await,
@@ -120,8 +120,8 @@ impl Stream<'_> {
         let opening = client.watch(ReceiverStream::new(outbound));
         let inbound = tokio::time::timeout(OPEN_TIMEOUT, opening).await;
         let mut inbound = inbound.map_err(|_| Status::unavailable("no response to Watch"))??.into_inner();
-        governed.metrics.watch_streams.inc();
-        self.heard = Instant::now();
+        context.metrics.watch_streams.inc();
+        self.last_received = Instant::now();
         (self.renewed, self.renew_at) = (tokio::time::Instant::now(), tokio::time::Instant::now());
         let mut usage = tokio::time::interval(USAGE_INTERVAL);
         loop {
@@ -130,22 +130,22 @@ impl Stream<'_> {
                 message = inbound.message() => {
                     let received = Instant::now();
                     let message = message?.ok_or_else(|| Status::unavailable("the replica ended the stream"))?;
-                    self.heard = received;
+                    self.last_received = received;
                     self.handle(message, received).await?;
                 }
                 () = tokio::time::sleep_until(self.renew_at) => {
-                    self.check_life()?;
+                    self.check_liveness()?;
                     self.renew().await?;
                     self.renew_at = self.renewed + self.lease() / RENEWALS;
                 }
                 _ = usage.tick() => self.report_usage().await?,
-                () = self.driver.farewell.cancelled() => return self.say_farewell(inbound).await,
+                () = self.driver.farewell.cancelled() => return self.send_farewell(inbound).await,
             }
         }
     }
 
     fn lease(&self) -> Duration {
-        self.driver.governed.access.view.load().settings().lease
+        self.driver.context.access.view.load().settings().lease
     }
 
     async fn send(&self, message: Outbound) -> Result<(), Status> {
@@ -157,9 +157,9 @@ impl Stream<'_> {
     }
 
     /// Detects a replica that is silent or has lost its leader. Its stream stays open but renews nothing.
-    fn check_life(&self) -> Result<(), Status> {
+    fn check_liveness(&self) -> Result<(), Status> {
         let lease = self.lease();
-        if self.heard.elapsed() > lease {
+        if self.last_received.elapsed() > lease {
             return Err(Status::unavailable("the replica is not responding"));
         }
         let oldest = self.renewals.front().map(|(_, sent)| clock::now().boot.saturating_sub(sent.boot));
@@ -170,13 +170,13 @@ impl Stream<'_> {
     }
 
     async fn renew(&mut self) -> Result<(), Status> {
-        let governed = &self.driver.governed;
+        let context = &self.driver.context;
         *self.sequence += 1;
         let renew = Renew {
             sequence: *self.sequence,
-            revision: governed.access.view.load().revision().0,
-            sessions: governed.access.registry.len() as u64,
-            no_link_to: governed.no_link_to(),
+            revision: context.access.view.load().revision().0,
+            sessions: context.access.registry.len() as u64,
+            no_link_to: context.no_link_to(),
         };
         self.renewed = tokio::time::Instant::now();
         // The lease counts from before the request is sent.
@@ -187,15 +187,15 @@ impl Stream<'_> {
     /// Detects a pause of this machine from the replica's clock, `time_ms`. After a pause, the view may be
     /// stale by as much, so no new clients are accepted until another lease is granted. A renewal is
     /// requested immediately.
-    fn look_for_pause(&mut self, time_ms: u64) {
-        let Some(paused_ms) = self.pauses.heard(clock::now(), time_ms) else { return };
+    fn detect_pause(&mut self, time_ms: u64) {
+        let Some(paused_ms) = self.pauses.check(clock::now(), time_ms) else { return };
         tracing::warn!(
             paused_ms,
             "the control plane's clock shows that this machine was paused: no new clients until the next lease"
         );
-        let governed = &self.driver.governed;
-        governed.metrics.pauses.inc();
-        governed.access.freshness.doubt();
+        let context = &self.driver.context;
+        context.metrics.pauses.inc();
+        context.access.freshness.mark_stale();
         // The responses to these may have been sent before the pause.
         self.renewals.clear();
         self.renew_at = tokio::time::Instant::now();
@@ -209,9 +209,9 @@ impl Stream<'_> {
             self.renewals.pop_front();
             if sequence == grant.sequence {
                 // Do this first, so that no client publishes before the cluster time is known.
-                self.driver.governed.epoch.observe(sent, clock::now(), cluster_time_ms);
-                self.driver.governed.access.freshness.grant(sent, grant.lease_ms);
-                self.pauses.granted(sent, time_ms);
+                self.driver.context.epoch.observe(sent, clock::now(), cluster_time_ms);
+                self.driver.context.access.freshness.grant(sent, grant.lease_ms);
+                self.pauses.record_grant(sent, time_ms);
                 self.served = true;
                 // The lease may be shorter than this broker assumed when it sent the renewal: before its
                 // first view, it does not know the duration.
@@ -222,17 +222,17 @@ impl Stream<'_> {
     }
 
     async fn handle(&mut self, message: v1::ControlMessage, received: Instant) -> Result<(), Status> {
-        self.look_for_pause(message.time_ms);
-        let governed = &self.driver.governed;
+        self.detect_pause(message.time_ms);
+        let context = &self.driver.context;
         match message.message {
             Some(Inbound::Events(events)) => {
                 let events = decode(&events.events)?;
-                let applied = apply::events(governed, &events, received);
+                let applied = apply::events(context, &events, received);
                 self.acknowledge(applied).await
             }
             Some(Inbound::Snapshot(chunk)) => self.handle_snapshot(chunk, received).await,
             Some(Inbound::Progress(progress)) => {
-                apply::progress(governed, progress.revision);
+                apply::progress(context, progress.revision);
                 Ok(())
             }
             Some(Inbound::Grant(grant)) => {
@@ -240,15 +240,15 @@ impl Stream<'_> {
                 Ok(())
             }
             Some(Inbound::Sessions(query)) => {
-                self.driver.workers.spawn(sessions::answer(governed.clone(), query, self.out.clone()));
+                self.driver.workers.spawn(sessions::respond(context.clone(), query, self.out.clone()));
                 Ok(())
             }
-            Some(Inbound::Tap(order)) => {
-                self.taps.order(governed, order, &self.out, &self.driver.workers);
+            Some(Inbound::Tap(request)) => {
+                self.taps.open_or_renew(context, request, &self.out, &self.driver.workers);
                 Ok(())
             }
-            Some(Inbound::Publish(order)) => {
-                self.driver.workers.spawn(messages::publish(governed.clone(), order, self.out.clone()));
+            Some(Inbound::Publish(request)) => {
+                self.driver.workers.spawn(messages::publish(context.clone(), request, self.out.clone()));
                 Ok(())
             }
             // An unknown message from a newer control plane.
@@ -260,31 +260,32 @@ impl Stream<'_> {
         if chunk.first {
             self.snapshot = Some(Vec::new());
         }
-        let changes = self.snapshot.as_mut().ok_or_else(|| broken("a snapshot without its first chunk"))?;
+        let changes =
+            self.snapshot.as_mut().ok_or_else(|| decode_error("a snapshot without its first chunk"))?;
         for change in chunk.changes {
-            changes.push(change.try_into().map_err(|error| broken(&format!("snapshot: {error}")))?);
+            changes.push(change.try_into().map_err(|error| decode_error(&format!("snapshot: {error}")))?);
         }
         if !chunk.last {
             return Ok(());
         }
         let changes = self.snapshot.take().unwrap_or_default();
         tracing::info!(revision = chunk.revision, changes = changes.len(), "received a snapshot");
-        let applied = apply::snapshot(&self.driver.governed, Revision(chunk.revision), changes, received);
+        let applied = apply::snapshot(&self.driver.context, Revision(chunk.revision), changes, received);
         self.acknowledge(applied).await
     }
 
     /// Acknowledges that the gates are shut, then closes the connections.
-    async fn acknowledge(&mut self, applied: Applied) -> Result<(), Status> {
+    async fn acknowledge(&mut self, applied: AppliedChanges) -> Result<(), Status> {
         let ack = Ack { revision: applied.revision, cuts: applied.cuts.clone() };
         let sent = self.send(Outbound::Ack(ack)).await;
         let is_removed = applied.is_removed;
-        applied.finish(&self.driver.governed);
+        applied.finish(&self.driver.context);
         self.is_removed |= is_removed;
         if is_removed { Err(Status::aborted("this node was removed from the cluster")) } else { sent }
     }
 
     async fn report_usage(&self) -> Result<(), Status> {
-        let usage = &self.driver.governed.access.usage;
+        let usage = &self.driver.context.access.usage;
         let batch = usage.take(USAGE_MAX);
         if batch.is_empty() {
             return Ok(());
@@ -298,7 +299,7 @@ impl Stream<'_> {
     }
 
     /// Sends the farewell, and waits briefly for it to arrive.
-    async fn say_farewell(&mut self, mut inbound: Streaming<v1::ControlMessage>) -> Result<(), Status> {
+    async fn send_farewell(&mut self, mut inbound: Streaming<v1::ControlMessage>) -> Result<(), Status> {
         self.report_usage().await?;
         self.send(Outbound::Farewell(Farewell {})).await?;
         // Dropping the sender closes our half of the stream once everything is sent.
@@ -311,15 +312,16 @@ impl Stream<'_> {
 
 fn decode(events: &[bytes::Bytes]) -> Result<Vec<Event>, Status> {
     let decode = |bytes: &bytes::Bytes| {
-        let event = v1::Event::decode(bytes.clone()).map_err(|error| broken(&format!("event: {error}")))?;
-        Event::try_from(event).map_err(|error| broken(&format!("event: {error}")))
+        let event =
+            v1::Event::decode(bytes.clone()).map_err(|error| decode_error(&format!("event: {error}")))?;
+        Event::try_from(event).map_err(|error| decode_error(&format!("event: {error}")))
     };
     events.iter().map(decode).collect()
 }
 
 /// Returns the error for an unreadable event. It must not be skipped, and the lease must not be renewed past
 /// it. Another replica, or a snapshot, may work.
-fn broken(what: &str) -> Status {
+fn decode_error(what: &str) -> Status {
     tracing::error!(what, "cannot decode a message from the control plane");
     Status::data_loss(what)
 }

@@ -12,7 +12,8 @@ use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use revoq_message::{
-    Age, Delivery, Epoch, InFlight, KeptSession, Message, Stage, StreamId, SubscriptionTerms, Tick, WireError,
+    ClockEpoch, Delivery, ExpiryState, InFlightExchange, InFlightStage, Message, SessionSnapshot, StreamId,
+    SubscriptionTerms, Tick, WireError,
 };
 use revoq_mqtt::{
     Fault, Forwarded, ForwardedProperty, PacketId, Publish, PublishProperties, QoS, RetainHandling,
@@ -20,7 +21,7 @@ use revoq_mqtt::{
 };
 
 /// 18 December 2025.
-const EPOCH: Epoch = Epoch(0x019B_3000_0000);
+const EPOCH: ClockEpoch = ClockEpoch(0x019B_3000_0000);
 
 fn encoded(encode: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut out = BytesMut::new();
@@ -60,19 +61,19 @@ fn terms() -> SubscriptionTerms {
     SubscriptionTerms { options, id: SubscriptionId::new(200), stream: StreamId(2), is_mapped: false }
 }
 
-fn session() -> KeptSession {
+fn session() -> SessionSnapshot {
     let filter = |text: &str| text.parse().expect("a filter");
     let delivery =
         Delivery::shared(&Arc::new(message(Some(300))), &terms(), 0x0102_0304_0506_0708).expect("a delivery");
     let id = |id| PacketId::new(id).expect("not zero");
-    KeptSession {
+    SessionSnapshot {
         expiry_s: u32::MAX,
         streams_opened: 2,
         subscriptions: [(filter("a/b"), Some(terms())), (filter("c/#"), None)].into(),
         received: [id(7), id(0x0102)].into(),
         in_flight: vec![
-            InFlight { packet_id: id(3), stage: Stage::Published(delivery.clone()) },
-            InFlight { packet_id: id(1), stage: Stage::Released },
+            InFlightExchange { packet_id: id(3), stage: InFlightStage::Published(delivery.clone()) },
+            InFlightExchange { packet_id: id(1), stage: InFlightStage::Released },
         ],
         queued: vec![delivery],
     }
@@ -112,7 +113,7 @@ fn version_1_is_fixed() {
 #[test]
 fn a_log_position_is_not_encoded() {
     let delivery = session().queued.remove(0);
-    let stored = delivery.clone().stored(7);
+    let stored = delivery.clone().with_position(7);
     assert_eq!((delivery.position(), stored.position()), (None, Some(7)));
     assert_eq!(
         decoded(encoded(|out| stored.encode(EPOCH, out)), |from| Delivery::decode(from, EPOCH)),
@@ -126,11 +127,11 @@ fn a_message_keeps_its_age_on_another_machine() {
     let received_ms = EPOCH.0 + 0x1234;
     // Machines that started long before, just before and long after the message was received.
     for began_ms in [received_ms - 5_000_000, received_ms - 1, received_ms + 40_000] {
-        let here = Epoch::at(Tick(7), began_ms + 7);
-        assert_eq!(here, Epoch(began_ms));
+        let here = ClockEpoch::at(Tick(7), began_ms + 7);
+        assert_eq!(here, ClockEpoch(began_ms));
         let message = decoded(bytes.clone(), |from| Message::decode(from, here));
         let now = |waited_ms: u64| Tick(received_ms + waited_ms - began_ms);
-        assert_eq!(message.age(now(60_000)), Age::Waited { expiry_s: 40 });
+        assert_eq!(message.expiry_state(now(60_000)), ExpiryState::Remaining { expiry_s: 40 });
         assert!(!message.is_expired(now(100_000)) && message.is_expired(now(100_001)));
         bytes = encoded(|out| message.detached().encode(here, out));
     }
@@ -193,7 +194,11 @@ fn an_inconsistent_session_is_rejected() {
     ];
     for (start, rest, error) in table {
         let bytes = [start, rest].concat();
-        assert_eq!(KeptSession::decode(&mut Bytes::from(bytes.clone()), EPOCH), Err(error), "{bytes:02x?}");
+        assert_eq!(
+            SessionSnapshot::decode(&mut Bytes::from(bytes.clone()), EPOCH),
+            Err(error),
+            "{bytes:02x?}"
+        );
     }
 }
 
@@ -201,7 +206,7 @@ fn an_inconsistent_session_is_rejected() {
 fn every_truncation_is_detected() {
     let bytes = encoded(|out| session().encode(EPOCH, out));
     for len in 0..bytes.len() {
-        let cut = KeptSession::decode(&mut bytes.slice(..len), EPOCH);
+        let cut = SessionSnapshot::decode(&mut bytes.slice(..len), EPOCH);
         assert_eq!(cut, Err(WireError::Truncated), "{len} of {} bytes", bytes.len());
     }
 }
@@ -223,17 +228,17 @@ fn check_canonical<T: Debug>(
 proptest! {
     #[test]
     fn messages_round_trip(message in values::message(), epoch in 0..1_u64 << 42, there in 0..1_u64 << 42) {
-        let bytes = encoded(|out| message.encode(Epoch(epoch), out));
+        let bytes = encoded(|out| message.encode(ClockEpoch(epoch), out));
         prop_assert_eq!(bytes.len(), message.encoded_len());
-        prop_assert_eq!(&decoded(bytes.clone(), |from| Message::decode(from, Epoch(epoch))), &*message);
-        let elsewhere = decoded(bytes.clone(), |from| Message::decode(from, Epoch(there)));
-        prop_assert_eq!(encoded(|out| elsewhere.encode(Epoch(there), out)), bytes);
+        prop_assert_eq!(&decoded(bytes.clone(), |from| Message::decode(from, ClockEpoch(epoch))), &*message);
+        let elsewhere = decoded(bytes.clone(), |from| Message::decode(from, ClockEpoch(there)));
+        prop_assert_eq!(encoded(|out| elsewhere.encode(ClockEpoch(there), out)), bytes);
     }
 
     #[test]
     fn sessions_round_trip(session in values::session()) {
         let bytes = encoded(|out| session.encode(EPOCH, out));
-        prop_assert_eq!(decoded(bytes, |from| KeptSession::decode(from, EPOCH)), session);
+        prop_assert_eq!(decoded(bytes, |from| SessionSnapshot::decode(from, EPOCH)), session);
     }
 
     #[test]
@@ -247,7 +252,7 @@ proptest! {
             let at = index.index(bytes.len());
             bytes[at] = byte;
         }
-        let decode = |from: &mut Bytes| KeptSession::decode(from, EPOCH);
+        let decode = |from: &mut Bytes| SessionSnapshot::decode(from, EPOCH);
         check_canonical(&bytes.freeze(), decode, |session, out| session.encode(EPOCH, out))?;
     }
 }

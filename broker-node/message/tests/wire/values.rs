@@ -6,7 +6,9 @@ use std::sync::Arc;
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option::of;
 use proptest::prelude::*;
-use revoq_message::{Delivery, InFlight, KeptSession, Message, Stage, StreamId, SubscriptionTerms, Tick};
+use revoq_message::{
+    Delivery, InFlightExchange, InFlightStage, Message, SessionSnapshot, StreamId, SubscriptionTerms, Tick,
+};
 use revoq_mqtt::{PacketId, Publish, QoS, RetainHandling, SubscribeOptions, SubscriptionId, Version};
 
 use crate::generate;
@@ -38,7 +40,7 @@ fn delivery() -> impl Strategy<Value = Delivery> {
             _ => Delivery::new(&message, &terms, false),
         };
         let mut delivery = delivery.expect("No Local does not apply");
-        more.iter().for_each(|terms| delivery.join(terms, false));
+        more.iter().for_each(|terms| delivery.merge(terms, false));
         delivery
     })
 }
@@ -47,7 +49,7 @@ fn is_guaranteed(delivery: &Delivery) -> bool {
     delivery.qos() > QoS::AtMostOnce
 }
 
-pub(crate) fn session() -> impl Strategy<Value = KeptSession> {
+pub(crate) fn session() -> impl Strategy<Value = SessionSnapshot> {
     let packet_id = || (1..=u16::MAX).prop_map(|id| PacketId::new(id).expect("not zero"));
     let in_flight = btree_map(packet_id(), of(delivery()), 0..4).prop_map(in_flight).prop_shuffle();
     let subscriptions = btree_map(generate::filter(), of(terms()), 0..4);
@@ -55,14 +57,15 @@ pub(crate) fn session() -> impl Strategy<Value = KeptSession> {
     (numbers, subscriptions, btree_set(packet_id(), 0..4), in_flight, vec(delivery(), 0..4)).prop_map(
         |((expiry_s, streams_opened), subscriptions, received, in_flight, mut queued)| {
             queued.retain(is_guaranteed);
-            KeptSession { expiry_s, streams_opened, subscriptions, received, in_flight, queued }
+            SessionSnapshot { expiry_s, streams_opened, subscriptions, received, in_flight, queued }
         },
     )
 }
 
-fn in_flight(exchanges: BTreeMap<PacketId, Option<Delivery>>) -> Vec<InFlight> {
-    let stage =
-        |delivery: Option<Delivery>| delivery.filter(is_guaranteed).map_or(Stage::Released, Stage::Published);
+fn in_flight(exchanges: BTreeMap<PacketId, Option<Delivery>>) -> Vec<InFlightExchange> {
+    let stage = |delivery: Option<Delivery>| {
+        delivery.filter(is_guaranteed).map_or(InFlightStage::Released, InFlightStage::Published)
+    };
     let exchanges = exchanges.into_iter();
-    exchanges.map(|(packet_id, delivery)| InFlight { packet_id, stage: stage(delivery) }).collect()
+    exchanges.map(|(packet_id, delivery)| InFlightExchange { packet_id, stage: stage(delivery) }).collect()
 }

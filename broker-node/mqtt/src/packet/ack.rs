@@ -7,7 +7,7 @@ use crate::properties::{PropertyId, PropertyReader, PropertyWriter, RangeCollect
 use crate::reason::ReasonCode;
 use crate::text::Text;
 use crate::version::Version;
-use crate::wire::{Reader, put_prefixed};
+use crate::wire::{FrameReader, put_prefixed};
 
 /// PUBACK, PUBREC, PUBREL and PUBCOMP (MQTT 3.4 to 3.7).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,11 @@ impl Ack {
     }
 
     /// The sender may omit the properties, or both the reason code and the properties (3.4.2.1, 3.4.2.2.1).
-    pub(crate) fn read(kind: PacketType, reader: &mut Reader<'_>, version: Version) -> Result<Ack, Fault> {
+    pub(crate) fn read(
+        kind: PacketType,
+        reader: &mut FrameReader<'_>,
+        version: Version,
+    ) -> Result<Ack, Fault> {
         let mut ack = Ack::new(reader.packet_id()?, ReasonCode::Success);
         if version.is_v5() && !reader.is_empty() {
             ack.reason = read_reason(kind, reader)?;
@@ -71,7 +75,7 @@ impl AckProperties {
         self.reason_string.is_none() && self.user_properties.is_empty()
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<AckProperties, Fault> {
+    pub(crate) fn read(reader: &mut FrameReader<'_>) -> Result<AckProperties, Fault> {
         let mut list = PropertyReader::new(reader)?;
         let mut users = RangeCollector::new(list.frame());
         let mut reason_string = None;
@@ -99,7 +103,7 @@ impl AckProperties {
 }
 
 /// Reads a reason code and checks that it is allowed in a packet of type `kind`.
-pub(super) fn read_reason(kind: PacketType, reader: &mut Reader<'_>) -> Result<ReasonCode, Fault> {
+pub(super) fn read_reason(kind: PacketType, reader: &mut FrameReader<'_>) -> Result<ReasonCode, Fault> {
     let reason = ReasonCode::try_from(reader.u8()?)?;
     if reason.belongs_to(kind) { Ok(reason) } else { Err(Fault::ReasonCode) }
 }

@@ -6,7 +6,7 @@ use crate::error::{EncodeError, Fault};
 use crate::properties::{PropertyId, PropertyReader, PropertyWriter, RangeCollector, UserProperties};
 use crate::reason::ReasonCode;
 use crate::text::Text;
-use crate::wire::{Reader, put_prefixed};
+use crate::wire::{FrameReader, put_prefixed};
 
 /// Authentication Method and Authentication Data. Data requires a method (MQTT 3.1.2.11.10, 4.12).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ impl Authentication {
 impl Auth {
     /// An empty body means Success without properties (3.15.2.1). Any other AUTH must include the method
     /// (3.15.2.2.2).
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Auth, Fault> {
+    pub(crate) fn read(reader: &mut FrameReader<'_>) -> Result<Auth, Fault> {
         if reader.is_empty() {
             let properties = AckProperties::default();
             return Ok(Auth { reason: ReasonCode::Success, authentication: None, properties });

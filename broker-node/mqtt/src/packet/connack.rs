@@ -11,7 +11,7 @@ use crate::qos::QoS;
 use crate::reason::{ConnectReturnCode, ReasonCode};
 use crate::text::{ClientId, Text};
 use crate::version::Version;
-use crate::wire::{Reader, put_prefixed};
+use crate::wire::{FrameReader, put_prefixed};
 
 /// CONNACK (MQTT 3.2).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,7 +90,7 @@ impl ConnAck {
         ConnAck { session_present: false, reason, properties: Box::default() }
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>, version: Version) -> Result<ConnAck, Fault> {
+    pub(crate) fn read(reader: &mut FrameReader<'_>, version: Version) -> Result<ConnAck, Fault> {
         let flags = reader.u8()?;
         if flags > 1 && version != Version::V31 {
             return Err(Fault::ConnAckFlags);
@@ -126,7 +126,7 @@ impl ConnAck {
 }
 
 impl ConnAckProperties {
-    fn read(reader: &mut Reader<'_>) -> Result<ConnAckProperties, Fault> {
+    fn read(reader: &mut FrameReader<'_>) -> Result<ConnAckProperties, Fault> {
         let mut list = PropertyReader::new(reader)?;
         let mut users = RangeCollector::new(list.frame());
         let mut properties = ConnAckProperties::default();

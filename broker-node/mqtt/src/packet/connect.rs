@@ -10,7 +10,7 @@ use crate::properties::{PropertyId, PropertyReader, PropertyWriter, RangeCollect
 use crate::qos::QoS;
 use crate::text::{ClientId, Text};
 use crate::version::Version;
-use crate::wire::{Reader, put_binary, put_prefixed, put_string};
+use crate::wire::{FrameReader, put_binary, put_prefixed, put_string};
 
 /// CONNECT (MQTT 3.1). The `Debug` output hides the password.
 #[derive(Clone, PartialEq, Eq)]
@@ -84,8 +84,8 @@ impl Connect {
         }
     }
 
-    pub(crate) fn read(version: Version, reader: &mut Reader<'_>) -> Result<Connect, Fault> {
-        let flags = Flags::read(reader.u8()?, version)?;
+    pub(crate) fn read(version: Version, reader: &mut FrameReader<'_>) -> Result<Connect, Fault> {
+        let flags = ConnectFlags::read(reader.u8()?, version)?;
         let keepalive_s = reader.u16()?;
         let properties = match version {
             Version::V5 => ConnectProperties::read(reader)?,
@@ -99,7 +99,7 @@ impl Connect {
         // In MQTT 3.1, Remaining Length takes precedence over these two flags, so the fields may be missing
         // even if the flags are set (MQTT 3.1, section 3.1).
         let present =
-            |flag: bool, reader: &Reader<'_>| flag && (version != Version::V31 || !reader.is_empty());
+            |flag: bool, reader: &FrameReader<'_>| flag && (version != Version::V31 || !reader.is_empty());
         let username = if present(flags.username, reader) { Some(reader.string()?) } else { None };
         let password = if present(flags.password, reader) { Some(reader.binary()?) } else { None };
         let clean_start = flags.clean_start;
@@ -136,15 +136,15 @@ impl Connect {
 }
 
 /// Connect Flags (3.1.2.3).
-struct Flags {
+struct ConnectFlags {
     username: bool,
     password: bool,
     will: Option<(QoS, bool)>,
     clean_start: bool,
 }
 
-impl Flags {
-    fn read(bits: u8, version: Version) -> Result<Flags, Fault> {
+impl ConnectFlags {
+    fn read(bits: u8, version: Version) -> Result<ConnectFlags, Fault> {
         // MQTT 3.1 does not constrain the reserved bit, or Will QoS and Will Retain when there is no will.
         let strict = version != Version::V31;
         if strict && bits & 0x01 != 0 {
@@ -162,12 +162,12 @@ impl Flags {
         if password && !username && version != Version::V5 {
             return Err(Fault::PasswordWithoutUserName);
         }
-        Ok(Flags { username, password, will, clean_start: bits & 0x02 != 0 })
+        Ok(ConnectFlags { username, password, will, clean_start: bits & 0x02 != 0 })
     }
 }
 
 impl ConnectProperties {
-    fn read(reader: &mut Reader<'_>) -> Result<ConnectProperties, Fault> {
+    fn read(reader: &mut FrameReader<'_>) -> Result<ConnectProperties, Fault> {
         let mut list = PropertyReader::new(reader)?;
         let mut users = RangeCollector::new(list.frame());
         let mut properties = ConnectProperties::default();
@@ -215,12 +215,12 @@ impl ConnectProperties {
 }
 
 /// Reads Protocol Name and Protocol Version, the first fields of the variable header.
-pub(crate) fn read_version(reader: &mut Reader<'_>) -> Result<Version, Fault> {
+pub(crate) fn read_version(reader: &mut FrameReader<'_>) -> Result<Version, Fault> {
     read_protocol(reader).map(|(version, _)| version)
 }
 
 /// Like [`read_version`], and also returns whether the client identifies itself as a bridge.
-pub(crate) fn read_protocol(reader: &mut Reader<'_>) -> Result<(Version, bool), Fault> {
+pub(crate) fn read_protocol(reader: &mut FrameReader<'_>) -> Result<(Version, bool), Fault> {
     /// mosquitto's extension of the protocol level, before MQTT 5.0.
     const BRIDGE: u8 = 0x80;
     let name = reader.raw()?;

@@ -7,7 +7,7 @@ use crate::properties::{PropertyId, PropertyReader, PropertyWriter, RangeCollect
 use crate::reason::ReasonCode;
 use crate::text::Text;
 use crate::version::Version;
-use crate::wire::{Reader, put_prefixed};
+use crate::wire::{FrameReader, put_prefixed};
 
 /// DISCONNECT (MQTT 3.14). Before MQTT 5.0, only clients send it and it has no body.
 ///
@@ -33,7 +33,7 @@ impl Disconnect {
     }
 
     /// The sender may omit the properties, or both the reason code and the properties (3.14.2.1, 3.14.2.2.1).
-    pub(crate) fn read(reader: &mut Reader<'_>, version: Version) -> Result<Disconnect, Fault> {
+    pub(crate) fn read(reader: &mut FrameReader<'_>, version: Version) -> Result<Disconnect, Fault> {
         let mut packet = Disconnect::new(ReasonCode::Success);
         if version.is_v5() && !reader.is_empty() {
             packet.reason = read_reason(PacketType::Disconnect, reader)?;
@@ -44,7 +44,7 @@ impl Disconnect {
         Ok(packet)
     }
 
-    fn read_properties(&mut self, reader: &mut Reader<'_>) -> Result<(), Fault> {
+    fn read_properties(&mut self, reader: &mut FrameReader<'_>) -> Result<(), Fault> {
         let mut list = PropertyReader::new(reader)?;
         let mut users = RangeCollector::new(list.frame());
         while let Some(id) = list.next()? {

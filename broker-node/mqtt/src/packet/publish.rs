@@ -8,7 +8,7 @@ use crate::properties::{
 use crate::qos::QoS;
 use crate::topic::Topic;
 use crate::version::Version;
-use crate::wire::{Reader, put_string, put_varint, varint_len};
+use crate::wire::{FrameReader, put_string, put_varint, varint_len};
 
 /// PUBLISH (MQTT 3.3).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl Publish {
         }
     }
 
-    pub(crate) fn read(flags: u8, reader: &mut Reader<'_>, version: Version) -> Result<Publish, Fault> {
+    pub(crate) fn read(flags: u8, reader: &mut FrameReader<'_>, version: Version) -> Result<Publish, Fault> {
         let qos = QoS::try_from(flags >> 1 & 0x03)?;
         let mut dup = flags & 0x08 != 0;
         if dup && qos == QoS::AtMostOnce {
@@ -118,7 +118,7 @@ impl Publish {
 }
 
 impl PublishProperties {
-    fn read(reader: &mut Reader<'_>) -> Result<PublishProperties, Fault> {
+    fn read(reader: &mut FrameReader<'_>) -> Result<PublishProperties, Fault> {
         let mut list = PropertyReader::new(reader)?;
         let mut properties = PublishProperties::default();
         if list.is_empty() {

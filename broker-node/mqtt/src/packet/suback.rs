@@ -6,7 +6,7 @@ use crate::error::{EncodeError, Fault};
 use crate::ids::PacketId;
 use crate::reason::ReasonCode;
 use crate::version::Version;
-use crate::wire::Reader;
+use crate::wire::FrameReader;
 
 /// SUBACK (MQTT 3.9).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub struct UnsubAck {
 }
 
 impl SubAck {
-    pub(crate) fn read(reader: &mut Reader<'_>, version: Version) -> Result<SubAck, Fault> {
+    pub(crate) fn read(reader: &mut FrameReader<'_>, version: Version) -> Result<SubAck, Fault> {
         let packet_id = reader.packet_id()?;
         if version.is_v5() {
             let properties = AckProperties::read(reader)?;
@@ -60,7 +60,7 @@ impl SubAck {
 }
 
 impl UnsubAck {
-    pub(crate) fn read(reader: &mut Reader<'_>, version: Version) -> Result<UnsubAck, Fault> {
+    pub(crate) fn read(reader: &mut FrameReader<'_>, version: Version) -> Result<UnsubAck, Fault> {
         let packet_id = reader.packet_id()?;
         if !version.is_v5() {
             return Ok(UnsubAck { packet_id, reasons: Vec::new(), properties: AckProperties::default() });
@@ -79,7 +79,7 @@ impl UnsubAck {
     }
 }
 
-fn read_reasons(kind: PacketType, reader: &mut Reader<'_>) -> Result<Vec<ReasonCode>, Fault> {
+fn read_reasons(kind: PacketType, reader: &mut FrameReader<'_>) -> Result<Vec<ReasonCode>, Fault> {
     let mut reasons = Vec::with_capacity(reader.remaining());
     while !reader.is_empty() {
         reasons.push(read_reason(kind, reader)?);

@@ -6,7 +6,7 @@ use crate::properties::{PropertyId, PropertyReader, PropertyWriter, RangeCollect
 use crate::qos::QoS;
 use crate::topic::TopicFilter;
 use crate::version::Version;
-use crate::wire::{Reader, put_prefixed, put_string};
+use crate::wire::{FrameReader, put_prefixed, put_string};
 
 /// SUBSCRIBE (MQTT 3.8). Contains at least one filter ([MQTT-3.8.3-2]).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,7 +81,7 @@ pub struct Unsubscribe {
 }
 
 impl Subscribe {
-    pub(crate) fn read(reader: &mut Reader<'_>, version: Version) -> Result<Subscribe, Fault> {
+    pub(crate) fn read(reader: &mut FrameReader<'_>, version: Version) -> Result<Subscribe, Fault> {
         let packet_id = reader.packet_id()?;
         let (subscription_id, user_properties) = match version {
             Version::V5 => read_properties(reader, true)?,
@@ -156,7 +156,7 @@ impl SubscribeOptions {
 }
 
 impl Unsubscribe {
-    pub(crate) fn read(reader: &mut Reader<'_>, version: Version) -> Result<Unsubscribe, Fault> {
+    pub(crate) fn read(reader: &mut FrameReader<'_>, version: Version) -> Result<Unsubscribe, Fault> {
         let packet_id = reader.packet_id()?;
         let user_properties = match version {
             Version::V5 => read_properties(reader, false)?.1,
@@ -188,7 +188,7 @@ impl Unsubscribe {
 }
 
 fn read_properties(
-    reader: &mut Reader<'_>,
+    reader: &mut FrameReader<'_>,
     allow_subscription_id: bool,
 ) -> Result<(Option<SubscriptionId>, UserProperties), Fault> {
     let mut list = PropertyReader::new(reader)?;

@@ -6,7 +6,7 @@ use crate::properties::{Forwarded, PropertyId, PropertyReader, PropertyWriter, R
 use crate::qos::QoS;
 use crate::topic::Topic;
 use crate::version::Version;
-use crate::wire::{Reader, put_binary, put_prefixed, put_string};
+use crate::wire::{FrameReader, put_binary, put_prefixed, put_string};
 
 /// Will Message, which the server publishes if the connection ends without a normal DISCONNECT (MQTT 3.1.2.5,
 /// 3.1.3.2 to 3.1.3.4).
@@ -30,7 +30,7 @@ impl Will {
     pub(super) fn read(
         qos: QoS,
         retain: bool,
-        reader: &mut Reader<'_>,
+        reader: &mut FrameReader<'_>,
         version: Version,
     ) -> Result<Will, Fault> {
         let (delay_s, properties) = match version {
@@ -62,7 +62,7 @@ impl Will {
     }
 }
 
-fn read_properties(reader: &mut Reader<'_>) -> Result<(u32, PublishProperties), Fault> {
+fn read_properties(reader: &mut FrameReader<'_>) -> Result<(u32, PublishProperties), Fault> {
     let mut list = PropertyReader::new(reader)?;
     let mut forwarded = RangeCollector::new(list.frame());
     let mut properties = PublishProperties::default();

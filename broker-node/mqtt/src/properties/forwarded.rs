@@ -7,7 +7,7 @@ use super::{PropertyId, PropertyWriter};
 use crate::error::{DecodeError, EncodeError};
 use crate::text::Text;
 use crate::topic::Topic;
-use crate::wire::{Reader, put_string};
+use crate::wire::{FrameReader, put_string};
 
 /// Payload Format Indicator (MQTT 3.3.2.3.2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -58,7 +58,7 @@ impl Forwarded {
             property.write(&mut out)?;
         }
         let bytes = out.freeze();
-        let mut reader = PropertyReader::unprefixed(Reader::new(&bytes, 0));
+        let mut reader = PropertyReader::unprefixed(FrameReader::new(&bytes, 0));
         let invalid = |_: crate::error::Fault| EncodeError::Contradiction("a property given more than once");
         while let Some(id) = reader.next().map_err(invalid)? {
             reader.forwarded(id).map_err(invalid)?;
@@ -71,7 +71,7 @@ impl Forwarded {
     /// # Errors
     /// Returns the protocol rule that the bytes violate.
     pub fn parse(bytes: Bytes) -> Result<Forwarded, DecodeError> {
-        let mut reader = PropertyReader::unprefixed(Reader::new(&bytes, 0));
+        let mut reader = PropertyReader::unprefixed(FrameReader::new(&bytes, 0));
         while let Some(id) = reader.next()? {
             reader.forwarded(id)?;
         }
@@ -96,7 +96,7 @@ impl Forwarded {
 
     /// Iterates over the properties in the sender's order.
     pub fn iter(&self) -> impl Iterator<Item = ForwardedProperty> + '_ {
-        let mut reader = PropertyReader::unprefixed(Reader::new(&self.0, 0));
+        let mut reader = PropertyReader::unprefixed(FrameReader::new(&self.0, 0));
         std::iter::from_fn(move || ForwardedProperty::read(&mut reader))
     }
 

@@ -8,13 +8,13 @@ use crate::error::Fault;
 use crate::ids::SubscriptionId;
 use crate::text::{Text, check_text};
 use crate::topic::check_topic;
-use crate::wire::Reader;
+use crate::wire::FrameReader;
 
 /// Reads the properties of one packet in sequence.
 ///
 /// After each call to [`PropertyReader::next`], call exactly one of the other methods to read the value.
 pub(crate) struct PropertyReader<'a> {
-    reader: Reader<'a>,
+    reader: FrameReader<'a>,
     /// Offset of the current property's identifier in the frame.
     start: usize,
     /// Bit set of the identifiers read so far.
@@ -23,14 +23,14 @@ pub(crate) struct PropertyReader<'a> {
 
 impl<'a> PropertyReader<'a> {
     /// Consumes Property Length and the properties from `packet`.
-    pub(crate) fn new(packet: &mut Reader<'a>) -> Result<PropertyReader<'a>, Fault> {
+    pub(crate) fn new(packet: &mut FrameReader<'a>) -> Result<PropertyReader<'a>, Fault> {
         let len = packet.varint()?;
         let reader = packet.split(len as usize)?;
         Ok(PropertyReader::unprefixed(reader))
     }
 
     /// Reads properties that have no length prefix.
-    pub(crate) fn unprefixed(reader: Reader<'a>) -> PropertyReader<'a> {
+    pub(crate) fn unprefixed(reader: FrameReader<'a>) -> PropertyReader<'a> {
         PropertyReader { start: reader.position(), reader, seen: 0 }
     }
 

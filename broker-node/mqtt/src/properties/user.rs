@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 use super::reader::{PropertyReader, RangeCollector};
 use super::{PropertyId, PropertyWriter};
 use crate::text::Text;
-use crate::wire::{Reader, put_string};
+use crate::wire::{FrameReader, put_string};
 
 /// User Properties: name and value pairs in the sender's order. Names may repeat (MQTT 2.2.2.2, 3.1.2.11.8).
 ///
@@ -25,7 +25,7 @@ impl UserProperties {
 
     /// Iterates over the pairs in the sender's order.
     pub fn iter(&self) -> impl Iterator<Item = (Text, Text)> + '_ {
-        let mut properties = PropertyReader::unprefixed(Reader::new(&self.0, 0));
+        let mut properties = PropertyReader::unprefixed(FrameReader::new(&self.0, 0));
         std::iter::from_fn(move || {
             properties.next().ok().flatten()?;
             properties.pair().ok()

@@ -3,7 +3,7 @@
 mod reader;
 mod writer;
 
-pub(crate) use reader::Reader;
+pub(crate) use reader::FrameReader;
 pub(crate) use writer::{put_binary, put_prefixed, put_string, put_varint, varint_len};
 
 /// The largest Variable Byte Integer (1.5.5).

@@ -8,15 +8,15 @@ use crate::ids::PacketId;
 use crate::wire::varint_len;
 
 /// A cursor over part of a frame. The values that it returns are slices of the frame.
-pub(crate) struct Reader<'a> {
+pub(crate) struct FrameReader<'a> {
     frame: &'a Bytes,
     at: usize,
     end: usize,
 }
 
-impl<'a> Reader<'a> {
-    pub(crate) fn new(frame: &'a Bytes, at: usize) -> Reader<'a> {
-        Reader { frame, at, end: frame.len() }
+impl<'a> FrameReader<'a> {
+    pub(crate) fn new(frame: &'a Bytes, at: usize) -> FrameReader<'a> {
+        FrameReader { frame, at, end: frame.len() }
     }
 
     pub(crate) fn position(&self) -> usize {
@@ -44,9 +44,9 @@ impl<'a> Reader<'a> {
 
     /// Consumes the next `len` bytes and returns a reader over them.
     #[inline]
-    pub(crate) fn split(&mut self, len: usize) -> Result<Reader<'a>, Fault> {
+    pub(crate) fn split(&mut self, len: usize) -> Result<FrameReader<'a>, Fault> {
         let range = self.advance(len)?;
-        Ok(Reader { frame: self.frame, at: range.start, end: range.end })
+        Ok(FrameReader { frame: self.frame, at: range.start, end: range.end })
     }
 
     #[inline]

@@ -4,26 +4,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use revoq_mqtt::{QoS, Topic};
 use siphasher::sip::SipHasher13;
 
-use crate::strategy::{Draw, Strategy, scale};
+use crate::strategy::{SelectionInput, Strategy, scale};
 
 /// The groups that share one topic filter, keyed by [`SharedGroup::id`].
-pub(crate) type Groups = BTreeMap<u64, Group>;
+pub(crate) type GroupsById = BTreeMap<u64, SharedGroup>;
 
 /// A shared subscription and its *owners*: the broker nodes that have members of it.
 ///
 /// The publisher's node selects an owner, and the owner selects one of its members.
-pub struct Group {
+pub struct SharedGroup {
     id: u64,
     /// Sorted by node, so that every publisher's node sees the same order.
-    owners: Vec<Owner>,
+    owners: Vec<GroupOwner>,
     /// Round-robin counter: the number of messages assigned so far.
     turn: AtomicU64,
 }
 
-struct Owner {
+struct GroupOwner {
     node: u8,
     /// Never [`MemberCounts::NONE`].
-    members: Members,
+    members: MemberCounts,
     /// Set when the node starts a resync, and cleared when it announces the group again.
     is_stale: bool,
 }
@@ -31,15 +31,15 @@ struct Owner {
 /// The number of members of a shared subscription on one node, as announced to peers. Counts saturate at
 /// 65,535.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Members {
+pub struct MemberCounts {
     /// Members that accept every QoS.
     pub all: u16,
     /// Members that accept only QoS 0 from peers. Their QoS 1 and 2 messages are queued in the message log.
     pub qos_0: u16,
 }
 
-impl Members {
-    pub(crate) const NONE: Members = Members { all: 0, qos_0: 0 };
+impl MemberCounts {
+    pub(crate) const NONE: MemberCounts = MemberCounts { all: 0, qos_0: 0 };
 
     fn accepting(self, qos: QoS) -> u32 {
         let qos_0 = if qos == QoS::AtMostOnce { self.qos_0 } else { 0 };
@@ -48,25 +48,25 @@ impl Members {
 }
 
 /// The wire format, which must be the same on every node, like that of [`QosClasses`](super::QosClasses).
-impl From<Members> for u32 {
-    fn from(members: Members) -> u32 {
+impl From<MemberCounts> for u32 {
+    fn from(members: MemberCounts) -> u32 {
         u32::from(members.all) | u32::from(members.qos_0) << 16
     }
 }
 
-impl From<u32> for Members {
-    fn from(bits: u32) -> Members {
+impl From<u32> for MemberCounts {
+    fn from(bits: u32) -> MemberCounts {
         let [a, b, c, d] = bits.to_le_bytes();
-        Members { all: u16::from_le_bytes([a, b]), qos_0: u16::from_le_bytes([c, d]) }
+        MemberCounts { all: u16::from_le_bytes([a, b]), qos_0: u16::from_le_bytes([c, d]) }
     }
 }
 
 /// 2^64 divided by the golden ratio. Its consecutive multiples are spread evenly modulo 2^64.
 const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
 
-impl Group {
-    pub(crate) fn new(id: u64) -> Group {
-        Group { id, owners: Vec::new(), turn: AtomicU64::new(0) }
+impl SharedGroup {
+    pub(crate) fn new(id: u64) -> SharedGroup {
+        SharedGroup { id, owners: Vec::new(), turn: AtomicU64::new(0) }
     }
 
     /// Returns the [`stable_hash`](crate::stable_hash) of the full filter, including the share name.
@@ -91,18 +91,18 @@ impl Group {
     pub fn order<'a, N: Fn(u8) -> u64>(
         &'a self,
         strategy: Strategy,
-        own: u8,
+        local_node: u8,
         (topic, qos): (&Topic, QoS),
-        draw: Draw,
+        selection: SelectionInput,
         number: N,
     ) -> impl Iterator<Item = u8> + Clone + use<'a, N> {
         let first = match strategy {
             Strategy::RoundRobin => self.round_robin(qos),
-            Strategy::LocalFirst => self.position(own).unwrap_or_else(|_| self.round_robin(qos)),
-            Strategy::Random => self.weighted(draw.random, qos),
+            Strategy::LocalFirst => self.position(local_node).unwrap_or_else(|_| self.round_robin(qos)),
+            Strategy::Random => self.weighted(selection.random, qos),
             Strategy::Sticky => self.nearest(self.id, number, |_| 1),
             Strategy::HashClientId | Strategy::HashTopic => {
-                self.nearest(strategy.key(topic, draw), number, |owner| owner.members.accepting(qos))
+                self.nearest(strategy.key(topic, selection), number, |owner| owner.members.accepting(qos))
             }
         };
         let (before, from) = self.owners.split_at(first);
@@ -118,9 +118,9 @@ impl Group {
 
     /// Maps `key` to one of all the group's members, and returns the index of that member's owner.
     fn weighted(&self, key: u64, qos: QoS) -> usize {
-        let members = |owner: &Owner| owner.members.accepting(qos) as usize;
+        let members = |owner: &GroupOwner| owner.members.accepting(qos) as usize;
         let mut member = scale(key, self.owners.iter().map(members).sum());
-        let precedes_member = |owner: &&Owner| match member.checked_sub(members(owner)) {
+        let precedes_member = |owner: &&GroupOwner| match member.checked_sub(members(owner)) {
             Some(rest) => {
                 member = rest;
                 true
@@ -134,8 +134,8 @@ impl Group {
     ///
     /// A distance depends only on the key, the owner and its weight. Adding or removing an owner therefore
     /// affects only the keys for which that owner is the nearest.
-    fn nearest(&self, key: u64, number: impl Fn(u8) -> u64, weight: impl Fn(&Owner) -> u32) -> usize {
-        let distance = |owner: &Owner| {
+    fn nearest(&self, key: u64, number: impl Fn(u8) -> u64, weight: impl Fn(&GroupOwner) -> u32) -> usize {
+        let distance = |owner: &GroupOwner| {
             let hash = SipHasher13::new_with_keys(key, number(owner.node)).hash(&[]);
             // Uniformly distributed in (0, 1].
             let uniform = ((hash >> 11) + 1) as f64 / (1_u64 << 53) as f64;
@@ -161,12 +161,12 @@ impl Group {
     }
 
     /// Sets the member count of `node`. With no members, the node is removed from the owners.
-    pub(crate) fn set(&mut self, node: u8, members: Members) {
-        let owner = Owner { node, members, is_stale: false };
+    pub(crate) fn set(&mut self, node: u8, members: MemberCounts) {
+        let owner = GroupOwner { node, members, is_stale: false };
         match self.position(node) {
-            Ok(index) if members == Members::NONE => _ = self.owners.remove(index),
+            Ok(index) if members == MemberCounts::NONE => _ = self.owners.remove(index),
             Ok(index) => self.owners[index] = owner,
-            Err(_) if members == Members::NONE => {}
+            Err(_) if members == MemberCounts::NONE => {}
             Err(index) => self.owners.insert(index, owner),
         }
     }

@@ -3,7 +3,7 @@ use std::collections::HashMap;
 use ahash::RandomState;
 use revoq_mqtt::Topic;
 
-use super::shape::{FilterKey, HashedTopic, Shape};
+use super::shape::{FilterKey, FilterShape, HashedTopic};
 use super::split_map::SplitMap;
 use crate::hash::{HashKeys, shrink_if_sparse};
 
@@ -22,7 +22,7 @@ pub(crate) struct FilterIndex<V> {
 
 /// The filters of one tenant that have the same shape. Never empty.
 struct ShapeBucket<V> {
-    shape: Shape,
+    shape: FilterShape,
     filters: SplitMap<V>,
 }
 
@@ -50,8 +50,8 @@ impl<V> FilterIndex<V> {
         let shapes = self.tenants.entry(key.tenant).or_default();
         let index = shapes.iter().position(|bucket| bucket.shape == key.shape);
         if index.is_none() {
-            let counted = shapes.iter().filter(|bucket| bucket.shape != Shape::ANY).count();
-            if counted >= SHAPES_MAX && key.shape != Shape::ANY {
+            let counted = shapes.iter().filter(|bucket| bucket.shape != FilterShape::ANY).count();
+            if counted >= SHAPES_MAX && key.shape != FilterShape::ANY {
                 return None;
             }
             shapes.push(ShapeBucket { shape: key.shape, filters: SplitMap::new(self.keys) });

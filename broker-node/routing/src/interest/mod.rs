@@ -23,9 +23,9 @@ mod sets;
 mod shape;
 mod split_map;
 
-pub use groups::{Group, Members};
+pub use groups::{MemberCounts, SharedGroup};
 pub use index::{SHAPES_MAX, TENANTS_MAX};
-pub use notice::{Notice, Wants};
+pub use notice::{InterestNotice, QosClasses};
 pub use own::OwnInterest;
 pub use peers::PeerInterest;
-pub use shape::{FilterKey, Shape};
+pub use shape::{FilterKey, FilterShape};

@@ -5,7 +5,7 @@ use crate::strategy::stable_hash;
 
 /// The QoS classes of messages that a broker node needs from its peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Wants {
+pub struct QosClasses {
     /// QoS 0 messages.
     pub qos_0: bool,
     /// QoS 1 and QoS 2 messages.
@@ -17,15 +17,15 @@ pub struct Wants {
 /// A peer must apply all of a node's notices in order. The checksum
 /// [`OwnInterest::checksum`](super::OwnInterest::checksum) detects a missed notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Notice {
+pub enum InterestNotice {
     /// A change in the non-shared subscriptions to a filter.
     Filter {
         /// The filter.
         key: FilterKey,
         /// The QoS classes that the node needed before the change.
-        was: Wants,
+        was: QosClasses,
         /// The QoS classes that it needs now. [`QosClasses::NOTHING`] withdraws the filter.
-        wants: Wants,
+        wants: QosClasses,
     },
     /// A change in the membership of a shared subscription.
     Group {
@@ -40,11 +40,11 @@ pub enum Notice {
     },
 }
 
-impl Wants {
+impl QosClasses {
     /// No messages.
-    pub const NOTHING: Wants = Wants { qos_0: false, qos_1_2: false };
+    pub const NOTHING: QosClasses = QosClasses { qos_0: false, qos_1_2: false };
     /// Messages of every QoS, which is what a connected client needs.
-    pub const EVERYTHING: Wants = Wants { qos_0: true, qos_1_2: true };
+    pub const EVERYTHING: QosClasses = QosClasses { qos_0: true, qos_1_2: true };
 
     /// Returns the flags indexed by [`qos_class`].
     pub(crate) fn by_class(self) -> [bool; 2] {
@@ -54,21 +54,21 @@ impl Wants {
 
 /// The wire format, which must be the same on every node: peers exchange these bits and include them in the
 /// checksum.
-impl From<Wants> for u8 {
-    fn from(wants: Wants) -> u8 {
+impl From<QosClasses> for u8 {
+    fn from(wants: QosClasses) -> u8 {
         u8::from(wants.qos_0) | u8::from(wants.qos_1_2) << 1
     }
 }
 
-impl From<u8> for Wants {
-    fn from(bits: u8) -> Wants {
-        Wants { qos_0: bits & 1 != 0, qos_1_2: bits & 2 != 0 }
+impl From<u8> for QosClasses {
+    fn from(bits: u8) -> QosClasses {
+        QosClasses { qos_0: bits & 1 != 0, qos_1_2: bits & 2 != 0 }
     }
 }
 
-impl From<[bool; 2]> for Wants {
-    fn from([qos_0, qos_1_2]: [bool; 2]) -> Wants {
-        Wants { qos_0, qos_1_2 }
+impl From<[bool; 2]> for QosClasses {
+    fn from([qos_0, qos_1_2]: [bool; 2]) -> QosClasses {
+        QosClasses { qos_0, qos_1_2 }
     }
 }
 
@@ -77,15 +77,15 @@ pub(crate) fn qos_class(qos: QoS) -> usize {
     usize::from(qos != QoS::AtMostOnce)
 }
 
-impl Notice {
+impl InterestNotice {
     /// Returns the amount that this notice adds, with wrapping, to its node's interest checksum.
     pub(crate) fn checksum_delta(&self) -> u64 {
         match *self {
-            Notice::Filter { key, was, wants } => {
-                let term = |wants: Wants| term(key, 0, u8::from(wants).into());
+            InterestNotice::Filter { key, was, wants } => {
+                let term = |wants: QosClasses| term(key, 0, u8::from(wants).into());
                 term(wants).wrapping_sub(term(was))
             }
-            Notice::Group { key, group, was, members } => {
+            InterestNotice::Group { key, group, was, members } => {
                 term(key, group, members).wrapping_sub(term(key, group, was))
             }
         }
@@ -115,15 +115,15 @@ mod tests {
     #[test]
     fn checksum_deltas_match_their_test_vectors() {
         let key = FilterKey::new(1, &"a/+".parse().expect("a filter"));
-        let filter = |was, wants| Notice::Filter { key, was, wants }.checksum_delta();
-        let group = |was, members| Notice::Group { key, group: 5, was, members }.checksum_delta();
+        let filter = |was, wants| InterestNotice::Filter { key, was, wants }.checksum_delta();
+        let group = |was, members| InterestNotice::Group { key, group: 5, was, members }.checksum_delta();
         assert_eq!(
-            (filter(Wants::NOTHING, Wants::EVERYTHING), group(0, 3)),
+            (filter(QosClasses::NOTHING, QosClasses::EVERYTHING), group(0, 3)),
             (9_572_755_220_493_780_414, 2_117_586_602_621_153_613)
         );
         assert_eq!(
-            filter(Wants::EVERYTHING, Wants::NOTHING),
-            filter(Wants::NOTHING, Wants::EVERYTHING).wrapping_neg()
+            filter(QosClasses::EVERYTHING, QosClasses::NOTHING),
+            filter(QosClasses::NOTHING, QosClasses::EVERYTHING).wrapping_neg()
         );
         assert_eq!(group(0, 2).wrapping_add(group(2, 3)), group(0, 3));
     }

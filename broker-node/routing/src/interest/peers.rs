@@ -3,12 +3,12 @@ use std::collections::HashMap;
 use ahash::RandomState;
 use revoq_mqtt::{QoS, Topic};
 
-use super::groups::{Group, Groups, Members};
+use super::groups::{GroupsById, MemberCounts, SharedGroup};
 use super::index::FilterIndex;
-use super::notice::{Notice, Wants, qos_class};
+use super::notice::{InterestNotice, QosClasses, qos_class};
 use super::own::QosCounts;
 use super::sets::{EMPTY, NodeSet, NodeSetPool};
-use super::shape::{FilterKey, Shape};
+use super::shape::{FilterKey, FilterShape};
 use crate::hash::{HashKeys, shrink_if_sparse};
 
 /// The interest that the other broker nodes have announced.
@@ -29,11 +29,11 @@ pub struct PeerInterest {
     /// For each filter, the id in `sets` of the nodes that need it.
     filters: FilterIndex<u32>,
     sets: NodeSetPool,
-    groups: FilterIndex<Groups>,
+    groups: FilterIndex<GroupsById>,
     /// Nodes that receive every message of every tenant.
     receive_all: NodeSet,
     /// Indexed by node.
-    peers: Vec<Peer>,
+    peers: Vec<PeerState>,
     /// Counts of the filters that exceed a limit, by tenant and node. `filters` holds their union under
     /// [`FilterShape::ANY`].
     overflow: HashMap<(u64, u8), QosCounts, RandomState>,
@@ -41,8 +41,8 @@ pub struct PeerInterest {
 }
 
 #[derive(Clone, Default)]
-struct Peer {
-    sum: u64,
+struct PeerState {
+    checksum: u64,
     filters: usize,
     groups: usize,
     /// The peer announced filters for more tenants than can be tracked, so it receives every message until
@@ -60,7 +60,7 @@ impl PeerInterest {
             sets: NodeSetPool::new(keys),
             groups: FilterIndex::new(keys),
             receive_all: NodeSet::default(),
-            peers: vec![Peer::default(); usize::from(u8::MAX) + 1],
+            peers: vec![PeerState::default(); usize::from(u8::MAX) + 1],
             overflow: HashMap::with_hasher(keys.hasher()),
             announced_max,
         }
@@ -77,7 +77,7 @@ impl PeerInterest {
 
     /// Calls `each` for every group that may match `topic`. False positives are possible, so the owner
     /// matches the topic again.
-    pub fn each_group(&self, tenant: u64, topic: &Topic, mut each: impl FnMut(&Group)) {
+    pub fn each_group(&self, tenant: u64, topic: &Topic, mut each: impl FnMut(&SharedGroup)) {
         self.groups.matches(tenant, topic, |groups| groups.values().for_each(&mut each));
     }
 
@@ -90,35 +90,35 @@ impl PeerInterest {
     /// Returns the checksum of the interest announced by `node`, for comparison with its
     /// [`OwnInterest::checksum`](super::OwnInterest::checksum).
     #[must_use]
-    pub fn sum(&self, node: u8) -> u64 {
-        self.peers[usize::from(node)].sum
+    pub fn checksum(&self, node: u8) -> u64 {
+        self.peers[usize::from(node)].checksum
     }
 
     /// Starts a resync of `node`. Until [`complete_resync`](PeerInterest::complete_resync), the node receives
     /// every message and remains an owner of its groups.
-    pub fn begin(&mut self, node: u8) {
-        self.forget_filters(node);
+    pub fn begin_resync(&mut self, node: u8) {
+        self.remove_filters(node);
         self.groups.retain(|groups| {
             groups.values_mut().for_each(|group| group.mark_stale(node));
             true
         });
         let peer = &mut self.peers[usize::from(node)];
-        *peer = Peer { groups: peer.groups, ..Peer::default() };
+        *peer = PeerState { groups: peer.groups, ..PeerState::default() };
         self.receive_all.set(node, true);
     }
 
     /// Finishes a resync, and removes `node` from the groups that it did not announce again.
-    pub fn complete(&mut self, node: u8) {
+    pub fn complete_resync(&mut self, node: u8) {
         self.leave_groups(node, |group| group.is_stale(node));
         self.receive_all.set(node, self.peers[usize::from(node)].exceeds_tenant_limit);
     }
 
     /// Removes all state of `node`.
-    pub fn forget(&mut self, node: u8) {
-        self.forget_filters(node);
+    pub fn remove_node(&mut self, node: u8) {
+        self.remove_filters(node);
         self.leave_groups(node, |_| true);
         self.receive_all.set(node, false);
-        self.peers[usize::from(node)] = Peer::default();
+        self.peers[usize::from(node)] = PeerState::default();
     }
 
     /// Applies a notice from `node`. Returns false if the notice exceeds a limit or withdraws a filter that
@@ -127,26 +127,26 @@ impl PeerInterest {
     /// A filter that exceeds a limit is treated as matching every topic of its tenant, or of all tenants if
     /// it exceeds the tenant limit. A group that exceeds `announced_max` or the tenant limit is ignored, so
     /// its members on that node receive only messages published on that node.
-    pub fn apply(&mut self, node: u8, notice: &Notice) -> bool {
+    pub fn apply(&mut self, node: u8, notice: &InterestNotice) -> bool {
         let peer = &mut self.peers[usize::from(node)];
-        peer.sum = peer.sum.wrapping_add(notice.checksum_delta());
+        peer.checksum = peer.checksum.wrapping_add(notice.checksum_delta());
         match *notice {
-            Notice::Filter { key, was, wants } => self.apply_filter(node, key, was, wants),
-            Notice::Group { key, group, members, .. } => self.apply_group(node, key, group, members),
+            InterestNotice::Filter { key, was, wants } => self.apply_filter(node, key, was, wants),
+            InterestNotice::Group { key, group, members, .. } => self.apply_group(node, key, group, members),
         }
     }
 
-    fn apply_filter(&mut self, node: u8, key: FilterKey, was: Wants, wants: Wants) -> bool {
-        let is_any = key.shape == Shape::ANY;
+    fn apply_filter(&mut self, node: u8, key: FilterKey, was: QosClasses, wants: QosClasses) -> bool {
+        let is_any = key.shape == FilterShape::ANY;
         let set = self.filters.get(key).filter(|_| !is_any);
-        let is_stored = set.is_some_and(|set| self.sets.wants(*set, node) != Wants::NOTHING);
+        let is_stored = set.is_some_and(|set| self.sets.wants(*set, node) != QosClasses::NOTHING);
         // A filter that overflowed must stay in the overflow count. Otherwise withdrawing it would not
         // decrement that count.
-        let is_new = was == Wants::NOTHING && wants != Wants::NOTHING && !is_any;
+        let is_new = was == QosClasses::NOTHING && wants != QosClasses::NOTHING && !is_any;
         let has_room = self.peers[usize::from(node)].filters < self.announced_max;
         if (is_stored || (is_new && has_room)) && self.set_wants(node, key, wants) {
             let filters = &mut self.peers[usize::from(node)].filters;
-            *filters = *filters + usize::from(wants != Wants::NOTHING) - usize::from(is_stored);
+            *filters = *filters + usize::from(wants != QosClasses::NOTHING) - usize::from(is_stored);
             return true;
         }
         self.apply_overflow(node, key.tenant, was, wants)
@@ -154,16 +154,16 @@ impl PeerInterest {
 
     /// Counts a filter that exceeds a limit. Always returns false, the result of [`PeerInterest::apply`] for
     /// such a filter.
-    fn apply_overflow(&mut self, node: u8, tenant: u64, was: Wants, wants: Wants) -> bool {
+    fn apply_overflow(&mut self, node: u8, tenant: u64, was: QosClasses, wants: QosClasses) -> bool {
         let counts = self.overflow.entry((tenant, node)).or_default();
         counts.change(was, wants);
         let all = counts.wants();
         let is_counted = self.set_wants(node, FilterKey::any(tenant), all);
-        if !is_counted && all != Wants::NOTHING {
+        if !is_counted && all != QosClasses::NOTHING {
             self.peers[usize::from(node)].exceeds_tenant_limit = true;
             self.receive_all.set(node, true);
         }
-        if !is_counted || all == Wants::NOTHING {
+        if !is_counted || all == QosClasses::NOTHING {
             self.overflow.remove(&(tenant, node));
             shrink_if_sparse(&mut self.overflow);
         }
@@ -171,7 +171,7 @@ impl PeerInterest {
     }
 
     /// Returns false if a limit prevents storing the filter.
-    fn set_wants(&mut self, node: u8, key: FilterKey, wants: Wants) -> bool {
+    fn set_wants(&mut self, node: u8, key: FilterKey, wants: QosClasses) -> bool {
         let Some(set) = self.filters.entry(key) else { return false };
         self.sets.change(set, node, wants);
         if *set == EMPTY {
@@ -201,7 +201,7 @@ impl PeerInterest {
             None => any,
         };
         let Some(groups) = self.groups.entry(key) else { return false };
-        let group = groups.entry(id).or_insert_with(|| Group::new(id));
+        let group = groups.entry(id).or_insert_with(|| SharedGroup::new(id));
         group.set(node, members.into());
         *count = *count + usize::from(members > 0) - usize::from(was_owner);
         if group.is_empty() {
@@ -214,12 +214,12 @@ impl PeerInterest {
     }
 
     /// Removes `node` from the groups for which `leaves` returns true.
-    fn leave_groups(&mut self, node: u8, leaves: impl Fn(&Group) -> bool) {
+    fn leave_groups(&mut self, node: u8, leaves: impl Fn(&SharedGroup) -> bool) {
         let count = &mut self.peers[usize::from(node)].groups;
         self.groups.retain(|groups| {
             groups.retain(|_, group| {
                 if group.has(node) && leaves(group) {
-                    group.set(node, Members::NONE);
+                    group.set(node, MemberCounts::NONE);
                     *count -= 1;
                 }
                 !group.is_empty()
@@ -228,8 +228,8 @@ impl PeerInterest {
         });
     }
 
-    fn forget_filters(&mut self, node: u8) {
-        if let Some(new_ids) = self.sets.forget(node) {
+    fn remove_filters(&mut self, node: u8) {
+        if let Some(new_ids) = self.sets.remove_node(node) {
             self.filters.retain(|set| {
                 *set = new_ids[*set as usize];
                 *set != EMPTY
@@ -254,7 +254,7 @@ mod tests {
             let mut own = OwnInterest::new(keys);
             for number in (0..1_000_000).skip(node.into()).step_by(3) {
                 let filter = format!("fleet/{}/pump-{number}/command", number % 100);
-                let notice = own.add(1, &filter.parse().expect("a filter"), Wants::EVERYTHING);
+                let notice = own.add(1, &filter.parse().expect("a filter"), QosClasses::EVERYTHING);
                 assert!(peers.apply(node, &notice.expect("the filter is new")));
             }
         }

@@ -3,7 +3,7 @@ use std::ops::BitOrAssign;
 
 use ahash::RandomState;
 
-use super::notice::Wants;
+use super::notice::QosClasses;
 use crate::hash::HashKeys;
 
 /// A bit set of broker nodes.
@@ -78,13 +78,13 @@ impl NodeSetPool {
     }
 
     /// Returns the QoS classes that `node` needs in this set.
-    pub(crate) fn wants(&self, set: u32, node: u8) -> Wants {
+    pub(crate) fn wants(&self, set: u32, node: u8) -> QosClasses {
         self.nodes(set).map(|nodes| nodes.contains(node)).into()
     }
 
     /// Moves one filter from `set` to the set in which `node` needs `wants` and all other nodes are
     /// unchanged.
-    pub(crate) fn change(&mut self, set: &mut u32, node: u8, wants: Wants) {
+    pub(crate) fn change(&mut self, set: &mut u32, node: u8, wants: QosClasses) {
         let next = self.with_wants(*set, node, wants);
         self.move_filters(1, *set, next);
         *set = next;
@@ -92,14 +92,14 @@ impl NodeSetPool {
 
     /// Removes `node` from all sets. Returns the new id of each set, indexed by old id, or `None` if the node
     /// was in no set.
-    pub(crate) fn forget(&mut self, node: u8) -> Option<Vec<u32>> {
+    pub(crate) fn remove_node(&mut self, node: u8) -> Option<Vec<u32>> {
         let mut is_changed = false;
         let mut ids = Vec::with_capacity(self.sets.len());
         for set in (0..).take(self.sets.len()) {
             let mut next = set;
-            if self.wants(set, node) != Wants::NOTHING {
+            if self.wants(set, node) != QosClasses::NOTHING {
                 is_changed = true;
-                next = self.with_wants(set, node, Wants::NOTHING);
+                next = self.with_wants(set, node, QosClasses::NOTHING);
                 self.move_filters(self.sets[set as usize].filters, set, next);
             }
             ids.push(next);
@@ -109,7 +109,7 @@ impl NodeSetPool {
 
     /// Returns the id of the set that equals `set` except that `node` needs `wants`, creating it if
     /// necessary.
-    fn with_wants(&mut self, set: u32, node: u8, wants: Wants) -> u32 {
+    fn with_wants(&mut self, set: u32, node: u8, wants: QosClasses) -> u32 {
         let mut nodes = *self.nodes(set);
         nodes.iter_mut().zip(wants.by_class()).for_each(|(nodes, wants)| nodes.set(node, wants));
         if let Some(id) = self.ids.get(&nodes) {
@@ -163,19 +163,19 @@ mod tests {
         let mut sets = NodeSetPool::new(HashKeys::from([1, 2, 3, 4]));
         let mut filters = [EMPTY; 100];
         for node in [0, 63, 64, 255] {
-            filters.iter_mut().for_each(|set| sets.change(set, node, Wants::EVERYTHING));
+            filters.iter_mut().for_each(|set| sets.change(set, node, QosClasses::EVERYTHING));
             assert_eq!((sets.len(), filters), (1, [filters[0]; 100]));
         }
-        sets.change(&mut filters[0], 64, Wants::NOTHING);
+        sets.change(&mut filters[0], 64, QosClasses::NOTHING);
         assert_eq!(sets.len(), 2);
-        let ids = sets.forget(64).expect("node 64 is in a set");
+        let ids = sets.remove_node(64).expect("node 64 is in a set");
         filters.iter_mut().for_each(|set| *set = ids[*set as usize]);
-        assert_eq!((sets.len(), filters, sets.forget(64)), (1, [filters[0]; 100], None));
+        assert_eq!((sets.len(), filters, sets.remove_node(64)), (1, [filters[0]; 100], None));
         let mut nodes = Vec::new();
         sets.nodes(filters[0])[0].for_each(|node| nodes.push(node));
         assert_eq!(nodes, [0, 63, 255]);
         for node in nodes {
-            filters.iter_mut().for_each(|set| sets.change(set, node, Wants::NOTHING));
+            filters.iter_mut().for_each(|set| sets.change(set, node, QosClasses::NOTHING));
         }
         assert_eq!((sets.len(), filters), (0, [EMPTY; 100]));
         assert!(sets.sets.len() < 5, "ids are reused");

@@ -13,7 +13,7 @@ const LEVELS_MAX: usize = 30;
 /// end marker, not a level. A value without an end marker decodes as [`FilterShape::ANY`], so every integer
 /// is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Shape(u32);
+pub struct FilterShape(u32);
 
 /// The hashed form of a filter that broker nodes exchange.
 ///
@@ -24,7 +24,7 @@ pub struct FilterKey {
     /// [`stable_hash`](crate::stable_hash) of the tenant's name.
     pub tenant: u64,
     /// The shape of the filter.
-    pub shape: Shape,
+    pub shape: FilterShape,
     /// Hash of the literal levels and their positions. The same on every node and in every release.
     pub hash: u64,
 }
@@ -38,12 +38,12 @@ pub(crate) struct HashedTopic {
     is_reserved: bool,
 }
 
-impl Shape {
+impl FilterShape {
     /// Matches every topic. Unlike `#`, it also matches topics that start with `$`.
-    pub const ANY: Shape = Shape(0);
+    pub const ANY: FilterShape = FilterShape(0);
 
-    fn new(levels: usize, singles: u32, multi: bool) -> Shape {
-        Shape(((1 << levels) | singles) << 1 | u32::from(multi))
+    fn new(levels: usize, singles: u32, multi: bool) -> FilterShape {
+        FilterShape(((1 << levels) | singles) << 1 | u32::from(multi))
     }
 
     /// Returns the number of levels before `#`, and a bit mask of the `+` levels. Must not be called on
@@ -59,14 +59,14 @@ impl Shape {
     }
 }
 
-impl From<u32> for Shape {
-    fn from(bits: u32) -> Shape {
-        if bits >> 1 == 0 { Shape::ANY } else { Shape(bits) }
+impl From<u32> for FilterShape {
+    fn from(bits: u32) -> FilterShape {
+        if bits >> 1 == 0 { FilterShape::ANY } else { FilterShape(bits) }
     }
 }
 
-impl From<Shape> for u32 {
-    fn from(shape: Shape) -> u32 {
+impl From<FilterShape> for u32 {
+    fn from(shape: FilterShape) -> u32 {
         shape.0
     }
 }
@@ -88,12 +88,12 @@ impl FilterKey {
             }
             levels += usize::from(level != Level::Multi);
         }
-        FilterKey { tenant, shape: Shape::new(levels, singles, multi), hash }
+        FilterKey { tenant, shape: FilterShape::new(levels, singles, multi), hash }
     }
 
     /// Returns the key that matches every topic of `tenant`.
     pub(crate) fn any(tenant: u64) -> FilterKey {
-        FilterKey { tenant, shape: Shape::ANY, hash: 0 }
+        FilterKey { tenant, shape: FilterShape::ANY, hash: 0 }
     }
 }
 
@@ -114,8 +114,8 @@ impl HashedTopic {
 
     /// Returns the [`FilterKey::hash`] of the only filter with this shape that matches the topic, or `None`
     /// if no such filter exists.
-    pub(crate) fn hash(&self, shape: Shape) -> Option<u64> {
-        if shape == Shape::ANY {
+    pub(crate) fn hash(&self, shape: FilterShape) -> Option<u64> {
+        if shape == FilterShape::ANY {
             return Some(0);
         }
         let (levels, mut singles) = shape.levels();

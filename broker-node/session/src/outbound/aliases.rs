@@ -7,14 +7,14 @@ use revoq_mqtt::{Topic, TopicAlias};
 /// Assigns aliases to the first topics sent, up to the client's maximum. Aliases are never reassigned during
 /// the connection.
 #[derive(Debug, Default)]
-pub(crate) struct Aliases {
+pub(crate) struct OutboundAliases {
     topics: HashMap<Topic, TopicAlias>,
     maximum: u16,
 }
 
-impl Aliases {
-    pub(crate) fn new(maximum: u16) -> Aliases {
-        Aliases { topics: HashMap::new(), maximum }
+impl OutboundAliases {
+    pub(crate) fn new(maximum: u16) -> OutboundAliases {
+        OutboundAliases { topics: HashMap::new(), maximum }
     }
 
     /// Returns the alias for a topic, and whether the client already knows it.
@@ -29,7 +29,7 @@ impl Aliases {
     }
 
     /// Records that the alias from [`OutboundAliases::find`] was sent to the client.
-    pub(crate) fn learn(&mut self, topic: &Topic) {
+    pub(crate) fn record(&mut self, topic: &Topic) {
         if let Some(alias) = self.next() {
             self.topics.insert(topic.detached(), alias);
         }

@@ -2,14 +2,14 @@
 
 use revoq_mqtt::{Ack, Packet, PacketId, ReasonCode};
 
-use super::Outbound;
-use super::window::Awaited;
+use super::OutboundState;
+use super::window::AwaitedEvent;
 use crate::{Config, Delivery, Error, StreamId};
 
 /// The progress since the last call to [`Session::take_progress`](crate::Session::take_progress), for the log
 /// that stores the client's messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct DeliveryProgress {
     /// The [positions](Delivery::position) of messages that will never be sent again, each reported once.
     /// They were acknowledged, rejected by the client, expired, withdrawn, or too large for this client. An
     /// acknowledged QoS 2 message is included once
@@ -22,8 +22,8 @@ pub struct Progress {
 
 /// Updates that have not been passed to the log yet.
 #[derive(Debug, Default)]
-pub(super) struct Log {
-    progress: Progress,
+pub(super) struct PendingLogUpdates {
+    progress: DeliveryProgress,
     /// Identifiers for which PUBREC has arrived.
     received: Vec<PacketId>,
     /// Identifiers for which the client's PUBREL has arrived.
@@ -33,8 +33,8 @@ pub(super) struct Log {
     is_due: bool,
 }
 
-impl Outbound {
-    pub(super) fn log(&mut self) -> &mut Log {
+impl OutboundState {
+    pub(super) fn log(&mut self) -> &mut PendingLogUpdates {
         self.log.get_or_insert_default()
     }
 
@@ -46,7 +46,7 @@ impl Outbound {
     /// Handles a PUBREL from the client. Returns whether the log must record it before PUBCOMP is sent. The
     /// log does not track identifiers on data streams.
     pub(crate) fn await_release(&mut self, packet_id: PacketId) -> bool {
-        let log = self.log.as_mut().filter(|_| self.lane.stream == StreamId::CONTROL);
+        let log = self.log.as_mut().filter(|_| self.current.stream == StreamId::CONTROL);
         log.map(|log| log.released.push(packet_id)).is_some()
     }
 
@@ -61,13 +61,13 @@ impl Outbound {
         self.log.is_some()
     }
 
-    pub(crate) fn take_progress(&mut self) -> Progress {
+    pub(crate) fn take_progress(&mut self) -> DeliveryProgress {
         self.log.as_mut().map(|log| std::mem::take(&mut log.progress)).unwrap_or_default()
     }
 
     /// Whether the queue has room for a message that cannot be sent immediately.
     pub(crate) fn has_room_for(&self, delivery: &Delivery, config: &Config) -> bool {
-        self.lane.queue.would_take(delivery, config)
+        self.current.queue.would_accept(delivery, config)
     }
 
     /// Whether [`OutboundState::reserve_ids`] must be called, although the driver has reported no new event.
@@ -78,9 +78,9 @@ impl Outbound {
 
     /// Checks whether more messages need an identifier after the queue has advanced.
     #[inline]
-    pub(super) fn check_names(&mut self) {
+    pub(super) fn check_reservations(&mut self) {
         if self.has_log()
-            && self.lane.queue.nameless(self.window.ahead_max()).is_some()
+            && self.current.queue.next_unreserved(self.window.reserved_max()).is_some()
             && self.window.has_identifier()
         {
             self.log().is_due = true;
@@ -89,13 +89,13 @@ impl Outbound {
 
     /// Reserves packet identifiers for the next stored QoS 2 messages. The log must record them before they
     /// are used.
-    pub(crate) fn name(&mut self) -> Vec<(PacketId, u64)> {
-        let mut named = Vec::new();
-        while let Some((position, name)) = self.lane.queue.nameless(self.window.ahead_max())
+    pub(crate) fn reserve_ids(&mut self) -> Vec<(PacketId, u64)> {
+        let mut reserved = Vec::new();
+        while let Some((position, slot)) = self.current.queue.next_unreserved(self.window.reserved_max())
             && let Some(packet_id) = self.window.reserve()
         {
-            *name = Some(packet_id);
-            named.push((packet_id, position));
+            *slot = Some(packet_id);
+            reserved.push((packet_id, position));
         }
         if let Some(log) = &mut self.log {
             log.is_due = false;
@@ -103,21 +103,21 @@ impl Outbound {
             // afterwards would end the new one.
             log.progress
                 .completed
-                .retain(|completed| named.iter().all(|(packet_id, _)| packet_id != completed));
+                .retain(|completed| reserved.iter().all(|(packet_id, _)| packet_id != completed));
         }
-        named
+        reserved
     }
 
     /// Notes that the log has recorded a reserved identifier.
-    pub(crate) fn know(&mut self, packet_id: PacketId) {
-        if self.window.know(packet_id) {
+    pub(crate) fn confirm_reservation(&mut self, packet_id: PacketId) {
+        if self.window.confirm_reservation(packet_id) {
             self.log().progress.completed.push(packet_id);
         }
     }
 
     /// Handles PUBREC for a stored message.
-    pub(super) fn await_receipt(&mut self, packet_id: PacketId) {
-        self.window.await_receipt(packet_id);
+    pub(super) fn await_pubrec_logged(&mut self, packet_id: PacketId) {
+        self.window.await_pubrec_logged(packet_id);
         self.log().received.push(packet_id);
     }
 
@@ -133,24 +133,24 @@ impl Outbound {
 
     /// Sends PUBREL after the log has recorded the PUBREC.
     pub(crate) fn release(&mut self, packet_id: PacketId) -> Result<(), Error> {
-        if self.window.awaited(packet_id) != Some(Awaited::Receipt) {
+        if self.window.awaited(packet_id) != Some(AwaitedEvent::PubRecLogged) {
             return Ok(());
         }
         let position = self.window.position(packet_id);
         self.window.received(packet_id);
         self.log().progress.finished.extend(position);
-        self.answer(&Packet::PubRel(Ack::new(packet_id, ReasonCode::Success)))
+        self.write_response(&Packet::PubRel(Ack::new(packet_id, ReasonCode::Success)))
     }
 
     /// Ends an in-flight exchange. Returns false if no packet with this identifier is waiting for `awaited`.
-    pub(super) fn end(&mut self, packet_id: PacketId, awaited: Awaited) -> bool {
+    pub(super) fn end_exchange(&mut self, packet_id: PacketId, awaited: AwaitedEvent) -> bool {
         let position = self.window.position(packet_id);
         let is_over = self.window.acknowledge(packet_id, awaited);
-        let is_told = position.is_some() || (awaited == Awaited::Completion && self.has_log());
-        if is_over && is_told {
+        let is_reported = position.is_some() || (awaited == AwaitedEvent::ReportedPubComp && self.has_log());
+        if is_over && is_reported {
             let progress = &mut self.log().progress;
             progress.finished.extend(position);
-            progress.completed.extend(Some(packet_id).filter(|_| awaited != Awaited::PubAck));
+            progress.completed.extend(Some(packet_id).filter(|_| awaited != AwaitedEvent::PubAck));
         }
         is_over
     }
@@ -164,7 +164,7 @@ impl Outbound {
     }
 
     /// Releases a reserved identifier that will not be used.
-    pub(super) fn give_back(&mut self, packet_id: PacketId) {
+    pub(super) fn cancel_reservation(&mut self, packet_id: PacketId) {
         if self.window.cancel(packet_id) {
             self.log().progress.completed.push(packet_id);
         }
@@ -172,10 +172,10 @@ impl Outbound {
 
     /// Releases all reserved identifiers when the connection ends. Unsent messages get new ones on the next
     /// connection.
-    pub(super) fn give_back_all(&mut self) {
-        let names = self.lane.queue.take_names();
-        if !names.is_empty() {
-            self.log().progress.completed.extend(names);
+    pub(super) fn cancel_reservations(&mut self) {
+        let packet_ids = self.current.queue.take_reserved_ids();
+        if !packet_ids.is_empty() {
+            self.log().progress.completed.extend(packet_ids);
         }
     }
 }

@@ -2,29 +2,29 @@
 //! buffer allow.
 
 mod aliases;
-mod lane;
 mod log;
 mod queue;
+mod stream;
 mod window;
 
 use bytes::BytesMut;
-use revoq_message::{Age, InFlight};
+use revoq_message::{ExpiryState, InFlightExchange};
 use revoq_mqtt::{
     Ack, EncodedPublish, Packet, PacketId, PacketType, QoS, ReasonCode, Recipient, Version, encode,
 };
 
-use crate::maps::give_out;
+use crate::maps::map_outbound;
 use crate::{Config, Delivery, Error, StreamId, Tick, TopicMaps};
-use aliases::Aliases;
-pub(crate) use lane::Lane;
-use log::Log;
-pub use log::Progress;
-pub(crate) use queue::{Offered, Queue};
-use window::{Awaited, Window};
+use aliases::OutboundAliases;
+pub use log::DeliveryProgress;
+use log::PendingLogUpdates;
+pub(crate) use queue::{EnqueueResult, OutboundQueue};
+pub(crate) use stream::OutboundStream;
+use window::{AwaitedEvent, SendWindow};
 
 /// Counts of drops, pauses and rejections caused by a limit or a slow client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counters {
+pub struct LimitCounters {
     /// QoS 0 messages dropped because the queue was full.
     pub dropped_queue_full: u64,
     /// Messages that expired before they could be sent.
@@ -38,37 +38,37 @@ pub struct Counters {
 }
 
 #[derive(Debug)]
-pub(crate) struct Outbound {
+pub(crate) struct OutboundState {
     /// The state of the current stream: the control stream, unless [`OutboundState::swap`] has replaced it.
-    lane: Lane,
+    current: OutboundStream,
     version: Version,
     /// The client's Maximum Packet Size.
     packet_size_max: u32,
-    window: Window,
+    window: SendWindow,
     /// Whether in-flight messages outlive the connection.
-    keeps: bool,
-    counters: Counters,
+    is_persistent: bool,
+    counters: LimitCounters,
     /// Present if a log stores the session, or from the first stored message on.
-    log: Option<Box<Log>>,
+    log: Option<Box<PendingLogUpdates>>,
     pub(crate) topic_maps: TopicMaps,
 }
 
-impl Default for Outbound {
-    fn default() -> Outbound {
-        Outbound {
-            lane: Lane::default(),
+impl Default for OutboundState {
+    fn default() -> OutboundState {
+        OutboundState {
+            current: OutboundStream::default(),
             version: Version::V311,
             packet_size_max: u32::MAX,
-            window: Window::default(),
-            keeps: false,
-            counters: Counters::default(),
+            window: SendWindow::default(),
+            is_persistent: false,
+            counters: LimitCounters::default(),
             log: None,
             topic_maps: TopicMaps::default(),
         }
     }
 }
 
-impl Outbound {
+impl OutboundState {
     /// Sets the protocol version and Maximum Packet Size from CONNECT.
     pub(crate) fn open(&mut self, version: Version, packet_size_max: u32) {
         self.version = version;
@@ -80,33 +80,33 @@ impl Outbound {
     /// connection.
     pub(crate) fn admit(
         &mut self,
-        in_flight: Vec<InFlight>,
-        queue: Queue,
+        in_flight: Vec<InFlightExchange>,
+        queue: OutboundQueue,
         window_size: u16,
         topic_alias_max: u16,
-        keeps: bool,
+        is_persistent: bool,
     ) {
-        self.window = Window::new(window_size, in_flight);
-        self.lane.queue = queue;
-        if self.lane.queue.is_stored() {
+        self.window = SendWindow::new(window_size, in_flight);
+        self.current.queue = queue;
+        if self.current.queue.is_stored() {
             self.log();
         }
-        self.lane.aliases = Aliases::new(topic_alias_max);
-        self.keeps = keeps;
+        self.current.aliases = OutboundAliases::new(topic_alias_max);
+        self.is_persistent = is_persistent;
     }
 
     /// Takes the in-flight and queued messages for the session's next connection. All data streams must
     /// already be closed.
-    pub(crate) fn take(&mut self) -> (Vec<InFlight>, Queue) {
-        self.lane.queue.drop_at_most_once();
-        self.give_back_all();
-        self.lane.queue.release();
-        (std::mem::take(&mut self.window).into_in_flight(), std::mem::take(&mut self.lane.queue))
+    pub(crate) fn take(&mut self) -> (Vec<InFlightExchange>, OutboundQueue) {
+        self.current.queue.drop_at_most_once();
+        self.cancel_reservations();
+        self.current.queue.release();
+        (std::mem::take(&mut self.window).into_in_flight(), std::mem::take(&mut self.current.queue))
     }
 
     /// Returns the current stream.
     pub(crate) fn stream(&self) -> StreamId {
-        self.lane.stream
+        self.current.stream
     }
 
     /// Prepares the window to be shared by several streams.
@@ -115,26 +115,26 @@ impl Outbound {
     }
 
     /// Swaps the current stream with `other`.
-    pub(crate) fn swap(&mut self, lane: &mut Lane) {
-        std::mem::swap(&mut self.lane, lane);
+    pub(crate) fn swap(&mut self, other: &mut OutboundStream) {
+        std::mem::swap(&mut self.current, other);
         // Each stream that is not current holds its own in-flight count.
-        self.window.swap(&mut self.lane.flight);
-        std::mem::swap(&mut self.lane.flight, &mut lane.flight);
+        self.window.swap(&mut self.current.in_flight);
+        std::mem::swap(&mut self.current.in_flight, &mut other.in_flight);
     }
 
     /// Moves the in-flight and queued messages of a closed data stream to the control stream, which must be
     /// current. Returns the closed stream's write buffer.
-    pub(crate) fn take_over(&mut self, closed: Lane) -> BytesMut {
+    pub(crate) fn take_over(&mut self, closed: OutboundStream) -> BytesMut {
         self.window.hand_over(closed.stream);
-        self.lane.queue.append(closed.queue);
+        self.current.queue.append(closed.queue);
         closed.buffer
     }
 
     /// Enforces the queue limits after messages have been moved from a closed stream.
     pub(crate) fn check_queue(&mut self, config: &Config) -> Result<(), Error> {
-        self.lane.queue.charge_to(&config.backlog);
-        self.counters.dropped_queue_full += self.lane.queue.shorten(config);
-        if self.lane.queue.exceeds(config) {
+        self.current.queue.charge_to(&config.backlog);
+        self.counters.dropped_queue_full += self.current.queue.shorten(config);
+        if self.current.queue.exceeds(config) {
             return Err(Error::QueueFull { messages: config.queue_max, bytes: config.queue_bytes_max });
         }
         Ok(())
@@ -142,37 +142,37 @@ impl Outbound {
 
     #[inline]
     pub(crate) fn buffer(&mut self) -> &mut BytesMut {
-        &mut self.lane.buffer
+        &mut self.current.buffer
     }
 
     /// The memory of the current stream's queue, as in [`OutboundQueue::memory`].
     #[inline]
     pub(crate) fn queue_memory(&self) -> usize {
-        self.lane.queue.memory()
+        self.current.queue.memory()
     }
 
     /// Whether the first unsent packet has this type.
     pub(crate) fn begins_with(&self, kind: PacketType) -> bool {
-        self.lane.buffer.first().is_some_and(|&first| PacketType::of(first) == Some(kind))
+        self.current.buffer.first().is_some_and(|&first| PacketType::of(first) == Some(kind))
     }
 
     /// Prepends bytes to the write buffer.
     pub(crate) fn put_back(&mut self, mut bytes: BytesMut) {
-        bytes.extend_from_slice(&self.lane.buffer);
-        self.lane.buffer = bytes;
+        bytes.extend_from_slice(&self.current.buffer);
+        self.current.buffer = bytes;
     }
 
     /// Removes and returns the queued messages for which `is_allowed` returns false.
-    pub(crate) fn withdraw(&mut self, may_have: &dyn Fn(&Delivery) -> bool) -> Vec<Delivery> {
-        if self.lane.queue.len() == 0 {
+    pub(crate) fn withdraw(&mut self, is_allowed: &dyn Fn(&Delivery) -> bool) -> Vec<Delivery> {
+        if self.current.queue.len() == 0 {
             return Vec::new();
         }
-        let (taken, reserved) = self.lane.queue.withdraw(may_have);
+        let (taken, reserved) = self.current.queue.withdraw(is_allowed);
         for delivery in taken.iter().filter(|delivery| delivery.qos() > QoS::AtMostOnce) {
             self.finish(delivery);
         }
         for packet_id in reserved {
-            self.give_back(packet_id);
+            self.cancel_reservation(packet_id);
         }
         taken
     }
@@ -188,40 +188,40 @@ impl Outbound {
     }
 
     #[inline]
-    pub(crate) fn take_counters(&mut self) -> Counters {
+    pub(crate) fn take_counters(&mut self) -> LimitCounters {
         std::mem::take(&mut self.counters)
     }
 
     /// Whether the backlog of unread responses is small enough to add more.
     #[inline]
-    pub(crate) fn has_room_for_answers(&self, config: &Config) -> bool {
-        self.lane.buffer.is_empty() || self.lane.answer_bytes < config.write_bytes_high
+    pub(crate) fn has_room_for_responses(&self, config: &Config) -> bool {
+        self.current.buffer.is_empty() || self.current.response_bytes < config.write_bytes_high
     }
 
     /// Whether nothing is waiting to be sent or retransmitted, and the write buffer has room.
     #[inline]
     pub(crate) fn is_flowing(&self, config: &Config) -> bool {
-        self.lane.queue.len() == 0
+        self.current.queue.len() == 0
             && self.window.is_resent()
-            && self.lane.buffer.len() < config.write_bytes_high
+            && self.current.buffer.len() < config.write_bytes_high
     }
 
     /// Appends a response or a final packet. On error, the buffer is unchanged.
-    pub(crate) fn answer(&mut self, packet: &Packet) -> Result<(), Error> {
-        let start = self.lane.buffer.len();
+    pub(crate) fn write_response(&mut self, packet: &Packet) -> Result<(), Error> {
+        let start = self.current.buffer.len();
         if start == 0 {
-            self.lane.answer_bytes = 0;
+            self.current.response_bytes = 0;
         }
-        if let Err(error) = encode(packet, self.version, &mut self.lane.buffer) {
-            self.lane.buffer.truncate(start);
+        if let Err(error) = encode(packet, self.version, &mut self.current.buffer) {
+            self.current.buffer.truncate(start);
             return Err(Error::Encode(error));
         }
-        let size = self.lane.buffer.len() - start;
+        let size = self.current.buffer.len() - start;
         if exceeds(size, self.packet_size_max) {
-            self.lane.buffer.truncate(start);
+            self.current.buffer.truncate(start);
             return Err(Error::ClientPacketSize { size, maximum: self.packet_size_max });
         }
-        self.lane.answer_bytes += size;
+        self.current.response_bytes += size;
         Ok(())
     }
 
@@ -232,8 +232,8 @@ impl Outbound {
             // The log can discard a QoS 0 message, whether or not it is sent.
             self.finish(delivery);
         }
-        let waits = self.lane.buffer.len() >= config.write_bytes_high
-            || self.lane.queue.holds(delivery.qos())
+        let waits = self.current.buffer.len() >= config.write_bytes_high
+            || self.current.queue.holds(delivery.qos())
             || (delivery.qos() != QoS::AtMostOnce && !self.window.is_open())
             || (delivery.qos() == QoS::ExactlyOnce && delivery.position().is_some());
         if !waits {
@@ -244,13 +244,13 @@ impl Outbound {
             // Start tracking updates for the log.
             self.log();
         }
-        self.lane.queue.charge_to(&config.backlog);
-        match self.lane.queue.offer(delivery.waiting(), config) {
-            Offered::Queued { dropped } => self.counters.dropped_queue_full += dropped,
-            Offered::Full { dropped } if delivery.qos() == QoS::AtMostOnce => {
+        self.current.queue.charge_to(&config.backlog);
+        match self.current.queue.offer(delivery.for_queue(), config) {
+            EnqueueResult::Queued { dropped } => self.counters.dropped_queue_full += dropped,
+            EnqueueResult::Full { dropped } if delivery.qos() == QoS::AtMostOnce => {
                 self.counters.dropped_queue_full += dropped + 1;
             }
-            Offered::Full { dropped } => {
+            EnqueueResult::Full { dropped } => {
                 self.counters.dropped_queue_full += dropped;
                 return Err(Error::QueueFull { messages: config.queue_max, bytes: config.queue_bytes_max });
             }
@@ -261,22 +261,26 @@ impl Outbound {
     /// Fills the write buffer while it has room, first with retransmissions and then with queued messages.
     #[inline]
     pub(crate) fn fill(&mut self, now: Tick, config: &Config) {
-        while self.lane.buffer.len() < config.write_bytes_high {
+        while self.current.buffer.len() < config.write_bytes_high {
             if let Some((packet_id, delivery)) = self.window.resend() {
-                self.send_again(now, packet_id, delivery);
+                self.retransmit(now, packet_id, delivery);
                 continue;
             }
-            match self.lane.queue.pop(self.window.is_open(), |packet_id| self.window.is_known(packet_id)) {
+            match self
+                .current
+                .queue
+                .pop(self.window.is_open(), |packet_id| self.window.is_confirmed(packet_id))
+            {
                 Some((delivery, reserved)) => self.send(now, &delivery, reserved),
                 None => break,
             }
         }
-        self.check_names();
+        self.check_reservations();
     }
 
     /// Handles PUBACK, which frees a slot in the window.
     pub(crate) fn acknowledge(&mut self, packet_id: PacketId) -> Result<(), Error> {
-        self.land(packet_id, Awaited::PubAck, PacketType::PubAck)
+        self.handle_final_ack(packet_id, AwaitedEvent::PubAck, PacketType::PubAck)
     }
 
     /// Handles PUBREC, and sends PUBREL ([MQTT-4.3.3-4]) unless the client rejected the message. For a stored
@@ -284,51 +288,57 @@ impl Outbound {
     pub(crate) fn received(&mut self, ack: &Ack) -> Result<(), Error> {
         let packet_id = ack.packet_id;
         let awaited = self.window.awaited(packet_id);
-        if awaited == Some(Awaited::PubAck) {
+        if awaited == Some(AwaitedEvent::PubAck) {
             return Err(Error::Unexpected(PacketType::PubRec));
         }
         if ack.reason.is_error() {
-            self.end(packet_id, Awaited::PubRec);
+            self.end_exchange(packet_id, AwaitedEvent::PubRec);
             return Ok(());
         }
         let is_stored = || self.window.position(packet_id).is_some();
         match awaited {
-            Some(Awaited::PubRec) if is_stored() => {
-                self.await_receipt(packet_id);
+            Some(AwaitedEvent::PubRec) if is_stored() => {
+                self.await_pubrec_logged(packet_id);
                 return Ok(());
             }
-            Some(Awaited::Receipt) => return Ok(()),
+            Some(AwaitedEvent::PubRecLogged) => return Ok(()),
             _ => {}
         }
         let known = self.window.received(packet_id)
-            || matches!(awaited, Some(Awaited::PubComp | Awaited::Completion));
+            || matches!(awaited, Some(AwaitedEvent::PubComp | AwaitedEvent::ReportedPubComp));
         let reason = if known || !self.version.is_v5() {
             ReasonCode::Success
         } else {
             ReasonCode::PacketIdentifierNotFound
         };
-        self.answer(&Packet::PubRel(Ack::new(packet_id, reason)))
+        self.write_response(&Packet::PubRel(Ack::new(packet_id, reason)))
     }
 
     /// Handles PUBCOMP, which frees a slot in the window.
     pub(crate) fn complete(&mut self, packet_id: PacketId) -> Result<(), Error> {
-        let awaited = self.window.awaited(packet_id).filter(|awaited| *awaited == Awaited::Completion);
-        self.land(packet_id, awaited.unwrap_or(Awaited::PubComp), PacketType::PubComp)
+        let awaited =
+            self.window.awaited(packet_id).filter(|awaited| *awaited == AwaitedEvent::ReportedPubComp);
+        self.handle_final_ack(packet_id, awaited.unwrap_or(AwaitedEvent::PubComp), PacketType::PubComp)
     }
 
     /// Ends an in-flight exchange. An acknowledgement for an identifier that is not in flight may be a
     /// harmless duplicate. One of the wrong type is an error, because no conforming receiver could have sent
     /// it (4.3).
-    fn land(&mut self, packet_id: PacketId, awaited: Awaited, came: PacketType) -> Result<(), Error> {
-        if !self.end(packet_id, awaited) && self.window.awaited(packet_id).is_some() {
-            return Err(Error::Unexpected(came));
+    fn handle_final_ack(
+        &mut self,
+        packet_id: PacketId,
+        awaited: AwaitedEvent,
+        packet_type: PacketType,
+    ) -> Result<(), Error> {
+        if !self.end_exchange(packet_id, awaited) && self.window.awaited(packet_id).is_some() {
+            return Err(Error::Unexpected(packet_type));
         }
         Ok(())
     }
 
     /// Clears the write buffer.
     pub(crate) fn discard(&mut self) {
-        self.lane.buffer.clear();
+        self.current.buffer.clear();
     }
 
     /// Appends one PUBLISH, using its reserved identifier if it has one. The caller has checked that the
@@ -337,31 +347,31 @@ impl Outbound {
         if !self.try_send(now, delivery, reserved) && delivery.qos() > QoS::AtMostOnce {
             self.finish(delivery);
             if let Some(packet_id) = reserved {
-                self.give_back(packet_id);
+                self.cancel_reservation(packet_id);
             }
         }
     }
 
     /// Returns false if the message has expired or is too large for this client.
     fn try_send(&mut self, now: Tick, delivery: &Delivery, reserved: Option<PacketId>) -> bool {
-        let expiry_s = match delivery.message().age(now) {
-            Age::Fresh => None,
-            Age::Waited { expiry_s } => Some(expiry_s),
-            Age::Expired => {
+        let expiry_s = match delivery.message().expiry_state(now) {
+            ExpiryState::Fresh => None,
+            ExpiryState::Remaining { expiry_s } => Some(expiry_s),
+            ExpiryState::Expired => {
                 self.counters.dropped_expired += 1;
                 return false;
             }
         };
-        let renamed = delivery.is_mapped().then(|| give_out(&self.topic_maps, delivery));
-        let shown = renamed.as_ref().unwrap_or(delivery);
-        let packet = shown.message().packet(self.version, delivery.qos(), delivery.retain());
+        let renamed = delivery.is_mapped().then(|| map_outbound(&self.topic_maps, delivery));
+        let mapped = renamed.as_ref().unwrap_or(delivery);
+        let packet = mapped.message().packet(self.version, delivery.qos(), delivery.retain());
         let Some(packet) = packet else {
             self.counters.dropped_too_large += 1;
             return false;
         };
-        let awaited = Awaited::after(delivery.qos()).filter(|_| reserved.is_none());
+        let awaited = AwaitedEvent::after(delivery.qos()).filter(|_| reserved.is_none());
         let packet_id = awaited.and_then(|awaited| self.window.send(awaited)).or(reserved);
-        if !self.write(&packet, packet_id, expiry_s, shown) {
+        if !self.write(&packet, packet_id, expiry_s, mapped) {
             self.counters.dropped_too_large += 1;
             if let (Some(packet_id), Some(awaited)) = (packet_id, awaited) {
                 self.window.acknowledge(packet_id, awaited);
@@ -371,37 +381,40 @@ impl Outbound {
         if let Some(packet_id) = reserved {
             self.window.send_reserved(packet_id);
         }
-        if let Some(packet_id) = packet_id.filter(|_| self.is_kept(delivery)) {
-            self.window.keep(packet_id, Some(delivery.waiting()));
+        if let Some(packet_id) = packet_id.filter(|_| self.must_keep(delivery)) {
+            self.window.keep(packet_id, Some(delivery.for_queue()));
         }
         true
     }
 
     /// Whether a message must be kept after it is sent.
     #[inline]
-    fn is_kept(&self, delivery: &Delivery) -> bool {
-        self.keeps || delivery.group().is_some() || self.lane.is_data() || delivery.position().is_some()
+    fn must_keep(&self, delivery: &Delivery) -> bool {
+        self.is_persistent
+            || delivery.group().is_some()
+            || self.current.is_data()
+            || delivery.position().is_some()
     }
 
     /// Retransmits a PUBLISH (with DUP) or a PUBREL from an earlier connection. An expired message is also
     /// sent, because its delivery has already started.
-    fn send_again(&mut self, now: Tick, packet_id: PacketId, delivery: Option<Delivery>) {
+    fn retransmit(&mut self, now: Tick, packet_id: PacketId, delivery: Option<Delivery>) {
         let Some(delivery) = delivery else {
             // If even PUBREL exceeds the client's Maximum Packet Size, nothing more can be done.
-            let _ = self.answer(&Packet::PubRel(Ack::new(packet_id, ReasonCode::Success)));
+            let _ = self.write_response(&Packet::PubRel(Ack::new(packet_id, ReasonCode::Success)));
             return;
         };
-        let expiry_s = match delivery.message().age(now) {
-            Age::Fresh => None,
-            Age::Waited { expiry_s } => Some(expiry_s),
-            Age::Expired => Some(0),
+        let expiry_s = match delivery.message().expiry_state(now) {
+            ExpiryState::Fresh => None,
+            ExpiryState::Remaining { expiry_s } => Some(expiry_s),
+            ExpiryState::Expired => Some(0),
         };
-        let shown = if delivery.is_mapped() { give_out(&self.topic_maps, &delivery) } else { delivery };
-        let packet = shown.message().packet_again(self.version, shown.qos(), shown.retain());
-        if !packet.is_some_and(|packet| self.write(&packet, Some(packet_id), expiry_s, &shown)) {
+        let mapped = if delivery.is_mapped() { map_outbound(&self.topic_maps, &delivery) } else { delivery };
+        let packet = mapped.message().retransmission_packet(self.version, mapped.qos(), mapped.retain());
+        if !packet.is_some_and(|packet| self.write(&packet, Some(packet_id), expiry_s, &mapped)) {
             self.counters.dropped_too_large += 1;
             let awaited = self.window.awaited(packet_id).expect("a retransmitted packet is in flight");
-            self.end(packet_id, awaited);
+            self.end_exchange(packet_id, awaited);
         }
     }
 
@@ -414,19 +427,19 @@ impl Outbound {
         delivery: &Delivery,
     ) -> bool {
         let topic = delivery.message().topic();
-        let (topic_alias, alias_known) = self.lane.aliases.find(topic);
+        let (topic_alias, alias_known) = self.current.aliases.find(topic);
         let subscription_ids = delivery.subscription_ids();
-        let start = self.lane.buffer.len();
+        let start = self.current.buffer.len();
         if !self.append(
             encoded,
             packet_id,
             &Recipient { expiry_s, topic_alias, alias_known, subscription_ids },
         ) {
-            self.lane.buffer.truncate(start);
+            self.current.buffer.truncate(start);
             return false;
         }
         if topic_alias.is_some() && !alias_known {
-            self.lane.aliases.learn(topic);
+            self.current.aliases.record(topic);
         }
         true
     }
@@ -443,12 +456,12 @@ impl Outbound {
             if exceeds(encoded.size(), self.packet_size_max) {
                 return false;
             }
-            encoded.write(packet_id, &mut self.lane.buffer);
+            encoded.write(packet_id, &mut self.current.buffer);
             return true;
         }
-        let start = self.lane.buffer.len();
-        encoded.write_for(packet_id, recipient, &mut self.lane.buffer).is_ok()
-            && !exceeds(self.lane.buffer.len() - start, self.packet_size_max)
+        let start = self.current.buffer.len();
+        encoded.write_for(packet_id, recipient, &mut self.current.buffer).is_ok()
+            && !exceeds(self.current.buffer.len() - start, self.packet_size_max)
     }
 }
 

@@ -8,20 +8,20 @@ use crate::backlog::unshared_cost;
 use crate::{Backlog, Config, Delivery, Tick};
 
 /// The capacity to which a queue shrinks when it is empty.
-const CAPACITY_KEPT: usize = 32;
+const IDLE_CAPACITY: usize = 32;
 
 /// Messages that are waiting for the send window or for room in the write buffer.
 ///
 /// QoS 0 is queued separately from QoS 1, because a full window must not block it and it is dropped first.
 /// Sequence numbers restore the order between the two when only the write buffer was full.
 #[derive(Debug, Default)]
-pub(crate) struct Queue {
-    at_most_once: VecDeque<Queued>,
-    at_least_once: VecDeque<Queued>,
+pub(crate) struct OutboundQueue {
+    at_most_once: VecDeque<QueuedDelivery>,
+    at_least_once: VecDeque<QueuedDelivery>,
     /// A separate QoS 2 queue, created for the first stored QoS 2 message. Such a message waits for a
     /// response from the log, and must not block QoS 1.
-    exactly_once: Option<Box<ExactlyOnce>>,
-    usage: Usage,
+    exactly_once: Option<Box<Qos2Queue>>,
+    usage: QueueUsage,
     next: u64,
     /// Whether a QoS 1 or 2 message may have an expiry interval. If not, a full queue skips the expiry scan.
     may_expire: bool,
@@ -29,13 +29,13 @@ pub(crate) struct Queue {
 
 /// The size of the queued messages.
 #[derive(Debug, Default)]
-struct Usage {
+struct QueueUsage {
     bytes: usize,
     /// The backlog to which the messages are charged. `None` while the client is offline.
     backlog: Option<Backlog>,
 }
 
-impl Usage {
+impl QueueUsage {
     #[inline]
     fn add(&mut self, delivery: &Delivery) {
         self.bytes += delivery.message().size();
@@ -54,35 +54,35 @@ impl Usage {
 }
 
 #[derive(Debug, Default)]
-struct ExactlyOnce {
-    waiting: VecDeque<Named>,
+struct Qos2Queue {
+    waiting: VecDeque<Qos2Entry>,
     /// The number of messages at the front that have an identifier or need none.
-    named: usize,
+    reserved: usize,
 }
 
 /// A message, and the packet identifier that was reserved for it.
 #[derive(Debug)]
-struct Named {
-    queued: Queued,
+struct Qos2Entry {
+    queued: QueuedDelivery,
     packet_id: Option<PacketId>,
 }
 
 #[derive(Debug)]
-struct Queued {
+struct QueuedDelivery {
     sequence: u64,
     delivery: Delivery,
 }
 
 /// The result of offering a message to the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Offered {
+pub(crate) enum EnqueueResult {
     /// The message was queued, after `dropped` older QoS 0 messages were evicted.
     Queued { dropped: u64 },
     /// There was no room for the message, even after `dropped` QoS 0 messages were evicted.
     Full { dropped: u64 },
 }
 
-impl Queue {
+impl OutboundQueue {
     #[inline]
     pub(crate) fn len(&self) -> usize {
         self.at_most_once.len() + self.guaranteed()
@@ -122,8 +122,8 @@ impl Queue {
     }
 
     fn deliveries(&self) -> impl Iterator<Item = &Delivery> {
-        let named = self.exactly_once.iter().flat_map(|queue| &queue.waiting).map(|entry| &entry.queued);
-        self.at_most_once.iter().chain(&self.at_least_once).chain(named).map(|queued| &queued.delivery)
+        let qos_2 = self.exactly_once.iter().flat_map(|queue| &queue.waiting).map(|entry| &entry.queued);
+        self.at_most_once.iter().chain(&self.at_least_once).chain(qos_2).map(|queued| &queued.delivery)
     }
 
     /// Drops all QoS 0 messages, which do not outlive the connection.
@@ -137,7 +137,7 @@ impl Queue {
             return 0;
         }
         let before = self.guaranteed();
-        let mut may_stay = |Queued { delivery, .. }: &Queued| {
+        let mut may_stay = |QueuedDelivery { delivery, .. }: &QueuedDelivery| {
             if delivery.message().is_expired(now) {
                 self.usage.remove(delivery);
                 return false;
@@ -148,7 +148,7 @@ impl Queue {
         self.at_least_once.retain(&mut may_stay);
         if let Some(queue) = &mut self.exactly_once {
             queue.waiting.retain(|entry| may_stay(&entry.queued));
-            queue.named = 0;
+            queue.reserved = 0;
         }
         before - self.guaranteed()
     }
@@ -164,7 +164,7 @@ impl Queue {
     }
 
     /// Whether a stored QoS 1 or 2 message should be queued now, evicting QoS 0 messages if necessary.
-    pub(crate) fn would_take(&self, delivery: &Delivery, config: &Config) -> bool {
+    pub(crate) fn would_accept(&self, delivery: &Delivery, config: &Config) -> bool {
         let size = delivery.message().size();
         if self.guaranteed() == 0 {
             return true;
@@ -180,30 +180,30 @@ impl Queue {
             && (self.usage.bytes - dropped).saturating_add(size) <= config.queue_bytes_max
     }
 
-    pub(crate) fn offer(&mut self, delivery: Delivery, config: &Config) -> Offered {
+    pub(crate) fn offer(&mut self, delivery: Delivery, config: &Config) -> EnqueueResult {
         let size = delivery.message().size();
         let mut dropped = 0;
         while !self.has_room(size, config) {
             if !self.drop_oldest() {
-                return Offered::Full { dropped };
+                return EnqueueResult::Full { dropped };
             }
             dropped += 1;
         }
         self.push(delivery, None);
-        Offered::Queued { dropped }
+        EnqueueResult::Queued { dropped }
     }
 
     /// Removes the messages for which `is_allowed` returns false, and returns them in order with their
     /// reserved identifiers.
     pub(crate) fn withdraw(
         &mut self,
-        may_have: &dyn Fn(&Delivery) -> bool,
+        is_allowed: &dyn Fn(&Delivery) -> bool,
     ) -> (Vec<Delivery>, Vec<PacketId>) {
         let (mut taken, mut packet_ids) = (Vec::new(), Vec::new());
         let mut before = std::mem::take(self);
         self.usage.backlog.clone_from(&before.usage.backlog);
         while let Some((delivery, packet_id)) = before.pop_any() {
-            if may_have(&delivery) {
+            if is_allowed(&delivery) {
                 self.push(delivery, packet_id);
             } else {
                 taken.push(delivery);
@@ -214,7 +214,7 @@ impl Queue {
     }
 
     /// Appends the messages of another queue, ignoring the limits.
-    pub(crate) fn append(&mut self, mut other: Queue) {
+    pub(crate) fn append(&mut self, mut other: OutboundQueue) {
         while let Some((delivery, packet_id)) = other.pop_any() {
             self.push(delivery, packet_id);
         }
@@ -227,14 +227,14 @@ impl Queue {
 
     /// Finds the first QoS 2 message among the first `ahead` that still needs a reserved packet identifier.
     /// Returns its log position and the slot for the identifier.
-    pub(crate) fn nameless(&mut self, ahead: usize) -> Option<(u64, &mut Option<PacketId>)> {
-        let ExactlyOnce { waiting, named } = &mut **self.exactly_once.as_mut()?;
-        let is_nameless =
-            |entry: &Named| entry.packet_id.is_none() && entry.queued.delivery.position().is_some();
-        while *named < ahead && waiting.get(*named).is_some_and(|entry| !is_nameless(entry)) {
-            *named += 1;
+    pub(crate) fn next_unreserved(&mut self, ahead: usize) -> Option<(u64, &mut Option<PacketId>)> {
+        let Qos2Queue { waiting, reserved } = &mut **self.exactly_once.as_mut()?;
+        let is_unreserved =
+            |entry: &Qos2Entry| entry.packet_id.is_none() && entry.queued.delivery.position().is_some();
+        while *reserved < ahead && waiting.get(*reserved).is_some_and(|entry| !is_unreserved(entry)) {
+            *reserved += 1;
         }
-        let entry = waiting.get_mut(*named).filter(|_| *named < ahead)?;
+        let entry = waiting.get_mut(*reserved).filter(|_| *reserved < ahead)?;
         Some((entry.queued.delivery.position()?, &mut entry.packet_id))
     }
 
@@ -244,9 +244,9 @@ impl Queue {
     }
 
     /// Removes and returns the reserved packet identifiers.
-    pub(crate) fn take_names(&mut self) -> Vec<PacketId> {
+    pub(crate) fn take_reserved_ids(&mut self) -> Vec<PacketId> {
         let Some(queue) = &mut self.exactly_once else { return Vec::new() };
-        queue.named = 0;
+        queue.reserved = 0;
         queue.waiting.iter_mut().filter_map(|entry| entry.packet_id.take()).collect()
     }
 
@@ -254,12 +254,12 @@ impl Queue {
         self.usage.add(&delivery);
         self.may_expire |= delivery.message().properties().expiry_s.is_some();
         self.next += 1;
-        let queued = Queued { sequence: self.next, delivery };
+        let queued = QueuedDelivery { sequence: self.next, delivery };
         match queued.delivery.qos() {
             QoS::AtMostOnce => self.at_most_once.push_back(queued),
             QoS::ExactlyOnce if self.exactly_once.is_some() || queued.delivery.position().is_some() => {
                 let queue = self.exactly_once.get_or_insert_default();
-                queue.waiting.push_back(Named { queued, packet_id });
+                queue.waiting.push_back(Qos2Entry { queued, packet_id });
             }
             QoS::AtLeastOnce | QoS::ExactlyOnce => self.at_least_once.push_back(queued),
         }
@@ -286,12 +286,13 @@ impl Queue {
     pub(crate) fn pop(
         &mut self,
         window_open: bool,
-        knows: impl Fn(PacketId) -> bool,
+        is_confirmed: impl Fn(PacketId) -> bool,
     ) -> Option<(Delivery, Option<PacketId>)> {
-        let may_go = |entry: &Named| {
-            window_open && (entry.queued.delivery.position().is_none() || entry.packet_id.is_some_and(&knows))
+        let is_sendable = |entry: &Qos2Entry| {
+            window_open
+                && (entry.queued.delivery.position().is_none() || entry.packet_id.is_some_and(&is_confirmed))
         };
-        self.pop_oldest(window_open, may_go)
+        self.pop_oldest(window_open, is_sendable)
     }
 
     fn pop_any(&mut self) -> Option<(Delivery, Option<PacketId>)> {
@@ -302,15 +303,15 @@ impl Queue {
     fn pop_oldest(
         &mut self,
         window_open: bool,
-        may_go: impl Fn(&Named) -> bool,
+        is_sendable: impl Fn(&Qos2Entry) -> bool,
     ) -> Option<(Delivery, Option<PacketId>)> {
         let guaranteed = self.at_least_once.front().filter(|_| window_open).map(|queued| queued.sequence);
         let best_effort = self.at_most_once.front().map(|queued| queued.sequence);
         if let Some(queue) = &mut self.exactly_once
-            && let Some(entry) = queue.waiting.front().filter(|entry| may_go(entry))
+            && let Some(entry) = queue.waiting.front().filter(|entry| is_sendable(entry))
             && guaranteed.into_iter().chain(best_effort).all(|other| entry.queued.sequence < other)
         {
-            let Named { queued, packet_id } = queue.pop()?;
+            let Qos2Entry { queued, packet_id } = queue.pop()?;
             self.usage.remove(&queued.delivery);
             return Some((queued.delivery, packet_id));
         }
@@ -342,14 +343,14 @@ impl Queue {
     }
 }
 
-impl Drop for Queue {
+impl Drop for OutboundQueue {
     fn drop(&mut self) {
         self.release();
     }
 }
 
 /// Ignores the queue limits.
-impl Extend<Delivery> for Queue {
+impl Extend<Delivery> for OutboundQueue {
     fn extend<T: IntoIterator<Item = Delivery>>(&mut self, deliveries: T) {
         for delivery in deliveries {
             self.push(delivery, None);
@@ -357,21 +358,21 @@ impl Extend<Delivery> for Queue {
     }
 }
 
-impl ExactlyOnce {
-    fn pop(&mut self) -> Option<Named> {
+impl Qos2Queue {
+    fn pop(&mut self) -> Option<Qos2Entry> {
         let entry = self.waiting.pop_front()?;
-        self.named = self.named.saturating_sub(1);
+        self.reserved = self.reserved.saturating_sub(1);
         if self.waiting.is_empty() {
-            self.waiting.shrink_to(CAPACITY_KEPT);
+            self.waiting.shrink_to(IDLE_CAPACITY);
         }
         Some(entry)
     }
 }
 
-fn take(from: &mut VecDeque<Queued>) -> Option<Delivery> {
+fn take(from: &mut VecDeque<QueuedDelivery>) -> Option<Delivery> {
     let queued = from.pop_front()?;
     if from.is_empty() {
-        from.shrink_to(CAPACITY_KEPT);
+        from.shrink_to(IDLE_CAPACITY);
     }
     Some(queued.delivery)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use revoq_message::{InFlight, Stage};
+use revoq_message::{InFlightExchange, InFlightStage};
 use revoq_mqtt::{PacketId, QoS};
 
 use crate::{Delivery, StreamId};
@@ -12,18 +12,18 @@ use crate::{Delivery, StreamId};
 const SHARED_SIZE_MAX: u16 = 1_985;
 
 /// The number of identifiers that must be free before one is reused.
-const RESTING: usize = 8;
+const FREE_BEFORE_REUSE: usize = 8;
 
 /// The maximum number of identifiers reserved at a time. This allows 9,000 messages per second at a log
 /// latency of 7 ms.
-const AHEAD_MAX: u16 = 64;
+const RESERVED_MAX: u16 = 64;
 
 /// The event that a packet identifier is waiting for.
 ///
 /// A stored QoS 2 message passes through `IdLogged`, `QueueTurn`, `PubRec`, `PubRecLogged` and
 /// `ReportedPubComp`. Any other QoS 2 message passes through `PubRec` and `PubComp`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Awaited {
+pub(crate) enum AwaitedEvent {
     /// A QoS 1 PUBLISH was sent.
     PubAck,
     /// A QoS 2 PUBLISH was sent.
@@ -31,32 +31,32 @@ pub(crate) enum Awaited {
     /// PUBREL was sent.
     PubComp,
     /// PUBREL was sent, and PUBCOMP must be reported to the log, if there is one.
-    Completion,
+    ReportedPubComp,
     /// PUBREC has arrived. PUBREL is sent once the log has recorded it.
-    Receipt,
+    PubRecLogged,
     /// The identifier is reserved. PUBLISH cannot be sent until the log has recorded it.
-    Name,
+    IdLogged,
     /// The log has recorded the identifier. PUBLISH is sent in queue order.
-    Turn,
+    QueueTurn,
     /// The message was withdrawn before the log responded. The identifier stays reserved until the response
     /// arrives, which could otherwise be attributed to another message.
-    Nothing,
+    CancelledIdLogged,
 }
 
-impl Awaited {
+impl AwaitedEvent {
     /// Whether the client knows the identifier.
     #[inline]
     fn is_sent(self) -> bool {
-        !matches!(self, Awaited::Name | Awaited::Turn | Awaited::Nothing)
+        !matches!(self, AwaitedEvent::IdLogged | AwaitedEvent::QueueTurn | AwaitedEvent::CancelledIdLogged)
     }
 
     /// Returns the acknowledgement that a PUBLISH at this QoS requires.
     #[inline]
-    pub(super) fn after(qos: QoS) -> Option<Awaited> {
+    pub(super) fn after(qos: QoS) -> Option<AwaitedEvent> {
         match qos {
             QoS::AtMostOnce => None,
-            QoS::AtLeastOnce => Some(Awaited::PubAck),
-            QoS::ExactlyOnce => Some(Awaited::PubRec),
+            QoS::AtLeastOnce => Some(AwaitedEvent::PubAck),
+            QoS::ExactlyOnce => Some(AwaitedEvent::PubRec),
         }
     }
 }
@@ -72,55 +72,55 @@ impl Awaited {
 /// stream has its own quota, and a packet can be acknowledged only on the stream that sent it. All methods
 /// operate on the current stream, which [`SendWindow::swap`] selects.
 #[derive(Debug, Default)]
-pub(crate) struct Window {
-    slots: Vec<Option<Awaited>>,
+pub(crate) struct SendWindow {
+    slots: Vec<Option<AwaitedEvent>>,
     free: VecDeque<PacketId>,
     size_max: u16,
     /// Indexed like `slots`. Empty if nothing is kept.
-    kept: Vec<Option<Kept>>,
+    retransmit: Vec<Option<RetransmitEntry>>,
     /// Packets from an earlier connection that have not been retransmitted yet, in order.
     unsent: VecDeque<PacketId>,
     next: u64,
     /// The stream on which each packet was sent, indexed like `slots`. Empty while there is only one stream.
     streams: Vec<StreamId>,
-    flight: Flight,
+    in_flight: InFlightCount,
 }
 
 /// The number of packets in flight on one stream.
 #[derive(Debug, Default)]
-pub(crate) struct Flight {
+pub(crate) struct InFlightCount {
     stream: StreamId,
     packets: usize,
 }
 
-impl Flight {
-    pub(crate) fn of(stream: StreamId) -> Flight {
-        Flight { stream, packets: 0 }
+impl InFlightCount {
+    pub(crate) fn for_stream(stream: StreamId) -> InFlightCount {
+        InFlightCount { stream, packets: 0 }
     }
 }
 
 /// A packet to retransmit on the next connection.
 #[derive(Debug)]
-struct Kept {
+struct RetransmitEntry {
     /// The order of PUBLISH and PUBREL packets ([MQTT-4.6.0-1], [MQTT-4.6.0-4]).
     sequence: u64,
     /// `None` once the client has received the message.
     delivery: Option<Delivery>,
 }
 
-impl Window {
+impl SendWindow {
     /// Creates the window for a new connection. The packets in `in_flight` are retransmitted in order
     /// ([MQTT-4.4.0-1]).
-    pub(crate) fn new(size_max: u16, in_flight: Vec<InFlight>) -> Window {
-        let mut window = Window { size_max, ..Window::default() };
+    pub(crate) fn new(size_max: u16, in_flight: Vec<InFlightExchange>) -> SendWindow {
+        let mut window = SendWindow { size_max, ..SendWindow::default() };
         let used = in_flight.iter().map(|exchange| slot(exchange.packet_id) + 1).max().unwrap_or(0);
         window.slots.resize(used, None);
-        for InFlight { packet_id, stage } in in_flight {
+        for InFlightExchange { packet_id, stage } in in_flight {
             let (awaited, delivery) = match stage {
-                Stage::Published(delivery) => (Awaited::after(delivery.qos()), Some(delivery)),
+                InFlightStage::Published(delivery) => (AwaitedEvent::after(delivery.qos()), Some(delivery)),
                 // The stage does not say whether a log tracks this exchange. Without a log, PUBCOMP is not
                 // reported.
-                Stage::Released => (Some(Awaited::Completion), None),
+                InFlightStage::Released => (Some(AwaitedEvent::ReportedPubComp), None),
             };
             // Ignore duplicate identifiers, and QoS 0 messages, which have no exchange.
             if awaited.is_some() && window.slots[slot(packet_id)].is_none() {
@@ -135,13 +135,19 @@ impl Window {
     }
 
     /// Returns all kept packets in order, for the next connection to retransmit.
-    pub(crate) fn into_in_flight(self) -> Vec<InFlight> {
-        let kept = self.kept.into_iter().enumerate().filter_map(|(at, kept)| Some((identifier(at)?, kept?)));
-        let mut kept: Vec<(PacketId, Kept)> = kept.collect();
-        kept.sort_unstable_by_key(|(_, kept)| kept.sequence);
-        let stage = |delivery: Option<Delivery>| delivery.map_or(Stage::Released, Stage::Published);
-        kept.into_iter()
-            .map(|(packet_id, kept)| InFlight { packet_id, stage: stage(kept.delivery) })
+    pub(crate) fn into_in_flight(self) -> Vec<InFlightExchange> {
+        let retransmit = self
+            .retransmit
+            .into_iter()
+            .enumerate()
+            .filter_map(|(at, retransmit)| Some((identifier(at)?, retransmit?)));
+        let mut retransmit: Vec<(PacketId, RetransmitEntry)> = retransmit.collect();
+        retransmit.sort_unstable_by_key(|(_, retransmit)| retransmit.sequence);
+        let stage =
+            |delivery: Option<Delivery>| delivery.map_or(InFlightStage::Released, InFlightStage::Published);
+        retransmit
+            .into_iter()
+            .map(|(packet_id, retransmit)| InFlightExchange { packet_id, stage: stage(retransmit.delivery) })
             .collect()
     }
 
@@ -151,8 +157,8 @@ impl Window {
     }
 
     /// Swaps the current stream with `in_flight`.
-    pub(crate) fn swap(&mut self, flight: &mut Flight) {
-        std::mem::swap(&mut self.flight, flight);
+    pub(crate) fn swap(&mut self, in_flight: &mut InFlightCount) {
+        std::mem::swap(&mut self.in_flight, in_flight);
     }
 
     /// Schedules the kept packets of a closed stream for retransmission on the control stream, in order.
@@ -160,11 +166,11 @@ impl Window {
         let mut unsent: Vec<(u64, PacketId)> = Vec::new();
         for (at, stream) in self.streams.iter_mut().enumerate().filter(|(_, stream)| **stream == closed) {
             *stream = StreamId::CONTROL;
-            if self.slots[at] == Some(Awaited::Receipt) {
+            if self.slots[at] == Some(AwaitedEvent::PubRecLogged) {
                 // The next packet is PUBREL, which is sent on the control stream.
-                self.flight.packets += 1;
-            } else if let Some(Some(kept)) = self.kept.get(at) {
-                unsent.push((kept.sequence, identifier(at).expect("every slot has an identifier")));
+                self.in_flight.packets += 1;
+            } else if let Some(Some(retransmit)) = self.retransmit.get(at) {
+                unsent.push((retransmit.sequence, identifier(at).expect("every slot has an identifier")));
             }
         }
         unsent.sort_unstable_by_key(|(sequence, _)| *sequence);
@@ -174,13 +180,13 @@ impl Window {
     /// Whether all packets from an earlier connection or stream have been retransmitted. Until then, the
     /// control stream sends no new messages.
     pub(crate) fn is_resent(&self) -> bool {
-        self.unsent.is_empty() || self.flight.stream != StreamId::CONTROL
+        self.unsent.is_empty() || self.in_flight.stream != StreamId::CONTROL
     }
 
     /// The number of unacknowledged packets sent on this connection and stream.
     #[cfg(test)]
     pub(crate) fn in_flight(&self) -> usize {
-        self.flight.packets
+        self.in_flight.packets
     }
 
     /// Whether a new message may be sent.
@@ -196,40 +202,40 @@ impl Window {
 
     /// The number of messages for which identifiers are reserved at a time. Each adds to the session's state
     /// in the log.
-    pub(crate) fn ahead_max(&self) -> usize {
-        usize::from(self.size_max.min(AHEAD_MAX))
+    pub(crate) fn reserved_max(&self) -> usize {
+        usize::from(self.size_max.min(RESERVED_MAX))
     }
 
     fn has_quota(&self) -> bool {
-        self.flight.packets < usize::from(self.size_max)
+        self.in_flight.packets < usize::from(self.size_max)
     }
 
     #[inline]
-    fn is_in_view(&self, slot: usize) -> bool {
-        self.streams.get(slot).copied().unwrap_or_default() == self.flight.stream
+    fn is_on_current_stream(&self, slot: usize) -> bool {
+        self.streams.get(slot).copied().unwrap_or_default() == self.in_flight.stream
     }
 
     /// Allocates an identifier for a packet that will wait for `awaited`. Returns `None` while the window is
     /// closed.
     #[inline]
-    pub(crate) fn send(&mut self, awaited: Awaited) -> Option<PacketId> {
+    pub(crate) fn send(&mut self, awaited: AwaitedEvent) -> Option<PacketId> {
         if !self.is_open() {
             return None;
         }
         let packet_id = self.take(awaited)?;
-        self.depart(packet_id);
+        self.mark_sent(packet_id);
         Some(packet_id)
     }
 
     /// Reserves an identifier for a message that is sent later, and uses no quota until then. Returns `None`
     /// if all identifiers are in use.
     pub(crate) fn reserve(&mut self) -> Option<PacketId> {
-        self.take(Awaited::Name)
+        self.take(AwaitedEvent::IdLogged)
     }
 
     #[inline]
-    fn take(&mut self, awaited: Awaited) -> Option<PacketId> {
-        if let Some(fresh) = identifier(self.slots.len()).filter(|_| self.free.len() < RESTING) {
+    fn take(&mut self, awaited: AwaitedEvent) -> Option<PacketId> {
+        if let Some(fresh) = identifier(self.slots.len()).filter(|_| self.free.len() < FREE_BEFORE_REUSE) {
             self.slots.push(Some(awaited));
             return Some(fresh);
         }
@@ -240,10 +246,10 @@ impl Window {
 
     /// Notes that the log has recorded a reserved identifier. Returns true if it was no longer needed and has
     /// been freed.
-    pub(crate) fn know(&mut self, packet_id: PacketId) -> bool {
+    pub(crate) fn confirm_reservation(&mut self, packet_id: PacketId) -> bool {
         match self.slots.get_mut(slot(packet_id)) {
-            Some(awaited @ Some(Awaited::Name)) => *awaited = Some(Awaited::Turn),
-            Some(Some(Awaited::Nothing)) => {
+            Some(awaited @ Some(AwaitedEvent::IdLogged)) => *awaited = Some(AwaitedEvent::QueueTurn),
+            Some(Some(AwaitedEvent::CancelledIdLogged)) => {
                 self.free(packet_id);
                 return true;
             }
@@ -253,25 +259,25 @@ impl Window {
     }
 
     /// Whether the log has recorded a reserved identifier.
-    pub(crate) fn is_known(&self, packet_id: PacketId) -> bool {
-        self.slots[slot(packet_id)] == Some(Awaited::Turn)
+    pub(crate) fn is_confirmed(&self, packet_id: PacketId) -> bool {
+        self.slots[slot(packet_id)] == Some(AwaitedEvent::QueueTurn)
     }
 
     /// Cancels the reservation of an identifier. Returns true if it was freed immediately.
     pub(crate) fn cancel(&mut self, packet_id: PacketId) -> bool {
-        let is_known = self.is_known(packet_id);
-        if is_known {
+        let is_confirmed = self.is_confirmed(packet_id);
+        if is_confirmed {
             self.free(packet_id);
         } else {
-            self.slots[slot(packet_id)] = Some(Awaited::Nothing);
+            self.slots[slot(packet_id)] = Some(AwaitedEvent::CancelledIdLogged);
         }
-        is_known
+        is_confirmed
     }
 
     /// Marks a QoS 2 PUBLISH as sent with its reserved identifier.
     pub(crate) fn send_reserved(&mut self, packet_id: PacketId) {
-        self.slots[slot(packet_id)] = Some(Awaited::PubRec);
-        self.depart(packet_id);
+        self.slots[slot(packet_id)] = Some(AwaitedEvent::PubRec);
+        self.mark_sent(packet_id);
     }
 
     fn free(&mut self, packet_id: PacketId) {
@@ -280,20 +286,20 @@ impl Window {
     }
 
     #[inline]
-    fn depart(&mut self, packet_id: PacketId) {
-        if self.flight.stream != StreamId::CONTROL || !self.streams.is_empty() {
+    fn mark_sent(&mut self, packet_id: PacketId) {
+        if self.in_flight.stream != StreamId::CONTROL || !self.streams.is_empty() {
             self.streams.resize(self.slots.len(), StreamId::CONTROL);
-            self.streams[slot(packet_id)] = self.flight.stream;
+            self.streams[slot(packet_id)] = self.in_flight.stream;
         }
-        self.flight.packets += 1;
+        self.in_flight.packets += 1;
     }
 
     /// Keeps a sent packet for the next connection: a PUBLISH, or a PUBREL if `delivery` is `None`.
     pub(crate) fn keep(&mut self, packet_id: PacketId, delivery: Option<Delivery>) {
-        if self.kept.len() < self.slots.len() {
-            self.kept.resize_with(self.slots.len(), || None);
+        if self.retransmit.len() < self.slots.len() {
+            self.retransmit.resize_with(self.slots.len(), || None);
         }
-        self.kept[slot(packet_id)] = Some(Kept { sequence: self.next, delivery });
+        self.retransmit[slot(packet_id)] = Some(RetransmitEntry { sequence: self.next, delivery });
         self.next += 1;
     }
 
@@ -304,27 +310,28 @@ impl Window {
             return None;
         }
         let packet_id = *self.unsent.front()?;
-        let delivery = self.kept[slot(packet_id)].as_ref().and_then(|kept| kept.delivery.clone());
+        let delivery =
+            self.retransmit[slot(packet_id)].as_ref().and_then(|retransmit| retransmit.delivery.clone());
         if delivery.is_some() && !self.has_quota() {
             return None;
         }
         self.unsent.pop_front();
-        self.flight.packets += 1;
+        self.in_flight.packets += 1;
         Some((packet_id, delivery))
     }
 
     /// Returns the event that a packet sent on the current stream is waiting for.
     #[inline]
-    pub(crate) fn awaited(&self, packet_id: PacketId) -> Option<Awaited> {
+    pub(crate) fn awaited(&self, packet_id: PacketId) -> Option<AwaitedEvent> {
         let slot = slot(packet_id);
         let awaited = self.slots.get(slot).copied().flatten();
-        awaited.filter(|awaited| awaited.is_sent() && self.is_in_view(slot))
+        awaited.filter(|awaited| awaited.is_sent() && self.is_on_current_stream(slot))
     }
 
     /// Returns the log position of the message sent with `packet_id`, if it is stored.
     #[inline]
     pub(crate) fn position(&self, packet_id: PacketId) -> Option<u64> {
-        self.kept.get(slot(packet_id))?.as_ref()?.delivery.as_ref()?.position()
+        self.retransmit.get(slot(packet_id))?.as_ref()?.delivery.as_ref()?.position()
     }
 
     /// Returns the stream on which a packet was sent.
@@ -333,9 +340,9 @@ impl Window {
     }
 
     /// Records PUBREC for a stored message.
-    pub(crate) fn await_receipt(&mut self, packet_id: PacketId) {
-        self.slots[slot(packet_id)] = Some(Awaited::Receipt);
-        self.flight.packets += usize::from(self.forget_unsent(packet_id));
+    pub(crate) fn await_pubrec_logged(&mut self, packet_id: PacketId) {
+        self.slots[slot(packet_id)] = Some(AwaitedEvent::PubRecLogged);
+        self.in_flight.packets += usize::from(self.cancel_retransmission(packet_id));
     }
 
     /// Records that the client has a QoS 2 message, and starts waiting for PUBCOMP ([MQTT-4.3.3-4]). Returns
@@ -343,37 +350,37 @@ impl Window {
     pub(crate) fn received(&mut self, packet_id: PacketId) -> bool {
         let slot_of = slot(packet_id);
         let next = match self.awaited(packet_id) {
-            Some(Awaited::PubRec) => Awaited::PubComp,
-            Some(Awaited::Receipt) => Awaited::Completion,
+            Some(AwaitedEvent::PubRec) => AwaitedEvent::PubComp,
+            Some(AwaitedEvent::PubRecLogged) => AwaitedEvent::ReportedPubComp,
             _ => return false,
         };
         self.slots[slot_of] = Some(next);
-        if let Some(Some(kept)) = self.kept.get_mut(slot_of) {
-            *kept = Kept { sequence: self.next, delivery: None };
+        if let Some(Some(retransmit)) = self.retransmit.get_mut(slot_of) {
+            *retransmit = RetransmitEntry { sequence: self.next, delivery: None };
             self.next += 1;
         }
-        self.flight.packets += usize::from(self.forget_unsent(packet_id));
+        self.in_flight.packets += usize::from(self.cancel_retransmission(packet_id));
         true
     }
 
     /// Ends the exchange for `packet_id`. Returns false if it is not waiting for `awaited`.
     #[inline]
-    pub(crate) fn acknowledge(&mut self, packet_id: PacketId, awaited: Awaited) -> bool {
+    pub(crate) fn acknowledge(&mut self, packet_id: PacketId, awaited: AwaitedEvent) -> bool {
         let slot_of = slot(packet_id);
         if self.awaited(packet_id) != Some(awaited) {
             return false;
         }
-        if let Some(kept) = self.kept.get_mut(slot_of) {
-            *kept = None;
+        if let Some(retransmit) = self.retransmit.get_mut(slot_of) {
+            *retransmit = None;
         }
-        self.flight.packets -= usize::from(!self.forget_unsent(packet_id));
+        self.in_flight.packets -= usize::from(!self.cancel_retransmission(packet_id));
         self.free(packet_id);
         true
     }
 
     /// Cancels the retransmission of a packet from an earlier connection or stream that has just been
     /// acknowledged. Returns false if it has already been sent.
-    fn forget_unsent(&mut self, packet_id: PacketId) -> bool {
+    fn cancel_retransmission(&mut self, packet_id: PacketId) -> bool {
         let before = self.unsent.len();
         if before > 0 {
             self.unsent.retain(|unsent| *unsent != packet_id);
@@ -394,25 +401,25 @@ fn identifier(slot: usize) -> Option<PacketId> {
 mod tests {
     use super::*;
 
-    fn window(size_max: u16) -> Window {
-        Window::new(size_max, Vec::new())
+    fn window(size_max: u16) -> SendWindow {
+        SendWindow::new(size_max, Vec::new())
     }
 
     #[test]
     fn identifiers_are_allocated_up_to_the_window_size() {
         let mut window = window(2);
-        let one = window.send(Awaited::PubAck).expect("open");
-        let two = window.send(Awaited::PubAck).expect("open");
+        let one = window.send(AwaitedEvent::PubAck).expect("open");
+        let two = window.send(AwaitedEvent::PubAck).expect("open");
         assert_eq!((one.get(), two.get(), window.in_flight()), (1, 2, 2));
-        assert_eq!(window.send(Awaited::PubAck), None);
-        assert!(window.acknowledge(two, Awaited::PubAck));
-        assert!(!window.acknowledge(two, Awaited::PubAck), "only once");
-        assert!(window.acknowledge(one, Awaited::PubAck));
-        for _ in 2..RESTING {
-            let fresh = window.send(Awaited::PubAck).expect("open");
-            assert!(fresh.get() > 2 && window.acknowledge(fresh, Awaited::PubAck));
+        assert_eq!(window.send(AwaitedEvent::PubAck), None);
+        assert!(window.acknowledge(two, AwaitedEvent::PubAck));
+        assert!(!window.acknowledge(two, AwaitedEvent::PubAck), "only once");
+        assert!(window.acknowledge(one, AwaitedEvent::PubAck));
+        for _ in 2..FREE_BEFORE_REUSE {
+            let fresh = window.send(AwaitedEvent::PubAck).expect("open");
+            assert!(fresh.get() > 2 && window.acknowledge(fresh, AwaitedEvent::PubAck));
         }
-        assert_eq!(window.send(Awaited::PubAck), Some(two), "the oldest free identifier is reused");
+        assert_eq!(window.send(AwaitedEvent::PubAck), Some(two), "the oldest free identifier is reused");
     }
 
     #[test]
@@ -420,8 +427,8 @@ mod tests {
         let mut window = window(1);
         let mut used = Vec::new();
         for _ in 0..20 {
-            let packet_id = window.send(Awaited::PubAck).expect("open");
-            assert!(window.acknowledge(packet_id, Awaited::PubAck));
+            let packet_id = window.send(AwaitedEvent::PubAck).expect("open");
+            assert!(window.acknowledge(packet_id, AwaitedEvent::PubAck));
             used.push(packet_id.get());
         }
         assert_eq!(used, [1, 2, 3, 4, 5, 6, 7, 8, 1, 2, 3, 4, 5, 6, 7, 8, 1, 2, 3, 4]);
@@ -431,51 +438,51 @@ mod tests {
     fn uses_every_identifier_and_never_zero() {
         let mut window = window(u16::MAX);
         for expected in 1..=u16::MAX {
-            assert_eq!(window.send(Awaited::PubAck).map(PacketId::get), Some(expected));
+            assert_eq!(window.send(AwaitedEvent::PubAck).map(PacketId::get), Some(expected));
         }
         assert!(!window.is_open());
-        assert_eq!(window.send(Awaited::PubAck), None);
+        assert_eq!(window.send(AwaitedEvent::PubAck), None);
         let last = PacketId::new(u16::MAX).expect("not zero");
-        assert!(window.acknowledge(last, Awaited::PubAck));
-        assert_eq!(window.send(Awaited::PubAck), Some(last), "no other identifier is free");
+        assert!(window.acknowledge(last, AwaitedEvent::PubAck));
+        assert_eq!(window.send(AwaitedEvent::PubAck), Some(last), "no other identifier is free");
     }
 
     #[test]
     fn a_qos_2_identifier_is_freed_by_pubcomp() {
         let mut window = window(1);
-        let one = window.send(Awaited::PubRec).expect("open");
-        assert!(!window.acknowledge(one, Awaited::PubComp), "PUBREC must come first");
+        let one = window.send(AwaitedEvent::PubRec).expect("open");
+        assert!(!window.acknowledge(one, AwaitedEvent::PubComp), "PUBREC must come first");
         assert!(window.received(one));
         assert!(!window.received(one), "only once");
-        assert_eq!((window.awaited(one), window.is_open()), (Some(Awaited::PubComp), false));
-        assert!(window.acknowledge(one, Awaited::PubComp));
+        assert_eq!((window.awaited(one), window.is_open()), (Some(AwaitedEvent::PubComp), false));
+        assert!(window.acknowledge(one, AwaitedEvent::PubComp));
         assert_eq!((window.awaited(one), window.is_open()), (None, true));
     }
 
     #[test]
     fn ignores_identifiers_that_were_never_sent() {
         let mut window = window(4);
-        assert!(!window.acknowledge(PacketId::new(9).expect("not zero"), Awaited::PubAck));
+        assert!(!window.acknowledge(PacketId::new(9).expect("not zero"), AwaitedEvent::PubAck));
         assert_eq!(window.in_flight(), 0);
     }
 
     #[test]
     fn quotas_and_acknowledgements_are_per_stream() {
-        let (mut window, mut other) = (window(2), Flight::of(StreamId(1)));
+        let (mut window, mut other) = (window(2), InFlightCount::for_stream(StreamId(1)));
         window.share();
-        let one = window.send(Awaited::PubAck).expect("open");
+        let one = window.send(AwaitedEvent::PubAck).expect("open");
         window.swap(&mut other);
-        let two = window.send(Awaited::PubAck).expect("open");
-        let three = window.send(Awaited::PubRec).expect("open");
+        let two = window.send(AwaitedEvent::PubAck).expect("open");
+        let three = window.send(AwaitedEvent::PubRec).expect("open");
         assert_eq!((one.get(), two.get(), three.get()), (1, 2, 3), "identifiers are unique across streams");
         assert!(!window.is_open(), "two packets are in flight on this stream");
-        assert!(!window.acknowledge(one, Awaited::PubAck), "the packet was sent on another stream");
+        assert!(!window.acknowledge(one, AwaitedEvent::PubAck), "the packet was sent on another stream");
         window.swap(&mut other);
         assert!(window.is_open() && !window.received(three));
-        assert!(window.acknowledge(one, Awaited::PubAck));
+        assert!(window.acknowledge(one, AwaitedEvent::PubAck));
         assert_eq!(window.in_flight(), 0);
         window.swap(&mut other);
-        assert!(window.acknowledge(two, Awaited::PubAck) && window.received(three));
-        assert_eq!((window.in_flight(), window.awaited(three)), (1, Some(Awaited::PubComp)));
+        assert!(window.acknowledge(two, AwaitedEvent::PubAck) && window.received(three));
+        assert_eq!((window.in_flight(), window.awaited(three)), (1, Some(AwaitedEvent::PubComp)));
     }
 }

@@ -9,14 +9,17 @@ use revoq_mqtt::{
     Publish, QoS, ReasonCode, Text, Version, Will, decode,
 };
 
-use super::authenticate::{Authenticated, Exchange};
-use super::connected::Connected;
-use super::{Core, State};
-use crate::{Accept, Cause, Config, ConnectRequest, Error, Message, Output, SessionState, Tick, meant_will};
+use super::authenticate::{AuthExchange, EnhancedAuthState};
+use super::connected::ConnectedState;
+use super::{ConnectionState, SessionCore};
+use crate::{
+    AcceptOptions, CloseCause, Config, ConnectRequest, Error, Message, SessionOutput, SessionState, Tick,
+    map_will,
+};
 
 /// A client that has sent a well-formed CONNECT and awaits the driver's decision.
 #[derive(Debug)]
-pub(super) struct Candidate {
+pub(super) struct AdmissionCandidate {
     version: Version,
     is_bridge: bool,
     client_id: ClientId,
@@ -36,30 +39,34 @@ pub(super) struct Candidate {
 /// The Session Expiry Interval in seconds. Before MQTT 5.0, it is derived from Clean Session.
 #[derive(Clone, Copy, Debug)]
 struct SessionExpiry {
-    asked_s: u32,
+    requested_s: u32,
     granted_s: u32,
 }
 
 impl SessionExpiry {
     fn of(connect: &Connect, config: &Config) -> SessionExpiry {
-        let asked_s = match connect.version {
+        let requested_s = match connect.version {
             Version::V5 => connect.properties.session_expiry_s.unwrap_or(0),
             _ if connect.clean_start => 0,
             _ => u32::MAX,
         };
-        SessionExpiry { asked_s, granted_s: asked_s.min(config.session_expiry_s_max) }
+        SessionExpiry { requested_s, granted_s: requested_s.min(config.session_expiry_s_max) }
     }
 }
 
 /// Handles the first packet, whose type is CONNECT. Any authentication exchange must finish by `deadline`.
-pub(super) fn receive(core: &mut Core, frame: Bytes, deadline: Tick) -> Result<State, Cause> {
+pub(super) fn receive(
+    core: &mut SessionCore,
+    frame: Bytes,
+    deadline: Tick,
+) -> Result<ConnectionState, CloseCause> {
     let (version, is_bridge) = (Version::of_connect(&frame), Connect::is_bridge(&frame));
     let connect = match decode(frame, Version::V311) {
         Ok(Packet::Connect(connect)) => connect,
-        Ok(_) => return Err(Cause::Failed(Error::ConnectExpected)),
+        Ok(_) => return Err(CloseCause::Failed(Error::ConnectExpected)),
         Err(error) => return Err(refuse_malformed(core, version, error)),
     };
-    if let Some(reason) = objection(&connect, &core.config) {
+    if let Some(reason) = rejection_reason(&connect, &core.config) {
         core.outbound.open(connect.version, packet_size_max(&connect));
         return Err(refuse(core, reason, None));
     }
@@ -67,28 +74,29 @@ pub(super) fn receive(core: &mut Core, frame: Bytes, deadline: Tick) -> Result<S
     let (candidate, request) = accept(*connect, is_bridge, core);
     let request = Box::new(request);
     if let Some(first) = authentication {
-        let exchange = Exchange::begin(core, candidate, request, &first, deadline);
-        return Ok(State::Authenticating(Box::new(exchange)));
+        let exchange = AuthExchange::begin(core, candidate, request, &first, deadline);
+        return Ok(ConnectionState::Authenticating(Box::new(exchange)));
     }
-    core.outputs.push_back(Output::Connect(request));
-    Ok(State::AwaitingAdmission(Box::new(candidate)))
+    core.outputs.push_back(SessionOutput::Connect(request));
+    Ok(ConnectionState::AwaitingAdmission(Box::new(candidate)))
 }
 
 /// Returns the reason to reject a CONNECT without consulting the driver, if any.
-fn objection(connect: &Connect, config: &Config) -> Option<ReasonCode> {
+fn rejection_reason(connect: &Connect, config: &Config) -> Option<ReasonCode> {
     let v5 = connect.version.is_v5();
-    let nameless = connect.client_id.is_empty();
+    let is_id_empty = connect.client_id.is_empty();
     // [MQTT-3.1.3-8] of 3.1.1. MQTT 3.1 always requires a client identifier.
-    let unnameable = match connect.version {
-        Version::V31 => nameless,
-        Version::V311 => nameless && !connect.clean_start,
+    let is_id_missing = match connect.version {
+        Version::V31 => is_id_empty,
+        Version::V311 => is_id_empty && !connect.clean_start,
         Version::V5 => false,
     };
-    if unnameable || connect.client_id.len() > config.client_id_bytes_max {
+    if is_id_missing || connect.client_id.len() > config.client_id_bytes_max {
         return Some(ReasonCode::ClientIdentifierNotValid);
     }
-    let served = |first: &Authentication| config.authentication_methods.contains(&first.method.as_str());
-    if !connect.properties.authentication.as_ref().is_none_or(served) {
+    let is_supported =
+        |first: &Authentication| config.authentication_methods.contains(&first.method.as_str());
+    if !connect.properties.authentication.as_ref().is_none_or(is_supported) {
         return Some(ReasonCode::BadAuthenticationMethod);
     }
     let will = connect.will.as_ref()?;
@@ -105,11 +113,11 @@ fn objection(connect: &Connect, config: &Config) -> Option<ReasonCode> {
 }
 
 /// Copies the fields that outlive the frame, so that an idle session does not keep a read buffer alive.
-fn accept(connect: Connect, is_bridge: bool, core: &Core) -> (Candidate, ConnectRequest) {
+fn accept(connect: Connect, is_bridge: bool, core: &SessionCore) -> (AdmissionCandidate, ConnectRequest) {
     let properties = &connect.properties;
     let will = connect.will.as_ref().map(|will| Arc::new(will_message(will, core.config.qos_max, core.now)));
     let client_id = connect.client_id.detached();
-    let candidate = Candidate {
+    let candidate = AdmissionCandidate {
         version: connect.version,
         is_bridge,
         client_id: client_id.clone(),
@@ -157,27 +165,27 @@ fn will_message(will: &Will, qos_max: QoS, now: Tick) -> Message {
 
 /// Rejects a malformed CONNECT. Clients before MQTT 5.0 get a CONNACK only for an unsupported version
 /// ([MQTT-3.1.2-2] of 3.1.1). A client with another protocol name gets none ([MQTT-3.1.4-1] of 3.1.1).
-fn refuse_malformed(core: &mut Core, version: Option<Version>, error: DecodeError) -> Cause {
+fn refuse_malformed(core: &mut SessionCore, version: Option<Version>, error: DecodeError) -> CloseCause {
     let unsupported = matches!(error.fault, Fault::ProtocolVersion { .. });
     if unsupported || version == Some(Version::V5) {
         core.outbound.open(version.unwrap_or(Version::V311), u32::MAX);
         // Ignore a failure to send: the connection closes either way.
-        let _ = core.outbound.answer(&Packet::ConnAck(ConnAck::new(connack_code(error.reason))));
+        let _ = core.outbound.write_response(&Packet::ConnAck(ConnAck::new(connack_code(error.reason))));
     }
-    Cause::Failed(error.into())
+    CloseCause::Failed(error.into())
 }
 
 /// Sends a CONNACK that rejects the client.
-pub(super) fn refuse(core: &mut Core, reason: ReasonCode, text: Option<Text>) -> Cause {
+pub(super) fn refuse(core: &mut SessionCore, reason: ReasonCode, text: Option<Text>) -> CloseCause {
     let reason = connack_code(reason);
     let mut connack = ConnAck::new(reason);
     connack.properties.reason_string = text;
     connack.properties.server_reference = core.config.reference(reason);
-    if core.outbound.answer(&Packet::ConnAck(connack)).is_err() {
+    if core.outbound.write_response(&Packet::ConnAck(connack)).is_err() {
         // Retry without the reason string. If it still does not fit, close without a response.
-        let _ = core.outbound.answer(&Packet::ConnAck(ConnAck::new(reason)));
+        let _ = core.outbound.write_response(&Packet::ConnAck(ConnAck::new(reason)));
     }
-    Cause::Refused(reason)
+    CloseCause::Refused(reason)
 }
 
 /// Returns the closest error code that is valid in CONNACK.
@@ -190,7 +198,7 @@ fn connack_code(reason: ReasonCode) -> ReasonCode {
     }
 }
 
-impl Candidate {
+impl AdmissionCandidate {
     pub(super) fn version(&self) -> Version {
         self.version
     }
@@ -199,14 +207,14 @@ impl Candidate {
     /// error.
     pub(super) fn admit(
         self,
-        core: &mut Core,
-        mut accept: Accept,
-    ) -> Result<Connected, (Cause, Option<Box<SessionState>>)> {
+        core: &mut SessionCore,
+        mut accept: AcceptOptions,
+    ) -> Result<ConnectedState, (CloseCause, Option<Box<SessionState>>)> {
         let session = accept.session.take();
         let is_logged = accept.is_logged;
         let keepalive_s = self.server_keepalive(&accept, &core.config);
         let assigned = accept.client_id.filter(|_| self.client_id.is_empty());
-        match self.answer(core, assigned.clone(), keepalive_s, session.is_some()) {
+        match self.send_connack(core, assigned.clone(), keepalive_s, session.is_some()) {
             Ok(()) => {
                 let connected = self.connected(core, assigned, keepalive_s, session);
                 if is_logged {
@@ -214,15 +222,19 @@ impl Candidate {
                 }
                 Ok(connected)
             }
-            Err(error) => Err((Cause::Failed(error), session)),
+            Err(error) => Err((CloseCause::Failed(error), session)),
         }
     }
 
     /// Sends a successful CONNACK before the client is accepted. Assigns `client_id` if the client sent none.
-    pub(super) fn answer_ahead(&mut self, core: &mut Core, client_id: Option<ClientId>) -> Result<(), Error> {
-        let keepalive_s = self.server_keepalive(&Accept::default(), &core.config);
+    pub(super) fn send_early_connack(
+        &mut self,
+        core: &mut SessionCore,
+        client_id: Option<ClientId>,
+    ) -> Result<(), Error> {
+        let keepalive_s = self.server_keepalive(&AcceptOptions::default(), &core.config);
         let assigned = client_id.filter(|_| self.client_id.is_empty());
-        self.answer(core, assigned.clone(), keepalive_s, false)?;
+        self.send_connack(core, assigned.clone(), keepalive_s, false)?;
         self.keepalive_s = keepalive_s.unwrap_or(self.keepalive_s);
         if let Some(assigned) = assigned {
             self.client_id = assigned;
@@ -230,9 +242,9 @@ impl Candidate {
         Ok(())
     }
 
-    fn answer(
+    fn send_connack(
         &self,
-        core: &mut Core,
+        core: &mut SessionCore,
         assigned: Option<ClientId>,
         keepalive_s: Option<u16>,
         session_present: bool,
@@ -243,7 +255,7 @@ impl Candidate {
         }
         let properties = Box::new(self.properties(assigned, keepalive_s, &core.config));
         self.open(core);
-        core.outbound.answer(&Packet::ConnAck(ConnAck {
+        core.outbound.write_response(&Packet::ConnAck(ConnAck {
             session_present,
             reason: ReasonCode::Success,
             properties,
@@ -252,39 +264,44 @@ impl Candidate {
 
     pub(super) fn connected(
         self,
-        core: &mut Core,
+        core: &mut SessionCore,
         assigned: Option<ClientId>,
         keepalive_s: Option<u16>,
         session: Option<Box<SessionState>>,
-    ) -> Connected {
+    ) -> ConnectedState {
         let window = self.receive_max.min(core.config.inflight_max);
         let aliases = self.topic_alias_max.min(core.config.outbound_topic_alias_max);
         let state = session.map_or_else(SessionState::default, |state| *state);
-        let keeps = self.session_expiry.granted_s > 0;
-        core.outbound.admit(state.in_flight, state.queue, window, aliases, keeps);
-        Connected {
+        let is_persistent = self.session_expiry.granted_s > 0;
+        core.outbound.admit(state.in_flight, state.queue, window, aliases, is_persistent);
+        ConnectedState {
             keepalive_ms: u64::from(keepalive_s.unwrap_or(self.keepalive_s)) * 1500,
             is_bridge: self.is_bridge,
             problem_information: self.problem_information,
             session_expiry_s: self.session_expiry.granted_s,
-            is_to_last: self.session_expiry.asked_s > 0,
-            authenticated: self.authentication.map(|by| Box::new(Authenticated::by(by.method))),
-            will: self.will.and_then(|will| meant_will(&core.outbound.topic_maps, will)),
+            is_expiry_requested: self.session_expiry.requested_s > 0,
+            authenticated: self.authentication.map(|by| Box::new(EnhancedAuthState::new(by.method))),
+            will: self.will.and_then(|will| map_will(&core.outbound.topic_maps, will)),
             will_delay_s: self.will_delay_s,
             acks: state.acks,
             subscriptions: state.subscriptions,
             streams_opened: state.streams_opened,
-            ..Connected::new(self.version, assigned.unwrap_or(self.client_id), core.now)
+            ..ConnectedState::new(self.version, assigned.unwrap_or(self.client_id), core.now)
         }
     }
 
     /// Applies this client's protocol version and Maximum Packet Size to all further output.
-    pub(super) fn open(&self, core: &mut Core) {
+    pub(super) fn open(&self, core: &mut SessionCore) {
         core.outbound.open(self.version, self.packet_size_max);
     }
 
     /// Rejects a client that was awaiting the driver's decision.
-    pub(super) fn refuse(&self, core: &mut Core, reason: ReasonCode, text: Option<&str>) -> Cause {
+    pub(super) fn refuse(
+        &self,
+        core: &mut SessionCore,
+        reason: ReasonCode,
+        text: Option<&str>,
+    ) -> CloseCause {
         self.open(core);
         let text = text.filter(|_| self.problem_information).and_then(|text| text.parse().ok());
         refuse(core, reason, text)
@@ -292,7 +309,7 @@ impl Candidate {
 
     /// Returns the keep-alive that overrides the client's, if any. Older clients cannot be notified, so they
     /// keep their own.
-    fn server_keepalive(&self, accept: &Accept, config: &Config) -> Option<u16> {
+    fn server_keepalive(&self, accept: &AcceptOptions, config: &Config) -> Option<u16> {
         if !self.version.is_v5() {
             return None;
         }
@@ -313,7 +330,7 @@ impl Candidate {
         let expiry = self.session_expiry;
         ConnAckProperties {
             // Omitting the property means that the requested interval is granted.
-            session_expiry_s: (expiry.granted_s != expiry.asked_s).then_some(expiry.granted_s),
+            session_expiry_s: (expiry.granted_s != expiry.requested_s).then_some(expiry.granted_s),
             receive_max: NonZeroU16::new(config.receive_max),
             qos_max: config.qos_max,
             retain_available: config.retain_available,

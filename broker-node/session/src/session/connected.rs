@@ -5,50 +5,50 @@ use std::sync::Arc;
 
 use revoq_mqtt::{Ack, ClientId, Disconnect, Packet, PacketType, ReasonCode, TopicFilter, Version};
 
-use super::Core;
-use super::authenticate::Authenticated;
-use super::streams::Streams;
-use super::subscribe::Requests;
-use crate::acks::Acks;
-use crate::aliases::Aliases;
-use crate::{Cause, Config, Error, Message, Rate, Tick};
+use super::SessionCore;
+use super::authenticate::EnhancedAuthState;
+use super::streams::DataStreams;
+use super::subscribe::PendingRequests;
+use crate::acks::AckQueue;
+use crate::aliases::InboundAliases;
+use crate::{CloseCause, Config, Error, Message, RateLimiter, Tick};
 
 #[derive(Debug)]
-pub(super) struct Connected {
+pub(super) struct ConnectedState {
     pub(super) version: Version,
     /// See [`Connect::is_bridge`](revoq_mqtt::Connect::is_bridge).
     pub(super) is_bridge: bool,
     pub(super) client_id: ClientId,
     /// `None` unless the client used enhanced authentication.
-    pub(super) authenticated: Option<Box<Authenticated>>,
+    pub(super) authenticated: Option<Box<EnhancedAuthState>>,
     /// One and a half times the keep-alive ([MQTT-3.1.2-22]), or 0 for none.
     pub(super) keepalive_ms: u64,
     pub(super) problem_information: bool,
     /// The granted interval. DISCONNECT may change it if `is_expiry_requested` is set.
     pub(super) session_expiry_s: u32,
     /// Whether CONNECT requested a nonzero session expiry interval.
-    pub(super) is_to_last: bool,
+    pub(super) is_expiry_requested: bool,
     pub(super) will: Option<Arc<Message>>,
     pub(super) will_delay_s: u32,
     /// The time of the client's last activity.
-    pub(super) heard: Tick,
+    pub(super) last_activity: Tick,
     /// The number of bytes left in the driver's buffer after the last call. Any more are new input.
     pub(super) unread: usize,
-    pub(super) aliases: Aliases,
-    pub(super) acks: Acks,
+    pub(super) aliases: InboundAliases,
+    pub(super) acks: AckQueue,
     /// The rate limiters for PUBLISH packets and for their bytes.
-    pub(super) published: [Rate; 2],
-    pub(super) requests: Requests,
+    pub(super) published: [RateLimiter; 2],
+    pub(super) requests: PendingRequests,
     pub(super) subscriptions: BTreeSet<TopicFilter>,
     /// Allocated when the first data stream opens.
-    pub(super) streams: Option<Box<Streams>>,
+    pub(super) streams: Option<Box<DataStreams>>,
     /// The number of data streams opened in the session so far.
     pub(super) streams_opened: u32,
 }
 
-impl Connected {
-    pub(super) fn new(version: Version, client_id: ClientId, now: Tick) -> Connected {
-        Connected {
+impl ConnectedState {
+    pub(super) fn new(version: Version, client_id: ClientId, now: Tick) -> ConnectedState {
+        ConnectedState {
             version,
             is_bridge: false,
             client_id,
@@ -56,15 +56,15 @@ impl Connected {
             keepalive_ms: 0,
             problem_information: true,
             session_expiry_s: 0,
-            is_to_last: false,
+            is_expiry_requested: false,
             will: None,
             will_delay_s: 0,
-            heard: now,
+            last_activity: now,
             unread: 0,
-            aliases: Aliases::default(),
-            acks: Acks::default(),
+            aliases: InboundAliases::default(),
+            acks: AckQueue::default(),
             published: Default::default(),
-            requests: Requests::default(),
+            requests: PendingRequests::default(),
             subscriptions: BTreeSet::new(),
             streams: None,
             streams_opened: 0,
@@ -72,7 +72,7 @@ impl Connected {
     }
 
     /// Charges a packet of size `bytes` against the rate limits, if it is a PUBLISH.
-    pub(super) fn meter(&mut self, core: &mut Core, packet: &Packet, bytes: usize) {
+    pub(super) fn meter(&mut self, core: &mut SessionCore, packet: &Packet, bytes: usize) {
         if let Packet::Publish(_) = packet {
             let [messages, volume] = &mut self.published;
             messages.charge(core.now, 1, core.config.publish_rate_max);
@@ -101,19 +101,19 @@ impl Connected {
     #[inline]
     pub(super) fn note_arrival(&mut self, now: Tick, buffered: usize) {
         if buffered > self.unread {
-            self.heard = now;
+            self.last_activity = now;
         }
     }
 
     #[inline]
     pub(super) fn keepalive_deadline(&self) -> Option<Tick> {
-        (self.keepalive_ms > 0).then(|| self.heard + self.keepalive_ms)
+        (self.keepalive_ms > 0).then(|| self.last_activity + self.keepalive_ms)
     }
 
     /// Checks the keep-alive. Time during which the broker itself has paused reading does not count.
-    pub(super) fn check_keepalive(&mut self, core: &Core) -> Result<(), Error> {
+    pub(super) fn check_keepalive(&mut self, core: &SessionCore) -> Result<(), Error> {
         if self.awaits_driver(&core.config) || self.paused_until(core.now).is_some() {
-            self.heard = core.now;
+            self.last_activity = core.now;
         }
         match self.keepalive_deadline() {
             Some(deadline) if core.now >= deadline => Err(Error::KeepAliveTimeout(self.keepalive_ms)),
@@ -121,8 +121,8 @@ impl Connected {
         }
     }
 
-    pub(super) fn handle_packet(&mut self, core: &mut Core, packet: Packet) -> Result<(), Cause> {
-        self.heard = core.now;
+    pub(super) fn handle_packet(&mut self, core: &mut SessionCore, packet: Packet) -> Result<(), CloseCause> {
+        self.last_activity = core.now;
         let result = match packet {
             Packet::Publish(publish) => self.handle_publish(core, publish),
             Packet::PubAck(ack) => core.outbound.acknowledge(ack.packet_id),
@@ -131,7 +131,7 @@ impl Connected {
             Packet::PubRel(ack) => self.handle_pubrel(core, &ack),
             Packet::Subscribe(subscribe) => self.handle_subscribe(core, subscribe),
             Packet::Unsubscribe(unsubscribe) => self.handle_unsubscribe(core, unsubscribe),
-            Packet::PingReq => core.outbound.answer(&Packet::PingResp),
+            Packet::PingReq => core.outbound.write_response(&Packet::PingResp),
             Packet::Auth(auth) => self.handle_auth(core, &auth),
             Packet::Disconnect(disconnect) => return Err(self.handle_disconnect(core, &disconnect)),
             Packet::Connect(_)
@@ -140,11 +140,11 @@ impl Connected {
             | Packet::UnsubAck(_)
             | Packet::PingResp => Err(Error::Unexpected(packet.packet_type())),
         };
-        result.map_err(Cause::Failed)
+        result.map_err(CloseCause::Failed)
     }
 
     /// Completes a QoS 2 exchange, which may belong to an earlier session.
-    fn handle_pubrel(&mut self, core: &mut Core, ack: &Ack) -> Result<(), Error> {
+    fn handle_pubrel(&mut self, core: &mut SessionCore, ack: &Ack) -> Result<(), Error> {
         let reason = match self.acks.release(ack.packet_id) {
             Some(false) => return Err(Error::Unexpected(PacketType::PubRel)),
             None if self.version.is_v5() => ReasonCode::PacketIdentifierNotFound,
@@ -153,17 +153,17 @@ impl Connected {
             Some(true) if core.outbound.await_release(ack.packet_id) => return Ok(()),
             Some(true) | None => ReasonCode::Success,
         };
-        core.outbound.answer(&Packet::PubComp(Ack::new(ack.packet_id, reason)))
+        core.outbound.write_response(&Packet::PubComp(Ack::new(ack.packet_id, reason)))
     }
 
-    fn handle_disconnect(&mut self, core: &Core, disconnect: &Disconnect) -> Cause {
+    fn handle_disconnect(&mut self, core: &SessionCore, disconnect: &Disconnect) -> CloseCause {
         if let Some(expiry_s) = disconnect.session_expiry_s {
             // DISCONNECT cannot set a nonzero expiry interval if CONNECT had none (3.14.2.2.2).
-            if !self.is_to_last && expiry_s > 0 {
-                return Cause::Failed(Error::SessionExpirySet);
+            if !self.is_expiry_requested && expiry_s > 0 {
+                return CloseCause::Failed(Error::SessionExpirySet);
             }
             self.session_expiry_s = expiry_s.min(core.config.session_expiry_s_max);
         }
-        Cause::Disconnected(disconnect.reason)
+        CloseCause::Disconnected(disconnect.reason)
     }
 }

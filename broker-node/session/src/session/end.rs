@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use revoq_mqtt::{Disconnect, Packet, PacketType, ReasonCode};
 
-use super::Core;
-use super::connected::Connected;
-use crate::{Cause, CloseReason, Error, Output, SessionState};
+use super::SessionCore;
+use super::connected::ConnectedState;
+use crate::{CloseCause, CloseReason, Error, SessionOutput, SessionState};
 
-impl Connected {
-    pub(super) fn end(mut self, core: &mut Core, cause: Cause) {
+impl ConnectedState {
+    pub(super) fn end(mut self, core: &mut SessionCore, cause: CloseCause) {
         if self.version.is_v5() {
-            say_goodbye(core, &cause, self.problem_information);
+            disconnect_for_cause(core, &cause, self.problem_information);
         }
         // [MQTT-3.14.4-3]: only a normal disconnection discards the will.
-        let normal = cause == Cause::Disconnected(ReasonCode::Success);
+        let normal = cause == CloseCause::Disconnected(ReasonCode::Success);
         let will = self.will.take().filter(|_| !normal).map(|will| Arc::new(will.received_at(core.now)));
         let will_delay_s = self.will_delay_s.min(self.session_expiry_s);
         let state = self.into_state(core);
@@ -22,7 +22,7 @@ impl Connected {
             0 => (None, state.into_transferable().collect()),
             _ => (Some(state), Vec::new()),
         };
-        core.outputs.push_back(Output::Closed(CloseReason {
+        core.outputs.push_back(SessionOutput::Closed(CloseReason {
             cause,
             will,
             will_delay_s,
@@ -31,7 +31,7 @@ impl Connected {
         }));
     }
 
-    pub(super) fn into_state(mut self, core: &mut Core) -> Box<SessionState> {
+    pub(super) fn into_state(mut self, core: &mut SessionCore) -> Box<SessionState> {
         let stream_acks = self.close_all(core);
         let (in_flight, queue) = core.outbound.take();
         Box::new(SessionState {
@@ -47,19 +47,19 @@ impl Connected {
 }
 
 /// Sends DISCONNECT, unless the client ended the connection or was rejected ([MQTT-3.14.4-1], 4.13.1).
-pub(super) fn say_goodbye(core: &mut Core, cause: &Cause, problem_information: bool) {
+pub(super) fn disconnect_for_cause(core: &mut SessionCore, cause: &CloseCause, problem_information: bool) {
     let (reason, text) = match cause {
         // paho-mqtt (1.6.1 to 2.1.0) reads the reason code only if a reason string follows.
-        Cause::Cut(reason) => (*reason, Some(reason.name().to_owned())),
-        Cause::Failed(error) => (error.reason_code(), reason_string(error)),
-        Cause::Disconnected(_) | Cause::ConnectionLost | Cause::Refused(_) => return,
+        CloseCause::Cut(reason) => (*reason, Some(reason.name().to_owned())),
+        CloseCause::Failed(error) => (error.reason_code(), reason_string(error)),
+        CloseCause::Disconnected(_) | CloseCause::ConnectionLost | CloseCause::Refused(_) => return,
     };
     disconnect(core, reason, text, problem_information);
 }
 
 /// Sends DISCONNECT, with `text` as the reason string if the client requested problem information.
 pub(super) fn disconnect(
-    core: &mut Core,
+    core: &mut SessionCore,
     reason: ReasonCode,
     text: Option<String>,
     problem_information: bool,
@@ -70,18 +70,18 @@ pub(super) fn disconnect(
     disconnect.server_reference = core.config.reference(reason);
     disconnect.properties.reason_string =
         text.filter(|_| problem_information).and_then(|text| text.parse().ok());
-    if core.outbound.answer(&Packet::Disconnect(disconnect)).is_err() {
+    if core.outbound.write_response(&Packet::Disconnect(disconnect)).is_err() {
         // Retry without the reason string. If it still does not fit, close without a DISCONNECT.
-        let _ = core.outbound.answer(&Packet::Disconnect(Disconnect::new(reason)));
+        let _ = core.outbound.write_response(&Packet::Disconnect(Disconnect::new(reason)));
     }
 }
 
-impl Core {
+impl SessionCore {
     /// Closes the connection of a client that was not accepted, or has not been told that it was.
-    pub(super) fn close(&mut self, cause: Cause, session: Option<Box<SessionState>>) {
+    pub(super) fn close(&mut self, cause: CloseCause, session: Option<Box<SessionState>>) {
         let session = session.filter(|session| session.expiry_s > 0);
         let (will, will_delay_s, transferable) = (None, 0, Vec::new());
-        self.outputs.push_back(Output::Closed(CloseReason {
+        self.outputs.push_back(SessionOutput::Closed(CloseReason {
             cause,
             will,
             will_delay_s,

@@ -4,11 +4,11 @@ mod authenticate;
 mod connect;
 mod connected;
 mod end;
-mod introduction;
 mod publish;
 mod stored;
 mod streams;
 mod subscribe;
+mod unidentified;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,19 +18,19 @@ use revoq_mqtt::{
     ClientId, PACKET_SIZE_MAX, PacketId, PacketType, Peek, ReasonCode, TopicFilter, Version, decode, peek,
 };
 
-use crate::outbound::Outbound;
+use crate::outbound::OutboundState;
 use crate::{
-    Admission, Cause, CloseReason, Config, Counters, Delivery, Error, Output, PublishToken, StreamId, Tick,
-    TopicMaps,
+    AdmissionDecision, CloseCause, CloseReason, Config, Delivery, Error, LimitCounters, PublishToken,
+    SessionOutput, StreamId, Tick, TopicMaps,
 };
-use connected::Connected;
-use introduction::Introduction;
+use connected::ConnectedState;
 pub use streams::DATA_STREAMS_MAX;
+use unidentified::UnidentifiedClient;
 
 /// The maximum number of outputs from one call to `handle_bytes`. The driver calls again for the rest.
 const OUTPUTS_MAX: usize = 64;
 /// The capacity to which `outputs` shrinks when it is empty.
-const OUTPUTS_KEPT: usize = 8;
+const OUTPUTS_IDLE_CAPACITY: usize = 8;
 
 /// The MQTT protocol state machine of one connection. It performs no I/O.
 ///
@@ -111,26 +111,26 @@ const OUTPUTS_KEPT: usize = 8;
 /// client cannot be told the Maximum QoS, so its will is downgraded to that QoS if necessary.
 #[derive(Debug)]
 pub struct Session {
-    core: Core,
-    state: State,
+    core: SessionCore,
+    state: ConnectionState,
 }
 
 /// The data that all states share.
 #[derive(Debug)]
-struct Core {
+struct SessionCore {
     config: Arc<Config>,
     now: Tick,
-    outputs: VecDeque<Output>,
-    outbound: Outbound,
+    outputs: VecDeque<SessionOutput>,
+    outbound: OutboundState,
 }
 
 #[derive(Debug)]
-enum State {
+enum ConnectionState {
     AwaitingConnect { since: Tick },
-    Authenticating(Box<authenticate::Exchange>),
-    AwaitingAdmission(Box<connect::Candidate>),
-    Introducing(Box<Introduction>),
-    Connected(Box<Connected>),
+    Authenticating(Box<authenticate::AuthExchange>),
+    AwaitingAdmission(Box<connect::AdmissionCandidate>),
+    AwaitingFirstTopic(Box<UnidentifiedClient>),
+    Connected(Box<ConnectedState>),
     Closed,
 }
 
@@ -138,15 +138,15 @@ impl Session {
     /// Creates a session for a connection that was opened at `now`.
     #[must_use]
     pub fn new(config: Arc<Config>, now: Tick) -> Session {
-        let core = Core { config, now, outputs: VecDeque::new(), outbound: Outbound::default() };
-        Session { core, state: State::AwaitingConnect { since: now } }
+        let core = SessionCore { config, now, outputs: VecDeque::new(), outbound: OutboundState::default() };
+        Session { core, state: ConnectionState::AwaitingConnect { since: now } }
     }
 
     /// Consumes complete packets from the front of `buf` and leaves the rest. Stops when
     /// [`wants_bytes`](Session::wants_bytes) returns false, or after a bounded number of outputs.
     pub fn handle_bytes(&mut self, now: Tick, buf: &mut BytesMut) {
         self.core.advance(now);
-        if let State::Connected(connected) = &mut self.state {
+        if let ConnectionState::Connected(connected) = &mut self.state {
             connected.note_arrival(now, buf.len());
         }
         while self.wants_bytes() && self.core.outputs.len() < OUTPUTS_MAX {
@@ -159,48 +159,49 @@ impl Session {
             let cause = match self.take_frame(buf) {
                 Ok(Some(frame)) => self.handle_frame(frame).err(),
                 Ok(None) => break,
-                Err(error) => Some(Cause::Failed(error)),
+                Err(error) => Some(CloseCause::Failed(error)),
             };
             if let Some(cause) = cause {
                 self.end(cause);
             }
         }
         match &mut self.state {
-            State::Connected(connected) => connected.unread = buf.len(),
-            State::Closed => buf.clear(),
-            State::AwaitingConnect { .. }
-            | State::Authenticating(_)
-            | State::AwaitingAdmission(_)
-            | State::Introducing(_) => {}
+            ConnectionState::Connected(connected) => connected.unread = buf.len(),
+            ConnectionState::Closed => buf.clear(),
+            ConnectionState::AwaitingConnect { .. }
+            | ConnectionState::Authenticating(_)
+            | ConnectionState::AwaitingAdmission(_)
+            | ConnectionState::AwaitingFirstTopic(_) => {}
         }
     }
 
     /// Handles the driver's decision on [`SessionOutput::Connect`] or [`SessionOutput::FirstTopic`].
-    pub fn handle_admission(&mut self, now: Tick, admission: Admission) {
+    pub fn handle_admission(&mut self, now: Tick, admission: AdmissionDecision) {
         self.core.advance(now);
-        if let Admission::Accept(accept) = &admission {
+        if let AdmissionDecision::Accept(accept) = &admission {
             self.core.outbound.topic_maps = accept.topic_maps.clone();
         }
-        match (std::mem::replace(&mut self.state, State::Closed), admission) {
-            (State::AwaitingAdmission(candidate), Admission::Introduce { client_id }) => {
-                match Introduction::begin(&mut self.core, *candidate, client_id) {
-                    Ok(introduction) => self.state = State::Introducing(Box::new(introduction)),
-                    Err(cause) => self.core.close(cause, None),
-                }
-            }
-            (State::AwaitingAdmission(candidate), Admission::Accept(accept)) => {
+        match (std::mem::replace(&mut self.state, ConnectionState::Closed), admission) {
+            (
+                ConnectionState::AwaitingAdmission(candidate),
+                AdmissionDecision::EarlyConnAck { client_id },
+            ) => match UnidentifiedClient::begin(&mut self.core, *candidate, client_id) {
+                Ok(unidentified) => self.state = ConnectionState::AwaitingFirstTopic(Box::new(unidentified)),
+                Err(cause) => self.core.close(cause, None),
+            },
+            (ConnectionState::AwaitingAdmission(candidate), AdmissionDecision::Accept(accept)) => {
                 match candidate.admit(&mut self.core, accept) {
-                    Ok(connected) => self.state = State::Connected(Box::new(connected)),
+                    Ok(connected) => self.state = ConnectionState::Connected(Box::new(connected)),
                     Err((cause, session)) => self.core.close(cause, session),
                 }
             }
-            (State::AwaitingAdmission(candidate), Admission::Refuse { reason, text }) => {
+            (ConnectionState::AwaitingAdmission(candidate), AdmissionDecision::Refuse { reason, text }) => {
                 let cause = candidate.refuse(&mut self.core, reason, text.as_deref());
                 self.core.close(cause, None);
             }
-            (State::Introducing(introduction), admission) => {
-                match introduction.admit(&mut self.core, admission) {
-                    Ok((connected, first)) => self.go_on(connected, first),
+            (ConnectionState::AwaitingFirstTopic(unidentified), admission) => {
+                match unidentified.admit(&mut self.core, admission) {
+                    Ok((connected, first)) => self.enter_connected(connected, first),
                     Err(cause) => self.core.close(cause, None),
                 }
             }
@@ -215,11 +216,12 @@ impl Session {
     pub fn handle_published(&mut self, now: Tick, token: PublishToken, reason: ReasonCode) {
         // Packets received before the connection ended are still processed, but no longer acknowledged.
         // Record the result, so that the client's retransmission is not published a second time.
-        if let Some(Output::Closed(CloseReason { session: Some(session), .. })) = self.core.outputs.back_mut()
+        if let Some(SessionOutput::Closed(CloseReason { session: Some(session), .. })) =
+            self.core.outputs.back_mut()
         {
-            return session.answer(token, reason);
+            return session.set_result(token, reason);
         }
-        self.on(token.stream, now, |connected, core| connected.published(core, token, reason));
+        self.with_stream(token.stream, now, |connected, core| connected.published(core, token, reason));
     }
 
     /// Handles the router's response to [`SessionOutput::Subscribe`], with one reason code per filter.
@@ -230,7 +232,7 @@ impl Session {
         packet_id: PacketId,
         reasons: Vec<ReasonCode>,
     ) {
-        self.on(stream, now, |connected, core| connected.subscribed(core, packet_id, reasons));
+        self.with_stream(stream, now, |connected, core| connected.subscribed(core, packet_id, reasons));
     }
 
     /// Handles the router's response to [`SessionOutput::Unsubscribe`], with one reason code per filter.
@@ -241,7 +243,7 @@ impl Session {
         packet_id: PacketId,
         reasons: Vec<ReasonCode>,
     ) {
-        self.on(stream, now, |connected, core| connected.unsubscribed(core, packet_id, reasons));
+        self.with_stream(stream, now, |connected, core| connected.unsubscribed(core, packet_id, reasons));
     }
 
     /// Writes, queues or drops a message for this client, according to the limits in [`Config`]. If the
@@ -249,10 +251,10 @@ impl Session {
     /// [`has_room_for`](Session::has_room_for) first.
     #[inline]
     pub fn handle_delivery(&mut self, now: Tick, delivery: &Delivery) {
-        let is_data = delivery.stream() != StreamId::CONTROL && self.view(delivery.stream());
+        let is_data = delivery.stream() != StreamId::CONTROL && self.select_stream(delivery.stream());
         self.connected(now, |_, core| core.outbound.deliver(now, delivery, &core.config));
         if is_data {
-            self.unview();
+            self.select_control_stream();
         }
     }
 
@@ -270,14 +272,14 @@ impl Session {
         &mut self,
         now: Tick,
         filters: &[TopicFilter],
-        may_have: &dyn Fn(&Delivery) -> bool,
+        is_allowed: &dyn Fn(&Delivery) -> bool,
     ) -> Vec<Delivery> {
         let mut taken = Vec::new();
         self.connected(now, |connected, core| {
             for filter in filters {
                 connected.subscriptions.remove(filter);
             }
-            taken = connected.withdraw(core, may_have);
+            taken = connected.withdraw(core, is_allowed);
             Ok(())
         });
         taken
@@ -287,22 +289,26 @@ impl Session {
     pub fn handle_timeout(&mut self, now: Tick) {
         self.core.advance(now);
         let result = match &mut self.state {
-            State::AwaitingConnect { since } if now >= *since + self.core.config.connect_timeout_ms => {
+            ConnectionState::AwaitingConnect { since }
+                if now >= *since + self.core.config.connect_timeout_ms =>
+            {
                 Err(Error::ConnectTimeout(self.core.config.connect_timeout_ms))
             }
-            State::Authenticating(exchange) if now >= exchange.deadline() => {
+            ConnectionState::Authenticating(exchange) if now >= exchange.deadline() => {
                 Err(Error::AuthenticationTimeout(self.core.config.connect_timeout_ms))
             }
-            State::Introducing(introduction) if introduction.deadline().is_some_and(|end| now >= end) => {
+            ConnectionState::AwaitingFirstTopic(unidentified)
+                if unidentified.deadline().is_some_and(|end| now >= end) =>
+            {
                 Err(Error::NotIntroduced(self.core.config.connect_timeout_ms))
             }
-            State::Connected(connected) => {
+            ConnectionState::Connected(connected) => {
                 connected.check_keepalive(&self.core).and(connected.check_authentication(&self.core))
             }
             _ => Ok(()),
         };
         if let Err(error) = result {
-            self.end(Cause::Failed(error));
+            self.end(CloseCause::Failed(error));
         }
     }
 
@@ -312,21 +318,21 @@ impl Session {
     /// ([MQTT-3.2.0-1]), and the will is discarded.
     pub fn handle_cut(&mut self, now: Tick, reason: ReasonCode) {
         self.core.advance(now);
-        let unanswered = self.core.outbound.begins_with(PacketType::ConnAck);
-        if matches!(self.state, State::Closed) {
+        let is_connack_pending = self.core.outbound.begins_with(PacketType::ConnAck);
+        if matches!(self.state, ConnectionState::Closed) {
             return;
         }
         self.core.outputs.clear();
         self.core.outbound.discard();
-        if !unanswered {
-            return self.end(Cause::Cut(reason));
+        if !is_connack_pending {
+            return self.end(CloseCause::Cut(reason));
         }
-        let session = match std::mem::replace(&mut self.state, State::Closed) {
-            State::Connected(connected) => Some(connected.into_state(&mut self.core)),
+        let session = match std::mem::replace(&mut self.state, ConnectionState::Closed) {
+            ConnectionState::Connected(connected) => Some(connected.into_state(&mut self.core)),
             _ => None,
         };
         connect::refuse(&mut self.core, reason, None);
-        self.core.close(Cause::Cut(reason), session);
+        self.core.close(CloseCause::Cut(reason), session);
     }
 
     /// Puts back bytes that the driver took from the [`write_buffer`](Session::write_buffer) but has not
@@ -338,20 +344,20 @@ impl Session {
     /// Reports that the client closed the connection, or that the connection failed.
     pub fn handle_eof(&mut self, now: Tick) {
         self.core.advance(now);
-        self.end(Cause::ConnectionLost);
+        self.end(CloseCause::ConnectionLost);
     }
 
     /// Returns the next action for the driver.
     #[inline]
-    pub fn poll_output(&mut self) -> Option<Output> {
+    pub fn poll_output(&mut self) -> Option<SessionOutput> {
         let mut output = self.core.outputs.pop_front();
         match &mut output {
-            Some(Output::Closed(CloseReason { session: Some(session), .. })) => session.settle(),
+            Some(SessionOutput::Closed(CloseReason { session: Some(session), .. })) => session.finalize(),
             Some(_) => {}
             None => {
-                self.core.outputs.shrink_to(OUTPUTS_KEPT);
+                self.core.outputs.shrink_to(OUTPUTS_IDLE_CAPACITY);
                 if self.core.outbound.has_log() {
-                    return self.ask_log();
+                    return self.poll_log();
                 }
             }
         }
@@ -363,8 +369,8 @@ impl Session {
     #[inline]
     pub fn next_timeout(&self) -> Option<Tick> {
         match &self.state {
-            State::AwaitingConnect { since } => Some(*since + self.core.config.connect_timeout_ms),
-            State::Connected(connected) => {
+            ConnectionState::AwaitingConnect { since } => Some(*since + self.core.config.connect_timeout_ms),
+            ConnectionState::Connected(connected) => {
                 let paused = connected.paused_until(self.core.now);
                 let authentication = connected.authentication_deadline();
                 // The queue has advanced, and the log must record identifiers for the next messages.
@@ -377,9 +383,9 @@ impl Session {
                     .chain(due)
                     .min()
             }
-            State::Authenticating(exchange) => Some(exchange.deadline()),
-            State::Introducing(introduction) => introduction.deadline(),
-            State::AwaitingAdmission(_) | State::Closed => None,
+            ConnectionState::Authenticating(exchange) => Some(exchange.deadline()),
+            ConnectionState::AwaitingFirstTopic(unidentified) => unidentified.deadline(),
+            ConnectionState::AwaitingAdmission(_) | ConnectionState::Closed => None,
         }
     }
 
@@ -387,7 +393,7 @@ impl Session {
     /// how to take them.
     #[inline]
     pub fn write_buffer(&mut self) -> &mut BytesMut {
-        if let State::Connected(_) = self.state {
+        if let ConnectionState::Connected(_) = self.state {
             self.core.outbound.fill(self.core.now, &self.core.config);
         }
         self.core.outbound.buffer()
@@ -400,17 +406,17 @@ impl Session {
     #[inline]
     pub fn wants_bytes(&self) -> bool {
         match &self.state {
-            State::AwaitingConnect { .. } => true,
-            State::Authenticating(exchange) => exchange.wants_bytes(),
-            State::Introducing(introduction) => {
-                introduction.wants_bytes() && self.core.outbound.has_room_for_answers(&self.core.config)
+            ConnectionState::AwaitingConnect { .. } => true,
+            ConnectionState::Authenticating(exchange) => exchange.wants_bytes(),
+            ConnectionState::AwaitingFirstTopic(unidentified) => {
+                unidentified.wants_bytes() && self.core.outbound.has_room_for_responses(&self.core.config)
             }
-            State::Connected(connected) => {
+            ConnectionState::Connected(connected) => {
                 !connected.awaits_driver(&self.core.config)
                     && connected.paused_until(self.core.now).is_none()
-                    && self.core.outbound.has_room_for_answers(&self.core.config)
+                    && self.core.outbound.has_room_for_responses(&self.core.config)
             }
-            State::AwaitingAdmission(_) | State::Closed => false,
+            ConnectionState::AwaitingAdmission(_) | ConnectionState::Closed => false,
         }
     }
 
@@ -421,24 +427,25 @@ impl Session {
     #[must_use]
     #[inline]
     pub fn wants_deliveries(&self) -> bool {
-        matches!(self.state, State::Connected(_)) && self.core.outbound.is_flowing(&self.core.config)
+        matches!(self.state, ConnectionState::Connected(_))
+            && self.core.outbound.is_flowing(&self.core.config)
     }
 
     /// Whether [`SessionOutput::Closed`] has been emitted.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        matches!(self.state, State::Closed)
+        matches!(self.state, ConnectionState::Closed)
     }
 
     /// The protocol version, once it is known from CONNECT.
     #[must_use]
     pub fn version(&self) -> Option<Version> {
         match &self.state {
-            State::AwaitingAdmission(candidate) => Some(candidate.version()),
-            State::Introducing(introduction) => Some(introduction.candidate().version()),
-            State::Connected(connected) => Some(connected.version),
-            State::Authenticating(_) => Some(Version::V5),
-            State::AwaitingConnect { .. } | State::Closed => None,
+            ConnectionState::AwaitingAdmission(candidate) => Some(candidate.version()),
+            ConnectionState::AwaitingFirstTopic(unidentified) => Some(unidentified.candidate().version()),
+            ConnectionState::Connected(connected) => Some(connected.version),
+            ConnectionState::Authenticating(_) => Some(Version::V5),
+            ConnectionState::AwaitingConnect { .. } | ConnectionState::Closed => None,
         }
     }
 
@@ -446,7 +453,7 @@ impl Session {
     #[must_use]
     pub fn client_id(&self) -> Option<&ClientId> {
         match &self.state {
-            State::Connected(connected) => Some(&connected.client_id),
+            ConnectionState::Connected(connected) => Some(&connected.client_id),
             _ => None,
         }
     }
@@ -454,7 +461,7 @@ impl Session {
     /// The client's subscription filters, in byte order. Empty after the session has ended.
     pub fn subscriptions(&self) -> impl Iterator<Item = &TopicFilter> {
         let connected = match &self.state {
-            State::Connected(connected) => Some(connected),
+            ConnectionState::Connected(connected) => Some(connected),
             _ => None,
         };
         connected.into_iter().flat_map(|connected| &connected.subscriptions)
@@ -462,44 +469,50 @@ impl Session {
 
     /// Returns the counters accumulated since the last call, and resets them.
     #[inline]
-    pub fn take_counters(&mut self) -> Counters {
+    pub fn take_counters(&mut self) -> LimitCounters {
         self.core.outbound.take_counters()
     }
 
     /// Runs `step` with `stream` as the current stream. Does nothing if the stream is closed.
     #[inline]
-    fn on(
+    fn with_stream(
         &mut self,
         stream: StreamId,
         now: Tick,
-        step: impl FnOnce(&mut Connected, &mut Core) -> Result<(), Error>,
+        step: impl FnOnce(&mut ConnectedState, &mut SessionCore) -> Result<(), Error>,
     ) {
-        if self.view(stream) {
+        if self.select_stream(stream) {
             self.connected(now, step);
-            self.unview();
+            self.select_control_stream();
         }
     }
 
     #[inline]
-    fn connected(&mut self, now: Tick, step: impl FnOnce(&mut Connected, &mut Core) -> Result<(), Error>) {
+    fn connected(
+        &mut self,
+        now: Tick,
+        step: impl FnOnce(&mut ConnectedState, &mut SessionCore) -> Result<(), Error>,
+    ) {
         self.core.advance(now);
-        if let State::Connected(connected) = &mut self.state
+        if let ConnectionState::Connected(connected) = &mut self.state
             && let Err(error) = step(connected, &mut self.core)
         {
-            self.end(Cause::Failed(error));
+            self.end(CloseCause::Failed(error));
         }
     }
 
     /// Splits off the first packet, if it is complete.
     fn take_frame(&self, buf: &mut BytesMut) -> Result<Option<Bytes>, Error> {
         let size_max = match &self.state {
-            State::AwaitingConnect { .. } => {
+            ConnectionState::AwaitingConnect { .. } => {
                 if buf.first().is_some_and(|&first| PacketType::of(first) != Some(PacketType::Connect)) {
                     return Err(Error::ConnectExpected);
                 }
                 self.core.config.connect_size_max
             }
-            State::Authenticating(_) | State::Introducing(_) => self.core.config.connect_size_max,
+            ConnectionState::Authenticating(_) | ConnectionState::AwaitingFirstTopic(_) => {
+                self.core.config.connect_size_max
+            }
             _ => self.core.config.packet_size_max,
         };
         match peek(buf, size_max.min(PACKET_SIZE_MAX))? {
@@ -508,52 +521,55 @@ impl Session {
         }
     }
 
-    fn handle_frame(&mut self, frame: Bytes) -> Result<(), Cause> {
+    fn handle_frame(&mut self, frame: Bytes) -> Result<(), CloseCause> {
         match &mut self.state {
-            State::AwaitingConnect { since } => {
+            ConnectionState::AwaitingConnect { since } => {
                 let deadline = *since + self.core.config.connect_timeout_ms;
                 self.state = connect::receive(&mut self.core, frame, deadline)?;
                 Ok(())
             }
-            State::Authenticating(exchange) => exchange.handle_frame(&mut self.core, frame),
-            State::Introducing(introduction) => introduction.handle_frame(&mut self.core, frame),
-            State::Connected(connected) => {
+            ConnectionState::Authenticating(exchange) => exchange.handle_frame(&mut self.core, frame),
+            ConnectionState::AwaitingFirstTopic(unidentified) => {
+                unidentified.handle_frame(&mut self.core, frame)
+            }
+            ConnectionState::Connected(connected) => {
                 let bytes = frame.len();
-                let packet = decode(frame, connected.version).map_err(|error| Cause::Failed(error.into()))?;
-                connected.check_place(&packet)?;
+                let packet =
+                    decode(frame, connected.version).map_err(|error| CloseCause::Failed(error.into()))?;
+                connected.check_allowed_on_stream(&packet)?;
                 connected.meter(&mut self.core, &packet, bytes);
                 connected.handle_packet(&mut self.core, packet)
             }
-            State::AwaitingAdmission(_) | State::Closed => Ok(()),
+            ConnectionState::AwaitingAdmission(_) | ConnectionState::Closed => Ok(()),
         }
     }
 
     /// Enters the connected state, and processes the packet that identified the client.
-    fn go_on(&mut self, connected: Connected, first: Bytes) {
-        self.state = State::Connected(Box::new(connected));
+    fn enter_connected(&mut self, connected: ConnectedState, first: Bytes) {
+        self.state = ConnectionState::Connected(Box::new(connected));
         if let Err(cause) = self.handle_frame(first) {
             self.end(cause);
         }
     }
 
-    fn end(&mut self, cause: Cause) {
-        match std::mem::replace(&mut self.state, State::Closed) {
-            State::Closed => {}
-            State::Connected(mut connected) => {
-                connected.unview(&mut self.core);
+    fn end(&mut self, cause: CloseCause) {
+        match std::mem::replace(&mut self.state, ConnectionState::Closed) {
+            ConnectionState::Closed => {}
+            ConnectionState::Connected(mut connected) => {
+                connected.select_control_stream(&mut self.core);
                 connected.end(&mut self.core, cause);
             }
-            State::AwaitingConnect { .. } => self.core.close(cause, None),
-            State::Authenticating(exchange) => {
+            ConnectionState::AwaitingConnect { .. } => self.core.close(cause, None),
+            ConnectionState::Authenticating(exchange) => {
                 exchange.end(&mut self.core, &cause);
                 self.core.close(cause, None);
             }
-            State::Introducing(introduction) => {
-                introduction.end(&mut self.core, &cause);
+            ConnectionState::AwaitingFirstTopic(unidentified) => {
+                unidentified.end(&mut self.core, &cause);
                 self.core.close(cause, None);
             }
-            State::AwaitingAdmission(candidate) => {
-                if let Cause::Cut(reason) = cause {
+            ConnectionState::AwaitingAdmission(candidate) => {
+                if let CloseCause::Cut(reason) = cause {
                     candidate.refuse(&mut self.core, reason, None);
                 }
                 self.core.close(cause, None);
@@ -562,7 +578,7 @@ impl Session {
     }
 }
 
-impl Core {
+impl SessionCore {
     /// Advances the time. It never moves backwards, even if the caller's does.
     #[inline]
     fn advance(&mut self, now: Tick) {

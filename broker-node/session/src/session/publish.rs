@@ -4,39 +4,43 @@ use std::sync::Arc;
 
 use revoq_mqtt::{PayloadFormat, Publish, QoS, ReasonCode, Topic};
 
-use super::Core;
-use super::connected::Connected;
+use super::SessionCore;
+use super::connected::ConnectedState;
 use crate::acks::AckKind;
-use crate::maps::take_in;
-use crate::{Config, Error, Message, Output, PublishToken};
+use crate::maps::map_inbound;
+use crate::{Config, Error, Message, PublishToken, SessionOutput};
 
-impl Connected {
-    pub(super) fn handle_publish(&mut self, core: &mut Core, mut publish: Publish) -> Result<(), Error> {
+impl ConnectedState {
+    pub(super) fn handle_publish(
+        &mut self,
+        core: &mut SessionCore,
+        mut publish: Publish,
+    ) -> Result<(), Error> {
         self.check_publish(&publish, &core.config)?;
         self.aliases.resolve(&mut publish, core.config.topic_alias_max)?;
         check_depth(&publish.topic, &core.config)?;
-        if !take_in(&core.outbound.topic_maps, &mut publish) {
+        if !map_inbound(&core.outbound.topic_maps, &mut publish) {
             return self.refuse(core, &publish, ReasonCode::NotAuthorized);
         }
-        if core.config.payload_format_checked && !is_as_said(&publish) {
+        if core.config.payload_format_checked && !matches_payload_format(&publish) {
             return self.refuse_payload(core, &publish);
         }
         let token = match (publish.qos, publish.packet_id) {
-            (QoS::AtLeastOnce, Some(packet_id)) => Some(self.acks.owe(AckKind::PubAck, packet_id)),
+            (QoS::AtLeastOnce, Some(packet_id)) => Some(self.acks.register(AckKind::PubAck, packet_id)),
             (QoS::ExactlyOnce, Some(packet_id)) if self.acks.is_received(packet_id) => {
-                self.acks.owe_again(packet_id);
+                self.acks.register_duplicate(packet_id);
                 return self.acknowledge(core);
             }
-            (QoS::ExactlyOnce, Some(packet_id)) => Some(self.acks.owe(AckKind::PubRec, packet_id)),
+            (QoS::ExactlyOnce, Some(packet_id)) => Some(self.acks.register(AckKind::PubRec, packet_id)),
             _ => None,
         };
         let message = Arc::new(Message::new(publish, core.now));
-        core.outputs.push_back(Output::Publish { message, token });
+        core.outputs.push_back(SessionOutput::Publish { message, token });
         Ok(())
     }
 
     /// Rejects a payload that does not match its Payload Format Indicator (section 3.3.2.3.2).
-    fn refuse_payload(&mut self, core: &mut Core, publish: &Publish) -> Result<(), Error> {
+    fn refuse_payload(&mut self, core: &mut SessionCore, publish: &Publish) -> Result<(), Error> {
         if publish.qos == QoS::AtMostOnce {
             return Err(Error::PayloadFormat);
         }
@@ -44,30 +48,30 @@ impl Connected {
     }
 
     /// Rejects a message without routing it. At QoS 0, the client is not notified.
-    fn refuse(&mut self, core: &mut Core, publish: &Publish, reason: ReasonCode) -> Result<(), Error> {
+    fn refuse(&mut self, core: &mut SessionCore, publish: &Publish, reason: ReasonCode) -> Result<(), Error> {
         let kind = match publish.qos {
             QoS::AtMostOnce => return Ok(()),
             QoS::AtLeastOnce => AckKind::PubAck,
             QoS::ExactlyOnce => AckKind::PubRec,
         };
-        let token = self.acks.owe(kind, publish.packet_id.expect("QoS 1 and 2 have an identifier"));
+        let token = self.acks.register(kind, publish.packet_id.expect("QoS 1 and 2 have an identifier"));
         self.published(core, token, reason)
     }
 
     /// Records the result of one PUBLISH, and sends the acknowledgements that are now ready, in order.
     pub(super) fn published(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         token: PublishToken,
         reason: ReasonCode,
     ) -> Result<(), Error> {
-        self.acks.answer(token, reason);
+        self.acks.set_result(token, reason);
         self.acknowledge(core)
     }
 
-    fn acknowledge(&mut self, core: &mut Core) -> Result<(), Error> {
+    fn acknowledge(&mut self, core: &mut SessionCore) -> Result<(), Error> {
         while let Some(ack) = self.acks.next() {
-            core.outbound.answer(&ack)?;
+            core.outbound.write_response(&ack)?;
         }
         Ok(())
     }
@@ -94,7 +98,7 @@ impl Connected {
     }
 }
 
-fn is_as_said(publish: &Publish) -> bool {
+fn matches_payload_format(publish: &Publish) -> bool {
     publish.properties.forwarded.payload_format() == PayloadFormat::Bytes
         || std::str::from_utf8(&publish.payload).is_ok()
 }

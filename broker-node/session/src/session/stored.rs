@@ -2,16 +2,16 @@
 
 use revoq_mqtt::{Ack, Packet, PacketId, ReasonCode};
 
-use super::connected::Connected;
-use super::{Core, Session, State};
-use crate::{Delivery, Output, Progress, Tick};
+use super::connected::ConnectedState;
+use super::{ConnectionState, Session, SessionCore};
+use crate::{Delivery, DeliveryProgress, SessionOutput, Tick};
 
 impl Session {
     /// Reports that the log has recorded a packet identifier from [`SessionOutput::Sending`]. The PUBLISH is
     /// then sent in queue order.
     pub fn handle_sending(&mut self, now: Tick, packet_id: PacketId) {
         self.connected(now, |_, core| {
-            core.outbound.know(packet_id);
+            core.outbound.confirm_reservation(packet_id);
             Ok(())
         });
     }
@@ -19,13 +19,13 @@ impl Session {
     /// Reports that the log has recorded a PUBREC from [`SessionOutput::Received`], and sends PUBREL.
     pub fn handle_received(&mut self, now: Tick, packet_id: PacketId) {
         let stream = self.core.outbound.stream_of(packet_id);
-        self.on(stream, now, |_, core| core.outbound.release(packet_id));
+        self.with_stream(stream, now, |_, core| core.outbound.release(packet_id));
     }
 
     /// Reports that the log has recorded a PUBREL from [`SessionOutput::Released`], and sends PUBCOMP.
     pub fn handle_released(&mut self, now: Tick, packet_id: PacketId) {
         let complete = Packet::PubComp(Ack::new(packet_id, ReasonCode::Success));
-        self.connected(now, |_, core| core.outbound.answer(&complete));
+        self.connected(now, |_, core| core.outbound.write_response(&complete));
     }
 
     /// Returns the progress on stored messages since the last call, to be reported to the log. May also be
@@ -34,7 +34,7 @@ impl Session {
     ///
     /// The driver may call this as rarely as it likes. The result must reach the log before any later
     /// [`SessionOutput::Sending`], which may reuse an identifier.
-    pub fn take_progress(&mut self) -> Progress {
+    pub fn take_progress(&mut self) -> DeliveryProgress {
         self.core.outbound.take_progress()
     }
 
@@ -42,33 +42,33 @@ impl Session {
     /// Delivering one without room ends the connection. The driver passes a page of stored messages one at a
     /// time while this returns true, and passes the rest after the client has read or acknowledged something.
     pub fn has_room_for(&mut self, delivery: &Delivery) -> bool {
-        self.view(delivery.stream());
-        let is_connected = matches!(self.state, State::Connected(_));
+        self.select_stream(delivery.stream());
+        let is_connected = matches!(self.state, ConnectionState::Connected(_));
         let has_room = is_connected && self.core.outbound.has_room_for(delivery, &self.core.config);
-        self.unview();
+        self.select_control_stream();
         has_room
     }
 
     /// Returns the next update that the log must record before more packets can be sent.
-    pub(super) fn ask_log(&mut self) -> Option<Output> {
-        let State::Connected(connected) = &mut self.state else { return None };
-        let sending = connected.name(&mut self.core);
+    pub(super) fn poll_log(&mut self) -> Option<SessionOutput> {
+        let ConnectionState::Connected(connected) = &mut self.state else { return None };
+        let sending = connected.reserve_ids(&mut self.core);
         if !sending.is_empty() {
-            return Some(Output::Sending(sending));
+            return Some(SessionOutput::Sending(sending));
         }
         let received = self.core.outbound.take_received();
         if !received.is_empty() {
-            return Some(Output::Received(received));
+            return Some(SessionOutput::Received(received));
         }
         let released = self.core.outbound.take_released();
-        (!released.is_empty()).then_some(Output::Released(released))
+        (!released.is_empty()).then_some(SessionOutput::Released(released))
     }
 }
 
-impl Connected {
-    fn name(&mut self, core: &mut Core) -> Vec<(PacketId, u64)> {
-        let mut named = core.outbound.name();
-        self.each_stream(core, |core| named.extend(core.outbound.name()));
-        named
+impl ConnectedState {
+    fn reserve_ids(&mut self, core: &mut SessionCore) -> Vec<(PacketId, u64)> {
+        let mut reserved = core.outbound.reserve_ids();
+        self.each_stream(core, |core| reserved.extend(core.outbound.reserve_ids()));
+        reserved
     }
 }

@@ -5,48 +5,48 @@
 use bytes::BytesMut;
 use revoq_mqtt::{Packet, PacketType};
 
-use super::connected::Connected;
-use super::{Core, Session, State};
-use crate::acks::Acks;
-use crate::aliases::Aliases;
-use crate::outbound::Lane;
-use crate::{Cause, Delivery, Error, StreamId, Tick};
+use super::connected::ConnectedState;
+use super::{ConnectionState, Session, SessionCore};
+use crate::acks::AckQueue;
+use crate::aliases::InboundAliases;
+use crate::outbound::OutboundStream;
+use crate::{CloseCause, Delivery, Error, StreamId, Tick};
 
 /// The maximum number of concurrent data streams per connection. The driver may allow fewer.
 pub const DATA_STREAMS_MAX: usize = 32;
 
 /// The data streams of a connection.
 #[derive(Debug, Default)]
-pub(super) struct Streams {
+pub(super) struct DataStreams {
     open: Vec<DataStream>,
     /// The index of the current stream, if it is a data stream. That entry then holds the control stream's
     /// state.
-    in_view: Option<usize>,
+    current: Option<usize>,
 }
 
 #[derive(Debug)]
 struct DataStream {
     id: StreamId,
-    acks: Acks,
-    aliases: Aliases,
+    acks: AckQueue,
+    aliases: InboundAliases,
     unread: usize,
-    lane: Lane,
+    outbound: OutboundStream,
 }
 
 impl Session {
     /// Registers a data stream that the client opened, and returns its identifier. Returns `None` if
     /// [`DATA_STREAMS_MAX`] streams are open, or the client has not been accepted.
     pub fn open_stream(&mut self) -> Option<StreamId> {
-        let State::Connected(connected) = &mut self.state else { return None };
+        let ConnectionState::Connected(connected) = &mut self.state else { return None };
         connected.open(&mut self.core)
     }
 
     /// Like [`handle_bytes`](Session::handle_bytes), for a data stream. A packet that is allowed only on the
     /// control stream ends the session with 0x82, which is sent on the control stream.
     pub fn handle_stream_bytes(&mut self, now: Tick, stream: StreamId, buf: &mut BytesMut) {
-        if self.view(stream) {
+        if self.select_stream(stream) {
             self.handle_bytes(now, buf);
-            self.unview();
+            self.select_control_stream();
         } else {
             buf.clear();
         }
@@ -54,24 +54,25 @@ impl Session {
 
     /// Like [`wants_bytes`](Session::wants_bytes), for a data stream.
     pub fn wants_stream_bytes(&mut self, stream: StreamId) -> bool {
-        let wants = self.view(stream) && self.wants_bytes();
-        self.unview();
+        let wants = self.select_stream(stream) && self.wants_bytes();
+        self.select_control_stream();
         wants
     }
 
     /// Like [`wants_deliveries`](Session::wants_deliveries), for a data stream. Uses the control stream if
     /// `stream` is closed.
     pub fn wants_stream_deliveries(&mut self, stream: StreamId) -> bool {
-        self.view(stream);
+        self.select_stream(stream);
         let wants = self.wants_deliveries();
-        self.unview();
+        self.select_control_stream();
         wants
     }
 
     /// Takes the contents of a data stream's [`write_buffer`](Session::write_buffer).
     pub fn take_stream_bytes(&mut self, stream: StreamId) -> BytesMut {
-        let bytes = if self.view(stream) { std::mem::take(self.write_buffer()) } else { BytesMut::new() };
-        self.unview();
+        let bytes =
+            if self.select_stream(stream) { std::mem::take(self.write_buffer()) } else { BytesMut::new() };
+        self.select_control_stream();
         bytes
     }
 
@@ -93,33 +94,34 @@ impl Session {
     /// The memory of the messages queued on all streams, in bytes, as if no other client shared them.
     #[inline]
     pub fn queue_memory(&self) -> usize {
-        let State::Connected(connected) = &self.state else { return 0 };
+        let ConnectionState::Connected(connected) = &self.state else { return 0 };
         let streams = connected.streams.iter().flat_map(|streams| &streams.open);
-        self.core.outbound.queue_memory() + streams.map(|stream| stream.lane.queue.memory()).sum::<usize>()
+        self.core.outbound.queue_memory()
+            + streams.map(|stream| stream.outbound.queue.memory()).sum::<usize>()
     }
 
     /// Makes `stream` the current stream. If it is not open, returns false and leaves the control stream
     /// current.
     #[inline]
-    pub(super) fn view(&mut self, stream: StreamId) -> bool {
+    pub(super) fn select_stream(&mut self, stream: StreamId) -> bool {
         if stream == StreamId::CONTROL {
             return true;
         }
-        let State::Connected(connected) = &mut self.state else { return false };
-        connected.view(&mut self.core, stream)
+        let ConnectionState::Connected(connected) = &mut self.state else { return false };
+        connected.select_stream(&mut self.core, stream)
     }
 
     /// Makes the control stream current again.
     #[inline]
-    pub(super) fn unview(&mut self) {
-        if let State::Connected(connected) = &mut self.state {
-            connected.unview(&mut self.core);
+    pub(super) fn select_control_stream(&mut self) {
+        if let ConnectionState::Connected(connected) = &mut self.state {
+            connected.select_control_stream(&mut self.core);
         }
     }
 }
 
-impl Connected {
-    fn open(&mut self, core: &mut Core) -> Option<StreamId> {
+impl ConnectedState {
+    fn open(&mut self, core: &mut SessionCore) -> Option<StreamId> {
         let streams = self.streams.get_or_insert_default();
         if streams.open.len() >= DATA_STREAMS_MAX {
             return None;
@@ -130,75 +132,75 @@ impl Connected {
         let id = StreamId(self.streams_opened);
         streams.open.push(DataStream {
             id,
-            acks: Acks::of(id),
-            aliases: Aliases::default(),
+            acks: AckQueue::for_stream(id),
+            aliases: InboundAliases::default(),
             unread: 0,
-            lane: Lane::of(id),
+            outbound: OutboundStream::for_stream(id),
         });
         Some(id)
     }
 
-    fn view(&mut self, core: &mut Core, stream: StreamId) -> bool {
+    fn select_stream(&mut self, core: &mut SessionCore, stream: StreamId) -> bool {
         let Some(streams) = &mut self.streams else { return false };
         let Some(index) = streams.open.iter().position(|open| open.id == stream) else { return false };
-        streams.in_view = Some(index);
+        streams.current = Some(index);
         self.swap(core, index);
         true
     }
 
     #[inline]
-    pub(super) fn unview(&mut self, core: &mut Core) {
+    pub(super) fn select_control_stream(&mut self, core: &mut SessionCore) {
         if let Some(streams) = &mut self.streams
-            && let Some(index) = streams.in_view.take()
+            && let Some(index) = streams.current.take()
         {
             self.swap(core, index);
         }
     }
 
-    fn swap(&mut self, core: &mut Core, index: usize) {
+    fn swap(&mut self, core: &mut SessionCore, index: usize) {
         let Some(other) = self.streams.as_mut().and_then(|streams| streams.open.get_mut(index)) else {
             return;
         };
         std::mem::swap(&mut self.acks, &mut other.acks);
         std::mem::swap(&mut self.aliases, &mut other.aliases);
         std::mem::swap(&mut self.unread, &mut other.unread);
-        core.outbound.swap(&mut other.lane);
+        core.outbound.swap(&mut other.outbound);
     }
 
-    fn close(&mut self, core: &mut Core, stream: StreamId) -> Option<BytesMut> {
+    fn close(&mut self, core: &mut SessionCore, stream: StreamId) -> Option<BytesMut> {
         let open = &mut self.streams.as_mut()?.open;
         let index = open.iter().position(|open| open.id == stream)?;
-        let DataStream { lane, .. } = open.remove(index);
-        self.requests.forget(stream);
-        Some(core.outbound.take_over(lane))
+        let DataStream { outbound, .. } = open.remove(index);
+        self.requests.discard_stream(stream);
+        Some(core.outbound.take_over(outbound))
     }
 
     /// Removes and returns the queued messages for which `is_allowed` returns false, from all streams.
     pub(super) fn withdraw(
         &mut self,
-        core: &mut Core,
-        may_have: &dyn Fn(&Delivery) -> bool,
+        core: &mut SessionCore,
+        is_allowed: &dyn Fn(&Delivery) -> bool,
     ) -> Vec<Delivery> {
-        let mut taken = core.outbound.withdraw(may_have);
-        self.each_stream(core, |core| taken.extend(core.outbound.withdraw(may_have)));
+        let mut taken = core.outbound.withdraw(is_allowed);
+        self.each_stream(core, |core| taken.extend(core.outbound.withdraw(is_allowed)));
         taken
     }
 
     /// Calls `each` with the outbound state of each data stream swapped in.
     #[inline]
-    pub(super) fn each_stream(&mut self, core: &mut Core, mut each: impl FnMut(&mut Core)) {
+    pub(super) fn each_stream(&mut self, core: &mut SessionCore, mut each: impl FnMut(&mut SessionCore)) {
         for stream in self.streams.iter_mut().flat_map(|streams| &mut streams.open) {
-            core.outbound.swap(&mut stream.lane);
+            core.outbound.swap(&mut stream.outbound);
             each(core);
-            core.outbound.swap(&mut stream.lane);
+            core.outbound.swap(&mut stream.outbound);
         }
     }
 
     /// Closes all data streams when the connection ends, and returns their pending acknowledgements.
-    pub(super) fn close_all(&mut self, core: &mut Core) -> Vec<Acks> {
+    pub(super) fn close_all(&mut self, core: &mut SessionCore) -> Vec<AckQueue> {
         let Some(streams) = self.streams.take() else { return Vec::new() };
-        let close = |DataStream { lane, acks, .. }: DataStream| {
-            core.outbound.take_over(lane);
+        let close = |DataStream { outbound, acks, .. }: DataStream| {
+            core.outbound.take_over(outbound);
             acks
         };
         streams.open.into_iter().map(close).collect()
@@ -206,8 +208,8 @@ impl Connected {
 
     /// Checks that the packet is allowed on the current stream. The control stream allows all packets.
     #[inline]
-    pub(super) fn check_place(&self, packet: &Packet) -> Result<(), Cause> {
-        if self.streams.as_ref().is_none_or(|streams| streams.in_view.is_none()) {
+    pub(super) fn check_allowed_on_stream(&self, packet: &Packet) -> Result<(), CloseCause> {
+        if self.streams.as_ref().is_none_or(|streams| streams.current.is_none()) {
             return Ok(());
         }
         let kind = packet.packet_type();
@@ -219,7 +221,7 @@ impl Connected {
             | PacketType::PubComp
             | PacketType::Subscribe
             | PacketType::Unsubscribe => Ok(()),
-            _ => Err(Cause::Failed(Error::NotOnDataStream(kind))),
+            _ => Err(CloseCause::Failed(Error::NotOnDataStream(kind))),
         }
     }
 }

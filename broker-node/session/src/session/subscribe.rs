@@ -7,47 +7,47 @@ use revoq_mqtt::{
     UnsubAck, Unsubscribe,
 };
 
-use super::Core;
-use super::connected::Connected;
-use crate::{Config, Error, Output, StreamId, SubscriptionTerms};
+use super::SessionCore;
+use super::connected::ConnectedState;
+use crate::{Config, Error, SessionOutput, StreamId, SubscriptionTerms};
 
 /// Requests that await the driver's response, in order of arrival.
 #[derive(Debug, Default)]
-pub(super) struct Requests {
-    waiting: VecDeque<Request>,
+pub(super) struct PendingRequests {
+    waiting: VecDeque<PendingRequest>,
 }
 
 #[derive(Debug)]
-struct Request {
+struct PendingRequest {
     stream: StreamId,
     packet_id: PacketId,
-    kind: Kind,
+    kind: RequestKind,
 }
 
 #[derive(Debug)]
-enum Kind {
-    Subscribe(Vec<Verdict>),
+enum RequestKind {
+    Subscribe(Vec<FilterOutcome>),
     /// The number of filters.
     Unsubscribe(usize),
 }
 
 /// The outcome for one filter of a SUBSCRIBE.
 #[derive(Debug)]
-enum Verdict {
+enum FilterOutcome {
     /// The session rejects the filter.
     Refused(ReasonCode),
     /// The driver decides. `fresh` is the filter if the client was not subscribed to it before.
-    Asked { fresh: Option<TopicFilter> },
+    Delegated { fresh: Option<TopicFilter> },
 }
 
-impl Requests {
+impl PendingRequests {
     #[inline]
     pub(super) fn len(&self) -> usize {
         self.waiting.len()
     }
 
     /// Discards the pending requests of a closed stream.
-    pub(super) fn forget(&mut self, stream: StreamId) {
+    pub(super) fn discard_stream(&mut self, stream: StreamId) {
         self.waiting.retain(|request| request.stream != stream);
     }
 
@@ -57,9 +57,9 @@ impl Requests {
         &mut self,
         stream: StreamId,
         packet_id: PacketId,
-        of_kind: impl Fn(&Kind) -> bool,
-    ) -> Option<Kind> {
-        let found = |request: &Request| {
+        of_kind: impl Fn(&RequestKind) -> bool,
+    ) -> Option<RequestKind> {
+        let found = |request: &PendingRequest| {
             request.stream == stream && request.packet_id == packet_id && of_kind(&request.kind)
         };
         let index = self.waiting.iter().position(found)?;
@@ -67,30 +67,34 @@ impl Requests {
     }
 }
 
-impl Connected {
-    pub(super) fn handle_subscribe(&mut self, core: &mut Core, subscribe: Subscribe) -> Result<(), Error> {
+impl ConnectedState {
+    pub(super) fn handle_subscribe(
+        &mut self,
+        core: &mut SessionCore,
+        subscribe: Subscribe,
+    ) -> Result<(), Error> {
         let Subscribe { packet_id, subscription_id, subscriptions, .. } = subscribe;
         let stream = core.outbound.stream();
-        let mut verdicts = Vec::with_capacity(subscriptions.len());
+        let mut outcomes = Vec::with_capacity(subscriptions.len());
         let mut filters = Vec::with_capacity(subscriptions.len());
         for Subscription { filter, mut options } in subscriptions {
-            if let Some(reason) = self.objection(&filter, subscription_id.is_some(), &core.config) {
+            if let Some(reason) = self.rejection_reason(&filter, subscription_id.is_some(), &core.config) {
                 if matches!(reason, ReasonCode::QuotaExceeded | ReasonCode::TopicFilterInvalid) {
                     core.outbound.count_refused_filter();
                 }
-                verdicts.push(Verdict::Refused(reason));
+                outcomes.push(FilterOutcome::Refused(reason));
                 continue;
             }
             let (filter, is_mapped) = match core.outbound.topic_maps.meant_filter(&filter) {
                 Meant::Same => (filter.detached(), false),
                 Meant::Other(ours) => (ours, true),
                 Meant::Nothing => {
-                    verdicts.push(Verdict::Refused(ReasonCode::NotAuthorized));
+                    outcomes.push(FilterOutcome::Refused(ReasonCode::NotAuthorized));
                     continue;
                 }
             };
             let fresh = self.subscriptions.insert(filter.clone()).then(|| filter.clone());
-            verdicts.push(Verdict::Asked { fresh });
+            outcomes.push(FilterOutcome::Delegated { fresh });
             options.qos = options.qos.min(core.config.qos_max);
             options.retain_as_published |= self.is_bridge;
             // No Local is undefined for shared subscriptions ([MQTT-3.8.3-4]).
@@ -98,16 +102,20 @@ impl Connected {
             filters.push((filter, SubscriptionTerms { options, id: subscription_id, stream, is_mapped }));
         }
         if filters.is_empty() {
-            return self.answer_subscribe(core, packet_id, verdicts, Vec::new());
+            return self.send_suback(core, packet_id, outcomes, Vec::new());
         }
-        self.requests.waiting.push_back(Request { stream, packet_id, kind: Kind::Subscribe(verdicts) });
-        core.outputs.push_back(Output::Subscribe { stream, packet_id, filters });
+        self.requests.waiting.push_back(PendingRequest {
+            stream,
+            packet_id,
+            kind: RequestKind::Subscribe(outcomes),
+        });
+        core.outputs.push_back(SessionOutput::Subscribe { stream, packet_id, filters });
         Ok(())
     }
 
     pub(super) fn handle_unsubscribe(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         unsubscribe: Unsubscribe,
     ) -> Result<(), Error> {
         let Unsubscribe { packet_id, mut filters, .. } = unsubscribe;
@@ -117,22 +125,24 @@ impl Connected {
             }
             self.subscriptions.remove(filter);
         }
-        let (stream, kind) = (core.outbound.stream(), Kind::Unsubscribe(filters.len()));
-        self.requests.waiting.push_back(Request { stream, packet_id, kind });
-        core.outputs.push_back(Output::Unsubscribe { stream, packet_id, filters });
+        let (stream, kind) = (core.outbound.stream(), RequestKind::Unsubscribe(filters.len()));
+        self.requests.waiting.push_back(PendingRequest { stream, packet_id, kind });
+        core.outputs.push_back(SessionOutput::Unsubscribe { stream, packet_id, filters });
         Ok(())
     }
 
     /// Handles the driver's response to [`SessionOutput::Subscribe`].
     pub(super) fn subscribed(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         packet_id: PacketId,
         reasons: Vec<ReasonCode>,
     ) -> Result<(), Error> {
-        match self.requests.take(core.outbound.stream(), packet_id, |kind| matches!(kind, Kind::Subscribe(_)))
+        match self
+            .requests
+            .take(core.outbound.stream(), packet_id, |kind| matches!(kind, RequestKind::Subscribe(_)))
         {
-            Some(Kind::Subscribe(verdicts)) => self.answer_subscribe(core, packet_id, verdicts, reasons),
+            Some(RequestKind::Subscribe(outcomes)) => self.send_suback(core, packet_id, outcomes, reasons),
             _ => Ok(()),
         }
     }
@@ -140,17 +150,17 @@ impl Connected {
     /// Handles the driver's response to [`SessionOutput::Unsubscribe`].
     pub(super) fn unsubscribed(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         packet_id: PacketId,
         reasons: Vec<ReasonCode>,
     ) -> Result<(), Error> {
         match self
             .requests
-            .take(core.outbound.stream(), packet_id, |kind| matches!(kind, Kind::Unsubscribe(_)))
+            .take(core.outbound.stream(), packet_id, |kind| matches!(kind, RequestKind::Unsubscribe(_)))
         {
-            Some(Kind::Unsubscribe(filters)) if filters == reasons.len() => {
+            Some(RequestKind::Unsubscribe(filters)) if filters == reasons.len() => {
                 let properties = AckProperties::default();
-                core.outbound.answer(&Packet::UnsubAck(UnsubAck { packet_id, reasons, properties }))
+                core.outbound.write_response(&Packet::UnsubAck(UnsubAck { packet_id, reasons, properties }))
             }
             Some(_) => Err(Error::Driver("returned the wrong number of reason codes")),
             None => Ok(()),
@@ -158,7 +168,7 @@ impl Connected {
     }
 
     /// Returns the reason to reject a filter without consulting the driver, if any.
-    fn objection(&self, filter: &TopicFilter, has_id: bool, config: &Config) -> Option<ReasonCode> {
+    fn rejection_reason(&self, filter: &TopicFilter, has_id: bool, config: &Config) -> Option<ReasonCode> {
         if has_id && !config.subscription_id_available {
             return Some(ReasonCode::SubscriptionIdentifiersNotSupported);
         }
@@ -176,21 +186,21 @@ impl Connected {
     }
 
     /// Merges the session's own rejections and the driver's results into one SUBACK.
-    fn answer_subscribe(
+    fn send_suback(
         &mut self,
-        core: &mut Core,
+        core: &mut SessionCore,
         packet_id: PacketId,
-        verdicts: Vec<Verdict>,
-        answers: Vec<ReasonCode>,
+        outcomes: Vec<FilterOutcome>,
+        results: Vec<ReasonCode>,
     ) -> Result<(), Error> {
-        let mut answers = answers.into_iter();
-        let mut reasons = Vec::with_capacity(verdicts.len());
-        for verdict in verdicts {
-            reasons.push(match verdict {
-                Verdict::Refused(reason) => reason,
-                Verdict::Asked { fresh } => {
+        let mut results = results.into_iter();
+        let mut reasons = Vec::with_capacity(outcomes.len());
+        for outcome in outcomes {
+            reasons.push(match outcome {
+                FilterOutcome::Refused(reason) => reason,
+                FilterOutcome::Delegated { fresh } => {
                     let wrong = Error::Driver("returned too few reason codes");
-                    let reason = answers.next().ok_or(wrong)?;
+                    let reason = results.next().ok_or(wrong)?;
                     if let Some(filter) = fresh.filter(|_| reason.is_error()) {
                         self.subscriptions.remove(&filter);
                     }
@@ -199,6 +209,6 @@ impl Connected {
             });
         }
         let properties = AckProperties::default();
-        core.outbound.answer(&Packet::SubAck(SubAck { packet_id, reasons, properties }))
+        core.outbound.write_response(&Packet::SubAck(SubAck { packet_id, reasons, properties }))
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 use revoq_mqtt::ReasonCode;
-use revoq_session::{Accept, Admission, Cause, Config, Output, Session, Tick};
+use revoq_session::{AcceptOptions, AdmissionDecision, CloseCause, Config, Session, SessionOutput, Tick};
 
 /// A CONNECT at protocol level `level` from client `a`, with a will.
 fn connect(level: u8) -> BytesMut {
@@ -16,18 +16,18 @@ fn connect(level: u8) -> BytesMut {
 }
 
 /// Returns an accepted session whose CONNACK is still in the write buffer.
-fn let_in(level: u8) -> Session {
+fn accepted_session(level: u8) -> Session {
     let mut session = Session::new(Config::default().into(), Tick(0));
     session.handle_bytes(Tick(0), &mut connect(level));
-    assert!(matches!(session.poll_output(), Some(Output::Connect(_))));
-    session.handle_admission(Tick(1), Admission::Accept(Accept::default()));
+    assert!(matches!(session.poll_output(), Some(SessionOutput::Connect(_))));
+    session.handle_admission(Tick(1), AdmissionDecision::Accept(AcceptOptions::default()));
     session
 }
 
 /// Returns the bytes sent to the client after a cut. With `taken`, the driver first takes the CONNACK and
 /// puts it back.
-fn told(level: u8, taken: bool) -> Vec<u8> {
-    let mut session = let_in(level);
+fn bytes_after_cut(level: u8, taken: bool) -> Vec<u8> {
+    let mut session = accepted_session(level);
     if taken {
         let bytes = std::mem::take(session.write_buffer());
         assert_eq!(bytes[0], 0x20);
@@ -35,8 +35,8 @@ fn told(level: u8, taken: bool) -> Vec<u8> {
     }
     session.handle_cut(Tick(2), ReasonCode::AdministrativeAction);
     match session.poll_output() {
-        Some(Output::Closed(reason)) => {
-            assert_eq!(reason.cause, Cause::Cut(ReasonCode::AdministrativeAction));
+        Some(SessionOutput::Closed(reason)) => {
+            assert_eq!(reason.cause, CloseCause::Cut(ReasonCode::AdministrativeAction));
             assert!(reason.will.is_none(), "the client never received a successful CONNACK");
         }
         other => panic!("{other:?}"),
@@ -48,14 +48,14 @@ fn told(level: u8, taken: bool) -> Vec<u8> {
 #[test]
 fn a_cut_before_connack_rejects_the_client() {
     for taken in [false, true] {
-        assert_eq!(told(5, taken), [0x20, 3, 0, 0x87, 0]);
-        assert_eq!(told(4, taken), [0x20, 2, 0, 5]);
+        assert_eq!(bytes_after_cut(5, taken), [0x20, 3, 0, 0x87, 0]);
+        assert_eq!(bytes_after_cut(4, taken), [0x20, 2, 0, 5]);
     }
 }
 
 #[test]
 fn a_cut_after_connack_sends_disconnect() {
-    let mut session = let_in(5);
+    let mut session = accepted_session(5);
     drop(std::mem::take(session.write_buffer()));
     session.handle_cut(Tick(2), ReasonCode::AdministrativeAction);
     let expected = [&[0xe0, 26, 0x98, 24, 0x1f, 0, 21][..], b"Administrative action"].concat();

@@ -3,7 +3,7 @@
 use revoq_mqtt::{QoS, ReasonCode, Version};
 use revoq_session::{Config, Error};
 
-use crate::stage::Stage;
+use crate::driver::ScriptedDriver;
 
 const V5: &str = "connect v=5 id=a";
 const V311: &str = "connect v=3.1.1 id=a";
@@ -61,19 +61,19 @@ const V5_FAULTS: &[(&str, &str)] = &[
 #[test]
 fn errors_send_disconnect_to_version_5_clients() {
     for (step, code) in FAULTS.iter().chain(V5_FAULTS) {
-        let told = Stage::connected(config(), V5).run(step);
-        assert_eq!(told.len(), 2, "{step}: {told:?}");
-        assert!(told[0].starts_with(&format!("Closed failed {code}: ")), "{step}: {told:?}");
-        assert!(told[1].starts_with(&format!("> Disconnect {code} \"")), "{step}: {told:?}");
+        let output = ScriptedDriver::connected(config(), V5).run(step);
+        assert_eq!(output.len(), 2, "{step}: {output:?}");
+        assert!(output[0].starts_with(&format!("Closed failed {code}: ")), "{step}: {output:?}");
+        assert!(output[1].starts_with(&format!("> Disconnect {code} \"")), "{step}: {output:?}");
     }
 }
 
 #[test]
 fn errors_close_older_connections_silently() {
     for (step, code) in FAULTS.iter().chain(V311_FAULTS) {
-        let told = Stage::connected(config(), V311).run(step);
-        assert_eq!(told.len(), 1, "{step}: {told:?}");
-        assert!(told[0].starts_with(&format!("Closed failed {code}: ")), "{step}: {told:?}");
+        let output = ScriptedDriver::connected(config(), V311).run(step);
+        assert_eq!(output.len(), 1, "{step}: {output:?}");
+        assert!(output[0].starts_with(&format!("Closed failed {code}: ")), "{step}: {output:?}");
     }
 }
 
@@ -87,45 +87,47 @@ fn an_acknowledgement_of_the_wrong_type_ends_the_session() {
         ("deliver topic=t qos=2 granted=2", &[], "pubcomp id=1"),
         ("deliver topic=t qos=2 granted=2", &["pubrec id=1"], "puback id=1"),
     ];
-    for (begins, goes_on, step) in table {
-        let mut stage = Stage::connected(config(), V5);
-        stage.run(begins);
-        for step in goes_on {
-            stage.run(step);
+    for (begins, later_steps, step) in table {
+        let mut driver = ScriptedDriver::connected(config(), V5);
+        driver.run(begins);
+        for step in later_steps {
+            driver.run(step);
         }
-        let told = stage.run(step);
-        assert!(told[0].starts_with("Closed failed 82: "), "{begins}, {goes_on:?}, {step}: {told:?}");
+        let output = driver.run(step);
+        assert!(output[0].starts_with("Closed failed 82: "), "{begins}, {later_steps:?}, {step}: {output:?}");
     }
 }
 
 #[test]
 fn the_reason_string_is_omitted_without_problem_information() {
-    let told = Stage::connected(config(), "connect v=5 id=a no_problem_information").run("pingresp");
-    assert_eq!(told[1], "> Disconnect 82");
+    let output =
+        ScriptedDriver::connected(config(), "connect v=5 id=a no_problem_information").run("pingresp");
+    assert_eq!(output[1], "> Disconnect 82");
 }
 
 #[test]
 fn the_reason_string_is_omitted_if_it_does_not_fit() {
-    let told = Stage::connected(Config::default(), "connect v=5 id=a packet_size_max=25").run("pingresp");
-    assert_eq!(told[1], "> Disconnect 82");
+    let output =
+        ScriptedDriver::connected(Config::default(), "connect v=5 id=a packet_size_max=25").run("pingresp");
+    assert_eq!(output[1], "> Disconnect 82");
 }
 
 #[test]
 fn the_will_is_published_after_an_error() {
-    let told = Stage::connected(config(), "connect v=5 id=a will=w").run("pingresp");
-    assert!(told[0].ends_with("will=(w qos=0 payload=gone)"), "{told:?}");
+    let output = ScriptedDriver::connected(config(), "connect v=5 id=a will=w").run("pingresp");
+    assert!(output[0].ends_with("will=(w qos=0 payload=gone)"), "{output:?}");
 }
 
 #[test]
 fn receive_maximum_ends_version_5_only() {
-    let mut stage = Stage::connected(config(), V5);
-    stage.run("publish topic=t qos=1 id=1");
-    let told = stage.run("publish topic=t qos=1 id=2");
-    assert!(told[0].starts_with("Closed failed 93"), "{told:?}");
-    let mut stage = Stage::connected(config(), V311);
-    stage.run("publish topic=t qos=1 id=1");
-    assert!(stage.run("publish topic=t qos=1 id=2").is_empty());
-    assert!(!stage.session.wants_bytes());
+    let mut driver = ScriptedDriver::connected(config(), V5);
+    driver.run("publish topic=t qos=1 id=1");
+    let output = driver.run("publish topic=t qos=1 id=2");
+    assert!(output[0].starts_with("Closed failed 93"), "{output:?}");
+    let mut driver = ScriptedDriver::connected(config(), V311);
+    driver.run("publish topic=t qos=1 id=1");
+    assert!(driver.run("publish topic=t qos=1 id=2").is_empty());
+    assert!(!driver.session.wants_bytes());
 }
 
 /// First packets that are not an acceptable CONNECT, and the response to each.
@@ -148,10 +150,10 @@ fn bad_first_packets() {
         ("bytes 10 ff ff 7f", "failed 95", None),
         (&long, "refused 85", Some("> ConnAck 2")),
     ];
-    for (step, cause, answer) in table {
-        let told = Stage::new(Config::default()).run(step);
-        assert!(told[0].starts_with(&format!("Closed {cause}")), "{step}: {told:?}");
-        assert_eq!(told.get(1).map(String::as_str), *answer, "{step}");
+    for (step, cause, response) in table {
+        let output = ScriptedDriver::new(Config::default()).run(step);
+        assert!(output[0].starts_with(&format!("Closed {cause}")), "{step}: {output:?}");
+        assert_eq!(output.get(1).map(String::as_str), *response, "{step}");
     }
 }
 
@@ -164,40 +166,41 @@ fn version_5_connects_are_refused_with_a_code() {
         ("connect v=5 id=a will=w will_retain", "9a"),
         ("connect v=5 id=a auth=x", "8c"),
     ] {
-        let told = Stage::new(config()).run(connect);
-        assert_eq!(told, [format!("Closed refused {code}"), format!("> ConnAck {code}")], "{connect}");
+        let output = ScriptedDriver::new(config()).run(connect);
+        assert_eq!(output, [format!("Closed refused {code}"), format!("> ConnAck {code}")], "{connect}");
     }
     // The reserved flag, which the codec rejects.
-    let mut stage = Stage::new(Config::default());
-    stage.version = Version::V5;
-    let told = stage.run("bytes 10 0e 00 04 4d 51 54 54 05 03 00 00 00 00 01 61");
-    assert_eq!(told[1], "> ConnAck 81");
+    let mut driver = ScriptedDriver::new(Config::default());
+    driver.version = Version::V5;
+    let output = driver.run("bytes 10 0e 00 04 4d 51 54 54 05 03 00 00 00 00 01 61");
+    assert_eq!(output[1], "> ConnAck 81");
 }
 
 #[test]
 fn exceeding_the_queue_byte_limit_ends_the_session() {
     let limits = Config { write_bytes_high: 1, queue_bytes_max: 100, ..Config::default() };
-    let mut stage = Stage::connected(limits, V5);
-    stage.run("stall");
-    stage.run("deliver topic=t");
-    assert!(stage.run("deliver topic=t qos=1 size=1000").is_empty(), "one message always fits");
-    let told = stage.run("deliver topic=t qos=1 size=10");
-    assert!(told[0].starts_with("Closed failed 97"), "{told:?}");
+    let mut driver = ScriptedDriver::connected(limits, V5);
+    driver.run("stall");
+    driver.run("deliver topic=t");
+    assert!(driver.run("deliver topic=t qos=1 size=1000").is_empty(), "one message always fits");
+    let output = driver.run("deliver topic=t qos=1 size=10");
+    assert!(output[0].starts_with("Closed failed 97"), "{output:?}");
 }
 
 #[test]
 fn a_response_above_maximum_packet_size_ends_the_session() {
-    let told = Stage::connected(Config::default(), "connect v=5 id=a packet_size_max=5").run("timeout");
-    assert_eq!(told, ["timeout None"], "CONNACK did not fit");
+    let output =
+        ScriptedDriver::connected(Config::default(), "connect v=5 id=a packet_size_max=5").run("timeout");
+    assert_eq!(output, ["timeout None"], "CONNACK did not fit");
 }
 
 #[test]
 fn the_driver_must_return_a_reason_code_for_each_filter() {
-    let mut stage = Stage::connected(Config::default(), V5);
-    stage.run("subscribe id=1 a b");
-    let told = stage.run("subscribed id=1 00");
-    assert!(told[0].starts_with("Closed failed 83: the driver "), "{told:?}");
-    assert_eq!(told[1], "> Disconnect 83", "internal errors have no reason string");
+    let mut driver = ScriptedDriver::connected(Config::default(), V5);
+    driver.run("subscribe id=1 a b");
+    let output = driver.run("subscribed id=1 00");
+    assert!(output[0].starts_with("Closed failed 83: the driver "), "{output:?}");
+    assert_eq!(output[1], "> Disconnect 83", "internal errors have no reason string");
 }
 
 #[test]

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use revoq_mqtt::{Packet, PacketId, Publish, PublishProperties, QoS, Version, encode};
-use revoq_session::{Config, Counters, Delivery, Message, StreamId, SubscriptionTerms, Tick};
+use revoq_session::{Config, Delivery, LimitCounters, Message, StreamId, SubscriptionTerms, Tick};
 
-use crate::line::Line;
-use crate::stage::Stage;
+use crate::driver::ScriptedDriver;
+use crate::line::ScenarioLine;
 
 const V5: &str = "connect v=5 id=a";
 
@@ -24,7 +24,7 @@ fn publish(qos: QoS, size: usize) -> Publish {
 }
 
 fn terms() -> SubscriptionTerms {
-    Line::parse("deliver granted=2").terms(StreamId::CONTROL)
+    ScenarioLine::parse("deliver granted=2").terms(StreamId::CONTROL)
 }
 
 fn encoded(packet: &Packet) -> BytesMut {
@@ -35,14 +35,14 @@ fn encoded(packet: &Packet) -> BytesMut {
 
 #[test]
 fn outputs_of_one_call_are_bounded() {
-    let mut stage = Stage::connected(Config::default(), V5);
+    let mut driver = ScriptedDriver::connected(Config::default(), V5);
     let one = encoded(&Packet::Publish(publish(QoS::AtMostOnce, 0)));
     let mut input = BytesMut::from(one.repeat(1000).as_slice());
     let mut rounds = 0;
     let mut published = 0;
     loop {
-        stage.session.handle_bytes(Tick(1), &mut input);
-        let taken = std::iter::from_fn(|| stage.session.poll_output()).count();
+        driver.session.handle_bytes(Tick(1), &mut input);
+        let taken = std::iter::from_fn(|| driver.session.poll_output()).count();
         if taken == 0 {
             break;
         }
@@ -57,84 +57,84 @@ fn outputs_of_one_call_are_bounded() {
 #[test]
 fn unread_responses_pause_reading() {
     let config = Config { write_bytes_high: 100, ..Config::default() };
-    let mut stage = Stage::connected(config, V5);
+    let mut driver = ScriptedDriver::connected(config, V5);
     let mut input = BytesMut::from(encoded(&Packet::PingReq).repeat(1000).as_slice());
-    stage.session.handle_bytes(Tick(1), &mut input);
-    assert!(!stage.session.wants_bytes());
-    assert_eq!(stage.session.write_buffer().len(), 100, "50 responses of two bytes");
-    stage.session.write_buffer().clear();
-    assert!(stage.session.wants_bytes());
-    stage.session.handle_bytes(Tick(1), &mut input);
-    assert_eq!(stage.session.write_buffer().len(), 100);
+    driver.session.handle_bytes(Tick(1), &mut input);
+    assert!(!driver.session.wants_bytes());
+    assert_eq!(driver.session.write_buffer().len(), 100, "50 responses of two bytes");
+    driver.session.write_buffer().clear();
+    assert!(driver.session.wants_bytes());
+    driver.session.handle_bytes(Tick(1), &mut input);
+    assert_eq!(driver.session.write_buffer().len(), 100);
 }
 
 #[test]
 fn pending_requests_pause_reading() {
-    let mut stage = Stage::connected(Config { requests_max: 2, ..Config::default() }, V5);
-    assert_eq!(stage.run("subscribe id=1 a").len(), 1);
-    assert_eq!(stage.run("unsubscribe id=2 a").len(), 1);
-    assert!(stage.run("pingreq").is_empty());
-    assert_eq!(stage.run("subscribed id=1 00"), ["> SubAck id=1 00", "> PingResp"]);
+    let mut driver = ScriptedDriver::connected(Config { requests_max: 2, ..Config::default() }, V5);
+    assert_eq!(driver.run("subscribe id=1 a").len(), 1);
+    assert_eq!(driver.run("unsubscribe id=2 a").len(), 1);
+    assert!(driver.run("pingreq").is_empty());
+    assert_eq!(driver.run("subscribed id=1 00"), ["> SubAck id=1 00", "> PingResp"]);
 }
 
 #[test]
 fn the_window_is_the_lower_of_the_client_and_broker_limits() {
     for (connect, sent) in [(V5, 3), ("connect v=5 id=a receive_max=2", 2), ("connect v=3.1.1 id=a", 3)] {
-        let mut stage = Stage::connected(Config { inflight_max: 3, ..Config::default() }, connect);
-        assert_eq!(stage.run("deliver topic=t qos=1 times=10").len(), sent, "{connect}");
+        let mut driver = ScriptedDriver::connected(Config { inflight_max: 3, ..Config::default() }, connect);
+        assert_eq!(driver.run("deliver topic=t qos=1 times=10").len(), sent, "{connect}");
     }
 }
 
 #[test]
 fn drops_are_counted() {
     let config = Config { write_bytes_high: 1, queue_max: 2, ..Config::default() };
-    let mut stage = Stage::connected(config, "connect v=5 id=a packet_size_max=100");
-    stage.run("deliver topic=t size=200");
-    stage.run("at 60000");
-    stage.run("deliver topic=t expiry=1 age=5000");
-    stage.run("stall");
-    stage.run("deliver topic=t times=6");
-    let expected = Counters {
+    let mut driver = ScriptedDriver::connected(config, "connect v=5 id=a packet_size_max=100");
+    driver.run("deliver topic=t size=200");
+    driver.run("at 60000");
+    driver.run("deliver topic=t expiry=1 age=5000");
+    driver.run("stall");
+    driver.run("deliver topic=t times=6");
+    let expected = LimitCounters {
         dropped_queue_full: 3,
         dropped_expired: 1,
         dropped_too_large: 1,
         filters_refused: 0,
-        ..Counters::default()
+        ..LimitCounters::default()
     };
-    assert_eq!(stage.session.take_counters(), expected);
-    assert_eq!(stage.session.take_counters(), Counters::default(), "the counters are reset");
+    assert_eq!(driver.session.take_counters(), expected);
+    assert_eq!(driver.session.take_counters(), LimitCounters::default(), "the counters are reset");
 }
 
 #[test]
 fn filters_beyond_a_limit_are_counted() {
     let config = Config { subscriptions_max: 1, topic_levels_max: 3, ..Config::default() };
-    let mut stage = Stage::connected(config, V5);
-    stage.run("subscribe id=1 a/b/c/d a b");
-    assert_eq!(stage.run("subscribed id=1 00"), ["> SubAck id=1 8f 00 97"]);
-    let expected = Counters { filters_refused: 2, ..Counters::default() };
-    assert_eq!(stage.session.take_counters(), expected);
+    let mut driver = ScriptedDriver::connected(config, V5);
+    driver.run("subscribe id=1 a/b/c/d a b");
+    assert_eq!(driver.run("subscribed id=1 00"), ["> SubAck id=1 8f 00 97"]);
+    let expected = LimitCounters { filters_refused: 2, ..LimitCounters::default() };
+    assert_eq!(driver.session.take_counters(), expected);
 }
 
 #[test]
 fn a_message_too_large_frees_its_identifier() {
-    let mut stage = Stage::connected(
+    let mut driver = ScriptedDriver::connected(
         Config { inflight_max: 1, ..Config::default() },
         "connect v=5 id=a packet_size_max=100",
     );
     // With a subscription identifier the size is known only after it is written.
-    assert!(stage.run("deliver topic=t qos=1 size=91 subscription_id=200000000").is_empty());
-    assert_eq!(stage.run("deliver topic=t qos=1 payload=x"), ["> Publish t qos=1 id=2 payload=x"]);
+    assert!(driver.run("deliver topic=t qos=1 size=91 subscription_id=200000000").is_empty());
+    assert_eq!(driver.run("deliver topic=t qos=1 payload=x"), ["> Publish t qos=1 id=2 payload=x"]);
 }
 
 #[test]
 fn the_buffer_stays_within_its_limit() {
     let config = Config { write_bytes_high: 1000, ..Config::default() };
-    let mut stage = Stage::connected(config, V5);
-    stage.run("stall");
-    stage.run("deliver topic=t size=400 times=100");
-    assert!(stage.session.write_buffer().len() < 1000 + 420);
-    stage.session.write_buffer().clear();
-    assert!(stage.session.write_buffer().len() >= 1000, "the buffer is refilled from the queue");
+    let mut driver = ScriptedDriver::connected(config, V5);
+    driver.run("stall");
+    driver.run("deliver topic=t size=400 times=100");
+    assert!(driver.session.write_buffer().len() < 1000 + 420);
+    driver.session.write_buffer().clear();
+    assert!(driver.session.write_buffer().len() >= 1000, "the buffer is refilled from the queue");
 }
 
 #[test]
@@ -143,62 +143,62 @@ fn subscribers_with_the_same_version_and_qos_get_the_same_bytes() {
     let delivery = Delivery::new(&message, &SubscriptionTerms::default(), false).expect("a delivery");
     let expected = encoded(&Packet::Publish(publish(QoS::AtMostOnce, 10)));
     for _ in 0..3 {
-        let mut stage = Stage::connected(Config::default(), V5);
-        stage.session.handle_delivery(Tick(5), &delivery);
-        assert_eq!(stage.session.write_buffer(), &expected);
+        let mut driver = ScriptedDriver::connected(Config::default(), V5);
+        driver.session.handle_delivery(Tick(5), &delivery);
+        assert_eq!(driver.session.write_buffer(), &expected);
     }
 }
 
 #[test]
 fn withdrawn_messages_are_not_sent() {
-    let mut stage = Stage::connected(Config { inflight_max: 1, ..Config::default() }, V5);
-    stage.run("subscribe id=1 a b");
-    stage.run("subscribed id=1 01 01");
-    assert_eq!(stage.run("deliver topic=a qos=1 times=3").len(), 1, "the others wait for the window");
-    stage.run("deliver topic=b qos=1");
-    let may_have = |delivery: &Delivery| delivery.message().topic().as_bytes() == b"b";
+    let mut driver = ScriptedDriver::connected(Config { inflight_max: 1, ..Config::default() }, V5);
+    driver.run("subscribe id=1 a b");
+    driver.run("subscribed id=1 01 01");
+    assert_eq!(driver.run("deliver topic=a qos=1 times=3").len(), 1, "the others wait for the window");
+    driver.run("deliver topic=b qos=1");
+    let is_allowed = |delivery: &Delivery| delivery.message().topic().as_bytes() == b"b";
     let filters = ["a".parse().expect("a filter")];
-    assert_eq!(stage.session.handle_withdrawn(Tick(1), &filters, &may_have).len(), 2);
-    let left: Vec<_> = stage.session.subscriptions().map(ToString::to_string).collect();
+    assert_eq!(driver.session.handle_withdrawn(Tick(1), &filters, &is_allowed).len(), 2);
+    let left: Vec<_> = driver.session.subscriptions().map(ToString::to_string).collect();
     assert_eq!(left, ["b"]);
-    let next = stage.run("puback id=1");
+    let next = driver.run("puback id=1");
     assert!(next.len() == 1 && next[0].contains(" b "), "{next:?}");
 }
 
 #[test]
 fn stored_messages_are_accepted_up_to_the_queue_limits() {
     let config = Config { inflight_max: 1, queue_max: 4, queue_bytes_max: 100, ..Config::default() };
-    let mut stage = Stage::connected(config, V5);
+    let mut driver = ScriptedDriver::connected(config, V5);
     let of = |size| {
         let message = Arc::new(Message::new(publish(QoS::ExactlyOnce, size), Tick(0)));
-        Delivery::retained(&message, &terms()).stored(size as u64)
+        Delivery::retained(&message, &terms()).with_position(size as u64)
     };
     let mut taken = 0;
-    while stage.session.has_room_for(&of(19)) {
-        stage.session.handle_delivery(Tick(0), &of(19));
+    while driver.session.has_room_for(&of(19)) {
+        driver.session.handle_delivery(Tick(0), &of(19));
         taken += 1;
     }
     assert_eq!(taken, 4, "the message count limit");
-    stage.session.handle_withdrawn(Tick(0), &[], &|_| false);
-    stage.session.handle_delivery(Tick(0), &of(59));
-    assert!(stage.session.has_room_for(&of(39)) && !stage.session.has_room_for(&of(40)), "the byte limit");
-    stage.session.handle_eof(Tick(0));
-    assert!(!stage.session.has_room_for(&of(1)), "the session has ended");
+    driver.session.handle_withdrawn(Tick(0), &[], &|_| false);
+    driver.session.handle_delivery(Tick(0), &of(59));
+    assert!(driver.session.has_room_for(&of(39)) && !driver.session.has_room_for(&of(40)), "the byte limit");
+    driver.session.handle_eof(Tick(0));
+    assert!(!driver.session.has_room_for(&of(1)), "the session has ended");
 }
 
 #[test]
 fn stored_messages_evict_qos_0_messages() {
     let config = Config { write_bytes_high: 1, queue_max: 2, ..Config::default() };
-    let mut stage = Stage::connected(config, V5);
-    stage.run("stall");
-    stage.run("deliver topic=t times=3");
+    let mut driver = ScriptedDriver::connected(config, V5);
+    driver.run("stall");
+    driver.run("deliver topic=t times=3");
     let message = Arc::new(Message::new(publish(QoS::AtLeastOnce, 1), Tick(0)));
-    let delivery = Delivery::retained(&message, &terms()).stored(1);
+    let delivery = Delivery::retained(&message, &terms()).with_position(1);
     for has_room in [true, true, false] {
-        assert_eq!(stage.session.has_room_for(&delivery), has_room);
+        assert_eq!(driver.session.has_room_for(&delivery), has_room);
         if has_room {
-            stage.session.handle_delivery(Tick(0), &delivery);
+            driver.session.handle_delivery(Tick(0), &delivery);
         }
     }
-    assert_eq!(stage.session.take_counters().dropped_queue_full, 2);
+    assert_eq!(driver.session.take_counters().dropped_queue_full, 2);
 }

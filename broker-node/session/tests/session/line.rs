@@ -10,15 +10,15 @@ use revoq_mqtt::{
 };
 use revoq_session::{StreamId, SubscriptionTerms, TopicMaps};
 
-pub(crate) struct Line<'a> {
+pub(crate) struct ScenarioLine<'a> {
     pub(crate) command: &'a str,
     words: Vec<&'a str>,
 }
 
-impl<'a> Line<'a> {
-    pub(crate) fn parse(text: &'a str) -> Line<'a> {
+impl<'a> ScenarioLine<'a> {
+    pub(crate) fn parse(text: &'a str) -> ScenarioLine<'a> {
         let mut words = text.split_whitespace();
-        Line { command: words.next().unwrap_or(""), words: words.collect() }
+        ScenarioLine { command: words.next().unwrap_or(""), words: words.collect() }
     }
 
     /// The words that are not `name=value`.

@@ -6,19 +6,20 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use revoq_message::{InFlight, KeptSession, Stage};
+use revoq_message::{InFlightExchange, InFlightStage, SessionSnapshot};
 use revoq_mqtt::{Ack, Packet, PacketId, Peek, QoS, ReasonCode, Version, decode, encode, peek};
 use revoq_session::{
-    Accept, Admission, Config, Delivery, Message, Output, Progress, Session, StreamId, Tick,
+    AcceptOptions, AdmissionDecision, Config, Delivery, DeliveryProgress, Message, Session, SessionOutput,
+    StreamId, Tick,
 };
 
-use crate::line::Line;
+use crate::line::ScenarioLine;
 
 /// The clock never advances.
 const NOW: Tick = Tick(0);
 
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum SimulationStep {
     /// The broker delivers as many messages as the session has room for.
     Deliver,
     /// The log applies this many commands, and responds to them.
@@ -32,25 +33,25 @@ enum Step {
     Break(bool, usize),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = SimulationStep> {
     prop_oneof![
-        4 => Just(Step::Deliver),
-        8 => (1..4usize).prop_map(Step::Commit),
-        8 => (1..6usize).prop_map(Step::Read),
-        2 => Just(Step::Report),
-        1 => (any::<bool>(), 0..6usize).prop_map(|(breaks, arrive)| Step::Break(breaks, arrive)),
+        4 => Just(SimulationStep::Deliver),
+        8 => (1..4usize).prop_map(SimulationStep::Commit),
+        8 => (1..6usize).prop_map(SimulationStep::Read),
+        2 => Just(SimulationStep::Report),
+        1 => (any::<bool>(), 0..6usize).prop_map(|(breaks, arrive)| SimulationStep::Break(breaks, arrive)),
     ]
 }
 
-enum Command {
+enum LogCommand {
     Sent(Vec<(PacketId, u64)>),
     Received(Vec<PacketId>),
-    Progress(Progress),
+    Progress(DeliveryProgress),
 }
 
 /// The state that survives a broker crash.
 #[derive(Default)]
-struct Log {
+struct ModelLog {
     /// The QoS of each message. Its payload is its position.
     messages: BTreeMap<u64, u8>,
     finished: BTreeSet<u64>,
@@ -58,21 +59,21 @@ struct Log {
     exchanges: Vec<(PacketId, Option<u64>)>,
 }
 
-impl Log {
-    fn apply(&mut self, command: &Command) {
+impl ModelLog {
+    fn apply(&mut self, command: &LogCommand) {
         match command {
-            Command::Sent(named) => {
-                self.exchanges.retain(|(known, _)| named.iter().all(|(packet_id, _)| packet_id != known));
+            LogCommand::Sent(reserved) => {
+                self.exchanges.retain(|(known, _)| reserved.iter().all(|(packet_id, _)| packet_id != known));
                 self.exchanges
-                    .extend(named.iter().map(|(packet_id, position)| (*packet_id, Some(*position))));
+                    .extend(reserved.iter().map(|(packet_id, position)| (*packet_id, Some(*position))));
             }
-            Command::Received(packet_ids) => {
+            LogCommand::Received(packet_ids) => {
                 for (_, message) in self.exchanges.iter_mut().filter(|(known, _)| packet_ids.contains(known))
                 {
                     self.finished.extend(message.take());
                 }
             }
-            Command::Progress(Progress { finished, completed, .. }) => {
+            LogCommand::Progress(DeliveryProgress { finished, completed, .. }) => {
                 self.finished.extend(finished);
                 self.exchanges.retain(|(known, message)| {
                     !completed.contains(known) && message.is_none_or(|message| !finished.contains(&message))
@@ -83,41 +84,42 @@ impl Log {
 
     /// Applies progress from an earlier connection. In-flight messages are kept, because the new connection
     /// may have retransmitted them.
-    fn apply_late(&mut self, Progress { mut finished, completed }: Progress) {
+    fn apply_late(&mut self, DeliveryProgress { mut finished, completed }: DeliveryProgress) {
         let again: Vec<_> = self.exchanges.extract_if(.., |(_, message)| message.is_some()).collect();
         finished.retain(|position| again.iter().all(|(_, message)| *message != Some(*position)));
-        self.apply(&Command::Progress(Progress { finished, completed }));
+        self.apply(&LogCommand::Progress(DeliveryProgress { finished, completed }));
         self.exchanges.extend(again);
     }
 
     fn delivery(&self, position: u64) -> Delivery {
         let qos = self.messages[&position];
         let line = format!("deliver topic=t qos={qos} granted=2 payload={position}");
-        let line = Line::parse(&line);
+        let line = ScenarioLine::parse(&line);
         let message = Arc::new(Message::new(line.publish(), NOW));
         let delivery = Delivery::new(&message, &line.terms(StreamId::CONTROL), false);
-        delivery.expect("No Local does not apply").stored(position)
+        delivery.expect("No Local does not apply").with_position(position)
     }
 
-    fn kept(&self) -> KeptSession {
+    fn snapshot(&self) -> SessionSnapshot {
         let in_flight = self.exchanges.iter().map(|(packet_id, message)| {
-            let stage = message.map_or(Stage::Released, |message| Stage::Published(self.delivery(message)));
-            InFlight { packet_id: *packet_id, stage }
+            let stage = message
+                .map_or(InFlightStage::Released, |message| InFlightStage::Published(self.delivery(message)));
+            InFlightExchange { packet_id: *packet_id, stage }
         });
-        KeptSession { expiry_s: 60, in_flight: in_flight.collect(), ..KeptSession::default() }
+        SessionSnapshot { expiry_s: 60, in_flight: in_flight.collect(), ..SessionSnapshot::default() }
     }
 }
 
 /// The state of a conforming client, which outlives the connection.
 #[derive(Default)]
-struct Client {
+struct ModelClient {
     /// The messages that the application received, indexed by QoS.
     got: [Vec<u64>; 3],
     /// QoS 2 identifiers that await PUBREL.
     received: BTreeSet<PacketId>,
 }
 
-impl Client {
+impl ModelClient {
     fn take(&mut self, packet: Packet) -> Option<Packet> {
         match packet {
             Packet::Publish(publish) => {
@@ -138,12 +140,12 @@ impl Client {
     }
 }
 
-struct World {
-    log: Log,
-    client: Client,
+struct CrashSimulation {
+    log: ModelLog,
+    client: ModelClient,
     session: Session,
     /// Commands that have not reached the log yet, in order.
-    commands: VecDeque<Command>,
+    commands: VecDeque<LogCommand>,
     /// The position of the last message passed to this connection.
     cursor: u64,
     /// The positions that this connection has reported as finished.
@@ -156,11 +158,11 @@ fn config() -> Arc<Config> {
     Arc::new(Config { inflight_max: 3, queue_max: 5, write_bytes_high: 40, ..Config::default() })
 }
 
-impl World {
-    fn new(messages: &[u8]) -> World {
-        let mut world = World {
-            log: Log { messages: (1..).zip(messages.iter().copied()).collect(), ..Log::default() },
-            client: Client::default(),
+impl CrashSimulation {
+    fn new(messages: &[u8]) -> CrashSimulation {
+        let mut world = CrashSimulation {
+            log: ModelLog { messages: (1..).zip(messages.iter().copied()).collect(), ..ModelLog::default() },
+            client: ModelClient::default(),
             session: Session::new(config(), NOW),
             commands: VecDeque::new(),
             cursor: 0,
@@ -178,7 +180,7 @@ impl World {
         self.finished.clear();
         self.to_broker.clear();
         self.to_client.clear();
-        self.send(&Line::parse("connect id=a expiry=60 resume").packet().expect("a packet"));
+        self.send(&ScenarioLine::parse("connect id=a expiry=60 resume").packet().expect("a packet"));
         self.drive();
     }
 
@@ -186,13 +188,13 @@ impl World {
         encode(packet, Version::V5, &mut self.to_broker).expect("a valid packet");
     }
 
-    fn step(&mut self, step: Step) {
+    fn step(&mut self, step: SimulationStep) {
         match step {
-            Step::Deliver => self.deliver(),
-            Step::Commit(count) => (0..count).for_each(|_| self.commit()),
-            Step::Read(count) => (0..count).for_each(|_| self.read()),
-            Step::Report => self.report(),
-            Step::Break(breaks, arrive) => {
+            SimulationStep::Deliver => self.deliver(),
+            SimulationStep::Commit(count) => (0..count).for_each(|_| self.commit()),
+            SimulationStep::Read(count) => (0..count).for_each(|_| self.read()),
+            SimulationStep::Report => self.report(),
+            SimulationStep::Break(breaks, arrive) => {
                 if breaks {
                     self.session.handle_eof(NOW);
                     self.drive();
@@ -205,7 +207,7 @@ impl World {
                 self.connect();
                 // After the new connection's claim, the log accepts only progress reports from the old one.
                 for command in late {
-                    if let (Command::Progress(progress), true) = (command, breaks) {
+                    if let (LogCommand::Progress(progress), true) = (command, breaks) {
                         self.log.apply_late(progress);
                     }
                 }
@@ -232,13 +234,13 @@ impl World {
         let Some(command) = self.commands.pop_front() else { return };
         self.log.apply(&command);
         match command {
-            Command::Sent(named) => {
-                named.iter().for_each(|(packet_id, _)| self.session.handle_sending(NOW, *packet_id));
+            LogCommand::Sent(reserved) => {
+                reserved.iter().for_each(|(packet_id, _)| self.session.handle_sending(NOW, *packet_id));
             }
-            Command::Received(packet_ids) => {
+            LogCommand::Received(packet_ids) => {
                 packet_ids.iter().for_each(|packet_id| self.session.handle_received(NOW, *packet_id));
             }
-            Command::Progress(_) => {}
+            LogCommand::Progress(_) => {}
         }
     }
 
@@ -246,8 +248,8 @@ impl World {
         if let Ok(Peek::Frame(len)) = peek(&self.to_client, u32::MAX) {
             let frame: Bytes = self.to_client.split_to(len).freeze();
             let packet = decode(frame, Version::V5).expect("a packet");
-            if let Some(answer) = self.client.take(packet) {
-                self.send(&answer);
+            if let Some(response) = self.client.take(packet) {
+                self.send(&response);
             }
         }
     }
@@ -258,7 +260,7 @@ impl World {
             assert!(self.finished.insert(*position), "{position} was finished twice");
             assert!(self.client.got.iter().any(|got| got.contains(position)), "{position} is lost");
         }
-        self.commands.push_back(Command::Progress(progress));
+        self.commands.push_back(LogCommand::Progress(progress));
     }
 
     /// Runs the driver loop from the `Session` contract.
@@ -269,14 +271,18 @@ impl World {
             while let Some(output) = self.session.poll_output() {
                 is_quiet = false;
                 match output {
-                    Output::Connect(_) => {
-                        let session = Some(Box::new(self.log.kept().into()));
-                        let accept = Accept { session, is_logged: true, ..Accept::default() };
-                        self.session.handle_admission(NOW, Admission::Accept(accept));
+                    SessionOutput::Connect(_) => {
+                        let session = Some(Box::new(self.log.snapshot().into()));
+                        let accept = AcceptOptions { session, is_logged: true, ..AcceptOptions::default() };
+                        self.session.handle_admission(NOW, AdmissionDecision::Accept(accept));
                     }
-                    Output::Sending(named) => self.commands.push_back(Command::Sent(named)),
-                    Output::Received(packet_ids) => self.commands.push_back(Command::Received(packet_ids)),
-                    Output::Closed(reason) => assert_eq!(reason.cause, revoq_session::Cause::ConnectionLost),
+                    SessionOutput::Sending(reserved) => self.commands.push_back(LogCommand::Sent(reserved)),
+                    SessionOutput::Received(packet_ids) => {
+                        self.commands.push_back(LogCommand::Received(packet_ids))
+                    }
+                    SessionOutput::Closed(reason) => {
+                        assert_eq!(reason.cause, revoq_session::CloseCause::ConnectionLost)
+                    }
                     other => panic!("{other:?}"),
                 }
             }
@@ -297,10 +303,10 @@ proptest! {
         messages in vec(1..=2u8, 0..40),
         steps in vec(step(), 0..300),
     ) {
-        let mut world = World::new(&messages);
+        let mut world = CrashSimulation::new(&messages);
         steps.into_iter().for_each(|step| world.step(step));
         for _ in 0..10 * messages.len() + 10 {
-            [Step::Deliver, Step::Commit(9), Step::Read(9), Step::Report].into_iter().for_each(|step| world.step(step));
+            [SimulationStep::Deliver, SimulationStep::Commit(9), SimulationStep::Read(9), SimulationStep::Report].into_iter().for_each(|step| world.step(step));
         }
         let of = |qos: u8| world.log.messages.iter().filter(move |(_, own)| **own == qos).map(|(at, _)| *at);
         let [_, mut at_least_once, exactly_once] = world.client.got;

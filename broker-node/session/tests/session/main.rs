@@ -2,11 +2,11 @@
 //! input.
 
 mod cuts;
+mod driver;
 mod faults;
 mod limits;
 mod line;
 mod log;
+mod render;
 mod robust;
 mod scenarios;
-mod show;
-mod stage;

@@ -8,12 +8,12 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use revoq_mqtt::{ReasonCode, encode};
 use revoq_session::{
-    Accept, Admission, AuthenticationAnswer, Config, DATA_STREAMS_MAX, Delivery, Message, Output, Session,
-    StreamId, Tick,
+    AcceptOptions, AdmissionDecision, AuthenticationResponse, Config, DATA_STREAMS_MAX, Delivery, Message,
+    Session, SessionOutput, StreamId, Tick,
 };
 
-use crate::line::Line;
-use crate::stage::Stage;
+use crate::driver::ScriptedDriver;
+use crate::line::ScenarioLine;
 
 /// Packets to mutate: every kind that a client sends.
 const PACKETS: &[&str] = &[
@@ -34,7 +34,7 @@ const PACKETS: &[&str] = &[
 ];
 
 #[derive(Clone, Debug)]
-enum Step {
+enum SessionStep {
     Packet(usize),
     Mutated(usize, usize, u8),
     Bytes(Vec<u8>),
@@ -46,17 +46,17 @@ enum Step {
     Cut,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = SessionStep> {
     prop_oneof![
-        6 => (0..PACKETS.len()).prop_map(Step::Packet),
-        2 => (0..PACKETS.len(), 0..64usize, any::<u8>()).prop_map(|(n, at, byte)| Step::Mutated(n, at, byte)),
-        1 => vec(any::<u8>(), 0..64).prop_map(Step::Bytes),
-        6 => (0..2u8, 0..400u16).prop_map(|(qos, size)| Step::Deliver(qos, size)),
-        1 => any::<u16>().prop_map(Step::Wait),
-        3 => Just(Step::Take),
-        2 => Just(Step::Subscribed),
-        2 => Just(Step::Published),
-        1 => Just(Step::Cut),
+        6 => (0..PACKETS.len()).prop_map(SessionStep::Packet),
+        2 => (0..PACKETS.len(), 0..64usize, any::<u8>()).prop_map(|(n, at, byte)| SessionStep::Mutated(n, at, byte)),
+        1 => vec(any::<u8>(), 0..64).prop_map(SessionStep::Bytes),
+        6 => (0..2u8, 0..400u16).prop_map(|(qos, size)| SessionStep::Deliver(qos, size)),
+        1 => any::<u16>().prop_map(SessionStep::Wait),
+        3 => Just(SessionStep::Take),
+        2 => Just(SessionStep::Subscribed),
+        2 => Just(SessionStep::Published),
+        1 => Just(SessionStep::Cut),
     ]
 }
 
@@ -88,7 +88,7 @@ fn stream_step() -> impl Strategy<Value = StreamStep> {
 
 fn delivery(stream: StreamId, qos: u8, size: u16) -> Delivery {
     let line = format!("deliver topic=t qos={qos} granted={qos} size={size}");
-    let line = Line::parse(&line);
+    let line = ScenarioLine::parse(&line);
     let message = Arc::new(Message::new(line.publish(), Tick(0)));
     Delivery::new(&message, &line.terms(stream), false).expect("No Local does not apply")
 }
@@ -109,7 +109,7 @@ fn config() -> Config {
 }
 
 fn bytes_of(line: &str) -> BytesMut {
-    let packet = Line::parse(line).packet().expect("a packet");
+    let packet = ScenarioLine::parse(line).packet().expect("a packet");
     let mut out = BytesMut::new();
     encode(&packet, revoq_mqtt::Version::V5, &mut out).expect("encodes");
     out
@@ -117,7 +117,7 @@ fn bytes_of(line: &str) -> BytesMut {
 
 /// A driver that responds late, and tracks its pending tokens and requests.
 #[derive(Default)]
-struct Owed {
+struct DeferringDriver {
     tokens: Vec<revoq_session::PublishToken>,
     requests: Vec<(StreamId, revoq_mqtt::PacketId, usize)>,
     /// Pending log updates for stored messages, in order.
@@ -127,7 +127,7 @@ struct Owed {
     closed: usize,
 }
 
-impl Owed {
+impl DeferringDriver {
     fn drain(&mut self, session: &mut Session, now: Tick, stream: StreamId, input: &mut BytesMut) {
         loop {
             if stream == StreamId::CONTROL {
@@ -139,30 +139,31 @@ impl Owed {
             while let Some(output) = session.poll_output() {
                 quiet = false;
                 match output {
-                    Output::Authenticate(request) => {
+                    SessionOutput::Authenticate(request) => {
                         let answer = match request.begins {
-                            true => AuthenticationAnswer::Continue(Bytes::from_static(b"challenge")),
-                            false => AuthenticationAnswer::Success(None),
+                            true => AuthenticationResponse::Continue(Bytes::from_static(b"challenge")),
+                            false => AuthenticationResponse::Success(None),
                         };
                         session.handle_authentication(now, answer);
                     }
-                    Output::Connect(_) | Output::Introduced(_) => {
-                        let accept = Accept { client_id: "generated".parse().ok(), ..Accept::default() };
-                        session.handle_admission(now, Admission::Accept(accept));
+                    SessionOutput::Connect(_) | SessionOutput::FirstTopic(_) => {
+                        let accept =
+                            AcceptOptions { client_id: "generated".parse().ok(), ..AcceptOptions::default() };
+                        session.handle_admission(now, AdmissionDecision::Accept(accept));
                     }
-                    Output::Publish { token, .. } => self.tokens.extend(token),
-                    Output::Subscribe { stream, packet_id, filters } => {
+                    SessionOutput::Publish { token, .. } => self.tokens.extend(token),
+                    SessionOutput::Subscribe { stream, packet_id, filters } => {
                         self.requests.push((stream, packet_id, filters.len()));
                     }
-                    Output::Unsubscribe { stream, packet_id, filters } => {
+                    SessionOutput::Unsubscribe { stream, packet_id, filters } => {
                         self.requests.push((stream, packet_id, filters.len()));
                     }
-                    Output::Sending(named) => {
+                    SessionOutput::Sending(named) => {
                         self.sending.extend(named.iter().map(|(packet_id, _)| *packet_id));
                     }
-                    Output::Received(packet_ids) => self.received.extend(packet_ids),
-                    Output::Released(packet_ids) => self.released.extend(packet_ids),
-                    Output::Closed(_) => self.closed += 1,
+                    SessionOutput::Received(packet_ids) => self.received.extend(packet_ids),
+                    SessionOutput::Released(packet_ids) => self.released.extend(packet_ids),
+                    SessionOutput::Closed(_) => self.closed += 1,
                 }
             }
             if quiet {
@@ -171,7 +172,7 @@ impl Owed {
         }
     }
 
-    fn answer_request(&mut self, session: &mut Session, now: Tick) {
+    fn respond_to_request(&mut self, session: &mut Session, now: Tick) {
         if let Some((stream, packet_id, filters)) = self.requests.pop() {
             session.handle_subscribed(now, stream, packet_id, vec![ReasonCode::Success; filters]);
             session.handle_unsubscribed(now, stream, packet_id, vec![ReasonCode::Success; filters]);
@@ -192,9 +193,9 @@ proptest! {
     #[test]
     fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..2000), connected in any::<bool>(), chunk in 1..100usize) {
         let mut stage = if connected {
-            Stage::connected(config(), "connect v=5 id=a")
+            ScriptedDriver::connected(config(), "connect v=5 id=a")
         } else {
-            Stage::new(config())
+            ScriptedDriver::new(config())
         };
         for chunk in bytes.chunks(chunk) {
             stage.run_bytes(chunk);
@@ -203,37 +204,37 @@ proptest! {
 
     #[test]
     fn arbitrary_steps_stay_within_the_limits(steps in vec(step(), 0..200)) {
-        let mut stage = Stage::connected(config(), "connect v=5 id=a keepalive=60 auth=SCRAM");
+        let mut stage = ScriptedDriver::connected(config(), "connect v=5 id=a keepalive=60 auth=SCRAM");
         let mut input = BytesMut::new();
-        let mut owed = Owed::default();
+        let mut owed = DeferringDriver::default();
         let mut now = Tick(0);
         for step in steps {
             match step {
-                Step::Packet(n) => input.extend_from_slice(&bytes_of(PACKETS[n])),
-                Step::Mutated(n, at, byte) => {
+                SessionStep::Packet(n) => input.extend_from_slice(&bytes_of(PACKETS[n])),
+                SessionStep::Mutated(n, at, byte) => {
                     let mut bytes = bytes_of(PACKETS[n]);
                     let at = at % bytes.len();
                     bytes[at] = byte;
                     input.extend_from_slice(&bytes);
                 }
-                Step::Bytes(bytes) => input.extend_from_slice(&bytes),
-                Step::Deliver(qos, size) => {
+                SessionStep::Bytes(bytes) => input.extend_from_slice(&bytes),
+                SessionStep::Deliver(qos, size) => {
                     let line = format!("deliver topic=t qos={qos} size={size}");
                     stage.now = now;
-                    stage.step(&Line::parse(&line));
+                    stage.step(&ScenarioLine::parse(&line));
                 }
-                Step::Wait(ms) => {
+                SessionStep::Wait(ms) => {
                     now = now + u64::from(ms);
                     stage.session.handle_timeout(now);
                 }
-                Step::Take => stage.session.write_buffer().clear(),
-                Step::Subscribed => owed.answer_request(&mut stage.session, now),
-                Step::Published => {
+                SessionStep::Take => stage.session.write_buffer().clear(),
+                SessionStep::Subscribed => owed.respond_to_request(&mut stage.session, now),
+                SessionStep::Published => {
                     if let Some(token) = owed.tokens.pop() {
                         stage.session.handle_published(now, token, ReasonCode::Success);
                     }
                 }
-                Step::Cut => stage.session.handle_cut(now, ReasonCode::AdministrativeAction),
+                SessionStep::Cut => stage.session.handle_cut(now, ReasonCode::AdministrativeAction),
             }
             owed.drain(&mut stage.session, now, StreamId::CONTROL, &mut input);
             let limit = 2 * 512 + 512;
@@ -250,11 +251,11 @@ proptest! {
         keeps in any::<bool>(),
     ) {
         let expiry = if keeps { "expiry=60" } else { "" };
-        let mut stage = Stage::connected(config(), &format!("connect v=5 id=a receive_max=3 {expiry}"));
+        let mut stage = ScriptedDriver::connected(config(), &format!("connect v=5 id=a receive_max=3 {expiry}"));
         let session = &mut stage.session;
         // The control stream comes first, and is never closed.
         let mut streams = vec![(StreamId::CONTROL, BytesMut::new())];
-        let mut owed = Owed::default();
+        let mut owed = DeferringDriver::default();
         let now = Tick(0);
         let mut finished = BTreeSet::new();
         for (position, (at, step)) in (1..).zip(steps) {
@@ -270,12 +271,12 @@ proptest! {
                 StreamStep::Deliver(qos, size) => {
                     let delivery = delivery(*stream, qos, size);
                     // Half of the messages are stored in a log.
-                    let delivery = if size % 2 == 0 { delivery.stored(position) } else { delivery };
+                    let delivery = if size % 2 == 0 { delivery.with_position(position) } else { delivery };
                     session.handle_delivery(now, &delivery);
                 }
                 StreamStep::Take if at > 0 => _ = session.take_stream_bytes(*stream),
                 StreamStep::Take => session.write_buffer().clear(),
-                StreamStep::Answer => owed.answer_request(session, now),
+                StreamStep::Answer => owed.respond_to_request(session, now),
                 StreamStep::Published => {
                     if let Some(token) = owed.tokens.pop() {
                         session.handle_published(now, token, ReasonCode::Success);

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use revoq_mqtt::QoS;
 use revoq_session::Config;
 
-use crate::stage::Stage;
+use crate::driver::ScriptedDriver;
 
 const SEPARATOR: &str = "----";
 const REWRITE: &str = "REVOQ_REWRITE";
@@ -47,8 +47,8 @@ fn scenarios_have_the_same_output_after_session_migration() {
 }
 
 fn files() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/session/scenarios");
-    let entries = std::fs::read_dir(folder).expect("the scenario directory exists");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/session/scenarios");
+    let entries = std::fs::read_dir(directory).expect("the scenario directory exists");
     let mut files: Vec<PathBuf> = entries.map(|entry| entry.expect("an entry").path()).collect();
     files.sort();
     assert!(!files.is_empty(), "no scenario files found");
@@ -57,10 +57,10 @@ fn files() -> Vec<PathBuf> {
 
 /// Returns the scenario with the output of this run. Comment lines start with `#`, and `new` starts a
 /// connection.
-fn play(text: &str, roams: bool) -> String {
+fn play(text: &str, migrates: bool) -> String {
     let mut out = String::new();
-    let mut stage = Stage::new(Config::default());
-    let mut told = Vec::new();
+    let mut driver = ScriptedDriver::new(Config::default());
+    let mut output = Vec::new();
     let mut expectation = false;
     for line in text.lines() {
         if line.is_empty() {
@@ -70,19 +70,19 @@ fn play(text: &str, roams: bool) -> String {
         } else if line == SEPARATOR {
             expectation = true;
             writeln!(out, "{SEPARATOR}").expect("writing to a String cannot fail");
-            for line in told.drain(..) {
+            for line in output.drain(..) {
                 writeln!(out, "{line}").expect("writing to a String cannot fail");
             }
             continue;
         } else if let Some(limits) = line.strip_prefix("new") {
-            stage = Stage::new(config(limits));
-            stage.roams = roams;
+            driver = ScriptedDriver::new(config(limits));
+            driver.migrates = migrates;
         } else if !line.starts_with('#') {
-            told.append(&mut stage.run(line));
+            output.append(&mut driver.run(line));
         }
         writeln!(out, "{line}").expect("writing to a String cannot fail");
     }
-    assert!(told.is_empty(), "steps without {SEPARATOR}: {told:?}");
+    assert!(output.is_empty(), "steps without {SEPARATOR}: {output:?}");
     out
 }
 

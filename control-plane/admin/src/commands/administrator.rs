@@ -9,8 +9,8 @@ use revoq_proto::v1::administrators_client::AdministratorsClient;
 use revoq_proto::{pem, v1};
 use serde::Serialize;
 
-use crate::api::Api;
-use crate::app::App;
+use crate::api::ControlPlaneClient;
+use crate::app::CommandContext;
 use crate::commands::arguments::ttl_ms;
 use crate::error::Error;
 use crate::files;
@@ -19,11 +19,11 @@ use crate::view::{Administrator, Change, List};
 
 /// Manage administrators
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum AdministratorCommand {
     /// Issue an administrator certificate, as a bundle for `revoqctl --context`
     ///
     /// With --tenant, the administrator is bound to that tenant; otherwise they have the same scope as you.
-    Issue(IssueArgs),
+    Issue(IssueAdministratorArgs),
     /// List the administrators
     List,
     /// Remove an administrator, so that their certificate is no longer accepted
@@ -35,7 +35,7 @@ pub enum Command {
 
 /// The arguments of `administrator issue`.
 #[derive(Debug, Args)]
-pub struct IssueArgs {
+pub struct IssueAdministratorArgs {
     /// The administrator's name
     pub name: AdministratorName,
     /// The role to grant
@@ -75,7 +75,7 @@ impl From<Role> for v1::Role {
 }
 
 #[derive(Serialize)]
-struct Issued {
+struct IssuedAdministrator {
     revision: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     bundle: Option<Bundle>,
@@ -89,41 +89,41 @@ struct Issued {
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::File`].
-pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, command: AdministratorCommand) -> Result<(), Error> {
     match command {
-        Command::Issue(arguments) => issue(app, &arguments).await,
-        Command::List => {
-            let answer = all(app).await?;
-            app.screen.list(&List::<Administrator>::new(answer.revision, answer.administrators))
+        AdministratorCommand::Issue(arguments) => issue(app, &arguments).await,
+        AdministratorCommand::List => {
+            let response = all(app).await?;
+            app.output.list(&List::<Administrator>::new(response.revision, response.administrators))
         }
-        Command::Remove { name } => {
+        AdministratorCommand::Remove { name } => {
             let api = app.api()?;
             remove(app, &api, "administrator", &name).await
         }
     }
 }
 
-pub(super) async fn all(app: &mut App<'_>) -> Result<v1::ListAdministratorsResponse, Error> {
+pub(super) async fn all(app: &mut CommandContext<'_>) -> Result<v1::ListAdministratorsResponse, Error> {
     let call = |channel, request| async move { AdministratorsClient::new(channel).list(request).await };
     app.api()?.read(v1::ListAdministratorsRequest {}, call).await
 }
 
 /// Removes an administrator or API token. `noun` says which, for the output.
 pub(super) async fn remove(
-    app: &mut App<'_>,
-    api: &Api,
+    app: &mut CommandContext<'_>,
+    api: &ControlPlaneClient,
     noun: &str,
     name: &AdministratorName,
 ) -> Result<(), Error> {
     let request = v1::RemoveAdministratorRequest { name: name.to_string() };
     let call = |channel, request| async move { AdministratorsClient::new(channel).remove(request).await };
     api.expect_scope().await?;
-    let answer = api.change(request, call).await?;
-    let text = format!("{noun} {name} removed; revision {}\n", answer.revision);
-    app.screen.either(&Change::from(answer), || text)
+    let response = api.change(request, call).await?;
+    let text = format!("{noun} {name} removed; revision {}\n", response.revision);
+    app.output.document_or_text(&Change::from(response), || text)
 }
 
-async fn issue(app: &mut App<'_>, arguments: &IssueArgs) -> Result<(), Error> {
+async fn issue(app: &mut CommandContext<'_>, arguments: &IssueAdministratorArgs) -> Result<(), Error> {
     if let Some(path) = arguments.out.as_deref().filter(|path| path.exists()) {
         // Check before issuing, because the key is lost if it cannot be written.
         return Err(Error::file("write", path)(std::io::ErrorKind::AlreadyExists.into()));
@@ -144,23 +144,24 @@ async fn issue(app: &mut App<'_>, arguments: &IssueArgs) -> Result<(), Error> {
     };
     let api = app.api()?;
     let call = |channel, request| async move { AdministratorsClient::new(channel).issue(request).await };
-    let answer = api.change(request, call).await?;
-    let certificate = pem::encode_certificates(&answer.certificates);
-    let own_key = answer.private_key.is_empty();
+    let response = api.change(request, call).await?;
+    let certificate = pem::encode_certificates(&response.certificates);
+    let own_key = response.private_key.is_empty();
     let bundle = Bundle {
         cluster: api.bundle().cluster.clone(),
         endpoints: api.bundle().endpoints.clone(),
-        authority: pem::encode(pem::CERTIFICATE, &answer.cluster_authority),
+        authority: pem::encode(pem::CERTIFICATE, &response.cluster_authority),
         certificate: certificate.clone(),
-        key: pem::encode(pem::PRIVATE_KEY, &answer.private_key),
+        key: pem::encode(pem::PRIVATE_KEY, &response.private_key),
     };
     let text = if own_key { certificate.clone() } else { bundle.to_toml() };
-    let mut issued = Issued { revision: answer.revision, bundle: None, certificate_pem: None, file: None };
+    let mut issued =
+        IssuedAdministrator { revision: response.revision, bundle: None, certificate_pem: None, file: None };
     if let Some(path) = &arguments.out {
         files::write(path, &text, files::PRIVATE, false)?;
         issued.file = Some(path.clone());
-        let note = format!("written to {}; revision {}\n", path.display(), answer.revision);
-        return app.screen.either(&issued, || note);
+        let note = format!("written to {}; revision {}\n", path.display(), response.revision);
+        return app.output.document_or_text(&issued, || note);
     }
     if own_key {
         issued.certificate_pem = Some(certificate);
@@ -168,5 +169,5 @@ async fn issue(app: &mut App<'_>, arguments: &IssueArgs) -> Result<(), Error> {
         issued.bundle = Some(bundle);
         app.note("The key below is not shown again: save this bundle in a file that only you can read.");
     }
-    app.screen.either(&issued, || text)
+    app.output.document_or_text(&issued, || text)
 }

@@ -3,13 +3,13 @@ use std::time::Duration;
 
 use clap::Args;
 use revoq_credentials::{
-    AuthorityName, CertificateId, DeviceName, Fingerprint, LabelKey, LabelValue, Millis, Selector,
-    SerialText, TenantName,
+    AuthorityName, CertificateId, DeviceName, Fingerprint, LabelKey, LabelValue, Millis, ParsedSerialNumber,
+    Selector, TenantName,
 };
 
-use crate::app::App;
+use crate::app::CommandContext;
 use crate::error::Error;
-use crate::parse::{self, Target};
+use crate::parse::{self, CommandTarget};
 
 /// The `--limit` option.
 #[derive(Clone, Copy, Debug, Args)]
@@ -22,7 +22,7 @@ pub struct LimitArg {
 /// The arguments that identify one certificate.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Certificate selectors")]
-pub struct CertificateArgs {
+pub struct CertificateSelectorArgs {
     /// The certificate's id or SHA-256 fingerprint, or a PEM or DER file that contains it
     #[arg(value_name = "CERTIFICATE")]
     pub certificate: Option<String>,
@@ -35,24 +35,24 @@ pub struct CertificateArgs {
     /// The serial number, as openssl, certutil or a browser prints it; requires --issuer. Prefix a
     /// hexadecimal number with 0x if it could be read as decimal
     #[arg(long, requires = "issuer")]
-    pub serial: Option<SerialText>,
+    pub serial: Option<ParsedSerialNumber>,
     /// The issuer's distinguished name, or its certificate file, which distinguishes authorities with the
     /// same name; requires --serial
     #[arg(long, requires = "serial", value_name = "NAME|FILE")]
     pub issuer: Option<String>,
 }
 
-impl CertificateArgs {
+impl CertificateSelectorArgs {
     /// Returns one target for each selector on the command line.
-    fn choices(&self) -> Result<Vec<Target>, Error> {
+    fn choices(&self) -> Result<Vec<CommandTarget>, Error> {
         let mut choices = Vec::new();
         if let Some(text) = &self.certificate {
             choices.push(parse::certificate(text)?.into());
         }
-        choices.extend(self.id.map(Selector::Id).map(Target::from));
-        choices.extend(self.fingerprint.map(Selector::Fingerprint).map(Target::from));
+        choices.extend(self.id.map(Selector::Id).map(CommandTarget::from));
+        choices.extend(self.fingerprint.map(Selector::Fingerprint).map(CommandTarget::from));
         if let (Some(serial), Some(issuer)) = (&self.serial, &self.issuer) {
-            choices.push(Target::serial(parse::issuer(issuer)?, serial));
+            choices.push(CommandTarget::serial(parse::issuer(issuer)?, serial));
         }
         Ok(choices)
     }
@@ -61,7 +61,7 @@ impl CertificateArgs {
     ///
     /// # Errors
     /// [`Error::Usage`] unless exactly one selector is given.
-    pub fn target(&self) -> Result<Target, Error> {
+    pub fn target(&self) -> Result<CommandTarget, Error> {
         one_of(self.choices()?, "CERTIFICATE, --id, --fingerprint, --serial with --issuer")?.ok_or_else(
             || {
                 Error::Usage(
@@ -78,16 +78,16 @@ impl CertificateArgs {
 pub struct SelectorArgs {
     /// Selectors of a single certificate.
     #[command(flatten)]
-    pub one: CertificateArgs,
+    pub one: CertificateSelectorArgs,
     /// Selectors of multiple certificates.
     #[command(flatten)]
-    pub many: ManyArgs,
+    pub many: BulkSelectorArgs,
 }
 
 /// Selectors of more than one certificate.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Bulk selectors")]
-pub struct ManyArgs {
+pub struct BulkSelectorArgs {
     /// Select this device, including all its credentials
     #[arg(long)]
     pub device: Option<DeviceName>,
@@ -116,7 +116,7 @@ impl SelectorArgs {
     ///
     /// # Errors
     /// [`Error::Usage`] if the selectors conflict.
-    pub async fn optional(&self, app: &App<'_>) -> Result<Option<Target>, Error> {
+    pub async fn optional(&self, app: &CommandContext<'_>) -> Result<Option<CommandTarget>, Error> {
         // Usage errors come first, and need no connection.
         match self.within(&app.global().tenant.clone().unwrap_or_default())? {
             Some(target) if target.selector.tenant().is_some() => self.within(&app.tenant().await?),
@@ -124,9 +124,9 @@ impl SelectorArgs {
         }
     }
 
-    fn within(&self, tenant: &TenantName) -> Result<Option<Target>, Error> {
+    fn within(&self, tenant: &TenantName) -> Result<Option<CommandTarget>, Error> {
         let mut choices = self.one.choices()?;
-        choices.extend(self.many.choices(tenant).into_iter().map(Target::from));
+        choices.extend(self.many.choices(tenant).into_iter().map(CommandTarget::from));
         one_of(
             choices,
             "CERTIFICATE, --id, --fingerprint, --serial, --device, --label, --authority, --tenant-all, \
@@ -138,7 +138,7 @@ impl SelectorArgs {
     ///
     /// # Errors
     /// [`Error::Usage`] unless exactly one selector is given.
-    pub async fn target(&self, app: &App<'_>) -> Result<Target, Error> {
+    pub async fn target(&self, app: &CommandContext<'_>) -> Result<CommandTarget, Error> {
         self.optional(app).await?.ok_or_else(|| {
             let flags = "CERTIFICATE, --id, --fingerprint, --serial with --issuer, --device, --label, --authority, \
                          --tenant-all or --issued-before";
@@ -147,7 +147,7 @@ impl SelectorArgs {
     }
 }
 
-impl ManyArgs {
+impl BulkSelectorArgs {
     fn choices(&self, tenant: &TenantName) -> Vec<Selector> {
         let tenant = || tenant.clone();
         let mut choices = Vec::new();
@@ -171,7 +171,7 @@ impl ManyArgs {
     }
 }
 
-fn one_of(mut choices: Vec<Target>, flags: &str) -> Result<Option<Target>, Error> {
+fn one_of(mut choices: Vec<CommandTarget>, flags: &str) -> Result<Option<CommandTarget>, Error> {
     if choices.len() > 1 {
         let named: Vec<String> = choices.iter().map(ToString::to_string).collect();
         let named = named.join("; ");
@@ -195,16 +195,16 @@ mod tests {
     use super::*;
 
     #[derive(Debug, Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         selector: SelectorArgs,
         #[arg(long, default_value = "default")]
         tenant: TenantName,
     }
 
-    fn select(line: &str) -> Result<Option<Target>, String> {
+    fn select(line: &str) -> Result<Option<CommandTarget>, String> {
         let words = std::iter::once("test").chain(line.split_whitespace());
-        let line = Line::try_parse_from(words).map_err(|error| error.to_string())?;
+        let line = TestCli::try_parse_from(words).map_err(|error| error.to_string())?;
         line.selector.within(&line.tenant).map_err(|error| error.to_string())
     }
 

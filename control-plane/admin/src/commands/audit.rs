@@ -3,36 +3,36 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use revoq_credentials::TenantName;
-use revoq_credentials::audit::Verifier;
+use revoq_credentials::audit::AuditChainVerifier;
 use revoq_proto::v1;
 use revoq_proto::v1::audit_client::AuditClient;
 use serde::Serialize;
 
-use crate::api::Api;
-use crate::app::App;
+use crate::api::ControlPlaneClient;
+use crate::app::CommandContext;
 use crate::commands::backup::read_export;
-use crate::commands::replay::{self, Replay};
+use crate::commands::replay::{self, ReplayAuditArgs};
 use crate::error::Error;
 use crate::parse;
-use crate::progress::Progress;
+use crate::progress::ProgressIndicator;
 use crate::view::{AuditEntry, List, hex};
 
 const PAGE_SIZE: u32 = 1_000;
 
 /// List, verify and replay the hash-chained audit log
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum AuditCommand {
     /// List entries, oldest first; --output json produces the export that `audit verify` reads
-    List(ListArgs),
+    List(ListAuditArgs),
     /// Verify the hash chain of the cluster's audit log, or of exported files offline
-    Verify(VerifyArgs),
+    Verify(VerifyAuditArgs),
     /// Replay the changes made after a backup on a restored cluster, and open it to devices
-    Replay(Replay),
+    Replay(ReplayAuditArgs),
 }
 
 /// The arguments of `audit list`.
 #[derive(Debug, Args)]
-pub struct ListArgs {
+pub struct ListAuditArgs {
     /// List only entries after this number [default: the newest entries]
     #[arg(long, value_name = "NUMBER")]
     pub after: Option<u64>,
@@ -46,7 +46,7 @@ pub struct ListArgs {
 
 /// The arguments of `audit verify`.
 #[derive(Debug, Args)]
-pub struct VerifyArgs {
+pub struct VerifyAuditArgs {
     /// Exports from `audit list --output json`, in order; if omitted, the cluster's log is verified
     pub files: Vec<PathBuf>,
     /// The previously recorded hash of the last entry, to detect truncation
@@ -55,7 +55,7 @@ pub struct VerifyArgs {
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Verified {
+pub(super) struct AuditVerification {
     pub(super) entries: u64,
     pub(super) first: u64,
     pub(super) last: u64,
@@ -66,12 +66,12 @@ pub(super) struct Verified {
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::Audit`].
-pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, command: AuditCommand) -> Result<(), Error> {
     match command {
-        Command::List(arguments) => list(app, &arguments).await,
-        Command::Replay(arguments) => replay::run(app, arguments).await,
-        Command::Verify(arguments) => {
-            let mut chain = Chain::default();
+        AuditCommand::List(arguments) => list(app, &arguments).await,
+        AuditCommand::Replay(arguments) => replay::run(app, arguments).await,
+        AuditCommand::Verify(arguments) => {
+            let mut chain = HashChainVerifier::default();
             if arguments.files.is_empty() {
                 verify_live(&app.api()?, &mut chain).await?;
             }
@@ -79,34 +79,34 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
                 chain.add_file(path)?;
             }
             let verified = chain.finish(arguments.expect_last.as_deref())?;
-            let Verified { entries, first, last, last_hash } = &verified;
-            app.screen.either(&verified, || {
+            let AuditVerification { entries, first, last, last_hash } = &verified;
+            app.output.document_or_text(&verified, || {
                 format!("{entries} entries verified, {first} to {last}\nlast hash: {last_hash}\n")
             })
         }
     }
 }
 
-async fn list(app: &mut App<'_>, arguments: &ListArgs) -> Result<(), Error> {
+async fn list(app: &mut CommandContext<'_>, arguments: &ListAuditArgs) -> Result<(), Error> {
     let scope = app.scope().await?;
-    let log = Log { api: &app.api()?, tenant: scope.as_ref() };
-    let progress = Progress::spinner("audit entries");
+    let log = AuditLogReader { api: &app.api()?, tenant: scope.as_ref() };
+    let progress = ProgressIndicator::spinner("audit entries");
     let list = match (arguments.all, arguments.after) {
         (true, _) => log.after(0, u64::MAX, &progress).await?,
         (false, Some(after)) => log.after(after, arguments.limit, &progress).await?,
         (false, None) => log.newest(arguments.limit, &progress).await?,
     };
     drop(progress);
-    app.screen.list(&list)
+    app.output.list(&list)
 }
 
 /// The audit log, optionally filtered by tenant.
-struct Log<'a> {
-    api: &'a Api,
+struct AuditLogReader<'a> {
+    api: &'a ControlPlaneClient,
     tenant: Option<&'a TenantName>,
 }
 
-impl Log<'_> {
+impl AuditLogReader<'_> {
     async fn page(&self, after: u64, page_size: u32) -> Result<v1::ListAuditResponse, Error> {
         let tenant = self.tenant.map(ToString::to_string).unwrap_or_default();
         let request = v1::ListAuditRequest { after, page_size, tenant };
@@ -119,7 +119,7 @@ impl Log<'_> {
         &self,
         mut after: u64,
         limit: u64,
-        progress: &Progress,
+        progress: &ProgressIndicator,
     ) -> Result<List<AuditEntry>, Error> {
         let mut list = List::<AuditEntry> { revision: None, items: Vec::new() };
         while (list.items.len() as u64) < limit {
@@ -140,7 +140,7 @@ impl Log<'_> {
 
     /// Returns the last `limit` entries. A tenant's entries may be sparse, so the search window grows until
     /// it holds enough.
-    async fn newest(&self, limit: u64, progress: &Progress) -> Result<List<AuditEntry>, Error> {
+    async fn newest(&self, limit: u64, progress: &ProgressIndicator) -> Result<List<AuditEntry>, Error> {
         let last = self.page(u64::MAX - 1, 1).await?.last;
         let mut back = limit;
         loop {
@@ -156,9 +156,9 @@ impl Log<'_> {
     }
 }
 
-async fn verify_live(api: &Api, chain: &mut Chain) -> Result<(), Error> {
-    let progress = Progress::bar(0, "audit entries");
-    let log = Log { api, tenant: None };
+async fn verify_live(api: &ControlPlaneClient, chain: &mut HashChainVerifier) -> Result<(), Error> {
+    let progress = ProgressIndicator::bar(0, "audit entries");
+    let log = AuditLogReader { api, tenant: None };
     let mut after = 0;
     loop {
         let page = log.page(after, PAGE_SIZE).await?;
@@ -180,46 +180,46 @@ async fn verify_live(api: &Api, chain: &mut Chain) -> Result<(), Error> {
         }
         progress.set(after);
         if after >= page.last {
-            return chain.demand_first("the cluster");
+            return chain.require_first_entry("the cluster");
         }
     }
 }
 
 /// Verifies the hash chain of consecutive entries.
 #[derive(Default)]
-pub(super) struct Chain {
-    verifier: Verifier,
+pub(super) struct HashChainVerifier {
+    verifier: AuditChainVerifier,
     entries: u64,
     first: Option<u64>,
 }
 
-impl Chain {
-    fn add(&mut self, entry: AuditEntry, place: &str) -> Result<(), Error> {
+impl HashChainVerifier {
+    fn add(&mut self, entry: AuditEntry, source_name: &str) -> Result<(), Error> {
         let number = entry.number;
         let entry = revoq_credentials::AuditEntry::try_from(entry)
-            .map_err(|error| Error::Audit(format!("{place}: entry {number}: {error}")))?;
-        self.verifier.check(&entry).map_err(|fault| Error::Audit(format!("{place}: {fault}")))?;
+            .map_err(|error| Error::Audit(format!("{source_name}: entry {number}: {error}")))?;
+        self.verifier.check(&entry).map_err(|fault| Error::Audit(format!("{source_name}: {fault}")))?;
         self.entries += 1;
         self.first.get_or_insert(number);
         Ok(())
     }
 
     pub(super) fn add_file(&mut self, path: &std::path::Path) -> Result<(), Error> {
-        let place = path.display().to_string();
-        read_export(path)?.into_iter().try_for_each(|entry| self.add(entry, &place))
+        let source_name = path.display().to_string();
+        read_export(path)?.into_iter().try_for_each(|entry| self.add(entry, &source_name))
     }
 
     /// Checks that the log starts at entry 1. A later start means that entries were removed.
-    fn demand_first(&self, place: &str) -> Result<(), Error> {
+    fn require_first_entry(&self, source_name: &str) -> Result<(), Error> {
         match self.first {
             Some(first) if first != 1 => {
-                Err(Error::Audit(format!("{place}: the log starts at entry {first}, not 1")))
+                Err(Error::Audit(format!("{source_name}: the log starts at entry {first}, not 1")))
             }
             _ => Ok(()),
         }
     }
 
-    pub(super) fn finish(&self, expected_last: Option<&str>) -> Result<Verified, Error> {
+    pub(super) fn finish(&self, expected_last: Option<&str>) -> Result<AuditVerification, Error> {
         let last = self.verifier.last();
         let (last, hash) = last.ok_or_else(|| Error::Audit("there are no entries".to_owned()))?;
         let last_hash = hex(&hash);
@@ -230,6 +230,6 @@ impl Chain {
             );
             return Err(Error::Audit(reason));
         }
-        Ok(Verified { entries: self.entries, first: self.first.unwrap_or(last), last, last_hash })
+        Ok(AuditVerification { entries: self.entries, first: self.first.unwrap_or(last), last, last_hash })
     }
 }

@@ -6,7 +6,7 @@ use revoq_credentials::{AuditEntry, Millis, Revision};
 use revoq_proto::v1;
 use tempfile::TempDir;
 
-use super::audit::Chain;
+use super::audit::HashChainVerifier;
 use crate::view::{AuditEntry as ExportedEntry, List};
 
 /// A log of `count` entries, as the cluster would have written it.
@@ -35,15 +35,15 @@ fn log(count: u64) -> Vec<ExportedEntry> {
     (1..=count).map(entry).collect()
 }
 
-fn export(folder: &TempDir, name: &str, entries: &[ExportedEntry]) -> PathBuf {
-    let path = folder.path().join(name);
+fn export(directory: &TempDir, name: &str, entries: &[ExportedEntry]) -> PathBuf {
+    let path = directory.path().join(name);
     let list = List { revision: Some(9), items: entries.to_vec() };
     std::fs::write(&path, serde_json::to_string_pretty(&list).expect("serializable")).expect("written");
     path
 }
 
 fn verify(paths: &[PathBuf]) -> Result<u64, String> {
-    let mut chain = Chain::default();
+    let mut chain = HashChainVerifier::default();
     let added = paths.iter().try_for_each(|path| chain.add_file(path));
     added
         .and_then(|()| chain.finish(None))
@@ -53,9 +53,9 @@ fn verify(paths: &[PathBuf]) -> Result<u64, String> {
 
 #[test]
 fn intact_exports_verify() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let all = log(10);
-    let (one, two) = (export(&folder, "1.json", &all[..6]), export(&folder, "2.json", &all[6..]));
+    let (one, two) = (export(&directory, "1.json", &all[..6]), export(&directory, "2.json", &all[6..]));
     assert_eq!(verify(&[one.clone(), two.clone()]), Ok(10));
     assert_eq!(verify(std::slice::from_ref(&two)), Ok(4), "a contiguous part verifies on its own");
     let error = verify(&[two, one]).expect_err("the wrong order");
@@ -64,10 +64,10 @@ fn intact_exports_verify() {
 
 #[test]
 fn the_expected_last_hash_detects_truncation() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let all = log(5);
-    let mut chain = Chain::default();
-    chain.add_file(&export(&folder, "cut.json", &all[..4])).expect("an intact prefix");
+    let mut chain = HashChainVerifier::default();
+    chain.add_file(&export(&directory, "cut.json", &all[..4])).expect("an intact prefix");
     chain.finish(Some(&all[3].hash.to_uppercase())).expect("the hash of its last entry");
     let error = chain.finish(Some(&all[4].hash)).expect_err("the last entry is gone").to_string();
     assert!(error.contains("missing at the end"), "{error}");
@@ -75,11 +75,11 @@ fn the_expected_last_hash_detects_truncation() {
 
 #[test]
 fn every_kind_of_tampering_is_detected() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let tampered = |change: &dyn Fn(&mut Vec<ExportedEntry>)| {
         let mut entries = log(5);
         change(&mut entries);
-        verify(&[export(&folder, "t.json", &entries)]).expect_err("tampered with")
+        verify(&[export(&directory, "t.json", &entries)]).expect_err("tampered with")
     };
     let fields: [fn(&mut ExportedEntry); 12] = [
         |e| e.number = 7,
@@ -112,8 +112,8 @@ fn every_kind_of_tampering_is_detected() {
 
 #[test]
 fn files_that_are_not_exports_are_rejected() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let path = folder.path().join("x.json");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = directory.path().join("x.json");
     for content in ["", "{}", "[]", "{\"items\":[{\"number\":1}]}"] {
         std::fs::write(&path, content).expect("written");
         let error = verify(std::slice::from_ref(&path)).expect_err(content);
@@ -123,8 +123,8 @@ fn files_that_are_not_exports_are_rejected() {
 
 #[test]
 fn exports_with_a_bom_crlf_or_utf16_verify() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let path = export(&folder, "x.json", &log(3));
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = export(&directory, "x.json", &log(3));
     let text = std::fs::read_to_string(&path).expect("own output");
     let marked = format!("\u{feff}{text}").replace('\n', "\r\n");
     for saved in [marked.clone().into_bytes(), marked.encode_utf16().flat_map(u16::to_le_bytes).collect()] {

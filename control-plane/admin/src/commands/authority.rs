@@ -8,29 +8,29 @@ use revoq_proto::v1::authorities_client::AuthoritiesClient;
 use revoq_proto::{pem, v1};
 use serde::Serialize;
 
-use crate::app::App;
+use crate::app::CommandContext;
 use crate::commands::arguments::ttl_ms;
 use crate::commands::changed;
-use crate::commands::registration::{NamingArgs, Registration};
+use crate::commands::registration::{DeviceTemplateArgs, RegistrationMode};
 use crate::commands::transition::{self, RevocationArgs, TransitionArgs};
 use crate::error::Error;
 use crate::fence::WaitArgs;
 use crate::files;
+use crate::output::details;
 use crate::parse;
-use crate::screen::details;
 use crate::view::{Authority, AuthorityCreated, Change, List, plural};
 
 /// Manage the authorities that sign device certificates, including external ones
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum AuthorityCommand {
     /// Create an authority with a new key
-    Create(CreateArgs),
+    Create(CreateAuthorityArgs),
     /// Trust an external authority
     ///
     /// Its devices can connect once their certificates are registered, either with
     /// `revoqctl certificate register` or, with --registration, on first connection. Suspending, revoking or
     /// deleting the authority rejects every registered certificate that it signed, and cuts their sessions.
-    Trust(TrustArgs),
+    Trust(TrustAuthorityArgs),
     /// Change how an external authority's certificates are registered
     ///
     /// If you omit --device-name or --label, its current value is kept. Existing devices keep their names and
@@ -39,39 +39,39 @@ pub enum Command {
     /// List the authorities of a tenant
     List,
     /// Show an authority
-    Show(NameArgs),
+    Show(AuthorityNameArgs),
     /// Print an authority's certificate as PEM, for devices and servers to trust
     Root {
         /// The target of the command.
         #[command(flatten)]
-        name: NameArgs,
+        name: AuthorityNameArgs,
         /// Write the certificate to a new file instead of printing it
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },
     /// Reject an authority's certificates until it is reactivated, and cut their sessions
-    Suspend(Named<TransitionArgs>),
+    Suspend(AuthorityTransitionArgs<TransitionArgs>),
     /// Undo a suspension
-    Reactivate(Named<TransitionArgs>),
+    Reactivate(AuthorityTransitionArgs<TransitionArgs>),
     /// Permanently reject an authority's certificates, and cut their sessions
-    Revoke(Named<RevocationArgs>),
+    Revoke(AuthorityTransitionArgs<RevocationArgs>),
     /// Delete an authority; its certificates are no longer accepted
-    Delete(Named<TransitionArgs>),
+    Delete(AuthorityTransitionArgs<TransitionArgs>),
 }
 
 /// The argument that names an authority.
 #[derive(Debug, Args)]
-pub struct NameArgs {
+pub struct AuthorityNameArgs {
     /// The authority's name
     pub name: AuthorityName,
 }
 
 /// The arguments of `authority create`.
 #[derive(Debug, Args)]
-pub struct CreateArgs {
+pub struct CreateAuthorityArgs {
     /// The target of the command.
     #[command(flatten)]
-    pub name: NameArgs,
+    pub name: AuthorityNameArgs,
     /// The subject's common name [default: the authority's name]
     #[arg(long, default_value = "", hide_default_value = true)]
     pub common_name: String,
@@ -82,19 +82,19 @@ pub struct CreateArgs {
 
 /// The arguments of `authority trust`.
 #[derive(Debug, Args)]
-pub struct TrustArgs {
+pub struct TrustAuthorityArgs {
     /// The target of the command.
     #[command(flatten)]
-    pub name: NameArgs,
+    pub name: AuthorityNameArgs,
     /// A PEM or DER file that contains only the authority's certificate
     #[arg(long, value_name = "FILE")]
     pub certificate: PathBuf,
     /// How the authority's certificates are registered
     #[arg(long, value_enum, default_value_t)]
-    pub registration: Registration,
+    pub registration: RegistrationMode,
     /// Templates for device names and labels.
     #[command(flatten)]
-    pub naming: NamingArgs,
+    pub naming: DeviceTemplateArgs,
 }
 
 /// The arguments of `authority registration`.
@@ -102,13 +102,13 @@ pub struct TrustArgs {
 pub struct RegistrationArgs {
     /// The target of the command.
     #[command(flatten)]
-    pub name: NameArgs,
+    pub name: AuthorityNameArgs,
     /// How the authority's certificates are registered
     #[arg(value_enum)]
-    pub registration: Registration,
+    pub registration: RegistrationMode,
     /// Templates for device names and labels.
     #[command(flatten)]
-    pub naming: NamingArgs,
+    pub naming: DeviceTemplateArgs,
     /// Whether to wait for the fence.
     #[command(flatten)]
     pub wait: WaitArgs,
@@ -116,10 +116,10 @@ pub struct RegistrationArgs {
 
 /// An authority's name, and the options of a transition.
 #[derive(Debug, Args)]
-pub struct Named<A: Args> {
+pub struct AuthorityTransitionArgs<A: Args> {
     /// The target of the command.
     #[command(flatten)]
-    pub name: NameArgs,
+    pub name: AuthorityNameArgs,
     /// The options of the transition.
     #[command(flatten)]
     pub how: A,
@@ -129,28 +129,30 @@ pub struct Named<A: Args> {
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::NotFound`], and those of [`transition::run`].
-pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, command: AuthorityCommand) -> Result<(), Error> {
     match command {
-        Command::Create(arguments) => create(app, arguments).await,
-        Command::Trust(arguments) => trust(app, arguments).await,
-        Command::Registration(arguments) => registration(app, arguments).await,
-        Command::List => {
-            let answer = list(app).await?;
-            app.screen.list(&List::<Authority>::new(answer.revision, answer.authorities))
+        AuthorityCommand::Create(arguments) => create(app, arguments).await,
+        AuthorityCommand::Trust(arguments) => trust(app, arguments).await,
+        AuthorityCommand::Registration(arguments) => registration(app, arguments).await,
+        AuthorityCommand::List => {
+            let response = list(app).await?;
+            app.output.list(&List::<Authority>::new(response.revision, response.authorities))
         }
-        Command::Show(arguments) => {
+        AuthorityCommand::Show(arguments) => {
             let found = find(app, &arguments).await?;
-            app.screen.one(&Authority::from(found))
+            app.output.one(&Authority::from(found))
         }
-        Command::Root { name, out } => root(app, &name, out).await,
-        Command::Suspend(of) => change(app, of.name, Transition::Suspend, &of.how).await,
-        Command::Reactivate(of) => change(app, of.name, Transition::Reactivate, &of.how).await,
-        Command::Revoke(of) => change(app, of.name, Transition::Revoke(of.how.reason), &of.how.how).await,
-        Command::Delete(of) => change(app, of.name, Transition::Delete, &of.how).await,
+        AuthorityCommand::Root { name, out } => root(app, &name, out).await,
+        AuthorityCommand::Suspend(of) => change(app, of.name, Transition::Suspend, &of.how).await,
+        AuthorityCommand::Reactivate(of) => change(app, of.name, Transition::Reactivate, &of.how).await,
+        AuthorityCommand::Revoke(of) => {
+            change(app, of.name, Transition::Revoke(of.how.reason), &of.how.how).await
+        }
+        AuthorityCommand::Delete(of) => change(app, of.name, Transition::Delete, &of.how).await,
     }
 }
 
-async fn create(app: &mut App<'_>, arguments: CreateArgs) -> Result<(), Error> {
+async fn create(app: &mut CommandContext<'_>, arguments: CreateAuthorityArgs) -> Result<(), Error> {
     let request = v1::CreateAuthorityRequest {
         tenant: app.tenant().await?.to_string(),
         name: arguments.name.name.to_string(),
@@ -158,12 +160,12 @@ async fn create(app: &mut App<'_>, arguments: CreateArgs) -> Result<(), Error> {
         ttl_ms: ttl_ms(arguments.ttl),
     };
     let call = |channel, request| async move { AuthoritiesClient::new(channel).create(request).await };
-    let answer = app.api()?.change(request, call).await?;
-    let created = AuthorityCreated::new(answer).ok_or(Error::Answer("the authority"))?;
-    app.screen.either(&created, || details(&created.authority))
+    let response = app.api()?.change(request, call).await?;
+    let created = AuthorityCreated::new(response).ok_or(Error::IncompleteResponse("the authority"))?;
+    app.output.document_or_text(&created, || details(&created.authority))
 }
 
-async fn trust(app: &mut App<'_>, arguments: TrustArgs) -> Result<(), Error> {
+async fn trust(app: &mut CommandContext<'_>, arguments: TrustAuthorityArgs) -> Result<(), Error> {
     let first_use = arguments.registration.rule(arguments.naming, None)?;
     let mut certificates = files::read_certificates(&arguments.certificate)?;
     if certificates.len() > 1 {
@@ -179,36 +181,36 @@ async fn trust(app: &mut App<'_>, arguments: TrustArgs) -> Result<(), Error> {
         first_use,
     };
     let call = |channel, request| async move { AuthoritiesClient::new(channel).trust(request).await };
-    let answer = app.api()?.change(request, call).await?;
-    let created = AuthorityCreated::new(answer).ok_or(Error::Answer("the authority"))?;
+    let response = app.api()?.change(request, call).await?;
+    let created = AuthorityCreated::new(response).ok_or(Error::IncompleteResponse("the authority"))?;
     app.warn(&created.warnings);
-    app.screen.either(&created, || {
+    app.output.document_or_text(&created, || {
         let linked = plural(created.linked.unwrap_or_default(), "registered certificate");
         format!(
             "{}\nIt signed {linked}. Suspending, revoking or deleting the authority rejects\n\
              every certificate that it signed and cuts their sessions. {}\n",
             details(&created.authority),
-            let_in(arguments.registration)
+            acceptance_note(arguments.registration)
         )
     })
 }
 
 /// Describes when an external authority's devices are accepted.
-fn let_in(registration: Registration) -> &'static str {
+fn acceptance_note(registration: RegistrationMode) -> &'static str {
     match registration {
-        Registration::Required => {
+        RegistrationMode::Required => {
             "Its devices can connect once their certificates are registered:\n\
              `revoqctl certificate register DEVICE FILE`."
         }
-        Registration::OnFirstUse => "Its devices are registered when they first connect.",
-        Registration::OnApproval => {
+        RegistrationMode::OnFirstUse => "Its devices are registered when they first connect.",
+        RegistrationMode::OnApproval => {
             "Its devices are registered when they first connect, and accepted\n\
              once you approve them: `revoqctl session refused` shows how."
         }
     }
 }
 
-async fn registration(app: &mut App<'_>, arguments: RegistrationArgs) -> Result<(), Error> {
+async fn registration(app: &mut CommandContext<'_>, arguments: RegistrationArgs) -> Result<(), Error> {
     let RegistrationArgs { name, registration, naming, wait } = arguments;
     let before = find(app, &name).await?.first_use;
     let request = v1::SetFirstUseRequest {
@@ -219,45 +221,49 @@ async fn registration(app: &mut App<'_>, arguments: RegistrationArgs) -> Result<
     let call = |channel, request| async move { AuthoritiesClient::new(channel).set_first_use(request).await };
     let api = app.api()?;
     let change = Change::from(api.change(request, call).await?);
-    changed::show(app, &api, change, wait, format!("{}\n", let_in(registration))).await
+    changed::show(app, &api, change, wait, format!("{}\n", acceptance_note(registration))).await
 }
 
-async fn list(app: &App<'_>) -> Result<v1::ListAuthoritiesResponse, Error> {
+async fn list(app: &CommandContext<'_>) -> Result<v1::ListAuthoritiesResponse, Error> {
     let request = v1::ListAuthoritiesRequest { tenant: app.tenant().await?.to_string() };
     let call = |channel, request| async move { AuthoritiesClient::new(channel).list(request).await };
     app.api()?.read(request, call).await
 }
 
-async fn find(app: &App<'_>, wanted: &NameArgs) -> Result<v1::Authority, Error> {
+async fn find(app: &CommandContext<'_>, wanted: &AuthorityNameArgs) -> Result<v1::Authority, Error> {
     let all = list(app).await?.authorities;
     let remedy = "`revoqctl authority list` shows the tenant's authorities; check --tenant";
     let missing = || Error::NotFound { what: "authority", value: wanted.name.to_string(), remedy };
     all.into_iter().find(|authority| authority.name == wanted.name.as_str()).ok_or_else(missing)
 }
 
-async fn root(app: &mut App<'_>, name: &NameArgs, out: Option<PathBuf>) -> Result<(), Error> {
+async fn root(
+    app: &mut CommandContext<'_>,
+    name: &AuthorityNameArgs,
+    out: Option<PathBuf>,
+) -> Result<(), Error> {
     #[derive(Serialize)]
-    struct Root {
+    struct RootCertificate {
         pem: String,
     }
     let request = v1::AuthorityName { tenant: app.tenant().await?.to_string(), name: name.name.to_string() };
     let call = |channel, request| async move { AuthoritiesClient::new(channel).root(request).await };
-    let answer = app.api()?.read(request, call).await?;
-    let root = Root { pem: pem::encode(pem::CERTIFICATE, &answer.certificate) };
+    let response = app.api()?.read(request, call).await?;
+    let root = RootCertificate { pem: pem::encode(pem::CERTIFICATE, &response.certificate) };
     if let Some(path) = out {
         files::write(&path, &root.pem, files::PUBLIC, false)?;
         app.note(&format!("written to {}", path.display()));
-        return app.screen.document(&root);
+        return app.output.document(&root);
     }
-    app.screen.either(&root, || root.pem.clone())
+    app.output.document_or_text(&root, || root.pem.clone())
 }
 
 async fn change(
-    app: &mut App<'_>,
-    name: NameArgs,
+    app: &mut CommandContext<'_>,
+    name: AuthorityNameArgs,
     transition: Transition,
-    how: &TransitionArgs,
+    options: &TransitionArgs,
 ) -> Result<(), Error> {
     let selector = Selector::Authority { tenant: app.tenant().await?, name: name.name };
-    transition::run(app, selector, transition, how).await
+    transition::run(app, selector, transition, options).await
 }

@@ -21,22 +21,22 @@ use revoq_proto::v1::backups_client::BackupsClient;
 use tokio::io::AsyncWriteExt as _;
 use tonic::{Status, Streaming};
 
-use crate::api::by_secret;
-use crate::app::App;
+use crate::api::channel_with_secret;
+use crate::app::CommandContext;
 use crate::error::Error;
 use crate::files;
 use crate::parse;
 use crate::view::{AuditEntry, List};
 
-const BACKUP: &str = ".backup";
-const AUDIT: &str = "audit-";
+const BACKUP_SUFFIX: &str = ".backup";
+const AUDIT_PREFIX: &str = "audit-";
 const PAGE_SIZE: u32 = 1_000;
-const TOO_OLD: &str =
+const REPLICA_TOO_OLD: &str =
     "this replica is too old to back up messages: upgrade all replicas, or leave out --messages";
 
 /// The arguments of `cluster backup`.
 #[derive(Debug, Args)]
-pub struct BackUp {
+pub struct BackupArgs {
     /// A new file, or - for standard output; with --keep, a directory
     #[arg(value_name = "FILE|DIRECTORY")]
     target: PathBuf,
@@ -58,18 +58,18 @@ pub struct BackUp {
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::File`].
-pub(super) async fn run(app: &mut App<'_>, arguments: BackUp) -> Result<(), Error> {
-    let BackUp { target, messages, keep, every, secret } = arguments;
+pub(super) async fn run(app: &mut CommandContext<'_>, arguments: BackupArgs) -> Result<(), Error> {
+    let BackupArgs { target, messages, keep, every, secret } = arguments;
     // Not an error, because the variable is often set in a shell that also has a context.
     if secret.is_some() && app.global().endpoint.is_empty() {
         app.note(
             "the replicas' secret is not used without --endpoint; using the administrator's certificate",
         );
     }
-    let source = Source::new(app, secret, messages)?;
+    let source = BackupSource::new(app, secret, messages)?;
     if let Some(keep) = keep {
-        let folder = Folder { path: &target, source: &source };
-        return folder.update(app, usize::try_from(keep).unwrap_or(usize::MAX), every).await;
+        let directory = BackupDirectory { path: &target, source: &source };
+        return directory.update(app, usize::try_from(keep).unwrap_or(usize::MAX), every).await;
     }
     if target == Path::new("-") {
         // `tokio::io::stdout` would wait for the lock that `main` holds.
@@ -82,7 +82,7 @@ pub(super) async fn run(app: &mut App<'_>, arguments: BackUp) -> Result<(), Erro
 }
 
 /// The cluster to back up.
-struct Source {
+struct BackupSource {
     channel: ControlChannel,
     /// Proof of the replicas' secret. Without it, the administrator's certificate is used.
     proof: Option<Vec<u8>>,
@@ -92,40 +92,44 @@ struct Source {
 }
 
 /// Why a transfer failed.
-enum Failure {
+enum TransferError {
     Write(io::Error),
     Status(Status),
 }
 
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Failure {
-        Failure::Write(error)
+impl From<io::Error> for TransferError {
+    fn from(error: io::Error) -> TransferError {
+        TransferError::Write(error)
     }
 }
 
-impl From<Status> for Failure {
-    fn from(status: Status) -> Failure {
-        Failure::Status(status)
+impl From<Status> for TransferError {
+    fn from(status: Status) -> TransferError {
+        TransferError::Status(status)
     }
 }
 
-impl Failure {
+impl TransferError {
     fn at(self, path: &Path) -> Error {
         match self {
-            Failure::Write(error) => Error::file("write", path)(error),
-            Failure::Status(status) => status.into(),
+            TransferError::Write(error) => Error::file("write", path)(error),
+            TransferError::Status(status) => status.into(),
         }
     }
 }
 
-impl Source {
-    fn new(app: &App<'_>, secret: Option<Secret>, includes_messages: bool) -> Result<Source, Error> {
+impl BackupSource {
+    fn new(
+        app: &CommandContext<'_>,
+        secret: Option<Secret>,
+        includes_messages: bool,
+    ) -> Result<BackupSource, Error> {
         let (endpoints, timeout) = (&app.global().endpoint, app.global().timeout);
         let (channel, proof) = match secret.filter(|_| !endpoints.is_empty()) {
-            Some(secret) => (by_secret(endpoints, &secret)?, Some(secret.proof())),
+            Some(secret) => (channel_with_secret(endpoints, &secret)?, Some(secret.proof())),
             None => (app.api()?.channel().clone(), None),
         };
-        Ok(Source { channel, proof, includes_messages, timeout })
+        Ok(BackupSource { channel, proof, includes_messages, timeout })
     }
 
     async fn parts(&self) -> Result<Streaming<v1::BackupPart>, Status> {
@@ -145,7 +149,7 @@ impl Source {
 
     /// Writes asynchronously: if a slow disk or pipe blocked this thread, the connection would miss its
     /// keep-alive pings and be closed.
-    async fn write(&self, out: &mut tokio::fs::File) -> Result<(), Failure> {
+    async fn write(&self, out: &mut tokio::fs::File) -> Result<(), TransferError> {
         let mut parts = self.parts().await?;
         let mut next = parts.message().await?;
         let lacks_messages = |first: &v1::BackupPart| {
@@ -153,7 +157,7 @@ impl Source {
         };
         // Releases before 0.3.0 ignore the request for messages.
         if self.includes_messages && next.as_ref().is_some_and(lacks_messages) {
-            return Err(Status::failed_precondition(TOO_OLD).into());
+            return Err(Status::failed_precondition(REPLICA_TOO_OLD).into());
         }
         while let Some(part) = next {
             out.write_all(&part.data).await?;
@@ -171,20 +175,20 @@ impl Source {
             return Err(Error::file("write", path)(io::ErrorKind::AlreadyExists.into()));
         }
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let beside = path.with_file_name(format!(".{name}.part"));
+        let temporary = path.with_file_name(format!(".{name}.part"));
         let open = || {
             let options = &mut File::options();
-            options.write(true).create(true).truncate(true).mode(files::PRIVATE).open(&beside)
+            options.write(true).create(true).truncate(true).mode(files::PRIVATE).open(&temporary)
         };
-        let mut file = tokio::fs::File::from(open().map_err(Error::file("write", &beside))?);
-        let written: Result<(), Failure> = async {
+        let mut file = tokio::fs::File::from(open().map_err(Error::file("write", &temporary))?);
+        let written: Result<(), TransferError> = async {
             self.write(&mut file).await?;
             file.sync_all().await?;
-            Ok(fs::rename(&beside, path)?)
+            Ok(fs::rename(&temporary, path)?)
         }
         .await;
         written.map_err(|failure| {
-            let _ = fs::remove_file(&beside);
+            let _ = fs::remove_file(&temporary);
             failure.at(path)
         })
     }
@@ -212,14 +216,19 @@ impl Source {
 }
 
 /// A directory of backups.
-struct Folder<'a> {
+struct BackupDirectory<'a> {
     path: &'a Path,
-    source: &'a Source,
+    source: &'a BackupSource,
 }
 
-impl Folder<'_> {
-    async fn update(&self, app: &mut App<'_>, keep: usize, every: Option<Duration>) -> Result<(), Error> {
-        files::make_private_folder(self.path)?;
+impl BackupDirectory<'_> {
+    async fn update(
+        &self,
+        app: &mut CommandContext<'_>,
+        keep: usize,
+        every: Option<Duration>,
+    ) -> Result<(), Error> {
+        files::create_private_directory(self.path)?;
         let (backups, exports) = (self.backups()?, exports(self.path)?);
         let newest = backups.last().map(|(summary, _)| summary);
         let exported = exports.last().map(|export| export.last);
@@ -232,7 +241,7 @@ impl Folder<'_> {
                 || every.is_none_or(|every| now().0 >= newest.header.time.0 + millis(every))
         };
         if newest.is_none_or(is_due) {
-            let path = self.path.join(format!("{}{BACKUP}", now().to_string().replace(':', "-")));
+            let path = self.path.join(format!("{}{BACKUP_SUFFIX}", now().to_string().replace(':', "-")));
             self.source.save(&path).await?;
             app.note(&format!("written to {}", path.display()));
         }
@@ -240,7 +249,12 @@ impl Folder<'_> {
     }
 
     /// Exports the audit entries after `after`, one file per page.
-    async fn export(&self, app: &mut App<'_>, mut after: u64, last: Option<&Export>) -> Result<(), Error> {
+    async fn export(
+        &self,
+        app: &mut CommandContext<'_>,
+        mut after: u64,
+        last: Option<&AuditExportFile>,
+    ) -> Result<(), Error> {
         if let Some(export) = last {
             self.check_continues(export).await?;
         }
@@ -249,11 +263,10 @@ impl Folder<'_> {
             let (Some(first), Some(last)) = (page.entries.first(), page.entries.last()) else {
                 return Ok(());
             };
-            let path = self.path.join(format!("{AUDIT}{:012}-{:012}.json", first.number, last.number));
+            let path = self.path.join(format!("{AUDIT_PREFIX}{:012}-{:012}.json", first.number, last.number));
             after = last.number;
             let list = List::<AuditEntry>::new(page.revision, page.entries);
-            let text =
-                serde_json::to_string(&list).expect("output types always serialize");
+            let text = serde_json::to_string(&list).expect("output types always serialize");
             files::write(&path, &text, files::PRIVATE, true)?;
             app.note(&format!("written to {}", path.display()));
             if after >= page.last {
@@ -264,7 +277,7 @@ impl Folder<'_> {
 
     /// Rejects exports of another audit log. A restored cluster's log continues from the backup, not from the
     /// lost log.
-    async fn check_continues(&self, export: &Export) -> Result<(), Error> {
+    async fn check_continues(&self, export: &AuditExportFile) -> Result<(), Error> {
         let exported = read_export(&export.path)?.pop().map(|entry| entry.hash);
         let page = self.source.audit(export.last - 1).await?;
         let here = page.entries.into_iter().next().map(|entry| AuditEntry::from(entry).hash);
@@ -280,8 +293,8 @@ impl Folder<'_> {
     /// Returns the backups, oldest first.
     fn backups(&self) -> Result<Vec<(Summary, PathBuf)>, Error> {
         let mut backups = Vec::new();
-        for path in files_of(self.path)? {
-            if path.to_string_lossy().ends_with(BACKUP) {
+        for path in list_directory(self.path)? {
+            if path.to_string_lossy().ends_with(BACKUP_SUFFIX) {
                 backups.extend(
                     summary(&path).map_err(Error::file("read", &path))?.map(|summary| (summary, path)),
                 );
@@ -304,19 +317,19 @@ impl Folder<'_> {
 }
 
 /// A file of audit entries in a backup directory.
-struct Export {
+struct AuditExportFile {
     last: u64,
     path: PathBuf,
 }
 
 /// Returns the exports in a directory, in order.
-fn exports(folder: &Path) -> Result<Vec<Export>, Error> {
+fn exports(directory: &Path) -> Result<Vec<AuditExportFile>, Error> {
     let export = |path: PathBuf| {
         let name = path.file_name()?.to_str()?;
-        let (_, last) = name.strip_prefix(AUDIT)?.strip_suffix(".json")?.split_once('-')?;
-        Some(Export { last: last.parse().ok()?, path })
+        let (_, last) = name.strip_prefix(AUDIT_PREFIX)?.strip_suffix(".json")?.split_once('-')?;
+        Some(AuditExportFile { last: last.parse().ok()?, path })
     };
-    let mut exports: Vec<_> = files_of(folder)?.into_iter().filter_map(export).collect();
+    let mut exports: Vec<_> = list_directory(directory)?.into_iter().filter_map(export).collect();
     exports.sort_by_key(|export| export.last);
     Ok(exports)
 }
@@ -346,9 +359,9 @@ pub(super) fn read_export(path: &Path) -> Result<Vec<AuditEntry>, Error> {
     Ok(list.items)
 }
 
-fn files_of(folder: &Path) -> Result<Vec<PathBuf>, Error> {
-    let read = || fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>();
-    read().map_err(Error::file("read", folder))
+fn list_directory(directory: &Path) -> Result<Vec<PathBuf>, Error> {
+    let read = || fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>();
+    read().map_err(Error::file("read", directory))
 }
 
 /// Returns `None` if the file is not a backup of a known version.

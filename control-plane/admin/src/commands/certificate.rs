@@ -7,24 +7,24 @@ use revoq_proto::v1;
 use revoq_proto::v1::certificates_client::CertificatesClient;
 use revoq_proto::v1::devices_client::DevicesClient;
 
-use crate::api::Api;
-use crate::app::App;
-use crate::commands::arguments::{CertificateArgs, LimitArg, SelectorArgs};
-use crate::commands::issue::{self, IssueArgs, SignArgs};
+use crate::api::ControlPlaneClient;
+use crate::app::CommandContext;
+use crate::commands::arguments::{CertificateSelectorArgs, LimitArg, SelectorArgs};
+use crate::commands::issue::{self, IssueCertificateArgs, SignCertificateArgs};
 use crate::commands::pages::{self, Page};
 use crate::commands::transition::{self, RevocationArgs, TransitionArgs};
 use crate::error::Error;
-use crate::parse::Target;
-use crate::screen::rows;
-use crate::view::{Certificate, Explanation, List};
+use crate::output::rows;
+use crate::parse::CommandTarget;
+use crate::view::{Certificate, CredentialExplanation, List};
 
 /// Manage device certificates
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum CertificateCommand {
     /// Issue a certificate with a new key, which is shown once and stored nowhere
-    Issue(IssueArgs),
+    Issue(IssueCertificateArgs),
     /// Issue a certificate for the device's own key, from a certificate signing request
-    Sign(SignArgs),
+    Sign(SignCertificateArgs),
     /// Register an existing certificate, even a self-signed, CA:TRUE or X.509 v1 one
     Register {
         /// The device; created if it does not exist
@@ -34,24 +34,24 @@ pub enum Command {
         certificate: PathBuf,
     },
     /// List certificates
-    List(ListArgs),
+    List(ListCertificatesArgs),
     /// Show a certificate
-    Show(CertificateArgs),
+    Show(CertificateSelectorArgs),
     /// Explain whether a broker node would accept a certificate now, and why
     Explain(SelectorArgs),
     /// Reject certificates until they are reactivated, and cut their sessions
-    Suspend(Selected<TransitionArgs>),
+    Suspend(CertificateTransitionArgs<TransitionArgs>),
     /// Undo a suspension
-    Reactivate(Selected<TransitionArgs>),
+    Reactivate(CertificateTransitionArgs<TransitionArgs>),
     /// Permanently reject certificates, and cut their sessions
-    Revoke(Selected<RevocationArgs>),
+    Revoke(CertificateTransitionArgs<RevocationArgs>),
     /// Delete certificates; those that an authority issued are still rejected until they expire
-    Delete(Selected<TransitionArgs>),
+    Delete(CertificateTransitionArgs<TransitionArgs>),
 }
 
 /// The arguments of `certificate list`.
 #[derive(Debug, Args)]
-pub struct ListArgs {
+pub struct ListCertificatesArgs {
     /// List only this device's certificates
     #[arg(long)]
     pub device: Option<DeviceName>,
@@ -60,7 +60,7 @@ pub struct ListArgs {
     pub authority: Option<AuthorityName>,
     /// List only certificates in this state, regardless of the state of their device, authority or tenant
     #[arg(long, value_enum)]
-    pub state: Option<StateName>,
+    pub state: Option<CredentialStateArg>,
     /// The maximum number of results.
     #[command(flatten)]
     pub limit: LimitArg,
@@ -68,7 +68,7 @@ pub struct ListArgs {
 
 /// A certificate selector, and the options of a transition.
 #[derive(Debug, Args)]
-pub struct Selected<A: Args> {
+pub struct CertificateTransitionArgs<A: Args> {
     /// The certificates to change.
     #[command(flatten)]
     pub selector: SelectorArgs,
@@ -80,7 +80,7 @@ pub struct Selected<A: Args> {
 /// A value of `--state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 #[expect(missing_docs, reason = "documented on `State`")]
-pub enum StateName {
+pub enum CredentialStateArg {
     Inactive,
     Active,
     Suspended,
@@ -88,14 +88,14 @@ pub enum StateName {
     Deleted,
 }
 
-impl From<StateName> for v1::State {
-    fn from(name: StateName) -> v1::State {
+impl From<CredentialStateArg> for v1::State {
+    fn from(name: CredentialStateArg) -> v1::State {
         v1::State::from(match name {
-            StateName::Inactive => State::Inactive,
-            StateName::Active => State::Active,
-            StateName::Suspended => State::Suspended,
-            StateName::Revoked => State::Revoked,
-            StateName::Deleted => State::Deleted,
+            CredentialStateArg::Inactive => State::Inactive,
+            CredentialStateArg::Active => State::Active,
+            CredentialStateArg::Suspended => State::Suspended,
+            CredentialStateArg::Revoked => State::Revoked,
+            CredentialStateArg::Deleted => State::Deleted,
         })
     }
 }
@@ -104,36 +104,38 @@ impl From<StateName> for v1::State {
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::File`], and those of [`transition::run`].
-pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, command: CertificateCommand) -> Result<(), Error> {
     match command {
-        Command::Issue(arguments) => issue::issue(app, &arguments).await,
-        Command::Sign(arguments) => issue::sign(app, &arguments).await,
-        Command::Register { device, certificate } => issue::register(app, &device, &certificate).await,
-        Command::List(arguments) => list(app, &arguments).await,
-        Command::Show(arguments) => {
+        CertificateCommand::Issue(arguments) => issue::issue(app, &arguments).await,
+        CertificateCommand::Sign(arguments) => issue::sign(app, &arguments).await,
+        CertificateCommand::Register { device, certificate } => {
+            issue::register(app, &device, &certificate).await
+        }
+        CertificateCommand::List(arguments) => list(app, &arguments).await,
+        CertificateCommand::Show(arguments) => {
             let selector = arguments.target()?.wire;
             let call = |channel, request| async move { CertificatesClient::new(channel).show(request).await };
             let answer = app.api()?.read(selector, call).await?;
-            app.screen.one(&Certificate::from(answer))
+            app.output.one(&Certificate::from(answer))
         }
-        Command::Explain(arguments) => explain(app, &arguments.target(app).await?).await,
-        Command::Suspend(of) => {
+        CertificateCommand::Explain(arguments) => explain(app, &arguments.target(app).await?).await,
+        CertificateCommand::Suspend(of) => {
             transition::run(app, of.selector.target(app).await?, Transition::Suspend, &of.how).await
         }
-        Command::Reactivate(of) => {
+        CertificateCommand::Reactivate(of) => {
             transition::run(app, of.selector.target(app).await?, Transition::Reactivate, &of.how).await
         }
-        Command::Revoke(of) => {
+        CertificateCommand::Revoke(of) => {
             let transition = Transition::Revoke(of.how.reason);
             transition::run(app, of.selector.target(app).await?, transition, &of.how.how).await
         }
-        Command::Delete(of) => {
+        CertificateCommand::Delete(of) => {
             transition::run(app, of.selector.target(app).await?, Transition::Delete, &of.how).await
         }
     }
 }
 
-async fn list(app: &mut App<'_>, arguments: &ListArgs) -> Result<(), Error> {
+async fn list(app: &mut CommandContext<'_>, arguments: &ListCertificatesArgs) -> Result<(), Error> {
     let api = app.api()?;
     let text = |name: Option<&str>| name.unwrap_or_default().to_owned();
     let state = arguments.state.map_or(v1::State::Unspecified, v1::State::from);
@@ -155,14 +157,14 @@ async fn list(app: &mut App<'_>, arguments: &ListArgs) -> Result<(), Error> {
         }
     };
     let list: List<Certificate> = pages::collect("certificates", arguments.limit.limit, fetch).await?;
-    app.screen.list(&list)
+    app.output.list(&list)
 }
 
-async fn explain(app: &mut App<'_>, target: &Target) -> Result<(), Error> {
+async fn explain(app: &mut CommandContext<'_>, target: &CommandTarget) -> Result<(), Error> {
     let api = app.api()?;
     let Selector::Device { tenant, name } = &target.selector else {
         let explanation = explain_one(&api, target.wire.clone()).await?;
-        return app.screen.either(&explanation, || text(&explanation));
+        return app.output.document_or_text(&explanation, || text(&explanation));
     };
     // A device can authenticate with any of its certificates, so explain each one.
     let request = v1::DeviceName { tenant: tenant.to_string(), name: name.to_string() };
@@ -176,15 +178,18 @@ async fn explain(app: &mut App<'_>, target: &Target) -> Result<(), Error> {
     if list.items.is_empty() {
         app.note(&format!("device {name} has no certificates: it cannot authenticate with one"));
     }
-    app.screen.either(&list, || list.items.iter().map(text).collect::<Vec<_>>().join("\n"))
+    app.output.document_or_text(&list, || list.items.iter().map(text).collect::<Vec<_>>().join("\n"))
 }
 
-async fn explain_one(api: &Api, selector: v1::Selector) -> Result<Explanation, Error> {
+async fn explain_one(
+    api: &ControlPlaneClient,
+    selector: v1::Selector,
+) -> Result<CredentialExplanation, Error> {
     let call = |channel, request| async move { CertificatesClient::new(channel).explain(request).await };
-    api.read(selector, call).await.map(Explanation::from)
+    api.read(selector, call).await.map(CredentialExplanation::from)
 }
 
-fn text(explanation: &Explanation) -> String {
+fn text(explanation: &CredentialExplanation) -> String {
     let verdict = if explanation.allowed { "would be accepted" } else { "would be rejected" };
     format!("{}{verdict} (at revision {})\n", rows(&explanation.checks), explanation.revision)
 }

@@ -6,20 +6,20 @@ use revoq_proto::v1::cluster_client::ClusterClient;
 use revoq_proto::{pem, v1};
 use serde::Serialize;
 
-use crate::app::App;
+use crate::app::CommandContext;
 use crate::commands::arguments::ttl_ms;
-use crate::commands::backup::{self, BackUp};
-use crate::commands::resize::{self, Resize};
-use crate::commands::transition::{a_person_is_there, confirm};
+use crate::commands::backup::{self, BackupArgs};
+use crate::commands::resize::{self, ResizeClusterArgs};
+use crate::commands::transition::{confirm_irreversible, is_interactive};
 use crate::error::Error;
 use crate::fence;
+use crate::output::{details, rows};
 use crate::parse;
-use crate::screen::{details, rows};
 use crate::view::{Change, List, Status, Timestamp};
 
 /// Inspect the cluster, manage its membership, and back it up or recover it
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum ClusterCommand {
     /// Show the cluster, each replica's lag, and whether it is safe to stop one
     Status,
     /// List replicas and broker nodes
@@ -28,7 +28,7 @@ pub enum Command {
     Join {
         /// The kind of node that may join
         #[arg(long, value_enum)]
-        kind: Kind,
+        kind: NodeKindArg,
         /// How many times the token can be used; 0 means unlimited (broker nodes only)
         #[arg(long, default_value_t = 1)]
         uses: u32,
@@ -42,7 +42,7 @@ pub enum Command {
         node: u64,
     },
     /// Set the list of replicas: unlisted replicas are removed, and new ones may join
-    Resize(Resize),
+    Resize(ResizeClusterArgs),
     /// Continue with this replica alone, after a majority of the replicas was permanently lost
     #[command(visible_alias = "force-recover")]
     Restore {
@@ -51,7 +51,7 @@ pub enum Command {
         others_are_lost: bool,
     },
     /// Restart a message log that has permanently lost its quorum, from the most complete surviving copy
-    RecoverMessages(RecoverMessages),
+    RecoverMessages(RecoverMessagesArgs),
     /// Confirm that a jump of the only replica's clock is correct; whatever is due by the new time expires
     AcceptClock {
         /// Show how far cluster time would move, and change nothing
@@ -59,7 +59,7 @@ pub enum Command {
         dry_run: bool,
     },
     /// Write a backup, encrypted with the replicas' secret
-    Backup(BackUp),
+    Backup(BackupArgs),
     /// Print the cluster authority's certificate as PEM
     Root,
     /// Wait until every broker node has confirmed a revision or is fenced
@@ -74,7 +74,7 @@ pub enum Command {
 
 /// The arguments of `cluster recover-messages`.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct RecoverMessages {
+pub struct RecoverMessagesArgs {
     /// Remove unreachable replicas from the cluster, instead of failing
     #[arg(long)]
     others_are_lost: bool,
@@ -88,18 +88,18 @@ pub struct RecoverMessages {
 
 /// The kind of node that a join token admits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Kind {
+pub enum NodeKindArg {
     /// A broker node.
     Broker,
     /// A replica of the control plane.
     Replica,
 }
 
-impl From<Kind> for v1::NodeKind {
-    fn from(kind: Kind) -> v1::NodeKind {
+impl From<NodeKindArg> for v1::NodeKind {
+    fn from(kind: NodeKindArg) -> v1::NodeKind {
         match kind {
-            Kind::Broker => v1::NodeKind::Broker,
-            Kind::Replica => v1::NodeKind::Replica,
+            NodeKindArg::Broker => v1::NodeKind::Broker,
+            NodeKindArg::Replica => v1::NodeKind::Replica,
         }
     }
 }
@@ -111,22 +111,22 @@ struct JoinToken {
 }
 
 #[derive(Serialize)]
-struct Restored {
+struct ForceRecoverResult {
     replica: String,
     revision: u64,
 }
 
 #[derive(Serialize)]
-struct RecoveredMessages {
+struct RecoverMessagesResult {
     dry_run: bool,
     replica: String,
     last_index: u64,
     removed: Vec<String>,
 }
 
-impl RecoveredMessages {
+impl RecoverMessagesResult {
     fn summary(&self) -> String {
-        let RecoveredMessages { dry_run, replica, last_index, removed } = self;
+        let RecoverMessagesResult { dry_run, replica, last_index, removed } = self;
         let (restart, remove) =
             if *dry_run { ("would restart", "would be") } else { ("has restarted", "was") };
         let source = match last_index {
@@ -143,14 +143,14 @@ impl RecoveredMessages {
 }
 
 #[derive(Serialize)]
-struct AcceptedClock {
+struct AcceptClockResult {
     dry_run: bool,
     before: Timestamp,
     after: Timestamp,
 }
 
 #[derive(Serialize)]
-struct Root {
+struct RootCertificate {
     pem: String,
 }
 
@@ -158,99 +158,107 @@ struct Root {
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::Unconfirmed`].
-pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, command: ClusterCommand) -> Result<(), Error> {
     match command {
-        Command::Status => {
+        ClusterCommand::Status => {
             let status = status(app).await?;
             let groups =
                 if status.groups.is_empty() { String::new() } else { rows(&status.members()) + "\n" };
-            app.screen.either(&status, || format!("{}\n{groups}{}", details(&status), rows(&status.nodes)))
+            app.output.document_or_text(&status, || {
+                format!("{}\n{groups}{}", details(&status), rows(&status.nodes))
+            })
         }
-        Command::Nodes => {
+        ClusterCommand::Nodes => {
             let status = status(app).await?;
-            app.screen.list(&List { revision: Some(status.revision), items: status.nodes })
+            app.output.list(&List { revision: Some(status.revision), items: status.nodes })
         }
-        Command::Join { kind, uses, ttl } => join(app, kind, uses, ttl).await,
-        Command::Remove { node } => {
+        ClusterCommand::Join { kind, uses, ttl } => join(app, kind, uses, ttl).await,
+        ClusterCommand::Remove { node } => {
             let call =
                 |channel, request| async move { ClusterClient::new(channel).remove_node(request).await };
-            let answer = app.api()?.change(v1::RemoveNodeRequest { node }, call).await?;
-            let text = format!("node {node} removed; revision {}\n", answer.revision);
-            app.screen.either(&Change::from(answer), || text)
+            let response = app.api()?.change(v1::RemoveNodeRequest { node }, call).await?;
+            let text = format!("node {node} removed; revision {}\n", response.revision);
+            app.output.document_or_text(&Change::from(response), || text)
         }
-        Command::Resize(resize) => resize::run(app, resize).await,
-        Command::Restore { .. } => restore(app).await,
-        Command::RecoverMessages(arguments) => recover_messages(app, arguments).await,
-        Command::AcceptClock { dry_run } => accept_clock(app, dry_run).await,
-        Command::Backup(arguments) => backup::run(app, arguments).await,
-        Command::Root => {
+        ClusterCommand::Resize(resize) => resize::run(app, resize).await,
+        ClusterCommand::Restore { .. } => restore(app).await,
+        ClusterCommand::RecoverMessages(arguments) => recover_messages(app, arguments).await,
+        ClusterCommand::AcceptClock { dry_run } => accept_clock(app, dry_run).await,
+        ClusterCommand::Backup(arguments) => backup::run(app, arguments).await,
+        ClusterCommand::Root => {
             let call = |channel, request| async move { ClusterClient::new(channel).root(request).await };
-            let answer = app.api()?.read(v1::ClusterRootRequest {}, call).await?;
-            let root = Root { pem: pem::encode(pem::CERTIFICATE, &answer.certificate) };
-            app.screen.either(&root, || root.pem.clone())
+            let response = app.api()?.read(v1::ClusterRootRequest {}, call).await?;
+            let root = RootCertificate { pem: pem::encode(pem::CERTIFICATE, &response.certificate) };
+            app.output.document_or_text(&root, || root.pem.clone())
         }
-        Command::Fence { revision, wait_timeout } => {
+        ClusterCommand::Fence { revision, wait_timeout } => {
             let fence = fence::wait(&app.api()?, revision, wait_timeout).await?;
-            app.screen.either(&fence, || rows(&fence.nodes))?;
-            fence::demand_effective(Some(&fence))
+            app.output.document_or_text(&fence, || rows(&fence.nodes))?;
+            fence::require_effective(Some(&fence))
         }
     }
 }
 
-async fn status(app: &App<'_>) -> Result<Status, Error> {
+async fn status(app: &CommandContext<'_>) -> Result<Status, Error> {
     let call = |channel, request| async move { ClusterClient::new(channel).status(request).await };
     app.api()?.read(v1::ClusterStatusRequest {}, call).await.map(Status::from)
 }
 
-async fn restore(app: &mut App<'_>) -> Result<(), Error> {
+async fn restore(app: &mut CommandContext<'_>) -> Result<(), Error> {
     let call = |channel, request| async move { ClusterClient::new(channel).restore(request).await };
-    let answer = app.api()?.change(v1::RestoreRequest {}, call).await?;
-    let restored = Restored { replica: answer.replica, revision: answer.revision };
-    app.screen.either(&restored, || {
-        let Restored { replica, revision } = &restored;
+    let response = app.api()?.change(v1::RestoreRequest {}, call).await?;
+    let restored = ForceRecoverResult { replica: response.replica, revision: response.revision };
+    app.output.document_or_text(&restored, || {
+        let ForceRecoverResult { replica, revision } = &restored;
         format!("replica {replica} restarts as the only replica, from revision {revision}\n")
     })
 }
 
-async fn recover_messages(app: &mut App<'_>, arguments: RecoverMessages) -> Result<(), Error> {
-    let RecoverMessages { others_are_lost, dry_run, yes } = arguments;
+async fn recover_messages(app: &mut CommandContext<'_>, arguments: RecoverMessagesArgs) -> Result<(), Error> {
+    let RecoverMessagesArgs { others_are_lost, dry_run, yes } = arguments;
     let api = app.api()?;
     let request = async |dry_run| {
         let call =
             |channel, request| async move { ClusterClient::new(channel).recover_messages(request).await };
         let v1::RecoverMessagesResponse { replica, last_index, removed } =
             api.change(v1::RecoverMessagesRequest { dry_run, others_are_lost }, call).await?;
-        Ok::<_, Error>(RecoveredMessages { dry_run, replica, last_index, removed })
+        Ok::<_, Error>(RecoverMessagesResult { dry_run, replica, last_index, removed })
     };
     if !dry_run && !yes {
         let preview = request(true).await?.summary();
-        if !a_person_is_there() {
+        if !is_interactive() {
             app.note(&format!("{preview}Repeat the command with --yes to confirm."));
             return Err(Error::Declined);
         }
-        confirm(app, preview.trim_end())?;
+        confirm_irreversible(app, preview.trim_end())?;
     }
     let recovered = request(dry_run).await?;
-    app.screen.either(&recovered, || recovered.summary())
+    app.output.document_or_text(&recovered, || recovered.summary())
 }
 
-async fn accept_clock(app: &mut App<'_>, dry_run: bool) -> Result<(), Error> {
+async fn accept_clock(app: &mut CommandContext<'_>, dry_run: bool) -> Result<(), Error> {
     let call = |channel, request| async move { ClusterClient::new(channel).accept_clock(request).await };
-    let answer = app.api()?.change(v1::AcceptClockRequest { dry_run }, call).await?;
-    let accepted = AcceptedClock { dry_run, before: answer.before_ms.into(), after: answer.after_ms.into() };
-    app.screen.either(&accepted, || {
+    let response = app.api()?.change(v1::AcceptClockRequest { dry_run }, call).await?;
+    let accepted =
+        AcceptClockResult { dry_run, before: response.before_ms.into(), after: response.after_ms.into() };
+    app.output.document_or_text(&accepted, || {
         let verb = if dry_run { "would move" } else { "moved" };
         format!("cluster time {verb} from {} to {}\n", accepted.before, accepted.after)
     })
 }
 
-async fn join(app: &mut App<'_>, kind: Kind, uses: u32, ttl: Duration) -> Result<(), Error> {
+async fn join(
+    app: &mut CommandContext<'_>,
+    kind: NodeKindArg,
+    uses: u32,
+    ttl: Duration,
+) -> Result<(), Error> {
     let request =
         v1::CreateJoinTokenRequest { kind: v1::NodeKind::from(kind).into(), uses, ttl_ms: ttl_ms(Some(ttl)) };
     let call = |channel, request| async move { ClusterClient::new(channel).create_join_token(request).await };
-    let answer = app.api()?.change(request, call).await?;
-    let token = JoinToken { token: answer.token, expires: answer.expires_ms.into() };
-    app.screen.either(&token, || token.token.clone() + "\n")?;
+    let response = app.api()?.change(request, call).await?;
+    let token = JoinToken { token: response.token, expires: response.expires_ms.into() };
+    app.output.document_or_text(&token, || token.token.clone() + "\n")?;
     let often = match uses {
         0 => "any number of times".to_owned(),
         1 => "once".to_owned(),

@@ -2,7 +2,7 @@
 use clap::{Args, CommandFactory as _, ValueEnum};
 use clap_complete::Shell as Generator;
 
-use crate::app::App;
+use crate::app::CommandContext;
 use crate::cli::Cli;
 use crate::error::Error;
 
@@ -37,8 +37,8 @@ impl From<Shell> for Generator {
 ///
 /// # Errors
 /// [`Error::Output`].
-pub fn run(app: &mut App<'_>, arguments: &CompletionArgs) -> Result<(), Error> {
+pub fn run(app: &mut CommandContext<'_>, arguments: &CompletionArgs) -> Result<(), Error> {
     let mut script = Vec::new();
     clap_complete::generate(Generator::from(arguments.shell), &mut Cli::command(), "revoqctl", &mut script);
-    app.screen.text(&String::from_utf8_lossy(&script))
+    app.output.text(&String::from_utf8_lossy(&script))
 }

@@ -4,12 +4,12 @@ use revoq_proto::v1;
 use revoq_proto::v1::administrators_client::AdministratorsClient;
 use serde::Serialize;
 
-use crate::app::App;
+use crate::app::CommandContext;
 use crate::error::Error;
 use crate::view::Timestamp;
 
 #[derive(Serialize)]
-struct Link {
+struct SignInLink {
     link: String,
     not_after: Timestamp,
 }
@@ -18,10 +18,10 @@ struct Link {
 ///
 /// # Errors
 /// [`Error::Status`].
-pub async fn run(app: &mut App<'_>) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>) -> Result<(), Error> {
     let call = |channel, request| async move { AdministratorsClient::new(channel).sign_in(request).await };
     let v1::SignInResponse { link, not_after_ms } = app.api()?.change(v1::SignInRequest {}, call).await?;
     app.note("Open this link within a minute. It works once, and signs you in for up to 8 hours.");
     let text = format!("{link}\n");
-    app.screen.either(&Link { link, not_after: not_after_ms.into() }, || text)
+    app.output.document_or_text(&SignInLink { link, not_after: not_after_ms.into() }, || text)
 }

@@ -7,17 +7,17 @@ use revoq_proto::context::Bundle;
 use revoq_proto::{input, pem};
 use serde::Serialize;
 
-use crate::app::App;
-use crate::contexts::{self, Contexts};
+use crate::app::CommandContext;
+use crate::contexts::{self, ContextsFile};
 use crate::error::Error;
 use crate::files;
-use crate::view::{List, Timestamp, View};
+use crate::view::{List, Tabular, Timestamp};
 
 /// Manage contexts, which select a cluster and an administrator identity
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum ContextCommand {
     /// Add a context from a bundle, or from certificate and key files
-    Add(AddArgs),
+    Add(AddContextArgs),
     /// List the contexts
     List,
     /// Set the current context
@@ -39,7 +39,7 @@ pub enum Command {
 
 /// The arguments of `context add`.
 #[derive(Debug, Args)]
-pub struct AddArgs {
+pub struct AddContextArgs {
     /// The context's name
     pub name: String,
     /// A bundle: the administrator.toml written by `revoq-control`, or the output of
@@ -65,7 +65,7 @@ pub struct AddArgs {
 
 /// A context, as `context list` and `context show` print it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct ContextView {
+pub struct ContextSummary {
     /// The context's name.
     pub name: String,
     /// Whether this is the current context.
@@ -80,11 +80,11 @@ pub struct ContextView {
     pub not_after: Timestamp,
 }
 
-impl ContextView {
-    fn new(name: &str, bundle: &Bundle, current: bool) -> ContextView {
+impl ContextSummary {
+    fn new(name: &str, bundle: &Bundle, current: bool) -> ContextSummary {
         let der = pem::decode_all("certificate", pem::CERTIFICATE, &bundle.certificate).ok();
         let parsed = der.and_then(|mut all| x509::parse(&all.swap_remove(0)).ok());
-        ContextView {
+        ContextSummary {
             name: name.to_owned(),
             current,
             cluster: bundle.cluster.clone(),
@@ -95,7 +95,7 @@ impl ContextView {
     }
 }
 
-impl View for ContextView {
+impl Tabular for ContextSummary {
     const COLUMNS: &'static [&'static str] =
         &["current", "name", "cluster", "administrator", "not_after", "endpoints"];
 
@@ -115,31 +115,32 @@ impl View for ContextView {
 ///
 /// # Errors
 /// [`Error::Context`], [`Error::File`].
-pub fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+pub fn run(app: &mut CommandContext<'_>, command: ContextCommand) -> Result<(), Error> {
     let path = app.contexts_path()?;
-    let mut contexts = Contexts::load(&path)?;
+    let mut contexts = ContextsFile::load(&path)?;
     match command {
-        Command::Add(arguments) => {
+        ContextCommand::Add(arguments) => {
             add(app, &mut contexts, arguments)?;
             contexts.save(&path)
         }
-        Command::List => {
+        ContextCommand::List => {
             let is_current = |name: &String| contexts.current.as_ref() == Some(name);
-            let views = contexts.contexts.iter().map(|(name, b)| ContextView::new(name, b, is_current(name)));
-            app.screen.list(&List { revision: None, items: views.collect() })
+            let views =
+                contexts.contexts.iter().map(|(name, b)| ContextSummary::new(name, b, is_current(name)));
+            app.output.list(&List { revision: None, items: views.collect() })
         }
-        Command::Use { name } => {
+        ContextCommand::Use { name } => {
             contexts.named(&name)?;
             contexts.current = Some(name);
             contexts.save(&path)
         }
-        Command::Show { name } => {
+        ContextCommand::Show { name } => {
             let choice = name.or_else(|| app.global().context.clone());
             let (name, bundle) = contexts::resolve(choice.as_deref(), &path)?;
             let current = contexts.current.as_ref() == Some(&name);
-            app.screen.one(&ContextView::new(&name, &bundle, current))
+            app.output.one(&ContextSummary::new(&name, &bundle, current))
         }
-        Command::Remove { name } => {
+        ContextCommand::Remove { name } => {
             contexts.named(&name)?;
             contexts.contexts.remove(&name);
             contexts.current = contexts.current.filter(|current| *current != name);
@@ -148,7 +149,11 @@ pub fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
     }
 }
 
-fn add(app: &App<'_>, contexts: &mut Contexts, arguments: AddArgs) -> Result<(), Error> {
+fn add(
+    app: &CommandContext<'_>,
+    contexts: &mut ContextsFile,
+    arguments: AddContextArgs,
+) -> Result<(), Error> {
     if contexts.contexts.contains_key(&arguments.name) && !arguments.replace {
         return Err(Error::Context {
             place: format!("context {:?}", arguments.name),

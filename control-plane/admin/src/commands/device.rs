@@ -5,23 +5,23 @@ use revoq_proto::convert::values::to_label;
 use revoq_proto::v1;
 use revoq_proto::v1::devices_client::DevicesClient;
 
-use crate::app::App;
+use crate::app::CommandContext;
 use crate::commands::arguments::LimitArg;
 use crate::commands::pages::{self, Page};
-use crate::commands::transition::{self, Named, RevocationArgs, TransitionArgs};
+use crate::commands::transition::{self, NamedTransitionArgs, RevocationArgs, TransitionArgs};
 use crate::error::Error;
+use crate::output::{details, rows};
 use crate::parse;
-use crate::screen::{details, rows};
-use crate::view::{Device, DeviceCreated, DeviceDetails, List, View};
+use crate::view::{Device, DeviceCreated, DeviceDetails, List, Tabular};
 
 /// Manage devices, which own certificates, passwords and tokens
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum DeviceCommand {
     /// Create a device; adding a certificate, password or token also creates its device
     Create {
         /// The target of the command.
         #[command(flatten)]
-        name: NameArgs,
+        name: DeviceNameArgs,
         /// A label to select the device by; repeatable
         #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse::label)]
         labels: Vec<(LabelKey, LabelValue)>,
@@ -36,20 +36,20 @@ pub enum Command {
         limit: LimitArg,
     },
     /// Show a device, with its certificates, passwords and tokens
-    Show(NameArgs),
+    Show(DeviceNameArgs),
     /// Reject a device's credentials until it is reactivated, and cut its sessions
-    Suspend(Named<NameArgs, TransitionArgs>),
+    Suspend(NamedTransitionArgs<DeviceNameArgs, TransitionArgs>),
     /// Undo a suspension
-    Reactivate(Named<NameArgs, TransitionArgs>),
+    Reactivate(NamedTransitionArgs<DeviceNameArgs, TransitionArgs>),
     /// Permanently reject a device's credentials, and cut its sessions
-    Revoke(Named<NameArgs, RevocationArgs>),
+    Revoke(NamedTransitionArgs<DeviceNameArgs, RevocationArgs>),
     /// Delete a device and its credentials; its audit entries are kept
-    Delete(Named<NameArgs, TransitionArgs>),
+    Delete(NamedTransitionArgs<DeviceNameArgs, TransitionArgs>),
 }
 
 /// The argument that names a device.
 #[derive(Debug, Args)]
-pub struct NameArgs {
+pub struct DeviceNameArgs {
     /// The device's name
     pub name: DeviceName,
 }
@@ -58,19 +58,25 @@ pub struct NameArgs {
 ///
 /// # Errors
 /// [`Error::Status`], and those of [`transition::run`].
-pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, command: DeviceCommand) -> Result<(), Error> {
     match command {
-        Command::Create { name, labels } => create(app, &name, &labels).await,
-        Command::List { label, limit } => list(app, label, limit).await,
-        Command::Show(name) => show(app, &name).await,
-        Command::Suspend(of) => change(app, of.name, Transition::Suspend, &of.how).await,
-        Command::Reactivate(of) => change(app, of.name, Transition::Reactivate, &of.how).await,
-        Command::Revoke(of) => change(app, of.name, Transition::Revoke(of.how.reason), &of.how.how).await,
-        Command::Delete(of) => change(app, of.name, Transition::Delete, &of.how).await,
+        DeviceCommand::Create { name, labels } => create(app, &name, &labels).await,
+        DeviceCommand::List { label, limit } => list(app, label, limit).await,
+        DeviceCommand::Show(name) => show(app, &name).await,
+        DeviceCommand::Suspend(of) => change(app, of.name, Transition::Suspend, &of.how).await,
+        DeviceCommand::Reactivate(of) => change(app, of.name, Transition::Reactivate, &of.how).await,
+        DeviceCommand::Revoke(of) => {
+            change(app, of.name, Transition::Revoke(of.how.reason), &of.how.how).await
+        }
+        DeviceCommand::Delete(of) => change(app, of.name, Transition::Delete, &of.how).await,
     }
 }
 
-async fn create(app: &mut App<'_>, name: &NameArgs, labels: &[(LabelKey, LabelValue)]) -> Result<(), Error> {
+async fn create(
+    app: &mut CommandContext<'_>,
+    name: &DeviceNameArgs,
+    labels: &[(LabelKey, LabelValue)],
+) -> Result<(), Error> {
     let request = v1::CreateDeviceRequest {
         tenant: app.tenant().await?.to_string(),
         name: name.name.to_string(),
@@ -78,12 +84,12 @@ async fn create(app: &mut App<'_>, name: &NameArgs, labels: &[(LabelKey, LabelVa
     };
     let call = |channel, request| async move { DevicesClient::new(channel).create(request).await };
     let answer = app.api()?.change(request, call).await?;
-    let created = DeviceCreated::new(answer).ok_or(Error::Answer("the device"))?;
-    app.screen.either(&created, || details(&created.device))
+    let created = DeviceCreated::new(answer).ok_or(Error::IncompleteResponse("the device"))?;
+    app.output.document_or_text(&created, || details(&created.device))
 }
 
 async fn list(
-    app: &mut App<'_>,
+    app: &mut CommandContext<'_>,
     label: Option<(LabelKey, LabelValue)>,
     limit: LimitArg,
 ) -> Result<(), Error> {
@@ -101,15 +107,15 @@ async fn list(
         }
     };
     let list: List<Device> = pages::collect("devices", limit.limit, fetch).await?;
-    app.screen.list(&list)
+    app.output.list(&list)
 }
 
-async fn show(app: &mut App<'_>, name: &NameArgs) -> Result<(), Error> {
+async fn show(app: &mut CommandContext<'_>, name: &DeviceNameArgs) -> Result<(), Error> {
     let request = v1::DeviceName { tenant: app.tenant().await?.to_string(), name: name.name.to_string() };
     let call = |channel, request| async move { DevicesClient::new(channel).show(request).await };
     let answer = app.api()?.read(request, call).await?;
-    let shown = DeviceDetails::new(answer).ok_or(Error::Answer("the device"))?;
-    app.screen.either(&shown, || {
+    let shown = DeviceDetails::new(answer).ok_or(Error::IncompleteResponse("the device"))?;
+    app.output.document_or_text(&shown, || {
         let certificates = rows(&shown.all_certificates);
         let (passwords, tokens) = (table(&shown.passwords), table(&shown.tokens));
         format!("{}\n{certificates}{passwords}{tokens}", details(&shown.device))
@@ -117,16 +123,16 @@ async fn show(app: &mut App<'_>, name: &NameArgs) -> Result<(), Error> {
 }
 
 /// Renders a table after a blank line, or nothing if `items` is empty.
-fn table<T: View>(items: &[T]) -> String {
+fn table<T: Tabular>(items: &[T]) -> String {
     if items.is_empty() { String::new() } else { format!("\n{}", rows(items)) }
 }
 
 async fn change(
-    app: &mut App<'_>,
-    name: NameArgs,
+    app: &mut CommandContext<'_>,
+    name: DeviceNameArgs,
     transition: Transition,
-    how: &TransitionArgs,
+    options: &TransitionArgs,
 ) -> Result<(), Error> {
     let selector = Selector::Device { tenant: app.tenant().await?, name: name.name };
-    transition::run(app, selector, transition, how).await
+    transition::run(app, selector, transition, options).await
 }

@@ -18,21 +18,23 @@ use revoq_proto::v1;
 use revoq_proto::v1::passwords_client::PasswordsClient;
 use tokio::task::spawn_blocking;
 
-use crate::api::Api;
-use crate::app::App;
+use crate::api::ControlPlaneClient;
+use crate::app::CommandContext;
 use crate::commands::password;
 use crate::error::Error;
-use crate::password_list::{Column, Entry, Options, PasswordList, Problems, Secret};
-use crate::progress::Progress;
+use crate::password_list::{
+    ColumnRole, LineErrors, PasswordList, PasswordListEntry, PasswordListOptions, PasswordOrHash,
+};
+use crate::progress::ProgressIndicator;
 use crate::view::{List, PasswordsImported, plural};
 use crate::{files, scram};
 
 /// The maximum number of calls in flight. The control plane batches the writes of concurrent calls.
-const CALLS_MAX: usize = 32;
+const IN_FLIGHT_MAX: usize = 32;
 
 /// The arguments of `password import`.
 #[derive(Debug, Args)]
-pub struct ImportArgs {
+pub struct ImportPasswordsArgs {
     /// A file with one username:password per line, a table with username, password and device columns, or a
     /// mosquitto password file; - for standard input
     pub file: PathBuf,
@@ -47,7 +49,7 @@ pub struct ImportArgs {
     pub no_header: bool,
     /// The columns in order, such as username,password,ignore,device [default: from the header]
     #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST", ignore_case = true)]
-    pub columns: Vec<Column>,
+    pub columns: Vec<ColumnRole>,
     /// Replace existing passwords, and cut their sessions [default: skip them]
     #[arg(long)]
     pub replace: bool,
@@ -59,10 +61,10 @@ pub struct ImportArgs {
     pub iterations: u32,
 }
 
-impl ImportArgs {
-    fn options(&self) -> Options<'_> {
+impl ImportPasswordsArgs {
+    fn options(&self) -> PasswordListOptions<'_> {
         let has_header = (self.header || self.no_header).then_some(self.header);
-        Options { device_prefix: self.device_prefix.as_ref(), has_header, columns: &self.columns }
+        PasswordListOptions { device_prefix: self.device_prefix.as_ref(), has_header, columns: &self.columns }
     }
 }
 
@@ -70,17 +72,17 @@ impl ImportArgs {
 ///
 /// # Errors
 /// [`Error::File`], [`Error::PasswordList`], [`Error::Import`], [`Error::Value`] and [`Error::Status`].
-pub(super) async fn run(app: &mut App<'_>, arguments: &ImportArgs) -> Result<(), Error> {
+pub(super) async fn run(app: &mut CommandContext<'_>, arguments: &ImportPasswordsArgs) -> Result<(), Error> {
     check_iterations(arguments.iterations)
         .map_err(|error| Error::value("--iterations", &error.value, error.rule))?;
     let api = app.api()?.quiet();
-    let wrong = |problems| Error::List { path: arguments.file.clone(), problems };
+    let wrong = |problems| Error::PasswordList { path: arguments.file.clone(), problems };
     let text = files::read_list(&arguments.file)?;
     let list = PasswordList::parse(&text, &arguments.options()).map_err(wrong)?;
-    remark(app, &list);
+    print_notes(app, &list);
     let tenant = app.tenant().await?.to_string();
     let request = v1::ListPasswordsRequest { tenant: tenant.clone(), ..Default::default() };
-    let known = Known::from(password::collect(&api, &request, None).await?);
+    let known = ExistingPasswords::from(password::collect(&api, &request, None).await?);
     let listed = list.entries.len();
     let entries = known.select(list.entries, arguments.replace).map_err(wrong)?;
     let mut imported = PasswordsImported {
@@ -91,29 +93,26 @@ pub(super) async fn run(app: &mut App<'_>, arguments: &ImportArgs) -> Result<(),
         unchanged: listed - entries.len(),
     };
     if !arguments.dry_run {
-        let import = Import { api: &api, tenant, iterations: arguments.iterations };
+        let import = PasswordImporter { api: &api, tenant, iterations: arguments.iterations };
         imported.revision = import.run(entries).await?;
     }
-    app.screen.either(&imported, || imported.summary())
+    app.output.document_or_text(&imported, || imported.summary())
 }
 
 /// Reports interpretations of the list that the user may not have intended.
-fn remark(app: &mut App<'_>, list: &PasswordList) {
+fn print_notes(app: &mut CommandContext<'_>, list: &PasswordList) {
     if let Some(line) = list.header {
         let columns: Vec<_> = list.columns.iter().filter_map(ValueEnum::to_possible_value).collect();
         let columns = columns.iter().map(PossibleValue::get_name).collect::<Vec<_>>().join(",");
-        app.note(&format!(
-            "Line {line} is the header and is not imported. Using --columns {columns}."
-        ));
+        app.note(&format!("Line {line} is the header and is not imported. Using --columns {columns}."));
     }
     if let Some(first) = list.skipped.first() {
         let lines = plural(list.skipped.len() as u64, "line");
         app.note(&format!("Skipped {lines} above the header or repeating it, starting at line {first}."));
     }
-    let has_space =
-        |entry: &&Entry| matches!(&entry.secret, Secret::Password(password) if password.trim() != password);
+    let has_space = |entry: &&PasswordListEntry| matches!(&entry.secret, PasswordOrHash::Password(password) if password.trim() != password);
     let mut spaces = list.entries.iter().filter(has_space);
-    if let Some(Entry { line, .. }) = spaces.next() {
+    if let Some(PasswordListEntry { line, .. }) = spaces.next() {
         let more = match spaces.count() {
             0 => String::new(),
             more => format!(" The same applies to {more} more."),
@@ -125,22 +124,22 @@ fn remark(app: &mut App<'_>, list: &PasswordList) {
 }
 
 /// An existing password.
-struct Present {
+struct ExistingPassword {
     username: String,
     device: String,
     is_revoked: bool,
 }
 
-impl From<v1::Password> for Present {
-    fn from(wire: v1::Password) -> Present {
+impl From<v1::Password> for ExistingPassword {
+    fn from(wire: v1::Password) -> ExistingPassword {
         let is_revoked = wire.state == i32::from(v1::State::Revoked);
-        Present { username: wire.username, device: wire.device, is_revoked }
+        ExistingPassword { username: wire.username, device: wire.device, is_revoked }
     }
 }
 
-impl Present {
+impl ExistingPassword {
     /// Returns the reason why `entry` cannot replace this password, if there is one.
-    fn refusal(&self, entry: &Entry) -> Option<String> {
+    fn refusal(&self, entry: &PasswordListEntry) -> Option<String> {
         if self.device != entry.device.as_str() {
             let device = &self.device;
             return Some(format!("the username belongs to device {device}: delete its password first"));
@@ -150,15 +149,15 @@ impl Present {
 }
 
 /// The passwords of a tenant, by username.
-struct Known(HashMap<String, Present>);
+struct ExistingPasswords(HashMap<String, ExistingPassword>);
 
-impl From<List<Present>> for Known {
-    fn from(list: List<Present>) -> Known {
-        Known(list.items.into_iter().map(|present| (present.username.clone(), present)).collect())
+impl From<List<ExistingPassword>> for ExistingPasswords {
+    fn from(list: List<ExistingPassword>) -> ExistingPasswords {
+        ExistingPasswords(list.items.into_iter().map(|present| (present.username.clone(), present)).collect())
     }
 }
 
-impl Known {
+impl ExistingPasswords {
     fn has(&self, username: &Username) -> bool {
         self.0.contains_key(username.as_str())
     }
@@ -167,8 +166,12 @@ impl Known {
     ///
     /// # Errors
     /// Lists the entries that the control plane would reject.
-    fn select(&self, entries: Vec<Entry>, replace: bool) -> Result<Vec<Entry>, Problems> {
-        let mut problems = Problems::default();
+    fn select(
+        &self,
+        entries: Vec<PasswordListEntry>,
+        replace: bool,
+    ) -> Result<Vec<PasswordListEntry>, LineErrors> {
+        let mut problems = LineErrors::default();
         let mut of_device: HashMap<&str, usize> = HashMap::new();
         for present in self.0.values() {
             *of_device.entry(&present.device).or_default() += 1;
@@ -190,30 +193,30 @@ impl Known {
                 problems.add(entry.line, refusal);
             }
         }
-        problems.none_or(selected)
+        problems.into_result(selected)
     }
 }
 
-struct Import<'a> {
-    api: &'a Api,
+struct PasswordImporter<'a> {
+    api: &'a ControlPlaneClient,
     tenant: String,
     iterations: u32,
 }
 
-impl Import<'_> {
+impl PasswordImporter<'_> {
     /// Sets all passwords, and returns the last revision. After a failure, it starts no further calls and
     /// waits for those in flight.
-    async fn run(&self, entries: Vec<Entry>) -> Result<Option<u64>, Error> {
+    async fn run(&self, entries: Vec<PasswordListEntry>) -> Result<Option<u64>, Error> {
         let wanted = entries.len();
-        let progress = Progress::bar(wanted as u64, "passwords set");
+        let progress = ProgressIndicator::bar(wanted as u64, "passwords set");
         let has_failed = Cell::new(false);
-        let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        let cpus = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let mut answers = stream::iter(entries)
             .map(|entry| self.hash(entry))
-            .buffered(processors)
+            .buffered(cpus)
             .take_while(|_| ready(!has_failed.get()))
             .map(|hashed| self.set(hashed))
-            .buffer_unordered(CALLS_MAX);
+            .buffer_unordered(IN_FLIGHT_MAX);
         let (mut set, mut revision, mut failure) = (0, None, None);
         while let Some((username, answer)) = answers.next().await {
             match answer {
@@ -232,13 +235,15 @@ impl Import<'_> {
         Err(Error::Import { set, wanted, username, source: Box::new(error) })
     }
 
-    async fn hash(&self, entry: Entry) -> (Username, DeviceName, Result<Verifier, Error>) {
+    async fn hash(&self, entry: PasswordListEntry) -> (Username, DeviceName, Result<Verifier, Error>) {
         let iterations = self.iterations;
         let verifier = match entry.secret {
-            Secret::Hash(hash) => Ok(Verifier::Mosquitto(hash)),
-            Secret::Password(password) => spawn_blocking(move || scram::verifier(&password, iterations))
-                .await
-                .expect("hashing neither panics nor is cancelled"),
+            PasswordOrHash::Hash(hash) => Ok(Verifier::Mosquitto(hash)),
+            PasswordOrHash::Password(password) => {
+                spawn_blocking(move || scram::verifier(&password, iterations))
+                    .await
+                    .expect("hashing neither panics nor is cancelled")
+            }
         };
         (entry.username, entry.device, verifier)
     }

@@ -7,12 +7,12 @@ use revoq_credentials::{AuthorityName, DeviceName};
 use revoq_proto::v1::certificates_client::CertificatesClient;
 use revoq_proto::{pem, v1};
 
-use crate::app::App;
+use crate::app::CommandContext;
 use crate::commands::arguments::ttl_ms;
 use crate::error::Error;
 use crate::files;
+use crate::output::{OutputFormat, details};
 use crate::parse;
-use crate::screen::{Format, details};
 use crate::view::Issued;
 
 const CERTIFICATE_FILE: &str = "cert.pem";
@@ -21,18 +21,18 @@ const CHAIN_FILE: &str = "chain.pem";
 
 /// The arguments of `certificate issue`.
 #[derive(Debug, Args)]
-pub struct IssueArgs {
+pub struct IssueCertificateArgs {
     /// The certificate's contents and destination.
     #[command(flatten)]
-    pub what: WhatArgs,
+    pub what: NewCertificateArgs,
 }
 
 /// The arguments of `certificate sign`.
 #[derive(Debug, Args)]
-pub struct SignArgs {
+pub struct SignCertificateArgs {
     /// The certificate's contents and destination.
     #[command(flatten)]
-    pub what: WhatArgs,
+    pub what: NewCertificateArgs,
     /// The signing request (PKCS#10), PEM or DER; - reads standard input
     #[arg(long, value_name = "FILE")]
     pub csr: PathBuf,
@@ -40,7 +40,7 @@ pub struct SignArgs {
 
 /// The contents of a new certificate, and where to write it.
 #[derive(Debug, Args)]
-pub struct WhatArgs {
+pub struct NewCertificateArgs {
     /// The device; created if it does not exist
     pub device: DeviceName,
     /// The issuing authority [default: the tenant's only authority, which is created if there is none]
@@ -75,9 +75,12 @@ fn alternative_name(text: &str) -> Result<String, String> {
     }
 }
 
-pub(super) async fn issue(app: &mut App<'_>, arguments: &IssueArgs) -> Result<(), Error> {
+pub(super) async fn issue(
+    app: &mut CommandContext<'_>,
+    arguments: &IssueCertificateArgs,
+) -> Result<(), Error> {
     let what = &arguments.what;
-    let destination = Destination::prepare(what, &[CERTIFICATE_FILE, KEY_FILE, CHAIN_FILE])?;
+    let destination = OutputDirectory::prepare(what, &[CERTIFICATE_FILE, KEY_FILE, CHAIN_FILE])?;
     let request = v1::IssueCertificateRequest {
         tenant: app.tenant().await?.to_string(),
         device: what.device.to_string(),
@@ -87,13 +90,13 @@ pub(super) async fn issue(app: &mut App<'_>, arguments: &IssueArgs) -> Result<()
         subject_alternative_names: what.alternative_names.clone(),
     };
     let call = |channel, request| async move { CertificatesClient::new(channel).issue(request).await };
-    let answer = app.api()?.change(request, call).await?;
-    deliver(app, answer, destination.as_ref())
+    let response = app.api()?.change(request, call).await?;
+    deliver(app, response, destination.as_ref())
 }
 
-pub(super) async fn sign(app: &mut App<'_>, arguments: &SignArgs) -> Result<(), Error> {
+pub(super) async fn sign(app: &mut CommandContext<'_>, arguments: &SignCertificateArgs) -> Result<(), Error> {
     let what = &arguments.what;
-    let destination = Destination::prepare(what, &[CERTIFICATE_FILE, CHAIN_FILE])?;
+    let destination = OutputDirectory::prepare(what, &[CERTIFICATE_FILE, CHAIN_FILE])?;
     let request = v1::SignCertificateRequest {
         tenant: app.tenant().await?.to_string(),
         device: what.device.to_string(),
@@ -104,11 +107,15 @@ pub(super) async fn sign(app: &mut App<'_>, arguments: &SignArgs) -> Result<(), 
         csr: files::read_der(&arguments.csr, pem::CERTIFICATE_REQUEST)?.into(),
     };
     let call = |channel, request| async move { CertificatesClient::new(channel).sign(request).await };
-    let answer = app.api()?.change(request, call).await?;
-    deliver(app, answer, destination.as_ref())
+    let response = app.api()?.change(request, call).await?;
+    deliver(app, response, destination.as_ref())
 }
 
-pub(super) async fn register(app: &mut App<'_>, device: &DeviceName, path: &Path) -> Result<(), Error> {
+pub(super) async fn register(
+    app: &mut CommandContext<'_>,
+    device: &DeviceName,
+    path: &Path,
+) -> Result<(), Error> {
     let request = v1::RegisterCertificateRequest {
         tenant: app.tenant().await?.to_string(),
         device: device.to_string(),
@@ -116,70 +123,70 @@ pub(super) async fn register(app: &mut App<'_>, device: &DeviceName, path: &Path
         certificate: pem::encode_certificates(&files::read_certificates(path)?).into(),
     };
     let call = |channel, request| async move { CertificatesClient::new(channel).register(request).await };
-    let answer = app.api()?.change(request, call).await?;
-    let issued = Issued::registered(answer).ok_or(Error::Answer("the certificate"))?;
-    app.screen.either(&issued, || details(&issued.certificate))
+    let response = app.api()?.change(request, call).await?;
+    let issued = Issued::registered(response).ok_or(Error::IncompleteResponse("the certificate"))?;
+    app.output.document_or_text(&issued, || details(&issued.certificate))
 }
 
-impl WhatArgs {
+impl NewCertificateArgs {
     fn authority_text(&self) -> String {
         self.authority.as_ref().map(ToString::to_string).unwrap_or_default()
     }
 }
 
 /// The output directory. It is checked before issuing, because a key that cannot be written is lost.
-struct Destination<'a> {
-    folder: &'a Path,
+struct OutputDirectory<'a> {
+    directory: &'a Path,
     replace: bool,
     /// The directories that this command created, innermost first.
-    made: Vec<&'a Path>,
+    created: Vec<&'a Path>,
 }
 
-impl Drop for Destination<'_> {
+impl Drop for OutputDirectory<'_> {
     /// Removes the created directories that are still empty, so that a failed request leaves nothing behind.
     fn drop(&mut self) {
-        for folder in &self.made {
-            let _ = std::fs::remove_dir(folder);
+        for directory in &self.created {
+            let _ = std::fs::remove_dir(directory);
         }
     }
 }
 
-impl<'a> Destination<'a> {
-    fn prepare(what: &'a WhatArgs, names: &[&str]) -> Result<Option<Destination<'a>>, Error> {
-        let Some(folder) = what.out.as_deref() else { return Ok(None) };
-        let made = folder.ancestors().take_while(|folder| !folder.exists()).collect();
-        let destination = Destination { folder, replace: what.replace, made };
-        if !folder.is_dir() {
-            files::make_private_folder(folder)?;
+impl<'a> OutputDirectory<'a> {
+    fn prepare(what: &'a NewCertificateArgs, names: &[&str]) -> Result<Option<OutputDirectory<'a>>, Error> {
+        let Some(directory) = what.out.as_deref() else { return Ok(None) };
+        let created = directory.ancestors().take_while(|directory| !directory.exists()).collect();
+        let destination = OutputDirectory { directory, replace: what.replace, created };
+        if !directory.is_dir() {
+            files::create_private_directory(directory)?;
         }
-        if let Some(path) = names.iter().map(|name| folder.join(name)).find(|path| path.exists())
+        if let Some(path) = names.iter().map(|name| directory.join(name)).find(|path| path.exists())
             && !what.replace
         {
             let remedy = "this file exists; choose another directory or give --replace";
             return Err(Error::value("--out", &path.display().to_string(), remedy));
         }
-        let probe = folder.join(format!(".revoqctl.{}", std::process::id()));
+        let probe = directory.join(format!(".revoqctl.{}", std::process::id()));
         files::write(&probe, "", files::PRIVATE, true)?;
-        std::fs::remove_file(&probe).map_err(Error::file("write", folder))?;
+        std::fs::remove_file(&probe).map_err(Error::file("write", directory))?;
         Ok(Some(destination))
     }
 
     fn write(&self, name: &str, content: &str, mode: u32) -> Result<String, Error> {
-        let path = self.folder.join(name);
+        let path = self.directory.join(name);
         files::write(&path, content, mode, self.replace)?;
         Ok(path.display().to_string())
     }
 }
 
 fn deliver(
-    app: &mut App<'_>,
-    answer: v1::IssueCertificateResponse,
-    destination: Option<&Destination<'_>>,
+    app: &mut CommandContext<'_>,
+    response: v1::IssueCertificateResponse,
+    destination: Option<&OutputDirectory<'_>>,
 ) -> Result<(), Error> {
-    let leaf = answer.chain.first().ok_or(Error::Answer("the chain"))?;
+    let leaf = response.chain.first().ok_or(Error::IncompleteResponse("the chain"))?;
     let leaf = pem::encode(pem::CERTIFICATE, leaf);
-    let mut issued = Issued::new(answer).ok_or(Error::Answer("the certificate"))?;
-    issued.remarks().iter().for_each(|remark| app.note(remark));
+    let mut issued = Issued::new(response).ok_or(Error::IncompleteResponse("the certificate"))?;
+    issued.notes().iter().for_each(|remark| app.note(remark));
     let Some(destination) = destination else {
         return print(app, &issued);
     };
@@ -189,21 +196,21 @@ fn deliver(
     }
     issued.files.push(destination.write(CERTIFICATE_FILE, &leaf, files::PUBLIC)?);
     issued.files.push(destination.write(CHAIN_FILE, &issued.chain_pem, files::PUBLIC)?);
-    app.screen.either(&issued, || {
+    app.output.document_or_text(&issued, || {
         let files = issued.files.join(", ");
         format!("{}files:        {files}\n", details(&issued.certificate))
     })
 }
 
 /// Prints PEM to standard output, so that it can be redirected, and the details to standard error.
-fn print(app: &mut App<'_>, issued: &Issued) -> Result<(), Error> {
-    if app.screen.format() == Format::Table {
+fn print(app: &mut CommandContext<'_>, issued: &Issued) -> Result<(), Error> {
+    if app.output.format() == OutputFormat::Table {
         app.note(details(&issued.certificate).trim_end());
     }
     if issued.key_pem.is_some() {
         app.note("The private key is shown only once and is not stored.");
     }
-    app.screen.either(issued, || issued.key_pem.clone().unwrap_or_default() + &issued.chain_pem)
+    app.output.document_or_text(issued, || issued.key_pem.clone().unwrap_or_default() + &issued.chain_pem)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use revoq_proto::v1::topics_client::TopicsClient;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Status, Streaming};
 
-use crate::app::App;
+use crate::app::CommandContext;
 use crate::commands::watch::{RETRY_PAUSE, is_transient};
 use crate::error::Error;
 use crate::files;
@@ -23,19 +23,19 @@ use crate::view::{FollowedMessage, PublishedMessage, plural};
 ///
 /// The setting `message_access` must allow it.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum MessageCommand {
     /// Print the messages that a device publishes, until Ctrl-C
     ///
     /// The device need not be connected yet. Output is limited to 100 messages per second and 16 KiB per
     /// payload.
-    Follow(FollowArgs),
+    Follow(FollowMessagesArgs),
     /// Publish a message as a client of the tenant would
     Publish(PublishArgs),
 }
 
 /// The arguments of `message follow`.
 #[derive(Debug, Args)]
-pub struct FollowArgs {
+pub struct FollowMessagesArgs {
     /// The device
     #[arg(required_unless_present = "filter", conflicts_with = "filter")]
     pub device: Option<DeviceName>,
@@ -72,31 +72,31 @@ pub struct PublishArgs {
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::File`].
-pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, command: MessageCommand) -> Result<(), Error> {
     match command {
-        Command::Follow(arguments) => {
+        MessageCommand::Follow(arguments) => {
             let time = arguments.time.unwrap_or(Duration::MAX);
             // Reaching the `--for` limit is not an error.
             timeout(time, follow(app, arguments)).await.unwrap_or(Ok(()))
         }
-        Command::Publish(arguments) => publish(app, arguments).await,
+        MessageCommand::Publish(arguments) => publish(app, arguments).await,
     }
 }
 
 /// Streams messages, failing over to another replica if needed. Messages published during a failover are
 /// missed.
-async fn follow(app: &mut App<'_>, arguments: FollowArgs) -> Result<(), Error> {
+async fn follow(app: &mut CommandContext<'_>, arguments: FollowMessagesArgs) -> Result<(), Error> {
     let api = app.api()?;
-    let FollowArgs { device, filter, count, .. } = arguments;
+    let FollowMessagesArgs { device, filter, count, .. } = arguments;
     let of = device.map(|device| Of::Device(device.to_string())).or(filter.map(Of::Filter));
     let request = v1::FollowRequest { tenant: app.tenant().await?.to_string(), of };
-    let (mut left, mut heard) = (count, Instant::now());
+    let (mut left, mut last_contact) = (count, Instant::now());
     while left != Some(0) {
         let (address, channel) = api.channel().current();
         let status = match TopicsClient::new(channel).follow(request.clone()).await {
             Ok(updates) => {
                 let ended = show(app, updates.into_inner(), &mut left).await?;
-                heard = Instant::now();
+                last_contact = Instant::now();
                 ended
             }
             Err(status) => status,
@@ -105,7 +105,7 @@ async fn follow(app: &mut App<'_>, arguments: FollowArgs) -> Result<(), Error> {
             break;
         }
         api.channel().failed(address);
-        if !is_transient(&status) || heard.elapsed() > api.timeout() {
+        if !is_transient(&status) || last_contact.elapsed() > api.timeout() {
             return Err(status.into());
         }
         app.note(&format!("{address}: {}; trying another replica", status.message()));
@@ -116,7 +116,7 @@ async fn follow(app: &mut App<'_>, arguments: FollowArgs) -> Result<(), Error> {
 
 /// Prints messages until `left` reaches zero or the stream ends, and returns the final status.
 async fn show(
-    app: &mut App<'_>,
+    app: &mut CommandContext<'_>,
     mut updates: Streaming<v1::FollowUpdate>,
     left: &mut Option<u64>,
 ) -> Result<Status, Error> {
@@ -125,7 +125,7 @@ async fn show(
             Ok(Some(update)) => match update.update {
                 Some(Update::Message(message)) => {
                     let message = FollowedMessage::from(message);
-                    app.screen.streamed(&message, || message.line())?;
+                    app.output.streamed(&message, || message.line())?;
                     *left = left.map(|left| left - 1);
                 }
                 Some(Update::LeftOut(count)) => {
@@ -147,7 +147,7 @@ async fn show(
     Ok(Status::ok(""))
 }
 
-async fn publish(app: &mut App<'_>, arguments: PublishArgs) -> Result<(), Error> {
+async fn publish(app: &mut CommandContext<'_>, arguments: PublishArgs) -> Result<(), Error> {
     let PublishArgs { topic, payload, file, qos, retain } = arguments;
     let api = app.api()?;
     if payload.is_none() && file.is_none() && stdin().is_terminal() {
@@ -161,5 +161,5 @@ async fn publish(app: &mut App<'_>, arguments: PublishArgs) -> Result<(), Error>
     let request = v1::PublishRequest { tenant, topic, payload: payload.into(), qos, retain };
     let call = |channel, request| async move { TopicsClient::new(channel).publish(request).await };
     let published = PublishedMessage::from(api.change(request, call).await?);
-    app.screen.either(&published, || published.summary().to_owned() + "\n")
+    app.output.document_or_text(&published, || published.summary().to_owned() + "\n")
 }

@@ -1,6 +1,6 @@
 //! The arguments and implementation of each command.
-pub mod access;
 pub mod administrator;
+pub mod api_token;
 pub mod arguments;
 pub mod audit;
 #[cfg(test)]
@@ -16,11 +16,11 @@ pub mod context;
 pub mod device;
 mod import;
 mod issue;
-mod kept;
 pub mod message;
 pub mod node;
 mod pages;
 pub mod password;
+mod persistent_session;
 pub mod policy;
 pub mod registration;
 mod replay;
@@ -34,7 +34,7 @@ pub mod topic_map;
 pub mod transition;
 pub mod watch;
 
-use crate::app::App;
+use crate::app::CommandContext;
 use crate::cli::Command;
 use crate::error::Error;
 
@@ -42,14 +42,14 @@ use crate::error::Error;
 ///
 /// # Errors
 /// Returns the command's error, which [`Error::exit_code`] maps to an exit code.
-pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, command: Command) -> Result<(), Error> {
     app.choose_scope(&command)?;
     match command {
         Command::Context(command) => context::run(app, command),
         Command::Cluster(command) => cluster::run(app, command).await,
         Command::Node(command) => node::run(app, command).await,
         Command::Administrator(command) => administrator::run(app, command).await,
-        Command::ApiToken(command) => access::run(app, command).await,
+        Command::ApiToken(command) => api_token::run(app, command).await,
         Command::Console => console::run(app).await,
         Command::Tenant(command) => tenant::run(app, command).await,
         Command::Authority(command) => authority::run(app, command).await,

@@ -7,22 +7,22 @@ use revoq_proto::v1::cluster_client::ClusterClient;
 use revoq_proto::v1::nodes_client::NodesClient;
 use tokio::time::{Instant, sleep};
 
-use crate::api::Api;
-use crate::app::App;
+use crate::api::ControlPlaneClient;
+use crate::app::CommandContext;
 use crate::commands::arguments::ttl_ms;
 use crate::error::Error;
+use crate::output::rows;
 use crate::parse;
-use crate::progress::Progress;
-use crate::screen::rows;
-use crate::view::{NodeChange, Rebalance};
+use crate::progress::ProgressIndicator;
+use crate::view::{NodeDrainResult, RebalanceResult};
 
 /// How long `--wait` continues after the drain duration, for example until an unreachable node is fenced.
-const PATIENCE: Duration = Duration::from_secs(60);
+const DRAIN_GRACE: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Drain broker nodes and rebalance their sessions
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum NodeCommand {
     /// Stop a broker node from accepting clients, and move its clients to other nodes
     ///
     /// The node keeps running. It stays drained until `node undrain`, even across restarts.
@@ -58,42 +58,48 @@ pub enum Command {
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::DrainTimeout`].
-pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, command: NodeCommand) -> Result<(), Error> {
     match command {
-        Command::Drain { node, duration, wait } => drain(app, node, duration, wait).await,
-        Command::Undrain { node } => {
+        NodeCommand::Drain { node, duration, wait } => drain(app, node, duration, wait).await,
+        NodeCommand::Undrain { node } => {
             let call = |channel, request| async move { NodesClient::new(channel).undrain(request).await };
-            let answer = app.api()?.change(v1::UndrainNodeRequest { node }, call).await?;
-            let undrained = NodeChange { name: answer.name, revision: answer.revision, is_empty: None };
-            app.screen.either(&undrained, || format!("{} accepts clients again\n", undrained.name))
+            let response = app.api()?.change(v1::UndrainNodeRequest { node }, call).await?;
+            let undrained =
+                NodeDrainResult { name: response.name, revision: response.revision, is_empty: None };
+            app.output.document_or_text(&undrained, || format!("{} accepts clients again\n", undrained.name))
         }
-        Command::Rebalance { duration, dry_run } => {
+        NodeCommand::Rebalance { duration, dry_run } => {
             let request = v1::RebalanceRequest { duration_ms: ttl_ms(Some(duration)), dry_run };
             let call = |channel, request| async move { NodesClient::new(channel).rebalance(request).await };
-            let rebalance = Rebalance::new(app.api()?.change(request, call).await?, dry_run);
-            app.screen.either(&rebalance, || rebalance.summary() + &rows(&rebalance.nodes))
+            let rebalance = RebalanceResult::new(app.api()?.change(request, call).await?, dry_run);
+            app.output.document_or_text(&rebalance, || rebalance.summary() + &rows(&rebalance.nodes))
         }
     }
 }
 
-async fn drain(app: &mut App<'_>, node: String, duration: Duration, wait: bool) -> Result<(), Error> {
+async fn drain(
+    app: &mut CommandContext<'_>,
+    node: String,
+    duration: Duration,
+    wait: bool,
+) -> Result<(), Error> {
     let api = app.api()?.quiet();
     let request = v1::DrainNodeRequest { node, duration_ms: ttl_ms(Some(duration)) };
     let call = |channel, request| async move { NodesClient::new(channel).drain(request).await };
     let v1::DrainNodeResponse { revision, name } = api.change(request, call).await?;
-    let is_empty = if wait { Some(until_empty(&api, &name, duration + PATIENCE).await) } else { None };
-    let drained = NodeChange { name, revision, is_empty };
-    app.screen.either(&drained, || match is_empty {
+    let is_empty = if wait { Some(until_empty(&api, &name, duration + DRAIN_GRACE).await) } else { None };
+    let drained = NodeDrainResult { name, revision, is_empty };
+    app.output.document_or_text(&drained, || match is_empty {
         Some(true) => format!("{} is drained and has no sessions left\n", drained.name),
         _ => format!("{} is draining: it rejects new clients and disconnects its own\n", drained.name),
     })?;
-    if is_empty == Some(false) { Err(Error::Occupied { node: drained.name }) } else { Ok(()) }
+    if is_empty == Some(false) { Err(Error::DrainTimeout { node: drained.name }) } else { Ok(()) }
 }
 
 /// Waits until the broker nodes with this name have no sessions. Returns `false` on timeout.
-async fn until_empty(api: &Api, name: &str, limit: Duration) -> bool {
+async fn until_empty(api: &ControlPlaneClient, name: &str, limit: Duration) -> bool {
     let deadline = Instant::now() + limit;
-    let progress = Progress::spinner(format!("sessions on {name}:"));
+    let progress = ProgressIndicator::spinner(format!("sessions on {name}:"));
     let (mut pause, mut is_first) = (RETRY_PAUSE, true);
     while Instant::now() < deadline {
         let call = |channel, request| async move { ClusterClient::new(channel).status(request).await };

@@ -1,6 +1,6 @@
 //! Paginated lists.
 use crate::error::Error;
-use crate::progress::Progress;
+use crate::progress::ProgressIndicator;
 use crate::view::List;
 
 /// The largest page that the control plane returns.
@@ -19,7 +19,7 @@ where
     R: Future<Output = Result<Page<T>, Error>>,
 {
     let limit = limit.unwrap_or(usize::MAX);
-    let progress = Progress::spinner(what);
+    let progress = ProgressIndicator::spinner(what);
     let mut list = List { revision: None, items: Vec::new() };
     let mut token = String::new();
     while list.items.len() < limit {

@@ -9,38 +9,38 @@ use revoq_credentials::{DeviceName, Selector, TenantName, Transition, Username};
 use revoq_proto::v1;
 use revoq_proto::v1::passwords_client::PasswordsClient;
 
-use crate::api::Api;
-use crate::app::App;
+use crate::api::ControlPlaneClient;
+use crate::app::CommandContext;
 use crate::commands::arguments::LimitArg;
-use crate::commands::certificate::StateName;
-use crate::commands::import::{self, ImportArgs};
+use crate::commands::certificate::CredentialStateArg;
+use crate::commands::import::{self, ImportPasswordsArgs};
 use crate::commands::pages::{self, Page};
-use crate::commands::transition::{self, Named, RevocationArgs, TransitionArgs};
+use crate::commands::transition::{self, NamedTransitionArgs, RevocationArgs, TransitionArgs};
 use crate::error::Error;
-use crate::fence::{WaitArgs, demand_effective};
-use crate::screen::{details, rows};
+use crate::fence::{WaitArgs, require_effective};
+use crate::output::{details, rows};
 use crate::view::{List, Password, PasswordSet};
 use crate::{files, scram};
 
 /// Manage passwords, which devices send in CONNECT or prove with SCRAM-SHA-256
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum PasswordCommand {
     /// Set or replace a username's password; replacing it cuts the sessions that used the old one
-    Set(SetArgs),
+    Set(SetPasswordArgs),
     /// Import passwords from a list or a mosquitto password file
-    Import(ImportArgs),
+    Import(ImportPasswordsArgs),
     /// List passwords
-    List(ListArgs),
+    List(ListPasswordsArgs),
     /// Show a password's details; the password itself is never stored
     Show(UsernameArgs),
     /// Reject a password until it is reactivated, and cut its sessions
-    Suspend(Named<UsernameArgs, TransitionArgs>),
+    Suspend(NamedTransitionArgs<UsernameArgs, TransitionArgs>),
     /// Undo a suspension
-    Reactivate(Named<UsernameArgs, TransitionArgs>),
+    Reactivate(NamedTransitionArgs<UsernameArgs, TransitionArgs>),
     /// Permanently reject a password, and cut its sessions
-    Revoke(Named<UsernameArgs, RevocationArgs>),
+    Revoke(NamedTransitionArgs<UsernameArgs, RevocationArgs>),
     /// Delete a password, and cut its sessions; the username can be reused
-    Delete(Named<UsernameArgs, TransitionArgs>),
+    Delete(NamedTransitionArgs<UsernameArgs, TransitionArgs>),
 }
 
 /// The argument that names a password.
@@ -58,7 +58,7 @@ impl UsernameArgs {
 
 /// The arguments of `password set`.
 #[derive(Debug, Args)]
-pub struct SetArgs {
+pub struct SetPasswordArgs {
     /// The username.
     #[command(flatten)]
     pub name: UsernameArgs,
@@ -82,13 +82,13 @@ pub struct SetArgs {
 
 /// The arguments of `password list`.
 #[derive(Debug, Args)]
-pub struct ListArgs {
+pub struct ListPasswordsArgs {
     /// List only this device's passwords
     #[arg(long)]
     pub device: Option<DeviceName>,
     /// List only passwords in this state, regardless of the state of their device or tenant
     #[arg(long, value_enum)]
-    pub state: Option<StateName>,
+    pub state: Option<CredentialStateArg>,
     /// The maximum number of results.
     #[command(flatten)]
     pub limit: LimitArg,
@@ -98,24 +98,26 @@ pub struct ListArgs {
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::File`], [`Error::Value`], and those of [`transition::run`].
-pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, command: PasswordCommand) -> Result<(), Error> {
     match command {
-        Command::Set(arguments) => set(app, &arguments).await,
-        Command::Import(arguments) => import::run(app, &arguments).await,
-        Command::List(arguments) => list(app, &arguments).await,
-        Command::Show(name) => {
+        PasswordCommand::Set(arguments) => set(app, &arguments).await,
+        PasswordCommand::Import(arguments) => import::run(app, &arguments).await,
+        PasswordCommand::List(arguments) => list(app, &arguments).await,
+        PasswordCommand::Show(name) => {
             let call = |channel, request| async move { PasswordsClient::new(channel).show(request).await };
             let answer = app.api()?.read(name.wire(&app.tenant().await?), call).await?;
-            app.screen.one(&Password::from(answer))
+            app.output.one(&Password::from(answer))
         }
-        Command::Suspend(of) => change(app, of.name, Transition::Suspend, &of.how).await,
-        Command::Reactivate(of) => change(app, of.name, Transition::Reactivate, &of.how).await,
-        Command::Revoke(of) => change(app, of.name, Transition::Revoke(of.how.reason), &of.how.how).await,
-        Command::Delete(of) => change(app, of.name, Transition::Delete, &of.how).await,
+        PasswordCommand::Suspend(of) => change(app, of.name, Transition::Suspend, &of.how).await,
+        PasswordCommand::Reactivate(of) => change(app, of.name, Transition::Reactivate, &of.how).await,
+        PasswordCommand::Revoke(of) => {
+            change(app, of.name, Transition::Revoke(of.how.reason), &of.how.how).await
+        }
+        PasswordCommand::Delete(of) => change(app, of.name, Transition::Delete, &of.how).await,
     }
 }
 
-async fn set(app: &mut App<'_>, arguments: &SetArgs) -> Result<(), Error> {
+async fn set(app: &mut CommandContext<'_>, arguments: &SetPasswordArgs) -> Result<(), Error> {
     let api = app.api()?;
     let password = read(arguments.password_file.as_deref())?;
     if password.trim() != password {
@@ -132,23 +134,23 @@ async fn set(app: &mut App<'_>, arguments: &SetArgs) -> Result<(), Error> {
     };
     let call = |channel, request| async move { PasswordsClient::new(channel).set(request).await };
     let answer = api.change(request, call).await?;
-    let password = answer.password.ok_or(Error::Answer("the password"))?.into();
+    let password = answer.password.ok_or(Error::IncompleteResponse("the password"))?.into();
     let mut set = PasswordSet { revision: answer.revision, text: None, password, fence: None };
     let waited = arguments.wait.run(&api, set.revision).await;
     // The change is committed even if waiting fails, so print it before the error.
     let failed = waited.map(|fence| set.fence = fence).err();
-    app.screen.either(&set, || {
+    app.output.document_or_text(&set, || {
         let nodes = set.fence.as_ref().map_or(String::new(), |fence| rows(&fence.nodes));
         details(&set.password) + &nodes
     })?;
-    failed.map_or_else(|| demand_effective(set.fence.as_ref()), Err)
+    failed.map_or_else(|| require_effective(set.fence.as_ref()), Err)
 }
 
 /// Reads the password from a one-line file, without the line ending, or prompts for it.
 fn read(file: Option<&Path>) -> Result<String, Error> {
     let stdin = Path::new("-");
     if file.is_none() && std::io::stdin().is_terminal() {
-        return ask();
+        return prompt_password();
     }
     let mut text = files::read_text(file.unwrap_or(stdin))?;
     text.truncate(text.trim_end_matches('\n').len());
@@ -159,7 +161,7 @@ fn read(file: Option<&Path>) -> Result<String, Error> {
 }
 
 /// Prompts for the password twice, because the input is not echoed.
-fn ask() -> Result<String, Error> {
+fn prompt_password() -> Result<String, Error> {
     let terminal = Term::stderr();
     let question = |text: &str| {
         let typed = terminal.write_str(text).and_then(|()| terminal.read_secure_line());
@@ -172,7 +174,7 @@ fn ask() -> Result<String, Error> {
     Err(Error::value("password", "…", "the passwords do not match; try again"))
 }
 
-async fn list(app: &mut App<'_>, arguments: &ListArgs) -> Result<(), Error> {
+async fn list(app: &mut CommandContext<'_>, arguments: &ListPasswordsArgs) -> Result<(), Error> {
     let api = app.api()?;
     let state = arguments.state.map_or(v1::State::Unspecified, v1::State::from);
     let request = v1::ListPasswordsRequest {
@@ -182,12 +184,12 @@ async fn list(app: &mut App<'_>, arguments: &ListArgs) -> Result<(), Error> {
         ..Default::default()
     };
     let list: List<Password> = collect(&api, &request, arguments.limit.limit).await?;
-    app.screen.list(&list)
+    app.output.list(&list)
 }
 
 /// Fetches all pages of the passwords that match `request`.
 pub(super) async fn collect<T: From<v1::Password>>(
-    api: &Api,
+    api: &ControlPlaneClient,
     request: &v1::ListPasswordsRequest,
     limit: Option<usize>,
 ) -> Result<List<T>, Error> {
@@ -205,13 +207,13 @@ pub(super) async fn collect<T: From<v1::Password>>(
 }
 
 async fn change(
-    app: &mut App<'_>,
+    app: &mut CommandContext<'_>,
     name: UsernameArgs,
     transition: Transition,
-    how: &TransitionArgs,
+    options: &TransitionArgs,
 ) -> Result<(), Error> {
     let selector = Selector::Password { tenant: app.tenant().await?, username: name.username };
-    transition::run(app, selector, transition, how).await
+    transition::run(app, selector, transition, options).await
 }
 
 #[cfg(test)]
@@ -220,8 +222,8 @@ mod tests {
 
     #[test]
     fn password_files_are_read_regardless_of_encoding_and_line_ending() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("password");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("password");
         let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
         for content in [
             " Schl\u{fc}ssel ".as_bytes().to_vec(),

@@ -8,7 +8,7 @@ use crate::parse;
 
 /// How an external authority's certificates are registered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Registration {
+pub enum RegistrationMode {
     /// Register each certificate with `revoqctl certificate register`; all others are rejected
     #[default]
     Required,
@@ -21,7 +21,7 @@ pub enum Registration {
 
 /// The names and labels of devices that are created on first connection.
 #[derive(Debug, Args)]
-pub struct NamingArgs {
+pub struct DeviceTemplateArgs {
     /// A template for the device name, using certificate fields: ${cn}, ${san.dns}, ${san.uri}, ${san.email},
     /// ${dn.OU} [default: ${cn}]
     #[arg(long, value_name = "TEMPLATE")]
@@ -31,18 +31,18 @@ pub struct NamingArgs {
     pub label: Vec<(LabelKey, Template)>,
 }
 
-impl Registration {
+impl RegistrationMode {
     /// Builds the first-use rule. Options that `naming` omits keep their values from `before`.
     ///
     /// # Errors
     /// [`Error::Usage`] if templates are given with [`RegistrationMode::Required`], which creates no devices.
     pub fn rule(
         self,
-        naming: NamingArgs,
+        naming: DeviceTemplateArgs,
         before: Option<v1::FirstUse>,
     ) -> Result<Option<v1::FirstUse>, Error> {
-        let NamingArgs { device_name, label } = naming;
-        if self == Registration::Required {
+        let DeviceTemplateArgs { device_name, label } = naming;
+        if self == RegistrationMode::Required {
             if device_name.is_some() || !label.is_empty() {
                 let text = "--device-name and --label require registration on-first-use or on-approval";
                 return Err(Error::Usage(text.to_owned()));
@@ -50,7 +50,7 @@ impl Registration {
             return Ok(None);
         }
         let mut rule = before.unwrap_or_default();
-        rule.needs_approval = self == Registration::OnApproval;
+        rule.needs_approval = self == RegistrationMode::OnApproval;
         if let Some(name) = device_name {
             rule.device = name.to_string();
         }

@@ -9,23 +9,23 @@ use serde::Serialize;
 use tonic::Status;
 
 use super::backup::read_exports;
-use crate::api::Api;
-use crate::app::App;
+use crate::api::ControlPlaneClient;
+use crate::app::CommandContext;
 use crate::error::Error;
-use crate::progress::Progress;
-use crate::screen::rows;
-use crate::view::View;
+use crate::output::rows;
+use crate::progress::ProgressIndicator;
+use crate::view::Tabular;
 
 /// The maximum number of entries in one request. The replica commits them one at a time.
-const ENTRIES: usize = 100;
+const BATCH_ENTRIES_MAX: usize = 100;
 /// The maximum size of the records in one request, unless a single record is larger. This leaves room in a
 /// gRPC message for the text of the entries.
-const RECORD_BYTES: usize = 1024 * 1024;
+const BATCH_RECORD_BYTES_MAX: usize = 1024 * 1024;
 const OPEN: &str = "open the cluster with `revoqctl audit replay --finish`";
 
 /// The arguments of `audit replay`.
 #[derive(Debug, Args)]
-pub struct Replay {
+pub struct ReplayAuditArgs {
     /// The lost cluster's audit log since the backup: exports in order, or the directory of
     /// `cluster backup --keep`
     #[arg(required_unless_present = "finish", value_name = "FILE|DIRECTORY")]
@@ -40,13 +40,13 @@ pub struct Replay {
 }
 
 #[derive(Default, Serialize)]
-struct Replayed {
+struct AuditReplayResult {
     /// The last entry that has been replayed.
     until: u64,
     /// Whether the cluster is open.
     finished: bool,
     /// The entries that this run could not complete.
-    unfinished: Vec<Unfinished>,
+    unfinished: Vec<UnfinishedAuditEntry>,
     /// The number of entries that this and all earlier runs could not complete.
     #[serde(skip)]
     unfinished_total: u64,
@@ -56,14 +56,14 @@ struct Replayed {
 }
 
 #[derive(Serialize)]
-struct Unfinished {
+struct UnfinishedAuditEntry {
     number: u64,
     action: String,
     subject: String,
     reason: String,
 }
 
-impl View for Unfinished {
+impl Tabular for UnfinishedAuditEntry {
     const COLUMNS: &'static [&'static str] = &["number", "action", "subject", "reason"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
@@ -80,10 +80,10 @@ impl View for Unfinished {
 ///
 /// # Errors
 /// [`Error::Status`], also if `--finish` leaves the cluster closed; [`Error::Audit`].
-pub(super) async fn run(app: &mut App<'_>, arguments: Replay) -> Result<(), Error> {
-    let Replay { files, skip_missing, finish } = arguments;
+pub(super) async fn run(app: &mut CommandContext<'_>, arguments: ReplayAuditArgs) -> Result<(), Error> {
+    let ReplayAuditArgs { files, skip_missing, finish } = arguments;
     let api = app.api()?.quiet();
-    let mut replayed = Replayed::default();
+    let mut replayed = AuditReplayResult::default();
     if let Err(error) = replayed.submit(&api, &wire(read_exports(&files)?)?, skip_missing).await {
         if !replayed.unfinished.is_empty() {
             // The next run skips these entries, and would not list them.
@@ -93,13 +93,15 @@ pub(super) async fn run(app: &mut App<'_>, arguments: Replay) -> Result<(), Erro
     }
     let obstacle = replayed.obstacle();
     if finish && (files.is_empty() || obstacle.is_none()) {
-        replayed.take(call(&api, v1::ReplayRequest { is_complete: true, ..Default::default() }).await?);
+        replayed.record_response(
+            call(&api, v1::ReplayRequest { is_complete: true, ..Default::default() }).await?,
+        );
         replayed.finished = true;
     }
     if files.is_empty() {
         app.warn(&replayed.warnings());
     }
-    app.screen.either(&replayed, || replayed.text())?;
+    app.output.document_or_text(&replayed, || replayed.text())?;
     match obstacle {
         Some(obstacle) if finish && !replayed.finished => Err(Status::failed_precondition(format!(
             "the cluster stays closed, because {obstacle}. Resolve this, then {OPEN}"
@@ -111,9 +113,9 @@ pub(super) async fn run(app: &mut App<'_>, arguments: Replay) -> Result<(), Erro
 
 fn next_batch(entries: &[v1::AuditEntry]) -> &[v1::AuditEntry] {
     let mut bytes = 0;
-    let fitting = entries.iter().take(ENTRIES).take_while(|entry| {
+    let fitting = entries.iter().take(BATCH_ENTRIES_MAX).take_while(|entry| {
         bytes += entry.record.len();
-        bytes <= RECORD_BYTES
+        bytes <= BATCH_RECORD_BYTES_MAX
     });
     &entries[..fitting.count().max(1)]
 }
@@ -127,25 +129,25 @@ fn wire(entries: Vec<crate::view::AuditEntry>) -> Result<Vec<v1::AuditEntry>, Er
     entries.into_iter().map(entry).collect()
 }
 
-async fn call(api: &Api, request: v1::ReplayRequest) -> Result<v1::ReplayResponse, Error> {
+async fn call(api: &ControlPlaneClient, request: v1::ReplayRequest) -> Result<v1::ReplayResponse, Error> {
     api.change(request, |channel, request| async move { BackupsClient::new(channel).replay(request).await })
         .await
 }
 
-impl Replayed {
+impl AuditReplayResult {
     async fn submit(
         &mut self,
-        api: &Api,
+        api: &ControlPlaneClient,
         entries: &[v1::AuditEntry],
         skips_missing: bool,
     ) -> Result<(), Error> {
         // An empty request returns the results of earlier runs.
-        self.take(call(api, v1::ReplayRequest::default()).await?);
-        let progress = Progress::bar(entries.len() as u64, "audit entries");
+        self.record_response(call(api, v1::ReplayRequest::default()).await?);
+        let progress = ProgressIndicator::bar(entries.len() as u64, "audit entries");
         let mut done = 0;
         while done < entries.len() {
             let batch = next_batch(&entries[done..]);
-            self.take(
+            self.record_response(
                 call(api, v1::ReplayRequest { entries: batch.to_vec(), skips_missing, is_complete: false })
                     .await?,
             );
@@ -155,12 +157,12 @@ impl Replayed {
         Ok(())
     }
 
-    fn take(&mut self, answer: v1::ReplayResponse) {
+    fn record_response(&mut self, response: v1::ReplayResponse) {
         (self.until, self.submitted, self.unfinished_total) =
-            (answer.until, answer.submitted, answer.unfinished_total);
-        self.unfinished.extend(answer.unfinished.into_iter().map(|left| {
+            (response.until, response.submitted, response.unfinished_total);
+        self.unfinished.extend(response.unfinished.into_iter().map(|left| {
             let v1::replay_response::Unfinished { number, action, subject, reason } = left;
-            Unfinished { number, action, subject, reason }
+            UnfinishedAuditEntry { number, action, subject, reason }
         }));
     }
 

@@ -3,33 +3,33 @@ use clap::{Args, Subcommand};
 use revoq_proto::v1::retained_client::RetainedClient;
 use revoq_proto::{GRPC_PAGE_MAX, v1};
 
-use crate::api::Api;
-use crate::app::App;
+use crate::api::ControlPlaneClient;
+use crate::app::CommandContext;
 use crate::commands::pages::PAGE_SIZE_MAX;
-use crate::commands::transition::{a_person_is_there, confirm};
+use crate::commands::transition::{confirm_irreversible, is_interactive};
 use crate::error::Error;
+use crate::output::{OutputFormat, rows};
 use crate::parse;
-use crate::progress::Progress;
-use crate::screen::{Format, rows};
+use crate::progress::ProgressIndicator;
 use crate::view::{PAYLOAD_BYTES_SHOWN, RetainedDeleted, RetainedList, RetainedMessage};
 
 /// List and delete retained messages
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum RetainedCommand {
     /// List retained messages, by topic
     ///
     /// The table shows the start of each payload. JSON and YAML contain the full payload in base64. Payloads
     /// are omitted if the setting `message_access` is `withhold`.
-    List(ListArgs),
+    List(ListRetainedArgs),
     /// Delete the retained messages that match a topic filter
     ///
     /// Subscribers are not notified.
-    Delete(DeleteArgs),
+    Delete(DeleteRetainedArgs),
 }
 
 /// The arguments of `retained list`.
 #[derive(Debug, Args)]
-pub struct ListArgs {
+pub struct ListRetainedArgs {
     /// List only topics that match this topic filter, such as 'site/+/state'
     #[arg(default_value = "#")]
     pub filter: String,
@@ -43,7 +43,7 @@ pub struct ListArgs {
 
 /// The arguments of `retained delete`.
 #[derive(Debug, Args)]
-pub struct DeleteArgs {
+pub struct DeleteRetainedArgs {
     /// A topic, or a topic filter such as 'site/+/state'
     pub filter: String,
     /// Count the messages, and change nothing
@@ -58,14 +58,14 @@ pub struct DeleteArgs {
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::Declined`].
-pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, command: RetainedCommand) -> Result<(), Error> {
     match command {
-        Command::List(arguments) => list(app, arguments).await,
-        Command::Delete(arguments) => delete(app, arguments).await,
+        RetainedCommand::List(arguments) => list(app, arguments).await,
+        RetainedCommand::Delete(arguments) => delete(app, arguments).await,
     }
 }
 
-async fn list(app: &mut App<'_>, arguments: ListArgs) -> Result<(), Error> {
+async fn list(app: &mut CommandContext<'_>, arguments: ListRetainedArgs) -> Result<(), Error> {
     let (api, tenant) = (app.api()?.quiet(), app.tenant().await?.to_string());
     let limit = usize::try_from(arguments.limit).unwrap_or(usize::MAX);
     let mut request = v1::ListRetainedRequest {
@@ -73,9 +73,9 @@ async fn list(app: &mut App<'_>, arguments: ListArgs) -> Result<(), Error> {
         filter: arguments.filter,
         after: arguments.after,
         page_size: 0,
-        payload_bytes_max: if app.screen.format() == Format::Table { PAYLOAD_BYTES_SHOWN } else { 0 },
+        payload_bytes_max: if app.output.format() == OutputFormat::Table { PAYLOAD_BYTES_SHOWN } else { 0 },
     };
-    let progress = Progress::spinner("retained messages");
+    let progress = ProgressIndicator::spinner("retained messages");
     let mut list = RetainedList::default();
     loop {
         let left = (limit - list.items.len()).min(PAGE_SIZE_MAX);
@@ -94,31 +94,31 @@ async fn list(app: &mut App<'_>, arguments: ListArgs) -> Result<(), Error> {
     }
     drop(progress);
     list.next = (!request.after.is_empty()).then_some(request.after);
-    app.screen.either(&list, || rows(&list.items))?;
+    app.output.document_or_text(&list, || rows(&list.items))?;
     if let Some(next) = &list.next {
         app.note(&format!("there may be more: raise --limit, or continue with --after {next:?}"));
     }
     Ok(())
 }
 
-async fn delete(app: &mut App<'_>, arguments: DeleteArgs) -> Result<(), Error> {
+async fn delete(app: &mut CommandContext<'_>, arguments: DeleteRetainedArgs) -> Result<(), Error> {
     let api = app.api()?.quiet();
-    if !arguments.dry_run && !arguments.yes && a_person_is_there() {
-        let preview = go_through(app, &api, &arguments, true).await?;
-        confirm(app, &preview.summary())?;
+    if !arguments.dry_run && !arguments.yes && is_interactive() {
+        let preview = delete_pages(app, &api, &arguments, true).await?;
+        confirm_irreversible(app, &preview.summary())?;
     }
-    let deleted = go_through(app, &api, &arguments, arguments.dry_run).await?;
-    app.screen.either(&deleted, || deleted.summary() + "\n")
+    let deleted = delete_pages(app, &api, &arguments, arguments.dry_run).await?;
+    app.output.document_or_text(&deleted, || deleted.summary() + "\n")
 }
 
 /// Deletes the matching messages page by page, or only counts them in a dry run.
-async fn go_through(
-    app: &mut App<'_>,
-    api: &Api,
-    arguments: &DeleteArgs,
+async fn delete_pages(
+    app: &mut CommandContext<'_>,
+    api: &ControlPlaneClient,
+    arguments: &DeleteRetainedArgs,
     dry_run: bool,
 ) -> Result<RetainedDeleted, Error> {
-    let progress = Progress::spinner("retained messages");
+    let progress = ProgressIndicator::spinner("retained messages");
     let mut deleted = RetainedDeleted { dry_run, ..RetainedDeleted::default() };
     let mut request = v1::DeleteRetainedRequest {
         tenant: app.tenant().await?.to_string(),

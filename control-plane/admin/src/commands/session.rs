@@ -4,19 +4,19 @@ use revoq_proto::v1;
 use revoq_proto::v1::sessions_client::SessionsClient;
 use serde::Serialize;
 
-use crate::app::App;
+use crate::app::CommandContext;
 use crate::commands::arguments::SelectorArgs;
-use crate::commands::kept::{self, PurgeArgs};
+use crate::commands::persistent_session::{self, PurgeSessionArgs};
 use crate::error::Error;
-use crate::parse::{self, Target};
-use crate::screen::rows;
+use crate::output::rows;
+use crate::parse::{self, CommandTarget};
 use crate::view::{List, NodeCount, QueueList, Refusal, SessionList};
 
 /// Inspect and end live and persistent sessions
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum SessionCommand {
     /// List live sessions
-    List(ListArgs),
+    List(ListSessionsArgs),
     /// Show a client's live and persistent sessions
     ///
     /// For a persistent session, this shows when the client went offline, its subscriptions and its queued
@@ -42,12 +42,12 @@ pub enum Command {
     /// End a persistent session, and discard its queued messages
     ///
     /// The client can still connect, and starts a new session. Its will is published if it has one.
-    Purge(PurgeArgs),
+    Purge(PurgeSessionArgs),
 }
 
 /// The arguments of `session list`.
 #[derive(Debug, Args)]
-pub struct ListArgs {
+pub struct ListSessionsArgs {
     /// Selects sessions by the credential that they authenticated with.
     #[command(flatten)]
     pub selector: SelectorArgs,
@@ -77,7 +77,7 @@ pub struct DisconnectArgs {
 }
 
 #[derive(Serialize)]
-struct Disconnected {
+struct DisconnectResult {
     nodes: Vec<NodeCount>,
     missing: Vec<String>,
 }
@@ -86,9 +86,9 @@ struct Disconnected {
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::NotFound`], [`Error::Usage`].
-pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, command: SessionCommand) -> Result<(), Error> {
     match command {
-        Command::List(arguments) => {
+        SessionCommand::List(arguments) => {
             let selector = arguments.selector.optional(app).await?;
             let list = list(app, selector, arguments.client_id.as_deref(), arguments.limit).await?;
             show(app, &list)?;
@@ -98,39 +98,39 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
             }
             Ok(())
         }
-        Command::Show { client_id } => {
+        SessionCommand::Show { client_id } => {
             let live = list(app, None, Some(&client_id), 1_000).await;
             live.iter().for_each(|list| note_missing(app, &list.missing));
-            kept::show(app, client_id, live).await
+            persistent_session::show(app, client_id, live).await
         }
-        Command::Queues { limit } => {
+        SessionCommand::Queues { limit } => {
             let call = |channel, request| async move { SessionsClient::new(channel).queues(request).await };
             let request = v1::ListQueuesRequest { tenant: String::new(), limit };
             let list = QueueList::from(app.api()?.read(request, call).await?);
-            app.screen.either(&list, || format!("{}\n{}", rows(&list.items), rows(&list.tenants)))
+            app.output.document_or_text(&list, || format!("{}\n{}", rows(&list.items), rows(&list.tenants)))
         }
-        Command::Refused { limit } => {
+        SessionCommand::Refused { limit } => {
             let call = |channel, request| async move { SessionsClient::new(channel).refused(request).await };
-            let answer = app.api()?.read(v1::ListRefusalsRequest { limit }, call).await?;
-            if !answer.missing.is_empty() {
-                app.note(&format!("no response from {}", answer.missing.join(", ")));
+            let response = app.api()?.read(v1::ListRefusalsRequest { limit }, call).await?;
+            if !response.missing.is_empty() {
+                app.note(&format!("no response from {}", response.missing.join(", ")));
             }
-            let items = answer.refusals.into_iter().map(Refusal::from).collect();
-            app.screen.list(&List { revision: None, items })
+            let items = response.refusals.into_iter().map(Refusal::from).collect();
+            app.output.list(&List { revision: None, items })
         }
-        Command::Disconnect(arguments) => disconnect(app, arguments).await,
-        Command::Purge(arguments) => kept::purge(app, arguments).await,
+        SessionCommand::Disconnect(arguments) => disconnect(app, arguments).await,
+        SessionCommand::Purge(arguments) => persistent_session::purge(app, arguments).await,
     }
 }
 
-pub(super) fn show(app: &mut App<'_>, list: &SessionList) -> Result<(), Error> {
+pub(super) fn show(app: &mut CommandContext<'_>, list: &SessionList) -> Result<(), Error> {
     note_missing(app, &list.missing);
-    app.screen.either(list, || rows(&list.items))
+    app.output.document_or_text(list, || rows(&list.items))
 }
 
 async fn list(
-    app: &App<'_>,
-    selector: Option<Target>,
+    app: &CommandContext<'_>,
+    selector: Option<CommandTarget>,
     client_id: Option<&str>,
     limit: u32,
 ) -> Result<SessionList, Error> {
@@ -143,12 +143,10 @@ async fn list(
     app.api()?.read(request, call).await.map(SessionList::from)
 }
 
-async fn disconnect(app: &mut App<'_>, arguments: DisconnectArgs) -> Result<(), Error> {
+async fn disconnect(app: &mut CommandContext<'_>, arguments: DisconnectArgs) -> Result<(), Error> {
     let selector = arguments.selector.optional(app).await?;
     if selector.is_some() == arguments.client_id.is_some() {
-        return Err(Error::Usage(
-            "select the sessions with either --client-id or one selector".to_owned(),
-        ));
+        return Err(Error::Usage("select the sessions with either --client-id or one selector".to_owned()));
     }
     let names_tenant = selector.as_ref().is_some_and(|target| target.selector.tenant().is_some());
     let request = v1::DisconnectSessionsRequest {
@@ -160,14 +158,14 @@ async fn disconnect(app: &mut App<'_>, arguments: DisconnectArgs) -> Result<(), 
     if !names_tenant {
         api.expect_scope().await?;
     }
-    let answer = api.change(request, call).await?;
-    note_missing(app, &answer.missing);
-    let nodes = answer.sessions.into_iter().map(NodeCount::from).collect();
-    let disconnected = Disconnected { nodes, missing: answer.missing };
-    app.screen.either(&disconnected, || rows(&disconnected.nodes))
+    let response = api.change(request, call).await?;
+    note_missing(app, &response.missing);
+    let nodes = response.sessions.into_iter().map(NodeCount::from).collect();
+    let disconnected = DisconnectResult { nodes, missing: response.missing };
+    app.output.document_or_text(&disconnected, || rows(&disconnected.nodes))
 }
 
-fn note_missing(app: &mut App<'_>, missing: &[String]) {
+fn note_missing(app: &mut CommandContext<'_>, missing: &[String]) {
     if !missing.is_empty() {
         app.note(&format!("no response from {}; their sessions are not included", missing.join(", ")));
     }

@@ -4,7 +4,7 @@ use revoq_credentials::settings::quota;
 use revoq_proto::v1;
 use revoq_proto::v1::settings_client::SettingsClient;
 
-use crate::app::App;
+use crate::app::CommandContext;
 use crate::commands::{changed, session};
 use crate::error::Error;
 use crate::fence::WaitArgs;
@@ -12,7 +12,7 @@ use crate::view::{Change, List, SessionList, Setting, plural};
 
 /// Show and change settings, which take effect on every node at run time
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum SettingCommand {
     /// Show one setting, or all settings
     Get {
         /// The setting's key
@@ -21,27 +21,29 @@ pub enum Command {
     /// Change a setting
     ///
     /// With --tenant, a `quota_` setting changes for that tenant only.
-    Set(SetArgs),
+    Set(SetSettingArgs),
 }
 
-impl Command {
+impl SettingCommand {
     /// Whether the command concerns a setting for which a tenant can have its own value.
     #[must_use]
     pub fn applies_to_tenants(&self) -> bool {
         match self {
-            Command::Get { key: None } => true,
-            Command::Get { key: Some(key) } | Command::Set(SetArgs { key, .. }) => is_per_tenant(key),
+            SettingCommand::Get { key: None } => true,
+            SettingCommand::Get { key: Some(key) } | SettingCommand::Set(SetSettingArgs { key, .. }) => {
+                is_per_tenant(key)
+            }
         }
     }
 }
 
 fn is_per_tenant(key: &str) -> bool {
-    quota::definition(key).is_some_and(quota::Definition::is_per_tenant)
+    quota::definition(key).is_some_and(quota::QuotaDefinition::is_per_tenant)
 }
 
 /// The arguments of `setting set`.
 #[derive(Debug, Args)]
-pub struct SetArgs {
+pub struct SetSettingArgs {
     /// The setting's key
     pub key: String,
     /// The new value
@@ -62,24 +64,24 @@ pub struct SetArgs {
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::NotFound`], [`Error::Unconfirmed`].
-pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, command: SettingCommand) -> Result<(), Error> {
     match command {
-        Command::Get { key } => get(app, key).await,
-        Command::Set(arguments) => set(app, arguments).await,
+        SettingCommand::Get { key } => get(app, key).await,
+        SettingCommand::Set(arguments) => set(app, arguments).await,
     }
 }
 
-async fn get(app: &mut App<'_>, key: Option<String>) -> Result<(), Error> {
+async fn get(app: &mut CommandContext<'_>, key: Option<String>) -> Result<(), Error> {
     let call = |channel, request| async move { SettingsClient::new(channel).list(request).await };
-    let answer = app.api()?.read(v1::ListSettingsRequest {}, call).await?;
-    let list = List::<Setting>::new(answer.revision, answer.settings);
-    let Some(key) = key else { return app.screen.list(&list) };
+    let response = app.api()?.read(v1::ListSettingsRequest {}, call).await?;
+    let list = List::<Setting>::new(response.revision, response.settings);
+    let Some(key) = key else { return app.output.list(&list) };
     let found = list.items.into_iter().find(|setting| setting.key == key);
     let remedy = "`revoqctl setting get` shows all settings";
-    app.screen.one(&found.ok_or(Error::NotFound { what: "setting", value: key, remedy })?)
+    app.output.one(&found.ok_or(Error::NotFound { what: "setting", value: key, remedy })?)
 }
 
-async fn set(app: &mut App<'_>, arguments: SetArgs) -> Result<(), Error> {
+async fn set(app: &mut CommandContext<'_>, arguments: SetSettingArgs) -> Result<(), Error> {
     let api = app.api()?;
     let value = arguments.value.unwrap_or_default();
     if value.is_empty() && !arguments.default {

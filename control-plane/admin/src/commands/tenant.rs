@@ -4,14 +4,14 @@ use revoq_credentials::{Selector, TenantName, Transition};
 use revoq_proto::v1;
 use revoq_proto::v1::tenants_client::TenantsClient;
 
-use crate::app::App;
+use crate::app::CommandContext;
 use crate::commands::transition::{self, RevocationArgs, TransitionArgs};
 use crate::error::Error;
 use crate::view::{Change, List, Tenant};
 
 /// Manage tenants: isolated namespaces of devices, authorities and topics
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum TenantCommand {
     /// Create a tenant
     Create {
         /// The tenant's name
@@ -20,18 +20,18 @@ pub enum Command {
     /// List the tenants
     List,
     /// Reject a tenant's clients until it is reactivated, and cut its sessions
-    Suspend(Named<TransitionArgs>),
+    Suspend(TenantTransitionArgs<TransitionArgs>),
     /// Undo a suspension
-    Reactivate(Named<TransitionArgs>),
+    Reactivate(TenantTransitionArgs<TransitionArgs>),
     /// Permanently reject a tenant's clients, and cut its sessions
-    Revoke(Named<RevocationArgs>),
+    Revoke(TenantTransitionArgs<RevocationArgs>),
     /// Delete a tenant; its audit entries are kept
-    Delete(Named<TransitionArgs>),
+    Delete(TenantTransitionArgs<TransitionArgs>),
 }
 
 /// A tenant's name, and the options of a transition.
 #[derive(Debug, Args)]
-pub struct Named<A: Args> {
+pub struct TenantTransitionArgs<A: Args> {
     /// The tenant's name
     pub name: TenantName,
     /// The options of the transition.
@@ -43,32 +43,34 @@ pub struct Named<A: Args> {
 ///
 /// # Errors
 /// [`Error::Status`], and those of [`transition::run`].
-pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, command: TenantCommand) -> Result<(), Error> {
     match command {
-        Command::Create { name } => {
+        TenantCommand::Create { name } => {
             let request = v1::CreateTenantRequest { name: name.to_string() };
             let call = |channel, request| async move { TenantsClient::new(channel).create(request).await };
-            let answer = app.api()?.change(request, call).await?;
-            let text = format!("tenant {name} created; revision {}\n", answer.revision);
-            app.screen.either(&Change::from(answer), || text)
+            let response = app.api()?.change(request, call).await?;
+            let text = format!("tenant {name} created; revision {}\n", response.revision);
+            app.output.document_or_text(&Change::from(response), || text)
         }
-        Command::List => {
+        TenantCommand::List => {
             let call = |channel, request| async move { TenantsClient::new(channel).list(request).await };
-            let answer = app.api()?.read(v1::ListTenantsRequest {}, call).await?;
-            app.screen.list(&List::<Tenant>::new(answer.revision, answer.tenants))
+            let response = app.api()?.read(v1::ListTenantsRequest {}, call).await?;
+            app.output.list(&List::<Tenant>::new(response.revision, response.tenants))
         }
-        Command::Suspend(of) => change(app, of.name, Transition::Suspend, &of.how).await,
-        Command::Reactivate(of) => change(app, of.name, Transition::Reactivate, &of.how).await,
-        Command::Revoke(of) => change(app, of.name, Transition::Revoke(of.how.reason), &of.how.how).await,
-        Command::Delete(of) => change(app, of.name, Transition::Delete, &of.how).await,
+        TenantCommand::Suspend(of) => change(app, of.name, Transition::Suspend, &of.how).await,
+        TenantCommand::Reactivate(of) => change(app, of.name, Transition::Reactivate, &of.how).await,
+        TenantCommand::Revoke(of) => {
+            change(app, of.name, Transition::Revoke(of.how.reason), &of.how.how).await
+        }
+        TenantCommand::Delete(of) => change(app, of.name, Transition::Delete, &of.how).await,
     }
 }
 
 async fn change(
-    app: &mut App<'_>,
+    app: &mut CommandContext<'_>,
     name: TenantName,
     transition: Transition,
-    how: &TransitionArgs,
+    options: &TransitionArgs,
 ) -> Result<(), Error> {
-    transition::run(app, Selector::Tenant(name), transition, how).await
+    transition::run(app, Selector::Tenant(name), transition, options).await
 }

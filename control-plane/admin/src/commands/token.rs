@@ -6,44 +6,44 @@ use revoq_credentials::{DeviceName, Millis, Selector, TokenId, TokenText, Transi
 use revoq_proto::v1;
 use revoq_proto::v1::tokens_client::TokensClient;
 
-use crate::app::App;
+use crate::app::CommandContext;
 use crate::commands::arguments::LimitArg;
-use crate::commands::certificate::StateName;
+use crate::commands::certificate::CredentialStateArg;
 use crate::commands::pages::{self, Page};
-use crate::commands::transition::{self, Named, RevocationArgs, TransitionArgs};
+use crate::commands::transition::{self, NamedTransitionArgs, RevocationArgs, TransitionArgs};
 use crate::error::Error;
 use crate::view::{List, Token, TokenCreated};
 use crate::{files, parse};
 
 /// Manage device tokens, which devices send as the username in CONNECT
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum TokenCommand {
     /// Create a token for a device; it is shown only once
-    Create(CreateArgs),
+    Create(CreateTokenArgs),
     /// List tokens
-    List(ListArgs),
+    List(ListTokensArgs),
     /// Show a token's details; the token itself is never stored
-    Show(IdArgs),
+    Show(TokenIdArgs),
     /// Reject a token until it is reactivated, and cut its sessions
-    Suspend(Named<IdArgs, TransitionArgs>),
+    Suspend(NamedTransitionArgs<TokenIdArgs, TransitionArgs>),
     /// Undo a suspension
-    Reactivate(Named<IdArgs, TransitionArgs>),
+    Reactivate(NamedTransitionArgs<TokenIdArgs, TransitionArgs>),
     /// Permanently reject a token, and cut its sessions
-    Revoke(Named<IdArgs, RevocationArgs>),
+    Revoke(NamedTransitionArgs<TokenIdArgs, RevocationArgs>),
     /// Delete a token, and cut its sessions
-    Delete(Named<IdArgs, TransitionArgs>),
+    Delete(NamedTransitionArgs<TokenIdArgs, TransitionArgs>),
 }
 
 /// The argument that identifies a token.
 #[derive(Debug, Args)]
-pub struct IdArgs {
+pub struct TokenIdArgs {
     /// The token's id, as shown by `token list`
     pub id: TokenId,
 }
 
 /// The arguments of `token create`.
 #[derive(Debug, Args)]
-pub struct CreateArgs {
+pub struct CreateTokenArgs {
     /// The device that the token authenticates; created if it does not exist
     pub device: DeviceName,
     /// When the token expires: a time, or a duration from now such as 90d [default: never]
@@ -56,44 +56,46 @@ pub struct CreateArgs {
 
 /// The arguments of `token list`.
 #[derive(Debug, Args)]
-pub struct ListArgs {
+pub struct ListTokensArgs {
     /// List only this device's tokens
     #[arg(long)]
     pub device: Option<DeviceName>,
     /// List only tokens in this state, regardless of the state of their device or tenant
     #[arg(long, value_enum)]
-    pub state: Option<StateName>,
+    pub state: Option<CredentialStateArg>,
     /// The maximum number of results.
     #[command(flatten)]
     pub limit: LimitArg,
 }
 
 fn until(text: &str) -> Result<Millis, String> {
-    parse::later(text, parse::clock())
+    parse::future_time(text, parse::clock())
 }
 
 /// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::File`], [`Error::Value`], and those of [`transition::run`].
-pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, command: TokenCommand) -> Result<(), Error> {
     match command {
-        Command::Create(arguments) => create(app, &arguments).await,
-        Command::List(arguments) => list(app, &arguments).await,
-        Command::Show(IdArgs { id }) => {
+        TokenCommand::Create(arguments) => create(app, &arguments).await,
+        TokenCommand::List(arguments) => list(app, &arguments).await,
+        TokenCommand::Show(TokenIdArgs { id }) => {
             let request = v1::ShowTokenRequest { id: id.to_string() };
             let call = |channel, request| async move { TokensClient::new(channel).show(request).await };
             let answer = app.api()?.read(request, call).await?;
-            app.screen.one(&Token::from(answer))
+            app.output.one(&Token::from(answer))
         }
-        Command::Suspend(of) => change(app, &of.name, Transition::Suspend, &of.how).await,
-        Command::Reactivate(of) => change(app, &of.name, Transition::Reactivate, &of.how).await,
-        Command::Revoke(of) => change(app, &of.name, Transition::Revoke(of.how.reason), &of.how.how).await,
-        Command::Delete(of) => change(app, &of.name, Transition::Delete, &of.how).await,
+        TokenCommand::Suspend(of) => change(app, &of.name, Transition::Suspend, &of.how).await,
+        TokenCommand::Reactivate(of) => change(app, &of.name, Transition::Reactivate, &of.how).await,
+        TokenCommand::Revoke(of) => {
+            change(app, &of.name, Transition::Revoke(of.how.reason), &of.how.how).await
+        }
+        TokenCommand::Delete(of) => change(app, &of.name, Transition::Delete, &of.how).await,
     }
 }
 
-async fn create(app: &mut App<'_>, arguments: &CreateArgs) -> Result<(), Error> {
+async fn create(app: &mut CommandContext<'_>, arguments: &CreateTokenArgs) -> Result<(), Error> {
     let given = arguments.token_file.as_deref().map(read).transpose()?;
     let request = v1::CreateTokenRequest {
         tenant: app.tenant().await?.to_string(),
@@ -103,14 +105,14 @@ async fn create(app: &mut App<'_>, arguments: &CreateArgs) -> Result<(), Error> 
     };
     let call = |channel, request| async move { TokensClient::new(channel).create(request).await };
     let answer = app.api()?.change(request, call).await?;
-    let created = TokenCreated::new(answer).ok_or(Error::Answer("the token"))?;
+    let created = TokenCreated::new(answer).ok_or(Error::IncompleteResponse("the token"))?;
     if created.text.is_some() {
         app.note(&format!(
             "Token {} of device {}; it is not shown again:",
             created.token.id, arguments.device
         ));
     }
-    app.screen.either(&created, || match &created.text {
+    app.output.document_or_text(&created, || match &created.text {
         Some(text) => format!("{text}\n"),
         None => format!("token {} of device {} is imported\n", created.token.id, arguments.device),
     })
@@ -124,7 +126,7 @@ fn read(file: &Path) -> Result<TokenText, Error> {
         .map_err(|error: revoq_credentials::NameError| Error::value("--token-file", &error.value, error.rule))
 }
 
-async fn list(app: &mut App<'_>, arguments: &ListArgs) -> Result<(), Error> {
+async fn list(app: &mut CommandContext<'_>, arguments: &ListTokensArgs) -> Result<(), Error> {
     let api = app.api()?;
     let state = arguments.state.map_or(v1::State::Unspecified, v1::State::from);
     let request = v1::ListTokensRequest {
@@ -144,14 +146,14 @@ async fn list(app: &mut App<'_>, arguments: &ListArgs) -> Result<(), Error> {
         }
     };
     let list: List<Token> = pages::collect("tokens", arguments.limit.limit, fetch).await?;
-    app.screen.list(&list)
+    app.output.list(&list)
 }
 
 async fn change(
-    app: &mut App<'_>,
-    name: &IdArgs,
+    app: &mut CommandContext<'_>,
+    name: &TokenIdArgs,
     transition: Transition,
-    how: &TransitionArgs,
+    options: &TransitionArgs,
 ) -> Result<(), Error> {
-    transition::run(app, Selector::Token(name.id), transition, how).await
+    transition::run(app, Selector::Token(name.id), transition, options).await
 }

@@ -3,30 +3,30 @@ use clap::{Args, Subcommand};
 use revoq_proto::v1;
 use revoq_proto::v1::topic_maps_client::TopicMapsClient;
 
-use crate::api::Api;
-use crate::app::App;
-use crate::commands::transition::{a_person_is_there, confirm};
+use crate::api::ControlPlaneClient;
+use crate::app::CommandContext;
+use crate::commands::transition::{confirm_irreversible, is_interactive};
 use crate::error::Error;
-use crate::fence::{WaitArgs, demand_effective};
+use crate::fence::{WaitArgs, require_effective};
 use crate::view::{List, TopicMap, TopicMapChange};
 
 /// The built-in maps: name, common filter and per-device filter.
-const READY_MADE: [(&str, &str, &str); 1] = [("thingsboard", "v1/devices/me/#", "devices/${device}/#")];
+const BUILT_IN: [(&str, &str, &str); 1] = [("thingsboard", "v1/devices/me/#", "devices/${device}/#")];
 
 /// Manage topic maps, which give each device its own copy of a common topic such as v1/devices/me/#
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum TopicMapCommand {
     /// Map a common topic to a per-device topic, for example `topic-map set thingsboard`
-    Set(SetArgs),
+    Set(SetTopicMapArgs),
     /// Delete a topic map
-    Delete(DeleteArgs),
+    Delete(DeleteTopicMapArgs),
     /// List topic maps
     List,
 }
 
 /// The options for changing a topic map.
 #[derive(Debug, Args)]
-pub struct ChangeArgs {
+pub struct TopicMapChangeArgs {
     /// Show which sessions would end, and change nothing
     #[arg(long)]
     pub dry_run: bool,
@@ -40,7 +40,7 @@ pub struct ChangeArgs {
 
 /// The arguments of `topic-map set`.
 #[derive(Debug, Args)]
-pub struct SetArgs {
+pub struct SetTopicMapArgs {
     /// The common topic filter that devices use, such as v1/devices/me/#, or a built-in map: thingsboard
     #[arg(value_name = "COMMON_FILTER")]
     pub theirs: String,
@@ -49,18 +49,18 @@ pub struct SetArgs {
     pub ours: Option<String>,
     /// The options of the change.
     #[command(flatten)]
-    pub how: ChangeArgs,
+    pub how: TopicMapChangeArgs,
 }
 
 /// The arguments of `topic-map delete`.
 #[derive(Debug, Args)]
-pub struct DeleteArgs {
+pub struct DeleteTopicMapArgs {
     /// The common topic filter that devices use, or the name of a built-in map
     #[arg(value_name = "COMMON_FILTER")]
     pub theirs: String,
     /// The options of the change.
     #[command(flatten)]
-    pub how: ChangeArgs,
+    pub how: TopicMapChangeArgs,
 }
 
 /// Runs the command.
@@ -68,14 +68,14 @@ pub struct DeleteArgs {
 /// # Errors
 /// [`Error::Status`], [`Error::Value`], [`Error::Declined`], [`Error::Unconfirmed`],
 /// [`Error::FenceUnavailable`].
-pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, command: TopicMapCommand) -> Result<(), Error> {
     match command {
-        Command::Set(SetArgs { theirs, ours, how }) => {
-            let (theirs, ours) = match (ready_made(&theirs), ours) {
+        TopicMapCommand::Set(SetTopicMapArgs { theirs, ours, how }) => {
+            let (theirs, ours) = match (built_in(&theirs), ours) {
                 (Some((theirs, ours)), None) => (theirs.to_owned(), ours.to_owned()),
                 (_, Some(ours)) => (theirs, ours),
                 (None, None) => {
-                    let names = READY_MADE.map(|(name, ..)| name).join(", ");
+                    let names = BUILT_IN.map(|(name, ..)| name).join(", ");
                     let remedy = format!(
                         "give a second filter, such as 'devices/${{device}}/#', or a built-in map: {names}"
                     );
@@ -84,50 +84,59 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
             };
             change(app, theirs, ours, &how).await
         }
-        Command::Delete(DeleteArgs { theirs, how }) => {
-            let theirs = ready_made(&theirs).map_or(theirs.clone(), |(theirs, _)| theirs.to_owned());
+        TopicMapCommand::Delete(DeleteTopicMapArgs { theirs, how }) => {
+            let theirs = built_in(&theirs).map_or(theirs.clone(), |(theirs, _)| theirs.to_owned());
             change(app, theirs, String::new(), &how).await
         }
-        Command::List => {
+        TopicMapCommand::List => {
             let request = v1::ListTopicMapsRequest { tenant: app.tenant().await?.to_string() };
             let call = |channel, request| async move { TopicMapsClient::new(channel).list(request).await };
-            let answer = app.api()?.read(request, call).await?;
-            app.screen.list(&List::<TopicMap>::new(answer.revision, answer.maps))
+            let response = app.api()?.read(request, call).await?;
+            app.output.list(&List::<TopicMap>::new(response.revision, response.maps))
         }
     }
 }
 
-fn ready_made(name: &str) -> Option<(&'static str, &'static str)> {
-    READY_MADE.iter().find(|(other, ..)| *other == name).map(|(_, theirs, ours)| (*theirs, *ours))
+fn built_in(name: &str) -> Option<(&'static str, &'static str)> {
+    BUILT_IN.iter().find(|(other, ..)| *other == name).map(|(_, theirs, ours)| (*theirs, *ours))
 }
 
 /// Sets a topic map, or deletes it if `ours` is empty.
-async fn change(app: &mut App<'_>, theirs: String, ours: String, how: &ChangeArgs) -> Result<(), Error> {
+async fn change(
+    app: &mut CommandContext<'_>,
+    theirs: String,
+    ours: String,
+    how: &TopicMapChangeArgs,
+) -> Result<(), Error> {
     let api = app.api()?;
     let map = v1::TopicMap { tenant: app.tenant().await?.to_string(), theirs, ours };
-    if !how.dry_run && !how.yes && a_person_is_there() {
-        let preview = ask(&api, &map, true).await?;
+    if !how.dry_run && !how.yes && is_interactive() {
+        let preview = request_change(&api, &map, true).await?;
         if preview.sessions_away > Some(0) {
-            confirm(app, &preview.summary())?;
+            confirm_irreversible(app, &preview.summary())?;
         }
     }
-    let mut changed = ask(&api, &map, how.dry_run).await?;
+    let mut changed = request_change(&api, &map, how.dry_run).await?;
     let mut failed = None;
     if let Some(revision) = changed.revision {
         // The change is committed even if waiting fails.
         failed = how.wait.run(&api, revision).await.map(|fence| changed.fence = fence).err();
     }
-    app.screen.either(&changed, || changed.summary() + "\n")?;
-    failed.map_or_else(|| demand_effective(changed.fence.as_ref()), Err)
+    app.output.document_or_text(&changed, || changed.summary() + "\n")?;
+    failed.map_or_else(|| require_effective(changed.fence.as_ref()), Err)
 }
 
-async fn ask(api: &Api, map: &v1::TopicMap, dry_run: bool) -> Result<TopicMapChange, Error> {
+async fn request_change(
+    api: &ControlPlaneClient,
+    map: &v1::TopicMap,
+    dry_run: bool,
+) -> Result<TopicMapChange, Error> {
     let request = v1::SetTopicMapRequest { map: Some(map.clone()), dry_run };
     let deletes = map.ours.is_empty();
     let call = |channel, request| async move {
         let mut client = TopicMapsClient::new(channel);
         if deletes { client.delete(request).await } else { client.set(request).await }
     };
-    let answer = if dry_run { api.read(request, call).await? } else { api.change(request, call).await? };
-    Ok(TopicMapChange::new(dry_run, &answer))
+    let response = if dry_run { api.read(request, call).await? } else { api.change(request, call).await? };
+    Ok(TopicMapChange::new(dry_run, &response))
 }

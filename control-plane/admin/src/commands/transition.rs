@@ -7,12 +7,12 @@ use revoq_proto::convert::values::to_transition;
 use revoq_proto::v1::credentials_client::CredentialsClient;
 use revoq_proto::{repeat, v1};
 
-use crate::api::Api;
-use crate::app::App;
+use crate::api::ControlPlaneClient;
+use crate::app::CommandContext;
 use crate::error::Error;
-use crate::fence::{WaitArgs, demand_effective};
-use crate::parse::{self, Target};
-use crate::screen::rows;
+use crate::fence::{WaitArgs, require_effective};
+use crate::output::rows;
+use crate::parse::{self, CommandTarget};
 use crate::view::TransitionResult;
 
 /// The options that all transitions share.
@@ -35,7 +35,7 @@ pub struct TransitionArgs {
 
 /// The name of a target, and the options of a transition.
 #[derive(Debug, Args)]
-pub struct Named<N: Args, A: Args> {
+pub struct NamedTransitionArgs<N: Args, A: Args> {
     /// The target of the command.
     #[command(flatten)]
     pub name: N,
@@ -61,10 +61,10 @@ pub struct RevocationArgs {
 /// # Errors
 /// [`Error::Status`], [`Error::Declined`], [`Error::Unconfirmed`], [`Error::FenceUnavailable`].
 pub async fn run(
-    app: &mut App<'_>,
-    target: impl Into<Target>,
+    app: &mut CommandContext<'_>,
+    target: impl Into<CommandTarget>,
     transition: Transition,
-    how: &TransitionArgs,
+    options: &TransitionArgs,
 ) -> Result<(), Error> {
     let (api, target) = (app.api()?, target.into());
     if target.selector.tenant().is_none() {
@@ -72,26 +72,29 @@ pub async fn run(
     }
     // A user who gives this reason probably expects the revocation to be reversible.
     let is_hold = transition == Transition::Revoke(RevocationReason::CertificateHold);
-    let asks = is_final(transition) && (is_hold || !names_one(&target.selector)) && !how.dry_run && !how.yes;
+    let asks = is_final(transition)
+        && (is_hold || !is_unique_identifier(&target.selector))
+        && !options.dry_run
+        && !options.yes;
     let mut warned = Vec::new();
-    if asks && a_person_is_there() {
-        let (preview, _) = request(&api, &target, transition, how, true).await?;
+    if asks && is_interactive() {
+        let (preview, _) = request(&api, &target, transition, options, true).await?;
         app.warn(&preview.warnings);
-        confirm(app, preview.summary().trim_end())?;
+        confirm_irreversible(app, preview.summary().trim_end())?;
         warned = preview.warnings;
     }
-    let (mut result, repeat) = request(&api, &target, transition, how, how.dry_run).await?;
+    let (mut result, repeat) = request(&api, &target, transition, options, options.dry_run).await?;
     if result.warnings != warned {
         app.warn(&result.warnings);
     }
     // Repeating a transition is an error. With `--wait`, report it after the fence, so that it also means
     // "effective everywhere".
     let repeat = match repeat {
-        Some(refusal) if !how.wait.wait => return Err(refusal),
+        Some(refusal) if !options.wait.wait => return Err(refusal),
         repeat => repeat,
     };
     if let Some(revision) = result.revision {
-        match how.wait.run(&api, revision).await {
+        match options.wait.run(&api, revision).await {
             Ok(fence) => result.fence = fence,
             // The change is committed even if waiting fails, so print it before the error.
             Err(error) => {
@@ -101,16 +104,16 @@ pub async fn run(
         }
     }
     show(app, &result)?;
-    demand_effective(result.fence.as_ref())?;
+    require_effective(result.fence.as_ref())?;
     repeat.map_or(Ok(()), Err)
 }
 
 /// Sends the request. Returns the result, and the error if the target was already in the requested state.
 async fn request(
-    api: &Api,
-    target: &Target,
+    api: &ControlPlaneClient,
+    target: &CommandTarget,
     transition: Transition,
-    how: &TransitionArgs,
+    options: &TransitionArgs,
     dry_run: bool,
 ) -> Result<(TransitionResult, Option<Error>), Error> {
     let (wire, reason) = to_transition(transition);
@@ -118,7 +121,7 @@ async fn request(
         transition: wire.into(),
         selector: Some(target.wire.clone()),
         reason: reason.into(),
-        comment: how.comment.clone(),
+        comment: options.comment.clone(),
         dry_run,
     };
     let call = |channel, request| async move { CredentialsClient::new(channel).transition(request).await };
@@ -134,8 +137,8 @@ async fn request(
     Ok((TransitionResult::new(transition.to_string(), selector, target.noun(), dry_run, answer), repeat))
 }
 
-fn show(app: &mut App<'_>, result: &TransitionResult) -> Result<(), Error> {
-    app.screen.either(result, || {
+fn show(app: &mut CommandContext<'_>, result: &TransitionResult) -> Result<(), Error> {
+    app.output.document_or_text(result, || {
         let mut text = result.summary();
         if !result.sessions.is_empty() {
             text.push_str(&rows(&result.sessions));
@@ -153,7 +156,7 @@ fn is_final(transition: Transition) -> bool {
 
 /// Whether the selector is a unique identifier. Serial numbers do not count: they are easily mistyped, and
 /// some authorities reuse them.
-fn names_one(selector: &Selector) -> bool {
+fn is_unique_identifier(selector: &Selector) -> bool {
     matches!(
         selector,
         Selector::Id(_) | Selector::Fingerprint(_) | Selector::Password { .. } | Selector::Token(_)
@@ -161,16 +164,16 @@ fn names_one(selector: &Selector) -> bool {
 }
 
 /// Whether the command runs interactively. Scripts are never prompted.
-pub(super) fn a_person_is_there() -> bool {
+pub(super) fn is_interactive() -> bool {
     std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
 }
 
-pub(super) fn confirm(app: &mut App<'_>, preview: &str) -> Result<(), Error> {
-    ask(app, &format!("{preview}\nThis cannot be undone."))
+pub(super) fn confirm_irreversible(app: &mut CommandContext<'_>, preview: &str) -> Result<(), Error> {
+    prompt_yes(app, &format!("{preview}\nThis cannot be undone."))
 }
 
 /// Prints `preview`, and fails with [`Error::Declined`] unless the user types `yes`.
-pub(super) fn ask(app: &mut App<'_>, preview: &str) -> Result<(), Error> {
+pub(super) fn prompt_yes(app: &mut CommandContext<'_>, preview: &str) -> Result<(), Error> {
     app.note(preview);
     app.note("Type yes to continue:");
     let mut answer = String::new();

@@ -9,10 +9,10 @@ use tokio::time::{Instant, sleep};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
-use crate::api::Api;
-use crate::app::App;
+use crate::api::ControlPlaneClient;
+use crate::app::CommandContext;
 use crate::error::Error;
-use crate::view::Event;
+use crate::view::CredentialEvent;
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -31,13 +31,16 @@ pub struct WatchArgs {
 ///
 /// # Errors
 /// [`Error::Status`] if no replica responds within the timeout.
-pub async fn run(app: &mut App<'_>, arguments: &WatchArgs) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, arguments: &WatchArgs) -> Result<(), Error> {
     let api = app.api()?;
-    let mut position = Position { after: arguments.after, left: arguments.count, heard: Instant::now() };
+    let mut position =
+        WatchPosition { after: arguments.after, left: arguments.count, last_contact: Instant::now() };
     while position.left != Some(0) {
-        let Err(Stop { status, address }) = follow(app, &api, &mut position).await? else { break };
+        let Err(WatchStreamError { status, address }) = follow(app, &api, &mut position).await? else {
+            break;
+        };
         api.channel().failed(&address);
-        if !is_transient(&status) || position.heard.elapsed() > api.timeout() {
+        if !is_transient(&status) || position.last_contact.elapsed() > api.timeout() {
             return Err(status.into());
         }
         app.note(&format!("{address}: {}; trying another replica", status.message()));
@@ -46,13 +49,13 @@ pub async fn run(app: &mut App<'_>, arguments: &WatchArgs) -> Result<(), Error> 
     Ok(())
 }
 
-struct Position {
+struct WatchPosition {
     after: u64,
     left: Option<u64>,
-    heard: Instant,
+    last_contact: Instant,
 }
 
-impl Position {
+impl WatchPosition {
     /// Records the revision at which the first stream starts, so that a failover misses no events.
     fn begin(&mut self, answer: &MetadataMap) {
         let begun = answer.get(WATCH_REVISION).and_then(|value| value.to_str().ok()?.parse().ok());
@@ -62,15 +65,19 @@ impl Position {
     }
 }
 
-struct Stop {
+struct WatchStreamError {
     status: Status,
     address: String,
 }
 
 /// Follows one stream. The outer error is local; the inner error comes from the replica.
-async fn follow(app: &mut App<'_>, api: &Api, position: &mut Position) -> Result<Result<(), Stop>, Error> {
+async fn follow(
+    app: &mut CommandContext<'_>,
+    api: &ControlPlaneClient,
+    position: &mut WatchPosition,
+) -> Result<Result<(), WatchStreamError>, Error> {
     let (address, channel) = api.channel().current();
-    let stop = |status| Stop { status, address: address.to_owned() };
+    let stop = |status| WatchStreamError { status, address: address.to_owned() };
     let answer = CredentialsClient::new(channel).watch(WatchRequest { revision: position.after }).await;
     let mut events = match answer {
         Ok(answer) => {
@@ -79,18 +86,18 @@ async fn follow(app: &mut App<'_>, api: &Api, position: &mut Position) -> Result
         }
         Err(status) => return Ok(Err(stop(status))),
     };
-    position.heard = Instant::now();
+    position.last_contact = Instant::now();
     while position.left != Some(0) {
         let message = events.message().await;
-        position.heard = Instant::now();
+        position.last_contact = Instant::now();
         let event = match message {
-            Ok(Some(event)) => Event::from(event),
+            Ok(Some(event)) => CredentialEvent::from(event),
             Ok(None) => return Ok(Err(stop(Status::unavailable("the stream ended")))),
             Err(status) => return Ok(Err(stop(status))),
         };
         position.after = event.revision;
         position.left = position.left.map(|left| left - 1);
-        app.screen.streamed(&event, || event.text())?;
+        app.output.streamed(&event, || event.text())?;
     }
     Ok(Ok(()))
 }

@@ -1,7 +1,7 @@
 //! Parses references to certificates and issuers: identifiers or certificate files.
 use std::path::Path;
 
-use revoq_credentials::x509::{self, Parsed};
+use revoq_credentials::x509::{self, ParsedCertificate};
 use revoq_credentials::{CertificateId, Fingerprint, Issuer, RevocationReason, Selector};
 use revoq_proto::pem;
 
@@ -29,7 +29,7 @@ pub fn certificate(text: &str) -> Result<Selector, Error> {
 }
 
 /// Reads the first certificate in a PEM or DER file, which is the leaf of a chain.
-fn certificate_file(path: &Path) -> Result<(Vec<u8>, Parsed), Error> {
+fn certificate_file(path: &Path) -> Result<(Vec<u8>, ParsedCertificate), Error> {
     let der = files::read_der(path, pem::CERTIFICATE)?;
     let parsed = x509::parse(&der)
         .map_err(|error| Error::value("certificate", &path.display().to_string(), error.to_string()))?;
@@ -43,7 +43,8 @@ fn certificate_file(path: &Path) -> Result<(Vec<u8>, Parsed), Error> {
 pub fn issuer(text: &str) -> Result<IssuerName, Error> {
     // A distinguished name contains `=`, as in `CN=x`, and a file name rarely does.
     if !text.contains('=') && Path::new(text).exists() {
-        let (certificate, Parsed { subject, subject_text, .. }) = certificate_file(Path::new(text))?;
+        let (certificate, ParsedCertificate { subject, subject_text, .. }) =
+            certificate_file(Path::new(text))?;
         return Ok(IssuerName { issuer: Issuer::Der(subject), text: subject_text, certificate });
     }
     if text.contains('=') {

@@ -2,7 +2,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use revoq_credentials::{Millis, duration};
-use revoq_view::written_time;
+use revoq_view::parse_time;
 
 const EXPECTED: &str = "expected RFC 3339 (2026-03-01T12:00:00Z), a UTC date or time (2026-03-01, \
                         2026-03-01 12:00), now, or a relative time (90m ago)";
@@ -28,7 +28,7 @@ pub fn instant(text: &str, now: Millis) -> Result<Millis, String> {
         let ago_ms = u64::try_from(ago.as_millis()).map_err(|_| EXPECTED)?;
         return now.0.checked_sub(ago_ms).map(Millis).ok_or_else(|| "that is before 1970".to_owned());
     }
-    let ms = written_time(text).ok_or(EXPECTED)?;
+    let ms = parse_time(text).ok_or(EXPECTED)?;
     u64::try_from(ms).map(Millis).map_err(|_| "that is before 1970".to_owned())
 }
 
@@ -36,7 +36,7 @@ pub fn instant(text: &str, now: Millis) -> Result<Millis, String> {
 ///
 /// # Errors
 /// Returns a message that describes the expected input.
-pub fn later(text: &str, now: Millis) -> Result<Millis, String> {
+pub fn future_time(text: &str, now: Millis) -> Result<Millis, String> {
     let from_now = duration::parse(text).ok().and_then(|time| u64::try_from(time.as_millis()).ok());
     let time = match from_now {
         Some(from_now) => now.plus(from_now),
@@ -72,10 +72,10 @@ mod tests {
 
     #[test]
     fn future_times_parse_and_past_times_are_rejected() {
-        assert_eq!(later("90d", NOW), Ok(NOW.plus(90 * 86_400_000)));
-        assert_eq!(later("2036-03-01", NOW), instant("2036-03-01", NOW));
-        assert!(later("2026-03-01", NOW).is_err_and(|error| error.contains("has passed")));
-        assert!(later("soon", NOW).is_err_and(|error| error.contains("90d")));
+        assert_eq!(future_time("90d", NOW), Ok(NOW.plus(90 * 86_400_000)));
+        assert_eq!(future_time("2036-03-01", NOW), instant("2036-03-01", NOW));
+        assert!(future_time("2026-03-01", NOW).is_err_and(|error| error.contains("has passed")));
+        assert!(future_time("soon", NOW).is_err_and(|error| error.contains("90d")));
     }
 
     #[test]

@@ -4,15 +4,15 @@ use std::mem::take;
 
 use clap::ValueEnum;
 
-use super::fields::{Dialect, Line, UNCLOSED};
-use super::titles::{Row, Title};
+use super::fields::{CsvDialect, NumberedLine, UNCLOSED};
+use super::titles::{ColumnTitle, HeaderCandidate};
 
-const DEFAULT_ORDER: [Column; 3] = [Column::Username, Column::Password, Column::Device];
+const DEFAULT_ORDER: [ColumnRole; 3] = [ColumnRole::Username, ColumnRole::Password, ColumnRole::Device];
 const NAME_THEM: &str = "name the columns in order, such as --columns username,password,ignore,device";
 
 /// The content of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Column {
+pub enum ColumnRole {
     /// The username
     Username,
     /// The password, or a mosquitto hash
@@ -25,9 +25,9 @@ pub enum Column {
 }
 
 /// The columns of a list.
-pub(super) struct Columns {
-    dialect: Dialect,
-    pub(super) order: Vec<Column>,
+pub(super) struct ColumnLayout {
+    dialect: CsvDialect,
+    pub(super) order: Vec<ColumnRole>,
     /// The number of fields in a row, including empty ones at its end.
     width: usize,
     /// Whether the header indicates that the passwords are hashed.
@@ -35,47 +35,59 @@ pub(super) struct Columns {
 }
 
 /// The values of a row.
-pub(super) struct Fields<'a> {
+pub(super) struct LoginFields<'a> {
     pub(super) username: Cow<'a, str>,
     pub(super) password: Cow<'a, str>,
     pub(super) device: Option<Cow<'a, str>>,
 }
 
-impl Columns {
+impl ColumnLayout {
     /// Takes the columns from a header, unless `given` overrides them.
-    pub(super) fn with_header(header: &Row, given: &[Column]) -> Result<Columns, String> {
-        let order = if given.is_empty() { titled(&header.titles)? } else { given.to_vec() };
-        let password = order.iter().zip(&header.titles).find(|(column, _)| **column == Column::Password);
-        let is_hashed = matches!(password, Some((_, Title::Hash))) || header.titles.contains(&Title::Salt);
-        Columns { dialect: header.dialect, width: header.width.max(order.len()), order, is_hashed }.checked()
+    pub(super) fn with_header(
+        header: &HeaderCandidate,
+        given: &[ColumnRole],
+    ) -> Result<ColumnLayout, String> {
+        let order = if given.is_empty() { columns_from_titles(&header.titles)? } else { given.to_vec() };
+        let password = order.iter().zip(&header.titles).find(|(column, _)| **column == ColumnRole::Password);
+        let is_hashed =
+            matches!(password, Some((_, ColumnTitle::Hash))) || header.titles.contains(&ColumnTitle::Salt);
+        ColumnLayout { dialect: header.dialect, width: header.width.max(order.len()), order, is_hashed }
+            .checked()
     }
 
     /// Uses the `given` columns, or else the default order. The first row shows whether there is a device
     /// column.
-    pub(super) fn without_header(rows: &[Line<'_>], given: &[Column]) -> Result<Columns, String> {
-        let dialect = Dialect::detect(rows)?;
+    pub(super) fn without_header(
+        rows: &[NumberedLine<'_>],
+        given: &[ColumnRole],
+    ) -> Result<ColumnLayout, String> {
+        let dialect = CsvDialect::detect(rows)?;
         let count =
             dialect.fields(rows[0].text).map_or(2, |fields| fields.len().clamp(2, DEFAULT_ORDER.len()));
         let order = if given.is_empty() { &DEFAULT_ORDER[..count] } else { given };
-        Columns { dialect, order: order.to_vec(), width: order.len(), is_hashed: false }.checked()
+        ColumnLayout { dialect, order: order.to_vec(), width: order.len(), is_hashed: false }.checked()
     }
 
-    fn checked(self) -> Result<Columns, String> {
+    fn checked(self) -> Result<ColumnLayout, String> {
         let count = |column| self.order.iter().filter(|other| **other == column).count();
-        if count(Column::Username) != 1 || count(Column::Password) != 1 || count(Column::Device) > 1 {
+        if count(ColumnRole::Username) != 1
+            || count(ColumnRole::Password) != 1
+            || count(ColumnRole::Device) > 1
+        {
             return Err(
                 "--columns must name username and password once each, and device at most once".to_owned()
             );
         }
         if self.dialect.separator == ':' && self.order != DEFAULT_ORDER[..2] {
-            return Err("with `:` as the separator, only username and password are read: use `,` instead"
-                .to_owned());
+            return Err(
+                "with `:` as the separator, only username and password are read: use `,` instead".to_owned()
+            );
         }
         Ok(self)
     }
 
     fn has_ignored(&self) -> bool {
-        self.order.contains(&Column::Ignore)
+        self.order.contains(&ColumnRole::Ignore)
     }
 
     /// Whether the row continues on the next line. Only an ignored column, such as a note, can hold a line
@@ -85,7 +97,7 @@ impl Columns {
     }
 
     /// Extracts the values of a row.
-    pub(super) fn read<'a>(&self, row: &'a str) -> Result<Fields<'a>, String> {
+    pub(super) fn read<'a>(&self, row: &'a str) -> Result<LoginFields<'a>, String> {
         let mut fields = self.dialect.fields(row)?;
         // An unquoted separator in a password would move the rest of it into an ignored column.
         let is_shifted = self.has_ignored() && fields.len() > self.width;
@@ -99,9 +111,9 @@ impl Columns {
             let at = self.order.iter().position(|other| *other == column)?;
             fields.get_mut(at).map(take)
         };
-        match (field(Column::Username), field(Column::Password)) {
+        match (field(ColumnRole::Username), field(ColumnRole::Password)) {
             (Some(username), Some(password)) => {
-                Ok(Fields { username, password, device: field(Column::Device) })
+                Ok(LoginFields { username, password, device: field(ColumnRole::Device) })
             }
             _ => Err(format!("there is no {} between username and password", self.dialect.name())),
         }
@@ -109,11 +121,18 @@ impl Columns {
 }
 
 /// Maps the titles of a header to columns.
-fn titled(titles: &[Title]) -> Result<Vec<Column>, String> {
-    let password = only(titles, &[Title::Password, Title::Hash, Title::Secret], "password")?;
-    let device = only(titles, &[Title::Device], "device")?;
-    let username =
-        only(titles, &[Title::Username, Title::Name, Title::Device, Title::Identifier], "username")?;
+fn columns_from_titles(titles: &[ColumnTitle]) -> Result<Vec<ColumnRole>, String> {
+    let password = find_unique_title(
+        titles,
+        &[ColumnTitle::Password, ColumnTitle::Hash, ColumnTitle::Secret],
+        "password",
+    )?;
+    let device = find_unique_title(titles, &[ColumnTitle::Device], "device")?;
+    let username = find_unique_title(
+        titles,
+        &[ColumnTitle::Username, ColumnTitle::Name, ColumnTitle::Device, ColumnTitle::Identifier],
+        "username",
+    )?;
     let (username, password) = match (username, password, titles.len()) {
         (Some(username), Some(password), _) => (username, password),
         (Some(username), None, 2) => (username, 1 - username),
@@ -122,19 +141,23 @@ fn titled(titles: &[Title]) -> Result<Vec<Column>, String> {
         _ => return Err(format!("the header does not identify username and password: {NAME_THEM}")),
     };
     // In `device,name,password` the name may be a description.
-    if titles[username] == Title::Name && device.is_some_and(|device| device < username) {
+    if titles[username] == ColumnTitle::Name && device.is_some_and(|device| device < username) {
         return Err(format!("more than one column could be the username: {NAME_THEM}"));
     }
-    let mut order = vec![Column::Ignore; titles.len()];
+    let mut order = vec![ColumnRole::Ignore; titles.len()];
     if let Some(device) = device {
-        order[device] = Column::Device;
+        order[device] = ColumnRole::Device;
     }
-    (order[username], order[password]) = (Column::Username, Column::Password);
+    (order[username], order[password]) = (ColumnRole::Username, ColumnRole::Password);
     Ok(order)
 }
 
 /// Returns the index of the first `preferred` title that occurs. Fails if that title occurs more than once.
-fn only(titles: &[Title], preferred: &[Title], what: &str) -> Result<Option<usize>, String> {
+fn find_unique_title(
+    titles: &[ColumnTitle],
+    preferred: &[ColumnTitle],
+    what: &str,
+) -> Result<Option<usize>, String> {
     let Some(title) = preferred.iter().find(|title| titles.contains(title)) else { return Ok(None) };
     if titles.iter().filter(|other| *other == title).count() > 1 {
         return Err(format!("more than one column could be the {what}: {NAME_THEM}"));

@@ -13,15 +13,15 @@ const TEXT_AFTER_QUOTE: &str = "a field has text after its closing quote: enclos
 
 /// A line with its number.
 #[derive(Clone, Copy)]
-pub(super) struct Line<'a> {
+pub(super) struct NumberedLine<'a> {
     /// The line number, starting at 1.
     pub(super) number: usize,
     pub(super) text: &'a str,
 }
 
 /// Returns all lines that are not empty, including comments.
-pub(super) fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
-    let lines = text.lines().enumerate().map(|(index, text)| Line { number: index + 1, text });
+pub(super) fn lines(text: &str) -> impl Iterator<Item = NumberedLine<'_>> {
+    let lines = text.lines().enumerate().map(|(index, text)| NumberedLine { number: index + 1, text });
     lines.filter(|line| !is_empty(line.text))
 }
 
@@ -37,31 +37,31 @@ fn is_empty(line: &str) -> bool {
 
 /// How the fields of a line are delimited.
 #[derive(Clone, Copy)]
-pub(super) struct Dialect {
+pub(super) struct CsvDialect {
     pub(super) separator: char,
     /// Spaces after a separator are not part of the field.
     pub(super) is_padded: bool,
 }
 
-impl Dialect {
-    pub(super) fn new(separator: char) -> Dialect {
-        Dialect { separator, is_padded: false }
+impl CsvDialect {
+    pub(super) fn new(separator: char) -> CsvDialect {
+        CsvDialect { separator, is_padded: false }
     }
 
     /// Detects the dialect whose separator occurs in the most lines. A tie is an error.
-    pub(super) fn detect(lines: &[Line<'_>]) -> Result<Dialect, String> {
+    pub(super) fn detect(lines: &[NumberedLine<'_>]) -> Result<CsvDialect, String> {
         let count =
-            |separator| lines.iter().filter(|line| Dialect::new(separator).separates(line.text)).count();
-        let counts = SEPARATORS.map(|separator| (Dialect::new(separator), count(separator)));
+            |separator| lines.iter().filter(|line| CsvDialect::new(separator).separates(line.text)).count();
+        let counts = SEPARATORS.map(|separator| (CsvDialect::new(separator), count(separator)));
         // If no separator occurs in every line, assume that lines without the most frequent one are invalid.
         let most = counts.iter().map(|(_, count)| *count).max().unwrap_or_default().max(1);
-        let found: Vec<Dialect> =
+        let found: Vec<CsvDialect> =
             counts.into_iter().filter(|(_, count)| *count == most).map(|(found, _)| found).collect();
         match found[..] {
             [] => Err("no separator between username and password: write `username:password`".to_owned()),
             [dialect] => Ok(dialect),
             [first, ..] => {
-                let found: Vec<String> = found.into_iter().map(Dialect::name).collect();
+                let found: Vec<String> = found.into_iter().map(CsvDialect::name).collect();
                 Err(format!(
                     "{} could each be the separator: add a header line, such as `username{}password`",
                     found.join(" and "),

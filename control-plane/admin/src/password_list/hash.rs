@@ -3,9 +3,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use revoq_credentials::{MosquittoAlgorithm, MosquittoHash};
 
-pub(super) const UNKNOWN: &str = "unsupported password hash: give the plaintext password, or a hash from \
+pub(super) const UNSUPPORTED_HASH: &str = "unsupported password hash: give the plaintext password, or a hash from \
                                   `mosquitto_passwd -H sha512-pbkdf2`";
-const DAMAGED: &str = "the hash is malformed: copy the line from mosquitto's password file again. If this \
+const MALFORMED_HASH: &str = "the hash is malformed: copy the line from mosquitto's password file again. If this \
                        is the plaintext password, use `revoqctl password set`";
 
 /// Parses `$6$salt$hash` or `$7$iterations$salt$hash`. Returns `None` for a plaintext password.
@@ -20,10 +20,10 @@ pub(super) fn parse(text: &str) -> Result<Option<MosquittoHash>, &'static str> {
         ["", "7", iterations, salt, hash] => {
             new(MosquittoAlgorithm::Pbkdf2Sha512, iterations, salt, hash).map(Some)
         }
-        ["", "6" | "7", ..] => Err(DAMAGED),
+        ["", "6" | "7", ..] => Err(MALFORMED_HASH),
         // The formats of crypt(3), such as `$2b$…` and `$argon2id$…`, and of mosquitto plugins.
-        ["", kind, _, _, ..] if !kind.is_empty() => Err(UNKNOWN),
-        ["PBKDF2", _, _, _, ..] => Err(UNKNOWN),
+        ["", kind, _, _, ..] if !kind.is_empty() => Err(UNSUPPORTED_HASH),
+        ["PBKDF2", _, _, _, ..] => Err(UNSUPPORTED_HASH),
         _ => Ok(None),
     }
 }
@@ -34,10 +34,10 @@ fn new(
     salt: &str,
     hash: &str,
 ) -> Result<MosquittoHash, &'static str> {
-    let decode = |text: &str| STANDARD.decode(text.trim_end()).map_err(|_| DAMAGED);
-    let hash = decode(hash)?.try_into().map_err(|_| DAMAGED)?;
-    let iterations = iterations.parse().map_err(|_| DAMAGED)?;
-    MosquittoHash::new(algorithm, iterations, decode(salt)?, hash).map_err(|_| DAMAGED)
+    let decode = |text: &str| STANDARD.decode(text.trim_end()).map_err(|_| MALFORMED_HASH);
+    let hash = decode(hash)?.try_into().map_err(|_| MALFORMED_HASH)?;
+    let iterations = iterations.parse().map_err(|_| MALFORMED_HASH)?;
+    MosquittoHash::new(algorithm, iterations, decode(salt)?, hash).map_err(|_| MALFORMED_HASH)
 }
 
 #[cfg(test)]
@@ -69,7 +69,7 @@ mod tests {
     fn malformed_and_unsupported_hashes_are_not_taken_for_passwords() {
         let short = PENCIL_7.trim_end_matches("Sg==");
         for damaged in [short, "$7$101$salt", "$6$", "$6$c2FsdA==$aGFzaA==", &PENCIL_7.replace("101", "0")] {
-            assert_eq!(parse(damaged), Err(DAMAGED), "{damaged}");
+            assert_eq!(parse(damaged), Err(MALFORMED_HASH), "{damaged}");
         }
         for unknown in [
             "$argon2id$v=19$m=65536,t=3,p=1$c2FsdA$aGFzaA",
@@ -77,7 +77,7 @@ mod tests {
             "$5$salt$hash",
             "PBKDF2$sha256$901$c2FsdA==$aGFzaA==",
         ] {
-            assert_eq!(parse(unknown), Err(UNKNOWN), "{unknown}");
+            assert_eq!(parse(unknown), Err(UNSUPPORTED_HASH), "{unknown}");
         }
         for password in ["", "$", "$$", "pa$$word$1$2", "$5 a day", "$ecret$", "PBKDF2"] {
             assert_eq!(parse(password), Ok(None), "{password}");

@@ -1,9 +1,9 @@
 //! Finds the header row of a list.
 use revoq_credentials::Username;
 
-use super::Problems;
-use super::fields::{Dialect, Line, SEPARATORS};
-use super::titles::{Reading, Row};
+use super::LineErrors;
+use super::fields::{CsvDialect, NumberedLine, SEPARATORS};
+use super::titles::{HeaderCandidate, RowClassification};
 
 /// The number of rows to search for a header. Exports put a title and a few details above it.
 const SEARCHED_ROWS: usize = 20;
@@ -13,18 +13,18 @@ const ROWS_ABOVE: &str = "this looks like a header, but a line above it could be
                           skip the lines above it, or --no-header if every line is a login";
 
 /// A header row.
-pub(super) struct Header<'a> {
-    pub(super) line: Line<'a>,
-    pub(super) row: Row,
+pub(super) struct HeaderRow<'a> {
+    pub(super) line: NumberedLine<'a>,
+    pub(super) row: HeaderCandidate,
 }
 
 /// Finds the header of a list. `rows` must not be empty. `comment` is the comment directly above the first
 /// row, and `has_header` comes from the command line.
 pub(super) fn find<'a>(
-    rows: &[Line<'a>],
-    comment: Option<Line<'a>>,
+    rows: &[NumberedLine<'a>],
+    comment: Option<NumberedLine<'a>>,
     has_header: Option<bool>,
-) -> Result<Option<Header<'a>>, Problems> {
+) -> Result<Option<HeaderRow<'a>>, LineErrors> {
     if has_header == Some(false) {
         return Ok(None);
     }
@@ -34,33 +34,33 @@ pub(super) fn find<'a>(
     if let Some(header) = headers.find(|header| header.line.number == first.number || is_table(header)) {
         let mut above = rows.iter().take_while(|line| line.number < header.line.number);
         if has_header.is_none() && above.any(|line| could_be_login(line.text)) {
-            return Err(Problems::one(header.line.number, ROWS_ABOVE));
+            return Err(LineErrors::one(header.line.number, ROWS_ABOVE));
         }
         return Ok(Some(header));
     }
     if let Some(header) = comment.and_then(|comment| commented(comment, first)) {
         return Ok(Some(header));
     }
-    let dialect = Dialect::detect(rows).map_err(|problem| Problems::one(first.number, problem))?;
-    let row = Row::new(first.text, dialect.separator);
-    match (has_header, row.reading) {
-        (Some(true), _) => Ok(Some(Header { line: first, row })),
-        (_, Reading::Login) => Ok(None),
-        _ => Err(Problems::one(first.number, AMBIGUOUS)),
+    let dialect = CsvDialect::detect(rows).map_err(|problem| LineErrors::one(first.number, problem))?;
+    let row = HeaderCandidate::new(first.text, dialect.separator);
+    match (has_header, row.classification) {
+        (Some(true), _) => Ok(Some(HeaderRow { line: first, row })),
+        (_, RowClassification::Login) => Ok(None),
+        _ => Err(LineErrors::one(first.number, AMBIGUOUS)),
     }
 }
 
-fn recognise(line: Line<'_>) -> Option<Header<'_>> {
-    let mut rows = SEPARATORS.into_iter().map(|separator| Row::new(line.text, separator));
-    rows.find(|row| row.reading == Reading::Header).map(|row| Header { line, row })
+fn recognise(line: NumberedLine<'_>) -> Option<HeaderRow<'_>> {
+    let mut rows = SEPARATORS.into_iter().map(|separator| HeaderCandidate::new(line.text, separator));
+    rows.find(|row| row.classification == RowClassification::Header).map(|row| HeaderRow { line, row })
 }
 
-fn is_table(header: &Header<'_>) -> bool {
+fn is_table(header: &HeaderRow<'_>) -> bool {
     header.row.dialect.separator != ':'
 }
 
 /// Recognises a header that begins with `#`, as in `#,username,password` and `# device,username,password`.
-fn commented<'a>(comment: Line<'a>, first: Line<'_>) -> Option<Header<'a>> {
+fn commented<'a>(comment: NumberedLine<'a>, first: NumberedLine<'_>) -> Option<HeaderRow<'a>> {
     let mut header = recognise(comment).filter(is_table)?;
     // The spacing of a comment says nothing about the rows.
     header.row.dialect.is_padded = false;
@@ -69,7 +69,7 @@ fn commented<'a>(comment: Line<'a>, first: Line<'_>) -> Option<Header<'a>> {
 }
 
 fn could_be_login(line: &str) -> bool {
-    SEPARATORS.into_iter().any(|separator| match Dialect::new(separator).fields(line).as_deref() {
+    SEPARATORS.into_iter().any(|separator| match CsvDialect::new(separator).fields(line).as_deref() {
         Ok([username, password, ..]) => username.trim().parse::<Username>().is_ok() && !password.is_empty(),
         _ => false,
     })

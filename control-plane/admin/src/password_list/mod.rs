@@ -19,10 +19,10 @@ use std::fmt;
 use revoq_credentials::{DeviceName, MosquittoHash, Username};
 use revoq_proto::scram;
 
-pub use columns::Column;
-use columns::Columns;
-use fields::Line;
-pub use problems::Problems;
+use columns::ColumnLayout;
+pub use columns::ColumnRole;
+use fields::NumberedLine;
+pub use problems::LineErrors;
 
 /// The maximum number of lines in a list.
 pub const LINES_MAX: usize = 1_000_000;
@@ -32,31 +32,31 @@ const NO_USERNAMES: &str = "the file has no usernames";
 
 /// Command-line options for reading a password list.
 #[derive(Debug, Default)]
-pub struct Options<'a> {
+pub struct PasswordListOptions<'a> {
     /// If a row names no device, its device name is this prefix followed by the username.
     pub device_prefix: Option<&'a DeviceName>,
     /// Whether the list has a header row; `None` to detect it.
     pub has_header: Option<bool>,
     /// The columns in order; empty to take them from the header.
-    pub columns: &'a [Column],
+    pub columns: &'a [ColumnRole],
 }
 
 /// A parsed password list.
 #[derive(Debug)]
 pub struct PasswordList {
     /// The logins, in file order. Usernames are unique.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<PasswordListEntry>,
     /// The line number of the header, if there is one.
     pub header: Option<usize>,
     /// The content of each column.
-    pub columns: Vec<Column>,
+    pub columns: Vec<ColumnRole>,
     /// The numbers of the lines that were skipped: those above the header, and repetitions of it.
     pub skipped: Vec<usize>,
 }
 
 /// One login in a list.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct PasswordListEntry {
     /// The line number, starting at 1.
     pub line: usize,
     /// The username.
@@ -64,23 +64,23 @@ pub struct Entry {
     /// The device that the login authenticates.
     pub device: DeviceName,
     /// The password or its hash.
-    pub secret: Secret,
+    pub secret: PasswordOrHash,
 }
 
 /// A password or password hash. Its `Debug` output is redacted.
 #[derive(PartialEq, Eq)]
-pub enum Secret {
+pub enum PasswordOrHash {
     /// A plaintext password that is valid under `SASLprep`.
     Password(String),
     /// A hash from a mosquitto password file.
     Hash(MosquittoHash),
 }
 
-impl fmt::Debug for Secret {
+impl fmt::Debug for PasswordOrHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Secret::Password(_) => "Password(…)",
-            Secret::Hash(_) => "Hash(…)",
+            PasswordOrHash::Password(_) => "Password(…)",
+            PasswordOrHash::Hash(_) => "Hash(…)",
         })
     }
 }
@@ -90,24 +90,24 @@ impl PasswordList {
     ///
     /// # Errors
     /// Lists the invalid lines.
-    pub fn parse(text: &str, options: &Options<'_>) -> Result<PasswordList, Problems> {
+    pub fn parse(text: &str, options: &PasswordListOptions<'_>) -> Result<PasswordList, LineErrors> {
         if text.lines().nth(LINES_MAX).is_some() {
             let problem = format!("a list has at most {LINES_MAX} lines: split the file");
-            return Err(Problems::one(LINES_MAX + 1, problem));
+            return Err(LineErrors::one(LINES_MAX + 1, problem));
         }
         let (comments, mut rows): (Vec<_>, Vec<_>) =
             fields::lines(text).partition(|line| line.text.starts_with('#'));
-        let first = rows.first().ok_or_else(|| Problems::one(1, NO_USERNAMES))?.number;
+        let first = rows.first().ok_or_else(|| LineErrors::one(1, NO_USERNAMES))?.number;
         let comment = comments.into_iter().take_while(|comment| comment.number < first).last();
         let header = header::find(&rows, comment, options.has_header)?;
         let (line, columns) = match &header {
-            Some(header) => (header.line.number, Columns::with_header(&header.row, options.columns)),
-            None => (first, Columns::without_header(&rows, options.columns)),
+            Some(header) => (header.line.number, ColumnLayout::with_header(&header.row, options.columns)),
+            None => (first, ColumnLayout::without_header(&rows, options.columns)),
         };
-        let columns = columns.map_err(|problem| Problems::one(line, problem))?;
+        let columns = columns.map_err(|problem| LineErrors::one(line, problem))?;
         let skipped = header.as_ref().map(|header| remove_header(&mut rows, header.line)).unwrap_or_default();
         if rows.is_empty() {
-            return Err(Problems::one(1, NO_USERNAMES));
+            return Err(LineErrors::one(1, NO_USERNAMES));
         }
         let entries = entries(&rows, &columns, options.device_prefix)?;
         Ok(PasswordList { entries, header: header.map(|_| line), columns: columns.order, skipped })
@@ -116,8 +116,8 @@ impl PasswordList {
 
 /// Removes the header, the rows above it, and its repetitions in concatenated files. Returns the numbers
 /// of the removed lines, except the header's.
-fn remove_header(rows: &mut Vec<Line<'_>>, header: Line<'_>) -> Vec<usize> {
-    let is_removed = |row: &mut Line<'_>| {
+fn remove_header(rows: &mut Vec<NumberedLine<'_>>, header: NumberedLine<'_>) -> Vec<usize> {
+    let is_removed = |row: &mut NumberedLine<'_>| {
         row.number < header.number
             || row.text.trim_start_matches('\u{feff}').eq_ignore_ascii_case(header.text)
     };
@@ -125,11 +125,11 @@ fn remove_header(rows: &mut Vec<Line<'_>>, header: Line<'_>) -> Vec<usize> {
 }
 
 fn entries(
-    lines: &[Line<'_>],
-    columns: &Columns,
+    lines: &[NumberedLine<'_>],
+    columns: &ColumnLayout,
     device_prefix: Option<&DeviceName>,
-) -> Result<Vec<Entry>, Problems> {
-    let mut problems = Problems::default();
+) -> Result<Vec<PasswordListEntry>, LineErrors> {
+    let mut problems = LineErrors::default();
     let mut entries = Vec::with_capacity(lines.len());
     let mut seen = HashMap::with_capacity(lines.len());
     let mut lines = lines.iter();
@@ -141,7 +141,7 @@ fn entries(
         {
             row.to_mut().extend(["\n", next.text]);
         }
-        match entry(Line { number: line.number, text: &row }, columns, device_prefix) {
+        match entry(NumberedLine { number: line.number, text: &row }, columns, device_prefix) {
             Ok(entry) => match seen.insert(entry.username.clone(), line.number) {
                 None => entries.push(entry),
                 Some(before) => problems.add(line.number, format!("repeats the username of line {before}")),
@@ -149,25 +149,29 @@ fn entries(
             Err(problem) => problems.add(line.number, problem),
         }
     }
-    problems.none_or(entries)
+    problems.into_result(entries)
 }
 
-fn entry(line: Line<'_>, columns: &Columns, device_prefix: Option<&DeviceName>) -> Result<Entry, String> {
+fn entry(
+    line: NumberedLine<'_>,
+    columns: &ColumnLayout,
+    device_prefix: Option<&DeviceName>,
+) -> Result<PasswordListEntry, String> {
     let fields = columns.read(line.text)?;
-    let username: Username = fields.username.trim().parse().map_err(wrong("username"))?;
+    let username: Username = fields.username.trim().parse().map_err(invalid_field("username"))?;
     let device = match fields.device.as_deref().map(str::trim) {
-        Some(device) if !device.is_empty() => device.parse().map_err(wrong("device"))?,
+        Some(device) if !device.is_empty() => device.parse().map_err(invalid_field("device"))?,
         _ => device_of(&username, device_prefix)?,
     };
     let secret = match hash::parse(&fields.password)? {
-        Some(hash) => Secret::Hash(hash),
-        None if columns.is_hashed => return Err(hash::UNKNOWN.to_owned()),
+        Some(hash) => PasswordOrHash::Hash(hash),
+        None if columns.is_hashed => return Err(hash::UNSUPPORTED_HASH.to_owned()),
         None => {
             scram::prepare(&fields.password).map_err(|rule| format!("the password is not valid: {rule}"))?;
-            Secret::Password(fields.password.into_owned())
+            PasswordOrHash::Password(fields.password.into_owned())
         }
     };
-    Ok(Entry { line: line.number, username, device, secret })
+    Ok(PasswordListEntry { line: line.number, username, device, secret })
 }
 
 /// Derives the device name for a row that names no device.
@@ -182,6 +186,6 @@ fn device_of(username: &Username, prefix: Option<&DeviceName>) -> Result<DeviceN
     })
 }
 
-fn wrong(field: &'static str) -> impl FnOnce(revoq_credentials::NameError) -> String {
+fn invalid_field(field: &'static str) -> impl FnOnce(revoq_credentials::NameError) -> String {
     move |error| format!("the {field} is not valid: {}", error.rule)
 }

@@ -6,15 +6,15 @@ const SHOWN_MAX: usize = 20;
 
 /// The problems in a list, displayed one per line.
 #[derive(Debug, Default)]
-pub struct Problems {
+pub struct LineErrors {
     shown: Vec<String>,
     count: usize,
 }
 
-impl Problems {
+impl LineErrors {
     /// Creates a collection with a single problem.
-    pub fn one(line: usize, problem: impl fmt::Display) -> Problems {
-        let mut problems = Problems::default();
+    pub fn one(line: usize, problem: impl fmt::Display) -> LineErrors {
+        let mut problems = LineErrors::default();
         problems.add(line, problem);
         problems
     }
@@ -31,12 +31,12 @@ impl Problems {
     ///
     /// # Errors
     /// The problems, if there are any.
-    pub fn none_or<T>(self, read: T) -> Result<T, Problems> {
+    pub fn into_result<T>(self, read: T) -> Result<T, LineErrors> {
         if self.count == 0 { Ok(read) } else { Err(self) }
     }
 }
 
-impl fmt::Display for Problems {
+impl fmt::Display for LineErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.shown.join("\n"))?;
         match self.count - self.shown.len() {

@@ -7,15 +7,15 @@ use super::*;
 
 /// Parses a list, and formats each entry as `username password device`. A hash appears as `(hash)`.
 fn read(text: &str) -> Result<Vec<String>, String> {
-    read_with(text, &Options::default())
+    read_with(text, &PasswordListOptions::default())
 }
 
-fn read_with(text: &str, options: &Options<'_>) -> Result<Vec<String>, String> {
+fn read_with(text: &str, options: &PasswordListOptions<'_>) -> Result<Vec<String>, String> {
     let list = PasswordList::parse(text, options).map_err(|problems| problems.to_string())?;
-    let shown = |entry: &Entry| {
+    let shown = |entry: &PasswordListEntry| {
         let password = match &entry.secret {
-            Secret::Password(password) => password,
-            Secret::Hash(_) => "(hash)",
+            PasswordOrHash::Password(password) => password,
+            PasswordOrHash::Hash(_) => "(hash)",
         };
         format!("{} {password} {}", entry.username, entry.device)
     };
@@ -124,7 +124,8 @@ fn other_columns_are_ignored() {
 
 #[test]
 fn a_flag_is_needed_only_for_an_ambiguous_first_row() {
-    let with = |has_header| Options { has_header: Some(has_header), ..Options::default() };
+    let with =
+        |has_header| PasswordListOptions { has_header: Some(has_header), ..PasswordListOptions::default() };
     for first in [
         "admin,password",
         "Standort,Passwort",
@@ -148,8 +149,8 @@ fn a_flag_is_needed_only_for_an_ambiguous_first_row() {
 
 #[test]
 fn columns_can_be_given() {
-    use Column::{Device, Ignore, Password, Username};
-    let with = |columns| Options { columns, ..Options::default() };
+    use ColumnRole::{Device, Ignore, Password, Username};
+    let with = |columns| PasswordListOptions { columns, ..PasswordListOptions::default() };
     assert_eq!(
         read_with("7,1,a,pump", &with(&[Ignore, Password, Username, Device])).expect("a list"),
         ["a 1 pump"]
@@ -168,8 +169,8 @@ fn all_invalid_lines_are_counted_and_twenty_are_shown() {
     assert!(problems.starts_with("line 5: ") && problems.ends_with("\nand 6 more"), "{problems}");
 }
 
-fn with_prefix(prefix: &DeviceName) -> Options<'_> {
-    Options { device_prefix: Some(prefix), ..Options::default() }
+fn with_prefix(prefix: &DeviceName) -> PasswordListOptions<'_> {
+    PasswordListOptions { device_prefix: Some(prefix), ..PasswordListOptions::default() }
 }
 
 #[test]
@@ -210,16 +211,16 @@ proptest! {
     /// Any list that parses survives a round trip through a spreadsheet's CSV format.
     #[test]
     fn parsed_lists_round_trip_through_csv(text in text()) {
-        let Ok(list) = PasswordList::parse(&text, &Options::default()) else { return Ok(()) };
+        let Ok(list) = PasswordList::parse(&text, &PasswordListOptions::default()) else { return Ok(()) };
         let mut again = "username,password,device\n".to_owned();
         for entry in &list.entries {
-            let Secret::Password(password) = &entry.secret else { continue };
+            let PasswordOrHash::Password(password) = &entry.secret else { continue };
             let fields = [entry.username.as_str(), password, entry.device.as_str()].map(quoted);
             again.push_str(&(fields.join(",") + "\n"));
         }
-        let again = PasswordList::parse(&again, &Options::default()).expect("it is well-formed");
+        let again = PasswordList::parse(&again, &PasswordListOptions::default()).expect("it is well-formed");
         let parts = |list: PasswordList| {
-            let parts = |entry: Entry| (entry.username, entry.device, entry.secret);
+            let parts = |entry: PasswordListEntry| (entry.username, entry.device, entry.secret);
             list.entries.into_iter().map(parts).collect::<Vec<_>>()
         };
         prop_assert_eq!(parts(list), parts(again));

@@ -4,34 +4,34 @@
 //! never imported.
 use std::borrow::Cow;
 
-use super::fields::Dialect;
+use super::fields::CsvDialect;
 
 /// Titles in lower case and without separators, by meaning.
-const VOCABULARY: [(Title, &str); 8] = [
+const VOCABULARY: [(ColumnTitle, &str); 8] = [
     (
-        Title::Username,
+        ColumnTitle::Username,
         "username user userid login loginname loginid userlogin usr uname benutzer benutzername nutzer nutzername \
          anmeldename utilisateur nomdutilisateur identifiant usuario usuário nombredeusuario utente nomeutente \
          gebruiker gebruikersnaam användarnamn логин пользователь 用户名 ユーザー名",
     ),
-    (Title::Name, "name account accountname identity client clientid clientname nom nombre nome naam"),
+    (ColumnTitle::Name, "name account accountname identity client clientid clientname nom nombre nome naam"),
     (
-        Title::Device,
+        ColumnTitle::Device,
         "device devicename deviceid thing thingname gerät geraet gerätename appareil dispositivo apparaat устройство 设备",
     ),
     (
-        Title::Identifier,
+        ColumnTitle::Identifier,
         "id uid uuid serial serialnumber serialno seriennummer sn mac macaddress imei deveui host hostname email \
          sensor gateway machine asset node",
     ),
     (
-        Title::Password,
+        ColumnTitle::Password,
         "password passwd pass pwd pw passphrase passwort kennwort motdepasse contraseña contrasena senha wachtwoord \
          lösenord hasło heslo пароль 密码 パスワード",
     ),
-    (Title::Secret, "secret key token credential credentials pin passcode psk clave"),
-    (Title::Hash, "hash passwordhash passhash pwhash pwdhash hashedpassword encryptedpassword"),
-    (Title::Salt, "salt"),
+    (ColumnTitle::Secret, "secret key token credential credentials pin passcode psk clave"),
+    (ColumnTitle::Hash, "hash passwordhash passhash pwhash pwdhash hashedpassword encryptedpassword"),
+    (ColumnTitle::Salt, "salt"),
 ];
 
 /// Words that do not change what a title means.
@@ -42,7 +42,7 @@ const OWNERS: [&str; 6] = ["device", "user", "client", "login", "access", "api"]
 
 /// The meaning of a field, if it is a column title.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Title {
+pub(super) enum ColumnTitle {
     Username,
     /// The username, unless another column has that title.
     Name,
@@ -57,35 +57,38 @@ pub(super) enum Title {
     Unknown,
 }
 
-impl Title {
-    fn of(field: &str) -> Title {
+impl ColumnTitle {
+    fn of(field: &str) -> ColumnTitle {
         // A remark may follow, as in `Password (plain text)`.
         let words = words(field.split(['(', '[']).next().unwrap_or_default());
         let words: Vec<&str> =
             words.iter().map(String::as_str).filter(|word| !QUALIFIERS.contains(word)).collect();
-        match (Title::known(&words), &words[..]) {
-            (Title::Unknown, [owner, rest @ ..])
-                if OWNERS.contains(owner) && Title::known(rest).is_password() =>
+        match (ColumnTitle::known(&words), &words[..]) {
+            (ColumnTitle::Unknown, [owner, rest @ ..])
+                if OWNERS.contains(owner) && ColumnTitle::known(rest).is_password() =>
             {
-                Title::known(rest)
+                ColumnTitle::known(rest)
             }
-            (Title::Unknown, [_, .., "name" | "id"]) => Title::Identifier,
+            (ColumnTitle::Unknown, [_, .., "name" | "id"]) => ColumnTitle::Identifier,
             (title, _) => title,
         }
     }
 
-    fn known(words: &[&str]) -> Title {
+    fn known(words: &[&str]) -> ColumnTitle {
         let text = words.concat();
         let found = VOCABULARY.iter().find(|(_, titles)| titles.split(' ').any(|title| title == text));
-        found.map_or(Title::Unknown, |(title, _)| *title)
+        found.map_or(ColumnTitle::Unknown, |(title, _)| *title)
     }
 
     pub(super) fn is_password(self) -> bool {
-        matches!(self, Title::Password | Title::Secret | Title::Hash)
+        matches!(self, ColumnTitle::Password | ColumnTitle::Secret | ColumnTitle::Hash)
     }
 
     pub(super) fn is_identity(self) -> bool {
-        matches!(self, Title::Username | Title::Name | Title::Device | Title::Identifier)
+        matches!(
+            self,
+            ColumnTitle::Username | ColumnTitle::Name | ColumnTitle::Device | ColumnTitle::Identifier
+        )
     }
 }
 
@@ -105,70 +108,75 @@ fn words(field: &str) -> Vec<String> {
 
 /// The classification of a row.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reading {
+pub(super) enum RowClassification {
     Header,
     Ambiguous,
     Login,
 }
 
 /// A row, examined as a possible header.
-pub(super) struct Row {
-    pub(super) dialect: Dialect,
+pub(super) struct HeaderCandidate {
+    pub(super) dialect: CsvDialect,
     /// The title of each field, excluding empty fields at the end.
-    pub(super) titles: Vec<Title>,
+    pub(super) titles: Vec<ColumnTitle>,
     /// The number of fields, including empty ones at the end.
     pub(super) width: usize,
-    pub(super) reading: Reading,
+    pub(super) classification: RowClassification,
 }
 
-impl Row {
-    pub(super) fn new(line: &str, separator: char) -> Row {
-        let padded = Dialect { separator, is_padded: true };
+impl HeaderCandidate {
+    pub(super) fn new(line: &str, separator: char) -> HeaderCandidate {
+        let padded = CsvDialect { separator, is_padded: true };
         let mut fields = padded.quotable_fields(line).unwrap_or_default();
         let width = fields.len();
         while fields.pop_if(|field| field.trim().is_empty()).is_some() {}
-        let titles: Vec<Title> = fields.iter().map(|field| Title::of(field)).collect();
+        let titles: Vec<ColumnTitle> = fields.iter().map(|field| ColumnTitle::of(field)).collect();
         let is_padded = line.split(separator).skip(1).all(|field| field.is_empty() || field.starts_with(' '));
-        let reading = reading(&fields, &titles, separator);
-        Row { dialect: Dialect { separator, is_padded }, titles, width, reading }
+        let classification = classify(&fields, &titles, separator);
+        HeaderCandidate { dialect: CsvDialect { separator, is_padded }, titles, width, classification }
     }
 }
 
-fn reading(fields: &[Cow<'_, str>], titles: &[Title], separator: char) -> Reading {
+fn classify(fields: &[Cow<'_, str>], titles: &[ColumnTitle], separator: char) -> RowClassification {
     let ([first, second, ..], [first_field, second_field, ..]) = (titles, fields) else {
-        return Reading::Login;
+        return RowClassification::Login;
     };
     let has = |title| titles.contains(&title);
     let has_identity = titles.iter().any(|title| title.is_identity());
     // As in `alice,password,gateway`.
-    let is_named = has(Title::Username) || (has(Title::Password) && (has(Title::Name) || has(Title::Device)));
-    let has_login_order = *first == Title::Unknown && second.is_password() && !is_named;
-    let is_clear = has(Title::Password)
-        || has(Title::Hash)
-        || (has(Title::Secret) && separator != ':' && *first != Title::Identifier);
+    let is_named = has(ColumnTitle::Username)
+        || (has(ColumnTitle::Password) && (has(ColumnTitle::Name) || has(ColumnTitle::Device)));
+    let has_login_order = *first == ColumnTitle::Unknown && second.is_password() && !is_named;
+    let is_clear = has(ColumnTitle::Password)
+        || has(ColumnTitle::Hash)
+        || (has(ColumnTitle::Secret) && separator != ':' && *first != ColumnTitle::Identifier);
     // As in `user,pass!`.
-    let is_plain = |(field, title): (&Cow<'_, str>, &Title)| title.is_password() && is_words(field);
+    let is_plain = |(field, title): (&Cow<'_, str>, &ColumnTitle)| title.is_password() && is_words(field);
     let has_password = fields.iter().zip(titles).any(is_plain);
     if has_identity && has_password && is_clear && !has_login_order {
-        return Reading::Header;
+        return RowClassification::Header;
     }
     // Spreadsheets and database tools number untitled columns.
     if fields.iter().all(|field| field.to_lowercase().starts_with("column")) {
-        return Reading::Ambiguous;
+        return RowClassification::Ambiguous;
     }
     if !is_words(first_field) || !is_words(second_field) {
-        return Reading::Login;
+        return RowClassification::Login;
     }
-    let has_title = has(Title::Password) || has(Title::Hash) || (has_identity && has_password);
+    let has_title = has(ColumnTitle::Password) || has(ColumnTitle::Hash) || (has_identity && has_password);
     // mosquitto's format has no header, so `user:pencil` is a login.
-    let begins_with_title = separator != ':' && first.is_identity() && *first != Title::Identifier;
+    let begins_with_title = separator != ':' && first.is_identity() && *first != ColumnTitle::Identifier;
     // As in `Unit,Code`. Few passwords are a capitalized word.
     let is_capitalized = |field: &str| {
         let mut letters = field.trim().chars();
         letters.next().is_some_and(char::is_uppercase) && !letters.any(char::is_uppercase)
     };
     let are_titles = separator != ':' && is_capitalized(first_field) && is_capitalized(second_field);
-    if has_title || begins_with_title || are_titles { Reading::Ambiguous } else { Reading::Login }
+    if has_title || begins_with_title || are_titles {
+        RowClassification::Ambiguous
+    } else {
+        RowClassification::Login
+    }
 }
 
 /// Whether a field has no digits and few symbols, like a title and unlike most usernames and passwords.

@@ -7,7 +7,7 @@ use revoq_proto::v1::selector::Selector;
 use revoq_proto::{pem, v1};
 use serde_json::Value;
 
-use super::{Lab, Script};
+use super::{CliTestEnv, MockResponses};
 
 fn fence(states: &[v1::FenceState], complete: bool) -> v1::FenceUpdate {
     let node = |(state, n): (&v1::FenceState, u64)| v1::FenceNode {
@@ -29,17 +29,17 @@ async fn suspend_with_wait_reports_the_fence() {
         Ok(fence(&[Confirmed, Waiting], false)),
         Ok(fence(&[Confirmed, Fenced], true)),
     ];
-    let lab = Lab::start([Script { fence, ..Script::default() }]).await;
-    let out = lab.ok("certificate suspend --label site=north --wait --comment lost").await;
+    let env = CliTestEnv::start([MockResponses { fence, ..MockResponses::default() }]).await;
+    let out = env.ok("certificate suspend --label site=north --wait --comment lost").await;
     for expected in ["2 credentials; revision 18", "broker-1  confirmed", "broker-2  fenced"] {
         assert!(out.contains(expected), "{expected}: {out}");
     }
     let json: Value =
-        serde_json::from_str(&lab.ok("-o json device suspend pump --wait").await).expect("JSON");
+        serde_json::from_str(&env.ok("-o json device suspend pump --wait").await).expect("JSON");
     assert_eq!(json["fence"]["effective"], true, "{json:#}");
     assert_eq!(json["fence"]["nodes"][0]["gate_micros"], 140, "{json:#}");
 
-    let seen = lab.servers[0].seen();
+    let seen = env.servers[0].transition_requests();
     assert_eq!(seen[0].comment, "lost");
     let label = v1::Label { key: "site".to_owned(), value: "north".to_owned() };
     let expected = v1::DeviceLabel { tenant: "default".to_owned(), label: Some(label) };
@@ -49,7 +49,7 @@ async fn suspend_with_wait_reports_the_fence() {
 
 #[tokio::test]
 async fn every_resource_type_supports_every_transition() {
-    let lab = Lab::start([Script::default()]).await;
+    let env = CliTestEnv::start([MockResponses::default()]).await;
     let verbs = ["suspend", "reactivate", "revoke --yes --reason superseded", "delete --yes"];
     let things = [
         ("certificate", "00112233445566778899aabbccddeeff"),
@@ -60,10 +60,10 @@ async fn every_resource_type_supports_every_transition() {
     for (thing, name) in things {
         for verb in verbs {
             let (verb, flags) = verb.split_once(' ').unwrap_or((verb, ""));
-            lab.ok(&format!("{thing} {verb} {name} {flags}")).await;
+            env.ok(&format!("{thing} {verb} {name} {flags}")).await;
         }
     }
-    let seen = lab.servers[0].seen();
+    let seen = env.servers[0].transition_requests();
     assert_eq!(seen.len(), 16);
     let reasons = seen.iter().filter(|request| request.reason() == v1::RevocationReason::Superseded).count();
     assert_eq!(reasons, 4);
@@ -71,13 +71,13 @@ async fn every_resource_type_supports_every_transition() {
 
 #[tokio::test]
 async fn dry_run_is_requested_and_labelled_in_the_output() {
-    let lab = Lab::start([Script::default()]).await;
-    let out = lab.ok("tenant revoke acme --dry-run").await;
+    let env = CliTestEnv::start([MockResponses::default()]).await;
+    let out = env.ok("tenant revoke acme --dry-run").await;
     assert!(
         out.starts_with("dry run: revoke tenant acme: 2 credentials, 0 live sessions would be cut"),
         "{out}"
     );
-    assert!(lab.servers[0].seen()[0].dry_run);
+    assert!(env.servers[0].transition_requests()[0].dry_run);
 }
 
 fn issued() -> v1::IssueCertificateResponse {
@@ -92,33 +92,33 @@ fn issued() -> v1::IssueCertificateResponse {
 
 #[tokio::test]
 async fn issued_certificates_are_written_to_files() {
-    let lab = Lab::start([Script { issued: Ok(issued()), ..Script::default() }]).await;
-    lab.ok("certificate issue pump --ttl 30d --san DNS:pump.local --out {}/pump").await;
-    let read = |name: &str| std::fs::read_to_string(lab.path(name)).expect(name);
+    let env = CliTestEnv::start([MockResponses { issued: Ok(issued()), ..MockResponses::default() }]).await;
+    env.ok("certificate issue pump --ttl 30d --san DNS:pump.local --out {}/pump").await;
+    let read = |name: &str| std::fs::read_to_string(env.path(name)).expect(name);
     assert_eq!(read("pump/cert.pem"), pem::encode(pem::CERTIFICATE, &[0x30, 1]));
     assert_eq!(read("pump/chain.pem"), pem::encode_certificates(&[[0x30, 1], [0x30, 2]]));
     assert_eq!(read("pump/key.pem"), pem::encode(pem::PRIVATE_KEY, &[0x30, 3]));
-    let mode = std::fs::metadata(lab.path("pump/key.pem")).expect("present").permissions().mode();
+    let mode = std::fs::metadata(env.path("pump/key.pem")).expect("present").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
 
-    let again = lab.ctl("certificate issue pump --out {}/pump").await;
-    assert!(again.code == 2 && again.notes.contains("--replace"), "{again:?}");
-    lab.ok("certificate issue pump --out {}/pump --replace").await;
+    let again = env.ctl("certificate issue pump --out {}/pump").await;
+    assert!(again.code == 2 && again.stderr.contains("--replace"), "{again:?}");
+    env.ok("certificate issue pump --out {}/pump --replace").await;
 
-    std::fs::write(lab.path("csr.pem"), "any").expect("written");
-    lab.ok("certificate sign pump --csr {}/csr.pem --out {}/signed").await;
-    assert!(lab.path("signed/chain.pem").exists() && !lab.path("signed/key.pem").exists());
+    std::fs::write(env.path("csr.pem"), "any").expect("written");
+    env.ok("certificate sign pump --csr {}/csr.pem --out {}/signed").await;
+    assert!(env.path("signed/chain.pem").exists() && !env.path("signed/key.pem").exists());
 }
 
 #[tokio::test]
 async fn issued_certificates_are_printed_without_out() {
-    let lab = Lab::start([Script { issued: Ok(issued()), ..Script::default() }]).await;
-    let done = lab.ctl("certificate issue pump").await;
+    let env = CliTestEnv::start([MockResponses { issued: Ok(issued()), ..MockResponses::default() }]).await;
+    let done = env.ctl("certificate issue pump").await;
     let labels: Vec<String> =
-        pem::decode("out", &done.out).expect("PEM").into_iter().map(|b| b.label).collect();
+        pem::decode("out", &done.stdout).expect("PEM").into_iter().map(|b| b.label).collect();
     assert_eq!(labels, ["PRIVATE KEY", "CERTIFICATE", "CERTIFICATE"]);
-    assert!(done.notes.contains("shown only once"), "{done:?}");
-    let json: Value = serde_json::from_str(&lab.ok("-o json certificate issue pump").await).expect("JSON");
+    assert!(done.stderr.contains("shown only once"), "{done:?}");
+    let json: Value = serde_json::from_str(&env.ok("-o json certificate issue pump").await).expect("JSON");
     assert!(json["key_pem"].is_string() && json["revision"] == 9, "{json:#}");
 }
 
@@ -129,12 +129,12 @@ async fn issue_reports_a_created_authority_and_a_shortened_lifetime() {
         created_authority: "devices".to_owned(),
         ..issued()
     };
-    let lab = Lab::start([Script { issued: Ok(response), ..Script::default() }]).await;
-    let done = lab.ctl("certificate issue pump --ttl 3650d --out {}/pump").await;
+    let env = CliTestEnv::start([MockResponses { issued: Ok(response), ..MockResponses::default() }]).await;
+    let done = env.ctl("certificate issue pump --ttl 3650d --out {}/pump").await;
     for expected in ["had no authority, so devices was created", "cannot outlive its authority"] {
-        assert!(done.code == 0 && done.notes.contains(expected), "{done:?}");
+        assert!(done.code == 0 && done.stderr.contains(expected), "{done:?}");
     }
-    let json: Value = serde_json::from_str(&lab.ok("-o json certificate issue pump").await).expect("JSON");
+    let json: Value = serde_json::from_str(&env.ok("-o json certificate issue pump").await).expect("JSON");
     assert_eq!((&json["created_authority"], &json["ends_with_authority"]), (&"devices".into(), &true.into()));
 }
 
@@ -147,26 +147,28 @@ async fn authority_trust_explains_its_effects_and_validates_arguments() {
         revision: 18,
         linked: 2,
     };
-    let lab = Lab::start([Script { trusted, ..Script::default() }]).await;
+    let env = CliTestEnv::start([MockResponses { trusted, ..MockResponses::default() }]).await;
     let one = pem::encode(pem::CERTIFICATE, &[0x30, 0]);
-    std::fs::write(lab.path("one.pem"), &one).expect("written");
-    std::fs::write(lab.path("two.pem"), one.repeat(2)).expect("written");
-    let out = lab.ok("authority trust partner --certificate {}/one.pem").await;
-    for expected in ["signed 2 registered certificates", "every certificate that it signed", "certificate register"] {
+    std::fs::write(env.path("one.pem"), &one).expect("written");
+    std::fs::write(env.path("two.pem"), one.repeat(2)).expect("written");
+    let out = env.ok("authority trust partner --certificate {}/one.pem").await;
+    for expected in
+        ["signed 2 registered certificates", "every certificate that it signed", "certificate register"]
+    {
         assert!(out.contains(expected), "{expected}: {out}");
     }
-    let out = lab.ok("authority trust partner --certificate {}/one.pem --registration on-first-use").await;
+    let out = env.ok("authority trust partner --certificate {}/one.pem --registration on-first-use").await;
     assert!(out.contains("registered when they first connect"), "{out}");
     for (arguments, expected) in [
         ("--label site=${dn.L}", "require registration on-first-use or on-approval"),
         ("--registration on-approval --device-name ${device}", "one of ${cn}"),
         ("--registration never", "on-first-use"),
     ] {
-        let done = lab.ctl(&format!("authority trust partner --certificate {{}}/one.pem {arguments}")).await;
-        assert!(done.code == 2 && done.notes.contains(expected), "{done:?}");
+        let done = env.ctl(&format!("authority trust partner --certificate {{}}/one.pem {arguments}")).await;
+        assert!(done.code == 2 && done.stderr.contains(expected), "{done:?}");
     }
-    let done = lab.ctl("authority trust partner --certificate {}/two.pem").await;
-    assert!(done.code == 2 && done.notes.contains("the file contains 2 certificates"), "{done:?}");
+    let done = env.ctl("authority trust partner --certificate {}/two.pem").await;
+    assert!(done.code == 2 && done.stderr.contains("the file contains 2 certificates"), "{done:?}");
 }
 
 /// The request carries the issuer's certificate and both readings of an ambiguous serial number. The output
@@ -179,15 +181,15 @@ async fn serial_number_selector_sends_the_issuer_and_both_readings() {
         serial: vec![16].into(),
         ..Default::default()
     });
-    let lab = Lab::start([Script { transition, ..Script::default() }]).await;
+    let env = CliTestEnv::start([MockResponses { transition, ..MockResponses::default() }]).await;
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::CommonName, "Factory");
     let authority = params.self_signed(&rcgen::KeyPair::generate().expect("keys")).expect("signed");
-    std::fs::write(lab.path("ca.pem"), authority.pem()).expect("written");
-    let out = lab.ok("certificate revoke --yes --issuer {}/ca.pem --serial 10").await;
+    std::fs::write(env.path("ca.pem"), authority.pem()).expect("written");
+    let out = env.ok("certificate revoke --yes --issuer {}/ca.pem --serial 10").await;
     assert!(out.starts_with("revoke certificate 0x10 of issuer CN=Factory"), "{out}");
-    lab.ok("certificate revoke --yes --issuer CN=Factory --serial serial=10").await;
-    let seen = lab.servers[0].seen();
+    env.ok("certificate revoke --yes --issuer CN=Factory --serial serial=10").await;
+    let seen = env.servers[0].transition_requests();
     let number = |n: usize| match seen[n].selector.clone().and_then(|selector| selector.selector) {
         Some(Selector::Serial(number)) => number,
         other => panic!("{other:?}"),
@@ -204,10 +206,10 @@ async fn serial_number_selector_sends_the_issuer_and_both_readings() {
 
 #[tokio::test]
 async fn long_lists_are_fetched_across_pages() {
-    let lab = Lab::start([Script { certificates: 2_500, ..Script::default() }]).await;
-    assert_eq!(lab.ok("certificate list").await.lines().count(), 2_501);
-    assert_eq!(lab.ok("certificate list --limit 1200").await.lines().count(), 1_201);
-    let yaml = lab.ok("-o yaml certificate list --limit 1").await;
+    let env = CliTestEnv::start([MockResponses { certificates: 2_500, ..MockResponses::default() }]).await;
+    assert_eq!(env.ok("certificate list").await.lines().count(), 2_501);
+    assert_eq!(env.ok("certificate list --limit 1200").await.lines().count(), 1_201);
+    let yaml = env.ok("-o yaml certificate list --limit 1").await;
     assert!(yaml.starts_with("revision: 5\nitems:\n- id: '00000000000000000000000000000000'\n"), "{yaml}");
 }
 
@@ -239,16 +241,16 @@ fn log(count: u64) -> Vec<v1::AuditEntry> {
 
 #[tokio::test]
 async fn audit_log_verifies_online_and_from_an_export() {
-    let lab = Lab::start([Script { audit: log(10), ..Script::default() }]).await;
-    let out = lab.ok("audit verify").await;
+    let env = CliTestEnv::start([MockResponses { audit: log(10), ..MockResponses::default() }]).await;
+    let out = env.ok("audit verify").await;
     assert!(out.starts_with("10 entries verified, 1 to 10\n"), "{out}");
     assert_eq!(
-        lab.ok("audit list --limit 4").await.lines().nth(1).expect("a row").split(' ').next(),
+        env.ok("audit list --limit 4").await.lines().nth(1).expect("a row").split(' ').next(),
         Some("7")
     );
-    std::fs::write(lab.path("export.json"), lab.ok("-o json audit list --all").await).expect("written");
-    let offline = lab.run("audit verify {}/export.json").await;
-    assert_eq!((offline.code, offline.out), (0, out));
+    std::fs::write(env.path("export.json"), env.ok("-o json audit list --all").await).expect("written");
+    let offline = env.run("audit verify {}/export.json").await;
+    assert_eq!((offline.code, offline.stdout), (0, out));
 }
 
 #[tokio::test]
@@ -256,9 +258,9 @@ async fn watch_resumes_on_another_replica() {
     let event = |revision| v1::Event { revision, action: "suspend".to_owned(), ..Default::default() };
     let dies = vec![Ok(event(18)), Ok(event(19)), Err(tonic::Status::unavailable("shutting down"))];
     let lives = vec![Ok(event(18)), Ok(event(19)), Ok(event(20))];
-    let scripts = [dies, lives].map(|events| Script { events, ..Script::default() });
-    let lab = Lab::start(scripts).await;
-    let out = lab.ok("-o json watch --after 17 --count 3").await;
+    let scripts = [dies, lives].map(|events| MockResponses { events, ..MockResponses::default() });
+    let env = CliTestEnv::start(scripts).await;
+    let out = env.ok("-o json watch --after 17 --count 3").await;
     let revisions: Vec<Value> = out
         .lines()
         .map(|line| serde_json::from_str::<Value>(line).expect("JSON")["revision"].clone())
@@ -268,20 +270,20 @@ async fn watch_resumes_on_another_replica() {
 
 #[tokio::test]
 async fn settings_can_be_listed_read_set_and_reset() {
-    let lab = Lab::start([Script::default()]).await;
-    assert_eq!(lab.ok("setting get").await.lines().count(), 3);
-    assert!(lab.ok("setting get lease -o yaml").await.contains("value: 5s"));
-    assert!(lab.ok("setting set lease 7s").await.contains("lease is set to 7s; revision 18"));
-    assert!(lab.ok("setting set lease --default").await.contains("its default"));
+    let env = CliTestEnv::start([MockResponses::default()]).await;
+    assert_eq!(env.ok("setting get").await.lines().count(), 3);
+    assert!(env.ok("setting get lease -o yaml").await.contains("value: 5s"));
+    assert!(env.ok("setting set lease 7s").await.contains("lease is set to 7s; revision 18"));
+    assert!(env.ok("setting set lease --default").await.contains("its default"));
 }
 
 #[tokio::test]
 async fn contexts_are_added_from_a_bundle_selected_and_removed() {
-    let lab = Lab::start([Script::default()]).await;
+    let env = CliTestEnv::start([MockResponses::default()]).await;
     let run = async |line: &str| {
-        let done = lab.run(line).await;
+        let done = env.run(line).await;
         assert_eq!(done.code, 0, "{line}: {done:?}");
-        done.out
+        done.stdout
     };
     run("context add north {}/administrator.toml").await;
     run("context add south {}/administrator.toml").await;
@@ -292,39 +294,43 @@ async fn contexts_are_added_from_a_bundle_selected_and_removed() {
     assert!(shown.contains("name:           south") && !shown.contains("PRIVATE"), "{shown}");
     run("--context north setting get lease").await;
     run("context remove south").await;
-    assert_eq!(lab.run("setting get lease").await.code, 1, "there is no current context");
-    assert_eq!(lab.run("context add north {}/administrator.toml").await.code, 1, "the context already exists");
+    assert_eq!(env.run("setting get lease").await.code, 1, "there is no current context");
+    assert_eq!(
+        env.run("context add north {}/administrator.toml").await.code,
+        1,
+        "the context already exists"
+    );
 }
 
 /// The TLS library skips a PEM block that is indented or follows a byte order mark.
 #[tokio::test]
 async fn context_add_accepts_irregular_pem_files() {
-    let lab = Lab::start([Script::default()]).await;
-    let text = std::fs::read_to_string(lab.path("administrator.toml")).expect("readable");
+    let env = CliTestEnv::start([MockResponses::default()]).await;
+    let text = std::fs::read_to_string(env.path("administrator.toml")).expect("readable");
     let bundle = revoq_proto::context::Bundle::parse(&text).expect("a bundle");
     let windows = format!("\u{feff}{}", bundle.authority.replace('\n', "\r\n"));
-    std::fs::write(lab.path("authority.pem"), windows).expect("written");
+    std::fs::write(env.path("authority.pem"), windows).expect("written");
     let latin = [b"# J\xfcrgen\n", bundle.certificate.as_bytes()].concat();
-    std::fs::write(lab.path("certificate.pem"), latin).expect("written");
-    std::fs::write(lab.path("key.pem"), format!("  {}", bundle.key.replace('\n', "\n  "))).expect("written");
+    std::fs::write(env.path("certificate.pem"), latin).expect("written");
+    std::fs::write(env.path("key.pem"), format!("  {}", bundle.key.replace('\n', "\n  "))).expect("written");
     let parts = "--authority {}/authority.pem --certificate {}/certificate.pem --key {}/key.pem";
-    let done = lab.run(&format!("context add parts {parts} --endpoint {}", lab.servers[0].address)).await;
+    let done = env.run(&format!("context add parts {parts} --endpoint {}", env.servers[0].address)).await;
     assert_eq!(done.code, 0, "{done:?}");
-    let done = lab.run("setting get lease").await;
-    assert!(done.code == 0 && done.out.contains("5s"), "{done:?}");
+    let done = env.run("setting get lease").await;
+    assert!(done.code == 0 && done.stdout.contains("5s"), "{done:?}");
     let done =
-        lab.run(&format!("context add worse {} --endpoint a:1", parts.replace("/key", "/authority"))).await;
+        env.run(&format!("context add worse {} --endpoint a:1", parts.replace("/key", "/authority"))).await;
     assert!(
-        done.code == 2 && done.notes.contains("authority.pem: expected a PEM block PRIVATE KEY"),
+        done.code == 2 && done.stderr.contains("authority.pem: expected a PEM block PRIVATE KEY"),
         "{done:?}"
     );
 }
 
 #[tokio::test]
 async fn completions_are_generated_for_each_shell() {
-    let lab = Lab::start([]).await;
+    let env = CliTestEnv::start([]).await;
     for shell in ["bash", "zsh", "fish"] {
-        let done = lab.run(&format!("completion {shell}")).await;
-        assert!(done.code == 0 && done.out.contains("reactivate"), "{shell}");
+        let done = env.run(&format!("completion {shell}")).await;
+        assert!(done.code == 0 && done.stdout.contains("reactivate"), "{shell}");
     }
 }

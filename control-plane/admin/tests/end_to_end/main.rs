@@ -13,29 +13,29 @@ use std::path::PathBuf;
 use clap::Parser as _;
 use revoq_admin::cli::Cli;
 use revoq_proto::context::Bundle;
-use server::{Pki, Script, Server};
+use server::{MockResponses, MockServer, TestPki};
 use tempfile::TempDir;
 
 /// Mock replicas, and a temporary directory with an administrator's bundle for them.
-struct Lab {
-    folder: TempDir,
-    servers: Vec<Server>,
+struct CliTestEnv {
+    directory: TempDir,
+    servers: Vec<MockServer>,
 }
 
 /// The exit code and output of a `revoqctl` run.
 #[derive(Debug)]
-struct Done {
+struct CommandOutput {
     code: u8,
-    out: String,
-    notes: String,
+    stdout: String,
+    stderr: String,
 }
 
-impl Lab {
-    async fn start(scripts: impl IntoIterator<Item = Script>) -> Lab {
-        let (pki, folder) = (Pki::new(), tempfile::tempdir().expect("a temporary directory"));
+impl CliTestEnv {
+    async fn start(scripts: impl IntoIterator<Item = MockResponses>) -> CliTestEnv {
+        let (pki, directory) = (TestPki::new(), tempfile::tempdir().expect("a temporary directory"));
         let mut servers = Vec::new();
         for script in scripts {
-            servers.push(Server::start(&pki, script).await);
+            servers.push(MockServer::start(&pki, script).await);
         }
         let identity = pki.identity("administrator");
         let bundle = Bundle {
@@ -45,18 +45,18 @@ impl Lab {
             certificate: identity.certificates_pem,
             key: identity.key_pem,
         };
-        let lab = Lab { folder, servers };
-        std::fs::write(lab.path("administrator.toml"), bundle.to_toml()).expect("written");
-        lab
+        let env = CliTestEnv { directory, servers };
+        std::fs::write(env.path("administrator.toml"), bundle.to_toml()).expect("written");
+        env
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     /// Runs `revoqctl` in this process. Splits `line` at whitespace and replaces `{}` with the directory.
-    async fn run(&self, line: &str) -> Done {
-        let line = line.replace("{}", self.folder.path().to_str().expect("UTF-8"));
+    async fn run(&self, line: &str) -> CommandOutput {
+        let line = line.replace("{}", self.directory.path().to_str().expect("UTF-8"));
         let config = self.path("contexts.toml");
         let fixed = ["revoqctl", "--config", config.to_str().expect("UTF-8")];
         // A short timeout keeps the failure tests fast.
@@ -67,17 +67,17 @@ impl Lab {
             // Mirrors `Cli::parse` in `main`.
             Err(error) => {
                 let code = u8::try_from(error.exit_code()).expect("clap exits with 0 or 2");
-                return Done { code, out: String::new(), notes: error.to_string() };
+                return CommandOutput { code, stdout: String::new(), stderr: error.to_string() };
             }
         };
         let (mut out, mut notes) = (Vec::new(), Vec::new());
         let code = revoq_admin::run(cli, &mut out, &mut notes).await;
         let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
-        Done { code, out: text(out), notes: text(notes) }
+        CommandOutput { code, stdout: text(out), stderr: text(notes) }
     }
 
     /// Runs the binary in a pseudoterminal and types `answer`. Returns the exit code and output.
-    async fn on_a_terminal(&self, line: &str, answer: &str) -> (Option<i32>, String) {
+    async fn run_in_terminal(&self, line: &str, answer: &str) -> (Option<i32>, String) {
         let (bundle, path) = (self.path("administrator.toml"), self.path("answer"));
         let command = format!("{} --context {} {line}", env!("CARGO_BIN_EXE_revoqctl"), bundle.display());
         std::fs::write(&path, answer).expect("written");
@@ -91,7 +91,7 @@ impl Lab {
     }
 
     /// Runs `revoqctl` with the administrator's bundle.
-    async fn ctl(&self, line: &str) -> Done {
+    async fn ctl(&self, line: &str) -> CommandOutput {
         self.run(&format!("--context {{}}/administrator.toml {line}")).await
     }
 
@@ -99,6 +99,6 @@ impl Lab {
     async fn ok(&self, line: &str) -> String {
         let done = self.ctl(line).await;
         assert_eq!(done.code, 0, "{line}: {done:?}");
-        done.out
+        done.stdout
     }
 }

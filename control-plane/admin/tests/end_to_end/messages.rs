@@ -4,21 +4,22 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use revoq_control::{Config, Join, NodeKind, Replica};
 use revoq_credentials::{NodeId, Operation};
-use revoq_message::{Epoch, Message, StreamId, SubscriptionTerms, Tick};
+use revoq_message::{ClockEpoch, Message, StreamId, SubscriptionTerms, Tick};
 use revoq_message_log::{
-    Batch, Claim, Client, Command, Detach, Entry, Limits, Process, Publish, Session, Subscribe, query,
+    ClaimCommand, Client, CommandBatch, DetachCommand, LogCommand, MessageLogEntry, Process, PublishCommand,
+    Session, SubscribeCommand, TenantLimits, query,
 };
 use revoq_mqtt::{Publish as Packet, PublishProperties, QoS, SubscribeOptions};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use super::{Done, Lab};
+use super::{CliTestEnv, CommandOutput};
 
 /// A broker node that never joined. The tests propose its commands directly to the log.
 const PROCESS: Process = Process { node: 42, incarnation: [1; 16] };
 
-const LIMITS: Limits = Limits {
+const LIMITS: TenantLimits = TenantLimits {
     queue_messages: 10_000,
     queue_bytes: 10_000_000,
     retained_messages: 10_000,
@@ -27,11 +28,11 @@ const LIMITS: Limits = Limits {
 };
 
 /// A real replica, and a `revoqctl` environment with its administrator's bundle.
-struct Cluster {
+struct MessageLogCluster {
     replica: Replica,
-    lab: Lab,
+    env: CliTestEnv,
     /// The number of commands that the broker node has sent.
-    said: u64,
+    commands_sent: u64,
     data: TempDir,
 }
 
@@ -61,7 +62,7 @@ fn message(topic: &str, retain: bool, payload: &[u8]) -> Vec<u8> {
     let (qos, properties) = (QoS::AtLeastOnce, PublishProperties::default());
     let packet = Packet { dup: false, qos, retain, topic, packet_id: None, properties, payload };
     let mut bytes = Vec::new();
-    Message::new(packet, Tick(now())).encode(Epoch(0), &mut bytes);
+    Message::new(packet, Tick(now())).encode(ClockEpoch(0), &mut bytes);
     bytes
 }
 
@@ -69,17 +70,17 @@ fn client<'b>(tenant: &'b str, device: &'b str, id: &'b str) -> Client<'b> {
     Client { tenant, device, id }
 }
 
-impl Cluster {
+impl MessageLogCluster {
     /// Starts a cluster without a message log.
-    async fn start() -> Cluster {
+    async fn start() -> MessageLogCluster {
         let data = tempfile::tempdir().expect("a temporary directory");
         let replica = Replica::start(config(&data, 1, None)).await.expect("a new cluster");
-        let lab = Lab::start([]).await;
-        std::fs::copy(replica.administrator_bundle_path(), lab.path("administrator.toml")).expect("copied");
-        Cluster { replica, lab, said: 0, data }
+        let env = CliTestEnv::start([]).await;
+        std::fs::copy(replica.administrator_bundle_path(), env.path("administrator.toml")).expect("copied");
+        MessageLogCluster { replica, env, commands_sent: 0, data }
     }
 
-    async fn found_messages(&self) {
+    async fn bootstrap_message_log(&self) {
         self.replica.commit(Operation::FoundMessages { replica: NodeId(1) }).await.expect("the first log");
         serves_messages(&self.replica).await;
     }
@@ -92,16 +93,16 @@ impl Cluster {
     }
 
     /// Commits these commands of the broker node in one entry.
-    async fn say(&mut self, all: &[Command<'_>]) {
+    async fn propose(&mut self, all: &[LogCommand<'_>]) {
         let (mut greet, mut commands) = (Vec::new(), Vec::new());
-        Command::Greet(PROCESS).encode(&mut greet);
+        LogCommand::RegisterProcess(PROCESS).encode(&mut greet);
         all.iter().for_each(|command| command.encode(&mut commands));
         let batches = vec![
-            Batch { from: None, first: 0, commands: &greet },
-            Batch { from: Some(PROCESS), first: self.said + 1, commands: &commands },
+            CommandBatch { from: None, first: 0, commands: &greet },
+            CommandBatch { from: Some(PROCESS), first: self.commands_sent + 1, commands: &commands },
         ];
-        self.said += all.len() as u64;
-        let entry = Entry { time: now(), limits: LIMITS, batches }.encode();
+        self.commands_sent += all.len() as u64;
+        let entry = MessageLogEntry { time: now(), limits: LIMITS, batches }.encode();
         let group = self.replica.messages().expect("a message log");
         group.propose(entry).await.expect("committed");
     }
@@ -110,7 +111,7 @@ impl Cluster {
     async fn connect<'b>(&mut self, client: Client<'b>) -> Session<'b> {
         let (clean_start, expiry_s, revision) = (false, 3_600, u64::MAX);
         let fingerprints = Vec::new();
-        let claim = Claim {
+        let claim = ClaimCommand {
             client,
             clean_start,
             expiry_s,
@@ -120,7 +121,7 @@ impl Cluster {
             until: None,
             denied_will: None,
         };
-        self.say(&[Command::Claim(claim)]).await;
+        self.propose(&[LogCommand::Claim(claim)]).await;
         let state = self.replica.messages().expect("a message log").reader().expect("readable");
         let stored = query::session(&state, &client).expect("readable").expect("a session");
         Session { tenant: client.tenant, number: stored.number, claim: stored.claim }
@@ -128,7 +129,7 @@ impl Cluster {
 
     async fn disconnect(&mut self, client: Client<'_>, session: Session<'_>) {
         let (claim, expiry_s, is_will_void, streams_opened) = (session.claim, 3_600, true, 0);
-        self.say(&[Command::Detach(Detach {
+        self.propose(&[LogCommand::Detach(DetachCommand {
             client,
             claim,
             expiry_s,
@@ -143,12 +144,18 @@ impl Cluster {
         let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
         let mut terms = Vec::new();
         SubscriptionTerms { options, id: None, stream: StreamId(0), is_mapped: false }.encode(&mut terms);
-        self.say(&[Command::Subscribe(Subscribe { session, filter, terms: &terms, group: None })]).await;
+        self.propose(&[LogCommand::Subscribe(SubscribeCommand {
+            session,
+            filter,
+            terms: &terms,
+            group: None,
+        })])
+        .await;
     }
 
     async fn publish(&mut self, messages: &[Vec<u8>]) {
         let publish = messages.iter().map(|message| {
-            Command::Publish(Publish {
+            LogCommand::Publish(PublishCommand {
                 tenant: "default",
                 session: None,
                 packet_id: 0,
@@ -156,22 +163,22 @@ impl Cluster {
                 groups: Vec::new(),
             })
         });
-        self.say(&publish.collect::<Vec<_>>()).await;
+        self.propose(&publish.collect::<Vec<_>>()).await;
     }
 
     async fn json(&self, line: &str) -> Value {
-        serde_json::from_str(&self.lab.ok(&format!("-o json {line}")).await).expect("JSON")
+        serde_json::from_str(&self.env.ok(&format!("-o json {line}")).await).expect("JSON")
     }
 
-    async fn refused(&self, line: &str, code: u8, expected: &str) -> Done {
-        let done = self.lab.ctl(line).await;
-        assert!(done.code == code && done.notes.contains(expected), "{line}: {done:?}");
+    async fn refused(&self, line: &str, code: u8, expected: &str) -> CommandOutput {
+        let done = self.env.ctl(line).await;
+        assert!(done.code == code && done.stderr.contains(expected), "{line}: {done:?}");
         done
     }
 }
 
 /// Asserts that `text` contains every string in `all`.
-fn has(text: &str, all: &[&str]) {
+fn assert_contains(text: &str, all: &[&str]) {
     for expected in all {
         assert!(text.contains(expected), "{expected:?} is not in {text}");
     }
@@ -179,16 +186,16 @@ fn has(text: &str, all: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn session_show_explains_queued_messages() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = MessageLogCluster::start().await;
     for (line, code) in
         [("session show c", 3), ("session purge c", 4), ("retained list", 4), ("retained delete a", 4)]
     {
         cluster.refused(line, code, "in the memory of broker nodes").await;
     }
-    cluster.found_messages().await;
+    cluster.bootstrap_message_log().await;
     cluster.refused("session show c", 3, "session of client \"c\" does not exist").await;
     for line in ["device create pump", "tenant create acme", "device create valve --tenant acme"] {
-        cluster.lab.ok(line).await;
+        cluster.env.ok(line).await;
     }
     let (pump, valve) = (client("default", "pump", "c"), client("acme", "valve", "c"));
     let session = cluster.connect(pump).await;
@@ -198,8 +205,11 @@ async fn session_show_explains_queued_messages() {
     let session = cluster.connect(valve).await;
     cluster.disconnect(valve, session).await;
 
-    let shown = cluster.lab.ok("session show c").await;
-    has(&shown, &["offline since:", "site/+/# (QoS 1)", "2 messages, ", "the client is offline", "valve"]);
+    let shown = cluster.env.ok("session show c").await;
+    assert_contains(
+        &shown,
+        &["offline since:", "site/+/# (QoS 1)", "2 messages, ", "the client is offline", "valve"],
+    );
     let json = cluster.json("session show c").await;
     assert_eq!(json!([json["total"], json["items"], json["missing"]]), json!([0, [], []]));
     let of = |n: usize, key: &str| json["kept"][n][key].clone();
@@ -207,50 +217,50 @@ async fn session_show_explains_queued_messages() {
     assert_eq!((of(1, "device"), of(1, "messages_waiting")), ("pump".into(), 2.into()));
     assert!(of(1, "oldest").is_string() && of(1, "ends").is_string(), "{json:#}");
 
-    cluster.lab.ok("device suspend pump").await;
-    has(&cluster.lab.ok("session show c").await, &["device default/pump is suspended"]);
-    cluster.lab.ok("administrator issue olga --role operator --tenant acme --out {}/olga.toml").await;
-    let done = cluster.lab.run("--context {}/olga.toml session show c").await;
-    assert!(done.code == 0 && done.out.contains("valve") && !done.out.contains("pump"), "{done:?}");
-    let done = cluster.lab.run("--context {}/olga.toml session purge c --tenant default").await;
+    cluster.env.ok("device suspend pump").await;
+    assert_contains(&cluster.env.ok("session show c").await, &["device default/pump is suspended"]);
+    cluster.env.ok("administrator issue olga --role operator --tenant acme --out {}/olga.toml").await;
+    let done = cluster.env.run("--context {}/olga.toml session show c").await;
+    assert!(done.code == 0 && done.stdout.contains("valve") && !done.stdout.contains("pump"), "{done:?}");
+    let done = cluster.env.run("--context {}/olga.toml session purge c --tenant default").await;
     assert_eq!(done.code, 5, "{done:?}");
     cluster.replica.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn purge_removes_one_session_and_requires_it_to_be_offline() {
-    let mut cluster = Cluster::start().await;
-    cluster.found_messages().await;
+    let mut cluster = MessageLogCluster::start().await;
+    cluster.bootstrap_message_log().await;
     let (pump, valve) = (client("default", "pump", "c"), client("default", "valve", "c"));
     let session = cluster.connect(pump).await;
     cluster.subscribe(session, "a").await;
     cluster.disconnect(pump, session).await;
     cluster.publish(&[message("a", false, b"1")]).await;
-    has(
-        &cluster.lab.ok("session purge c --dry-run").await,
+    assert_contains(
+        &cluster.env.ok("session purge c --dry-run").await,
         &["device default/pump would end", "1 message, "],
     );
     cluster.connect(valve).await;
-    has(&cluster.lab.ok("session show c").await, &["connected to:", "node 42"]);
+    assert_contains(&cluster.env.ok("session show c").await, &["connected to:", "node 42"]);
     cluster.refused("session purge c", 2, "--device with one of \"pump\", \"valve\"").await;
     cluster.refused("session purge c --device valve", 4, "connected to node 42").await;
     cluster.refused("session purge c --device valve --dry-run", 4, "add --disconnect").await;
     cluster.refused("session purge c --tenant acme", 3, "--tenant").await;
-    has(&cluster.lab.ok("session purge c --device pump").await, &["has ended", "1 message, "]);
+    assert_contains(&cluster.env.ok("session purge c --device pump").await, &["has ended", "1 message, "]);
     cluster.refused("session purge c", 4, "connected to node 42").await;
     let json = cluster.json("session purge c --disconnect").await;
     assert_eq!((&json["dry_run"], &json["session"]["node"]), (&false.into(), &42.into()));
     cluster.refused("session purge c", 3, "persistent session of client").await;
-    let audit = cluster.lab.ok("audit list --tenant default").await;
+    let audit = cluster.env.ok("audit list --tenant default").await;
     assert_eq!(audit.matches("session.purge").count(), 2, "{audit}");
-    has(&audit, &["sessions of device default/pump", "sessions of device default/valve"]);
+    assert_contains(&audit, &["sessions of device default/pump", "sessions of device default/valve"]);
     cluster.replica.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retained_messages_are_listed_and_deleted_by_filter() {
-    let mut cluster = Cluster::start().await;
-    cluster.found_messages().await;
+    let mut cluster = MessageLogCluster::start().await;
+    cluster.bootstrap_message_log().await;
     let binary: Vec<u8> = (0..=255).collect();
     cluster
         .publish(&[
@@ -259,8 +269,8 @@ async fn retained_messages_are_listed_and_deleted_by_filter() {
             message("b", true, &binary),
         ])
         .await;
-    let table = cluster.lab.ok("retained list").await;
-    has(&table, &["a/1", "21.5", "\\u{1b}[2J\\nrm -rf", "256", "…"]);
+    let table = cluster.env.ok("retained list").await;
+    assert_contains(&table, &["a/1", "21.5", "\\u{1b}[2J\\nrm -rf", "256", "…"]);
     assert!(table.lines().count() == 4 && !table.contains('\x1b'), "{table}");
     let json = cluster.json("retained list b").await;
     let payload = base64::Engine::decode(
@@ -276,32 +286,41 @@ async fn retained_messages_are_listed_and_deleted_by_filter() {
 
     let many: Vec<_> = (0..1_500).map(|n| message(&format!("many/{n}"), true, b"x")).collect();
     cluster.publish(&many).await;
-    assert_eq!(cluster.lab.ok("retained list many/+ --limit 1200").await.lines().count(), 1_201);
-    has(&cluster.lab.ok("retained delete # --dry-run").await, &["dry run: 1503 retained messages"]);
-    has(&cluster.lab.ok("retained delete many/#").await, &["1500 retained messages with 1500 bytes deleted"]);
-    has(&cluster.lab.ok("retained delete a/1").await, &["1 retained message with 4 bytes"]);
-    has(&cluster.lab.ok("retained delete none").await, &["0 retained messages"]);
-    assert_eq!(cluster.lab.ok("retained list").await.lines().count(), 3);
-    has(&cluster.lab.ok("audit list --tenant default").await, &["1500 retained messages of many/#"]);
+    assert_eq!(cluster.env.ok("retained list many/+ --limit 1200").await.lines().count(), 1_201);
+    assert_contains(
+        &cluster.env.ok("retained delete # --dry-run").await,
+        &["dry run: 1503 retained messages"],
+    );
+    assert_contains(
+        &cluster.env.ok("retained delete many/#").await,
+        &["1500 retained messages with 1500 bytes deleted"],
+    );
+    assert_contains(&cluster.env.ok("retained delete a/1").await, &["1 retained message with 4 bytes"]);
+    assert_contains(&cluster.env.ok("retained delete none").await, &["0 retained messages"]);
+    assert_eq!(cluster.env.ok("retained list").await.lines().count(), 3);
+    assert_contains(
+        &cluster.env.ok("audit list --tenant default").await,
+        &["1500 retained messages of many/#"],
+    );
     cluster.replica.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_replica_serves_queries_and_changes() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = MessageLogCluster::start().await;
     let other = cluster.add_replica().await;
-    cluster.found_messages().await;
+    cluster.bootstrap_message_log().await;
     serves_messages(&other).await;
     let pump = client("default", "pump", "c");
     let session = cluster.connect(pump).await;
     cluster.disconnect(pump, session).await;
     cluster.publish(&[message("a", true, b"1")]).await;
     let endpoint = format!("--endpoint {}", other.address());
-    has(&cluster.lab.ok(&format!("{endpoint} session show c")).await, &["offline since:"]);
-    has(&cluster.lab.ok(&format!("{endpoint} session purge c")).await, &["has ended"]);
+    assert_contains(&cluster.env.ok(&format!("{endpoint} session show c")).await, &["offline since:"]);
+    assert_contains(&cluster.env.ok(&format!("{endpoint} session purge c")).await, &["has ended"]);
     cluster.refused("session purge c", 3, "does not exist").await;
-    has(&cluster.lab.ok(&format!("{endpoint} retained delete a")).await, &["1 retained message"]);
-    assert_eq!(cluster.lab.ok("retained list").await.lines().count(), 1);
+    assert_contains(&cluster.env.ok(&format!("{endpoint} retained delete a")).await, &["1 retained message"]);
+    assert_eq!(cluster.env.ok("retained list").await.lines().count(), 1);
     other.shutdown().await;
     cluster.replica.shutdown().await;
 }

@@ -9,16 +9,16 @@ use revoq_proto::v1::policies_server;
 use serde_json::Value;
 use tonic::{Request, Response, Status};
 
-use crate::Lab;
-use crate::server::Script;
+use crate::CliTestEnv;
+use crate::server::MockResponses;
 
 const TEXT: &str = "allow connect\nallow publish \"pumpe süd/${device}/#\"\n";
 
 /// A mock of the `Policies` service. It stores each policy and its attachments by name.
 #[derive(Clone, Default)]
-pub(crate) struct Policies(Arc<Mutex<BTreeMap<String, v1::ShowPolicyResponse>>>);
+pub(crate) struct MockPolicies(Arc<Mutex<BTreeMap<String, v1::ShowPolicyResponse>>>);
 
-impl Policies {
+impl MockPolicies {
     /// Returns a policy's text and its attachments, formatted as `revoqctl` prints them.
     fn of(&self, name: &str) -> Option<(String, Vec<String>)> {
         let shown = self.0.lock().expect("the lock is not poisoned").get(name)?.clone();
@@ -37,7 +37,7 @@ impl Policies {
 }
 
 #[tonic::async_trait]
-impl policies_server::Policies for Policies {
+impl policies_server::Policies for MockPolicies {
     async fn apply(
         &self,
         request: Request<v1::ApplyPolicyRequest>,
@@ -119,7 +119,7 @@ impl policies_server::Policies for Policies {
 
 #[tokio::test]
 async fn policy_files_accept_common_encodings_and_line_endings() {
-    let lab = Lab::start([Script::default()]).await;
+    let env = CliTestEnv::start([MockResponses::default()]).await;
     let windows = TEXT.replace('\n', "\r\n");
     let utf16 = |text: &str| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     let forms: [(&str, Vec<u8>); 5] = [
@@ -130,17 +130,17 @@ async fn policy_files_accept_common_encodings_and_line_endings() {
         ("commented", format!("# for pumps\n\n{}  # the end", TEXT.trim_end()).into()),
     ];
     for (name, content) in forms {
-        std::fs::write(lab.path(name), content).expect("written");
-        let out = lab.ok(&format!("policy apply {name} {{}}/{name} --label site=north")).await;
+        std::fs::write(env.path(name), content).expect("written");
+        let out = env.ok(&format!("policy apply {name} {{}}/{name} --label site=north")).await;
         assert_eq!(out, format!("policy {name} is applied and attached to label site=north; revision 18\n"));
         let expected = (TEXT.to_owned(), vec!["label site=north".to_owned()]);
-        assert_eq!(lab.servers[0].policies.of(name), Some(expected), "{name}");
+        assert_eq!(env.servers[0].policies.of(name), Some(expected), "{name}");
     }
 }
 
 #[tokio::test]
 async fn invalid_policy_file_is_reported_with_its_line() {
-    let lab = Lab::start([Script::default()]).await;
+    let env = CliTestEnv::start([MockResponses::default()]).await;
     for (content, code, expected) in [
         (&b"allow connect\r\nallow publish"[..], 2, "file: line 2, at end of line: give a topic filter"),
         (b"alow connect", 2, "file: line 1, at `alow`: begin with allow or deny"),
@@ -148,71 +148,71 @@ async fn invalid_policy_file_is_reported_with_its_line() {
         (b"allow publish ${devise}/#", 2, "line 1, at `${devise}`: not a valid variable: one of ${device}"),
         (b"allow connect\nallow publish s\xfcd/#", 1, "line 2 is neither UTF-8 nor UTF-16"),
     ] {
-        std::fs::write(lab.path("file"), content).expect("written");
-        let done = lab.ctl("policy apply own {}/file").await;
-        assert!(done.code == code && done.notes.contains(expected), "{expected}: {done:?}");
+        std::fs::write(env.path("file"), content).expect("written");
+        let done = env.ctl("policy apply own {}/file").await;
+        assert!(done.code == code && done.stderr.contains(expected), "{expected}: {done:?}");
     }
-    let missing = lab.ctl("policy apply own {}/nothing").await;
-    assert!(missing.code == 1 && missing.notes.contains("nothing: No such file"), "{missing:?}");
-    assert_eq!(lab.servers[0].policies.of("own"), None);
+    let missing = env.ctl("policy apply own {}/nothing").await;
+    assert!(missing.code == 1 && missing.stderr.contains("nothing: No such file"), "{missing:?}");
+    assert_eq!(env.servers[0].policies.of("own"), None);
 }
 
 #[tokio::test]
 async fn output_of_policy_show_can_be_applied() {
-    let lab = Lab::start([Script::default()]).await;
-    std::fs::write(lab.path("file"), TEXT).expect("written");
-    lab.ok("policy apply own {}/file --device pump").await;
-    lab.ok("policy attach own --all").await;
-    let shown = lab.ok("policy show own").await;
+    let env = CliTestEnv::start([MockResponses::default()]).await;
+    std::fs::write(env.path("file"), TEXT).expect("written");
+    env.ok("policy apply own {}/file --device pump").await;
+    env.ok("policy attach own --all").await;
+    let shown = env.ok("policy show own").await;
     assert_eq!(shown, format!("# Policy own, attached to device pump, all clients\n{TEXT}"));
-    std::fs::write(lab.path("shown"), shown).expect("written");
-    lab.ok("policy apply again {}/shown").await;
-    assert_eq!(lab.servers[0].policies.of("again"), Some((TEXT.to_owned(), Vec::new())));
-    let json: Value = serde_json::from_str(&lab.ok("policy show own -o json").await).expect("JSON");
+    std::fs::write(env.path("shown"), shown).expect("written");
+    env.ok("policy apply again {}/shown").await;
+    assert_eq!(env.servers[0].policies.of("again"), Some((TEXT.to_owned(), Vec::new())));
+    let json: Value = serde_json::from_str(&env.ok("policy show own -o json").await).expect("JSON");
     assert_eq!(json["text"], TEXT);
     assert_eq!(json["clients"], serde_json::json!([{"device": "pump"}, {"all": true}]));
-    assert!(lab.ok("policy list").await.contains("own    device pump, all clients and 38 more\n"));
+    assert!(env.ok("policy list").await.contains("own    device pump, all clients and 38 more\n"));
 
     assert_eq!(
-        lab.ok("policy detach own --all").await,
+        env.ok("policy detach own --all").await,
         "policy own is detached from all clients; revision 18\n"
     );
-    assert_eq!(lab.servers[0].policies.of("own").expect("present").1, ["device pump"]);
-    lab.ok("policy delete own").await;
-    assert_eq!(lab.servers[0].policies.of("own"), None);
+    assert_eq!(env.servers[0].policies.of("own").expect("present").1, ["device pump"]);
+    env.ok("policy delete own").await;
+    assert_eq!(env.servers[0].policies.of("own"), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn first_attachment_prompts_for_confirmation() {
-    let lab = Lab::start([Script::default()]).await;
-    std::fs::write(lab.path("file"), TEXT).expect("written");
-    lab.ok("policy apply own {}/file").await;
-    let policies = &lab.servers[0].policies;
-    let attach = async |answer| lab.on_a_terminal("policy attach own --device pump", answer).await;
+    let env = CliTestEnv::start([MockResponses::default()]).await;
+    std::fs::write(env.path("file"), TEXT).expect("written");
+    env.ok("policy apply own {}/file").await;
+    let policies = &env.servers[0].policies;
+    let attach = async |answer| env.run_in_terminal("policy attach own --device pump", answer).await;
     let (code, text) = attach("no\n").await;
     assert!(code == Some(4) && text.contains("will be denied everything"), "{text}");
     assert_eq!(policies.of("own").expect("present").1, Vec::<String>::new());
     let (code, text) = attach("yes\n").await;
     assert!(code == Some(0) && text.contains("is attached to device pump"), "{text}");
-    let (code, text) = lab.on_a_terminal("policy apply own-topics --label site", "").await;
+    let (code, text) = env.run_in_terminal("policy apply own-topics --label site", "").await;
     assert!(code == Some(0) && !text.contains("Type yes"), "a policy is already attached: {text}");
 }
 
 #[tokio::test]
 async fn own_topics_also_allows_services_and_is_idempotent() {
-    let lab = Lab::start([Script::default()]).await;
-    let policies = &lab.servers[0].policies;
-    let fence = lab.ctl("policy apply own-topics --device pump").await;
-    assert!(fence.code == 0 && fence.out.contains("is attached to device pump"), "{fence:?}");
+    let env = CliTestEnv::start([MockResponses::default()]).await;
+    let policies = &env.servers[0].policies;
+    let fence = env.ctl("policy apply own-topics --device pump").await;
+    assert!(fence.code == 0 && fence.stdout.contains("is attached to device pump"), "{fence:?}");
     let (services, clients) = policies.of("services").expect("the policy exists");
     assert!(services.contains("allow publish,subscribe #\n") && clients == ["label service"], "{services}");
 
     // An administrator has since replaced the `services` policy.
-    std::fs::write(lab.path("file"), "allow connect").expect("written");
-    lab.ok("policy apply services {}/file").await;
-    let again = lab.ctl("policy apply own-topics").await;
+    std::fs::write(env.path("file"), "allow connect").expect("written");
+    env.ok("policy apply services {}/file").await;
+    let again = env.ctl("policy apply own-topics").await;
     assert!(
-        again.out.contains("--label service=yes") && again.notes.contains("is left unchanged"),
+        again.stdout.contains("--label service=yes") && again.stderr.contains("is left unchanged"),
         "{again:?}"
     );
     assert_eq!(
@@ -226,24 +226,25 @@ async fn own_topics_also_allows_services_and_is_idempotent() {
 
 #[tokio::test]
 async fn policy_test_and_explain_report_client_permissions() {
-    let lab = Lab::start([Script::default()]).await;
-    let out = lab.ok("policy test pump publish a/b --qos 1 --retain --client-id x --tenant acme").await;
+    let env = CliTestEnv::start([MockResponses::default()]).await;
+    let out = env.ok("policy test pump publish a/b --qos 1 --retain --client-id x --tenant acme").await;
     for expected in
         ["yes: policy echo", "\"acme\"", "\"pump\"", "\"a/b\"", "\"x\"", "qos: 1", "retain: true", "Publish"]
     {
         assert!(out.contains(expected), "{expected}: {out}");
     }
-    assert!(lab.ok("policy test pump connect").await.contains("Connect"));
-    let done = lab.ctl("policy explain pump").await;
+    assert!(env.ok("policy test pump connect").await.contains("Connect"));
+    let done = env.ctl("policy explain pump").await;
     assert!(
-        done.code == 0 && done.notes.contains("policies are attached only to other clients, so everything is denied"),
+        done.code == 0
+            && done.stderr.contains("policies are attached only to other clients, so everything is denied"),
         "{done:?}"
     );
 }
 
 #[tokio::test]
 async fn invalid_arguments_are_rejected() {
-    let lab = Lab::start([Script::default()]).await;
+    let env = CliTestEnv::start([MockResponses::default()]).await;
     for (line, expected) in [
         (
             "policy apply pumps",
@@ -261,7 +262,7 @@ async fn invalid_arguments_are_rejected() {
         ("policy explain a/b", "none of them `/`"),
         ("policy show own --tenant A", "tenant"),
     ] {
-        let done = lab.ctl(line).await;
-        assert!(done.code == 2 && done.notes.contains(expected), "{line}: {done:?}");
+        let done = env.ctl(line).await;
+        assert!(done.code == 2 && done.stderr.contains(expected), "{line}: {done:?}");
     }
 }

@@ -19,15 +19,15 @@ use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Certificate, ServerTlsConfig};
 use tonic::{Request, Response, Status};
 
-use crate::policies::Policies;
+use crate::policies::MockPolicies;
 
-pub(crate) struct Pki(CertifiedIssuer<'static, KeyPair>);
+pub(crate) struct TestPki(CertifiedIssuer<'static, KeyPair>);
 
-impl Pki {
-    pub(crate) fn new() -> Pki {
+impl TestPki {
+    pub(crate) fn new() -> TestPki {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Pki(CertifiedIssuer::self_signed(params, KeyPair::generate().expect("keys")).expect("a root"))
+        TestPki(CertifiedIssuer::self_signed(params, KeyPair::generate().expect("keys")).expect("a root"))
     }
 
     pub(crate) fn identity(&self, name: &str) -> Identity {
@@ -44,7 +44,7 @@ impl Pki {
 
 /// The responses of a mock replica. Each stream yields its messages and then ends.
 #[derive(Clone)]
-pub(crate) struct Script {
+pub(crate) struct MockResponses {
     pub(crate) transition: Result<v1::TransitionResponse, Status>,
     pub(crate) fence: Vec<Result<v1::FenceUpdate, Status>>,
     pub(crate) events: Vec<Result<v1::Event, Status>>,
@@ -56,9 +56,9 @@ pub(crate) struct Script {
     pub(crate) refused: &'static str,
 }
 
-impl Default for Script {
-    fn default() -> Script {
-        Script {
+impl Default for MockResponses {
+    fn default() -> MockResponses {
+        MockResponses {
             transition: Ok(v1::TransitionResponse { revision: 18, credentials: 2, ..Default::default() }),
             fence: Vec::new(),
             events: Vec::new(),
@@ -71,41 +71,42 @@ impl Default for Script {
     }
 }
 
-impl Script {
+impl MockResponses {
     /// Returns a script that rejects transitions with `status`.
-    pub(crate) fn refusing(status: Status) -> Script {
-        Script { transition: Err(status), ..Script::default() }
+    pub(crate) fn rejecting(status: Status) -> MockResponses {
+        MockResponses { transition: Err(status), ..MockResponses::default() }
     }
 }
 
 #[derive(Clone)]
-struct Replica {
-    script: Arc<Script>,
+struct MockServices {
+    script: Arc<MockResponses>,
     seen: Arc<Mutex<Vec<v1::TransitionRequest>>>,
-    passwords: SetPasswords,
+    passwords: RecordedPasswords,
 }
 
 /// The `SetPassword` requests, by username.
-type SetPasswords = Arc<Mutex<BTreeMap<String, v1::SetPasswordRequest>>>;
+type RecordedPasswords = Arc<Mutex<BTreeMap<String, v1::SetPasswordRequest>>>;
 
-pub(crate) struct Server {
+pub(crate) struct MockServer {
     pub(crate) address: String,
     seen: Arc<Mutex<Vec<v1::TransitionRequest>>>,
-    passwords: SetPasswords,
-    pub(crate) policies: Policies,
+    passwords: RecordedPasswords,
+    pub(crate) policies: MockPolicies,
 }
 
-impl Server {
-    pub(crate) async fn start(pki: &Pki, script: Script) -> Server {
+impl MockServer {
+    pub(crate) async fn start(pki: &TestPki, script: MockResponses) -> MockServer {
         let identity = pki.identity(SERVER_NAME);
         let tls = ServerTlsConfig::new()
             .identity(tonic::transport::Identity::from_pem(identity.certificates_pem, identity.key_pem))
             .client_ca_root(Certificate::from_pem(identity.authority_pem));
         let incoming = TcpIncoming::bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
         let address = incoming.local_addr().expect("bound").to_string();
-        let replica = Replica { script: Arc::new(script), seen: Arc::default(), passwords: Arc::default() };
+        let replica =
+            MockServices { script: Arc::new(script), seen: Arc::default(), passwords: Arc::default() };
         let (seen, passwords) = (replica.seen.clone(), replica.passwords.clone());
-        let policies = Policies::default();
+        let policies = MockPolicies::default();
         let served = tonic::transport::Server::builder()
             .tls_config(tls)
             .expect("a valid TLS configuration")
@@ -118,11 +119,11 @@ impl Server {
             .add_service(AuditServer::new(replica))
             .serve_with_incoming(incoming);
         tokio::spawn(served);
-        Server { address, seen, passwords, policies }
+        MockServer { address, seen, passwords, policies }
     }
 
     /// Returns the transition requests received so far.
-    pub(crate) fn seen(&self) -> Vec<v1::TransitionRequest> {
+    pub(crate) fn transition_requests(&self) -> Vec<v1::TransitionRequest> {
         self.seen.lock().expect("the lock is not poisoned").clone()
     }
 
@@ -132,16 +133,16 @@ impl Server {
     }
 }
 
-type Messages<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-fn messages<T: Clone + Send + 'static>(script: &[Result<T, Status>]) -> Response<Messages<T>> {
+fn messages<T: Clone + Send + 'static>(script: &[Result<T, Status>]) -> Response<ResponseStream<T>> {
     Response::new(Box::pin(tokio_stream::iter(script.to_vec())))
 }
 
 #[tonic::async_trait]
-impl Credentials for Replica {
-    type FenceStream = Messages<v1::FenceUpdate>;
-    type WatchStream = Messages<v1::Event>;
+impl Credentials for MockServices {
+    type FenceStream = ResponseStream<v1::FenceUpdate>;
+    type WatchStream = ResponseStream<v1::Event>;
 
     async fn transition(
         &self,
@@ -165,7 +166,7 @@ impl Credentials for Replica {
 }
 
 #[tonic::async_trait]
-impl Certificates for Replica {
+impl Certificates for MockServices {
     async fn issue(
         &self,
         _: Request<v1::IssueCertificateRequest>,
@@ -217,7 +218,7 @@ impl Certificates for Replica {
 }
 
 #[tonic::async_trait]
-impl Authorities for Replica {
+impl Authorities for MockServices {
     async fn create(
         &self,
         _: Request<v1::CreateAuthorityRequest>,
@@ -255,7 +256,7 @@ impl Authorities for Replica {
 }
 
 #[tonic::async_trait]
-impl Passwords for Replica {
+impl Passwords for MockServices {
     async fn set(
         &self,
         request: Request<v1::SetPasswordRequest>,
@@ -295,7 +296,7 @@ impl Passwords for Replica {
 }
 
 #[tonic::async_trait]
-impl Settings for Replica {
+impl Settings for MockServices {
     async fn list(
         &self,
         _: Request<v1::ListSettingsRequest>,
@@ -322,7 +323,7 @@ impl Settings for Replica {
 }
 
 #[tonic::async_trait]
-impl Audit for Replica {
+impl Audit for MockServices {
     async fn list(
         &self,
         request: Request<v1::ListAuditRequest>,

@@ -12,13 +12,13 @@ use openraft::RaftSnapshotBuilder;
 use openraft::alias::SnapshotOf;
 
 use crate::reader::StateReader;
-use crate::store::{GroupStore, ScratchDir, Shared};
+use crate::store::{GroupStore, ScratchDir, StoreResources};
 use crate::types::{SnapshotMeta, TypeConfig};
 
 pub(crate) use receive::receive;
 pub(crate) use send::stream;
+pub(crate) use transfers::SnapshotTransfers;
 pub use transfers::TransferCounts;
-pub(crate) use transfers::Transfers;
 
 pub(crate) type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
@@ -46,7 +46,7 @@ impl SnapshotFiles {
 
 impl SnapshotData {
     /// Returns the snapshot as SST files, exporting it unless it was received as files.
-    pub(crate) fn into_files(self, shared: &Shared) -> io::Result<SnapshotFiles> {
+    pub(crate) fn into_files(self, shared: &StoreResources) -> io::Result<SnapshotFiles> {
         let reader = match self {
             Self::Files(files) => return Ok(files),
             Self::Local(reader) => reader,
@@ -64,12 +64,12 @@ impl SnapshotData {
 
 /// Builds a snapshot by flushing the state, so that the log up to it can be purged. Runs concurrently with
 /// `apply`.
-pub(crate) struct Builder {
+pub(crate) struct StateSnapshotBuilder {
     pub(crate) store: Arc<GroupStore>,
     pub(crate) meta: SnapshotMeta,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {

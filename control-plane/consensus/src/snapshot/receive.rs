@@ -8,7 +8,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio_stream::{Stream, StreamExt as _};
 
 use super::SnapshotFiles;
-use crate::store::Shared;
+use crate::store::StoreResources;
 
 /// A file that is being received.
 struct PartialFile {
@@ -21,7 +21,7 @@ struct PartialFile {
 /// as paths.
 ///
 /// Fails with [`io::ErrorKind::QuotaExceeded`] if the snapshot would use the disk's reserved space.
-pub(crate) async fn receive<S>(shared: &Shared, mut chunks: S) -> io::Result<SnapshotFiles>
+pub(crate) async fn receive<S>(shared: &StoreResources, mut chunks: S) -> io::Result<SnapshotFiles>
 where
     S: Stream<Item = io::Result<RaftSnapshotChunk>> + Unpin,
 {
@@ -69,7 +69,7 @@ where
 
 /// Checks that writing `bytes` leaves 1.5 times the reserve free. The extra half is working space for this
 /// store.
-fn check_space(shared: &Shared, bytes: usize) -> io::Result<()> {
+fn check_space(shared: &StoreResources, bytes: usize) -> io::Result<()> {
     if shared.tuning.budget.may_use_reserve {
         return Ok(());
     }

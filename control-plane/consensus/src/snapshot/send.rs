@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use super::SnapshotData;
 use crate::config::SNAPSHOT_CHUNK_BYTES;
 use crate::reader::StateReader;
-use crate::store::{GroupStore, Tuning};
+use crate::store::{GroupStore, StoreTuning};
 use crate::types::io_error;
 
 /// Maximum number of chunks queued for the network.
@@ -23,7 +23,7 @@ const QUEUED_CHUNKS_MAX: usize = 4;
 /// that returns false.
 pub(super) fn export(
     reader: &StateReader,
-    tuning: &Tuning,
+    tuning: &StoreTuning,
     dir: &Path,
     mut finished: impl FnMut(PathBuf) -> io::Result<bool>,
 ) -> io::Result<()> {

@@ -24,7 +24,7 @@ pub struct TransferCounts {
 
 /// The snapshot transfers of one group.
 #[derive(Default)]
-pub(crate) struct Transfers {
+pub(crate) struct SnapshotTransfers {
     counts: Mutex<TransferCounts>,
     /// The index of the snapshot that each follower is receiving, or last received.
     indexes: Mutex<HashMap<u64, u64>>,
@@ -37,12 +37,12 @@ impl<M: Machine> Group<M> {
         *self.transfers().counts.lock()
     }
 
-    pub(crate) fn transfers(&self) -> &Transfers {
+    pub(crate) fn transfers(&self) -> &SnapshotTransfers {
         &self.shared_state().transfers
     }
 }
 
-impl Transfers {
+impl SnapshotTransfers {
     pub(crate) fn count(&self, update: impl FnOnce(&mut TransferCounts)) {
         update(&mut self.counts.lock());
     }
@@ -53,27 +53,27 @@ impl Transfers {
     }
 
     /// Records the start of a transfer. It counts as failed unless [`OutgoingTransfer::complete`] is called.
-    pub(crate) fn start(&self, node: u64, index: u64) -> Outgoing<'_> {
+    pub(crate) fn start(&self, node: u64, index: u64) -> OutgoingTransfer<'_> {
         self.indexes.lock().insert(node, index);
-        Outgoing { transfers: self, node, index, is_complete: false }
+        OutgoingTransfer { transfers: self, node, index, is_complete: false }
     }
 }
 
 /// A snapshot that is being sent.
-pub(crate) struct Outgoing<'a> {
-    transfers: &'a Transfers,
+pub(crate) struct OutgoingTransfer<'a> {
+    transfers: &'a SnapshotTransfers,
     node: u64,
     index: u64,
     is_complete: bool,
 }
 
-impl Outgoing<'_> {
+impl OutgoingTransfer<'_> {
     pub(crate) fn complete(mut self) {
         self.is_complete = true;
     }
 }
 
-impl Drop for Outgoing<'_> {
+impl Drop for OutgoingTransfer<'_> {
     fn drop(&mut self) {
         if self.is_complete {
             self.transfers.count(|counts| counts.sent += 1);

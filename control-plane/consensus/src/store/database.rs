@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use rocksdb::{DEFAULT_COLUMN_FAMILY_NAME, MergeOperands, Options, WriteBatch, properties};
 use tokio::sync::watch;
 
-use super::watermark::{Manifest, Watermark};
-use super::{DB_DIR, Db, Disk, Family};
+use super::watermark::{DurabilityWatermark, Manifest};
+use super::{ColumnFamilyHandle, DB_DIR, Db, DiskUsage};
 use crate::Error;
 use crate::error::is_out_of_files;
 
@@ -36,7 +36,7 @@ pub(crate) struct Database {
     write_lock: Mutex<()>,
     /// The sequence number of the last write.
     written: AtomicU64,
-    watermark: Watermark,
+    watermark: DurabilityWatermark,
     /// The manifest at the previous check.
     manifest: Mutex<Manifest>,
     /// The fault that stopped all writes, if any.
@@ -50,7 +50,7 @@ impl Database {
         db: Db,
         dir: &Path,
         written: u64,
-        watermark: Watermark,
+        watermark: DurabilityWatermark,
         lock: File,
         closed: watch::Sender<()>,
     ) -> Self {
@@ -107,7 +107,7 @@ impl Database {
 
     /// Describes a background error that did not stop writes, such as a failed compaction.
     fn describe_background_error(&self) -> String {
-        match Disk::of(&self.dir) {
+        match DiskUsage::of(&self.dir) {
             Ok(disk) if disk.available < disk.reserve() => format!(
                 "RocksDB cannot write its files, probably with \"No space left on device\" ({} KiB are free)",
                 disk.available >> 10
@@ -201,7 +201,7 @@ fn number(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)
 }
 
-fn counter_family(db: &Db) -> io::Result<Family<'_>> {
+fn counter_family(db: &Db) -> io::Result<ColumnFamilyHandle<'_>> {
     db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME)
         .ok_or_else(|| io::Error::other("the default column family is missing"))
 }

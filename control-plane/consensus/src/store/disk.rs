@@ -7,14 +7,14 @@ const RESERVE_MAX: u64 = 2 * 1024 * 1024 * 1024;
 
 /// The space on a file system at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Disk {
+pub struct DiskUsage {
     /// The size of the file system in bytes.
     pub total: u64,
     /// The bytes that an unprivileged process can still write.
     pub available: u64,
 }
 
-impl Disk {
+impl DiskUsage {
     /// Measures the file system that holds `path`. If it reports no size, it is treated as unlimited.
     ///
     /// # Errors

@@ -11,13 +11,13 @@ use super::Database;
 type FlushCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// A handle to the flusher thread, which exits when the handle is dropped.
-pub(crate) struct Flusher {
+pub(crate) struct WalFlusher {
     /// Both fields are `Some` until drop.
     queue: Option<Sender<FlushCallback>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Flusher {
+impl WalFlusher {
     pub(super) fn spawn(database: Arc<Database>) -> io::Result<Self> {
         let (queue, waiting) = channel();
         let thread = Builder::new().name("raft-flush".to_owned()).spawn(move || run(&database, &waiting))?;
@@ -47,7 +47,7 @@ impl Flusher {
     }
 }
 
-impl Drop for Flusher {
+impl Drop for WalFlusher {
     /// Joins the thread, so that it releases the database before the store reports that it is closed.
     fn drop(&mut self) {
         self.queue = None;

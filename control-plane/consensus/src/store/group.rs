@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 use rocksdb::{IngestExternalFileOptions, WriteBatch};
 use serde::{Deserialize, Serialize};
 
-use super::{Db, Family, Shared};
+use super::{ColumnFamilyHandle, Db, StoreResources};
 use crate::Error;
 use crate::digest::Digest;
 use crate::types::{LogId, Membership, SnapshotMeta, decode, encode, io_error};
@@ -43,7 +43,7 @@ impl StateMeta {
 
 /// The storage of one group.
 pub(crate) struct GroupStore {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<StoreResources>,
     log: String,
     meta: String,
     group: u32,
@@ -53,7 +53,7 @@ pub(crate) struct GroupStore {
 }
 
 impl GroupStore {
-    pub(super) fn open(shared: Arc<Shared>, group: u32) -> Result<Self, Error> {
+    pub(super) fn open(shared: Arc<StoreResources>, group: u32) -> Result<Self, Error> {
         let (log, meta) = (format!("log.{group}"), format!("meta.{group}"));
         shared.ensure(&log)?;
         shared.ensure(&meta)?;
@@ -73,7 +73,7 @@ impl GroupStore {
         self.shared.db()
     }
 
-    pub(crate) fn log_family(&self) -> io::Result<Family<'_>> {
+    pub(crate) fn log_family(&self) -> io::Result<ColumnFamilyHandle<'_>> {
         self.family(&self.log)
     }
 
@@ -82,19 +82,19 @@ impl GroupStore {
         family == self.log
     }
 
-    pub(crate) fn meta_family(&self) -> io::Result<Family<'_>> {
+    pub(crate) fn meta_family(&self) -> io::Result<ColumnFamilyHandle<'_>> {
         self.family(&self.meta)
     }
 
     /// Returns the current state family, which a snapshot may replace at any time.
-    pub(super) fn state_family(&self) -> io::Result<Family<'_>> {
+    pub(super) fn state_family(&self) -> io::Result<ColumnFamilyHandle<'_>> {
         self.with_state_name(|name| self.family(name))
     }
 
     /// Runs `work` with the current state family, which cannot be replaced in the meantime.
     pub(crate) fn with_state<R>(
         &self,
-        work: impl FnOnce(&Db, &Family<'_>) -> io::Result<R>,
+        work: impl FnOnce(&Db, &ColumnFamilyHandle<'_>) -> io::Result<R>,
     ) -> io::Result<R> {
         let generation = self.generation.read();
         let family = self.family(&self.family_name(*generation))?;
@@ -172,7 +172,7 @@ impl GroupStore {
         Ok(())
     }
 
-    fn family(&self, name: &str) -> io::Result<Family<'_>> {
+    fn family(&self, name: &str) -> io::Result<ColumnFamilyHandle<'_>> {
         self.db().cf_handle(name).ok_or_else(|| io::Error::other(format!("column family {name} is missing")))
     }
 
@@ -182,13 +182,13 @@ impl GroupStore {
 }
 
 /// Reads the metadata of the state in `family`.
-pub(crate) fn state_meta(db: &Db, family: &Family<'_>) -> io::Result<StateMeta> {
+pub(crate) fn state_meta(db: &Db, family: &ColumnFamilyHandle<'_>) -> io::Result<StateMeta> {
     let value = db.get_pinned_cf(family, APPLIED).map_err(io_error)?;
     value.map_or_else(|| Ok(StateMeta::default()), |bytes| decode(&bytes))
 }
 
 /// Reads the last membership applied to the state in `family`.
-pub(crate) fn membership(db: &Db, family: &Family<'_>) -> io::Result<Membership> {
+pub(crate) fn membership(db: &Db, family: &ColumnFamilyHandle<'_>) -> io::Result<Membership> {
     let value = db.get_pinned_cf(family, MEMBERSHIP).map_err(io_error)?;
     value.map_or_else(|| Ok(Membership::default()), |bytes| decode(&bytes))
 }
@@ -200,7 +200,7 @@ pub(crate) fn state_meta_key() -> &'static [u8] {
 
 pub(crate) fn put_state_meta(
     batch: &mut WriteBatch,
-    family: &Family<'_>,
+    family: &ColumnFamilyHandle<'_>,
     state_meta: &StateMeta,
 ) -> io::Result<()> {
     batch.put_cf(family, APPLIED, encode(state_meta)?);
@@ -209,7 +209,7 @@ pub(crate) fn put_state_meta(
 
 pub(crate) fn put_membership(
     batch: &mut WriteBatch,
-    family: &Family<'_>,
+    family: &ColumnFamilyHandle<'_>,
     membership: &Membership,
 ) -> io::Result<()> {
     batch.put_cf(family, MEMBERSHIP, encode(membership)?);

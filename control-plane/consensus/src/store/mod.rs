@@ -1,15 +1,15 @@
 //! The RocksDB instance and its background threads.
+#[cfg(test)]
+mod crash_test;
 mod database;
 mod disk;
 mod flusher;
 mod group;
-mod keeper;
+mod maintenance;
 mod options;
 mod recovery;
 mod space;
 mod tail;
-#[cfg(test)]
-mod torn_test;
 mod watermark;
 
 use std::fs::File;
@@ -25,33 +25,33 @@ use tokio::sync::watch;
 
 use crate::Error;
 pub(crate) use database::Database;
-pub use disk::Disk;
-use flusher::Flusher;
+pub use disk::DiskUsage;
+use flusher::WalFlusher;
 pub(crate) use group::{
     GroupStore, ROW, StateMeta, change_key, membership, put_membership, put_state_meta, row_key, state_meta,
     state_meta_key,
 };
-use keeper::Maintenance;
+use maintenance::MaintenanceThread;
 pub use options::Budget;
-pub(crate) use options::{Tuning, without_wal};
+pub(crate) use options::{StoreTuning, without_wal};
 
 pub(crate) type Db = DBWithThreadMode<MultiThreaded>;
-pub(crate) type Family<'a> = Arc<BoundColumnFamily<'a>>;
+pub(crate) type ColumnFamilyHandle<'a> = Arc<BoundColumnFamily<'a>>;
 
 /// A RocksDB instance that holds the logs and states of one or more groups. Cheap to clone.
 #[derive(Clone)]
 pub struct Store {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<StoreResources>,
     closed: watch::Receiver<()>,
 }
 
 /// The resources that the groups of a store share.
-pub(crate) struct Shared {
+pub(crate) struct StoreResources {
     pub(crate) database: Arc<Database>,
-    pub(crate) flusher: Flusher,
-    pub(crate) tuning: Tuning,
-    _maintenance: Maintenance,
-    _kept: Kept,
+    pub(crate) flusher: WalFlusher,
+    pub(crate) tuning: StoreTuning,
+    _maintenance: MaintenanceThread,
+    _reserved_files: Kept,
     scratch: PathBuf,
     scratch_next: AtomicU64,
 }
@@ -85,7 +85,7 @@ impl Store {
     /// # Errors
     /// - [`Error::Lost`] if acknowledged writes are missing from the write-ahead log.
     /// - [`Error::Damaged`] if files are corrupt or missing.
-    /// - [`Error::Disk`] if files cannot be read or written.
+    /// - [`Error::DiskUsage`] if files cannot be read or written.
     /// - [`Error::Storage`] otherwise, for example if another process has the store open.
     pub fn open_with(path: impl AsRef<Path>, budget: Budget) -> Result<Self, Error> {
         let path = path.as_ref();
@@ -96,20 +96,20 @@ impl Store {
             std::fs::remove_dir_all(&scratch).map_err(disk)?;
         }
         std::fs::create_dir_all(&scratch).map_err(disk)?;
-        let kept = open_files::keep(OPEN_FILES_MAX);
-        let tuning = Tuning::new(budget, Disk::of(path).map_err(disk)?);
+        let reserved_files = open_files::keep(OPEN_FILES_MAX);
+        let tuning = StoreTuning::new(budget, DiskUsage::of(path).map_err(disk)?);
         let (db, written, watermark) = recovery::open(path, &scratch, &tuning)?;
         let (sender, closed) = watch::channel(());
         let database = Arc::new(Database::new(db, path, written, watermark, lock, sender));
-        let flusher = Flusher::spawn(Arc::clone(&database))?;
-        let maintenance = Maintenance::spawn(Arc::clone(&database))?;
+        let flusher = WalFlusher::spawn(Arc::clone(&database))?;
+        let maintenance = MaintenanceThread::spawn(Arc::clone(&database))?;
         let scratch_next = AtomicU64::new(0);
-        let shared = Shared {
+        let shared = StoreResources {
             database,
             flusher,
             tuning,
             _maintenance: maintenance,
-            _kept: kept,
+            _reserved_files: reserved_files,
             scratch,
             scratch_next,
         };
@@ -149,7 +149,7 @@ fn lock(path: &Path) -> Result<File, Error> {
     }
 }
 
-impl Shared {
+impl StoreResources {
     pub(crate) fn db(&self) -> &Db {
         &self.database.db
     }
@@ -163,8 +163,8 @@ impl Shared {
     }
 
     /// Measures the store's file system.
-    pub(crate) fn disk(&self) -> std::io::Result<Disk> {
-        Disk::of(&self.scratch)
+    pub(crate) fn disk(&self) -> std::io::Result<DiskUsage> {
+        DiskUsage::of(&self.scratch)
     }
 
     /// Creates a temporary directory on the store's file system.

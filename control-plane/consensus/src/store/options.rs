@@ -4,7 +4,7 @@ use rocksdb::{
     Options, WriteOptions,
 };
 
-use super::Disk;
+use super::DiskUsage;
 use super::database::set_counter_merge;
 
 const MIB: usize = 1024 * 1024;
@@ -33,7 +33,7 @@ impl Default for Budget {
 }
 
 /// The sizes derived from the budget and the disk size, and the block cache that all column families share.
-pub(crate) struct Tuning {
+pub(crate) struct StoreTuning {
     pub(crate) budget: Budget,
     /// Bytes of disk for everything but live rows: the Raft log takes up to a quarter, the write-ahead log a
     /// sixth, and deleted rows and a running compaction a quarter each.
@@ -41,8 +41,8 @@ pub(crate) struct Tuning {
     cache: Cache,
 }
 
-impl Tuning {
-    pub(super) fn new(budget: Budget, disk: Disk) -> Self {
+impl StoreTuning {
+    pub(super) fn new(budget: Budget, disk: DiskUsage) -> Self {
         let workspace = usize::try_from(disk.reserve()).unwrap_or(usize::MAX).min(WORKSPACE_MAX);
         let mut cache = LruCacheOptions::default();
         cache.set_capacity((budget.memory / 2).min(CACHE_BYTES_MAX));

@@ -4,15 +4,19 @@ use std::path::Path;
 use rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
 
 use super::database::write_counters;
-use super::watermark::{DurablePoint, Manifest, Watermark};
-use super::{DB_DIR, Db, Tuning, WATERMARK_FILE, tail};
+use super::watermark::{DurabilityWatermark, DurablePoint, Manifest};
+use super::{DB_DIR, Db, StoreTuning, WATERMARK_FILE, tail};
 use crate::Error;
 
 /// Opens the database in `dir`. Returns it with the sequence number of its last durable write and an
 /// up-to-date watermark. `scratch` must be an empty directory on the same file system.
-pub(super) fn open(dir: &Path, scratch: &Path, tuning: &Tuning) -> Result<(Db, u64, Watermark), Error> {
+pub(super) fn open(
+    dir: &Path,
+    scratch: &Path,
+    tuning: &StoreTuning,
+) -> Result<(Db, u64, DurabilityWatermark), Error> {
     let (db_dir, watermark) = (dir.join(DB_DIR), dir.join(WATERMARK_FILE));
-    let recorded = Watermark::read(&watermark).map_err(|error| unreadable(dir, &error))?;
+    let recorded = DurabilityWatermark::read(&watermark).map_err(|error| unreadable(dir, &error))?;
     let present = db_dir.join("CURRENT").exists();
     if recorded.is_none() && !present {
         // Create the watermark first, so that a database without one must be from an earlier release.
@@ -66,7 +70,7 @@ fn check_manifest(dir: &Path, db_dir: &Path, required: Manifest) -> Result<(), E
     Ok(())
 }
 
-fn open_db(db_dir: &Path, tuning: &Tuning) -> Result<Db, rocksdb::Error> {
+fn open_db(db_dir: &Path, tuning: &StoreTuning) -> Result<Db, rocksdb::Error> {
     let options = tuning.database_options();
     let mut names = vec![DEFAULT_COLUMN_FAMILY_NAME.to_owned()];
     if db_dir.join("CURRENT").exists() {
@@ -81,7 +85,7 @@ fn open_db(db_dir: &Path, tuning: &Tuning) -> Result<Db, rocksdb::Error> {
 
 /// Returns whether the database, opened with the write-ahead logs in `logs`, has at least `writes` writes and
 /// no gaps. Modifies nothing.
-fn is_complete(db_dir: &Path, logs: &Path, writes: u64, tuning: &Tuning) -> bool {
+fn is_complete(db_dir: &Path, logs: &Path, writes: u64, tuning: &StoreTuning) -> bool {
     let mut options = tuning.database_options();
     options.create_if_missing(false);
     options.set_wal_dir(logs);
@@ -91,8 +95,9 @@ fn is_complete(db_dir: &Path, logs: &Path, writes: u64, tuning: &Tuning) -> bool
     found.is_ok_and(|(last, count)| count >= last.max(writes))
 }
 
-fn create(dir: &Path, point: DurablePoint) -> Result<Watermark, Error> {
-    Watermark::create(&dir.join(WATERMARK_FILE), point).map_err(|error| Error::disk(dir, error.to_string()))
+fn create(dir: &Path, point: DurablePoint) -> Result<DurabilityWatermark, Error> {
+    DurabilityWatermark::create(&dir.join(WATERMARK_FILE), point)
+        .map_err(|error| Error::disk(dir, error.to_string()))
 }
 
 fn damaged(dir: &Path, reason: String) -> Error {

@@ -4,7 +4,7 @@ use std::io;
 use rocksdb::properties::{self, PropName};
 
 use super::options::WRITE_BUFFERS;
-use super::{Family, GroupStore};
+use super::{ColumnFamilyHandle, GroupStore};
 use crate::types::io_error;
 
 /// The number of level 0 files at which compaction counts as behind. RocksDB delays writes at 20.
@@ -38,7 +38,7 @@ impl GroupStore {
     /// Returns the sums of the table properties `names` over all SST files of `family`.
     pub(crate) fn table_totals<const N: usize>(
         &self,
-        family: &Family<'_>,
+        family: &ColumnFamilyHandle<'_>,
         names: [&str; N],
     ) -> io::Result<[Option<u64>; N]> {
         let text = self.db().property_value_cf(family, properties::AGGREGATED_TABLE_PROPERTIES);
@@ -62,7 +62,7 @@ impl GroupStore {
         self.db().delete_file_in_range_cf(&self.log_family()?, from, to).map_err(io_error)
     }
 
-    fn property(&self, family: &Family<'_>, name: &PropName) -> io::Result<u64> {
+    fn property(&self, family: &ColumnFamilyHandle<'_>, name: &PropName) -> io::Result<u64> {
         Ok(self.db().property_int_value_cf(family, name).map_err(io_error)?.unwrap_or(0))
     }
 }

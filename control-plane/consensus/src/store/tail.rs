@@ -39,7 +39,7 @@ pub(super) fn truncate_torn_tail(
     for (position, intact) in torn.into_iter().rev() {
         let (kept, later) = logs.split_at(position + 1);
         if is_complete_with(kept, intact, scratch, &is_complete)? {
-            return apply(db_dir, &kept[position], intact, later);
+            return truncate_logs(db_dir, &kept[position], intact, later);
         }
     }
     Ok(())
@@ -77,7 +77,7 @@ fn is_complete_with(
     Ok(complete)
 }
 
-fn apply(db_dir: &Path, torn: &Path, intact: u64, later: &[PathBuf]) -> io::Result<()> {
+fn truncate_logs(db_dir: &Path, torn: &Path, intact: u64, later: &[PathBuf]) -> io::Result<()> {
     let file = File::options().write(true).open(torn)?;
     tracing::warn!(
         log = %torn.display(), bytes = file.metadata()?.len() - intact, later_logs = later.len(),

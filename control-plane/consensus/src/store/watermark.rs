@@ -48,14 +48,14 @@ impl Manifest {
         let name = std::fs::read_to_string(db_dir.join("CURRENT"))?;
         let name = name.trim_end();
         let number = name.strip_prefix("MANIFEST-").and_then(|number| number.parse().ok());
-        let number =
-            number.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "CURRENT does not name a manifest"))?;
+        let number = number
+            .ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "CURRENT does not name a manifest"))?;
         Ok(Self { number, size: std::fs::metadata(db_dir.join(name))?.len() })
     }
 }
 
 /// The open watermark file.
-pub(super) struct Watermark {
+pub(super) struct DurabilityWatermark {
     file: File,
     /// The last record written, and the slot for the next one.
     state: Mutex<(DurablePoint, u64)>,
@@ -63,7 +63,7 @@ pub(super) struct Watermark {
     unsynced: AtomicBool,
 }
 
-impl Watermark {
+impl DurabilityWatermark {
     /// Reads the newest valid record from the file at `path`, or returns `None` if the file does not exist.
     pub(super) fn read(path: &Path) -> io::Result<Option<DurablePoint>> {
         let file = match File::open(path) {
@@ -147,11 +147,11 @@ mod tests {
     fn the_newest_valid_record_is_used() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("durable");
-        assert_eq!(Watermark::read(&path).expect("absent"), None);
+        assert_eq!(DurabilityWatermark::read(&path).expect("absent"), None);
         let manifest = Manifest { number: 4, size: 100 };
         let point = |writes| DurablePoint { writes, manifest };
-        let watermark = Watermark::create(&path, point(7)).expect("created");
-        let read = || Watermark::read(&path).expect("a record is valid");
+        let watermark = DurabilityWatermark::create(&path, point(7)).expect("created");
+        let read = || DurabilityWatermark::read(&path).expect("a record is valid");
         assert_eq!(read(), Some(point(7)));
         watermark.record_writes(8).expect("written");
         assert_eq!(read(), Some(point(8)));
@@ -164,9 +164,14 @@ mod tests {
         watermark.file.write_all_at(b"??", SLOT_BYTES + 12).expect("written");
         assert_eq!(read(), Some(point(9)));
         watermark.file.write_all_at(b"?", 0).expect("written");
-        assert_eq!(Watermark::read(&path).expect_err("both are torn").kind(), ErrorKind::InvalidData);
         assert_eq!(
-            Watermark::create(&path, point(3)).and_then(|_| Watermark::read(&path)).expect("recreated"),
+            DurabilityWatermark::read(&path).expect_err("both are torn").kind(),
+            ErrorKind::InvalidData
+        );
+        assert_eq!(
+            DurabilityWatermark::create(&path, point(3))
+                .and_then(|_| DurabilityWatermark::read(&path))
+                .expect("recreated"),
             Some(point(3))
         );
     }

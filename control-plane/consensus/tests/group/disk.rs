@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::common::{
-    Replica, TIMEOUT, cluster, cluster_with, config, eventually, leader, propose, wait_for_convergence,
+    TIMEOUT, TestReplica, cluster, cluster_with, config, eventually, leader, propose, wait_for_convergence,
     write_rows,
 };
 use anyhow::{Context as _, Result, bail, ensure};
-use revoq_consensus::{Budget, Config, Disk, Error};
+use revoq_consensus::{Budget, Config, DiskUsage, Error};
 
 /// A tmpfs that is small enough to fill.
 struct SmallDisk {
@@ -56,7 +56,7 @@ impl Drop for SmallDisk {
 }
 
 /// Starts a cluster whose first replica, the initial leader, has a small disk.
-async fn on_a_small_disk(root: &Path) -> Result<Option<(SmallDisk, Vec<Replica>)>> {
+async fn on_a_small_disk(root: &Path) -> Result<Option<(SmallDisk, Vec<TestReplica>)>> {
     let Some(disk) = SmallDisk::mount(&root.join("1"), 24)? else { return Ok(None) };
     let replicas = cluster(root, 3).await?;
     ensure!(leader(&replicas).await? == 0);
@@ -66,7 +66,7 @@ async fn on_a_small_disk(root: &Path) -> Result<Option<(SmallDisk, Vec<Replica>)
 
 /// Waits until the first replica stops with a disk error. If `changes` is set, keeps proposing through the
 /// others.
-async fn wait_for_disk_error(disk: &SmallDisk, replicas: &[Replica], changes: bool) -> Result<()> {
+async fn wait_for_disk_error(disk: &SmallDisk, replicas: &[TestReplica], changes: bool) -> Result<()> {
     let stopped =
         replicas[0].run(|group| async move { tokio::time::timeout(TIMEOUT, group.stopped()).await });
     tokio::pin!(stopped);
@@ -129,7 +129,7 @@ async fn a_failed_background_flush_stops_the_replica() -> Result<()> {
     replicas[0].run(|group| async move { group.compact().await }).await?;
     wait_for_disk_error(&disk, &replicas, false).await?;
     let full = replicas.remove(0);
-    eventually("a new leader is elected", async || Ok(replicas.iter().any(Replica::is_leader))).await?;
+    eventually("a new leader is elected", async || Ok(replicas.iter().any(TestReplica::is_leader))).await?;
     propose(&replicas[0], "k=2").await?;
     let full = full.kill().await;
     disk.free()?;
@@ -146,7 +146,7 @@ fn without_changes(node: u64) -> Config {
 }
 
 fn used(path: &Path) -> Result<u64> {
-    let disk = Disk::of(path)?;
+    let disk = DiskUsage::of(path)?;
     Ok(disk.total - disk.available)
 }
 
@@ -157,7 +157,7 @@ async fn a_store_fits_its_disk_and_frees_deleted_rows_while_idle() -> Result<()>
     let root = tempfile::tempdir()?;
     let Some(disk) = SmallDisk::mount(&root.path().join("1"), 256)? else { return Ok(()) };
     let replica = cluster_with(root.path(), 1, without_changes).await?.remove(0);
-    let reserve = Disk::of(&disk.at)?.reserve();
+    let reserve = DiskUsage::of(&disk.at)?.reserve();
     write_rows(&replica, ROWS, ROW_BYTES).await?;
     ensure!(used(&disk.at)? > ROWS * ROW_BYTES * 9 / 10, "the rows do not compress");
     eventually("the overhead fits in the reserve", async || Ok(used(&disk.at)? < ROWS * ROW_BYTES + reserve))
@@ -180,15 +180,17 @@ async fn a_snapshot_that_would_use_the_reserve_is_refused() -> Result<()> {
     // This leaves 56 MiB, of which a snapshot must leave 48.
     std::fs::write(disk.at.join("filler"), vec![7; 24 << 20])?;
     let budget = Budget { may_use_reserve: false, ..Budget::default() };
-    let replica = Replica::start_with(compacting(2), &disk.at, None, budget).await?;
+    let replica = TestReplica::start_with(compacting(2), &disk.at, None, budget).await?;
     let address = replica.address.clone();
     let added = replicas[0].run(|group| async move { anyhow::Ok(group.add_replica(2, &address).await?) });
     let freed = async {
         eventually("the snapshot is refused", async || Ok(replica.group.transfer_counts().refused > 0))
             .await?;
         ensure!(replica.group.running().is_ok() && replica.group.status().applied == 0);
-        eventually("the partial snapshot is deleted", async || Ok(Disk::of(&disk.at)?.available > 50 << 20))
-            .await?;
+        eventually("the partial snapshot is deleted", async || {
+            Ok(DiskUsage::of(&disk.at)?.available > 50 << 20)
+        })
+        .await?;
         disk.free()
     };
     tokio::try_join!(added, freed)?;

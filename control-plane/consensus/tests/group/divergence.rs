@@ -3,13 +3,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::common::{
-    Replica, TIMEOUT, cluster, cluster_with, config, eventually, leader, propose, wait_for_convergence,
+    TIMEOUT, TestReplica, cluster, cluster_with, config, eventually, leader, propose, wait_for_convergence,
 };
 use anyhow::{Context as _, Result, ensure};
 use revoq_consensus::{Config, Error};
 
 /// Makes `replica` write incorrect values, and waits until it stops with a divergence error.
-async fn diverge(replica: &Replica, through: &Replica) -> Result<Error> {
+async fn diverge(replica: &TestReplica, through: &TestReplica) -> Result<Error> {
     replica.machine.wrong.store(true, Ordering::Relaxed);
     // The outcome may be unknown if the leader is the replica that stops.
     let _ = through.propose("parted=1").await;
@@ -64,7 +64,7 @@ async fn a_diverged_leader_is_replaced() -> Result<()> {
     let node = wrong.node;
     replicas[0].run(move |group| async move { group.remove_replica(node).await }).await?;
     let _gone = wrong.kill().await;
-    let replacement = Replica::start(config(4), &root.path().join("4"), None).await?;
+    let replacement = TestReplica::start(config(4), &root.path().join("4"), None).await?;
     let address = replacement.address.clone();
     replicas[0].run(|group| async move { group.add_replica(4, &address).await }).await?;
     replicas.push(replacement);

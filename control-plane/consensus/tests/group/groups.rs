@@ -2,16 +2,16 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::common::{KvMachine, Plaintext, TIMEOUT, config};
+use crate::common::{KvMachine, PlaintextDialer, TIMEOUT, config};
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use revoq_consensus::{Applied, Config, Group, Machine, Store};
 use revoq_rows::{ReadError, Reader, Write};
 
 /// A second machine type, which counts commands.
-struct Counter;
+struct CountingMachine;
 
-impl Machine for Counter {
+impl Machine for CountingMachine {
     type Event = ();
 
     fn apply(&self, reader: &dyn Reader, index: u64, _: &Bytes) -> Result<Applied<()>, ReadError> {
@@ -35,7 +35,7 @@ impl Machine for Counter {
 
 async fn start<M: Machine>(store: &Store, group: u32, machine: Arc<M>) -> Result<Group<M>> {
     let config = Config { group, ..config(1) };
-    let group = Group::start(config, store, machine, Arc::new(Plaintext)).await?;
+    let group = Group::start(config, store, machine, Arc::new(PlaintextDialer)).await?;
     if !group.is_initialized() {
         group.bootstrap("127.0.0.1:1").await?;
     }
@@ -44,10 +44,10 @@ async fn start<M: Machine>(store: &Store, group: u32, machine: Arc<M>) -> Result
     Ok(group)
 }
 
-async fn both(dir: &Path) -> Result<(Store, Group<KvMachine>, Group<Counter>)> {
+async fn both(dir: &Path) -> Result<(Store, Group<KvMachine>, Group<CountingMachine>)> {
     let store = Store::open(dir)?;
     let register = start(&store, 1, Arc::new(KvMachine::default())).await?;
-    let counter = start(&store, 2, Arc::new(Counter)).await?;
+    let counter = start(&store, 2, Arc::new(CountingMachine)).await?;
     Ok((store, register, counter))
 }
 

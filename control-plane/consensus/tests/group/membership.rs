@@ -2,7 +2,8 @@
 use std::time::Duration;
 
 use crate::common::{
-    Replica, TIMEOUT, cluster, cluster_with, config, eventually, leader, lock, propose, wait_for_convergence,
+    TIMEOUT, TestReplica, cluster, cluster_with, config, eventually, leader, lock, propose,
+    wait_for_convergence,
 };
 use anyhow::{Result, ensure};
 use revoq_consensus::{Config, Error};
@@ -26,7 +27,7 @@ async fn a_replica_behind_the_purged_log_gets_a_snapshot() -> Result<()> {
     ensure!((40..=50).contains(&kept.len()), "{} changes", kept.len());
 
     for node in [2, 3] {
-        let replica = Replica::start(compacting(node), &root.path().join(node.to_string()), None).await?;
+        let replica = TestReplica::start(compacting(node), &root.path().join(node.to_string()), None).await?;
         let address = replica.address.clone();
         ensure!(!replica.group.is_initialized());
         replicas[0].run(|group| async move { group.add_replica(node, &address).await }).await?;
@@ -89,7 +90,7 @@ async fn a_replica_with_an_empty_disk_is_restored_under_load() -> Result<()> {
 async fn a_replica_that_is_down_does_not_become_a_voter() -> Result<()> {
     let root = tempfile::tempdir()?;
     let mut replicas = cluster(root.path(), 1).await?;
-    let down = Replica::start(config(2), &root.path().join("2"), None).await?.kill().await;
+    let down = TestReplica::start(config(2), &root.path().join("2"), None).await?.kill().await;
     let address = down.address.clone();
     let added = replicas[0].run(|group| async move { group.add_replica(2, &address).await }).await;
     ensure!(matches!(added, Err(Error::Membership(_))), "{added:?}");
@@ -107,10 +108,10 @@ async fn a_replica_that_is_down_does_not_become_a_voter() -> Result<()> {
 async fn a_learner_that_responded_once_and_fell_behind_is_not_promoted() -> Result<()> {
     let root = tempfile::tempdir()?;
     let mut replicas = cluster(root.path(), 1).await?;
-    let second = Replica::start(config(2), &root.path().join("2"), None).await?;
-    let third = Replica::start(config(3), &root.path().join("3"), None).await?.kill().await;
+    let second = TestReplica::start(config(2), &root.path().join("2"), None).await?;
+    let third = TestReplica::start(config(3), &root.path().join("3"), None).await?.kill().await;
     let addresses = [second.address.clone(), third.address.clone()];
-    let add = async |leader: &Replica, count: usize| {
+    let add = async |leader: &TestReplica, count: usize| {
         let addresses = addresses.clone();
         leader
             .run(move |group| async move {
@@ -190,7 +191,7 @@ async fn a_replica_that_reuses_an_address_rejects_requests_for_its_predecessor()
     let replaced = replicas.remove((at + 1) % 3).kill().await;
     let node = replaced.config.node;
     // The others still list the old replica at this address.
-    let fresh = Replica::start(config(4), &root.path().join("4"), Some(&replaced.address)).await?;
+    let fresh = TestReplica::start(config(4), &root.path().join("4"), Some(&replaced.address)).await?;
     for n in 0..50 {
         propose(&replicas[n % 2], &format!("k{n}={n}")).await?;
     }
@@ -220,10 +221,10 @@ async fn a_replica_whose_task_panics_stops() -> Result<()> {
     wait_for_convergence(&replicas).await?;
     let at = leader(&replicas).await?;
     let wiped = replicas.remove((at + 1) % 3).kill().await;
-    let is_leader = replicas.iter().position(Replica::is_leader).unwrap_or(0);
+    let is_leader = replicas.iter().position(TestReplica::is_leader).unwrap_or(0);
     // openraft panics if a replica keeps its node id but loses its log.
     let empty = root.path().join("empty");
-    let _wiped = Replica::start(wiped.config, &empty, Some(&wiped.address)).await?;
+    let _wiped = TestReplica::start(wiped.config, &empty, Some(&wiped.address)).await?;
     let stopped = replicas[is_leader].run(|group| async move { group.stopped().await });
     let reason = tokio::time::timeout(TIMEOUT, stopped).await?;
     ensure!(matches!(reason, Error::Stopped(_)), "{reason:?}");

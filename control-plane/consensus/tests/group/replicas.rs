@@ -3,7 +3,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    Replica, TIMEOUT, cluster, config, eventually, leader, lock, propose, wait_for_convergence,
+    TIMEOUT, TestReplica, cluster, config, eventually, leader, lock, propose, wait_for_convergence,
 };
 use anyhow::{Context as _, Result, ensure};
 use revoq_consensus::{COMMAND_SIZE_MAX, COMMAND_SIZE_PORTABLE, Config, Error};
@@ -243,9 +243,8 @@ async fn unflushed_state_is_replayed_from_the_log_after_a_crash() -> Result<()> 
     let copy = root.path().join("copy");
     copy_files(&root.path().join("1/rocksdb"), &copy.join("rocksdb"))?;
     std::fs::copy(root.path().join("1/durable"), copy.join("durable"))?;
-    let crashed = Replica::start(config(1), &copy, None).await?;
-    eventually("the log is replayed", async || Ok(crashed.group.status().applied > expected.applied))
-        .await?;
+    let crashed = TestReplica::start(config(1), &copy, None).await?;
+    eventually("the log is replayed", async || Ok(crashed.group.status().applied > expected.applied)).await?;
     ensure!(crashed.machine.applied.load(Ordering::Relaxed) == 40, "every command was replayed");
     ensure!(crashed.group.changes(0, usize::MAX)? == replicas[0].group.changes(0, usize::MAX)?);
     ensure!(crashed.value("k39")? == Some("=39".to_owned()));

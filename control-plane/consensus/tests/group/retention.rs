@@ -3,7 +3,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::common::{Replica, cluster_with, config, eventually, leader, wait_for_convergence, write_rows};
+use crate::common::{
+    TestReplica, cluster_with, config, eventually, leader, wait_for_convergence, write_rows,
+};
 use anyhow::{Context as _, Result, ensure};
 use revoq_consensus::Config;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -17,7 +19,7 @@ fn by_bytes(node: u64) -> Config {
 }
 
 /// Submits `bytes` of commands through the leader, and returns the peak size of its log.
-async fn flood(leader: &Replica, bytes: usize) -> Result<u64> {
+async fn flood(leader: &TestReplica, bytes: usize) -> Result<u64> {
     const COMMAND_BYTES: usize = 50_000;
     let peak = leader.run(move |group| async move {
         let mut peak = 0;
@@ -81,9 +83,9 @@ async fn proxy(address: String, slow: Arc<AtomicBool>) -> Result<String> {
     tokio::spawn(async move {
         while let Ok((near, _)) = listener.accept().await {
             let Ok(far) = TcpStream::connect(&address).await else { continue };
-            let ((from, back), (answers, to)) = (near.into_split(), far.into_split());
+            let ((from, back), (responses, to)) = (near.into_split(), far.into_split());
             tokio::spawn(relay(from, to, Arc::clone(&slow)));
-            tokio::spawn(relay(answers, back, Arc::default()));
+            tokio::spawn(relay(responses, back, Arc::default()));
         }
     });
     Ok(proxy)
@@ -93,7 +95,7 @@ async fn proxy(address: String, slow: Arc<AtomicBool>) -> Result<String> {
 async fn a_slow_replica_gets_a_snapshot_and_does_not_block_purging() -> Result<()> {
     let root = tempfile::tempdir()?;
     let mut replicas = cluster_with(root.path(), 2, by_bytes).await?;
-    let replica = Replica::start(by_bytes(3), &root.path().join("3"), None).await?;
+    let replica = TestReplica::start(by_bytes(3), &root.path().join("3"), None).await?;
     let slow = Arc::new(AtomicBool::new(false));
     let address = proxy(replica.address.clone(), Arc::clone(&slow)).await?;
     replicas[0].run(|group| async move { group.add_replica(3, &address).await }).await?;
@@ -115,7 +117,7 @@ fn steady(node: u64) -> Config {
 }
 
 /// Starts a single replica whose state is sixteen times as large as its log limit.
-async fn with_a_large_state(root: &std::path::Path) -> Result<Vec<Replica>> {
+async fn with_a_large_state(root: &std::path::Path) -> Result<Vec<TestReplica>> {
     let replicas = cluster_with(root, 1, steady).await?;
     // The machine scans the first three rows for every command, so keep those small.
     for key in ["a", "b", "c"] {
@@ -129,7 +131,7 @@ async fn with_a_large_state(root: &std::path::Path) -> Result<Vec<Replica>> {
 async fn writes_during_a_slow_snapshot_do_not_cause_another() -> Result<()> {
     let root = tempfile::tempdir()?;
     let mut replicas = with_a_large_state(root.path()).await?;
-    let replica = Replica::start(steady(2), &root.path().join("2"), None).await?;
+    let replica = TestReplica::start(steady(2), &root.path().join("2"), None).await?;
     let address = proxy(replica.address.clone(), Arc::new(AtomicBool::new(true))).await?;
     let added = replicas[0].run(|group| async move { group.add_replica(2, &address).await });
     let written = async {
@@ -156,7 +158,7 @@ async fn the_log_is_retained_for_a_stopped_replica_up_to_half_the_state() -> Res
     let root = tempfile::tempdir()?;
     let mut replicas = with_a_large_state(root.path()).await?;
     for node in [2, 3] {
-        let replica = Replica::start(steady(node), &root.path().join(node.to_string()), None).await?;
+        let replica = TestReplica::start(steady(node), &root.path().join(node.to_string()), None).await?;
         let address = replica.address.clone();
         replicas[0].run(|group| async move { group.add_replica(node, &address).await }).await?;
         replicas.push(replica);

@@ -3,7 +3,7 @@ use anyhow::{Result, ensure};
 use revoq_consensus::{Beginning, Error, Store};
 use revoq_rows::{Reader as _, Write};
 
-use crate::common::{Replica, TIMEOUT, config, eventually};
+use crate::common::{TIMEOUT, TestReplica, config, eventually};
 
 const INDEX: u64 = 1_000_000;
 
@@ -22,7 +22,7 @@ async fn a_seeded_group_starts_with_the_given_rows() -> Result<()> {
     store.seed(config(1).group, rows, begin).await?;
     store.close().await;
 
-    let mut first = Replica::start(config(1), &dir, None).await?;
+    let mut first = TestReplica::start(config(1), &dir, None).await?;
     for _ in 0..2 {
         ensure!(first.group.is_initialized(), "the group exists");
         eventually("the replica is the leader", async || Ok(first.is_leader())).await?;
@@ -31,7 +31,7 @@ async fn a_seeded_group_starts_with_the_given_rows() -> Result<()> {
         ensure!(matches!(first.group.changes(INDEX - 1, 1), Err(Error::Compacted { .. })));
         first = first.kill().await.start().await?;
     }
-    let second = Replica::start(config(2), &root.path().join("2"), None).await?;
+    let second = TestReplica::start(config(2), &root.path().join("2"), None).await?;
     let address = second.address.clone();
     eventually("the replica is the leader", async || Ok(first.is_leader())).await?;
     first.run(|group| async move { group.add_replica(2, &address).await }).await?;

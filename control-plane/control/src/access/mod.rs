@@ -22,11 +22,11 @@ use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 use crate::backup::AWAITS_REPLAY;
+use crate::bootstrap::InitialMajority;
 use crate::error::Error;
-use crate::founding::Majority;
 use crate::listener::PeerInfo;
 use crate::metrics::Metrics;
-use crate::plane::Plane;
+use crate::plane::ControlPlane;
 use crate::seal::KeyEncryptionKey;
 use crate::signer::ClusterRole;
 use crate::tls::PeerCertificate;
@@ -34,49 +34,49 @@ use crate::tls::PeerCertificate;
 pub(crate) use caller::{Caller, caller, is_broker_node};
 use permission::lacks;
 pub(crate) use permission::{Action, Permit, has_role};
-use refusals::Refusals;
-use requirement::{Requirement, requirement};
-pub(crate) use scope::{Reach, check_tenant_active};
-pub(crate) use secrets::Browser;
+use refusals::RejectionAuditor;
+use requirement::{CallerRequirement, requirement};
+pub(crate) use scope::{AccessTarget, check_tenant_active};
+pub(crate) use secrets::BrowserSession;
 
 /// An unknown replica is presumed to have just joined, unless the newest applied entry is more than this many
 /// milliseconds newer than its certificate.
-const JOINING_MS: u64 = 60_000;
+const RECENT_JOIN_MS: u64 = 60_000;
 /// The audit action of a join.
-const JOIN: &str = "node.join";
+const JOIN_ACTION: &str = "node.join";
 /// The metadata key that marks a refusal as due to an unknown caller, regardless of any clock.
-pub(crate) const UNKNOWN: &str = "unknown-caller";
+pub(crate) const UNKNOWN_CALLER: &str = "unknown-caller";
 /// The audit action of bootstrapping the cluster.
-const FOUND: &str = "initialize";
+const BOOTSTRAP_ACTION: &str = "initialize";
 /// The number of audit entries per read when searching for a join.
 const JOIN_PAGE: u64 = 256;
 const JOIN_PAGES_MAX: usize = 16;
 
 /// Authenticates and authorizes each call.
-pub(crate) struct Access {
-    plane: Arc<Plane>,
-    majority: Arc<Majority>,
+pub(crate) struct AccessControl {
+    plane: Arc<ControlPlane>,
+    majority: Arc<InitialMajority>,
     metrics: Arc<Metrics>,
-    refusals: Refusals,
+    refusals: RejectionAuditor,
     /// The key for computing the fingerprints of secrets.
     key: Arc<KeyEncryptionKey>,
 }
 
-impl Access {
+impl AccessControl {
     pub(crate) fn new(
-        plane: Arc<Plane>,
-        majority: Arc<Majority>,
+        plane: Arc<ControlPlane>,
+        majority: Arc<InitialMajority>,
         metrics: Arc<Metrics>,
         key: Arc<KeyEncryptionKey>,
-    ) -> Access {
-        Access { plane, majority, metrics, refusals: Refusals::default(), key }
+    ) -> AccessControl {
+        AccessControl { plane, majority, metrics, refusals: RejectionAuditor::default(), key }
     }
 
     /// Identifies the caller and checks that it may call `path`.
-    pub(crate) fn decide(&self, path: &str, peer: Option<&PeerCertificate>) -> Result<Caller, Status> {
+    pub(crate) fn authorize(&self, path: &str, peer: Option<&PeerCertificate>) -> Result<Caller, Status> {
         // The server itself responds to calls of unknown methods.
         let Some(requirement) = requirement(path) else { return Ok(Caller::Anonymous) };
-        if promises(path, requirement)
+        if needs_initial_majority(path, requirement)
             && let Some(missing) = self.majority.missing(|| self.plane.group.status())
         {
             return Err(Status::unavailable(missing));
@@ -89,7 +89,11 @@ impl Access {
         decision
     }
 
-    fn identify(&self, requirement: Requirement, peer: Option<&PeerCertificate>) -> Result<Caller, Status> {
+    fn identify(
+        &self,
+        requirement: CallerRequirement,
+        peer: Option<&PeerCertificate>,
+    ) -> Result<Caller, Status> {
         let Some(peer) = peer else { return Ok(Caller::Anonymous) };
         let now = self.plane.clock.now();
         if peer.not_after < now {
@@ -106,7 +110,7 @@ impl Access {
             Some(ClusterRole::Administrator(_)) => administrator(&reader, peer),
             Some(ClusterRole::Broker) => node(&reader, peer, NodeKind::Broker),
             // A replica that is not known yet may call the methods for replicas, but no administrative ones.
-            Some(ClusterRole::Replica) if requirement == Requirement::Replica => replica(&reader, peer),
+            Some(ClusterRole::Replica) if requirement == CallerRequirement::Replica => replica(&reader, peer),
             Some(ClusterRole::Replica) => node(&reader, peer, NodeKind::Replica),
             None => Ok(None),
         };
@@ -115,8 +119,8 @@ impl Access {
             check_tenant_active(&reader, &caller)?;
             return Ok(caller);
         }
-        let founded = query::cluster(&reader).map_err(Error::from)?.is_some();
-        if !founded && requirement != Requirement::Replica {
+        let is_bootstrapped = query::cluster(&reader).map_err(Error::from)?.is_some();
+        if !is_bootstrapped && requirement != CallerRequirement::Replica {
             return Err(Status::unavailable(
                 "this replica has not caught up with the cluster yet; try another",
             ));
@@ -127,7 +131,7 @@ impl Access {
             peer.fingerprint,
             remedy(peer.role)
         ));
-        refusal.metadata_mut().insert(UNKNOWN, MetadataValue::from_static(""));
+        refusal.metadata_mut().insert(UNKNOWN_CALLER, MetadataValue::from_static(""));
         Err(refusal)
     }
 
@@ -177,8 +181,8 @@ pub(crate) fn check_proof(secret: Option<&Secret>, proof: &[u8], sharers: &str) 
 
 /// Whether callers rely on the response being authoritative. Calls between replicas and health checks are
 /// exempt.
-fn promises(path: &str, requirement: Requirement) -> bool {
-    requirement != Requirement::Replica
+fn needs_initial_majority(path: &str, requirement: CallerRequirement) -> bool {
+    requirement != CallerRequirement::Replica
         && path.starts_with("/revoq.")
         && !path.starts_with("/revoq.v1.Founding/")
 }
@@ -203,9 +207,13 @@ fn remedy(role: Option<ClusterRole>) -> &'static str {
 
 /// Rejects administrators of a restored cluster until the replay has finished, because some may have been
 /// removed after the backup. Until then, only a caller with a replica's data directory can make changes.
-fn check_restored(reader: &dyn Reader, caller: &Caller, requirement: Requirement) -> Result<(), Status> {
+fn check_restored(
+    reader: &dyn Reader,
+    caller: &Caller,
+    requirement: CallerRequirement,
+) -> Result<(), Status> {
     let is_checked = matches!(caller, Caller::Administrator { .. })
-        && !matches!(requirement, Requirement::Anyone | Requirement::May(Action::ShowCluster));
+        && !matches!(requirement, CallerRequirement::Anyone | CallerRequirement::May(Action::ShowCluster));
     if is_checked && query::restored(reader).map_err(Error::from)?.is_some() {
         return Err(Status::failed_precondition(AWAITS_REPLAY));
     }
@@ -233,7 +241,8 @@ fn replica(reader: &dyn Reader, peer: &PeerCertificate) -> Result<Option<Caller>
         return Ok(Some(caller));
     }
     let issued = peer.not_before.plus(crate::signer::BACKDATED_MS);
-    let may_be_new = newest_entry(reader)? <= issued.plus(JOINING_MS) && !has_joined(reader, peer, issued)?;
+    let may_be_new =
+        newest_entry(reader)? <= issued.plus(RECENT_JOIN_MS) && !has_joined(reader, peer, issued)?;
     Ok(may_be_new.then(|| Caller::Replica { name: peer.name.clone(), requested: None }))
 }
 
@@ -253,14 +262,14 @@ fn has_joined(reader: &dyn Reader, peer: &PeerCertificate, issued: Millis) -> Re
         let after = end.saturating_sub(JOIN_PAGE);
         let entries = query::audit(reader, after, usize::try_from(end - after).unwrap_or(usize::MAX))?;
         let joined = |entry: &AuditEntry| {
-            (entry.action == JOIN && entry.outcome == "ok" && entry.detail.contains(&fingerprint))
+            (entry.action == JOIN_ACTION && entry.outcome == "ok" && entry.detail.contains(&fingerprint))
                 // The first replica never joined. A later replica with the same name has a later certificate.
-                || (entry.action == FOUND && entry.time >= issued && entry.detail.ends_with(&founder))
+                || (entry.action == BOOTSTRAP_ACTION && entry.time >= issued && entry.detail.ends_with(&founder))
         };
         if entries.iter().any(joined) {
             return Ok(true);
         }
-        let older = entries.first().is_none_or(|entry| entry.time.plus(JOINING_MS) < issued);
+        let older = entries.first().is_none_or(|entry| entry.time.plus(RECENT_JOIN_MS) < issued);
         if older || after == 0 {
             return Ok(false);
         }
@@ -270,12 +279,12 @@ fn has_joined(reader: &dyn Reader, peer: &PeerCertificate, issued: Millis) -> Re
     Ok(true)
 }
 
-fn permit(path: &str, requirement: Requirement, caller: Caller) -> Result<Caller, Status> {
+fn permit(path: &str, requirement: CallerRequirement, caller: Caller) -> Result<Caller, Status> {
     let permitted = match (requirement, &caller) {
-        (Requirement::Anyone, _)
-        | (Requirement::Replica, Caller::Replica { .. })
-        | (Requirement::Broker, Caller::Broker { .. }) => true,
-        (Requirement::May(action), caller) => has_role(caller, action.role()),
+        (CallerRequirement::Anyone, _)
+        | (CallerRequirement::Replica, Caller::Replica { .. })
+        | (CallerRequirement::Broker, Caller::Broker { .. }) => true,
+        (CallerRequirement::May(action), caller) => has_role(caller, action.role()),
         _ => false,
     };
     if permitted {
@@ -283,10 +292,10 @@ fn permit(path: &str, requirement: Requirement, caller: Caller) -> Result<Caller
     }
     let method = path.trim_start_matches('/').trim_start_matches("revoq.v1.").replace('/', ".");
     let needed = match requirement {
-        Requirement::Anyone => "nobody in particular".to_owned(),
-        Requirement::Replica => "a replica".to_owned(),
-        Requirement::Broker => "a broker node".to_owned(),
-        Requirement::May(action) => format!("the role {}", action.role()),
+        CallerRequirement::Anyone => "nobody in particular".to_owned(),
+        CallerRequirement::Replica => "a replica".to_owned(),
+        CallerRequirement::Broker => "a broker node".to_owned(),
+        CallerRequirement::May(action) => format!("the role {}", action.role()),
     };
     Err(match caller {
         Caller::Anonymous => Status::unauthenticated(format!(
@@ -300,25 +309,25 @@ fn permit(path: &str, requirement: Requirement, caller: Caller) -> Result<Caller
 /// Wraps a service in access control.
 #[derive(Clone)]
 pub(crate) struct AccessLayer {
-    pub(crate) access: Arc<Access>,
+    pub(crate) access: Arc<AccessControl>,
 }
 
 impl<S> Layer<S> for AccessLayer {
-    type Service = Guarded<S>;
+    type Service = AccessControlledService<S>;
 
-    fn layer(&self, inner: S) -> Guarded<S> {
-        Guarded { access: Arc::clone(&self.access), inner }
+    fn layer(&self, inner: S) -> AccessControlledService<S> {
+        AccessControlledService { access: Arc::clone(&self.access), inner }
     }
 }
 
 /// A service protected by access control.
 #[derive(Clone)]
-pub(crate) struct Guarded<S> {
-    access: Arc<Access>,
+pub(crate) struct AccessControlledService<S> {
+    access: Arc<AccessControl>,
     inner: S,
 }
 
-impl<S> Service<Request<Body>> for Guarded<S>
+impl<S> Service<Request<Body>> for AccessControlledService<S>
 where
     S: Service<Request<Body>, Response = Response<Body>>,
     S::Future: Send + 'static,
@@ -333,7 +342,7 @@ where
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let peer = request.extensions().get::<PeerInfo>().and_then(|info| info.certificate.clone());
-        let caller = self.access.decide(request.uri().path(), peer.as_deref());
+        let caller = self.access.authorize(request.uri().path(), peer.as_deref());
         match caller.and_then(|caller| Ok(caller.limited_to(requested_tenant(request.headers())?))) {
             Ok(caller) => {
                 let scope = caller.scope().and_then(|tenant| HeaderValue::from_str(tenant.as_str()).ok());

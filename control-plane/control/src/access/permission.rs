@@ -8,7 +8,7 @@ use std::fmt;
 use revoq_credentials::{Role, Selector, TenantName};
 
 use super::scope::{check_requested, required_administrator};
-use super::{Access, Caller, Reach};
+use super::{AccessControl, AccessTarget, Caller};
 use crate::error::Error;
 
 macro_rules! actions {
@@ -135,13 +135,13 @@ impl<'a> Permit<'a> {
     }
 }
 
-impl Access {
+impl AccessControl {
     /// Authorizes an action. Rejects and audits a caller whose role or tenant does not allow it.
     pub(crate) fn permit<'a>(
         &self,
         caller: &'a Caller,
         action: Action,
-        reach: Reach<'_>,
+        reach: AccessTarget<'_>,
     ) -> Result<Permit<'a>, Error> {
         self.require(caller, action, action.role(), reach, action)
     }
@@ -155,13 +155,13 @@ impl Access {
     ) -> Result<Permit<'a>, Error> {
         let what = format_args!("a transition of {selector}");
         let (role, reach) = match selector {
-            Selector::Tenant(tenant) => (Role::Administrator, Reach::TenantItself(tenant)),
-            Selector::Authority { tenant, .. } => (Role::Administrator, Reach::Tenant(tenant)),
+            Selector::Tenant(tenant) => (Role::Administrator, AccessTarget::TenantItself(tenant)),
+            Selector::Authority { tenant, .. } => (Role::Administrator, AccessTarget::Tenant(tenant)),
             Selector::Device { tenant, .. }
             | Selector::Label { tenant, .. }
             | Selector::IssuedBefore { tenant, .. }
-            | Selector::Password { tenant, .. } => (Action::Transition.role(), Reach::Tenant(tenant)),
-            _ => (Action::Transition.role(), Reach::Visible),
+            | Selector::Password { tenant, .. } => (Action::Transition.role(), AccessTarget::Tenant(tenant)),
+            _ => (Action::Transition.role(), AccessTarget::Visible),
         };
         self.require(caller, Action::Transition, role, reach, what)
     }
@@ -171,7 +171,7 @@ impl Access {
         caller: &'a Caller,
         action: Action,
         needed: Role,
-        reach: Reach<'_>,
+        reach: AccessTarget<'_>,
         what: impl fmt::Display,
     ) -> Result<Permit<'a>, Error> {
         let text = if !has_role(caller, needed) {

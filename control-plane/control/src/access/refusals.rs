@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use revoq_credentials::Operation;
 use tracing::debug;
 
-use crate::plane::Plane;
+use crate::plane::ControlPlane;
 
 /// The number of entries allowed in a burst, after which [`PER_SECOND`] applies.
 const BURST: u64 = 50;
@@ -14,24 +14,24 @@ const PER_SECOND: u64 = 5;
 
 /// Records rejected calls in the audit log.
 #[derive(Default)]
-pub(super) struct Refusals {
-    bucket: Mutex<Bucket>,
+pub(super) struct RejectionAuditor {
+    bucket: Mutex<TokenBucket>,
 }
 
-struct Bucket {
+struct TokenBucket {
     /// In thousandths of an entry.
     tokens: u64,
     /// The time of the last refill, in milliseconds since boot.
     filled: u64,
 }
 
-impl Default for Bucket {
-    fn default() -> Bucket {
-        Bucket { tokens: BURST * 1_000, filled: 0 }
+impl Default for TokenBucket {
+    fn default() -> TokenBucket {
+        TokenBucket { tokens: BURST * 1_000, filled: 0 }
     }
 }
 
-impl Bucket {
+impl TokenBucket {
     fn take(&mut self, now: u64) -> bool {
         let gained = now.saturating_sub(self.filled).saturating_mul(PER_SECOND);
         self.tokens = self.tokens.saturating_add(gained).min(BURST * 1_000);
@@ -44,9 +44,16 @@ impl Bucket {
     }
 }
 
-impl Refusals {
+impl RejectionAuditor {
     /// Writes the entry in the background, so that the response does not wait for it.
-    pub(super) fn record(&self, plane: &Arc<Plane>, actor: String, action: &str, code: &str, detail: &str) {
+    pub(super) fn record(
+        &self,
+        plane: &Arc<ControlPlane>,
+        actor: String,
+        action: &str,
+        code: &str,
+        detail: &str,
+    ) {
         if !self.bucket.lock().take(plane.clock.tick()) {
             debug!(actor, action, "a rejected call was not audited: rate limit exceeded");
             return;
@@ -72,8 +79,8 @@ mod tests {
 
     #[test]
     fn the_bucket_allows_a_burst_and_then_a_steady_rate() {
-        let mut bucket = Bucket::default();
-        let taken = |bucket: &mut Bucket, now| (0..1_000).filter(|_| bucket.take(now)).count();
+        let mut bucket = TokenBucket::default();
+        let taken = |bucket: &mut TokenBucket, now| (0..1_000).filter(|_| bucket.take(now)).count();
         assert_eq!(taken(&mut bucket, 1), 50);
         assert_eq!(taken(&mut bucket, 1_001), 5);
         assert_eq!(taken(&mut bucket, 1_101), 0, "half an entry");

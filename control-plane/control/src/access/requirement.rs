@@ -4,7 +4,7 @@ use super::permission::Action;
 
 /// The kind of caller that a method requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Requirement {
+pub(super) enum CallerRequirement {
     /// Any caller, even without a certificate.
     Anyone,
     Replica,
@@ -13,10 +13,10 @@ pub(super) enum Requirement {
     May(Action),
 }
 
-use Requirement::{Anyone, Broker, Replica};
+use CallerRequirement::{Anyone, Broker, Replica};
 
 /// The methods that are not, or not only, for administrators.
-const TABLE: &[(&str, &[(&str, Requirement)])] = &[
+const TABLE: &[(&str, &[(&str, CallerRequirement)])] = &[
     ("revoq.v1.Cluster", &[("Root", Anyone)]),
     ("revoq.v1.Authorities", &[("Root", Anyone)]),
     (
@@ -71,14 +71,14 @@ const TABLE: &[(&str, &[(&str, Requirement)])] = &[
 ];
 
 /// Returns the requirement for a path `/service/method`, or `None` if there is no such method.
-pub(super) fn requirement(path: &str) -> Option<Requirement> {
+pub(super) fn requirement(path: &str) -> Option<CallerRequirement> {
     let (service, method) = path.strip_prefix('/')?.split_once('/')?;
     let methods = TABLE.iter().filter(|(name, _)| *name == service).flat_map(|(_, methods)| *methods);
     let listed = methods.filter(|(name, _)| *name == method).map(|(_, requirement)| *requirement).next();
     listed.or_else(|| {
         let service = service.strip_prefix("revoq.v1.")?;
         let is_named = |action: &&Action| action.name().split_once('.') == Some((service, method));
-        Action::ALL.iter().find(is_named).copied().map(Requirement::May)
+        Action::ALL.iter().find(is_named).copied().map(CallerRequirement::May)
     })
 }
 
@@ -119,7 +119,10 @@ mod tests {
     #[test]
     fn only_the_listed_methods_allow_anonymous_callers() {
         assert_eq!(requirement("/revoq.v1.Cluster/Root"), Some(Anyone));
-        assert_eq!(requirement("/revoq.v1.Cluster/Status"), Some(Requirement::May(Action::ShowCluster)));
+        assert_eq!(
+            requirement("/revoq.v1.Cluster/Status"),
+            Some(CallerRequirement::May(Action::ShowCluster))
+        );
         assert_eq!(requirement("/revoq.v1.Cluster/Nothing"), None);
         assert_eq!(requirement("revoq.v1.Cluster/Root"), None);
         let ours = TABLE.iter().filter(|(service, _)| service.starts_with("revoq."));

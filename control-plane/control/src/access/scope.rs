@@ -12,7 +12,7 @@ use crate::error::Error;
 
 /// The part of the cluster that an operation reads or changes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Reach<'a> {
+pub(crate) enum AccessTarget<'a> {
     /// Every tenant: settings, nodes, backups.
     Cluster,
     /// The contents of a tenant.
@@ -26,25 +26,27 @@ pub(crate) enum Reach<'a> {
 }
 
 /// The kind of administrator that `reach` requires, if the caller's binding to a tenant rules it out.
-pub(super) fn required_administrator(caller: &Caller, reach: Reach<'_>) -> Option<String> {
+pub(super) fn required_administrator(caller: &Caller, reach: AccessTarget<'_>) -> Option<String> {
     let own = caller.bound_to()?;
     let named = match reach {
-        Reach::Cluster | Reach::TenantItself(_) | Reach::Infrastructure => {
+        AccessTarget::Cluster | AccessTarget::TenantItself(_) | AccessTarget::Infrastructure => {
             return Some("an administrator of the whole cluster".to_owned());
         }
-        Reach::Tenant(tenant) => Some(tenant),
-        Reach::Visible => None,
+        AccessTarget::Tenant(tenant) => Some(tenant),
+        AccessTarget::Visible => None,
     };
     let other = named.into_iter().chain(caller.requested()).find(|tenant| *tenant != own)?;
     Some(format!("an administrator of tenant {other}"))
 }
 
 /// Rejects a request that reaches beyond its requested tenant scope.
-pub(super) fn check_requested(caller: &Caller, reach: Reach<'_>) -> Result<(), Error> {
+pub(super) fn check_requested(caller: &Caller, reach: AccessTarget<'_>) -> Result<(), Error> {
     let Some(requested) = caller.requested() else { return Ok(()) };
     let remedy = match reach {
-        Reach::Cluster => "this operation applies to the whole cluster; leave the tenant out".to_owned(),
-        Reach::Tenant(named) | Reach::TenantItself(named) if named != requested => {
+        AccessTarget::Cluster => {
+            "this operation applies to the whole cluster; leave the tenant out".to_owned()
+        }
+        AccessTarget::Tenant(named) | AccessTarget::TenantItself(named) if named != requested => {
             format!("the request also names tenant {named}; name only one of them")
         }
         _ => return Ok(()),
@@ -74,13 +76,13 @@ mod tests {
     fn binding_and_requested_tenant_limit_the_reach() {
         let [a, b] = ["a", "b"].map(|name| name.parse::<TenantName>().expect("a name"));
         let reaches = [
-            Reach::Visible,
-            Reach::Tenant(&a),
-            Reach::Tenant(&b),
-            Reach::TenantItself(&a),
-            Reach::TenantItself(&b),
-            Reach::Infrastructure,
-            Reach::Cluster,
+            AccessTarget::Visible,
+            AccessTarget::Tenant(&a),
+            AccessTarget::Tenant(&b),
+            AccessTarget::TenantItself(&a),
+            AccessTarget::TenantItself(&b),
+            AccessTarget::Infrastructure,
+            AccessTarget::Cluster,
         ];
         for (bound, requested, expected) in [
             (None, None, [true; 7]),

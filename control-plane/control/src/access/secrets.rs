@@ -4,39 +4,39 @@
 use std::time::Duration;
 
 use revoq_credentials::sign_in::USE_RESOLUTION_MS;
-use revoq_credentials::{Administrator, Fingerprint, Operation, Shown, SignIn, SignInStep, query};
+use revoq_credentials::{Administrator, ConsoleSignIn, Fingerprint, Operation, Shown, SignInStep, query};
 use revoq_rows::Reader;
 
-use super::{Access, Caller, check_tenant_active};
+use super::{AccessControl, Caller, check_tenant_active};
 use crate::backup::AWAITS_REPLAY;
 use crate::error::Error;
-use crate::operations::{access_fingerprint, browser_fingerprint};
+use crate::operations::{api_token_fingerprint, browser_fingerprint};
 use crate::plane::ACTOR;
 use crate::seal::KeyEncryptionKey;
 
 /// How long a replica waits to apply the revision at which a secret was stored.
-const PATIENCE: Duration = Duration::from_secs(2);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A browser that is signed in as an administrator.
-pub(crate) struct Browser {
+pub(crate) struct BrowserSession {
     pub(crate) caller: Caller,
-    pub(crate) sign_in: SignIn,
+    pub(crate) sign_in: ConsoleSignIn,
 }
 
-impl Access {
+impl AccessControl {
     /// Authenticates an API client by its token.
     pub(crate) async fn by_token(&self, token: &str) -> Result<Caller, Error> {
         let unknown = || self.unknown("the token is unknown, has expired or was removed");
-        let fingerprint = self.fingerprint(token, access_fingerprint).await.ok_or_else(unknown)?;
+        let fingerprint = self.fingerprint(token, api_token_fingerprint).await.ok_or_else(unknown)?;
         let reader = self.plane.stale_read()?;
         let row = query::administrator_by_fingerprint(&reader, &fingerprint)?;
         let now = self.plane.clock.now();
         let row = row.filter(|row| row.shows == Some(Shown::Token) && row.not_after >= now);
-        self.let_in(&reader, row.ok_or_else(unknown)?)
+        self.accept_administrator(&reader, row.ok_or_else(unknown)?)
     }
 
     /// Authenticates a browser by its cookie or, with `is_link`, by an unused sign-in link.
-    pub(crate) async fn by_browser(&self, secret: &str, is_link: bool) -> Result<Browser, Error> {
+    pub(crate) async fn by_browser(&self, secret: &str, is_link: bool) -> Result<BrowserSession, Error> {
         let unknown = || {
             self.unknown(match is_link {
                 true => "this link was opened before, or has expired: run `revoqctl console` for a new one",
@@ -50,12 +50,13 @@ impl Access {
         let found = found.filter(|found| found.used.is_none() == is_link && !found.has_ended(now));
         let sign_in = found.ok_or_else(unknown)?;
         let row = query::administrator_by_fingerprint(&reader, &sign_in.certificate)?;
-        let caller = self.let_in(&reader, row.filter(|row| row.not_after >= now).ok_or_else(unknown)?)?;
-        Ok(Browser { caller, sign_in })
+        let caller =
+            self.accept_administrator(&reader, row.filter(|row| row.not_after >= now).ok_or_else(unknown)?)?;
+        Ok(BrowserSession { caller, sign_in })
     }
 
     /// Records activity in a browser, so that it stays signed in.
-    pub(crate) fn note_use(&self, sign_in: &SignIn) {
+    pub(crate) fn record_activity(&self, sign_in: &ConsoleSignIn) {
         let now = self.plane.clock.now();
         if sign_in.used.is_none_or(|used| now < used.plus(USE_RESOLUTION_MS)) {
             return;
@@ -74,11 +75,11 @@ impl Access {
     ) -> Option<Fingerprint> {
         let (secret, revision) = text.rsplit_once('.')?;
         // The revision is untrusted. If it is not reached, the lookup simply uses the current state.
-        let _ = self.plane.group.wait_applied(revision.parse().ok()?, PATIENCE).await;
+        let _ = self.plane.group.wait_applied(revision.parse().ok()?, APPLY_TIMEOUT).await;
         Some(of(&self.key, secret))
     }
 
-    fn let_in(&self, reader: &dyn Reader, row: Administrator) -> Result<Caller, Error> {
+    fn accept_administrator(&self, reader: &dyn Reader, row: Administrator) -> Result<Caller, Error> {
         if query::restored(reader)?.is_some() {
             return Err(Error::Precondition(AWAITS_REPLAY.to_owned()));
         }

@@ -5,9 +5,9 @@ use revoq_proto::v1;
 use revoq_proto::v1::administrators_server::Administrators;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, answer, call, chain, changed, private_key};
+use super::{Api, chain, changed, private_key, respond, unpack_request};
 use crate::error::Error;
-use crate::operations::{NewAccess, NewAdministrator};
+use crate::operations::{NewAdministrator, NewApiToken};
 
 #[async_trait]
 impl Administrators for Api {
@@ -15,8 +15,8 @@ impl Administrators for Api {
         &self,
         request: Request<v1::IssueAdministratorRequest>,
     ) -> Result<Response<v1::IssueAdministratorResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let (role, tenant) = match &request.within {
                 None => (values::role("role", request.role)?, None),
                 Some(within) => {
@@ -46,15 +46,15 @@ impl Administrators for Api {
         &self,
         request: Request<v1::CreateAccessRequest>,
     ) -> Result<Response<v1::CreateAccessResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
-            let new = NewAccess {
+        let (caller, request) = unpack_request(request);
+        respond(async {
+            let new = NewApiToken {
                 name: parse("name", &request.name)?,
                 role: values::role("role", request.role)?,
                 tenant: parse_optional("tenant", &request.tenant)?,
                 ttl_ms: request.ttl_ms,
             };
-            let created = self.operations.create_access(&caller, new).await?;
+            let created = self.operations.create_api_token(&caller, new).await?;
             Ok(v1::CreateAccessResponse {
                 revision: created.revision.0,
                 token: created.token.to_string(),
@@ -68,14 +68,14 @@ impl Administrators for Api {
         &self,
         request: Request<v1::SignInRequest>,
     ) -> Result<Response<v1::SignInResponse>, Status> {
-        let (caller, _) = call(request);
-        answer(async {
+        let (caller, _) = unpack_request(request);
+        respond(async {
             let address = self.console.get().ok_or_else(|| {
                 Error::Precondition(
                     "this replica serves no console: set `web_listen` in its configuration".to_owned(),
                 )
             })?;
-            let offered = self.operations.offer_sign_in(&caller).await?;
+            let offered = self.operations.create_sign_in_link(&caller).await?;
             Ok(v1::SignInResponse {
                 link: format!("{address}/sign-in#{}", offered.text.as_str()),
                 not_after_ms: offered.not_after.0,
@@ -88,8 +88,8 @@ impl Administrators for Api {
         &self,
         request: Request<v1::ListAdministratorsRequest>,
     ) -> Result<Response<v1::ListAdministratorsResponse>, Status> {
-        let (caller, _) = call(request);
-        answer(async {
+        let (caller, _) = unpack_request(request);
+        respond(async {
             let listed = self.operations.list_administrators(&caller).await?;
             Ok(v1::ListAdministratorsResponse {
                 administrators: listed.items.iter().map(Into::into).collect(),
@@ -103,8 +103,8 @@ impl Administrators for Api {
         &self,
         request: Request<v1::RemoveAdministratorRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let name = parse("name", &request.name)?;
             Ok(changed(self.operations.remove_administrator(&caller, name).await?))
         })

@@ -18,8 +18,8 @@ impl Api {
     }
 
     /// Returns the desired replicas of the cluster. Empty if they were never set.
-    pub(crate) fn seats(&self) -> Result<Vec<Seat>, Error> {
-        Ok(query::seats(&self.operations.plane.stale_read()?)?)
+    pub(crate) fn desired_replicas(&self) -> Result<Vec<Seat>, Error> {
+        Ok(query::desired_replicas(&self.operations.plane.stale_read()?)?)
     }
 
     /// Admits a replica that is already authenticated. Only the leader does this, so that admissions are
@@ -32,15 +32,15 @@ impl Api {
         }
         let joining = Caller::Joining { kind: NodeKind::Replica, name: name.clone() };
         let permit = Permit::node(&joining);
-        let before = {
+        let existing = {
             let nodes = query::nodes(&operations.read(permit).await?)?;
             nodes.into_iter().find(|node| node.kind == NodeKind::Replica && node.name == name)
         };
-        if let Some(before) = before {
-            tracing::info!(node = before.id.0, name = %name, "a replica lost its data and is rejoining");
-            operations.change(permit, Operation::RemoveNode { node: before.id }).await?;
+        if let Some(existing) = existing {
+            tracing::info!(node = existing.id.0, name = %name, "a replica lost its data and is rejoining");
+            operations.change(permit, Operation::RemoveNode { node: existing.id }).await?;
         }
-        let (token, _) = operations.token_for_one(NodeKind::Replica).await?;
+        let (token, _) = operations.create_single_use_join_token(NodeKind::Replica).await?;
         self.join_node(&v1::JoinRequest { token, ..request }).await
     }
 }

@@ -5,7 +5,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::audit_server::Audit;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, answer, call};
+use super::{Api, respond, unpack_request};
 use crate::access::Caller;
 use crate::error::Error;
 
@@ -15,8 +15,8 @@ impl Audit for Api {
         &self,
         request: Request<v1::ListAuditRequest>,
     ) -> Result<Response<v1::ListAuditResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(self.list_audit(&caller, request)).await
+        let (caller, request) = unpack_request(request);
+        respond(self.list_audit(&caller, request)).await
     }
 }
 

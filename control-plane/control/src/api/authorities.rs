@@ -5,7 +5,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::authorities_server::Authorities;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, answer, call, changed};
+use super::{Api, changed, respond, unpack_request};
 use crate::operations::{AddedAuthority, NewAuthority};
 
 #[async_trait]
@@ -14,8 +14,8 @@ impl Authorities for Api {
         &self,
         request: Request<v1::CreateAuthorityRequest>,
     ) -> Result<Response<v1::CreateAuthorityResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let new = NewAuthority {
                 tenant: parse("tenant", &request.tenant)?,
                 name: parse("name", &request.name)?,
@@ -31,8 +31,8 @@ impl Authorities for Api {
         &self,
         request: Request<v1::TrustAuthorityRequest>,
     ) -> Result<Response<v1::CreateAuthorityResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
             let first_use = request.first_use.map(TryInto::try_into).transpose()?;
             let certificate = &request.certificate;
@@ -46,8 +46,8 @@ impl Authorities for Api {
         &self,
         request: Request<v1::SetFirstUseRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
             let first_use = request.first_use.map(TryInto::try_into).transpose()?;
             self.operations.set_first_use(&caller, tenant, name, first_use).await.map(changed)
@@ -59,8 +59,8 @@ impl Authorities for Api {
         &self,
         request: Request<v1::ListAuthoritiesRequest>,
     ) -> Result<Response<v1::ListAuthoritiesResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let tenant = parse("tenant", &request.tenant)?;
             let listed = self.operations.list_authorities(&caller, &tenant).await?;
             Ok(v1::ListAuthoritiesResponse {
@@ -75,8 +75,8 @@ impl Authorities for Api {
         &self,
         request: Request<v1::AuthorityName>,
     ) -> Result<Response<v1::AuthorityRootResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
             let certificate = self.operations.authority_root(&caller, &tenant, &name)?.into();
             Ok(v1::AuthorityRootResponse { certificate })

@@ -5,24 +5,24 @@ use revoq_proto::v1;
 use revoq_proto::v1::backups_server::Backups as Service;
 use tonic::{Request, Response, Status};
 
-use super::{Api, answer, call};
+use super::{Api, respond, unpack_request};
 use crate::access::{Caller, check_proof};
-use crate::backup::Parts;
+use crate::backup::BackupStream;
 use crate::error::Error;
-use crate::operations::{Replay, Unfinished};
+use crate::operations::{ReplayOptions, UnfinishedReplayEntry};
 
 /// The maximum number of audit entries in one response.
-const AUDIT_PAGE: u32 = 1_000;
+const AUDIT_PAGE_SIZE: u32 = 1_000;
 
 /// The `Backups` service. Without the replicas' secret, only `Replay` is available.
-pub(crate) struct Backups {
+pub(crate) struct BackupService {
     api: Api,
     secret: Option<Secret>,
 }
 
-impl Backups {
-    pub(crate) fn new(api: Api, secret: Option<Secret>) -> Backups {
-        Backups { api, secret }
+impl BackupService {
+    pub(crate) fn new(api: Api, secret: Option<Secret>) -> BackupService {
+        BackupService { api, secret }
     }
 
     fn check(&self, proof: &[u8]) -> Result<(), Status> {
@@ -31,22 +31,23 @@ impl Backups {
 }
 
 #[tonic::async_trait]
-impl Service for Backups {
-    type TakeStream = Parts;
-    type TakeBySecretStream = Parts;
+impl Service for BackupService {
+    type TakeStream = BackupStream;
+    type TakeBySecretStream = BackupStream;
 
-    async fn take(&self, request: Request<v1::TakeBackupRequest>) -> Result<Response<Parts>, Status> {
-        let (caller, v1::TakeBackupRequest { includes_messages, .. }) = call(request);
-        answer(self.api.operations.take_backup(&caller, self.secret.as_ref(), includes_messages)).await
+    async fn take(&self, request: Request<v1::TakeBackupRequest>) -> Result<Response<BackupStream>, Status> {
+        let (caller, v1::TakeBackupRequest { includes_messages, .. }) = unpack_request(request);
+        respond(self.api.operations.take_backup(&caller, self.secret.as_ref(), includes_messages)).await
     }
 
     async fn take_by_secret(
         &self,
         request: Request<v1::TakeBackupRequest>,
-    ) -> Result<Response<Parts>, Status> {
+    ) -> Result<Response<BackupStream>, Status> {
         let v1::TakeBackupRequest { proof, includes_messages } = request.into_inner();
         self.check(&proof)?;
-        answer(self.api.operations.take_backup(&Caller::Local, self.secret.as_ref(), includes_messages)).await
+        respond(self.api.operations.take_backup(&Caller::Local, self.secret.as_ref(), includes_messages))
+            .await
     }
 
     async fn audit_by_secret(
@@ -55,21 +56,21 @@ impl Service for Backups {
     ) -> Result<Response<v1::ListAuditResponse>, Status> {
         let v1::AuditBySecretRequest { proof, after } = request.into_inner();
         self.check(&proof)?;
-        let request = v1::ListAuditRequest { after, page_size: AUDIT_PAGE, tenant: String::new() };
-        answer(self.api.list_audit(&Caller::Local, request)).await
+        let request = v1::ListAuditRequest { after, page_size: AUDIT_PAGE_SIZE, tenant: String::new() };
+        respond(self.api.list_audit(&Caller::Local, request)).await
     }
 
     async fn replay(
         &self,
         request: Request<v1::ReplayRequest>,
     ) -> Result<Response<v1::ReplayResponse>, Status> {
-        let (caller, v1::ReplayRequest { entries, skips_missing, is_complete }) = call(request);
-        answer(async {
+        let (caller, v1::ReplayRequest { entries, skips_missing, is_complete }) = unpack_request(request);
+        respond(async {
             let entries = entries.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
-            let how = Replay { skips_missing, is_complete };
-            let replayed = self.api.operations.replay(&caller, entries, how).await?;
+            let options = ReplayOptions { skips_missing, is_complete };
+            let replayed = self.api.operations.replay(&caller, entries, options).await?;
             let unfinished = replayed.unfinished.into_iter().map(|left| {
-                let Unfinished { number, action, subject, reason } = left;
+                let UnfinishedReplayEntry { number, action, subject, reason } = left;
                 v1::replay_response::Unfinished { number, action, subject, reason }
             });
             Ok::<_, Error>(v1::ReplayResponse {

@@ -8,9 +8,12 @@ use revoq_proto::v1::certificates_server::Certificates;
 use revoq_proto::v1::explain_response::Check;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::selector::asked;
-use super::{Api, answer, call, chain, denied_by, next_page_token, optional_state, part, private_key};
-use crate::operations::{IssuedCertificate, Seen, WantedCertificate};
+use super::selector::parse_selector;
+use super::{
+    Api, chain, denied_by, next_page_token, optional_state, page_request, private_key, respond,
+    unpack_request,
+};
+use crate::operations::{DeviceCertificateRequest, IssuedCertificate, WithInheritedDenial};
 
 #[async_trait]
 impl Certificates for Api {
@@ -18,9 +21,9 @@ impl Certificates for Api {
         &self,
         request: Request<v1::IssueCertificateRequest>,
     ) -> Result<Response<v1::IssueCertificateResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
-            let wanted = WantedCertificate {
+        let (caller, request) = unpack_request(request);
+        respond(async {
+            let certificate_request = DeviceCertificateRequest {
                 tenant: parse("tenant", &request.tenant)?,
                 device: parse("device", &request.device)?,
                 authority: parse_optional("authority", &request.authority)?,
@@ -28,7 +31,7 @@ impl Certificates for Api {
                 ttl_ms: request.ttl_ms,
                 names: request.subject_alternative_names,
             };
-            Ok(issued(self.operations.issue_certificate(&caller, wanted).await?))
+            Ok(issued(self.operations.issue_certificate(&caller, certificate_request).await?))
         })
         .await
     }
@@ -37,9 +40,9 @@ impl Certificates for Api {
         &self,
         request: Request<v1::SignCertificateRequest>,
     ) -> Result<Response<v1::IssueCertificateResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
-            let wanted = WantedCertificate {
+        let (caller, request) = unpack_request(request);
+        respond(async {
+            let certificate_request = DeviceCertificateRequest {
                 tenant: parse("tenant", &request.tenant)?,
                 device: parse("device", &request.device)?,
                 authority: parse_optional("authority", &request.authority)?,
@@ -47,7 +50,7 @@ impl Certificates for Api {
                 ttl_ms: request.ttl_ms,
                 names: request.subject_alternative_names,
             };
-            Ok(issued(self.operations.sign_certificate(&caller, &request.csr, wanted).await?))
+            Ok(issued(self.operations.sign_certificate(&caller, &request.csr, certificate_request).await?))
         })
         .await
     }
@@ -56,8 +59,8 @@ impl Certificates for Api {
         &self,
         request: Request<v1::RegisterCertificateRequest>,
     ) -> Result<Response<v1::RegisterCertificateResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let (tenant, device) = (parse("tenant", &request.tenant)?, parse("device", &request.device)?);
             let added = self.operations.register_certificate(&caller, tenant, device, &request.certificate);
             let (certificate, revision) = added.await?;
@@ -71,18 +74,18 @@ impl Certificates for Api {
         &self,
         request: Request<v1::ListCertificatesRequest>,
     ) -> Result<Response<v1::ListCertificatesResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let tenant = parse("tenant", &request.tenant)?;
             let filter = CertificateFilter {
                 device: parse_optional("device", &request.device)?,
                 authority: parse_optional("authority", &request.authority)?,
                 state: optional_state(request.state)?,
             };
-            let part = part(request.page_size, &request.page_token)?;
-            let listed = self.operations.list_certificates(&caller, &tenant, &filter, &part).await?;
+            let paging = page_request(request.page_size, &request.page_token)?;
+            let listed = self.operations.list_certificates(&caller, &tenant, &filter, &paging).await?;
             Ok(v1::ListCertificatesResponse {
-                certificates: listed.items.into_iter().map(seen).collect(),
+                certificates: listed.items.into_iter().map(effective).collect(),
                 next_page_token: next_page_token(listed.next),
                 revision: listed.revision.0,
             })
@@ -91,14 +94,17 @@ impl Certificates for Api {
     }
 
     async fn show(&self, request: Request<v1::Selector>) -> Result<Response<v1::Certificate>, Status> {
-        let (caller, selector) = call(request);
-        answer(async { Ok(seen(self.operations.show_certificate(&caller, asked(selector)?).await?)) }).await
+        let (caller, selector) = unpack_request(request);
+        respond(async {
+            Ok(effective(self.operations.show_certificate(&caller, parse_selector(selector)?).await?))
+        })
+        .await
     }
 
     async fn explain(&self, request: Request<v1::Selector>) -> Result<Response<v1::ExplainResponse>, Status> {
-        let (caller, selector) = call(request);
-        answer(async {
-            let explained = self.operations.explain_certificate(&caller, asked(selector)?).await?;
+        let (caller, selector) = unpack_request(request);
+        respond(async {
+            let explained = self.operations.explain_certificate(&caller, parse_selector(selector)?).await?;
             let allowed = explained.checks.iter().all(|check| check.passed);
             let checks = explained.checks.into_iter().map(|check| Check {
                 subject: check.subject,
@@ -122,7 +128,7 @@ fn issued(issued: IssuedCertificate) -> v1::IssueCertificateResponse {
     }
 }
 
-pub(super) fn seen(seen: Seen<Certificate>) -> v1::Certificate {
-    let (denied_by, effective_state) = denied_by(seen.denied_by);
-    v1::Certificate { denied_by, effective_state, ..v1::Certificate::from(&seen.item) }
+pub(super) fn effective(effective: WithInheritedDenial<Certificate>) -> v1::Certificate {
+    let (denied_by, effective_state) = denied_by(effective.denied_by);
+    v1::Certificate { denied_by, effective_state, ..v1::Certificate::from(&effective.item) }
 }

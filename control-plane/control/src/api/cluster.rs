@@ -6,10 +6,10 @@ use revoq_proto::v1;
 use revoq_proto::v1::cluster_server::Cluster;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, answer, call, changed};
+use super::{Api, changed, respond, unpack_request};
 use crate::lease::millis;
 use crate::plane::NodeStatus;
-use crate::survey::{GroupSurvey, Respondent};
+use crate::survey::{RaftGroupSurvey, SurveyedReplica};
 
 #[async_trait]
 impl Cluster for Api {
@@ -17,8 +17,8 @@ impl Cluster for Api {
         &self,
         request: Request<v1::ClusterStatusRequest>,
     ) -> Result<Response<v1::ClusterStatusResponse>, Status> {
-        let (caller, _) = call(request);
-        answer(async {
+        let (caller, _) = unpack_request(request);
+        respond(async {
             let status = self.operations.cluster_status(&caller).await?;
             let risks = status.survey.risks_of_stopping();
             Ok(v1::ClusterStatusResponse {
@@ -47,8 +47,8 @@ impl Cluster for Api {
         &self,
         request: Request<v1::CreateJoinTokenRequest>,
     ) -> Result<Response<v1::CreateJoinTokenResponse>, Status> {
-        let (caller, v1::CreateJoinTokenRequest { kind, uses, ttl_ms }) = call(request);
-        answer(async {
+        let (caller, v1::CreateJoinTokenRequest { kind, uses, ttl_ms }) = unpack_request(request);
+        respond(async {
             let kind = values::node_kind("kind", kind)?;
             let uses = Some(uses).filter(|uses| *uses > 0);
             let (token, expires) = self.operations.create_join_token(&caller, kind, uses, ttl_ms).await?;
@@ -61,24 +61,24 @@ impl Cluster for Api {
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let (caller, v1::RemoveNodeRequest { node }) = call(request);
-        answer(async { Ok(changed(self.operations.remove_node(&caller, NodeId(node)).await?)) }).await
+        let (caller, v1::RemoveNodeRequest { node }) = unpack_request(request);
+        respond(async { Ok(changed(self.operations.remove_node(&caller, NodeId(node)).await?)) }).await
     }
 
     async fn resize(
         &self,
         request: Request<v1::ResizeRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let (caller, v1::ResizeRequest { replicas }) = call(request);
-        answer(async { Ok(changed(Api::resize(self, &caller, replicas).await?)) }).await
+        let (caller, v1::ResizeRequest { replicas }) = unpack_request(request);
+        respond(async { Ok(changed(Api::resize(self, &caller, replicas).await?)) }).await
     }
 
     async fn restore(
         &self,
         request: Request<v1::RestoreRequest>,
     ) -> Result<Response<v1::RestoreResponse>, Status> {
-        let (caller, _) = call(request);
-        answer(async {
+        let (caller, _) = unpack_request(request);
+        respond(async {
             let (replica, revision) = self.operations.restore(&caller).await?;
             Ok(v1::RestoreResponse { replica, revision: revision.0 })
         })
@@ -89,8 +89,8 @@ impl Cluster for Api {
         &self,
         request: Request<v1::RecoverMessagesRequest>,
     ) -> Result<Response<v1::RecoverMessagesResponse>, Status> {
-        let (caller, v1::RecoverMessagesRequest { dry_run, others_are_lost }) = call(request);
-        answer(async {
+        let (caller, v1::RecoverMessagesRequest { dry_run, others_are_lost }) = unpack_request(request);
+        respond(async {
             let recovery = self.operations.recover_messages(&caller, others_are_lost, dry_run).await?;
             Ok(v1::RecoverMessagesResponse {
                 last_index: recovery.survivor.last_log().1,
@@ -105,8 +105,8 @@ impl Cluster for Api {
         &self,
         request: Request<v1::AcceptClockRequest>,
     ) -> Result<Response<v1::AcceptClockResponse>, Status> {
-        let (caller, v1::AcceptClockRequest { dry_run }) = call(request);
-        answer(async {
+        let (caller, v1::AcceptClockRequest { dry_run }) = unpack_request(request);
+        respond(async {
             let (before, after) = self.operations.accept_clock(&caller, dry_run).await?;
             Ok(v1::AcceptClockResponse { before_ms: before.0, after_ms: after.0 })
         })
@@ -117,13 +117,13 @@ impl Cluster for Api {
         &self,
         _: Request<v1::ClusterRootRequest>,
     ) -> Result<Response<v1::ClusterRootResponse>, Status> {
-        answer(async { Ok(v1::ClusterRootResponse { certificate: self.operations.cluster_root()?.into() }) })
+        respond(async { Ok(v1::ClusterRootResponse { certificate: self.operations.cluster_root()?.into() }) })
             .await
     }
 }
 
-fn group_status(group: &GroupSurvey) -> v1::GroupStatus {
-    let member = |replica: &Respondent| v1::group_status::Member {
+fn group_status(group: &RaftGroupSurvey) -> v1::GroupStatus {
+    let member = |replica: &SurveyedReplica| v1::group_status::Member {
         node: replica.node,
         name: replica.name.clone(),
         role: group.role(replica).to_owned(),

@@ -10,14 +10,14 @@ use revoq_proto::{WATCH_REVISION, repeat, v1};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::selector::asked;
+use super::selector::parse_selector;
 use super::sessions::counts;
-use super::{Api, call};
+use super::{Api, unpack_request};
 use crate::error::Error;
 use crate::fences::{FenceNode, FenceState, FenceUpdate};
 use crate::lease::micros;
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type BoxedResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl Api {
     /// `Credentials.Transition` for REST and the console, where repeating a state change succeeds.
@@ -36,11 +36,11 @@ impl Credentials for Api {
         &self,
         request: Request<v1::TransitionRequest>,
     ) -> Result<Response<v1::TransitionResponse>, Status> {
-        let (caller, request) = call(request);
-        let asked = asked(request.selector.unwrap_or_default())?;
+        let (caller, request) = unpack_request(request);
+        let selector = parse_selector(request.selector.unwrap_or_default())?;
         let transition = transition(request.transition, request.reason).map_err(Error::from)?;
         let (comment, dry_run) = (request.comment, request.dry_run);
-        let done = self.operations.transition(&caller, asked, transition, comment, dry_run).await?;
+        let done = self.operations.transition(&caller, selector, transition, comment, dry_run).await?;
         let response = v1::TransitionResponse {
             revision: done.revision.0,
             credentials: done.credentials,
@@ -55,24 +55,24 @@ impl Credentials for Api {
         }
     }
 
-    type FenceStream = Answers<v1::FenceUpdate>;
+    type FenceStream = BoxedResponseStream<v1::FenceUpdate>;
 
     async fn fence(&self, request: Request<v1::FenceRequest>) -> Result<Response<Self::FenceStream>, Status> {
-        let (caller, v1::FenceRequest { revision }) = call(request);
+        let (caller, v1::FenceRequest { revision }) = unpack_request(request);
         let updates = self.operations.fence(&caller, Revision(revision)).await?;
         Ok(Response::new(Box::pin(updates.map(|update| update.map(fence_update)))))
     }
 
-    type WatchStream = Answers<v1::Event>;
+    type WatchStream = BoxedResponseStream<v1::Event>;
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let (caller, v1::WatchRequest { revision }) = call(request);
+        let (caller, v1::WatchRequest { revision }) = unpack_request(request);
         let after = Some(Revision(revision)).filter(|revision| revision.0 > 0);
         let (after, events) = self.operations.watch_events(&caller, after)?;
         let events = events.map(|event| Ok(event_for_administrator(&*event?)));
-        let mut answer: Response<Self::WatchStream> = Response::new(Box::pin(events));
-        answer.metadata_mut().insert(WATCH_REVISION, after.0.into());
-        Ok(answer)
+        let mut response: Response<Self::WatchStream> = Response::new(Box::pin(events));
+        response.metadata_mut().insert(WATCH_REVISION, after.0.into());
+        Ok(response)
     }
 }
 

@@ -6,7 +6,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::devices_server::Devices;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, answer, call, certificates, next_page_token, part, passwords, tokens};
+use super::{Api, certificates, next_page_token, page_request, passwords, respond, tokens, unpack_request};
 
 #[async_trait]
 impl Devices for Api {
@@ -14,8 +14,8 @@ impl Devices for Api {
         &self,
         request: Request<v1::CreateDeviceRequest>,
     ) -> Result<Response<v1::CreateDeviceResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let tenant = parse("tenant", &request.tenant)?;
             let (name, labels) = (request.name.parse()?, labels("labels", &request.labels)?);
             let (device, revision) = self.operations.create_device(&caller, tenant, name, labels).await?;
@@ -28,12 +28,12 @@ impl Devices for Api {
         &self,
         request: Request<v1::ListDevicesRequest>,
     ) -> Result<Response<v1::ListDevicesResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let tenant = parse("tenant", &request.tenant)?;
             let label = request.label.as_ref().map(label).transpose()?;
-            let part = part(request.page_size, &request.page_token)?;
-            let listed = self.operations.list_devices(&caller, &tenant, label.as_ref(), &part).await?;
+            let paging = page_request(request.page_size, &request.page_token)?;
+            let listed = self.operations.list_devices(&caller, &tenant, label.as_ref(), &paging).await?;
             Ok(v1::ListDevicesResponse {
                 devices: listed.items.iter().map(Into::into).collect(),
                 next_page_token: next_page_token(listed.next),
@@ -47,15 +47,15 @@ impl Devices for Api {
         &self,
         request: Request<v1::DeviceName>,
     ) -> Result<Response<v1::ShowDeviceResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let (tenant, name) = (parse("tenant", &request.tenant)?, request.name.parse()?);
             let shown = self.operations.show_device(&caller, &tenant, &name).await?;
             Ok(v1::ShowDeviceResponse {
                 device: Some(v1::Device::from(&shown.device)),
-                certificates: shown.certificates.into_iter().map(certificates::seen).collect(),
-                passwords: shown.passwords.into_iter().map(passwords::seen).collect(),
-                tokens: shown.tokens.into_iter().map(tokens::seen).collect(),
+                certificates: shown.certificates.into_iter().map(certificates::effective).collect(),
+                passwords: shown.passwords.into_iter().map(passwords::effective).collect(),
+                tokens: shown.tokens.into_iter().map(tokens::effective).collect(),
                 revision: shown.revision.0,
             })
         })

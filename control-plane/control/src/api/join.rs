@@ -18,10 +18,10 @@ use super::Api;
 use crate::access::{Caller, Permit};
 use crate::error::Error;
 use crate::seal::{KeyEncryptionKey, Seal as _};
-use crate::signer::{Csr, NodeRequest, PublicKey};
+use crate::signer::{ClusterCertificateRequest, Csr, PublicKey};
 
 /// A parsed join request.
-struct Application {
+struct ParsedJoinRequest {
     token: JoinToken,
     kind: NodeKind,
     name: NodeName,
@@ -30,8 +30,8 @@ struct Application {
     caller: Caller,
 }
 
-impl Application {
-    fn parse(request: &v1::JoinRequest) -> Result<Application, Error> {
+impl ParsedJoinRequest {
+    fn parse(request: &v1::JoinRequest) -> Result<ParsedJoinRequest, Error> {
         let token: JoinToken = request.token.parse().map_err(|error: revoq_proto::Error| {
             // The token itself stays out of messages and logs.
             Error::invalid("token", "…", error.to_string())
@@ -41,7 +41,7 @@ impl Application {
         let address = address(kind, &request.address)?;
         let public_key = Csr::parse(&request.csr)?.public_key;
         let caller = Caller::Joining { kind, name: name.clone() };
-        Ok(Application { token, kind, name, address, public_key, caller })
+        Ok(ParsedJoinRequest { token, kind, name, address, public_key, caller })
     }
 
     fn operation(&self, fingerprint: Fingerprint) -> Operation {
@@ -53,8 +53,8 @@ impl Application {
 
 impl Api {
     pub(super) async fn join_node(&self, request: &v1::JoinRequest) -> Result<v1::JoinResponse, Error> {
-        let application = Application::parse(request)?;
-        let (kind, name, operations) = (application.kind, &application.name, &self.operations);
+        let parsed = ParsedJoinRequest::parse(request)?;
+        let (kind, name, operations) = (parsed.kind, &parsed.name, &self.operations);
         let reader = operations.plane.read().await?;
         let missing = operations.plane.features.missing(&request.features);
         if !missing.is_empty() {
@@ -65,11 +65,11 @@ impl Api {
             return Err(Error::Precondition(text));
         }
         let root = operations.cluster_authority(&reader)?.root().to_vec();
-        if root != application.token.authority_der {
+        if root != parsed.token.authority_der {
             return Err(Error::invalid("token", "…", "it is for another cluster; use one from this cluster"));
         }
         let certificates = if request.offer.is_empty() {
-            self.issue_node_certificate(&reader, &application)?
+            self.issue_node_certificate(&reader, &parsed)?
         } else {
             self.open_offer(request)?
         };
@@ -77,7 +77,7 @@ impl Api {
         if request.prepare {
             return self.offer(request, kind, certificates);
         }
-        let node = self.add_node(&application, Fingerprint::of(&certificates[0])).await?;
+        let node = self.add_node(&parsed, Fingerprint::of(&certificates[0])).await?;
         // The token has been consumed, so the error must not suggest that the request had no effect.
         let reader = operations.plane.read().await.map_err(|error| {
             Error::Consensus(revoq_consensus::Error::Unknown(format!("node {node} has joined, but: {error}")))
@@ -85,21 +85,21 @@ impl Api {
         let cluster_authority = root.into();
         let response =
             v1::JoinResponse { node: node.0, certificates, cluster_authority, ..Default::default() };
-        self.joined(&reader, kind, response)
+        self.complete_join_response(&reader, kind, response)
     }
 
     /// Returns the chain, leaf first. Nothing is signed for a token that would be rejected.
     fn issue_node_certificate(
         &self,
         reader: &StateReader,
-        application: &Application,
+        parsed: &ParsedJoinRequest,
     ) -> Result<Vec<Bytes>, Error> {
-        let operation = application.operation(Fingerprint([0; 32]));
-        self.operations.rehearse(reader, Permit::node(&application.caller), operation)?.result?;
-        let chain = self.operations.cluster_authority(reader)?.issue(NodeRequest {
-            role: application.kind.into(),
-            name: application.name.as_str(),
-            public_key: application.public_key.clone(),
+        let operation = parsed.operation(Fingerprint([0; 32]));
+        self.operations.dry_run_operation(reader, Permit::node(&parsed.caller), operation)?.result?;
+        let chain = self.operations.cluster_authority(reader)?.issue(ClusterCertificateRequest {
+            role: parsed.kind.into(),
+            name: parsed.name.as_str(),
+            public_key: parsed.public_key.clone(),
             now: self.operations.now(),
             ttl_ms: None,
         })?;
@@ -107,13 +107,13 @@ impl Api {
     }
 
     /// Commits the join, unless an earlier attempt with the same certificate already did.
-    async fn add_node(&self, application: &Application, fingerprint: Fingerprint) -> Result<NodeId, Error> {
-        let (permit, operation) = (Permit::node(&application.caller), application.operation(fingerprint));
+    async fn add_node(&self, parsed: &ParsedJoinRequest, fingerprint: Fingerprint) -> Result<NodeId, Error> {
+        let (permit, operation) = (Permit::node(&parsed.caller), parsed.operation(fingerprint));
         // A dry run comes first, so that requests with a spent token cannot fill the audit log.
         let reader = self.operations.plane.read().await?;
-        let rehearsed = self.operations.rehearse(&reader, permit, operation.clone())?.result;
+        let dry_run_result = self.operations.dry_run_operation(&reader, permit, operation.clone())?.result;
         drop(reader);
-        let outcome = match rehearsed {
+        let outcome = match dry_run_result {
             Ok(_) => self.operations.change(permit, operation).await,
             Err(refusal) => Err(refusal.into()),
         };
@@ -159,7 +159,7 @@ impl Api {
         KeyEncryptionKey::from_bytes(&key)
     }
 
-    fn joined(
+    fn complete_join_response(
         &self,
         reader: &StateReader,
         kind: NodeKind,

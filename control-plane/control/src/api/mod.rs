@@ -10,9 +10,9 @@ mod certificates;
 mod cluster;
 mod credentials;
 mod devices;
-mod invitations;
 mod join;
-mod look_ups;
+mod join_tokens;
+mod lookups;
 mod node;
 mod nodes;
 mod passwords;
@@ -29,8 +29,8 @@ mod topics;
 
 use std::sync::{Arc, OnceLock};
 
-pub(crate) use backups::Backups;
-pub(crate) use invitations::Invitations;
+pub(crate) use backups::BackupService;
+pub(crate) use join_tokens::JoinTokenService;
 use prost::bytes::Bytes;
 use revoq_credentials::query::PageToken;
 use revoq_credentials::{Outcome, Revision, State};
@@ -41,7 +41,7 @@ use tonic::{Request, Response, Status};
 
 use crate::access::{Caller, caller};
 use crate::error::Error;
-use crate::operations::{Operations, Part};
+use crate::operations::{Operations, PageRequest};
 use scope::TenantField;
 
 /// Serves the operations over gRPC. Clones share their state.
@@ -59,13 +59,13 @@ impl Api {
 
     /// Returns the API for one request, which is executed once even if it is retried. See
     /// [`Operations::with_idempotency_key`].
-    pub(crate) fn once(&self, caller: &Caller, key: &str, request: &[u8]) -> Api {
-        Api { operations: self.operations.once(caller, key, request), ..self.clone() }
+    pub(crate) fn with_idempotency_key(&self, caller: &Caller, key: &str, request: &[u8]) -> Api {
+        Api { operations: self.operations.with_idempotency_key(caller, key, request), ..self.clone() }
     }
 
     /// Returns the outcome of the request, if it has already been executed.
-    pub(crate) async fn before(&self) -> Result<Option<Outcome>, Error> {
-        self.operations.before().await
+    pub(crate) async fn previous_outcome(&self) -> Result<Option<Outcome>, Error> {
+        self.operations.previous_outcome().await
     }
 
     /// Returns the routes of the services that `Api` implements.
@@ -107,7 +107,7 @@ impl Api {
 }
 
 /// Splits a request into its caller and its message. An empty tenant field defaults to the scope of the call.
-fn call<T: TenantField>(request: Request<T>) -> (Caller, T) {
+fn unpack_request<T: TenantField>(request: Request<T>) -> (Caller, T) {
     let (caller, mut message) = (caller(&request), request.into_inner());
     if let (Some(scope), Some(field)) = (caller.scope(), message.tenant_mut())
         && field.is_empty()
@@ -117,7 +117,7 @@ fn call<T: TenantField>(request: Request<T>) -> (Caller, T) {
     (caller, message)
 }
 
-async fn answer<T>(work: impl Future<Output = Result<T, Error>>) -> Result<Response<T>, Status> {
+async fn respond<T>(work: impl Future<Output = Result<T, Error>>) -> Result<Response<T>, Status> {
     Ok(Response::new(work.await?))
 }
 
@@ -135,9 +135,9 @@ fn private_key(key: Option<impl AsRef<[u8]>>) -> Bytes {
     key.map(|key| Bytes::copy_from_slice(key.as_ref())).unwrap_or_default()
 }
 
-fn part(page_size: u32, page_token: &str) -> Result<Part, Error> {
+fn page_request(page_size: u32, page_token: &str) -> Result<PageRequest, Error> {
     let token = if page_token.is_empty() { None } else { Some(page_token.parse()?) };
-    Ok(Part { rows: page_size, token })
+    Ok(PageRequest { rows: page_size, token })
 }
 
 /// Encodes the token of the next page. Empty on the last page.
@@ -154,8 +154,8 @@ fn optional_state(number: i32) -> Result<Option<State>, Error> {
 }
 
 /// Encodes the source of an inherited denial and the resulting effective state.
-fn denied_by(above: Option<(String, State)>) -> (String, i32) {
-    above.map_or_else(Default::default, |(subject, state)| (subject, v1::State::from(state).into()))
+fn denied_by(denial: Option<(String, State)>) -> (String, i32) {
+    denial.map_or_else(Default::default, |(subject, state)| (subject, v1::State::from(state).into()))
 }
 
 /// Builds a request on behalf of a caller.
@@ -166,7 +166,7 @@ pub(crate) fn request<M>(caller: Caller, message: M) -> Request<M> {
 }
 
 /// Calls a service on behalf of a caller.
-pub(crate) async fn ask<M, T, F>(
+pub(crate) async fn call_as<M, T, F>(
     caller: Caller,
     message: M,
     service: impl FnOnce(Request<M>) -> F,

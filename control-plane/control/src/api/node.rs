@@ -8,16 +8,16 @@ use revoq_proto::{SERVER_NAME, v1};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-use super::{Api, answer};
+use super::{Api, respond};
 use crate::access::{Caller, Permit, caller};
 use crate::error::Error;
-use crate::machine::AS_SUCCESSOR;
-use crate::signer::{Csr, NAMES_MAX, San};
+use crate::machine::SUCCESSOR_SUFFIX;
+use crate::signer::{Csr, NAMES_MAX, SubjectAltName};
 
 #[async_trait]
 impl Node for Api {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
-        answer(self.join_node(request.get_ref())).await
+        respond(self.join_node(request.get_ref())).await
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::ControlMessage, Status>> + Send>>;
@@ -36,7 +36,7 @@ impl Node for Api {
         &self,
         request: Request<v1::LookUpRequest>,
     ) -> Result<Response<v1::LookUpResponse>, Status> {
-        answer(self.look_up_certificate(request.get_ref())).await
+        respond(self.look_up_certificate(request.get_ref())).await
     }
 
     async fn first_use(
@@ -44,28 +44,28 @@ impl Node for Api {
         request: Request<v1::FirstUseRequest>,
     ) -> Result<Response<v1::LookUpResponse>, Status> {
         let (caller, request) = (caller(&request), request.into_inner());
-        answer(self.register_at_first_use(&caller, request)).await
+        respond(self.register_at_first_use(&caller, request)).await
     }
 
     async fn look_up_password(
         &self,
         request: Request<v1::PasswordName>,
     ) -> Result<Response<v1::LookUpPasswordResponse>, Status> {
-        answer(self.look_up_username(request.get_ref())).await
+        respond(self.look_up_username(request.get_ref())).await
     }
 
     async fn look_up_user(
         &self,
         request: Request<v1::LookUpUserRequest>,
     ) -> Result<Response<v1::LookUpUserResponse>, Status> {
-        answer(self.look_up_login(request.get_ref())).await
+        respond(self.look_up_login(request.get_ref())).await
     }
 
     async fn look_up_details(
         &self,
         request: Request<v1::LookUpDetailsRequest>,
     ) -> Result<Response<v1::LookUpDetailsResponse>, Status> {
-        answer(self.look_up_client(request.get_ref())).await
+        respond(self.look_up_client(request.get_ref())).await
     }
 
     async fn issue_server_certificate(
@@ -73,11 +73,11 @@ impl Node for Api {
         request: Request<v1::IssueServerCertificateRequest>,
     ) -> Result<Response<v1::IssueServerCertificateResponse>, Status> {
         let (caller, request) = (caller(&request), request.into_inner());
-        answer(self.issue_server(&caller, &request)).await
+        respond(self.issue_server(&caller, &request)).await
     }
 
     async fn leave(&self, request: Request<v1::LeaveRequest>) -> Result<Response<v1::LeaveResponse>, Status> {
-        answer(self.leave_cluster(&caller(&request))).await
+        respond(self.leave_cluster(&caller(&request))).await
     }
 
     async fn report_exit(
@@ -86,7 +86,7 @@ impl Node for Api {
     ) -> Result<Response<v1::ReportExitResponse>, Status> {
         let (caller, proof) = (caller(&request), request.into_inner());
         let removed = self.remove_exited(&caller, &proof);
-        answer(async { Ok(v1::ReportExitResponse { node: removed.await?.unwrap_or(0) }) }).await
+        respond(async { Ok(v1::ReportExitResponse { node: removed.await?.unwrap_or(0) }) }).await
     }
 }
 
@@ -127,7 +127,7 @@ impl Api {
                 "send the exit proof of another broker node",
             ));
         }
-        let actor = format!("{caller}{AS_SUCCESSOR}");
+        let actor = format!("{caller}{SUCCESSOR_SUFFIX}");
         match Box::pin(plane.propose(&actor, Operation::RemoveNode { node: row.id })).await? {
             Ok(_) => Ok(Some(row.id.0)),
             Err(Refusal::NotFound { .. }) => Ok(None),
@@ -154,7 +154,7 @@ impl Api {
 
 /// Validates the names of a server certificate. Clients identify replicas by one reserved name, which a
 /// broker node must not be able to claim.
-fn server_names(names: &[String]) -> Result<Vec<San>, Error> {
+fn server_names(names: &[String]) -> Result<Vec<SubjectAltName>, Error> {
     const FIELD: &str = "names";
     if names.is_empty() || names.len() > NAMES_MAX {
         let remedy = format!("give 1 to {NAMES_MAX} DNS names or IP addresses");
@@ -167,7 +167,7 @@ fn server_names(names: &[String]) -> Result<Vec<San>, Error> {
         if lower == SERVER_NAME || lower == format!("*.{domain}") {
             return Err(Error::invalid(FIELD, name, "this name is reserved for replicas"));
         }
-        let host = San::host(FIELD, name)?;
+        let host = SubjectAltName::host(FIELD, name)?;
         if !hosts.contains(&host) {
             hosts.push(host);
         }

@@ -5,8 +5,8 @@ use revoq_proto::v1;
 use revoq_proto::v1::nodes_server::Nodes;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, answer, call};
-use crate::operations::{NodeShare, Shares};
+use super::{Api, respond, unpack_request};
+use crate::operations::{NodeRebalancePlan, RebalancePlan};
 
 #[async_trait]
 impl Nodes for Api {
@@ -14,25 +14,26 @@ impl Nodes for Api {
         &self,
         request: Request<v1::DrainNodeRequest>,
     ) -> Result<Response<v1::DrainNodeResponse>, Status> {
-        let (caller, v1::DrainNodeRequest { node, duration_ms }) = call(request);
-        answer(async { Ok(drained(self.operations.drain_node(&caller, &node, duration_ms).await?)) }).await
+        let (caller, v1::DrainNodeRequest { node, duration_ms }) = unpack_request(request);
+        respond(async { Ok(drained(self.operations.drain_node(&caller, &node, duration_ms).await?)) }).await
     }
 
     async fn undrain(
         &self,
         request: Request<v1::UndrainNodeRequest>,
     ) -> Result<Response<v1::DrainNodeResponse>, Status> {
-        let (caller, v1::UndrainNodeRequest { node }) = call(request);
-        answer(async { Ok(drained(self.operations.undrain_node(&caller, &node).await?)) }).await
+        let (caller, v1::UndrainNodeRequest { node }) = unpack_request(request);
+        respond(async { Ok(drained(self.operations.undrain_node(&caller, &node).await?)) }).await
     }
 
     async fn rebalance(
         &self,
         request: Request<v1::RebalanceRequest>,
     ) -> Result<Response<v1::RebalanceResponse>, Status> {
-        let (caller, v1::RebalanceRequest { duration_ms, dry_run }) = call(request);
-        answer(async {
-            let Shares { share, nodes } = self.operations.rebalance(&caller, duration_ms, dry_run).await?;
+        let (caller, v1::RebalanceRequest { duration_ms, dry_run }) = unpack_request(request);
+        respond(async {
+            let RebalancePlan { share, nodes } =
+                self.operations.rebalance(&caller, duration_ms, dry_run).await?;
             Ok(v1::RebalanceResponse { share, nodes: nodes.into_iter().map(node_share).collect() })
         })
         .await
@@ -43,7 +44,7 @@ fn drained((name, revision): (NodeName, Revision)) -> v1::DrainNodeResponse {
     v1::DrainNodeResponse { revision: revision.0, name: name.to_string() }
 }
 
-fn node_share(of: NodeShare) -> v1::rebalance_response::Node {
-    let NodeShare { node, name, sessions, surplus, is_drained: drained } = of;
+fn node_share(of: NodeRebalancePlan) -> v1::rebalance_response::Node {
+    let NodeRebalancePlan { node, name, sessions, surplus, is_drained: drained } = of;
     v1::rebalance_response::Node { node: node.0, name, sessions, surplus, drained }
 }

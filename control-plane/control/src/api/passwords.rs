@@ -7,8 +7,8 @@ use revoq_proto::v1;
 use revoq_proto::v1::passwords_server::Passwords;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, answer, call, denied_by, next_page_token, optional_state, part};
-use crate::operations::Seen;
+use super::{Api, denied_by, next_page_token, optional_state, page_request, respond, unpack_request};
+use crate::operations::WithInheritedDenial;
 
 #[async_trait]
 impl Passwords for Api {
@@ -16,8 +16,8 @@ impl Passwords for Api {
         &self,
         request: Request<v1::SetPasswordRequest>,
     ) -> Result<Response<v1::SetPasswordResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let verifier = request.verifier.ok_or(ConvertError::missing("verifier"))?;
             let new = NewPassword {
                 tenant: parse("tenant", &request.tenant)?,
@@ -38,15 +38,15 @@ impl Passwords for Api {
         &self,
         request: Request<v1::ListPasswordsRequest>,
     ) -> Result<Response<v1::ListPasswordsResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let tenant = parse("tenant", &request.tenant)?;
             let device = parse_optional("device", &request.device)?;
             let filter = PasswordFilter { device, state: optional_state(request.state)? };
-            let part = part(request.page_size, &request.page_token)?;
-            let listed = self.operations.list_passwords(&caller, &tenant, &filter, &part).await?;
+            let paging = page_request(request.page_size, &request.page_token)?;
+            let listed = self.operations.list_passwords(&caller, &tenant, &filter, &paging).await?;
             Ok(v1::ListPasswordsResponse {
-                passwords: listed.items.into_iter().map(seen).collect(),
+                passwords: listed.items.into_iter().map(effective).collect(),
                 next_page_token: next_page_token(listed.next),
                 revision: listed.revision.0,
             })
@@ -55,17 +55,17 @@ impl Passwords for Api {
     }
 
     async fn show(&self, request: Request<v1::PasswordName>) -> Result<Response<v1::Password>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let tenant = parse("tenant", &request.tenant)?;
             let username = parse("username", &request.username)?;
-            Ok(seen(self.operations.show_password(&caller, &tenant, &username).await?))
+            Ok(effective(self.operations.show_password(&caller, &tenant, &username).await?))
         })
         .await
     }
 }
 
-pub(super) fn seen(seen: Seen<Password>) -> v1::Password {
-    let (denied_by, effective_state) = denied_by(seen.denied_by);
-    v1::Password { denied_by, effective_state, ..v1::Password::from(&seen.item) }
+pub(super) fn effective(effective: WithInheritedDenial<Password>) -> v1::Password {
+    let (denied_by, effective_state) = denied_by(effective.denied_by);
+    v1::Password { denied_by, effective_state, ..v1::Password::from(&effective.item) }
 }

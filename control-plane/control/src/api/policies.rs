@@ -8,9 +8,11 @@ use revoq_proto::v1;
 use revoq_proto::v1::policies_server::Policies;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, answer, call};
+use super::{Api, respond, unpack_request};
 use crate::error::Error;
-use crate::operations::{Client, ClientRequest, ClientStatement, ListedPolicy, PolicyChange};
+use crate::operations::{
+    ClientIdentity, PolicyChangeResult, PolicySummary, PolicyTestRequest, ResolvedPolicyStatement,
+};
 
 #[async_trait]
 impl Policies for Api {
@@ -18,8 +20,8 @@ impl Policies for Api {
         &self,
         request: Request<v1::ApplyPolicyRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let source = request.policy.ok_or(ConvertError::missing("policy"))?;
             let (tenant, policy) = policy(&source)?;
             let attachment = request.clients.map(Attachment::try_from).transpose()?;
@@ -37,8 +39,8 @@ impl Policies for Api {
         &self,
         request: Request<v1::ListPoliciesRequest>,
     ) -> Result<Response<v1::ListPoliciesResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let tenant = parse("tenant", &request.tenant)?;
             let found = self.operations.list_policies(&caller, &tenant).await?;
             let policies = found.items.into_iter().map(|policy| listed(&tenant, policy)).collect();
@@ -51,8 +53,8 @@ impl Policies for Api {
         &self,
         request: Request<v1::PolicyName>,
     ) -> Result<Response<v1::ShowPolicyResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
             let (policy, clients, revision) = self.operations.show_policy(&caller, &tenant, &name).await?;
             Ok(v1::ShowPolicyResponse {
@@ -68,8 +70,8 @@ impl Policies for Api {
         &self,
         request: Request<v1::AttachPolicyRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let (tenant, policy) = (parse("tenant", &request.tenant)?, parse("policy", &request.policy)?);
             let clients = request.clients.ok_or(ConvertError::missing("clients"))?.try_into()?;
             let attached = !request.detach;
@@ -79,8 +81,8 @@ impl Policies for Api {
     }
 
     async fn delete(&self, request: Request<v1::PolicyName>) -> Result<Response<v1::ChangeResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
             Ok(changed(self.operations.delete_policy(&caller, tenant, name).await?))
         })
@@ -91,13 +93,13 @@ impl Policies for Api {
         &self,
         request: Request<v1::TestPolicyRequest>,
     ) -> Result<Response<v1::TestPolicyResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let client = client(request.subject)?;
             let action = u8::try_from(request.action).ok().and_then(Action::from_code).ok_or_else(|| {
                 Error::invalid("action", request.action, "give connect, publish or subscribe")
             })?;
-            let request = ClientRequest::new(action, &request.topic, request.qos, request.retain)?;
+            let request = PolicyTestRequest::new(action, &request.topic, request.qos, request.retain)?;
             let tested = self.operations.test_policies(&caller, &client, &request).await?;
             Ok(v1::TestPolicyResponse {
                 allowed: tested.allowed,
@@ -113,8 +115,8 @@ impl Policies for Api {
         &self,
         request: Request<v1::ExplainPolicyRequest>,
     ) -> Result<Response<v1::ExplainPolicyResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let client = client(request.subject)?;
             let explained = self.operations.explain_policies(&caller, &client).await?;
             Ok(v1::ExplainPolicyResponse {
@@ -127,7 +129,7 @@ impl Policies for Api {
     }
 }
 
-fn changed(PolicyChange { revision, warnings }: PolicyChange) -> v1::ChangeResponse {
+fn changed(PolicyChangeResult { revision, warnings }: PolicyChangeResult) -> v1::ChangeResponse {
     v1::ChangeResponse { revision: revision.0, warnings }
 }
 
@@ -136,17 +138,17 @@ fn beside(wire: v1::apply_policy_request::Beside) -> Result<(PolicyName, Attachm
     Ok((parse("policy", &wire.policy)?, clients.try_into()?))
 }
 
-fn client(subject: Option<v1::PolicySubject>) -> Result<Client, Error> {
+fn client(subject: Option<v1::PolicySubject>) -> Result<ClientIdentity, Error> {
     let subject = subject.ok_or(ConvertError::missing("subject"))?;
-    Ok(Client {
+    Ok(ClientIdentity {
         tenant: parse("subject.tenant", &subject.tenant)?,
         device: parse_optional("subject.device", &subject.device)?,
         client_id: Some(subject.client_id).filter(|client_id| !client_id.is_empty()),
     })
 }
 
-fn listed(tenant: &TenantName, policy: ListedPolicy) -> v1::list_policies_response::Listed {
-    let ListedPolicy { name, text, clients, clients_count } = policy;
+fn listed(tenant: &TenantName, policy: PolicySummary) -> v1::list_policies_response::Listed {
+    let PolicySummary { name, text, clients, clients_count } = policy;
     v1::list_policies_response::Listed {
         policy: Some(v1::Policy { tenant: tenant.to_string(), name: name.to_string(), text }),
         clients: clients.iter().map(v1::PolicyClients::from).collect(),
@@ -154,7 +156,7 @@ fn listed(tenant: &TenantName, policy: ListedPolicy) -> v1::list_policies_respon
     }
 }
 
-fn statement(of: ClientStatement) -> v1::PolicyStatement {
+fn statement(of: ResolvedPolicyStatement) -> v1::PolicyStatement {
     v1::PolicyStatement {
         policy: of.policy.to_string(),
         clients: Some(v1::PolicyClients::from(&of.clients)),

@@ -5,8 +5,8 @@ use revoq_proto::v1;
 use revoq_proto::v1::retained_server::Retained;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, answer, call};
-use crate::operations::{RetainedMessage, RetainedPage};
+use super::{Api, respond, unpack_request};
+use crate::operations::{RetainedMessage, RetainedPageRequest};
 
 #[async_trait]
 impl Retained for Api {
@@ -14,10 +14,10 @@ impl Retained for Api {
         &self,
         request: Request<v1::ListRetainedRequest>,
     ) -> Result<Response<v1::ListRetainedResponse>, Status> {
-        let (caller, request) = call(request);
+        let (caller, request) = unpack_request(request);
         let v1::ListRetainedRequest { tenant, filter, after, page_size, payload_bytes_max } = request;
-        answer(async {
-            let page = RetainedPage { tenant: parse("tenant", &tenant)?, filter, after };
+        respond(async {
+            let page = RetainedPageRequest { tenant: parse("tenant", &tenant)?, filter, after };
             let listed = self.operations.list_retained(&caller, page, page_size).await?;
             let messages = listed.messages.into_iter();
             Ok(v1::ListRetainedResponse {
@@ -33,9 +33,9 @@ impl Retained for Api {
         &self,
         request: Request<v1::DeleteRetainedRequest>,
     ) -> Result<Response<v1::DeleteRetainedResponse>, Status> {
-        let (caller, v1::DeleteRetainedRequest { tenant, filter, after, dry_run }) = call(request);
-        answer(async {
-            let page = RetainedPage { tenant: parse("tenant", &tenant)?, filter, after };
+        let (caller, v1::DeleteRetainedRequest { tenant, filter, after, dry_run }) = unpack_request(request);
+        respond(async {
+            let page = RetainedPageRequest { tenant: parse("tenant", &tenant)?, filter, after };
             let deleted = self.operations.delete_retained(&caller, page, dry_run).await?;
             let (messages, bytes, next) = (deleted.messages, deleted.bytes, deleted.next);
             Ok(v1::DeleteRetainedResponse { messages, bytes, next })

@@ -1,17 +1,20 @@
 //! Live sessions of all broker nodes, and persistent sessions.
 
 use prost::Message;
-use revoq_message_log::query::{Consumer, Queue, Subscribed};
+use revoq_message_log::query::{ConsumerState, QueueInfo, SubscriptionInfo};
 use revoq_proto::convert::{parse, parse_optional};
 use revoq_proto::v1;
 use revoq_proto::v1::kept_session::Subscription;
 use revoq_proto::v1::sessions_server::Sessions;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::selector::asked;
-use super::{Api, answer, call};
+use super::selector::parse_selector;
+use super::{Api, respond, unpack_request};
 use crate::error::Error;
-use crate::operations::{KeptSession, NamedSession, Place, SessionsOf, SoughtSessions, pages};
+use crate::operations::{
+    PersistentSessionDetails, PersistentSessionQuery, PersistentSessionRef, SessionSearchCursor,
+    SessionSelection, pages,
+};
 use crate::sessions::{LiveSession, RefusedClient, SessionCount};
 
 #[async_trait]
@@ -20,11 +23,11 @@ impl Sessions for Api {
         &self,
         request: Request<v1::ListSessionsRequest>,
     ) -> Result<Response<v1::ListSessionsResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
-            let of = of(request.selector, request.client_id)?;
-            let (listed, total) = self.operations.list_sessions(&caller, of, request.limit).await?;
-            let sessions = fitting(listed.items.into_iter().map(live_session));
+        let (caller, request) = unpack_request(request);
+        respond(async {
+            let selection = parse_selection(request.selector, request.client_id)?;
+            let (listed, total) = self.operations.list_sessions(&caller, selection, request.limit).await?;
+            let sessions = truncate_to_fit(listed.items.into_iter().map(live_session));
             Ok(v1::ListSessionsResponse { sessions, total, missing: listed.missing })
         })
         .await
@@ -34,10 +37,10 @@ impl Sessions for Api {
         &self,
         request: Request<v1::ListRefusalsRequest>,
     ) -> Result<Response<v1::ListRefusalsResponse>, Status> {
-        let (caller, v1::ListRefusalsRequest { limit }) = call(request);
-        answer(async {
+        let (caller, v1::ListRefusalsRequest { limit }) = unpack_request(request);
+        respond(async {
             let refused = self.operations.list_refusals(&caller, limit).await?;
-            let refusals = fitting(refused.items.into_iter().map(refusal));
+            let refusals = truncate_to_fit(refused.items.into_iter().map(refusal));
             Ok(v1::ListRefusalsResponse { refusals, missing: refused.missing })
         })
         .await
@@ -47,10 +50,10 @@ impl Sessions for Api {
         &self,
         request: Request<v1::DisconnectSessionsRequest>,
     ) -> Result<Response<v1::DisconnectSessionsResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
-            let of = of(request.selector, request.client_id)?;
-            let ended = self.operations.disconnect_sessions(&caller, of).await?;
+        let (caller, request) = unpack_request(request);
+        respond(async {
+            let selection = parse_selection(request.selector, request.client_id)?;
+            let ended = self.operations.disconnect_sessions(&caller, selection).await?;
             Ok(v1::DisconnectSessionsResponse { sessions: counts(ended.items), missing: ended.missing })
         })
         .await
@@ -60,15 +63,17 @@ impl Sessions for Api {
         &self,
         request: Request<v1::ShowSessionsRequest>,
     ) -> Result<Response<v1::ShowSessionsResponse>, Status> {
-        let (caller, v1::ShowSessionsRequest { client_id, tenant, device, page_token }) = call(request);
-        answer(async {
+        let (caller, v1::ShowSessionsRequest { client_id, tenant, device, page_token }) =
+            unpack_request(request);
+        respond(async {
             let tenant = parse_optional("tenant", &tenant)?;
-            let from = Some(page_token.as_str()).filter(|token| !token.is_empty()).map(Place::from);
-            let sought = SoughtSessions { client_id, tenant, device, from };
-            let found = self.operations.find_kept_sessions(&caller, sought).await?;
+            let from =
+                Some(page_token.as_str()).filter(|token| !token.is_empty()).map(SessionSearchCursor::from);
+            let query = PersistentSessionQuery { client_id, tenant, device, from };
+            let found = self.operations.find_persistent_sessions(&caller, query).await?;
             Ok(v1::ShowSessionsResponse {
-                sessions: found.sessions.into_iter().map(kept_session).collect(),
-                next_page_token: found.next.map(|place| place.to_string()).unwrap_or_default(),
+                sessions: found.sessions.into_iter().map(persistent_session).collect(),
+                next_page_token: found.next.map(|cursor| cursor.to_string()).unwrap_or_default(),
                 time_ms: self.operations.now().0,
             })
         })
@@ -79,8 +84,8 @@ impl Sessions for Api {
         &self,
         request: Request<v1::ListQueuesRequest>,
     ) -> Result<Response<v1::ListQueuesResponse>, Status> {
-        let (caller, v1::ListQueuesRequest { tenant, limit }) = call(request);
-        answer(async {
+        let (caller, v1::ListQueuesRequest { tenant, limit }) = unpack_request(request);
+        respond(async {
             let found =
                 self.operations.list_queues(&caller, parse_optional("tenant", &tenant)?, limit).await?;
             let tenants = found.tenants.into_iter().map(|(tenant, sums, quota)| v1::TenantUsage {
@@ -90,7 +95,7 @@ impl Sessions for Api {
                 retained_bytes: sums.retained_usage(),
                 quota_retained_bytes: quota.map(|quota| quota.retained_bytes),
             });
-            let queues = fitting(found.queues.into_iter().map(queue));
+            let queues = truncate_to_fit(found.queues.into_iter().map(queue));
             Ok(v1::ListQueuesResponse { queues, tenants: tenants.collect() })
         })
         .await
@@ -100,23 +105,27 @@ impl Sessions for Api {
         &self,
         request: Request<v1::PurgeSessionRequest>,
     ) -> Result<Response<v1::PurgeSessionResponse>, Status> {
-        let (caller, request) = call(request);
+        let (caller, request) = unpack_request(request);
         let v1::PurgeSessionRequest { tenant, device, client_id, session, disconnect, dry_run } = request;
-        answer(async {
-            let named =
-                NamedSession { tenant: parse("tenant", &tenant)?, device, client_id, number: session };
-            let purged = self.operations.purge_session(&caller, named, disconnect, dry_run).await?;
+        respond(async {
+            let session_ref = PersistentSessionRef {
+                tenant: parse("tenant", &tenant)?,
+                device,
+                client_id,
+                number: session,
+            };
+            let purged = self.operations.purge_session(&caller, session_ref, disconnect, dry_run).await?;
             let time_ms = self.operations.now().0;
-            Ok(v1::PurgeSessionResponse { session: Some(kept_session(purged)), time_ms })
+            Ok(v1::PurgeSessionResponse { session: Some(persistent_session(purged)), time_ms })
         })
         .await
     }
 }
 
 /// Returns the longest prefix of `items` that fits in a response.
-pub(super) fn fitting<T: Message>(items: impl Iterator<Item = T>) -> Vec<T> {
+pub(super) fn truncate_to_fit<T: Message>(items: impl Iterator<Item = T>) -> Vec<T> {
     let mut items = items.collect();
-    pages::cut(&mut items, pages::BYTES_MAX, Message::encoded_len);
+    pages::truncate_to_bytes(&mut items, pages::BYTES_MAX, Message::encoded_len);
     items
 }
 
@@ -154,19 +163,28 @@ fn refusal(client: RefusedClient) -> v1::Refusal {
 
 pub(super) fn counts(counts: Vec<SessionCount>) -> Vec<v1::SessionCount> {
     let count = |count: SessionCount| {
-        let SessionCount { node, node_name, live: sessions, away, waiting } = count;
+        let SessionCount { node, node_name, live: sessions, offline: away, queued: waiting } = count;
         v1::SessionCount { node: node.0, node_name, sessions, away, waiting }
     };
     counts.into_iter().map(count).collect()
 }
 
-fn kept_session(session: KeptSession) -> v1::KeptSession {
-    let KeptSession {
-        tenant, device, client_id, kept, node, subscriptions_count, backlog, drops, why, ..
+fn persistent_session(session: PersistentSessionDetails) -> v1::KeptSession {
+    let PersistentSessionDetails {
+        tenant,
+        device,
+        client_id,
+        stored: kept,
+        node,
+        subscriptions_count,
+        backlog,
+        drops,
+        why,
+        ..
     } = session;
     let (node, node_name) = node.unwrap_or_default();
     let subscriptions = session.subscriptions.into_iter();
-    let subscription = |Subscribed { filter, qos, .. }| Subscription { filter, qos: qos.into() };
+    let subscription = |SubscriptionInfo { filter, qos, .. }| Subscription { filter, qos: qos.into() };
     v1::KeptSession {
         tenant,
         device,
@@ -174,8 +192,8 @@ fn kept_session(session: KeptSession) -> v1::KeptSession {
         session: kept.number.0,
         node,
         node_name,
-        away_ms: kept.away.unwrap_or_default(),
-        ends_ms: kept.ends.unwrap_or_default(),
+        away_ms: kept.offline_since.unwrap_or_default(),
+        ends_ms: kept.expires_at.unwrap_or_default(),
         subscriptions: subscriptions.map(subscription).collect(),
         subscriptions_count: u32::try_from(subscriptions_count).unwrap_or(u32::MAX),
         messages: backlog.messages,
@@ -188,13 +206,13 @@ fn kept_session(session: KeptSession) -> v1::KeptSession {
     }
 }
 
-fn queue((tenant, queue): (String, Queue)) -> v1::Queue {
-    let Queue { filter, is_retained, subscribers, client, consumer, messages, bytes, drops } = queue;
+fn queue((tenant, queue): (String, QueueInfo)) -> v1::Queue {
+    let QueueInfo { filter, is_retained, subscribers, client, consumer, messages, bytes, drops } = queue;
     let (device, client_id) = client.unzip();
     let state = match consumer {
-        Consumer::Consuming => "consuming",
-        Consumer::Stalled => "stalled",
-        Consumer::Offline => "offline",
+        ConsumerState::Consuming => "consuming",
+        ConsumerState::Stalled => "stalled",
+        ConsumerState::Offline => "offline",
     };
     v1::Queue {
         tenant,
@@ -211,11 +229,11 @@ fn queue((tenant, queue): (String, Queue)) -> v1::Queue {
     }
 }
 
-fn of(selector: Option<v1::Selector>, client_id: String) -> Result<SessionsOf, Error> {
+fn parse_selection(selector: Option<v1::Selector>, client_id: String) -> Result<SessionSelection, Error> {
     match (selector, client_id.as_str()) {
-        (None, "") => Ok(SessionsOf::Everybody),
-        (None, _) => Ok(SessionsOf::ClientId(client_id)),
-        (Some(selector), "") => Ok(SessionsOf::Selector(asked(selector)?)),
+        (None, "") => Ok(SessionSelection::All),
+        (None, _) => Ok(SessionSelection::ClientId(client_id)),
+        (Some(selector), "") => Ok(SessionSelection::Selector(parse_selector(selector)?)),
         (Some(_), _) => {
             Err(Error::invalid("client_id", client_id, "give a selector or a client_id, not both"))
         }
@@ -262,7 +280,7 @@ mod tests {
     #[test]
     fn responses_are_truncated_to_fit_a_grpc_message() {
         let session = v1::Session { client_id: "c".repeat(65_535), ..Default::default() };
-        let fit = fitting(std::iter::repeat_n(session, 100));
+        let fit = truncate_to_fit(std::iter::repeat_n(session, 100));
         assert_eq!(fit.len(), 47);
     }
 }

@@ -4,8 +4,8 @@ use revoq_proto::v1;
 use revoq_proto::v1::settings_server::Settings;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::sessions::{fitting, live_session};
-use super::{Api, answer, call};
+use super::sessions::{live_session, truncate_to_fit};
+use super::{Api, respond, unpack_request};
 
 #[async_trait]
 impl Settings for Api {
@@ -13,8 +13,8 @@ impl Settings for Api {
         &self,
         request: Request<v1::ListSettingsRequest>,
     ) -> Result<Response<v1::ListSettingsResponse>, Status> {
-        let (caller, _) = call(request);
-        answer(async {
+        let (caller, _) = unpack_request(request);
+        respond(async {
             let listed = self.operations.list_settings(&caller).await?;
             let settings = listed.items.into_iter().map(|setting| v1::Setting {
                 key: setting.key.to_owned(),
@@ -31,9 +31,9 @@ impl Settings for Api {
         &self,
         request: Request<v1::SetSettingRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let (caller, v1::SetSettingRequest { key, value, before }) = call(request);
+        let (caller, v1::SetSettingRequest { key, value, before }) = unpack_request(request);
         let value = Some(value).filter(|value| !value.is_empty());
-        answer(async {
+        respond(async {
             let (revision, warnings) = self.operations.set_setting(&caller, key, value, before).await?;
             Ok(v1::ChangeResponse { revision: revision.0, warnings })
         })
@@ -44,11 +44,11 @@ impl Settings for Api {
         &self,
         request: Request<v1::RehearseSettingRequest>,
     ) -> Result<Response<v1::ListSessionsResponse>, Status> {
-        let (caller, v1::RehearseSettingRequest { key, value, limit }) = call(request);
+        let (caller, v1::RehearseSettingRequest { key, value, limit }) = unpack_request(request);
         let value = Some(value).filter(|value| !value.is_empty());
-        answer(async {
-            let (cut, total) = self.operations.rehearse_setting(&caller, &key, value, limit).await?;
-            let sessions = fitting(cut.items.into_iter().map(live_session));
+        respond(async {
+            let (cut, total) = self.operations.dry_run_setting(&caller, &key, value, limit).await?;
+            let sessions = truncate_to_fit(cut.items.into_iter().map(live_session));
             Ok(v1::ListSessionsResponse { sessions, total, missing: cut.missing })
         })
         .await

@@ -4,7 +4,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::tenants_server::Tenants;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, answer, call, changed};
+use super::{Api, changed, respond, unpack_request};
 
 #[async_trait]
 impl Tenants for Api {
@@ -12,8 +12,8 @@ impl Tenants for Api {
         &self,
         request: Request<v1::CreateTenantRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async { Ok(changed(self.operations.create_tenant(&caller, request.name.parse()?).await?)) })
+        let (caller, request) = unpack_request(request);
+        respond(async { Ok(changed(self.operations.create_tenant(&caller, request.name.parse()?).await?)) })
             .await
     }
 
@@ -21,8 +21,8 @@ impl Tenants for Api {
         &self,
         request: Request<v1::ListTenantsRequest>,
     ) -> Result<Response<v1::ListTenantsResponse>, Status> {
-        let (caller, _) = call(request);
-        answer(async {
+        let (caller, _) = unpack_request(request);
+        respond(async {
             let listed = self.operations.list_tenants(&caller).await?;
             let tenants = listed.items.iter().map(Into::into).collect();
             Ok(v1::ListTenantsResponse { tenants, revision: listed.revision.0 })

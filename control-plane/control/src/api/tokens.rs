@@ -8,8 +8,8 @@ use revoq_proto::v1;
 use revoq_proto::v1::tokens_server::Tokens;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, answer, call, denied_by, next_page_token, optional_state, part};
-use crate::operations::Seen;
+use super::{Api, denied_by, next_page_token, optional_state, page_request, respond, unpack_request};
+use crate::operations::WithInheritedDenial;
 
 #[async_trait]
 impl Tokens for Api {
@@ -17,8 +17,8 @@ impl Tokens for Api {
         &self,
         request: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::CreateTokenResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let (tenant, device) = (parse("tenant", &request.tenant)?, parse("device", &request.device)?);
             let given = parse_optional("text", &request.text)?;
             let not_after = optional_time(request.not_after_ms);
@@ -36,15 +36,15 @@ impl Tokens for Api {
         &self,
         request: Request<v1::ListTokensRequest>,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let tenant = parse("tenant", &request.tenant)?;
             let device = parse_optional("device", &request.device)?;
             let filter = TokenFilter { device, state: optional_state(request.state)? };
-            let part = part(request.page_size, &request.page_token)?;
-            let listed = self.operations.list_tokens(&caller, &tenant, &filter, &part).await?;
+            let paging = page_request(request.page_size, &request.page_token)?;
+            let listed = self.operations.list_tokens(&caller, &tenant, &filter, &paging).await?;
             Ok(v1::ListTokensResponse {
-                tokens: listed.items.into_iter().map(seen).collect(),
+                tokens: listed.items.into_iter().map(effective).collect(),
                 next_page_token: next_page_token(listed.next),
                 revision: listed.revision.0,
             })
@@ -53,13 +53,15 @@ impl Tokens for Api {
     }
 
     async fn show(&self, request: Request<v1::ShowTokenRequest>) -> Result<Response<v1::Token>, Status> {
-        let (caller, request) = call(request);
-        answer(async { Ok(seen(self.operations.show_token(&caller, &parse("id", &request.id)?).await?)) })
-            .await
+        let (caller, request) = unpack_request(request);
+        respond(async {
+            Ok(effective(self.operations.show_token(&caller, &parse("id", &request.id)?).await?))
+        })
+        .await
     }
 }
 
-pub(super) fn seen(seen: Seen<Token>) -> v1::Token {
-    let (denied_by, effective_state) = denied_by(seen.denied_by);
-    v1::Token { denied_by, effective_state, ..v1::Token::from(&seen.item) }
+pub(super) fn effective(effective: WithInheritedDenial<Token>) -> v1::Token {
+    let (denied_by, effective_state) = denied_by(effective.denied_by);
+    v1::Token { denied_by, effective_state, ..v1::Token::from(&effective.item) }
 }

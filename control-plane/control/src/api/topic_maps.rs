@@ -7,8 +7,8 @@ use revoq_proto::v1::topic_maps_server::TopicMaps;
 use tonic::{Request, Response, Status, async_trait};
 
 use super::sessions::counts;
-use super::{Api, answer, call};
-use crate::operations::ChangedTopicMap;
+use super::{Api, respond, unpack_request};
+use crate::operations::TopicMapChangeResult;
 
 #[async_trait]
 impl TopicMaps for Api {
@@ -16,8 +16,8 @@ impl TopicMaps for Api {
         &self,
         request: Request<v1::SetTopicMapRequest>,
     ) -> Result<Response<v1::SetTopicMapResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let (tenant, map) = topic_map(&request.map.ok_or(ConvertError::missing("map"))?)?;
             let changed = self.operations.set_topic_map(&caller, tenant, map, request.dry_run).await?;
             Ok(response(changed))
@@ -29,8 +29,8 @@ impl TopicMaps for Api {
         &self,
         request: Request<v1::SetTopicMapRequest>,
     ) -> Result<Response<v1::SetTopicMapResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let map = request.map.ok_or(ConvertError::missing("map"))?;
             let tenant = parse("map.tenant", &map.tenant)?;
             let deleted = self.operations.delete_topic_map(&caller, tenant, &map.theirs, request.dry_run);
@@ -43,8 +43,8 @@ impl TopicMaps for Api {
         &self,
         request: Request<v1::ListTopicMapsRequest>,
     ) -> Result<Response<v1::ListTopicMapsResponse>, Status> {
-        let (caller, request) = call(request);
-        answer(async {
+        let (caller, request) = unpack_request(request);
+        respond(async {
             let tenant = parse("tenant", &request.tenant)?;
             let listed = self.operations.list_topic_maps(&caller, &tenant).await?;
             let maps = listed.items.iter().map(|map| to_topic_map(&tenant, map)).collect();
@@ -54,6 +54,6 @@ impl TopicMaps for Api {
     }
 }
 
-fn response(changed: ChangedTopicMap) -> v1::SetTopicMapResponse {
+fn response(changed: TopicMapChangeResult) -> v1::SetTopicMapResponse {
     v1::SetTopicMapResponse { revision: changed.revision.0, sessions: counts(changed.sessions) }
 }

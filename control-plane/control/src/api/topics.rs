@@ -11,9 +11,9 @@ use revoq_proto::v1::topics_server::Topics;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, call};
+use super::{Api, unpack_request};
 use crate::error::Error;
-use crate::topics::{ClientMessage, Followed, FollowedOf, NewMessage, Update};
+use crate::topics::{ClientMessage, FollowSelector, FollowTarget, FollowerUpdate, NewMessage};
 
 #[async_trait]
 impl Topics for Api {
@@ -23,8 +23,8 @@ impl Topics for Api {
         &self,
         request: Request<v1::FollowRequest>,
     ) -> Result<Response<Self::FollowStream>, Status> {
-        let (caller, request) = call(request);
-        let updates = self.operations.follow(&caller, followed(&request)?).await?;
+        let (caller, request) = unpack_request(request);
+        let updates = self.operations.follow(&caller, parse_follow_request(&request)?).await?;
         Ok(Response::new(Box::pin(updates.map(|update| Ok(follow_update(update?))))))
     }
 
@@ -32,7 +32,7 @@ impl Topics for Api {
         &self,
         request: Request<v1::PublishRequest>,
     ) -> Result<Response<v1::PublishResponse>, Status> {
-        let (caller, v1::PublishRequest { tenant, topic, payload, qos, retain }) = call(request);
+        let (caller, v1::PublishRequest { tenant, topic, payload, qos, retain }) = unpack_request(request);
         let tenant = parse("tenant", &tenant).map_err(Error::from)?;
         let parsed = topic.parse::<Topic>();
         let topic = parsed.map_err(|error| Error::invalid("topic", &topic, error.to_string()))?;
@@ -42,23 +42,23 @@ impl Topics for Api {
     }
 }
 
-fn followed(wire: &v1::FollowRequest) -> Result<Followed, Error> {
+fn parse_follow_request(wire: &v1::FollowRequest) -> Result<FollowSelector, Error> {
     let of = match wire.of.as_ref().ok_or(ConvertError::missing("device or filter"))? {
-        Of::Device(device) => FollowedOf::Device(parse("device", device)?),
+        Of::Device(device) => FollowTarget::Device(parse("device", device)?),
         Of::Filter(filter) => {
             let parsed = filter.parse::<TopicFilter>();
-            FollowedOf::Topics(parsed.map_err(|error| Error::invalid("filter", filter, error.to_string()))?)
+            FollowTarget::Topics(parsed.map_err(|error| Error::invalid("filter", filter, error.to_string()))?)
         }
     };
-    Ok(Followed { tenant: parse("tenant", &wire.tenant)?, of })
+    Ok(FollowSelector { tenant: parse("tenant", &wire.tenant)?, of })
 }
 
-fn follow_update(update: Update) -> v1::FollowUpdate {
+fn follow_update(update: FollowerUpdate) -> v1::FollowUpdate {
     use v1::follow_update::Update as Wire;
     let update = match update {
-        Update::Message(message) => Wire::Message(followed_message(message)),
-        Update::LeftOut(count) => Wire::LeftOut(count),
-        Update::Missing(missing) => Wire::Nodes(Nodes { missing }),
+        FollowerUpdate::Message(message) => Wire::Message(followed_message(message)),
+        FollowerUpdate::LeftOut(count) => Wire::LeftOut(count),
+        FollowerUpdate::Missing(missing) => Wire::Nodes(Nodes { missing }),
     };
     v1::FollowUpdate { update: Some(update) }
 }

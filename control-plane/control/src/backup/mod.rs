@@ -18,10 +18,10 @@ mod seal;
 mod take;
 
 pub(crate) use restore::{AWAITS_REPLAY, restore};
-pub(crate) use take::{Contents, Parts, take};
+pub(crate) use take::{BackupContents, BackupStream, take};
 
 /// A chunk is closed as soon as it exceeds this size, in bytes.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// A key and its value.
-type Row = (minicbor::bytes::ByteVec, minicbor::bytes::ByteVec);
+type BackupRow = (minicbor::bytes::ByteVec, minicbor::bytes::ByteVec);

@@ -9,22 +9,22 @@ use revoq_consensus::{Beginning, StateReader, Store};
 use revoq_credentials::{Command, Millis, NodeId, Operation, Outcome, Revision, apply, features, query};
 use revoq_proto::backup::Summary;
 use revoq_proto::secret::Secret;
-use revoq_rows::{Pending, ReadError, Reader, Rows};
+use revoq_rows::{ReadError, Reader, Rows, WriteBuffer};
 use tracing::info;
 use zeroize::Zeroizing;
 
-use super::Row;
-use super::seal::Opener;
+use super::BackupRow;
+use super::seal::BackupDecryptor;
 use crate::access::Caller;
+use crate::bootstrap::{IssuedIdentity, Roster};
 use crate::config::Config;
-use crate::data::{DataFolder, Member};
+use crate::data::{DataDirectory, ReplicaMetadata};
 use crate::error::Error;
-use crate::founding::{Issued, Roster};
 use crate::memory::MemoryBudget;
 use crate::messages::INDEXES_PER_MS;
 use crate::replica::GROUP;
 use crate::seal::KeyEncryptionKey;
-use crate::signer::{ClusterAuthority, ClusterRole, FileSigner};
+use crate::signer::{ClusterAuthority, ClusterRole, SealedKeySigner};
 use crate::tickets::fresh_ticket_keys;
 
 /// Why a restored cluster is closed, and how to open it.
@@ -38,23 +38,24 @@ const REVISIONS_SKIPPED: u64 = 1_000_000_000;
 pub(crate) async fn restore(
     config: &Config,
     (path, secret): (&Path, &Secret),
-    data: &DataFolder,
-    mut member: Member,
+    data: &DataDirectory,
+    mut member: ReplicaMetadata,
     now: Millis,
-) -> Result<Member, Error> {
+) -> Result<ReplicaMetadata, Error> {
     let file = File::open(path).map_err(Error::file(path))?;
-    let (summary, mut chunks) = Opener::new(secret, BufReader::new(file)).map_err(unusable(path))?;
+    let (summary, mut chunks) = BackupDecryptor::new(secret, BufReader::new(file)).map_err(unusable(path))?;
     let key = Zeroizing::new(chunks.next().map_err(unusable(path))?.unwrap_or_default());
     let key = Arc::new(KeyEncryptionKey::from_bytes(&key)?);
     info!(backup = %path.display(), time = %summary.header.time, messages = summary.messages.is_some(), "restoring");
-    data.begin_founding()?;
+    data.begin_bootstrap()?;
     data.write_key_encryption_key(&key)?;
 
     let memory = MemoryBudget::of(&config.limits);
     let store = Store::open_with(data.state(), memory.credential_store())?;
-    let begin =
-        |reader: &StateReader| Founder { config, data, key, now }.begin(reader, &summary, &mut member);
-    store.seed(GROUP, Section::new(&mut chunks, path), begin).await?;
+    let begin = |reader: &StateReader| {
+        RestoreBootstrapper { config, data, key, now }.begin(reader, &summary, &mut member)
+    };
+    store.seed(GROUP, BackupSectionReader::new(&mut chunks, path), begin).await?;
     store.close().await;
 
     if let Some(applied) = summary.messages {
@@ -64,7 +65,9 @@ pub(crate) async fn restore(
         let beginning =
             Beginning { index, node: member.node, address: member.address.clone(), writes: Vec::new() };
         let store = Store::open_with(data.messages(), memory.message_store())?;
-        store.seed(crate::messages::GROUP, Section::new(&mut chunks, path), |_| Ok(beginning)).await?;
+        store
+            .seed(crate::messages::GROUP, BackupSectionReader::new(&mut chunks, path), |_| Ok(beginning))
+            .await?;
         store.close().await;
     }
     info!(revision = summary.header.revision, "{AWAITS_REPLAY}");
@@ -76,28 +79,28 @@ fn unusable(path: &Path) -> impl Fn(String) -> Error {
 }
 
 /// The rows of one state. They end at an empty chunk or at the end of the file.
-struct Section<'a> {
-    chunks: &'a mut Opener<BufReader<File>>,
+struct BackupSectionReader<'a> {
+    chunks: &'a mut BackupDecryptor<BufReader<File>>,
     path: &'a Path,
-    rows: std::vec::IntoIter<Row>,
+    rows: std::vec::IntoIter<BackupRow>,
 }
 
-impl<'a> Section<'a> {
-    fn new(chunks: &'a mut Opener<BufReader<File>>, path: &'a Path) -> Section<'a> {
-        Section { chunks, path, rows: Vec::new().into_iter() }
+impl<'a> BackupSectionReader<'a> {
+    fn new(chunks: &'a mut BackupDecryptor<BufReader<File>>, path: &'a Path) -> BackupSectionReader<'a> {
+        BackupSectionReader { chunks, path, rows: Vec::new().into_iter() }
     }
 
-    fn next_row(&mut self) -> Result<Option<Row>, String> {
+    fn next_row(&mut self) -> Result<Option<BackupRow>, String> {
         while self.rows.as_slice().is_empty() {
             let Some(chunk) = self.chunks.next()?.filter(|chunk| !chunk.is_empty()) else { return Ok(None) };
-            let rows = revoq_rows::decode::<Vec<Row>>(&chunk);
+            let rows = revoq_rows::decode::<Vec<BackupRow>>(&chunk);
             self.rows = rows.map_err(|error| format!("cannot decode its rows: {error}"))?.into_iter();
         }
         Ok(self.rows.next())
     }
 }
 
-impl Iterator for Section<'_> {
+impl Iterator for BackupSectionReader<'_> {
     type Item = Result<(Vec<u8>, Vec<u8>), Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -107,17 +110,22 @@ impl Iterator for Section<'_> {
 }
 
 /// Prepares the first replica of a restored cluster.
-struct Founder<'a> {
+struct RestoreBootstrapper<'a> {
     config: &'a Config,
-    data: &'a DataFolder,
+    data: &'a DataDirectory,
     key: Arc<KeyEncryptionKey>,
     now: Millis,
 }
 
-impl Founder<'_> {
+impl RestoreBootstrapper<'_> {
     /// Issues this replica's certificate, and replaces the lost replicas with it.
-    fn begin(self, reader: &StateReader, summary: &Summary, member: &mut Member) -> Result<Beginning, Error> {
-        let Founder { config, data, key, now } = self;
+    fn begin(
+        self,
+        reader: &StateReader,
+        summary: &Summary,
+        member: &mut ReplicaMetadata,
+    ) -> Result<Beginning, Error> {
+        let RestoreBootstrapper { config, data, key, now } = self;
         let known = features::known();
         let unknown: Vec<_> =
             query::features(reader)?.into_iter().filter(|name| !known.contains(name)).collect();
@@ -127,15 +135,15 @@ impl Founder<'_> {
         let cluster =
             query::cluster(reader)?.ok_or_else(|| Error::corrupt("the backup", "it has no cluster"))?;
         let ticket_keys = fresh_ticket_keys(key.as_ref(), None)?;
-        let authority = ClusterAuthority::open(FileSigner::new(key), &cluster)?;
-        let replica = Issued::new(&authority, ClusterRole::Replica, &member.name, None, now)?;
+        let authority = ClusterAuthority::open(SealedKeySigner::new(key), &cluster)?;
+        let replica = IssuedIdentity::new(&authority, ClusterRole::Replica, &member.name, None, now)?;
         data.write_identity(&replica.identity(&authority))?;
         // `Restore` assigns the node number.
         let node = replica.node(NodeId::default(), member, now)?;
         let replicas = config.replicas.as_ref().map(Roster::seats).unwrap_or_default();
         let (revision, time) = (Revision(summary.header.revision), summary.header.time);
         let index = revision.0 + REVISIONS_SKIPPED;
-        let mut state = InitialState { backup: reader, changes: Pending::default(), index, now };
+        let mut state = RestoredState { backup: reader, changes: WriteBuffer::default(), index, now };
         let restored = state.apply(Operation::Restore { node, replicas, ticket_keys, revision, time })?;
         let node = restored.node.unwrap_or_default();
         if summary.messages.is_some() {
@@ -149,14 +157,14 @@ impl Founder<'_> {
 }
 
 /// The credential state of the backup, with the commands that precede the first entry of the restored log.
-struct InitialState<'a> {
+struct RestoredState<'a> {
     backup: &'a StateReader,
-    changes: Pending,
+    changes: WriteBuffer,
     index: u64,
     now: Millis,
 }
 
-impl InitialState<'_> {
+impl RestoredState<'_> {
     fn apply(&mut self, operation: Operation) -> Result<Outcome, Error> {
         let command = Command::new(Caller::Local.to_string(), self.now, operation);
         let applied = apply(&*self, Revision(self.index), &command)?;
@@ -165,7 +173,7 @@ impl InitialState<'_> {
     }
 }
 
-impl Reader for InitialState<'_> {
+impl Reader for RestoredState<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
         self.changes.get(key, self.backup)
     }

@@ -19,16 +19,16 @@ const LAST: u32 = 1 << 31;
 /// The maximum size of a sealed chunk. The largest row is a message, of at most 17 MiB.
 const SEALED_BYTES_MAX: u32 = 32 * 1024 * 1024;
 
-struct Chunks {
+struct ChunkCipher {
     key: LessSafeKey,
     line: Vec<u8>,
     number: u64,
 }
 
-impl Chunks {
-    fn new(secret: &Secret, salt: &[u8], line: Vec<u8>) -> Result<Chunks, Error> {
+impl ChunkCipher {
+    fn new(secret: &Secret, salt: &[u8], line: Vec<u8>) -> Result<ChunkCipher, Error> {
         let key = UnboundKey::new(&AES_256_GCM, &secret.backup_key(salt)).map_err(|_| Error::Sealed)?;
-        Ok(Chunks { key: LessSafeKey::new(key), line, number: 0 })
+        Ok(ChunkCipher { key: LessSafeKey::new(key), line, number: 0 })
     }
 
     fn next_nonce(&mut self, is_last: bool) -> Nonce {
@@ -41,16 +41,16 @@ impl Chunks {
 }
 
 /// Writes a backup.
-pub(super) struct Sealer(Chunks);
+pub(super) struct BackupEncryptor(ChunkCipher);
 
-impl Sealer {
+impl BackupEncryptor {
     /// Also returns the start of the file, which precedes the first chunk.
-    pub(super) fn new(secret: &Secret, summary: &Summary) -> Result<(Sealer, Vec<u8>), Error> {
+    pub(super) fn new(secret: &Secret, summary: &Summary) -> Result<(BackupEncryptor, Vec<u8>), Error> {
         let mut salt = [0; SALT_BYTES];
         rand::fill(&mut salt).map_err(|_| Error::Randomness)?;
         let line = format!("{summary}\n").into_bytes();
         let beginning = [line.as_slice(), &salt].concat();
-        Ok((Sealer(Chunks::new(secret, &salt, line)?), beginning))
+        Ok((BackupEncryptor(ChunkCipher::new(secret, &salt, line)?), beginning))
     }
 
     pub(super) fn seal(&mut self, mut chunk: Vec<u8>, is_last: bool) -> Result<Vec<u8>, Error> {
@@ -64,55 +64,55 @@ impl Sealer {
 }
 
 /// Reads a backup.
-pub(super) struct Opener<R> {
-    chunks: Chunks,
+pub(super) struct BackupDecryptor<R> {
+    chunks: ChunkCipher,
     source: R,
-    is_over: bool,
+    is_finished: bool,
 }
 
-impl<R: BufRead> Opener<R> {
+impl<R: BufRead> BackupDecryptor<R> {
     /// Reads the start of the file. Errors are for the operator, and do not name the file.
-    pub(super) fn new(secret: &Secret, mut source: R) -> Result<(Summary, Opener<R>), String> {
+    pub(super) fn new(secret: &Secret, mut source: R) -> Result<(Summary, BackupDecryptor<R>), String> {
         let mut line = Vec::new();
         let limit = LINE_BYTES_MAX as u64;
         (&mut source).take(limit).read_until(b'\n', &mut line).map_err(|error| error.to_string())?;
         let summary = Summary::parse(&line).ok_or("this is not a backup, or a later release wrote it")?;
         let mut salt = [0; SALT_BYTES];
-        source.read_exact(&mut salt).map_err(cut)?;
-        let chunks = Chunks::new(secret, &salt, line).map_err(|error| error.to_string())?;
-        Ok((summary, Opener { chunks, source, is_over: false }))
+        source.read_exact(&mut salt).map_err(describe_read_error)?;
+        let chunks = ChunkCipher::new(secret, &salt, line).map_err(|error| error.to_string())?;
+        Ok((summary, BackupDecryptor { chunks, source, is_finished: false }))
     }
 
     /// Returns the next chunk, or `None` after the last.
     pub(super) fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
-        if self.is_over {
+        if self.is_finished {
             return Ok(None);
         }
         let mut length = [0; 4];
-        self.source.read_exact(&mut length).map_err(cut)?;
+        self.source.read_exact(&mut length).map_err(describe_read_error)?;
         let length = u32::from_be_bytes(length);
         let (is_last, length) = (length & LAST != 0, length & !LAST);
         if length > SEALED_BYTES_MAX {
-            return Err(REFUSED.to_owned());
+            return Err(DECRYPTION_FAILED.to_owned());
         }
         let mut chunk = vec![0; length as usize];
-        self.source.read_exact(&mut chunk).map_err(cut)?;
+        self.source.read_exact(&mut chunk).map_err(describe_read_error)?;
         let nonce = self.chunks.next_nonce(is_last);
         let opened = self.chunks.key.open_in_place(nonce, Aad::from(&self.chunks.line), &mut chunk);
-        let length = opened.map_err(|_| REFUSED)?.len();
+        let length = opened.map_err(|_| DECRYPTION_FAILED)?.len();
         chunk.truncate(length);
-        if is_last && !self.source.fill_buf().map_err(cut)?.is_empty() {
+        if is_last && !self.source.fill_buf().map_err(describe_read_error)?.is_empty() {
             return Err("unexpected data after the end of the backup".to_owned());
         }
-        self.is_over = is_last;
+        self.is_finished = is_last;
         Ok(Some(chunk))
     }
 }
 
-const REFUSED: &str = "the file was modified, or the backup was taken with a different `secret`";
+const DECRYPTION_FAILED: &str = "the file was modified, or the backup was taken with a different `secret`";
 
 #[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
-fn cut(error: std::io::Error) -> String {
+fn describe_read_error(error: std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::UnexpectedEof => "the backup is truncated".to_owned(),
         _ => error.to_string(),
@@ -136,13 +136,13 @@ mod tests {
     fn sealed() -> Vec<Vec<u8>> {
         let header = Header { cluster: "plant".into(), revision: 7, audit: 5, time: Millis(0) };
         let summary = Summary { header, messages: Some(9) };
-        let (mut sealer, beginning) = Sealer::new(&secret(SECRET), &summary).expect("seals");
+        let (mut sealer, beginning) = BackupEncryptor::new(&secret(SECRET), &summary).expect("seals");
         let mut seal = |text: &str, is_last| sealer.seal(text.into(), is_last).expect("seals");
         vec![beginning, seal("one", false), seal("two", false), seal("three", true)]
     }
 
     fn open(secret: &Secret, file: &[u8]) -> Result<Vec<String>, String> {
-        let (_, mut opener) = Opener::new(secret, file)?;
+        let (_, mut opener) = BackupDecryptor::new(secret, file)?;
         let mut texts = Vec::new();
         while let Some(chunk) = opener.next()? {
             texts.push(String::from_utf8_lossy(&chunk).into_owned());

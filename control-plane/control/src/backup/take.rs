@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::seal::Sealer;
-use super::{CHUNK_BYTES, Row};
+use super::seal::BackupEncryptor;
+use super::{BackupRow, CHUNK_BYTES};
 use crate::error::Error;
 use crate::seal::KeyEncryptionKey;
 
@@ -23,17 +23,22 @@ const QUEUED_PARTS_MAX: usize = 4;
 const PART_BYTES_MAX: usize = 1024 * 1024;
 
 /// The parts of the file.
-pub(crate) type Parts = ReceiverStream<Result<BackupPart, Status>>;
+pub(crate) type BackupStream = ReceiverStream<Result<BackupPart, Status>>;
 
 /// The states to back up.
-pub(crate) struct Contents {
+pub(crate) struct BackupContents {
     /// Must not be older than `messages`, so that it has every tenant and credential that a session names.
     pub(crate) credentials: StateReader,
     pub(crate) messages: Option<StateReader>,
 }
 
 /// Streams a backup. Rows are read only as fast as the caller consumes the parts.
-pub(crate) fn take(contents: Contents, key: Arc<KeyEncryptionKey>, secret: Secret, now: Millis) -> Parts {
+pub(crate) fn take(
+    contents: BackupContents,
+    key: Arc<KeyEncryptionKey>,
+    secret: Secret,
+    now: Millis,
+) -> BackupStream {
     let (sender, receiver) = mpsc::channel(QUEUED_PARTS_MAX);
     tokio::task::spawn_blocking(move || {
         if let Err(error) = write(contents, &key, &secret, now, &sender) {
@@ -45,7 +50,7 @@ pub(crate) fn take(contents: Contents, key: Arc<KeyEncryptionKey>, secret: Secre
 }
 
 fn write(
-    Contents { credentials, messages }: Contents,
+    BackupContents { credentials, messages }: BackupContents,
     key: &KeyEncryptionKey,
     secret: &Secret,
     time: Millis,
@@ -58,8 +63,8 @@ fn write(
         time,
     };
     let summary = Summary { header, messages: messages.as_ref().map(StateReader::applied) };
-    let (sealer, start) = Sealer::new(secret, &summary)?;
-    let mut writer = Writer { sealer, parts };
+    let (sealer, start) = BackupEncryptor::new(secret, &summary)?;
+    let mut writer = BackupWriter { sealer, parts };
     writer.send(start.into(), false)?;
     writer.chunk(key.bytes().to_vec(), false)?;
     writer.rows(&credentials, messages.is_none())?;
@@ -71,14 +76,14 @@ fn write(
 }
 
 /// Seals chunks and queues them for the caller. In each method, `is_last` ends the file.
-struct Writer<'a> {
-    sealer: Sealer,
+struct BackupWriter<'a> {
+    sealer: BackupEncryptor,
     parts: &'a mpsc::Sender<Result<BackupPart, Status>>,
 }
 
-impl Writer<'_> {
+impl BackupWriter<'_> {
     fn rows(&mut self, reader: &StateReader, is_last: bool) -> Result<(), Error> {
-        let (mut rows, mut bytes, mut sent) = (Vec::<Row>::new(), 0, Ok(()));
+        let (mut rows, mut bytes, mut sent) = (Vec::<BackupRow>::new(), 0, Ok(()));
         let read = reader.each_row(|key, value| {
             rows.push((key.to_vec().into(), value.to_vec().into()));
             bytes += key.len() + value.len();

@@ -1,33 +1,39 @@
 //! Persists cluster time across restarts.
 
 use revoq_credentials::Millis;
-use revoq_credentials::cluster_time::Checkpoint;
+use revoq_credentials::cluster_time::ClusterTimeCheckpoint;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use crate::data::DataFolder;
+use crate::data::DataDirectory;
 use crate::error::Error;
 
 /// Changes with each boot, when the monotonic clock restarts.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct StoredCheckpoint {
     time_ms: u64,
     monotonic_ms: Option<u64>,
     boot_id: Option<String>,
 }
 
 /// An unreadable checkpoint is ignored, because refusing to start would block revocations.
-pub(super) fn load(data: &DataFolder) -> Option<Checkpoint> {
-    let stored = data.clock::<Stored>();
+pub(super) fn load(data: &DataDirectory) -> Option<ClusterTimeCheckpoint> {
+    let stored = data.clock::<StoredCheckpoint>();
     let stored = stored.inspect_err(|error| warn!(%error, "ignoring the stored cluster time")).ok()??;
     let is_same_boot = stored.boot_id.is_some() && stored.boot_id == boot_id();
-    Some(Checkpoint { time: Millis(stored.time_ms), monotonic: stored.monotonic_ms.filter(|_| is_same_boot) })
+    Some(ClusterTimeCheckpoint {
+        time: Millis(stored.time_ms),
+        monotonic: stored.monotonic_ms.filter(|_| is_same_boot),
+    })
 }
 
-pub(super) fn store(data: &DataFolder, Checkpoint { time, monotonic }: Checkpoint) -> Result<(), Error> {
-    data.write_clock(&Stored { time_ms: time.0, monotonic_ms: monotonic, boot_id: boot_id() })
+pub(super) fn store(
+    data: &DataDirectory,
+    ClusterTimeCheckpoint { time, monotonic }: ClusterTimeCheckpoint,
+) -> Result<(), Error> {
+    data.write_clock(&StoredCheckpoint { time_ms: time.0, monotonic_ms: monotonic, boot_id: boot_id() })
 }
 
 fn boot_id() -> Option<String> {

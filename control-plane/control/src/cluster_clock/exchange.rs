@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use revoq_consensus::Member;
-use revoq_credentials::cluster_time::{Reading, SKEW_TOLERANCE_MS, Voters};
+use revoq_credentials::cluster_time::{PeerClockReading, SKEW_TOLERANCE_MS, VoterMembership};
 use revoq_credentials::{Millis, query};
 use revoq_proto::convert::values::optional_time;
 use revoq_proto::v1;
@@ -16,9 +16,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 use tracing::warn;
 
-use super::skew::SkewLog;
+use super::skew::ClockSkewLogger;
 use crate::error::Error;
-use crate::plane::Plane;
+use crate::plane::ControlPlane;
 
 /// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -28,8 +28,8 @@ const ROUND_TRIP_MAX: Duration = Duration::from_millis(SKEW_TOLERANCE_MS / 2);
 const CHECKPOINT_INTERVAL_MS: u64 = 60_000;
 
 /// Keeps cluster time current, stores it and logs skew, until `stop`.
-pub(crate) async fn run(plane: Arc<Plane>, stop: CancellationToken) {
-    let (mut log, mut saved) = (SkewLog::default(), Millis(0));
+pub(crate) async fn run(plane: Arc<ControlPlane>, stop: CancellationToken) {
+    let (mut log, mut saved) = (ClockSkewLogger::default(), Millis(0));
     while stop.run_until_cancelled(plane.exchange_clocks()).await.is_some() {
         log.report(&plane);
         if let Some(time) = plane.clock.verified()
@@ -44,7 +44,7 @@ pub(crate) async fn run(plane: Arc<Plane>, stop: CancellationToken) {
     }
 }
 
-impl Plane {
+impl ControlPlane {
     /// Tries to verify the time immediately if it is not verified yet, as after a reboot. Takes at most
     /// [`ROUND_TRIP_MAX`].
     pub(crate) async fn verify_time(&self) {
@@ -55,7 +55,7 @@ impl Plane {
 
     /// Whether no other replica votes.
     pub(crate) fn is_only_voter(&self) -> bool {
-        self.voters().0 == Voters { count: 1, includes_self: true }
+        self.voters().0 == VoterMembership { count: 1, includes_self: true }
     }
 
     /// The response to another replica's query.
@@ -67,8 +67,8 @@ impl Plane {
     async fn exchange_clocks(&self) {
         let (voters, others) = self.voters();
         let responses = join_all(others.iter().map(|member| self.read_clock(member))).await;
-        let peers: Vec<(u64, Reading)> = responses.into_iter().flatten().collect();
-        let readings: Vec<Reading> = peers.iter().map(|(_, reading)| *reading).collect();
+        let peers: Vec<(u64, PeerClockReading)> = responses.into_iter().flatten().collect();
+        let readings: Vec<PeerClockReading> = peers.iter().map(|(_, reading)| *reading).collect();
         self.clock.with(|time, local| time.update(local, voters, &readings));
         self.clock.state.lock().peers = peers;
         if self.clock.verified().is_none()
@@ -79,16 +79,16 @@ impl Plane {
     }
 
     /// Returns a summary of the voters, and the voters other than this replica.
-    fn voters(&self) -> (Voters, Vec<Member>) {
+    fn voters(&self) -> (VoterMembership, Vec<Member>) {
         let status = self.group.status();
         let mut others = status.members;
         others.retain(|member| member.voter);
         let count = others.len();
         others.retain(|member| member.node != status.node);
-        (Voters { count, includes_self: others.len() < count }, others)
+        (VoterMembership { count, includes_self: others.len() < count }, others)
     }
 
-    async fn read_clock(&self, member: &Member) -> Option<(u64, Reading)> {
+    async fn read_clock(&self, member: &Member) -> Option<(u64, PeerClockReading)> {
         let mut client = self.peers.client(&member.address).ok()?;
         let sent = self.clock.tick();
         let response = timeout(ROUND_TRIP_MAX, client.clock(v1::PeerClockRequest {})).await.ok()?;
@@ -100,7 +100,8 @@ impl Plane {
         };
         // The timeout does not fire if this process was stopped after the response had arrived.
         let is_precise = Duration::from_millis(round_trip) <= ROUND_TRIP_MAX;
-        is_precise.then_some((member.node, Reading { wall, verified, monotonic: sent + round_trip / 2 }))
+        is_precise
+            .then_some((member.node, PeerClockReading { wall, verified, monotonic: sent + round_trip / 2 }))
     }
 
     fn last_committed_time(&self) -> Result<Option<Millis>, Error> {

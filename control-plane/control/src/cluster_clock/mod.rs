@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use revoq_credentials::Millis;
-use revoq_credentials::cluster_time::{Checkpoint, Clocks, ClusterTime, Reading};
+use revoq_credentials::cluster_time::{ClusterTime, ClusterTimeCheckpoint, LocalClocks, PeerClockReading};
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 
-use crate::blocking::off_the_workers;
+use crate::blocking::run_blocking;
 use crate::clock::Clock;
-use crate::data::DataFolder;
+use crate::data::DataDirectory;
 use crate::error::Error;
 pub(crate) use exchange::run;
 
@@ -26,26 +26,26 @@ pub(crate) use exchange::run;
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterClock {
     local: Clock,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<ClusterClockState>>,
     /// Held while a checkpoint is taken and written, so that an older one never replaces a newer one.
     saving: Arc<Mutex<()>>,
 }
 
 #[derive(Debug)]
-struct State {
+struct ClusterClockState {
     time: ClusterTime,
     /// The readings of the last round, by node.
-    peers: Vec<(u64, Reading)>,
+    peers: Vec<(u64, PeerClockReading)>,
 }
 
 impl ClusterClock {
     /// Continues from the checkpoint in the data directory.
-    pub(crate) fn open(local: Clock, data: &DataFolder) -> ClusterClock {
+    pub(crate) fn open(local: Clock, data: &DataDirectory) -> ClusterClock {
         ClusterClock::new(local, checkpoint::load(data))
     }
 
-    pub(crate) fn new(local: Clock, checkpoint: Option<Checkpoint>) -> ClusterClock {
-        let state = State { time: ClusterTime::new(read(&local), checkpoint), peers: Vec::new() };
+    pub(crate) fn new(local: Clock, checkpoint: Option<ClusterTimeCheckpoint>) -> ClusterClock {
+        let state = ClusterClockState { time: ClusterTime::new(read(&local), checkpoint), peers: Vec::new() };
         ClusterClock { local, state: Arc::new(Mutex::new(state)), saving: Arc::default() }
     }
 
@@ -75,9 +75,9 @@ impl ClusterClock {
     }
 
     /// Stores the time in the data directory, if it is verified.
-    pub(crate) async fn save(&self, data: &DataFolder) -> Result<(), Error> {
+    pub(crate) async fn save(&self, data: &DataDirectory) -> Result<(), Error> {
         let (clock, data) = (self.clone(), data.clone());
-        off_the_workers(move || {
+        run_blocking(move || {
             let _saving = clock.saving.lock();
             let current = clock.with(|time, local| time.checkpoint(local));
             current.map_or(Ok(()), |current| checkpoint::store(&data, current))
@@ -95,7 +95,7 @@ impl ClusterClock {
         &self.local
     }
 
-    fn with<T>(&self, call: impl FnOnce(&mut ClusterTime, Clocks) -> T) -> T {
+    fn with<T>(&self, call: impl FnOnce(&mut ClusterTime, LocalClocks) -> T) -> T {
         call(&mut self.state.lock().time, read(&self.local))
     }
 }
@@ -107,6 +107,6 @@ impl TimeProvider for ClusterClock {
     }
 }
 
-fn read(clock: &Clock) -> Clocks {
-    Clocks { wall: clock.now(), monotonic: clock.tick() }
+fn read(clock: &Clock) -> LocalClocks {
+    LocalClocks { wall: clock.now(), monotonic: clock.tick() }
 }

@@ -6,27 +6,27 @@ use revoq_credentials::cluster_time::SKEW_TOLERANCE_MS;
 use revoq_credentials::settings::format_duration;
 use tracing::{info, warn};
 
-use crate::plane::Plane;
+use crate::plane::ControlPlane;
 
 /// The minimum time between two warnings in the log.
 const LOG_INTERVAL_MS: u64 = 5 * 60_000;
 
 /// Logs the skew of this replica's clock, at a limited rate.
 #[derive(Default)]
-pub(super) struct SkewLog {
+pub(super) struct ClockSkewLogger {
     /// The monotonic time before which no further warning is logged.
     quiet_until: u64,
     /// The last line was a warning.
     has_warned: bool,
 }
 
-impl SkewLog {
-    pub(super) fn report(&mut self, plane: &Plane) {
+impl ClockSkewLogger {
+    pub(super) fn report(&mut self, plane: &ControlPlane) {
         let now = plane.clock.tick();
         match plane.own_clock_warning() {
             Some(warning) if now >= self.quiet_until => {
                 warn!(skew_ms = plane.clock.skew(), "{warning}");
-                *self = SkewLog { quiet_until: now + LOG_INTERVAL_MS, has_warned: true };
+                *self = ClockSkewLogger { quiet_until: now + LOG_INTERVAL_MS, has_warned: true };
             }
             None if std::mem::take(&mut self.has_warned) => info!("the clock agrees with cluster time again"),
             _ => {}
@@ -34,7 +34,7 @@ impl SkewLog {
     }
 }
 
-impl Plane {
+impl ControlPlane {
     /// One warning for each voter whose clock is skewed, with the remedy.
     pub(crate) fn clock_warnings(&self) -> Vec<String> {
         let own = self.own_clock_warning();

@@ -133,13 +133,13 @@ impl Args {
     }
 }
 
-pub(super) struct Value {
+pub(super) struct ConfigValue {
     origin: String,
     key: String,
     value: String,
 }
 
-impl Value {
+impl ConfigValue {
     fn wrong(&self, remedy: impl Into<String>) -> Error {
         // A malformed token is still a secret.
         let hidden = ["join.token", "secret", "broker_secret"].contains(&self.key.as_str());
@@ -157,21 +157,25 @@ pub(super) fn load(args: &Args, variable: impl Fn(&str) -> Option<String>) -> Re
     for key in KEYS {
         let name = format!("{ENVIRONMENT_PREFIX}{}", key.replace('.', "_").to_uppercase());
         if let Some(value) = variable(&name) {
-            values.push(Value { origin: format!("environment variable {name}"), key: key.to_owned(), value });
+            values.push(ConfigValue {
+                origin: format!("environment variable {name}"),
+                key: key.to_owned(),
+                value,
+            });
         }
     }
     for (key, value) in args.flags() {
         if let Some(value) = value {
             let origin = format!("flag --{}", key.replace(['.', '_'], "-"));
-            values.push(Value { origin, key: key.to_owned(), value: value.clone() });
+            values.push(ConfigValue { origin, key: key.to_owned(), value: value.clone() });
         }
     }
     build(args, &values)
 }
 
-fn build(args: &Args, values: &[Value]) -> Result<Config, Error> {
+fn build(args: &Args, values: &[ConfigValue]) -> Result<Config, Error> {
     let mut config = Config::new(String::new(), PathBuf::new());
-    take(&mut config, values)?;
+    apply(&mut config, values)?;
     let missing = |key: &str, remedy: &str| {
         let origin =
             args.config.as_ref().map_or("configuration".to_owned(), |path| path.display().to_string());
@@ -195,12 +199,12 @@ fn build(args: &Args, values: &[Value]) -> Result<Config, Error> {
 }
 
 /// Applies `values` in order.
-pub(super) fn take(config: &mut Config, values: &[Value]) -> Result<(), Error> {
+pub(super) fn apply(config: &mut Config, values: &[ConfigValue]) -> Result<(), Error> {
     let mut each = values.iter();
     each.try_for_each(|value| config.set(&value.key, &value.value).map_err(|remedy| value.wrong(remedy)))
 }
 
-pub(super) fn file(path: &Path) -> Result<Vec<Value>, Error> {
+pub(super) fn file(path: &Path) -> Result<Vec<ConfigValue>, Error> {
     let wrong = |problem| Error::ConfigFile { path: path.to_owned(), problem };
     let content = input::read(path).map_err(Error::file(path))?;
     let text = input::text(&content).map_err(|error| wrong(error.to_string()))?;
@@ -210,14 +214,19 @@ pub(super) fn file(path: &Path) -> Result<Vec<Value>, Error> {
     Ok(values)
 }
 
-fn flatten(origin: &str, prefix: &str, table: &toml::Table, values: &mut Vec<Value>) -> Result<(), Error> {
+fn flatten(
+    origin: &str,
+    prefix: &str,
+    table: &toml::Table,
+    values: &mut Vec<ConfigValue>,
+) -> Result<(), Error> {
     for (key, value) in table {
         let key = format!("{prefix}{key}");
         if let toml::Value::Table(inner) = value {
             flatten(origin, &format!("{key}."), inner, values)?;
             continue;
         }
-        let value = Value { origin: origin.to_owned(), key, value: plain(value) };
+        let value = ConfigValue { origin: origin.to_owned(), key, value: plain(value) };
         if !KEYS.contains(&value.key.as_str()) {
             return Err(value.wrong(format!("no such key; the keys are {}", KEYS.join(", "))));
         }

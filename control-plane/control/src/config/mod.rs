@@ -12,8 +12,8 @@ use revoq_proto::client::check_address;
 use revoq_proto::listen::{everywhere, present};
 use revoq_proto::secret::Secret;
 
+use crate::bootstrap::Roster;
 use crate::error::Error;
-use crate::founding::Roster;
 
 pub use layers::{Args, ENVIRONMENT_PREFIX};
 
@@ -188,7 +188,7 @@ impl Config {
 
     /// Applies a file, which may be partial. Call [`Config::check`] afterwards to validate the result.
     pub fn read(&mut self, file: &Path) -> Result<(), Error> {
-        layers::take(self, &layers::file(file)?)
+        layers::apply(self, &layers::file(file)?)
     }
 
     /// Checks the constraints between values.

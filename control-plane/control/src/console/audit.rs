@@ -7,19 +7,19 @@ use revoq_proto::v1;
 use revoq_view::AuditEntry;
 use serde::Deserialize;
 
-use super::answer::{Answer, Query, answer};
-use super::layout::{Place, page as render_page};
-use super::signed_in::SignedIn;
+use super::layout::{MenuItem, page as render_page};
+use super::response::{HtmlResult, Query, html_response};
+use super::signed_in::ConsoleSession;
 use super::{Console, Problem, link, parts};
 use crate::access::Caller;
 
 const ROWS: usize = 50;
 /// The maximum number of entries that the console verifies. `revoqctl audit verify` covers the whole log.
 const VERIFIED_MAX: u64 = 100_000;
-const PAGE: usize = 1_000;
+const VERIFY_PAGE_SIZE: usize = 1_000;
 
 #[derive(Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct AuditPageQuery {
     /// A substring of the actor, action or subject.
     #[serde(default)]
     text: String,
@@ -29,14 +29,14 @@ pub(super) struct Wanted {
 
 pub(super) async fn page(
     State(console): State<Console>,
-    browser: SignedIn,
-    Query(Wanted { text, before }): Query<Wanted>,
-) -> Answer {
+    browser: ConsoleSession,
+    Query(AuditPageQuery { text, before }): Query<AuditPageQuery>,
+) -> HtmlResult {
     let found = console.api.operations.latest_audit(&browser.caller(), before, ROWS, text.trim()).await?;
     let older = found.until.to_string();
     let shown = found.entries.iter().map(|entry| AuditEntry::from(v1::AuditEntry::from(entry)));
-    answer(render_page(
-        Place::Audit,
+    html_response(render_page(
+        MenuItem::Audit,
         "Audit",
         &browser,
         html! {
@@ -83,7 +83,7 @@ pub(super) fn subject(subject: &str) -> Markup {
 }
 
 /// Verifies the hash chain of the newest entries.
-pub(super) async fn verify(State(console): State<Console>, browser: SignedIn) -> Answer {
+pub(super) async fn verify(State(console): State<Console>, browser: ConsoleSession) -> HtmlResult {
     if matches!(browser.caller(), Caller::Administrator { tenant: Some(_), .. }) {
         let text = "Verification requires cluster-wide access, because the hash chain spans all tenants.";
         return Err(Problem::new(axum::http::StatusCode::FORBIDDEN, text));
@@ -93,9 +93,9 @@ pub(super) async fn verify(State(console): State<Console>, browser: SignedIn) ->
     let reader = console.api.operations.plane.stale_read()?;
     let first = last.saturating_sub(VERIFIED_MAX);
     let verified = tokio::task::spawn_blocking(move || {
-        let (mut verifier, mut after, mut hash) = (audit::Verifier::new(), first, audit::GENESIS);
+        let (mut verifier, mut after, mut hash) = (audit::AuditChainVerifier::new(), first, audit::GENESIS);
         while after < last {
-            let entries = query::audit(&reader, after, PAGE)?;
+            let entries = query::audit(&reader, after, VERIFY_PAGE_SIZE)?;
             if entries.is_empty() {
                 break;
             }
@@ -110,8 +110,8 @@ pub(super) async fn verify(State(console): State<Console>, browser: SignedIn) ->
         Ok::<_, crate::error::Error>(Ok((after, hash)))
     });
     let verified = verified.await.map_err(|error| crate::error::Error::Unavailable(error.to_string()))??;
-    answer(render_page(
-        Place::Audit,
+    html_response(render_page(
+        MenuItem::Audit,
         "Verify the audit log",
         &browser,
         html! {
@@ -127,7 +127,7 @@ pub(super) async fn verify(State(console): State<Console>, browser: SignedIn) ->
                     p { "Save this hash to prove later that the log up to this entry is unchanged. To verify the whole log, run:" }
                     pre { code { "revoqctl audit verify" } }
                 },
-                Err(fault) => p .problem role="alert" { (super::answer::sentence(&fault.to_string())) },
+                Err(fault) => p .problem role="alert" { (super::response::sentence(&fault.to_string())) },
             }
         },
     ))

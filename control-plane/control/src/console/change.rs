@@ -10,19 +10,19 @@ use revoq_proto::v1::settings_server::Settings as _;
 use revoq_view::{TransitionResult, plural};
 use serde::Deserialize;
 
-use super::answer::{Answer, Form, Query, answer};
-use super::layout::{Place, page as render_page};
-use super::signed_in::SignedIn;
+use super::layout::{MenuItem, page as render_page};
+use super::response::{Form, HtmlResult, Query, html_response};
+use super::signed_in::ConsoleSession;
 use super::{Console, Problem, fence, link, parts};
 use crate::access::Caller;
-use crate::api::ask;
+use crate::api::call_as;
 use crate::rest::Reason;
 
 /// A proposed change, from the query string.
 #[derive(Deserialize)]
-pub(super) struct Change {
+pub(super) struct ChangeQuery {
     transition: Transition,
-    kind: Kind,
+    kind: TargetKind,
     #[serde(default)]
     tenant: String,
     name: String,
@@ -30,7 +30,7 @@ pub(super) struct Change {
 
 /// The form fields that confirm a change.
 #[derive(Default, Deserialize)]
-pub(super) struct Decision {
+pub(super) struct ConfirmationForm {
     #[serde(default)]
     reason: Reason,
     #[serde(default)]
@@ -48,7 +48,7 @@ enum Transition {
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Kind {
+enum TargetKind {
     Device,
     Certificate,
     Password,
@@ -59,21 +59,21 @@ enum Kind {
 }
 
 /// Returns the URL of a change's preview page.
-pub(super) fn address(transition: &str, kind: &str, tenant: &str, name: &str) -> String {
+pub(super) fn preview_url(transition: &str, kind: &str, tenant: &str, name: &str) -> String {
     link::with("/change", &[("transition", transition), ("kind", kind), ("tenant", tenant), ("name", name)])
 }
 
-impl Kind {
+impl TargetKind {
     /// Returns the value of the `kind` query parameter.
     fn name(self) -> &'static str {
         match self {
-            Kind::Device => "device",
-            Kind::Certificate => "certificate",
-            Kind::Password => "password",
-            Kind::Token => "token",
-            Kind::Authority => "authority",
-            Kind::Tenant => "tenant",
-            Kind::Label => "label",
+            TargetKind::Device => "device",
+            TargetKind::Certificate => "certificate",
+            TargetKind::Password => "password",
+            TargetKind::Token => "token",
+            TargetKind::Authority => "authority",
+            TargetKind::Tenant => "tenant",
+            TargetKind::Label => "label",
         }
     }
 }
@@ -99,7 +99,7 @@ impl Transition {
     }
 
     /// Explains the consequence, for the preview page.
-    fn meaning(self) -> &'static str {
+    fn consequence(self) -> &'static str {
         match self {
             Transition::Suspend => "Affected clients are refused until you undo the suspension.",
             Transition::Reactivate => "Affected clients can connect again.",
@@ -111,17 +111,17 @@ impl Transition {
     }
 }
 
-impl Change {
+impl ChangeQuery {
     fn selector(&self) -> Result<Selector, Problem> {
         let (tenant, name) = (self.tenant.trim().to_owned(), self.name.clone());
         Ok(match self.kind {
-            Kind::Device => Selector::Device(v1::DeviceName { tenant, name }),
-            Kind::Certificate => Selector::CertificateId(name),
-            Kind::Password => Selector::Password(v1::PasswordName { tenant, username: name }),
-            Kind::Token => Selector::TokenId(name),
-            Kind::Authority => Selector::Authority(v1::AuthorityName { tenant, name }),
-            Kind::Tenant => Selector::Tenant(name),
-            Kind::Label => {
+            TargetKind::Device => Selector::Device(v1::DeviceName { tenant, name }),
+            TargetKind::Certificate => Selector::CertificateId(name),
+            TargetKind::Password => Selector::Password(v1::PasswordName { tenant, username: name }),
+            TargetKind::Token => Selector::TokenId(name),
+            TargetKind::Authority => Selector::Authority(v1::AuthorityName { tenant, name }),
+            TargetKind::Tenant => Selector::Tenant(name),
+            TargetKind::Label => {
                 let (key, value) = name.split_once('=').ok_or_else(|| {
                     Problem::new(StatusCode::BAD_REQUEST, "A label must have the form key=value.")
                 })?;
@@ -133,25 +133,25 @@ impl Change {
 
     fn subject(&self) -> String {
         match self.kind {
-            Kind::Device => self.name.clone(),
-            Kind::Certificate => format!("certificate {}", self.name),
-            Kind::Password => format!("the password of {}", self.name),
-            Kind::Token => format!("token {}", self.name),
-            Kind::Authority => format!("authority {}", self.name),
-            Kind::Tenant => format!("tenant {}", self.name),
-            Kind::Label => format!("all devices with label {}", self.name),
+            TargetKind::Device => self.name.clone(),
+            TargetKind::Certificate => format!("certificate {}", self.name),
+            TargetKind::Password => format!("the password of {}", self.name),
+            TargetKind::Token => format!("token {}", self.name),
+            TargetKind::Authority => format!("authority {}", self.name),
+            TargetKind::Tenant => format!("tenant {}", self.name),
+            TargetKind::Label => format!("all devices with label {}", self.name),
         }
     }
 
     /// Requests the change, or a dry run if there is no `decision`.
-    async fn ask(
+    async fn request(
         &self,
         console: &Console,
-        browser: &SignedIn,
-        decision: Option<Decision>,
+        browser: &ConsoleSession,
+        decision: Option<ConfirmationForm>,
     ) -> Result<v1::TransitionResponse, Problem> {
         let dry_run = decision.is_none();
-        let Decision { reason, comment } = decision.unwrap_or_default();
+        let ConfirmationForm { reason, comment } = decision.unwrap_or_default();
         let message = v1::TransitionRequest {
             transition: self.transition.wire().into(),
             selector: Some(v1::Selector { selector: Some(self.selector()?) }),
@@ -159,7 +159,7 @@ impl Change {
             comment: comment.trim().to_owned(),
             dry_run,
         };
-        Ok(ask(browser.caller_in(&self.tenant)?, message, |request| console.api.ensure_state(request))
+        Ok(call_as(browser.caller_in(&self.tenant)?, message, |request| console.api.ensure_state(request))
             .await?)
     }
 }
@@ -167,38 +167,38 @@ impl Change {
 /// Previews the effect of a change.
 pub(super) async fn page(
     State(console): State<Console>,
-    browser: SignedIn,
+    browser: ConsoleSession,
     headers: HeaderMap,
-    Query(change): Query<Change>,
-) -> Answer {
-    let rehearsed = change.ask(&console, &browser, None).await;
-    let can_go_on = match &rehearsed {
+    Query(change): Query<ChangeQuery>,
+) -> HtmlResult {
+    let preview = change.request(&console, &browser, None).await;
+    let can_continue = match &preview {
         Ok(_) => true,
         // An unresponsive broker node must not block the change.
         Err(problem) => problem.status == StatusCode::SERVICE_UNAVAILABLE,
     };
     let (verb, subject) = (change.transition.verb(), change.subject());
     let cuts = change.transition != Transition::Reactivate;
-    let suspension = address("suspend", change.kind.name(), &change.tenant, &change.name);
+    let suspension = preview_url("suspend", change.kind.name(), &change.tenant, &change.name);
     let content = html! {
-        @match rehearsed {
-            Ok(rehearsed) => (effect(&change, rehearsed)),
-            Err(problem) => (problem.part()),
+        @match preview {
+            Ok(preview) => (effect(&change, preview)),
+            Err(problem) => (problem.render_fragment()),
         }
-        @if can_go_on {
-            p { (change.transition.meaning()) }
+        @if can_continue {
+            p { (change.transition.consequence()) }
             @if change.transition == Transition::Revoke {
                 p { "For a temporary hold, " a href=(suspension) { "suspend it" } " instead." }
             }
-            @if cuts { (bound(&console, browser.caller()).await?) }
+            @if cuts { (render_delay_notice(&console, browser.caller()).await?) }
             (form(change.transition, &back(&headers)))
         }
     };
-    answer(render_page(Place::Devices, &format!("{verb} {subject}?"), &browser, content))
+    html_response(render_page(MenuItem::Devices, &format!("{verb} {subject}?"), &browser, content))
 }
 
-fn effect(change: &Change, rehearsed: v1::TransitionResponse) -> Markup {
-    let done = TransitionResult::new(String::new(), String::new(), "credential", true, rehearsed);
+fn effect(change: &ChangeQuery, preview: v1::TransitionResponse) -> Markup {
+    let done = TransitionResult::new(String::new(), String::new(), "credential", true, preview);
     let total = done.sessions.iter().map(|node| node.sessions).sum::<u64>();
     let rows = done.sessions.iter().map(|node| [parts::cell(&node.node_name), parts::cell(node.sessions)]);
     let verb =
@@ -222,9 +222,9 @@ fn effect(change: &Change, rehearsed: v1::TransitionResponse) -> Markup {
 }
 
 /// Explains how long the change can take to become effective everywhere.
-async fn bound(console: &Console, caller: Caller) -> Result<Markup, Problem> {
+async fn render_delay_notice(console: &Console, caller: Caller) -> Result<Markup, Problem> {
     let settings =
-        ask(caller, v1::ListSettingsRequest {}, |request| console.api.list(request)).await?.settings;
+        call_as(caller, v1::ListSettingsRequest {}, |request| console.api.list(request)).await?.settings;
     let value = |key: &str| settings.iter().find(|one| one.key == key).map_or("", |one| one.value.as_str());
     let (lease, grace) = (value("lease"), value("stale_grace"));
     Ok(html! {
@@ -270,13 +270,13 @@ fn back(headers: &HeaderMap) -> String {
 }
 
 /// Makes the change and shows its fence.
-pub(super) async fn make(
+pub(super) async fn apply(
     State(console): State<Console>,
-    browser: SignedIn,
-    Query(change): Query<Change>,
-    Form(decision): Form<Decision>,
+    browser: ConsoleSession,
+    Query(change): Query<ChangeQuery>,
+    Form(decision): Form<ConfirmationForm>,
 ) -> Result<Response, Problem> {
-    let done = change.ask(&console, &browser, Some(decision)).await?;
+    let done = change.request(&console, &browser, Some(decision)).await?;
     if done.warnings.is_empty() {
         return Ok(Redirect::to(&format!("/fences/{}", done.revision)).into_response());
     }

@@ -8,16 +8,16 @@ use revoq_proto::{pem, v1};
 use revoq_view::{Authority, Certificate, Setting};
 use serde::Deserialize;
 
-use super::answer::{Answer, Path, Query, answer};
-use super::layout::{Place, page as render_page};
-use super::signed_in::SignedIn;
+use super::layout::{MenuItem, page as render_page};
+use super::response::{HtmlResult, Path, Query, html_response};
+use super::signed_in::ConsoleSession;
 use super::{Console, Problem, change, link, parts};
-use crate::api::ask;
+use crate::api::call_as;
 
 const ROWS: u32 = 50;
 
 #[derive(Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct CredentialsPageQuery {
     #[serde(default)]
     tenant: String,
     #[serde(default)]
@@ -28,19 +28,19 @@ pub(super) struct Wanted {
 
 pub(super) async fn page(
     State(console): State<Console>,
-    browser: SignedIn,
-    Query(wanted): Query<Wanted>,
-) -> Answer {
+    browser: ConsoleSession,
+    Query(wanted): Query<CredentialsPageQuery>,
+) -> HtmlResult {
     let tenants = console.tenants(&browser, &wanted.tenant).await?;
     let list = |request| v1::authorities_server::Authorities::list(&console.api, request);
     let message = v1::ListAuthoritiesRequest { tenant: tenants.current.clone() };
-    let authorities = ask(browser.caller(), message, list).await?.authorities;
+    let authorities = call_as(browser.caller(), message, list).await?.authorities;
     let authorities: Vec<_> = authorities.into_iter().map(Authority::from).collect();
     let settings = |request| v1::settings_server::Settings::list(&console.api, request);
-    let settings = ask(browser.caller(), v1::ListSettingsRequest {}, settings).await?.settings;
+    let settings = call_as(browser.caller(), v1::ListSettingsRequest {}, settings).await?.settings;
     let required = settings.into_iter().map(Setting::from).find(|one| one.key == "client_certificate");
-    answer(render_page(
-        Place::Credentials,
+    html_response(render_page(
+        MenuItem::Credentials,
         "Credentials",
         &browser,
         html! {
@@ -52,11 +52,11 @@ pub(super) async fn page(
                     a .button href=(link::with("/issue", &[("tenant", &tenants.current)])) { "Issue a certificate" }
                 }
             }
-            @if let Some(setting) = &required { (switch(setting)) }
+            @if let Some(setting) = &required { (render_certificate_requirement(setting)) }
             section {
                 h2 { "Certificates" }
                 form .filter {
-                    (tenants.choice())
+                    (tenants.render_field())
                     label {
                         "State"
                         select name="state" {
@@ -69,7 +69,7 @@ pub(super) async fn page(
             }
             section {
                 h2 { "Authorities" }
-                (listed(&authorities))
+                (render_authorities(&authorities))
             }
         },
     ))
@@ -86,9 +86,9 @@ const STATES: [(&str, v1::State); 5] = [
 /// Renders a page of certificates, newest first.
 async fn certificates(
     console: &Console,
-    browser: &SignedIn,
+    browser: &ConsoleSession,
     tenant: &str,
-    wanted: &Wanted,
+    wanted: &CredentialsPageQuery,
 ) -> Result<Markup, Problem> {
     let state =
         STATES.iter().find(|(name, _)| *name == wanted.state).map_or(v1::State::Unspecified, |found| found.1);
@@ -100,10 +100,10 @@ async fn certificates(
         ..Default::default()
     };
     let list = |request| v1::certificates_server::Certificates::list(&console.api, request);
-    let found = ask(browser.caller(), message, list).await?;
+    let found = call_as(browser.caller(), message, list).await?;
     let all: Vec<_> = found.certificates.into_iter().map(Certificate::from).collect();
     let rows = all.iter().map(|one| {
-        let address = |transition| change::address(transition, "certificate", &one.tenant, &one.id);
+        let address = |transition| change::preview_url(transition, "certificate", &one.tenant, &one.id);
         let change = html! {
             @match one.state.as_str() {
                 "active" | "inactive" => a href=(address("suspend")) { "Suspend" },
@@ -127,7 +127,7 @@ async fn certificates(
 }
 
 /// Renders links instead of a form, so that a value's effect is previewed before it is set.
-fn switch(setting: &Setting) -> Markup {
+fn render_certificate_requirement(setting: &Setting) -> Markup {
     html! {
         section {
             h2 { "Client certificates" }
@@ -143,9 +143,9 @@ fn switch(setting: &Setting) -> Markup {
     }
 }
 
-fn listed(authorities: &[Authority]) -> Markup {
+fn render_authorities(authorities: &[Authority]) -> Markup {
     let rows = authorities.iter().map(|one| {
-        let address = |transition| change::address(transition, "authority", &one.tenant, &one.name);
+        let address = |transition| change::preview_url(transition, "authority", &one.tenant, &one.name);
         let file = format!("/root/{}/{}/ca.pem", link::escaped(&one.tenant), link::escaped(&one.name));
         [
             parts::cell(&one.name),
@@ -176,15 +176,15 @@ fn listed(authorities: &[Authority]) -> Markup {
 /// broker nodes.
 pub(super) async fn root(
     State(console): State<Console>,
-    browser: SignedIn,
+    browser: ConsoleSession,
     Path((tenant, name)): Path<(String, String)>,
 ) -> Result<impl IntoResponse, Problem> {
     let der = if (tenant.as_str(), name.as_str()) == ("-", "-") {
         let root = |request| v1::cluster_server::Cluster::root(&console.api, request);
-        ask(browser.caller(), v1::ClusterRootRequest {}, root).await?.certificate
+        call_as(browser.caller(), v1::ClusterRootRequest {}, root).await?.certificate
     } else {
         let root = |request| v1::authorities_server::Authorities::root(&console.api, request);
-        ask(browser.caller(), v1::AuthorityName { tenant, name }, root).await?.certificate
+        call_as(browser.caller(), v1::AuthorityName { tenant, name }, root).await?.certificate
     };
     if der.is_empty() {
         return Err(Problem::new(StatusCode::NOT_FOUND, "There is no such authority."));

@@ -8,41 +8,41 @@ use maud::{Markup, html};
 use revoq_credentials::Role;
 use revoq_proto::v1;
 use revoq_proto::v1::selector::Selector;
-use revoq_view::{Device, DeviceDetails, Explanation, Refusal, SessionList, Timestamp};
+use revoq_view::{CredentialExplanation, Device, DeviceDetails, Refusal, SessionList, Timestamp};
 
-use super::answer::{Answer, Path, answer};
-use super::layout::{Place, page as render_page};
-use super::signed_in::SignedIn;
-use super::why::why;
+use super::connection_status::explain_status;
+use super::layout::{MenuItem, page as render_page};
+use super::response::{HtmlResult, Path, html_response};
+use super::signed_in::ConsoleSession;
 use super::{Console, Problem, change, link, live, parts};
 use crate::access::{Caller, has_role};
-use crate::api::ask;
+use crate::api::call_as;
 use crate::error::Error;
 
-const SESSIONS: u32 = 20;
+const SESSIONS_SHOWN: u32 = 20;
 /// The number of refusals fetched per broker node, across all devices of the tenant.
-const REFUSALS: u32 = 500;
+const REFUSALS_FETCHED: u32 = 500;
 const REFUSALS_SHOWN: usize = 5;
 
 pub(super) async fn page(
     State(console): State<Console>,
-    browser: SignedIn,
+    browser: ConsoleSession,
     Path((tenant, name)): Path<(String, String)>,
-) -> Answer {
-    let now = device(&console, &browser.caller(), (&tenant, &name), live::AT_ONCE).await?;
+) -> HtmlResult {
+    let now = device(&console, &browser.caller(), (&tenant, &name), live::INITIAL_RENDER_TIMEOUT).await?;
     let follow = format!("/live{}", link::device(&tenant, &name));
-    answer(render_page(Place::Devices, &name, &browser, html! { div data-live=(follow) { (now) } }))
+    html_response(render_page(MenuItem::Devices, &name, &browser, html! { div data-live=(follow) { (now) } }))
 }
 
 pub(super) async fn live(
     State(console): State<Console>,
-    browser: SignedIn,
+    browser: ConsoleSession,
     Path((tenant, name)): Path<(String, String)>,
 ) -> Response {
     let (caller, of) = (browser.caller(), console.clone());
-    live::follow(console, browser, move || {
+    live::stream_fragment(console, browser, move || {
         let (caller, console, tenant, name) = (caller.clone(), of.clone(), tenant.clone(), name.clone());
-        async move { Ok((device(&console, &caller, (&tenant, &name), live::ALL).await?, true)) }
+        async move { Ok((device(&console, &caller, (&tenant, &name), live::NO_TIMEOUT).await?, true)) }
     })
 }
 
@@ -50,22 +50,25 @@ async fn device(
     console: &Console,
     caller: &Caller,
     (tenant, name): (&str, &str),
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Markup, Problem> {
     let named = v1::DeviceName { tenant: tenant.to_owned(), name: name.to_owned() };
     let show = |request| v1::devices_server::Devices::show(&console.api, request);
-    let found = ask(caller.clone(), named.clone(), show).await?;
+    let found = call_as(caller.clone(), named.clone(), show).await?;
     let Some(device) = DeviceDetails::new(found) else {
         return Err(Problem::new(axum::http::StatusCode::NOT_FOUND, "There is no such device."));
     };
     let selector = Some(v1::Selector { selector: Some(Selector::Device(named)) });
-    let message = v1::ListSessionsRequest { selector, limit: SESSIONS, ..Default::default() };
+    let message = v1::ListSessionsRequest { selector, limit: SESSIONS_SHOWN, ..Default::default() };
     let list = |request| v1::sessions_server::Sessions::list(&console.api, request);
     let refused = |request| v1::sessions_server::Sessions::refused(&console.api, request);
     let scoped = caller.clone().limited_to(tenant.parse().ok());
     let (sessions, refused) = tokio::join!(
-        live::within(patience, ask(caller.clone(), message, list)),
-        live::within(patience, ask(scoped, v1::ListRefusalsRequest { limit: REFUSALS }, refused)),
+        live::with_timeout(timeout, call_as(caller.clone(), message, list)),
+        live::with_timeout(
+            timeout,
+            call_as(scoped, v1::ListRefusalsRequest { limit: REFUSALS_FETCHED }, refused)
+        ),
     );
     let sessions = sessions?.map(SessionList::from);
     let is_its = |refusal: &v1::Refusal| refusal.tenant == tenant && refusal.device == name;
@@ -75,7 +78,7 @@ async fn device(
     let asked = || (false, "Checking the connection status …".to_owned());
     let (of, named) = (tenant.parse().map_err(Error::from)?, name.parse().map_err(Error::from)?);
     let verdicts = console.api.operations.device_verdicts(caller, of, named).await?;
-    let why = |sessions| why((&device.device.state, &verdicts), sessions, refused.first(), now);
+    let why = |sessions| explain_status((&device.device.state, &verdicts), sessions, refused.first(), now);
     let (is_connected, sentence) = sessions.as_ref().map_or_else(asked, why);
     Ok(html! {
         p .why .on[is_connected] role="status" { (sentence) }
@@ -89,7 +92,7 @@ async fn device(
 }
 
 fn actions(device: &Device) -> Markup {
-    let change = |transition| change::address(transition, "device", &device.tenant, &device.name);
+    let change = |transition| change::preview_url(transition, "device", &device.tenant, &device.name);
     html! {
         p .actions {
             @if device.state == "active" {
@@ -125,7 +128,7 @@ fn credentials(device: &DeviceDetails) -> Markup {
     let tenant = &device.device.tenant;
     let row =
         |kind: &str, name: &str, (own, above): (&str, Option<&String>), [used, ends]: [Timestamp; 2]| {
-            let address = |transition| change::address(transition, kind, tenant, name);
+            let address = |transition| change::preview_url(transition, kind, tenant, name);
             let change = html! {
                 @match own {
                     "active" | "inactive" => a href=(address("suspend")) { "Suspend" },
@@ -166,7 +169,7 @@ async fn checks(console: &Console, caller: &Caller, device: &DeviceDetails) -> R
     };
     let selector = v1::Selector { selector: Some(Selector::CertificateId(latest.id.clone())) };
     let explain = |request| v1::certificates_server::Certificates::explain(&console.api, request);
-    let explained = Explanation::from(ask(caller.clone(), selector, explain).await?);
+    let explained = CredentialExplanation::from(call_as(caller.clone(), selector, explain).await?);
     let rows = explained.checks.iter().map(|check| {
         let passed = parts::state(if check.passed { "ok" } else { "refused" });
         [parts::short(&check.subject), parts::cell(&check.finding), passed]

@@ -7,16 +7,16 @@ use revoq_proto::v1::devices_server::Devices as _;
 use revoq_view::Device;
 use serde::Deserialize;
 
-use super::answer::{Answer, Query, answer};
-use super::layout::{Place, page as render_page};
-use super::signed_in::SignedIn;
+use super::layout::{MenuItem, page as render_page};
+use super::response::{HtmlResult, Query, html_response};
+use super::signed_in::ConsoleSession;
 use super::{Console, link, parts};
-use crate::api::ask;
+use crate::api::call_as;
 
 const ROWS: u32 = 100;
 
 #[derive(Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct DevicesPageQuery {
     #[serde(default)]
     tenant: String,
     #[serde(default)]
@@ -27,9 +27,9 @@ pub(super) struct Wanted {
 
 pub(super) async fn page(
     State(console): State<Console>,
-    browser: SignedIn,
-    Query(Wanted { tenant, label, cursor }): Query<Wanted>,
-) -> Answer {
+    browser: ConsoleSession,
+    Query(DevicesPageQuery { tenant, label, cursor }): Query<DevicesPageQuery>,
+) -> HtmlResult {
     let tenants = console.tenants(&browser, &tenant).await?;
     let wanted = label.trim();
     let wanted = (!wanted.is_empty()).then(|| {
@@ -42,7 +42,7 @@ pub(super) async fn page(
         page_size: ROWS,
         page_token: cursor,
     };
-    let found = ask(browser.caller(), message, |request| console.api.list(request)).await?;
+    let found = call_as(browser.caller(), message, |request| console.api.list(request)).await?;
     let devices: Vec<_> = found.devices.into_iter().map(Device::from).collect();
     let rows = devices.iter().map(|device| {
         let labels = device.labels.iter().map(|(key, value)| format!("{key}={value}"));
@@ -59,13 +59,13 @@ pub(super) async fn page(
             parts::time(device.created),
         ]
     });
-    answer(render_page(
-        Place::Devices,
+    html_response(render_page(
+        MenuItem::Devices,
         "Devices",
         &browser,
         html! {
             form .filter {
-                (tenants.choice())
+                (tenants.render_field())
                 label { "Label" input name="label" value=(label) placeholder="site=north" maxlength="256"; }
                 button { "Show" }
             }

@@ -10,46 +10,46 @@ use revoq_proto::v1;
 use revoq_proto::v1::credentials_server::Credentials as _;
 use revoq_view::{AuditEntry, Fence, FenceNode, plural};
 
-use super::answer::{Answer, Path, answer};
-use super::layout::{Place, page as render_page};
-use super::signed_in::SignedIn;
+use super::layout::{MenuItem, page as render_page};
+use super::response::{HtmlResult, Path, html_response};
+use super::signed_in::ConsoleSession;
 use super::{Console, Problem, audit, live, parts};
 use crate::access::Caller;
-use crate::api::ask;
+use crate::api::call_as;
 
 pub(super) async fn page(
     State(console): State<Console>,
-    browser: SignedIn,
+    browser: ConsoleSession,
     Path(revision): Path<u64>,
-) -> Answer {
+) -> HtmlResult {
     with_warnings(&console, &browser, revision, &[]).await
 }
 
 /// Renders the fence page, with the warnings of the change that was just made at the top.
 pub(super) async fn with_warnings(
     console: &Console,
-    browser: &SignedIn,
+    browser: &ConsoleSession,
     revision: u64,
     warnings: &[String],
-) -> Answer {
+) -> HtmlResult {
     let caller = browser.caller();
     let changes = console.api.operations.audit_at(&caller, Revision(revision)).await?;
     let changes: Vec<_> = changes.iter().map(|entry| AuditEntry::from(v1::AuditEntry::from(entry))).collect();
-    let (now, goes_on) = fence(console, &caller, revision).await?;
-    let follow = goes_on.then(|| format!("/live/fences/{revision}"));
-    answer(render_page(
-        Place::Audit,
+    let (now, is_in_progress) = fence(console, &caller, revision).await?;
+    let follow = is_in_progress.then(|| format!("/live/fences/{revision}"));
+    html_response(render_page(
+        MenuItem::Audit,
         &format!("Revision {revision}"),
         browser,
         html! {
             (parts::warnings(warnings))
-            @for change in &changes { (what(change)) }
+            @for change in &changes { (render_change(change)) }
             div data-live=[follow] { (now) }
         },
     ))
 }
 
-fn what(change: &AuditEntry) -> Markup {
+fn render_change(change: &AuditEntry) -> Markup {
     html! {
         p .lead { (change.actor) ": " (change.action) " " (audit::subject(&change.subject)) }
         p { (parts::time(change.time)) @if !change.detail.is_empty() { ". " (change.detail) } }
@@ -58,11 +58,11 @@ fn what(change: &AuditEntry) -> Markup {
 
 pub(super) async fn live(
     State(console): State<Console>,
-    browser: SignedIn,
+    browser: ConsoleSession,
     Path(revision): Path<u64>,
 ) -> Response {
     let (caller, of) = (browser.caller(), console.clone());
-    live::follow(console, browser, move || {
+    live::stream_fragment(console, browser, move || {
         let (caller, console) = (caller.clone(), of.clone());
         async move { fence(&console, &caller, revision).await }
     })
@@ -71,7 +71,7 @@ pub(super) async fn live(
 /// Renders the current state of a fence. Also returns whether it is still in progress.
 async fn fence(console: &Console, caller: &Caller, revision: u64) -> Result<(Markup, bool), Problem> {
     let asked = v1::FenceRequest { revision };
-    let mut updates = ask(caller.clone(), asked, |request| console.api.fence(request)).await?;
+    let mut updates = call_as(caller.clone(), asked, |request| console.api.fence(request)).await?;
     let update = updates.next().await.transpose()?;
     let update = update.ok_or_else(|| {
         Problem::new(
@@ -79,24 +79,24 @@ async fn fence(console: &Console, caller: &Caller, revision: u64) -> Result<(Mar
             "The control plane is changing leader. This page retries automatically.",
         )
     })?;
-    let goes_on = !update.complete;
+    let is_in_progress = !update.complete;
     let fence = Fence::from(update);
     let rows = fence.nodes.iter().map(row);
     let heads = ["Broker node", "State", "Sessions cut", "Confirmed after", "Until"];
     let markup = html! {
-        p .why .on[fence.effective] #fence role="status" { (sentence(&fence, goes_on)) }
+        p .why .on[fence.effective] #fence role="status" { (sentence(&fence, is_in_progress)) }
         @if !fence.nodes.is_empty() { (parts::table("Broker nodes", heads, rows)) }
     };
-    Ok((markup, goes_on))
+    Ok((markup, is_in_progress))
 }
 
-fn sentence(fence: &Fence, goes_on: bool) -> String {
+fn sentence(fence: &Fence, is_in_progress: bool) -> String {
     let (nodes, unsettled) = (fence.nodes.len() as u64, fence.unsettled() as u64);
     let cut = fence.nodes.iter().map(|node| node.sessions_cut).sum::<u64>();
     match (nodes, unsettled) {
         (0, _) => "Effective: the cluster has no broker nodes.".to_owned(),
         (_, 0) => format!("Effective everywhere: {} cut.", plural(cut, "session")),
-        _ if goes_on => format!("Waiting for {unsettled} of {}.", plural(nodes, "broker node")),
+        _ if is_in_progress => format!("Waiting for {unsettled} of {}.", plural(nodes, "broker node")),
         _ => format!(
             "Not confirmed by {}, which may keep serving sessions while unreachable.",
             plural(unsettled, "broker node")

@@ -41,7 +41,7 @@ pub(super) async fn guard(State(console): State<Console>, request: Request, next
 fn check(hosts: &[String], method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let host = text(header::HOST).and_then(|host| host.parse::<Authority>().ok());
-    let Some(host) = host.filter(|host| is_ours(hosts, host.host())) else {
+    let Some(host) = host.filter(|host| is_allowed_host(hosts, host.host())) else {
         let remedy = "The console does not accept this host name. Add it to `console_hosts` in the \
                       configuration of each replica, or open the console through localhost.";
         return Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, remedy));
@@ -56,7 +56,7 @@ fn check(hosts: &[String], method: &Method, headers: &HeaderMap) -> Result<(), P
     Err(Problem::new(StatusCode::FORBIDDEN, "Cross-site request rejected. Nothing was changed."))
 }
 
-fn is_ours(hosts: &[String], host: &str) -> bool {
+fn is_allowed_host(hosts: &[String], host: &str) -> bool {
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
     let without_port = |ours: &String| ours.parse::<Authority>().is_ok_and(|ours| ours.host() == host);
     let is_local =
@@ -68,7 +68,7 @@ fn is_ours(hosts: &[String], host: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn answer(method: &Method, host: &str, origin: Option<&str>) -> Option<StatusCode> {
+    fn rejection_status(method: &Method, host: &str, origin: Option<&str>) -> Option<StatusCode> {
         let mut headers = HeaderMap::new();
         headers.insert(header::HOST, host.parse().expect("a host"));
         if let Some(origin) = origin {
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn only_loopback_and_configured_hosts_are_accepted() {
         for host in ["localhost:1", "127.0.0.1:9442", "[::1]:9442", "revoq.example", "revoq.example:8443"] {
-            assert_eq!(answer(&Method::GET, host, None), None, "{host}");
+            assert_eq!(rejection_status(&Method::GET, host, None), None, "{host}");
         }
         for host in [
             "evil.example",
@@ -89,13 +89,17 @@ mod tests {
             "revoq.example.evil",
             "127.0.0.1.evil.example",
         ] {
-            assert_eq!(answer(&Method::GET, host, None), Some(StatusCode::MISDIRECTED_REQUEST), "{host}");
+            assert_eq!(
+                rejection_status(&Method::GET, host, None),
+                Some(StatusCode::MISDIRECTED_REQUEST),
+                "{host}"
+            );
         }
     }
 
     #[test]
     fn cross_origin_posts_are_rejected() {
-        let post = |origin| answer(&Method::POST, "localhost:9442", origin);
+        let post = |origin| rejection_status(&Method::POST, "localhost:9442", origin);
         assert_eq!(post(Some("https://localhost:9442")), None);
         for origin in [None, Some("null"), Some("https://evil.example"), Some("https://localhost:9443")] {
             assert_eq!(post(origin), Some(StatusCode::FORBIDDEN), "{origin:?}");

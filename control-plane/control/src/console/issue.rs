@@ -12,17 +12,17 @@ use revoq_proto::v1::cluster_server::Cluster as _;
 use revoq_view::Issued;
 use serde::Deserialize;
 
-use super::answer::{Answer, Form, Query, answer};
-use super::layout::{Place, page as render_page};
-use super::signed_in::SignedIn;
+use super::layout::{MenuItem, page as render_page};
+use super::response::{Form, HtmlResult, Query, html_response};
+use super::signed_in::ConsoleSession;
 use super::{Console, Problem, link, parts};
-use crate::api::ask;
+use crate::api::call_as;
 
 /// The minimum length of a PKCS#12 password. A shorter one offers no protection.
 const PASSWORD_CHARACTERS_MIN: usize = 8;
 
 #[derive(Deserialize)]
-pub(super) struct For {
+pub(super) struct IssueQuery {
     #[serde(default)]
     tenant: String,
     #[serde(default)]
@@ -30,7 +30,7 @@ pub(super) struct For {
 }
 
 #[derive(Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct IssueForm {
     tenant: String,
     device: String,
     #[serde(default)]
@@ -45,17 +45,17 @@ pub(super) struct Wanted {
 
 pub(super) async fn page(
     State(console): State<Console>,
-    browser: SignedIn,
-    Query(For { tenant, device }): Query<For>,
-) -> Answer {
+    browser: ConsoleSession,
+    Query(IssueQuery { tenant, device }): Query<IssueQuery>,
+) -> HtmlResult {
     let tenants = console.tenants(&browser, &tenant).await?;
-    answer(render_page(
-        Place::Devices,
+    html_response(render_page(
+        MenuItem::Devices,
         "Issue a certificate",
         &browser,
         html! {
             form .tall method="post" action="/issue" data-part="issued" {
-                (tenants.choice())
+                (tenants.render_field())
                 label { "Device" input name="device" value=(device) required maxlength="512"; }
                 label { "Valid for" input name="valid_for" placeholder="365d" pattern="[0-9. a-z]*" maxlength="32"; }
                 details {
@@ -75,32 +75,33 @@ pub(super) async fn page(
 
 pub(super) async fn issue(
     State(console): State<Console>,
-    browser: SignedIn,
+    browser: ConsoleSession,
     headers: HeaderMap,
-    Form(wanted): Form<Wanted>,
-) -> Answer {
-    let issued = files(&console, &browser, wanted).await?;
+    Form(form): Form<IssueForm>,
+) -> HtmlResult {
+    let issued = files(&console, &browser, form).await?;
     // The script inserts this fragment into the form's page, so a reload does not issue another certificate.
     if headers.contains_key("x-part") {
-        return answer(issued);
+        return html_response(issued);
     }
-    answer(render_page(Place::Devices, "Certificate issued", &browser, issued))
+    html_response(render_page(MenuItem::Devices, "Certificate issued", &browser, issued))
 }
 
-async fn files(console: &Console, browser: &SignedIn, wanted: Wanted) -> Result<Markup, Problem> {
-    let Wanted { tenant, device, valid_for, csr, password } = wanted;
+async fn files(console: &Console, browser: &ConsoleSession, form: IssueForm) -> Result<Markup, Problem> {
+    let IssueForm { tenant, device, valid_for, csr, password } = form;
     let device = device.trim().to_owned();
     check(&csr, &password)?;
     let ttl_ms = ttl(&valid_for)?;
     let response = if csr.trim().is_empty() {
         let message = v1::IssueCertificateRequest { tenant, device, ttl_ms, ..Default::default() };
-        ask(browser.caller(), message, |request| console.api.issue(request)).await?
+        call_as(browser.caller(), message, |request| console.api.issue(request)).await?
     } else {
         let csr = csr.into_bytes().into();
         let message = v1::SignCertificateRequest { tenant, device, ttl_ms, csr, ..Default::default() };
-        ask(browser.caller(), message, |request| console.api.sign(request)).await?
+        call_as(browser.caller(), message, |request| console.api.sign(request)).await?
     };
-    let root = ask(browser.caller(), v1::ClusterRootRequest {}, |request| console.api.root(request)).await?;
+    let root =
+        call_as(browser.caller(), v1::ClusterRootRequest {}, |request| console.api.root(request)).await?;
     let root = pem::encode(pem::CERTIFICATE, &root.certificate);
     let bundle = match password.is_empty() {
         true => None,
@@ -117,7 +118,7 @@ fn result(issued: &Issued, root: &str, bundle: Option<&[u8]>) -> Markup {
         section .issued {
             h2 { "Certificate for " a href=(link::device(&certificate.tenant, &certificate.device)) { (certificate.device) } }
             p { "Valid until " (parts::time(certificate.not_after)) "." }
-            @for remark in issued.remarks() { p { (super::answer::sentence(&remark)) } }
+            @for remark in issued.notes() { p { (super::response::sentence(&remark)) } }
             @if issued.key_pem.is_some() {
                 p .warning { "Save the private key now. It is not stored, and you cannot download it after leaving this page." }
             }

@@ -2,38 +2,38 @@
 
 use maud::{DOCTYPE, Markup, html};
 
-use super::signed_in::SignedIn;
+use super::signed_in::ConsoleSession;
 use crate::access::Caller;
 
 /// The pages in the menu.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
-    Now,
+pub(super) enum MenuItem {
+    Overview,
     Devices,
     Credentials,
     Nodes,
     Audit,
     Policies,
     Settings,
-    Access,
+    ApiTokens,
 }
 
-const MENU: [(Place, &str, &str); 8] = [
-    (Place::Now, "/", "Overview"),
-    (Place::Devices, "/devices", "Devices"),
-    (Place::Credentials, "/credentials", "Credentials"),
-    (Place::Nodes, "/nodes", "Nodes"),
-    (Place::Audit, "/audit", "Audit"),
-    (Place::Policies, "/policies", "Policies"),
-    (Place::Settings, "/settings", "Settings"),
-    (Place::Access, "/access", "API tokens"),
+const MENU: [(MenuItem, &str, &str); 8] = [
+    (MenuItem::Overview, "/", "Overview"),
+    (MenuItem::Devices, "/devices", "Devices"),
+    (MenuItem::Credentials, "/credentials", "Credentials"),
+    (MenuItem::Nodes, "/nodes", "Nodes"),
+    (MenuItem::Audit, "/audit", "Audit"),
+    (MenuItem::Policies, "/policies", "Policies"),
+    (MenuItem::Settings, "/settings", "Settings"),
+    (MenuItem::ApiTokens, "/access", "API tokens"),
 ];
 
 /// Renders a page with the header and the menu.
-pub(super) fn page(place: Place, title: &str, browser: &SignedIn, content: Markup) -> Markup {
+pub(super) fn page(place: MenuItem, title: &str, browser: &ConsoleSession, content: Markup) -> Markup {
     let caller = browser.caller();
     let is_bound = matches!(&caller, Caller::Administrator { tenant: Some(_), .. });
-    let has = |place: Place| !is_bound || !matches!(place, Place::Nodes);
+    let has = |place: MenuItem| !is_bound || !matches!(place, MenuItem::Nodes);
     let top = html! {
         header {
             a .brand href="/" { "Revoq" }
@@ -53,16 +53,16 @@ pub(super) fn page(place: Place, title: &str, browser: &SignedIn, content: Marku
             }
         }
     };
-    whole(title, top, content)
+    document(title, top, content)
 }
 
 /// Renders a page without navigation, for errors and signed-out visitors.
 pub(super) fn bare(title: &str, content: Markup) -> Markup {
-    whole(title, html! { header { a .brand href="/" { "Revoq" } } }, content)
+    document(title, html! { header { a .brand href="/" { "Revoq" } } }, content)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "callers pass temporaries")]
-fn whole(title: &str, top: Markup, content: Markup) -> Markup {
+fn document(title: &str, top: Markup, content: Markup) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {

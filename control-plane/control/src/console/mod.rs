@@ -3,29 +3,29 @@
 //! It makes no decisions of its own. Pages work without JavaScript, except for sign-in, charts and live
 //! updates. User-supplied text reaches a page only through `maud`, which escapes it.
 
-mod answer;
+mod api_tokens;
 mod audit;
 mod change;
+mod charts;
+mod connection_status;
 mod credentials;
 mod device;
 mod devices;
 mod fence;
-mod find;
 mod guard;
 mod issue;
 mod layout;
 mod link;
 mod live;
 mod nodes;
-mod now;
+mod overview;
 mod parts;
 mod policies;
-mod programs;
+mod response;
+mod search;
 mod settings;
 mod signed_in;
 mod tenants;
-mod values;
-mod why;
 
 use std::sync::Arc;
 
@@ -37,11 +37,11 @@ use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use tokio_util::sync::CancellationToken;
 
-use crate::access::Access;
+use crate::access::AccessControl;
 use crate::api::Api;
 use crate::metrics::Metrics;
-use answer::Problem;
-pub(crate) use live::Seats;
+pub(crate) use live::LiveStreamSlots;
+use response::Problem;
 
 /// The size limit of a request body. The largest form holds a signing request.
 const BODY_BYTES_MAX: usize = 256 * 1024;
@@ -50,29 +50,29 @@ const BODY_BYTES_MAX: usize = 256 * 1024;
 #[derive(Clone)]
 pub(crate) struct Console {
     pub(crate) api: Api,
-    pub(crate) access: Arc<Access>,
+    pub(crate) access: Arc<AccessControl>,
     pub(crate) metrics: Arc<Metrics>,
     /// The accepted host names besides loopback ones. See [`guard`].
     pub(crate) hosts: Arc<[String]>,
     /// The slots for live fragments.
-    pub(crate) seats: Seats,
+    pub(crate) live_slots: LiveStreamSlots,
     /// Ends the streams of live fragments.
     pub(crate) shutdown: CancellationToken,
 }
 
 pub(crate) fn router(console: Console) -> Router {
     Router::new()
-        .route("/", get(now::page))
-        .route("/live/now", get(now::live))
+        .route("/", get(overview::page))
+        .route("/live/now", get(overview::live))
         .route("/sign-in", get(signed_in::page).post(signed_in::sign_in))
         .route("/sign-out", post(signed_in::sign_out))
-        .route("/find", get(find::page))
+        .route("/find", get(search::page))
         .route("/devices", get(devices::page))
         .route("/devices/{tenant}/{name}", get(device::page))
         .route("/live/devices/{tenant}/{name}", get(device::live))
-        .route("/values/{tenant}/{name}", get(values::page))
-        .route("/live/values/{tenant}/{name}", get(values::live))
-        .route("/change", get(change::page).post(change::make))
+        .route("/values/{tenant}/{name}", get(charts::page))
+        .route("/live/values/{tenant}/{name}", get(charts::live))
+        .route("/change", get(change::page).post(change::apply))
         .route("/fences/{revision}", get(fence::page))
         .route("/live/fences/{revision}", get(fence::live))
         .route("/issue", get(issue::page).post(issue::issue))
@@ -83,9 +83,9 @@ pub(crate) fn router(console: Console) -> Router {
         .route("/audit/verify", get(audit::verify))
         .route("/policies", get(policies::page))
         .route("/settings", get(settings::page).post(settings::set))
-        .route("/settings/{key}", get(settings::rehearse))
-        .route("/access", get(programs::page).post(programs::create))
-        .route("/access/{name}/remove", post(programs::remove))
+        .route("/settings/{key}", get(settings::preview))
+        .route("/access", get(api_tokens::page).post(api_tokens::create))
+        .route("/access/{name}/remove", post(api_tokens::remove))
         .route("/console.css", get(async || asset("text/css", include_str!("style.css"))))
         .route("/console.js", get(async || asset("text/javascript", include_str!("script.js"))))
         .fallback(async || Problem::new(StatusCode::NOT_FOUND, "Page not found."))

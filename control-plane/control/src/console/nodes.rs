@@ -6,14 +6,15 @@ use revoq_proto::v1;
 use revoq_proto::v1::cluster_server::Cluster as _;
 use revoq_view::{Node, Status};
 
-use super::answer::{Answer, answer};
-use super::layout::{Place, page as render_page};
-use super::signed_in::SignedIn;
+use super::layout::{MenuItem, page as render_page};
+use super::response::{HtmlResult, html_response};
+use super::signed_in::ConsoleSession;
 use super::{Console, parts};
-use crate::api::ask;
+use crate::api::call_as;
 
-pub(super) async fn page(State(console): State<Console>, browser: SignedIn) -> Answer {
-    let status = ask(browser.caller(), v1::ClusterStatusRequest {}, |request| console.api.status(request));
+pub(super) async fn page(State(console): State<Console>, browser: ConsoleSession) -> HtmlResult {
+    let status =
+        call_as(browser.caller(), v1::ClusterStatusRequest {}, |request| console.api.status(request));
     let status = Status::from(status.await?);
     let of_kind = |kind: &str| status.nodes.iter().filter(|node| node.kind == kind).collect::<Vec<_>>();
     let (brokers, replicas) = (of_kind("broker"), of_kind("replica"));
@@ -43,8 +44,8 @@ pub(super) async fn page(State(console): State<Console>, browser: SignedIn) -> A
         let lag = member.lag.map_or("unknown".to_owned(), parts::grouped);
         [parts::cell(&member.group), parts::cell(&member.name), parts::state(&member.role), parts::cell(lag)]
     });
-    answer(render_page(
-        Place::Nodes,
+    html_response(render_page(
+        MenuItem::Nodes,
         "Nodes",
         &browser,
         html! {

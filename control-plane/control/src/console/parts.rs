@@ -6,9 +6,9 @@ use revoq_view::{Timestamp, time_span};
 use super::link;
 
 /// The number of digits shown of an abbreviated identifier.
-const DIGITS: usize = 8;
+const ABBREVIATED_DIGITS: usize = 8;
 /// The minimum number of hexadecimal digits that count as an identifier.
-const IDENTIFIER: usize = 32;
+const IDENTIFIER_DIGITS_MIN: usize = 32;
 
 /// Renders one of our messages, with backticked spans as code.
 pub(super) fn prose(text: &str) -> Markup {
@@ -30,8 +30,8 @@ pub(super) fn short(text: &str) -> Markup {
         @for (place, word) in text.split(' ').enumerate() {
             @if place > 0 { " " }
             @let digits = word.trim_start_matches("0x").trim_end_matches([',', ';', '.']);
-            @if digits.len() >= IDENTIFIER && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-                span title=(word) { (digits[..DIGITS]) "…" }
+            @if digits.len() >= IDENTIFIER_DIGITS_MIN && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+                span title=(word) { (digits[..ABBREVIATED_DIGITS]) "…" }
                 @if let Some(end) = word.strip_suffix([',', ';', '.']) { (word[end.len()..]) }
             } @else { (word) }
         }
@@ -127,7 +127,7 @@ pub(super) fn download(name: &str, content: &[u8]) -> Markup {
 /// Renders an alert for each Raft group that has no leader.
 pub(super) fn outages(status: &revoq_view::Status) -> Markup {
     html! {
-        @for outage in status.outages() { p .problem role="alert" { (prose(&super::answer::sentence(outage))) } }
+        @for outage in status.outages() { p .problem role="alert" { (prose(&super::response::sentence(outage))) } }
     }
 }
 

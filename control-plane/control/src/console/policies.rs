@@ -7,33 +7,33 @@ use revoq_proto::v1::policies_server::Policies as _;
 use revoq_view::Policy;
 use serde::Deserialize;
 
-use super::answer::{Answer, Query, answer};
-use super::layout::{Place, page as render_page};
-use super::signed_in::SignedIn;
+use super::layout::{MenuItem, page as render_page};
+use super::response::{HtmlResult, Query, html_response};
+use super::signed_in::ConsoleSession;
 use super::{Console, parts};
-use crate::api::ask;
+use crate::api::call_as;
 
 #[derive(Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct PoliciesQuery {
     #[serde(default)]
     tenant: String,
 }
 
 pub(super) async fn page(
     State(console): State<Console>,
-    browser: SignedIn,
-    Query(Wanted { tenant }): Query<Wanted>,
-) -> Answer {
+    browser: ConsoleSession,
+    Query(PoliciesQuery { tenant }): Query<PoliciesQuery>,
+) -> HtmlResult {
     let tenants = console.tenants(&browser, &tenant).await?;
     let message = v1::ListPoliciesRequest { tenant: tenants.current.clone() };
-    let policies = ask(browser.caller(), message, |request| console.api.list(request)).await?.policies;
+    let policies = call_as(browser.caller(), message, |request| console.api.list(request)).await?.policies;
     let policies: Vec<_> = policies.into_iter().map(Policy::from).collect();
-    answer(render_page(
-        Place::Policies,
+    html_response(render_page(
+        MenuItem::Policies,
         "Policies",
         &browser,
         html! {
-            (tenants.chooser())
+            (tenants.render_form())
             @if policies.is_empty() {
                 (parts::empty(
                     "This tenant has no policies, so its clients can publish and subscribe to any topic. To restrict them:",

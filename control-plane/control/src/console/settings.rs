@@ -8,17 +8,17 @@ use revoq_proto::v1::settings_server::Settings as _;
 use revoq_view::{Session, SessionList, Setting};
 use serde::Deserialize;
 
-use super::answer::{Answer, Form, Path, Query, answer};
-use super::layout::{Place, page as render_page};
-use super::signed_in::SignedIn;
+use super::layout::{MenuItem, page as render_page};
+use super::response::{Form, HtmlResult, Path, Query, html_response};
+use super::signed_in::ConsoleSession;
 use super::{Console, Problem, link, parts};
-use crate::api::ask;
+use crate::api::call_as;
 
 /// The maximum number of clients listed in a preview.
-const CLIENTS: u32 = 100;
+const CLIENTS_SHOWN: u32 = 100;
 
-pub(super) async fn page(State(console): State<Console>, browser: SignedIn) -> Answer {
-    let settings = ask(browser.caller(), v1::ListSettingsRequest {}, |request| console.api.list(request));
+pub(super) async fn page(State(console): State<Console>, browser: ConsoleSession) -> HtmlResult {
+    let settings = call_as(browser.caller(), v1::ListSettingsRequest {}, |request| console.api.list(request));
     let settings: Vec<_> = settings.await?.settings.into_iter().map(Setting::from).collect();
     let rows = settings.iter().map(|setting| {
         let value = html! {
@@ -30,8 +30,8 @@ pub(super) async fn page(State(console): State<Console>, browser: SignedIn) -> A
         let key = html! { code { (setting.key) } };
         [key, value, parts::cell(&setting.default), parts::prose(&setting.description)]
     });
-    answer(render_page(
-        Place::Settings,
+    html_response(render_page(
+        MenuItem::Settings,
         "Settings",
         &browser,
         parts::table("Settings", ["Setting", "Value", "Default", "Description"], rows),
@@ -39,24 +39,24 @@ pub(super) async fn page(State(console): State<Console>, browser: SignedIn) -> A
 }
 
 #[derive(Deserialize)]
-pub(super) struct Value {
+pub(super) struct SettingPreviewQuery {
     #[serde(default)]
     value: String,
 }
 
 /// Previews the effect of a value.
-pub(super) async fn rehearse(
+pub(super) async fn preview(
     State(console): State<Console>,
-    browser: SignedIn,
+    browser: ConsoleSession,
     Path(key): Path<String>,
-    Query(Value { value }): Query<Value>,
-) -> Answer {
+    Query(SettingPreviewQuery { value }): Query<SettingPreviewQuery>,
+) -> HtmlResult {
     let message =
-        v1::RehearseSettingRequest { key: key.clone(), value: value.trim().to_owned(), limit: CLIENTS };
-    let cut = ask(browser.caller(), message, |request| console.api.rehearse(request)).await?;
+        v1::RehearseSettingRequest { key: key.clone(), value: value.trim().to_owned(), limit: CLIENTS_SHOWN };
+    let cut = call_as(browser.caller(), message, |request| console.api.rehearse(request)).await?;
     let SessionList { total, missing, items: sessions } = cut.into();
-    answer(render_page(
-        Place::Settings,
+    html_response(render_page(
+        MenuItem::Settings,
         &format!("Set {key} to {}?", if value.trim().is_empty() { "its default" } else { value.trim() }),
         &browser,
         html! {
@@ -67,7 +67,7 @@ pub(super) async fn rehearse(
                     _ => { (total) " sessions will be cut." }
                 }
             }
-            @if total > 0 { (named(&sessions, total)) }
+            @if total > 0 { (render_sessions(&sessions, total)) }
             @if !missing.is_empty() { p .warning { "These broker nodes did not respond and may cut more sessions: " (missing.join(", ")) "." } }
             form .decide method="post" action="/settings" {
                 input type="hidden" name="key" value=(key);
@@ -81,7 +81,7 @@ pub(super) async fn rehearse(
     ))
 }
 
-fn named(sessions: &[Session], total: u64) -> Markup {
+fn render_sessions(sessions: &[Session], total: u64) -> Markup {
     let rows = sessions.iter().map(|session| {
         let device = session.device.as_ref();
         let device = html! { @if let Some(name) = device { (parts::device(&session.tenant, name)) } };
@@ -99,7 +99,7 @@ fn named(sessions: &[Session], total: u64) -> Markup {
 }
 
 #[derive(Deserialize)]
-pub(super) struct Set {
+pub(super) struct SettingForm {
     key: String,
     #[serde(default)]
     value: String,
@@ -107,10 +107,10 @@ pub(super) struct Set {
 
 pub(super) async fn set(
     State(console): State<Console>,
-    browser: SignedIn,
-    Form(Set { key, value }): Form<Set>,
+    browser: ConsoleSession,
+    Form(SettingForm { key, value }): Form<SettingForm>,
 ) -> Result<Redirect, Problem> {
     let message = v1::SetSettingRequest { key, value: value.trim().to_owned(), before: None };
-    let done = ask(browser.caller(), message, |request| console.api.set(request)).await?;
+    let done = call_as(browser.caller(), message, |request| console.api.set(request)).await?;
     Ok(Redirect::to(&format!("/fences/{}", done.revision)))
 }

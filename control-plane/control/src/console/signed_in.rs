@@ -8,9 +8,9 @@ use maud::html;
 use revoq_proto::convert::parse_optional;
 use serde::Deserialize;
 
-use super::answer::{Answer, Form, answer};
+use super::response::{Form, HtmlResult, html_response};
 use super::{Console, Problem, layout};
-use crate::access::{Browser, Caller};
+use crate::access::{BrowserSession, Caller};
 use crate::error::Error;
 
 /// The session cookie: host-only, sent only over TLS or to loopback, and hidden from scripts.
@@ -18,12 +18,12 @@ const COOKIE: &str = "revoq-console";
 const ATTRIBUTES: &str = "Path=/; HttpOnly; Secure; SameSite=Lax";
 
 /// The session of a signed-in administrator. Extracting it authenticates the request.
-pub(super) struct SignedIn {
-    browser: Browser,
+pub(super) struct ConsoleSession {
+    browser: BrowserSession,
     secret: String,
 }
 
-impl SignedIn {
+impl ConsoleSession {
     pub(super) fn caller(&self) -> Caller {
         self.browser.caller.clone()
     }
@@ -34,26 +34,25 @@ impl SignedIn {
     }
 
     /// Whether the sign-in is still valid.
-    pub(super) async fn is_still_in(&self, console: &Console) -> bool {
+    pub(super) async fn is_still_valid(&self, console: &Console) -> bool {
         console.access.by_browser(&self.secret, false).await.is_ok()
     }
 }
 
-impl FromRequestParts<Console> for SignedIn {
+impl FromRequestParts<Console> for ConsoleSession {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<SignedIn, Problem> {
-        let secret = cookie(&parts.headers).ok_or_else(|| {
-            Problem::new(StatusCode::UNAUTHORIZED, "You must sign in to use the console.")
-        })?;
+    async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<ConsoleSession, Problem> {
+        let secret = cookie(&parts.headers)
+            .ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "You must sign in to use the console."))?;
         let browser = console.access.by_browser(secret, false).await?;
         let path = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
         // Live updates of an open page do not count as activity.
         if !path.starts_with("/live/") {
-            console.access.note_use(&browser.sign_in);
+            console.access.record_activity(&browser.sign_in);
         }
         console.metrics.call(&format!("console/{} {path}", parts.method));
-        Ok(SignedIn { browser, secret: secret.to_owned() })
+        Ok(ConsoleSession { browser, secret: secret.to_owned() })
     }
 }
 
@@ -65,8 +64,8 @@ fn cookie(headers: &HeaderMap) -> Option<&str> {
 
 /// Serves the sign-in page. The secret is in the URL fragment, which only the script reads, so it is not
 /// logged.
-pub(super) async fn page() -> Answer {
-    answer(layout::bare(
+pub(super) async fn page() -> HtmlResult {
+    html_response(layout::bare(
         "Sign in",
         html! {
             form #sign-in method="post" action="/sign-in" {
@@ -80,13 +79,13 @@ pub(super) async fn page() -> Answer {
 }
 
 #[derive(Deserialize)]
-pub(super) struct Link {
+pub(super) struct SignInForm {
     link: String,
 }
 
 pub(super) async fn sign_in(
     State(console): State<Console>,
-    Form(Link { link }): Form<Link>,
+    Form(SignInForm { link }): Form<SignInForm>,
 ) -> Result<Response, Problem> {
     let offered = console.access.by_browser(&link, true).await?;
     let secret = console.api.operations.redeem_sign_in(&offered.sign_in, &offered.caller).await?;
@@ -99,7 +98,7 @@ pub(super) async fn sign_in(
 
 pub(super) async fn sign_out(
     State(console): State<Console>,
-    signed_in: SignedIn,
+    signed_in: ConsoleSession,
 ) -> Result<Response, Problem> {
     console.api.operations.end_sign_in(&signed_in.browser.sign_in, &signed_in.browser.caller).await?;
     let cookie = HeaderValue::from_str(&format!("{COOKIE}=; Max-Age=0; {ATTRIBUTES}"));

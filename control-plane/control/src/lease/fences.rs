@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{Stream, unfold};
-use revoq_lease::{Leases, Moment, NodeStanding, Standing};
+use revoq_lease::{FenceStatus, LeaseTracker, MonotonicTime, NodeFenceStatus};
 use revoq_proto::v1::{FenceNode, FenceState, FenceUpdate};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
-use super::keeper::{LeaseKeeper, moved};
+use super::keeper::{LeaseKeeper, leader_changed};
 use super::{micros, millis, moment};
 
 /// The minimum interval between intermediate updates.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 
-struct Watched {
+struct FenceMonitor {
     keeper: Arc<LeaseKeeper>,
     changed: watch::Receiver<u64>,
     term: u64,
@@ -27,11 +27,11 @@ struct Watched {
     waiting: Vec<u64>,
     /// A hash of the nodes in the last update. The update itself is large with a thousand nodes, and there
     /// may be many fences.
-    said: Option<u64>,
+    last_hash: Option<u64>,
     complete: bool,
     next_update: Instant,
     /// The same instant on both clocks, so that reported times stay stable when the wall clock is adjusted.
-    begun: (Moment, u64),
+    begun: (MonotonicTime, u64),
 }
 
 impl LeaseKeeper {
@@ -47,24 +47,24 @@ impl LeaseKeeper {
     ) -> Result<impl Stream<Item = Result<FenceUpdate, Status>> + use<>, Status> {
         self.settle(revision).await?;
         // Check both under one lock, because a new term starts with an empty lease table.
-        let covering = |leases: &mut Leases| leases.term().filter(|_| leases.covers(revision));
-        let term = self.leases(covering)?.ok_or_else(moved)?;
-        let watched = Watched {
+        let covering = |leases: &mut LeaseTracker| leases.term().filter(|_| leases.covers(revision));
+        let term = self.leases(covering)?.ok_or_else(leader_changed)?;
+        let monitor = FenceMonitor {
             changed: self.changed(),
             term,
             revision,
             target: self.feed.last_event(revision),
             waiting: Vec::new(),
-            said: None,
+            last_hash: None,
             complete: false,
             next_update: Instant::now(),
             begun: (moment(), self.clock.now().0),
             keeper: Arc::clone(self),
         };
-        Ok(unfold(Some(watched), |watched| async move {
-            let mut watched = watched?;
-            match watched.next().await {
-                Some(Ok(update)) => Some((Ok(update), Some(watched))),
+        Ok(unfold(Some(monitor), |monitor| async move {
+            let mut monitor = monitor?;
+            match monitor.next().await {
+                Some(Ok(update)) => Some((Ok(update), Some(monitor))),
                 Some(Err(status)) => Some((Err(status), None)),
                 None => None,
             }
@@ -72,16 +72,16 @@ impl LeaseKeeper {
     }
 }
 
-impl Watched {
+impl FenceMonitor {
     async fn next(&mut self) -> Option<Result<FenceUpdate, Status>> {
         if self.complete {
             return None;
         }
         loop {
             self.changed.mark_unchanged();
-            let wake = match self.look() {
-                Ok(Look::Update(update)) => return Some(Ok(update)),
-                Ok(Look::Sleep(wake)) => wake,
+            let wake = match self.check() {
+                Ok(FenceCheck::Update(update)) => return Some(Ok(update)),
+                Ok(FenceCheck::Sleep(wake)) => wake,
                 Err(status) => return Some(Err(status)),
             };
             tokio::select! {
@@ -94,65 +94,73 @@ impl Watched {
     }
 
     /// Returns the update to send now, or else when to check again if nothing changes.
-    fn look(&mut self) -> Result<Look, Status> {
+    fn check(&mut self) -> Result<FenceCheck, Status> {
         let now = moment();
         let (nodes, target) = (&mut self.waiting, self.target);
         let (until, lines) = self.keeper.leases(|leases| {
             if leases.term() != Some(self.term) {
-                return Err(moved());
+                return Err(leader_changed());
             }
-            let until = leases.waits_for_one(now, target, nodes).or_else(|| {
+            let until = leases.next_pending_deadline(now, target, nodes).or_else(|| {
                 // The fence is complete only if no node is waiting in a single pass, because a node's new
                 // process may have to be awaited again.
-                nodes.extend(leases.known());
-                leases.waits_for_one(now, target, nodes)
+                nodes.extend(leases.node_ids());
+                leases.next_pending_deadline(now, target, nodes)
             });
             let due = until.is_none() || self.next_update <= Instant::now();
             Ok((until, due.then(|| leases.fence(now, target, self.revision))))
         })??;
         let Some(lines) = lines else {
-            return Ok(Look::Sleep(self.next_update.min(passed(until, now))));
+            return Ok(FenceCheck::Sleep(self.next_update.min(wake_after(until, now))));
         };
         // Limits how often all nodes are examined, whether or not an update results.
         self.next_update = Instant::now() + UPDATE_INTERVAL;
-        let next = lines.iter().filter_map(|line| match line.standing {
-            Standing::Waiting { until } => Some(until),
+        let next = lines.iter().filter_map(|line| match line.status {
+            FenceStatus::Waiting { until } => Some(until),
             _ => None,
         });
         let next = next.min();
         let update = self.update(lines, until.is_none());
-        let mut said = DefaultHasher::new();
-        update.nodes.hash(&mut said);
-        let news = self.said.replace(said.finish()) != Some(said.finish());
+        let mut hasher = DefaultHasher::new();
+        update.nodes.hash(&mut hasher);
+        let has_changed = self.last_hash.replace(hasher.finish()) != Some(hasher.finish());
         self.complete = update.complete;
-        Ok(if news || update.complete { Look::Update(update) } else { Look::Sleep(passed(next, now)) })
+        Ok(if has_changed || update.complete {
+            FenceCheck::Update(update)
+        } else {
+            FenceCheck::Sleep(wake_after(next, now))
+        })
     }
 
-    fn update(&self, lines: Vec<NodeStanding>, complete: bool) -> FenceUpdate {
+    fn update(&self, lines: Vec<NodeFenceStatus>, complete: bool) -> FenceUpdate {
         let applied = self.keeper.feed.applied_at(self.revision);
         let nodes = lines.into_iter().map(|line| fence_node(line, applied, self.begun)).collect();
         FenceUpdate { revision: self.revision, nodes, complete }
     }
 }
 
-enum Look {
+enum FenceCheck {
     Update(FenceUpdate),
     Sleep(Instant),
 }
 
 /// Returns one millisecond after `moment`, or the time of the next update if there is none.
-fn passed(moment: Option<Moment>, now: Moment) -> Instant {
+fn wake_after(moment: Option<MonotonicTime>, now: MonotonicTime) -> Instant {
     let left = moment.map_or(UPDATE_INTERVAL, |moment| moment.saturating_sub(now));
     Instant::now() + left + Duration::from_millis(1)
 }
 
-fn fence_node(line: NodeStanding, applied: Option<Moment>, begun: (Moment, u64)) -> FenceNode {
-    let (state, until) = match line.standing {
-        Standing::Waiting { until } => (FenceState::Waiting, Some(until)),
-        Standing::Confirmed => (FenceState::Confirmed, None),
-        Standing::Fenced { since } => (FenceState::Fenced, since),
-        Standing::Exited => (FenceState::Fenced, None),
-        Standing::Unconfirmed { since } => (FenceState::Unconfirmed, Some(since)),
+fn fence_node(
+    line: NodeFenceStatus,
+    applied: Option<MonotonicTime>,
+    begun: (MonotonicTime, u64),
+) -> FenceNode {
+    let (state, until) = match line.status {
+        FenceStatus::Waiting { until } => (FenceState::Waiting, Some(until)),
+        FenceStatus::Confirmed => (FenceState::Confirmed, None),
+        FenceStatus::Fenced { since } => (FenceState::Fenced, since),
+        FenceStatus::Exited => (FenceState::Fenced, None),
+        FenceStatus::Unconfirmed { since } => (FenceState::Unconfirmed, Some(since)),
     };
     let confirmed = line.received.zip(applied).filter(|_| state == FenceState::Confirmed);
     FenceNode {
@@ -163,12 +171,12 @@ fn fence_node(line: NodeStanding, applied: Option<Moment>, begun: (Moment, u64))
         gate_micros: line.cut.map_or(0, |cut| micros(cut.gate)),
         confirmed_micros: confirmed.map_or(0, |(received, applied)| micros(received.saturating_sub(applied))),
         until_ms: until.map_or(0, |until| wall_at(until, begun)),
-        exited: line.standing == Standing::Exited,
+        exited: line.status == FenceStatus::Exited,
     }
 }
 
 /// Converts a moment to wall-clock time, given one instant on both clocks.
-pub(crate) fn wall_at(moment: Moment, (then, then_ms): (Moment, u64)) -> u64 {
+pub(crate) fn wall_at(moment: MonotonicTime, (then, then_ms): (MonotonicTime, u64)) -> u64 {
     let (ahead, behind) = (millis(moment.saturating_sub(then)), millis(then.saturating_sub(moment)));
     then_ms.saturating_add(ahead).saturating_sub(behind)
 }

@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use revoq_credentials::Settings;
-use revoq_lease::{Acknowledgement, Batch, Cut, IncarnationId, Leases, Refused, Renewal, Terms};
+use revoq_lease::{
+    IncarnationId, LeaseRenewal, LeaseTerms, LeaseTracker, RenewalBatch, RenewalError, RevisionAck,
+    SessionCutReport,
+};
 use revoq_proto::v1;
 use revoq_proto::v1::leader_message::Grant;
 use revoq_proto::v1::peer_message::{self, Message};
@@ -15,18 +18,18 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tracing::{debug, warn};
 
-use super::ground::Ground;
-use super::served::{Outlet, Served};
+use super::backend::LeaseBackend;
+use super::served::{BrokerRenewalInfo, GrantSink};
 use super::{millis, moment};
 use crate::cluster_clock::ClusterClock;
-use crate::counts::{Counts, Limit};
+use crate::counts::{LimitKind, ReplicaCounters};
 use crate::error::Error;
-use crate::machine::Marks;
-use crate::watch::Feed;
+use crate::machine::ChangeTracker;
+use crate::watch::EventFeed;
 
 /// The number of leadership proofs per lease period. A thousand brokers send a renewal every two
 /// milliseconds, and each proof needs a quorum, so renewals that arrive in between share the next proof.
-const PROOFS: u32 = 50;
+const PROOFS_PER_LEASE: u32 = 50;
 
 /// The maximum interval between proofs, because a new broker has to wait for one.
 const PROOF_INTERVAL_MAX: Duration = Duration::from_millis(100);
@@ -35,8 +38,8 @@ const PROOF_INTERVAL_MAX: Duration = Duration::from_millis(100);
 const SETTLE_RETRY: Duration = Duration::from_millis(50);
 
 /// The lease table, and how much of the state it reflects.
-pub(super) struct Account {
-    pub(super) leases: Leases,
+pub(super) struct LeaseTable {
+    pub(super) leases: LeaseTracker,
     settings: Settings,
     /// Setting changes up to this revision are in `leases`.
     settings_at: u64,
@@ -44,14 +47,14 @@ pub(super) struct Account {
     nodes: u64,
     restored: u64,
     /// The nodes that renew their leases.
-    pub(super) served: HashMap<u64, Served>,
+    pub(super) served: HashMap<u64, BrokerRenewalInfo>,
 }
 
 /// The effects of a batch of messages about brokers.
 #[derive(Default)]
-struct Heard {
+struct MessageBatchEffects {
     /// A fence may have progressed.
-    news: bool,
+    fence_progress: bool,
     /// A renewal waits for a proof.
     renewals: bool,
     /// A broker's mesh address changed.
@@ -60,15 +63,15 @@ struct Heard {
 
 /// Tracks the leases of all brokers and serves fences while this replica is the leader.
 pub(crate) struct LeaseKeeper {
-    account: Mutex<Account>,
-    pub(super) ground: Arc<dyn Ground>,
-    pub(super) feed: Arc<Feed>,
+    table: Mutex<LeaseTable>,
+    pub(super) backend: Arc<dyn LeaseBackend>,
+    pub(super) feed: Arc<EventFeed>,
     pub(super) clock: ClusterClock,
-    marks: Arc<Marks>,
+    marks: Arc<ChangeTracker>,
     renewals: Notify,
     /// Notified when a broker's mesh address changes.
-    pub(super) moved: Notify,
-    counts: Counts,
+    pub(super) address_changed: Notify,
+    counts: ReplicaCounters,
     /// Changes whenever a fence may have progressed.
     changed: watch::Sender<u64>,
 }
@@ -76,15 +79,15 @@ pub(crate) struct LeaseKeeper {
 impl LeaseKeeper {
     /// Creates a keeper that is not the leader yet.
     pub(crate) fn new(
-        ground: Arc<dyn Ground>,
-        feed: Arc<Feed>,
-        marks: Arc<Marks>,
+        backend: Arc<dyn LeaseBackend>,
+        feed: Arc<EventFeed>,
+        marks: Arc<ChangeTracker>,
         clock: ClusterClock,
-        counts: Counts,
+        counts: ReplicaCounters,
     ) -> LeaseKeeper {
         let settings = Settings::default();
-        let account = Account {
-            leases: Leases::new(Terms::from(&settings)),
+        let table = LeaseTable {
+            leases: LeaseTracker::new(LeaseTerms::from(&settings)),
             settings,
             settings_at: 0,
             nodes: 0,
@@ -93,13 +96,13 @@ impl LeaseKeeper {
             served: HashMap::new(),
         };
         LeaseKeeper {
-            account: Mutex::new(account),
-            ground,
+            table: Mutex::new(table),
+            backend,
             feed,
             clock,
             marks,
             renewals: Notify::new(),
-            moved: Notify::new(),
+            address_changed: Notify::new(),
             counts,
             changed: watch::Sender::new(0),
         }
@@ -121,7 +124,7 @@ impl LeaseKeeper {
             }
             // One proof serves all pending renewals. Those that arrive meanwhile share the next one.
             while let Some(batch) = self.begin_proof() {
-                let next = Instant::now() + (self.lease() / PROOFS).min(PROOF_INTERVAL_MAX);
+                let next = Instant::now() + (self.lease() / PROOFS_PER_LEASE).min(PROOF_INTERVAL_MAX);
                 self.serve(&batch).await;
                 sleep_until(next).await;
             }
@@ -131,27 +134,25 @@ impl LeaseKeeper {
     /// Returns whether this replica is the leader but has not proved it yet. Nodes that join before the proof
     /// are presumed to hold a lease.
     fn unsettled(&self) -> bool {
-        let account = self.account.lock();
-        account.leases.term().is_some() && !account.leases.settled()
+        let table = self.table.lock();
+        table.leases.term().is_some() && !table.leases.settled()
     }
 
-    fn begin_proof(&self) -> Option<Batch> {
-        self.account.lock().leases.begin_proof()
+    fn begin_proof(&self) -> Option<RenewalBatch> {
+        self.table.lock().leases.begin_proof()
     }
 
-    async fn serve(&self, batch: &Batch) {
-        let proof = self.ground.prove().await;
-        let proof = proof.and_then(|proof| match self.ground.withholds()? {
-            true => {
-                Err(Error::Unavailable("the lost cluster's audit log has not been replayed".to_owned()))
-            }
+    async fn serve(&self, batch: &RenewalBatch) {
+        let proof = self.backend.prove().await;
+        let proof = proof.and_then(|proof| match self.backend.withholds_leases()? {
+            true => Err(Error::Unavailable("the lost cluster's audit log has not been replayed".to_owned())),
             false => Ok(proof),
         });
-        let mut account = self.account.lock();
+        let mut table = self.table.lock();
         match proof {
             Ok(proof) => {
-                for granted in account.leases.proved(batch, proof) {
-                    let Some(served) = account.served.get(&granted.renewal.node) else { continue };
+                for granted in table.leases.complete_proof(batch, proof) {
+                    let Some(served) = table.served.get(&granted.renewal.node) else { continue };
                     served.outlet.grant(Grant {
                         node: granted.renewal.node,
                         sequence: granted.renewal.sequence,
@@ -163,10 +164,10 @@ impl LeaseKeeper {
             }
             Err(error) => {
                 debug!(%error, "cannot grant lease renewals");
-                account.leases.failed(batch);
+                table.leases.fail_proof(batch);
             }
         }
-        drop(account);
+        drop(table);
         self.wake();
     }
 
@@ -181,22 +182,22 @@ impl LeaseKeeper {
 
     /// Records that this replica is the leader in `term`.
     pub(crate) fn elected(&self, term: u64) {
-        let mut account = self.account.lock();
-        if account.leases.term() != Some(term) {
-            account.leases.elected(moment(), term);
-            account.served.clear();
+        let mut table = self.table.lock();
+        if table.leases.term() != Some(term) {
+            table.leases.elected(moment(), term);
+            table.served.clear();
         }
-        drop(account);
+        drop(table);
         self.renewals.notify_one();
         self.wake();
     }
 
     /// Records that this replica is not the leader.
     pub(crate) fn deposed(&self) {
-        let mut account = self.account.lock();
-        account.leases.deposed();
-        account.served.clear();
-        drop(account);
+        let mut table = self.table.lock();
+        table.leases.deposed();
+        table.served.clear();
+        drop(table);
         self.wake();
     }
 
@@ -205,38 +206,38 @@ impl LeaseKeeper {
     pub(crate) fn receive(
         &self,
         messages: impl IntoIterator<Item = Result<v1::PeerMessage, Status>>,
-        outlet: &Arc<dyn Outlet>,
+        outlet: &Arc<dyn GrantSink>,
     ) -> Result<(), Status> {
-        let mut heard = Heard::default();
-        let taken = self.with(|account| {
+        let mut effects = MessageBatchEffects::default();
+        let taken = self.with(|table| {
             messages.into_iter().try_for_each(|message| match message?.message {
-                Some(Message::Renewal(renewal)) => self.renew(account, renewal, outlet, &mut heard),
-                Some(Message::Acknowledgement(ack)) => acknowledge(account, ack, &mut heard),
+                Some(Message::Renewal(renewal)) => self.renew(table, renewal, outlet, &mut effects),
+                Some(Message::Acknowledgement(ack)) => acknowledge(table, ack, &mut effects),
                 // Possibly a message from a later release.
                 None => Ok(()),
             })
         });
-        if heard.news {
+        if effects.fence_progress {
             self.wake();
         }
-        if heard.renewals {
+        if effects.renewals {
             self.renewals.notify_one();
         }
-        if heard.addresses {
-            self.moved.notify_one();
+        if effects.addresses {
+            self.address_changed.notify_one();
         }
         taken?
     }
 
     fn renew(
         &self,
-        account: &mut Account,
+        table: &mut LeaseTable,
         renewal: peer_message::Renewal,
-        outlet: &Arc<dyn Outlet>,
-        heard: &mut Heard,
+        outlet: &Arc<dyn GrantSink>,
+        effects: &mut MessageBatchEffects,
     ) -> Result<(), Status> {
         let incarnation = incarnation(&renewal.incarnation)?;
-        let ack = Acknowledgement {
+        let ack = RevisionAck {
             node: renewal.node,
             incarnation,
             revision: renewal.revision,
@@ -244,125 +245,126 @@ impl LeaseKeeper {
             cuts: Vec::new(),
             farewell: false,
         };
-        let wanted = Renewal { node: renewal.node, incarnation, sequence: renewal.sequence };
-        let taken = account.leases.renew(moment(), wanted);
-        heard.news |= account.leases.acknowledge(moment(), ack);
+        let wanted = LeaseRenewal { node: renewal.node, incarnation, sequence: renewal.sequence };
+        let taken = table.leases.renew(moment(), wanted);
+        effects.fence_progress |= table.leases.acknowledge(moment(), ack);
         match taken {
             Ok(()) => {
                 let peer_message::Renewal { node, address, no_link_to, .. } = renewal;
-                let before = account.served.get(&node).map_or("", |served| &served.address);
-                heard.addresses |= before != address;
+                let before = table.served.get(&node).map_or("", |served| &served.address);
+                effects.addresses |= before != address;
                 let outlet = Arc::clone(outlet);
-                account.served.insert(node, Served { outlet, address, no_link_to });
-                heard.renewals = true;
+                table.served.insert(node, BrokerRenewalInfo { outlet, address, no_link_to });
+                effects.renewals = true;
             }
-            Err(Refused::NotLeading) => return Err(not_leading()),
+            Err(RenewalError::NotLeader) => return Err(not_leader()),
             Err(refused) => {
                 debug!(%refused, "rejected a lease renewal");
-                self.counts.limit(Limit::Renewals, usize::from(matches!(refused, Refused::TooMany(_))));
+                self.counts
+                    .limit(LimitKind::Renewals, usize::from(matches!(refused, RenewalError::TooMany(_))));
             }
         }
         Ok(())
     }
 
     /// Brings the lease table up to date with the replicated state, and passes it to the closure.
-    pub(super) fn with<T>(&self, ask: impl FnOnce(&mut Account) -> T) -> Result<T, Status> {
-        let mut account = self.account.lock();
-        if let Err(error) = self.catch_up(&mut account) {
+    pub(super) fn with<T>(&self, f: impl FnOnce(&mut LeaseTable) -> T) -> Result<T, Status> {
+        let mut table = self.table.lock();
+        if let Err(error) = self.catch_up(&mut table) {
             warn!(%error, "cannot update the lease table from the replicated state");
             return Err(Status::unavailable("this replica cannot read its state"));
         }
-        Ok(ask(&mut account))
+        Ok(f(&mut table))
     }
 
     /// Like `with`, for the leases only.
-    pub(super) fn leases<T>(&self, ask: impl FnOnce(&mut Leases) -> T) -> Result<T, Status> {
-        self.with(|account| ask(&mut account.leases))
+    pub(super) fn leases<T>(&self, f: impl FnOnce(&mut LeaseTracker) -> T) -> Result<T, Status> {
+        self.with(|table| f(&mut table.leases))
     }
 
-    fn catch_up(&self, account: &mut Account) -> Result<(), Error> {
+    fn catch_up(&self, table: &mut LeaseTable) -> Result<(), Error> {
         let restored = self.marks.restored();
-        if account.restored != restored {
+        if table.restored != restored {
             // A broker may still use any past setting whose replacement it has not received.
-            self.ground.past(account.settings_at, &mut |event| self.marks.note(event))?;
-            self.take_settings(account);
-            let (revision, settings) = self.ground.settings()?;
-            account.leases.set_terms(moment(), revision, Terms::from(&settings));
-            (account.settings, account.restored) = (settings, restored);
+            self.backend.each_event_after(table.settings_at, &mut |event| self.marks.record(event))?;
+            self.take_settings(table);
+            let (revision, settings) = self.backend.settings()?;
+            table.leases.set_terms(moment(), revision, LeaseTerms::from(&settings));
+            (table.settings, table.restored) = (settings, restored);
         }
-        self.take_settings(account);
+        self.take_settings(table);
         let nodes = self.marks.nodes();
-        self.marks.take_gone().into_iter().for_each(|node| account.leases.end(node));
+        self.marks.take_gone().into_iter().for_each(|node| table.leases.end(node));
         for (node, revision) in self.marks.take_exited() {
-            account.leases.exit(node, revision);
+            table.leases.exit(node, revision);
         }
-        if account.nodes != nodes {
-            self.read_rows(account)?;
-            account.nodes = nodes;
+        if table.nodes != nodes {
+            self.read_rows(table)?;
+            table.nodes = nodes;
         }
         Ok(())
     }
 
-    fn take_settings(&self, account: &mut Account) {
+    fn take_settings(&self, table: &mut LeaseTable) {
         let mut changes: Vec<_> = self.marks.take_settings().into();
         changes.sort_by_key(|change| change.revision);
         for change in changes {
-            if change.revision > account.settings_at
-                && account.settings.set(&change.key, Some(&change.value)).is_ok()
+            if change.revision > table.settings_at
+                && table.settings.set(&change.key, Some(&change.value)).is_ok()
             {
-                account.leases.set_terms(moment(), change.revision, Terms::from(&account.settings));
-                account.settings_at = change.revision;
+                table.leases.set_terms(moment(), change.revision, LeaseTerms::from(&table.settings));
+                table.settings_at = change.revision;
             }
         }
     }
 
-    fn read_rows(&self, account: &mut Account) -> Result<(), Error> {
-        let (revision, rows) = self.ground.brokers()?;
-        account.served.retain(|node, _| rows.binary_search_by_key(node, |row| row.node).is_ok());
-        account.leases.rows(moment(), revision, rows);
+    fn read_rows(&self, table: &mut LeaseTable) -> Result<(), Error> {
+        let (revision, rows) = self.backend.brokers()?;
+        table.served.retain(|node, _| rows.binary_search_by_key(node, |row| row.node).is_ok());
+        table.leases.rows(moment(), revision, rows);
         Ok(())
     }
 
     /// Ensures that this replica is the leader, knows every node that joined before its election, and has
     /// applied `revision`.
     pub(super) async fn settle(&self, revision: u64) -> Result<(), Status> {
-        let covered = self.with(|account| account.leases.covers(revision))?;
+        let covered = self.with(|table| table.leases.covers(revision))?;
         if covered && revision <= self.feed.revision() {
             return Ok(());
         }
-        let proof = self.ground.prove().await.map_err(crate::status::status)?;
+        let proof = self.backend.prove().await.map_err(crate::status::status)?;
         let commit = proof.commit;
         if revision > commit {
             return Err(Status::out_of_range(format!(
                 "revision {revision} is not committed; the last one is {commit}"
             )));
         }
-        let patience = Duration::from_secs(5);
-        self.ground.wait_applied(commit, patience).await.map_err(crate::status::status)?;
+        let timeout = Duration::from_secs(5);
+        self.backend.wait_applied(commit, timeout).await.map_err(crate::status::status)?;
         // Changes are tracked before events are published. If the feed has reached the commit, catching up
         // therefore sees every row change up to it. Reading a thousand rows for each fence would delay its
         // events.
         let published = self.feed.revision() >= commit;
-        let covered = self.with(|account| {
-            account.leases.led(proof);
-            match published && account.leases.settled() {
-                true => account.leases.forget_removed(moment()),
-                false => self.read_rows(account)?,
+        let covered = self.with(|table| {
+            table.leases.record_proof(proof);
+            match published && table.leases.settled() {
+                true => table.leases.forget_removed(moment()),
+                false => self.read_rows(table)?,
             }
-            Ok::<_, Error>(account.leases.covers(revision))
+            Ok::<_, Error>(table.leases.covers(revision))
         })?;
         // Fails if the proof and the lease table are from different terms.
-        covered.map_err(crate::status::status)?.then_some(()).ok_or_else(moved)
+        covered.map_err(crate::status::status)?.then_some(()).ok_or_else(leader_changed)
     }
 
     /// The length of a lease.
     pub(crate) fn lease(&self) -> Duration {
-        self.account.lock().settings.lease
+        self.table.lock().settings.lease
     }
 
     /// Returns the rotation interval of ticket keys.
     pub(super) fn ticket_rotation(&self) -> Duration {
-        self.account.lock().settings.ticket_rotation
+        self.table.lock().settings.ticket_rotation
     }
 
     /// Catches up with the state even without a request, because past settings bound current leases.
@@ -372,17 +374,17 @@ impl LeaseKeeper {
 }
 
 fn acknowledge(
-    account: &mut Account,
+    table: &mut LeaseTable,
     ack: peer_message::Acknowledgement,
-    heard: &mut Heard,
+    effects: &mut MessageBatchEffects,
 ) -> Result<(), Status> {
-    account.leases.term().ok_or_else(not_leading)?;
-    let cut = |cut: peer_message::Cut| Cut {
+    table.leases.term().ok_or_else(not_leader)?;
+    let cut = |cut: peer_message::Cut| SessionCutReport {
         revision: cut.revision,
         sessions: cut.sessions,
         gate: Duration::from_micros(cut.gate_micros),
     };
-    let ack = Acknowledgement {
+    let ack = RevisionAck {
         node: ack.node,
         incarnation: incarnation(&ack.incarnation)?,
         revision: ack.revision,
@@ -390,7 +392,7 @@ fn acknowledge(
         cuts: ack.cuts.into_iter().map(cut).collect(),
         farewell: ack.farewell,
     };
-    heard.news |= account.leases.acknowledge(moment(), ack);
+    effects.fence_progress |= table.leases.acknowledge(moment(), ack);
     Ok(())
 }
 
@@ -400,10 +402,10 @@ fn incarnation(bytes: &[u8]) -> Result<IncarnationId, Status> {
     })
 }
 
-pub(super) fn moved() -> Status {
+pub(super) fn leader_changed() -> Status {
     Status::unavailable("the leader has changed")
 }
 
-pub(super) fn not_leading() -> Status {
+pub(super) fn not_leader() -> Status {
     Status::failed_precondition("this replica is not the leader")
 }

@@ -1,20 +1,20 @@
 //! The driver of `revoq-lease`: supplies the time, rows and quorum, and delivers grants.
-mod duties;
+mod backend;
 mod fences;
-mod ground;
 mod keeper;
+mod leader_tasks;
 mod served;
 mod status;
 
 use std::time::Duration;
 
-use revoq_lease::Moment;
+use revoq_lease::MonotonicTime;
 
-pub(crate) use duties::{Due, duties};
+pub(crate) use backend::LeaseBackend;
 pub(crate) use fences::wall_at;
-pub(crate) use ground::Ground;
 pub(crate) use keeper::LeaseKeeper;
-pub(crate) use served::Outlet;
+pub(crate) use leader_tasks::{DueLeaderTasks, run_leader_tasks};
+pub(crate) use served::GrantSink;
 
 /// Converts to whole milliseconds, for the wire.
 pub(crate) fn millis(time: Duration) -> u64 {
@@ -27,7 +27,10 @@ pub(crate) fn micros(time: Duration) -> u64 {
 }
 
 /// Returns the current time on the lease clock, `CLOCK_BOOTTIME`.
-pub(crate) fn moment() -> Moment {
+pub(crate) fn moment() -> MonotonicTime {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    Moment::new(u64::try_from(now.tv_sec).unwrap_or_default(), u32::try_from(now.tv_nsec).unwrap_or_default())
+    MonotonicTime::new(
+        u64::try_from(now.tv_sec).unwrap_or_default(),
+        u32::try_from(now.tv_nsec).unwrap_or_default(),
+    )
 }

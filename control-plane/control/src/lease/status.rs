@@ -3,11 +3,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use revoq_credentials::NodeId;
-use revoq_lease::{NodeLease, NodeState};
+use revoq_lease::{NodeLeaseState, NodeLeaseStatus};
 use revoq_proto::v1::BrokerLease;
 use tonic::Status;
 
-use super::keeper::{LeaseKeeper, not_leading};
+use super::keeper::{LeaseKeeper, not_leader};
 use super::{moment, wall_at};
 
 /// The extra time that an absent broker gets to renew its lease, because a new leader may not have heard from
@@ -18,33 +18,33 @@ impl LeaseKeeper {
     /// Returns the leader's lease status of each broker. Fails if this replica is not the leader.
     pub(crate) fn status(&self) -> Result<Vec<BrokerLease>, Status> {
         let (now, wall) = (moment(), self.clock.now().0);
-        self.with(|account| {
-            account.leases.term().ok_or_else(not_leading)?;
-            let lease = |line: NodeLease| BrokerLease {
+        self.with(|table| {
+            table.leases.term().ok_or_else(not_leader)?;
+            let lease = |line: NodeLeaseStatus| BrokerLease {
                 node: line.node,
                 name: line.name,
                 status: line.state.name().to_owned(),
                 revision: line.revision,
                 sessions: line.sessions,
                 lease_until_ms: line.until.map_or(0, |until| wall_at(until, (now, wall))),
-                no_link_to: match (line.state, account.served.get(&line.node)) {
-                    (NodeState::Fresh, Some(served)) => served.no_link_to.clone(),
+                no_link_to: match (line.state, table.served.get(&line.node)) {
+                    (NodeLeaseState::Fresh, Some(served)) => served.no_link_to.clone(),
                     _ => Vec::new(),
                 },
             };
-            Ok(account.leases.status(now).into_iter().map(lease).collect())
+            Ok(table.leases.status(now).into_iter().map(lease).collect())
         })?
     }
 
     /// Returns each broker's mesh address, or `None` if it has none. Brokers that the leader has not heard
     /// from yet are omitted, so the map is empty on a follower.
     pub(crate) fn addresses(&self) -> Result<BTreeMap<NodeId, Option<String>>, Status> {
-        self.with(|account| {
-            if !account.leases.settled() {
+        self.with(|table| {
+            if !table.leases.settled() {
                 return BTreeMap::new();
             }
-            let absent = account.leases.absent(moment(), ABSENT_AFTER);
-            let served = account.served.iter().filter(|(node, _)| absent.binary_search(node).is_err());
+            let absent = table.leases.absent_nodes(moment(), ABSENT_AFTER);
+            let served = table.served.iter().filter(|(node, _)| absent.binary_search(node).is_err());
             let present = served.map(|(node, served)| {
                 (NodeId(*node), Some(served.address.clone()).filter(|address| !address.is_empty()))
             });
@@ -53,7 +53,7 @@ impl LeaseKeeper {
     }
 
     /// Waits until a broker's mesh address changes.
-    pub(crate) async fn address_moved(&self) {
-        self.moved.notified().await;
+    pub(crate) async fn wait_for_address_change(&self) {
+        self.address_changed.notified().await;
     }
 }

@@ -18,35 +18,38 @@ use tonic::codegen::http::{Request, Response};
 use tonic::server::NamedService;
 use tower::Service;
 
-use super::Messages;
-use crate::plane::Plane;
+use super::MessageLogHost;
+use crate::plane::ControlPlane;
 
 /// The host of calls to the message log. No real host can have this name (RFC 6761).
 pub(crate) const HOST: &str = "messages.invalid";
 
-type Answer = Result<Response<Body>, Infallible>;
+type CallResult = Result<Response<Body>, Infallible>;
 
 /// The `Raft` service of both groups.
 #[derive(Clone)]
-pub(crate) struct Calls {
+pub(crate) struct RaftRouter {
     credentials: RaftServer<RaftService>,
-    messages: Arc<Messages>,
+    messages: Arc<MessageLogHost>,
 }
 
-impl Calls {
-    pub(crate) fn new(plane: &Plane) -> Calls {
-        Calls { credentials: service([plane.group.clone().into()]), messages: Arc::clone(&plane.messages) }
+impl RaftRouter {
+    pub(crate) fn new(plane: &ControlPlane) -> RaftRouter {
+        RaftRouter {
+            credentials: service([plane.group.clone().into()]),
+            messages: Arc::clone(&plane.messages),
+        }
     }
 }
 
-impl NamedService for Calls {
+impl NamedService for RaftRouter {
     const NAME: &'static str = <RaftServer<RaftService> as NamedService>::NAME;
 }
 
-impl Service<Request<Body>> for Calls {
+impl Service<Request<Body>> for RaftRouter {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Answer> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = CallResult> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))

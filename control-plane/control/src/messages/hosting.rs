@@ -5,32 +5,34 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use revoq_consensus::{Budget, Error as Fault, Group, Store, restart_alone, service};
-use revoq_credentials::{Keeping, NodeId, Operation, query};
+use revoq_consensus::{Budget, Error as Fault, Group, Store, restart_as_single_member, service};
+use revoq_credentials::{NodeId, Operation, SessionStorageMode, query};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument as _, debug, error, info, info_span, warn};
 
-use super::desk::{self, Arrivals, Backing, Reception};
-use super::workers::Workers;
-use super::{Hosted, Hosting, MessageLog, Messages};
+use super::leader::{self, LeaderContext, StreamAcceptor, StreamEventReceiver};
+use super::workers::MessageLogRuntime;
+use super::{HostingState, MessageLog, MessageLogHost, RunningMessageLog};
 use crate::error::Error;
 use crate::membership;
-use crate::plane::{ACTOR, Plane};
-use crate::survey::Respondent;
+use crate::plane::{ACTOR, ControlPlane};
+use crate::survey::SurveyedReplica;
 
 /// The delay between attempts to bootstrap the log.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// A recovered log continues at cluster time multiplied by this. No log grows that fast, so positions never
 /// go backwards, even if every copy of the previous log is lost.
 pub(crate) const INDEXES_PER_MS: u64 = 64;
 
 /// Runs until `stop`. `nodes` changes with the setting `sessions`, with `FoundMessages` and with the node
 /// rows.
-pub(crate) async fn keep(plane: Arc<Plane>, mut nodes: watch::Receiver<u64>, stop: CancellationToken) {
-    let Some(founder) = stop.run_until_cancelled(founder(&plane, &mut nodes)).await else { return };
+pub(crate) async fn run(plane: Arc<ControlPlane>, mut nodes: watch::Receiver<u64>, stop: CancellationToken) {
+    let Some(founder) = stop.run_until_cancelled(wait_for_bootstrap_replica(&plane, &mut nodes)).await else {
+        return;
+    };
     let mut recovery = plane.messages.recovery.subscribe();
     loop {
         let (term, close) = (*recovery.borrow_and_update(), stop.child_token());
@@ -49,7 +51,7 @@ pub(crate) async fn keep(plane: Arc<Plane>, mut nodes: watch::Receiver<u64>, sto
 
 /// Opens the log and runs its tasks until `stop`. See [`MessageLogHost::open`] for `recovery`.
 async fn host(
-    plane: &Arc<Plane>,
+    plane: &Arc<ControlPlane>,
     founder: NodeId,
     recovery: Option<u64>,
     nodes: watch::Receiver<u64>,
@@ -57,17 +59,18 @@ async fn host(
 ) {
     let recovery = recovery.map(|term| (term, plane.clock.now().0.saturating_mul(INDEXES_PER_MS)));
     // Not cancelled by `stop`, because `MessageLogHost::release` can only close a fully opened log.
-    let (hosted, arrivals) = match plane.messages.open(plane.memory.message_store(), recovery).await {
+    let (hosted, stream_events) = match plane.messages.open(plane.memory.message_store(), recovery).await {
         Ok(opened) => opened,
         Err(error) => {
             error!("stopping this replica: cannot start the message log: {error}");
-            plane.messages.hosting.send_replace(Hosting::Failed(fault(error)));
+            plane.messages.hosting.send_replace(HostingState::Failed(fault(error)));
             return;
         }
     };
-    let Hosted { group, machine, workers, .. } = &*hosted;
-    let backing = Backing { group: group.clone(), machine: Arc::clone(machine), plane: Arc::clone(plane) };
-    let leads = workers.handle().spawn(desk::keep(Arc::new(backing), arrivals, stop.clone()));
+    let RunningMessageLog { group, machine, workers, .. } = &*hosted;
+    let context =
+        LeaderContext { group: group.clone(), machine: Arc::clone(machine), plane: Arc::clone(plane) };
+    let leads = workers.handle().spawn(leader::run(Arc::new(context), stream_events, stop.clone()));
     // The task holds the plane, and through it the runtime that it runs on, so it must be aborted.
     let leads = AbortOnDropHandle::new(leads);
     let group = group.clone();
@@ -75,28 +78,28 @@ async fn host(
     if let Some(Err(error)) = stop.run_until_cancelled(bootstrap(plane, &group, founder)).await {
         error!(%error, "the message log cannot be bootstrapped");
     }
-    let members = membership::keep(Arc::clone(plane), group, nodes, stop).instrument(info_span!("messages"));
+    let members = membership::run(Arc::clone(plane), group, nodes, stop).instrument(info_span!("messages"));
     if let ((), Err(error)) = tokio::join!(members, leads) {
         error!(%error, "the leader task of the message log failed");
     }
 }
 
 /// Waits until the credential log names the replica that bootstraps the message log.
-async fn founder(plane: &Plane, nodes: &mut watch::Receiver<u64>) -> NodeId {
+async fn wait_for_bootstrap_replica(plane: &ControlPlane, nodes: &mut watch::Receiver<u64>) -> NodeId {
     let mut leadership = plane.group.leadership();
     loop {
         nodes.mark_unchanged();
         leadership.mark_unchanged();
-        let looked = look_for_founder(plane).await;
-        if let Ok(Some(founder)) = looked {
+        let chosen = choose_bootstrap_replica(plane).await;
+        if let Ok(Some(founder)) = chosen {
             return founder;
         }
         let has_failed =
-            looked.inspect_err(|error| debug!(%error, "cannot choose the bootstrap replica yet")).is_err();
+            chosen.inspect_err(|error| debug!(%error, "cannot choose the bootstrap replica yet")).is_err();
         let changed = tokio::select! {
             changed = nodes.changed() => changed,
             changed = leadership.changed() => changed,
-            () = sleep(RETRY), if has_failed => Ok(()),
+            () = sleep(RETRY_DELAY), if has_failed => Ok(()),
         };
         if changed.is_err() {
             // The credentials group has stopped.
@@ -107,13 +110,13 @@ async fn founder(plane: &Plane, nodes: &mut watch::Receiver<u64>) -> NodeId {
 
 /// Returns the replica that bootstraps the message log. If the `sessions` setting requires the log and no
 /// replica is named yet, the leader of the credentials group names itself.
-async fn look_for_founder(plane: &Plane) -> Result<Option<NodeId>, Error> {
+async fn choose_bootstrap_replica(plane: &ControlPlane) -> Result<Option<NodeId>, Error> {
     let (founder, sessions) = {
         let state = plane.stale_read()?;
-        (query::messages_founder(&state)?, query::settings(&state)?.sessions)
+        (query::message_log_bootstrap_replica(&state)?, query::settings(&state)?.sessions)
     };
     let leads = plane.group.leadership().borrow().is_leader;
-    if founder.is_some() || sessions != Keeping::Replicated || !leads {
+    if founder.is_some() || sessions != SessionStorageMode::Replicated || !leads {
         return Ok(founder);
     }
     let replica = NodeId(plane.group.status().node);
@@ -122,12 +125,12 @@ async fn look_for_founder(plane: &Plane) -> Result<Option<NodeId>, Error> {
 }
 
 /// Bootstraps the log if this replica was chosen to do so, and the log does not exist yet.
-async fn bootstrap(plane: &Plane, group: &Group<MessageLog>, founder: NodeId) -> Result<(), Error> {
+async fn bootstrap(plane: &ControlPlane, group: &Group<MessageLog>, founder: NodeId) -> Result<(), Error> {
     while founder.0 == group.status().node && !group.is_initialized() {
         // An empty store does not prove that there is no log: this replica may have lost its store, or missed
         // a recovery.
         let replicas = plane.survey().await?.messages.map(|log| log.replicas).unwrap_or_default();
-        if replicas.iter().any(Respondent::has_copy) {
+        if replicas.iter().any(SurveyedReplica::has_copy) {
             break;
         }
         if 2 * replicas.iter().filter(|replica| replica.is_reachable()).count() > replicas.len() {
@@ -137,12 +140,12 @@ async fn bootstrap(plane: &Plane, group: &Group<MessageLog>, founder: NodeId) ->
             info!("this replica has bootstrapped the message log");
             break;
         }
-        sleep(RETRY).await;
+        sleep(RETRY_DELAY).await;
     }
     Ok(())
 }
 
-impl Messages {
+impl MessageLogHost {
     /// Opens the store and starts the group. The replica votes only after the data directory has recorded the
     /// store.
     ///
@@ -152,12 +155,12 @@ impl Messages {
         &self,
         budget: Budget,
         recovery: Option<(u64, u64)>,
-    ) -> Result<(Arc<Hosted>, Arrivals), Error> {
-        let workers = Workers::start().map_err(|error| Error::Unavailable(error.to_string()))?;
+    ) -> Result<(Arc<RunningMessageLog>, StreamEventReceiver), Error> {
+        let workers = MessageLogRuntime::start().map_err(|error| Error::Unavailable(error.to_string()))?;
         let (config, dial, data) = (self.config.clone(), Arc::clone(&self.dial), self.data.clone());
         let opened = workers.handle().spawn_blocking(move || {
             let store = Store::open_with(data.messages(), budget)?;
-            data.settle_messages()?;
+            data.mark_messages_created()?;
             Ok::<_, Error>(store)
         });
         let store = opened.await.map_err(|error| Error::Unavailable(error.to_string()))??;
@@ -165,7 +168,8 @@ impl Messages {
             let address = self.data.member()?.map(|member| member.address).unwrap_or_default();
             let (store, config) = (store.clone(), self.config.clone());
             let restarted = workers.handle().spawn(async move {
-                restart_alone(&store, &config, Arc::new(MessageLog::default()), &address, after).await
+                restart_as_single_member(&store, &config, Arc::new(MessageLog::default()), &address, after)
+                    .await
             });
             restarted.await.map_err(|error| Error::Unavailable(error.to_string()))??;
             warn!(
@@ -178,11 +182,19 @@ impl Messages {
             workers.handle().spawn(async move { Group::start(config, &of_group, applies, dial).await });
         let group = started.await.map_err(|error| Error::Unavailable(error.to_string()))??;
         let service = service([group.clone().into()]);
-        let (reception, arrivals) = Reception::new();
-        let is_founded = AtomicBool::new(false);
-        let hosted = Arc::new(Hosted { group, machine, service, reception, store, workers, is_founded });
-        self.hosting.send_replace(Hosting::Running(Arc::clone(&hosted)));
-        Ok((hosted, arrivals))
+        let (acceptor, stream_events) = StreamAcceptor::new();
+        let is_bootstrapped = AtomicBool::new(false);
+        let hosted = Arc::new(RunningMessageLog {
+            group,
+            machine,
+            service,
+            acceptor,
+            store,
+            workers,
+            is_bootstrapped,
+        });
+        self.hosting.send_replace(HostingState::Running(Arc::clone(&hosted)));
+        Ok((hosted, stream_events))
     }
 }
 

@@ -9,7 +9,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// The applied index, and the effects of the newly applied entries that have any.
 #[derive(Debug)]
-pub(crate) struct Published {
+pub(crate) struct AppliedEffects {
     pub(crate) applied: u64,
     pub(crate) entries: Vec<(u64, Vec<Effect>)>,
 }
@@ -17,7 +17,7 @@ pub(crate) struct Published {
 /// The state machine of the message log.
 #[derive(Default)]
 pub struct MessageLog {
-    follower: Mutex<Option<UnboundedSender<Published>>>,
+    subscriber: Mutex<Option<UnboundedSender<AppliedEffects>>>,
 }
 
 impl MessageLog {
@@ -26,9 +26,9 @@ impl MessageLog {
     ///
     /// The channel is unbounded because the subscriber is also the proposer: while it does not read, it
     /// proposes nothing new.
-    pub(crate) fn subscribe(&self) -> UnboundedReceiver<Published> {
+    pub(crate) fn subscribe(&self) -> UnboundedReceiver<AppliedEffects> {
         let (sender, receiver) = unbounded_channel();
-        *self.follower.lock() = Some(sender);
+        *self.subscriber.lock() = Some(sender);
         receiver
     }
 }
@@ -42,29 +42,30 @@ impl Machine for MessageLog {
         index: u64,
         command: &Bytes,
     ) -> Result<Applied<Vec<Effect>>, ReadError> {
-        let revoq_message_log::Applied { writes, effects } =
+        let revoq_message_log::AppliedEntry { writes, effects } =
             revoq_message_log::apply(reader, index, command)?;
         let event = (!effects.is_empty()).then_some(effects);
         Ok(Applied { writes, change: None, response: Vec::new(), event })
     }
 
     fn publish(&self, applied: u64, entries: Vec<(u64, Vec<Effect>)>) {
-        let mut follower = self.follower.lock();
-        let is_gone = |follower: &UnboundedSender<_>| follower.send(Published { applied, entries }).is_err();
-        if follower.as_ref().is_some_and(is_gone) {
-            *follower = None;
+        let mut subscriber = self.subscriber.lock();
+        let is_gone =
+            |subscriber: &UnboundedSender<_>| subscriber.send(AppliedEffects { applied, entries }).is_err();
+        if subscriber.as_ref().is_some_and(is_gone) {
+            *subscriber = None;
         }
     }
 
     fn restored(&self, _: u64, _: &dyn Reader) -> Result<(), ReadError> {
-        *self.follower.lock() = None;
+        *self.subscriber.lock() = None;
         Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use revoq_message_log::{Batch, Command, Entry, Limits, Outcome, Process};
+    use revoq_message_log::{CommandBatch, LogCommand, MessageLogEntry, Outcome, Process, TenantLimits};
     use revoq_rows::MemoryStore;
     use tokio::sync::mpsc::error::TryRecvError;
 
@@ -72,16 +73,16 @@ mod tests {
 
     fn entry() -> Bytes {
         let mut commands = Vec::new();
-        Command::Greet(Process { node: 7, incarnation: [1; 16] }).encode(&mut commands);
-        let limits = Limits {
+        LogCommand::RegisterProcess(Process { node: 7, incarnation: [1; 16] }).encode(&mut commands);
+        let limits = TenantLimits {
             queue_messages: 1,
             queue_bytes: 1,
             retained_messages: 1,
             retained_bytes: 1,
             sessions: 1,
         };
-        let batches = vec![Batch { from: None, first: 1, commands: &commands }];
-        Entry { time: 0, limits, batches }.encode().into()
+        let batches = vec![CommandBatch { from: None, first: 1, commands: &commands }];
+        MessageLogEntry { time: 0, limits, batches }.encode().into()
     }
 
     #[test]
@@ -92,7 +93,7 @@ mod tests {
         let (mut first, mut second) = (machine.subscribe(), machine.subscribe());
         machine.publish(4, vec![(3, effects()?)]);
         assert_eq!(first.try_recv().err(), Some(TryRecvError::Disconnected));
-        let Published { applied, entries } = second.try_recv().expect("was published");
+        let AppliedEffects { applied, entries } = second.try_recv().expect("was published");
         assert_eq!((applied, entries.len(), entries[0].0), (4, 1, 3));
         assert!(matches!(entries[0].1[..], [Effect::Answer { outcome: Outcome::Done, number: 1, .. }]));
         assert_eq!(second.try_recv().err(), Some(TryRecvError::Empty), "earlier effects are not sent");

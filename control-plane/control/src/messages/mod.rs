@@ -10,8 +10,8 @@
 //! never delays credentials, except that a replica exits when a fault stops either group.
 
 mod calls;
-mod desk;
 mod hosting;
+mod leader;
 mod machine;
 mod service;
 mod workers;
@@ -29,73 +29,82 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::data::DataFolder;
+use crate::data::DataDirectory;
 use crate::error::Error;
-use crate::machine::Credentials;
-pub(crate) use calls::{Calls, HOST};
-pub(crate) use desk::Figures;
-use desk::Reception;
-pub(crate) use hosting::{INDEXES_PER_MS, keep};
+use crate::machine::CredentialStateMachine;
+pub(crate) use calls::{HOST, RaftRouter};
+pub(crate) use hosting::{INDEXES_PER_MS, run};
+pub(crate) use leader::MessageLogMetrics;
+use leader::StreamAcceptor;
 pub use machine::MessageLog;
 pub(crate) use service::MessagesService;
-use workers::Workers;
+use workers::MessageLogRuntime;
 
 /// The ID of the message log among the Raft groups of a process.
 pub(crate) const GROUP: u32 = 1;
 /// How long shutdown waits for the last call to release the store.
-const RELEASE: Duration = Duration::from_secs(5);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Hosts the message log's Raft group on this replica.
-pub(crate) struct Messages {
+pub(crate) struct MessageLogHost {
     config: Config,
-    data: DataFolder,
+    data: DataDirectory,
     dial: Arc<dyn Dial>,
-    credentials: Group<Credentials>,
-    hosting: watch::Sender<Hosting>,
+    credentials: Group<CredentialStateMachine>,
+    hosting: watch::Sender<HostingState>,
     /// Sending a term requests a forced recovery in a later term. Also set at startup after `cluster
     /// force-recover`.
     recovery: watch::Sender<Option<u64>>,
 }
 
 #[derive(Clone)]
-enum Hosting {
+enum HostingState {
     /// The cluster has no message log, this replica does not know of it yet, or it was shut down.
     Absent,
-    Running(Arc<Hosted>),
+    Running(Arc<RunningMessageLog>),
     /// The group could not be started.
     Failed(Fault),
 }
 
 /// The running group.
-struct Hosted {
+struct RunningMessageLog {
     group: Group<MessageLog>,
     machine: Arc<MessageLog>,
     service: RaftServer<RaftService>,
-    reception: Reception,
+    acceptor: StreamAcceptor,
     store: Store,
-    workers: Workers,
+    workers: MessageLogRuntime,
     /// Caches that the bootstrap is complete, which is permanent.
-    is_founded: AtomicBool,
+    is_bootstrapped: AtomicBool,
 }
 
-impl Messages {
+impl MessageLogHost {
     /// `config` is the configuration of the credentials group. Nothing is opened until the cluster uses the
     /// message log.
     pub(crate) fn new(
         config: Config,
-        data: DataFolder,
+        data: DataDirectory,
         dial: Arc<dyn Dial>,
-        credentials: Group<Credentials>,
-    ) -> Messages {
+        credentials: Group<CredentialStateMachine>,
+    ) -> MessageLogHost {
         let config = Config { group: GROUP, command_size_max: revoq_consensus::COMMAND_SIZE_MAX, ..config };
-        let recovery = watch::channel((data.is_survivor() && Store::is_in(data.messages())).then_some(0)).0;
-        Messages { config, data, dial, credentials, recovery, hosting: watch::channel(Hosting::Absent).0 }
+        let recovery =
+            watch::channel((data.is_forced_recovery_pending() && Store::is_in(data.messages())).then_some(0))
+                .0;
+        MessageLogHost {
+            config,
+            data,
+            dial,
+            credentials,
+            recovery,
+            hosting: watch::channel(HostingState::Absent).0,
+        }
     }
 
-    fn hosted(&self) -> Option<Arc<Hosted>> {
+    fn hosted(&self) -> Option<Arc<RunningMessageLog>> {
         match &*self.hosting.borrow() {
-            Hosting::Running(hosted) => Some(Arc::clone(hosted)),
-            Hosting::Absent | Hosting::Failed(_) => None,
+            HostingState::Running(hosted) => Some(Arc::clone(hosted)),
+            HostingState::Absent | HostingState::Failed(_) => None,
         }
     }
 
@@ -105,8 +114,8 @@ impl Messages {
     }
 
     /// Returns the handle that accepts the streams of broker nodes.
-    fn reception(&self) -> Result<Reception, Error> {
-        Ok(self.hosted().ok_or_else(absent)?.reception.clone())
+    fn acceptor(&self) -> Result<StreamAcceptor, Error> {
+        Ok(self.hosted().ok_or_else(absent)?.acceptor.clone())
     }
 
     /// Returns this replica's status in the group.
@@ -120,12 +129,12 @@ impl Messages {
     /// The cluster has no message log, or it is still being bootstrapped.
     pub(crate) fn serving(&self) -> Result<Group<MessageLog>, Error> {
         let hosted = self.hosted().ok_or_else(absent)?;
-        if !hosted.is_founded.load(Ordering::Relaxed) {
-            if !self.is_founded(&hosted.group)? {
+        if !hosted.is_bootstrapped.load(Ordering::Relaxed) {
+            if !self.is_bootstrapped(&hosted.group)? {
                 let why = "the message log is still being bootstrapped: too few replicas are voters";
                 return Err(Error::Unavailable(why.to_owned()));
             }
-            hosted.is_founded.store(true, Ordering::Relaxed);
+            hosted.is_bootstrapped.store(true, Ordering::Relaxed);
         }
         Ok(hosted.group.clone())
     }
@@ -133,7 +142,7 @@ impl Messages {
     /// Returns whether the bootstrap is complete: a majority of the replicas with rows are voters. With fewer
     /// voters, one disk failure could lose acknowledged data. A log that holds data has already served, and
     /// keeps serving while new replicas join.
-    fn is_founded(&self, group: &Group<MessageLog>) -> Result<bool, Error> {
+    fn is_bootstrapped(&self, group: &Group<MessageLog>) -> Result<bool, Error> {
         if !group.reader()?.scan(&[], &[u8::MAX], 1)?.is_empty() {
             return Ok(true);
         }
@@ -147,9 +156,9 @@ impl Messages {
     /// Returns the fault that stopped the group or prevented its start.
     pub(crate) fn fault(&self) -> Option<Fault> {
         match &*self.hosting.borrow() {
-            Hosting::Running(hosted) => hosted.group.fault(),
-            Hosting::Failed(fault) => Some(fault.clone()),
-            Hosting::Absent => None,
+            HostingState::Running(hosted) => hosted.group.fault(),
+            HostingState::Failed(fault) => Some(fault.clone()),
+            HostingState::Absent => None,
         }
     }
 
@@ -158,11 +167,12 @@ impl Messages {
     pub(crate) async fn stopped(&self) -> Fault {
         let mut hosting = self.hosting.subscribe();
         loop {
-            let begun = hosting.wait_for(|now| !matches!(now, Hosting::Absent)).await.map(|now| now.clone());
+            let begun =
+                hosting.wait_for(|now| !matches!(now, HostingState::Absent)).await.map(|now| now.clone());
             let group = match begun {
-                Ok(Hosting::Running(hosted)) => hosted.group.clone(),
-                Ok(Hosting::Failed(fault)) => return fault,
-                Ok(Hosting::Absent) | Err(_) => return pending().await,
+                Ok(HostingState::Running(hosted)) => hosted.group.clone(),
+                Ok(HostingState::Failed(fault)) => return fault,
+                Ok(HostingState::Absent) | Err(_) => return pending().await,
             };
             let fault = group.stopped().await;
             if !hosting.has_changed().unwrap_or_default() {
@@ -182,10 +192,10 @@ impl Messages {
         let mut hosting = self.hosting.subscribe();
         let before = Arc::downgrade(&self.hosted().ok_or_else(absent)?);
         self.recovery.send_replace(Some(term));
-        let is_over = |now: &Hosting| match now {
-            Hosting::Running(hosted) => !std::ptr::eq(Arc::as_ptr(hosted), before.as_ptr()),
-            Hosting::Failed(_) => true,
-            Hosting::Absent => false,
+        let is_over = |now: &HostingState| match now {
+            HostingState::Running(hosted) => !std::ptr::eq(Arc::as_ptr(hosted), before.as_ptr()),
+            HostingState::Failed(_) => true,
+            HostingState::Absent => false,
         };
         hosting.wait_for(is_over).await.map(drop).map_err(|_| absent())?;
         Ok(self.fault().map_or(Ok(()), Err)?)
@@ -201,13 +211,13 @@ impl Messages {
     /// Closes the store, once [`run`] no longer uses it. That task may have started the group after
     /// [`MessageLogHost::shutdown`].
     pub(crate) async fn release(&self) {
-        let Hosting::Running(hosted) = self.hosting.send_replace(Hosting::Absent) else { return };
+        let HostingState::Running(hosted) = self.hosting.send_replace(HostingState::Absent) else { return };
         hosted.group.shutdown().await;
         // This also cancels the calls in flight.
-        hosted.workers.end();
+        hosted.workers.shutdown();
         let store = hosted.store.clone();
         drop(hosted);
-        if timeout(RELEASE, store.close()).await.is_err() {
+        if timeout(RELEASE_TIMEOUT, store.close()).await.is_err() {
             warn!("timed out closing the message log: unfinished calls still hold its files");
         }
     }

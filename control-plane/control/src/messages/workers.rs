@@ -10,16 +10,16 @@ use tokio::runtime::{Builder, Handle, Runtime};
 const THREADS: usize = 2;
 
 /// A runtime that can be shut down and dropped from within another runtime.
-pub(super) struct Workers {
+pub(super) struct MessageLogRuntime {
     handle: Handle,
     runtime: Mutex<Option<Runtime>>,
 }
 
-impl Workers {
-    pub(super) fn start() -> io::Result<Workers> {
+impl MessageLogRuntime {
+    pub(super) fn start() -> io::Result<MessageLogRuntime> {
         let mut builder = Builder::new_multi_thread();
         let runtime = builder.worker_threads(THREADS).thread_name("messages").enable_all().build()?;
-        Ok(Workers { handle: runtime.handle().clone(), runtime: Mutex::new(Some(runtime)) })
+        Ok(MessageLogRuntime { handle: runtime.handle().clone(), runtime: Mutex::new(Some(runtime)) })
     }
 
     pub(super) fn handle(&self) -> &Handle {
@@ -27,15 +27,15 @@ impl Workers {
     }
 
     /// Cancels every task at its next await point.
-    pub(super) fn end(&self) {
+    pub(super) fn shutdown(&self) {
         if let Some(runtime) = self.runtime.lock().take() {
             runtime.shutdown_background();
         }
     }
 }
 
-impl Drop for Workers {
+impl Drop for MessageLogRuntime {
     fn drop(&mut self) {
-        self.end();
+        self.shutdown();
     }
 }

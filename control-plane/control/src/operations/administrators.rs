@@ -9,17 +9,17 @@ use revoq_credentials::{
 };
 use zeroize::Zeroizing;
 
-use super::{DAY_MS, Listed, Operations, YEAR_MS, ttl};
-use crate::access::{Action, Caller, Permit, Reach};
+use super::{DAY_MS, Operations, RevisionedList, YEAR_MS, ttl};
+use crate::access::{AccessTarget, Action, Caller, Permit};
 use crate::error::Error;
 use crate::seal::KeyEncryptionKey;
-use crate::signer::{ClusterRole, Csr, GeneratedKey, NodeRequest};
+use crate::signer::{ClusterCertificateRequest, ClusterRole, Csr, GeneratedKey};
 
 /// The default lifetime of an API token.
-const ACCESS_MS: u64 = 90 * DAY_MS;
-const ACCESS_TOKEN_BYTES: usize = 32;
+const API_TOKEN_TTL_MS: u64 = 90 * DAY_MS;
+const API_TOKEN_BYTES: usize = 32;
 /// Lets secret scanners recognize a token in source code.
-const ACCESS_TOKEN_PREFIX: &str = "revoq_";
+const API_TOKEN_PREFIX: &str = "revoq_";
 /// The maximum lifetime of an administrator's certificate.
 const TTL_MAX_MS: u64 = 10 * YEAR_MS;
 
@@ -36,7 +36,7 @@ pub(crate) struct NewAdministrator {
 }
 
 /// A request to create an API token.
-pub(crate) struct NewAccess {
+pub(crate) struct NewApiToken {
     pub(crate) name: AdministratorName,
     pub(crate) role: Role,
     /// As in [`NewAdministrator`].
@@ -46,7 +46,7 @@ pub(crate) struct NewAccess {
 }
 
 /// A new API token.
-pub(crate) struct CreatedAccess {
+pub(crate) struct CreatedApiToken {
     pub(crate) revision: Revision,
     /// Returned once and never stored.
     pub(crate) token: Zeroizing<String>,
@@ -80,7 +80,7 @@ impl Operations {
             }
         };
         let authority = self.cluster_authority(&self.read(permit).await?)?;
-        let certificates = authority.issue(NodeRequest {
+        let certificates = authority.issue(ClusterCertificateRequest {
             role: ClusterRole::Administrator(role),
             name: name.as_str(),
             public_key,
@@ -101,22 +101,22 @@ impl Operations {
     }
 
     /// Creates an API token.
-    pub(crate) async fn create_access(
+    pub(crate) async fn create_api_token(
         &self,
         caller: &Caller,
-        new: NewAccess,
-    ) -> Result<CreatedAccess, Error> {
+        new: NewApiToken,
+    ) -> Result<CreatedApiToken, Error> {
         let permit = self.access.permit(caller, Action::CreateAccess, reach(new.tenant.as_ref()))?;
-        let NewAccess { name, role, tenant, ttl_ms } = new;
-        let not_after = self.now().plus(ttl(ttl_ms, ACCESS_MS, YEAR_MS)?);
-        let token = Zeroizing::new(new_access_token()?);
-        let fingerprint = access_fingerprint(&self.key_encryption_key, &token);
+        let NewApiToken { name, role, tenant, ttl_ms } = new;
+        let not_after = self.now().plus(ttl(ttl_ms, API_TOKEN_TTL_MS, YEAR_MS)?);
+        let token = Zeroizing::new(generate_api_token()?);
+        let fingerprint = api_token_fingerprint(&self.key_encryption_key, &token);
         let administrator =
             Administrator { name, role, fingerprint, not_after, tenant, shows: Some(Shown::Token) };
         let revision = self.add_administrator(permit, administrator).await?.revision;
         // The revision lets any replica tell whether its state is recent enough to contain the token.
         let token = Zeroizing::new(format!("{}.{revision}", token.as_str()));
-        Ok(CreatedAccess { revision, token, not_after })
+        Ok(CreatedApiToken { revision, token, not_after })
     }
 
     /// Uses the command that every release supports, unless the name is taken in another tenant.
@@ -125,20 +125,23 @@ impl Operations {
         permit: Permit<'_>,
         administrator: Administrator,
     ) -> Result<Outcome, Error> {
-        let namesakes = query::administrators_named(&self.read(permit).await?, &administrator.name)?;
-        let operation = match namesakes.iter().any(|other| other.tenant != administrator.tenant) {
+        let same_name = query::administrators_named(&self.read(permit).await?, &administrator.name)?;
+        let operation = match same_name.iter().any(|other| other.tenant != administrator.tenant) {
             true => Operation::AddAdministratorWithin { administrator },
             false => Operation::AddAdministrator { administrator },
         };
-        self.fulfil(permit, operation).await
+        self.change_idempotently(permit, operation).await
     }
 
-    pub(crate) async fn list_administrators(&self, caller: &Caller) -> Result<Listed<Administrator>, Error> {
-        let permit = self.access.permit(caller, Action::ListAdministrators, Reach::Visible)?;
+    pub(crate) async fn list_administrators(
+        &self,
+        caller: &Caller,
+    ) -> Result<RevisionedList<Administrator>, Error> {
+        let permit = self.access.permit(caller, Action::ListAdministrators, AccessTarget::Visible)?;
         let reader = self.read(permit).await?;
         let mut items = query::administrators(&reader)?;
         items.retain(|one| permit.tenant().is_none_or(|tenant| one.tenant.as_ref() == Some(tenant)));
-        Ok(Listed { items, revision: Revision(reader.applied()) })
+        Ok(RevisionedList { items, revision: Revision(reader.applied()) })
     }
 
     pub(crate) async fn remove_administrator(
@@ -146,11 +149,12 @@ impl Operations {
         caller: &Caller,
         name: AdministratorName,
     ) -> Result<Revision, Error> {
-        let permit = self.access.permit(caller, Action::RemoveAdministrator, Reach::Visible)?;
+        let permit = self.access.permit(caller, Action::RemoveAdministrator, AccessTarget::Visible)?;
         let reader = self.read(permit).await?;
-        let namesakes = query::administrators_named(&reader, &name)?;
-        let is_shared = namesakes.len() > 1 || self.plane.is_in_use(Feature::TenantScope);
-        let Administrator { tenant, fingerprint, .. } = choose(namesakes, permit.tenant(), &name)?;
+        let same_name = query::administrators_named(&reader, &name)?;
+        let is_shared = same_name.len() > 1 || self.plane.is_in_use(Feature::TenantScope);
+        let Administrator { tenant, fingerprint, .. } =
+            resolve_administrator(same_name, permit.tenant(), &name)?;
         let now = self.now();
         let can_administer = |one: &Administrator| {
             let is_able = one.role == Role::Administrator && one.tenant.is_none() && one.shows.is_none();
@@ -172,14 +176,14 @@ impl Operations {
 }
 
 /// Resolves a name to the administrator in `scope` or, without a scope, to the cluster-wide or only one.
-fn choose(
-    mut namesakes: Vec<Administrator>,
+fn resolve_administrator(
+    mut same_name: Vec<Administrator>,
     scope: Option<&TenantName>,
     name: &AdministratorName,
 ) -> Result<Administrator, Error> {
-    match (namesakes.iter().position(|one| one.tenant.as_ref() == scope), scope, namesakes.len()) {
-        (Some(exact), ..) => Ok(namesakes.swap_remove(exact)),
-        (None, None, 1) => Ok(namesakes.swap_remove(0)),
+    match (same_name.iter().position(|one| one.tenant.as_ref() == scope), scope, same_name.len()) {
+        (Some(exact), ..) => Ok(same_name.swap_remove(exact)),
+        (None, None, 1) => Ok(same_name.swap_remove(0)),
         (None, None, 2..) => {
             Err(Error::invalid("name", name, "several tenants use this name; specify the tenant"))
         }
@@ -187,19 +191,19 @@ fn choose(
     }
 }
 
-fn new_access_token() -> Result<String, Error> {
-    let mut bytes = [0; ACCESS_TOKEN_BYTES];
+fn generate_api_token() -> Result<String, Error> {
+    let mut bytes = [0; API_TOKEN_BYTES];
     rand::fill(&mut bytes).map_err(|_| Error::Randomness)?;
-    Ok(format!("{ACCESS_TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))
+    Ok(format!("{API_TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))
 }
 
 /// Returns the lookup key of an API token. It is a keyed hash, so it cannot equal the fingerprint of a
 /// certificate, which is public.
-pub(crate) fn access_fingerprint(key: &KeyEncryptionKey, token: &str) -> Fingerprint {
+pub(crate) fn api_token_fingerprint(key: &KeyEncryptionKey, token: &str) -> Fingerprint {
     Fingerprint(key.keyed_hash(b"revoq: access", token.as_bytes()))
 }
 
 /// Returns the scope of access needed to manage the administrators of a tenant, or of the cluster.
-fn reach(tenant: Option<&TenantName>) -> Reach<'_> {
-    tenant.map_or(Reach::Cluster, Reach::Tenant)
+fn reach(tenant: Option<&TenantName>) -> AccessTarget<'_> {
+    tenant.map_or(AccessTarget::Cluster, AccessTarget::Tenant)
 }

@@ -4,21 +4,21 @@ use revoq_credentials::query::{self, Page};
 use revoq_credentials::{AuditEntry, Revision, TenantName, audit};
 use revoq_rows::{ReadError, Reader};
 
-use super::pages::{self, Item};
+use super::pages::{self, PageItem};
 use super::{Operations, conflicts};
-use crate::access::{Action, Caller, Reach};
+use crate::access::{AccessTarget, Action, Caller};
 use crate::error::Error;
 
 /// The number of entries per read in a filtered search.
-const PAGE: usize = 1_000;
+const SCAN_BATCH_SIZE: usize = 1_000;
 /// The maximum number of reads per search. The next call continues from there.
-const PAGES_MAX: usize = 50;
+const SCAN_BATCHES_MAX: usize = 50;
 
 /// The maximum number of entries returned for one command.
-const ENTRIES_AT_MAX: usize = 20;
+const ENTRIES_PER_COMMAND_MAX: usize = 20;
 
 /// Entries of the audit log.
-pub(crate) struct AuditEntries {
+pub(crate) struct AuditLogPage {
     pub(crate) entries: Vec<AuditEntry>,
     pub(crate) revision: Revision,
     /// The number of the last entry in the log.
@@ -38,18 +38,18 @@ impl Operations {
         before: u64,
         rows: usize,
         text: &str,
-    ) -> Result<AuditEntries, Error> {
-        let permit = self.access.permit(caller, Action::ListAudit, Reach::Visible)?;
+    ) -> Result<AuditLogPage, Error> {
+        let permit = self.access.permit(caller, Action::ListAudit, AccessTarget::Visible)?;
         let reader = self.read(permit).await?;
         let last = query::audit_head(&reader)?.map_or(0, |head| head.number);
         let before = if before == 0 { last + 1 } else { before.min(last + 1) };
         let has_text = |entry: &AuditEntry| {
             [&entry.actor, &entry.action, &entry.subject].iter().any(|part| part.contains(text))
         };
-        let wanted = |entry| visible(entry, permit.tenant()).filter(has_text);
-        let (entries, until) = latest(&reader, before, rows, wanted)?;
+        let filter = |entry| visible(entry, permit.tenant()).filter(has_text);
+        let (entries, until) = latest_entries(&reader, before, rows, filter)?;
         let revision = Revision(reader.applied());
-        Ok(AuditEntries { entries, revision, last, until, tenant: permit.tenant().cloned() })
+        Ok(AuditLogPage { entries, revision, last, until, tenant: permit.tenant().cloned() })
     }
 
     /// Returns the entries of the command at `revision`.
@@ -58,7 +58,7 @@ impl Operations {
         caller: &Caller,
         revision: Revision,
     ) -> Result<Vec<AuditEntry>, Error> {
-        let permit = self.access.permit(caller, Action::ListAudit, Reach::Visible)?;
+        let permit = self.access.permit(caller, Action::ListAudit, AccessTarget::Visible)?;
         let entries = entries_at(&self.read(permit).await?, revision)?;
         Ok(entries.into_iter().filter_map(|entry| visible(entry, permit.tenant())).collect())
     }
@@ -71,23 +71,23 @@ impl Operations {
         after: u64,
         rows: u32,
         tenant: Option<&TenantName>,
-    ) -> Result<AuditEntries, Error> {
-        let reach = tenant.map_or(Reach::Visible, Reach::Tenant);
+    ) -> Result<AuditLogPage, Error> {
+        let reach = tenant.map_or(AccessTarget::Visible, AccessTarget::Tenant);
         let permit = self.access.permit(caller, Action::ListAudit, reach)?;
         let reader = self.read(permit).await?;
         let last = query::audit_head(&reader)?.map_or(0, |head| head.number);
         let tenant = tenant.or(permit.tenant());
         let (entries, until) = match tenant {
-            Some(tenant) => about(&reader, after, pages::rows(rows), tenant)?,
+            Some(tenant) => entries_of_tenant(&reader, after, pages::rows(rows), tenant)?,
             None => {
                 // Entries are numbered: the next page begins after the last number.
                 let read = |rows| Ok(Page { items: query::audit(&reader, after, rows)?, next: None });
-                let entries = pages::fit(rows, read)?.items;
+                let entries = pages::read_page(rows, read)?.items;
                 let until = entries.last().map_or(last, |entry| entry.number);
                 (entries, until)
             }
         };
-        Ok(AuditEntries {
+        Ok(AuditLogPage {
             entries,
             revision: Revision(reader.applied()),
             last,
@@ -129,25 +129,25 @@ fn entries_at(reader: &dyn Reader, revision: Revision) -> Result<Vec<AuditEntry>
             false => high = middle,
         }
     }
-    let mut entries = query::audit(reader, low, ENTRIES_AT_MAX)?;
+    let mut entries = query::audit(reader, low, ENTRIES_PER_COMMAND_MAX)?;
     entries.retain(|entry| entry.revision == revision);
     Ok(entries)
 }
 
 /// Returns the newest entries below `before` that `filter` accepts, and the number at which the scan stopped.
-fn latest(
+fn latest_entries(
     reader: &dyn Reader,
     mut before: u64,
     rows: usize,
-    wanted: impl Fn(AuditEntry) -> Option<AuditEntry>,
+    filter: impl Fn(AuditEntry) -> Option<AuditEntry>,
 ) -> Result<(Vec<AuditEntry>, u64), ReadError> {
     let mut found = Vec::new();
-    for _ in 0..PAGES_MAX {
-        let after = before.saturating_sub(PAGE as u64 + 1);
-        let page = usize::try_from(before.saturating_sub(after + 1)).unwrap_or(PAGE);
+    for _ in 0..SCAN_BATCHES_MAX {
+        let after = before.saturating_sub(SCAN_BATCH_SIZE as u64 + 1);
+        let page = usize::try_from(before.saturating_sub(after + 1)).unwrap_or(SCAN_BATCH_SIZE);
         for entry in query::audit(reader, after, page)?.into_iter().rev() {
             before = entry.number;
-            if let Some(entry) = wanted(entry) {
+            if let Some(entry) = filter(entry) {
                 found.push(entry);
                 if found.len() == rows {
                     return Ok((found, before));
@@ -162,15 +162,15 @@ fn latest(
 }
 
 /// Returns the entries about a tenant, and the number at which the scan stopped.
-fn about(
+fn entries_of_tenant(
     reader: &dyn Reader,
     after: u64,
     rows: usize,
     tenant: &TenantName,
 ) -> Result<(Vec<AuditEntry>, u64), ReadError> {
     let (mut found, mut until, mut bytes) = (Vec::new(), after, 0);
-    for _ in 0..PAGES_MAX {
-        let entries = query::audit(reader, until, PAGE)?;
+    for _ in 0..SCAN_BATCHES_MAX {
+        let entries = query::audit(reader, until, SCAN_BATCH_SIZE)?;
         if entries.is_empty() {
             break;
         }

@@ -6,17 +6,20 @@ use revoq_credentials::{
 };
 use revoq_proto::pem;
 
-use super::{Listed, Operations, TTL_MAX_MS, YEAR_MS, common_name, found_tenant, overlaps, ttl, warnings};
-use crate::access::{Action, Caller, Permit, Reach, has_role};
-use crate::blocking::off_the_workers;
+use super::{
+    Operations, RevisionedList, TTL_MAX_MS, YEAR_MS, common_name, ensure_tenant_exists, overlaps, ttl,
+    warnings,
+};
+use crate::access::{AccessTarget, Action, Caller, Permit, has_role};
+use crate::blocking::run_blocking;
 use crate::error::Error;
-use crate::signer::device::{self, DeviceRequest};
+use crate::signer::device::{self, DeviceSigningRequest};
 use crate::signer::{AuthorityProfile, SUBJECT_CHARACTERS_MAX, Signer, not_before, seconds};
 
 const AUTHORITY_TTL_MS: u64 = 10 * YEAR_MS;
 /// The name of the authority that is created automatically for a tenant that has none.
 const FIRST_AUTHORITY: &str = "devices";
-const INDEXING: &str = "more certificates are being indexed in the background, so the count may be too low; \
+const INDEXING_WARNING: &str = "more certificates are being indexed in the background, so the count may be too low; \
                         suspending or revoking the authority already applies to all of them";
 
 /// A request to create an authority.
@@ -44,7 +47,8 @@ impl Operations {
         caller: &Caller,
         new: NewAuthority,
     ) -> Result<AddedAuthority, Error> {
-        let permit = self.access.permit(caller, Action::CreateAuthority, Reach::Tenant(&new.tenant))?;
+        let permit =
+            self.access.permit(caller, Action::CreateAuthority, AccessTarget::Tenant(&new.tenant))?;
         let common_name = match common_name(&new.common_name)? {
             "" => new.name.to_string(),
             given => given.to_owned(),
@@ -54,8 +58,8 @@ impl Operations {
         let not_after = seconds(now.plus(ttl_ms));
         let profile =
             AuthorityProfile { common_name, not_before: not_before(now), not_after, path_length: 0 };
-        let made = self.signer.new_authority(&profile, None)?;
-        let authority = row(new.tenant, new.name, made.certificate, Some(made.sealed_key), now)?;
+        let generated = self.signer.new_authority(&profile, None)?;
+        let authority = row(new.tenant, new.name, generated.certificate, Some(generated.sealed_key), now)?;
         self.add_authority(permit, authority).await
     }
 
@@ -66,23 +70,23 @@ impl Operations {
     pub(super) async fn create_first_authority(
         &self,
         caller: &Caller,
-        wanted: &DeviceRequest,
+        request: &DeviceSigningRequest,
     ) -> Result<Option<AuthorityName>, Error> {
         if !has_role(caller, Role::Administrator) {
             return Ok(None);
         }
         let name: AuthorityName = FIRST_AUTHORITY.parse()?;
-        let common_name = format!("{} {FIRST_AUTHORITY}", wanted.tenant);
+        let common_name = format!("{} {FIRST_AUTHORITY}", request.tenant);
         let new = NewAuthority {
-            tenant: wanted.tenant.clone(),
+            tenant: request.tenant.clone(),
             name: name.clone(),
             common_name: Some(common_name)
                 .filter(|name| name.len() <= SUBJECT_CHARACTERS_MAX)
                 .unwrap_or_default(),
             // Long enough to also cover a later certificate with the same lifetime.
-            ttl_ms: wanted.ttl_ms.saturating_mul(2).clamp(AUTHORITY_TTL_MS, TTL_MAX_MS),
+            ttl_ms: request.ttl_ms.saturating_mul(2).clamp(AUTHORITY_TTL_MS, TTL_MAX_MS),
         };
-        match self.apart().create_authority(caller, new).await {
+        match self.without_idempotency_key().create_authority(caller, new).await {
             Ok(_) => Ok(Some(name)),
             Err(Error::Refused(Refusal::Exists { .. })) => Ok(None),
             Err(error) => Err(error),
@@ -98,7 +102,7 @@ impl Operations {
         certificate: &[u8],
         first_use: Option<FirstUse>,
     ) -> Result<AddedAuthority, Error> {
-        let permit = self.access.permit(caller, Action::TrustAuthority, Reach::Tenant(&tenant))?;
+        let permit = self.access.permit(caller, Action::TrustAuthority, AccessTarget::Tenant(&tenant))?;
         let authority = row(tenant, name, one_certificate(certificate)?, None, self.now())?;
         let authority = Authority { first_use, ..authority };
         let parsed = device::parse(&authority.der)?;
@@ -111,11 +115,10 @@ impl Operations {
             let remedy = format!("it expired at {}; trust a valid authority", parsed.not_after);
             return Err(Error::invalid("certificate", parsed.subject_text, remedy));
         }
-        if x509::Outline::of(&authority.der)
+        if x509::CertificateSummary::of(&authority.der)
             .is_some_and(|ca| !ca.may_sign_certificates && !ca.is_self_issued())
         {
-            let remedy =
-                "its key usage lacks keyCertSign, so it may not sign certificates; have it reissued";
+            let remedy = "its key usage lacks keyCertSign, so it may not sign certificates; have it reissued";
             return Err(Error::invalid("certificate", parsed.subject_text, remedy));
         }
         self.check_overlap(permit, &authority).await?;
@@ -131,7 +134,7 @@ impl Operations {
             ));
         }
         if !linked.is_complete {
-            warnings.push(INDEXING.to_owned());
+            warnings.push(INDEXING_WARNING.to_owned());
         }
         // Count again, because the leader may have linked some certificates in the background.
         let Authority { tenant, name, .. } = &added.authority;
@@ -145,7 +148,7 @@ impl Operations {
         }
         let (reader, authority) = (self.read(permit).await?, authority.clone());
         // A duplicate of a trusted certificate is rejected as a conflict, whoever the caller is.
-        let crosses = off_the_workers(move || {
+        let crosses = run_blocking(move || {
             let is_new = query::authority_by_fingerprint(&reader, &authority.fingerprint)?.is_none();
             Ok(is_new && plan::crosses_tenants(&reader, &authority)?)
         });
@@ -154,7 +157,7 @@ impl Operations {
 
     async fn add_authority(&self, permit: Permit<'_>, authority: Authority) -> Result<AddedAuthority, Error> {
         let operation = Operation::CreateAuthority { authority: authority.clone() };
-        let revision = self.fulfil(permit, operation).await?.revision;
+        let revision = self.change_idempotently(permit, operation).await?.revision;
         Ok(AddedAuthority { authority, revision, linked: 0, warnings: Vec::new() })
     }
 
@@ -162,12 +165,13 @@ impl Operations {
         &self,
         caller: &Caller,
         tenant: &TenantName,
-    ) -> Result<Listed<Authority>, Error> {
-        let reader =
-            self.read(self.access.permit(caller, Action::ListAuthorities, Reach::Tenant(tenant))?).await?;
-        found_tenant(&reader, tenant)?;
+    ) -> Result<RevisionedList<Authority>, Error> {
+        let reader = self
+            .read(self.access.permit(caller, Action::ListAuthorities, AccessTarget::Tenant(tenant))?)
+            .await?;
+        ensure_tenant_exists(&reader, tenant)?;
         let items = query::list_authorities(&reader, tenant)?;
-        Ok(Listed { items, revision: Revision(reader.applied()) })
+        Ok(RevisionedList { items, revision: Revision(reader.applied()) })
     }
 
     /// Returns the authority's certificate as DER.
@@ -213,7 +217,7 @@ fn row(
 
 /// Extracts exactly one certificate from DER or PEM input.
 fn one_certificate(bytes: &[u8]) -> Result<Vec<u8>, Error> {
-    let mut given = certificates(bytes)?;
+    let mut given = parse_certificates(bytes)?;
     if given.len() > 1 {
         let found = format!("{} certificates", given.len());
         return Err(Error::invalid("certificate", found, "give only the authority's own certificate"));
@@ -222,7 +226,7 @@ fn one_certificate(bytes: &[u8]) -> Result<Vec<u8>, Error> {
 }
 
 /// Returns DER input unchanged, or every certificate in PEM input.
-pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
+pub(super) fn parse_certificates(bytes: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
     pem::der_or_all_pem("certificate", pem::CERTIFICATE, bytes)
         .map_err(|error| Error::invalid("certificate", "PEM", error.to_string()))
 }

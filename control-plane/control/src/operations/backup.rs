@@ -1,21 +1,21 @@
 //! Backups, and the audit log replay that opens a restored cluster.
 
-use revoq_credentials::audit::Verifier;
+use revoq_credentials::audit::AuditChainVerifier;
 use revoq_credentials::query::{self, AuditHead};
-use revoq_credentials::replay::redo;
+use revoq_credentials::replay::action_for;
 use revoq_credentials::{AuditEntry, Certificate, Operation, Refusal, ReplayProgress};
 use revoq_proto::secret::Secret;
 
-use super::{Asked, Operations, precautions};
-use crate::access::{Action, Caller, Permit, Reach};
-use crate::backup::{Contents, Parts, take};
+use super::{Operations, RequestedSelector, precautions};
+use crate::access::{AccessTarget, Action, Caller, Permit};
+use crate::backup::{BackupContents, BackupStream, take};
 use crate::error::Error;
 
 const NO_MESSAGE_LOG: &str = "this cluster has no message log, because its broker nodes keep sessions in memory \
      (`sessions = node`): back it up without --messages";
 
 /// An entry of the lost cluster's audit log that needs an administrator's attention.
-pub(crate) struct Unfinished {
+pub(crate) struct UnfinishedReplayEntry {
     pub(crate) number: u64,
     pub(crate) action: String,
     pub(crate) subject: String,
@@ -24,7 +24,7 @@ pub(crate) struct Unfinished {
 
 /// The options of a replay request.
 #[derive(Clone, Copy)]
-pub(crate) struct Replay {
+pub(crate) struct ReplayOptions {
     /// Continue if entries are missing.
     pub(crate) skips_missing: bool,
     /// No more entries follow.
@@ -32,11 +32,11 @@ pub(crate) struct Replay {
 }
 
 /// The result of a replay request.
-pub(crate) struct Replayed {
+pub(crate) struct ReplayResult {
     /// The number of the last entry that has been replayed.
     pub(crate) until: u64,
     /// The items that this request left unfinished.
-    pub(crate) unfinished: Vec<Unfinished>,
+    pub(crate) unfinished: Vec<UnfinishedReplayEntry>,
     /// The totals of this and all earlier requests.
     pub(crate) progress: ReplayProgress,
 }
@@ -48,8 +48,8 @@ impl Operations {
         caller: &Caller,
         secret: Option<&Secret>,
         includes_messages: bool,
-    ) -> Result<Parts, Error> {
-        let permit = self.access.permit(caller, Action::TakeBackup, Reach::Cluster)?;
+    ) -> Result<BackupStream, Error> {
+        let permit = self.access.permit(caller, Action::TakeBackup, AccessTarget::Cluster)?;
         let secret = secret.ok_or_else(|| {
             let text = "a backup is encrypted with a key derived from the replicas' `secret`, and this replica has none: \
                         configure the same secret on all replicas";
@@ -60,7 +60,7 @@ impl Operations {
             false => (None, ""),
         };
         self.audit(permit, "cluster.backup", "cluster".to_owned(), detail.to_owned()).await?;
-        let contents = Contents { credentials: self.read(permit).await?, messages };
+        let contents = BackupContents { credentials: self.read(permit).await?, messages };
         Ok(take(contents, self.key_encryption_key.clone(), secret.clone(), self.now()))
     }
 
@@ -69,9 +69,9 @@ impl Operations {
         &self,
         caller: &Caller,
         mut entries: Vec<AuditEntry>,
-        how: Replay,
-    ) -> Result<Replayed, Error> {
-        let permit = self.access.permit(caller, Action::Replay, Reach::Cluster)?;
+        options: ReplayOptions,
+    ) -> Result<ReplayResult, Error> {
+        let permit = self.access.permit(caller, Action::Replay, AccessTarget::Cluster)?;
         let restored = query::restored(&self.read(permit).await?)?;
         let restored = restored.ok_or_else(|| {
             let text = "there is nothing to replay: the cluster was not restored, or its replay has finished";
@@ -88,12 +88,12 @@ impl Operations {
             progress.submitted = progress.submitted.max(last.number);
             note(until, false, progress).await?;
         }
-        let mut verifier = Verifier::after(until.number, until.hash);
+        let mut verifier = AuditChainVerifier::after(until.number, until.hash);
         let mut unfinished = Vec::new();
         for entry in entries {
-            if how.skips_missing && entry.number > until.number + 1 {
-                verifier = Verifier::new();
-                unfinished.push(Unfinished::missing(until.number + 1, entry.number - 1));
+            if options.skips_missing && entry.number > until.number + 1 {
+                verifier = AuditChainVerifier::new();
+                unfinished.push(UnfinishedReplayEntry::missing(until.number + 1, entry.number - 1));
             }
             verifier.check(&entry).map_err(|fault| {
                 Error::Precondition(format!(
@@ -107,15 +107,15 @@ impl Operations {
             unfinished.extend(Box::pin(self.redo(permit, entry)).await?);
         }
         progress.unfinished += unfinished.len() as u64;
-        if until != restored.replayed || how.is_complete {
-            note(until, how.is_complete, progress).await?;
+        if until != restored.replayed || options.is_complete {
+            note(until, options.is_complete, progress).await?;
         }
-        Ok(Replayed { until: until.number, unfinished, progress })
+        Ok(ReplayResult { until: until.number, unfinished, progress })
     }
 
-    async fn redo(&self, permit: Permit<'_>, entry: AuditEntry) -> Result<Vec<Unfinished>, Error> {
-        let redo = redo(&entry).map_err(|damaged| Error::Precondition(damaged.to_string()))?;
-        let unfinished = |subject, reason| Unfinished {
+    async fn redo(&self, permit: Permit<'_>, entry: AuditEntry) -> Result<Vec<UnfinishedReplayEntry>, Error> {
+        let redo = action_for(&entry).map_err(|damaged| Error::Precondition(damaged.to_string()))?;
+        let unfinished = |subject, reason| UnfinishedReplayEntry {
             number: entry.number,
             action: entry.action.clone(),
             subject,
@@ -123,13 +123,15 @@ impl Operations {
         };
         let (mut left, mut done) = (Vec::new(), Ok(()));
         if let Some(operation) = redo.operation {
-            for Certificate { id, tenant, device, .. } in self.take_precautions(permit, &operation).await? {
+            for Certificate { id, tenant, device, .. } in
+                self.suspend_possibly_affected(permit, &operation).await?
+            {
                 left.push(unfinished(
                     format!("certificate {id} of device {tenant}/{device}"),
                     precautions::REMEDY.to_owned(),
                 ));
             }
-            done = self.repeat(permit, operation).await;
+            done = self.replay_operation(permit, operation).await;
         }
         let reason = match done {
             Ok(()) if redo.is_lost => "the audit log lacks its data: repeat it manually".to_owned(),
@@ -137,7 +139,7 @@ impl Operations {
             Err(Error::Refused(Refusal::NotFound { what, .. })) if what == "authority" => {
                 "the authority is not in the backup: if you add it again, repeat this change".to_owned()
             }
-            Err(error) if is_so_already(&error) => return Ok(left),
+            Err(error) if needs_no_replay(&error) => return Ok(left),
             Err(error @ (Error::Refused(_) | Error::Precondition(_) | Error::Invalid { .. })) => {
                 error.to_string()
             }
@@ -147,11 +149,13 @@ impl Operations {
         Ok(left)
     }
 
-    async fn repeat(&self, permit: Permit<'_>, operation: Operation) -> Result<(), Error> {
+    async fn replay_operation(&self, permit: Permit<'_>, operation: Operation) -> Result<(), Error> {
         match operation {
             Operation::Transition { selector, transition, comment } => {
-                let asked = Asked { selector, in_hexadecimal: None, issuer_certificate: None };
-                match Box::pin(self.transition(permit.caller(), asked, transition, comment, false)).await {
+                let requested =
+                    RequestedSelector { selector, in_hexadecimal: None, issuer_certificate: None };
+                match Box::pin(self.transition(permit.caller(), requested, transition, comment, false)).await
+                {
                     Err(Error::NothingToDelete { cause, .. }) => Err(*cause),
                     done => done.map(drop),
                 }
@@ -166,7 +170,7 @@ impl Operations {
 
 /// Whether the change is already in effect, or concerns something that does not exist and so grants no
 /// access.
-fn is_so_already(error: &Error) -> bool {
+fn needs_no_replay(error: &Error) -> bool {
     matches!(
         error,
         Error::NotFound { .. }
@@ -174,9 +178,9 @@ fn is_so_already(error: &Error) -> bool {
     )
 }
 
-impl Unfinished {
-    fn missing(first: u64, last: u64) -> Unfinished {
-        Unfinished {
+impl UnfinishedReplayEntry {
+    fn missing(first: u64, last: u64) -> UnfinishedReplayEntry {
+        UnfinishedReplayEntry {
             number: first,
             action: "missing".to_owned(),
             subject: format!("entries {first} to {last}"),

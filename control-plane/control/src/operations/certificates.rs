@@ -1,27 +1,27 @@
 //! Issuing, registering and reading device certificates.
 
-use revoq_credentials::plan::{self, Placement};
-use revoq_credentials::query::{self, Admissions, CertificateFilter, Selection};
+use revoq_credentials::plan::{self, CertificatePlacement};
+use revoq_credentials::query::{self, AdmissionEvaluator, CertificateFilter, SelectorMatches};
 use revoq_credentials::{
-    AuthorityName, Certificate, DeviceName, Feature, Fingerprint, Held, NewCertificate, Operation, Outcome,
-    Revision, Selector, Status, TenantName,
+    AuthorityName, Certificate, DeviceCredential, DeviceName, Feature, Fingerprint, NewCertificate,
+    Operation, Outcome, Revision, Selector, Status, TenantName,
 };
 use revoq_rows::Reader;
 use zeroize::Zeroizing;
 
-use super::authorities::certificates;
+use super::authorities::parse_certificates;
 use super::{
-    Asked, Operations, Part, PartOf, Seen, TTL_MAX_MS, common_name, found_tenant, overlaps, pages, seen,
-    serials, ttl,
+    Operations, PageRequest, RequestedSelector, ResultPage, TTL_MAX_MS, WithInheritedDenial, common_name,
+    effective_state, ensure_tenant_exists, overlaps, pages, serials, ttl,
 };
-use crate::access::{Action, Caller, Permit, Reach};
-use crate::blocking::off_the_workers;
+use crate::access::{AccessTarget, Action, Caller, Permit};
+use crate::blocking::run_blocking;
 use crate::error::Error;
-use crate::signer::device::{self, DeviceRequest};
-use crate::signer::{Csr, GeneratedKey, NAMES_MAX, PublicKey, San};
+use crate::signer::device::{self, DeviceSigningRequest};
+use crate::signer::{Csr, GeneratedKey, NAMES_MAX, PublicKey, SubjectAltName};
 
 /// A request for a device certificate.
-pub(crate) struct WantedCertificate {
+pub(crate) struct DeviceCertificateRequest {
     pub(crate) tenant: TenantName,
     /// Created if it does not exist.
     pub(crate) device: DeviceName,
@@ -36,16 +36,16 @@ pub(crate) struct WantedCertificate {
     pub(crate) names: Vec<String>,
 }
 
-impl WantedCertificate {
+impl DeviceCertificateRequest {
     fn request(
         self,
         common_name: Option<String>,
-        names: Vec<San>,
+        names: Vec<SubjectAltName>,
         public_key: PublicKey,
-    ) -> Result<DeviceRequest, Error> {
-        let WantedCertificate { tenant, device, authority, .. } = self;
+    ) -> Result<DeviceSigningRequest, Error> {
+        let DeviceCertificateRequest { tenant, device, authority, .. } = self;
         let ttl_ms = ttl(self.ttl_ms, 0, TTL_MAX_MS)?;
-        Ok(DeviceRequest { tenant, device, authority, common_name, ttl_ms, names, public_key })
+        Ok(DeviceSigningRequest { tenant, device, authority, common_name, ttl_ms, names, public_key })
     }
 }
 
@@ -68,12 +68,13 @@ impl Operations {
     pub(crate) async fn issue_certificate(
         &self,
         caller: &Caller,
-        wanted: WantedCertificate,
+        requested: DeviceCertificateRequest,
     ) -> Result<IssuedCertificate, Error> {
-        let permit = self.access.permit(caller, Action::IssueCertificate, Reach::Tenant(&wanted.tenant))?;
+        let permit =
+            self.access.permit(caller, Action::IssueCertificate, AccessTarget::Tenant(&requested.tenant))?;
         let key = GeneratedKey::new()?;
-        let (subject, names) = (some(common_name(&wanted.common_name)?), names(&wanted.names)?);
-        let request = wanted.request(subject, names, key.public())?;
+        let (subject, names) = (non_empty(common_name(&requested.common_name)?), names(&requested.names)?);
+        let request = requested.request(subject, names, key.public())?;
         let issued = self.sign_and_add(permit, request).await?;
         Ok(IssuedCertificate { private_key: Some(key.private()), ..issued })
     }
@@ -83,25 +84,26 @@ impl Operations {
         &self,
         caller: &Caller,
         csr: &[u8],
-        wanted: WantedCertificate,
+        requested: DeviceCertificateRequest,
     ) -> Result<IssuedCertificate, Error> {
-        let permit = self.access.permit(caller, Action::SignCertificate, Reach::Tenant(&wanted.tenant))?;
+        let permit =
+            self.access.permit(caller, Action::SignCertificate, AccessTarget::Tenant(&requested.tenant))?;
         let csr = Csr::parse(csr)?;
-        let names = match wanted.names.as_slice() {
+        let names = match requested.names.as_slice() {
             [] => csr.names?,
             given => names(given)?,
         };
-        let subject = match common_name(&wanted.common_name)? {
-            "" => csr.common_name?.as_deref().map(common_name).transpose()?.and_then(some),
-            given => some(given),
+        let subject = match common_name(&requested.common_name)? {
+            "" => csr.common_name?.as_deref().map(common_name).transpose()?.and_then(non_empty),
+            given => non_empty(given),
         };
-        self.sign_and_add(permit, wanted.request(subject, names, csr.public_key)?).await
+        self.sign_and_add(permit, requested.request(subject, names, csr.public_key)?).await
     }
 
     async fn sign_and_add(
         &self,
         permit: Permit<'_>,
-        request: DeviceRequest,
+        request: DeviceSigningRequest,
     ) -> Result<IssuedCertificate, Error> {
         let mut reader = self.read(permit).await?;
         let mut created_authority = None;
@@ -133,11 +135,12 @@ impl Operations {
         device: DeviceName,
         certificate: &[u8],
     ) -> Result<(Certificate, Revision), Error> {
-        let permit = self.access.permit(caller, Action::RegisterCertificate, Reach::Tenant(&tenant))?;
-        let mut given = certificates(certificate)?;
+        let permit =
+            self.access.permit(caller, Action::RegisterCertificate, AccessTarget::Tenant(&tenant))?;
+        let mut given = parse_certificates(certificate)?;
         let der = given.remove(0);
-        device::expect_key_taken(&der)?;
-        let placed = self.place(permit, &tenant, &der, given).await?;
+        device::ensure_key_supported(&der)?;
+        let placed = self.place_certificate(permit, &tenant, &der, given).await?;
         // A certificate that is already registered is rejected as a conflict, whoever the caller is.
         if placed.crosses_tenants
             && !overlaps::may_cross_tenants(permit)
@@ -145,12 +148,12 @@ impl Operations {
         {
             return Err(overlaps::forbidden("this certificate's issuer"));
         }
-        let Placement { authority, registration, .. } = placed;
+        let CertificatePlacement { authority, registration, .. } = placed;
         // Without an authority, the intermediates matter only if one is trusted later. The first release does
         // not store them.
         let is_stored = authority.is_some()
             || (!registration.companions.is_empty()
-                && self.plane.expect_known(Feature::LinkedCertificates).await.is_ok());
+                && self.plane.require_feature(Feature::LinkedCertificates).await.is_ok());
         let registration = is_stored.then_some(registration);
         let new = NewCertificate { registration, ..device::describe(tenant, device, authority, der)? };
         let (certificate, revision) = self.add_certificate(permit, new).await?;
@@ -161,15 +164,15 @@ impl Operations {
     }
 
     /// Finds the authorities of `tenant` above a certificate, on a blocking thread.
-    pub(super) async fn place(
+    pub(super) async fn place_certificate(
         &self,
         permit: Permit<'_>,
         tenant: &TenantName,
         der: &[u8],
         given: Vec<Vec<u8>>,
-    ) -> Result<Placement, Error> {
+    ) -> Result<CertificatePlacement, Error> {
         let (reader, tenant, der) = (self.read(permit).await?, tenant.clone(), der.to_vec());
-        off_the_workers(move || Ok(plan::place(&reader, &tenant, &der, &given)?)).await
+        run_blocking(move || Ok(plan::place_certificate(&reader, &tenant, &der, &given)?)).await
     }
 
     async fn add_certificate(
@@ -178,7 +181,7 @@ impl Operations {
         new: NewCertificate,
     ) -> Result<(Certificate, Revision), Error> {
         let certificate = Box::new(new.clone());
-        let outcome = self.fulfil(permit, Operation::AddCertificate { certificate }).await?;
+        let outcome = self.change_idempotently(permit, Operation::AddCertificate { certificate }).await?;
         Ok((added(new, &outcome), outcome.revision))
     }
 
@@ -187,63 +190,68 @@ impl Operations {
         caller: &Caller,
         tenant: &TenantName,
         filter: &CertificateFilter,
-        part: &Part,
-    ) -> Result<PartOf<Seen<Certificate>>, Error> {
-        let reader =
-            self.read(self.access.permit(caller, Action::ListCertificates, Reach::Tenant(tenant))?).await?;
-        found_tenant(&reader, tenant)?;
+        paging: &PageRequest,
+    ) -> Result<ResultPage<WithInheritedDenial<Certificate>>, Error> {
+        let reader = self
+            .read(self.access.permit(caller, Action::ListCertificates, AccessTarget::Tenant(tenant))?)
+            .await?;
+        ensure_tenant_exists(&reader, tenant)?;
         let read = |rows| {
-            let page = query::list_certificates(&reader, tenant, filter, rows, part.token.as_ref())?;
-            let mut admissions = Admissions::new(&reader)?;
-            page.try_map(|certificate| seen::certificate(&reader, &mut admissions, certificate))
+            let page = query::list_certificates(&reader, tenant, filter, rows, paging.token.as_ref())?;
+            let mut admissions = AdmissionEvaluator::new(&reader)?;
+            page.try_map(|certificate| effective_state::certificate(&reader, &mut admissions, certificate))
         };
-        Ok(PartOf::of(pages::fit(part.rows, read)?, reader.applied()))
+        Ok(ResultPage::of(pages::read_page(paging.rows, read)?, reader.applied()))
     }
 
     pub(crate) async fn show_certificate(
         &self,
         caller: &Caller,
-        asked: Asked,
-    ) -> Result<Seen<Certificate>, Error> {
-        let permit = self.access.permit(caller, Action::ShowCertificate, Reach::Visible)?;
-        let selector = self.named(permit, asked).await?.selector;
+        requested: RequestedSelector,
+    ) -> Result<WithInheritedDenial<Certificate>, Error> {
+        let permit = self.access.permit(caller, Action::ShowCertificate, AccessTarget::Visible)?;
+        let selector = self.resolve_selector(permit, requested).await?.selector;
         let reader = self.read(permit).await?;
-        Ok(seen::certificate(&reader, &mut Admissions::new(&reader)?, one(&reader, &selector)?)?)
+        Ok(effective_state::certificate(
+            &reader,
+            &mut AdmissionEvaluator::new(&reader)?,
+            single_certificate(&reader, &selector)?,
+        )?)
     }
 }
 
 /// Returns the single certificate that a selector matches, including its DER.
-pub(super) fn one(reader: &dyn Reader, selector: &Selector) -> Result<Certificate, Error> {
-    let Selection::Credentials { credentials, .. } = query::select(reader, selector)? else {
+pub(super) fn single_certificate(reader: &dyn Reader, selector: &Selector) -> Result<Certificate, Error> {
+    let SelectorMatches::Credentials { credentials, .. } = query::select(reader, selector)? else {
         return Err(Error::invalid("selector", selector, "select a single certificate"));
     };
     let certificates = credentials.iter().filter_map(|credential| match credential {
-        Held::Certificate(certificate) => Some(certificate),
-        Held::Password(_) | Held::Token(_) => None,
+        DeviceCredential::Certificate(certificate) => Some(certificate),
+        DeviceCredential::Password(_) | DeviceCredential::Token(_) => None,
     });
     match certificates.collect::<Vec<_>>().as_slice() {
-        [certificate] => query::certificate_by_id(reader, &certificate.id)?.ok_or_else(|| {
-            Error::corrupt("an index", format!("certificate {} is missing", certificate.id))
-        }),
+        [certificate] => query::certificate_by_id(reader, &certificate.id)?
+            .ok_or_else(|| Error::corrupt("an index", format!("certificate {} is missing", certificate.id))),
         [] => Err(Error::NotFound { what: "certificate of", value: selector.to_string() }),
         several => {
             let all = several.iter().map(|certificate| &***certificate);
-            let remedy = format!("it matches {}: select one by id or fingerprint", serials::list(all));
-            Err(Error::invalid("selector", serials::text(selector), remedy))
+            let remedy =
+                format!("it matches {}: select one by id or fingerprint", serials::format_certificates(all));
+            Err(Error::invalid("selector", serials::format_selector(selector), remedy))
         }
     }
 }
 
-fn some(text: &str) -> Option<String> {
+fn non_empty(text: &str) -> Option<String> {
     Some(text.to_owned()).filter(|text| !text.is_empty())
 }
 
-fn names(texts: &[String]) -> Result<Vec<San>, Error> {
+fn names(texts: &[String]) -> Result<Vec<SubjectAltName>, Error> {
     const FIELD: &str = "subject_alternative_names";
     if texts.len() > NAMES_MAX {
         return Err(Error::invalid(FIELD, format!("{} names", texts.len()), format!("at most {NAMES_MAX}")));
     }
-    texts.iter().map(|text| San::parse(FIELD, text)).collect()
+    texts.iter().map(|text| SubjectAltName::parse(FIELD, text)).collect()
 }
 
 /// Builds the record of a certificate that was just added.

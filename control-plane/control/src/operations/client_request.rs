@@ -9,15 +9,20 @@ use crate::error::Error;
 
 /// A request that MQTT allows.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum ClientRequest {
+pub(crate) enum PolicyTestRequest {
     Connect,
     Publish { topic: Topic, qos: QoS, retain: bool },
     Subscribe { filter: TopicFilter, qos: QoS },
 }
 
-impl ClientRequest {
+impl PolicyTestRequest {
     /// Validates and builds a request. Arguments that do not apply to `action` must be empty, 0 or `false`.
-    pub(crate) fn new(action: Action, topic: &str, qos: u32, retain: bool) -> Result<ClientRequest, Error> {
+    pub(crate) fn new(
+        action: Action,
+        topic: &str,
+        qos: u32,
+        retain: bool,
+    ) -> Result<PolicyTestRequest, Error> {
         let known = u8::try_from(qos).ok().and_then(QoS::from_code);
         let known = known.ok_or_else(|| Error::invalid("qos", qos, "give 0, 1 or 2"))?;
         if retain && action != Action::Publish {
@@ -27,12 +32,10 @@ impl ClientRequest {
             Action::Connect if !topic.is_empty() => {
                 Err(Error::invalid("topic", topic, "omit it: connect has no topic"))
             }
-            Action::Connect if qos != 0 => {
-                Err(Error::invalid("qos", qos, "omit it: connect has no QoS"))
-            }
-            Action::Connect => Ok(ClientRequest::Connect),
-            Action::Publish => Ok(ClientRequest::Publish { topic: parse(topic)?, qos: known, retain }),
-            Action::Subscribe => Ok(ClientRequest::Subscribe { filter: parse(topic)?, qos: known }),
+            Action::Connect if qos != 0 => Err(Error::invalid("qos", qos, "omit it: connect has no QoS")),
+            Action::Connect => Ok(PolicyTestRequest::Connect),
+            Action::Publish => Ok(PolicyTestRequest::Publish { topic: parse(topic)?, qos: known, retain }),
+            Action::Subscribe => Ok(PolicyTestRequest::Subscribe { filter: parse(topic)?, qos: known }),
         }
     }
 }
@@ -59,8 +62,8 @@ mod tests {
 
     #[test]
     fn valid_topics_and_filters_are_accepted() {
-        let of = |action, topic: &str| ClientRequest::new(action, topic, 0, false);
-        assert_eq!(of(Connect, "").expect("connect needs no topic"), ClientRequest::Connect);
+        let of = |action, topic: &str| PolicyTestRequest::new(action, topic, 0, false);
+        assert_eq!(of(Connect, "").expect("connect needs no topic"), PolicyTestRequest::Connect);
         for topic in ["a", "/", "a//b", "$SYS/x", "ä b"] {
             of(Publish, topic).expect(topic);
         }
@@ -91,7 +94,7 @@ mod tests {
             (Connect, "", 1, false, "qos `1` is not valid: omit it"),
             (Connect, "", 0, true, "retain"),
         ] {
-            let refused = ClientRequest::new(action, topic, qos, retain);
+            let refused = PolicyTestRequest::new(action, topic, qos, retain);
             let error = refused.expect_err(expected).to_string();
             assert!(error.contains(expected), "{error}");
         }

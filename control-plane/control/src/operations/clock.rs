@@ -3,7 +3,7 @@
 use revoq_credentials::Millis;
 
 use super::Operations;
-use crate::access::{Action, Caller, Reach};
+use crate::access::{AccessTarget, Action, Caller};
 use crate::error::Error;
 
 impl Operations {
@@ -13,7 +13,7 @@ impl Operations {
         caller: &Caller,
         dry_run: bool,
     ) -> Result<(Millis, Millis), Error> {
-        let permit = self.access.permit(caller, Action::AcceptClock, Reach::Cluster)?;
+        let permit = self.access.permit(caller, Action::AcceptClock, AccessTarget::Cluster)?;
         if !self.plane.is_only_voter() {
             return Err(Error::Precondition(
                 "this cluster has several replicas, and the majority of their clocks decides the time; \

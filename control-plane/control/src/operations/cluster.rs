@@ -3,32 +3,32 @@
 use std::time::Duration;
 
 use aws_lc_rs::rand;
-use revoq_credentials::query::Counts;
+use revoq_credentials::query::ClusterRowCounts;
 use revoq_credentials::{
     Feature, Fingerprint, JoinToken, Millis, Node, NodeId, NodeKind, Operation, Revision, query,
 };
 
 use super::{DAY_MS, Operations, ttl, warnings};
-use crate::access::{Action, Caller, Reach};
+use crate::access::{AccessTarget, Action, Caller};
 use crate::backup::AWAITS_REPLAY;
 use crate::error::Error;
 use crate::plane::NodeStatus;
-use crate::survey::{GroupSurvey, Survey};
+use crate::survey::{ClusterSurvey, RaftGroupSurvey};
 
 /// The default lifetime of a join token.
 const TOKEN_TTL_MS: u64 = 60 * 60 * 1_000;
-const USED_AT_ONCE_MS: u64 = 60_000;
+const SINGLE_USE_TOKEN_TTL_MS: u64 = 60_000;
 const TOKEN_TTL_MAX_MS: u64 = 366 * DAY_MS;
 
 /// The cluster as the responding replica sees it.
 pub(crate) struct ClusterStatus {
     pub(crate) name: String,
-    pub(crate) survey: Survey,
+    pub(crate) survey: ClusterSurvey,
     /// The revision that the responding replica has applied.
     pub(crate) revision: Revision,
     pub(crate) nodes: Vec<NodeStatus>,
     pub(crate) lease: Duration,
-    pub(crate) counts: Counts,
+    pub(crate) counts: ClusterRowCounts,
     /// The responding replica.
     pub(crate) node: u64,
     pub(crate) digest: Vec<u8>,
@@ -41,15 +41,15 @@ pub(crate) struct ClusterStatus {
 impl Operations {
     /// Uses this replica's own state and the reports of the others, so it works without a quorum.
     pub(crate) async fn cluster_status(&self, caller: &Caller) -> Result<ClusterStatus, Error> {
-        let permit = self.access.permit(caller, Action::ShowCluster, Reach::Infrastructure)?;
+        let permit = self.access.permit(caller, Action::ShowCluster, AccessTarget::Infrastructure)?;
         let (survey, brokers, known) =
-            tokio::join!(self.plane.survey(), self.plane.broker_status(), self.plane.known_features());
+            tokio::join!(self.plane.survey(), self.plane.broker_status(), self.plane.node_features());
         let (survey, group) = (survey?, self.plane.group.status());
         let mut status = {
             let reader = self.plane.stale_read()?;
             let settings = query::settings(&reader)?;
             let has_policies = self.plane.is_in_use(Feature::Policies);
-            let mut warnings = warnings::of(&settings);
+            let mut warnings = warnings::of_settings(&settings);
             warnings.extend(query::restored(&reader)?.map(|_| AWAITS_REPLAY.to_owned()));
             if permit.tenant().is_none() {
                 warnings.extend(warnings::of_tenants(&reader, has_policies)?);
@@ -86,7 +86,7 @@ impl Operations {
         uses: Option<u32>,
         ttl_ms: u64,
     ) -> Result<(String, Millis), Error> {
-        let permit = self.access.permit(caller, Action::CreateJoinToken, Reach::Cluster)?;
+        let permit = self.access.permit(caller, Action::CreateJoinToken, AccessTarget::Cluster)?;
         let ttl_ms = ttl(ttl_ms, TOKEN_TTL_MS, TOKEN_TTL_MAX_MS)?;
         if kind == NodeKind::Replica && uses.is_none() {
             return Err(Error::invalid(
@@ -106,18 +106,18 @@ impl Operations {
     }
 
     /// Creates a single-use join token for immediate use. The requester must already be authenticated.
-    pub(crate) fn token_for_one(
+    pub(crate) fn create_single_use_join_token(
         &self,
         kind: NodeKind,
     ) -> impl Future<Output = Result<(String, Millis), Error>> {
-        self.create_join_token(&Caller::Local, kind, Some(1), USED_AT_ONCE_MS)
+        self.create_join_token(&Caller::Local, kind, Some(1), SINGLE_USE_TOKEN_TTL_MS)
     }
 
     pub(crate) async fn remove_node(&self, caller: &Caller, node: NodeId) -> Result<Revision, Error> {
-        let permit = self.access.permit(caller, Action::RemoveNode, Reach::Cluster)?;
+        let permit = self.access.permit(caller, Action::RemoveNode, AccessTarget::Cluster)?;
         let reader = self.read(permit).await?;
         let replicas = query::nodes(&reader)?.iter().filter(|node| node.kind == NodeKind::Replica).count();
-        let (row, mut seats) = (query::node(&reader, node)?, query::seats(&reader)?);
+        let (row, mut seats) = (query::node(&reader, node)?, query::desired_replicas(&reader)?);
         drop(reader);
         let replica = row.filter(|row| row.kind == NodeKind::Replica);
         if replica.is_some() && replicas == 1 {
@@ -143,7 +143,7 @@ impl Operations {
     }
 }
 
-fn replicas(nodes: &[Node], survey: &GroupSurvey, local: &revoq_consensus::Status) -> Vec<NodeStatus> {
+fn replicas(nodes: &[Node], survey: &RaftGroupSurvey, local: &revoq_consensus::Status) -> Vec<NodeStatus> {
     let status = |node: &Node| {
         // A replica that joined during the survey is not in it.
         let Some(replica) = survey.replica(node.id.0) else { return NodeStatus::new(node, "learner") };

@@ -5,16 +5,18 @@ use revoq_credentials::{
     Status, TenantName, Token, query,
 };
 
-use super::{Operations, Part, PartOf, Seen, found_tenant, pages, seen};
-use crate::access::{Action, Caller, Reach};
+use super::{
+    Operations, PageRequest, ResultPage, WithInheritedDenial, effective_state, ensure_tenant_exists, pages,
+};
+use crate::access::{AccessTarget, Action, Caller};
 use crate::error::Error;
 
 /// A device with its credentials.
-pub(crate) struct ShownDevice {
+pub(crate) struct DeviceWithCredentials {
     pub(crate) device: Device,
-    pub(crate) certificates: Vec<Seen<Certificate>>,
-    pub(crate) passwords: Vec<Seen<Password>>,
-    pub(crate) tokens: Vec<Seen<Token>>,
+    pub(crate) certificates: Vec<WithInheritedDenial<Certificate>>,
+    pub(crate) passwords: Vec<WithInheritedDenial<Password>>,
+    pub(crate) tokens: Vec<WithInheritedDenial<Token>>,
     pub(crate) revision: Revision,
 }
 
@@ -26,12 +28,13 @@ impl Operations {
         name: DeviceName,
         labels: Labels,
     ) -> Result<(Device, Revision), Error> {
-        let permit = self.access.permit(caller, Action::CreateDevice, Reach::Tenant(&tenant))?;
+        let permit = self.access.permit(caller, Action::CreateDevice, AccessTarget::Tenant(&tenant))?;
         let created: Millis = self.now();
         let device =
             Device { tenant, name, labels, status: Status::ACTIVE, created, certificates: 0, made_by: None };
         let Device { tenant, name, labels, .. } = device.clone();
-        let outcome = self.fulfil(permit, Operation::CreateDevice { tenant, name, labels }).await?;
+        let outcome =
+            self.change_idempotently(permit, Operation::CreateDevice { tenant, name, labels }).await?;
         Ok((device, outcome.revision))
     }
 
@@ -40,14 +43,14 @@ impl Operations {
         caller: &Caller,
         tenant: &TenantName,
         label: Option<&(LabelKey, LabelValue)>,
-        part: &Part,
-    ) -> Result<PartOf<Device>, Error> {
+        paging: &PageRequest,
+    ) -> Result<ResultPage<Device>, Error> {
         let reader =
-            self.read(self.access.permit(caller, Action::ListDevices, Reach::Tenant(tenant))?).await?;
-        found_tenant(&reader, tenant)?;
+            self.read(self.access.permit(caller, Action::ListDevices, AccessTarget::Tenant(tenant))?).await?;
+        ensure_tenant_exists(&reader, tenant)?;
         let label = label.map(|(key, value)| (key, value));
-        let read = |rows| query::list_devices(&reader, tenant, label, rows, part.token.as_ref());
-        Ok(PartOf::of(pages::fit(part.rows, read)?, reader.applied()))
+        let read = |rows| query::list_devices(&reader, tenant, label, rows, paging.token.as_ref());
+        Ok(ResultPage::of(pages::read_page(paging.rows, read)?, reader.applied()))
     }
 
     /// Returns up to `limit` devices whose names start with `prefix`.
@@ -55,12 +58,12 @@ impl Operations {
         &self,
         caller: &Caller,
         tenant: &TenantName,
-        beginning: &str,
+        prefix: &str,
         limit: usize,
     ) -> Result<Vec<Device>, Error> {
         let reader =
-            self.read(self.access.permit(caller, Action::ListDevices, Reach::Tenant(tenant))?).await?;
-        Ok(query::devices_named(&reader, tenant, beginning, limit)?)
+            self.read(self.access.permit(caller, Action::ListDevices, AccessTarget::Tenant(tenant))?).await?;
+        Ok(query::devices_named(&reader, tenant, prefix, limit)?)
     }
 
     /// Returns a device with its credentials. Certificates beyond the response size limit are returned
@@ -70,22 +73,22 @@ impl Operations {
         caller: &Caller,
         tenant: &TenantName,
         name: &DeviceName,
-    ) -> Result<ShownDevice, Error> {
+    ) -> Result<DeviceWithCredentials, Error> {
         let reader =
-            self.read(self.access.permit(caller, Action::ShowDevice, Reach::Tenant(tenant))?).await?;
+            self.read(self.access.permit(caller, Action::ShowDevice, AccessTarget::Tenant(tenant))?).await?;
         let device = query::device(&reader, tenant, name)?
             .ok_or_else(|| Error::NotFound { what: "device", value: format!("{tenant}/{name}") })?;
         let mut certificates = query::certificates_of_device(&reader, tenant, name)?;
         pages::shorten(&mut certificates, |certificate| certificate.der.clear());
-        let mut admissions = query::Admissions::new(&reader)?;
+        let mut admissions = query::AdmissionEvaluator::new(&reader)?;
         let certificates = certificates
             .into_iter()
-            .map(|certificate| seen::certificate(&reader, &mut admissions, certificate));
+            .map(|certificate| effective_state::certificate(&reader, &mut admissions, certificate));
         let passwords = query::passwords_of_device(&reader, tenant, name)?;
-        let passwords = passwords.into_iter().map(|password| seen::password(&reader, password));
+        let passwords = passwords.into_iter().map(|password| effective_state::password(&reader, password));
         let tokens = query::tokens_of_device(&reader, tenant, name)?;
-        let tokens = tokens.into_iter().map(|token| seen::token(&reader, token));
-        Ok(ShownDevice {
+        let tokens = tokens.into_iter().map(|token| effective_state::token(&reader, token));
+        Ok(DeviceWithCredentials {
             device,
             certificates: certificates.collect::<Result<_, _>>()?,
             passwords: passwords.collect::<Result<_, _>>()?,

@@ -1,27 +1,27 @@
 //! Explains why a credential is accepted or rejected, using the same code as broker nodes.
 
-use revoq_credentials::query::{self, Admissions};
-use revoq_credentials::x509::KEYS_TAKEN;
+use revoq_credentials::query::{self, AdmissionEvaluator};
+use revoq_credentials::x509::SUPPORTED_KEYS;
 use revoq_credentials::{
-    Cause, Certificate, DeviceName, Held, Millis, PathDenial, Principal, Revision, Selector, State, Status,
-    TenantName, Verdict, View,
+    AdmissionVerdict, Certificate, DeviceCredential, DeviceName, Millis, PathDenial, Principal,
+    RejectionCause, Revision, Selector, State, Status, TenantName, View,
 };
 use revoq_rows::{ReadError, Reader};
 
-use super::certificates::one;
-use super::{Asked, Operations};
-use crate::access::{Action, Caller, Reach};
+use super::certificates::single_certificate;
+use super::{Operations, RequestedSelector};
+use crate::access::{AccessTarget, Action, Caller};
 use crate::error::Error;
 
 /// Why a certificate would be accepted or rejected.
-pub(crate) struct Explained {
+pub(crate) struct CertificateExplanation {
     /// In evaluation order, up to the first check that fails.
-    pub(crate) checks: Vec<Check>,
+    pub(crate) checks: Vec<AdmissionCheck>,
     pub(crate) revision: Revision,
 }
 
 /// One input of the verdict.
-pub(crate) struct Check {
+pub(crate) struct AdmissionCheck {
     pub(crate) subject: String,
     pub(crate) finding: String,
     pub(crate) passed: bool,
@@ -31,14 +31,14 @@ impl Operations {
     pub(crate) async fn explain_certificate(
         &self,
         caller: &Caller,
-        asked: Asked,
-    ) -> Result<Explained, Error> {
-        let permit = self.access.permit(caller, Action::ExplainCertificate, Reach::Visible)?;
-        let selector = self.named(permit, asked).await?.selector;
+        requested: RequestedSelector,
+    ) -> Result<CertificateExplanation, Error> {
+        let permit = self.access.permit(caller, Action::ExplainCertificate, AccessTarget::Visible)?;
+        let selector = self.resolve_selector(permit, requested).await?.selector;
         let reader = self.read(permit).await?;
-        let certificate = one(&reader, &selector)?;
+        let certificate = single_certificate(&reader, &selector)?;
         let checks = checks(&reader, &certificate, self.now())?;
-        Ok(Explained { checks, revision: Revision(reader.applied()) })
+        Ok(CertificateExplanation { checks, revision: Revision(reader.applied()) })
     }
 
     /// Returns the verdict on each credential of a device, as if it were the only one presented.
@@ -47,15 +47,15 @@ impl Operations {
         caller: &Caller,
         tenant: TenantName,
         name: DeviceName,
-    ) -> Result<Vec<(Held, Verdict)>, Error> {
+    ) -> Result<Vec<(DeviceCredential, AdmissionVerdict)>, Error> {
         let reader =
-            self.read(self.access.permit(caller, Action::ShowDevice, Reach::Tenant(&tenant))?).await?;
-        let query::Selection::Credentials { credentials, .. } =
+            self.read(self.access.permit(caller, Action::ShowDevice, AccessTarget::Tenant(&tenant))?).await?;
+        let query::SelectorMatches::Credentials { credentials, .. } =
             query::select(&reader, &Selector::Device { tenant, name })?
         else {
             return Ok(Vec::new());
         };
-        let (mut admissions, now) = (Admissions::new(&reader)?, self.now());
+        let (mut admissions, now) = (AdmissionEvaluator::new(&reader)?, self.now());
         let with_verdict = |credential| {
             let principal = admissions.principal(&credential)?;
             Ok((credential, admissions.view().verdict(&principal, now)))
@@ -64,13 +64,17 @@ impl Operations {
     }
 }
 
-fn checks(reader: &dyn Reader, certificate: &Certificate, now: Millis) -> Result<Vec<Check>, ReadError> {
-    let mut admissions = Admissions::new(reader)?;
-    let principal = admissions.principal(&Held::Certificate(Box::new(certificate.clone())))?;
-    let (view, standing) = (admissions.view(), query::standing(reader, certificate)?);
+fn checks(
+    reader: &dyn Reader,
+    certificate: &Certificate,
+    now: Millis,
+) -> Result<Vec<AdmissionCheck>, ReadError> {
+    let mut admissions = AdmissionEvaluator::new(reader)?;
+    let principal = admissions.principal(&DeviceCredential::Certificate(Box::new(certificate.clone())))?;
+    let (view, standing) = (admissions.view(), query::certificate_statuses(reader, certificate)?);
     let cause = match view.verdict(&principal, now) {
-        Verdict::Allow => None,
-        Verdict::Deny(cause) => Some(cause),
+        AdmissionVerdict::Allow => None,
+        AdmissionVerdict::Deny(cause) => Some(cause),
     };
     let Certificate { id, tenant, device, not_before, not_after, .. } = certificate;
     let mut all = vec![state(format!("tenant {tenant}"), standing.tenant)];
@@ -78,19 +82,20 @@ fn checks(reader: &dyn Reader, certificate: &Certificate, now: Millis) -> Result
     all.push(state(format!("device {tenant}/{device}"), standing.device));
     all.push(state(format!("certificate {id}"), Some(standing.certificate)));
     let end = view.certificate_end(&principal).unwrap_or(*not_after);
-    let check = |subject: &str, finding, passed| Check { subject: subject.to_owned(), finding, passed };
+    let check =
+        |subject: &str, finding, passed| AdmissionCheck { subject: subject.to_owned(), finding, passed };
     let valid = || check("validity", format!("valid until {end}"), true);
     match cause {
         None => {
             all.iter_mut().for_each(|check| check.passed = true);
             all.push(valid());
         }
-        Some(Cause::NotYetValid) => {
+        Some(RejectionCause::NotYetValid) => {
             all.push(check("validity", format!("not valid before {not_before}"), false));
         }
-        Some(Cause::Expired) => all.push(check("validity", format!("expired at {end}"), false)),
-        Some(Cause::UnusableKey(key)) => {
-            all.extend([valid(), check("key", format!("{key}: {KEYS_TAKEN}"), false)]);
+        Some(RejectionCause::Expired) => all.push(check("validity", format!("expired at {end}"), false)),
+        Some(RejectionCause::UnusableKey(key)) => {
+            all.extend([valid(), check("key", format!("{key}: {SUPPORTED_KEYS}"), false)]);
         }
         // Shown only if no state above accounts for it.
         Some(cause) => all.push(check("verdict", cause.to_string(), false)),
@@ -101,7 +106,7 @@ fn checks(reader: &dyn Reader, certificate: &Certificate, now: Millis) -> Result
 }
 
 /// Returns the checks of the authorities above a certificate, nearest first, up to the first denial.
-fn path(reader: &dyn Reader, view: &View, principal: &Principal) -> Result<Vec<Check>, ReadError> {
+fn path(reader: &dyn Reader, view: &View, principal: &Principal) -> Result<Vec<AdmissionCheck>, ReadError> {
     let authority = |name| {
         let status = query::authority(reader, &principal.tenant, &name)?.map(|authority| authority.status);
         Ok(state(format!("authority {}/{name}", principal.tenant), status))
@@ -112,16 +117,16 @@ fn path(reader: &dyn Reader, view: &View, principal: &Principal) -> Result<Vec<C
         Some(PathDenial::Authority { name, .. }) => checks.push(authority(name)?),
         Some(PathDenial::Serial(revoked) | PathDenial::IssuerSerial(revoked)) => {
             let finding = format!("{}: {}", State::Revoked, revoked.reason);
-            checks.push(Check { subject: revoked.to_string(), finding, passed: false });
+            checks.push(AdmissionCheck { subject: revoked.to_string(), finding, passed: false });
         }
         Some(PathDenial::Undecided) | None => {}
     }
     Ok(checks)
 }
 
-fn state(subject: String, status: Option<Status>) -> Check {
+fn state(subject: String, status: Option<Status>) -> AdmissionCheck {
     let state = status.map_or(State::Deleted, |status| status.state);
     let reason = status.and_then(|status| status.reason);
     let finding = reason.map_or_else(|| state.to_string(), |reason| format!("{state}: {reason}"));
-    Check { subject, finding, passed: !state.is_denied() }
+    AdmissionCheck { subject, finding, passed: !state.is_denied() }
 }

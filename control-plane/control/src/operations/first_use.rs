@@ -2,20 +2,20 @@
 //! registered when their device first connects.
 
 use revoq_credentials::{
-    AuthorityName, AuthorityView, DeviceName, Fingerprint, FirstUse, Millis, Newcomer, NotTaken, Operation,
-    Refusal, Revision, Taken, TenantName, query, x509,
+    AuthorityName, AuthorityView, DeviceName, Fingerprint, FirstUse, Millis, NotTaken, Operation, Refusal,
+    Revision, Taken, TenantName, UnregisteredCertificate, query, x509,
 };
 use revoq_rows::{ReadError, Reader};
 use tracing::info;
 
 use super::Operations;
-use crate::access::{Action, Caller, Permit, Reach};
-use crate::blocking::off_the_workers;
+use crate::access::{AccessTarget, Action, Caller, Permit};
+use crate::blocking::run_blocking;
 use crate::error::Error;
 use crate::signer::device;
 
 /// A certificate whose registration on first use was refused.
-pub(crate) struct RefusedNewcomer {
+pub(crate) struct RejectedFirstUseCertificate {
     /// A human-readable reason.
     pub(crate) why: String,
     /// The device that the certificate would belong to, if known.
@@ -23,7 +23,7 @@ pub(crate) struct RefusedNewcomer {
 }
 
 /// The authority whose rule accepts a certificate, and the registration that the rule derives from it.
-struct Made {
+struct FirstUseRuleMatch {
     by: AuthorityView,
     device: DeviceName,
     taken: Taken,
@@ -39,7 +39,7 @@ impl Operations {
         authority: AuthorityName,
         first_use: Option<FirstUse>,
     ) -> Result<Revision, Error> {
-        let permit = self.access.permit(caller, Action::SetFirstUse, Reach::Tenant(&tenant))?;
+        let permit = self.access.permit(caller, Action::SetFirstUse, AccessTarget::Tenant(&tenant))?;
         let reader = self.read(permit).await?;
         let before = query::authority(&reader, &tenant, &authority)?;
         let before = before
@@ -50,7 +50,7 @@ impl Operations {
         }
         drop(reader);
         let operation = Operation::SetFirstUse { tenant, authority, first_use };
-        Ok(self.fulfil(permit, operation).await?.revision)
+        Ok(self.change_idempotently(permit, operation).await?.revision)
     }
 
     /// Registers a certificate that is unknown to a broker node, if the rule of an external authority accepts
@@ -58,42 +58,45 @@ impl Operations {
     ///
     /// Verifies the chain itself. Returns `None` if the certificate is now registered, whether by this call
     /// or another.
-    pub(crate) async fn register_newcomer(
+    pub(crate) async fn register_on_first_use(
         &self,
         caller: &Caller,
-        newcomer: Newcomer,
-    ) -> Result<Option<RefusedNewcomer>, Error> {
+        newcomer: UnregisteredCertificate,
+    ) -> Result<Option<RejectedFirstUseCertificate>, Error> {
         let permit = Permit::node(caller);
         let reader = self.read(permit).await?;
         if query::certificate_by_fingerprint(&reader, &Fingerprint::of(&newcomer.leaf))?.is_some() {
             return Ok(None);
         }
         let now = self.now();
-        let judged = off_the_workers(move || Ok((make(&reader, &newcomer, now)?, newcomer)));
-        let (made, newcomer) = judged.await?;
-        match made {
-            Ok(made) => {
-                let device = Some((made.by.tenant.clone(), made.device.clone()));
-                let refusal = self.register_made(permit, made, newcomer).await?;
-                Ok(refusal.map(|refusal| RefusedNewcomer { why: refusal.to_string(), device }))
+        let evaluated = run_blocking(move || Ok((match_first_use_rule(&reader, &newcomer, now)?, newcomer)));
+        let (matched, newcomer) = evaluated.await?;
+        match matched {
+            Ok(matched) => {
+                let device = Some((matched.by.tenant.clone(), matched.device.clone()));
+                let refusal = self.register_matched(permit, matched, newcomer).await?;
+                Ok(refusal.map(|refusal| RejectedFirstUseCertificate { why: refusal.to_string(), device }))
             }
-            Err(not_taken) => Ok(Some(RefusedNewcomer { why: not_taken.to_string(), device: None })),
+            Err(not_taken) => {
+                Ok(Some(RejectedFirstUseCertificate { why: not_taken.to_string(), device: None }))
+            }
         }
     }
 
-    async fn register_made(
+    async fn register_matched(
         &self,
         permit: Permit<'_>,
-        made: Made,
-        newcomer: Newcomer,
+        matched: FirstUseRuleMatch,
+        newcomer: UnregisteredCertificate,
     ) -> Result<Option<Refusal>, Error> {
-        let Made { by: AuthorityView { tenant, name, .. }, device, taken } = made;
-        let Newcomer { leaf, intermediates } = newcomer;
-        let (nearest, mut registration) = match self.place(permit, &tenant, &leaf, intermediates).await {
-            Ok(placed) => (placed.authority, placed.registration),
-            Err(Error::Refused(refusal)) => return Ok(Some(refusal)),
-            Err(error) => return Err(error),
-        };
+        let FirstUseRuleMatch { by: AuthorityView { tenant, name, .. }, device, taken } = matched;
+        let UnregisteredCertificate { leaf, intermediates } = newcomer;
+        let (nearest, mut registration) =
+            match self.place_certificate(permit, &tenant, &leaf, intermediates).await {
+                Ok(placed) => (placed.authority, placed.registration),
+                Err(Error::Refused(refusal)) => return Ok(Some(refusal)),
+                Err(error) => return Err(error),
+            };
         registration.authorities.extend(nearest);
         registration.authorities.retain(|above| *above != name);
         let needs_approval = taken.needs_approval;
@@ -103,7 +106,7 @@ impl Operations {
         let operation = Operation::AddCertificate { certificate: Box::new(new) };
         // Rejected devices retry indefinitely, so a dry run comes first to keep them from filling the log.
         let reader = self.read(permit).await?;
-        if let Err(refusal) = self.rehearse(&reader, permit, operation.clone())?.result {
+        if let Err(refusal) = self.dry_run_operation(&reader, permit, operation.clone())?.result {
             return Ok(Some(refusal));
         }
         drop(reader);
@@ -120,14 +123,18 @@ impl Operations {
     }
 }
 
-fn make(reader: &dyn Reader, newcomer: &Newcomer, now: Millis) -> Result<Result<Made, NotTaken>, ReadError> {
+fn match_first_use_rule(
+    reader: &dyn Reader,
+    newcomer: &UnregisteredCertificate,
+    now: Millis,
+) -> Result<Result<FirstUseRuleMatch, NotTaken>, ReadError> {
     let authorities = query::external_authorities(reader)?;
-    let described = authorities.taker(newcomer, now).and_then(|by| {
+    let described = authorities.registering_authority(newcomer, now).and_then(|by| {
         let rule = by.first_use.as_ref().ok_or(NotTaken::NotRegistered)?;
         let (device, labels) = rule.describe(&newcomer.leaf)?;
         let twin = x509::twin(&newcomer.leaf).map(|twin| Fingerprint::of(&twin));
         let taken = Taken { needs_approval: rule.needs_approval(), labels, twin };
-        Ok(Made { by: by.clone(), device, taken })
+        Ok(FirstUseRuleMatch { by: by.clone(), device, taken })
     });
     Ok(described)
 }

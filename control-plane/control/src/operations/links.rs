@@ -5,14 +5,14 @@
 //! through explicit links, whose number is limited.
 
 use revoq_credentials::limits::LINKED_PER_AUTHORITY_MAX;
-use revoq_credentials::plan::{self, Link};
+use revoq_credentials::plan::{self, MissingAuthorityLink};
 use revoq_credentials::{Authority, CertificateId, Feature, query};
 
 use super::Operations;
 use crate::access::Permit;
-use crate::blocking::off_the_workers;
+use crate::blocking::run_blocking;
 use crate::error::Error;
-use crate::upkeep::Linked;
+use crate::maintenance::LinkingResult;
 
 /// The number of pages of certificates linked during a request. The leader links the rest in the background.
 const PAGES_PER_REQUEST: usize = 50;
@@ -25,13 +25,13 @@ impl Operations {
         permit: Permit<'_>,
         authority: &Authority,
         dry_run: bool,
-    ) -> Result<Vec<Link>, Error> {
-        if self.is_upgraded(permit).await? {
+    ) -> Result<Vec<MissingAuthorityLink>, Error> {
+        if self.has_durable_revocation(permit).await? {
             return Ok(Vec::new());
         }
         let (mut scan, reader) = (self.plane.link_scan(authority).await?, self.read(permit).await?);
         let target = authority.clone();
-        let (links, exceeds) = off_the_workers(move || {
+        let (links, exceeds) = run_blocking(move || {
             let mut links = Vec::new();
             while let Some(page) =
                 scan.next_page(&reader)?.filter(|_| links.len() <= LINKED_PER_AUTHORITY_MAX)
@@ -45,11 +45,11 @@ impl Operations {
         })
         .await?;
         if exceeds {
-            self.upgrade(authority, dry_run).await?;
+            self.enable_durable_revocation(authority, dry_run).await?;
             return Ok(Vec::new());
         }
         if !links.is_empty() {
-            self.plane.expect_known(Feature::LinkedCertificates).await?;
+            self.plane.require_feature(Feature::LinkedCertificates).await?;
         }
         Ok(links)
     }
@@ -60,9 +60,9 @@ impl Operations {
         &self,
         permit: Permit<'_>,
         authority: &Authority,
-    ) -> Result<Linked, Error> {
-        if self.is_upgraded(permit).await? {
-            return Ok(Linked::default());
+    ) -> Result<LinkingResult, Error> {
+        if self.has_durable_revocation(permit).await? {
+            return Ok(LinkingResult::default());
         }
         let linked = self.link(permit, authority).await?;
         // Certificates may have been registered since `needed_links` counted them.
@@ -78,8 +78,13 @@ impl Operations {
     }
 
     /// Links the certificates below an authority: all of them if older broker nodes depend on the links.
-    pub(super) async fn link(&self, permit: Permit<'_>, authority: &Authority) -> Result<Linked, Error> {
-        let pages_max = if self.is_upgraded(permit).await? { PAGES_PER_REQUEST } else { usize::MAX };
+    pub(super) async fn link(
+        &self,
+        permit: Permit<'_>,
+        authority: &Authority,
+    ) -> Result<LinkingResult, Error> {
+        let pages_max =
+            if self.has_durable_revocation(permit).await? { PAGES_PER_REQUEST } else { usize::MAX };
         self.plane.link(&permit.caller().to_string(), authority, pages_max).await
     }
 
@@ -90,13 +95,13 @@ impl Operations {
         authority: &Authority,
         dry_run: bool,
     ) -> Result<(), Error> {
-        if !self.is_upgraded(permit).await? {
+        if !self.has_durable_revocation(permit).await? {
             let has_missing_links = !self.needed_links(permit, authority, dry_run).await?.is_empty();
             if has_missing_links || plan::has_indirect_links(&self.read(permit).await?, authority)? {
-                self.upgrade(authority, dry_run).await?;
+                self.enable_durable_revocation(authority, dry_run).await?;
             }
         }
-        if !self.is_upgraded(permit).await? {
+        if !self.has_durable_revocation(permit).await? {
             return Ok(());
         }
         // The leader is doing the same in the background, so a dry run changes nothing that would not change
@@ -112,7 +117,7 @@ impl Operations {
 
     /// Runs the migration, if needed, before a denial by authority. A cluster that an earlier release
     /// restored may have certificates without their contents, and only the migration finds them.
-    pub(super) async fn find_incomplete(
+    pub(super) async fn find_incomplete_certificates(
         &self,
         permit: Permit<'_>,
         authority: &Authority,
@@ -121,7 +126,7 @@ impl Operations {
         if !self.plane.is_in_use(Feature::Restore) || query::is_migrated(&self.read(permit).await?)? {
             return Ok(());
         }
-        self.upgrade(authority, dry_run).await?;
+        self.enable_durable_revocation(authority, dry_run).await?;
         if dry_run { Ok(()) } else { self.plane.migrate().await }
     }
 
@@ -129,19 +134,19 @@ impl Operations {
     /// authorities of other tenants record the overlap.
     pub(super) async fn link_certificate(&self, permit: Permit<'_>, id: CertificateId) -> Result<(), Error> {
         let reader = self.read(permit).await?;
-        let links = off_the_workers(move || Ok(plan::missing_links(&reader, &id)?)).await?;
+        let links = run_blocking(move || Ok(plan::missing_links(&reader, &id)?)).await?;
         self.plane.write_links(&permit.caller().to_string(), links).await.map(drop)
     }
 
-    async fn is_upgraded(&self, permit: Permit<'_>) -> Result<bool, Error> {
+    async fn has_durable_revocation(&self, permit: Permit<'_>) -> Result<bool, Error> {
         let feature = Feature::DurableRevocation;
         Ok(self.plane.is_in_use(feature) || query::is_in_use(&self.read(permit).await?, feature)?)
     }
 
     /// Enables [`Feature::DurableRevocation`], or explains why the operation must wait until it is enabled.
-    async fn upgrade(&self, authority: &Authority, dry_run: bool) -> Result<(), Error> {
+    async fn enable_durable_revocation(&self, authority: &Authority, dry_run: bool) -> Result<(), Error> {
         let upgraded = if dry_run {
-            self.plane.expect_known(Feature::DurableRevocation).await
+            self.plane.require_feature(Feature::DurableRevocation).await
         } else {
             self.plane.repair().await
         };

@@ -7,16 +7,16 @@ use revoq_rows::Reader;
 use tokio_stream::Stream;
 use tonic::Status;
 
-use super::{Operations, found_tenant};
-use crate::access::{Action, Caller, Reach};
-use crate::counts::Limit;
+use super::{Operations, ensure_tenant_exists};
+use crate::access::{AccessTarget, Action, Caller};
+use crate::counts::LimitKind;
 use crate::error::Error;
-use crate::topics::{FOLLOWERS_MAX, Followed, FollowedOf, NewMessage, Update};
+use crate::topics::{FOLLOWERS_MAX, FollowSelector, FollowTarget, FollowerUpdate, NewMessage};
 
 /// The maximum payload size. The payload must fit in a single request to a broker node.
 const PAYLOAD_BYTES_MAX: usize = 256 * 1024;
 /// The topic prefix under which only broker nodes may publish.
-const RESERVED: &str = "$SYS/";
+const RESERVED_TOPIC_PREFIX: &str = "$SYS/";
 
 impl Operations {
     /// Streams the messages that clients publish from now on. The stream ends when the caller loses access or
@@ -24,15 +24,15 @@ impl Operations {
     pub(crate) async fn follow(
         &self,
         caller: &Caller,
-        followed: Followed,
-    ) -> Result<impl Stream<Item = Result<Update, Status>> + use<>, Error> {
-        let permit = self.access.permit(caller, Action::Follow, Reach::Tenant(&followed.tenant))?;
+        followed: FollowSelector,
+    ) -> Result<impl Stream<Item = Result<FollowerUpdate, Status>> + use<>, Error> {
+        let permit = self.access.permit(caller, Action::Follow, AccessTarget::Tenant(&followed.tenant))?;
         let reader = self.read(permit).await?;
         check_allowed(&reader)?;
-        found_tenant(&reader, &followed.tenant)?;
+        ensure_tenant_exists(&reader, &followed.tenant)?;
         let (subject, detail) = subject(&reader, &followed)?;
         let Some((tap, tapped)) = self.plane.taps().open() else {
-            self.plane.counts().limit(Limit::Followers, 1);
+            self.plane.counts().limit(LimitKind::Followers, 1);
             let (name, remedy) = ("the number of message followers", "stop another follower first");
             return Err(Error::Limit { name, limit: FOLLOWERS_MAX as u64, remedy });
         };
@@ -48,12 +48,12 @@ impl Operations {
     /// Publishes a message as a client of the tenant would. Returns whether it has subscribers.
     pub(crate) async fn publish(&self, caller: &Caller, message: NewMessage) -> Result<bool, Status> {
         let NewMessage { tenant, topic, payload, qos, .. } = &message;
-        let permit = self.access.permit(caller, Action::Publish, Reach::Tenant(tenant))?;
+        let permit = self.access.permit(caller, Action::Publish, AccessTarget::Tenant(tenant))?;
         let reader = self.read(permit).await?;
         check_allowed(&reader)?;
-        found_tenant(&reader, tenant)?;
+        ensure_tenant_exists(&reader, tenant)?;
         let topic = topic.as_str();
-        if topic.starts_with(RESERVED) {
+        if topic.starts_with(RESERVED_TOPIC_PREFIX) {
             return Err(Error::invalid("topic", topic, "only broker nodes may publish under $SYS").into());
         }
         if payload.len() > PAYLOAD_BYTES_MAX {
@@ -80,18 +80,21 @@ fn check_allowed(reader: &dyn Reader) -> Result<(), Error> {
 }
 
 /// Validates a follow request, and returns the subject and detail of its audit entry.
-fn subject(reader: &dyn Reader, Followed { tenant, of }: &Followed) -> Result<(String, String), Error> {
+fn subject(
+    reader: &dyn Reader,
+    FollowSelector { tenant, of }: &FollowSelector,
+) -> Result<(String, String), Error> {
     match of {
-        FollowedOf::Device(name) => {
+        FollowTarget::Device(name) => {
             if query::device(reader, tenant, name)?.is_none() {
                 return Err(Error::NotFound { what: "device", value: format!("{tenant}/{name}") });
             }
             let device = Selector::Device { tenant: tenant.clone(), name: name.clone() };
             Ok((device.to_string(), String::new()))
         }
-        FollowedOf::Topics(filter) if filter.is_shared() => {
+        FollowTarget::Topics(filter) if filter.is_shared() => {
             Err(Error::invalid("filter", filter.as_str(), "remove the $share/NAME/ prefix"))
         }
-        FollowedOf::Topics(filter) => Ok((format!("tenant {tenant}"), format!("of {}", filter.as_str()))),
+        FollowTarget::Topics(filter) => Ok((format!("tenant {tenant}"), format!("of {}", filter.as_str()))),
     }
 }

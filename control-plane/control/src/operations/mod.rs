@@ -9,32 +9,32 @@ mod audit;
 mod authorities;
 mod backup;
 mod certificates;
+mod client_attributes;
 mod client_request;
 mod clock;
 mod cluster;
 mod conflicts;
-mod details;
 mod devices;
-mod discarded;
+mod discarded_sessions;
+mod effective_state;
 mod explain;
 mod first_use;
-mod kept;
+mod idempotency;
 mod links;
 mod messages;
 mod nodes;
-mod once;
 mod overlaps;
 pub(crate) mod pages;
 mod passwords;
+mod persistent_sessions;
 mod policies;
+mod policy_evaluation;
 mod precautions;
 mod queues;
 mod repeats;
 mod resize;
 mod restore;
 mod retained;
-mod rights;
-mod seen;
 mod serials;
 mod sessions;
 mod settings;
@@ -50,36 +50,40 @@ use std::time::Duration;
 
 use revoq_consensus::StateReader;
 use revoq_credentials::settings::format_duration;
-use revoq_credentials::{Applied, Command, Millis, Once, Operation, Outcome, Refusal, Revision, TenantName};
+use revoq_credentials::{
+    AppliedCommand, Command, IdempotentRequest, Millis, Operation, Outcome, Refusal, Revision, TenantName,
+};
 use revoq_rows::Reader;
 
-use crate::access::{Access, Permit, check_tenant_active};
+use crate::access::{AccessControl, Permit, check_tenant_active};
 use crate::error::Error;
 use crate::metrics::Metrics;
-use crate::plane::Plane;
+use crate::plane::ControlPlane;
 use crate::seal::KeyEncryptionKey;
-use crate::signer::{ClusterAuthority, FileSigner};
+use crate::signer::{ClusterAuthority, SealedKeySigner};
 
-pub(crate) use administrators::{NewAccess, NewAdministrator, access_fingerprint};
+pub(crate) use administrators::{NewAdministrator, NewApiToken, api_token_fingerprint};
 pub(crate) use authorities::{AddedAuthority, NewAuthority};
-pub(crate) use backup::{Replay, Unfinished};
-pub(crate) use certificates::{IssuedCertificate, WantedCertificate};
-pub(crate) use client_request::ClientRequest;
-pub(crate) use details::Details;
-pub(crate) use first_use::RefusedNewcomer;
-pub(crate) use kept::{KeptSession, NamedSession, Place, SoughtSessions};
-pub(crate) use nodes::{NodeShare, Shares};
-pub(crate) use pages::{Part, PartOf};
+pub(crate) use backup::{ReplayOptions, UnfinishedReplayEntry};
+pub(crate) use certificates::{DeviceCertificateRequest, IssuedCertificate};
+pub(crate) use client_attributes::ClientAttributes;
+pub(crate) use client_request::PolicyTestRequest;
+pub(crate) use effective_state::WithInheritedDenial;
+pub(crate) use first_use::RejectedFirstUseCertificate;
+pub(crate) use nodes::{NodeRebalancePlan, RebalancePlan};
+pub(crate) use pages::{PageRequest, ResultPage};
 pub(crate) use passwords::new_verifier;
-pub(crate) use policies::{ListedPolicy, PolicyChange};
-pub(crate) use retained::{RetainedMessage, RetainedPage};
-pub(crate) use rights::{Client, ClientStatement};
-pub(crate) use seen::Seen;
-pub(crate) use serials::Asked;
-pub(crate) use sessions::SessionsOf;
+pub(crate) use persistent_sessions::{
+    PersistentSessionDetails, PersistentSessionQuery, PersistentSessionRef, SessionSearchCursor,
+};
+pub(crate) use policies::{PolicyChangeResult, PolicySummary};
+pub(crate) use policy_evaluation::{ClientIdentity, ResolvedPolicyStatement};
+pub(crate) use retained::{RetainedMessage, RetainedPageRequest};
+pub(crate) use serials::RequestedSelector;
+pub(crate) use sessions::SessionSelection;
 pub(crate) use sign_ins::browser_fingerprint;
 pub(crate) use tokens::fingerprint as token_fingerprint;
-pub(crate) use topic_maps::ChangedTopicMap;
+pub(crate) use topic_maps::TopicMapChangeResult;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 const YEAR_MS: u64 = 365 * DAY_MS;
@@ -89,29 +93,29 @@ const TTL_MAX_MS: u64 = 100 * YEAR_MS;
 /// The entry point for all operations. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Operations {
-    pub(crate) plane: Arc<Plane>,
-    access: Arc<Access>,
-    signer: FileSigner,
+    pub(crate) plane: Arc<ControlPlane>,
+    access: Arc<AccessControl>,
+    signer: SealedKeySigner,
     pub(crate) key_encryption_key: Arc<KeyEncryptionKey>,
     metrics: Arc<Metrics>,
     /// Identifies the current request, if it has an idempotency key.
-    once: Option<Once>,
+    once: Option<IdempotentRequest>,
 }
 
 /// A complete list, and the revision at which it was read.
-pub(crate) struct Listed<T> {
+pub(crate) struct RevisionedList<T> {
     pub(crate) items: Vec<T>,
     pub(crate) revision: Revision,
 }
 
 impl Operations {
     pub(crate) fn new(
-        plane: Arc<Plane>,
-        access: Arc<Access>,
+        plane: Arc<ControlPlane>,
+        access: Arc<AccessControl>,
         key_encryption_key: Arc<KeyEncryptionKey>,
         metrics: Arc<Metrics>,
     ) -> Operations {
-        let signer = FileSigner::new(key_encryption_key.clone());
+        let signer = SealedKeySigner::new(key_encryption_key.clone());
         Operations { plane, access, signer, key_encryption_key, metrics, once: None }
     }
 
@@ -131,7 +135,7 @@ impl Operations {
         &self,
         permit: Permit<'_>,
         operation: Operation,
-        once: Option<Once>,
+        once: Option<IdempotentRequest>,
     ) -> Result<(Revision, Outcome), Error> {
         if permit.caller().bound_to().is_some() {
             // The caller was authenticated against this replica's state, which may not have its tenant's
@@ -164,12 +168,12 @@ impl Operations {
     }
 
     /// Performs a dry run of a change: runs the same code, but discards the writes.
-    pub(crate) fn rehearse(
+    pub(crate) fn dry_run_operation(
         &self,
         reader: &StateReader,
         permit: Permit<'_>,
         operation: Operation,
-    ) -> Result<Applied, Error> {
+    ) -> Result<AppliedCommand, Error> {
         let command = Command::new(permit.caller().to_string(), self.plane.clock.stamp(), operation);
         Ok(revoq_credentials::apply(reader, Revision(reader.applied() + 1), &command)?)
     }
@@ -196,8 +200,8 @@ fn ttl(ms: u64, default: u64, most: u64) -> Result<u64, Error> {
         0 => Ok(default),
         1_000.. if ms <= most => Ok(ms),
         _ => {
-            let [asked, most] = [ms, most].map(|ms| format_duration(Duration::from_millis(ms)));
-            Err(Error::invalid("ttl", asked, format!("use 1s to {most}, or omit it")))
+            let [requested, most] = [ms, most].map(|ms| format_duration(Duration::from_millis(ms)));
+            Err(Error::invalid("ttl", requested, format!("use 1s to {most}, or omit it")))
         }
     }
 }
@@ -216,7 +220,7 @@ fn common_name(text: &str) -> Result<&str, Error> {
 }
 
 /// Fails if the tenant does not exist, because an empty list would be misleading.
-fn found_tenant(reader: &dyn Reader, tenant: &TenantName) -> Result<(), Error> {
+fn ensure_tenant_exists(reader: &dyn Reader, tenant: &TenantName) -> Result<(), Error> {
     match revoq_credentials::query::tenant(reader, tenant)? {
         Some(_) => Ok(()),
         None => Err(Error::NotFound { what: "tenant", value: tenant.to_string() }),

@@ -3,20 +3,20 @@
 use revoq_credentials::{NodeId, NodeName, Operation, Revision, query};
 
 use super::Operations;
-use crate::access::{Action, Caller, Permit, Reach};
+use crate::access::{AccessTarget, Action, Caller, Permit};
 use crate::error::Error;
 use crate::sessions::{SessionCount, SessionFilter};
 
 /// A rebalancing plan.
-pub(crate) struct Shares {
+pub(crate) struct RebalancePlan {
     /// The maximum number of sessions per node.
     pub(crate) share: u64,
-    pub(crate) nodes: Vec<NodeShare>,
+    pub(crate) nodes: Vec<NodeRebalancePlan>,
 }
 
 /// One broker node's part of the plan.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct NodeShare {
+pub(crate) struct NodeRebalancePlan {
     pub(crate) node: NodeId,
     pub(crate) name: String,
     pub(crate) sessions: u64,
@@ -35,7 +35,7 @@ impl Operations {
         node: &str,
         duration_ms: u64,
     ) -> Result<(NodeName, Revision), Error> {
-        let permit = self.access.permit(caller, Action::DrainNode, Reach::Cluster)?;
+        let permit = self.access.permit(caller, Action::DrainNode, AccessTarget::Cluster)?;
         self.set_drain(permit, node, Some(duration_ms)).await
     }
 
@@ -45,7 +45,7 @@ impl Operations {
         caller: &Caller,
         node: &str,
     ) -> Result<(NodeName, Revision), Error> {
-        let permit = self.access.permit(caller, Action::UndrainNode, Reach::Cluster)?;
+        let permit = self.access.permit(caller, Action::UndrainNode, AccessTarget::Cluster)?;
         self.set_drain(permit, node, None).await
     }
 
@@ -70,8 +70,8 @@ impl Operations {
         caller: &Caller,
         duration_ms: u64,
         dry_run: bool,
-    ) -> Result<Shares, Error> {
-        let permit = self.access.permit(caller, Action::Rebalance, Reach::Cluster)?;
+    ) -> Result<RebalancePlan, Error> {
+        let permit = self.access.permit(caller, Action::Rebalance, AccessTarget::Cluster)?;
         let counted = self.plane.count_sessions(SessionFilter::All).await;
         if !counted.missing.is_empty() {
             let silent = counted.missing.join(", ");
@@ -82,7 +82,7 @@ impl Operations {
         }
         let drained = query::drained(&self.read(permit).await?)?;
         let is_drained = |name: &str| drained.iter().any(|drained| drained.name.as_str() == name);
-        let shares = Shares::of(counted.items, is_drained);
+        let shares = RebalancePlan::of(counted.items, is_drained);
         if !dry_run && shares.nodes.iter().any(|node| node.surplus > 0) {
             self.change(permit, Operation::Rebalance { share: shares.share, duration_ms }).await?;
         }
@@ -90,9 +90,9 @@ impl Operations {
     }
 }
 
-impl Shares {
+impl RebalancePlan {
     /// Drained nodes get no share, but their sessions count, because they will move to the other nodes.
-    fn of(counts: Vec<SessionCount>, is_drained: impl Fn(&str) -> bool) -> Shares {
+    fn of(counts: Vec<SessionCount>, is_drained: impl Fn(&str) -> bool) -> RebalancePlan {
         let serving = counts.iter().filter(|count| !is_drained(&count.node_name)).count() as u64;
         let sessions: u64 = counts.iter().map(|count| count.live).sum();
         // Rounded up, so that the remainder of the division does not make any session move.
@@ -100,9 +100,9 @@ impl Shares {
         let node = |SessionCount { node, node_name: name, live: sessions, .. }| {
             let is_drained = is_drained(&name);
             let surplus = if is_drained { 0 } else { sessions.saturating_sub(share) };
-            NodeShare { node, name, sessions, surplus, is_drained }
+            NodeRebalancePlan { node, name, sessions, surplus, is_drained }
         };
-        Shares { share, nodes: counts.into_iter().map(node).collect() }
+        RebalancePlan { share, nodes: counts.into_iter().map(node).collect() }
     }
 }
 
@@ -116,11 +116,11 @@ mod tests {
             node: NodeId(node),
             node_name: if *sessions < 0 { "drained" } else { "serving" }.to_owned(),
             live: sessions.unsigned_abs(),
-            away: 9,
-            waiting: 9,
+            offline: 9,
+            queued: 9,
         };
         let counts = (1..).zip(sessions).map(count).collect();
-        let Shares { share, nodes } = Shares::of(counts, |name| name == "drained");
+        let RebalancePlan { share, nodes } = RebalancePlan::of(counts, |name| name == "drained");
         (share, nodes.into_iter().map(|node| node.surplus).collect())
     }
 

@@ -1,10 +1,10 @@
 //! Permissions and warnings for overlaps: certificates of one tenant below an authority of another.
 
-use revoq_credentials::plan::{self, Overlap};
+use revoq_credentials::plan::{self, CrossTenantOverlap};
 use revoq_credentials::{Authority, Role, query};
 use revoq_rows::{ReadError, Reader};
 
-use super::warnings::some_of;
+use super::warnings::format_truncated_list;
 use crate::access::{Permit, has_role};
 use crate::error::Error;
 
@@ -29,12 +29,12 @@ pub(super) fn warnings(
 ) -> Result<Vec<String>, ReadError> {
     let path = format!("{}/{}", authority.tenant, authority.name);
     let (overlaps, is_all) = plan::overlaps(reader, authority)?;
-    let describe = |Overlap { tenant, devices }: &Overlap| {
+    let describe = |CrossTenantOverlap { tenant, devices }: &CrossTenantOverlap| {
         let (at_least, count) = (if is_all { "" } else { "at least " }, devices.len());
         format!(
             "tenant {tenant} has {at_least}{count} working certificate(s) below authority {path} \
              (devices {}), and a denial never crosses tenants: suspend or revoke them in that tenant",
-            some_of(devices.iter())
+            format_truncated_list(devices.iter())
         )
     };
     let mut warnings: Vec<String> = match permit.caller().bound_to() {

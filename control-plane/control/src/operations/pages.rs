@@ -4,20 +4,20 @@ use revoq_credentials::query::{Page, PageToken};
 use revoq_credentials::{AuditEntry, Certificate, Device, Password, Revision, Token};
 use revoq_rows::ReadError;
 
-use super::Seen;
+use super::WithInheritedDenial;
 
 /// The default page size.
-const ROWS: usize = 100;
+const ROWS_DEFAULT: usize = 100;
 /// The maximum page size.
 const ROWS_MAX: usize = 1_000;
 /// The maximum size of a page. Leaves room in a gRPC message for the other fields.
 pub(crate) const BYTES_MAX: usize = 3 * 1_024 * 1_024;
 /// The allowance for an item's size, excluding its long fields.
-const ITEM_BYTES: usize = 512;
+const ITEM_OVERHEAD_BYTES: usize = 512;
 
 /// A request for a page.
 #[derive(Default)]
-pub(crate) struct Part {
+pub(crate) struct PageRequest {
     /// 0 selects the default page size.
     pub(crate) rows: u32,
     /// The start of the page; `None` for the first page.
@@ -25,7 +25,7 @@ pub(crate) struct Part {
 }
 
 /// A page of a list.
-pub(crate) struct PartOf<T> {
+pub(crate) struct ResultPage<T> {
     pub(crate) items: Vec<T>,
     /// The start of the next page; `None` on the last page.
     pub(crate) next: Option<PageToken>,
@@ -33,71 +33,71 @@ pub(crate) struct PartOf<T> {
 }
 
 /// An item of a list.
-pub(super) trait Item {
+pub(super) trait PageItem {
     /// An upper bound on the encoded size.
     fn bytes(&self) -> usize;
 }
 
-impl Item for Certificate {
+impl PageItem for Certificate {
     fn bytes(&self) -> usize {
         let names = self.issuer.len() + self.issuer_text.len() + self.subject_text.len();
-        ITEM_BYTES + names + self.der.len()
+        ITEM_OVERHEAD_BYTES + names + self.der.len()
     }
 }
 
-impl Item for Device {
+impl PageItem for Device {
     fn bytes(&self) -> usize {
         let labels = self.labels.iter().map(|(key, value)| 16 + key.as_str().len() + value.as_str().len());
-        ITEM_BYTES + labels.sum::<usize>()
+        ITEM_OVERHEAD_BYTES + labels.sum::<usize>()
     }
 }
 
-impl Item for Password {
+impl PageItem for Password {
     fn bytes(&self) -> usize {
-        ITEM_BYTES + self.client_id.as_ref().map_or(0, String::len)
+        ITEM_OVERHEAD_BYTES + self.client_id.as_ref().map_or(0, String::len)
     }
 }
 
-impl Item for Token {
+impl PageItem for Token {
     fn bytes(&self) -> usize {
-        ITEM_BYTES
+        ITEM_OVERHEAD_BYTES
     }
 }
 
-impl Item for AuditEntry {
+impl PageItem for AuditEntry {
     fn bytes(&self) -> usize {
         let AuditEntry { actor, action, subject, before, after, detail, outcome, .. } = self;
         let texts = [actor, action, subject, before, after, detail, outcome];
-        ITEM_BYTES
+        ITEM_OVERHEAD_BYTES
             + texts.iter().map(|text| text.len()).sum::<usize>()
             + self.record.as_ref().map_or(0, Vec::len)
     }
 }
 
-impl<T: Item> Item for Seen<T> {
+impl<T: PageItem> PageItem for WithInheritedDenial<T> {
     fn bytes(&self) -> usize {
-        ITEM_BYTES + self.item.bytes()
+        ITEM_OVERHEAD_BYTES + self.item.bytes()
     }
 }
 
 /// Applies the default and the maximum to a requested page size.
-pub(super) fn rows(asked: u32) -> usize {
-    match usize::try_from(asked) {
-        Ok(0) => ROWS,
+pub(super) fn rows(requested: u32) -> usize {
+    match usize::try_from(requested) {
+        Ok(0) => ROWS_DEFAULT,
         Ok(rows) => rows.min(ROWS_MAX),
         Err(_) => ROWS_MAX,
     }
 }
 
 /// Reads a page, halving the number of rows until it fits in [`BYTES_MAX`].
-pub(super) fn fit<T: Item>(
-    asked: u32,
+pub(super) fn read_page<T: PageItem>(
+    requested: u32,
     read: impl Fn(usize) -> Result<Page<T>, ReadError>,
 ) -> Result<Page<T>, ReadError> {
-    let mut rows = rows(asked);
+    let mut rows = rows(requested);
     loop {
         let page = read(rows)?;
-        if rows == 1 || page.items.iter().map(Item::bytes).sum::<usize>() <= BYTES_MAX {
+        if rows == 1 || page.items.iter().map(PageItem::bytes).sum::<usize>() <= BYTES_MAX {
             return Ok(page);
         }
         rows /= 2;
@@ -105,7 +105,7 @@ pub(super) fn fit<T: Item>(
 }
 
 /// Truncates `items` to the longest prefix that fits in `bytes_max`.
-pub(crate) fn cut<T>(items: &mut Vec<T>, bytes_max: usize, bytes_of: impl Fn(&T) -> usize) {
+pub(crate) fn truncate_to_bytes<T>(items: &mut Vec<T>, bytes_max: usize, bytes_of: impl Fn(&T) -> usize) {
     let mut bytes = 0;
     let fit = items.iter().take_while(|item| {
         bytes += bytes_of(item);
@@ -116,7 +116,7 @@ pub(crate) fn cut<T>(items: &mut Vec<T>, bytes_max: usize, bytes_of: impl Fn(&T)
 }
 
 /// Calls `shorten` on the items beyond the first [`BYTES_MAX`] bytes.
-pub(super) fn shorten<T: Item>(items: &mut [T], shorten: impl Fn(&mut T)) {
+pub(super) fn shorten<T: PageItem>(items: &mut [T], shorten: impl Fn(&mut T)) {
     let mut bytes = 0;
     for item in items {
         bytes += item.bytes();
@@ -126,9 +126,9 @@ pub(super) fn shorten<T: Item>(items: &mut [T], shorten: impl Fn(&mut T)) {
     }
 }
 
-impl<T> PartOf<T> {
-    pub(super) fn of(page: Page<T>, revision: u64) -> PartOf<T> {
-        PartOf { items: page.items, next: page.next, revision: Revision(revision) }
+impl<T> ResultPage<T> {
+    pub(super) fn of(page: Page<T>, revision: u64) -> ResultPage<T> {
+        ResultPage { items: page.items, next: page.next, revision: Revision(revision) }
     }
 }
 
@@ -136,9 +136,9 @@ impl<T> PartOf<T> {
 mod tests {
     use super::*;
 
-    struct Large;
+    struct LargeItem;
 
-    impl Item for Large {
+    impl PageItem for LargeItem {
         fn bytes(&self) -> usize {
             16_000
         }
@@ -147,10 +147,10 @@ mod tests {
     #[test]
     fn pages_are_limited_by_rows_and_bytes() -> Result<(), ReadError> {
         assert_eq!([0, 1, 1_000, 1_001, u32::MAX].map(rows), [100, 1, 1_000, 1_000, 1_000]);
-        let read = |rows: usize| Ok(Page { items: (0..rows).map(|_| Large).collect(), next: None });
-        assert_eq!(fit(1_000, read)?.items.len(), 125, "as many as fit");
+        let read = |rows: usize| Ok(Page { items: (0..rows).map(|_| LargeItem).collect(), next: None });
+        assert_eq!(read_page(1_000, read)?.items.len(), 125, "as many as fit");
         let mut many = vec![(); 1_000];
-        cut(&mut many, BYTES_MAX, |()| 16_000);
+        truncate_to_bytes(&mut many, BYTES_MAX, |()| 16_000);
         assert_eq!(many.len(), 196);
         Ok(())
     }

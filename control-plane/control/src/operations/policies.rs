@@ -5,23 +5,23 @@ use std::collections::BTreeMap;
 use revoq_credentials::{Attachment, Operation, Policy, PolicyName, Revision, TenantName, query};
 use tracing::warn;
 
-use super::pages::{Item, shorten};
-use super::{Listed, Operations, found_tenant, warnings};
-use crate::access::{Action, Caller, Permit, Reach};
+use super::pages::{PageItem, shorten};
+use super::{Operations, RevisionedList, ensure_tenant_exists, warnings};
+use crate::access::{AccessTarget, Action, Caller, Permit};
 use crate::error::Error;
 
 /// The maximum number of attachments listed per policy.
-const CLIENTS_LISTED: usize = 10;
+const ATTACHMENTS_LISTED_MAX: usize = 10;
 
 /// A committed change of a tenant's policies.
-pub(crate) struct PolicyChange {
+pub(crate) struct PolicyChangeResult {
     pub(crate) revision: Revision,
     /// Warnings about the tenant's policies after the change.
     pub(crate) warnings: Vec<String>,
 }
 
 /// A policy in a list.
-pub(crate) struct ListedPolicy {
+pub(crate) struct PolicySummary {
     pub(crate) name: PolicyName,
     /// The statements. Empty if they do not fit in the response.
     pub(crate) text: String,
@@ -31,9 +31,9 @@ pub(crate) struct ListedPolicy {
     pub(crate) clients_count: usize,
 }
 
-impl Item for ListedPolicy {
+impl PageItem for PolicySummary {
     fn bytes(&self) -> usize {
-        self.text.len() + (1 + CLIENTS_LISTED) * 1_024
+        self.text.len() + (1 + ATTACHMENTS_LISTED_MAX) * 1_024
     }
 }
 
@@ -46,8 +46,8 @@ impl Operations {
         policy: Policy,
         attachment: Option<Attachment>,
         beside: Option<(PolicyName, Attachment)>,
-    ) -> Result<PolicyChange, Error> {
-        let permit = self.access.permit(caller, Action::ApplyPolicy, Reach::Tenant(&tenant))?;
+    ) -> Result<PolicyChangeResult, Error> {
+        let permit = self.access.permit(caller, Action::ApplyPolicy, AccessTarget::Tenant(&tenant))?;
         let operation = Operation::ApplyPolicy { tenant: tenant.clone(), policy, attachment, beside };
         self.change_policies(permit, &tenant, operation).await
     }
@@ -56,10 +56,11 @@ impl Operations {
         &self,
         caller: &Caller,
         tenant: &TenantName,
-    ) -> Result<Listed<ListedPolicy>, Error> {
-        let reader =
-            self.read(self.access.permit(caller, Action::ListPolicies, Reach::Tenant(tenant))?).await?;
-        found_tenant(&reader, tenant)?;
+    ) -> Result<RevisionedList<PolicySummary>, Error> {
+        let reader = self
+            .read(self.access.permit(caller, Action::ListPolicies, AccessTarget::Tenant(tenant))?)
+            .await?;
+        ensure_tenant_exists(&reader, tenant)?;
         let mut clients: BTreeMap<PolicyName, Vec<Attachment>> = BTreeMap::new();
         for (attachment, policy) in query::attachments(&reader, tenant, None)? {
             clients.entry(policy).or_default().push(attachment);
@@ -67,12 +68,12 @@ impl Operations {
         let listed = |policy: Policy| {
             let mut clients = clients.remove(&policy.name).unwrap_or_default();
             let clients_count = clients.len();
-            clients.truncate(CLIENTS_LISTED);
-            ListedPolicy { text: policy.to_string(), name: policy.name, clients, clients_count }
+            clients.truncate(ATTACHMENTS_LISTED_MAX);
+            PolicySummary { text: policy.to_string(), name: policy.name, clients, clients_count }
         };
         let mut items: Vec<_> = query::policies(&reader, tenant)?.into_iter().map(listed).collect();
         shorten(&mut items, |policy| policy.text.clear());
-        Ok(Listed { items, revision: Revision(reader.applied()) })
+        Ok(RevisionedList { items, revision: Revision(reader.applied()) })
     }
 
     /// Returns a policy with all its attachments.
@@ -83,7 +84,7 @@ impl Operations {
         name: &PolicyName,
     ) -> Result<(Policy, Vec<Attachment>, Revision), Error> {
         let reader =
-            self.read(self.access.permit(caller, Action::ShowPolicy, Reach::Tenant(tenant))?).await?;
+            self.read(self.access.permit(caller, Action::ShowPolicy, AccessTarget::Tenant(tenant))?).await?;
         let policy = query::policy(&reader, tenant, name)?
             .ok_or_else(|| Error::NotFound { what: "policy", value: format!("{tenant}/{name}") })?;
         let clients = query::attachments(&reader, tenant, Some(name))?;
@@ -99,8 +100,8 @@ impl Operations {
         policy: PolicyName,
         attachment: Attachment,
         attached: bool,
-    ) -> Result<PolicyChange, Error> {
-        let permit = self.access.permit(caller, Action::AttachPolicy, Reach::Tenant(&tenant))?;
+    ) -> Result<PolicyChangeResult, Error> {
+        let permit = self.access.permit(caller, Action::AttachPolicy, AccessTarget::Tenant(&tenant))?;
         let operation = Operation::SetAttachment { tenant: tenant.clone(), policy, attachment, attached };
         self.change_policies(permit, &tenant, operation).await
     }
@@ -110,8 +111,8 @@ impl Operations {
         caller: &Caller,
         tenant: TenantName,
         policy: PolicyName,
-    ) -> Result<PolicyChange, Error> {
-        let permit = self.access.permit(caller, Action::DeletePolicy, Reach::Tenant(&tenant))?;
+    ) -> Result<PolicyChangeResult, Error> {
+        let permit = self.access.permit(caller, Action::DeletePolicy, AccessTarget::Tenant(&tenant))?;
         self.change_policies(permit, &tenant, Operation::DeletePolicy { tenant: tenant.clone(), policy })
             .await
     }
@@ -121,14 +122,14 @@ impl Operations {
         permit: Permit<'_>,
         tenant: &TenantName,
         operation: Operation,
-    ) -> Result<PolicyChange, Error> {
-        let revision = self.fulfil(permit, operation).await?.revision;
+    ) -> Result<PolicyChangeResult, Error> {
+        let revision = self.change_idempotently(permit, operation).await?.revision;
         let check = async { Ok::<_, Error>(warnings::of_policies(&self.read(permit).await?, tenant)?) };
         // The change is committed, so a failed check must not fail the request.
         let warning = check.await.unwrap_or_else(|error| {
             warn!(%error, "failed to check the policies after a change");
             Some("the change was applied without checking that a policy allows `connect`".to_owned())
         });
-        Ok(PolicyChange { revision, warnings: warning.into_iter().collect() })
+        Ok(PolicyChangeResult { revision, warnings: warning.into_iter().collect() })
     }
 }

@@ -5,12 +5,12 @@ use futures_util::future::try_join_all;
 use revoq_credentials::{Certificate, Operation, Refusal, Selector, Transition, plan};
 
 use super::Operations;
-use super::warnings::some_of;
+use super::warnings::format_truncated_list;
 use crate::access::Permit;
 use crate::error::Error;
 
 /// The number of suspensions proposed concurrently, so that they share a commit.
-const AT_ONCE: usize = 64;
+const SUSPENSION_BATCH_SIZE: usize = 64;
 
 /// Explains a precautionary suspension and how to resolve it.
 pub(super) const REMEDY: &str = "restored from an audit entry that does not name its issuer, so it may be affected and is \
@@ -36,21 +36,21 @@ impl Operations {
         }
         let certificates = match dry_run {
             true => plan::precautions(&self.read(permit).await?, operation)?,
-            false => self.take_precautions(permit, operation).await?,
+            false => self.suspend_possibly_affected(permit, operation).await?,
         };
-        let devices = some_of(certificates.iter().map(|certificate| &certificate.device));
+        let devices = format_truncated_list(certificates.iter().map(|certificate| &certificate.device));
         Ok((!certificates.is_empty())
             .then(|| format!("a certificate of each of the devices {devices} was {REMEDY}")))
     }
 
     /// Suspends and returns the certificates that `operation` may affect.
-    pub(super) async fn take_precautions(
+    pub(super) async fn suspend_possibly_affected(
         &self,
         permit: Permit<'_>,
         operation: &Operation,
     ) -> Result<Vec<Certificate>, Error> {
         let certificates = plan::precautions(&self.read(permit).await?, operation)?;
-        for batch in certificates.chunks(AT_ONCE) {
+        for batch in certificates.chunks(SUSPENSION_BATCH_SIZE) {
             try_join_all(batch.iter().map(|certificate| self.suspend_as_precaution(permit, certificate)))
                 .await?;
         }

@@ -3,13 +3,13 @@
 use std::cmp::Reverse;
 
 use revoq_credentials::TenantName;
-use revoq_message_log::Quota;
-use revoq_message_log::query::{self as log, Queue, Sums};
+use revoq_message_log::TenantQuota;
+use revoq_message_log::query::{self as log, QueueInfo, TenantUsage};
 
 use super::Operations;
-use super::kept::NOT_IN_THE_LOG;
-use crate::access::{Action, Caller, Reach};
-use crate::blocking::off_the_workers;
+use super::persistent_sessions::SESSIONS_NOT_IN_LOG;
+use crate::access::{AccessTarget, Action, Caller};
+use crate::blocking::run_blocking;
 use crate::error::Error;
 
 const LIMIT_DEFAULT: usize = 20;
@@ -17,11 +17,11 @@ const LIMIT_MAX: usize = 1000;
 
 /// The largest queues, and the tenants that have the most queued bytes.
 #[derive(Default)]
-pub(crate) struct Queues {
+pub(crate) struct QueueUsageReport {
     /// Each queue with its tenant, largest first.
-    pub(crate) queues: Vec<(String, Queue)>,
+    pub(crate) queues: Vec<(String, QueueInfo)>,
     /// The tenants with the most queued bytes, largest first. The quota is `None` until quotas are enabled.
-    pub(crate) tenants: Vec<(String, Sums, Option<Quota>)>,
+    pub(crate) tenants: Vec<(String, TenantUsage, Option<TenantQuota>)>,
 }
 
 impl Operations {
@@ -31,24 +31,24 @@ impl Operations {
         caller: &Caller,
         tenant: Option<TenantName>,
         limit: u32,
-    ) -> Result<Queues, Error> {
-        let reach = tenant.as_ref().map_or(Reach::Visible, Reach::Tenant);
+    ) -> Result<QueueUsageReport, Error> {
+        let reach = tenant.as_ref().map_or(AccessTarget::Visible, AccessTarget::Tenant);
         let permit = self.access.permit(caller, Action::ListQueues, reach)?;
         let tenant = tenant.or_else(|| permit.tenant().cloned());
         let limit = if limit == 0 { LIMIT_DEFAULT } else { LIMIT_MAX.min(limit as usize) };
-        let (state, now) = (self.read_messages(permit, NOT_IN_THE_LOG).await?.messages, self.now());
-        off_the_workers(move || {
+        let (state, now) = (self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?.messages, self.now());
+        run_blocking(move || {
             let tenants = match tenant {
                 Some(tenant) => vec![tenant.to_string()],
                 None => log::tenants(&state)?,
             };
-            let mut found = Queues::default();
+            let mut found = QueueUsageReport::default();
             for tenant in tenants {
                 let queues = log::largest_queues(&state, &tenant, now.0, limit)?;
                 found.queues.extend(queues.into_iter().map(|queue| (tenant.clone(), queue)));
                 found.queues.sort_by_key(|(_, queue)| Reverse(queue.bytes));
                 found.queues.truncate(limit);
-                let (sums, quota) = (log::sums(&state, &tenant)?, log::quota(&state, &tenant)?);
+                let (sums, quota) = (log::tenant_usage(&state, &tenant)?, log::quota(&state, &tenant)?);
                 found.tenants.push((tenant, sums, quota));
             }
             found.tenants.sort_by_key(|(_, sums, _)| Reverse(sums.queue_usage()));

@@ -6,7 +6,7 @@
 use revoq_credentials::{Refusal, Revision, State, Transition};
 
 use super::Operations;
-use super::transitions::Transitioned;
+use super::transitions::TransitionOutcome;
 use crate::access::Permit;
 use crate::error::Error;
 
@@ -17,13 +17,13 @@ impl Operations {
         &self,
         permit: Permit<'_>,
         dry_run: bool,
-        result: Result<Transitioned, Error>,
-    ) -> Result<Transitioned, Error> {
+        result: Result<TransitionOutcome, Error>,
+    ) -> Result<TransitionOutcome, Error> {
         match result {
             Err(Error::Refused(refusal)) if is_repeat(&refusal) => {
                 let revision =
                     if dry_run { Revision(0) } else { Revision(self.read(permit).await?.applied()) };
-                Ok(Transitioned { revision, unchanged: 1, repeat: Some(refusal), ..Default::default() })
+                Ok(TransitionOutcome { revision, unchanged: 1, repeat: Some(refusal), ..Default::default() })
             }
             result => result,
         }
@@ -36,8 +36,8 @@ impl Operations {
         permit: Permit<'_>,
         transition: Transition,
         dry_run: bool,
-        result: Result<Transitioned, Error>,
-    ) -> Result<Transitioned, Error> {
+        result: Result<TransitionOutcome, Error>,
+    ) -> Result<TransitionOutcome, Error> {
         match result {
             Err(error @ (Error::NotFound { .. } | Error::Refused(Refusal::NotFound { .. })))
                 if transition == Transition::Delete && !dry_run =>

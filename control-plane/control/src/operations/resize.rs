@@ -6,11 +6,11 @@ use revoq_credentials::{Node, NodeKind, Operation, Revision, Seat, query};
 use tokio::time::{Instant, sleep};
 
 use super::Operations;
-use crate::access::{Action, Caller, Reach};
+use crate::access::{AccessTarget, Action, Caller};
 use crate::error::Error;
 
 /// How long removed replicas may take to leave the groups.
-const SETTLING: Duration = Duration::from_secs(8);
+const REMOVAL_COMPLETION_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a removal waits for an election or a lagging replica before it is refused.
 const REMOVAL_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -19,7 +19,7 @@ impl Operations {
     /// Removes the replicas that are not listed, and lets listed ones join with the replicas' secret. When
     /// this returns, the removed replicas can be stopped and their data deleted.
     pub(crate) async fn resize(&self, caller: &Caller, replicas: Vec<Seat>) -> Result<Revision, Error> {
-        let permit = self.access.permit(caller, Action::Resize, Reach::Cluster)?;
+        let permit = self.access.permit(caller, Action::Resize, AccessTarget::Cluster)?;
         let mut rows = query::nodes(&self.plane.stale_read()?)?;
         rows.retain(|row| row.kind == NodeKind::Replica);
         let is_removed = |row: &&Node| replicas.iter().all(|seat| seat.name != row.name);
@@ -29,7 +29,7 @@ impl Operations {
             self.check_removal(&removed).await?;
         }
         let revision = self.change(permit, Operation::Resize { replicas }).await?.revision;
-        self.settle().await?;
+        self.wait_for_removal().await?;
         Ok(revision)
     }
 
@@ -49,11 +49,11 @@ impl Operations {
     }
 
     /// Waits until the rows of the removed replicas are gone.
-    async fn settle(&self) -> Result<(), Error> {
-        let end = Instant::now() + SETTLING;
+    async fn wait_for_removal(&self) -> Result<(), Error> {
+        let end = Instant::now() + REMOVAL_COMPLETION_TIMEOUT;
         loop {
             let reader = self.plane.stale_read()?;
-            let (nodes, seats) = (query::nodes(&reader)?, query::seats(&reader)?);
+            let (nodes, seats) = (query::nodes(&reader)?, query::desired_replicas(&reader)?);
             let is_wanted = |node: &Node| seats.iter().any(|seat| seat.name == node.name);
             if nodes.iter().all(|node| node.kind == NodeKind::Broker || is_wanted(node)) {
                 return Ok(());

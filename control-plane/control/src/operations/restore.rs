@@ -6,26 +6,26 @@ use revoq_credentials::{NodeId, Operation, Revision, query};
 use tokio::time::timeout;
 
 use super::Operations;
-use crate::access::{Action, Caller, Reach};
+use crate::access::{AccessTarget, Action, Caller};
 use crate::error::Error;
-use crate::survey::{GroupSurvey, Report, Respondent, Survey};
+use crate::survey::{ClusterSurvey, ProgressReport, RaftGroupSurvey, SurveyedReplica};
 
 /// How long to wait for a quorum before it is considered lost.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The outcome of a recovery of the message log.
-pub(crate) struct MessageRecovery {
+pub(crate) struct MessageLogRecovery {
     /// The replica from which the log continues.
-    pub(crate) survivor: Respondent,
+    pub(crate) survivor: SurveyedReplica,
     /// The unreachable replicas, which are removed.
-    pub(crate) removed: Vec<Respondent>,
+    pub(crate) removed: Vec<SurveyedReplica>,
 }
 
 impl Operations {
     /// Makes this replica exit, and restart as the only member of both groups. Returns its name and its last
     /// revision.
     pub(crate) async fn restore(&self, caller: &Caller) -> Result<(String, Revision), Error> {
-        self.access.permit(caller, Action::Restore, Reach::Cluster)?;
+        self.access.permit(caller, Action::Restore, AccessTarget::Cluster)?;
         if matches!(timeout(QUORUM_TIMEOUT, self.plane.read()).await, Ok(Ok(_))) {
             return Err(Error::Precondition(
                 "nothing changed: a majority of the replicas is reachable; remove the lost replicas with \
@@ -42,7 +42,7 @@ impl Operations {
         let row = query::node(&self.plane.stale_read()?, NodeId(status.node))?;
         let name = row.map(|row| row.name.to_string());
         let name = name.ok_or_else(|| Error::NotFound { what: "node", value: status.node.to_string() })?;
-        self.plane.data.note_survival()?;
+        self.plane.data.request_forced_recovery()?;
         self.plane.ended.cancel();
         Ok((name, Revision(status.last_log)))
     }
@@ -56,8 +56,8 @@ impl Operations {
         caller: &Caller,
         others_are_lost: bool,
         dry_run: bool,
-    ) -> Result<MessageRecovery, Error> {
-        let permit = self.access.permit(caller, Action::RecoverMessages, Reach::Cluster)?;
+    ) -> Result<MessageLogRecovery, Error> {
+        let permit = self.access.permit(caller, Action::RecoverMessages, AccessTarget::Cluster)?;
         let rows = query::nodes(&self.read(permit).await?)?;
         let log = self.plane.survey().await?.messages;
         let log = log.ok_or_else(|| Error::Precondition("this cluster has no message log".to_owned()))?;
@@ -66,7 +66,7 @@ impl Operations {
         if dry_run {
             return Ok(recovery);
         }
-        let MessageRecovery { survivor, removed } = &recovery;
+        let MessageLogRecovery { survivor, removed } = &recovery;
         let detail = match survivor.last_log().1 {
             0 => format!("no copy survives; restarted empty on replica {}", survivor.name),
             index => format!("from the copy of replica {}, which ends at index {index}", survivor.name),
@@ -91,35 +91,35 @@ impl Operations {
 }
 
 /// Chooses the survivor, or returns why the log must not be recovered now.
-fn plan(log: &GroupSurvey, others_are_lost: bool) -> Result<MessageRecovery, String> {
+fn plan(log: &RaftGroupSurvey, others_are_lost: bool) -> Result<MessageLogRecovery, String> {
     if log.has_quorum() {
         return Err("the message log has a quorum, so it needs no recovery".to_owned());
     }
-    for Respondent { name, report, .. } in &log.replicas {
+    for SurveyedReplica { name, report, .. } in &log.replicas {
         let problem = match report {
-            Report::Unreachable if !others_are_lost => {
+            ProgressReport::Unreachable if !others_are_lost => {
                 "is unreachable and may have the most complete copy; start it or, if its data is lost, add --others-are-lost"
             }
-            Report::OldRelease => "runs a release that cannot take part in a recovery; upgrade it",
-            Report::Starting => "is opening the message log; try again",
-            Report::Unreachable | Report::Progress(_) => continue,
+            ProgressReport::OldRelease => "runs a release that cannot take part in a recovery; upgrade it",
+            ProgressReport::Starting => "is opening the message log; try again",
+            ProgressReport::Unreachable | ProgressReport::Progress(_) => continue,
         };
         return Err(format!("{name} {problem}"));
     }
     let survivor = log.most_complete().ok_or("no replica responded; try again")?.clone();
     let removed = log.replicas.iter().filter(|replica| !replica.is_reachable()).cloned().collect();
-    Ok(MessageRecovery { survivor, removed })
+    Ok(MessageLogRecovery { survivor, removed })
 }
 
 /// Returns the name of a replica that is ahead of `node` in one group and behind it in none.
-fn more_complete(survey: &Survey, node: u64) -> Option<String> {
+fn more_complete(survey: &ClusterSurvey, node: u64) -> Option<String> {
     let logs = |node| {
         let last_log =
-            |group: &GroupSurvey| group.replica(node).map(Respondent::last_log).unwrap_or_default();
+            |group: &RaftGroupSurvey| group.replica(node).map(SurveyedReplica::last_log).unwrap_or_default();
         survey.groups().map(last_log).collect::<Vec<_>>()
     };
     let own = logs(node);
-    let is_better = |replica: &&Respondent| {
+    let is_better = |replica: &&SurveyedReplica| {
         let other = logs(replica.node);
         other != own && other.iter().zip(&own).all(|(other, own)| other >= own)
     };

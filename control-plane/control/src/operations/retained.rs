@@ -2,19 +2,19 @@
 
 use bytes::Bytes;
 use revoq_credentials::{MessageAccess, TenantName, query};
-use revoq_message_log::Discard;
-use revoq_message_log::query::{self as log, Content, Retained};
+use revoq_message_log::DiscardTarget;
+use revoq_message_log::query::{self as log, MessageContent, StoredRetainedMessage};
 use revoq_rows::Reader;
 
-use super::{Operations, found_tenant, pages};
-use crate::access::{Action, Caller, Permit, Reach};
-use crate::blocking::off_the_workers;
+use super::{Operations, ensure_tenant_exists, pages};
+use crate::access::{AccessTarget, Action, Caller, Permit};
+use crate::blocking::run_blocking;
 use crate::error::Error;
 
 /// The maximum number of messages per read. The query also limits their bytes.
-const AT_ONCE: usize = 64;
+const MESSAGES_PER_READ: usize = 64;
 /// The maximum number of reads per response, so that a filter with few matches still returns promptly.
-const READS: usize = 256;
+const READS_MAX: usize = 256;
 /// A page ends with the message that brings it to this size.
 const PAGE_BYTES: usize = 2 * 1024 * 1024;
 /// The maximum number of messages that one call deletes.
@@ -22,16 +22,16 @@ const DELETED_MAX: usize = 10_000;
 /// A deletion stops once its topics total this many bytes.
 const TOPIC_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The maximum number of topics per log entry.
-const TOPICS_OF_ENTRY: usize = 1_000;
+const TOPICS_PER_ENTRY_MAX: usize = 1_000;
 /// The maximum total size of the topics in a log entry. A single topic may exceed it.
-const BYTES_OF_ENTRY: usize = 256 * 1024;
+const TOPIC_BYTES_PER_ENTRY_MAX: usize = 256 * 1024;
 
-const NOT_IN_THE_LOG: &str = "this cluster keeps retained messages in the memory of broker nodes, which \
+const RETAINED_NOT_IN_LOG: &str = "this cluster keeps retained messages in the memory of broker nodes, which \
     cannot list them: on each node, subscribe to a topic to read its retained message, or publish an empty \
     retained message to delete it";
 
 /// A request for a page of retained messages.
-pub(crate) struct RetainedPage {
+pub(crate) struct RetainedPageRequest {
     pub(crate) tenant: TenantName,
     /// A topic filter.
     pub(crate) filter: String,
@@ -52,7 +52,7 @@ pub(crate) struct RetainedMessage {
 }
 
 /// A page of retained messages, ordered by topic.
-pub(crate) struct ListedRetained {
+pub(crate) struct RetainedMessagePage {
     pub(crate) messages: Vec<RetainedMessage>,
     /// The next page starts after this topic. Empty on the last page.
     pub(crate) next: String,
@@ -60,7 +60,7 @@ pub(crate) struct ListedRetained {
 
 /// Retained messages that were deleted, or would be.
 #[derive(Default)]
-pub(crate) struct DeletedRetained {
+pub(crate) struct RetainedDeletionResult {
     pub(crate) messages: u64,
     /// The total payload size.
     pub(crate) bytes: u64,
@@ -73,17 +73,17 @@ impl Operations {
     pub(crate) async fn list_retained(
         &self,
         caller: &Caller,
-        page: RetainedPage,
+        page: RetainedPageRequest,
         rows: u32,
-    ) -> Result<ListedRetained, Error> {
-        let permit = self.access.permit(caller, Action::ListRetained, Reach::Tenant(&page.tenant))?;
-        let (states, rows) = (self.read_messages(permit, NOT_IN_THE_LOG).await?, pages::rows(rows));
-        found_tenant(&states.credentials, &page.tenant)?;
+    ) -> Result<RetainedMessagePage, Error> {
+        let permit = self.access.permit(caller, Action::ListRetained, AccessTarget::Tenant(&page.tenant))?;
+        let (states, rows) = (self.read_messages(permit, RETAINED_NOT_IN_LOG).await?, pages::rows(rows));
+        ensure_tenant_exists(&states.credentials, &page.tenant)?;
         let is_readable = query::settings(&states.credentials)?.message_access != MessageAccess::Withhold;
-        off_the_workers(move || {
+        run_blocking(move || {
             let (mut messages, mut bytes) = (Vec::new(), 0);
             let next = walk(&states.messages, &page, |retained| {
-                let Content { received, qos, payload } = retained.content()?;
+                let MessageContent { received, qos, payload } = retained.content()?;
                 let (topic, size) = (retained.topic.to_string(), payload.len());
                 bytes += size + topic.len();
                 messages.push(RetainedMessage {
@@ -95,7 +95,7 @@ impl Operations {
                 });
                 Ok(messages.len() < rows && bytes < PAGE_BYTES)
             })?;
-            Ok(ListedRetained { messages, next })
+            Ok(RetainedMessagePage { messages, next })
         })
         .await
     }
@@ -105,14 +105,15 @@ impl Operations {
     pub(crate) async fn delete_retained(
         &self,
         caller: &Caller,
-        page: RetainedPage,
+        page: RetainedPageRequest,
         dry_run: bool,
-    ) -> Result<DeletedRetained, Error> {
-        let permit = self.access.permit(caller, Action::DeleteRetained, Reach::Tenant(&page.tenant))?;
-        let states = self.read_messages(permit, NOT_IN_THE_LOG).await?;
-        found_tenant(&states.credentials, &page.tenant)?;
-        let until = states.until();
-        let (deleted, topics, page) = off_the_workers(move || {
+    ) -> Result<RetainedDeletionResult, Error> {
+        let permit =
+            self.access.permit(caller, Action::DeleteRetained, AccessTarget::Tenant(&page.tenant))?;
+        let states = self.read_messages(permit, RETAINED_NOT_IN_LOG).await?;
+        ensure_tenant_exists(&states.credentials, &page.tenant)?;
+        let until = states.end_position();
+        let (deleted, topics, page) = run_blocking(move || {
             let (deleted, topics) = count(&states.messages, &page)?;
             Ok((deleted, topics, page))
         })
@@ -123,7 +124,7 @@ impl Operations {
         self.audit_deletion(permit, &page, topics.len()).await?;
         let tenant = page.tenant.as_str();
         for topics in entries(&topics) {
-            self.discard(&Discard::Retained { tenant, topics, until }).await?;
+            self.discard(&DiscardTarget::Retained { tenant, topics, until }).await?;
         }
         Ok(deleted)
     }
@@ -131,10 +132,10 @@ impl Operations {
     async fn audit_deletion(
         &self,
         permit: Permit<'_>,
-        page: &RetainedPage,
+        page: &RetainedPageRequest,
         messages: usize,
     ) -> Result<(), Error> {
-        let RetainedPage { tenant, filter, .. } = page;
+        let RetainedPageRequest { tenant, filter, .. } = page;
         let detail = format!("{messages} retained messages of {filter}");
         self.audit(permit, "retained.delete", format!("tenant {tenant}"), detail).await
     }
@@ -144,17 +145,17 @@ impl Operations {
 /// Returns the topic after which to resume, or an empty string at the end.
 fn walk(
     reader: &dyn Reader,
-    page: &RetainedPage,
-    mut each: impl FnMut(&Retained) -> Result<bool, Error>,
+    page: &RetainedPageRequest,
+    mut each: impl FnMut(&StoredRetainedMessage) -> Result<bool, Error>,
 ) -> Result<String, Error> {
-    let RetainedPage { tenant, filter, after } = page;
+    let RetainedPageRequest { tenant, filter, after } = page;
     let no_filter = |_| Error::invalid("filter", filter, "expected a topic filter, such as site/+/state");
     let parsed = filter.parse().map_err(no_filter)?;
     let no_topic = |_| Error::invalid("after", after, "expected the topic returned with the previous page");
     let next = Some(after).filter(|after| !after.is_empty()).map(|after| after.parse()).transpose();
     let mut next = next.map_err(no_topic)?;
-    for _ in 0..READS {
-        let (found, end) = log::retained(reader, tenant.as_str(), &parsed, next.as_ref(), AT_ONCE)?;
+    for _ in 0..READS_MAX {
+        let (found, end) = log::retained(reader, tenant.as_str(), &parsed, next.as_ref(), MESSAGES_PER_READ)?;
         for retained in found {
             if !each(&retained)? {
                 return Ok(retained.topic.to_string());
@@ -169,8 +170,11 @@ fn walk(
 }
 
 /// Counts the messages that one call deletes, and returns their topics.
-fn count(reader: &dyn Reader, page: &RetainedPage) -> Result<(DeletedRetained, Vec<String>), Error> {
-    let (mut deleted, mut topics, mut bytes) = (DeletedRetained::default(), Vec::new(), 0);
+fn count(
+    reader: &dyn Reader,
+    page: &RetainedPageRequest,
+) -> Result<(RetainedDeletionResult, Vec<String>), Error> {
+    let (mut deleted, mut topics, mut bytes) = (RetainedDeletionResult::default(), Vec::new(), 0);
     let next = walk(reader, page, |retained| {
         deleted.messages += 1;
         deleted.bytes += retained.content()?.payload.len() as u64;
@@ -178,7 +182,7 @@ fn count(reader: &dyn Reader, page: &RetainedPage) -> Result<(DeletedRetained, V
         topics.push(retained.topic.to_string());
         Ok(topics.len() < DELETED_MAX && bytes < TOPIC_BYTES_MAX)
     })?;
-    Ok((DeletedRetained { next, ..deleted }, topics))
+    Ok((RetainedDeletionResult { next, ..deleted }, topics))
 }
 
 /// Splits topics into batches that each fit in a log entry.
@@ -187,7 +191,9 @@ fn entries(topics: &[String]) -> Vec<Vec<&str>> {
     for topic in topics {
         bytes += topic.len();
         match entries.last_mut() {
-            Some(last) if last.len() < TOPICS_OF_ENTRY && bytes <= BYTES_OF_ENTRY => last.push(topic),
+            Some(last) if last.len() < TOPICS_PER_ENTRY_MAX && bytes <= TOPIC_BYTES_PER_ENTRY_MAX => {
+                last.push(topic)
+            }
             _ => {
                 entries.push(vec![topic]);
                 bytes = topic.len();

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use revoq_credentials::plan::{self, SerialIssuer};
-use revoq_credentials::query::Selection;
+use revoq_credentials::query::SelectorMatches;
 use revoq_credentials::{
     Certificate, Issuer, Operation, Refusal, RevocationReason, RevokedSerial, Selector, Serial, TenantName,
     query, x509,
@@ -19,7 +19,7 @@ use tracing::warn;
 
 use super::Operations;
 use crate::access::Permit;
-use crate::blocking::off_the_workers;
+use crate::blocking::run_blocking;
 use crate::error::Error;
 use crate::signer::device;
 
@@ -28,7 +28,7 @@ const LISTED_MAX: usize = 5;
 
 /// A selector as given in a request.
 #[derive(Clone)]
-pub(crate) struct Asked {
+pub(crate) struct RequestedSelector {
     pub(crate) selector: Selector,
     /// The hexadecimal interpretation of a serial number whose digits could be decimal or hexadecimal.
     pub(crate) in_hexadecimal: Option<Serial>,
@@ -37,7 +37,7 @@ pub(crate) struct Asked {
 }
 
 /// A resolved selector.
-pub(super) struct Named {
+pub(super) struct ResolvedSelector {
     pub(super) selector: Selector,
     /// The interpretation of an ambiguous serial number that matched.
     pub(super) serial: Option<Serial>,
@@ -45,40 +45,52 @@ pub(super) struct Named {
 
 impl Operations {
     /// Resolves a selector within the caller's scope.
-    pub(super) async fn named(&self, permit: Permit<'_>, asked: Asked) -> Result<Named, Error> {
-        let named = self.search(permit, asked).await?;
+    pub(super) async fn resolve_selector(
+        &self,
+        permit: Permit<'_>,
+        requested: RequestedSelector,
+    ) -> Result<ResolvedSelector, Error> {
+        let resolved = self.search(permit, requested).await?;
         if let Some(tenant) = permit.tenant() {
-            expect_within(&self.read(permit).await?, &named.selector, tenant)?;
+            ensure_within_tenant(&self.read(permit).await?, &resolved.selector, tenant)?;
         }
-        Ok(named)
+        Ok(resolved)
     }
 
-    async fn search(&self, permit: Permit<'_>, asked: Asked) -> Result<Named, Error> {
-        let Asked { selector, in_hexadecimal, issuer_certificate: signer } = asked;
+    async fn search(
+        &self,
+        permit: Permit<'_>,
+        requested: RequestedSelector,
+    ) -> Result<ResolvedSelector, Error> {
+        let RequestedSelector { selector, in_hexadecimal, issuer_certificate: signer } = requested;
         let Selector::Serial { issuer, serial } = selector else {
-            return Ok(Named { selector, serial: None });
+            return Ok(ResolvedSelector { selector, serial: None });
         };
         signer.as_deref().map(device::parse).transpose()?;
-        let search = Search { issuer, serial, in_hexadecimal, signer, scope: permit.tenant().cloned() };
+        let search =
+            SerialNumberSearch { issuer, serial, in_hexadecimal, signer, scope: permit.tenant().cloned() };
         let reader = self.read(permit).await?;
         // The search verifies signatures, which is CPU-intensive.
-        off_the_workers(move || search.find(&reader)).await
+        run_blocking(move || search.find(&reader)).await
     }
 
     /// Builds the revocation of a serial number that no registered certificate has, if its issuer is an
     /// external authority or directly below one. Returns `None` for any other selector.
-    pub(super) async fn unseen_serial(
+    pub(super) async fn unregistered_serial_revocation(
         &self,
         permit: Permit<'_>,
-        asked: &Asked,
+        requested: &RequestedSelector,
         reason: RevocationReason,
     ) -> Result<Option<RevokedSerial>, Error> {
-        let Asked { selector: Selector::Serial { issuer, serial }, in_hexadecimal, issuer_certificate } =
-            asked.clone()
+        let RequestedSelector {
+            selector: Selector::Serial { issuer, serial },
+            in_hexadecimal,
+            issuer_certificate,
+        } = requested.clone()
         else {
             return Ok(None);
         };
-        let search = Search {
+        let search = SerialNumberSearch {
             issuer,
             serial,
             in_hexadecimal,
@@ -86,23 +98,23 @@ impl Operations {
             scope: permit.tenant().cloned(),
         };
         let reader = self.read(permit).await?;
-        off_the_workers(move || search.unseen(&reader, reason)).await
+        run_blocking(move || search.unregistered(&reader, reason)).await
     }
 
     /// Like [`Operations::resolve_selector`], for a change. A refusal here never reaches `apply`, so it is
     /// audited explicitly, with the error's text as its detail.
-    pub(super) async fn named_for(
+    pub(super) async fn resolve_selector_for_change(
         &self,
         permit: Permit<'_>,
         action: &str,
-        asked: Asked,
-    ) -> Result<Named, Error> {
-        let subject = text(&asked.selector);
-        let named = self.named(permit, asked).await;
-        let (code, error) = match &named {
+        requested: RequestedSelector,
+    ) -> Result<ResolvedSelector, Error> {
+        let subject = format_selector(&requested.selector);
+        let resolved = self.resolve_selector(permit, requested).await;
+        let (code, error) = match &resolved {
             Err(error @ Error::NotFound { .. }) => ("not_found", error),
             Err(error @ Error::Precondition(_)) => ("failed_precondition", error),
-            _ => return named,
+            _ => return resolved,
         };
         let refusal = Operation::RecordRefusal {
             action: action.to_owned(),
@@ -113,17 +125,17 @@ impl Operations {
         if let Err(error) = self.change(permit, refusal).await {
             warn!(%error, "failed to record a refused state change in the audit log");
         }
-        named
+        resolved
     }
 }
 
 /// Rejects a selector that matches anything outside the tenant, with the same error as one that matches
 /// nothing.
-fn expect_within(reader: &dyn Reader, selector: &Selector, own: &TenantName) -> Result<(), Error> {
+fn ensure_within_tenant(reader: &dyn Reader, selector: &Selector, own: &TenantName) -> Result<(), Error> {
     let is_within = match selector.tenant() {
         Some(tenant) => tenant == own,
         None => match query::select(reader, selector) {
-            Ok(Selection::Credentials { credentials, .. }) => {
+            Ok(SelectorMatches::Credentials { credentials, .. }) => {
                 credentials.iter().all(|credential| credential.tenant() == own)
             }
             Ok(_) | Err(revoq_credentials::Error::Refused(Refusal::NotFound { .. })) => false,
@@ -133,11 +145,11 @@ fn expect_within(reader: &dyn Reader, selector: &Selector, own: &TenantName) -> 
     if is_within {
         return Ok(());
     }
-    Err(Error::NotFound { what: "credential of your tenant that matches", value: text(selector) })
+    Err(Error::NotFound { what: "credential of your tenant that matches", value: format_selector(selector) })
 }
 
 /// Formats a selector, showing the issuer's name as text even if it was given as DER.
-pub(super) fn text(selector: &Selector) -> String {
+pub(super) fn format_selector(selector: &Selector) -> String {
     match selector {
         Selector::Serial { issuer, serial } => {
             format!("certificate {serial} of issuer {}", issuer_name(issuer))
@@ -154,7 +166,9 @@ fn issuer_name(issuer: &Issuer) -> String {
 }
 
 /// Formats up to [`LISTED_MAX`] certificates, each with its device.
-pub(super) fn list<'a>(certificates: impl ExactSizeIterator<Item = &'a Certificate>) -> String {
+pub(super) fn format_certificates<'a>(
+    certificates: impl ExactSizeIterator<Item = &'a Certificate>,
+) -> String {
     let more = certificates.len().saturating_sub(LISTED_MAX);
     let one = |of: &Certificate| format!("certificate {} of device {}/{}", of.id, of.tenant, of.device);
     let first: Vec<String> = certificates.take(LISTED_MAX).map(one).collect();
@@ -163,7 +177,7 @@ pub(super) fn list<'a>(certificates: impl ExactSizeIterator<Item = &'a Certifica
 }
 
 /// A search for certificates by serial number.
-struct Search {
+struct SerialNumberSearch {
     issuer: Issuer,
     serial: Serial,
     in_hexadecimal: Option<Serial>,
@@ -173,15 +187,15 @@ struct Search {
 }
 
 /// The certificates that match one interpretation of the serial number.
-struct Found {
+struct SerialNumberMatches {
     serial: Serial,
     certificates: Vec<Certificate>,
     /// Whether the issuer name and serial number alone select exactly these certificates in every release.
     is_plain: bool,
 }
 
-impl Search {
-    fn find(&self, reader: &dyn Reader) -> Result<Named, Error> {
+impl SerialNumberSearch {
+    fn find(&self, reader: &dyn Reader) -> Result<ResolvedSelector, Error> {
         let mut found = Vec::new();
         for serial in std::iter::once(&self.serial).chain(&self.in_hexadecimal) {
             found.push(self.with_serial(reader, serial)?);
@@ -191,12 +205,13 @@ impl Search {
             [] => Err(Error::NotFound { what: "certificate with serial number", value: self.to_string() }),
             [found] => {
                 let serial = self.in_hexadecimal.is_some().then(|| found.serial.clone());
-                Ok(Named { selector: self.selector(found)?, serial })
+                Ok(ResolvedSelector { selector: self.selector(found)?, serial })
             }
             several => {
                 let numbers: Vec<String> = several.iter().map(|found| found.serial.to_string()).collect();
-                let meaning =
-                    |found: &Found| format!("{} is {}", found.serial, list(found.certificates.iter()));
+                let meaning = |found: &SerialNumberMatches| {
+                    format!("{} is {}", found.serial, format_certificates(found.certificates.iter()))
+                };
                 let meanings: Vec<String> = several.iter().map(meaning).collect();
                 Err(Error::Precondition(format!(
                     "the serial number can be read in two ways, and both are there: {}; say which, {}",
@@ -207,7 +222,11 @@ impl Search {
         }
     }
 
-    fn unseen(self, reader: &dyn Reader, reason: RevocationReason) -> Result<Option<RevokedSerial>, Error> {
+    fn unregistered(
+        self,
+        reader: &dyn Reader,
+        reason: RevocationReason,
+    ) -> Result<Option<RevokedSerial>, Error> {
         if !matches!(self.find(reader), Err(Error::NotFound { .. })) {
             return Ok(None);
         }
@@ -226,7 +245,7 @@ impl Search {
         Err(Error::Precondition(format!("no registered certificate has serial number {self}, and {problem}")))
     }
 
-    fn with_serial(&self, reader: &dyn Reader, serial: &Serial) -> Result<Found, ReadError> {
+    fn with_serial(&self, reader: &dyn Reader, serial: &Serial) -> Result<SerialNumberMatches, ReadError> {
         let named = |issuer: &Issuer| query::certificates_by_serial(reader, issuer, serial);
         let mut found: BTreeMap<_, _> = named(&self.issuer)?.into_iter().map(|one| (one.id, one)).collect();
         let plain: BTreeSet<_> = found.keys().copied().collect();
@@ -242,10 +261,14 @@ impl Search {
             found.retain(|_, certificate| certificate.tenant == *scope);
         }
         let is_plain = found.keys().eq(&plain);
-        Ok(Found { serial: serial.clone(), certificates: found.into_values().collect(), is_plain })
+        Ok(SerialNumberMatches {
+            serial: serial.clone(),
+            certificates: found.into_values().collect(),
+            is_plain,
+        })
     }
 
-    fn selector(&self, found: &Found) -> Result<Selector, Error> {
+    fn selector(&self, found: &SerialNumberMatches) -> Result<Selector, Error> {
         match found.certificates.as_slice() {
             // Use the id even if the name is unique now: another match may be registered concurrently.
             [one] if self.signer.is_some() || self.scope.is_some() || !found.is_plain => {
@@ -258,13 +281,13 @@ impl Search {
                 "{} certificates have serial number {self}, and other authorities of that name have issued more: name each \
                  by its id: {}",
                 several.len(),
-                list(several.iter())
+                format_certificates(several.iter())
             ))),
         }
     }
 }
 
-impl fmt::Display for Search {
+impl fmt::Display for SerialNumberSearch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.serial)?;
         if let Some(other) = &self.in_hexadecimal {

@@ -2,27 +2,27 @@
 
 use std::cmp::Reverse;
 
-use revoq_credentials::query::{self, Selection};
+use revoq_credentials::query::{self, SelectorMatches};
 use revoq_credentials::{Feature, Selector, TenantName};
 use revoq_rows::Reader;
 
-use super::{Asked, Operations, found_tenant};
-use crate::access::{Action, Caller, Permit, Reach};
+use super::{Operations, RequestedSelector, ensure_tenant_exists};
+use crate::access::{AccessTarget, Action, Caller, Permit};
 use crate::error::Error;
-use crate::sessions::{FromBrokers, LiveSession, RefusedClient, SessionCount, SessionFilter};
+use crate::sessions::{BrokerResponses, LiveSession, RefusedClient, SessionCount, SessionFilter};
 
 /// The default number of sessions per response.
-const LIMIT: u32 = 100;
+const LIMIT_DEFAULT: u32 = 100;
 const LIMIT_MAX: u32 = 10_000;
 
 /// The default number of refused clients listed per broker node.
-const REFUSALS: u32 = 20;
+const REFUSALS_DEFAULT: u32 = 20;
 const REFUSALS_MAX: u32 = 500;
 
 /// Selects sessions.
-pub(crate) enum SessionsOf {
-    Everybody,
-    Selector(Asked),
+pub(crate) enum SessionSelection {
+    All,
+    Selector(RequestedSelector),
     ClientId(String),
 }
 
@@ -31,11 +31,11 @@ impl Operations {
     pub(crate) async fn list_sessions(
         &self,
         caller: &Caller,
-        of: SessionsOf,
+        selection: SessionSelection,
         limit: u32,
-    ) -> Result<(FromBrokers<LiveSession>, u64), Error> {
-        let permit = self.access.permit(caller, Action::ListSessions, Reach::Visible)?;
-        let filter = self.session_filter(permit, of).await?;
+    ) -> Result<(BrokerResponses<LiveSession>, u64), Error> {
+        let permit = self.access.permit(caller, Action::ListSessions, AccessTarget::Visible)?;
+        let filter = self.session_filter(permit, selection).await?;
         let limit = self::limit(limit);
         Ok(self.plane.list_sessions(filter, limit).await)
     }
@@ -46,9 +46,9 @@ impl Operations {
         &self,
         caller: &Caller,
         limit: u32,
-    ) -> Result<FromBrokers<RefusedClient>, Error> {
-        let permit = self.access.permit(caller, Action::ListRefusals, Reach::Visible)?;
-        let limit = if limit == 0 { REFUSALS } else { limit.min(REFUSALS_MAX) };
+    ) -> Result<BrokerResponses<RefusedClient>, Error> {
+        let permit = self.access.permit(caller, Action::ListRefusals, AccessTarget::Visible)?;
+        let limit = if limit == 0 { REFUSALS_DEFAULT } else { limit.min(REFUSALS_MAX) };
         let mut refused = self.plane.refused_clients(self.existing_scope(permit).await?, limit).await;
         refused.items.sort_by_key(|client| Reverse(client.time));
         Ok(refused)
@@ -58,18 +58,18 @@ impl Operations {
     pub(crate) async fn disconnect_sessions(
         &self,
         caller: &Caller,
-        of: SessionsOf,
-    ) -> Result<FromBrokers<SessionCount>, Error> {
-        let permit = self.access.permit(caller, Action::DisconnectSessions, Reach::Visible)?;
-        let selected = match &of {
-            SessionsOf::Everybody => {
+        selection: SessionSelection,
+    ) -> Result<BrokerResponses<SessionCount>, Error> {
+        let permit = self.access.permit(caller, Action::DisconnectSessions, AccessTarget::Visible)?;
+        let selected = match &selection {
+            SessionSelection::All => {
                 return Err(Error::invalid("selector", "", "give a selector or a client_id"));
             }
-            SessionsOf::Selector(asked) => asked.selector.to_string(),
-            SessionsOf::ClientId(client_id) => format!("client {client_id}"),
+            SessionSelection::Selector(requested) => requested.selector.to_string(),
+            SessionSelection::ClientId(client_id) => format!("client {client_id}"),
         };
-        let names_tenant = matches!(&of, SessionsOf::Selector(asked) if asked.selector.tenant().is_some());
-        let filter = self.session_filter(permit, of).await?;
+        let names_tenant = matches!(&selection, SessionSelection::Selector(requested) if requested.selector.tenant().is_some());
+        let filter = self.session_filter(permit, selection).await?;
         // The subject decides in which tenant's audit log the entry appears.
         let (subject, detail) = match permit.tenant() {
             Some(scope) if !names_tenant => (format!("tenant {scope}"), selected),
@@ -82,17 +82,21 @@ impl Operations {
     }
 
     /// Converts the caller's selection to a filter that a broker node can evaluate locally.
-    async fn session_filter(&self, permit: Permit<'_>, of: SessionsOf) -> Result<SessionFilter, Error> {
-        match (of, self.existing_scope(permit).await?) {
-            (SessionsOf::Everybody, None) => Ok(SessionFilter::All),
-            (SessionsOf::Everybody, Some(tenant)) => Ok(SessionFilter::Tenant(tenant.clone())),
-            (SessionsOf::ClientId(client_id), None) => Ok(SessionFilter::ClientId(client_id)),
-            (SessionsOf::ClientId(client_id), Some(tenant)) => {
-                self.plane.expect_understood(Feature::TenantScope).await?;
+    async fn session_filter(
+        &self,
+        permit: Permit<'_>,
+        selection: SessionSelection,
+    ) -> Result<SessionFilter, Error> {
+        match (selection, self.existing_scope(permit).await?) {
+            (SessionSelection::All, None) => Ok(SessionFilter::All),
+            (SessionSelection::All, Some(tenant)) => Ok(SessionFilter::Tenant(tenant.clone())),
+            (SessionSelection::ClientId(client_id), None) => Ok(SessionFilter::ClientId(client_id)),
+            (SessionSelection::ClientId(client_id), Some(tenant)) => {
+                self.plane.require_feature_for_query(Feature::TenantScope).await?;
                 Ok(SessionFilter::TenantClient(tenant.clone(), client_id))
             }
-            (SessionsOf::Selector(asked), _) => {
-                let selector = self.named(permit, asked).await?.selector;
+            (SessionSelection::Selector(requested), _) => {
+                let selector = self.resolve_selector(permit, requested).await?.selector;
                 filter(&self.read(permit).await?, &selector)
             }
         }
@@ -102,21 +106,23 @@ impl Operations {
     async fn existing_scope<'a>(&self, permit: Permit<'a>) -> Result<Option<&'a TenantName>, Error> {
         // A caller's own tenant was checked at authentication, so its queries keep working without a quorum.
         if let (Some(requested), None) = (permit.tenant(), permit.caller().bound_to()) {
-            found_tenant(&self.read(permit).await?, requested)?;
+            ensure_tenant_exists(&self.read(permit).await?, requested)?;
         }
         Ok(permit.tenant())
     }
 }
 
 /// Applies the default and the maximum to a requested number of sessions.
-pub(super) fn limit(asked: u32) -> u32 {
-    if asked == 0 { LIMIT } else { asked.min(LIMIT_MAX) }
+pub(super) fn limit(requested: u32) -> u32 {
+    if requested == 0 { LIMIT_DEFAULT } else { requested.min(LIMIT_MAX) }
 }
 
 fn filter(reader: &dyn Reader, selector: &Selector) -> Result<SessionFilter, Error> {
     Ok(match query::select(reader, selector)? {
-        Selection::Tenant(tenant) => SessionFilter::Tenant(tenant.name),
-        Selection::Authority(authority) => SessionFilter::Authority(authority.tenant, authority.name),
-        selection @ Selection::Credentials { .. } => SessionFilter::Credentials(selection.fingerprints()),
+        SelectorMatches::Tenant(tenant) => SessionFilter::Tenant(tenant.name),
+        SelectorMatches::Authority(authority) => SessionFilter::Authority(authority.tenant, authority.name),
+        selection @ SelectorMatches::Credentials { .. } => {
+            SessionFilter::Credentials(selection.fingerprints())
+        }
     })
 }

@@ -2,22 +2,22 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use revoq_credentials::{Fingerprint, Millis, Operation, Shown, SignIn, SignInStep, query};
+use revoq_credentials::{ConsoleSignIn, Fingerprint, Millis, Operation, Shown, SignInStep, query};
 use zeroize::Zeroizing;
 
 use super::Operations;
-use crate::access::{Action, Caller, Reach};
+use crate::access::{AccessTarget, Action, Caller};
 use crate::error::Error;
 use crate::seal::KeyEncryptionKey;
 
 /// The lifetime of a sign-in link.
-const LINK_MS: u64 = 60_000;
+const LINK_TTL_MS: u64 = 60_000;
 /// The maximum lifetime of a console session.
-const SIGN_IN_MS: u64 = 8 * 3_600_000;
+const SIGN_IN_TTL_MS: u64 = 8 * 3_600_000;
 const SECRET_BYTES: usize = 32;
 
 /// A secret for a browser, returned only once.
-pub(crate) struct BrowserSecret {
+pub(crate) struct ConsoleSignInSecret {
     /// The secret, followed by the revision at which it was stored.
     pub(crate) text: Zeroizing<String>,
     pub(crate) not_after: Millis,
@@ -26,8 +26,8 @@ pub(crate) struct BrowserSecret {
 impl Operations {
     /// Creates a single-use link that signs a browser in as the caller. The sign-in is valid only as long as
     /// the caller's certificate, so API tokens cannot use this.
-    pub(crate) async fn offer_sign_in(&self, caller: &Caller) -> Result<BrowserSecret, Error> {
-        let permit = self.access.permit(caller, Action::SignIn, Reach::Visible)?;
+    pub(crate) async fn create_sign_in_link(&self, caller: &Caller) -> Result<ConsoleSignInSecret, Error> {
+        let permit = self.access.permit(caller, Action::SignIn, AccessTarget::Visible)?;
         let Caller::Administrator { name, fingerprint, .. } = caller else {
             return Err(Error::Precondition(format!(
                 "{caller} is not an administrator; create one with `revoqctl administrator issue`"
@@ -38,29 +38,29 @@ impl Operations {
             Error::Precondition(format!("{name} is an API token; console sign-in requires a certificate"))
         })?;
         let (secret, link) = self.new_secret()?;
-        let not_after = self.now().plus(LINK_MS);
+        let not_after = self.now().plus(LINK_TTL_MS);
         let step = SignInStep::Offer { link, certificate: administrator.fingerprint, not_after };
         let revision = self.change(permit, Operation::SignIn { step }).await?.revision;
-        Ok(BrowserSecret { text: Zeroizing::new(format!("{}.{revision}", secret.as_str())), not_after })
+        Ok(ConsoleSignInSecret { text: Zeroizing::new(format!("{}.{revision}", secret.as_str())), not_after })
     }
 
     /// Exchanges a sign-in link for a cookie. `link` comes from the replicated state, so invalid links cannot
     /// fill the log.
     pub(crate) async fn redeem_sign_in(
         &self,
-        link: &SignIn,
+        link: &ConsoleSignIn,
         caller: &Caller,
-    ) -> Result<BrowserSecret, Error> {
+    ) -> Result<ConsoleSignInSecret, Error> {
         let (secret, cookie) = self.new_secret()?;
-        let not_after = self.now().plus(SIGN_IN_MS);
+        let not_after = self.now().plus(SIGN_IN_TTL_MS);
         let step = SignInStep::Redeem { link: link.fingerprint, cookie, not_after };
         let outcome = self.plane.propose(&caller.to_string(), Operation::SignIn { step }).await??;
         let text = Zeroizing::new(format!("{}.{}", secret.as_str(), outcome.revision));
-        Ok(BrowserSecret { text, not_after })
+        Ok(ConsoleSignInSecret { text, not_after })
     }
 
     /// Signs a browser out.
-    pub(crate) async fn end_sign_in(&self, sign_in: &SignIn, caller: &Caller) -> Result<(), Error> {
+    pub(crate) async fn end_sign_in(&self, sign_in: &ConsoleSignIn, caller: &Caller) -> Result<(), Error> {
         let step = SignInStep::End { cookie: sign_in.fingerprint };
         self.plane.propose(&caller.to_string(), Operation::SignIn { step }).await??;
         Ok(())

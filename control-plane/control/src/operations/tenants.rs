@@ -4,24 +4,24 @@ use revoq_credentials::limits::PAGE_SIZE_MAX;
 use revoq_credentials::{Operation, Revision, Tenant, TenantName, query};
 use revoq_rows::{ReadError, Reader};
 
-use super::{Listed, Operations};
-use crate::access::{Action, Caller, Reach};
+use super::{Operations, RevisionedList};
+use crate::access::{AccessTarget, Action, Caller};
 use crate::error::Error;
 
 impl Operations {
     pub(crate) async fn create_tenant(&self, caller: &Caller, name: TenantName) -> Result<Revision, Error> {
-        let permit = self.access.permit(caller, Action::CreateTenant, Reach::TenantItself(&name))?;
-        Ok(self.fulfil(permit, Operation::CreateTenant { name }).await?.revision)
+        let permit = self.access.permit(caller, Action::CreateTenant, AccessTarget::TenantItself(&name))?;
+        Ok(self.change_idempotently(permit, Operation::CreateTenant { name }).await?.revision)
     }
 
-    pub(crate) async fn list_tenants(&self, caller: &Caller) -> Result<Listed<Tenant>, Error> {
-        let permit = self.access.permit(caller, Action::ListTenants, Reach::Visible)?;
+    pub(crate) async fn list_tenants(&self, caller: &Caller) -> Result<RevisionedList<Tenant>, Error> {
+        let permit = self.access.permit(caller, Action::ListTenants, AccessTarget::Visible)?;
         let reader = self.read(permit).await?;
         let items = match permit.tenant() {
             Some(own) => query::tenant(&reader, own)?.into_iter().collect(),
             None => all(&reader)?,
         };
-        Ok(Listed { items, revision: Revision(reader.applied()) })
+        Ok(RevisionedList { items, revision: Revision(reader.applied()) })
     }
 }
 

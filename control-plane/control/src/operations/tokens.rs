@@ -12,8 +12,11 @@ use revoq_credentials::{
     TokenText, Transition, Username,
 };
 
-use super::{Operations, Part, PartOf, Seen, conflicts, found_tenant, pages, seen, tenants};
-use crate::access::{Action, Caller, Permit, Reach};
+use super::{
+    Operations, PageRequest, ResultPage, WithInheritedDenial, conflicts, effective_state,
+    ensure_tenant_exists, pages, tenants,
+};
+use crate::access::{AccessTarget, Action, Caller, Permit};
 use crate::error::Error;
 use crate::seal::KeyEncryptionKey;
 
@@ -44,15 +47,15 @@ impl Operations {
         not_after: Option<Millis>,
         given: Option<TokenText>,
     ) -> Result<AddedToken, Error> {
-        let permit = self.access.permit(caller, Action::CreateToken, Reach::Tenant(&tenant))?;
-        let made = if given.is_none() { Some(new_token()?) } else { None };
+        let permit = self.access.permit(caller, Action::CreateToken, AccessTarget::Tenant(&tenant))?;
+        let generated = if given.is_none() { Some(new_token()?) } else { None };
         if let Some(given) = &given {
-            self.expect_no_username(permit, given).await?;
+            self.ensure_not_a_username(permit, given).await?;
         }
-        let text = given.as_ref().or(made.as_ref()).map(TokenText::as_str).unwrap_or_default();
+        let text = given.as_ref().or(generated.as_ref()).map(TokenText::as_str).unwrap_or_default();
         let fingerprint = fingerprint(&self.key_encryption_key, text);
         let new = NewToken { fingerprint, tenant, device, not_after };
-        let outcome = self.fulfil(permit, Operation::AddToken { token: Box::new(new) }).await?;
+        let outcome = self.change_idempotently(permit, Operation::AddToken { token: Box::new(new) }).await?;
         let reader = self.read(permit).await?;
         let token = query::token(&reader, &fingerprint)?
             .ok_or_else(|| Error::Precondition("the token was deleted by a concurrent request".to_owned()))?;
@@ -60,7 +63,7 @@ impl Operations {
         if let Some(given) = &given {
             self.withdraw_if_username(permit, given, token.id()).await?;
         }
-        Ok(AddedToken { token, text: made, revision: outcome.revision })
+        Ok(AddedToken { token, text: generated, revision: outcome.revision })
     }
 
     /// Deletes the token if a password was concurrently set for an identical username. The password takes
@@ -71,7 +74,7 @@ impl Operations {
         text: &TokenText,
         id: TokenId,
     ) -> Result<(), Error> {
-        let Err(taken) = self.expect_no_username(permit, text).await else { return Ok(()) };
+        let Err(taken) = self.ensure_not_a_username(permit, text).await else { return Ok(()) };
         let (selector, transition) = (Selector::Token(id), Transition::Delete);
         let comment = "a username has become the same".to_owned();
         self.change(permit, Operation::Transition { selector, transition, comment }).await?;
@@ -79,7 +82,7 @@ impl Operations {
     }
 
     /// Rejects a token that equals a username in any tenant, because a login with it would be ambiguous.
-    async fn expect_no_username(&self, permit: Permit<'_>, text: &TokenText) -> Result<(), Error> {
+    async fn ensure_not_a_username(&self, permit: Permit<'_>, text: &TokenText) -> Result<(), Error> {
         let Ok(username) = text.as_str().parse::<Username>() else { return Ok(()) };
         let reader = self.read(permit).await?;
         for tenant in tenants::all(&reader)? {
@@ -96,8 +99,8 @@ impl Operations {
 
     /// Returns the fingerprint that a token equal to `username` would have, to detect a collision.
     pub(super) fn as_token(&self, username: &Username) -> Option<Fingerprint> {
-        let are_there = self.plane.is_in_use(revoq_credentials::Feature::Login);
-        are_there.then(|| fingerprint(&self.key_encryption_key, username.as_str()))
+        let tokens_enabled = self.plane.is_in_use(revoq_credentials::Feature::Login);
+        tokens_enabled.then(|| fingerprint(&self.key_encryption_key, username.as_str()))
     }
 
     pub(crate) async fn list_tokens(
@@ -105,25 +108,29 @@ impl Operations {
         caller: &Caller,
         tenant: &TenantName,
         filter: &TokenFilter,
-        part: &Part,
-    ) -> Result<PartOf<Seen<Token>>, Error> {
+        paging: &PageRequest,
+    ) -> Result<ResultPage<WithInheritedDenial<Token>>, Error> {
         let reader =
-            self.read(self.access.permit(caller, Action::ListTokens, Reach::Tenant(tenant))?).await?;
-        found_tenant(&reader, tenant)?;
+            self.read(self.access.permit(caller, Action::ListTokens, AccessTarget::Tenant(tenant))?).await?;
+        ensure_tenant_exists(&reader, tenant)?;
         let read = |rows| {
-            let page = query::list_tokens(&reader, tenant, filter, rows, part.token.as_ref())?;
-            page.try_map(|token| seen::token(&reader, token))
+            let page = query::list_tokens(&reader, tenant, filter, rows, paging.token.as_ref())?;
+            page.try_map(|token| effective_state::token(&reader, token))
         };
-        Ok(PartOf::of(pages::fit(part.rows, read)?, reader.applied()))
+        Ok(ResultPage::of(pages::read_page(paging.rows, read)?, reader.applied()))
     }
 
-    pub(crate) async fn show_token(&self, caller: &Caller, id: &TokenId) -> Result<Seen<Token>, Error> {
-        let permit = self.access.permit(caller, Action::ShowToken, Reach::Visible)?;
+    pub(crate) async fn show_token(
+        &self,
+        caller: &Caller,
+        id: &TokenId,
+    ) -> Result<WithInheritedDenial<Token>, Error> {
+        let permit = self.access.permit(caller, Action::ShowToken, AccessTarget::Visible)?;
         let reader = self.read(permit).await?;
         let is_visible = |token: &Token| permit.tenant().is_none_or(|tenant| *tenant == token.tenant);
         let token = query::token_by_id(&reader, id)?.filter(is_visible);
         let token = token.ok_or_else(|| Error::NotFound { what: "token", value: id.to_string() })?;
-        Ok(seen::token(&reader, token)?)
+        Ok(effective_state::token(&reader, token)?)
     }
 }
 

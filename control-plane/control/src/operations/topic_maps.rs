@@ -2,13 +2,13 @@
 
 use revoq_credentials::{Operation, Revision, TenantName, TopicMap, query};
 
-use super::{Listed, Operations, found_tenant};
-use crate::access::{Action, Caller, Permit, Reach};
+use super::{Operations, RevisionedList, ensure_tenant_exists};
+use crate::access::{AccessTarget, Action, Caller, Permit};
 use crate::error::Error;
 use crate::sessions::{SessionCount, SessionFilter};
 
 /// The result of changing a topic map.
-pub(crate) struct ChangedTopicMap {
+pub(crate) struct TopicMapChangeResult {
     /// 0 for a dry run.
     pub(crate) revision: Revision,
     /// For a dry run, the offline sessions that would end.
@@ -23,8 +23,8 @@ impl Operations {
         tenant: TenantName,
         map: TopicMap,
         dry_run: bool,
-    ) -> Result<ChangedTopicMap, Error> {
-        let permit = self.access.permit(caller, Action::SetTopicMap, Reach::Tenant(&tenant))?;
+    ) -> Result<TopicMapChangeResult, Error> {
+        let permit = self.access.permit(caller, Action::SetTopicMap, AccessTarget::Tenant(&tenant))?;
         self.change_topic_map(permit, tenant, map, true, dry_run).await
     }
 
@@ -35,8 +35,8 @@ impl Operations {
         tenant: TenantName,
         theirs: &str,
         dry_run: bool,
-    ) -> Result<ChangedTopicMap, Error> {
-        let permit = self.access.permit(caller, Action::DeleteTopicMap, Reach::Tenant(&tenant))?;
+    ) -> Result<TopicMapChangeResult, Error> {
+        let permit = self.access.permit(caller, Action::DeleteTopicMap, AccessTarget::Tenant(&tenant))?;
         let maps = query::topic_maps(&self.read(permit).await?, &tenant)?;
         let map = maps.into_iter().find(|map| map.theirs() == theirs);
         let map =
@@ -51,27 +51,33 @@ impl Operations {
         map: TopicMap,
         set: bool,
         dry_run: bool,
-    ) -> Result<ChangedTopicMap, Error> {
+    ) -> Result<TopicMapChangeResult, Error> {
         let filter = SessionFilter::TopicMap(tenant.clone(), map.clone());
         let operation = Operation::SetTopicMap { tenant, map, set };
         if !dry_run {
             let revision = self.change(permit, operation).await?.revision;
-            return Ok(ChangedTopicMap { revision, sessions: Vec::new() });
+            return Ok(TopicMapChangeResult { revision, sessions: Vec::new() });
         }
-        let rehearsed = self.rehearse(&self.read(permit).await?, permit, operation)?.result?;
-        let filters = if rehearsed.changed == 0 { Vec::new() } else { vec![(filter, true)] };
+        let outcome = self.dry_run_operation(&self.read(permit).await?, permit, operation)?.result?;
+        let filters = if outcome.changed == 0 { Vec::new() } else { vec![(filter, true)] };
         let in_the_log = self.count_discarded(permit, &filters).await?;
-        Ok(ChangedTopicMap { revision: Revision(0), sessions: self.sessions_cut(filters, in_the_log).await? })
+        Ok(TopicMapChangeResult {
+            revision: Revision(0),
+            sessions: self.count_affected_sessions(filters, in_the_log).await?,
+        })
     }
 
     pub(crate) async fn list_topic_maps(
         &self,
         caller: &Caller,
         tenant: &TenantName,
-    ) -> Result<Listed<TopicMap>, Error> {
-        let permit = self.access.permit(caller, Action::ListTopicMaps, Reach::Tenant(tenant))?;
+    ) -> Result<RevisionedList<TopicMap>, Error> {
+        let permit = self.access.permit(caller, Action::ListTopicMaps, AccessTarget::Tenant(tenant))?;
         let reader = self.read(permit).await?;
-        found_tenant(&reader, tenant)?;
-        Ok(Listed { items: query::topic_maps(&reader, tenant)?, revision: Revision(reader.applied()) })
+        ensure_tenant_exists(&reader, tenant)?;
+        Ok(RevisionedList {
+            items: query::topic_maps(&reader, tenant)?,
+            revision: Revision(reader.applied()),
+        })
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use revoq_credentials::limits::COMMENT_BYTES_MAX;
-use revoq_credentials::plan::Link;
+use revoq_credentials::plan::MissingAuthorityLink;
 use revoq_credentials::{
     Authority, Change, Event, Feature, NodeId, Operation, Outcome, Refusal, Revision, Selector, Serial,
     State, Transition, query,
@@ -14,21 +14,21 @@ use tokio_stream::Stream;
 use tonic::Status;
 use tracing::warn;
 
-use super::{Asked, Operations, audit, overlaps, warnings};
-use crate::access::{Action, Caller, Permit, Reach};
-use crate::blocking::off_the_workers;
+use super::{Operations, RequestedSelector, audit, overlaps, warnings};
+use crate::access::{AccessTarget, Action, Caller, Permit};
+use crate::blocking::run_blocking;
 use crate::error::Error;
 use crate::fences::FenceUpdate;
-use crate::sessions::{FromBrokers, SessionCount, SessionFilter};
+use crate::maintenance::LinkingResult;
+use crate::sessions::{BrokerResponses, SessionCount, SessionFilter};
 use crate::tickets::fresh_ticket_keys;
-use crate::upkeep::Linked;
 
 /// The states in which a broker node serves no clients, so that its sessions need not be counted.
-const SERVING_NOBODY: [&str; 2] = ["fenced", "gone"];
+const NOT_SERVING_STATUSES: [&str; 2] = ["fenced", "gone"];
 
 /// The result of a transition.
 #[derive(Default)]
-pub(crate) struct Transitioned {
+pub(crate) struct TransitionOutcome {
     /// 0 for a dry run.
     pub(crate) revision: Revision,
     /// The number of credentials whose state changed. For a tenant or an authority, those below it.
@@ -48,10 +48,10 @@ pub(crate) struct Transitioned {
 }
 
 /// An external authority that changes its state.
-struct External {
+struct ExternalAuthorityChange {
     authority: Authority,
     /// See [`Operations::needed_links`].
-    links: Vec<Link>,
+    links: Vec<MissingAuthorityLink>,
 }
 
 impl Operations {
@@ -60,14 +60,14 @@ impl Operations {
     pub(crate) async fn transition(
         &self,
         caller: &Caller,
-        asked: Asked,
+        requested: RequestedSelector,
         transition: Transition,
         comment: String,
         dry_run: bool,
-    ) -> Result<Transitioned, Error> {
-        let permit = self.access.permit_transition(caller, &asked.selector)?;
+    ) -> Result<TransitionOutcome, Error> {
+        let permit = self.access.permit_transition(caller, &requested.selector)?;
         check_comment(&comment)?;
-        let (serial, done) = match self.operation(permit, asked, transition, comment, dry_run).await {
+        let (serial, done) = match self.operation(permit, requested, transition, comment, dry_run).await {
             Ok((serial, operation)) => {
                 (serial, Box::pin(self.change_state(permit, operation, dry_run)).await)
             }
@@ -75,29 +75,29 @@ impl Operations {
         };
         let mut done = self.or_nothing_to_delete(permit, transition, dry_run, done).await?;
         done.warnings.extend(warnings::of_transition(transition));
-        Ok(Transitioned { serial, ..done })
+        Ok(TransitionOutcome { serial, ..done })
     }
 
     /// Builds the operation for a request. Also returns the interpretation of an ambiguous serial number.
     async fn operation(
         &self,
         permit: Permit<'_>,
-        asked: Asked,
+        requested: RequestedSelector,
         transition: Transition,
         comment: String,
         dry_run: bool,
     ) -> Result<(Option<Serial>, Operation), Error> {
         if let Transition::Revoke(reason) = transition
-            && let Some(serial) = self.unseen_serial(permit, &asked, reason).await?
+            && let Some(serial) = self.unregistered_serial_revocation(permit, &requested, reason).await?
         {
-            self.plane.expect_known(Feature::DurableRevocation).await?;
+            self.plane.require_feature(Feature::DurableRevocation).await?;
             return Ok((None, Operation::RevokeSerial { serial, comment }));
         }
-        let named = match dry_run {
-            true => self.named(permit, asked).await?,
-            false => self.named_for(permit, &transition.to_string(), asked).await?,
+        let resolved = match dry_run {
+            true => self.resolve_selector(permit, requested).await?,
+            false => self.resolve_selector_for_change(permit, &transition.to_string(), requested).await?,
         };
-        Ok((named.serial, Operation::Transition { selector: named.selector, transition, comment }))
+        Ok((resolved.serial, Operation::Transition { selector: resolved.selector, transition, comment }))
     }
 
     /// Streams updates until each node has confirmed a revision or is fenced. A scoped call can wait for any
@@ -107,7 +107,7 @@ impl Operations {
         caller: &Caller,
         revision: Revision,
     ) -> Result<impl Stream<Item = Result<FenceUpdate, Status>> + use<>, Status> {
-        let permit = self.access.permit(caller, Action::Fence, Reach::Visible)?;
+        let permit = self.access.permit(caller, Action::Fence, AccessTarget::Visible)?;
         let updates = self.plane.fence(revision).await?;
         let shows_counts = match permit.tenant() {
             Some(scope) => {
@@ -126,7 +126,7 @@ impl Operations {
         caller: &Caller,
         after: Option<Revision>,
     ) -> Result<(Revision, impl Stream<Item = Result<Arc<Event>, Status>> + use<>), Error> {
-        self.access.permit(caller, Action::WatchEvents, Reach::Cluster)?;
+        self.access.permit(caller, Action::WatchEvents, AccessTarget::Cluster)?;
         let after = match after {
             Some(revision) => revision.0,
             None => self.plane.stale_read()?.applied(),
@@ -144,7 +144,7 @@ impl Operations {
         permit: Permit<'_>,
         operation: Operation,
         dry_run: bool,
-    ) -> Result<Transitioned, Error> {
+    ) -> Result<TransitionOutcome, Error> {
         let external = self.prepare(permit, &operation, dry_run).await?;
         let is_denial =
             !matches!(operation, Operation::Transition { transition: Transition::Reactivate, .. });
@@ -156,7 +156,7 @@ impl Operations {
                  certificates for its key"
             ));
         }
-        if let Some(External { authority, .. }) = external.as_ref().filter(|_| is_denial) {
+        if let Some(ExternalAuthorityChange { authority, .. }) = external.as_ref().filter(|_| is_denial) {
             warnings.extend(overlaps::warnings(&self.read(permit).await?, permit, authority)?);
         }
         let precautions =
@@ -164,9 +164,9 @@ impl Operations {
         let denied = external.as_ref().filter(|_| is_denial).map(|external| external.authority.clone());
         let done = if dry_run {
             let links = external.map(|external| external.links).unwrap_or_default();
-            self.rehearse_transition(permit, operation, links, &mut warnings).await
+            self.dry_run_transition(permit, operation, links, &mut warnings).await
         } else {
-            self.carry_out(permit, operation, external, is_denial).await
+            self.commit_transition(permit, operation, external, is_denial).await
         };
         let done = match (self.or_repeat(permit, dry_run, done).await, precautions) {
             (Err(error @ Error::Refused(_)), Some(precautions)) => {
@@ -180,9 +180,10 @@ impl Operations {
         // Done afterwards, so that it does not delay the change.
         if let Some(authority) = denied {
             let reader = self.plane.stale_read()?;
-            warnings.extend(off_the_workers(move || Ok(warnings::of_gaps(&reader, &authority)?)).await?);
+            warnings
+                .extend(run_blocking(move || Ok(warnings::of_unknown_issuers(&reader, &authority)?)).await?);
         }
-        Ok(Transitioned { warnings, ..done })
+        Ok(TransitionOutcome { warnings, ..done })
     }
 
     /// Makes sure that a selector which names an external authority reaches every certificate below it.
@@ -192,7 +193,7 @@ impl Operations {
         permit: Permit<'_>,
         operation: &Operation,
         dry_run: bool,
-    ) -> Result<Option<External>, Error> {
+    ) -> Result<Option<ExternalAuthorityChange>, Error> {
         let Operation::Transition { selector, .. } = operation else { return Ok(None) };
         let (Selector::Authority { tenant, name }
         | Selector::IssuedBefore { tenant, authority: Some(name), .. }) = selector
@@ -204,37 +205,40 @@ impl Operations {
             return Ok(None);
         };
         if !matches!(operation, Operation::Transition { transition: Transition::Reactivate, .. }) {
-            self.find_incomplete(permit, &authority, dry_run).await?;
+            self.find_incomplete_certificates(permit, &authority, dry_run).await?;
         }
         if matches!(selector, Selector::IssuedBefore { .. }) {
             return self.complete_index(permit, &authority, dry_run).await.map(|()| None);
         }
-        Ok(Some(External { links: self.needed_links(permit, &authority, dry_run).await?, authority }))
+        Ok(Some(ExternalAuthorityChange {
+            links: self.needed_links(permit, &authority, dry_run).await?,
+            authority,
+        }))
     }
 
-    async fn carry_out(
+    async fn commit_transition(
         &self,
         permit: Permit<'_>,
         operation: Operation,
-        external: Option<External>,
+        external: Option<ExternalAuthorityChange>,
         is_denial: bool,
-    ) -> Result<Transitioned, Error> {
+    ) -> Result<TransitionOutcome, Error> {
         let is_authority =
             matches!(operation, Operation::Transition { selector: Selector::Authority { .. }, .. });
         let links = external.as_ref().map_or(&[][..], |external| &external.links);
-        let outcome = match self.fulfil(permit, operation).await {
-            Err(Error::Refused(refusal)) => unless_links_follow(refusal, links)?,
+        let outcome = match self.change_idempotently(permit, operation).await {
+            Err(Error::Refused(refusal)) => accept_repeat_with_pending_links(refusal, links)?,
             changed => changed?,
         };
         if is_authority && is_denial {
-            self.void_tickets(permit).await;
+            self.invalidate_tls_tickets(permit).await;
         }
         // Done afterwards, so that it does not delay the change.
         let linked = match &external {
             Some(external) => self.link_for_older_nodes(permit, &external.authority).await?,
-            None => Linked::default(),
+            None => LinkingResult::default(),
         };
-        Ok(Transitioned {
+        Ok(TransitionOutcome {
             revision: outcome.revision.max(linked.revision),
             credentials: outcome.changed + linked.certificates,
             unchanged: outcome.unchanged,
@@ -244,7 +248,7 @@ impl Operations {
 
     /// Rotates the ticket keys, so that TLS session tickets issued under a now denied authority cannot be
     /// decrypted. If this fails, the verdict after each resumed handshake still rejects them.
-    async fn void_tickets(&self, permit: Permit<'_>) {
+    async fn invalidate_tls_tickets(&self, permit: Permit<'_>) {
         let rotated = async {
             let keys = fresh_ticket_keys(self.key_encryption_key.as_ref(), None)?;
             self.change(permit, Operation::RotateTicketKeys { keys }).await
@@ -254,21 +258,21 @@ impl Operations {
         }
     }
 
-    async fn rehearse_transition(
+    async fn dry_run_transition(
         &self,
         permit: Permit<'_>,
         operation: Operation,
-        unlinked: Vec<Link>,
+        unlinked: Vec<MissingAuthorityLink>,
         warnings: &mut Vec<String>,
-    ) -> Result<Transitioned, Error> {
+    ) -> Result<TransitionOutcome, Error> {
         let reader = self.read(permit).await?;
-        let rehearsed = self.rehearse(&reader, permit, operation)?;
+        let dry_run_result = self.dry_run_operation(&reader, permit, operation)?;
         drop(reader);
-        let outcome = match rehearsed.result {
-            Err(refusal) => unless_links_follow(refusal, &unlinked)?,
+        let outcome = match dry_run_result.result {
+            Err(refusal) => accept_repeat_with_pending_links(refusal, &unlinked)?,
             Ok(outcome) => outcome,
         };
-        let mut filters = rehearsed.event.as_ref().map(denied).unwrap_or_default();
+        let mut filters = dry_run_result.event.as_ref().map(denied_session_filters).unwrap_or_default();
         if !unlinked.is_empty() {
             let discards = filters.iter().any(|(_, discards)| *discards);
             filters.push((
@@ -284,8 +288,8 @@ impl Operations {
             ));
             None
         });
-        let sessions = self.sessions_cut(filters, in_the_log).await?;
-        Ok(Transitioned {
+        let sessions = self.count_affected_sessions(filters, in_the_log).await?;
+        Ok(TransitionOutcome {
             credentials: outcome.changed + unlinked.len() as u64,
             unchanged: outcome.unchanged,
             sessions,
@@ -295,22 +299,22 @@ impl Operations {
 
     /// Counts, per node, the live sessions that would be cut and the persistent sessions that would be
     /// discarded.
-    pub(super) async fn sessions_cut(
+    pub(super) async fn count_affected_sessions(
         &self,
         filters: Vec<(SessionFilter, bool)>,
         in_the_log: Option<SessionCount>,
     ) -> Result<Vec<SessionCount>, Error> {
         let mut nodes: BTreeMap<NodeId, SessionCount> = BTreeMap::new();
         for (filter, discards) in filters {
-            let FromBrokers { items: counts, missing } = self.plane.count_sessions(filter).await;
-            self.complete(&missing).await?;
-            for SessionCount { node, node_name, live, away, waiting } in counts {
-                let none = SessionCount { node, node_name, live: 0, away: 0, waiting: 0 };
+            let BrokerResponses { items: counts, missing } = self.plane.count_sessions(filter).await;
+            self.ensure_complete_count(&missing).await?;
+            for SessionCount { node, node_name, live, offline: away, queued: waiting } in counts {
+                let none = SessionCount { node, node_name, live: 0, offline: 0, queued: 0 };
                 let known = nodes.entry(node).or_insert(none);
                 known.live += live;
                 if discards {
-                    known.away += away;
-                    known.waiting += waiting;
+                    known.offline += away;
+                    known.queued += waiting;
                 }
             }
         }
@@ -318,14 +322,14 @@ impl Operations {
     }
 
     /// Fails if a broker node that may be serving clients did not respond, because the count would be wrong.
-    async fn complete(&self, missing: &[String]) -> Result<(), Error> {
+    async fn ensure_complete_count(&self, missing: &[String]) -> Result<(), Error> {
         if missing.is_empty() {
             return Ok(());
         }
         let brokers = self.plane.broker_status().await;
         let idle = |name: &String| {
             let mut named = brokers.iter().filter(|broker| broker.row.name.as_str() == name);
-            named.all(|broker| SERVING_NOBODY.contains(&broker.status.as_str()))
+            named.all(|broker| NOT_SERVING_STATUSES.contains(&broker.status.as_str()))
         };
         let silent: Vec<&str> = missing.iter().filter(|name| !idle(name)).map(String::as_str).collect();
         if silent.is_empty() {
@@ -347,7 +351,10 @@ fn check_comment(comment: &str) -> Result<(), Error> {
 
 /// Accepts a repeated transition if there are certificates left to link. The authority may have entered the
 /// state before they could be linked to it, in which case only those certificates change.
-fn unless_links_follow(refusal: Refusal, unlinked: &[Link]) -> Result<Outcome, Refusal> {
+fn accept_repeat_with_pending_links(
+    refusal: Refusal,
+    unlinked: &[MissingAuthorityLink],
+) -> Result<Outcome, Refusal> {
     match refusal {
         Refusal::Illegal { from, to, .. } if from == to && !unlinked.is_empty() => Ok(Outcome::default()),
         refusal => Err(refusal),
@@ -355,7 +362,7 @@ fn unless_links_follow(refusal: Refusal, unlinked: &[Link]) -> Result<Outcome, R
 }
 
 /// Returns filters for the sessions that an event cuts, each with whether offline sessions are discarded too.
-fn denied(event: &Event) -> Vec<(SessionFilter, bool)> {
+fn denied_session_filters(event: &Event) -> Vec<(SessionFilter, bool)> {
     let (mut ended, mut cut) = (Vec::new(), Vec::new());
     let mut filters = Vec::new();
     for change in &event.changes {

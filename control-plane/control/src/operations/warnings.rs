@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use revoq_credentials::limits::PAGE_SIZE_MAX;
-use revoq_credentials::x509::Outline;
+use revoq_credentials::x509::CertificateSummary;
 use revoq_credentials::{
-    Anonymous, Authority, AuthorityView, ClientCertificate, Drained, Policy, RevocationReason, Settings,
-    State, TenantName, Transition, plan, query,
+    AnonymousClientPolicy, Authority, AuthorityView, ClientCertificateMode, Drained, Policy,
+    RevocationReason, Settings, State, TenantName, Transition, plan, query,
 };
 use revoq_rows::{ReadError, Reader};
 
@@ -14,7 +14,7 @@ use revoq_rows::{ReadError, Reader};
 const NAMES_MAX: usize = 3;
 
 /// Formats the first few items, followed by the number of remaining ones.
-pub(super) fn some_of(items: impl ExactSizeIterator<Item = impl ToString>) -> String {
+pub(super) fn format_truncated_list(items: impl ExactSizeIterator<Item = impl ToString>) -> String {
     const LISTED_MAX: usize = 10;
     let more = items.len().saturating_sub(LISTED_MAX);
     let listed = items.take(LISTED_MAX).map(|item| item.to_string()).collect::<Vec<_>>().join(", ");
@@ -24,7 +24,8 @@ pub(super) fn some_of(items: impl ExactSizeIterator<Item = impl ToString>) -> St
 /// Warns about an authority that is trusted although it may not sign certificates. Rejecting it now would
 /// lock its devices out.
 pub(super) fn of_key_usage(authority: &AuthorityView) -> Option<String> {
-    let is_lacking = authority.state != State::Deleted && !Outline::of(&authority.der)?.may_sign_certificates;
+    let is_lacking =
+        authority.state != State::Deleted && !CertificateSummary::of(&authority.der)?.may_sign_certificates;
     is_lacking.then(|| {
         format!(
             "the key usage of authority {}/{} lacks keyCertSign, so other software rejects its certificates: \
@@ -35,9 +36,12 @@ pub(super) fn of_key_usage(authority: &AuthorityView) -> Option<String> {
 }
 
 /// Warns that a denial of an external authority cannot reach certificates through an unknown intermediate.
-pub(super) fn of_gaps(reader: &dyn Reader, authority: &Authority) -> Result<Option<String>, ReadError> {
+pub(super) fn of_unknown_issuers(
+    reader: &dyn Reader,
+    authority: &Authority,
+) -> Result<Option<String>, ReadError> {
     let Authority { tenant, name, der, .. } = authority;
-    let plan::Gaps { issuers, is_truncated } = plan::gaps(reader, tenant, der)?;
+    let plan::UnknownIssuers { issuers, is_truncated } = plan::gaps(reader, tenant, der)?;
     let mut names: Vec<String> = issuers.iter().map(|issuer| format!("`{issuer}`")).collect();
     names.extend(is_truncated.then(|| "possibly other CAs".to_owned()));
     Ok((!names.is_empty()).then(|| {
@@ -45,7 +49,7 @@ pub(super) fn of_gaps(reader: &dyn Reader, authority: &Authority) -> Result<Opti
             "tenant {tenant} has certificates whose path ends at an unknown issuer, and they are not \
              affected: {}. If such an issuer is below authority {name}, trust it with \
              `revoqctl authority trust` to extend the denial",
-            some_of(names.iter())
+            format_truncated_list(names.iter())
         )
     }))
 }
@@ -64,7 +68,8 @@ pub(super) fn of_certificates(
     }
     let incomplete = plan::incomplete_certificates(reader, scope)?;
     if !incomplete.is_empty() {
-        let devices = some_of(incomplete.iter().map(|one| format!("{}/{}", one.tenant, one.device)));
+        let devices =
+            format_truncated_list(incomplete.iter().map(|one| format!("{}/{}", one.tenant, one.device)));
         warnings.push(format!(
             "the certificates of devices {devices} were restored without their contents, and are suspended \
              whenever a denial may affect them: to fix this, run `revoqctl certificate register DEVICE FILE` \
@@ -75,12 +80,12 @@ pub(super) fn of_certificates(
 }
 
 /// Warns if the settings accept unauthenticated clients.
-pub(super) fn of(settings: &Settings) -> Vec<String> {
+pub(super) fn of_settings(settings: &Settings) -> Vec<String> {
     let client_certificate = settings.client_certificate;
     let open = match (client_certificate, settings.anonymous) {
-        (ClientCertificate::Required, _) | (_, Anonymous::Refuse) => return Vec::new(),
-        (_, Anonymous::Allow) => "clients without credentials are accepted",
-        (_, Anonymous::Unchecked) => {
+        (ClientCertificateMode::Required, _) | (_, AnonymousClientPolicy::Refuse) => return Vec::new(),
+        (_, AnonymousClientPolicy::Allow) => "clients without credentials are accepted",
+        (_, AnonymousClientPolicy::Unchecked) => {
             "clients without a certificate are accepted, and CONNECT usernames and passwords are not checked"
         }
     };
@@ -147,16 +152,16 @@ pub(super) fn of_tenants(reader: &dyn Reader, has_policies: bool) -> Result<Opti
         }
         next = page.next;
         if next.is_none() {
-            return Ok(open(&names, count));
+            return Ok(format_unrestricted_tenants(&names, count));
         }
         if !has_policies && names.len() == NAMES_MAX {
-            return Ok(open(&names, query::counts(reader)?.tenants));
+            return Ok(format_unrestricted_tenants(&names, query::counts(reader)?.tenants));
         }
     }
 }
 
 /// Formats the warning for `count` tenants without policies, of which `names` are the first.
-fn open(names: &[TenantName], count: u64) -> Option<String> {
+fn format_unrestricted_tenants(names: &[TenantName], count: u64) -> Option<String> {
     let (whose, option) = match names {
         [] => return None,
         [only] if *only == TenantName::default() => (format!("tenant {only}"), String::new()),
@@ -183,12 +188,19 @@ mod tests {
     #[test]
     fn settings_that_accept_unauthenticated_clients_cause_a_warning() {
         let of = |client_certificate, anonymous| {
-            of(&Settings { client_certificate, anonymous, ..Settings::default() }).pop().unwrap_or_default()
+            of_settings(&Settings { client_certificate, anonymous, ..Settings::default() })
+                .pop()
+                .unwrap_or_default()
         };
-        assert_eq!(of(ClientCertificate::Required, Anonymous::Unchecked), "");
-        assert_eq!(of(ClientCertificate::Off, Anonymous::Refuse), "");
-        assert!(of(ClientCertificate::Off, Anonymous::Allow).contains("client_certificate is off"));
-        assert!(of(ClientCertificate::Optional, Anonymous::Unchecked).contains("not checked"));
+        assert_eq!(of(ClientCertificateMode::Required, AnonymousClientPolicy::Unchecked), "");
+        assert_eq!(of(ClientCertificateMode::Off, AnonymousClientPolicy::Refuse), "");
+        assert!(
+            of(ClientCertificateMode::Off, AnonymousClientPolicy::Allow)
+                .contains("client_certificate is off")
+        );
+        assert!(
+            of(ClientCertificateMode::Optional, AnonymousClientPolicy::Unchecked).contains("not checked")
+        );
     }
 
     #[test]
@@ -200,9 +212,9 @@ mod tests {
             (&["b", "c", "d"], 5, "in tenants b, c, d and 2 more, ", "own-topics --tenant NAME`"),
         ] {
             let names: Vec<TenantName> = names.iter().map(|name| name.parse().expect("a name")).collect();
-            let text = open(&names, count).expect("a warning");
+            let text = format_unrestricted_tenants(&names, count).expect("a warning");
             assert!(text.starts_with(whose) && text.ends_with(command), "{text}");
         }
-        assert_eq!(open(&[], 0), None);
+        assert_eq!(format_unrestricted_tenants(&[], 0), None);
     }
 }

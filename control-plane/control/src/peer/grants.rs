@@ -5,16 +5,16 @@ use parking_lot::Mutex;
 use revoq_proto::v1::leader_message::Grant;
 use tokio::sync::Notify;
 
-use crate::lease::Outlet;
+use crate::lease::GrantSink;
 
 /// The latest grant of each node, which supersedes earlier ones.
 #[derive(Debug, Default)]
-pub(crate) struct Grants {
+pub(crate) struct GrantQueue {
     waiting: Mutex<HashMap<u64, Grant>>,
     wake: Notify,
 }
 
-impl Grants {
+impl GrantQueue {
     pub(crate) async fn next(&self) -> Grant {
         loop {
             {
@@ -29,7 +29,7 @@ impl Grants {
     }
 }
 
-impl Outlet for Grants {
+impl GrantSink for GrantQueue {
     fn grant(&self, grant: Grant) {
         self.waiting.lock().insert(grant.node, grant);
         self.wake.notify_one();

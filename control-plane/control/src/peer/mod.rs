@@ -4,11 +4,11 @@
 //! carries the brokers' messages and their grants. After a leader change, the replica opens a new stream and
 //! resends everything that the previous leader may have known.
 mod grants;
-mod liaison;
 mod outbox;
 mod peers;
+mod relay;
 mod service;
 
-pub(crate) use liaison::Liaison;
-pub(crate) use peers::Peers;
+pub(crate) use peers::PeerClients;
+pub(crate) use relay::LeaderRelay;
 pub(crate) use service::PeerService;

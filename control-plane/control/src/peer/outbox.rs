@@ -7,33 +7,33 @@ use tokio::sync::Notify;
 
 /// The maximum queue length. On overflow, all messages are dropped, and the stream restarts with the latest
 /// state of every broker.
-const WAITING_MAX: usize = 16_384;
+const QUEUED_MAX: usize = 16_384;
 
 /// A bounded queue of messages for the leader.
 #[derive(Debug, Default)]
-pub(crate) struct Outbox {
-    state: Mutex<State>,
+pub(crate) struct LeaderOutbox {
+    state: Mutex<OutboxState>,
     wake: Notify,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    waiting: VecDeque<PeerMessage>,
+struct OutboxState {
+    queue: VecDeque<PeerMessage>,
     overflowed: bool,
 }
 
-impl Outbox {
+impl LeaderOutbox {
     /// Returns `false` if this message overflows the queue, which drops it and all earlier and later
     /// messages.
     pub(crate) fn push(&self, message: PeerMessage) -> bool {
         let mut state = self.state.lock();
-        let overflows = state.waiting.len() == WAITING_MAX;
+        let overflows = state.queue.len() == QUEUED_MAX;
         if overflows {
-            state.waiting = VecDeque::new();
+            state.queue = VecDeque::new();
             state.overflowed = true;
         }
         if !state.overflowed {
-            state.waiting.push_back(message);
+            state.queue.push_back(message);
         }
         drop(state);
         self.wake.notify_one();
@@ -48,7 +48,7 @@ impl Outbox {
                 if state.overflowed {
                     return None;
                 }
-                if let Some(message) = state.waiting.pop_front() {
+                if let Some(message) = state.queue.pop_front() {
                     return Some(message);
                 }
             }
@@ -63,11 +63,11 @@ mod tests {
 
     #[tokio::test]
     async fn an_overflow_ends_the_stream() {
-        let outbox = Outbox::default();
+        let outbox = LeaderOutbox::default();
         assert!(outbox.push(PeerMessage::default()));
         assert!(outbox.next().await.is_some());
-        let told = (0..=WAITING_MAX).filter(|_| !outbox.push(PeerMessage::default())).count();
-        assert_eq!(told, 1, "the overflow is reported once");
+        let overflows_reported = (0..=QUEUED_MAX).filter(|_| !outbox.push(PeerMessage::default())).count();
+        assert_eq!(overflows_reported, 1, "the overflow is reported once");
         assert_eq!(outbox.next().await, None);
         outbox.push(PeerMessage::default());
         assert_eq!(outbox.next().await, None, "the queue stays closed");

@@ -14,14 +14,14 @@ use tonic::transport::Channel;
 const CHANNELS_MAX: usize = 64;
 
 /// Clients for the other replicas, with one lazily opened connection each.
-pub(crate) struct Peers {
+pub(crate) struct PeerClients {
     dial: Arc<dyn Dial>,
     channels: Mutex<HashMap<String, PeerClient<Channel>>>,
 }
 
-impl Peers {
-    pub(crate) fn new(dial: Arc<dyn Dial>) -> Peers {
-        Peers { dial, channels: Mutex::default() }
+impl PeerClients {
+    pub(crate) fn new(dial: Arc<dyn Dial>) -> PeerClients {
+        PeerClients { dial, channels: Mutex::default() }
     }
 
     /// Makes the replica at `address` the only member of the message log, in a term after `term`.

@@ -11,34 +11,34 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::grants::Grants;
-use crate::lease::{LeaseKeeper, Outlet};
-use crate::plane::Plane;
+use super::grants::GrantQueue;
+use crate::lease::{GrantSink, LeaseKeeper};
+use crate::plane::ControlPlane;
 
 /// The maximum batch of messages from another replica. Its brokers acknowledge an event almost
 /// simultaneously.
-const HEARD_AT_ONCE: usize = 256;
+const RECEIVE_BATCH_MAX: usize = 256;
 
-type Out<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// The service that replicas offer each other. The access layer requires a replica's certificate.
 pub(crate) struct PeerService {
-    plane: Arc<Plane>,
+    plane: Arc<ControlPlane>,
 }
 
 impl PeerService {
     /// Creates the service of this replica.
-    pub(crate) fn new(plane: Arc<Plane>) -> PeerService {
+    pub(crate) fn new(plane: Arc<ControlPlane>) -> PeerService {
         PeerService { plane }
     }
 }
 
 #[tonic::async_trait]
 impl Peer for PeerService {
-    type LiaiseStream = Out<v1::LeaderMessage>;
-    type FenceStream = Out<v1::FenceUpdate>;
-    type SessionsStream = Out<v1::PeerSessionsReply>;
-    type TapStream = Out<v1::PeerTapped>;
+    type LiaiseStream = ResponseStream<v1::LeaderMessage>;
+    type FenceStream = ResponseStream<v1::FenceUpdate>;
+    type SessionsStream = ResponseStream<v1::PeerSessionsReply>;
+    type TapStream = ResponseStream<v1::PeerTapped>;
 
     async fn liaise(
         &self,
@@ -46,14 +46,14 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::LiaiseStream>, Status> {
         let leadership = self.plane.group.leadership();
         if !leadership.borrow().is_leader {
-            return Err(not_leading());
+            return Err(not_leader());
         }
-        let grants = Arc::new(Grants::default());
-        let outlet: Arc<dyn Outlet> = Arc::<Grants>::clone(&grants);
+        let grants = Arc::new(GrantQueue::default());
+        let outlet: Arc<dyn GrantSink> = Arc::<GrantQueue>::clone(&grants);
         let ended = CancellationToken::new();
         let keeper = Arc::clone(&self.plane.leases);
-        tokio::spawn(hear(keeper, request.into_inner(), outlet, ended.clone()));
-        let replies = Replies { grants, leadership, _guard: ended.clone().drop_guard(), ended };
+        tokio::spawn(receive_messages(keeper, request.into_inner(), outlet, ended.clone()));
+        let replies = GrantStream { grants, leadership, _guard: ended.clone().drop_guard(), ended };
         Ok(Response::new(Box::pin(unfold(replies, |mut replies| async {
             replies.next().await.map(|reply| (reply, replies))
         }))))
@@ -115,7 +115,7 @@ impl Peer for PeerService {
         })?;
         let filter = request.filter.unwrap_or_default();
         let replies = self.plane.local_sessions(filter, action, request.limit).await;
-        let parts = replies.into_iter().flat_map(crate::sessions::in_parts).map(Ok);
+        let parts = replies.into_iter().flat_map(crate::sessions::split_reply).map(Ok);
         Ok(Response::new(Box::pin(tokio_stream::iter(parts))))
     }
 
@@ -135,23 +135,23 @@ impl Peer for PeerService {
 }
 
 /// Processes another replica's messages about its brokers, until either side ends the stream.
-async fn hear(
+async fn receive_messages(
     keeper: Arc<LeaseKeeper>,
     messages: Streaming<v1::PeerMessage>,
-    outlet: Arc<dyn Outlet>,
+    outlet: Arc<dyn GrantSink>,
     ended: CancellationToken,
 ) {
-    let mut messages = messages.ready_chunks(HEARD_AT_ONCE);
+    let mut messages = messages.ready_chunks(RECEIVE_BATCH_MAX);
     loop {
         let ready = tokio::select! {
             ready = messages.next() => ready,
             () = ended.cancelled() => return,
         };
-        let heard = match ready {
+        let result = match ready {
             Some(ready) => keeper.receive(ready, &outlet),
             None => Err(Status::cancelled("the replica closed the stream")),
         };
-        if let Err(status) = heard {
+        if let Err(status) = result {
             tracing::debug!(reason = status.message(), "a replica's stream ended");
             ended.cancel();
             return;
@@ -159,14 +159,14 @@ async fn hear(
     }
 }
 
-struct Replies {
-    grants: Arc<Grants>,
+struct GrantStream {
+    grants: Arc<GrantQueue>,
     leadership: watch::Receiver<revoq_consensus::Leadership>,
     ended: CancellationToken,
     _guard: DropGuard,
 }
 
-impl Replies {
+impl GrantStream {
     /// Returns the next grant, or a final error when this replica loses the leadership.
     async fn next(&mut self) -> Option<Result<v1::LeaderMessage, Status>> {
         if self.ended.is_cancelled() {
@@ -177,12 +177,12 @@ impl Replies {
             () = self.ended.cancelled() => None,
             _ = self.leadership.wait_for(|now| !now.is_leader) => {
                 self.ended.cancel();
-                Some(Err(not_leading()))
+                Some(Err(not_leader()))
             }
         }
     }
 }
 
-fn not_leading() -> Status {
+fn not_leader() -> Status {
     Status::failed_precondition("this replica is not the leader")
 }

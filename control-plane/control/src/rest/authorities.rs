@@ -11,12 +11,12 @@ use revoq_view::{AuthorityCreated, Change};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use super::answer::{Body, Path, Ttl};
-use super::post::{Asker, Done, Made, Post};
-use super::program::{OfTenant, Program};
+use super::api_client::{ApiClient, TenantParameter};
+use super::post::{IdempotentCaller, IdempotentPost, Made, RequestOutcome};
+use super::response::{Body, Path, Ttl};
 use super::texts::{CommonNameText, NameText, PemText};
-use super::{Answer, Problem, Rest};
-use crate::api::ask;
+use super::{JsonResult, Problem, RestState};
+use crate::api::call_as;
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -31,17 +31,17 @@ pub(super) struct NewAuthority {
 }
 
 /// Create an authority with its own key.
-#[utoipa::path(post, path = "/api/v1/authorities", params(OfTenant), request_body = NewAuthority, responses((status = 201, body = Made<AuthorityCreated>)))]
+#[utoipa::path(post, path = "/api/v1/authorities", params(TenantParameter), request_body = NewAuthority, responses((status = 201, body = Made<AuthorityCreated>)))]
 pub(super) async fn create_authority(
-    OfTenant { tenant }: OfTenant,
-    Post(asker, new): Post<NewAuthority>,
+    TenantParameter { tenant }: TenantParameter,
+    IdempotentPost(client, new): IdempotentPost<NewAuthority>,
 ) -> Result<Made<AuthorityCreated>, Problem> {
     let NewAuthority { name: NameText(name), common_name: CommonNameText(common_name), ttl: Ttl(ttl_ms) } =
         new;
     let of = v1::AuthorityName { tenant: tenant.clone(), name: name.clone() };
     let message = v1::CreateAuthorityRequest { tenant, name, common_name, ttl_ms };
-    let done = asker.ask(message, |request| Authorities::create(&asker.api, request)).await?;
-    made(&asker, of, done).await
+    let done = client.call(message, |request| Authorities::create(&client.api, request)).await?;
+    creation_response(&client, of, done).await
 }
 
 /// An external authority, and how its certificates are registered.
@@ -62,35 +62,35 @@ pub(super) struct TrustedAuthority {
 }
 
 /// Trust an external authority.
-#[utoipa::path(post, path = "/api/v1/authorities/trust", params(OfTenant), request_body = TrustedAuthority, responses((status = 201, body = Made<AuthorityCreated>)))]
+#[utoipa::path(post, path = "/api/v1/authorities/trust", params(TenantParameter), request_body = TrustedAuthority, responses((status = 201, body = Made<AuthorityCreated>)))]
 pub(super) async fn trust_authority(
-    OfTenant { tenant }: OfTenant,
-    Post(asker, new): Post<TrustedAuthority>,
+    TenantParameter { tenant }: TenantParameter,
+    IdempotentPost(client, new): IdempotentPost<TrustedAuthority>,
 ) -> Result<Made<AuthorityCreated>, Problem> {
     let TrustedAuthority { name: NameText(name), certificate, registration, device_name, device_labels } =
         new;
     let of = v1::AuthorityName { tenant: tenant.clone(), name: name.clone() };
     let first_use = Rule { registration, device_name, device_labels }.wire()?;
     let message = v1::TrustAuthorityRequest { tenant, name, certificate: certificate.0.into(), first_use };
-    let done = asker.ask(message, |request| Authorities::trust(&asker.api, request)).await?;
-    made(&asker, of, done).await
+    let done = client.call(message, |request| Authorities::trust(&client.api, request)).await?;
+    creation_response(&client, of, done).await
 }
 
-async fn made(
-    asker: &Asker,
+async fn creation_response(
+    client: &IdempotentCaller,
     of: v1::AuthorityName,
-    done: Done<v1::CreateAuthorityResponse>,
+    done: RequestOutcome<v1::CreateAuthorityResponse>,
 ) -> Result<Made<AuthorityCreated>, Problem> {
     let created = match done {
-        Done::Now(answer) => AuthorityCreated::new(answer).map(Made::now),
-        Done::Before(Outcome { revision, .. }) => {
+        RequestOutcome::Applied(answer) => AuthorityCreated::new(answer).map(Made::applied),
+        RequestOutcome::Repeated(Outcome { revision, .. }) => {
             let message = v1::ListAuthoritiesRequest { tenant: of.tenant };
-            let all = asker.look_up(message, |request| Authorities::list(&asker.api, request)).await?;
+            let all = client.look_up(message, |request| Authorities::list(&client.api, request)).await?;
             let authority = all.authorities.into_iter().find(|authority| authority.name == of.name);
             let answer =
                 v1::CreateAuthorityResponse { authority, revision: revision.0, ..Default::default() };
             AuthorityCreated::new(answer)
-                .map(|created| Made::before(AuthorityCreated { linked: None, ..created }))
+                .map(|created| Made::repeated(AuthorityCreated { linked: None, ..created }))
         }
     };
     created.ok_or_else(Problem::gone)
@@ -131,7 +131,7 @@ impl Rule {
                 return Ok(None);
             }
             let remedy = "`device_name` and `device_labels` require `on-first-use` or `on-approval`";
-            return Err(Problem::wrong("registration", remedy));
+            return Err(Problem::invalid_field("registration", remedy));
         }
         let labels = device_labels.into_iter().map(|(key, value)| v1::Label { key, value }).collect();
         let needs_approval = registration == Registration::OnApproval;
@@ -140,15 +140,15 @@ impl Rule {
 }
 
 /// Change how an external authority's certificates are registered.
-#[utoipa::path(put, path = "/api/v1/authorities/{name}/registration", params(("name" = inline(NameText), Path), OfTenant), request_body = Rule, responses((status = 200, body = Change)))]
+#[utoipa::path(put, path = "/api/v1/authorities/{name}/registration", params(("name" = inline(NameText), Path), TenantParameter), request_body = Rule, responses((status = 200, body = Change)))]
 pub(super) async fn put_registration(
-    State(rest): State<Rest>,
-    Program(caller): Program,
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
     Path(name): Path<String>,
-    OfTenant { tenant }: OfTenant,
+    TenantParameter { tenant }: TenantParameter,
     Body(rule): Body<Rule>,
-) -> Answer<Change> {
+) -> JsonResult<Change> {
     let message = v1::SetFirstUseRequest { tenant, name, first_use: rule.wire()? };
-    let answer = ask(caller, message, |request| Authorities::set_first_use(&rest.api, request)).await?;
+    let answer = call_as(caller, message, |request| Authorities::set_first_use(&rest.api, request)).await?;
     Ok(Json(answer.into()))
 }

@@ -14,8 +14,8 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::Problem;
-use super::post::{Done, Made, Post};
-use super::program::OfTenant;
+use super::api_client::TenantParameter;
+use super::post::{IdempotentPost, Made, RequestOutcome};
 use super::texts::{DeviceText, LabelText, NameText, TokenText, UsernameText};
 use crate::operations::new_verifier;
 
@@ -28,9 +28,9 @@ pub(super) struct NewTenant {
 /// Create a tenant.
 #[utoipa::path(post, path = "/api/v1/tenants", request_body = NewTenant, responses((status = 201, body = Made<Change>)))]
 pub(super) async fn create_tenant(
-    Post(asker, NewTenant { name: NameText(name) }): Post<NewTenant>,
+    IdempotentPost(client, NewTenant { name: NameText(name) }): IdempotentPost<NewTenant>,
 ) -> Result<Made<Change>, Problem> {
-    asker.change(v1::CreateTenantRequest { name }, |request| Tenants::create(&asker.api, request)).await
+    client.change(v1::CreateTenantRequest { name }, |request| Tenants::create(&client.api, request)).await
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -42,20 +42,20 @@ pub(super) struct NewDevice {
 }
 
 /// Create a device. Creating a certificate, password or token also creates its device.
-#[utoipa::path(post, path = "/api/v1/devices", params(OfTenant), request_body = NewDevice, responses((status = 201, body = Made<DeviceCreated>)))]
+#[utoipa::path(post, path = "/api/v1/devices", params(TenantParameter), request_body = NewDevice, responses((status = 201, body = Made<DeviceCreated>)))]
 pub(super) async fn create_device(
-    OfTenant { tenant }: OfTenant,
-    Post(asker, NewDevice { name: DeviceText(name), labels }): Post<NewDevice>,
+    TenantParameter { tenant }: TenantParameter,
+    IdempotentPost(client, NewDevice { name: DeviceText(name), labels }): IdempotentPost<NewDevice>,
 ) -> Result<Made<DeviceCreated>, Problem> {
     let of = v1::DeviceName { tenant: tenant.clone(), name: name.clone() };
     let labels = labels.into_iter().map(|(key, LabelText(value))| v1::Label { key, value }).collect();
     let message = v1::CreateDeviceRequest { tenant, name, labels };
-    let created = match asker.ask(message, |request| Devices::create(&asker.api, request)).await? {
-        Done::Now(answer) => DeviceCreated::new(answer).map(Made::now),
-        Done::Before(Outcome { revision, .. }) => {
-            let shown = asker.look_up(of, |request| Devices::show(&asker.api, request)).await?;
+    let created = match client.call(message, |request| Devices::create(&client.api, request)).await? {
+        RequestOutcome::Applied(answer) => DeviceCreated::new(answer).map(Made::applied),
+        RequestOutcome::Repeated(Outcome { revision, .. }) => {
+            let shown = client.look_up(of, |request| Devices::show(&client.api, request)).await?;
             let answer = v1::CreateDeviceResponse { device: shown.device, revision: revision.0 };
-            DeviceCreated::new(answer).map(Made::before)
+            DeviceCreated::new(answer).map(Made::repeated)
         }
     };
     created.ok_or_else(Problem::gone)
@@ -86,10 +86,10 @@ fn iterations_default() -> u32 {
 }
 
 /// Set or replace the password of a username.
-#[utoipa::path(post, path = "/api/v1/passwords", params(OfTenant), request_body = NewPassword, responses((status = 201, body = Made<PasswordSet>)))]
+#[utoipa::path(post, path = "/api/v1/passwords", params(TenantParameter), request_body = NewPassword, responses((status = 201, body = Made<PasswordSet>)))]
 pub(super) async fn set_password(
-    OfTenant { tenant }: OfTenant,
-    Post(asker, new): Post<NewPassword>,
+    TenantParameter { tenant }: TenantParameter,
+    IdempotentPost(client, new): IdempotentPost<NewPassword>,
 ) -> Result<Made<PasswordSet>, Problem> {
     let NewPassword { username, device, password, client_id, iterations } = new;
     let (UsernameText(username), DeviceText(device)) = (username, device);
@@ -97,14 +97,14 @@ pub(super) async fn set_password(
     let (verifier, text) = new_verifier(password, iterations).await?;
     let verifier = Some(v1::Verifier::from(&verifier));
     let message = v1::SetPasswordRequest { tenant, username, device, verifier, client_id };
-    match asker.ask(message, |request| Passwords::set(&asker.api, request)).await? {
-        Done::Now(v1::SetPasswordResponse { password, revision }) => {
+    match client.call(message, |request| Passwords::set(&client.api, request)).await? {
+        RequestOutcome::Applied(v1::SetPasswordResponse { password, revision }) => {
             let password = password.ok_or_else(Problem::gone)?.into();
-            Ok(Made::now(PasswordSet { revision, text, password, fence: None }))
+            Ok(Made::applied(PasswordSet { revision, text, password, fence: None }))
         }
-        Done::Before(Outcome { revision, .. }) => {
-            let password = asker.look_up(of, |request| Passwords::show(&asker.api, request)).await?.into();
-            Ok(Made::before(PasswordSet { revision: revision.0, text: None, password, fence: None }))
+        RequestOutcome::Repeated(Outcome { revision, .. }) => {
+            let password = client.look_up(of, |request| Passwords::show(&client.api, request)).await?.into();
+            Ok(Made::repeated(PasswordSet { revision: revision.0, text: None, password, fence: None }))
         }
     }
 }
@@ -123,22 +123,24 @@ pub(super) struct NewToken {
 }
 
 /// Create a device token.
-#[utoipa::path(post, path = "/api/v1/tokens", params(OfTenant), request_body = NewToken, responses((status = 201, body = Made<TokenCreated>)))]
+#[utoipa::path(post, path = "/api/v1/tokens", params(TenantParameter), request_body = NewToken, responses((status = 201, body = Made<TokenCreated>)))]
 pub(super) async fn create_token(
-    OfTenant { tenant }: OfTenant,
-    Post(asker, NewToken { device: DeviceText(device), not_after, text }): Post<NewToken>,
+    TenantParameter { tenant }: TenantParameter,
+    IdempotentPost(client, NewToken { device: DeviceText(device), not_after, text }): IdempotentPost<
+        NewToken,
+    >,
 ) -> Result<Made<TokenCreated>, Problem> {
     let (not_after_ms, text) = (not_after.0.unwrap_or_default().0, text.unwrap_or_default().0);
     let message = v1::CreateTokenRequest { tenant, device, not_after_ms, text };
-    let created = match asker.ask(message, |request| Tokens::create(&asker.api, request)).await? {
-        Done::Now(answer) => TokenCreated::new(answer).map(Made::now),
-        Done::Before(Outcome { revision, token, .. }) => {
+    let created = match client.call(message, |request| Tokens::create(&client.api, request)).await? {
+        RequestOutcome::Applied(answer) => TokenCreated::new(answer).map(Made::applied),
+        RequestOutcome::Repeated(Outcome { revision, token, .. }) => {
             let id = token.ok_or_else(Problem::gone)?.to_string();
             let found =
-                asker.look_up(v1::ShowTokenRequest { id }, |request| Tokens::show(&asker.api, request));
+                client.look_up(v1::ShowTokenRequest { id }, |request| Tokens::show(&client.api, request));
             let (token, text) = (Some(found.await?), String::new());
             let answer = v1::CreateTokenResponse { token, text, revision: revision.0 };
-            TokenCreated::new(answer).map(Made::before)
+            TokenCreated::new(answer).map(Made::repeated)
         }
     };
     created.ok_or_else(Problem::gone)

@@ -8,29 +8,32 @@ use revoq_view::{Authority, Certificate, Device, DeviceDetails, List, Password, 
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
-use super::answer::{Cursor, Page, Path, Query, UpTo};
-use super::program::{OfTenant, Program};
+use super::api_client::{ApiClient, TenantParameter};
+use super::response::{BoundedU32, Page, PageCursor, Path, Query};
 use super::texts::{DeviceText, LabelledText, NameText, given};
-use super::{Answer, Problem, Rest};
-use crate::api::ask;
+use super::{JsonResult, Problem, RestState};
+use crate::api::call_as;
 
 /// List tenants.
 #[utoipa::path(get, path = "/api/v1/tenants", responses((status = 200, body = List<Tenant>)))]
-pub(super) async fn tenants(State(rest): State<Rest>, Program(caller): Program) -> Answer<List<Tenant>> {
+pub(super) async fn tenants(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+) -> JsonResult<List<Tenant>> {
     let list = |request| v1::tenants_server::Tenants::list(&rest.api, request);
-    let answer = ask(caller, v1::ListTenantsRequest {}, list).await?;
+    let answer = call_as(caller, v1::ListTenantsRequest {}, list).await?;
     Ok(Json(List::new(answer.revision, answer.tenants)))
 }
 
 /// List a tenant's authorities.
-#[utoipa::path(get, path = "/api/v1/authorities", params(OfTenant), responses((status = 200, body = List<Authority>)))]
+#[utoipa::path(get, path = "/api/v1/authorities", params(TenantParameter), responses((status = 200, body = List<Authority>)))]
 pub(super) async fn authorities(
-    State(rest): State<Rest>,
-    Program(caller): Program,
-    OfTenant { tenant }: OfTenant,
-) -> Answer<List<Authority>> {
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    TenantParameter { tenant }: TenantParameter,
+) -> JsonResult<List<Authority>> {
     let list = |request| v1::authorities_server::Authorities::list(&rest.api, request);
-    let answer = ask(caller, v1::ListAuthoritiesRequest { tenant }, list).await?;
+    let answer = call_as(caller, v1::ListAuthoritiesRequest { tenant }, list).await?;
     Ok(Json(List::new(answer.revision, answer.authorities)))
 }
 
@@ -43,45 +46,45 @@ pub(super) struct DevicesQuery {
     /// The page size. 0 selects the default, 100.
     #[serde(default)]
     #[param(value_type = u32, maximum = 1000)]
-    limit: UpTo<1000>,
+    limit: BoundedU32<1000>,
     /// The `next` value of the previous page.
     #[serde(default)]
     #[param(value_type = String, pattern = "^([0-9a-f]{2}){0,1024}$")]
-    cursor: Cursor,
+    cursor: PageCursor,
 }
 
 /// List devices, ordered by name.
-#[utoipa::path(get, path = "/api/v1/devices", params(OfTenant, DevicesQuery), responses((status = 200, body = Page<Device>)))]
+#[utoipa::path(get, path = "/api/v1/devices", params(TenantParameter, DevicesQuery), responses((status = 200, body = Page<Device>)))]
 pub(super) async fn devices(
-    State(rest): State<Rest>,
-    Program(caller): Program,
-    OfTenant { tenant }: OfTenant,
-    Query(DevicesQuery { label, limit, cursor: Cursor(cursor) }): Query<DevicesQuery>,
-) -> Answer<Page<Device>> {
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    TenantParameter { tenant }: TenantParameter,
+    Query(DevicesQuery { label, limit, cursor: PageCursor(cursor) }): Query<DevicesQuery>,
+) -> JsonResult<Page<Device>> {
     let label = match label {
         None => None,
         Some(LabelledText(label)) => {
             let (key, value) =
-                label.split_once('=').ok_or_else(|| Problem::wrong("label", "use key=value"))?;
+                label.split_once('=').ok_or_else(|| Problem::invalid_field("label", "use key=value"))?;
             Some(v1::Label { key: key.to_owned(), value: value.to_owned() })
         }
     };
     let message = v1::ListDevicesRequest { tenant, label, page_size: limit.0, page_token: cursor };
     let answer =
-        ask(caller, message, |request| v1::devices_server::Devices::list(&rest.api, request)).await?;
+        call_as(caller, message, |request| v1::devices_server::Devices::list(&rest.api, request)).await?;
     Ok(Json(Page::new(answer.revision, answer.devices, answer.next_page_token)))
 }
 
 /// Get a device and its credentials.
-#[utoipa::path(get, path = "/api/v1/devices/{name}", params(("name" = String, Path), OfTenant), responses((status = 200, body = DeviceDetails)))]
+#[utoipa::path(get, path = "/api/v1/devices/{name}", params(("name" = String, Path), TenantParameter), responses((status = 200, body = DeviceDetails)))]
 pub(super) async fn device(
-    State(rest): State<Rest>,
-    Program(caller): Program,
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
     Path(name): Path<String>,
-    OfTenant { tenant }: OfTenant,
-) -> Answer<DeviceDetails> {
+    TenantParameter { tenant }: TenantParameter,
+) -> JsonResult<DeviceDetails> {
     let show = |request| v1::devices_server::Devices::show(&rest.api, request);
-    let answer = ask(caller, v1::DeviceName { tenant, name }, show).await?;
+    let answer = call_as(caller, v1::DeviceName { tenant, name }, show).await?;
     DeviceDetails::new(answer).map(Json).ok_or_else(|| Problem::not_found("there is no such device"))
 }
 
@@ -94,20 +97,20 @@ pub(super) struct CredentialsQuery {
     device: Option<DeviceText>,
     /// Only credentials in this state.
     #[param(inline)]
-    state: Option<InState>,
+    state: Option<StateFilter>,
     /// The page size. 0 selects the default, 100.
     #[serde(default)]
     #[param(value_type = u32, maximum = 1000)]
-    limit: UpTo<1000>,
+    limit: BoundedU32<1000>,
     /// The `next` value of the previous page.
     #[serde(default)]
     #[param(value_type = String, pattern = "^([0-9a-f]{2}){0,1024}$")]
-    cursor: Cursor,
+    cursor: PageCursor,
 }
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct OfAuthority {
+pub(super) struct AuthorityFilter {
     /// Only certificates signed by this authority.
     #[serde(default, deserialize_with = "given")]
     #[param(inline)]
@@ -115,14 +118,14 @@ pub(super) struct OfAuthority {
 }
 
 /// List device certificates.
-#[utoipa::path(get, path = "/api/v1/certificates", params(OfTenant, CredentialsQuery, OfAuthority), responses((status = 200, body = Page<Certificate>)))]
+#[utoipa::path(get, path = "/api/v1/certificates", params(TenantParameter, CredentialsQuery, AuthorityFilter), responses((status = 200, body = Page<Certificate>)))]
 pub(super) async fn certificates(
-    State(rest): State<Rest>,
-    Program(caller): Program,
-    OfTenant { tenant }: OfTenant,
-    Query(CredentialsQuery { device, state, limit, cursor: Cursor(cursor) }): Query<CredentialsQuery>,
-    Query(OfAuthority { authority }): Query<OfAuthority>,
-) -> Answer<Page<Certificate>> {
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    TenantParameter { tenant }: TenantParameter,
+    Query(CredentialsQuery { device, state, limit, cursor: PageCursor(cursor) }): Query<CredentialsQuery>,
+    Query(AuthorityFilter { authority }): Query<AuthorityFilter>,
+) -> JsonResult<Page<Certificate>> {
     let message = v1::ListCertificatesRequest {
         tenant,
         device: device.unwrap_or_default().0,
@@ -132,55 +135,56 @@ pub(super) async fn certificates(
         page_token: cursor,
     };
     let list = |request| v1::certificates_server::Certificates::list(&rest.api, request);
-    let answer = ask(caller, message, list).await?;
+    let answer = call_as(caller, message, list).await?;
     Ok(Json(Page::new(answer.revision, answer.certificates, answer.next_page_token)))
 }
 
 /// Get a certificate.
 #[utoipa::path(get, path = "/api/v1/certificates/{id}", params(("id" = String, Path, pattern = "^[0-9a-f]{32}$")), responses((status = 200, body = Certificate)))]
 pub(super) async fn certificate(
-    State(rest): State<Rest>,
-    Program(caller): Program,
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
     Path(id): Path<String>,
-) -> Answer<Certificate> {
+) -> JsonResult<Certificate> {
     let show = |request| v1::certificates_server::Certificates::show(&rest.api, request);
     let selector = v1::Selector { selector: Some(Selector::CertificateId(id)) };
-    Ok(Json(ask(caller, selector, show).await?.into()))
+    Ok(Json(call_as(caller, selector, show).await?.into()))
 }
 
 /// List usernames that have a password.
-#[utoipa::path(get, path = "/api/v1/passwords", params(OfTenant, CredentialsQuery), responses((status = 200, body = Page<Password>)))]
+#[utoipa::path(get, path = "/api/v1/passwords", params(TenantParameter, CredentialsQuery), responses((status = 200, body = Page<Password>)))]
 pub(super) async fn passwords(
-    State(rest): State<Rest>,
-    Program(caller): Program,
-    OfTenant { tenant }: OfTenant,
-    Query(CredentialsQuery { device, state, limit, cursor: Cursor(cursor) }): Query<CredentialsQuery>,
-) -> Answer<Page<Password>> {
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    TenantParameter { tenant }: TenantParameter,
+    Query(CredentialsQuery { device, state, limit, cursor: PageCursor(cursor) }): Query<CredentialsQuery>,
+) -> JsonResult<Page<Password>> {
     let (state, device) = (number(state), device.unwrap_or_default().0);
     let message = v1::ListPasswordsRequest { tenant, device, state, page_size: limit.0, page_token: cursor };
     let answer =
-        ask(caller, message, |request| v1::passwords_server::Passwords::list(&rest.api, request)).await?;
+        call_as(caller, message, |request| v1::passwords_server::Passwords::list(&rest.api, request)).await?;
     Ok(Json(Page::new(answer.revision, answer.passwords, answer.next_page_token)))
 }
 
 /// List device tokens, without their secrets.
-#[utoipa::path(get, path = "/api/v1/tokens", params(OfTenant, CredentialsQuery), responses((status = 200, body = Page<Token>)))]
+#[utoipa::path(get, path = "/api/v1/tokens", params(TenantParameter, CredentialsQuery), responses((status = 200, body = Page<Token>)))]
 pub(super) async fn tokens(
-    State(rest): State<Rest>,
-    Program(caller): Program,
-    OfTenant { tenant }: OfTenant,
-    Query(CredentialsQuery { device, state, limit, cursor: Cursor(cursor) }): Query<CredentialsQuery>,
-) -> Answer<Page<Token>> {
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    TenantParameter { tenant }: TenantParameter,
+    Query(CredentialsQuery { device, state, limit, cursor: PageCursor(cursor) }): Query<CredentialsQuery>,
+) -> JsonResult<Page<Token>> {
     let (state, device) = (number(state), device.unwrap_or_default().0);
     let message = v1::ListTokensRequest { tenant, device, state, page_size: limit.0, page_token: cursor };
-    let answer = ask(caller, message, |request| v1::tokens_server::Tokens::list(&rest.api, request)).await?;
+    let answer =
+        call_as(caller, message, |request| v1::tokens_server::Tokens::list(&rest.api, request)).await?;
     Ok(Json(Page::new(answer.revision, answer.tokens, answer.next_page_token)))
 }
 
 /// The state of a credential.
 #[derive(Clone, Copy, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-enum InState {
+enum StateFilter {
     Inactive,
     Active,
     Suspended,
@@ -189,14 +193,14 @@ enum InState {
 }
 
 /// Returns the wire value of a state filter. `None` matches every state.
-fn number(state: Option<InState>) -> i32 {
+fn number(state: Option<StateFilter>) -> i32 {
     let state = match state {
         None => v1::State::Unspecified,
-        Some(InState::Inactive) => v1::State::Inactive,
-        Some(InState::Active) => v1::State::Active,
-        Some(InState::Suspended) => v1::State::Suspended,
-        Some(InState::Revoked) => v1::State::Revoked,
-        Some(InState::Deleted) => v1::State::Deleted,
+        Some(StateFilter::Inactive) => v1::State::Inactive,
+        Some(StateFilter::Active) => v1::State::Active,
+        Some(StateFilter::Suspended) => v1::State::Suspended,
+        Some(StateFilter::Revoked) => v1::State::Revoked,
+        Some(StateFilter::Deleted) => v1::State::Deleted,
     };
     state.into()
 }

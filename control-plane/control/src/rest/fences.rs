@@ -17,32 +17,32 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 use utoipa::IntoParams;
 
-use super::answer::{Path, Query, UpTo};
-use super::program::Program;
-use super::{Problem, Rest};
-use crate::api::ask;
+use super::api_client::ApiClient;
+use super::response::{BoundedU32, Path, Query};
+use super::{Problem, RestState};
+use crate::api::call_as;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct Wait {
+pub(super) struct FenceWaitQuery {
     /// The maximum time to wait for the change to become effective everywhere, in seconds.
     #[serde(default)]
     #[param(value_type = u32, maximum = 86400)]
-    wait: UpTo<86_400>,
+    wait: BoundedU32<86_400>,
 }
 
 /// Get the broker nodes' confirmations of a change.
 ///
 /// With `Accept: text/event-stream`, each update is sent as a `fence` event.
-#[utoipa::path(get, path = "/api/v1/fences/{revision}", params(("revision" = u64, Path), Wait), responses((status = 200, body = Fence)))]
+#[utoipa::path(get, path = "/api/v1/fences/{revision}", params(("revision" = u64, Path), FenceWaitQuery), responses((status = 200, body = Fence)))]
 pub(super) async fn fence(
-    State(rest): State<Rest>,
-    Program(caller): Program,
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
     Path(revision): Path<u64>,
-    Query(Wait { wait }): Query<Wait>,
+    Query(FenceWaitQuery { wait }): Query<FenceWaitQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let updates = ask(caller, v1::FenceRequest { revision }, |request| rest.api.fence(request)).await?;
+    let updates = call_as(caller, v1::FenceRequest { revision }, |request| rest.api.fence(request)).await?;
     let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if accepted.contains("text/event-stream") {
         return Ok(Sse::new(updates.map(event)).keep_alive(KeepAlive::default()).into_response());
@@ -64,7 +64,8 @@ async fn last(
     mut updates: impl Stream<Item = Result<v1::FenceUpdate, Status>> + Unpin,
     end: Instant,
 ) -> Result<Fence, Problem> {
-    let mut last = updates.next().await.ok_or_else(|| Status::unavailable("this replica is shutting down"))??;
+    let mut last =
+        updates.next().await.ok_or_else(|| Status::unavailable("this replica is shutting down"))??;
     while let Ok(Some(update)) = timeout_at(end, updates.next()).await {
         last = update?;
     }

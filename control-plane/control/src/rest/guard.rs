@@ -20,8 +20,8 @@ use utoipa::IntoParams;
 use utoipa::openapi::path::{Operation, PathItem};
 use utoipa::openapi::{OpenApi, RefOr};
 
-use super::program::Program;
-use super::{Problem, Rest};
+use super::api_client::ApiClient;
+use super::{Problem, RestState};
 
 const DRY_RUN: &str = "dry_run";
 const DRY_RUN_SPELLINGS: [&str; 3] = [DRY_RUN, "dry-run", "dryRun"];
@@ -75,12 +75,12 @@ impl DryRunRoutes {
 
 /// Rejects a mutating request with an unsupported, misspelled or misplaced dry run, or a misspelled tenant.
 pub(super) async fn check(
-    State((rest, routes)): State<(Rest, Arc<DryRunRoutes>)>,
+    State((rest, routes)): State<(RestState, Arc<DryRunRoutes>)>,
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
     if request.headers().contains_key(TENANT_SCOPE) {
-        return Err(Problem::wrong(
+        return Err(Problem::invalid_field(
             TENANT_SCOPE,
             "this is gRPC metadata; add `tenant=NAME` to the query string",
         ));
@@ -90,7 +90,7 @@ pub(super) async fn check(
     }
     let (mut parts, body) = request.into_parts();
     // No body is read for an unauthenticated caller.
-    Program::from_request_parts(&mut parts, &rest).await?;
+    ApiClient::from_request_parts(&mut parts, &rest).await?;
     let is_supported = routes.contains(&parts);
     let remedy = if is_supported {
         "nothing changed; for a dry run, add `dry_run=true` to the query string"
@@ -98,14 +98,14 @@ pub(super) async fn check(
         "nothing changed; this route does not support a dry run"
     };
     if parse_query(parts.uri.query().unwrap_or_default())? && !is_supported {
-        return Err(Problem::wrong(DRY_RUN, remedy));
+        return Err(Problem::invalid_field(DRY_RUN, remedy));
     }
     if let Some(header) = dry_run_header(&parts.headers) {
-        return Err(Problem::wrong(header, remedy));
+        return Err(Problem::invalid_field(header, remedy));
     }
     let body = Bytes::from_request(Request::from_parts(parts.clone(), body), &()).await?;
     if let Some(field) = dry_run_field(&body) {
-        return Err(Problem::wrong(&field, remedy).with_status(StatusCode::UNPROCESSABLE_ENTITY));
+        return Err(Problem::invalid_field(&field, remedy).with_status(StatusCode::UNPROCESSABLE_ENTITY));
     }
     Ok(next.run(Request::from_parts(parts, body.into())).await)
 }
@@ -115,21 +115,24 @@ fn parse_query(query: &str) -> Result<bool, Problem> {
     let mut dry_run = None;
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         if DRY_RUN_SPELLINGS.contains(&&*name) {
-            let value = boolean(&value).ok_or_else(|| Problem::wrong(&name, "use true or false"))?;
+            let value = boolean(&value).ok_or_else(|| Problem::invalid_field(&name, "use true or false"))?;
             if dry_run.replace(value) == Some(!value) {
-                return Err(Problem::wrong(&name, "it is both true and false; specify it once"));
+                return Err(Problem::invalid_field(&name, "it is both true and false; specify it once"));
             }
         } else if resembles_dry_run(&name) {
-            return Err(Problem::wrong(&name, "nothing changed; the parameter is spelled `dry_run`"));
+            return Err(Problem::invalid_field(&name, "nothing changed; the parameter is spelled `dry_run`"));
         } else if name != TENANT && resembles_tenant(&name) {
-            return Err(Problem::wrong(&name, "nothing changed; the parameter is spelled `tenant`"));
+            return Err(Problem::invalid_field(&name, "nothing changed; the parameter is spelled `tenant`"));
         } else if value
             .split(';')
             .skip(1)
             .filter_map(|rest| rest.split_once('='))
             .any(|(name, _)| is_guarded(name))
         {
-            return Err(Problem::wrong(&name, "nothing changed; separate parameters with `&`, not `;`"));
+            return Err(Problem::invalid_field(
+                &name,
+                "nothing changed; separate parameters with `&`, not `;`",
+            ));
         }
     }
     Ok(dry_run.unwrap_or_default())

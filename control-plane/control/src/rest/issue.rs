@@ -10,9 +10,9 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::Problem;
-use super::answer::Ttl;
-use super::post::{Asker, Done, Made, Post};
-use super::program::OfTenant;
+use super::api_client::TenantParameter;
+use super::post::{IdempotentCaller, IdempotentPost, Made, RequestOutcome};
+use super::response::Ttl;
 use super::texts::{CommonNameText, DeviceText, NameText, PemText};
 
 /// The contents of a new certificate.
@@ -39,10 +39,10 @@ pub(super) struct NewCertificate {
 }
 
 /// Issue a certificate.
-#[utoipa::path(post, path = "/api/v1/certificates", params(OfTenant), request_body = NewCertificate, responses((status = 201, body = Made<Issued>)))]
+#[utoipa::path(post, path = "/api/v1/certificates", params(TenantParameter), request_body = NewCertificate, responses((status = 201, body = Made<Issued>)))]
 pub(super) async fn issue_certificate(
-    OfTenant { tenant }: OfTenant,
-    Post(asker, new): Post<NewCertificate>,
+    TenantParameter { tenant }: TenantParameter,
+    IdempotentPost(client, new): IdempotentPost<NewCertificate>,
 ) -> Result<Made<Issued>, Problem> {
     let NewCertificate {
         device: DeviceText(device),
@@ -63,7 +63,7 @@ pub(super) async fn issue_certificate(
                 ttl_ms,
                 subject_alternative_names,
             };
-            asker.ask(message, |request| Certificates::issue(&asker.api, request)).await?
+            client.call(message, |request| Certificates::issue(&client.api, request)).await?
         }
         Some(PemText(csr)) => {
             let message = v1::SignCertificateRequest {
@@ -75,12 +75,12 @@ pub(super) async fn issue_certificate(
                 ttl_ms,
                 subject_alternative_names,
             };
-            asker.ask(message, |request| Certificates::sign(&asker.api, request)).await?
+            client.call(message, |request| Certificates::sign(&client.api, request)).await?
         }
     };
     match done {
-        Done::Now(answer) => Issued::new(answer).map(Made::now).ok_or_else(Problem::gone),
-        Done::Before(outcome) => issued_before(&asker, outcome).await,
+        RequestOutcome::Applied(answer) => Issued::new(answer).map(Made::applied).ok_or_else(Problem::gone),
+        RequestOutcome::Repeated(outcome) => issued_before(&client, outcome).await,
     }
 }
 
@@ -95,42 +95,42 @@ pub(super) struct ForeignCertificate {
 }
 
 /// Register an existing certificate, which may be self-signed.
-#[utoipa::path(post, path = "/api/v1/certificates/register", params(OfTenant), request_body = ForeignCertificate, responses((status = 201, body = Made<Issued>)))]
+#[utoipa::path(post, path = "/api/v1/certificates/register", params(TenantParameter), request_body = ForeignCertificate, responses((status = 201, body = Made<Issued>)))]
 pub(super) async fn register_certificate(
-    OfTenant { tenant }: OfTenant,
-    Post(asker, new): Post<ForeignCertificate>,
+    TenantParameter { tenant }: TenantParameter,
+    IdempotentPost(client, new): IdempotentPost<ForeignCertificate>,
 ) -> Result<Made<Issued>, Problem> {
     let ForeignCertificate { device: DeviceText(device), certificate: PemText(certificate) } = new;
     let message = v1::RegisterCertificateRequest { tenant, device, certificate: certificate.into() };
-    match asker.ask(message, |request| Certificates::register(&asker.api, request)).await? {
-        Done::Now(answer) => Issued::registered(answer).map(Made::now),
-        Done::Before(outcome) => {
-            let certificate = Some(certificate_before(&asker, outcome).await?);
+    match client.call(message, |request| Certificates::register(&client.api, request)).await? {
+        RequestOutcome::Applied(answer) => Issued::registered(answer).map(Made::applied),
+        RequestOutcome::Repeated(outcome) => {
+            let certificate = Some(certificate_before(&client, outcome).await?);
             let answer = v1::RegisterCertificateResponse { certificate, revision: outcome.revision.0 };
-            Issued::registered(answer).map(Made::before)
+            Issued::registered(answer).map(Made::repeated)
         }
     }
     .ok_or_else(Problem::gone)
 }
 
 /// The certificate of an earlier request.
-async fn certificate_before(asker: &Asker, outcome: Outcome) -> Result<v1::Certificate, Problem> {
+async fn certificate_before(client: &IdempotentCaller, outcome: Outcome) -> Result<v1::Certificate, Problem> {
     let id = outcome.certificate.ok_or_else(Problem::gone)?.to_string();
     let selector = v1::Selector { selector: Some(Selector::CertificateId(id)) };
-    asker.look_up(selector, |request| Certificates::show(&asker.api, request)).await
+    client.look_up(selector, |request| Certificates::show(&client.api, request)).await
 }
 
 /// Returns the certificate of an earlier request with its authority's certificate, but without its key.
-async fn issued_before(asker: &Asker, outcome: Outcome) -> Result<Made<Issued>, Problem> {
-    let certificate = certificate_before(asker, outcome).await?;
+async fn issued_before(client: &IdempotentCaller, outcome: Outcome) -> Result<Made<Issued>, Problem> {
+    let certificate = certificate_before(client, outcome).await?;
     let (tenant, name) = (certificate.tenant.clone(), certificate.authority.clone());
     let root =
-        asker.look_up(v1::AuthorityName { tenant, name }, |request| Authorities::root(&asker.api, request));
+        client.look_up(v1::AuthorityName { tenant, name }, |request| Authorities::root(&client.api, request));
     let answer = v1::IssueCertificateResponse {
         chain: vec![certificate.der.clone(), root.await?.certificate],
         certificate: Some(certificate),
         revision: outcome.revision.0,
         ..Default::default()
     };
-    Issued::new(answer).map(Made::before).ok_or_else(Problem::gone)
+    Issued::new(answer).map(Made::repeated).ok_or_else(Problem::gone)
 }

@@ -18,27 +18,27 @@ use serde::Deserialize;
 use tonic::Status;
 use utoipa::{IntoParams, ToSchema};
 
-use super::answer::{Body, Query};
+use super::api_client::{ApiClient, TenantParameter};
 use super::post::IDEMPOTENCY_KEY;
-use super::program::{OfTenant, Program};
-use super::{Answer, Problem, Rest};
-use crate::api::ask;
+use super::response::{Body, Query};
+use super::{JsonResult, Problem, RestState};
+use crate::api::call_as;
 use crate::error::Error;
 
 /// The keep-alive interval. It detects a disconnected follower, which frees its slot.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct Followed {
+pub(super) struct FollowQuery {
     /// Follow all messages that this device publishes.
     device: Option<String>,
     /// Follow all messages that match this topic filter, such as `site/+/state`.
     filter: Option<String>,
 }
 
-impl Followed {
-    fn of(self, tenant: String) -> Result<v1::FollowRequest, Error> {
+impl FollowQuery {
+    fn into_request(self, tenant: String) -> Result<v1::FollowRequest, Error> {
         let of = match (self.device, self.filter) {
             (Some(device), None) => Of::Device(device),
             (None, Some(filter)) => Of::Filter(filter),
@@ -55,16 +55,16 @@ impl Followed {
 ///
 /// Each message is a `message` event. A `nodes` event comes first, and names the broker nodes whose clients
 /// are not followed. A `left_out` event counts the messages dropped by the rate limit.
-#[utoipa::path(get, path = "/api/v1/messages", params(OfTenant, Followed),
+#[utoipa::path(get, path = "/api/v1/messages", params(TenantParameter, FollowQuery),
     responses((status = 200, body = FollowedMessage, content_type = "text/event-stream")))]
 pub(super) async fn follow(
-    State(rest): State<Rest>,
-    Program(caller): Program,
-    OfTenant { tenant }: OfTenant,
-    Query(followed): Query<Followed>,
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    TenantParameter { tenant }: TenantParameter,
+    Query(followed): Query<FollowQuery>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
-    let updates = ask(caller, followed.of(tenant)?, |request| rest.api.follow(request)).await?;
-    Ok(Sse::new(updates.map(event)).keep_alive(KeepAlive::new().interval(SIGN_OF_LIFE)))
+    let updates = call_as(caller, followed.into_request(tenant)?, |request| rest.api.follow(request)).await?;
+    Ok(Sse::new(updates.map(event)).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL)))
 }
 
 fn event(update: Result<v1::FollowUpdate, Status>) -> Result<Event, Infallible> {
@@ -118,26 +118,26 @@ impl NewMessage {
 /// Publish a message as a client of the tenant would.
 ///
 /// The response is sent once the message is accepted.
-#[utoipa::path(post, path = "/api/v1/messages", params(OfTenant), request_body = NewMessage,
+#[utoipa::path(post, path = "/api/v1/messages", params(TenantParameter), request_body = NewMessage,
     responses((status = 200, body = PublishedMessage)))]
 pub(super) async fn publish(
-    State(rest): State<Rest>,
-    Program(caller): Program,
-    OfTenant { tenant }: OfTenant,
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    TenantParameter { tenant }: TenantParameter,
     headers: HeaderMap,
     Body(mut message): Body<NewMessage>,
-) -> Answer<PublishedMessage> {
+) -> JsonResult<PublishedMessage> {
     if headers.contains_key(IDEMPOTENCY_KEY) {
-        return Err(Problem::wrong(
-            IDEMPOTENCY_KEY,
-            "omit it, because publishing is not idempotent",
-        ));
+        return Err(Problem::invalid_field(IDEMPOTENCY_KEY, "omit it, because publishing is not idempotent"));
     }
     if message.tenant.as_ref().is_some_and(|named| *named != tenant) {
-        return Err(Problem::wrong("tenant", "nothing was published; put the tenant in the query string"));
+        return Err(Problem::invalid_field(
+            "tenant",
+            "nothing was published; put the tenant in the query string",
+        ));
     }
     let payload = message.payload()?.into();
     let NewMessage { topic, qos, retain, .. } = message;
     let request = v1::PublishRequest { tenant, topic, payload, qos, retain };
-    Ok(Json(ask(caller, request, |request| rest.api.publish(request)).await?.into()))
+    Ok(Json(call_as(caller, request, |request| rest.api.publish(request)).await?.into()))
 }

@@ -2,13 +2,13 @@
 //!
 //! It returns the JSON of `revoqctl --output json`, and makes no decisions of its own.
 
-mod access;
-mod answer;
+mod api_client;
+mod api_tokens;
 mod authorities;
 mod create;
 #[expect(unused_qualifications, reason = "in code that utoipa generates for the parameters")]
 mod credentials;
-mod document;
+mod etags;
 #[expect(unused_qualifications, reason = "in code that utoipa generates for the parameters")]
 mod fences;
 mod guard;
@@ -17,17 +17,17 @@ mod issue;
 mod messages;
 #[expect(unused_qualifications, reason = "in code that utoipa generates for the parameters")]
 mod observed;
+mod openapi;
 mod policies;
 mod post;
 mod problem;
-mod program;
+mod response;
 mod settings;
 mod states;
-mod tags;
 mod texts;
 mod transitions;
 
-pub(crate) use access::{Role, remove_program};
+pub(crate) use api_tokens::{Role, remove_api_token};
 pub(crate) use states::Reason;
 
 use std::sync::Arc;
@@ -41,25 +41,25 @@ use axum::routing::get;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use crate::access::Access;
+use crate::access::AccessControl;
 use crate::api::Api;
 use crate::metrics::Metrics;
-use answer::Answer;
 use problem::Problem;
+use response::JsonResult;
 
 /// The size limit of a request body. The largest body holds a certificate.
 const BODY_BYTES_MAX: usize = 256 * 1024;
 
 /// The handlers' shared state.
 #[derive(Clone)]
-pub(crate) struct Rest {
+pub(crate) struct RestState {
     pub(crate) api: Api,
-    pub(crate) access: Arc<Access>,
+    pub(crate) access: Arc<AccessControl>,
     pub(crate) metrics: Arc<Metrics>,
 }
 
-pub(crate) fn router(rest: Rest) -> Router {
-    let (router, document) = OpenApiRouter::with_openapi(document::begin())
+pub(crate) fn router(rest: RestState) -> Router {
+    let (router, document) = OpenApiRouter::with_openapi(openapi::base_document())
         .routes(routes!(observed::status))
         .routes(routes!(observed::sessions))
         .routes(routes!(observed::refusals))
@@ -88,8 +88,8 @@ pub(crate) fn router(rest: Rest) -> Router {
         .routes(routes!(authorities::create_authority))
         .routes(routes!(authorities::trust_authority))
         .routes(routes!(authorities::put_registration))
-        .routes(routes!(access::programs, access::create_access))
-        .routes(routes!(access::remove_access))
+        .routes(routes!(api_tokens::programs, api_tokens::create_access))
+        .routes(routes!(api_tokens::remove_access))
         .routes(routes!(policies::policies, policies::apply_policy))
         .routes(routes!(policies::policy, policies::delete_policy))
         .routes(routes!(policies::attach_policy))
@@ -97,10 +97,10 @@ pub(crate) fn router(rest: Rest) -> Router {
         .routes(routes!(settings::settings))
         .routes(routes!(settings::setting, settings::put_setting, settings::delete_setting))
         .routes(routes!(messages::follow, messages::publish))
-        .layer(middleware::from_fn(tags::add))
+        .layer(middleware::from_fn(etags::add))
         .split_for_parts();
     let dry_run_routes = Arc::new(guard::DryRunRoutes::of(&document));
-    let document = Arc::new(document::complete(document));
+    let document = Arc::new(openapi::complete(document));
     let described = move || async move { axum::Json(document) };
     router
         .route_layer(middleware::from_fn_with_state((rest.clone(), dry_run_routes), guard::check))
@@ -111,12 +111,12 @@ pub(crate) fn router(rest: Rest) -> Router {
         })
         .fallback(async || Problem::not_found("there is no such path; see /api/v1/openapi.json"))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .layer(middleware::from_fn(seal))
+        .layer(middleware::from_fn(add_security_headers))
         .with_state(rest)
 }
 
 /// Disables caching and content sniffing for every response.
-async fn seal(request: Request, next: Next) -> Response {
+async fn add_security_headers(request: Request, next: Next) -> Response {
     let mut response = next.run(request).await;
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -9,15 +9,18 @@ use revoq_view::{Administrator, AuditEntry, List, Refusal, SessionList, Status};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::answer::{Page, Position, Query, UpTo};
-use super::program::Program;
-use super::{Answer, Rest};
-use crate::api::ask;
+use super::api_client::ApiClient;
+use super::response::{BoundedU32, LogPosition, Page, Query};
+use super::{JsonResult, RestState};
+use crate::api::call_as;
 
 /// Get the status of the cluster and its nodes.
 #[utoipa::path(get, path = "/api/v1/status", responses((status = 200, body = Status)))]
-pub(super) async fn status(State(rest): State<Rest>, Program(caller): Program) -> Answer<Status> {
-    let answer = ask(caller, v1::ClusterStatusRequest {}, |request| rest.api.status(request)).await?;
+pub(super) async fn status(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+) -> JsonResult<Status> {
+    let answer = call_as(caller, v1::ClusterStatusRequest {}, |request| rest.api.status(request)).await?;
     Ok(Json(answer.into()))
 }
 
@@ -30,18 +33,18 @@ pub(super) struct SessionsQuery {
     /// The maximum number of results. 0 selects the default, 100.
     #[serde(default)]
     #[param(value_type = u32, maximum = 10000)]
-    limit: UpTo<10000>,
+    limit: BoundedU32<10000>,
 }
 
 /// List connected clients.
 #[utoipa::path(get, path = "/api/v1/sessions", params(SessionsQuery), responses((status = 200, body = SessionList)))]
 pub(super) async fn sessions(
-    State(rest): State<Rest>,
-    Program(caller): Program,
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
     Query(SessionsQuery { client_id, limit }): Query<SessionsQuery>,
-) -> Answer<SessionList> {
+) -> JsonResult<SessionList> {
     let message = v1::ListSessionsRequest { selector: None, client_id, limit: limit.0 };
-    let answer = ask(caller, message, |request| v1::sessions_server::Sessions::list(&rest.api, request));
+    let answer = call_as(caller, message, |request| v1::sessions_server::Sessions::list(&rest.api, request));
     Ok(Json(answer.await?.into()))
 }
 
@@ -51,18 +54,19 @@ pub(super) struct RefusalsQuery {
     /// The maximum number of results per broker node. 0 selects the default, 20.
     #[serde(default)]
     #[param(value_type = u32, maximum = 500)]
-    limit: UpTo<500>,
+    limit: BoundedU32<500>,
 }
 
 /// List refused clients with the cause, newest first.
 #[utoipa::path(get, path = "/api/v1/refusals", params(RefusalsQuery), responses((status = 200, body = List<Refusal>)))]
 pub(super) async fn refusals(
-    State(rest): State<Rest>,
-    Program(caller): Program,
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
     Query(RefusalsQuery { limit }): Query<RefusalsQuery>,
-) -> Answer<List<Refusal>> {
+) -> JsonResult<List<Refusal>> {
     let answer =
-        ask(caller, v1::ListRefusalsRequest { limit: limit.0 }, |request| rest.api.refused(request)).await?;
+        call_as(caller, v1::ListRefusalsRequest { limit: limit.0 }, |request| rest.api.refused(request))
+            .await?;
     let items = answer.refusals.into_iter().map(Refusal::from).collect();
     Ok(Json(List { revision: None, items }))
 }
@@ -77,22 +81,23 @@ pub(super) struct AuditQuery {
     /// The maximum number of results. 0 selects the default, 100.
     #[serde(default)]
     #[param(value_type = u32, maximum = 1000)]
-    limit: UpTo<1000>,
+    limit: BoundedU32<1000>,
     /// The `next` value of the previous page.
     #[serde(default)]
     #[param(value_type = u64)]
-    cursor: Position,
+    cursor: LogPosition,
 }
 
 /// List audit log entries, oldest first.
 #[utoipa::path(get, path = "/api/v1/audit", params(AuditQuery), responses((status = 200, body = Page<AuditEntry>)))]
 pub(super) async fn audit(
-    State(rest): State<Rest>,
-    Program(caller): Program,
-    Query(AuditQuery { tenant, limit, cursor: Position(cursor) }): Query<AuditQuery>,
-) -> Answer<Page<AuditEntry>> {
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    Query(AuditQuery { tenant, limit, cursor: LogPosition(cursor) }): Query<AuditQuery>,
+) -> JsonResult<Page<AuditEntry>> {
     let message = v1::ListAuditRequest { after: cursor, page_size: limit.0, tenant };
-    let answer = ask(caller, message, |request| v1::audit_server::Audit::list(&rest.api, request)).await?;
+    let answer =
+        call_as(caller, message, |request| v1::audit_server::Audit::list(&rest.api, request)).await?;
     let next = if answer.until < answer.last { answer.until.to_string() } else { String::new() };
     Ok(Json(Page::new(answer.revision, answer.entries, next)))
 }
@@ -100,11 +105,11 @@ pub(super) async fn audit(
 /// List administrators and API tokens.
 #[utoipa::path(get, path = "/api/v1/administrators", responses((status = 200, body = List<Administrator>)))]
 pub(super) async fn administrators(
-    State(rest): State<Rest>,
-    Program(caller): Program,
-) -> Answer<List<Administrator>> {
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+) -> JsonResult<List<Administrator>> {
     let message = v1::ListAdministratorsRequest {};
     let list = |request| v1::administrators_server::Administrators::list(&rest.api, request);
-    let answer = ask(caller, message, list).await?;
+    let answer = call_as(caller, message, list).await?;
     Ok(Json(List::new(answer.revision, answer.administrators)))
 }

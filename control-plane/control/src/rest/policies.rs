@@ -8,35 +8,35 @@ use revoq_view::{Change, Clients, List, Policy};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use super::answer::Path;
-use super::post::{Made, Post};
-use super::program::{OfTenant, Program};
+use super::api_client::{ApiClient, TenantParameter};
+use super::post::{IdempotentPost, Made};
+use super::response::Path;
 use super::texts::NameText;
-use super::{Answer, Problem, Rest};
-use crate::api::ask;
+use super::{JsonResult, Problem, RestState};
+use crate::api::call_as;
 
 /// List a tenant's policies, each with its first attachments.
-#[utoipa::path(get, path = "/api/v1/policies", params(OfTenant), responses((status = 200, body = List<Policy>)))]
+#[utoipa::path(get, path = "/api/v1/policies", params(TenantParameter), responses((status = 200, body = List<Policy>)))]
 pub(super) async fn policies(
-    State(rest): State<Rest>,
-    Program(caller): Program,
-    OfTenant { tenant }: OfTenant,
-) -> Answer<List<Policy>> {
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    TenantParameter { tenant }: TenantParameter,
+) -> JsonResult<List<Policy>> {
     let message = v1::ListPoliciesRequest { tenant };
-    let answer = ask(caller, message, |request| Policies::list(&rest.api, request)).await?;
+    let answer = call_as(caller, message, |request| Policies::list(&rest.api, request)).await?;
     Ok(Json(List::new(answer.revision, answer.policies)))
 }
 
 /// Get a policy with all its attachments.
-#[utoipa::path(get, path = "/api/v1/policies/{name}", params(("name" = inline(NameText), Path), OfTenant), responses((status = 200, body = Policy)))]
+#[utoipa::path(get, path = "/api/v1/policies/{name}", params(("name" = inline(NameText), Path), TenantParameter), responses((status = 200, body = Policy)))]
 pub(super) async fn policy(
-    State(rest): State<Rest>,
-    Program(caller): Program,
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
     Path(name): Path<String>,
-    OfTenant { tenant }: OfTenant,
-) -> Answer<Policy> {
+    TenantParameter { tenant }: TenantParameter,
+) -> JsonResult<Policy> {
     let message = v1::PolicyName { tenant, name };
-    Ok(Json(ask(caller, message, |request| Policies::show(&rest.api, request)).await?.into()))
+    Ok(Json(call_as(caller, message, |request| Policies::show(&rest.api, request)).await?.into()))
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -61,10 +61,12 @@ struct Beside {
 }
 
 /// Create a policy, or replace the statements of an existing one.
-#[utoipa::path(post, path = "/api/v1/policies", params(OfTenant), request_body = NewPolicy, responses((status = 201, body = Made<Change>)))]
+#[utoipa::path(post, path = "/api/v1/policies", params(TenantParameter), request_body = NewPolicy, responses((status = 201, body = Made<Change>)))]
 pub(super) async fn apply_policy(
-    OfTenant { tenant }: OfTenant,
-    Post(asker, NewPolicy { name: NameText(name), text, clients, beside }): Post<NewPolicy>,
+    TenantParameter { tenant }: TenantParameter,
+    IdempotentPost(client, NewPolicy { name: NameText(name), text, clients, beside }): IdempotentPost<
+        NewPolicy,
+    >,
 ) -> Result<Made<Change>, Problem> {
     let clients = clients.map(wire).transpose()?;
     let beside = beside.map(|Beside { policy: NameText(policy), clients }| {
@@ -72,43 +74,43 @@ pub(super) async fn apply_policy(
     });
     let policy = Some(v1::Policy { tenant, name, text });
     let message = v1::ApplyPolicyRequest { policy, clients, beside: beside.transpose()? };
-    asker.change(message, |request| Policies::apply(&asker.api, request)).await
+    client.change(message, |request| Policies::apply(&client.api, request)).await
 }
 
 fn wire(clients: Clients) -> Result<v1::PolicyClients, Problem> {
-    clients.try_into().map_err(|remedy: &str| Problem::wrong("clients", remedy))
+    clients.try_into().map_err(|remedy: &str| Problem::invalid_field("clients", remedy))
 }
 
 /// Attach a policy to clients.
-#[utoipa::path(post, path = "/api/v1/policies/{name}/attach", params(("name" = inline(NameText), Path), OfTenant), request_body = Clients, responses((status = 200, body = Made<Change>)))]
+#[utoipa::path(post, path = "/api/v1/policies/{name}/attach", params(("name" = inline(NameText), Path), TenantParameter), request_body = Clients, responses((status = 200, body = Made<Change>)))]
 pub(super) async fn attach_policy(
     Path(policy): Path<String>,
-    OfTenant { tenant }: OfTenant,
-    Post(asker, clients): Post<Clients>,
-) -> Answer<Made<Change>> {
+    TenantParameter { tenant }: TenantParameter,
+    IdempotentPost(client, clients): IdempotentPost<Clients>,
+) -> JsonResult<Made<Change>> {
     let message = v1::AttachPolicyRequest { tenant, policy, clients: Some(wire(clients)?), detach: false };
-    asker.change(message, |request| Policies::attach(&asker.api, request)).await.map(Json)
+    client.change(message, |request| Policies::attach(&client.api, request)).await.map(Json)
 }
 
 /// Detach a policy from clients. If no policy remains attached in the tenant, its clients are unrestricted.
-#[utoipa::path(post, path = "/api/v1/policies/{name}/detach", params(("name" = inline(NameText), Path), OfTenant), request_body = Clients, responses((status = 200, body = Made<Change>)))]
+#[utoipa::path(post, path = "/api/v1/policies/{name}/detach", params(("name" = inline(NameText), Path), TenantParameter), request_body = Clients, responses((status = 200, body = Made<Change>)))]
 pub(super) async fn detach_policy(
     Path(policy): Path<String>,
-    OfTenant { tenant }: OfTenant,
-    Post(asker, clients): Post<Clients>,
-) -> Answer<Made<Change>> {
+    TenantParameter { tenant }: TenantParameter,
+    IdempotentPost(client, clients): IdempotentPost<Clients>,
+) -> JsonResult<Made<Change>> {
     let message = v1::AttachPolicyRequest { tenant, policy, clients: Some(wire(clients)?), detach: true };
-    asker.change(message, |request| Policies::attach(&asker.api, request)).await.map(Json)
+    client.change(message, |request| Policies::attach(&client.api, request)).await.map(Json)
 }
 
 /// Delete a policy. If no policy remains attached in the tenant, its clients are unrestricted.
-#[utoipa::path(delete, path = "/api/v1/policies/{name}", params(("name" = inline(NameText), Path), OfTenant), responses((status = 200, body = Change)))]
+#[utoipa::path(delete, path = "/api/v1/policies/{name}", params(("name" = inline(NameText), Path), TenantParameter), responses((status = 200, body = Change)))]
 pub(super) async fn delete_policy(
-    State(rest): State<Rest>,
-    Program(caller): Program,
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
     Path(name): Path<String>,
-    OfTenant { tenant }: OfTenant,
-) -> Answer<Change> {
+    TenantParameter { tenant }: TenantParameter,
+) -> JsonResult<Change> {
     let message = v1::PolicyName { tenant, name };
-    Ok(Json(ask(caller, message, |request| Policies::delete(&rest.api, request)).await?.into()))
+    Ok(Json(call_as(caller, message, |request| Policies::delete(&rest.api, request)).await?.into()))
 }

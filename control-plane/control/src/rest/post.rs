@@ -13,11 +13,11 @@ use serde::de::DeserializeOwned;
 use tonic::{Request, Status};
 use utoipa::ToSchema;
 
-use super::answer::Body;
-use super::program::Program;
-use super::{Problem, Rest};
+use super::api_client::ApiClient;
+use super::response::Body;
+use super::{Problem, RestState};
 use crate::access::Caller;
-use crate::api::{Api, ask, request};
+use crate::api::{Api, call_as, request};
 use crate::status::repeated;
 
 /// The header that identifies retries of the same request.
@@ -26,31 +26,31 @@ pub(super) const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
 pub(super) const IDEMPOTENCY_KEY_MAX: usize = 255;
 
 /// The caller and the body of a POST request.
-pub(super) struct Post<T>(pub(super) Asker, pub(super) T);
+pub(super) struct IdempotentPost<T>(pub(super) IdempotentCaller, pub(super) T);
 
 /// A caller, and the services for its request.
-pub(super) struct Asker {
+pub(super) struct IdempotentCaller {
     pub(super) api: Api,
     caller: Caller,
 }
 
-impl<T: DeserializeOwned> FromRequest<Rest> for Post<T> {
+impl<T: DeserializeOwned> FromRequest<RestState> for IdempotentPost<T> {
     type Rejection = Problem;
 
-    async fn from_request(request: HttpRequest, rest: &Rest) -> Result<Post<T>, Problem> {
+    async fn from_request(request: HttpRequest, rest: &RestState) -> Result<IdempotentPost<T>, Problem> {
         let (mut parts, body) = request.into_parts();
-        let Program(caller) = Program::from_request_parts(&mut parts, rest).await?;
+        let ApiClient(caller) = ApiClient::from_request_parts(&mut parts, rest).await?;
         let key = idempotency_key(&parts.headers)?;
         let bytes = Bytes::from_request(HttpRequest::from_parts(parts.clone(), body), rest).await?;
         let api = match key {
             None => rest.api.clone(),
             Some(key) => {
-                let said = [parts.uri.to_string().as_bytes(), &bytes].join(&b'\n');
-                rest.api.once(&caller, &key, &said)
+                let request_bytes = [parts.uri.to_string().as_bytes(), &bytes].join(&b'\n');
+                rest.api.with_idempotency_key(&caller, &key, &request_bytes)
             }
         };
         let Body(body) = Body::from_request(HttpRequest::from_parts(parts, bytes.into()), rest).await?;
-        Ok(Post(Asker { api, caller }, body))
+        Ok(IdempotentPost(IdempotentCaller { api, caller }, body))
     }
 }
 
@@ -58,34 +58,37 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     let Some(value) = headers.get(IDEMPOTENCY_KEY) else { return Ok(None) };
     let is_key = |key: &&str| (1..=IDEMPOTENCY_KEY_MAX).contains(&key.len());
     let key = value.to_str().ok().filter(is_key).ok_or_else(|| {
-        Problem::wrong(IDEMPOTENCY_KEY, format!("use 1 to {IDEMPOTENCY_KEY_MAX} printable ASCII characters"))
+        Problem::invalid_field(
+            IDEMPOTENCY_KEY,
+            format!("use 1 to {IDEMPOTENCY_KEY_MAX} printable ASCII characters"),
+        )
     })?;
     Ok(Some(key.to_owned()))
 }
 
 /// The result of a request that may be a retry.
-pub(super) enum Done<T> {
-    Now(T),
+pub(super) enum RequestOutcome<T> {
+    Applied(T),
     /// An earlier request with the same key made the change.
-    Before(Outcome),
+    Repeated(Outcome),
 }
 
-impl Asker {
+impl IdempotentCaller {
     /// Calls a service, unless an earlier request with the same key has already made the change.
-    pub(super) async fn ask<M, T, F>(
+    pub(super) async fn call<M, T, F>(
         &self,
         message: M,
         service: impl FnOnce(Request<M>) -> F,
-    ) -> Result<Done<T>, Problem>
+    ) -> Result<RequestOutcome<T>, Problem>
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
-        if let Some(outcome) = self.api.before().await? {
-            return Ok(Done::Before(outcome));
+        if let Some(outcome) = self.api.previous_outcome().await? {
+            return Ok(RequestOutcome::Repeated(outcome));
         }
         match service(request(self.caller.clone(), message)).await {
-            Ok(answer) => Ok(Done::Now(answer.into_inner())),
-            Err(status) => repeated(&status).map(Done::Before).ok_or_else(|| status.into()),
+            Ok(answer) => Ok(RequestOutcome::Applied(answer.into_inner())),
+            Err(status) => repeated(&status).map(RequestOutcome::Repeated).ok_or_else(|| status.into()),
         }
     }
 
@@ -98,11 +101,11 @@ impl Asker {
     where
         F: Future<Output = Result<tonic::Response<v1::ChangeResponse>, Status>>,
     {
-        Ok(match self.ask(message, service).await? {
-            Done::Now(answer) => Made::now(answer.into()),
-            Done::Before(Outcome { revision, .. }) => {
+        Ok(match self.call(message, service).await? {
+            RequestOutcome::Applied(answer) => Made::applied(answer.into()),
+            RequestOutcome::Repeated(Outcome { revision, .. }) => {
                 let answer = v1::ChangeResponse { revision: revision.0, ..Default::default() };
-                Made::before(answer.into())
+                Made::repeated(answer.into())
             }
         })
     }
@@ -116,7 +119,7 @@ impl Asker {
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
-        Ok(ask(self.caller.clone(), message, service).await?)
+        Ok(call_as(self.caller.clone(), message, service).await?)
     }
 }
 
@@ -132,11 +135,11 @@ pub(super) struct Made<T> {
 }
 
 impl<T> Made<T> {
-    pub(super) fn now(made: T) -> Made<T> {
+    pub(super) fn applied(made: T) -> Made<T> {
         Made { made, repeated: false }
     }
 
-    pub(super) fn before(made: T) -> Made<T> {
+    pub(super) fn repeated(made: T) -> Made<T> {
         Made { made, repeated: true }
     }
 }

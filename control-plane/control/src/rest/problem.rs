@@ -9,7 +9,7 @@ use tonic::Status;
 use utoipa::ToSchema;
 
 use crate::error::Error;
-use crate::status::{FIELD, REMEDY, http_code, said};
+use crate::status::{FIELD, REMEDY, http_code, rejection_detail};
 
 /// An error and its remedy.
 #[derive(Debug, Serialize, ToSchema)]
@@ -54,7 +54,7 @@ impl Problem {
     }
 
     /// Returns a 400 for an invalid field.
-    pub(super) fn wrong(field: &str, remedy: impl Into<String>) -> Problem {
+    pub(super) fn invalid_field(field: &str, remedy: impl Into<String>) -> Problem {
         let (field, remedy) = (field.to_owned(), remedy.into());
         let detail = format!("{field} is not valid: {remedy}");
         Problem { field: Some(field), remedy: Some(remedy), ..Problem::new(StatusCode::BAD_REQUEST, detail) }
@@ -72,7 +72,7 @@ impl Problem {
 
 impl From<Status> for Problem {
     fn from(status: Status) -> Problem {
-        let [field, remedy] = [FIELD, REMEDY].map(|key| said(&status, key));
+        let [field, remedy] = [FIELD, REMEDY].map(|key| rejection_detail(&status, key));
         Problem {
             field,
             remedy,

@@ -10,34 +10,37 @@ use serde::{Deserialize, Serialize};
 use tonic::Code;
 use utoipa::ToSchema;
 
-use super::answer::{Body, Path};
+use super::api_client::ApiClient;
 use super::guard::DryRun;
-use super::program::Program;
-use super::{Answer, Problem, Rest, tags};
+use super::response::{Body, Path};
+use super::{JsonResult, Problem, RestState, etags};
 use crate::access::Caller;
-use crate::api::ask;
+use crate::api::call_as;
 
 /// List the cluster's settings.
 #[utoipa::path(get, path = "/api/v1/settings", responses((status = 200, body = List<Setting>)))]
-pub(super) async fn settings(State(rest): State<Rest>, Program(caller): Program) -> Answer<List<Setting>> {
+pub(super) async fn settings(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+) -> JsonResult<List<Setting>> {
     let answer =
-        ask(caller, v1::ListSettingsRequest {}, |request| Settings::list(&rest.api, request)).await?;
+        call_as(caller, v1::ListSettingsRequest {}, |request| Settings::list(&rest.api, request)).await?;
     Ok(Json(List::new(answer.revision, answer.settings)))
 }
 
 /// Get a setting.
 #[utoipa::path(get, path = "/api/v1/settings/{key}", params(("key" = String, Path)), responses((status = 200, body = Setting)))]
 pub(super) async fn setting(
-    State(rest): State<Rest>,
-    Program(caller): Program,
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
     Path(key): Path<String>,
-) -> Answer<Setting> {
+) -> JsonResult<Setting> {
     find(&rest, caller, &key).await.map(Json)
 }
 
-async fn find(rest: &Rest, caller: Caller, key: &str) -> Result<Setting, Problem> {
+async fn find(rest: &RestState, caller: Caller, key: &str) -> Result<Setting, Problem> {
     let answer =
-        ask(caller, v1::ListSettingsRequest {}, |request| Settings::list(&rest.api, request)).await?;
+        call_as(caller, v1::ListSettingsRequest {}, |request| Settings::list(&rest.api, request)).await?;
     let found = answer.settings.into_iter().find(|setting| setting.key == key);
     found
         .map(Setting::from)
@@ -71,15 +74,15 @@ pub(super) struct SettingDryRun {
 /// Change a setting.
 #[utoipa::path(put, path = "/api/v1/settings/{key}", params(("key" = String, Path), DryRun, ("If-Match" = Option<String>, Header, description = "The `ETag` from an earlier read. If the setting has changed since, the response is 412")), request_body = PutSetting, responses((status = 200, body = SettingResult)))]
 pub(super) async fn put_setting(
-    State(rest): State<Rest>,
-    Program(caller): Program,
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
     Path(key): Path<String>,
     DryRun { dry_run }: DryRun,
     headers: HeaderMap,
     Body(PutSetting { value }): Body<PutSetting>,
-) -> Answer<SettingResult> {
+) -> JsonResult<SettingResult> {
     if value.is_empty() {
-        return Err(Problem::wrong("value", "it is empty; to restore the default, use DELETE"));
+        return Err(Problem::invalid_field("value", "it is empty; to restore the default, use DELETE"));
     }
     set(&rest, caller, &headers, key, value, dry_run).await
 }
@@ -87,23 +90,23 @@ pub(super) async fn put_setting(
 /// Reset a setting to its default.
 #[utoipa::path(delete, path = "/api/v1/settings/{key}", params(("key" = String, Path), DryRun, ("If-Match" = Option<String>, Header, description = "The `ETag` from an earlier read. If the setting has changed since, the response is 412")), responses((status = 200, body = SettingResult)))]
 pub(super) async fn delete_setting(
-    State(rest): State<Rest>,
-    Program(caller): Program,
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
     Path(key): Path<String>,
     DryRun { dry_run }: DryRun,
     headers: HeaderMap,
-) -> Answer<SettingResult> {
+) -> JsonResult<SettingResult> {
     set(&rest, caller, &headers, key, String::new(), dry_run).await
 }
 
 async fn set(
-    rest: &Rest,
+    rest: &RestState,
     caller: Caller,
     headers: &HeaderMap,
     key: String,
     value: String,
     dry_run: bool,
-) -> Answer<SettingResult> {
+) -> JsonResult<SettingResult> {
     let changed = || {
         let text = "the setting no longer matches `If-Match`; read it again";
         Problem::new(StatusCode::PRECONDITION_FAILED, text)
@@ -111,20 +114,20 @@ async fn set(
     let mut before = None;
     if headers.contains_key(header::IF_MATCH) {
         let setting = find(rest, caller.clone(), &key).await?;
-        let tag = tags::tag(&serde_json::to_vec(&setting).expect("views have string keys"));
-        if !tags::names(headers, header::IF_MATCH, &tag) {
+        let tag = etags::tag(&serde_json::to_vec(&setting).expect("views have string keys"));
+        if !etags::header_matches(headers, header::IF_MATCH, &tag) {
             return Err(changed());
         }
         before = Some(setting.value);
     }
     if dry_run {
         let message = v1::RehearseSettingRequest { key, value, limit: 0 };
-        let cut = ask(caller, message, |request| Settings::rehearse(&rest.api, request)).await?.into();
+        let cut = call_as(caller, message, |request| Settings::rehearse(&rest.api, request)).await?.into();
         return Ok(Json(SettingResult::DryRun(SettingDryRun { dry_run, cut })));
     }
     let is_conditional = before.is_some();
     let message = v1::SetSettingRequest { key, value, before };
-    match ask(caller, message, |request| Settings::set(&rest.api, request)).await {
+    match call_as(caller, message, |request| Settings::set(&rest.api, request)).await {
         // A concurrent request changed the setting.
         Err(status) if is_conditional && status.code() == Code::FailedPrecondition => Err(changed()),
         answer => Ok(Json(SettingResult::Changed(answer?.into()))),

@@ -6,16 +6,16 @@ use revoq_credentials::{RevocationReason, Transition};
 use revoq_proto::convert::values;
 use revoq_proto::v1;
 use revoq_proto::v1::selector::Selector;
-use revoq_view::{Target, TransitionResult};
+use revoq_view::{CommandTarget, TransitionResult};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use super::answer::{Body, Path};
+use super::api_client::{ApiClient, TenantParameter};
 use super::guard::DryRun;
-use super::program::{OfTenant, Program};
-use super::{Answer, Rest};
+use super::response::{Body, Path};
+use super::{JsonResult, RestState};
 use crate::access::Caller;
-use crate::api::ask;
+use crate::api::call_as;
 use crate::error::Error;
 
 /// The desired state.
@@ -77,15 +77,15 @@ impl From<Reason> for v1::RevocationReason {
 }
 
 /// Change the state of all credentials of a device.
-#[utoipa::path(put, path = "/api/v1/devices/{name}/state", params(("name" = String, Path), OfTenant, DryRun), request_body = PutState, responses((status = 200, body = TransitionResult)))]
+#[utoipa::path(put, path = "/api/v1/devices/{name}/state", params(("name" = String, Path), TenantParameter, DryRun), request_body = PutState, responses((status = 200, body = TransitionResult)))]
 pub(super) async fn put_device_state(
-    State(rest): State<Rest>,
-    Program(caller): Program,
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
     Path(name): Path<String>,
-    OfTenant { tenant }: OfTenant,
+    TenantParameter { tenant }: TenantParameter,
     DryRun { dry_run }: DryRun,
     Body(wanted): Body<PutState>,
-) -> Answer<TransitionResult> {
+) -> JsonResult<TransitionResult> {
     let selector = Selector::Device(v1::DeviceName { tenant, name });
     put_state(&rest, caller, selector, wanted, dry_run).await
 }
@@ -93,25 +93,25 @@ pub(super) async fn put_device_state(
 /// Change the state of a certificate.
 #[utoipa::path(put, path = "/api/v1/certificates/{id}/state", params(("id" = String, Path, pattern = "^[0-9a-f]{32}$"), DryRun), request_body = PutState, responses((status = 200, body = TransitionResult)))]
 pub(super) async fn put_certificate_state(
-    State(rest): State<Rest>,
-    Program(caller): Program,
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
     Path(id): Path<String>,
     DryRun { dry_run }: DryRun,
     Body(wanted): Body<PutState>,
-) -> Answer<TransitionResult> {
+) -> JsonResult<TransitionResult> {
     put_state(&rest, caller, Selector::CertificateId(id), wanted, dry_run).await
 }
 
 /// Change the state of a username's password.
-#[utoipa::path(put, path = "/api/v1/passwords/{username}/state", params(("username" = String, Path), OfTenant, DryRun), request_body = PutState, responses((status = 200, body = TransitionResult)))]
+#[utoipa::path(put, path = "/api/v1/passwords/{username}/state", params(("username" = String, Path), TenantParameter, DryRun), request_body = PutState, responses((status = 200, body = TransitionResult)))]
 pub(super) async fn put_password_state(
-    State(rest): State<Rest>,
-    Program(caller): Program,
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
     Path(username): Path<String>,
-    OfTenant { tenant }: OfTenant,
+    TenantParameter { tenant }: TenantParameter,
     DryRun { dry_run }: DryRun,
     Body(wanted): Body<PutState>,
-) -> Answer<TransitionResult> {
+) -> JsonResult<TransitionResult> {
     let selector = Selector::Password(v1::PasswordName { tenant, username });
     put_state(&rest, caller, selector, wanted, dry_run).await
 }
@@ -119,26 +119,26 @@ pub(super) async fn put_password_state(
 /// Change the state of a device token.
 #[utoipa::path(put, path = "/api/v1/tokens/{id}/state", params(("id" = String, Path, pattern = "^[0-9a-f]{32}$"), DryRun), request_body = PutState, responses((status = 200, body = TransitionResult)))]
 pub(super) async fn put_token_state(
-    State(rest): State<Rest>,
-    Program(caller): Program,
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
     Path(id): Path<String>,
     DryRun { dry_run }: DryRun,
     Body(wanted): Body<PutState>,
-) -> Answer<TransitionResult> {
+) -> JsonResult<TransitionResult> {
     put_state(&rest, caller, Selector::TokenId(id), wanted, dry_run).await
 }
 
 async fn put_state(
-    rest: &Rest,
+    rest: &RestState,
     caller: Caller,
     selector: Selector,
     wanted: PutState,
     dry_run: bool,
-) -> Answer<TransitionResult> {
+) -> JsonResult<TransitionResult> {
     let selector = v1::Selector { selector: Some(selector) };
     let target = revoq_credentials::Selector::try_from(selector.clone()).map_err(Error::from)?.into();
     let (transition, message) = wire(selector, wanted, dry_run);
-    let answer = ask(caller, message, |request| rest.api.ensure_state(request)).await?;
+    let answer = call_as(caller, message, |request| rest.api.ensure_state(request)).await?;
     Ok(Json(result(transition, &target, dry_run, answer)))
 }
 
@@ -167,7 +167,7 @@ pub(super) fn wire(
 /// The response as `revoqctl --output json` prints it.
 pub(super) fn result(
     transition: Transition,
-    target: &Target,
+    target: &CommandTarget,
     dry_run: bool,
     answer: v1::TransitionResponse,
 ) -> TransitionResult {

@@ -3,14 +3,14 @@
 use axum::Json;
 use revoq_credentials::{Issuer, Outcome, Selector, TenantName, x509};
 use revoq_proto::{pem, v1};
-use revoq_view::{IssuerName, Target, Timestamp, TransitionResult};
+use revoq_view::{CommandTarget, IssuerName, Timestamp, TransitionResult};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use super::Answer;
+use super::JsonResult;
+use super::api_client::TenantParameter;
 use super::guard::DryRun;
-use super::post::{Done, Made, Post};
-use super::program::OfTenant;
+use super::post::{IdempotentPost, Made, RequestOutcome};
 use super::states::{PutState, Reason, Wanted, result, wire};
 use super::texts::{DeviceText, IdText, LabelledText, NameText, UsernameText};
 use crate::error::Error;
@@ -75,7 +75,7 @@ struct IssuedBefore {
 }
 
 impl Selected {
-    fn target(self, tenant: &str) -> Result<Target, Error> {
+    fn target(self, tenant: &str) -> Result<CommandTarget, Error> {
         let tenant: TenantName = tenant.parse()?;
         let selector = match self {
             Selected::Certificate(IdText(text)) => match text.parse() {
@@ -83,7 +83,7 @@ impl Selected {
                 Err(_) => Selector::Fingerprint(text.parse()?),
             },
             Selected::Numbered(Numbered { number, issuer: name }) => {
-                return Ok(Target::serial(issuer(&name)?, &number.parse()?));
+                return Ok(CommandTarget::serial(issuer(&name)?, &number.parse()?));
             }
             Selected::Device(DeviceText(name)) => Selector::Device { tenant, name: name.parse()? },
             Selected::Label(LabelledText(label)) => {
@@ -113,27 +113,27 @@ fn issuer(text: &str) -> Result<IssuerName, Error> {
     let wrong = |error: &dyn std::error::Error| Error::invalid("issuer", "PEM", error.to_string());
     let certificate =
         pem::der_or_pem("issuer", pem::CERTIFICATE, text.as_bytes()).map_err(|error| wrong(&error))?;
-    let x509::Parsed { subject, subject_text, .. } =
+    let x509::ParsedCertificate { subject, subject_text, .. } =
         x509::parse(&certificate).map_err(|error| wrong(&error))?;
     Ok(IssuerName { issuer: Issuer::Der(subject), text: subject_text, certificate })
 }
 
 /// Change the state of the credentials that a selector matches.
-#[utoipa::path(post, path = "/api/v1/transitions", params(OfTenant, DryRun), request_body = NewTransition, responses((status = 200, body = Made<TransitionResult>)))]
+#[utoipa::path(post, path = "/api/v1/transitions", params(TenantParameter, DryRun), request_body = NewTransition, responses((status = 200, body = Made<TransitionResult>)))]
 pub(super) async fn transition(
-    OfTenant { tenant }: OfTenant,
+    TenantParameter { tenant }: TenantParameter,
     DryRun { dry_run }: DryRun,
-    Post(asker, new): Post<NewTransition>,
-) -> Answer<Made<TransitionResult>> {
+    IdempotentPost(client, new): IdempotentPost<NewTransition>,
+) -> JsonResult<Made<TransitionResult>> {
     let NewTransition { selector, state, reason, comment } = new;
     let target = selector.target(&tenant)?;
     let (transition, message) = wire(target.wire.clone(), PutState { state, reason, comment }, dry_run);
     let result = |answer| result(transition, &target, dry_run, answer);
-    Ok(Json(match asker.ask(message, |request| asker.api.ensure_state(request)).await? {
-        Done::Now(answer) => Made::now(result(answer)),
-        Done::Before(Outcome { revision, changed: credentials, unchanged, .. }) => {
+    Ok(Json(match client.call(message, |request| client.api.ensure_state(request)).await? {
+        RequestOutcome::Applied(answer) => Made::applied(result(answer)),
+        RequestOutcome::Repeated(Outcome { revision, changed: credentials, unchanged, .. }) => {
             let revision = revision.0;
-            Made::before(result(v1::TransitionResponse {
+            Made::repeated(result(v1::TransitionResponse {
                 revision,
                 credentials,
                 unchanged,

@@ -10,8 +10,8 @@ use zeroize::Zeroizing;
 
 use super::profile::{not_before, seconds};
 use super::{
-    AuthorityProfile, FileSigner, GeneratedKey, Issuing, LeafProfile, PublicKey, San, Signer, Subject, Usage,
-    random_serial, signing,
+    AuthorityProfile, CertificateSubject, GeneratedKey, IssuingAuthority, LeafKeyUsage, LeafProfile,
+    PublicKey, SealedKeySigner, Signer, SubjectAltName, random_serial, signing_error,
 };
 use crate::error::Error;
 
@@ -62,7 +62,7 @@ impl From<NodeKind> for ClusterRole {
 }
 
 /// A request for a certificate from the cluster authority.
-pub(crate) struct NodeRequest<'a> {
+pub(crate) struct ClusterCertificateRequest<'a> {
     pub(crate) role: ClusterRole,
     pub(crate) name: &'a str,
     pub(crate) public_key: PublicKey,
@@ -73,7 +73,7 @@ pub(crate) struct NodeRequest<'a> {
 
 /// The issuing authority of the cluster.
 pub(crate) struct ClusterAuthority {
-    signer: FileSigner,
+    signer: SealedKeySigner,
     root: Vec<u8>,
     issuing: Vec<u8>,
     sealed_key: Vec<u8>,
@@ -81,7 +81,7 @@ pub(crate) struct ClusterAuthority {
 
 impl ClusterAuthority {
     /// Loads the authority from the cluster's replicated row.
-    pub(crate) fn open(signer: FileSigner, cluster: &Cluster) -> Result<ClusterAuthority, Error> {
+    pub(crate) fn open(signer: SealedKeySigner, cluster: &Cluster) -> Result<ClusterAuthority, Error> {
         let (issuing, sealed_key) = unpack(&cluster.sealed_authority_key)
             .ok_or_else(|| Error::corrupt("the cluster authority", "the issuing certificate is truncated"))?;
         let (issuing, sealed_key) = (issuing.to_vec(), sealed_key.to_vec());
@@ -94,15 +94,15 @@ impl ClusterAuthority {
     }
 
     /// Issues a certificate. Returns the leaf, followed by the issuing authority's certificate.
-    pub(crate) fn issue(&self, request: NodeRequest<'_>) -> Result<Vec<Vec<u8>>, Error> {
+    pub(crate) fn issue(&self, request: ClusterCertificateRequest<'_>) -> Result<Vec<Vec<u8>>, Error> {
         let (usage, names) = match request.role {
-            ClusterRole::Replica => (Usage::Both, vec![San::Dns(SERVER_NAME.to_owned())]),
-            _ => (Usage::Client, Vec::new()),
+            ClusterRole::Replica => (LeafKeyUsage::Both, vec![SubjectAltName::Dns(SERVER_NAME.to_owned())]),
+            _ => (LeafKeyUsage::Client, Vec::new()),
         };
         let ttl = request.ttl_ms.unwrap_or(NODE_TTL_MS);
         self.sign(LeafProfile {
             serial: random_serial()?,
-            subject: Subject {
+            subject: CertificateSubject {
                 organization: Some(request.role.organization().to_owned()),
                 common_name: Some(request.name.to_owned()),
             },
@@ -119,35 +119,39 @@ impl ClusterAuthority {
         &self,
         name: &str,
         public_key: PublicKey,
-        names: Vec<San>,
+        names: Vec<SubjectAltName>,
         now: Millis,
     ) -> Result<Vec<Vec<u8>>, Error> {
         self.sign(LeafProfile {
             serial: random_serial()?,
-            subject: Subject { organization: None, common_name: Some(name.to_owned()) },
+            subject: CertificateSubject { organization: None, common_name: Some(name.to_owned()) },
             public_key,
             names,
-            usage: Usage::Server,
+            usage: LeafKeyUsage::Server,
             not_before: not_before(now),
             not_after: seconds(Millis(now.0 + SERVER_TTL_MS)),
         })
     }
 
     fn sign(&self, mut leaf: LeafProfile) -> Result<Vec<Vec<u8>>, Error> {
-        leaf.not_after = leaf.not_after.min(end_of(&self.issuing)?);
-        let issuing = Issuing { certificate: &self.issuing, sealed_key: &self.sealed_key };
+        leaf.not_after = leaf.not_after.min(expiry_of(&self.issuing)?);
+        let issuing = IssuingAuthority { certificate: &self.issuing, sealed_key: &self.sealed_key };
         Ok(vec![self.signer.sign(issuing, &leaf)?, self.issuing.clone()])
     }
 }
 
 /// A bootstrapped cluster: its replicated row, and the root key (PKCS#8) for the operator to store offline.
-pub(crate) struct Founded {
+pub(crate) struct BootstrappedCluster {
     pub(crate) cluster: Cluster,
     pub(crate) root_key: Zeroizing<Vec<u8>>,
 }
 
 /// Creates the root and the issuing authority.
-pub(crate) fn new_cluster_authority(signer: &FileSigner, name: &str, now: Millis) -> Result<Founded, Error> {
+pub(crate) fn new_cluster_authority(
+    signer: &SealedKeySigner,
+    name: &str,
+    now: Millis,
+) -> Result<BootstrappedCluster, Error> {
     let profile = |common_name: String, ttl, path_length| AuthorityProfile {
         common_name,
         not_before: not_before(now),
@@ -156,18 +160,18 @@ pub(crate) fn new_cluster_authority(signer: &FileSigner, name: &str, now: Millis
     };
     let key = GeneratedKey::new()?;
     let root_params = profile(format!("{name} cluster root"), ROOT_TTL_MS, 1).params()?;
-    let root = root_params.self_signed(key.pair()).map_err(signing)?.der().to_vec();
+    let root = root_params.self_signed(key.pair()).map_err(signing_error)?.der().to_vec();
     let parent = key.issuer(&root)?;
     let below = profile(format!("{name} nodes and administrators"), ISSUING_TTL_MS, 0);
     let issuing = signer.new_authority(&below, Some(&parent))?;
     let sealed_authority_key = pack(&issuing.certificate, &issuing.sealed_key);
-    Ok(Founded {
+    Ok(BootstrappedCluster {
         cluster: Cluster { name: name.to_owned(), authority_der: root, sealed_authority_key },
         root_key: key.private(),
     })
 }
 
-fn end_of(certificate: &[u8]) -> Result<Millis, Error> {
+fn expiry_of(certificate: &[u8]) -> Result<Millis, Error> {
     let parsed = revoq_credentials::x509::parse(certificate);
     Ok(parsed.map_err(|error| Error::corrupt("the cluster authority", error))?.not_after)
 }

@@ -6,14 +6,14 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::FromDer;
 
-use super::{NAMES_MAX, PublicKey, San};
+use super::{NAMES_MAX, PublicKey, SubjectAltName};
 use crate::error::Error;
 
 /// The maximum size of a request in bytes, including any PEM encoding.
 pub(crate) const CSR_BYTES_MAX: usize = 16 * 1_024;
 
 const FIELD: &str = "csr";
-const OPENSSL: &str = "create one with `openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256`";
+const OPENSSL_HINT: &str = "create one with `openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256`";
 /// Signature algorithms that use SHA-1: the two OIDs of PKCS#1 v1.5, and ECDSA.
 const OIDS_SHA1: [&str; 3] = ["1.2.840.113549.1.1.5", "1.3.14.3.2.29", "1.2.840.10045.4.1"];
 
@@ -24,14 +24,18 @@ const OIDS_SHA1: [&str; 3] = ["1.2.840.113549.1.1.5", "1.3.14.3.2.29", "1.2.840.
 pub(crate) struct Csr {
     pub(crate) public_key: PublicKey,
     pub(crate) common_name: Result<Option<String>, Error>,
-    pub(crate) names: Result<Vec<San>, Error>,
+    pub(crate) names: Result<Vec<SubjectAltName>, Error>,
 }
 
 impl Csr {
     /// Parses and verifies a request in DER or PEM.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Csr, Error> {
         if bytes.is_empty() {
-            return Err(Error::invalid(FIELD, "", format!("a request in DER or PEM is needed: {OPENSSL}")));
+            return Err(Error::invalid(
+                FIELD,
+                "",
+                format!("a request in DER or PEM is needed: {OPENSSL_HINT}"),
+            ));
         }
         if bytes.len() > CSR_BYTES_MAX {
             let found = format!("{} bytes", bytes.len());
@@ -41,7 +45,7 @@ impl Csr {
             .map_err(|error| Error::invalid(FIELD, "PEM", error.to_string()))?;
         let (rest, csr) = X509CertificationRequest::from_der(&der).map_err(|_| {
             let found = format!("{} bytes", der.len());
-            Error::invalid(FIELD, found, format!("not a PKCS#10 request: {OPENSSL}"))
+            Error::invalid(FIELD, found, format!("not a PKCS#10 request: {OPENSSL_HINT}"))
         })?;
         if !rest.is_empty() {
             let found = format!("{} bytes after the request", rest.len());
@@ -69,14 +73,14 @@ impl Csr {
     }
 }
 
-fn names(csr: &X509CertificationRequest<'_>) -> Result<Vec<San>, Error> {
+fn names(csr: &X509CertificationRequest<'_>) -> Result<Vec<SubjectAltName>, Error> {
     let mut names = Vec::new();
     let Some(extensions) = csr.requested_extensions() else { return Ok(names) };
     for extension in extensions {
         // Requested key usages and constraints are ignored, because the profile determines them.
         let ParsedExtension::SubjectAlternativeName(san) = extension else { continue };
         for name in &san.general_names {
-            names.push(San::requested(FIELD, name)?);
+            names.push(SubjectAltName::requested(FIELD, name)?);
             if names.len() > NAMES_MAX {
                 let found = format!("{} subject alternative names", san.general_names.len());
                 return Err(Error::invalid(FIELD, found, format!("at most {NAMES_MAX}")));

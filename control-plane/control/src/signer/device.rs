@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use revoq_credentials::settings::format_duration;
-use revoq_credentials::x509::{DeviceUri, KEYS_TAKEN, Parsed, X509Error};
+use revoq_credentials::x509::{DeviceUri, ParsedCertificate, SUPPORTED_KEYS, X509Error};
 use revoq_credentials::{
     Authority, AuthorityName, DeviceName, Millis, NewCertificate, State, TenantName, query, x509,
 };
 use revoq_rows::Reader;
 
 use super::{
-    Issuing, LeafProfile, NAMES_MAX, PublicKey, SUBJECT_CHARACTERS_MAX, San, Signer, Subject, Usage,
-    not_before, random_id, random_serial, seconds,
+    CertificateSubject, IssuingAuthority, LeafKeyUsage, LeafProfile, NAMES_MAX, PublicKey,
+    SUBJECT_CHARACTERS_MAX, Signer, SubjectAltName, not_before, random_id, random_serial, seconds,
 };
 use crate::error::Error;
 
 /// A request for a device certificate.
-pub(crate) struct DeviceRequest {
+pub(crate) struct DeviceSigningRequest {
     pub(crate) tenant: TenantName,
     pub(crate) device: DeviceName,
     /// `None` selects the tenant's only authority that can sign.
@@ -25,7 +25,7 @@ pub(crate) struct DeviceRequest {
     pub(crate) common_name: Option<String>,
     /// The lifetime. 0 means one year, or the authority's remaining lifetime if that is shorter.
     pub(crate) ttl_ms: u64,
-    pub(crate) names: Vec<San>,
+    pub(crate) names: Vec<SubjectAltName>,
     pub(crate) public_key: PublicKey,
 }
 
@@ -43,13 +43,13 @@ const YEAR_MS: u64 = 365 * 24 * 60 * 60 * 1_000;
 ///
 /// The tolerance is this or 1% of the requested lifetime, whichever is greater. It covers an authority that
 /// was created moments earlier with the same lifetime.
-const OVERHANG_MS: u64 = 5 * 60 * 1_000;
+const TTL_TOLERANCE_MS: u64 = 5 * 60 * 1_000;
 
 /// Signs a device certificate.
 pub(crate) fn sign(
     reader: &dyn Reader,
     signer: &dyn Signer,
-    request: DeviceRequest,
+    request: DeviceSigningRequest,
     now: Millis,
 ) -> Result<SignedCertificate, Error> {
     let authority = authority(reader, &request.tenant, request.authority.as_ref())?;
@@ -65,11 +65,11 @@ pub(crate) fn sign(
         subject: subject(&request),
         names: names(&request)?,
         public_key: request.public_key,
-        usage: Usage::Client,
+        usage: LeafKeyUsage::Client,
         not_before: not_before(now).max(authority.not_before),
         not_after,
     };
-    let issuing = Issuing { certificate: &authority.der, sealed_key };
+    let issuing = IssuingAuthority { certificate: &authority.der, sealed_key };
     let der = signer.sign(issuing, &leaf)?;
     let chain = vec![der.clone(), authority.der];
     let certificate = describe(request.tenant, request.device, Some(authority.name), der)?;
@@ -77,12 +77,12 @@ pub(crate) fn sign(
 }
 
 /// Rejects the registration of a certificate whose key no device can authenticate with.
-pub(crate) fn expect_key_taken(der: &[u8]) -> Result<(), Error> {
+pub(crate) fn ensure_key_supported(der: &[u8]) -> Result<(), Error> {
     let parsed = parse(der)?;
     if parsed.key.can_authenticate() {
         return Ok(());
     }
-    let remedy = format!("no device can connect with this key: {KEYS_TAKEN}");
+    let remedy = format!("no device can connect with this key: {SUPPORTED_KEYS}");
     Err(Error::invalid("certificate", parsed.key, remedy))
 }
 
@@ -113,7 +113,7 @@ pub(crate) fn describe(
 }
 
 /// Parses a certificate strictly.
-pub(crate) fn parse(der: &[u8]) -> Result<Parsed, Error> {
+pub(crate) fn parse(der: &[u8]) -> Result<ParsedCertificate, Error> {
     x509::parse(der).map_err(|error| {
         let found = match &error {
             X509Error::TrailingBytes(trailing) => format!("{trailing} trailing bytes"),
@@ -125,8 +125,8 @@ pub(crate) fn parse(der: &[u8]) -> Result<Parsed, Error> {
 
 /// Returns `true` if the tenant exists and has no authority with a signing key, not even a suspended one.
 pub(crate) fn has_no_authority(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, Error> {
-    let is_there = query::tenant(reader, tenant)?.is_some();
-    Ok(is_there && query::list_authorities(reader, tenant)?.iter().all(|one| one.sealed_key.is_none()))
+    let tenant_exists = query::tenant(reader, tenant)?.is_some();
+    Ok(tenant_exists && query::list_authorities(reader, tenant)?.iter().all(|one| one.sealed_key.is_none()))
 }
 
 /// Returns the named authority or, without a name, the tenant's only active authority with a signing key.
@@ -166,22 +166,22 @@ fn authority(
 
 /// Builds the subject. A device name may be too long for a common name. In that case the tenant is used as
 /// the organization, so that the subject is not empty.
-fn subject(request: &DeviceRequest) -> Subject {
+fn subject(request: &DeviceSigningRequest) -> CertificateSubject {
     let device = request.device.to_string();
     let device = (device.chars().count() <= SUBJECT_CHARACTERS_MAX).then_some(device);
     let common_name = request.common_name.clone().or(device);
     let organization = common_name.is_none().then(|| request.tenant.to_string());
-    Subject { organization, common_name }
+    CertificateSubject { organization, common_name }
 }
 
 /// Returns the device's identity URI followed by the requested names, without duplicates.
-fn names(request: &DeviceRequest) -> Result<Vec<San>, Error> {
+fn names(request: &DeviceSigningRequest) -> Result<Vec<SubjectAltName>, Error> {
     if request.names.len() > NAMES_MAX {
         let found = format!("{} names", request.names.len());
         return Err(Error::invalid("subject_alternative_names", found, format!("at most {NAMES_MAX}")));
     }
     let identity = DeviceUri { tenant: request.tenant.clone(), device: request.device.clone() };
-    let mut names = vec![San::Uri(identity.to_string())];
+    let mut names = vec![SubjectAltName::Uri(identity.to_string())];
     for name in &request.names {
         if !names.contains(name) {
             names.push(name.clone());
@@ -200,11 +200,11 @@ fn not_after(authority: &Authority, ttl_ms: u64, now: Millis) -> Result<(Millis,
         )));
     }
     // The default lifetime is always shortened to fit, never rejected.
-    let (wanted, overhang_max) = match ttl_ms {
+    let (wanted, tolerance) = match ttl_ms {
         0 => (YEAR_MS, YEAR_MS),
-        asked => (asked, OVERHANG_MS.max(asked / 100)),
+        requested => (requested, TTL_TOLERANCE_MS.max(requested / 100)),
     };
-    if wanted.saturating_sub(left) > overhang_max {
+    if wanted.saturating_sub(left) > tolerance {
         let remedy = format!(
             "authority {} expires at {}; use at most {}, or omit it",
             authority.name,
@@ -229,7 +229,7 @@ mod tests {
 
     use revoq_credentials::{Fingerprint, Status};
 
-    use super::super::{AuthorityProfile, FileSigner, GeneratedKey};
+    use super::super::{AuthorityProfile, GeneratedKey, SealedKeySigner};
     use super::*;
     use crate::seal::KeyEncryptionKey;
 
@@ -255,12 +255,12 @@ mod tests {
     }
 
     /// Signs and parses a certificate for `device`.
-    fn signed(device: &str) -> Result<Parsed, Error> {
-        let signer = FileSigner::new(Arc::new(KeyEncryptionKey::generate()?));
+    fn signed(device: &str) -> Result<ParsedCertificate, Error> {
+        let signer = SealedKeySigner::new(Arc::new(KeyEncryptionKey::generate()?));
         let (not_before, not_after) = (not_before(NOW), NOW.plus(DAY_MS));
         let profile = AuthorityProfile { common_name: "a".into(), not_before, not_after, path_length: 0 };
         let authority = signer.new_authority(&profile, None)?;
-        let request = DeviceRequest {
+        let request = DeviceSigningRequest {
             tenant: TenantName::default(),
             device: device.parse()?,
             authority: None,
@@ -274,11 +274,12 @@ mod tests {
             subject: subject(&request),
             names: names(&request)?,
             public_key: request.public_key,
-            usage: Usage::Client,
+            usage: LeafKeyUsage::Client,
             not_before,
             not_after,
         };
-        let issuing = Issuing { certificate: &authority.certificate, sealed_key: &authority.sealed_key };
+        let issuing =
+            IssuingAuthority { certificate: &authority.certificate, sealed_key: &authority.sealed_key };
         parse(&signer.sign(issuing, &leaf)?)
     }
 
@@ -300,14 +301,14 @@ mod tests {
     #[test]
     fn a_lifetime_slightly_beyond_the_authority_is_shortened() {
         let ten_years = 3_650 * DAY_MS;
-        for (authority, asked, expected) in [
+        for (authority, requested, expected) in [
             (ten_years, 0, (365 * DAY_MS, false)),
             (30 * DAY_MS, 0, (30 * DAY_MS, true)),
             (ten_years, ten_years, (ten_years, false)),
             (ten_years - 7_000, ten_years, (ten_years - 7_000, true)),
             (60_000, 300_000, (60_000, true)),
         ] {
-            assert_eq!(ends(authority, asked), Ok(expected), "{authority} {asked}");
+            assert_eq!(ends(authority, requested), Ok(expected), "{authority} {requested}");
         }
         let refused = ends(ten_years - 971, 2 * ten_years).expect_err("far too long");
         assert!(refused.starts_with("ttl `7300d` is not valid: authority factory expires at "), "{refused}");

@@ -5,12 +5,12 @@ use rcgen::{
     Issuer, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519, PKCS_RSA_SHA256,
     PublicKeyData, SignatureAlgorithm,
 };
-use revoq_credentials::x509::Key;
+use revoq_credentials::x509::PublicKeyType;
 use x509_parser::public_key::PublicKey as Parsed;
 use x509_parser::x509::SubjectPublicKeyInfo;
 use zeroize::{Zeroize, Zeroizing};
 
-use super::signing;
+use super::signing_error;
 use crate::error::Error;
 
 /// The accepted range of RSA modulus sizes, in bits.
@@ -51,7 +51,7 @@ fn algorithm(
     field: &'static str,
     spki: &SubjectPublicKeyInfo<'_>,
 ) -> Result<&'static SignatureAlgorithm, Error> {
-    let refuse = || Error::invalid(field, Key::of(spki), KEYS_ACCEPTED);
+    let refuse = || Error::invalid(field, PublicKeyType::of(spki), KEYS_ACCEPTED);
     if spki.algorithm.algorithm.to_id_string() == OID_ED25519 {
         return match spki.subject_public_key.data.len() {
             32 => Ok(&PKCS_ED25519),
@@ -89,13 +89,13 @@ pub(crate) struct GeneratedKey {
 
 impl GeneratedKey {
     pub(crate) fn new() -> Result<GeneratedKey, Error> {
-        Ok(GeneratedKey { pair: KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(signing)? })
+        Ok(GeneratedKey { pair: KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(signing_error)? })
     }
 
     /// Loads a previously generated key from PKCS#8.
     pub(super) fn from_pkcs8(der: &[u8]) -> Result<GeneratedKey, Error> {
         let pair = KeyPair::from_pkcs8_der_and_sign_algo(&der.into(), &PKCS_ECDSA_P256_SHA256);
-        Ok(GeneratedKey { pair: pair.map_err(signing)? })
+        Ok(GeneratedKey { pair: pair.map_err(signing_error)? })
     }
 
     pub(crate) fn public(&self) -> PublicKey {
@@ -113,7 +113,7 @@ impl GeneratedKey {
 
     /// Returns an issuer that signs with this key as the authority of `certificate`.
     pub(super) fn issuer(&self, certificate: &[u8]) -> Result<Issuer<'static, &KeyPair>, Error> {
-        Issuer::from_ca_cert_der(&certificate.into(), &self.pair).map_err(signing)
+        Issuer::from_ca_cert_der(&certificate.into(), &self.pair).map_err(signing_error)
     }
 }
 

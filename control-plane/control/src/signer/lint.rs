@@ -10,7 +10,7 @@ use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::FromDer;
 use x509_parser::time::ASN1Time;
 
-use super::{LeafProfile, San};
+use super::{LeafProfile, SubjectAltName};
 use crate::error::Error;
 
 /// Compares `der` with its profile and with the authority that should have signed it.
@@ -90,7 +90,9 @@ fn extensions(certificate: &X509Certificate<'_>, leaf: &LeafProfile) -> Result<(
     });
     ensure(right, "extended key usage")?;
     let names = certificate.subject_alternative_name().map_err(found("subject alternative names"))?;
-    let names = names.map(|names| names.value.general_names.iter().map(San::present).collect::<Vec<_>>());
+    let names = names.map(|names| {
+        names.value.general_names.iter().map(SubjectAltName::from_general_name).collect::<Vec<_>>()
+    });
     let wanted = leaf.names.iter().cloned().map(Some).collect::<Vec<_>>();
     ensure(names.unwrap_or_default() == wanted, "subject alternative names")
 }

@@ -18,13 +18,14 @@ use rcgen::{Issuer, KeyPair};
 use crate::error::Error;
 use crate::seal::Seal;
 
-pub(crate) use cluster::{ClusterAuthority, ClusterRole, NodeRequest, new_cluster_authority};
+pub(crate) use cluster::{ClusterAuthority, ClusterCertificateRequest, ClusterRole, new_cluster_authority};
 pub(crate) use csr::Csr;
 pub(crate) use key::{GeneratedKey, PublicKey, random_id, random_serial};
 pub(crate) use profile::{
-    AuthorityProfile, BACKDATED_MS, LeafProfile, SUBJECT_CHARACTERS_MAX, Subject, Usage, not_before, seconds,
+    AuthorityProfile, BACKDATED_MS, CertificateSubject, LeafKeyUsage, LeafProfile, SUBJECT_CHARACTERS_MAX,
+    not_before, seconds,
 };
-pub(crate) use san::{NAMES_MAX, San};
+pub(crate) use san::{NAMES_MAX, SubjectAltName};
 
 /// An authority's certificate and sealed key, as the cluster stores them.
 pub(crate) struct SealedAuthority {
@@ -36,7 +37,7 @@ pub(crate) struct SealedAuthority {
 
 /// The authority that signs a certificate.
 #[derive(Clone, Copy)]
-pub(crate) struct Issuing<'a> {
+pub(crate) struct IssuingAuthority<'a> {
     /// The certificate in DER.
     pub(crate) certificate: &'a [u8],
     /// The sealed key, as created by the same signer.
@@ -53,22 +54,22 @@ pub(crate) trait Signer: Send + Sync + 'static {
     ) -> Result<SealedAuthority, Error>;
 
     /// Signs a leaf certificate and returns its DER, which has passed the [`lint`].
-    fn sign(&self, issuing: Issuing<'_>, leaf: &LeafProfile) -> Result<Vec<u8>, Error>;
+    fn sign(&self, issuing: IssuingAuthority<'_>, leaf: &LeafProfile) -> Result<Vec<u8>, Error>;
 }
 
 /// A signer whose keys are in the replicated state, sealed with the cluster's key-encryption key.
 #[derive(Clone)]
-pub(crate) struct FileSigner {
+pub(crate) struct SealedKeySigner {
     seal: Arc<dyn Seal>,
 }
 
-impl FileSigner {
-    pub(crate) fn new(seal: Arc<dyn Seal>) -> FileSigner {
-        FileSigner { seal }
+impl SealedKeySigner {
+    pub(crate) fn new(seal: Arc<dyn Seal>) -> SealedKeySigner {
+        SealedKeySigner { seal }
     }
 }
 
-impl Signer for FileSigner {
+impl Signer for SealedKeySigner {
     fn new_authority(
         &self,
         profile: &AuthorityProfile,
@@ -81,20 +82,20 @@ impl Signer for FileSigner {
             None => params.self_signed(key.pair()),
         };
         let sealed_key = self.seal.seal(&key.private())?;
-        Ok(SealedAuthority { certificate: certificate.map_err(signing)?.der().to_vec(), sealed_key })
+        Ok(SealedAuthority { certificate: certificate.map_err(signing_error)?.der().to_vec(), sealed_key })
     }
 
-    fn sign(&self, issuing: Issuing<'_>, leaf: &LeafProfile) -> Result<Vec<u8>, Error> {
+    fn sign(&self, issuing: IssuingAuthority<'_>, leaf: &LeafProfile) -> Result<Vec<u8>, Error> {
         let key = GeneratedKey::from_pkcs8(&self.seal.open(issuing.sealed_key)?)?;
         let issuer = key.issuer(issuing.certificate)?;
-        let signed = leaf.params()?.signed_by(&leaf.public_key, &issuer).map_err(signing)?;
+        let signed = leaf.params()?.signed_by(&leaf.public_key, &issuer).map_err(signing_error)?;
         lint::check(signed.der(), leaf, issuing.certificate)?;
         Ok(signed.der().to_vec())
     }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
-pub(crate) fn signing(error: rcgen::Error) -> Error {
+pub(crate) fn signing_error(error: rcgen::Error) -> Error {
     Error::Signing(error.to_string())
 }
 

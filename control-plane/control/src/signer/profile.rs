@@ -7,7 +7,7 @@ use rcgen::{
 use revoq_credentials::Millis;
 use time::OffsetDateTime;
 
-use super::{PublicKey, San, random_serial};
+use super::{PublicKey, SubjectAltName, random_serial};
 use crate::error::Error;
 
 /// The maximum length of a common name or organization, in characters (X.520).
@@ -53,26 +53,26 @@ impl AuthorityProfile {
 
 /// The extended key usage of a leaf certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Usage {
+pub(crate) enum LeafKeyUsage {
     Client,
     Server,
     /// For replicas, which are both clients and servers of each other.
     Both,
 }
 
-impl Usage {
+impl LeafKeyUsage {
     pub(crate) fn is_client(self) -> bool {
-        self != Usage::Server
+        self != LeafKeyUsage::Server
     }
 
     pub(crate) fn is_server(self) -> bool {
-        self != Usage::Client
+        self != LeafKeyUsage::Client
     }
 }
 
 /// A subject of at most two attributes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Subject {
+pub(crate) struct CertificateSubject {
     pub(crate) organization: Option<String>,
     pub(crate) common_name: Option<String>,
 }
@@ -81,10 +81,10 @@ pub(crate) struct Subject {
 #[derive(Clone, Debug)]
 pub(crate) struct LeafProfile {
     pub(crate) serial: [u8; 16],
-    pub(crate) subject: Subject,
+    pub(crate) subject: CertificateSubject,
     pub(crate) public_key: PublicKey,
-    pub(crate) names: Vec<San>,
-    pub(crate) usage: Usage,
+    pub(crate) names: Vec<SubjectAltName>,
+    pub(crate) usage: LeafKeyUsage,
     pub(crate) not_before: Millis,
     pub(crate) not_after: Millis,
 }
@@ -100,7 +100,8 @@ impl LeafProfile {
             params.distinguished_name.push(DnType::CommonName, common_name.as_str());
         }
         params.serial_number = Some(SerialNumber::from_slice(&self.serial));
-        params.subject_alt_names = self.names.iter().map(San::to_rcgen).collect::<Result<_, _>>()?;
+        params.subject_alt_names =
+            self.names.iter().map(SubjectAltName::to_rcgen).collect::<Result<_, _>>()?;
         params.not_before = date(self.not_before)?;
         params.not_after = date(self.not_after)?;
         // Sets CA:FALSE and adds the subject key identifier.

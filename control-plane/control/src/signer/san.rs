@@ -15,43 +15,45 @@ const NAME_BYTES_MAX: usize = 255;
 /// The prefix of identity URIs, which cannot be requested.
 const RESERVED_URI: &str = "urn:revoq:";
 
-const FORMS: &str = "expected DNS:name, IP:address, URI:uri or email:mailbox";
+const EXPECTED_FORMS: &str = "expected DNS:name, IP:address, URI:uri or email:mailbox";
 
 /// A subject alternative name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum San {
+pub(crate) enum SubjectAltName {
     Dns(String),
     Ip(IpAddr),
     Uri(String),
     Email(String),
 }
 
-impl San {
+impl SubjectAltName {
     /// Parses OpenSSL's notation: `DNS:…`, `IP:…`, `URI:…` or `email:…`.
-    pub(crate) fn parse(field: &'static str, text: &str) -> Result<San, Error> {
+    pub(crate) fn parse(field: &'static str, text: &str) -> Result<SubjectAltName, Error> {
         let wrong = |remedy: &str| Error::invalid(field, text, remedy);
-        let (kind, name) = text.split_once(':').ok_or_else(|| wrong(FORMS))?;
+        let (kind, name) = text.split_once(':').ok_or_else(|| wrong(EXPECTED_FORMS))?;
         let san = match kind.to_ascii_lowercase().as_str() {
-            "dns" => San::Dns(name.to_owned()),
-            "ip" => San::Ip(name.parse().map_err(|_| wrong("expected an IPv4 or IPv6 address after IP:"))?),
-            "uri" => San::Uri(name.to_owned()),
-            "email" => San::Email(name.to_owned()),
-            _ => return Err(wrong(FORMS)),
+            "dns" => SubjectAltName::Dns(name.to_owned()),
+            "ip" => SubjectAltName::Ip(
+                name.parse().map_err(|_| wrong("expected an IPv4 or IPv6 address after IP:"))?,
+            ),
+            "uri" => SubjectAltName::Uri(name.to_owned()),
+            "email" => SubjectAltName::Email(name.to_owned()),
+            _ => return Err(wrong(EXPECTED_FORMS)),
         };
         san.check(field)?;
         Ok(san)
     }
 
     /// Parses a broker node's host name, which is an IP address or a DNS name.
-    pub(crate) fn host(field: &'static str, text: &str) -> Result<San, Error> {
-        let san = text.parse().map_or_else(|_| San::Dns(text.to_owned()), San::Ip);
+    pub(crate) fn host(field: &'static str, text: &str) -> Result<SubjectAltName, Error> {
+        let san = text.parse().map_or_else(|_| SubjectAltName::Dns(text.to_owned()), SubjectAltName::Ip);
         san.check(field)?;
         Ok(san)
     }
 
     /// Validates a name from a CSR. Unsupported types are rejected rather than silently dropped.
-    pub(crate) fn requested(field: &'static str, name: &GeneralName<'_>) -> Result<San, Error> {
-        let san = San::present(name).ok_or_else(|| {
+    pub(crate) fn requested(field: &'static str, name: &GeneralName<'_>) -> Result<SubjectAltName, Error> {
+        let san = SubjectAltName::from_general_name(name).ok_or_else(|| {
             let found = match name {
                 GeneralName::OtherName(kind, _) => format!("a name of the type {}", kind.to_id_string()),
                 other => other.to_string(),
@@ -64,19 +66,22 @@ impl San {
     }
 
     /// Converts a name from a certificate without validating it. Returns `None` for an unsupported type.
-    pub(crate) fn present(name: &GeneralName<'_>) -> Option<San> {
+    pub(crate) fn from_general_name(name: &GeneralName<'_>) -> Option<SubjectAltName> {
         Some(match name {
-            GeneralName::DNSName(name) => San::Dns((*name).to_owned()),
-            GeneralName::URI(uri) => San::Uri((*uri).to_owned()),
-            GeneralName::RFC822Name(mailbox) => San::Email((*mailbox).to_owned()),
-            GeneralName::IPAddress(bytes) => San::Ip(address(bytes)?),
+            GeneralName::DNSName(name) => SubjectAltName::Dns((*name).to_owned()),
+            GeneralName::URI(uri) => SubjectAltName::Uri((*uri).to_owned()),
+            GeneralName::RFC822Name(mailbox) => SubjectAltName::Email((*mailbox).to_owned()),
+            GeneralName::IPAddress(bytes) => SubjectAltName::Ip(address(bytes)?),
             _ => return None,
         })
     }
 
     fn check(&self, field: &'static str) -> Result<(), Error> {
         let wrong = |remedy: &str| Err(Error::invalid(field, self, remedy));
-        let (San::Dns(name) | San::Uri(name) | San::Email(name)) = self else { return Ok(()) };
+        let (SubjectAltName::Dns(name) | SubjectAltName::Uri(name) | SubjectAltName::Email(name)) = self
+        else {
+            return Ok(());
+        };
         if name.is_empty() || name.len() > NAME_BYTES_MAX {
             return wrong("a name must be 1 to 255 bytes long");
         }
@@ -84,35 +89,39 @@ impl San {
             return wrong("a name must be printable ASCII without spaces; use its ASCII-encoded form");
         }
         match self {
-            San::Dns(_) if !is_dns_name(name) => {
+            SubjectAltName::Dns(_) if !is_dns_name(name) => {
                 wrong("expected a DNS name, optionally with * as its first label")
             }
-            San::Uri(_) if name.to_ascii_lowercase().starts_with(RESERVED_URI) => {
+            SubjectAltName::Uri(_) if name.to_ascii_lowercase().starts_with(RESERVED_URI) => {
                 wrong("the prefix urn:revoq: is reserved for the control plane")
             }
-            San::Uri(_) if !name.contains(':') => wrong("expected a URI with its scheme"),
-            San::Email(_) if !is_mailbox(name) => wrong("expected local-part@domain"),
+            SubjectAltName::Uri(_) if !name.contains(':') => wrong("expected a URI with its scheme"),
+            SubjectAltName::Email(_) if !is_mailbox(name) => wrong("expected local-part@domain"),
             _ => Ok(()),
         }
     }
 
     pub(crate) fn to_rcgen(&self) -> Result<SanType, Error> {
         Ok(match self {
-            San::Dns(name) => SanType::DnsName(name.as_str().try_into().map_err(super::signing)?),
-            San::Uri(uri) => SanType::URI(uri.as_str().try_into().map_err(super::signing)?),
-            San::Email(mailbox) => SanType::Rfc822Name(mailbox.as_str().try_into().map_err(super::signing)?),
-            San::Ip(address) => SanType::IpAddress(*address),
+            SubjectAltName::Dns(name) => {
+                SanType::DnsName(name.as_str().try_into().map_err(super::signing_error)?)
+            }
+            SubjectAltName::Uri(uri) => SanType::URI(uri.as_str().try_into().map_err(super::signing_error)?),
+            SubjectAltName::Email(mailbox) => {
+                SanType::Rfc822Name(mailbox.as_str().try_into().map_err(super::signing_error)?)
+            }
+            SubjectAltName::Ip(address) => SanType::IpAddress(*address),
         })
     }
 }
 
-impl fmt::Display for San {
+impl fmt::Display for SubjectAltName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            San::Dns(name) => write!(f, "DNS:{name}"),
-            San::Ip(address) => write!(f, "IP:{address}"),
-            San::Uri(uri) => write!(f, "URI:{uri}"),
-            San::Email(mailbox) => write!(f, "email:{mailbox}"),
+            SubjectAltName::Dns(name) => write!(f, "DNS:{name}"),
+            SubjectAltName::Ip(address) => write!(f, "IP:{address}"),
+            SubjectAltName::Uri(uri) => write!(f, "URI:{uri}"),
+            SubjectAltName::Email(mailbox) => write!(f, "email:{mailbox}"),
         }
     }
 }
@@ -154,7 +163,7 @@ mod tests {
             "email:a@b.example",
             "dns:localhost",
         ] {
-            San::parse("names", good).expect(good);
+            SubjectAltName::parse("names", good).expect(good);
         }
         for bad in [
             "",
@@ -172,9 +181,9 @@ mod tests {
             "RID:1.2",
             "DNS:\u{fc}ber",
         ] {
-            let error = San::parse("names", bad).expect_err(bad).to_string();
+            let error = SubjectAltName::parse("names", bad).expect_err(bad).to_string();
             assert!(error.starts_with("names `"), "{error}");
         }
-        assert!(San::parse("names", &format!("DNS:{}", "a.".repeat(200))).is_err(), "too long");
+        assert!(SubjectAltName::parse("names", &format!("DNS:{}", "a.".repeat(200))).is_err(), "too long");
     }
 }

@@ -20,11 +20,11 @@ use crate::seal::KeyEncryptionKey;
 const NOW: Millis = Millis(1_900_000_000_000);
 const DAY_MS: u64 = 86_400_000;
 
-fn signer() -> Result<FileSigner, Error> {
-    Ok(FileSigner::new(Arc::new(KeyEncryptionKey::generate()?)))
+fn signer() -> Result<SealedKeySigner, Error> {
+    Ok(SealedKeySigner::new(Arc::new(KeyEncryptionKey::generate()?)))
 }
 
-fn authority(signer: &FileSigner) -> Result<SealedAuthority, Error> {
+fn authority(signer: &SealedKeySigner) -> Result<SealedAuthority, Error> {
     let profile = AuthorityProfile {
         common_name: "factory".into(),
         not_before: not_before(NOW),
@@ -35,20 +35,20 @@ fn authority(signer: &FileSigner) -> Result<SealedAuthority, Error> {
 }
 
 fn leaf(public_key: PublicKey) -> Result<LeafProfile, Error> {
-    let parse = |text| San::parse("names", text);
+    let parse = |text| SubjectAltName::parse("names", text);
     Ok(LeafProfile {
         serial: random_serial()?,
-        subject: Subject { organization: None, common_name: Some("pump-7".into()) },
+        subject: CertificateSubject { organization: None, common_name: Some("pump-7".into()) },
         public_key,
         names: vec![
-            San::Uri("urn:revoq:default:pump-7".into()),
+            SubjectAltName::Uri("urn:revoq:default:pump-7".into()),
             parse("DNS:pump.example")?,
             parse("IP:10.0.0.7")?,
             parse("IP:2001:db8::7")?,
             parse("URI:coap://pump/7")?,
             parse("email:pump@example.com")?,
         ],
-        usage: Usage::Client,
+        usage: LeafKeyUsage::Client,
         not_before: not_before(NOW),
         not_after: NOW.plus(DAY_MS),
     })
@@ -77,7 +77,7 @@ fn verify(der: &[u8], chain: &[Vec<u8>], root: &[u8], now: Millis) -> Result<(),
 fn signed_certificates_verify_with_webpki() -> Result<(), Box<dyn std::error::Error>> {
     let signer = signer()?;
     let authority = authority(&signer)?;
-    let issuing = Issuing { certificate: &authority.certificate, sealed_key: &authority.sealed_key };
+    let issuing = IssuingAuthority { certificate: &authority.certificate, sealed_key: &authority.sealed_key };
     let key = GeneratedKey::new()?;
     let leaf = leaf(key.public())?;
     let der = signer.sign(issuing, &leaf)?;
@@ -96,7 +96,7 @@ fn signed_certificates_verify_with_webpki() -> Result<(), Box<dyn std::error::Er
 #[test]
 fn signing_fails_with_the_wrong_key_encryption_key() -> Result<(), Error> {
     let authority = authority(&signer()?)?;
-    let issuing = Issuing { certificate: &authority.certificate, sealed_key: &authority.sealed_key };
+    let issuing = IssuingAuthority { certificate: &authority.certificate, sealed_key: &authority.sealed_key };
     let signed = signer()?.sign(issuing, &leaf(GeneratedKey::new()?.public())?);
     assert!(matches!(signed, Err(Error::Sealed)));
     Ok(())
@@ -106,7 +106,7 @@ fn signing_fails_with_the_wrong_key_encryption_key() -> Result<(), Error> {
 fn the_lint_finds_every_difference() -> Result<(), Box<dyn std::error::Error>> {
     let signer = signer()?;
     let authority = authority(&signer)?;
-    let issuing = Issuing { certificate: &authority.certificate, sealed_key: &authority.sealed_key };
+    let issuing = IssuingAuthority { certificate: &authority.certificate, sealed_key: &authority.sealed_key };
     let good = leaf(GeneratedKey::new()?.public())?;
     let der = CertificateDer::from(signer.sign(issuing, &good)?);
     lint::check(&der, &good, &authority.certificate)?;
@@ -116,19 +116,19 @@ fn the_lint_finds_every_difference() -> Result<(), Box<dyn std::error::Error>> {
         ("public key", LeafProfile { public_key: other, ..good.clone() }),
         ("start of validity", LeafProfile { not_before: NOW, ..good.clone() }),
         ("end of validity", LeafProfile { not_after: NOW.plus(2 * DAY_MS), ..good.clone() }),
-        ("subject common name", LeafProfile { subject: Subject::default(), ..good.clone() }),
+        ("subject common name", LeafProfile { subject: CertificateSubject::default(), ..good.clone() }),
         (
             "subject organization",
             LeafProfile {
-                subject: Subject { organization: Some("x".into()), ..good.subject.clone() },
+                subject: CertificateSubject { organization: Some("x".into()), ..good.subject.clone() },
                 ..good.clone()
             },
         ),
-        ("extended key usage", LeafProfile { usage: Usage::Both, ..good.clone() }),
+        ("extended key usage", LeafProfile { usage: LeafKeyUsage::Both, ..good.clone() }),
         ("subject alternative names", LeafProfile { names: good.names[1..].to_vec(), ..good.clone() }),
     ];
-    for (what, asked) in cases {
-        let error = lint::check(&der, &asked, &authority.certificate).expect_err(what).to_string();
+    for (what, profile) in cases {
+        let error = lint::check(&der, &profile, &authority.certificate).expect_err(what).to_string();
         assert!(error.ends_with(what), "{error}");
     }
     // An authority with the same name but a different key.
@@ -143,10 +143,16 @@ fn the_lint_finds_every_difference() -> Result<(), Box<dyn std::error::Error>> {
 #[test]
 fn a_cluster_authority_signs_nodes_below_its_root() -> Result<(), Box<dyn std::error::Error>> {
     let signer = signer()?;
-    let founded = new_cluster_authority(&signer, "north", NOW)?;
-    let authority = ClusterAuthority::open(signer, &founded.cluster)?;
+    let bootstrapped = new_cluster_authority(&signer, "north", NOW)?;
+    let authority = ClusterAuthority::open(signer, &bootstrapped.cluster)?;
     let key = GeneratedKey::new()?;
-    let request = |role| NodeRequest { role, name: "one", public_key: key.public(), now: NOW, ttl_ms: None };
+    let request = |role| ClusterCertificateRequest {
+        role,
+        name: "one",
+        public_key: key.public(),
+        now: NOW,
+        ttl_ms: None,
+    };
     for role in [ClusterRole::Replica, ClusterRole::Broker] {
         let chain = authority.issue(request(role))?;
         verify(&chain[0], &chain[1..], authority.root(), NOW)?;
@@ -154,7 +160,8 @@ fn a_cluster_authority_signs_nodes_below_its_root() -> Result<(), Box<dyn std::e
         assert_eq!((peer.role, peer.name.as_str()), (Some(role), "one"));
         assert_eq!(peer.fingerprint, revoq_credentials::Fingerprint::of(&chain[0]));
     }
-    let server = authority.issue_server("one", key.public(), vec![San::Dns("localhost".into())], NOW)?;
+    let server =
+        authority.issue_server("one", key.public(), vec![SubjectAltName::Dns("localhost".into())], NOW)?;
     assert!(verify(&server[0], &server[1..], authority.root(), NOW).is_err(), "not valid for client auth");
     let ten_years = authority.issue(request(ClusterRole::Broker))?;
     assert!(verify(&ten_years[0], &ten_years[1..], authority.root(), NOW.plus(9 * 365 * DAY_MS)).is_ok());
@@ -186,7 +193,7 @@ fn requests_with_supported_keys_are_accepted_as_der_and_pem() -> Result<(), Box<
         let der = request(key)?;
         let csr = Csr::parse(&der)?;
         assert_eq!(csr.common_name?.as_deref(), Some("asked"));
-        assert_eq!(csr.names?, [San::Dns("asked.example".into())]);
+        assert_eq!(csr.names?, [SubjectAltName::Dns("asked.example".into())]);
         assert_eq!(csr.public_key.der_bytes(), key.der_bytes());
         for label in ["CERTIFICATE REQUEST", "NEW CERTIFICATE REQUEST"] {
             let text = pem::encode(label, &der);
@@ -194,7 +201,8 @@ fn requests_with_supported_keys_are_accepted_as_der_and_pem() -> Result<(), Box<
         }
         let signer = signer()?;
         let authority = authority(&signer)?;
-        let issuing = Issuing { certificate: &authority.certificate, sealed_key: &authority.sealed_key };
+        let issuing =
+            IssuingAuthority { certificate: &authority.certificate, sealed_key: &authority.sealed_key };
         let der = signer.sign(issuing, &leaf(csr.public_key)?)?;
         verify(&der, &[], &authority.certificate, NOW)?;
     }
@@ -285,7 +293,7 @@ fn every_key_type_that_tls_verifies_can_be_registered() -> Result<(), Box<dyn st
     let keys = usable_keys()?;
     for spki in &keys {
         let (_, key) = SubjectPublicKeyInfo::from_der(spki).expect("a public key");
-        assert!(x509::Key::of(&key).can_authenticate(), "{}", x509::Key::of(&key));
+        assert!(x509::PublicKeyType::of(&key).can_authenticate(), "{}", x509::PublicKeyType::of(&key));
     }
     let verifiers = rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms;
     for verifier in verifiers.mapping.iter().flat_map(|(_, verifiers)| *verifiers) {

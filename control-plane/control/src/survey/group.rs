@@ -8,40 +8,40 @@ use revoq_consensus::Progress;
 
 /// One of the two Raft groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum GroupKind {
+pub(crate) enum RaftGroupKind {
     Credentials,
     Messages,
 }
 
-impl GroupKind {
+impl RaftGroupKind {
     /// The group's name in the API.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            GroupKind::Credentials => "credentials",
-            GroupKind::Messages => "messages",
+            RaftGroupKind::Credentials => "credentials",
+            RaftGroupKind::Messages => "messages",
         }
     }
 
     fn recovery_command(self) -> &'static str {
         match self {
-            GroupKind::Credentials => "`revoqctl cluster force-recover`",
-            GroupKind::Messages => "`revoqctl cluster recover-messages`",
+            RaftGroupKind::Credentials => "`revoqctl cluster force-recover`",
+            RaftGroupKind::Messages => "`revoqctl cluster recover-messages`",
         }
     }
 }
 
-impl fmt::Display for GroupKind {
+impl fmt::Display for RaftGroupKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            GroupKind::Credentials => "the credentials group",
-            GroupKind::Messages => "the message log",
+            RaftGroupKind::Credentials => "the credentials group",
+            RaftGroupKind::Messages => "the message log",
         })
     }
 }
 
 /// A replica's response about one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Report {
+pub(crate) enum ProgressReport {
     Unreachable,
     /// The replica is running, but its release does not report progress.
     OldRelease,
@@ -50,26 +50,26 @@ pub(crate) enum Report {
     Progress(Progress),
 }
 
-impl Report {
+impl ProgressReport {
     pub(crate) fn progress(&self) -> Option<&Progress> {
         match self {
-            Report::Progress(progress) => Some(progress),
-            Report::Unreachable | Report::OldRelease | Report::Starting => None,
+            ProgressReport::Progress(progress) => Some(progress),
+            ProgressReport::Unreachable | ProgressReport::OldRelease | ProgressReport::Starting => None,
         }
     }
 }
 
 /// A replica and its report.
 #[derive(Clone, Debug)]
-pub(crate) struct Respondent {
+pub(crate) struct SurveyedReplica {
     pub(crate) node: u64,
     pub(crate) name: String,
-    pub(crate) report: Report,
+    pub(crate) report: ProgressReport,
 }
 
-impl Respondent {
+impl SurveyedReplica {
     pub(crate) fn is_reachable(&self) -> bool {
-        self.report != Report::Unreachable
+        self.report != ProgressReport::Unreachable
     }
 
     /// The term and index of the replica's last entry. Zeros if it is empty or did not report.
@@ -84,21 +84,25 @@ impl Respondent {
 
 /// The state of one group.
 #[derive(Debug)]
-pub(crate) struct GroupSurvey {
-    pub(crate) kind: GroupKind,
+pub(crate) struct RaftGroupSurvey {
+    pub(crate) kind: RaftGroupKind,
     /// The leader, if a quorum follows it.
     pub(crate) leader: Option<u64>,
     /// The highest commit index when the survey began.
     pub(crate) committed: u64,
     /// Every replica of the cluster, whether or not it is a member of this group yet.
-    pub(crate) replicas: Vec<Respondent>,
+    pub(crate) replicas: Vec<SurveyedReplica>,
     /// The voters according to the most complete copy. They can include removed replicas.
     voter_sets: Vec<Vec<u64>>,
 }
 
-impl GroupSurvey {
-    pub(crate) fn new(kind: GroupKind, committed: u64, replicas: Vec<Respondent>) -> GroupSurvey {
-        let mut group = GroupSurvey { kind, leader: None, committed, replicas, voter_sets: Vec::new() };
+impl RaftGroupSurvey {
+    pub(crate) fn new(
+        kind: RaftGroupKind,
+        committed: u64,
+        replicas: Vec<SurveyedReplica>,
+    ) -> RaftGroupSurvey {
+        let mut group = RaftGroupSurvey { kind, leader: None, committed, replicas, voter_sets: Vec::new() };
         let copy = group.most_complete().and_then(|replica| replica.report.progress());
         group.voter_sets = copy.map(|progress| progress.voter_sets.clone()).unwrap_or_default();
         let reports = group.replicas.iter().filter_map(|replica| replica.report.progress());
@@ -112,21 +116,21 @@ impl GroupSurvey {
         group
     }
 
-    pub(crate) fn replica(&self, node: u64) -> Option<&Respondent> {
+    pub(crate) fn replica(&self, node: u64) -> Option<&SurveyedReplica> {
         self.replicas.iter().find(|replica| replica.node == node)
     }
 
     /// Returns the replica that has every committed entry that any responding replica has.
-    pub(crate) fn most_complete(&self) -> Option<&Respondent> {
+    pub(crate) fn most_complete(&self) -> Option<&SurveyedReplica> {
         let reporting = self.replicas.iter().filter(|replica| replica.report.progress().is_some());
         reporting.max_by_key(|replica| (replica.last_log(), Reverse(replica.node)))
     }
 
-    pub(crate) fn lag(&self, replica: &Respondent) -> Option<u64> {
+    pub(crate) fn lag(&self, replica: &SurveyedReplica) -> Option<u64> {
         Some(self.committed.saturating_sub(replica.report.progress()?.applied))
     }
 
-    pub(crate) fn role(&self, replica: &Respondent) -> &'static str {
+    pub(crate) fn role(&self, replica: &SurveyedReplica) -> &'static str {
         if !replica.is_reachable() {
             "unreachable"
         } else if self.leader == Some(replica.node) {
@@ -144,7 +148,7 @@ impl GroupSurvey {
 
     /// Returns whether the replicas that satisfy `counts` are a majority of every voter set, with `spare`
     /// left over.
-    fn has_majority(&self, spare: usize, counts: impl Fn(&Respondent) -> bool) -> bool {
+    fn has_majority(&self, spare: usize, counts: impl Fn(&SurveyedReplica) -> bool) -> bool {
         let is_majority = |voters: &Vec<u64>| {
             let counted = voters.iter().filter(|node| self.replica(**node).is_some_and(&counts)).count();
             counted > voters.len() / 2 + spare
@@ -155,7 +159,7 @@ impl GroupSurvey {
     /// Returns whether the running replicas have a leader or can elect one.
     pub(crate) fn has_quorum(&self) -> bool {
         let has_candidate = self.most_complete().is_some_and(|replica| self.is_voter(replica.node));
-        self.leader.is_some() || (has_candidate && self.has_majority(0, Respondent::is_reachable))
+        self.leader.is_some() || (has_candidate && self.has_majority(0, SurveyedReplica::is_reachable))
     }
 
     /// Returns why the group has no leader, and the remedy.
@@ -173,7 +177,7 @@ impl GroupSurvey {
         if self.voter_sets.is_empty() {
             causes.insert(0, "no responding replica has a copy".to_owned());
         }
-        let remedy = if self.replicas.iter().all(Respondent::is_reachable) {
+        let remedy = if self.replicas.iter().all(SurveyedReplica::is_reachable) {
             format!("run {command}")
         } else {
             format!("start the unreachable replicas or, if their data is lost, run {command}")
@@ -187,7 +191,8 @@ impl GroupSurvey {
         if self.leader.is_none() {
             return Some(format!("{kind} has no leader"));
         }
-        let is_healthy = |replica: &Respondent| self.is_voter(replica.node) && self.lag(replica) == Some(0);
+        let is_healthy =
+            |replica: &SurveyedReplica| self.is_voter(replica.node) && self.lag(replica) == Some(0);
         if self.has_majority(1, is_healthy) {
             return None;
         }
@@ -209,9 +214,9 @@ impl GroupSurvey {
             return self.outage();
         }
         // A running replica exits soon after its removal, so a lagging one must not depend on it.
-        let is_running = |node: &u64| self.replica(*node).is_some_and(Respondent::is_reachable);
+        let is_running = |node: &u64| self.replica(*node).is_some_and(SurveyedReplica::is_reachable);
         let may_lag = !removed.iter().any(is_running);
-        let is_fit = |replica: &Respondent| {
+        let is_fit = |replica: &SurveyedReplica| {
             self.is_voter(replica.node)
                 && replica.is_reachable()
                 && (may_lag || self.lag(replica).is_none_or(|lag| lag == 0))
@@ -232,14 +237,18 @@ impl GroupSurvey {
     }
 
     /// Describes the replicas that satisfy `is_relevant`, and the voters that no longer exist.
-    fn problems(&self, is_relevant: impl Fn(&Respondent) -> bool) -> Vec<String> {
-        let describe = |replica: &Respondent| {
+    fn problems(&self, is_relevant: impl Fn(&SurveyedReplica) -> bool) -> Vec<String> {
+        let describe = |replica: &SurveyedReplica| {
             let problem = match &replica.report {
-                Report::Unreachable => "is unreachable".to_owned(),
-                Report::OldRelease => "runs a release that does not report its progress".to_owned(),
-                Report::Starting => "is starting".to_owned(),
-                Report::Progress(_) if !self.is_voter(replica.node) => "is not a voter yet".to_owned(),
-                Report::Progress(_) => format!("is {} entries behind", self.lag(replica).unwrap_or_default()),
+                ProgressReport::Unreachable => "is unreachable".to_owned(),
+                ProgressReport::OldRelease => "runs a release that does not report its progress".to_owned(),
+                ProgressReport::Starting => "is starting".to_owned(),
+                ProgressReport::Progress(_) if !self.is_voter(replica.node) => {
+                    "is not a voter yet".to_owned()
+                }
+                ProgressReport::Progress(_) => {
+                    format!("is {} entries behind", self.lag(replica).unwrap_or_default())
+                }
             };
             format!("{} {problem}", replica.name)
         };
@@ -254,9 +263,9 @@ impl GroupSurvey {
 mod tests {
     use super::*;
 
-    fn at(index: u64, leader: Option<u64>, voter_sets: &[&[u64]]) -> Report {
+    fn at(index: u64, leader: Option<u64>, voter_sets: &[&[u64]]) -> ProgressReport {
         let voter_sets = voter_sets.iter().map(|voters| voters.to_vec()).collect();
-        Report::Progress(Progress {
+        ProgressReport::Progress(Progress {
             leader,
             term: 1,
             applied: index,
@@ -266,14 +275,14 @@ mod tests {
         })
     }
 
-    fn empty() -> Report {
-        Report::Progress(Progress::default())
+    fn empty() -> ProgressReport {
+        ProgressReport::Progress(Progress::default())
     }
 
     /// Numbers the replicas from 1. The commit index is 9.
-    fn group<const N: usize>(reports: [Report; N]) -> GroupSurvey {
-        let replica = |(node, report)| Respondent { node, name: format!("r{node}"), report };
-        GroupSurvey::new(GroupKind::Messages, 9, (1..).zip(reports).map(replica).collect())
+    fn group<const N: usize>(reports: [ProgressReport; N]) -> RaftGroupSurvey {
+        let replica = |(node, report)| SurveyedReplica { node, name: format!("r{node}"), report };
+        RaftGroupSurvey::new(RaftGroupKind::Messages, 9, (1..).zip(reports).map(replica).collect())
     }
 
     #[track_caller]
@@ -288,8 +297,8 @@ mod tests {
         assert_eq!(group([voter(9), voter(9), voter(9)]).risk_of_stopping(), None);
         for (third, reason) in [
             (voter(4), "r3 is 5 entries behind"),
-            (Report::Unreachable, "r3 is unreachable"),
-            (Report::OldRelease, "r3 runs a release"),
+            (ProgressReport::Unreachable, "r3 is unreachable"),
+            (ProgressReport::OldRelease, "r3 runs a release"),
         ] {
             assert_mentions(group([voter(9), voter(9), third]).risk_of_stopping(), reason);
         }
@@ -309,7 +318,7 @@ mod tests {
         assert_eq!(lost.most_complete().map(|replica| replica.node), Some(1));
         assert_mentions(group([empty(), empty()]).outage(), "no responding replica has a copy");
         let voter = || at(9, None, &[&[1, 2, 3]]);
-        assert_mentions(group([voter(), voter(), Report::Unreachable]).outage(), "electing");
+        assert_mentions(group([voter(), voter(), ProgressReport::Unreachable]).outage(), "electing");
     }
 
     #[test]
@@ -317,10 +326,13 @@ mod tests {
         let alone = group([at(9, Some(1), &[&[1]]), empty()]);
         assert_mentions(alone.risk_of_removing(&[1]), "r2 is not a voter yet");
         assert_eq!(alone.risk_of_removing(&[2]), None);
-        assert_mentions(group([Report::Unreachable, empty()]).risk_of_removing(&[1]), "r1 is unreachable");
+        assert_mentions(
+            group([ProgressReport::Unreachable, empty()]).risk_of_removing(&[1]),
+            "r1 is unreachable",
+        );
         let voter = |index| at(index, Some(1), &[&[1, 2, 3]]);
         assert_mentions(group([voter(9), voter(9), voter(4)]).risk_of_removing(&[1]), "5 entries behind");
-        let degraded = group([voter(9), voter(4), Report::Unreachable]);
+        let degraded = group([voter(9), voter(4), ProgressReport::Unreachable]);
         assert_eq!(degraded.risk_of_removing(&[3]), None);
         assert_mentions(degraded.risk_of_removing(&[2]), "r3 is unreachable");
     }

@@ -17,9 +17,9 @@ use tokio::time::timeout;
 use tonic::Code;
 
 use crate::error::Error;
-use crate::plane::Plane;
-use group::GroupKind;
-pub(crate) use group::{GroupSurvey, Report, Respondent};
+use crate::plane::ControlPlane;
+use group::RaftGroupKind;
+pub(crate) use group::{ProgressReport, RaftGroupSurvey, SurveyedReplica};
 
 /// A replica that does not respond within this time is unreachable.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -27,37 +27,37 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 const IN_TRANSIT: Duration = Duration::from_millis(300);
 
 /// The state of both groups.
-pub(crate) struct Survey {
-    pub(crate) credentials: GroupSurvey,
+pub(crate) struct ClusterSurvey {
+    pub(crate) credentials: RaftGroupSurvey,
     /// `None` if the cluster has no message log.
-    pub(crate) messages: Option<GroupSurvey>,
+    pub(crate) messages: Option<RaftGroupSurvey>,
 }
 
 /// One replica's reports on the credentials group and on the message log.
-type Reports = (Report, Report);
+type ProgressReports = (ProgressReport, ProgressReport);
 
-impl Survey {
-    pub(crate) fn groups(&self) -> impl Iterator<Item = &GroupSurvey> {
+impl ClusterSurvey {
+    pub(crate) fn groups(&self) -> impl Iterator<Item = &RaftGroupSurvey> {
         std::iter::once(&self.credentials).chain(&self.messages)
     }
 
     /// Returns why stopping a replica now could cause an outage. Empty if it is safe.
     pub(crate) fn risks_of_stopping(&self) -> Vec<String> {
-        self.groups().filter_map(GroupSurvey::risk_of_stopping).collect()
+        self.groups().filter_map(RaftGroupSurvey::risk_of_stopping).collect()
     }
 }
 
-impl Plane {
+impl ControlPlane {
     /// Queries all replicas. This needs no quorum.
-    pub(crate) async fn survey(&self) -> Result<Survey, Error> {
+    pub(crate) async fn survey(&self) -> Result<ClusterSurvey, Error> {
         let (mut rows, has_messages) = {
             let reader = self.stale_read()?;
-            (query::nodes(&reader)?, query::messages_founder(&reader)?.is_some())
+            (query::nodes(&reader)?, query::message_log_bootstrap_replica(&reader)?.is_some())
         };
         rows.retain(|row| row.kind == NodeKind::Replica);
         let first =
             join_all(rows.iter().map(|row| self.reports(row, v1::PeerProgressRequest::default()))).await;
-        let highest = |report: fn(&Reports) -> &Report| {
+        let highest = |report: fn(&ProgressReports) -> &ProgressReport| {
             first.iter().filter_map(|both| Some(report(both).progress()?.committed)).max().unwrap_or_default()
         };
         let target = v1::PeerProgressRequest {
@@ -65,27 +65,28 @@ impl Plane {
             messages: highest(|both| &both.1),
         };
         // The responses were taken at different moments, so replicas that seem behind get a second chance.
-        let is_behind = |report: &Report, index| report.progress().is_some_and(|of| of.applied < index);
+        let is_behind =
+            |report: &ProgressReport, index| report.progress().is_some_and(|of| of.applied < index);
         let second = rows.iter().zip(first).map(|(row, both)| async move {
             let is_behind = is_behind(&both.0, target.credentials) || is_behind(&both.1, target.messages);
             if is_behind { self.reports(row, target).await } else { both }
         });
         let (credentials, messages): (Vec<_>, Vec<_>) = join_all(second).await.into_iter().unzip();
-        let group = |kind, committed, reports: Vec<Report>| {
-            let respondent = |(row, report): (&Node, Report)| Respondent {
+        let group = |kind, committed, reports: Vec<ProgressReport>| {
+            let respondent = |(row, report): (&Node, ProgressReport)| SurveyedReplica {
                 node: row.id.0,
                 name: row.name.to_string(),
                 report,
             };
-            GroupSurvey::new(kind, committed, rows.iter().zip(reports).map(respondent).collect())
+            RaftGroupSurvey::new(kind, committed, rows.iter().zip(reports).map(respondent).collect())
         };
-        Ok(Survey {
-            credentials: group(GroupKind::Credentials, target.credentials, credentials),
-            messages: has_messages.then(|| group(GroupKind::Messages, target.messages, messages)),
+        Ok(ClusterSurvey {
+            credentials: group(RaftGroupKind::Credentials, target.credentials, credentials),
+            messages: has_messages.then(|| group(RaftGroupKind::Messages, target.messages, messages)),
         })
     }
 
-    async fn reports(&self, row: &Node, request: v1::PeerProgressRequest) -> Reports {
+    async fn reports(&self, row: &Node, request: v1::PeerProgressRequest) -> ProgressReports {
         let query = async {
             if row.id.0 == self.group.status().node {
                 return Ok(self.progress_for_peer(request).await);
@@ -96,9 +97,9 @@ impl Plane {
         match timeout(RESPONSE_TIMEOUT, query).await {
             Ok(Ok(reply)) if reply.node == row.id.0 => (report(reply.credentials), report(reply.messages)),
             Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                (Report::OldRelease, Report::OldRelease)
+                (ProgressReport::OldRelease, ProgressReport::OldRelease)
             }
-            _ => (Report::Unreachable, Report::Unreachable),
+            _ => (ProgressReport::Unreachable, ProgressReport::Unreachable),
         }
     }
 
@@ -127,9 +128,9 @@ async fn progress<M: Machine>(group: &Group<M>, index: u64) -> v1::GroupProgress
     }
 }
 
-fn report(wire: Option<v1::GroupProgress>) -> Report {
-    let Some(wire) = wire else { return Report::Starting };
-    Report::Progress(Progress {
+fn report(wire: Option<v1::GroupProgress>) -> ProgressReport {
+    let Some(wire) = wire else { return ProgressReport::Starting };
+    ProgressReport::Progress(Progress {
         leader: (wire.leader != 0).then_some(wire.leader),
         term: wire.term,
         applied: wire.applied,

@@ -7,7 +7,9 @@ use rustls::{ClientConfig, ClientConnection, ServerConnection};
 
 use super::*;
 use crate::seal::KeyEncryptionKey;
-use crate::signer::{ClusterAuthority, FileSigner, GeneratedKey, NodeRequest, new_cluster_authority};
+use crate::signer::{
+    ClusterAuthority, ClusterCertificateRequest, GeneratedKey, SealedKeySigner, new_cluster_authority,
+};
 
 fn now() -> Millis {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
@@ -15,9 +17,9 @@ fn now() -> Millis {
 }
 
 fn authority(at: Millis) -> Result<ClusterAuthority, Error> {
-    let signer = FileSigner::new(Arc::new(KeyEncryptionKey::generate()?));
-    let founded = new_cluster_authority(&signer, "test", at)?;
-    ClusterAuthority::open(signer, &founded.cluster)
+    let signer = SealedKeySigner::new(Arc::new(KeyEncryptionKey::generate()?));
+    let created = new_cluster_authority(&signer, "test", at)?;
+    ClusterAuthority::open(signer, &created.cluster)
 }
 
 fn identity(
@@ -27,8 +29,13 @@ fn identity(
     ttl_ms: u64,
 ) -> Result<Identity, Error> {
     let key = GeneratedKey::new()?;
-    let request =
-        NodeRequest { role, name: "somebody", public_key: key.public(), now: at, ttl_ms: Some(ttl_ms) };
+    let request = ClusterCertificateRequest {
+        role,
+        name: "somebody",
+        public_key: key.public(),
+        now: at,
+        ttl_ms: Some(ttl_ms),
+    };
     Ok(Identity {
         certificates_pem: pem::encode_certificates(&authority.issue(request)?),
         key_pem: pem::encode(pem::PRIVATE_KEY, &key.private()),
@@ -38,9 +45,9 @@ fn identity(
 
 /// Sends its certificate whatever the server's hints are.
 #[derive(Debug)]
-struct Always(Arc<CertifiedKey>);
+struct FixedClientCertificate(Arc<CertifiedKey>);
 
-impl ResolvesClientCert for Always {
+impl ResolvesClientCert for FixedClientCertificate {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.0.clone())
     }
@@ -68,7 +75,7 @@ fn client(
     let chain = certificates("own", &own.certificates_pem).expect("PEM");
     let key = key(&own.key_pem).expect("PEM");
     let certified = CertifiedKey::from_der(chain, key, &provider).expect("a key");
-    builder.with_client_cert_resolver(Arc::new(Always(Arc::new(certified))))
+    builder.with_client_cert_resolver(Arc::new(FixedClientCertificate(Arc::new(certified))))
 }
 
 /// Returns the client certificate that the server sees after the handshake.

@@ -10,8 +10,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tonic::Status;
 
-use super::{ClientMessage, Update};
-use crate::plane::Plane;
+use super::{ClientMessage, FollowerUpdate};
+use crate::plane::ControlPlane;
 
 /// The maximum number of messages shown per second.
 const MESSAGES_MAX: usize = 100;
@@ -21,20 +21,20 @@ const BYTES_MAX: usize = 256 * 1024;
 const UPDATES_MAX: usize = 256;
 const SECOND: Duration = Duration::from_secs(1);
 /// A broker node that is silent for this long is reported as missing.
-const SILENT: Duration = Duration::from_secs(3);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval between refreshes of the broker node list.
-const LOOKS: Duration = Duration::from_secs(3);
+const NODE_REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The state of one follower's stream.
-pub(crate) struct Follower {
-    updates: mpsc::Sender<Result<Update, Status>>,
+pub(crate) struct MessageFollower {
+    updates: mpsc::Sender<Result<FollowerUpdate, Status>>,
     begun: Instant,
     /// The broker nodes that may have clients, with name and time first seen. `None` until the first refresh.
     nodes: Option<BTreeMap<u64, (String, Instant)>>,
     /// When each node last sent anything.
-    heard: HashMap<u64, Instant>,
+    last_seen: HashMap<u64, Instant>,
     /// The names of the missing nodes, as last reported.
-    told: Option<Vec<String>>,
+    reported_missing: Option<Vec<String>>,
     /// The number of messages shown in the current second.
     shown: usize,
     /// The payload bytes shown in the current second.
@@ -42,15 +42,15 @@ pub(crate) struct Follower {
     left_out: u64,
 }
 
-impl Follower {
-    pub(crate) fn new() -> (Follower, mpsc::Receiver<Result<Update, Status>>) {
+impl MessageFollower {
+    pub(crate) fn new() -> (MessageFollower, mpsc::Receiver<Result<FollowerUpdate, Status>>) {
         let (updates, receiver) = mpsc::channel(UPDATES_MAX);
-        let follower = Follower {
+        let follower = MessageFollower {
             updates,
             begun: Instant::now(),
             nodes: None,
-            heard: HashMap::new(),
-            told: None,
+            last_seen: HashMap::new(),
+            reported_missing: None,
             shown: 0,
             shown_bytes: 0,
             left_out: 0,
@@ -61,25 +61,25 @@ impl Follower {
     /// Runs until the receiver is dropped or `check` fails. `check` runs before each batch and every second.
     pub(crate) async fn run(
         mut self,
-        plane: Arc<Plane>,
+        plane: Arc<ControlPlane>,
         mut tapped: mpsc::Receiver<PeerTapped>,
         check: impl Fn() -> Result<(), Status> + Send,
     ) {
         let mut seconds = interval(SECOND);
         seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let looks = unfold(Duration::ZERO, |pause| {
+        let refreshes = unfold(Duration::ZERO, |pause| {
             let plane = &plane;
             async move {
                 sleep(pause).await;
-                Some((serving(plane).await, LOOKS))
+                Some((serving(plane).await, NODE_REFRESH_INTERVAL))
             }
         });
-        let mut looks = std::pin::pin!(looks);
+        let mut refreshes = std::pin::pin!(refreshes);
         let status = loop {
             let checked = tokio::select! {
-                Some(tapped) = tapped.recv() => check().map(|()| self.take(Instant::now(), tapped)),
-                Some(serving) = looks.next() => {
-                    self.look(Instant::now(), serving);
+                Some(tapped) = tapped.recv() => check().map(|()| self.handle_batch(Instant::now(), tapped)),
+                Some(serving) = refreshes.next() => {
+                    self.update_nodes(Instant::now(), serving);
                     Ok(())
                 }
                 _ = seconds.tick() => check().map(|()| self.begin_second(Instant::now())),
@@ -94,17 +94,17 @@ impl Follower {
         let _ = self.updates.send(Err(status)).await;
     }
 
-    fn take(&mut self, now: Instant, PeerTapped { node, tapped }: PeerTapped) {
+    fn handle_batch(&mut self, now: Instant, PeerTapped { node, tapped }: PeerTapped) {
         let tapped = tapped.unwrap_or_default();
-        self.heard.insert(node, now);
-        if self.told.is_none() {
-            self.tell_missing(now);
+        self.last_seen.insert(node, now);
+        if self.reported_missing.is_none() {
+            self.report_missing(now);
         }
         self.left_out += tapped.left_out;
         for message in tapped.messages {
             let bytes = self.shown_bytes + message.payload.len();
             let has_room = self.shown < MESSAGES_MAX && (self.shown == 0 || bytes <= BYTES_MAX);
-            if has_room && self.tell(Update::Message(ClientMessage::from(message))) {
+            if has_room && self.try_send(FollowerUpdate::Message(ClientMessage::from(message))) {
                 (self.shown, self.shown_bytes) = (self.shown + 1, bytes);
             } else {
                 self.left_out += 1;
@@ -114,44 +114,46 @@ impl Follower {
 
     fn begin_second(&mut self, now: Instant) {
         (self.shown, self.shown_bytes) = (0, 0);
-        if self.left_out > 0 && self.tell(Update::LeftOut(self.left_out)) {
+        if self.left_out > 0 && self.try_send(FollowerUpdate::LeftOut(self.left_out)) {
             self.left_out = 0;
         }
-        self.tell_missing(now);
+        self.report_missing(now);
     }
 
-    fn look(&mut self, now: Instant, serving: Vec<(u64, String)>) {
+    fn update_nodes(&mut self, now: Instant, serving: Vec<(u64, String)>) {
         let before = self.nodes.take().unwrap_or_default();
         let since = |node| before.get(&node).map_or(now, |(_, since)| *since);
         self.nodes = Some(serving.into_iter().map(|(node, name)| (node, (name, since(node)))).collect());
-        self.tell_missing(now);
+        self.report_missing(now);
     }
 
     /// Reports the missing nodes if they have changed. The first report waits until every node has responded
     /// or timed out.
-    fn tell_missing(&mut self, now: Instant) {
+    fn report_missing(&mut self, now: Instant) {
         let Some(nodes) = &self.nodes else { return };
-        let is_complete = nodes.keys().all(|node| self.heard.contains_key(node));
-        if self.told.is_none() && !is_complete && now - self.begun < SILENT {
+        let is_complete = nodes.keys().all(|node| self.last_seen.contains_key(node));
+        if self.reported_missing.is_none() && !is_complete && now - self.begun < SILENCE_TIMEOUT {
             return;
         }
         let is_silent = |(node, (_, since)): &(&u64, &(String, Instant))| {
-            now - *self.heard.get(node).unwrap_or(since) >= SILENT
+            now - *self.last_seen.get(node).unwrap_or(since) >= SILENCE_TIMEOUT
         };
         let missing: Vec<_> = nodes.iter().filter(is_silent).map(|(_, (name, _))| name.clone()).collect();
-        if self.told.as_ref() != Some(&missing) && self.tell(Update::Missing(missing.clone())) {
-            self.told = Some(missing);
+        if self.reported_missing.as_ref() != Some(&missing)
+            && self.try_send(FollowerUpdate::Missing(missing.clone()))
+        {
+            self.reported_missing = Some(missing);
         }
     }
 
     /// Queues an update. Returns `false` if the queue is full or closed.
-    fn tell(&self, update: Update) -> bool {
+    fn try_send(&self, update: FollowerUpdate) -> bool {
         self.updates.try_send(Ok(update)).is_ok()
     }
 }
 
 /// The broker nodes that may have clients.
-async fn serving(plane: &Plane) -> Vec<(u64, String)> {
+async fn serving(plane: &ControlPlane) -> Vec<(u64, String)> {
     let nodes = plane.broker_status().await.into_iter();
     let serves = nodes.filter(|node| !matches!(node.status.as_str(), "fenced" | "gone"));
     serves.map(|node| (node.row.id.0, node.row.name.to_string())).collect()
@@ -169,12 +171,12 @@ mod tests {
         PeerTapped { node, tapped: Some(Tapped { tap: 1, messages, left_out: 0 }) }
     }
 
-    fn told(updates: &mut mpsc::Receiver<Result<Update, Status>>) -> Vec<String> {
+    fn received(updates: &mut mpsc::Receiver<Result<FollowerUpdate, Status>>) -> Vec<String> {
         let next = || updates.try_recv().ok();
-        let text = |update: Result<Update, Status>| match update.expect("no error") {
-            Update::Message(_) => "message".to_owned(),
-            Update::LeftOut(count) => format!("{count} left out"),
-            Update::Missing(names) => format!("missing: {}", names.join(" ")),
+        let text = |update: Result<FollowerUpdate, Status>| match update.expect("no error") {
+            FollowerUpdate::Message(_) => "message".to_owned(),
+            FollowerUpdate::LeftOut(count) => format!("{count} left out"),
+            FollowerUpdate::Missing(names) => format!("missing: {}", names.join(" ")),
         };
         std::iter::from_fn(next).map(text).collect()
     }
@@ -185,33 +187,36 @@ mod tests {
 
     #[test]
     fn missing_nodes_are_reported_after_the_timeout_and_on_every_change() {
-        let (mut follower, mut updates) = Follower::new();
+        let (mut follower, mut updates) = MessageFollower::new();
         let now = follower.begun;
-        follower.take(now, tapped(1, 0));
-        follower.look(now, two());
-        assert!(told(&mut updates).is_empty(), "the other node may still respond");
-        follower.take(now, tapped(2, 0));
-        assert_eq!(told(&mut updates), ["missing: "]);
-        let later = now + SILENT;
-        follower.take(later, tapped(1, 0));
+        follower.handle_batch(now, tapped(1, 0));
+        follower.update_nodes(now, two());
+        assert!(received(&mut updates).is_empty(), "the other node may still respond");
+        follower.handle_batch(now, tapped(2, 0));
+        assert_eq!(received(&mut updates), ["missing: "]);
+        let later = now + SILENCE_TIMEOUT;
+        follower.handle_batch(later, tapped(1, 0));
         follower.begin_second(later);
-        assert_eq!(told(&mut updates), ["missing: two"]);
+        assert_eq!(received(&mut updates), ["missing: two"]);
         follower.begin_second(later);
-        assert!(told(&mut updates).is_empty(), "an unchanged list is not resent");
-        follower.look(later, vec![(1, "one".to_owned()), (3, "new".to_owned())]);
-        assert_eq!(told(&mut updates), ["missing: "], "a new node gets the full timeout");
+        assert!(received(&mut updates).is_empty(), "an unchanged list is not resent");
+        follower.update_nodes(later, vec![(1, "one".to_owned()), (3, "new".to_owned())]);
+        assert_eq!(received(&mut updates), ["missing: "], "a new node gets the full timeout");
     }
 
     #[test]
     fn the_rate_limit_applies_to_all_nodes_together() {
-        let (mut follower, mut updates) = Follower::new();
+        let (mut follower, mut updates) = MessageFollower::new();
         let now = follower.begun;
         for node in 0..3 {
-            follower.take(now, tapped(node, MESSAGES_MAX / 2 + 1));
+            follower.handle_batch(now, tapped(node, MESSAGES_MAX / 2 + 1));
         }
-        assert_eq!(told(&mut updates).len(), MESSAGES_MAX);
+        assert_eq!(received(&mut updates).len(), MESSAGES_MAX);
         follower.begin_second(now);
-        follower.take(now, tapped(1, 1));
-        assert_eq!(told(&mut updates), [format!("{} left out", MESSAGES_MAX / 2 + 3), "message".to_owned()]);
+        follower.handle_batch(now, tapped(1, 1));
+        assert_eq!(
+            received(&mut updates),
+            [format!("{} left out", MESSAGES_MAX / 2 + 3), "message".to_owned()]
+        );
     }
 }

@@ -19,16 +19,16 @@ use revoq_mqtt::{Topic, TopicFilter};
 use revoq_proto::v1;
 use revoq_proto::v1::follow_request::Of;
 
-pub(crate) use taps::{FOLLOWERS_MAX, Taps};
+pub(crate) use taps::{FOLLOWERS_MAX, MessageTaps};
 
 /// Selects the messages to follow.
-pub(crate) struct Followed {
+pub(crate) struct FollowSelector {
     pub(crate) tenant: TenantName,
-    pub(crate) of: FollowedOf,
+    pub(crate) of: FollowTarget,
 }
 
 /// The device or topic filter to follow.
-pub(crate) enum FollowedOf {
+pub(crate) enum FollowTarget {
     Device(DeviceName),
     Topics(TopicFilter),
 }
@@ -43,7 +43,7 @@ pub(crate) struct NewMessage {
 }
 
 /// An item in a follower's stream.
-pub(crate) enum Update {
+pub(crate) enum FollowerUpdate {
     Message(ClientMessage),
     /// The number of messages dropped since the previous report.
     LeftOut(u64),
@@ -66,11 +66,11 @@ pub(crate) struct ClientMessage {
     pub(crate) payload: Bytes,
 }
 
-impl From<&Followed> for v1::FollowRequest {
-    fn from(Followed { tenant, of }: &Followed) -> v1::FollowRequest {
+impl From<&FollowSelector> for v1::FollowRequest {
+    fn from(FollowSelector { tenant, of }: &FollowSelector) -> v1::FollowRequest {
         let of = match of {
-            FollowedOf::Device(device) => Of::Device(device.to_string()),
-            FollowedOf::Topics(filter) => Of::Filter(filter.as_str().to_owned()),
+            FollowTarget::Device(device) => Of::Device(device.to_string()),
+            FollowTarget::Topics(filter) => Of::Filter(filter.as_str().to_owned()),
         };
         v1::FollowRequest { tenant: tenant.to_string(), of: Some(of) }
     }

@@ -9,12 +9,12 @@ use tonic::Status;
 
 use super::NewMessage;
 use crate::lease::moment;
-use crate::plane::Plane;
+use crate::plane::ControlPlane;
 
 /// The timeout for the broker node's response. It exceeds an election, which may delay the message.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Plane {
+impl ControlPlane {
     /// Publishes a message through a broker node of any replica. Returns whether the topic has subscribers.
     pub(crate) async fn publish(&self, message: NewMessage) -> Result<bool, Status> {
         let message = v1::PublishRequest::from(message);
@@ -41,15 +41,11 @@ impl Plane {
         let published = nearest.and_then(|watcher| watcher.publish(message));
         let published =
             published.ok_or_else(|| Status::unavailable("no broker node is available to publish"))?;
-        let unknown = || {
-            Status::deadline_exceeded(
-                "the broker node did not respond; it may still publish the message",
-            )
-        };
-        let answer = timeout(ANSWERS_WITHIN, published).await;
+        let unknown =
+            || Status::deadline_exceeded("the broker node did not respond; it may still publish the message");
+        let answer = timeout(RESPONSE_TIMEOUT, published).await;
         let answer = answer.ok().and_then(Result::ok).ok_or_else(unknown)?;
-        let refused =
-            || Status::failed_precondition(format!("the message was rejected: {}", answer.problem));
+        let refused = || Status::failed_precondition(format!("the message was rejected: {}", answer.problem));
         answer.response.ok_or_else(refused)
     }
 

@@ -13,36 +13,36 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tracing::debug;
 
-use super::follower::Follower;
-use super::taps::Tap;
-use super::{Followed, Update};
-use crate::plane::Plane;
+use super::follower::MessageFollower;
+use super::taps::MessageTap;
+use super::{FollowSelector, FollowerUpdate};
+use crate::plane::ControlPlane;
 
 /// The interval at which taps are renewed and the list of replicas is refreshed.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-impl Plane {
+impl ControlPlane {
     /// Streams the messages that clients publish on all broker nodes, until the stream is dropped. `check`
     /// reauthorizes the follower before each batch and every second.
     pub(crate) fn follow<C>(
-        self: &Arc<Plane>,
-        followed: &Followed,
-        (tap, tapped): (Tap, mpsc::Receiver<v1::PeerTapped>),
+        self: &Arc<ControlPlane>,
+        followed: &FollowSelector,
+        (tap, tapped): (MessageTap, mpsc::Receiver<v1::PeerTapped>),
         check: C,
-    ) -> ReceiverStream<Result<Update, Status>>
+    ) -> ReceiverStream<Result<FollowerUpdate, Status>>
     where
         C: Fn() -> Result<(), Status> + Send + 'static,
     {
         let of = v1::FollowRequest::from(followed);
         self.spawn(Arc::clone(self).tap_elsewhere(of.clone(), tap.copies.clone()));
         self.spawn(Arc::clone(self).tap_here(tap, of));
-        let (follower, updates) = Follower::new();
+        let (follower, updates) = MessageFollower::new();
         self.spawn(follower.run(Arc::clone(self), tapped, check));
         ReceiverStream::new(updates)
     }
 
     /// Fills a tap from the broker nodes that this replica serves, until the receiver is dropped.
-    pub(crate) async fn tap_here(self: Arc<Plane>, tap: Tap, of: v1::FollowRequest) {
+    pub(crate) async fn tap_here(self: Arc<ControlPlane>, tap: MessageTap, of: v1::FollowRequest) {
         let order = control_message::Tap { tap: tap.number, of: Some(of) };
         loop {
             for watcher in self.watchers.all() {
@@ -56,7 +56,11 @@ impl Plane {
     }
 
     /// Fills a tap from the broker nodes that the other replicas serve.
-    async fn tap_elsewhere(self: Arc<Plane>, of: v1::FollowRequest, copies: mpsc::Sender<v1::PeerTapped>) {
+    async fn tap_elsewhere(
+        self: Arc<ControlPlane>,
+        of: v1::FollowRequest,
+        copies: mpsc::Sender<v1::PeerTapped>,
+    ) {
         let (mut tasks, mut asked) = (JoinSet::new(), HashMap::<u64, AbortHandle>::new());
         loop {
             // Retry replicas whose stream has ended. Their address may have changed.
@@ -75,7 +79,7 @@ impl Plane {
     }
 
     async fn tap_at(
-        self: Arc<Plane>,
+        self: Arc<ControlPlane>,
         address: String,
         of: v1::FollowRequest,
         copies: mpsc::Sender<v1::PeerTapped>,

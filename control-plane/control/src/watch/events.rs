@@ -7,15 +7,15 @@ use revoq_credentials::Event;
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::feed::{Feed, FeedEvent};
-use super::links::Stored;
-use super::source::{Next, read_on};
-use crate::counts::Resync;
+use super::context::AppliedState;
+use super::feed::{EventFeed, FeedEvent};
+use super::source::{NextEvents, read_next};
+use crate::counts::ResyncReason;
 use crate::status::status;
 
-struct Reader {
-    feed: Arc<Feed>,
-    stored: Arc<dyn Stored>,
+struct EventStreamReader {
+    feed: Arc<EventFeed>,
+    stored: Arc<dyn AppliedState>,
     applied: watch::Receiver<u64>,
     cursor: u64,
     ready: VecDeque<Arc<FeedEvent>>,
@@ -23,12 +23,12 @@ struct Reader {
 
 /// Streams the events after a revision indefinitely. Ends with `OUT_OF_RANGE` if some are unavailable.
 pub(crate) fn events(
-    feed: Arc<Feed>,
-    stored: Arc<dyn Stored>,
+    feed: Arc<EventFeed>,
+    stored: Arc<dyn AppliedState>,
     after: u64,
 ) -> impl Stream<Item = Result<Arc<Event>, Status>> {
     let applied = feed.applied();
-    let reader = Reader { feed, stored, applied, cursor: after, ready: VecDeque::new() };
+    let reader = EventStreamReader { feed, stored, applied, cursor: after, ready: VecDeque::new() };
     unfold(Some(reader), |reader| async move {
         let mut reader = reader?;
         match reader.next().await {
@@ -38,33 +38,35 @@ pub(crate) fn events(
     })
 }
 
-impl Reader {
+impl EventStreamReader {
     async fn next(&mut self) -> Result<Arc<Event>, Status> {
         loop {
             if let Some(event) = self.ready.pop_front() {
                 return Ok(Arc::clone(&event.event));
             }
             self.applied.mark_unchanged();
-            match read_on(&self.feed, self.stored.as_rows(), self.cursor).map_err(status)? {
-                Next::Events { events, cursor } => {
+            match read_next(&self.feed, self.stored.as_rows(), self.cursor).map_err(status)? {
+                NextEvents::Events { events, cursor } => {
                     self.ready = events.into();
                     self.cursor = cursor;
                 }
-                Next::Idle { cursor } if cursor > self.cursor => self.cursor = cursor,
-                Next::Idle { .. } => {
+                NextEvents::Idle { cursor } if cursor > self.cursor => self.cursor = cursor,
+                NextEvents::Idle { .. } => {
                     if self.applied.changed().await.is_err() {
                         return Err(Status::unavailable("this replica is shutting down"));
                     }
                 }
-                Next::Resync(why) => return Err(self.gone(why)),
+                NextEvents::Resync(why) => return Err(self.gone(why)),
             }
         }
     }
 
-    fn gone(&self, why: Resync) -> Status {
+    fn gone(&self, why: ResyncReason) -> Status {
         let what = match why {
-            Resync::Oversized => "the next event is too large to show",
-            Resync::New | Resync::Compacted | Resync::Foreign => "later events have been compacted",
+            ResyncReason::Oversized => "the next event is too large to show",
+            ResyncReason::New | ResyncReason::Compacted | ResyncReason::Foreign => {
+                "later events have been compacted"
+            }
         };
         let cursor = self.cursor;
         Status::out_of_range(format!("revision {cursor}: {what}; restart from the current revision"))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use revoq_credentials::Event;
-use revoq_lease::Moment;
+use revoq_lease::MonotonicTime;
 use tokio::sync::watch;
 
 /// The maximum encoded size of the ring.
@@ -30,7 +30,7 @@ pub(crate) struct FeedEvent {
     /// A `revoq.v1.Event`; `None` if it is larger than [`EVENT_BYTES_MAX`].
     pub(crate) wire: Option<Bytes>,
     /// When this replica began to apply the event, just after learning of the commit.
-    pub(crate) applied: Moment,
+    pub(crate) applied: MonotonicTime,
     /// The event changed the node rows.
     pub(crate) nodes: bool,
 }
@@ -43,7 +43,7 @@ impl FeedEvent {
 
 /// The result of reading after a cursor.
 #[derive(Debug)]
-pub(crate) enum Read {
+pub(crate) enum FeedReadResult {
     /// Events in order, and the cursor after them.
     Events {
         /// At least one event. Each has its `wire` form.
@@ -66,7 +66,7 @@ pub(crate) enum Read {
 }
 
 #[derive(Debug, Default)]
-struct Ring {
+struct EventRing {
     events: VecDeque<Arc<FeedEvent>>,
     bytes: usize,
     /// Every event after this revision is in `events`.
@@ -75,14 +75,20 @@ struct Ring {
 }
 
 /// How many events are scanned from the end before a binary search. Watchers usually lack only the last one.
-const NEAR: usize = 8;
+const LINEAR_SCAN_MAX: usize = 8;
 
-impl Ring {
+impl EventRing {
     /// Returns the index of the first event after `revision`.
     fn after(&self, revision: u64) -> usize {
-        let later = self.events.iter().rev().take(NEAR).take_while(|event| event.revision > revision).count();
+        let later = self
+            .events
+            .iter()
+            .rev()
+            .take(LINEAR_SCAN_MAX)
+            .take_while(|event| event.revision > revision)
+            .count();
         match later {
-            NEAR => self.events.partition_point(|event| event.revision <= revision),
+            LINEAR_SCAN_MAX => self.events.partition_point(|event| event.revision <= revision),
             _ => self.events.len() - later,
         }
     }
@@ -90,24 +96,24 @@ impl Ring {
 
 /// Recent events. Readers keep their own cursors, so the feed has no per-reader state.
 #[derive(Debug)]
-pub(crate) struct Feed {
-    ring: RwLock<Ring>,
+pub(crate) struct EventFeed {
+    ring: RwLock<EventRing>,
     applied: watch::Sender<u64>,
     events_max: usize,
     bytes_max: usize,
 }
 
 #[cfg(test)]
-impl Default for Feed {
-    fn default() -> Feed {
-        Feed::new(16_384, RING_BYTES_MAX)
+impl Default for EventFeed {
+    fn default() -> EventFeed {
+        EventFeed::new(16_384, RING_BYTES_MAX)
     }
 }
 
-impl Feed {
+impl EventFeed {
     /// Creates an empty ring with these limits.
-    pub(crate) fn new(events_max: usize, bytes_max: usize) -> Feed {
-        Feed { ring: RwLock::default(), applied: watch::Sender::new(0), events_max, bytes_max }
+    pub(crate) fn new(events_max: usize, bytes_max: usize) -> EventFeed {
+        EventFeed { ring: RwLock::default(), applied: watch::Sender::new(0), events_max, bytes_max }
     }
 
     /// Appends the events up to the revision `applied`, and wakes all watchers.
@@ -129,7 +135,7 @@ impl Feed {
 
     /// Empties the ring after a snapshot has replaced the state, because the preceding events are unknown.
     pub(crate) fn restored(&self, applied: u64) {
-        *self.ring.write() = Ring { floor: applied, applied, ..Ring::default() };
+        *self.ring.write() = EventRing { floor: applied, applied, ..EventRing::default() };
         self.applied.send_replace(applied);
     }
 
@@ -144,10 +150,10 @@ impl Feed {
     }
 
     /// The next events after `cursor`, as many as fit in one message.
-    pub(crate) fn read(&self, cursor: u64) -> Read {
+    pub(crate) fn read(&self, cursor: u64) -> FeedReadResult {
         let ring = self.ring.read();
         if cursor < ring.floor {
-            return Read::Behind { floor: ring.floor };
+            return FeedReadResult::Behind { floor: ring.floor };
         }
         let from = ring.after(cursor);
         let mut bytes = 0;
@@ -159,12 +165,12 @@ impl Feed {
         let events: Vec<_> =
             ring.events.range(from..).take(BATCH_EVENTS_MAX).take_while(fits).cloned().collect();
         match events.last() {
-            None if from < ring.events.len() => Read::Oversized,
-            None => Read::Idle { cursor: cursor.max(ring.applied) },
+            None if from < ring.events.len() => FeedReadResult::Oversized,
+            None => FeedReadResult::Idle { cursor: cursor.max(ring.applied) },
             Some(_) if from + events.len() == ring.events.len() => {
-                Read::Events { events, cursor: ring.applied }
+                FeedReadResult::Events { events, cursor: ring.applied }
             }
-            Some(last) => Read::Events { cursor: last.revision, events },
+            Some(last) => FeedReadResult::Events { cursor: last.revision, events },
         }
     }
 
@@ -178,7 +184,7 @@ impl Feed {
     }
 
     /// When this replica applied `revision`, if the ring still has it.
-    pub(crate) fn applied_at(&self, revision: u64) -> Option<Moment> {
+    pub(crate) fn applied_at(&self, revision: u64) -> Option<MonotonicTime> {
         let ring = self.ring.read();
         let at = ring.events.binary_search_by_key(&revision, |event| event.revision).ok()?;
         Some(ring.events[at].applied)
@@ -200,83 +206,89 @@ mod tests {
             changes: Vec::new(),
         };
         let wire = (size <= EVENT_BYTES_MAX).then(|| Bytes::from(vec![0; size]));
-        let applied = Moment::from_millis(revision);
+        let applied = MonotonicTime::from_millis(revision);
         Arc::new(FeedEvent { revision, event: Arc::new(event), wire, applied, nodes: false })
     }
 
-    fn revisions(read: Read) -> (Vec<u64>, u64) {
+    fn revisions(read: FeedReadResult) -> (Vec<u64>, u64) {
         match read {
-            Read::Events { events, cursor } => (events.iter().map(|event| event.revision).collect(), cursor),
+            FeedReadResult::Events { events, cursor } => {
+                (events.iter().map(|event| event.revision).collect(), cursor)
+            }
             other => panic!("no events: {other:?}"),
         }
     }
 
     #[test]
     fn a_cursor_sees_each_event_once_and_skips_revisions_without_events() {
-        let feed = Feed::new(10, 1_000);
-        assert!(matches!(feed.read(0), Read::Idle { cursor: 0 }));
+        let feed = EventFeed::new(10, 1_000);
+        assert!(matches!(feed.read(0), FeedReadResult::Idle { cursor: 0 }));
         feed.publish(7, [event(2, 1), event(5, 1)]);
         assert_eq!(revisions(feed.read(0)), (vec![2, 5], 7));
         assert_eq!(revisions(feed.read(2)), (vec![5], 7));
-        assert!(matches!(feed.read(7), Read::Idle { cursor: 7 }));
+        assert!(matches!(feed.read(7), FeedReadResult::Idle { cursor: 7 }));
         feed.publish(9, []);
-        assert!(matches!(feed.read(7), Read::Idle { cursor: 9 }));
-        assert!(matches!(feed.read(20), Read::Idle { cursor: 20 }), "a cursor ahead of the feed waits");
+        assert!(matches!(feed.read(7), FeedReadResult::Idle { cursor: 9 }));
+        assert!(
+            matches!(feed.read(20), FeedReadResult::Idle { cursor: 20 }),
+            "a cursor ahead of the feed waits"
+        );
     }
 
     #[test]
     fn the_ring_evicts_the_oldest_events_and_reports_its_floor() {
-        let feed = Feed::new(3, 1_000);
+        let feed = EventFeed::new(3, 1_000);
         feed.publish(5, (1..=5).map(|revision| event(revision, 1)));
-        assert!(matches!(feed.read(1), Read::Behind { floor: 2 }));
+        assert!(matches!(feed.read(1), FeedReadResult::Behind { floor: 2 }));
         assert_eq!(revisions(feed.read(2)), (vec![3, 4, 5], 5));
         feed.publish(6, [event(6, 999)]);
         assert!(
-            matches!(feed.read(4), Read::Behind { floor: 4 }) || matches!(feed.read(4), Read::Events { .. })
+            matches!(feed.read(4), FeedReadResult::Behind { floor: 4 })
+                || matches!(feed.read(4), FeedReadResult::Events { .. })
         );
         assert_eq!(revisions(feed.read(5)), (vec![6], 6));
         feed.publish(7, [event(7, 1_001)]);
-        assert!(matches!(feed.read(6), Read::Behind { floor: 7 }), "too large for the ring");
+        assert!(matches!(feed.read(6), FeedReadResult::Behind { floor: 7 }), "too large for the ring");
     }
 
     #[test]
     fn a_batch_is_bounded_and_an_oversized_event_is_reported() {
-        let feed = Feed::new(1_000, 64 * 1024 * 1024);
+        let feed = EventFeed::new(1_000, 64 * 1024 * 1024);
         feed.publish(600, (1..=600).map(|revision| event(revision, 1)));
         assert_eq!(revisions(feed.read(0)).1, u64::try_from(BATCH_EVENTS_MAX).expect("small"));
         feed.publish(602, [event(601, BATCH_BYTES_MAX * 2), event(602, 1)]);
         assert_eq!(revisions(feed.read(600)), (vec![601], 601), "a large event is sent alone");
         feed.publish(604, [event(603, EVENT_BYTES_MAX + 1), event(604, 1)]);
         assert_eq!(revisions(feed.read(601)), (vec![602], 602));
-        assert!(matches!(feed.read(602), Read::Oversized));
+        assert!(matches!(feed.read(602), FeedReadResult::Oversized));
         assert_eq!(revisions(feed.read(603)), (vec![604], 604));
     }
 
     #[test]
     fn a_restore_empties_the_ring() {
-        let feed = Feed::new(10, 1_000);
+        let feed = EventFeed::new(10, 1_000);
         feed.publish(3, [event(3, 1)]);
         feed.restored(50);
-        assert!(matches!(feed.read(3), Read::Behind { floor: 50 }));
-        assert!(matches!(feed.read(50), Read::Idle { cursor: 50 }));
+        assert!(matches!(feed.read(3), FeedReadResult::Behind { floor: 50 }));
+        assert!(matches!(feed.read(50), FeedReadResult::Idle { cursor: 50 }));
     }
 
     #[test]
     fn last_event_finds_the_latest_event_up_to_a_revision() {
-        let feed = Feed::new(10, 1_000);
+        let feed = EventFeed::new(10, 1_000);
         feed.restored(10);
         feed.publish(20, [event(12, 1), event(15, 1)]);
         let expected = [(9, 9), (10, 10), (11, 10), (12, 12), (14, 12), (15, 15), (20, 15)];
         for (revision, last) in expected {
             assert_eq!(feed.last_event(revision), last, "of {revision}");
         }
-        assert_eq!(feed.applied_at(12), Some(Moment::from_millis(12)));
+        assert_eq!(feed.applied_at(12), Some(MonotonicTime::from_millis(12)));
         assert_eq!(feed.applied_at(13), None);
     }
 
     #[test]
     fn publishing_wakes_watchers_immediately() {
-        let feed = Feed::default();
+        let feed = EventFeed::default();
         let mut applied = feed.applied();
         applied.mark_unchanged();
         feed.publish(1, [event(1, 1)]);

@@ -16,10 +16,10 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tracing::debug;
 
-use super::links::Links;
-use super::outbound::Opening;
-use super::watcher::{ACK_CUTS_MAX, Watcher};
-use crate::counts::Limit;
+use super::context::WatchContext;
+use super::outbound::WatchStart;
+use super::watcher::{ACK_CUTS_MAX, BrokerWatcher};
+use crate::counts::LimitKind;
 
 /// How long a broker may take to send its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,10 +28,10 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// `opened` receives the result of the hello. `gone` is cancelled when the outbound side is dropped.
 pub(crate) async fn inbound(
-    links: Arc<Links>,
+    context: Arc<WatchContext>,
     node: NodeId,
     messages: impl Stream<Item = Result<BrokerMessage, Status>> + Unpin,
-    opened: oneshot::Sender<Result<Opening, Status>>,
+    opened: oneshot::Sender<Result<WatchStart, Status>>,
     gone: CancellationToken,
 ) {
     let mut messages = messages;
@@ -39,20 +39,20 @@ pub(crate) async fn inbound(
         hello = timeout(HELLO_TIMEOUT, messages.next()) => read_hello(hello.ok().flatten()),
         () = gone.cancelled() => return,
     };
-    let opening = hello.and_then(|hello| open(&links, node, &hello));
+    let opening = hello.and_then(|hello| open(&context, node, &hello));
     let watcher = opening.as_ref().ok().map(|opening| Arc::clone(&opening.watcher));
     if opened.send(opening).is_err() {
         debug!(node = node.0, "a broker disconnected before its stream started");
     }
     let Some(watcher) = watcher else { return };
     let reason = tokio::select! {
-        reason = converse(&links, &watcher, messages) => reason,
+        reason = read_messages(&context, &watcher, messages) => reason,
         () = gone.cancelled() => Status::cancelled("the broker disconnected"),
         () = watcher.closed.cancelled() => Status::cancelled("closed"),
     };
     debug!(node = node.0, reason = reason.message(), "closing a watch stream");
     watcher.close(reason);
-    links.watchers.leave(&watcher);
+    context.watchers.unregister(&watcher);
 }
 
 fn read_hello(first: Option<Result<BrokerMessage, Status>>) -> Result<Hello, Status> {
@@ -64,16 +64,16 @@ fn read_hello(first: Option<Result<BrokerMessage, Status>>) -> Result<Hello, Sta
     }
 }
 
-fn open(links: &Links, node: NodeId, hello: &Hello) -> Result<Opening, Status> {
+fn open(context: &WatchContext, node: NodeId, hello: &Hello) -> Result<WatchStart, Status> {
     let incarnation = IncarnationId::try_from(hello.incarnation.as_ref()).map_err(|_| {
         let length = hello.incarnation.len();
         Status::invalid_argument(format!("hello.incarnation has {length} bytes: it must have 16"))
     })?;
     check_mesh_address(&hello.address)?;
-    links.admit(&hello.features)?;
-    let watcher = Arc::new(Watcher::new(node, incarnation, hello));
-    links.watchers.enter(&watcher)?;
-    Ok(Opening { watcher, revision: hello.revision })
+    context.admit(&hello.features)?;
+    let watcher = Arc::new(BrokerWatcher::new(node, incarnation, hello));
+    context.watchers.register(&watcher)?;
+    Ok(WatchStart { watcher, revision: hello.revision })
 }
 
 fn check_mesh_address(address: &str) -> Result<(), Status> {
@@ -85,37 +85,41 @@ fn check_mesh_address(address: &str) -> Result<(), Status> {
     )))
 }
 
-async fn converse(
-    links: &Links,
-    watcher: &Watcher,
+async fn read_messages(
+    context: &WatchContext,
+    watcher: &BrokerWatcher,
     mut messages: impl Stream<Item = Result<BrokerMessage, Status>> + Unpin,
 ) -> Status {
     while let Some(message) = messages.next().await {
-        watcher.heard();
-        if let Err(status) = message.and_then(|message| hear(links, watcher, message)) {
+        watcher.record_received();
+        if let Err(status) = message.and_then(|message| handle_message(context, watcher, message)) {
             return status;
         }
     }
     Status::cancelled("the broker closed its stream")
 }
 
-fn hear(links: &Links, watcher: &Watcher, message: BrokerMessage) -> Result<(), Status> {
-    links.admit(&watcher.features)?;
+fn handle_message(
+    context: &WatchContext,
+    watcher: &BrokerWatcher,
+    message: BrokerMessage,
+) -> Result<(), Status> {
+    context.admit(&watcher.features)?;
     match message.message {
         Some(Message::Renew(renew)) => {
-            links.counts.limit(Limit::NoLinkTo, renew.no_link_to.len().saturating_sub(NO_LINK_TO_MAX));
-            links.liaison.send(watcher.renew(renew));
+            context.counts.limit(LimitKind::NoLinkTo, renew.no_link_to.len().saturating_sub(NO_LINK_TO_MAX));
+            context.liaison.send(watcher.renew(renew));
         }
         Some(Message::Ack(ack)) => {
-            links.counts.limit(Limit::AckCuts, ack.cuts.len().saturating_sub(ACK_CUTS_MAX));
-            links.liaison.send(watcher.acknowledge(ack));
+            context.counts.limit(LimitKind::AckCuts, ack.cuts.len().saturating_sub(ACK_CUTS_MAX));
+            context.liaison.send(watcher.acknowledge(ack));
         }
-        Some(Message::Farewell(_)) => links.liaison.send(watcher.farewell()),
-        Some(Message::Usage(usage)) => links.usage.report(&usage, links.clock.now()),
+        Some(Message::Farewell(_)) => context.liaison.send(watcher.farewell()),
+        Some(Message::Usage(usage)) => context.usage.report(&usage, context.clock.now()),
         Some(Message::Sessions(reply)) => {
-            links.counts.limit(Limit::AnswerSessions, watcher.reply(reply));
+            context.counts.limit(LimitKind::AnswerSessions, watcher.reply(reply));
         }
-        Some(Message::Tapped(tapped)) => links.taps.pass(watcher.node, tapped),
+        Some(Message::Tapped(tapped)) => context.taps.forward(watcher.node, tapped),
         Some(Message::Published(published)) => watcher.published(published),
         Some(Message::Hello(_)) => return Err(Status::invalid_argument("message: hello was already sent")),
         // Possibly a message from a later release.

@@ -10,35 +10,35 @@
 //!                                         ▲ grants, queries         │ renewals, acks, usage, replies
 //!                                   BrokerWatcher ◀── inbound ◀─────┘
 //! ```
+mod context;
 mod events;
 mod feed;
 mod inbound;
-mod links;
-mod orders;
 mod outbound;
-mod patience;
 mod queries;
+mod requests;
 mod snapshot;
 mod source;
+mod timeouts;
 mod usage;
 mod watcher;
 mod watchers;
 
 #[cfg(test)]
-mod many_test;
+mod fixture;
 #[cfg(test)]
-mod rig;
+mod many_test;
 #[cfg(test)]
 mod stream_test;
 
+pub(crate) use context::{AppliedState, WatchContext};
 pub(crate) use events::events;
-pub(crate) use feed::{EVENT_BYTES_MAX, Feed, FeedEvent, RING_BYTES_MAX};
+pub(crate) use feed::{EVENT_BYTES_MAX, EventFeed, FeedEvent, RING_BYTES_MAX};
 pub(crate) use inbound::inbound;
-pub(crate) use links::{Links, Stored};
 pub(crate) use outbound::outbound;
-pub(crate) use patience::patience;
-pub(crate) use snapshot::Snapshot;
-pub(crate) use source::{ChangeRows, Rows};
-pub(crate) use usage::Usage;
-pub(crate) use watcher::Watcher;
-pub(crate) use watchers::Watchers;
+pub(crate) use snapshot::ViewSnapshotReader;
+pub(crate) use source::{ChangeRowSource, ChangeRows};
+pub(crate) use timeouts::enforce_timeouts;
+pub(crate) use usage::UsageReportBatcher;
+pub(crate) use watcher::BrokerWatcher;
+pub(crate) use watchers::WatcherRegistry;

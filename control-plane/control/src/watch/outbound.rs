@@ -13,15 +13,15 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use tokio_util::sync::DropGuard;
 use tonic::Status;
 
+use super::context::WatchContext;
 use super::feed::FeedEvent;
-use super::links::Links;
-use super::source::{Next, read_on};
-use super::watcher::{Sending, Watcher};
-use crate::counts::{Limit, Resync};
+use super::source::{NextEvents, read_next};
+use super::watcher::{BrokerWatcher, SnapshotInProgress};
+use crate::counts::{LimitKind, ResyncReason};
 use crate::status::status;
 
 /// The delay before revisions without events are reported, which keeps the broker's resume point current.
-const PROGRESS: Duration = Duration::from_secs(1);
+const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 
 /// How long a removed node has to acknowledge its removal before its stream is closed.
 const REMOVED_LINGER: Duration = Duration::from_secs(2);
@@ -31,55 +31,59 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The initial state of a stream.
 #[derive(Debug)]
-pub(crate) struct Opening {
-    pub(crate) watcher: Arc<Watcher>,
+pub(crate) struct WatchStart {
+    pub(crate) watcher: Arc<BrokerWatcher>,
     /// The broker's revision, or 0 if it has no view.
     pub(crate) revision: u64,
 }
 
 /// Returns the stream of messages to one broker. `guard` notifies the inbound side when it is dropped.
 pub(crate) fn outbound(
-    links: Arc<Links>,
-    opening: oneshot::Receiver<Result<Opening, Status>>,
+    context: Arc<WatchContext>,
+    opening: oneshot::Receiver<Result<WatchStart, Status>>,
     guard: DropGuard,
 ) -> impl Stream<Item = Result<ControlMessage, Status>> {
-    let begin = Stage::Opening { links, opening, guard };
+    let begin = OutboundStage::Opening { context, opening, guard };
     unfold(begin, |stage| async move {
         let mut outbound = match stage {
-            Stage::Opening { links, opening, guard } => match opening.await {
-                Ok(Ok(opening)) => Box::new(Outbound::open(links, opening, guard).await),
-                Ok(Err(status)) => return Some((Err(status), Stage::Ended)),
+            OutboundStage::Opening { context, opening, guard } => match opening.await {
+                Ok(Ok(opening)) => Box::new(OutboundWatchStream::open(context, opening, guard).await),
+                Ok(Err(status)) => return Some((Err(status), OutboundStage::Ended)),
                 Err(_) => return None,
             },
-            Stage::Running(outbound) => outbound,
-            Stage::Ended => return None,
+            OutboundStage::Running(outbound) => outbound,
+            OutboundStage::Ended => return None,
         };
         match outbound.next().await {
-            Ok(message) => Some((Ok(message), Stage::Running(outbound))),
-            Err(status) => Some((Err(status), Stage::Ended)),
+            Ok(message) => Some((Ok(message), OutboundStage::Running(outbound))),
+            Err(status) => Some((Err(status), OutboundStage::Ended)),
         }
     })
 }
 
-enum Stage {
-    Opening { links: Arc<Links>, opening: oneshot::Receiver<Result<Opening, Status>>, guard: DropGuard },
-    Running(Box<Outbound>),
+enum OutboundStage {
+    Opening {
+        context: Arc<WatchContext>,
+        opening: oneshot::Receiver<Result<WatchStart, Status>>,
+        guard: DropGuard,
+    },
+    Running(Box<OutboundWatchStream>),
     Ended,
 }
 
-struct Outbound {
-    links: Arc<Links>,
-    watcher: Arc<Watcher>,
+struct OutboundWatchStream {
+    context: Arc<WatchContext>,
+    watcher: Arc<BrokerWatcher>,
     applied: watch::Receiver<u64>,
     /// Every event up to this revision has been sent.
     cursor: u64,
     /// The last revision reported to the broker, in an event, a snapshot or a progress frame.
-    told: u64,
+    reported: u64,
     /// When to send a progress frame, if `cursor` is ahead of `reported`.
     progress_due: Option<Instant>,
     /// Fires at `progress_due`, or at the deadline of a removed node.
     timer: Pin<Box<Sleep>>,
-    wants_snapshot: Option<Resync>,
+    wants_snapshot: Option<ResyncReason>,
     /// A grant whose progress frame has been sent.
     granted: Option<leader_message::Grant>,
     /// The revision that removed this node, and the deadline for closing the stream.
@@ -87,35 +91,35 @@ struct Outbound {
     _guard: DropGuard,
 }
 
-impl Outbound {
-    async fn open(links: Arc<Links>, opening: Opening, guard: DropGuard) -> Outbound {
+impl OutboundWatchStream {
+    async fn open(context: Arc<WatchContext>, opening: WatchStart, guard: DropGuard) -> OutboundWatchStream {
         let revision = opening.revision;
-        let known = revision <= links.feed.revision() || !from_another_history(&links, revision).await;
-        Outbound {
-            applied: links.feed.applied(),
+        let known = revision <= context.feed.revision() || !from_another_history(&context, revision).await;
+        OutboundWatchStream {
+            applied: context.feed.applied(),
             watcher: opening.watcher,
             cursor: revision,
-            told: revision,
+            reported: revision,
             progress_due: None,
             timer: Box::pin(sleep_until(Instant::now())),
             wants_snapshot: match revision {
-                0 => Some(Resync::New),
-                _ => (!known).then_some(Resync::Foreign),
+                0 => Some(ResyncReason::New),
+                _ => (!known).then_some(ResyncReason::Foreign),
             },
             granted: None,
             removed: None,
-            links,
+            context,
             _guard: guard,
         }
     }
 
     async fn next(&mut self) -> Result<ControlMessage, Status> {
-        self.watcher.asked();
+        self.watcher.record_polled();
         loop {
             if let Some(reason) = self.watcher.reason() {
                 return Err(reason);
             }
-            self.links.admit(&self.watcher.features)?;
+            self.context.admit(&self.watcher.features)?;
             if let Some(why) = self.wants_snapshot {
                 self.begin_snapshot(why).await?;
             }
@@ -123,7 +127,7 @@ impl Outbound {
             self.applied.mark_unchanged();
             if let Some(message) = self.ready()? {
                 self.watcher.taken();
-                let clock = &self.links.clock;
+                let clock = &self.context.clock;
                 let (time_ms, cluster_time_ms) =
                     (clock.local().now().0, clock.verified().unwrap_or_default().0);
                 return Ok(ControlMessage { message: Some(message), time_ms, cluster_time_ms });
@@ -136,10 +140,11 @@ impl Outbound {
 
     /// Sleeps until there may be something to send.
     async fn wait(&mut self) {
-        let behind = self.told < self.cursor;
-        self.progress_due = behind.then(|| self.progress_due.unwrap_or_else(|| Instant::now() + PROGRESS));
+        let behind = self.reported < self.cursor;
+        self.progress_due =
+            behind.then(|| self.progress_due.unwrap_or_else(|| Instant::now() + PROGRESS_DELAY));
         // The acknowledgement of a removed node does not wake this task, so poll for it.
-        let removed = self.removed.map(|(_, end)| end.min(Instant::now() + PROGRESS));
+        let removed = self.removed.map(|(_, end)| end.min(Instant::now() + PROGRESS_DELAY));
         let due = self.progress_due.into_iter().chain(removed).min();
         // Reset the timer only if the deadline changed, because that costs more than the rest of the wait.
         if let Some(due) = due.filter(|due| *due != self.timer.deadline()) {
@@ -152,19 +157,19 @@ impl Outbound {
         }
     }
 
-    async fn begin_snapshot(&mut self, why: Resync) -> Result<(), Status> {
-        let waits = self.links.snapshots.available_permits() == 0;
-        self.links.counts.limit(Limit::Snapshots, usize::from(waits));
+    async fn begin_snapshot(&mut self, why: ResyncReason) -> Result<(), Status> {
+        let waits = self.context.snapshots.available_permits() == 0;
+        self.context.counts.limit(LimitKind::Snapshots, usize::from(waits));
         let permit = tokio::select! {
-            permit = Arc::clone(&self.links.snapshots).acquire_owned() => permit,
+            permit = Arc::clone(&self.context.snapshots).acquire_owned() => permit,
             // The caller picks up the close reason next.
             () = self.watcher.closed.cancelled() => return Ok(()),
         };
         let permit = permit.map_err(|_| Status::unavailable("this replica is shutting down"))?;
-        let snapshot = self.links.stored.snapshot().map_err(status)?;
-        self.links.counts.snapshot(why);
+        let snapshot = self.context.stored.snapshot().map_err(status)?;
+        self.context.counts.snapshot(why);
         self.wants_snapshot = None;
-        self.watcher.send_snapshot(Sending { snapshot, _permit: permit });
+        self.watcher.send_snapshot(SnapshotInProgress { snapshot, _permit: permit });
         Ok(())
     }
 
@@ -187,8 +192,8 @@ impl Outbound {
             return Ok(Some(message));
         }
         // Tap and publish requests come after events, because events cut sessions.
-        if let Some(order) = self.watcher.next_order() {
-            return Ok(Some(order));
+        if let Some(request) = self.watcher.next_request() {
+            return Ok(Some(request));
         }
         self.end_if_removed();
         Ok(self.progress_is_due().then(|| self.progress()))
@@ -197,12 +202,12 @@ impl Outbound {
     fn next_chunk(&mut self) -> Result<Option<Message>, Status> {
         let mut held = self.watcher.sending();
         let Some(sending) = held.as_mut() else { return Ok(None) };
-        let stored = Arc::clone(&self.links.stored);
+        let stored = Arc::clone(&self.context.stored);
         let chunk = sending.snapshot.next_chunk(&mut |sealed| stored.open(sealed)).map_err(status)?;
         // The last chunk releases the permit, however long the broker takes to read it.
         if chunk.as_ref().is_none_or(|chunk| chunk.last) {
             self.cursor = sending.snapshot.revision();
-            self.told = self.cursor;
+            self.reported = self.cursor;
             *held = None;
         }
         Ok(chunk.map(Message::Snapshot))
@@ -213,7 +218,7 @@ impl Outbound {
     fn next_grant(&mut self) -> Option<Message> {
         if self.granted.is_none() {
             self.granted = self.watcher.next_grant(self.cursor);
-            if self.granted.is_some() && self.told < self.cursor {
+            if self.granted.is_some() && self.reported < self.cursor {
                 return Some(self.progress());
             }
         }
@@ -223,15 +228,16 @@ impl Outbound {
 
     fn next_events(&mut self) -> Result<Option<Message>, Status> {
         loop {
-            let next = read_on(&self.links.feed, self.links.stored.as_rows(), self.cursor).map_err(status)?;
+            let next =
+                read_next(&self.context.feed, self.context.stored.as_rows(), self.cursor).map_err(status)?;
             match next {
-                Next::Events { events, cursor } => {
+                NextEvents::Events { events, cursor } => {
                     self.cursor = cursor;
                     return Ok(Some(self.events(&events)));
                 }
-                Next::Idle { cursor } if cursor > self.cursor => self.cursor = cursor,
-                Next::Idle { .. } => return Ok(None),
-                Next::Resync(why) => {
+                NextEvents::Idle { cursor } if cursor > self.cursor => self.cursor = cursor,
+                NextEvents::Idle { .. } => return Ok(None),
+                NextEvents::Resync(why) => {
                     self.wants_snapshot = Some(why);
                     return Ok(None);
                 }
@@ -241,7 +247,7 @@ impl Outbound {
 
     fn events(&mut self, events: &[Arc<FeedEvent>]) -> Message {
         for event in events {
-            self.told = event.revision;
+            self.reported = event.revision;
             let me = self.watcher.node;
             let named = |change: &Change| matches!(change, Change::NodeRemoved(node) if *node == me);
             if event.nodes && event.event.changes.iter().any(named) {
@@ -252,11 +258,11 @@ impl Outbound {
     }
 
     fn progress_is_due(&self) -> bool {
-        self.told < self.cursor && self.progress_due.is_some_and(|due| due <= Instant::now())
+        self.reported < self.cursor && self.progress_due.is_some_and(|due| due <= Instant::now())
     }
 
     fn progress(&mut self) -> Message {
-        (self.told, self.progress_due) = (self.cursor, None);
+        (self.reported, self.progress_due) = (self.cursor, None);
         Message::Progress(Progress { revision: self.cursor })
     }
 
@@ -272,8 +278,8 @@ impl Outbound {
 /// Returns whether this cluster never reached a resume point. The broker's view then belongs to a lost
 /// history and must be replaced. If that cannot be determined, the resume point is accepted, and nothing is
 /// sent or granted until this replica reaches it.
-async fn from_another_history(links: &Links, revision: u64) -> bool {
-    match timeout(BARRIER_TIMEOUT, links.stored.barrier()).await {
+async fn from_another_history(context: &WatchContext, revision: u64) -> bool {
+    match timeout(BARRIER_TIMEOUT, context.stored.barrier()).await {
         Ok(Ok(index)) => revision > index,
         Ok(Err(_)) | Err(_) => false,
     }

@@ -10,40 +10,43 @@ use tokio::sync::oneshot;
 const QUERIES_MAX: usize = 64;
 
 /// The maximum number of sessions in one broker's response. The rest are dropped.
-pub(crate) const ANSWER_SESSIONS_MAX: usize = 100_000;
+pub(crate) const RESPONSE_SESSIONS_MAX: usize = 100_000;
 
 /// A broker's complete response.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Answer {
+pub(crate) struct SessionQueryResponse {
     /// The number of matching sessions.
     pub(crate) count: u64,
     /// The requested sessions.
     pub(crate) sessions: Vec<v1::Session>,
     /// The number of persistent sessions of offline clients.
-    pub(crate) away: u64,
+    pub(crate) offline_sessions: u64,
     /// The number of messages queued for the offline sessions.
-    pub(crate) waiting: u64,
+    pub(crate) queued_messages: u64,
     /// The most recently rejected clients.
     pub(crate) refusals: Vec<v1::Refusal>,
 }
 
 #[derive(Debug)]
-struct Open {
-    answer: Answer,
-    reply: oneshot::Sender<Answer>,
+struct PendingQuery {
+    answer: SessionQueryResponse,
+    reply: oneshot::Sender<SessionQueryResponse>,
 }
 
 /// The outstanding queries to a broker.
 #[derive(Debug, Default)]
-pub(crate) struct Queries {
+pub(crate) struct PendingSessionQueries {
     last: u64,
     unsent: VecDeque<SessionsQuery>,
-    open: HashMap<u64, Open>,
+    open: HashMap<u64, PendingQuery>,
 }
 
-impl Queries {
+impl PendingSessionQueries {
     /// Queues a query. Returns `None` if too many are outstanding. Dropping the receiver cancels the query.
-    pub(crate) fn ask(&mut self, mut query: SessionsQuery) -> Option<oneshot::Receiver<Answer>> {
+    pub(crate) fn enqueue(
+        &mut self,
+        mut query: SessionsQuery,
+    ) -> Option<oneshot::Receiver<SessionQueryResponse>> {
         self.open.retain(|_, open| !open.reply.is_closed());
         if self.open.len() >= QUERIES_MAX {
             return None;
@@ -51,7 +54,7 @@ impl Queries {
         self.last += 1;
         query.query = self.last;
         let (reply, answer) = oneshot::channel();
-        self.open.insert(self.last, Open { answer: Answer::default(), reply });
+        self.open.insert(self.last, PendingQuery { answer: SessionQueryResponse::default(), reply });
         self.unsent.push_back(query);
         Some(answer)
     }
@@ -71,9 +74,9 @@ impl Queries {
     pub(crate) fn reply(&mut self, reply: SessionsReply) -> usize {
         let Some(open) = self.open.get_mut(&reply.query) else { return 0 };
         open.answer.count = open.answer.count.max(reply.count);
-        (open.answer.away, open.answer.waiting) = (reply.away, reply.waiting);
+        (open.answer.offline_sessions, open.answer.queued_messages) = (reply.away, reply.waiting);
         open.answer.refusals = reply.refusals;
-        let room = ANSWER_SESSIONS_MAX - open.answer.sessions.len();
+        let room = RESPONSE_SESSIONS_MAX - open.answer.sessions.len();
         let left_out = reply.sessions.len().saturating_sub(room);
         open.answer.sessions.extend(reply.sessions.into_iter().take(room));
         if !reply.more
@@ -97,8 +100,8 @@ mod tests {
 
     #[test]
     fn parts_are_assembled_into_one_response() {
-        let mut queries = Queries::default();
-        let mut answer = queries.ask(SessionsQuery::default()).expect("room");
+        let mut queries = PendingSessionQueries::default();
+        let mut answer = queries.enqueue(SessionsQuery::default()).expect("room");
         let query = queries.next().expect("unsent").query;
         queries.reply(reply(query, 2, true));
         answer.try_recv().expect_err("more follows");
@@ -111,12 +114,12 @@ mod tests {
 
     #[test]
     fn queries_are_bounded_and_can_be_cancelled() {
-        let mut queries = Queries::default();
+        let mut queries = PendingSessionQueries::default();
         let waiting: Vec<_> =
-            (0..QUERIES_MAX).map(|_| queries.ask(SessionsQuery::default()).expect("room")).collect();
-        assert!(queries.ask(SessionsQuery::default()).is_none(), "full");
+            (0..QUERIES_MAX).map(|_| queries.enqueue(SessionsQuery::default()).expect("room")).collect();
+        assert!(queries.enqueue(SessionsQuery::default()).is_none(), "full");
         drop(waiting);
         assert!(queries.next().is_none(), "cancelled queries are not sent");
-        assert!(queries.ask(SessionsQuery::default()).is_some(), "room again");
+        assert!(queries.enqueue(SessionsQuery::default()).is_some(), "room again");
     }
 }

@@ -16,7 +16,7 @@ const CHUNK_CHANGES_MAX: usize = 2_000;
 const CHUNK_BYTES_MAX: usize = 256 * 1024;
 
 /// A snapshot that is being sent. It reads one consistent state incrementally, at the broker's pace.
-pub(crate) struct Snapshot {
+pub(crate) struct ViewSnapshotReader {
     reader: Box<dyn Reader + Send>,
     revision: u64,
     /// The maximum number of changes in one chunk.
@@ -31,14 +31,14 @@ pub(crate) struct Snapshot {
     done: bool,
 }
 
-impl Snapshot {
+impl ViewSnapshotReader {
     /// Creates a snapshot of `reader`, whose state is at `revision`.
-    pub(crate) fn new(reader: Box<dyn Reader + Send>, revision: u64) -> Snapshot {
-        Snapshot::of_size(reader, revision, CHUNK_CHANGES_MAX)
+    pub(crate) fn new(reader: Box<dyn Reader + Send>, revision: u64) -> ViewSnapshotReader {
+        ViewSnapshotReader::of_size(reader, revision, CHUNK_CHANGES_MAX)
     }
 
-    fn of_size(reader: Box<dyn Reader + Send>, revision: u64, changes_max: usize) -> Snapshot {
-        Snapshot {
+    fn of_size(reader: Box<dyn Reader + Send>, revision: u64, changes_max: usize) -> ViewSnapshotReader {
+        ViewSnapshotReader {
             reader,
             revision,
             changes_max,
@@ -113,7 +113,7 @@ pub(super) mod tests {
                 actor: "test".to_owned(),
                 time: Millis(revision),
                 operation,
-                once: None,
+                idempotency: None,
             };
             let applied = apply(&store, Revision(revision), &command).expect("readable");
             applied.result.expect("a valid command");
@@ -151,7 +151,7 @@ pub(super) mod tests {
     }
 
     fn chunks(tenants: u64) -> Vec<SnapshotChunk> {
-        let mut snapshot = Snapshot::of_size(Box::new(state(tenants)), tenants, 100);
+        let mut snapshot = ViewSnapshotReader::of_size(Box::new(state(tenants)), tenants, 100);
         std::iter::from_fn(|| snapshot.next_chunk(&mut |_| None).expect("readable")).collect()
     }
 

@@ -3,14 +3,14 @@ use std::sync::Arc;
 
 use revoq_credentials::Event;
 
-use super::feed::{BATCH_EVENTS_MAX, Feed, FeedEvent, Read};
-use crate::counts::Resync;
+use super::feed::{BATCH_EVENTS_MAX, EventFeed, FeedEvent, FeedReadResult};
+use crate::counts::ResyncReason;
 
 /// Revisions and their encoded events.
 pub(crate) type ChangeRows = Vec<(u64, Vec<u8>)>;
 
 /// Stored change rows.
-pub(crate) trait Rows: Send + Sync {
+pub(crate) trait ChangeRowSource: Send + Sync {
     /// Returns at most `limit` rows after the revision `after`, in order, or `None` if some are compacted.
     fn changes(&self, after: u64, limit: usize) -> Result<Option<ChangeRows>, crate::Error>;
 
@@ -20,28 +20,32 @@ pub(crate) trait Rows: Send + Sync {
 
 /// The result of reading after a cursor.
 #[derive(Debug)]
-pub(crate) enum Next {
+pub(crate) enum NextEvents {
     /// Events, and the cursor after them.
     Events { events: Vec<Arc<FeedEvent>>, cursor: u64 },
     /// There are no events up to this cursor.
     Idle { cursor: u64 },
     /// A snapshot is required, because rows are compacted or an event is too large.
-    Resync(Resync),
+    Resync(ResyncReason),
 }
 
 /// Returns at most one message's worth of events after `cursor`.
-pub(crate) fn read_on(feed: &Feed, rows: &dyn Rows, cursor: u64) -> Result<Next, crate::Error> {
+pub(crate) fn read_next(
+    feed: &EventFeed,
+    rows: &dyn ChangeRowSource,
+    cursor: u64,
+) -> Result<NextEvents, crate::Error> {
     match feed.read(cursor) {
-        Read::Events { events, cursor } => Ok(Next::Events { events, cursor }),
-        Read::Idle { cursor } => Ok(Next::Idle { cursor }),
-        Read::Oversized => Ok(Next::Resync(Resync::Oversized)),
-        Read::Behind { floor } => read_rows(rows, cursor, floor),
+        FeedReadResult::Events { events, cursor } => Ok(NextEvents::Events { events, cursor }),
+        FeedReadResult::Idle { cursor } => Ok(NextEvents::Idle { cursor }),
+        FeedReadResult::Oversized => Ok(NextEvents::Resync(ResyncReason::Oversized)),
+        FeedReadResult::Behind { floor } => read_rows(rows, cursor, floor),
     }
 }
 
-fn read_rows(rows: &dyn Rows, cursor: u64, floor: u64) -> Result<Next, crate::Error> {
+fn read_rows(rows: &dyn ChangeRowSource, cursor: u64, floor: u64) -> Result<NextEvents, crate::Error> {
     let Some(stored) = rows.changes(cursor, BATCH_EVENTS_MAX)? else {
-        return Ok(Next::Resync(Resync::Compacted));
+        return Ok(NextEvents::Resync(ResyncReason::Compacted));
     };
     let all = stored.len() < BATCH_EVENTS_MAX;
     let mut events = Vec::with_capacity(stored.len());
@@ -59,16 +63,16 @@ fn read_rows(rows: &dyn Rows, cursor: u64, floor: u64) -> Result<Next, crate::Er
     // The rows were read after the floor, so they include every event up to it.
     let last = events.last().map_or(cursor, |event| event.revision);
     let cursor = if all { last.max(floor) } else { last };
-    Ok(if events.is_empty() { Next::Idle { cursor } } else { Next::Events { events, cursor } })
+    Ok(if events.is_empty() { NextEvents::Idle { cursor } } else { NextEvents::Events { events, cursor } })
 }
 
-fn before_oversized(events: Vec<Arc<FeedEvent>>) -> Next {
-    if events.is_empty() { Next::Resync(Resync::Oversized) } else { events_up_to_last(events) }
+fn before_oversized(events: Vec<Arc<FeedEvent>>) -> NextEvents {
+    if events.is_empty() { NextEvents::Resync(ResyncReason::Oversized) } else { events_up_to_last(events) }
 }
 
-fn events_up_to_last(events: Vec<Arc<FeedEvent>>) -> Next {
+fn events_up_to_last(events: Vec<Arc<FeedEvent>>) -> NextEvents {
     let cursor = events.last().map_or(0, |event| event.revision);
-    Next::Events { events, cursor }
+    NextEvents::Events { events, cursor }
 }
 
 #[cfg(test)]
@@ -80,15 +84,15 @@ mod tests {
 
     use super::super::feed::EVENT_BYTES_MAX;
     use super::*;
-    use revoq_lease::Moment;
+    use revoq_lease::MonotonicTime;
 
     /// Rows from `floor + 1` on; the value is the encoded size.
-    struct Stored {
+    struct FakeChangeRows {
         floor: u64,
         rows: BTreeMap<u64, usize>,
     }
 
-    impl Rows for Stored {
+    impl ChangeRowSource for FakeChangeRows {
         fn changes(&self, after: u64, limit: usize) -> Result<Option<ChangeRows>, crate::Error> {
             if after < self.floor {
                 return Ok(None);
@@ -100,7 +104,7 @@ mod tests {
         fn encode(&self, revision: u64, event: Event) -> FeedEvent {
             let size = self.rows[&revision];
             let wire = (size <= EVENT_BYTES_MAX).then(|| Bytes::from(vec![0; size]));
-            FeedEvent { revision, event: Arc::new(event), wire, applied: Moment::ZERO, nodes: false }
+            FeedEvent { revision, event: Arc::new(event), wire, applied: MonotonicTime::ZERO, nodes: false }
         }
     }
 
@@ -114,16 +118,20 @@ mod tests {
         }
     }
 
-    fn walk(feed: &Feed, stored: &Stored, mut cursor: u64) -> Result<(Vec<u64>, u64), crate::Error> {
+    fn walk(
+        feed: &EventFeed,
+        stored: &FakeChangeRows,
+        mut cursor: u64,
+    ) -> Result<(Vec<u64>, u64), crate::Error> {
         let mut seen = Vec::new();
         loop {
-            match read_on(feed, stored, cursor)? {
-                Next::Events { events, cursor: next } => {
+            match read_next(feed, stored, cursor)? {
+                NextEvents::Events { events, cursor: next } => {
                     seen.extend(events.iter().map(|event| event.revision));
                     cursor = next;
                 }
-                Next::Idle { cursor: next } if next > cursor => cursor = next,
-                Next::Idle { .. } | Next::Resync(_) => return Ok((seen, cursor)),
+                NextEvents::Idle { cursor: next } if next > cursor => cursor = next,
+                NextEvents::Idle { .. } | NextEvents::Resync(_) => return Ok((seen, cursor)),
             }
         }
     }
@@ -131,31 +139,31 @@ mod tests {
     #[test]
     fn resumes_from_rows_and_switches_to_the_ring() -> Result<(), crate::Error> {
         let rows: BTreeMap<u64, usize> = (1..=1_000).map(|revision| (revision * 2, 10)).collect();
-        let stored = Stored { floor: 100, rows };
-        let feed = Feed::new(100, 1_000_000);
+        let stored = FakeChangeRows { floor: 100, rows };
+        let feed = EventFeed::new(100, 1_000_000);
         let encoded = |revision: u64| Arc::new(stored.encode(revision, event(revision)));
         feed.publish(2_001, (1..=1_000).map(|revision| encoded(revision * 2)));
         let (seen, cursor) = walk(&feed, &stored, 100)?;
         assert_eq!(seen, (51..=1_000).map(|revision| revision * 2).collect::<Vec<_>>());
         assert_eq!(cursor, 2_001);
-        assert!(matches!(read_on(&feed, &stored, 99)?, Next::Resync(Resync::Compacted)));
+        assert!(matches!(read_next(&feed, &stored, 99)?, NextEvents::Resync(ResyncReason::Compacted)));
         Ok(())
     }
 
     #[test]
     fn rows_without_events_move_the_cursor_to_the_ring() -> Result<(), crate::Error> {
-        let stored = Stored { floor: 0, rows: BTreeMap::new() };
-        let feed = Feed::new(10, 1_000);
+        let stored = FakeChangeRows { floor: 0, rows: BTreeMap::new() };
+        let feed = EventFeed::new(10, 1_000);
         feed.restored(40);
-        assert!(matches!(read_on(&feed, &stored, 5)?, Next::Idle { cursor: 40 }));
+        assert!(matches!(read_next(&feed, &stored, 5)?, NextEvents::Idle { cursor: 40 }));
         Ok(())
     }
 
     #[test]
     fn an_oversized_row_requires_a_snapshot_after_the_earlier_events() -> Result<(), crate::Error> {
         let rows = BTreeMap::from([(1, 10), (2, EVENT_BYTES_MAX + 1), (3, 10)]);
-        let stored = Stored { floor: 0, rows };
-        let feed = Feed::new(10, 1_000);
+        let stored = FakeChangeRows { floor: 0, rows };
+        let feed = EventFeed::new(10, 1_000);
         feed.restored(3);
         assert_eq!(walk(&feed, &stored, 0)?, (vec![1], 1));
         assert_eq!(walk(&feed, &stored, 2)?, (vec![3], 3));

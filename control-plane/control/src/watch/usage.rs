@@ -9,57 +9,57 @@ use revoq_proto::v1::broker_message::Usage as Report;
 use tokio::sync::Notify;
 
 /// The maximum number of pending certificates. Further reports are dropped, and repeated at the next use.
-const WAITING_MAX: usize = 100_000;
+const PENDING_MAX: usize = 100_000;
 
 /// The maximum number of certificates in one command.
 const COMMAND_MAX: usize = 1_000;
 
 /// Usage reports that are not in the log yet.
 #[derive(Debug, Default)]
-pub(crate) struct Usage {
-    waiting: Mutex<HashMap<Fingerprint, Millis>>,
+pub(crate) struct UsageReportBatcher {
+    pending: Mutex<HashMap<Fingerprint, Millis>>,
     dropped: AtomicU64,
     /// Notified while reports are pending.
-    news: Notify,
+    has_pending: Notify,
 }
 
-impl Usage {
+impl UsageReportBatcher {
     /// Records a report. The broker node's clock may be wrong, so the reported time is clamped to the skew
     /// tolerance before `now`.
     pub(crate) fn report(&self, report: &Report, now: Millis) {
         let time = Millis(report.time_ms).clamp(now.minus(SKEW_TOLERANCE_MS), now);
-        let mut waiting = self.waiting.lock();
+        let mut pending = self.pending.lock();
         for fingerprint in &report.fingerprints {
             let Ok(fingerprint) = <[u8; 32]>::try_from(fingerprint.as_ref()) else { continue };
             let fingerprint = Fingerprint(fingerprint);
-            if waiting.len() >= WAITING_MAX && !waiting.contains_key(&fingerprint) {
+            if pending.len() >= PENDING_MAX && !pending.contains_key(&fingerprint) {
                 self.dropped.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
-            let last = waiting.entry(fingerprint).or_insert(time);
+            let last = pending.entry(fingerprint).or_insert(time);
             *last = (*last).max(time);
         }
-        self.tell(&waiting);
+        self.notify_if_pending(&pending);
     }
 
     /// Waits until reports are pending.
     pub(crate) async fn reported(&self) {
-        self.news.notified().await;
+        self.has_pending.notified().await;
     }
 
-    fn tell(&self, waiting: &HashMap<Fingerprint, Millis>) {
-        if !waiting.is_empty() {
-            self.news.notify_one();
+    fn notify_if_pending(&self, pending: &HashMap<Fingerprint, Millis>) {
+        if !pending.is_empty() {
+            self.has_pending.notify_one();
         }
     }
 
     /// Returns the next command, if reports are pending. It carries the latest time among its reports.
     pub(crate) fn command(&self) -> Option<Operation> {
-        let mut waiting = self.waiting.lock();
-        let mut used: Vec<Fingerprint> = waiting.keys().take(COMMAND_MAX).copied().collect();
+        let mut pending = self.pending.lock();
+        let mut used: Vec<Fingerprint> = pending.keys().take(COMMAND_MAX).copied().collect();
         used.sort_unstable();
-        let times: Vec<Millis> = used.iter().filter_map(|fingerprint| waiting.remove(fingerprint)).collect();
-        self.tell(&waiting);
+        let times: Vec<Millis> = used.iter().filter_map(|fingerprint| pending.remove(fingerprint)).collect();
+        self.notify_if_pending(&pending);
         times.into_iter().max().map(|time| Operation::RecordUsage { used, time })
     }
 
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn reports_become_few_bounded_commands() {
-        let usage = Usage::default();
+        let usage = UsageReportBatcher::default();
         usage.report(&report(0..1_500, 10), Millis(100));
         usage.report(&report(0..1_500, 20), Millis(15));
         let mut sizes = Vec::new();
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn a_flood_is_dropped_and_counted() {
-        let usage = Usage::default();
+        let usage = UsageReportBatcher::default();
         usage.report(&report(0..100_010, 1), Millis(1));
         assert_eq!(usage.dropped(), 10);
         let garbage = Report { fingerprints: vec![vec![1, 2, 3].into()], time_ms: 1 };

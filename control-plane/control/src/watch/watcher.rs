@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use revoq_credentials::NodeId;
-use revoq_lease::{IncarnationId, Moment};
+use revoq_lease::{IncarnationId, MonotonicTime};
 use revoq_proto::v1::broker_message::{Ack, Hello, Published, Renew, SessionsReply};
 use revoq_proto::v1::control_message::{self, SessionsQuery};
 use revoq_proto::v1::leader_message::Grant;
@@ -17,9 +17,9 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::orders::Orders;
-use super::queries::{Answer, Queries};
-use super::snapshot::Snapshot;
+use super::queries::{PendingSessionQueries, SessionQueryResponse};
+use super::requests::PendingBrokerRequests;
+use super::snapshot::ViewSnapshotReader;
 use crate::lease::{millis, moment};
 
 /// The maximum number of grants that wait for their events. A broker has at most two outstanding renewals.
@@ -32,20 +32,20 @@ const CUTS_MAX: usize = 64;
 pub(super) const ACK_CUTS_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
-struct State {
+struct WatcherState {
     acknowledged: u64,
     cuts: VecDeque<peer_message::Cut>,
     renewals: VecDeque<Renew>,
     grants: VecDeque<Grant>,
-    queries: Queries,
-    orders: Orders,
+    queries: PendingSessionQueries,
+    requests: PendingBrokerRequests,
     farewell: bool,
 }
 
 /// The lease state of a broker that is resent to a new leader: everything that the previous leader may have
 /// received.
 #[derive(Debug)]
-pub(crate) struct StandingOf {
+pub(crate) struct LeaderHandoverState {
     /// The broker's cumulative acknowledgement.
     pub(crate) acknowledgement: peer_message::Acknowledgement,
     /// The broker's outstanding renewals.
@@ -54,7 +54,7 @@ pub(crate) struct StandingOf {
 
 /// A broker's stream: a bounded mailbox of outgoing messages, and the state that the broker last reported.
 #[derive(Debug)]
-pub(crate) struct Watcher {
+pub(crate) struct BrokerWatcher {
     pub(crate) node: NodeId,
     /// The node's process.
     pub(crate) incarnation: IncarnationId,
@@ -62,36 +62,36 @@ pub(crate) struct Watcher {
     pub(crate) features: Vec<String>,
     /// The broker's mesh address as `host:port`, or empty if it has none.
     address: String,
-    state: Mutex<State>,
+    state: Mutex<WatcherState>,
     /// Wakes the stream's outbound side, including on close.
     pub(crate) wake: Notify,
     pub(crate) closed: CancellationToken,
     reason: OnceLock<Status>,
     /// When the last message from the broker arrived, in milliseconds since boot.
-    heard: AtomicU64,
+    last_received_ms: AtomicU64,
     /// When the transport took the last message, in milliseconds since boot. 0 once it polls for the next.
     taken: AtomicU64,
     /// The snapshot that is being sent. It is stored here because the stream is not polled while the broker
     /// does not read, and closing must still release the permit.
-    sending: Mutex<Option<Sending>>,
+    sending: Mutex<Option<SnapshotInProgress>>,
 }
 
 /// A snapshot that is being sent, and its permit.
-pub(crate) struct Sending {
-    pub(crate) snapshot: Snapshot,
+pub(crate) struct SnapshotInProgress {
+    pub(crate) snapshot: ViewSnapshotReader,
     pub(crate) _permit: OwnedSemaphorePermit,
 }
 
-impl fmt::Debug for Sending {
+impl fmt::Debug for SnapshotInProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Sending({})", self.snapshot.revision())
     }
 }
 
-impl Watcher {
+impl BrokerWatcher {
     /// Creates the watcher of the process that sent `hello`.
-    pub(crate) fn new(node: NodeId, incarnation: IncarnationId, hello: &Hello) -> Watcher {
-        Watcher {
+    pub(crate) fn new(node: NodeId, incarnation: IncarnationId, hello: &Hello) -> BrokerWatcher {
+        BrokerWatcher {
             node,
             incarnation,
             features: hello.features.clone(),
@@ -100,14 +100,14 @@ impl Watcher {
             wake: Notify::new(),
             closed: CancellationToken::new(),
             reason: OnceLock::new(),
-            heard: AtomicU64::new(millis(moment())),
+            last_received_ms: AtomicU64::new(millis(moment())),
             taken: AtomicU64::new(0),
             sending: Mutex::default(),
         }
     }
 
     /// Records that the transport polled for the next message.
-    pub(crate) fn asked(&self) {
+    pub(crate) fn record_polled(&self) {
         self.taken.store(0, Ordering::Relaxed);
     }
 
@@ -117,7 +117,7 @@ impl Watcher {
     }
 
     /// Returns how long the transport has not polled for another message, because the broker does not read.
-    pub(super) fn stalled(&self, now: Moment) -> Duration {
+    pub(super) fn stalled(&self, now: MonotonicTime) -> Duration {
         match self.taken.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
             taken => now.saturating_sub(Duration::from_millis(taken)),
@@ -125,16 +125,16 @@ impl Watcher {
     }
 
     /// Records that a message from the broker arrived.
-    pub(super) fn heard(&self) {
-        self.heard.store(millis(moment()), Ordering::Relaxed);
+    pub(super) fn record_received(&self) {
+        self.last_received_ms.store(millis(moment()), Ordering::Relaxed);
     }
 
     /// Returns how long the broker has been silent.
-    pub(crate) fn silent(&self, now: Moment) -> Duration {
-        now.saturating_sub(Duration::from_millis(self.heard.load(Ordering::Relaxed)))
+    pub(crate) fn silent(&self, now: MonotonicTime) -> Duration {
+        now.saturating_sub(Duration::from_millis(self.last_received_ms.load(Ordering::Relaxed)))
     }
 
-    pub(crate) fn send_snapshot(&self, sending: Sending) {
+    pub(crate) fn send_snapshot(&self, sending: SnapshotInProgress) {
         *self.sending.lock() = Some(sending);
         if self.reason.get().is_some() {
             *self.sending.lock() = None;
@@ -142,13 +142,13 @@ impl Watcher {
     }
 
     /// The snapshot that is being sent.
-    pub(crate) fn sending(&self) -> MutexGuard<'_, Option<Sending>> {
+    pub(crate) fn sending(&self) -> MutexGuard<'_, Option<SnapshotInProgress>> {
         self.sending.lock()
     }
 
     /// Closes the stream. The broker sees the first reason given. Returns the snapshot in progress, which
     /// holds its permit until it is dropped.
-    pub(crate) fn close(&self, reason: Status) -> Option<Sending> {
+    pub(crate) fn close(&self, reason: Status) -> Option<SnapshotInProgress> {
         _ = self.reason.set(reason);
         self.closed.cancel();
         let sending = self.sending.lock().take();
@@ -213,13 +213,13 @@ impl Watcher {
     /// Records that the broker has stopped serving clients, and returns the message for the leader.
     pub(crate) fn farewell(&self) -> v1::PeerMessage {
         self.state.lock().farewell = true;
-        message(peer_message::Message::Acknowledgement(self.standing().acknowledgement))
+        message(peer_message::Message::Acknowledgement(self.handover_state().acknowledgement))
     }
 
     /// Returns the state that a new leader must be sent.
-    pub(crate) fn standing(&self) -> StandingOf {
+    pub(crate) fn handover_state(&self) -> LeaderHandoverState {
         let state = self.state.lock();
-        StandingOf {
+        LeaderHandoverState {
             acknowledgement: peer_message::Acknowledgement {
                 node: self.node.0,
                 incarnation: self.incarnation_bytes(),
@@ -255,8 +255,11 @@ impl Watcher {
     }
 
     /// Queries the broker's sessions. Returns `None` if too many queries are outstanding.
-    pub(crate) fn ask(&self, query: SessionsQuery) -> Option<oneshot::Receiver<Answer>> {
-        let answer = self.state.lock().queries.ask(query)?;
+    pub(crate) fn query_sessions(
+        &self,
+        query: SessionsQuery,
+    ) -> Option<oneshot::Receiver<SessionQueryResponse>> {
+        let answer = self.state.lock().queries.enqueue(query)?;
         self.wake.notify_one();
         Some(answer)
     }
@@ -271,25 +274,25 @@ impl Watcher {
     }
 
     /// Opens a tap, or renews its allowance.
-    pub(crate) fn tap(&self, order: control_message::Tap) {
-        self.state.lock().orders.tap(order);
+    pub(crate) fn tap(&self, request: control_message::Tap) {
+        self.state.lock().requests.tap(request);
         self.wake.notify_one();
     }
 
     /// Tells the broker to publish a message. Returns `None` if too many are pending.
     pub(crate) fn publish(&self, message: v1::PublishRequest) -> Option<oneshot::Receiver<Published>> {
-        let published = self.state.lock().orders.publish(message)?;
+        let published = self.state.lock().requests.publish(message)?;
         self.wake.notify_one();
         Some(published)
     }
 
-    pub(crate) fn next_order(&self) -> Option<control_message::Message> {
-        self.state.lock().orders.next()
+    pub(crate) fn next_request(&self) -> Option<control_message::Message> {
+        self.state.lock().requests.next()
     }
 
     /// Delivers the result of a publish request.
     pub(crate) fn published(&self, answer: Published) {
-        self.state.lock().orders.published(answer);
+        self.state.lock().requests.published(answer);
     }
 
     /// Returns the revision up to which the broker has acknowledged that its gates are shut.
@@ -310,8 +313,8 @@ fn message(message: peer_message::Message) -> v1::PeerMessage {
 mod tests {
     use super::*;
 
-    fn watcher() -> Watcher {
-        Watcher::new(NodeId(7), IncarnationId([1; 16]), &Hello::default())
+    fn watcher() -> BrokerWatcher {
+        BrokerWatcher::new(NodeId(7), IncarnationId([1; 16]), &Hello::default())
     }
 
     fn renew(sequence: u64, revision: u64) -> Renew {
@@ -355,13 +358,13 @@ mod tests {
         let cut = v1::broker_message::Cut { revision: 8, sessions: 2, gate_micros: 30 };
         watcher.acknowledge(Ack { revision: 8, cuts: vec![cut] });
         watcher.acknowledge(Ack { revision: 7, cuts: Vec::new() });
-        let standing = watcher.standing();
-        assert_eq!(standing.acknowledgement.revision, 8);
-        assert_eq!(standing.acknowledgement.cuts.len(), 1);
-        assert_eq!(standing.renewals.len(), 1, "unanswered");
+        let handover_state = watcher.handover_state();
+        assert_eq!(handover_state.acknowledgement.revision, 8);
+        assert_eq!(handover_state.acknowledgement.cuts.len(), 1);
+        assert_eq!(handover_state.renewals.len(), 1, "unanswered");
         watcher.grant(grant(1, 5));
-        assert!(watcher.standing().renewals.is_empty());
+        assert!(watcher.handover_state().renewals.is_empty());
         watcher.farewell();
-        assert!(watcher.standing().acknowledgement.farewell);
+        assert!(watcher.handover_state().acknowledgement.farewell);
     }
 }

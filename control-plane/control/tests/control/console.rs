@@ -14,30 +14,31 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-use crate::support::{Replicas, administrator, until};
+use crate::support::{TestCluster, administrator, until};
 
 /// A signed-in browser, simulated with curl and a cookie jar.
-struct Browser {
+struct CurlBrowser {
     address: String,
     jar: tempfile::NamedTempFile,
 }
 
-impl Browser {
-    async fn sign_in(replicas: &Replicas) -> Result<Browser> {
-        Browser::sign_in_as(replicas.channel(0)?).await
+impl CurlBrowser {
+    async fn sign_in(replicas: &TestCluster) -> Result<CurlBrowser> {
+        CurlBrowser::sign_in_as(replicas.channel(0)?).await
     }
 
-    async fn sign_in_as(administrator: Channel) -> Result<Browser> {
+    async fn sign_in_as(administrator: Channel) -> Result<CurlBrowser> {
         let link = AdministratorsClient::new(administrator).sign_in(v1::SignInRequest {}).await?;
         let link = link.into_inner().link;
         let (address, secret) = link.split_once("/sign-in#").context("a link")?;
-        let browser = Browser { address: address.to_owned(), jar: tempfile::NamedTempFile::new()? };
-        let (code, page) = browser.ask("/sign-in", &["--data-urlencode", &format!("link={secret}")]).await?;
+        let browser = CurlBrowser { address: address.to_owned(), jar: tempfile::NamedTempFile::new()? };
+        let (code, page) =
+            browser.request("/sign-in", &["--data-urlencode", &format!("link={secret}")]).await?;
         ensure!(code == 303, "{code}: {page}");
         Ok(browser)
     }
 
-    async fn ask(&self, path: &str, arguments: &[&str]) -> Result<(u16, String)> {
+    async fn request(&self, path: &str, arguments: &[&str]) -> Result<(u16, String)> {
         let mut command = Command::new("curl");
         command.args(["-sS", "--max-time", "20", "-w", "\n%{http_code}"]);
         if !arguments.iter().any(|argument| argument.starts_with("origin:")) {
@@ -53,14 +54,14 @@ impl Browser {
 }
 
 /// Starts a fake broker node that reports `sessions` sessions and ignores all queries.
-async fn crowd(replicas: &Replicas, name: &str, sessions: u64) -> Result<()> {
+async fn start_fake_broker(replicas: &TestCluster, name: &str, sessions: u64) -> Result<()> {
     let channel = replicas.channel_as(0, &replicas.join_broker(name).await?)?;
     let (out, outbound) = mpsc::channel(4);
     let say = |message| v1::BrokerMessage { message: Some(message) };
     let (incarnation, features) = (vec![1; 16].into(), revoq_credentials::features::known());
     out.send(say(Message::Hello(Hello { incarnation, features, ..Hello::default() }))).await?;
     let mut inbound = NodeClient::new(channel).watch(ReceiverStream::new(outbound)).await?.into_inner();
-    let (told, revision) = watch::channel(0);
+    let (revision_sender, revision) = watch::channel(0);
     tokio::spawn(async move {
         let mut renewal = tokio::time::interval(Duration::from_millis(500));
         for sequence in 1.. {
@@ -75,8 +76,8 @@ async fn crowd(replicas: &Replicas, name: &str, sessions: u64) -> Result<()> {
     tokio::spawn(async move {
         while let Ok(Some(sent)) = inbound.message().await {
             match sent.message {
-                Some(Sent::Snapshot(chunk)) => told.send_replace(chunk.revision),
-                Some(Sent::Progress(progress)) => told.send_replace(progress.revision),
+                Some(Sent::Snapshot(chunk)) => revision_sender.send_replace(chunk.revision),
+                Some(Sent::Progress(progress)) => revision_sender.send_replace(progress.revision),
                 _ => continue,
             };
         }
@@ -86,18 +87,19 @@ async fn crowd(replicas: &Replicas, name: &str, sessions: u64) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overview_loads_quickly_with_a_million_sessions() -> Result<()> {
-    let replicas = Replicas::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
+    let replicas =
+        TestCluster::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
     for number in 0..10 {
-        crowd(&replicas, &format!("b{number}"), 100_000).await?;
+        start_fake_broker(&replicas, &format!("b{number}"), 100_000).await?;
     }
-    let browser = Browser::sign_in(&replicas).await?;
+    let browser = CurlBrowser::sign_in(&replicas).await?;
     until("the sessions are counted", async || {
-        Ok(browser.ask("/", &[]).await?.1.contains("1,000,000").then_some(()))
+        Ok(browser.request("/", &[]).await?.1.contains("1,000,000").then_some(()))
     })
     .await?;
     for _ in 0..5 {
         let begin = Instant::now();
-        let (code, page) = browser.ask("/", &[]).await?;
+        let (code, page) = browser.request("/", &[]).await?;
         let taken = begin.elapsed();
         ensure!(code == 200 && page.contains("1,000,000"), "{page}");
         ensure!(taken < Duration::from_millis(500), "{taken:?}");
@@ -107,47 +109,53 @@ async fn overview_loads_quickly_with_a_million_sessions() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_host_foreign_origin_and_missing_cookie_are_rejected() -> Result<()> {
-    let replicas = Replicas::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
-    let browser = Browser::sign_in(&replicas).await?;
-    let (code, _) = browser.ask("/", &["-H", "host: evil.example"]).await?;
+    let replicas =
+        TestCluster::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
+    let browser = CurlBrowser::sign_in(&replicas).await?;
+    let (code, _) = browser.request("/", &["-H", "host: evil.example"]).await?;
     ensure!(code == 421, "wrong host: {code}");
-    let (code, _) = browser.ask("/sign-out", &["-H", "origin: https://evil.example", "-X", "POST"]).await?;
+    let (code, _) =
+        browser.request("/sign-out", &["-H", "origin: https://evil.example", "-X", "POST"]).await?;
     ensure!(code == 403, "foreign origin: {code}");
-    let stranger = Browser { address: browser.address.clone(), jar: tempfile::NamedTempFile::new()? };
-    let (code, page) = stranger.ask("/devices", &[]).await?;
+    let stranger = CurlBrowser { address: browser.address.clone(), jar: tempfile::NamedTempFile::new()? };
+    let (code, page) = stranger.request("/devices", &[]).await?;
     ensure!(code == 401 && page.contains("revoqctl console"), "{code}: {page}");
-    let (code, _) = browser.ask("/sign-out", &["-X", "POST"]).await?;
+    let (code, _) = browser.request("/sign-out", &["-X", "POST"]).await?;
     ensure!(code == 200, "{code}");
-    let (code, _) = browser.ask("/", &[]).await?;
+    let (code, _) = browser.request("/", &[]).await?;
     ensure!(code == 401, "signed out: {code}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sign_in_is_valid_on_every_replica_until_the_administrator_is_removed() -> Result<()> {
-    let replicas = Replicas::start_with(3, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
+    let replicas =
+        TestCluster::start_with(3, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
     let olga = administrator(&replicas, "olga", v1::Role::Operator, 0).await?;
-    let mut browser = Browser::sign_in_as(replicas.channel_as(0, &olga)?).await?;
+    let mut browser = CurlBrowser::sign_in_as(replicas.channel_as(0, &olga)?).await?;
     let addresses = (0..3).map(|n| replicas.get(n).web_address().context("no console address"));
     let addresses: Vec<_> = addresses.collect::<Result<_>>()?;
     for address in &addresses {
         browser.address = format!("http://{address}");
-        ensure!(browser.ask("/devices", &[]).await?.0 == 200, "at {address}");
+        ensure!(browser.request("/devices", &[]).await?.0 == 200, "at {address}");
     }
     let removed = v1::RemoveAdministratorRequest { name: "olga".to_owned() };
     AdministratorsClient::new(replicas.channel(0)?).remove(removed).await?;
     for address in &addresses {
         browser.address = format!("http://{address}");
-        until("she is out", async || Ok((browser.ask("access is denied", &[]).await?.0 == 401).then_some(())))
-            .await?;
+        until("she is out", async || {
+            Ok((browser.request("access is denied", &[]).await?.0 == 401).then_some(()))
+        })
+        .await?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn device_can_be_found_suspended_reactivated_and_revoked() -> Result<()> {
-    let replicas = Replicas::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
-    let browser = Browser::sign_in(&replicas).await?;
+    let replicas =
+        TestCluster::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
+    let browser = CurlBrowser::sign_in(&replicas).await?;
     let issue = v1::IssueCertificateRequest {
         tenant: "default".to_owned(),
         device: "pump-7".to_owned(),
@@ -155,17 +163,20 @@ async fn device_can_be_found_suspended_reactivated_and_revoked() -> Result<()> {
     };
     let issued = CertificatesClient::new(replicas.channel(0)?).issue(issue).await?.into_inner();
     let certificate = issued.certificate.context("no certificate was issued")?;
-    let program = v1::CreateAccessRequest {
+    let token_request = v1::CreateAccessRequest {
         name: "ci".to_owned(),
         role: v1::Role::Operator.into(),
         ..Default::default()
     };
-    let token =
-        AdministratorsClient::new(replicas.channel(0)?).create_access(program).await?.into_inner().token;
+    let token = AdministratorsClient::new(replicas.channel(0)?)
+        .create_access(token_request)
+        .await?
+        .into_inner()
+        .token;
     let authorization = format!("authorization: Bearer {token}");
     let password = ["-H", &authorization, "-H", "content-type: application/json", "-d"];
     let password = [&password[..], &[r#"{"username": "boiler", "device": "pump-7"}"#]].concat();
-    ensure!(browser.ask("/api/v1/passwords", &password).await?.0 == 201, "a password is set");
+    ensure!(browser.request("/api/v1/passwords", &password).await?.0 == 201, "a password is set");
 
     let by_fingerprint = revoq_view::hex(&certificate.fingerprint);
     for (sought, what) in [
@@ -174,20 +185,20 @@ async fn device_can_be_found_suspended_reactivated_and_revoked() -> Result<()> {
         ("boiler", "Username boiler"),
         ("site=north", "Devices with the label site=north"),
     ] {
-        let (code, page) = browser.ask(&format!("/find?q={sought}"), &[]).await?;
+        let (code, page) = browser.request(&format!("/find?q={sought}"), &[]).await?;
         ensure!(code == 200 && page.contains(what), "{sought}: {page}");
     }
-    ensure!(browser.ask("/find?q=pump", &[]).await?.0 == 303, "a single match redirects to the device");
+    ensure!(browser.request("/find?q=pump", &[]).await?.0 == 303, "a single match redirects to the device");
 
     for (transition, state) in [("suspend", "suspended"), ("reactivate", "active"), ("revoke", "revoked")] {
         let address = format!("/change?transition={transition}&kind=device&tenant=default&name=pump-7");
         ensure!(
-            browser.ask(&address, &[]).await?.1.contains("id=\"effect\""),
+            browser.request(&address, &[]).await?.1.contains("id=\"effect\""),
             "{transition}: the effect is previewed first"
         );
-        let (code, page) = browser.ask(&address, &["-d", "comment=as agreed"]).await?;
+        let (code, page) = browser.request(&address, &["-d", "comment=as agreed"]).await?;
         ensure!(code == 303, "{transition}: {code} {page}");
-        let (_, page) = browser.ask("/devices/default/pump-7", &[]).await?;
+        let (_, page) = browser.request("/devices/default/pump-7", &[]).await?;
         ensure!(page.contains(&format!("<dt>State</dt><dd><span class=\"state {}", tone(state))), "{page}");
         ensure!(page.contains(&format!(">{state}</span>")), "{page}");
     }
@@ -196,37 +207,38 @@ async fn device_can_be_found_suspended_reactivated_and_revoked() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificate_hold_warns_and_a_repeat_redirects_to_the_fence() -> Result<()> {
-    let replicas = Replicas::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
-    let browser = Browser::sign_in(&replicas).await?;
-    let (code, page) = browser.ask("/issue", &["-d", "tenant=default", "-d", "device=pump"]).await?;
+    let replicas =
+        TestCluster::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
+    let browser = CurlBrowser::sign_in(&replicas).await?;
+    let (code, page) = browser.request("/issue", &["-d", "tenant=default", "-d", "device=pump"]).await?;
     ensure!(code == 200, "{page}");
     let address = "/change?transition=revoke&kind=device&tenant=default&name=pump";
-    let (_, page) = browser.ask(address, &[]).await?;
+    let (_, page) = browser.request(address, &[]).await?;
     ensure!(page.contains("/change?transition=suspend&amp;kind=device"), "{page}");
-    let (code, page) = browser.ask(address, &["-d", "reason=certificateHold"]).await?;
+    let (code, page) = browser.request(address, &["-d", "reason=certificateHold"]).await?;
     ensure!(code == 200 && page.contains("is permanent") && page.contains("id=\"fence\""), "{page}");
-    let (code, page) = browser.ask(address, &["-L", "-d", "comment=again"]).await?;
+    let (code, page) = browser.request(address, &["-L", "-d", "comment=again"]).await?;
     ensure!(code == 200 && page.contains("id=\"fence\""), "{code}: {page}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revocation_works_while_the_message_log_has_no_quorum() -> Result<()> {
-    let replicas = Replicas::start_with(3, |config| {
+    let replicas = TestCluster::start_with(3, |config| {
         config.web_listen = "127.0.0.1:0".parse().ok();
         config.settings.push(("sessions".to_owned(), "replicated".to_owned()));
     })
     .await?;
-    crate::messages::voters(replicas.get(0), &[1, 2, 3]).await?;
-    let browser = Browser::sign_in(&replicas).await?;
+    crate::messages::wait_for_voters(replicas.get(0), &[1, 2, 3]).await?;
+    let browser = CurlBrowser::sign_in(&replicas).await?;
     for device in ["device=one", "device=two"] {
-        ensure!(browser.ask("/issue", &["-d", "tenant=default", "-d", device]).await?.0 == 200);
+        ensure!(browser.request("/issue", &["-d", "tenant=default", "-d", device]).await?.0 == 200);
     }
     for n in [1, 2] {
         replicas.get(n).messages().context("no message log")?.shutdown().await;
     }
     until("the console shows the outage", async || {
-        Ok(browser.ask("/nodes", &[]).await?.1.contains("the message log has no leader").then_some(()))
+        Ok(browser.request("/nodes", &[]).await?.1.contains("the message log has no leader").then_some(()))
     })
     .await?;
     until("the replica is ready", async || Ok(replicas.get(0).is_ready().then_some(()))).await?;
@@ -234,7 +246,7 @@ async fn revocation_works_while_the_message_log_has_no_quorum() -> Result<()> {
     // On a busy machine the credentials group can have elections too, so requests are repeated.
     let expect = async |path: &str, arguments: &[&str], code: u16, text: &str| {
         until(path, async || {
-            let (found, page) = browser.ask(path, arguments).await?;
+            let (found, page) = browser.request(path, arguments).await?;
             ensure!(found == code && page.contains(text), "{found}: {page}");
             Ok(Some(()))
         })
@@ -264,13 +276,14 @@ fn tone(state: &str) -> &str {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn issuing_from_a_csr_offers_no_key_download() -> Result<()> {
-    let replicas = Replicas::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
-    let browser = Browser::sign_in(&replicas).await?;
+    let replicas =
+        TestCluster::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
+    let browser = CurlBrowser::sign_in(&replicas).await?;
     let request =
         rcgen::CertificateParams::default().serialize_request(&rcgen::KeyPair::generate()?)?.pem()?;
     let request = format!("csr={request}");
     let form = ["-d", "tenant=default", "-d", "device=pump-7", "--data-urlencode", &request];
-    let (code, page) = browser.ask("/issue", &form).await?;
+    let (code, page) = browser.request("/issue", &form).await?;
     ensure!(code == 200 && page.contains("download=\"client.crt\""), "{code}: {page}");
     ensure!(!page.contains("client.key\""), "only the device has the key: {page}");
     Ok(())

@@ -4,21 +4,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::Replicas;
-use crate::support::process::{Processes, change};
+use crate::support::TestCluster;
+use crate::support::process::{ProcessCluster, change};
 use anyhow::{Context, Result, ensure};
 use tokio::task::JoinSet;
 
 /// The maximum time from killing the leader to the next commit. Timing tests run alone.
-const LIMIT: Duration = Duration::from_secs(2);
+const FAILOVER_MAX: Duration = Duration::from_secs(2);
 
 fn long() -> bool {
     std::env::var_os("REVOQ_LONG").is_some()
 }
 
 /// Kills the leader and returns the time until a change succeeds through another replica.
-async fn failover(processes: &mut Processes) -> Result<Duration> {
-    let leader = processes.settled().await?;
+async fn failover(processes: &mut ProcessCluster) -> Result<Duration> {
+    let leader = processes.wait_for_leader().await?;
     let others: Vec<_> = (0..3).filter(|n| *n != leader).map(|n| processes.channel(n)).collect();
     processes.kill(leader)?;
     let since = Instant::now();
@@ -30,15 +30,17 @@ async fn failover(processes: &mut Processes) -> Result<Duration> {
             }
         });
     }
-    tokio::time::timeout(Duration::from_secs(30), trying.join_next()).await?.context("no task was started")??;
+    tokio::time::timeout(Duration::from_secs(30), trying.join_next())
+        .await?
+        .context("no task was started")??;
     let took = since.elapsed();
-    processes.start_again(leader)?;
+    processes.restart(leader)?;
     Ok(took)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_is_replaced_within_two_seconds() -> Result<()> {
-    let mut processes = Processes::start().await?;
+    let mut processes = ProcessCluster::start().await?;
     let mut times = Vec::new();
     for _ in 0..if long() { 40 } else { 4 } {
         times.push(failover(&mut processes).await?);
@@ -49,25 +51,25 @@ async fn a_killed_leader_is_replaced_within_two_seconds() -> Result<()> {
         "{} kills: first new commit after {median:?} (median), {max:?} (max); all: {times:?}",
         times.len()
     );
-    ensure!(max <= LIMIT, "{times:?}");
+    ensure!(max <= FAILOVER_MAX, "{times:?}");
     Ok(())
 }
 
 /// Runs two spinning threads per core until dropped.
-struct Busy(Arc<AtomicBool>);
+struct CpuLoad(Arc<AtomicBool>);
 
-impl Busy {
-    fn start() -> Result<Busy> {
+impl CpuLoad {
+    fn start() -> Result<CpuLoad> {
         let on = Arc::new(AtomicBool::new(true));
         for _ in 0..2 * std::thread::available_parallelism()?.get() {
             let on = Arc::clone(&on);
             std::thread::spawn(move || while on.load(Ordering::Relaxed) {});
         }
-        Ok(Busy(on))
+        Ok(CpuLoad(on))
     }
 }
 
-impl Drop for Busy {
+impl Drop for CpuLoad {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Relaxed);
     }
@@ -76,12 +78,12 @@ impl Drop for Busy {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_is_stable_under_cpu_load() -> Result<()> {
     let mut replicas =
-        Replicas::start_with(3, |config| config.timings = revoq_control::Timings::default()).await?;
+        TestCluster::start_with(3, |config| config.timings = revoq_control::Timings::default()).await?;
     replicas.follower().await?;
-    let terms = |replicas: &Replicas| [0, 1, 2].map(|n| replicas.get(n).status().term);
+    let terms = |replicas: &TestCluster| [0, 1, 2].map(|n| replicas.get(n).status().term);
     let before = terms(&replicas);
     ensure!(before == [before[0]; 3], "{before:?}");
-    let busy = Busy::start()?;
+    let busy = CpuLoad::start()?;
     let end = Instant::now() + Duration::from_secs(if long() { 60 } else { 5 });
     let mut commits = 0;
     while Instant::now() < end {

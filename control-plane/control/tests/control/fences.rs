@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::{Replicas, refused, until};
+use crate::support::{TestCluster, expect_error, until};
 use anyhow::{Context, Result, ensure};
 use prost::Message as _;
 use revoq_control::Replica;
@@ -21,10 +21,10 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
 
-const RENEWAL: Duration = Duration::from_millis(100);
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A fake broker that acknowledges every event and reports one cut session for each.
-struct Broker {
+struct FakeBroker {
     name: String,
     /// While set, the broker sends nothing.
     mute: Arc<AtomicBool>,
@@ -34,25 +34,25 @@ struct Broker {
     task: JoinHandle<()>,
 }
 
-impl Drop for Broker {
+impl Drop for FakeBroker {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-fn say(message: Message) -> BrokerMessage {
+fn broker_message(message: Message) -> BrokerMessage {
     BrokerMessage { message: Some(message) }
 }
 
-impl Broker {
+impl FakeBroker {
     /// Joins, opens a watch stream to replica `n`, and waits for a lease.
-    async fn start(replicas: &Replicas, n: usize, name: &str) -> Result<Broker> {
+    async fn start(replicas: &TestCluster, n: usize, name: &str) -> Result<FakeBroker> {
         let identity = replicas.join_broker(name).await?;
         let stream = until("the replica knows the node", async || {
             let (to_replica, messages) = mpsc::channel(64);
             let (incarnation, features) = (vec![1; 16].into(), revoq_credentials::features::known());
             let hello = Hello { incarnation, features, revision: 0, ..Hello::default() };
-            to_replica.send(say(Message::Hello(hello))).await?;
+            to_replica.send(broker_message(Message::Hello(hello))).await?;
             let mut node = NodeClient::new(replicas.channel_as(n, &identity)?);
             let stream = node.watch(ReceiverStream::new(messages)).await?.into_inner();
             Ok(Some((to_replica, stream)))
@@ -61,7 +61,7 @@ impl Broker {
         let mute = Arc::<AtomicBool>::default();
         let (granted, grants) = watch::channel(0);
         let task = tokio::spawn(serve(stream, to_replica.clone(), Arc::clone(&mute), granted));
-        let mut broker = Broker { name: name.to_owned(), mute, grants, to_replica, task };
+        let mut broker = FakeBroker { name: name.to_owned(), mute, grants, to_replica, task };
         broker.granted().await?;
         Ok(broker)
     }
@@ -69,7 +69,9 @@ impl Broker {
     /// Waits for the next grant.
     async fn granted(&mut self) -> Result<()> {
         self.grants.mark_unchanged();
-        tokio::time::timeout(Duration::from_secs(20), self.grants.changed()).await?.context("the stream ended")
+        tokio::time::timeout(Duration::from_secs(20), self.grants.changed())
+            .await?
+            .context("the stream ended")
     }
 }
 
@@ -80,7 +82,7 @@ async fn serve(
     granted: watch::Sender<u64>,
 ) {
     let (mut revision, mut sequence) = (0, 0);
-    let mut renewal = tokio::time::interval(RENEWAL);
+    let mut renewal = tokio::time::interval(RENEWAL_INTERVAL);
     loop {
         let reply = tokio::select! {
             _ = renewal.tick() => {
@@ -88,18 +90,22 @@ async fn serve(
                 Some(Message::Renew(Renew { sequence, revision, sessions: 1, ..Renew::default() }))
             }
             sent = stream.next() => match sent {
-                Some(Ok(sent)) => hear(sent, &mut revision, &granted),
+                Some(Ok(sent)) => handle_message(sent, &mut revision, &granted),
                 Some(Err(_)) | None => return,
             },
         };
         let Some(reply) = reply.filter(|_| !mute.load(Ordering::SeqCst)) else { continue };
-        if to_replica.send(say(reply)).await.is_err() {
+        if to_replica.send(broker_message(reply)).await.is_err() {
             return;
         }
     }
 }
 
-fn hear(sent: v1::ControlMessage, revision: &mut u64, granted: &watch::Sender<u64>) -> Option<Message> {
+fn handle_message(
+    sent: v1::ControlMessage,
+    revision: &mut u64,
+    granted: &watch::Sender<u64>,
+) -> Option<Message> {
     let mut cuts = Vec::new();
     match sent.message? {
         Sent::Snapshot(chunk) if chunk.last => *revision = chunk.revision,
@@ -125,12 +131,12 @@ fn hear(sent: v1::ControlMessage, revision: &mut u64, granted: &watch::Sender<u6
     Some(Message::Ack(Ack { revision: *revision, cuts }))
 }
 
-async fn set(replicas: &Replicas, n: usize, key: &str, value: &str) -> Result<u64> {
+async fn set(replicas: &TestCluster, n: usize, key: &str, value: &str) -> Result<u64> {
     let request = v1::SetSettingRequest { key: key.to_owned(), value: value.to_owned(), before: None };
     Ok(SettingsClient::new(replicas.channel(n)?).set(request).await?.into_inner().revision)
 }
 
-async fn fence(replicas: &Replicas, n: usize, revision: u64) -> Result<Streaming<FenceUpdate>> {
+async fn fence(replicas: &TestCluster, n: usize, revision: u64) -> Result<Streaming<FenceUpdate>> {
     let mut client = CredentialsClient::new(replicas.channel(n)?);
     Ok(client.fence(v1::FenceRequest { revision }).await?.into_inner())
 }
@@ -144,18 +150,18 @@ async fn completed(mut fence: Streaming<FenceUpdate>) -> Result<FenceUpdate> {
     anyhow::bail!("the fence ended before it was complete")
 }
 
-fn state(update: &FenceUpdate, broker: &Broker) -> Result<FenceState> {
+fn state(update: &FenceUpdate, broker: &FakeBroker) -> Result<FenceState> {
     let node = update.nodes.iter().find(|node| node.name == broker.name).context("a known node")?;
     Ok(node.state())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fence_on_any_replica_lists_every_broker() -> Result<()> {
-    let mut replicas = Replicas::start(3).await?;
+    let mut replicas = TestCluster::start(3).await?;
     replicas.follower().await?;
     let mut brokers = Vec::new();
     for n in 0..3 {
-        brokers.push(Broker::start(&replicas, n, &format!("broker-{n}")).await?);
+        brokers.push(FakeBroker::start(&replicas, n, &format!("broker-{n}")).await?);
     }
     let mut times = Vec::new();
     for round in 0..30 {
@@ -180,7 +186,7 @@ async fn fence_on_any_replica_lists_every_broker() -> Result<()> {
     for n in 0..3 {
         let mut client = CredentialsClient::new(replicas.channel(n)?);
         let request = v1::FenceRequest { revision: committed + 1_000 };
-        refused(client.fence(request).await.map(|_| ()), Code::OutOfRange, &["not committed"])?;
+        expect_error(client.fence(request).await.map(|_| ()), Code::OutOfRange, &["not committed"])?;
     }
     replicas.stop().await;
     Ok(())
@@ -188,18 +194,18 @@ async fn fence_on_any_replica_lists_every_broker() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silent_broker_is_fenced_by_timeout_and_departing_broker_immediately() -> Result<()> {
-    let mut replicas = Replicas::start(3).await?;
+    let mut replicas = TestCluster::start(3).await?;
     let follower = replicas.follower().await?;
     set(&replicas, 0, "stale_grace", "400ms").await?;
     let revision = set(&replicas, 0, "lease", "600ms").await?;
-    let silent = Broker::start(&replicas, follower, "silent").await?;
-    let leaving = Broker::start(&replicas, follower, "leaving").await?;
-    let lively = Broker::start(&replicas, (follower + 1) % 3, "lively").await?;
+    let silent = FakeBroker::start(&replicas, follower, "silent").await?;
+    let leaving = FakeBroker::start(&replicas, follower, "leaving").await?;
+    let lively = FakeBroker::start(&replicas, (follower + 1) % 3, "lively").await?;
     completed(fence(&replicas, 0, revision).await?).await?;
 
     silent.mute.store(true, Ordering::SeqCst);
     leaving.mute.store(true, Ordering::SeqCst);
-    leaving.to_replica.send(say(Message::Farewell(Farewell {}))).await?;
+    leaving.to_replica.send(broker_message(Message::Farewell(Farewell {}))).await?;
     let begun = Instant::now();
     let revision = set(&replicas, 0, "cut_deadline", "1s").await?;
     let update = completed(fence(&replicas, follower, revision).await?).await?;
@@ -210,7 +216,7 @@ async fn silent_broker_is_fenced_by_timeout_and_departing_broker_immediately() -
     ensure!(took < Duration::from_millis(600 + 400 + 110 + 500), "lease, grace, margin: {took:?}");
 
     set(&replicas, 0, "stale_grace", "never").await?;
-    let unbounded = Broker::start(&replicas, follower, "unbounded").await?;
+    let unbounded = FakeBroker::start(&replicas, follower, "unbounded").await?;
     unbounded.mute.store(true, Ordering::SeqCst);
     let revision = set(&replicas, 0, "cut_deadline", "2s").await?;
     let update = completed(fence(&replicas, follower, revision).await?).await?;
@@ -221,11 +227,11 @@ async fn silent_broker_is_fenced_by_timeout_and_departing_broker_immediately() -
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fence_continues_after_a_leader_change() -> Result<()> {
-    let mut replicas = Replicas::start(3).await?;
+    let mut replicas = TestCluster::start(3).await?;
     let follower = replicas.follower().await?;
     set(&replicas, 0, "stale_grace", "1s").await?;
     let revision = set(&replicas, 0, "lease", "30s").await?;
-    let mut broker = Broker::start(&replicas, follower, "broker").await?;
+    let mut broker = FakeBroker::start(&replicas, follower, "broker").await?;
     completed(fence(&replicas, follower, revision).await?).await?;
     broker.granted().await?;
 

@@ -1,12 +1,12 @@
 //! Integration tests of the control plane over real connections, with replicas in or outside this process.
 
+mod access_control;
 mod console;
-mod desk;
-mod door;
-mod ends;
 mod failover;
+mod fatal_errors;
 mod fences;
 mod first_use;
+mod log_leader;
 mod mesh;
 mod messages;
 mod policies;

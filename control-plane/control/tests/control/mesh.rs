@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Replicas, refused, until};
+use crate::support::{TestCluster, expect_error, until};
 use anyhow::{Context, Result, ensure};
 use prost::Message as _;
 use revoq_credentials::{Change, Event, Revision, View, features};
@@ -19,30 +19,30 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
 
-const RENEWAL: Duration = Duration::from_millis(200);
-const WITHIN: Duration = Duration::from_secs(40);
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(200);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A fake broker that renews its lease and maintains a view. On drop, it vanishes without a `Farewell`.
-struct Broker {
+struct FakeMeshBroker {
     view: watch::Receiver<View>,
     task: JoinHandle<Result<()>>,
 }
 
-impl Drop for Broker {
+impl Drop for FakeMeshBroker {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Broker {
+impl FakeMeshBroker {
     /// Joins and watches replica `n`. The broker reports that it has no link to the nodes in `no_link_to`.
     async fn start(
-        replicas: &Replicas,
+        replicas: &TestCluster,
         n: usize,
         name: &str,
         hello: Hello,
         no_link_to: &[u64],
-    ) -> Result<Broker> {
+    ) -> Result<FakeMeshBroker> {
         let identity = replicas.join_broker(name).await?;
         let (to_replica, stream) = until("the replica knows the node", async || {
             let (to_replica, messages) = mpsc::channel(64);
@@ -54,17 +54,18 @@ impl Broker {
         .await?;
         let (seen, view) = watch::channel(View::new());
         let task = tokio::spawn(serve(stream, to_replica, seen, no_link_to.to_vec()));
-        Ok(Broker { view, task })
+        Ok(FakeMeshBroker { view, task })
     }
 
     /// Waits until the view lists exactly these peer names and addresses, in join order.
-    async fn knows(&mut self, expected: &[(&str, &str)]) -> Result<()> {
+    async fn wait_for_peers(&mut self, expected: &[(&str, &str)]) -> Result<()> {
         let peers = |view: &View| -> Vec<(String, String)> {
             view.peers().map(|peer| (peer.name.to_string(), peer.address.clone())).collect()
         };
         let expected: Vec<_> =
             expected.iter().map(|(name, address)| ((*name).to_owned(), (*address).to_owned())).collect();
-        let found = timeout(WITHIN, self.view.wait_for(|view| peers(view) == expected)).await.map(|_| ());
+        let found =
+            timeout(WAIT_TIMEOUT, self.view.wait_for(|view| peers(view) == expected)).await.map(|_| ());
         found.with_context(|| format!("expected {expected:?}, got {:?}", peers(&self.view.borrow())))
     }
 }
@@ -75,7 +76,7 @@ async fn serve(
     seen: watch::Sender<View>,
     no_link_to: Vec<u64>,
 ) -> Result<()> {
-    let mut renewal = interval(RENEWAL);
+    let mut renewal = interval(RENEWAL_INTERVAL);
     let mut sequence = 0;
     loop {
         let revision = seen.borrow().revision().0;
@@ -85,7 +86,7 @@ async fn serve(
                 Message::Renew(Renew { sequence, revision, no_link_to: no_link_to.clone(), ..Renew::default() })
             }
             sent = stream.next() => {
-                let view = hear(sent.context("the stream ended")??, &seen.borrow())?;
+                let view = apply_message(sent.context("the stream ended")??, &seen.borrow())?;
                 seen.send_replace(view);
                 Message::Ack(Ack { revision: seen.borrow().revision().0, cuts: Vec::new() })
             }
@@ -95,7 +96,7 @@ async fn serve(
 }
 
 /// Returns the view that results from applying a message.
-fn hear(sent: v1::ControlMessage, view: &View) -> Result<View> {
+fn apply_message(sent: v1::ControlMessage, view: &View) -> Result<View> {
     let mut view = view.clone();
     match sent.message {
         Some(Sent::Snapshot(chunk)) => {
@@ -115,26 +116,28 @@ fn hear(sent: v1::ControlMessage, view: &View) -> Result<View> {
 }
 
 /// Returns the `Hello` of a current-release broker whose mesh address is `address`.
-fn reached_at(address: &str) -> Hello {
+fn hello_with_address(address: &str) -> Hello {
     let (incarnation, address) = (vec![1; 16].into(), address.to_owned());
     Hello { incarnation, address, features: features::known(), ..Hello::default() }
 }
 
-async fn set(replicas: &Replicas, key: &str, value: &str) -> Result<u64> {
+async fn set(replicas: &TestCluster, key: &str, value: &str) -> Result<u64> {
     let request = v1::SetSettingRequest { key: key.to_owned(), value: value.to_owned(), before: None };
     Ok(SettingsClient::new(replicas.channel(0)?).set(request).await?.into_inner().revision)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn brokers_discover_each_other() -> Result<()> {
-    let mut replicas = Replicas::start(2).await?;
+    let mut replicas = TestCluster::start(2).await?;
     set(&replicas, "lease", "1s").await?;
-    let mut first = Broker::start(&replicas, 0, "b1", reached_at("b1.example:7001"), &[]).await?;
-    first.knows(&[("b1", "b1.example:7001")]).await?;
+    let mut first =
+        FakeMeshBroker::start(&replicas, 0, "b1", hello_with_address("b1.example:7001"), &[]).await?;
+    first.wait_for_peers(&[("b1", "b1.example:7001")]).await?;
     let node = first.view.borrow().peers().next().context("no peers")?.node.0;
-    let mut second = Broker::start(&replicas, 1, "b2", reached_at("[::1]:7002"), &[node, 999]).await?;
+    let mut second =
+        FakeMeshBroker::start(&replicas, 1, "b2", hello_with_address("[::1]:7002"), &[node, 999]).await?;
     for broker in [&mut first, &mut second] {
-        broker.knows(&[("b1", "b1.example:7001"), ("b2", "[::1]:7002")]).await?;
+        broker.wait_for_peers(&[("b1", "b1.example:7001"), ("b2", "[::1]:7002")]).await?;
     }
     for n in 0..2 {
         until("the status shows the missing link", async || {
@@ -147,9 +150,10 @@ async fn brokers_discover_each_other() -> Result<()> {
 
     // The first broker crashes, and its replacement joins under the same name.
     drop(first);
-    let mut again = Broker::start(&replicas, 0, "b1", reached_at("b1.example:7003"), &[]).await?;
+    let mut again =
+        FakeMeshBroker::start(&replicas, 0, "b1", hello_with_address("b1.example:7003"), &[]).await?;
     for broker in [&mut second, &mut again] {
-        broker.knows(&[("b2", "[::1]:7002"), ("b1", "b1.example:7003")]).await?;
+        broker.wait_for_peers(&[("b2", "[::1]:7002"), ("b1", "b1.example:7003")]).await?;
     }
     replicas.stop().await;
     Ok(())
@@ -157,14 +161,14 @@ async fn brokers_discover_each_other() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mesh_is_enabled_once_every_node_supports_it() -> Result<()> {
-    let mut replicas = Replicas::start(1).await?;
+    let mut replicas = TestCluster::start(1).await?;
     set(&replicas, "lease", "1s").await?;
     // New clusters use these two from the start.
     let features = vec!["durable-revocation".to_owned(), "login".to_owned()];
     let released = Hello { incarnation: vec![1; 16].into(), features, ..Hello::default() };
-    let mut old = Broker::start(&replicas, 0, "old", released.clone(), &[]).await?;
+    let mut old = FakeMeshBroker::start(&replicas, 0, "old", released.clone(), &[]).await?;
     old.view.wait_for(|view| view.revision() > Revision(0)).await?;
-    let mut new = Broker::start(&replicas, 0, "new", reached_at("new:7001"), &[]).await?;
+    let mut new = FakeMeshBroker::start(&replicas, 0, "new", hello_with_address("new:7001"), &[]).await?;
     until("the new broker holds a lease", async || {
         let nodes = replicas.status(0).await?.nodes;
         Ok(nodes.iter().any(|node| node.name == "new" && node.status == "fresh").then_some(()))
@@ -173,19 +177,19 @@ async fn mesh_is_enabled_once_every_node_supports_it() -> Result<()> {
     let revision = Revision(set(&replicas, "cut_deadline", "1500ms").await?);
     for broker in [&mut old, &mut new] {
         broker.view.wait_for(|view| view.revision() >= revision).await?;
-        broker.knows(&[]).await?;
+        broker.wait_for_peers(&[]).await?;
     }
     // The old broker does not support draining, so the command must be rejected.
     let request = v1::DrainNodeRequest { node: "new".to_owned(), duration_ms: 0 };
     let drained = NodesClient::new(replicas.channel(0)?).drain(request).await;
-    refused(drained, Code::FailedPrecondition, &["this needs drain", "broker old (node", "upgrade"])?;
+    expect_error(drained, Code::FailedPrecondition, &["this needs drain", "broker old (node", "upgrade"])?;
     ensure!(replicas.status(0).await?.features == ["durable-revocation", "login"], "mesh is off");
 
     drop(old);
-    new.knows(&[("new", "new:7001")]).await?;
+    new.wait_for_peers(&[("new", "new:7001")]).await?;
     ensure!(replicas.status(0).await?.features == ["durable-revocation", "login", "mesh"], "mesh is on");
-    let mut late = Broker::start(&replicas, 0, "late", released, &[]).await?;
-    let ended = timeout(WITHIN, &mut late.task).await??;
+    let mut late = FakeMeshBroker::start(&replicas, 0, "late", released, &[]).await?;
+    let ended = timeout(WAIT_TIMEOUT, &mut late.task).await??;
     ensure!(ended.is_err_and(|error| error.to_string().contains("does not know mesh")), "old broker");
     replicas.stop().await;
     Ok(())
@@ -193,13 +197,13 @@ async fn mesh_is_enabled_once_every_node_supports_it() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mesh_address_must_be_host_and_port() -> Result<()> {
-    let mut replicas = Replicas::start(1).await?;
+    let mut replicas = TestCluster::start(1).await?;
     for address in ["7001", "b1:0", &format!("{}:7001", "b".repeat(252))] {
         let identity = replicas.join_broker("b1").await?;
-        let hello = BrokerMessage { message: Some(Message::Hello(reached_at(address))) };
+        let hello = BrokerMessage { message: Some(Message::Hello(hello_with_address(address))) };
         let mut node = NodeClient::new(replicas.channel_as(0, &identity)?);
         let mut stream = node.watch(tokio_stream::once(hello)).await?.into_inner();
-        refused(stream.message().await, Code::InvalidArgument, &["hello.address", "host:port"])?;
+        expect_error(stream.message().await, Code::InvalidArgument, &["hello.address", "host:port"])?;
     }
     replicas.stop().await;
     Ok(())

@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
-use crate::support::{Replicas, TENANT, until};
+use crate::support::{TENANT, TestCluster, until};
 use anyhow::{Context, Result, ensure};
 use revoq_consensus::{Group, Status};
 use revoq_control::{Config, Join, MessageLog, NodeKind, Replica};
 use revoq_credentials::{NodeId, Operation};
-use revoq_message_log::{Batch, Claim, Client, Command, Entry, Limits, Process, query};
+use revoq_message_log::{
+    ClaimCommand, Client, CommandBatch, LogCommand, MessageLogEntry, Process, TenantLimits, query,
+};
 use tokio::runtime::{Builder, Runtime};
 
-async fn found(replicas: &Replicas, founder: u64) -> Result<()> {
-    replicas.get(0).commit(Operation::FoundMessages { replica: NodeId(founder) }).await?;
+async fn bootstrap_log(replicas: &TestCluster, bootstrap_node: u64) -> Result<()> {
+    replicas.get(0).commit(Operation::FoundMessages { replica: NodeId(bootstrap_node) }).await?;
     Ok(())
 }
 
@@ -26,7 +28,7 @@ fn client(id: &str) -> Client<'_> {
 /// Returns an entry in which a broker node registers and one of its clients claims a persistent session.
 fn entry(node: u64, id: &str) -> Vec<u8> {
     let process = Process { node, incarnation: [7; 16] };
-    let claim = Claim {
+    let claim = ClaimCommand {
         client: client(id),
         clean_start: false,
         expiry_s: u32::MAX,
@@ -37,9 +39,9 @@ fn entry(node: u64, id: &str) -> Vec<u8> {
         denied_will: None,
     };
     let (mut greet, mut claims) = (Vec::new(), Vec::new());
-    Command::Greet(process).encode(&mut greet);
-    Command::Claim(claim).encode(&mut claims);
-    let limits = Limits {
+    LogCommand::RegisterProcess(process).encode(&mut greet);
+    LogCommand::Claim(claim).encode(&mut claims);
+    let limits = TenantLimits {
         queue_messages: 10,
         queue_bytes: 1_000,
         retained_messages: 10,
@@ -47,10 +49,10 @@ fn entry(node: u64, id: &str) -> Vec<u8> {
         sessions: 10,
     };
     let batches = vec![
-        Batch { from: None, first: 1, commands: &greet },
-        Batch { from: Some(process), first: 1, commands: &claims },
+        CommandBatch { from: None, first: 1, commands: &greet },
+        CommandBatch { from: Some(process), first: 1, commands: &claims },
     ];
-    Entry { time: 1, limits, batches }.encode()
+    MessageLogEntry { time: 1, limits, batches }.encode()
 }
 
 /// Proposes the entry through `replica`, which need not be the leader. Retrying it is harmless.
@@ -70,7 +72,7 @@ async fn has_sessions(replica: &Replica, ids: &[&str]) -> Result<()> {
 }
 
 /// Waits until the voters are exactly `expected` and the replica is ready to serve broker nodes.
-pub(crate) async fn voters(replica: &Replica, expected: &[u64]) -> Result<Status> {
+pub(crate) async fn wait_for_voters(replica: &Replica, expected: &[u64]) -> Result<Status> {
     until("the expected replicas are voters", async || {
         let status = group(replica)?.status();
         let voters = status.members.iter().filter(|member| member.voter).map(|member| member.node);
@@ -81,20 +83,20 @@ pub(crate) async fn voters(replica: &Replica, expected: &[u64]) -> Result<Status
 }
 
 /// A replica on its own runtime, so that it can be killed at any time.
-pub(crate) struct Mortal {
+pub(crate) struct KillableReplica {
     pub(crate) replica: Replica,
     pub(crate) threads: Runtime,
 }
 
-impl Mortal {
+impl KillableReplica {
     /// Starts a replica that joins the cluster of the first replica.
-    pub(crate) async fn join(replicas: &Replicas, n: usize) -> Result<Mortal> {
+    pub(crate) async fn join(replicas: &TestCluster, n: usize) -> Result<KillableReplica> {
         let token = replicas.get(0).create_join_token(NodeKind::Replica, Some(1), Duration::from_secs(60));
         let endpoints = vec![replicas.get(0).address().to_string()];
         let config = Config { join: Some(Join { token: token.await?, endpoints }), ..replicas.config(n) };
         let threads = Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         let started = threads.spawn(Replica::start(config)).await;
-        Ok(Mortal { replica: started??, threads })
+        Ok(KillableReplica { replica: started??, threads })
     }
 
     /// Simulates a crash: there is no leadership transfer and no graceful shutdown.
@@ -108,36 +110,38 @@ async fn new_cluster_has_a_message_log_by_default() -> Result<()> {
     let as_usual = |config: &mut Config| {
         config.settings = Config::new(config.name.clone(), config.data.clone()).settings;
     };
-    let mut replicas = Replicas::start_with(1, as_usual).await?;
-    voters(replicas.get(0), &[1]).await?;
+    let mut replicas = TestCluster::start_with(1, as_usual).await?;
+    wait_for_voters(replicas.get(0), &[1]).await?;
     replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn message_log_survives_the_loss_of_its_leader() -> Result<()> {
-    let mut replicas = Replicas::start(1).await?;
-    let mut others = vec![Mortal::join(&replicas, 1).await?, Mortal::join(&replicas, 2).await?];
+    let mut replicas = TestCluster::start(1).await?;
+    let mut others =
+        vec![KillableReplica::join(&replicas, 1).await?, KillableReplica::join(&replicas, 2).await?];
     ensure!(replicas.get(0).messages().is_none() && !replicas.get(0).serves_messages());
     ensure!((0..3).all(|n| !replicas.data(n).join("messages").exists()), "no message log yet");
 
-    found(&replicas, 2).await?;
-    let again = found(&replicas, 1).await.err().context("a second bootstrap must fail")?.to_string();
+    bootstrap_log(&replicas, 2).await?;
+    let again = bootstrap_log(&replicas, 1).await.err().context("a second bootstrap must fail")?.to_string();
     ensure!(again.contains("begun by node `2`"), "{again}");
     for replica in [replicas.get(0), &others[0].replica, &others[1].replica] {
-        voters(replica, &[1, 2, 3]).await?;
+        wait_for_voters(replica, &[1, 2, 3]).await?;
     }
     begin_session(replicas.get(0), 11, "before").await?;
     has_sessions(&others[1].replica, &["before"]).await?;
 
     // The replica that bootstrapped the log is its leader, unless high load caused an election.
-    let leads =
-        |other: &Mortal| group(&other.replica).is_ok_and(|group| group.leadership().borrow().is_leader);
+    let leads = |other: &KillableReplica| {
+        group(&other.replica).is_ok_and(|group| group.leadership().borrow().is_leader)
+    };
     let leader = others.iter().position(leads).unwrap_or_default();
     others.swap_remove(leader).kill();
     begin_session(replicas.get(0), 12, "after").await?;
     has_sessions(&others[0].replica, &["before", "after"]).await?;
-    let Mortal { replica, threads } = others.remove(0);
+    let KillableReplica { replica, threads } = others.remove(0);
     replica.shutdown().await;
     threads.shutdown_background();
     replicas.stop().await;
@@ -146,22 +150,22 @@ async fn message_log_survives_the_loss_of_its_leader() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn membership_follows_the_cluster_and_a_restart_loses_nothing() -> Result<()> {
-    let mut replicas = Replicas::start(2).await?;
+    let mut replicas = TestCluster::start(2).await?;
     replicas.follower().await?;
-    found(&replicas, 1).await?;
-    voters(replicas.get(1), &[1, 2]).await?;
+    bootstrap_log(&replicas, 1).await?;
+    wait_for_voters(replicas.get(1), &[1, 2]).await?;
     begin_session(replicas.get(1), 11, "first").await?;
     replicas.add().await?;
-    voters(replicas.get(2), &[1, 2, 3]).await?;
+    wait_for_voters(replicas.get(2), &[1, 2, 3]).await?;
     begin_session(replicas.get(2), 12, "second").await?;
 
     replicas.stop().await;
-    replicas.start_again().await?;
+    replicas.restart().await?;
     for n in 0..3 {
         has_sessions(replicas.get(n), &["first", "second"]).await?;
     }
     replicas.get(0).commit(Operation::RemoveNode { node: NodeId(3) }).await?;
-    voters(replicas.get(0), &[1, 2]).await?;
+    wait_for_voters(replicas.get(0), &[1, 2]).await?;
     begin_session(replicas.get(0), 13, "third").await?;
 
     replicas.stop().await;
@@ -173,9 +177,9 @@ async fn membership_follows_the_cluster_and_a_restart_loses_nothing() -> Result<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_stops_when_it_cannot_store_messages() -> Result<()> {
-    let mut replicas = Replicas::start(1).await?;
+    let mut replicas = TestCluster::start(1).await?;
     std::fs::write(replicas.data(0).join("messages"), "no folder")?;
-    found(&replicas, 1).await?;
+    bootstrap_log(&replicas, 1).await?;
     let fault = tokio::time::timeout(Duration::from_secs(60), replicas.get(0).stopped()).await?;
     ensure!(fault.exit_code() == 3 && fault.to_string().contains("/messages: "), "{fault}");
     ensure!(!replicas.get(0).is_ready());

@@ -13,7 +13,7 @@ use revoq_proto::v1::{self, PolicyAction};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::support::{Replicas, TENANT, administrator, refused, within};
+use crate::support::{TENANT, TestCluster, administrator, expect_error, tenant_administrator};
 
 fn clients(clients: Clients) -> Option<v1::PolicyClients> {
     Some(v1::PolicyClients { clients: Some(clients) })
@@ -37,7 +37,7 @@ fn policy(
     v1::ApplyPolicyRequest { policy: Some(policy), clients, beside: None }
 }
 
-fn asks(device: &str, action: PolicyAction, topic: &str) -> v1::TestPolicyRequest {
+fn test_request(device: &str, action: PolicyAction, topic: &str) -> v1::TestPolicyRequest {
     let subject = v1::PolicySubject { tenant: TENANT.into(), device: device.into(), ..Default::default() };
     v1::TestPolicyRequest {
         subject: Some(subject),
@@ -79,7 +79,7 @@ async fn pump(channel: &Channel) -> Result<(v1::Certificate, v1::Password)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn brokers_look_up_client_attributes() -> Result<()> {
-    let mut replicas = Replicas::start(1).await?;
+    let mut replicas = TestCluster::start(1).await?;
     let channel = replicas.channel(0)?;
     let (certificate, password) = pump(&channel).await?;
     let token = v1::CreateTokenRequest { tenant: TENANT.into(), device: "pump".into(), ..Default::default() };
@@ -98,21 +98,21 @@ async fn brokers_look_up_client_attributes() -> Result<()> {
         ensure!(found_values == expected && found.revision > 0, "{expected:?}: {found:?}");
     }
     let short = v1::LookUpDetailsRequest { fingerprint: vec![7; 3].into() };
-    refused(node.look_up_details(short).await, Code::InvalidArgument, &["fingerprint", "32 bytes"])?;
+    expect_error(node.look_up_details(short).await, Code::InvalidArgument, &["fingerprint", "32 bytes"])?;
     let look_up = v1::LookUpDetailsRequest { fingerprint: vec![7; 32].into() };
     let refusal = NodeClient::new(channel).look_up_details(look_up).await;
-    refused(refusal, Code::PermissionDenied, &["Node.LookUpDetails", "a broker node"])?;
+    expect_error(refusal, Code::PermissionDenied, &["Node.LookUpDetails", "a broker node"])?;
     replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn policies_are_evaluated_against_client_attributes() -> Result<()> {
-    let mut replicas = Replicas::start(1).await?;
+    let mut replicas = TestCluster::start(1).await?;
     let channel = replicas.channel(0)?;
     pump(&channel).await?;
     let mut policies = PoliciesClient::new(channel);
-    let open = policies.test(asks("pump", PolicyAction::Publish, "any")).await?.into_inner();
+    let open = policies.test(test_request("pump", PolicyAction::Publish, "any")).await?.into_inner();
     ensure!(open.allowed && open.is_open && open.by.is_none(), "{open:?}");
 
     let text = "allow connect\nallow publish ${device}/${username}/${cert.cn}/${label.site}/+ qos 1\n";
@@ -129,13 +129,14 @@ async fn policies_are_evaluated_against_client_attributes() -> Result<()> {
         (PolicyAction::Subscribe, "a/#", 2, true, "north: allow subscribe #"),
         (PolicyAction::Subscribe, "$share/group/#", 0, false, "north: deny subscribe secret/#"),
     ] {
-        let request = v1::TestPolicyRequest { qos, ..asks("pump", action, topic) };
+        let request = v1::TestPolicyRequest { qos, ..test_request("pump", action, topic) };
         let answer = policies.test(request).await?.into_inner();
         let found = answer.by.as_ref().map(|by| format!("{}: {}", by.policy, by.text)).unwrap_or_default();
         let agrees = answer.allowed == allowed && found.starts_with(by) && found.is_empty() == by.is_empty();
         ensure!(agrees && !answer.is_open, "{action:?} {topic}: {answer:?}");
     }
-    let explain = v1::ExplainPolicyRequest { subject: asks("pump", PolicyAction::Connect, "").subject };
+    let explain =
+        v1::ExplainPolicyRequest { subject: test_request("pump", PolicyAction::Connect, "").subject };
     let explained = policies.explain(explain).await?.into_inner().statements;
     let filters: Vec<_> = explained.iter().map(|of| (of.policy.as_str(), of.filter.as_str())).collect();
     let expected = [
@@ -153,7 +154,7 @@ async fn policies_are_evaluated_against_client_attributes() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn policies_are_listed_attached_and_deleted() -> Result<()> {
-    let mut replicas = Replicas::start(1).await?;
+    let mut replicas = TestCluster::start(1).await?;
     let mut policies = PoliciesClient::new(replicas.channel(0)?);
     let text = "allow connect\nallow publish \"a b/#\"\n";
     policies.apply(policy(TENANT, "own", text, None)).await?;
@@ -177,14 +178,14 @@ async fn policies_are_listed_attached_and_deleted() -> Result<()> {
     ensure!(shown.policy.as_ref().is_some_and(|policy| policy.text == text), "{shown:?}");
     policies.delete(name.clone()).await?;
     ensure!(policies.list(list).await?.into_inner().policies.is_empty());
-    refused(policies.show(name).await, Code::NotFound, &["policy", "default/own"])?;
+    expect_error(policies.show(name).await, Code::NotFound, &["policy", "default/own"])?;
     replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_input_is_reported_with_field_value_and_remedy() -> Result<()> {
-    let mut replicas = Replicas::start(1).await?;
+    let mut replicas = TestCluster::start(1).await?;
     let channel = replicas.channel(0)?;
     pump(&channel).await?;
     let mut policies = PoliciesClient::new(channel);
@@ -211,7 +212,7 @@ async fn invalid_input_is_reported_with_field_value_and_remedy() -> Result<()> {
         ),
         (v1::ApplyPolicyRequest::default(), Code::InvalidArgument, &["policy"]),
     ] {
-        refused(policies.apply(request).await, code, names)?;
+        expect_error(policies.apply(request).await, code, names)?;
     }
     let unknown = v1::AttachPolicyRequest {
         tenant: TENANT.into(),
@@ -219,22 +220,30 @@ async fn invalid_input_is_reported_with_field_value_and_remedy() -> Result<()> {
         clients: all(),
         detach: false,
     };
-    refused(policies.attach(unknown.clone()).await, Code::NotFound, &["policy", "default/own"])?;
+    expect_error(policies.attach(unknown.clone()).await, Code::NotFound, &["policy", "default/own"])?;
     let nobody = v1::AttachPolicyRequest { clients: None, ..unknown };
-    refused(policies.attach(nobody).await, Code::InvalidArgument, &["clients"])?;
+    expect_error(policies.attach(nobody).await, Code::InvalidArgument, &["clients"])?;
 
-    let publish = |topic| asks("pump", PolicyAction::Publish, topic);
+    let publish = |topic| test_request("pump", PolicyAction::Publish, topic);
     let long =
         Some(v1::PolicySubject { client_id: "x".repeat(1_025), ..publish("a").subject.unwrap_or_default() });
     for (request, code, names) in [
-        (asks("nobody", PolicyAction::Connect, ""), Code::NotFound, &["device", "default/nobody"][..]),
+        (
+            test_request("nobody", PolicyAction::Connect, ""),
+            Code::NotFound,
+            &["device", "default/nobody"][..],
+        ),
         (publish("a/#"), Code::InvalidArgument, &["topic", "a/#", "must not contain + or #"]),
         (
-            asks("pump", PolicyAction::Subscribe, "#/a"),
+            test_request("pump", PolicyAction::Subscribe, "#/a"),
             Code::InvalidArgument,
             &["topic", "#/a", "# must be last"],
         ),
-        (asks("pump", PolicyAction::Unspecified, ""), Code::InvalidArgument, &["action", "connect, publish"]),
+        (
+            test_request("pump", PolicyAction::Unspecified, ""),
+            Code::InvalidArgument,
+            &["action", "connect, publish"],
+        ),
         (v1::TestPolicyRequest { qos: 3, ..publish("a") }, Code::InvalidArgument, &["qos", "3", "0, 1 or 2"]),
         (
             v1::TestPolicyRequest { subject: long, ..publish("a") },
@@ -243,7 +252,7 @@ async fn invalid_input_is_reported_with_field_value_and_remedy() -> Result<()> {
         ),
         (v1::TestPolicyRequest { subject: None, ..publish("a") }, Code::InvalidArgument, &["subject"]),
     ] {
-        refused(policies.test(request).await, code, names)?;
+        expect_error(policies.test(request).await, code, names)?;
     }
     replicas.stop().await;
     Ok(())
@@ -269,25 +278,26 @@ async fn changes(channel: Channel, tenant: &str) -> [Result<v1::ChangeResponse, 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn administrators_change_policies_in_their_scope_and_auditors_only_read() -> Result<()> {
-    let mut replicas = Replicas::start(1).await?;
+    let mut replicas = TestCluster::start(1).await?;
     let channel = replicas.channel(0)?;
     pump(&channel).await?;
     TenantsClient::new(channel.clone()).create(v1::CreateTenantRequest { name: "acme".into() }).await?;
     let operator = administrator(&replicas, "otto", v1::Role::Operator, 60_000).await?;
     for refusal in changes(replicas.channel_as(0, &operator)?, TENANT).await {
-        refused(refusal, Code::PermissionDenied, &["Policies.", "otto", "the role administrator"])?;
+        expect_error(refusal, Code::PermissionDenied, &["Policies.", "otto", "the role administrator"])?;
     }
     let auditor = administrator(&replicas, "olga", v1::Role::Auditor, 60_000).await?;
     let mut policies = PoliciesClient::new(replicas.channel_as(0, &auditor)?);
     policies.list(v1::ListPoliciesRequest { tenant: TENANT.into() }).await?;
-    policies.test(asks("pump", PolicyAction::Connect, "")).await?;
+    policies.test(test_request("pump", PolicyAction::Connect, "")).await?;
 
-    let bound = within(&replicas, "anna", "acme").await?;
+    let bound = tenant_administrator(&replicas, "anna", "acme").await?;
     for refusal in changes(bound.clone(), TENANT).await {
-        refused(refusal, Code::PermissionDenied, &["Policies.", "acme/anna", "tenant default"])?;
+        expect_error(refusal, Code::PermissionDenied, &["Policies.", "acme/anna", "tenant default"])?;
     }
-    let refusal = PoliciesClient::new(bound.clone()).test(asks("pump", PolicyAction::Connect, "")).await;
-    refused(refusal, Code::PermissionDenied, &["Policies.Test", "acme/anna"])?;
+    let refusal =
+        PoliciesClient::new(bound.clone()).test(test_request("pump", PolicyAction::Connect, "")).await;
+    expect_error(refusal, Code::PermissionDenied, &["Policies.Test", "acme/anna"])?;
     for answer in changes(bound, "acme").await {
         answer?;
     }
@@ -297,7 +307,7 @@ async fn administrators_change_policies_in_their_scope_and_auditors_only_read() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_warns_about_tenants_without_policies() -> Result<()> {
-    let mut replicas = Replicas::start(1).await?;
+    let mut replicas = TestCluster::start(1).await?;
     let channel = replicas.channel(0)?;
     let warnings = async || anyhow::Ok(replicas.status(0).await?.warnings.join("\n"));
     ensure!(warnings().await?.contains("in tenant default, "), "{}", warnings().await?);
@@ -319,7 +329,7 @@ async fn status_warns_about_tenants_without_policies() -> Result<()> {
         let found = warnings().await?;
         ensure!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{closed:?}: {found}");
     }
-    let stranger = policies.test(asks("", PolicyAction::Connect, "")).await?.into_inner();
+    let stranger = policies.test(test_request("", PolicyAction::Connect, "")).await?.into_inner();
     ensure!(!stranger.allowed && !stranger.is_open, "only other clients have a policy: {stranger:?}");
     replicas.stop().await;
     Ok(())

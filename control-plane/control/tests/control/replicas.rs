@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use crate::support::{Replicas, TENANT, refused, until};
+use crate::support::{TENANT, TestCluster, expect_error, until};
 use anyhow::{Context, Result, ensure};
 use revoq_control::{NodeKind, Replica};
 use revoq_proto::client::{Identity, Tls};
@@ -20,14 +20,14 @@ fn by_id(id: &str) -> v1::Selector {
     v1::Selector { selector: Some(Selector::CertificateId(id.to_owned())) }
 }
 
-async fn create_authority(replicas: &Replicas, n: usize, name: &str) -> Result<v1::Authority> {
+async fn create_authority(replicas: &TestCluster, n: usize, name: &str) -> Result<v1::Authority> {
     let request =
         v1::CreateAuthorityRequest { tenant: TENANT.into(), name: name.into(), ..Default::default() };
     let answer = AuthoritiesClient::new(replicas.channel(n)?).create(request).await?.into_inner();
     answer.authority.context("an authority")
 }
 
-async fn issue(replicas: &Replicas, n: usize, device: &str) -> Result<v1::IssueCertificateResponse> {
+async fn issue(replicas: &TestCluster, n: usize, device: &str) -> Result<v1::IssueCertificateResponse> {
     let request = v1::IssueCertificateRequest {
         tenant: TENANT.into(),
         device: device.into(),
@@ -37,7 +37,7 @@ async fn issue(replicas: &Replicas, n: usize, device: &str) -> Result<v1::IssueC
     Ok(CertificatesClient::new(replicas.channel(n)?).issue(request).await?.into_inner())
 }
 
-async fn show(replicas: &Replicas, n: usize, id: &str) -> Result<v1::Certificate> {
+async fn show(replicas: &TestCluster, n: usize, id: &str) -> Result<v1::Certificate> {
     Ok(CertificatesClient::new(replicas.channel(n)?).show(by_id(id)).await?.into_inner())
 }
 
@@ -50,14 +50,14 @@ fn request(transition: v1::Transition, id: &str, dry_run: bool) -> v1::Transitio
     }
 }
 
-async fn audit(replicas: &Replicas, n: usize) -> Result<Vec<v1::AuditEntry>> {
+async fn audit(replicas: &TestCluster, n: usize) -> Result<Vec<v1::AuditEntry>> {
     let mut client = AuditClient::new(replicas.channel(n)?);
     Ok(client.list(v1::ListAuditRequest::default()).await?.into_inner().entries)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_through_any_replica_survive_a_restart() -> Result<()> {
-    let mut replicas = Replicas::start(3).await?;
+    let mut replicas = TestCluster::start(3).await?;
     let follower = replicas.follower().await?;
     create_authority(&replicas, 1, "factory").await?;
     let issued = issue(&replicas, 2, "pump-7").await?;
@@ -66,12 +66,15 @@ async fn changes_through_any_replica_survive_a_restart() -> Result<()> {
     ensure!(show(&replicas, follower, &certificate.id).await?.state() == v1::State::Inactive);
 
     let mut through_follower = CredentialsClient::new(replicas.channel(follower)?);
-    let rehearsal = through_follower
+    let dry_run = through_follower
         .transition(request(v1::Transition::Suspend, &certificate.id, true))
         .await?
         .into_inner();
-    ensure!((rehearsal.revision, rehearsal.credentials) == (0, 1), "{rehearsal:?}");
-    ensure!(show(&replicas, 0, &certificate.id).await?.state() == v1::State::Inactive, "a dry run changes nothing");
+    ensure!((dry_run.revision, dry_run.credentials) == (0, 1), "{dry_run:?}");
+    ensure!(
+        show(&replicas, 0, &certificate.id).await?.state() == v1::State::Inactive,
+        "a dry run changes nothing"
+    );
     let done = through_follower
         .transition(request(v1::Transition::Suspend, &certificate.id, false))
         .await?
@@ -86,7 +89,7 @@ async fn changes_through_any_replica_survive_a_restart() -> Result<()> {
 
     let addresses: Vec<_> = (0..3).map(|n| replicas.get(n).address()).collect();
     replicas.stop().await;
-    replicas.start_again().await?;
+    replicas.restart().await?;
     ensure!((0..3).map(|n| replicas.get(n).address()).eq(addresses), "ephemeral ports are reused");
     for n in 0..3 {
         let after = (show(&replicas, n, &certificate.id).await?, audit(&replicas, n).await?);
@@ -108,7 +111,7 @@ async fn changes_through_any_replica_survive_a_restart() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joining_requires_a_valid_token_and_removal_ends_membership() -> Result<()> {
-    let mut replicas = Replicas::start(2).await?;
+    let mut replicas = TestCluster::start(2).await?;
     replicas.follower().await?;
     let mut cluster = ClusterClient::new(replicas.channel(0)?);
     let token = v1::CreateJoinTokenRequest { kind: v1::NodeKind::Replica.into(), uses: 1, ttl_ms: 60_000 };
@@ -148,9 +151,9 @@ async fn joining_requires_a_valid_token_and_removal_ends_membership() -> Result<
         payload: Vec::new().into(),
         ..Default::default()
     };
-    refused(raft.call(call).await, Code::Unauthenticated, &["replica-2", "no longer"])?;
+    expect_error(raft.call(call).await, Code::Unauthenticated, &["replica-2", "no longer"])?;
     let unknown = v1::RemoveNodeRequest { node: 77 };
-    refused(cluster.remove_node(unknown).await, Code::NotFound, &["77"])?;
+    expect_error(cluster.remove_node(unknown).await, Code::NotFound, &["77"])?;
     create_authority(&replicas, 1, "after").await.context("two replicas must still commit")?;
     replicas.stop().await;
     Ok(())
@@ -158,7 +161,7 @@ async fn joining_requires_a_valid_token_and_removal_ends_membership() -> Result<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn single_replica_forms_a_cluster() -> Result<()> {
-    let mut replicas = Replicas::start(1).await?;
+    let mut replicas = TestCluster::start(1).await?;
     for name in ["administrator.toml", "key.pem", "key-encryption-key", "cluster-root-key.pem"] {
         let mode = std::fs::metadata(replicas.data(0).join(name))?.permissions().mode();
         ensure!(mode & 0o777 == 0o600, "{name}: {mode:o}");
@@ -167,10 +170,10 @@ async fn single_replica_forms_a_cluster() -> Result<()> {
     ensure!(status.leader == 1 && status.nodes.len() == 1 && status.tenants == 1, "{status:?}");
     let mut cluster = ClusterClient::new(replicas.channel(0)?);
     let last = v1::RemoveNodeRequest { node: 1 };
-    refused(cluster.remove_node(last).await, Code::FailedPrecondition, &["last replica"])?;
+    expect_error(cluster.remove_node(last).await, Code::FailedPrecondition, &["last replica"])?;
     create_authority(&replicas, 0, "factory").await?;
     replicas.stop().await;
-    replicas.start_again().await?;
+    replicas.restart().await?;
     issue(&replicas, 0, "pump-7").await?;
     replicas.stop().await;
     let renamed = revoq_control::Config { name: "other".into(), ..replicas.config(0) };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Replicas, until};
+use crate::support::{TestCluster, until};
 use anyhow::{Context, Result, ensure};
 use prost::Message as _;
 use revoq_control::{Config, Limits};
@@ -18,11 +18,11 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-const WITHIN: Duration = Duration::from_secs(20);
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The snapshots and events that a broker has received.
 #[derive(Debug, Default, PartialEq)]
-struct Told {
+struct ReceivedUpdates {
     /// Revisions of snapshots.
     snapshots: Vec<u64>,
     /// Revisions of events.
@@ -30,35 +30,37 @@ struct Told {
 }
 
 /// A broker that only watches.
-struct Broker {
+struct FakeWatcher {
     identity: Tls,
     /// The revision of the broker's view.
     revision: u64,
 }
 
-impl Broker {
-    async fn join(replicas: &Replicas) -> Result<Broker> {
-        Ok(Broker { identity: replicas.join_broker("broker").await?, revision: 0 })
+impl FakeWatcher {
+    async fn join(replicas: &TestCluster) -> Result<FakeWatcher> {
+        Ok(FakeWatcher { identity: replicas.join_broker("broker").await?, revision: 0 })
     }
 
     /// Watches replica `n` until the view reaches `revision`, then closes the stream.
-    async fn watch(&mut self, replicas: &Replicas, n: usize, revision: u64) -> Result<Told> {
+    async fn watch(&mut self, replicas: &TestCluster, n: usize, revision: u64) -> Result<ReceivedUpdates> {
         // Retry, because the replica may not know yet that the node has joined or restarted.
         let (to_replica, mut stream) =
             until("the stream is opened", async || Ok(Some(self.open(replicas, n).await?))).await?;
-        let mut told = Told::default();
+        let mut received = ReceivedUpdates::default();
         while self.revision < revision {
-            let sent = timeout(WITHIN, stream.next()).await.with_context(|| format!("after {told:?}"))?;
-            self.hear(sent.context("the stream ended")??, &mut told)?;
+            let sent = timeout(RECEIVE_TIMEOUT, stream.next())
+                .await
+                .with_context(|| format!("after {received:?}"))?;
+            self.handle_message(sent.context("the stream ended")??, &mut received)?;
             let ack = Message::Ack(Ack { revision: self.revision, cuts: Vec::new() });
             to_replica.send(BrokerMessage { message: Some(ack) }).await?;
         }
-        Ok(told)
+        Ok(received)
     }
 
     async fn open(
         &self,
-        replicas: &Replicas,
+        replicas: &TestCluster,
         n: usize,
     ) -> Result<(mpsc::Sender<BrokerMessage>, Streaming<v1::ControlMessage>)> {
         let (to_replica, messages) = mpsc::channel(64);
@@ -69,17 +71,17 @@ impl Broker {
         Ok((to_replica, node.watch(ReceiverStream::new(messages)).await?.into_inner()))
     }
 
-    fn hear(&mut self, sent: v1::ControlMessage, told: &mut Told) -> Result<()> {
+    fn handle_message(&mut self, sent: v1::ControlMessage, received: &mut ReceivedUpdates) -> Result<()> {
         match sent.message {
             Some(Sent::Snapshot(chunk)) if chunk.last => {
-                told.snapshots.push(chunk.revision);
+                received.snapshots.push(chunk.revision);
                 self.revision = chunk.revision;
             }
             Some(Sent::Events(events)) => {
                 for event in events.events {
                     let revision = v1::Event::decode(event)?.revision;
                     ensure!(revision > self.revision, "{revision} after {}", self.revision);
-                    told.events.push(revision);
+                    received.events.push(revision);
                     self.revision = revision;
                 }
             }
@@ -91,7 +93,7 @@ impl Broker {
 }
 
 /// Makes `times` changes through replica `n`, and returns their revisions.
-async fn change(replicas: &Replicas, n: usize, times: u64) -> Result<Vec<u64>> {
+async fn change(replicas: &TestCluster, n: usize, times: u64) -> Result<Vec<u64>> {
     let mut client = SettingsClient::new(replicas.channel(n)?);
     let mut revisions = Vec::new();
     for time in 0..times {
@@ -103,39 +105,42 @@ async fn change(replicas: &Replicas, n: usize, times: u64) -> Result<Vec<u64>> {
     Ok(revisions)
 }
 
-fn events(revisions: &[u64]) -> Told {
-    Told { snapshots: Vec::new(), events: revisions.to_vec() }
+fn events(revisions: &[u64]) -> ReceivedUpdates {
+    ReceivedUpdates { snapshots: Vec::new(), events: revisions.to_vec() }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_resumes_by_revision_at_any_replica() -> Result<()> {
-    let mut replicas = Replicas::start(3).await?;
+    let mut replicas = TestCluster::start(3).await?;
     let follower = replicas.follower().await?;
-    let mut broker = Broker::join(&replicas).await?;
-    let told = broker.watch(&replicas, 0, 1).await?;
-    ensure!(told.snapshots.len() == 1 && told.events.is_empty(), "a new broker needs a snapshot: {told:?}");
+    let mut broker = FakeWatcher::join(&replicas).await?;
+    let received = broker.watch(&replicas, 0, 1).await?;
+    ensure!(
+        received.snapshots.len() == 1 && received.events.is_empty(),
+        "a new broker needs a snapshot: {received:?}"
+    );
     for (round, n) in [1, 2, 0, 1].into_iter().enumerate() {
         let changed = change(&replicas, (n + 1) % 3, 5).await?;
-        let told = broker.watch(&replicas, n, changed[4]).await?;
-        ensure!(told == events(&changed), "round {round}: expected {changed:?}, got {told:?}");
+        let received = broker.watch(&replicas, n, changed[4]).await?;
+        ensure!(received == events(&changed), "round {round}: expected {changed:?}, got {received:?}");
     }
 
     // If a replica stops partway through the events, another one sends the rest.
     let changed = change(&replicas, follower, 5).await?;
-    let told = broker.watch(&replicas, follower, changed[2]).await?;
+    let received = broker.watch(&replicas, follower, changed[2]).await?;
     replicas.stop_one(follower).await;
     let other = (follower + 1) % 3;
     let more = change(&replicas, other, 3).await?;
     let rest = broker.watch(&replicas, other, more[2]).await?;
-    let both = [told.events, rest.events].concat();
+    let both = [received.events, rest.events].concat();
     ensure!(both == [changed, more].concat() && rest.snapshots.is_empty(), "{both:?}");
 
     // After a restart, replicas have no changes in memory and must read them from disk.
     replicas.stop().await;
-    replicas.start_again().await?;
+    replicas.restart().await?;
     let changed = change(&replicas, 0, 3).await?;
-    let told = broker.watch(&replicas, 2, changed[2]).await?;
-    ensure!(told == events(&changed), "expected {changed:?}, got {told:?}");
+    let received = broker.watch(&replicas, 2, changed[2]).await?;
+    ensure!(received == events(&changed), "expected {changed:?}, got {received:?}");
     replicas.stop().await;
     Ok(())
 }
@@ -145,18 +150,21 @@ async fn snapshot_replaces_changes_that_are_no_longer_retained() -> Result<()> {
     let short = |config: &mut Config| {
         config.limits = Limits { changes_kept: 20, changes_in_memory: 10, ..Limits::default() };
     };
-    let mut replicas = Replicas::start_with(1, short).await?;
-    let mut broker = Broker::join(&replicas).await?;
+    let mut replicas = TestCluster::start_with(1, short).await?;
+    let mut broker = FakeWatcher::join(&replicas).await?;
     broker.watch(&replicas, 0, 1).await?;
     let changed = change(&replicas, 0, 15).await?;
-    let told = broker.watch(&replicas, 0, changed[14]).await?;
-    ensure!(told == events(&changed), "from disk, then from memory: expected {changed:?}, got {told:?}");
+    let received = broker.watch(&replicas, 0, changed[14]).await?;
+    ensure!(
+        received == events(&changed),
+        "from disk, then from memory: expected {changed:?}, got {received:?}"
+    );
     let changed = change(&replicas, 0, 40).await?;
-    let told = broker.watch(&replicas, 0, changed[39]).await?;
-    ensure!(told.events.is_empty() && told.snapshots == [changed[39]], "{told:?}");
+    let received = broker.watch(&replicas, 0, changed[39]).await?;
+    ensure!(received.events.is_empty() && received.snapshots == [changed[39]], "{received:?}");
     let changed = change(&replicas, 0, 5).await?;
-    let told = broker.watch(&replicas, 0, changed[4]).await?;
-    ensure!(told == events(&changed), "expected {changed:?}, got {told:?}");
+    let received = broker.watch(&replicas, 0, changed[4]).await?;
+    ensure!(received == events(&changed), "expected {changed:?}, got {received:?}");
     replicas.stop().await;
     Ok(())
 }

@@ -5,32 +5,35 @@ use crate::limits::ADMINISTRATORS_MAX;
 use crate::names::{AdministratorName, TenantName};
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
-use crate::records::{Administrator, Role, shown_in_log};
-use crate::transaction::{Draft, Transaction};
+use crate::records::{Administrator, Role, audit_credential_label};
+use crate::transaction::{AuditEntryDraft, Transaction};
 
-use super::{Done, check_limit, tenants};
+use super::{OperationResult, check_limit, tenants};
 
 /// Adds an administrator whose name must be unique in the cluster.
-pub(super) fn add(transaction: &mut Transaction<'_>, administrator: &Administrator) -> Result<Done, Error> {
-    let namesake = query::administrators_named(transaction, &administrator.name)?.pop();
-    insert(transaction, administrator, namesake.as_ref())
+pub(super) fn add(
+    transaction: &mut Transaction<'_>,
+    administrator: &Administrator,
+) -> Result<OperationResult, Error> {
+    let same_name = query::administrators_named(transaction, &administrator.name)?.pop();
+    insert(transaction, administrator, same_name.as_ref())
 }
 
 /// Adds an administrator whose name must be unique within its tenant.
 pub(super) fn add_within(
     transaction: &mut Transaction<'_>,
     administrator: &Administrator,
-) -> Result<Done, Error> {
-    let namesake =
+) -> Result<OperationResult, Error> {
+    let same_name =
         query::administrator_within(transaction, administrator.tenant.as_ref(), &administrator.name)?;
-    insert(transaction, administrator, namesake.as_ref())
+    insert(transaction, administrator, same_name.as_ref())
 }
 
 fn insert(
     transaction: &mut Transaction<'_>,
     administrator: &Administrator,
     conflict: Option<&Administrator>,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     let Administrator { name, role, fingerprint, not_after, tenant, shows } = administrator;
     if conflict.is_some() {
         let remedy = "remove it first, or give another name";
@@ -43,9 +46,9 @@ fn insert(
     if let Some(tenant) = tenant {
         tenants::expect_usable(transaction, tenant)?;
     }
-    let there_are = query::counts(transaction)?.administrators;
+    let existing = query::counts(transaction)?.administrators;
     let remedy = "remove administrators that are not needed";
-    check_limit("administrators_max", there_are, ADMINISTRATORS_MAX, remedy)?;
+    check_limit("administrators_max", existing, ADMINISTRATORS_MAX, remedy)?;
     let key = match transaction.exists(&keys::administrator(name))? {
         false => keys::administrator(name),
         true => keys::administrator_within(name, tenant.as_ref()),
@@ -53,17 +56,20 @@ fn insert(
     transaction.put(key, administrator);
     transaction.put(keys::administrator_fingerprint(fingerprint), name);
     transaction.count(|counts| counts.administrators += 1)?;
-    transaction.entries.push(Draft {
+    transaction.entries.push(AuditEntryDraft {
         subject: format!("administrator {}", administrator.full_name()),
         after: role.to_string(),
-        detail: format!("{} {fingerprint}, until {not_after}", shown_in_log(*shows)),
-        ..Draft::default()
+        detail: format!("{} {fingerprint}, until {not_after}", audit_credential_label(*shows)),
+        ..AuditEntryDraft::default()
     });
-    Ok(Done::one())
+    Ok(OperationResult::one())
 }
 
 /// Removes an administrator by its cluster-wide name.
-pub(super) fn remove(transaction: &mut Transaction<'_>, name: &AdministratorName) -> Result<Done, Error> {
+pub(super) fn remove(
+    transaction: &mut Transaction<'_>,
+    name: &AdministratorName,
+) -> Result<OperationResult, Error> {
     let found = query::row(transaction, &keys::administrator(name))?;
     delete(transaction, &expect_found(found, "administrator", name.as_str())?)
 }
@@ -72,18 +78,21 @@ pub(super) fn remove_within(
     transaction: &mut Transaction<'_>,
     tenant: Option<&TenantName>,
     name: &AdministratorName,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     let found = query::administrator_within(transaction, tenant, name)?;
     delete(transaction, &expect_found(found, "administrator", name.as_str())?)
 }
 
-fn delete(transaction: &mut Transaction<'_>, administrator: &Administrator) -> Result<Done, Error> {
+fn delete(
+    transaction: &mut Transaction<'_>,
+    administrator: &Administrator,
+) -> Result<OperationResult, Error> {
     let name = &administrator.name;
     let others = query::administrators(transaction)?;
     let able = |other: &&Administrator| {
-        administers(other) && other.not_after >= transaction.time && other.name != *name
+        has_full_access(other) && other.not_after >= transaction.time && other.name != *name
     };
-    if administers(administrator) && !others.iter().any(|other| able(&other)) {
+    if has_full_access(administrator) && !others.iter().any(|other| able(&other)) {
         return Err(Refusal::precondition(
             format!("administrator {name}"),
             "is the last of its role with a valid certificate",
@@ -98,12 +107,12 @@ fn delete(transaction: &mut Transaction<'_>, administrator: &Administrator) -> R
     transaction.count(|counts| counts.administrators -= 1)?;
     let before = administrator.role.to_string();
     let subject = format!("administrator {}", administrator.full_name());
-    transaction.entries.push(Draft { subject, before, ..Draft::default() });
-    Ok(Done::one())
+    transaction.entries.push(AuditEntryDraft { subject, before, ..AuditEntryDraft::default() });
+    Ok(OperationResult::one())
 }
 
 /// Whether an administrator has full access to the cluster, including from the command line.
-fn administers(administrator: &Administrator) -> bool {
+fn has_full_access(administrator: &Administrator) -> bool {
     administrator.role == Role::Administrator
         && administrator.tenant.is_none()
         && administrator.shows.is_none()

@@ -8,7 +8,7 @@ use crate::limits::{ACTOR_BYTES_MAX, AUDIT_TEXT_BYTES_MAX};
 use crate::query::{self, AuditHead};
 use crate::records::AuditEntry;
 use crate::replay;
-use crate::transaction::{Draft, Transaction};
+use crate::transaction::{AuditEntryDraft, Transaction};
 use revoq_rows::ReadError;
 
 pub(super) fn append(transaction: &mut Transaction<'_>, command: &Command) -> Result<(), ReadError> {
@@ -29,13 +29,18 @@ pub(super) fn append(transaction: &mut Transaction<'_>, command: &Command) -> Re
     Ok(())
 }
 
-fn entry(transaction: &Transaction<'_>, command: &Command, draft: &Draft, head: AuditHead) -> AuditEntry {
-    let text = |text: &str| cut(text, AUDIT_TEXT_BYTES_MAX);
+fn entry(
+    transaction: &Transaction<'_>,
+    command: &Command,
+    draft: &AuditEntryDraft,
+    head: AuditHead,
+) -> AuditEntry {
+    let text = |text: &str| truncate(text, AUDIT_TEXT_BYTES_MAX);
     let mut entry = AuditEntry {
         number: head.number + 1,
         revision: transaction.revision,
         time: command.time,
-        actor: cut(&command.actor, ACTOR_BYTES_MAX),
+        actor: truncate(&command.actor, ACTOR_BYTES_MAX),
         action: text(command.operation.action()),
         subject: text(&draft.subject),
         before: text(&draft.before),
@@ -51,6 +56,6 @@ fn entry(transaction: &Transaction<'_>, command: &Command, draft: &Draft, head: 
 }
 
 /// Truncates text to at most `bytes_max` bytes, at a character boundary.
-fn cut(text: &str, bytes_max: usize) -> String {
+fn truncate(text: &str, bytes_max: usize) -> String {
     text[..text.floor_char_boundary(bytes_max)].to_owned()
 }

@@ -13,13 +13,15 @@ use crate::query::{self, expect_found};
 use crate::records::{Certificate, Device, Registration};
 use crate::selector::Issuer;
 use crate::state::{State, Status};
-use crate::transaction::{Draft, Transaction};
+use crate::transaction::{AuditEntryDraft, Transaction};
 use crate::x509::normal_form;
 use revoq_rows::ReadError;
 
-use super::{Done, check_length, check_limit, compromised, denials, first_use, incomplete, links, tenants};
+use super::{
+    OperationResult, check_length, check_limit, compromised, denials, first_use, incomplete, links, tenants,
+};
 
-pub(super) fn add(transaction: &mut Transaction<'_>, new: &NewCertificate) -> Result<Done, Error> {
+pub(super) fn add(transaction: &mut Transaction<'_>, new: &NewCertificate) -> Result<OperationResult, Error> {
     check_fields(new)?;
     check_validity(transaction, new)?;
     check_owners(transaction, new)?;
@@ -43,7 +45,7 @@ pub(super) fn restore(
     new: &NewCertificate,
     status: Status,
     issued: Millis,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     tenants::expect_usable(transaction, &new.tenant)?;
     if !new.der.is_empty()
         && let Some(known) = incomplete::completed_by(transaction, new)?
@@ -60,9 +62,9 @@ fn complete(
     transaction: &mut Transaction<'_>,
     new: &NewCertificate,
     known: &Certificate,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     unlink(transaction, known)?;
-    forget(transaction, known);
+    remove_rows(transaction, known);
     let Certificate { id, issued, first_used, last_used, .. } = *known;
     let certificate =
         Certificate { id, issued, first_used, last_used, ..row(transaction, new, known.status) };
@@ -74,7 +76,7 @@ fn insert(
     transaction: &mut Transaction<'_>,
     new: &NewCertificate,
     certificate: &Certificate,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     let mut device = match query::device(transaction, &new.tenant, &new.device)? {
         Some(device) => device,
         None => add_device(transaction, new)?,
@@ -85,7 +87,7 @@ fn insert(
     if let Some(registration) = registration(transaction, new)? {
         links::add(transaction, certificate, &registration)?;
     }
-    incomplete::note(transaction, certificate)?;
+    incomplete::index_if_incomplete(transaction, certificate)?;
     announce(transaction, certificate, &device)
 }
 
@@ -109,7 +111,7 @@ fn announce(
     transaction: &mut Transaction<'_>,
     certificate: &Certificate,
     device: &Device,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     deny(transaction, certificate, device.status)?;
     let Certificate { id, tenant, fingerprint, serial, not_after, authority, .. } = certificate;
     transaction.changes.push(Change::Registered(*fingerprint));
@@ -117,13 +119,13 @@ fn announce(
     let names_authority = transaction.exists(&keys::feature(Feature::Resize.name()))?;
     let by = authority.as_ref().filter(|_| names_authority).map(|authority| format!(", by {authority}"));
     let by = by.unwrap_or_default();
-    transaction.entries.push(Draft {
+    transaction.entries.push(AuditEntryDraft {
         subject: format!("certificate {id} of device {tenant}/{}", device.name),
         after: certificate.status.state.to_string(),
         detail: format!("fingerprint {fingerprint}, serial {serial}, until {not_after}{by}"),
-        ..Draft::default()
+        ..AuditEntryDraft::default()
     });
-    Ok(Done { certificate: Some(*id), ..Done::one() })
+    Ok(OperationResult { certificate: Some(*id), ..OperationResult::one() })
 }
 
 /// Creates the device for its first certificate.
@@ -261,7 +263,7 @@ fn link(transaction: &mut Transaction<'_>, certificate: &Certificate, der: &[u8]
     transaction.put_bytes(keys::certificate_der(&certificate.id), der.to_vec());
     transaction.put(keys::certificate_fingerprint(&certificate.fingerprint), &certificate.id);
     for key in serial_keys(certificate).into_iter().chain(live_keys(certificate)) {
-        transaction.mark(key);
+        transaction.put_index_entry(key);
     }
     count(transaction, certificate, |count| count + 1)
 }
@@ -332,9 +334,9 @@ pub(super) fn deny(
     let Certificate { fingerprint, status, not_after, .. } = *certificate;
     if [status, device].into_iter().any(|status| compromised::is_compromised(status, false)) {
         let der = query::certificate_der(transaction, &certificate.id)?;
-        compromised::note(transaction, &certificate.tenant, &der)?;
+        compromised::record_key(transaction, &certificate.tenant, &der)?;
     }
-    let above = links::above(transaction, certificate, device)?;
+    let above = links::inherited_status(transaction, certificate, device)?;
     denials::set(transaction, fingerprint, denials::denial(fingerprint, status, above, not_after))
 }
 
@@ -348,7 +350,7 @@ pub(super) fn adopt(
     transaction.delete(before);
     certificate.authority = Some(authority.clone());
     let [_, now, _] = live_keys(certificate);
-    transaction.mark(now);
+    transaction.put_index_entry(now);
     transaction.put(keys::certificate(&certificate.id), certificate);
 }
 
@@ -358,10 +360,10 @@ fn unlink(transaction: &mut Transaction<'_>, certificate: &Certificate) -> Resul
     for key in live_keys(certificate) {
         transaction.delete(key);
     }
-    incomplete::forget(transaction, certificate)?;
+    incomplete::unindex(transaction, certificate)?;
     let is_registered = links::remove(transaction, certificate)? || certificate.authority.is_none();
     if is_registered {
-        forget(transaction, certificate);
+        remove_rows(transaction, certificate);
     }
     count(transaction, certificate, |count| count - 1)?;
     if let Some(mut device) = query::device(transaction, &certificate.tenant, &certificate.device)? {
@@ -372,7 +374,7 @@ fn unlink(transaction: &mut Transaction<'_>, certificate: &Certificate) -> Resul
 }
 
 /// Removes the rows of a deleted certificate.
-pub(super) fn forget(transaction: &mut Transaction<'_>, certificate: &Certificate) {
+pub(super) fn remove_rows(transaction: &mut Transaction<'_>, certificate: &Certificate) {
     transaction.delete(keys::certificate(&certificate.id));
     transaction.delete(keys::certificate_der(&certificate.id));
     transaction.delete(keys::certificate_fingerprint(&certificate.fingerprint));

@@ -20,7 +20,7 @@ pub(super) fn is_compromised(status: Status, is_authority: bool) -> bool {
 }
 
 /// Records the key of a DER certificate as compromised.
-pub(super) fn note(
+pub(super) fn record_key(
     transaction: &mut Transaction<'_>,
     tenant: &TenantName,
     der: &[u8],
@@ -28,7 +28,7 @@ pub(super) fn note(
     if transaction.uses(Feature::DurableRevocation)?
         && let Some(key) = key_id(der)
     {
-        transaction.mark(keys::compromised_key(tenant, &key));
+        transaction.put_index_entry(keys::compromised_key(tenant, &key));
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use crate::features::Feature;
 use crate::ids::{Fingerprint, Millis};
 use crate::keys;
 use crate::limits::{DENIED_AFTER_EXPIRY_MS, REPAIR_MAX};
-use crate::query::{self, effective};
+use crate::query::{self, effective_state};
 use crate::state::{State, Status};
 use crate::transaction::Transaction;
 use revoq_rows::{ReadError, Reader, decode_row};
@@ -13,7 +13,7 @@ use revoq_rows::{ReadError, Reader, decode_row};
 use super::{certificates, transitions};
 
 /// The expiry time of a credential that never expires.
-pub(super) const WITHOUT_EXPIRY: Millis = Millis(u64::MAX);
+pub(super) const NEVER_EXPIRES: Millis = Millis(u64::MAX);
 
 /// The denial, if any, that follows from the statuses of a credential and its device.
 pub(super) fn denial(
@@ -22,7 +22,7 @@ pub(super) fn denial(
     device: Status,
     not_after: Millis,
 ) -> Option<Denial> {
-    let state = effective(own.state, device.state);
+    let state = effective_state(own.state, device.state);
     let reason = own.reason.or(device.reason);
     state.is_denied().then_some(Denial { fingerprint, state, reason, not_after })
 }
@@ -45,7 +45,7 @@ pub(super) fn set(
     match new {
         Some(denial) => {
             transaction.put(keys::denied(&fingerprint), &denial);
-            transaction.mark(keys::denied_expiry(denial.not_after, &fingerprint));
+            transaction.put_index_entry(keys::denied_expiry(denial.not_after, &fingerprint));
             transaction.count(|counts| counts.denied += 1)?;
             transaction.changes.push(Change::Denied(denial));
         }
@@ -87,7 +87,7 @@ pub(super) fn prune(transaction: &mut Transaction<'_>, limit: usize) -> Result<(
         set(transaction, fingerprint, None)?;
         let certificate = query::row_by_fingerprint(transaction, &fingerprint)?;
         if let Some(certificate) = certificate.filter(|found| found.status.state == State::Deleted) {
-            certificates::forget(transaction, &certificate);
+            certificates::remove_rows(transaction, &certificate);
         }
     }
     Ok(())
@@ -107,7 +107,7 @@ pub(super) fn unprune(transaction: &mut Transaction<'_>) -> Result<(), ReadError
         let denial: Denial = decode_row(&key, &bytes)?;
         transaction.delete(key);
         // The credential may have changed since it was pruned, so its row takes precedence.
-        match query::held_by_fingerprint(transaction, &denial.fingerprint)? {
+        match query::credential_by_fingerprint(transaction, &denial.fingerprint)? {
             Some(credential) => {
                 let device = query::device_status(transaction, credential.tenant(), credential.device())?;
                 transitions::deny(transaction, &credential, device)?

@@ -10,16 +10,16 @@ use crate::outcome::{Error, Refusal};
 use crate::query;
 use crate::records::{Drained, Node, NodeKind};
 use crate::settings::format_duration;
-use crate::transaction::{Draft, Transaction};
+use crate::transaction::{AuditEntryDraft, Transaction};
 
-use super::{Done, check_limit};
+use super::{OperationResult, check_limit};
 
 /// Drains the nodes with a name. Repeating the command sets a new duration.
 pub(super) fn drain(
     transaction: &mut Transaction<'_>,
     name: &NodeName,
     duration_ms: u64,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     let within = check_duration(duration_ms)?;
     let is_meant = |node: &Node| node.kind == NodeKind::Broker && node.name == *name;
     if !query::nodes(transaction)?.iter().any(is_meant) {
@@ -34,19 +34,21 @@ pub(super) fn drain(
     transaction.put(keys::drained(name), &drained);
     transaction.changes.push(Change::Drained(drained));
     let (subject, detail) = (format!("node {name}"), format!("within {within}"));
-    transaction.entries.push(Draft { subject, detail, ..Draft::default() });
-    Ok(Done::one())
+    transaction.entries.push(AuditEntryDraft { subject, detail, ..AuditEntryDraft::default() });
+    Ok(OperationResult::one())
 }
 
 /// Ends a drain, even if no node has the name any more.
-pub(super) fn undrain(transaction: &mut Transaction<'_>, name: &NodeName) -> Result<Done, Error> {
-    transaction.entries.push(Draft { subject: format!("node {name}"), ..Draft::default() });
+pub(super) fn undrain(transaction: &mut Transaction<'_>, name: &NodeName) -> Result<OperationResult, Error> {
+    transaction
+        .entries
+        .push(AuditEntryDraft { subject: format!("node {name}"), ..AuditEntryDraft::default() });
     let is_drained = transaction.exists(&keys::drained(name))?;
     if is_drained {
         transaction.delete(keys::drained(name));
         transaction.changes.push(Change::Undrained(name.clone()));
     }
-    Ok(Done::one_if(is_drained))
+    Ok(OperationResult::one_if(is_drained))
 }
 
 /// Requests a one-time rebalance. No row changes.
@@ -54,12 +56,16 @@ pub(super) fn rebalance(
     transaction: &mut Transaction<'_>,
     share: u64,
     duration_ms: u64,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     let within = check_duration(duration_ms)?;
     transaction.changes.push(Change::Rebalance(Rebalance { share, duration_ms }));
     let detail = format!("to {share} sessions each, within {within}");
-    transaction.entries.push(Draft { subject: "broker nodes".to_owned(), detail, ..Draft::default() });
-    Ok(Done::one())
+    transaction.entries.push(AuditEntryDraft {
+        subject: "broker nodes".to_owned(),
+        detail,
+        ..AuditEntryDraft::default()
+    });
+    Ok(OperationResult::one())
 }
 
 /// Checks a duration against the limit and formats it for display.

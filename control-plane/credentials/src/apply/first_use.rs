@@ -10,9 +10,9 @@ use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
 use crate::records::{Authority, Device};
 use crate::state::{State, Status};
-use crate::transaction::{Draft, Transaction};
+use crate::transaction::{AuditEntryDraft, Transaction};
 
-use super::{Done, tenants};
+use super::{OperationResult, tenants};
 
 /// Sets or removes an authority's first-use rule.
 pub(super) fn set(
@@ -20,20 +20,20 @@ pub(super) fn set(
     tenant: &TenantName,
     name: &AuthorityName,
     first_use: Option<&FirstUse>,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     let path = format!("{tenant}/{name}");
     let before = expect_found(query::authority(transaction, tenant, name)?, "authority", &path)?;
     let authority = Authority { first_use: first_use.cloned(), ..before.clone() };
     check_rule(&authority)?;
     transaction.put(keys::authority(tenant, name), &authority);
     transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
-    transaction.entries.push(Draft {
+    transaction.entries.push(AuditEntryDraft {
         subject: format!("authority {path}"),
         before: FirstUse::text(before.first_use.as_ref()),
         after: FirstUse::text(first_use),
-        ..Draft::default()
+        ..AuditEntryDraft::default()
     });
-    Ok(Done::one())
+    Ok(OperationResult::one())
 }
 
 /// Refuses a first-use rule for an issuing authority, whose certificates are registered when they are issued.
@@ -64,12 +64,12 @@ pub(super) fn check(
         return Err(Refusal::precondition(format!("authority {path}"), problem, "try again").into());
     }
     tenants::check_labels(labels)?;
-    check_past(transaction, new, twin.as_ref())?;
+    check_not_seen_before(transaction, new, twin.as_ref())?;
     match device {
         Some(device) if device.made_by.as_ref() != Some(by) => {
             let subject = format!("device {}/{}", device.tenant, device.name);
             let problem = format!("exists, and the rule of authority {path} did not make it");
-            let remedy = format!("if the certificate is that device's: {}", by_hand(new));
+            let remedy = format!("if the certificate is that device's: {}", register_command(new));
             Err(Refusal::precondition(subject, problem, remedy).into())
         }
         _ => Ok(()),
@@ -77,7 +77,7 @@ pub(super) fn check(
 }
 
 /// Prevents automatic registration of a deleted certificate, or of the twin of a known or deleted one.
-fn check_past(
+fn check_not_seen_before(
     transaction: &Transaction<'_>,
     new: &NewCertificate,
     twin: Option<&Fingerprint>,
@@ -91,7 +91,7 @@ fn check_past(
     }
     for fingerprint in [Some(&new.fingerprint), twin].into_iter().flatten() {
         if query::denied(transaction, fingerprint)?.is_some_and(|denial| denial.state == State::Deleted) {
-            let remedy = format!("to let it in again: {}", by_hand(new));
+            let remedy = format!("to let it in again: {}", register_command(new));
             let subject = format!("certificate {fingerprint}");
             return Err(Refusal::precondition(subject, "was deleted", remedy).into());
         }
@@ -99,7 +99,7 @@ fn check_past(
     Ok(())
 }
 
-fn by_hand(new: &NewCertificate) -> String {
+fn register_command(new: &NewCertificate) -> String {
     let tenant = match &new.tenant {
         tenant if *tenant == TenantName::default() => String::new(),
         tenant => format!(" --tenant {tenant}"),

@@ -15,7 +15,10 @@ use revoq_rows::ReadError;
 
 /// Indexes a certificate if it is incomplete, and returns whether it is. A certificate issued by this cluster
 /// needs no DER, because its authority is its whole path.
-pub(super) fn note(transaction: &mut Transaction<'_>, certificate: &Certificate) -> Result<bool, ReadError> {
+pub(super) fn index_if_incomplete(
+    transaction: &mut Transaction<'_>,
+    certificate: &Certificate,
+) -> Result<bool, ReadError> {
     // Only restored certificates can lack a subject.
     if !certificate.subject_text.is_empty()
         || !transaction.uses(Feature::DurableRevocation)?
@@ -27,12 +30,12 @@ pub(super) fn note(transaction: &mut Transaction<'_>, certificate: &Certificate)
         certificate.authority.as_ref().map(|name| query::authority(transaction, &certificate.tenant, name));
     let is_incomplete = issuer.transpose()?.flatten().is_none_or(|issuer| issuer.sealed_key.is_none());
     if is_incomplete {
-        transaction.mark(key(certificate));
+        transaction.put_index_entry(key(certificate));
     }
     Ok(is_incomplete)
 }
 
-pub(super) fn forget(transaction: &mut Transaction<'_>, certificate: &Certificate) -> Result<(), ReadError> {
+pub(super) fn unindex(transaction: &mut Transaction<'_>, certificate: &Certificate) -> Result<(), ReadError> {
     if transaction.exists(&key(certificate))? {
         transaction.delete(key(certificate));
     }

@@ -8,16 +8,16 @@ use crate::outcome::Error;
 use crate::query;
 use crate::transaction::Transaction;
 
-use super::Done;
+use super::OperationResult;
 
 /// Stores fence results up to revision `until`. If two leaders report the same fence, the first report wins.
-pub(super) fn keep(
+pub(super) fn store(
     transaction: &mut Transaction<'_>,
     fences: &[KeptFence],
     until: Revision,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     let mut kept = query::kept_fences(transaction)?;
-    let mut done = Done::default();
+    let mut done = OperationResult::default();
     for fence in fences.iter().filter(|fence| fence.revision > kept.until) {
         transaction.put(keys::kept_fence(fence.revision), fence);
         kept.nodes += fence.nodes.len() as u64;

@@ -15,19 +15,19 @@ use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found, row, rows_of_index};
 use crate::records::{Authority, Certificate, Registration};
 use crate::state::{State, Status};
-use crate::transaction::{Draft, Transaction};
+use crate::transaction::{AuditEntryDraft, Transaction};
 use revoq_rows::{ReadError, Reader};
 
-use super::{Done, certificates, check_length};
+use super::{OperationResult, certificates, check_length};
 
 /// Refuses a registration that exceeds the limits.
 pub(super) fn check(registration: &Registration) -> Result<(), Refusal> {
     let remedy = "give the leaf with the certificates between it and its authority, and no others";
-    check_most("companions_max", registration.companions.len(), COMPANIONS_MAX, remedy)?;
+    check_at_most("companions_max", registration.companions.len(), COMPANIONS_MAX, remedy)?;
     // Each authority appears once, so the tenant's authority limit bounds the list.
     let authorities_max = usize::try_from(AUTHORITIES_PER_TENANT_MAX).unwrap_or(usize::MAX);
     let remedy = "name each authority of the tenant once";
-    check_most("authorities_per_tenant_max", registration.authorities.len(), authorities_max, remedy)?;
+    check_at_most("authorities_per_tenant_max", registration.authorities.len(), authorities_max, remedy)?;
     for companion in &registration.companions {
         check_length("certificate beside the leaf", companion.der.len(), CERTIFICATE_BYTES_MAX)?;
         check_length("issuer", companion.issuer.len(), DISTINGUISHED_NAME_BYTES_MAX)?;
@@ -35,8 +35,8 @@ pub(super) fn check(registration: &Registration) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_most(name: &str, there_are: usize, most: usize, remedy: &str) -> Result<(), Refusal> {
-    if there_are > most { Err(Refusal::limit(name, most as u64, remedy)) } else { Ok(()) }
+fn check_at_most(name: &str, existing: usize, most: usize, remedy: &str) -> Result<(), Refusal> {
+    if existing > most { Err(Refusal::limit(name, most as u64, remedy)) } else { Ok(()) }
 }
 
 /// Writes the registration of a new certificate.
@@ -47,7 +47,7 @@ pub(super) fn add(
 ) -> Result<(), ReadError> {
     transaction.put(keys::registration(&certificate.id), registration);
     for key in index_keys(certificate, registration) {
-        transaction.mark(key);
+        transaction.put_index_entry(key);
     }
     index_by_time(transaction, certificate)?;
     index_intermediates(transaction, certificate)?;
@@ -79,7 +79,7 @@ pub(super) fn index_by_time(
 ) -> Result<(), ReadError> {
     if transaction.uses(Feature::DurableRevocation)? {
         for name in query::registration(transaction, &certificate.id)?.unwrap_or_default().authorities {
-            transaction.mark(certificates::authority_key(certificate, Some(&name)));
+            transaction.put_index_entry(certificates::authority_key(certificate, Some(&name)));
         }
     }
     Ok(())
@@ -92,7 +92,7 @@ pub(super) fn index_intermediates(
 ) -> Result<(), ReadError> {
     let registration = query::registration(transaction, &certificate.id)?.unwrap_or_default();
     for key in intermediate_keys(transaction, certificate, &registration)? {
-        transaction.mark(key);
+        transaction.put_index_entry(key);
     }
     Ok(())
 }
@@ -134,9 +134,13 @@ pub(super) fn queue(transaction: &mut Transaction<'_>, authority: &Authority) ->
     Ok(())
 }
 
-pub(super) fn finish(transaction: &mut Transaction<'_>, tenant: &TenantName, name: &AuthorityName) -> Done {
+pub(super) fn finish(
+    transaction: &mut Transaction<'_>,
+    tenant: &TenantName,
+    name: &AuthorityName,
+) -> OperationResult {
     transaction.delete(keys::linking(tenant, name));
-    Done { changed: 1, ..Done::default() }
+    OperationResult { changed: 1, ..OperationResult::default() }
 }
 
 /// Updates the counts of the linked authorities, except the one in the certificate's row, which is counted
@@ -160,7 +164,7 @@ fn index_keys(certificate: &Certificate, registration: &Registration) -> Vec<Vec
 
 /// The most severe status that a certificate inherits: from its device, or from a linked authority that
 /// denies it by fingerprint.
-pub(super) fn above(
+pub(super) fn inherited_status(
     reader: &dyn Reader,
     certificate: &Certificate,
     device: Status,
@@ -188,27 +192,27 @@ pub(super) fn link(
     tenant: &TenantName,
     name: &AuthorityName,
     ids: &[CertificateId],
-) -> Result<Done, Error> {
-    check_most("link_max", ids.len(), LINK_MAX, "send several commands")?;
+) -> Result<OperationResult, Error> {
+    check_at_most("link_max", ids.len(), LINK_MAX, "send several commands")?;
     let path = format!("{tenant}/{name}");
     // Includes a deleted authority, whose certificates stay denied.
     let authority: Option<Authority> = row(transaction, &keys::authority(tenant, name))?;
     let authority = expect_found(authority, "authority", &path)?;
     if !transaction.uses(Feature::DurableRevocation)? {
         let (from, to) = revoq_rows::prefix(keys::linked(tenant, name));
-        let there_are = transaction.scan(&from, &to, LINKED_PER_AUTHORITY_MAX)?.len() + ids.len();
+        let existing = transaction.scan(&from, &to, LINKED_PER_AUTHORITY_MAX)?.len() + ids.len();
         let remedy = "revoke those that were registered before the authority was trusted by label or by time";
-        check_most("linked_per_authority_max", there_are, LINKED_PER_AUTHORITY_MAX, remedy)?;
+        check_at_most("linked_per_authority_max", existing, LINKED_PER_AUTHORITY_MAX, remedy)?;
     }
-    let mut done = Done::default();
+    let mut done = OperationResult::default();
     for id in ids {
         if link_one(transaction, &authority, id)? { done.changed += 1 } else { done.unchanged += 1 }
     }
     done.announce = done.changed > 0;
-    transaction.entries.push(Draft {
+    transaction.entries.push(AuditEntryDraft {
         subject: format!("authority {path}"),
         detail: format!("{} registered certificates fall with it from now on", done.changed),
-        ..Draft::default()
+        ..AuditEntryDraft::default()
     });
     Ok(done)
 }
@@ -224,7 +228,7 @@ fn link_one(
     let mut registration = query::registration(transaction, id)?.unwrap_or_default();
     let name = &authority.name;
     if certificate.tenant != authority.tenant && transaction.uses(Feature::DurableRevocation)? {
-        transaction.mark(keys::with_id(keys::overlaps(&authority.tenant, name), id));
+        transaction.put_index_entry(keys::with_id(keys::overlaps(&authority.tenant, name), id));
     }
     if certificate.tenant != authority.tenant
         || certificate.status.state == State::Deleted
@@ -244,11 +248,11 @@ fn link_one(
         let unlisted = deleted.filter(|deleted| !registration.authorities.contains(deleted));
         registration.authorities.extend(unlisted);
     } else {
-        leave_deleted(transaction, &certificate, &mut registration)?;
+        unlink_deleted_authorities(transaction, &certificate, &mut registration)?;
     }
     registration.authorities.push(name.clone());
     transaction.put(keys::registration(id), &registration);
-    transaction.mark(keys::with_id(keys::linked(&certificate.tenant, name), id));
+    transaction.put_index_entry(keys::with_id(keys::linked(&certificate.tenant, name), id));
     transaction.count_authority(&certificate.tenant, name, |count| count + 1)?;
     if !has_owner {
         certificates::adopt(transaction, &mut certificate, name);
@@ -265,7 +269,7 @@ fn update_denial(transaction: &mut Transaction<'_>, certificate: &Certificate) -
 
 /// Unlinks a certificate from deleted authorities, so that older broker nodes accept it once one is trusted
 /// again.
-fn leave_deleted(
+fn unlink_deleted_authorities(
     transaction: &mut Transaction<'_>,
     certificate: &Certificate,
     registration: &mut Registration,
@@ -282,7 +286,10 @@ fn leave_deleted(
 
 /// Updates the denials of an authority's linked certificates, while broker nodes may need them. The proposer
 /// has made sure that there are at most [`LINKED_PER_AUTHORITY_MAX`].
-pub(super) fn follow(transaction: &mut Transaction<'_>, authority: &Authority) -> Result<(), ReadError> {
+pub(super) fn update_linked_denials(
+    transaction: &mut Transaction<'_>,
+    authority: &Authority,
+) -> Result<(), ReadError> {
     if transaction.uses(Feature::DurableRevocation)? {
         return Ok(());
     }

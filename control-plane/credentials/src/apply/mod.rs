@@ -20,11 +20,11 @@ mod compromised;
 mod denials;
 mod drain;
 mod first_use;
+mod idempotency;
 mod incomplete;
 mod kept_fences;
 mod links;
 mod nodes;
-mod once;
 mod passwords;
 mod policies;
 mod repair;
@@ -44,12 +44,12 @@ use crate::keys;
 use crate::limits::{ACTOR_BYTES_MAX, PRUNE_MAX};
 use crate::outcome::{Error, Outcome, Refusal};
 use crate::query;
-use crate::transaction::{Draft, Transaction};
+use crate::transaction::{AuditEntryDraft, Transaction};
 use revoq_rows::{ReadError, Reader, Write};
 
 /// The effects of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedCommand {
     /// The rows to write, in one batch, in key order.
     pub writes: Vec<Write>,
     /// The response to the caller.
@@ -60,7 +60,7 @@ pub struct Applied {
 
 /// The result of an operation that was not refused.
 #[derive(Debug, Default)]
-struct Done {
+struct OperationResult {
     changed: u64,
     unchanged: u64,
     node: Option<NodeId>,
@@ -70,21 +70,29 @@ struct Done {
     announce: bool,
 }
 
-impl Done {
+impl OperationResult {
     /// The result for one changed row, with an event.
-    fn one() -> Done {
-        Done { changed: 1, announce: true, ..Done::default() }
+    fn one() -> OperationResult {
+        OperationResult { changed: 1, announce: true, ..OperationResult::default() }
     }
 
     /// The result for one row that either changed or was already in the requested state.
-    fn one_if(changed: bool) -> Done {
-        if changed { Done::one() } else { Done { unchanged: 1, ..Done::default() } }
+    fn one_if(changed: bool) -> OperationResult {
+        if changed {
+            OperationResult::one()
+        } else {
+            OperationResult { unchanged: 1, ..OperationResult::default() }
+        }
     }
 }
 
 /// Applies a command. The caller must commit the writes before it applies a higher revision. An error means
 /// that reading the store failed, and nothing was applied.
-pub fn apply(reader: &dyn Reader, revision: Revision, command: &Command) -> Result<Applied, ReadError> {
+pub fn apply(
+    reader: &dyn Reader,
+    revision: Revision,
+    command: &Command,
+) -> Result<AppliedCommand, ReadError> {
     match attempt(reader, revision, command) {
         Ok(applied) => Ok(applied),
         Err(Error::Read(error)) => Err(error),
@@ -92,24 +100,24 @@ pub fn apply(reader: &dyn Reader, revision: Revision, command: &Command) -> Resu
     }
 }
 
-fn attempt(reader: &dyn Reader, revision: Revision, command: &Command) -> Result<Applied, Error> {
-    if let Some(once) = &command.once
-        && let Some(outcome) = query::answered(reader, once, command.time)?
+fn attempt(reader: &dyn Reader, revision: Revision, command: &Command) -> Result<AppliedCommand, Error> {
+    if let Some(once) = &command.idempotency
+        && let Some(outcome) = query::stored_outcome(reader, once, command.time)?
     {
-        return Ok(Applied { writes: Vec::new(), result: Ok(outcome), event: None });
+        return Ok(AppliedCommand { writes: Vec::new(), result: Ok(outcome), event: None });
     }
     let mut transaction = Transaction::new(reader, revision, command.time);
     let done = perform(&mut transaction, command)?;
     Ok(finish(transaction, command, &done)?)
 }
 
-fn perform(transaction: &mut Transaction<'_>, command: &Command) -> Result<Done, Error> {
+fn perform(transaction: &mut Transaction<'_>, command: &Command) -> Result<OperationResult, Error> {
     check(transaction, command)?;
-    put_in_use(transaction, command)?;
-    if command.once.is_some() {
-        once::make_room(transaction)?;
+    mark_features_in_use(transaction, command)?;
+    if command.idempotency.is_some() {
+        idempotency::make_room(transaction)?;
     }
-    let mut done = carry_out(transaction, &command.operation)?;
+    let mut done = dispatch(transaction, &command.operation)?;
     if is_about_credentials(&command.operation) {
         denials::prune(transaction, PRUNE_MAX)?;
         done.announce |= !transaction.changes.is_empty();
@@ -117,7 +125,7 @@ fn perform(transaction: &mut Transaction<'_>, command: &Command) -> Result<Done,
     Ok(done)
 }
 
-fn carry_out(txn: &mut Transaction<'_>, operation: &Operation) -> Result<Done, Error> {
+fn dispatch(txn: &mut Transaction<'_>, operation: &Operation) -> Result<OperationResult, Error> {
     use Operation::*;
     match operation {
         Initialize { cluster, node, administrator, ticket_keys } => {
@@ -148,8 +156,8 @@ fn carry_out(txn: &mut Transaction<'_>, operation: &Operation) -> Result<Done, E
         RotateTicketKeys { keys } => settings::rotate_ticket_keys(txn, keys),
         RecordRefusal { subject, code, detail, .. } => {
             let (subject, outcome, detail) = (subject.clone(), code.clone(), detail.clone());
-            txn.entries.push(Draft { subject, outcome, detail, ..Draft::default() });
-            Ok(Done::default())
+            txn.entries.push(AuditEntryDraft { subject, outcome, detail, ..AuditEntryDraft::default() });
+            Ok(OperationResult::default())
         }
         SetPassword { password } => passwords::set(txn, password),
         LinkCertificates { tenant, authority, certificates } => {
@@ -168,7 +176,7 @@ fn carry_out(txn: &mut Transaction<'_>, operation: &Operation) -> Result<Done, E
         SetFirstUse { tenant, authority, first_use } => {
             first_use::set(txn, tenant, authority, first_use.as_ref())
         }
-        FoundMessages { replica } => nodes::found_messages(txn, *replica),
+        FoundMessages { replica } => nodes::bootstrap_message_log(txn, *replica),
         Resize { replicas } => nodes::resize(txn, replicas),
         SetDrain { node, duration_ms: Some(duration_ms) } => drain::drain(txn, node, *duration_ms),
         SetDrain { node, duration_ms: None } => drain::undrain(txn, node),
@@ -177,14 +185,16 @@ fn carry_out(txn: &mut Transaction<'_>, operation: &Operation) -> Result<Done, E
             restore::restore(txn, node, replicas, ticket_keys, (*revision, *time))
         }
         Recall { certificate } => restore::recall(txn, certificate),
-        NoteReplay { until, is_complete, progress } => restore::note(txn, *until, *is_complete, *progress),
+        NoteReplay { until, is_complete, progress } => {
+            restore::record_replay_progress(txn, *until, *is_complete, *progress)
+        }
         SignIn { step } => sign_ins::step(txn, step),
-        KeepFences { fences, until } => kept_fences::keep(txn, fences, *until),
+        KeepFences { fences, until } => kept_fences::store(txn, fences, *until),
         Repair {} => repair::step(txn),
         FinishLinking { tenant, authority } => Ok(links::finish(txn, tenant, authority)),
         RevokeSerial { serial, comment } => serials::revoke(txn, serial, comment),
         RestoreCertificate { certificate, issued } => restore::certificate(txn, certificate, *issued),
-        UseFeature { .. } => Ok(Done::default()),
+        UseFeature { .. } => Ok(OperationResult::default()),
     }
 }
 
@@ -218,7 +228,11 @@ fn check(transaction: &Transaction<'_>, command: &Command) -> Result<(), Error> 
     Ok(())
 }
 
-fn finish(mut transaction: Transaction<'_>, command: &Command, done: &Done) -> Result<Applied, ReadError> {
+fn finish(
+    mut transaction: Transaction<'_>,
+    command: &Command,
+    done: &OperationResult,
+) -> Result<AppliedCommand, ReadError> {
     audit_entries::append(&mut transaction, command)?;
     let event = done.announce.then(|| Event {
         revision: transaction.revision,
@@ -227,13 +241,13 @@ fn finish(mut transaction: Transaction<'_>, command: &Command, done: &Done) -> R
         action: command.operation.action().to_owned(),
         changes: std::mem::take(&mut transaction.changes),
     });
-    let Done { changed, unchanged, node, certificate, token, .. } = *done;
+    let OperationResult { changed, unchanged, node, certificate, token, .. } = *done;
     let (revision, time) = (transaction.revision, transaction.time);
     let outcome = Outcome { revision, changed, unchanged, node, certificate, time, token };
-    if let Some(once) = &command.once {
-        once::keep(&mut transaction, once, outcome)?;
+    if let Some(once) = &command.idempotency {
+        idempotency::store_outcome(&mut transaction, once, outcome)?;
     }
-    Ok(Applied { writes: transaction.into_writes(), result: Ok(outcome), event })
+    Ok(AppliedCommand { writes: transaction.into_writes(), result: Ok(outcome), event })
 }
 
 /// Writes only the audit entry of a refusal, in a new transaction.
@@ -242,22 +256,22 @@ fn refuse(
     revision: Revision,
     command: &Command,
     refusal: Refusal,
-) -> Result<Applied, ReadError> {
+) -> Result<AppliedCommand, ReadError> {
     let mut transaction = Transaction::new(reader, revision, command.time);
-    transaction.entries.push(Draft {
+    transaction.entries.push(AuditEntryDraft {
         subject: command.operation.subject(),
         detail: refusal.to_string(),
         outcome: refusal.code().to_owned(),
-        ..Draft::default()
+        ..AuditEntryDraft::default()
     });
-    put_in_use(&mut transaction, command)?;
+    mark_features_in_use(&mut transaction, command)?;
     audit_entries::append(&mut transaction, command)?;
-    Ok(Applied { writes: transaction.into_writes(), result: Err(refusal), event: None })
+    Ok(AppliedCommand { writes: transaction.into_writes(), result: Err(refusal), event: None })
 }
 
 /// Records the features that a command needs, even if it is refused: a replica without them would omit its
 /// audit entry.
-fn put_in_use(transaction: &mut Transaction<'_>, command: &Command) -> Result<(), ReadError> {
+fn mark_features_in_use(transaction: &mut Transaction<'_>, command: &Command) -> Result<(), ReadError> {
     for feature in command.features() {
         let key = keys::feature(feature.name());
         if !transaction.exists(&key)? {
@@ -281,6 +295,6 @@ fn check_length(field: &str, length: usize, most: usize) -> Result<(), Refusal> 
 }
 
 /// Refuses an addition that would exceed a limit.
-fn check_limit(name: &str, there_are: u64, limit: u64, remedy: &str) -> Result<(), Refusal> {
-    if there_are >= limit { Err(Refusal::limit(name, limit, remedy)) } else { Ok(()) }
+fn check_limit(name: &str, existing: u64, limit: u64, remedy: &str) -> Result<(), Refusal> {
+    if existing >= limit { Err(Refusal::limit(name, limit, remedy)) } else { Ok(()) }
 }

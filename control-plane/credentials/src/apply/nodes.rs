@@ -9,10 +9,10 @@ use crate::names::TenantName;
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
 use crate::records::{Administrator, Cluster, JoinToken, Node, NodeKind, SealedTicketKeys, Seat};
-use crate::transaction::{Draft, Transaction};
+use crate::transaction::{AuditEntryDraft, Transaction};
 use revoq_rows::ReadError;
 
-use super::{Done, administrators, check_length, check_limit, settings, tenants};
+use super::{OperationResult, administrators, check_length, check_limit, settings, tenants};
 
 const CLUSTER_NAME_BYTES_MAX: usize = 64;
 
@@ -22,7 +22,7 @@ pub(super) fn initialize(
     node: &Node,
     administrator: &Administrator,
     ticket_keys: &SealedTicketKeys,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     if let Some(other) = query::cluster(transaction)? {
         return Err(Refusal::exists("cluster", &other.name, "join it instead").into());
     }
@@ -33,16 +33,16 @@ pub(super) fn initialize(
         return Err(Refusal::invalid("node kind", &node.kind, "the first node is a replica").into());
     }
     transaction.put(keys::cluster(), cluster);
-    transaction.entries.push(Draft {
+    transaction.entries.push(AuditEntryDraft {
         subject: format!("cluster {}", cluster.name),
         detail: format!("first replica {} ({})", node.id, node.name),
-        ..Draft::default()
+        ..AuditEntryDraft::default()
     });
     add_node(transaction, node)?;
     tenants::create_tenant(transaction, &TenantName::default())?;
     administrators::add(transaction, administrator)?;
     settings::rotate_ticket_keys(transaction, ticket_keys)?;
-    Ok(Done { node: Some(node.id), ..Done::one() })
+    Ok(OperationResult { node: Some(node.id), ..OperationResult::one() })
 }
 
 pub(super) fn add_node(transaction: &mut Transaction<'_>, node: &Node) -> Result<(), ReadError> {
@@ -54,7 +54,10 @@ pub(super) fn add_node(transaction: &mut Transaction<'_>, node: &Node) -> Result
     })
 }
 
-pub(super) fn create_token(transaction: &mut Transaction<'_>, token: &JoinToken) -> Result<Done, Error> {
+pub(super) fn create_token(
+    transaction: &mut Transaction<'_>,
+    token: &JoinToken,
+) -> Result<OperationResult, Error> {
     match (token.kind, token.uses_left) {
         (_, Some(0)) => return Err(Refusal::invalid("uses", &0, "give at least 1").into()),
         (NodeKind::Replica, None) => {
@@ -67,24 +70,24 @@ pub(super) fn create_token(transaction: &mut Transaction<'_>, token: &JoinToken)
     if token.expires <= transaction.time {
         return Err(Refusal::invalid("expiry", &token.expires, "give a time to come").into());
     }
-    forget_expired(transaction)?;
+    remove_expired_tokens(transaction)?;
     if transaction.exists(&keys::join_token(&token.hash))? {
         return Err(Refusal::exists("join token", "", "draw another secret").into());
     }
-    let there_are = query::counts(transaction)?.join_tokens;
-    check_limit("join_tokens_max", there_are, JOIN_TOKENS_MAX, "wait until some have expired")?;
+    let existing = query::counts(transaction)?.join_tokens;
+    check_limit("join_tokens_max", existing, JOIN_TOKENS_MAX, "wait until some have expired")?;
     transaction.put(keys::join_token(&token.hash), token);
     transaction.count(|counts| counts.join_tokens += 1)?;
     let uses = token.uses_left.map_or("without limit".to_owned(), |uses| format!("{uses} times"));
-    transaction.entries.push(Draft {
+    transaction.entries.push(AuditEntryDraft {
         subject: format!("join token for a {}", token.kind),
         detail: format!("{uses}, until {}", token.expires),
-        ..Draft::default()
+        ..AuditEntryDraft::default()
     });
-    Ok(Done::one())
+    Ok(OperationResult::one())
 }
 
-fn forget_expired(transaction: &mut Transaction<'_>) -> Result<(), ReadError> {
+fn remove_expired_tokens(transaction: &mut Transaction<'_>) -> Result<(), ReadError> {
     for token in query::join_tokens(transaction)? {
         if token.expires <= transaction.time {
             remove_token(transaction, &token)?;
@@ -98,12 +101,16 @@ pub(super) fn remove_token(transaction: &mut Transaction<'_>, token: &JoinToken)
     transaction.count(|counts| counts.join_tokens -= 1)
 }
 
-pub(super) fn join(transaction: &mut Transaction<'_>, hash: &[u8; 32], new: &NewNode) -> Result<Done, Error> {
+pub(super) fn join(
+    transaction: &mut Transaction<'_>,
+    hash: &[u8; 32],
+    new: &NewNode,
+) -> Result<OperationResult, Error> {
     let token = query::join_token(transaction, hash)?
         .ok_or_else(|| Refusal::token("is unknown, or has been used up"))?;
     check_token(transaction, &token, new)?;
     check_node(transaction, new)?;
-    use_up(transaction, token)?;
+    consume_token(transaction, token)?;
     let id = NodeId(query::counts(transaction)?.last_node.0 + 1);
     let node = Node {
         id,
@@ -115,23 +122,23 @@ pub(super) fn join(transaction: &mut Transaction<'_>, hash: &[u8; 32], new: &New
         revision: Some(transaction.revision),
     };
     add_node(transaction, &node)?;
-    add_seat(transaction, &node)?;
-    transaction.entries.push(Draft {
+    add_desired_replica(transaction, &node)?;
+    transaction.entries.push(AuditEntryDraft {
         subject: format!("{} {}", node.kind, node.name),
         detail: format!("node {id}, fingerprint {}", node.fingerprint),
-        ..Draft::default()
+        ..AuditEntryDraft::default()
     });
-    Ok(Done { node: Some(id), ..Done::one() })
+    Ok(OperationResult { node: Some(id), ..OperationResult::one() })
 }
 
 /// Adds a joining replica to the desired membership. Its join token overrides any earlier resize.
-fn add_seat(transaction: &mut Transaction<'_>, node: &Node) -> Result<(), ReadError> {
-    let mut seats = query::seats(transaction)?;
+fn add_desired_replica(transaction: &mut Transaction<'_>, node: &Node) -> Result<(), ReadError> {
+    let mut seats = query::desired_replicas(transaction)?;
     let is_there = seats.iter().any(|seat| seat.name == node.name);
     if node.kind == NodeKind::Replica && !seats.is_empty() && !is_there {
         let address = node.address.clone().unwrap_or_default();
         seats.push(Seat { name: node.name.clone(), address });
-        transaction.put(keys::seats(), &seats);
+        transaction.put(keys::desired_replicas(), &seats);
     }
     Ok(())
 }
@@ -159,8 +166,8 @@ fn check_node(transaction: &Transaction<'_>, new: &NewNode) -> Result<(), Error>
             return Err(Refusal::exists("replica", &new.name, "remove it first, or give another name").into());
         }
     }
-    let there_are = query::counts(transaction)?.nodes;
-    Ok(check_limit("nodes_max", there_are, NODES_MAX, "remove nodes that are gone")?)
+    let existing = query::counts(transaction)?.nodes;
+    Ok(check_limit("nodes_max", existing, NODES_MAX, "remove nodes that are gone")?)
 }
 
 fn check_address(kind: NodeKind, address: Option<&str>) -> Result<(), Refusal> {
@@ -172,7 +179,7 @@ fn check_address(kind: NodeKind, address: Option<&str>) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn use_up(transaction: &mut Transaction<'_>, mut token: JoinToken) -> Result<(), ReadError> {
+fn consume_token(transaction: &mut Transaction<'_>, mut token: JoinToken) -> Result<(), ReadError> {
     match &mut token.uses_left {
         None => Ok(()),
         Some(uses) if *uses > 1 => {
@@ -184,7 +191,7 @@ fn use_up(transaction: &mut Transaction<'_>, mut token: JoinToken) -> Result<(),
     }
 }
 
-pub(super) fn remove(transaction: &mut Transaction<'_>, id: NodeId) -> Result<Done, Error> {
+pub(super) fn remove(transaction: &mut Transaction<'_>, id: NodeId) -> Result<OperationResult, Error> {
     let node = expect_found(query::node(transaction, id)?, "node", &id.to_string())?;
     if node.kind == NodeKind::Replica {
         let nodes = query::nodes(transaction)?;
@@ -197,16 +204,16 @@ pub(super) fn remove(transaction: &mut Transaction<'_>, id: NodeId) -> Result<Do
     transaction.delete(keys::node_fingerprint(&node.fingerprint));
     transaction.count(|counts| counts.nodes -= 1)?;
     transaction.changes.push(Change::NodeRemoved(id));
-    transaction.entries.push(Draft {
+    transaction.entries.push(AuditEntryDraft {
         subject: format!("node {id}"),
         before: format!("{} {}", node.kind, node.name),
-        ..Draft::default()
+        ..AuditEntryDraft::default()
     });
-    Ok(Done { node: Some(id), ..Done::one() })
+    Ok(OperationResult { node: Some(id), ..OperationResult::one() })
 }
 
-pub(super) fn resize(transaction: &mut Transaction<'_>, seats: &[Seat]) -> Result<Done, Error> {
-    check_seats(seats)?;
+pub(super) fn resize(transaction: &mut Transaction<'_>, seats: &[Seat]) -> Result<OperationResult, Error> {
+    check_desired_replicas(seats)?;
     let mut kept = query::nodes(transaction)?;
     kept.retain(|node| node.kind == NodeKind::Replica && seats.iter().any(|seat| seat.name == node.name));
     if kept.is_empty() {
@@ -221,19 +228,19 @@ pub(super) fn resize(transaction: &mut Transaction<'_>, seats: &[Seat]) -> Resul
             return Err(Refusal::precondition(what, format!("is reached at {address}"), remedy).into());
         }
     }
-    let before = query::seats(transaction)?;
+    let before = query::desired_replicas(transaction)?;
     let names = |seats: &[Seat]| seats.iter().map(|seat| seat.name.as_str()).collect::<Vec<_>>().join(", ");
-    transaction.entries.push(Draft {
+    transaction.entries.push(AuditEntryDraft {
         subject: "replicas".to_owned(),
         before: names(&before),
         after: names(seats),
-        ..Draft::default()
+        ..AuditEntryDraft::default()
     });
-    transaction.put(keys::seats(), &seats.to_vec());
-    Ok(Done::one_if(before != seats))
+    transaction.put(keys::desired_replicas(), &seats.to_vec());
+    Ok(OperationResult::one_if(before != seats))
 }
 
-fn check_seats(seats: &[Seat]) -> Result<(), Refusal> {
+fn check_desired_replicas(seats: &[Seat]) -> Result<(), Refusal> {
     if !(1..=REPLICAS_MAX).contains(&seats.len()) {
         let remedy = format!("name 1 to {REPLICAS_MAX} replicas");
         return Err(Refusal::invalid("replicas", &seats.len(), remedy));
@@ -251,7 +258,7 @@ pub(super) fn set_address(
     transaction: &mut Transaction<'_>,
     id: NodeId,
     address: Option<&str>,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     let before = expect_found(query::node(transaction, id)?, "node", &id.to_string())?;
     if before.kind != NodeKind::Broker {
         let remedy = "let it join anew to change its address";
@@ -260,23 +267,26 @@ pub(super) fn set_address(
     check_address(before.kind, address)?;
     let address = address.filter(|address| !address.is_empty()).map(str::to_owned);
     let node = Node { address, ..before.clone() };
-    transaction.entries.push(Draft {
+    transaction.entries.push(AuditEntryDraft {
         subject: format!("node {id}"),
         before: before.address.clone().unwrap_or_default(),
         after: node.address.clone().unwrap_or_default(),
         detail: format!("{} {}", node.kind, node.name),
-        ..Draft::default()
+        ..AuditEntryDraft::default()
     });
     if node == before {
-        return Ok(Done { unchanged: 1, ..Done::default() });
+        return Ok(OperationResult { unchanged: 1, ..OperationResult::default() });
     }
     transaction.put(keys::node(id), &node);
     transaction.changes.push(Peer::of(&node).map_or(Change::PeerGone(id), Change::Peer));
-    Ok(Done { node: Some(id), ..Done::one() })
+    Ok(OperationResult { node: Some(id), ..OperationResult::one() })
 }
 
-pub(super) fn found_messages(transaction: &mut Transaction<'_>, replica: NodeId) -> Result<Done, Error> {
-    if let Some(founder) = query::messages_founder(transaction)? {
+pub(super) fn bootstrap_message_log(
+    transaction: &mut Transaction<'_>,
+    replica: NodeId,
+) -> Result<OperationResult, Error> {
+    if let Some(founder) = query::message_log_bootstrap_replica(transaction)? {
         let remedy = "every replica joins it by itself";
         return Err(Refusal::exists("log of messages, begun by node", &founder, remedy).into());
     }
@@ -285,11 +295,11 @@ pub(super) fn found_messages(transaction: &mut Transaction<'_>, replica: NodeId)
         let remedy = "name a replica";
         return Err(Refusal::precondition(format!("node {replica}"), "is a broker node", remedy).into());
     }
-    transaction.put(keys::messages_founder(), &replica);
-    transaction.entries.push(Draft {
+    transaction.put(keys::message_log_bootstrap_replica(), &replica);
+    transaction.entries.push(AuditEntryDraft {
         subject: "messages".to_owned(),
         detail: format!("begun by replica {replica} ({})", node.name),
-        ..Draft::default()
+        ..AuditEntryDraft::default()
     });
-    Ok(Done::one())
+    Ok(OperationResult::one())
 }

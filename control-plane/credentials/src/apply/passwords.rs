@@ -9,12 +9,12 @@ use crate::outcome::{Error, Refusal};
 use crate::password::Password;
 use crate::query;
 use crate::state::{State, Status};
-use crate::transaction::{Draft, Transaction};
+use crate::transaction::{AuditEntryDraft, Transaction};
 use revoq_rows::ReadError;
 
-use super::{Done, certificates, check_length, check_limit, denials, tenants};
+use super::{OperationResult, certificates, check_length, check_limit, denials, tenants};
 
-pub(super) fn set(transaction: &mut Transaction<'_>, new: &NewPassword) -> Result<Done, Error> {
+pub(super) fn set(transaction: &mut Transaction<'_>, new: &NewPassword) -> Result<OperationResult, Error> {
     check_client_id(new)?;
     check_is_no_token(transaction, new)?;
     tenants::expect_usable(transaction, &new.tenant)?;
@@ -32,14 +32,14 @@ pub(super) fn set(transaction: &mut Transaction<'_>, new: &NewPassword) -> Resul
     link(transaction, &password);
     deny(transaction, &password, device.status)?;
     transaction.changes.push(Change::Registered(Password::look_up_key(&new.tenant, &new.username)));
-    transaction.entries.push(Draft {
+    transaction.entries.push(AuditEntryDraft {
         subject: new.to_string(),
         before: before.map(|before| before.status.state.to_string()).unwrap_or_default(),
         after: status.state.to_string(),
         detail: detail(new),
-        ..Draft::default()
+        ..AuditEntryDraft::default()
     });
-    Ok(Done::one())
+    Ok(OperationResult::one())
 }
 
 fn check_is_no_token(transaction: &Transaction<'_>, new: &NewPassword) -> Result<(), Error> {
@@ -75,9 +75,9 @@ fn detail(new: &NewPassword) -> String {
 
 /// Counts the first password of a username, and returns its initial status.
 fn add(transaction: &mut Transaction<'_>, new: &NewPassword) -> Result<Status, Error> {
-    let there_are = query::passwords_of_device(transaction, &new.tenant, &new.device)?.len();
+    let existing = query::passwords_of_device(transaction, &new.tenant, &new.device)?.len();
     let remedy = "delete passwords that the device no longer uses";
-    check_limit("passwords_per_device_max", there_are as u64, PASSWORDS_PER_DEVICE_MAX as u64, remedy)?;
+    check_limit("passwords_per_device_max", existing as u64, PASSWORDS_PER_DEVICE_MAX as u64, remedy)?;
     count(transaction, &new.tenant, |count| count + 1)?;
     Ok(Status::INACTIVE)
 }
@@ -137,7 +137,7 @@ pub(super) fn deny(
     let Password { fingerprint, status, .. } = *password;
     // A deleted password stays denied for as long as an expired certificate does.
     let deleted = status.state == State::Deleted;
-    let not_after = if deleted { transaction.time } else { denials::WITHOUT_EXPIRY };
+    let not_after = if deleted { transaction.time } else { denials::NEVER_EXPIRES };
     denials::set(transaction, fingerprint, denials::denial(fingerprint, status, device, not_after))
 }
 

@@ -7,10 +7,10 @@ use crate::names::{DeviceName, PolicyName, TenantName};
 use crate::outcome::{Error, Refusal};
 use crate::policy::{Attachment, Policy, TopicMap};
 use crate::query::{self, expect_found};
-use crate::transaction::{Draft, Transaction};
+use crate::transaction::{AuditEntryDraft, Transaction};
 use revoq_rows::ReadError;
 
-use super::{Done, check_limit, tenants};
+use super::{OperationResult, check_limit, tenants};
 
 pub(super) fn apply(
     transaction: &mut Transaction<'_>,
@@ -18,13 +18,13 @@ pub(super) fn apply(
     policy: &Policy,
     attachment: Option<&Attachment>,
     beside: Option<&(PolicyName, Attachment)>,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     tenants::expect_usable(transaction, tenant)?;
     let before = query::policy(transaction, tenant, &policy.name)?;
     if before.is_none() {
-        let there_are = query::policies(transaction, tenant)?.len() as u64;
+        let existing = query::policies(transaction, tenant)?.len() as u64;
         let remedy = "delete policies of the tenant that are not used";
-        check_limit("policies_per_tenant_max", there_are, POLICIES_PER_TENANT_MAX as u64, remedy)?;
+        check_limit("policies_per_tenant_max", existing, POLICIES_PER_TENANT_MAX as u64, remedy)?;
     }
     let mut changed = before.as_ref() != Some(policy);
     if changed {
@@ -38,23 +38,23 @@ pub(super) fn apply(
         expect_policy(transaction, tenant, other)?;
         if attach(transaction, tenant, other, attachment)? {
             changed = true;
-            note(
+            add_audit_entry(
                 transaction,
                 tenant,
                 other,
-                Draft { detail: format!("for {attachment}"), ..Draft::default() },
+                AuditEntryDraft { detail: format!("for {attachment}"), ..AuditEntryDraft::default() },
             );
         }
     }
     let detail = attachment.map(|attachment| format!("for {attachment}")).unwrap_or_default();
     let before = before.as_ref().map(on_one_line).unwrap_or_default();
-    note(
+    add_audit_entry(
         transaction,
         tenant,
         &policy.name,
-        Draft { before, after: on_one_line(policy), detail, ..Draft::default() },
+        AuditEntryDraft { before, after: on_one_line(policy), detail, ..AuditEntryDraft::default() },
     );
-    Ok(Done::one_if(changed))
+    Ok(OperationResult::one_if(changed))
 }
 
 pub(super) fn set_attachment(
@@ -63,29 +63,39 @@ pub(super) fn set_attachment(
     policy: &PolicyName,
     attachment: &Attachment,
     attached: bool,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     expect_policy(transaction, tenant, policy)?;
     let changed = if attached {
         attach(transaction, tenant, policy, attachment)?
     } else {
         detach(transaction, tenant, policy, attachment)?
     };
-    note(transaction, tenant, policy, Draft { detail: format!("for {attachment}"), ..Draft::default() });
-    Ok(Done::one_if(changed))
+    add_audit_entry(
+        transaction,
+        tenant,
+        policy,
+        AuditEntryDraft { detail: format!("for {attachment}"), ..AuditEntryDraft::default() },
+    );
+    Ok(OperationResult::one_if(changed))
 }
 
 pub(super) fn delete(
     transaction: &mut Transaction<'_>,
     tenant: &TenantName,
     name: &PolicyName,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     let policy = expect_policy(transaction, tenant, name)?;
     for (attachment, _) in query::attachments(transaction, tenant, Some(name))? {
         detach(transaction, tenant, name, &attachment)?;
     }
     remove(transaction, tenant, name);
-    note(transaction, tenant, name, Draft { before: on_one_line(&policy), ..Draft::default() });
-    Ok(Done::one())
+    add_audit_entry(
+        transaction,
+        tenant,
+        name,
+        AuditEntryDraft { before: on_one_line(&policy), ..AuditEntryDraft::default() },
+    );
+    Ok(OperationResult::one())
 }
 
 pub(super) fn set_topic_map(
@@ -93,7 +103,7 @@ pub(super) fn set_topic_map(
     tenant: &TenantName,
     map: &TopicMap,
     set: bool,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     tenants::expect_usable(transaction, tenant)?;
     let maps = query::topic_maps(transaction, tenant)?;
     let before = maps.iter().find(|other| other.key() == map.key());
@@ -115,17 +125,17 @@ pub(super) fn set_topic_map(
             true
         }
     };
-    transaction.entries.push(Draft {
+    transaction.entries.push(AuditEntryDraft {
         subject: format!("topic map {tenant}/{}", map.theirs()),
         before: before.map(TopicMap::ours).unwrap_or_default(),
         after: if set { map.ours() } else { String::new() },
-        ..Draft::default()
+        ..AuditEntryDraft::default()
     });
-    Ok(Done::one_if(changed))
+    Ok(OperationResult::one_if(changed))
 }
 
 /// Detaches a deleted device's policies, so that a later device with its name does not inherit them.
-pub(super) fn forget_device(
+pub(super) fn detach_all_from_device(
     transaction: &mut Transaction<'_>,
     tenant: &TenantName,
     device: &DeviceName,
@@ -138,7 +148,10 @@ pub(super) fn forget_device(
 }
 
 /// Removes a deleted tenant's policies, attachments and topic maps. The tenant's own event implies this.
-pub(super) fn forget_tenant(transaction: &mut Transaction<'_>, tenant: &TenantName) -> Result<(), ReadError> {
+pub(super) fn remove_all_of_tenant(
+    transaction: &mut Transaction<'_>,
+    tenant: &TenantName,
+) -> Result<(), ReadError> {
     for (attachment, policy) in query::attachments(transaction, tenant, None)? {
         transaction.delete(keys::attachment(tenant, &attachment, &policy));
     }
@@ -166,11 +179,11 @@ fn attach(
     if transaction.exists(&key)? {
         return Ok(false);
     }
-    let there_are = query::attachment_count(transaction, tenant)?;
+    let existing = query::attachment_count(transaction, tenant)?;
     let remedy = "attach policies to labels, which many devices have in common";
-    check_limit("attachments_per_tenant_max", there_are, ATTACHMENTS_PER_TENANT_MAX, remedy)?;
+    check_limit("attachments_per_tenant_max", existing, ATTACHMENTS_PER_TENANT_MAX, remedy)?;
     transaction.put(key, &(attachment, policy));
-    transaction.put(keys::attachment_count(tenant), &(there_are + 1));
+    transaction.put(keys::attachment_count(tenant), &(existing + 1));
     transaction.changes.push(Change::Attached(tenant.clone(), policy.clone(), attachment.clone()));
     Ok(true)
 }
@@ -186,9 +199,9 @@ fn detach(
     if !transaction.exists(&key)? {
         return Ok(false);
     }
-    let there_are = query::attachment_count(transaction, tenant)?;
+    let existing = query::attachment_count(transaction, tenant)?;
     transaction.delete(key);
-    transaction.put(keys::attachment_count(tenant), &there_are.saturating_sub(1));
+    transaction.put(keys::attachment_count(tenant), &existing.saturating_sub(1));
     transaction.changes.push(Change::Detached(tenant.clone(), policy.clone(), attachment.clone()));
     Ok(true)
 }
@@ -206,8 +219,13 @@ fn expect_policy(
     Ok(expect_found(query::policy(transaction, tenant, name)?, "policy", &format!("{tenant}/{name}"))?)
 }
 
-fn note(transaction: &mut Transaction<'_>, tenant: &TenantName, name: &PolicyName, draft: Draft) {
-    transaction.entries.push(Draft { subject: format!("policy {tenant}/{name}"), ..draft });
+fn add_audit_entry(
+    transaction: &mut Transaction<'_>,
+    tenant: &TenantName,
+    name: &PolicyName,
+    draft: AuditEntryDraft,
+) {
+    transaction.entries.push(AuditEntryDraft { subject: format!("policy {tenant}/{name}"), ..draft });
 }
 
 /// Formats a policy on one line for the audit log.

@@ -15,21 +15,21 @@ use crate::event::Denial;
 use crate::keys;
 use crate::limits::REPAIR_MAX;
 use crate::outcome::Error;
-use crate::query::{self, Repair, successor};
+use crate::query::{self, RepairProgress, successor};
 use crate::records::{AuditEntry, Authority, Certificate};
 use crate::replay;
 use crate::selector::Selector;
 use crate::state::{State, Transition};
 use crate::token::Token;
-use crate::transaction::{Draft, Transaction};
+use crate::transaction::{AuditEntryDraft, Transaction};
 use revoq_rows::{ReadError, Reader, decode_row};
 
-use super::{Done, certificates, compromised, denials, incomplete, links, tokens};
+use super::{OperationResult, certificates, compromised, denials, incomplete, links, tokens};
 
 /// In key order.
 const TABLES: [[u8; 2]; 4] = [keys::AUDIT, keys::AUTHORITIES, keys::CERTIFICATES, keys::TOKENS];
 
-pub(super) fn step(transaction: &mut Transaction<'_>) -> Result<Done, Error> {
+pub(super) fn step(transaction: &mut Transaction<'_>) -> Result<OperationResult, Error> {
     denials::unprune(transaction)?;
     let mut repair = query::repair(transaction)?;
     if let Some(from) = repair.next.take() {
@@ -38,13 +38,17 @@ pub(super) fn step(transaction: &mut Transaction<'_>) -> Result<Done, Error> {
         // Recomputing may have restored denials that were correctly pruned.
         denials::prune(transaction, REPAIR_MAX)?;
     }
-    Ok(Done { changed: 1, announce: !transaction.changes.is_empty(), ..Done::default() })
+    Ok(OperationResult {
+        changed: 1,
+        announce: !transaction.changes.is_empty(),
+        ..OperationResult::default()
+    })
 }
 
 /// Visits the next batch of rows and returns the key to resume from; `None` after the last row.
 fn visit(
     transaction: &mut Transaction<'_>,
-    repair: &mut Repair,
+    repair: &mut RepairProgress,
     mut from: Vec<u8>,
 ) -> Result<Option<Vec<u8>>, ReadError> {
     let mut left = REPAIR_MAX;
@@ -72,7 +76,7 @@ fn visit(
 
 fn audit_entry(
     transaction: &mut Transaction<'_>,
-    repair: &mut Repair,
+    repair: &mut RepairProgress,
     entry: &AuditEntry,
 ) -> Result<(), ReadError> {
     repair.was_restored |= entry.action == "restore";
@@ -100,14 +104,14 @@ fn audit_entry(
 
 fn authority(transaction: &mut Transaction<'_>, authority: &Authority) -> Result<(), ReadError> {
     if compromised::is_compromised(authority.status, true) {
-        compromised::note(transaction, &authority.tenant, &authority.der)?;
+        compromised::record_key(transaction, &authority.tenant, &authority.der)?;
     }
     links::queue(transaction, authority)
 }
 
 fn certificate(
     transaction: &mut Transaction<'_>,
-    repair: &Repair,
+    repair: &RepairProgress,
     certificate: Certificate,
 ) -> Result<(), ReadError> {
     let device = query::device_status(transaction, &certificate.tenant, &certificate.device)?;
@@ -117,17 +121,17 @@ fn certificate(
     }
     links::index_by_time(transaction, &certificate)?;
     links::index_intermediates(transaction, &certificate)?;
-    if incomplete::note(transaction, &certificate)?
+    if incomplete::index_if_incomplete(transaction, &certificate)?
         && repair.suspect_tenants.contains(&certificate.tenant)
         && let Ok(suspended) = certificate.status.apply(Transition::Suspend)
     {
         let Certificate { id, tenant, device: name, status, .. } = &certificate;
-        transaction.entries.push(Draft {
+        transaction.entries.push(AuditEntryDraft {
             subject: format!("certificate {id} of device {tenant}/{name}"),
             before: status.state.to_string(),
             after: suspended.state.to_string(),
             detail: "restored without its issuer, and an authority was denied after the backup".to_owned(),
-            ..Draft::default()
+            ..AuditEntryDraft::default()
         });
         certificates::set_status(transaction, certificate, suspended, device)?;
     }

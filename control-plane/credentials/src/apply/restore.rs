@@ -8,15 +8,15 @@ use crate::keys;
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, AuditHead};
 use crate::records::{Node, NodeKind, SealedTicketKeys, Seat};
-use crate::restored::{RecalledCertificate, ReplayProgress, Restored};
+use crate::restored::{RecalledCertificate, ReplayProgress, RestoreState};
 use crate::state::Status;
-use crate::transaction::{Draft, Transaction};
+use crate::transaction::{AuditEntryDraft, Transaction};
 use crate::x509;
 
-use super::{Done, certificates, first_use, nodes, settings};
+use super::{OperationResult, certificates, first_use, nodes, settings};
 
 /// The lost cluster may have assigned node ids after the backup. Skipping this many avoids reusing them.
-const NUMBERS_SKIPPED: u64 = 1_000_000;
+const NODE_IDS_SKIPPED: u64 = 1_000_000;
 
 /// Replaces the lost replicas with a single one. Also deletes the join tokens and replaces the ticket keys,
 /// which may have been used up or retired since the backup.
@@ -26,7 +26,7 @@ pub(super) fn restore(
     seats: &Vec<Seat>,
     ticket_keys: &SealedTicketKeys,
     (revision, time): (Revision, Millis),
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     for lost in query::nodes(transaction)?.iter().filter(|node| node.kind == NodeKind::Replica) {
         transaction.delete(keys::node(lost.id));
         transaction.delete(keys::node_fingerprint(&lost.fingerprint));
@@ -35,26 +35,26 @@ pub(super) fn restore(
     for token in query::join_tokens(transaction)? {
         nodes::remove_token(transaction, &token)?;
     }
-    let id = NodeId(query::counts(transaction)?.last_node.0 + NUMBERS_SKIPPED);
+    let id = NodeId(query::counts(transaction)?.last_node.0 + NODE_IDS_SKIPPED);
     nodes::add_node(transaction, &Node { id, ..node.clone() })?;
-    transaction.put(keys::seats(), seats);
-    transaction.delete(keys::messages_founder());
+    transaction.put(keys::desired_replicas(), seats);
+    transaction.delete(keys::message_log_bootstrap_replica());
     let replayed = query::audit_head(transaction)?.unwrap_or(AuditHead { number: 0, hash: audit::GENESIS });
-    transaction.put(keys::restored(), &Restored { revision, time, replayed, progress: None });
-    transaction.entries.push(Draft {
+    transaction.put(keys::restored(), &RestoreState { revision, time, replayed, progress: None });
+    transaction.entries.push(AuditEntryDraft {
         subject: "cluster".to_owned(),
         detail: format!("from the backup of {time}, revision {revision}; replica {id} ({})", node.name),
-        ..Draft::default()
+        ..AuditEntryDraft::default()
     });
     settings::rotate_ticket_keys(transaction, ticket_keys)?;
-    Ok(Done { node: Some(id), ..Done::one() })
+    Ok(OperationResult { node: Some(id), ..OperationResult::one() })
 }
 
 /// Adds a certificate that was issued or registered after the backup, from the text of its audit entry.
 pub(super) fn recall(
     transaction: &mut Transaction<'_>,
     recalled: &RecalledCertificate,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     expect_restored(transaction)?;
     let RecalledCertificate { tenant, authority, .. } = recalled;
     let authority = authority.as_ref().map(|name| query::authority(transaction, tenant, name)).transpose()?;
@@ -90,37 +90,37 @@ pub(super) fn certificate(
     transaction: &mut Transaction<'_>,
     new: &NewCertificate,
     issued: Millis,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     expect_restored(transaction)?;
     certificates::check_fields(new)?;
     certificates::restore(transaction, new, first_use::status(new), issued)
 }
 
 /// Records the progress of the audit log replay. Devices are accepted once it is complete.
-pub(super) fn note(
+pub(super) fn record_replay_progress(
     transaction: &mut Transaction<'_>,
     until: AuditHead,
     is_complete: bool,
     progress: Option<ReplayProgress>,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     let restored = expect_restored(transaction)?;
     if !is_complete {
-        transaction.put(keys::restored(), &Restored { replayed: until, progress, ..restored });
-        return Ok(Done { changed: 1, ..Done::default() });
+        transaction.put(keys::restored(), &RestoreState { replayed: until, progress, ..restored });
+        return Ok(OperationResult { changed: 1, ..OperationResult::default() });
     }
     transaction.delete(keys::restored());
-    transaction.entries.push(Draft {
+    transaction.entries.push(AuditEntryDraft {
         subject: "cluster".to_owned(),
         detail: format!(
             "devices are let in; the lost cluster's log is in force up to entry {}",
             until.number
         ),
-        ..Draft::default()
+        ..AuditEntryDraft::default()
     });
-    Ok(Done::one())
+    Ok(OperationResult::one())
 }
 
-fn expect_restored(transaction: &Transaction<'_>) -> Result<Restored, Error> {
+fn expect_restored(transaction: &Transaction<'_>) -> Result<RestoreState, Error> {
     let problem = "does not wait for the audit log of a lost one";
     let refusal = || Refusal::precondition("the cluster", problem, "there is nothing to replay").into();
     query::restored(transaction)?.ok_or_else(refusal)

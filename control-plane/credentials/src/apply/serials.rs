@@ -9,15 +9,15 @@ use crate::limits::{
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found, row};
 use crate::state::{State, Transition};
-use crate::transaction::{Draft, Transaction};
+use crate::transaction::{AuditEntryDraft, Transaction};
 
-use super::{Done, check_length, check_limit, transitions};
+use super::{OperationResult, check_length, check_limit, transitions};
 
 pub(super) fn revoke(
     transaction: &mut Transaction<'_>,
     revoked: &RevokedSerial,
     comment: &str,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     check_length("comment", comment.len(), COMMENT_BYTES_MAX)?;
     check_length("issuer", revoked.issuer.len(), DISTINGUISHED_NAME_BYTES_MAX)?;
     check_length("issuer key", revoked.issuer_key.len(), CERTIFICATE_BYTES_MAX)?;
@@ -33,13 +33,13 @@ pub(super) fn revoke(
     transaction.put(count_key, &(count + 1));
     transaction.put(key, revoked);
     transaction.changes.push(Change::SerialRevoked(revoked.clone()));
-    let done = Done::one();
+    let done = OperationResult::one();
     let detail = transitions::detail(Transition::Revoke(revoked.reason), &done, comment);
-    transaction.entries.push(Draft {
+    transaction.entries.push(AuditEntryDraft {
         subject,
         after: State::Revoked.to_string(),
         detail,
-        ..Draft::default()
+        ..AuditEntryDraft::default()
     });
     Ok(done)
 }

@@ -9,16 +9,16 @@ use crate::query;
 use crate::records::SealedTicketKeys;
 use crate::settings::quota::{self, QuotaSettings};
 use crate::settings::{MESSAGE_ACCESS, MessageAccess, SettingError, definitions};
-use crate::transaction::{Draft, Transaction};
+use crate::transaction::{AuditEntryDraft, Transaction};
 
-use super::{Done, check_length};
+use super::{OperationResult, check_length};
 
 pub(super) fn set(
     transaction: &mut Transaction<'_>,
     key: &str,
     value: Option<&str>,
     expected: Option<&str>,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     check_length("setting", key.len().max(value.map_or(0, str::len)), SETTING_BYTES_MAX)?;
     // The refusal is written to the audit log, so its values and wording must match those of older replicas.
     if let Some(value) = value.filter(|value| key == MESSAGE_ACCESS && !["refuse", "allow"].contains(value)) {
@@ -33,7 +33,7 @@ pub(super) fn set(
 pub(super) fn withhold_payloads(
     transaction: &mut Transaction<'_>,
     expected: Option<&str>,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     write(transaction, MESSAGE_ACCESS, Some(&MessageAccess::Withhold.to_string()), expected)
 }
 
@@ -42,7 +42,7 @@ fn write(
     key: &str,
     value: Option<&str>,
     expected: Option<&str>,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     let mut settings = query::settings(transaction)?;
     let before = settings.show(key).unwrap_or_default();
     settings.set(key, value).map_err(Refusal::from)?;
@@ -62,8 +62,8 @@ fn write(
         transaction.changes.push(Change::Setting { key: key.to_owned(), value: after.clone() });
     }
     let subject = format!("setting {key}");
-    transaction.entries.push(Draft { subject, before, after, ..Draft::default() });
-    Ok(Done::one_if(changed))
+    transaction.entries.push(AuditEntryDraft { subject, before, after, ..AuditEntryDraft::default() });
+    Ok(OperationResult::one_if(changed))
 }
 
 /// Changes a quota setting of a tenant or of the cluster. Broker nodes are not notified.
@@ -73,7 +73,7 @@ pub(super) fn set_quota(
     key: &str,
     value: Option<&str>,
     expected: Option<&str>,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     check_length("setting", key.len().max(value.map_or(0, str::len)), SETTING_BYTES_MAX)?;
     let Some(definition) = quota::definition(key).filter(|known| tenant.is_none() || known.is_per_tenant())
     else {
@@ -102,8 +102,8 @@ pub(super) fn set_quota(
     } else {
         transaction.put(keys::quota(tenant), &new);
     }
-    transaction.entries.push(Draft { subject, before, after, ..Draft::default() });
-    Ok(Done::one_if(new != old))
+    transaction.entries.push(AuditEntryDraft { subject, before, after, ..AuditEntryDraft::default() });
+    Ok(OperationResult::one_if(new != old))
 }
 
 fn is_default_unset(key: &str) -> bool {
@@ -113,10 +113,12 @@ fn is_default_unset(key: &str) -> bool {
 pub(super) fn rotate_ticket_keys(
     transaction: &mut Transaction<'_>,
     keys: &SealedTicketKeys,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     check_length("ticket keys", keys.0.len(), SEALED_BYTES_MAX)?;
     transaction.put(keys::ticket_keys(), keys);
     transaction.changes.push(Change::TicketKeys(keys.clone()));
-    transaction.entries.push(Draft { subject: "ticket keys".to_owned(), ..Draft::default() });
-    Ok(Done::one())
+    transaction
+        .entries
+        .push(AuditEntryDraft { subject: "ticket keys".to_owned(), ..AuditEntryDraft::default() });
+    Ok(OperationResult::one())
 }

@@ -5,19 +5,19 @@ use crate::keys;
 use crate::limits::SIGN_INS_MAX;
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
-use crate::sign_in::{SignIn, SignInStep, USE_RESOLUTION_MS};
-use crate::transaction::{Draft, Transaction};
+use crate::sign_in::{ConsoleSignIn, SignInStep, USE_RESOLUTION_MS};
+use crate::transaction::{AuditEntryDraft, Transaction};
 use revoq_rows::ReadError;
 
-use super::{Done, check_limit};
+use super::{OperationResult, check_limit};
 
-pub(super) fn step(transaction: &mut Transaction<'_>, step: &SignInStep) -> Result<Done, Error> {
+pub(super) fn step(transaction: &mut Transaction<'_>, step: &SignInStep) -> Result<OperationResult, Error> {
     match step {
         SignInStep::Offer { link, certificate, not_after } => {
             offer(transaction, *link, *certificate, *not_after)
         }
         SignInStep::Redeem { link, cookie, not_after } => redeem(transaction, link, *cookie, *not_after),
-        SignInStep::Use { cookie } => note_use(transaction, cookie),
+        SignInStep::Use { cookie } => record_use(transaction, cookie),
         SignInStep::End { cookie } => end(transaction, cookie),
     }
 }
@@ -27,18 +27,19 @@ fn offer(
     link: Fingerprint,
     certificate: Fingerprint,
     not_after: Millis,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     let subject = administrator(transaction, &certificate)?;
     let all = query::sign_ins(transaction)?.into_iter();
-    let (ended, lasting): (Vec<SignIn>, Vec<SignIn>) = all.partition(|one| one.has_ended(transaction.time));
+    let (ended, lasting): (Vec<ConsoleSignIn>, Vec<ConsoleSignIn>) =
+        all.partition(|one| one.has_ended(transaction.time));
     ended.iter().for_each(|one| transaction.delete(keys::sign_in(&one.fingerprint)));
-    let there_are = lasting.len() as u64;
-    check_limit("sign_ins_max", there_are, SIGN_INS_MAX, "sign out where nobody needs the console")?;
-    let sign_in = SignIn { fingerprint: link, certificate, not_after, used: None };
+    let existing = lasting.len() as u64;
+    check_limit("sign_ins_max", existing, SIGN_INS_MAX, "sign out where nobody needs the console")?;
+    let sign_in = ConsoleSignIn { fingerprint: link, certificate, not_after, used: None };
     transaction.put(keys::sign_in(&link), &sign_in);
     let detail = format!("a link that opens the console once, until {not_after}");
-    transaction.entries.push(Draft { subject, detail, ..Draft::default() });
-    Ok(Done { changed: 1, ..Done::default() })
+    transaction.entries.push(AuditEntryDraft { subject, detail, ..AuditEntryDraft::default() });
+    Ok(OperationResult { changed: 1, ..OperationResult::default() })
 }
 
 fn redeem(
@@ -46,7 +47,7 @@ fn redeem(
     link: &Fingerprint,
     cookie: Fingerprint,
     not_after: Millis,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     let found = query::sign_in(transaction, link)?.filter(|one| one.used.is_none());
     let offered = found.filter(|one| !one.has_ended(transaction.time)).ok_or_else(|| {
         Refusal::precondition(
@@ -57,32 +58,34 @@ fn redeem(
     })?;
     let subject = administrator(transaction, &offered.certificate)?;
     transaction.delete(keys::sign_in(link));
-    let sign_in = SignIn { fingerprint: cookie, not_after, used: Some(transaction.time), ..offered };
+    let sign_in = ConsoleSignIn { fingerprint: cookie, not_after, used: Some(transaction.time), ..offered };
     transaction.put(keys::sign_in(&cookie), &sign_in);
     let detail = format!("in a browser, until {not_after}");
-    transaction.entries.push(Draft { subject, detail, ..Draft::default() });
-    Ok(Done { changed: 1, ..Done::default() })
+    transaction.entries.push(AuditEntryDraft { subject, detail, ..AuditEntryDraft::default() });
+    Ok(OperationResult { changed: 1, ..OperationResult::default() })
 }
 
 /// Records a use of a sign-in, without reviving one that has ended.
-fn note_use(transaction: &mut Transaction<'_>, cookie: &Fingerprint) -> Result<Done, Error> {
+fn record_use(transaction: &mut Transaction<'_>, cookie: &Fingerprint) -> Result<OperationResult, Error> {
     let now = transaction.time;
     let found = query::sign_in(transaction, cookie)?.filter(|one| !one.has_ended(now));
     let stale = found.filter(|one| one.used.is_some_and(|used| now >= used.plus(USE_RESOLUTION_MS)));
-    let Some(sign_in) = stale else { return Ok(Done { unchanged: 1, ..Done::default() }) };
-    transaction.put(keys::sign_in(cookie), &SignIn { used: Some(now), ..sign_in });
-    Ok(Done { changed: 1, ..Done::default() })
+    let Some(sign_in) = stale else {
+        return Ok(OperationResult { unchanged: 1, ..OperationResult::default() });
+    };
+    transaction.put(keys::sign_in(cookie), &ConsoleSignIn { used: Some(now), ..sign_in });
+    Ok(OperationResult { changed: 1, ..OperationResult::default() })
 }
 
-fn end(transaction: &mut Transaction<'_>, cookie: &Fingerprint) -> Result<Done, Error> {
+fn end(transaction: &mut Transaction<'_>, cookie: &Fingerprint) -> Result<OperationResult, Error> {
     let found = query::sign_in(transaction, cookie)?;
     let sign_in = expect_found(found, "sign-in", "of this browser")?;
     // The administrator may be gone already.
     let subject = query::administrator_by_fingerprint(transaction, &sign_in.certificate)?
         .map_or_else(|| "administrator".to_owned(), |one| format!("administrator {}", one.full_name()));
     transaction.delete(keys::sign_in(cookie));
-    transaction.entries.push(Draft { subject, ..Draft::default() });
-    Ok(Done { changed: 1, ..Done::default() })
+    transaction.entries.push(AuditEntryDraft { subject, ..AuditEntryDraft::default() });
+    Ok(OperationResult { changed: 1, ..OperationResult::default() })
 }
 
 fn administrator(transaction: &Transaction<'_>, certificate: &Fingerprint) -> Result<String, Error> {

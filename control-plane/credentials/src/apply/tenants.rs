@@ -13,14 +13,17 @@ use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found, row};
 use crate::records::{Authority, Device, Tenant};
 use crate::state::{State, Status};
-use crate::transaction::{Draft, Transaction};
+use crate::transaction::{AuditEntryDraft, Transaction};
 use revoq_rows::{ReadError, Reader};
 
-use super::{Done, check_length, check_limit, compromised, first_use, links, policies};
+use super::{OperationResult, check_length, check_limit, compromised, first_use, links, policies};
 
 const NAMES_ARE_NOT_USED_TWICE: &str = "it was deleted, and names are not used twice; give another name";
 
-pub(super) fn create_tenant(transaction: &mut Transaction<'_>, name: &TenantName) -> Result<Done, Error> {
+pub(super) fn create_tenant(
+    transaction: &mut Transaction<'_>,
+    name: &TenantName,
+) -> Result<OperationResult, Error> {
     if let Some(tenant) = row::<Tenant>(transaction, &keys::tenant(name))? {
         let remedy = match tenant.status.state {
             State::Deleted => NAMES_ARE_NOT_USED_TWICE,
@@ -28,21 +31,21 @@ pub(super) fn create_tenant(transaction: &mut Transaction<'_>, name: &TenantName
         };
         return Err(Refusal::exists("tenant", name, remedy).into());
     }
-    let there_are = query::counts(transaction)?.tenants;
-    check_limit("tenants_max", there_are, TENANTS_MAX, "delete tenants that are not used")?;
+    let existing = query::counts(transaction)?.tenants;
+    check_limit("tenants_max", existing, TENANTS_MAX, "delete tenants that are not used")?;
     let tenant = Tenant { name: name.clone(), status: Status::ACTIVE, created: transaction.time };
     transaction.put(keys::tenant(name), &tenant);
     transaction.count(|counts| counts.tenants += 1)?;
     let change = Change::Tenant { name: name.clone(), state: State::Active, created: tenant.created };
     transaction.changes.push(change);
     created(transaction, format!("tenant {name}"), String::new());
-    Ok(Done::one())
+    Ok(OperationResult::one())
 }
 
 pub(super) fn create_authority(
     transaction: &mut Transaction<'_>,
     authority: &Authority,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     check_authority(transaction, authority)?;
     let Authority { tenant, name, fingerprint, .. } = authority;
     let changed = transaction.uses(Feature::DurableRevocation)?.then_some(transaction.revision);
@@ -55,7 +58,7 @@ pub(super) fn create_authority(
     links::queue(transaction, &authority)?;
     transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
     created(transaction, format!("authority {tenant}/{name}"), format!("fingerprint {fingerprint}"));
-    Ok(Done::one())
+    Ok(OperationResult::one())
 }
 
 fn check_authority(transaction: &Transaction<'_>, authority: &Authority) -> Result<(), Error> {
@@ -91,13 +94,18 @@ fn check_authority(transaction: &Transaction<'_>, authority: &Authority) -> Resu
     compromised::check(transaction, tenant, &authority.der)?;
     if transaction.uses(Feature::DurableRevocation)? {
         let (from, to) = revoq_rows::prefix(keys::authorities(tenant));
-        let there_were = transaction.scan(&from, &to, AUTHORITIES_WITH_DELETED_MAX)?.len() as u64;
+        let existing_with_deleted = transaction.scan(&from, &to, AUTHORITIES_WITH_DELETED_MAX)?.len() as u64;
         let remedy = "deleted authorities count too, so use another tenant";
-        check_limit("authorities_with_deleted_max", there_were, AUTHORITIES_WITH_DELETED_MAX as u64, remedy)?;
+        check_limit(
+            "authorities_with_deleted_max",
+            existing_with_deleted,
+            AUTHORITIES_WITH_DELETED_MAX as u64,
+            remedy,
+        )?;
     }
-    let there_are = query::tenant_counts(transaction, tenant)?.authorities;
+    let existing = query::tenant_counts(transaction, tenant)?.authorities;
     let remedy = "delete authorities of the tenant that are not used";
-    Ok(check_limit("authorities_per_tenant_max", there_are, AUTHORITIES_PER_TENANT_MAX, remedy)?)
+    Ok(check_limit("authorities_per_tenant_max", existing, AUTHORITIES_PER_TENANT_MAX, remedy)?)
 }
 
 pub(super) fn create_device(
@@ -105,7 +113,7 @@ pub(super) fn create_device(
     tenant: &TenantName,
     name: &DeviceName,
     labels: &Labels,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     expect_usable(transaction, tenant)?;
     if transaction.exists(&keys::device(tenant, name))? {
         return Err(Refusal::exists("device", &format!("{tenant}/{name}"), "give another name").into());
@@ -114,7 +122,7 @@ pub(super) fn create_device(
     add_device(transaction, tenant, name, labels, None)?;
     let labels: Vec<_> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     created(transaction, format!("device {tenant}/{name}"), labels.join(" "));
-    Ok(Done::one())
+    Ok(OperationResult::one())
 }
 
 /// Refuses more labels than a device may have.
@@ -155,7 +163,7 @@ pub(super) fn add_device(
 /// Removes a device whose certificates are deleted.
 pub(super) fn remove_device(transaction: &mut Transaction<'_>, device: &Device) -> Result<(), ReadError> {
     let Device { tenant, name, labels, .. } = device;
-    policies::forget_device(transaction, tenant, name)?;
+    policies::detach_all_from_device(transaction, tenant, name)?;
     transaction.delete(keys::device(tenant, name));
     for (key, value) in labels {
         transaction.delete(keys::label(tenant, key, value, name));
@@ -180,5 +188,5 @@ pub(super) fn expect_usable(transaction: &Transaction<'_>, name: &TenantName) ->
 
 fn created(transaction: &mut Transaction<'_>, subject: String, detail: String) {
     let after = State::Active.to_string();
-    transaction.entries.push(Draft { subject, after, detail, ..Draft::default() });
+    transaction.entries.push(AuditEntryDraft { subject, after, detail, ..AuditEntryDraft::default() });
 }

@@ -9,12 +9,12 @@ use crate::outcome::{Error, Refusal};
 use crate::query;
 use crate::state::{State, Status};
 use crate::token::Token;
-use crate::transaction::{Draft, Transaction};
+use crate::transaction::{AuditEntryDraft, Transaction};
 use revoq_rows::ReadError;
 
-use super::{Done, certificates, check_limit, denials, tenants};
+use super::{OperationResult, certificates, check_limit, denials, tenants};
 
-pub(super) fn add(transaction: &mut Transaction<'_>, new: &NewToken) -> Result<Done, Error> {
+pub(super) fn add(transaction: &mut Transaction<'_>, new: &NewToken) -> Result<OperationResult, Error> {
     let NewToken { fingerprint, tenant, device, not_after } = new;
     tenants::expect_usable(transaction, tenant)?;
     if let Some(not_after) = not_after.filter(|not_after| *not_after < transaction.time) {
@@ -36,9 +36,9 @@ pub(super) fn add(transaction: &mut Transaction<'_>, new: &NewToken) -> Result<D
         None => tenants::add_device(transaction, tenant, device, &Labels::new(), None)?,
     };
     certificates::check_not_revoked(&owner)?;
-    let there_are = query::tokens_of_device(transaction, tenant, device)?.len();
+    let existing = query::tokens_of_device(transaction, tenant, device)?.len();
     let remedy = "delete tokens that the device no longer uses";
-    check_limit("tokens_per_device_max", there_are as u64, TOKENS_PER_DEVICE_MAX as u64, remedy)?;
+    check_limit("tokens_per_device_max", existing as u64, TOKENS_PER_DEVICE_MAX as u64, remedy)?;
     let token = Token {
         fingerprint: *fingerprint,
         tenant: tenant.clone(),
@@ -51,16 +51,16 @@ pub(super) fn add(transaction: &mut Transaction<'_>, new: &NewToken) -> Result<D
         revision: transaction.revision,
     };
     transaction.put(keys::token(fingerprint), &token);
-    transaction.mark(keys::token_of_device(tenant, device, fingerprint));
+    transaction.put_index_entry(keys::token_of_device(tenant, device, fingerprint));
     deny(transaction, &token, owner.status)?;
     transaction.changes.push(Change::Registered(*fingerprint));
-    transaction.entries.push(Draft {
+    transaction.entries.push(AuditEntryDraft {
         subject: new.to_string(),
         after: State::Inactive.to_string(),
         detail: not_after.map(|not_after| format!("until {not_after}")).unwrap_or_default(),
-        ..Draft::default()
+        ..AuditEntryDraft::default()
     });
-    Ok(Done { token: Some(token.id()), ..Done::one() })
+    Ok(OperationResult { token: Some(token.id()), ..OperationResult::one() })
 }
 
 /// Updates the denied set from the statuses of a token and its device.
@@ -72,7 +72,7 @@ pub(super) fn deny(
     let Token { fingerprint, status, .. } = *token;
     // A deleted token stays denied for as long as an expired certificate does.
     let deleted = status.state == State::Deleted;
-    let end = token.not_after.unwrap_or(denials::WITHOUT_EXPIRY);
+    let end = token.not_after.unwrap_or(denials::NEVER_EXPIRES);
     let not_after = if deleted { transaction.time } else { end };
     denials::set(transaction, fingerprint, denials::denial(fingerprint, status, device, not_after))
 }

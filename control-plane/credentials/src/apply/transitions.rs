@@ -1,36 +1,38 @@
 //! Transitions of credentials, devices, authorities and tenants.
 
 use crate::authority_path::PathCertificate;
+use crate::device_credential::DeviceCredential;
 use crate::event::{AuthorityView, Change};
 use crate::features::Feature;
-use crate::held::Held;
 use crate::keys;
 use crate::limits::COMMENT_BYTES_MAX;
 use crate::names::TenantName;
 use crate::outcome::{Error, Refusal};
-use crate::query::{self, Selection, select};
+use crate::query::{self, SelectorMatches, select};
 use crate::records::{Authority, Device, Tenant};
 use crate::selector::Selector;
 use crate::state::{IllegalTransition, RevocationReason, State, Status, Transition};
-use crate::transaction::{Draft, Transaction};
+use crate::transaction::{AuditEntryDraft, Transaction};
 use revoq_rows::ReadError;
 
-use super::{Done, certificates, check_length, compromised, links, passwords, policies, tenants, tokens};
+use super::{
+    OperationResult, certificates, check_length, compromised, links, passwords, policies, tenants, tokens,
+};
 
 pub(super) fn change(
     transaction: &mut Transaction<'_>,
     selector: &Selector,
     transition: Transition,
     comment: &str,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     check_length("comment", comment.len(), COMMENT_BYTES_MAX)?;
     let (done, mut draft) = match select(transaction, selector)? {
-        Selection::Tenant(tenant) => change_tenant(transaction, tenant, transition)?,
-        Selection::Authority(authority) => change_authority(transaction, *authority, transition)?,
-        Selection::Credentials { device: Some(device), credentials } => {
+        SelectorMatches::Tenant(tenant) => change_tenant(transaction, tenant, transition)?,
+        SelectorMatches::Authority(authority) => change_authority(transaction, *authority, transition)?,
+        SelectorMatches::Credentials { device: Some(device), credentials } => {
             change_device(transaction, *device, credentials, transition)?
         }
-        Selection::Credentials { device: None, credentials } => {
+        SelectorMatches::Credentials { device: None, credentials } => {
             change_credentials(transaction, selector, credentials, transition)?
         }
     };
@@ -39,7 +41,7 @@ pub(super) fn change(
     Ok(done)
 }
 
-pub(super) fn detail(transition: Transition, done: &Done, comment: &str) -> String {
+pub(super) fn detail(transition: Transition, done: &OperationResult, comment: &str) -> String {
     let mut parts = vec![format!("{} changed, {} unchanged", done.changed, done.unchanged)];
     if let Transition::Revoke(reason) = transition {
         parts.push(format!("reason {reason}"));
@@ -67,15 +69,20 @@ fn illegal(subject: &impl ToString, error: IllegalTransition) -> Refusal {
     Refusal::Illegal { subject: subject.to_string(), from: error.from, to: error.to }
 }
 
-fn draft(subject: String, before: State, after: State) -> Draft {
-    Draft { subject, before: before.to_string(), after: after.to_string(), ..Draft::default() }
+fn draft(subject: String, before: State, after: State) -> AuditEntryDraft {
+    AuditEntryDraft {
+        subject,
+        before: before.to_string(),
+        after: after.to_string(),
+        ..AuditEntryDraft::default()
+    }
 }
 
 fn change_tenant(
     transaction: &mut Transaction<'_>,
     mut tenant: Tenant,
     transition: Transition,
-) -> Result<(Done, Draft), Error> {
+) -> Result<(OperationResult, AuditEntryDraft), Error> {
     let name = tenant.name.clone();
     let subject = format!("tenant {name}");
     let before = tenant.status.state;
@@ -91,13 +98,17 @@ fn change_tenant(
             return Err(Refusal::precondition(subject, problem, "delete those first").into());
         }
         transaction.count(|counts| counts.tenants -= 1)?;
-        policies::forget_tenant(transaction, &name)?;
+        policies::remove_all_of_tenant(transaction, &name)?;
     }
     transaction.put(keys::tenant(&name), &tenant);
     let state = tenant.status.state;
     transaction.changes.push(Change::Tenant { name, state, created: tenant.created });
     Ok((
-        Done { changed: counts.certificates + counts.passwords, announce: true, ..Done::default() },
+        OperationResult {
+            changed: counts.certificates + counts.passwords,
+            announce: true,
+            ..OperationResult::default()
+        },
         draft(subject, before, state),
     ))
 }
@@ -106,7 +117,7 @@ fn change_authority(
     transaction: &mut Transaction<'_>,
     mut authority: Authority,
     transition: Transition,
-) -> Result<(Done, Draft), Error> {
+) -> Result<(OperationResult, AuditEntryDraft), Error> {
     let subject = format!("authority {}/{}", authority.tenant, authority.name);
     let before = authority.status.state;
     authority.status =
@@ -117,7 +128,7 @@ fn change_authority(
         check_stays_denied(transaction, &subject, &authority)?;
     }
     if compromised::is_compromised(authority.status, true) {
-        compromised::note(transaction, &authority.tenant, &authority.der)?;
+        compromised::record_key(transaction, &authority.tenant, &authority.der)?;
     }
     let below = query::authority_count(transaction, &authority.tenant, &authority.name)?;
     if state == State::Deleted {
@@ -128,8 +139,11 @@ fn change_authority(
     }
     transaction.put(keys::authority(&authority.tenant, &authority.name), &authority);
     transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
-    links::follow(transaction, &authority)?;
-    Ok((Done { changed: below, announce: true, ..Done::default() }, draft(subject, before, state)))
+    links::update_linked_denials(transaction, &authority)?;
+    Ok((
+        OperationResult { changed: below, announce: true, ..OperationResult::default() },
+        draft(subject, before, state),
+    ))
 }
 
 /// Refuses to delete a revoked authority if another one with the same name and key would replace it, which
@@ -163,13 +177,13 @@ fn check_stays_denied(
 fn change_device(
     transaction: &mut Transaction<'_>,
     mut device: Device,
-    credentials: Vec<Held>,
+    credentials: Vec<DeviceCredential>,
     transition: Transition,
-) -> Result<(Done, Draft), Error> {
+) -> Result<(OperationResult, AuditEntryDraft), Error> {
     let subject = format!("device {}/{}", device.tenant, device.name);
     let before = device.status;
     device.status = next(transaction, before, transition)?.map_err(|error| illegal(&subject, error))?;
-    let mut done = Done { announce: true, ..Done::default() };
+    let mut done = OperationResult { announce: true, ..OperationResult::default() };
     let state = device.status.state;
     if state != State::Deleted {
         transaction.put(keys::device(&device.tenant, &device.name), &device);
@@ -191,31 +205,37 @@ fn change_device(
 /// Updates the denied set from the statuses of a credential and its device.
 pub(super) fn deny(
     transaction: &mut Transaction<'_>,
-    credential: &Held,
+    credential: &DeviceCredential,
     device: Status,
 ) -> Result<bool, ReadError> {
     match credential {
-        Held::Certificate(certificate) => certificates::deny(transaction, certificate, device),
-        Held::Password(password) => passwords::deny(transaction, password, device),
-        Held::Token(token) => tokens::deny(transaction, token, device),
+        DeviceCredential::Certificate(certificate) => certificates::deny(transaction, certificate, device),
+        DeviceCredential::Password(password) => passwords::deny(transaction, password, device),
+        DeviceCredential::Token(token) => tokens::deny(transaction, token, device),
     }
 }
 
 /// Sets a credential's status. `device` is the status of its device.
 fn set_status(
     transaction: &mut Transaction<'_>,
-    credential: Held,
+    credential: DeviceCredential,
     status: Status,
     device: Status,
 ) -> Result<(), ReadError> {
     match credential {
-        Held::Certificate(certificate) => certificates::set_status(transaction, *certificate, status, device),
-        Held::Password(password) => passwords::set_status(transaction, *password, status, device),
-        Held::Token(token) => tokens::set_status(transaction, *token, status, device),
+        DeviceCredential::Certificate(certificate) => {
+            certificates::set_status(transaction, *certificate, status, device)
+        }
+        DeviceCredential::Password(password) => passwords::set_status(transaction, *password, status, device),
+        DeviceCredential::Token(token) => tokens::set_status(transaction, *token, status, device),
     }
 }
 
-fn delete(transaction: &mut Transaction<'_>, credential: Held, device: Status) -> Result<bool, Error> {
+fn delete(
+    transaction: &mut Transaction<'_>,
+    credential: DeviceCredential,
+    device: Status,
+) -> Result<bool, Error> {
     let Ok(status) = credential.status().apply(Transition::Delete) else { return Ok(false) };
     set_status(transaction, credential, status, device)?;
     Ok(true)
@@ -226,17 +246,17 @@ fn delete(transaction: &mut Transaction<'_>, credential: Held, device: Status) -
 fn change_credentials(
     transaction: &mut Transaction<'_>,
     selector: &Selector,
-    found: Vec<Held>,
+    found: Vec<DeviceCredential>,
     transition: Transition,
-) -> Result<(Done, Draft), Error> {
+) -> Result<(OperationResult, AuditEntryDraft), Error> {
     let several =
         found.len() > 1 || matches!(selector, Selector::Label { .. } | Selector::IssuedBefore { .. });
-    let mut done = Done::default();
-    let mut draft = Draft { subject: selector.to_string(), ..Draft::default() };
+    let mut done = OperationResult::default();
+    let mut draft = AuditEntryDraft { subject: selector.to_string(), ..AuditEntryDraft::default() };
     for credential in found {
         match next(transaction, credential.status(), transition)? {
             Err(error) if !several => {
-                return Err(illegal(&short(&credential), error).into());
+                return Err(illegal(&short_name(&credential), error).into());
             }
             Err(_) => done.unchanged += 1,
             Ok(_)
@@ -249,7 +269,7 @@ fn change_credentials(
                 if !several {
                     draft.before = credential.status().state.to_string();
                     draft.after = status.state.to_string();
-                    draft.subject = one(selector, &credential);
+                    draft.subject = audit_subject(selector, &credential);
                 }
                 let device = query::device_status(transaction, credential.tenant(), credential.device())?;
                 set_status(transaction, credential, status, device)?;
@@ -262,16 +282,16 @@ fn change_credentials(
 }
 
 /// Names a credential without its device.
-fn short(credential: &Held) -> String {
+fn short_name(credential: &DeviceCredential) -> String {
     match credential {
-        Held::Certificate(certificate) => format!("certificate {}", certificate.id),
-        Held::Password(password) => format!("password {}/{}", password.tenant, password.username),
-        Held::Token(token) => format!("token {}", token.id()),
+        DeviceCredential::Certificate(certificate) => format!("certificate {}", certificate.id),
+        DeviceCredential::Password(password) => format!("password {}/{}", password.tenant, password.username),
+        DeviceCredential::Token(token) => format!("token {}", token.id()),
     }
 }
 
 /// The audit subject for a single credential: its own name and its device, however it was selected.
-fn one(selector: &Selector, credential: &Held) -> String {
+fn audit_subject(selector: &Selector, credential: &DeviceCredential) -> String {
     match selector {
         Selector::Id(_) | Selector::Password { .. } | Selector::Token(_) => credential.to_string(),
         other => format!("{credential}, selected as {other}"),

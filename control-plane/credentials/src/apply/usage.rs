@@ -1,15 +1,15 @@
 //! Usage reports: records which credentials were used to authenticate.
 
-use crate::held::Held;
+use crate::device_credential::DeviceCredential;
 use crate::ids::{Fingerprint, Millis};
 use crate::keys;
 use crate::limits::{LAST_USED_RESOLUTION_MS, USAGE_REPORT_MAX};
 use crate::outcome::{Error, Refusal};
 use crate::query;
 use crate::state::State;
-use crate::transaction::{Draft, Transaction};
+use crate::transaction::{AuditEntryDraft, Transaction};
 
-use super::Done;
+use super::OperationResult;
 
 /// Records uses of credentials. Unknown and deleted ones are skipped, because the report may predate their
 /// deletion. Broker nodes need no event; an activation gets an audit entry.
@@ -17,7 +17,7 @@ pub(super) fn record(
     transaction: &mut Transaction<'_>,
     used: &[Fingerprint],
     time: Millis,
-) -> Result<Done, Error> {
+) -> Result<OperationResult, Error> {
     if used.len() > USAGE_REPORT_MAX {
         return Err(
             Refusal::limit("usage_report_max", USAGE_REPORT_MAX as u64, "send several reports").into()
@@ -25,9 +25,9 @@ pub(super) fn record(
     }
     // A broker's clock may run ahead; a use is never later than its report.
     let time = time.min(transaction.time);
-    let mut done = Done::default();
+    let mut done = OperationResult::default();
     for fingerprint in used {
-        match query::held_by_fingerprint(transaction, fingerprint)? {
+        match query::credential_by_fingerprint(transaction, fingerprint)? {
             Some(credential) if credential.status().state != State::Deleted => {
                 if touch(transaction, credential, time) {
                     done.changed += 1;
@@ -42,26 +42,26 @@ pub(super) fn record(
 }
 
 /// Returns whether the use required a write.
-fn touch(transaction: &mut Transaction<'_>, mut credential: Held, time: Millis) -> bool {
+fn touch(transaction: &mut Transaction<'_>, mut credential: DeviceCredential, time: Millis) -> bool {
     let status = credential.status().used();
     let recent = credential.last_used().is_some_and(|last| time < last.plus(LAST_USED_RESOLUTION_MS));
     if status.is_none() && recent {
         return false;
     }
     if let Some(status) = status {
-        transaction.entries.push(Draft {
+        transaction.entries.push(AuditEntryDraft {
             subject: credential.to_string(),
             before: credential.status().state.to_string(),
             after: status.state.to_string(),
             detail: "first use".to_owned(),
-            ..Draft::default()
+            ..AuditEntryDraft::default()
         });
     }
-    credential.note_use(time, status.map(|status| (status, transaction.revision)));
+    credential.record_use(time, status.map(|status| (status, transaction.revision)));
     match &credential {
-        Held::Certificate(of) => transaction.put(keys::certificate(&of.id), &**of),
-        Held::Password(of) => transaction.put(keys::password(&of.tenant, &of.username), &**of),
-        Held::Token(of) => transaction.put(keys::token(&of.fingerprint), &**of),
+        DeviceCredential::Certificate(of) => transaction.put(keys::certificate(&of.id), &**of),
+        DeviceCredential::Password(of) => transaction.put(keys::password(&of.tenant, &of.username), &**of),
+        DeviceCredential::Token(of) => transaction.put(keys::token(&of.fingerprint), &**of),
     }
     true
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use super::walk::{AuthorityNode, Matching, Walk};
-use super::{Chain, PathCertificate, RevokedSerial};
+use super::walk::{AuthorityNode, CertificatePathSearch, IssuerMatching};
+use super::{CertificateChain, PathCertificate, RevokedSerial};
 use crate::event::AuthorityView;
 use crate::ids::{Fingerprint, Revision, Serial};
 use crate::names::{AuthorityName, TenantName};
@@ -65,14 +65,14 @@ impl fmt::Display for PathDenial {
 /// A tenant's authorities and revoked serial numbers. Deleted authorities stay, because certificates that
 /// were registered below them stay denied.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Hierarchy {
+pub(crate) struct AuthorityHierarchy {
     /// Sorted by name.
     nodes: Vec<Arc<AuthorityNode>>,
     /// Keyed by the SHA-256 of the issuer's name and the serial number, then by the issuer's key.
     serials: OrdMap<(Fingerprint, Serial), OrdMap<Vec<u8>, RevokedSerial>>,
 }
 
-impl Hierarchy {
+impl AuthorityHierarchy {
     pub(crate) fn set_authority(&mut self, authority: AuthorityView) {
         let position = self.position(&authority.name);
         let node = Arc::new(AuthorityNode::new(authority));
@@ -103,7 +103,7 @@ impl Hierarchy {
         &self,
         tenant: &TenantName,
         issuer: Option<&AuthorityName>,
-        chain: Option<&Chain>,
+        chain: Option<&CertificateChain>,
     ) -> Option<PathDenial> {
         let denied = |name: &AuthorityName, state: State| {
             state.is_denied().then(|| PathDenial::Authority {
@@ -133,10 +133,10 @@ impl Hierarchy {
             authorities.chain(serials).min_by_key(|denial| std::cmp::Reverse(denial.state()))
         };
         // Signatures are verified only if a denial is found by name.
-        let found = worst(Matching::Name).and_then(|_| worst(Matching::Signature));
+        let found = worst(IssuerMatching::Name).and_then(|_| worst(IssuerMatching::Signature));
         let is_undecided = || match chain {
-            Chain { is_partial: true, .. } => self.has_unlisted_denial(Revision(0)),
-            Chain { leaf: None, registered, .. } => self.has_unlisted_denial(*registered),
+            CertificateChain { is_partial: true, .. } => self.has_unlisted_denial(Revision(0)),
+            CertificateChain { leaf: None, registered, .. } => self.has_unlisted_denial(*registered),
             _ => false,
         };
         found.or_else(|| is_undecided().then_some(PathDenial::Undecided))
@@ -146,9 +146,9 @@ impl Hierarchy {
     pub(crate) fn path<'a>(
         &'a self,
         issuer: Option<&AuthorityName>,
-        chain: &'a Chain,
+        chain: &'a CertificateChain,
     ) -> Vec<&'a AuthorityView> {
-        let found = self.walk(issuer, chain, Matching::Signature).authorities.into_iter();
+        let found = self.walk(issuer, chain, IssuerMatching::Signature).authorities.into_iter();
         found.map(|node| &node.authority).filter(|authority| authority.state != State::Deleted).collect()
     }
 
@@ -156,11 +156,11 @@ impl Hierarchy {
     pub(crate) fn has_on_path(
         &self,
         issuer: Option<&AuthorityName>,
-        chain: &Chain,
+        chain: &CertificateChain,
         serial: &RevokedSerial,
     ) -> bool {
         let name = Fingerprint::of(&serial.issuer);
-        [Matching::Name, Matching::Signature].into_iter().all(|matching| {
+        [IssuerMatching::Name, IssuerMatching::Signature].into_iter().all(|matching| {
             self.walk(issuer, chain, matching).certificates.iter().any(|certificate| {
                 let outline = &certificate.outline;
                 (outline.issuer, outline.serial.as_ref()) == (name, Some(&serial.serial))
@@ -172,12 +172,12 @@ impl Hierarchy {
     fn walk<'a>(
         &'a self,
         issuer: Option<&AuthorityName>,
-        chain: &'a Chain,
-        matching: Matching,
-    ) -> Walk<'a, 'a> {
+        chain: &'a CertificateChain,
+        matching: IssuerMatching,
+    ) -> CertificatePathSearch<'a, 'a> {
         let named =
             |subject| self.nodes.iter().map(Arc::as_ref).filter(move |node| node.subject() == Some(&subject));
-        let mut walk = Walk::from_leaf(chain.leaf.as_deref());
+        let mut walk = CertificatePathSearch::from_leaf(chain.leaf.as_deref());
         let linked = issuer.into_iter().chain(&chain.authorities).filter_map(|name| self.node(name));
         linked.for_each(|node| walk.add_authority(node));
         chain.intermediates.iter().for_each(|certificate| walk.add_intermediate(certificate));
@@ -192,9 +192,9 @@ impl Hierarchy {
 
     fn serial_denial(
         &self,
-        chain: &Chain,
+        chain: &CertificateChain,
         certificate: &PathCertificate,
-        matching: Matching,
+        matching: IssuerMatching,
     ) -> Option<PathDenial> {
         if self.serials.is_empty() {
             return None;
@@ -243,6 +243,6 @@ impl Hierarchy {
     }
 }
 
-fn has_issuer_key(certificate: &PathCertificate, revoked: &RevokedSerial, matching: Matching) -> bool {
+fn has_issuer_key(certificate: &PathCertificate, revoked: &RevokedSerial, matching: IssuerMatching) -> bool {
     revoked.issuer_key.is_empty() || matching.accepts(certificate, &revoked.issuer_key)
 }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::PathCertificate;
-use super::walk::{AuthorityNode, Matching, Walk};
+use super::walk::{AuthorityNode, CertificatePathSearch, IssuerMatching};
 use crate::event::AuthorityView;
 use crate::ids::Fingerprint;
 use crate::names::TenantName;
@@ -50,14 +50,17 @@ impl AuthorityIndex {
         leaf: &'a PathCertificate,
         offered: &'a [PathCertificate],
         tenant: Option<&TenantName>,
-    ) -> Walk<'a, 'node> {
+    ) -> CertificatePathSearch<'a, 'node> {
         let named = |subject| {
             let nodes =
                 self.by_subject.get(&subject).into_iter().flatten().map(|position| &self.nodes[*position]);
             nodes.filter(move |node| tenant.is_none_or(|tenant| node.authority.tenant == *tenant))
         };
-        let mut walk =
-            Walk::from_leaf(Some(leaf)).ascend(named, offered.iter().collect(), Matching::Signature);
+        let mut walk = CertificatePathSearch::from_leaf(Some(leaf)).ascend(
+            named,
+            offered.iter().collect(),
+            IssuerMatching::Signature,
+        );
         walk.authorities.retain(|node| node.authority.state != State::Deleted);
         walk
     }

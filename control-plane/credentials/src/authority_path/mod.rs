@@ -17,8 +17,8 @@ use minicbor::{Decode, Encode};
 use crate::ids::{Fingerprint, Revision, Serial};
 use crate::names::{AuthorityName, TenantName};
 use crate::state::RevocationReason;
-use crate::x509::{self, Key, Outline};
-pub(crate) use hierarchy::Hierarchy;
+use crate::x509::{self, CertificateSummary, PublicKeyType};
+pub(crate) use hierarchy::AuthorityHierarchy;
 pub use hierarchy::PathDenial;
 pub(crate) use index::AuthorityIndex;
 
@@ -27,7 +27,7 @@ pub(crate) use index::AuthorityIndex;
 #[derive(Debug)]
 pub struct PathCertificate {
     der: Box<[u8]>,
-    outline: Outline,
+    outline: CertificateSummary,
     /// The result of each verification so far, by the SHA-256 of the key.
     verified: Mutex<Vec<(Fingerprint, bool)>>,
 }
@@ -35,14 +35,18 @@ pub struct PathCertificate {
 impl PathCertificate {
     /// Reads a DER certificate; `None` if it is malformed.
     pub fn new(der: &[u8]) -> Option<PathCertificate> {
-        Some(PathCertificate { der: der.into(), outline: Outline::of(der)?, verified: Mutex::default() })
+        Some(PathCertificate {
+            der: der.into(),
+            outline: CertificateSummary::of(der)?,
+            verified: Mutex::default(),
+        })
     }
 
     pub(crate) fn der(&self) -> &[u8] {
         &self.der
     }
 
-    pub(crate) fn outline(&self) -> &Outline {
+    pub(crate) fn outline(&self) -> &CertificateSummary {
         &self.outline
     }
 
@@ -80,7 +84,7 @@ impl Hash for PathCertificate {
 /// A registered certificate with the intermediates and authorities that were on its path when it was looked
 /// up.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub struct Chain {
+pub struct CertificateChain {
     /// The leaf certificate. `None` if it was restored from an audit log that did not contain its DER.
     pub leaf: Option<Arc<PathCertificate>>,
     /// The intermediates that were registered with the leaf. Their signatures were verified at registration.
@@ -90,19 +94,19 @@ pub struct Chain {
     /// The revision that registered the leaf; zero if it was not recorded.
     pub registered: Revision,
     /// The leaf's key, if broker nodes cannot verify its signatures.
-    pub unusable_key: Option<Key>,
+    pub unusable_key: Option<PublicKeyType>,
     /// Whether the lookup response came from a release that omits intermediates and links. If so, any
     /// authority may be on the path.
     pub is_partial: bool,
 }
 
-impl Chain {
+impl CertificateChain {
     /// Creates the chain of a DER certificate with no known intermediates or authorities.
-    pub fn of_leaf(der: &[u8]) -> Chain {
-        Chain {
+    pub fn of_leaf(der: &[u8]) -> CertificateChain {
+        CertificateChain {
             leaf: PathCertificate::new(der).map(Arc::new),
             unusable_key: x509::parse(der).ok().map(|leaf| leaf.key).filter(|key| !key.can_authenticate()),
-            ..Chain::default()
+            ..CertificateChain::default()
         }
     }
 }

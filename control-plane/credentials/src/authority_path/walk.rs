@@ -28,16 +28,16 @@ impl AuthorityNode {
 
 /// How a certificate is matched to its issuer.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Matching {
+pub(super) enum IssuerMatching {
     /// By name only. This is fast, but gives false positives if two authorities share a name.
     Name,
     /// By name and signature.
     Signature,
 }
 
-impl Matching {
+impl IssuerMatching {
     pub(super) fn accepts(self, certificate: &PathCertificate, issuer_key: &[u8]) -> bool {
-        self == Matching::Name || certificate.is_signed_with(issuer_key)
+        self == IssuerMatching::Name || certificate.is_signed_with(issuer_key)
     }
 
     fn is_issued_by(self, certificate: &PathCertificate, issuer: &PathCertificate) -> bool {
@@ -49,7 +49,7 @@ impl Matching {
 /// The certificates on all paths above a leaf, nearest first. There can be several paths, because a CA can
 /// have several certificates.
 #[derive(Default)]
-pub(crate) struct Walk<'a, 'node> {
+pub(crate) struct CertificatePathSearch<'a, 'node> {
     /// The authorities found.
     pub(crate) authorities: Vec<&'node AuthorityNode>,
     /// The intermediate certificates found, other than those of the authorities.
@@ -58,9 +58,9 @@ pub(crate) struct Walk<'a, 'node> {
     pub(super) certificates: Vec<&'a PathCertificate>,
 }
 
-impl<'a, 'node: 'a> Walk<'a, 'node> {
+impl<'a, 'node: 'a> CertificatePathSearch<'a, 'node> {
     pub(super) fn from_leaf(leaf: Option<&'a PathCertificate>) -> Self {
-        Walk { certificates: leaf.into_iter().collect(), ..Walk::default() }
+        CertificatePathSearch { certificates: leaf.into_iter().collect(), ..CertificatePathSearch::default() }
     }
 
     /// Whether nothing was found above the leaf, not even a deleted authority.
@@ -90,7 +90,7 @@ impl<'a, 'node: 'a> Walk<'a, 'node> {
         mut self,
         named: impl Fn(Fingerprint) -> I,
         mut offered: Vec<&'a PathCertificate>,
-        matching: Matching,
+        matching: IssuerMatching,
     ) -> Self {
         let mut next = 0;
         while let Some(certificate) = self.certificates.get(next).copied() {

@@ -5,22 +5,25 @@ use crate::authority_path::{AuthorityIndex, PathCertificate};
 use crate::event::AuthorityView;
 use crate::ids::Millis;
 use crate::limits::COMPANIONS_MAX;
-use crate::x509::{self, KEYS_TAKEN, Parsed};
+use crate::x509::{self, ParsedCertificate, SUPPORTED_KEYS};
 
 /// An unregistered certificate and the chain that its client presented.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Newcomer {
+pub struct UnregisteredCertificate {
     /// The leaf certificate, in DER.
     pub leaf: Vec<u8>,
     /// The intermediates that the client sent; at most [`COMPANIONS_MAX`].
     pub intermediates: Vec<Vec<u8>>,
 }
 
-impl Newcomer {
+impl UnregisteredCertificate {
     /// Splits a presented chain, leaf first. Returns `None` if it is empty.
-    pub fn from_chain(chain: impl IntoIterator<Item = Vec<u8>>) -> Option<Newcomer> {
+    pub fn from_chain(chain: impl IntoIterator<Item = Vec<u8>>) -> Option<UnregisteredCertificate> {
         let mut chain = chain.into_iter();
-        Some(Newcomer { leaf: chain.next()?, intermediates: chain.take(COMPANIONS_MAX).collect() })
+        Some(UnregisteredCertificate {
+            leaf: chain.next()?,
+            intermediates: chain.take(COMPANIONS_MAX).collect(),
+        })
     }
 }
 
@@ -30,17 +33,17 @@ pub struct ExternalAuthorities(AuthorityIndex);
 
 impl ExternalAuthorities {
     /// Indexes the external authorities among `authorities`.
-    pub fn among(authorities: impl Iterator<Item = AuthorityView>) -> ExternalAuthorities {
+    pub fn from_authorities(authorities: impl Iterator<Item = AuthorityView>) -> ExternalAuthorities {
         ExternalAuthorities(AuthorityIndex::new(authorities.filter(|authority| !authority.signs)))
     }
 
     /// Whether this index holds exactly the external authorities among `authorities`.
-    pub fn are_those_of<'a>(&self, authorities: impl Iterator<Item = &'a AuthorityView>) -> bool {
+    pub fn is_current_for<'a>(&self, authorities: impl Iterator<Item = &'a AuthorityView>) -> bool {
         authorities.filter(|authority| !authority.signs).eq(self.all())
     }
 
     /// Whether any authority registers certificates on first use.
-    pub fn take_any(&self) -> bool {
+    pub fn has_first_use_rule(&self) -> bool {
         self.all().any(|authority| authority.first_use.is_some())
     }
 
@@ -52,9 +55,13 @@ impl ExternalAuthorities {
     ///
     /// # Errors
     /// The reason why no authority registers the certificate.
-    pub fn taker(&self, newcomer: &Newcomer, now: Millis) -> Result<&AuthorityView, NotTaken> {
-        let leaf = x509::parse(&newcomer.leaf)?;
-        let above = self.above(newcomer);
+    pub fn registering_authority(
+        &self,
+        unregistered: &UnregisteredCertificate,
+        now: Millis,
+    ) -> Result<&AuthorityView, NotTaken> {
+        let leaf = x509::parse(&unregistered.leaf)?;
+        let above = self.above(unregistered);
         let nearest = above.first().filter(|nearest| nearest.first_use.is_some());
         let nearest = *nearest.ok_or(NotTaken::NotRegistered)?;
         if let Some(other) = above.iter().find(|other| other.tenant != nearest.tenant) {
@@ -67,22 +74,22 @@ impl ExternalAuthorities {
             return Err(NotTaken::AuthorityExpired(path(nearest), nearest.not_after));
         }
         check(&leaf, now)?;
-        x509::verify_path(&newcomer.leaf, &newcomer.intermediates, &nearest.der, now)
+        x509::verify_path(&unregistered.leaf, &unregistered.intermediates, &nearest.der, now)
             .map_err(|problem| NotTaken::Path(path(nearest), problem))?;
         Ok(nearest)
     }
 
     /// The authorities on a certificate's path, nearest first.
-    fn above(&self, newcomer: &Newcomer) -> Vec<&AuthorityView> {
-        let Some(leaf) = PathCertificate::new(&newcomer.leaf) else { return Vec::new() };
+    fn above(&self, unregistered: &UnregisteredCertificate) -> Vec<&AuthorityView> {
+        let Some(leaf) = PathCertificate::new(&unregistered.leaf) else { return Vec::new() };
         let offered: Vec<_> =
-            newcomer.intermediates.iter().filter_map(|der| PathCertificate::new(der)).collect();
+            unregistered.intermediates.iter().filter_map(|der| PathCertificate::new(der)).collect();
         self.0.above(&leaf, &offered, None).authorities.into_iter().map(|node| &node.authority).collect()
     }
 }
 
 /// The checks that do not depend on the issuer.
-fn check(leaf: &Parsed, now: Millis) -> Result<(), NotTaken> {
+fn check(leaf: &ParsedCertificate, now: Millis) -> Result<(), NotTaken> {
     let problem = if now < leaf.not_before {
         format!("it is not valid before {}", leaf.not_before)
     } else if now > leaf.not_after {
@@ -90,7 +97,7 @@ fn check(leaf: &Parsed, now: Millis) -> Result<(), NotTaken> {
     } else if leaf.is_ca {
         "it is a CA certificate".to_owned()
     } else if !leaf.key.can_authenticate() {
-        format!("its key is {}: {KEYS_TAKEN}", leaf.key)
+        format!("its key is {}: {SUPPORTED_KEYS}", leaf.key)
     } else {
         return Ok(());
     };

@@ -16,7 +16,7 @@ use crate::limits::LABELS_PER_DEVICE_MAX;
 use crate::names::{DeviceName, LabelKey, LabelValue, Labels, NameError};
 use crate::state::State;
 use crate::x509::{Field, Fields, X509Error};
-pub use external::{ExternalAuthorities, Newcomer};
+pub use external::{ExternalAuthorities, UnregisteredCertificate};
 pub use template::Template;
 
 /// An external authority's rule for registering certificates on first use.

@@ -12,10 +12,10 @@ use crate::x509::{Field, Fields};
 /// A string with placeholders for certificate fields, such as `pump-${san.dns}`. `${` always begins a
 /// [`Field`].
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub struct Template(Vec<Part>);
+pub struct Template(Vec<TemplatePart>);
 
 #[derive(Clone, PartialEq, Eq, Hash)]
-enum Part {
+enum TemplatePart {
     Text(String),
     Field(Field),
 }
@@ -23,7 +23,7 @@ enum Part {
 impl Template {
     /// The template `${cn}`.
     pub fn common_name() -> Template {
-        Template(vec![Part::Field(Field::Subject("CN".to_owned()))])
+        Template(vec![TemplatePart::Field(Field::Subject("CN".to_owned()))])
     }
 
     /// Substitutes the fields of a certificate.
@@ -40,16 +40,16 @@ impl Template {
     }
 
     fn fill_by<'a>(&'a self, value: impl Fn(&Field) -> Result<&'a str, Field>) -> Result<String, Field> {
-        let part = |part: &'a Part| match part {
-            Part::Text(text) => Ok(text.as_str()),
-            Part::Field(field) => value(field),
+        let part = |part: &'a TemplatePart| match part {
+            TemplatePart::Text(text) => Ok(text.as_str()),
+            TemplatePart::Field(field) => value(field),
         };
         self.0.iter().map(part).collect()
     }
 
     /// Whether the template contains no fields.
     pub(super) fn is_constant(&self) -> bool {
-        self.0.iter().all(|part| matches!(part, Part::Text(_)))
+        self.0.iter().all(|part| matches!(part, TemplatePart::Text(_)))
     }
 }
 
@@ -62,11 +62,11 @@ impl FromStr for Template {
             return Err(error("at most 256 bytes"));
         }
         let (mut parts, mut rest) = (Vec::new(), text);
-        let literal = |text: &str| (!text.is_empty()).then(|| Part::Text(text.to_owned()));
+        let literal = |text: &str| (!text.is_empty()).then(|| TemplatePart::Text(text.to_owned()));
         while let Some((before, after)) = rest.split_once("${") {
             let (name, after) = after.split_once('}').ok_or_else(|| error("`${` has no closing `}`"))?;
             parts.extend(literal(before));
-            parts.push(Part::Field(name.parse()?));
+            parts.push(TemplatePart::Field(name.parse()?));
             rest = after;
         }
         parts.extend(literal(rest));
@@ -78,8 +78,8 @@ impl FromStr for Template {
 impl fmt::Display for Template {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|part| match part {
-            Part::Text(text) => f.write_str(text),
-            Part::Field(field) => write!(f, "${{{field}}}"),
+            TemplatePart::Text(text) => f.write_str(text),
+            TemplatePart::Field(field) => write!(f, "${{{field}}}"),
         })
     }
 }

@@ -4,26 +4,29 @@ use std::collections::BTreeMap;
 
 use revoq_rows::MemoryStore;
 
-use super::Reverted;
-use super::cluster::READS;
+use super::RevertedFix;
+use super::cluster::READ_SUCCEEDS;
 use super::pki::{PKI, START};
-use super::reference::Proof;
-use crate::query::{self, Admissions};
-use crate::{Affected, Change, Credential, Event, Held, Millis, Principal, Revision, Verdict, View};
+use super::reference::ModelCredentialId;
+use crate::query::{self, AdmissionEvaluator};
+use crate::{
+    AdmissionVerdict, AffectedPrincipals, Change, DeviceCredential, Event, Millis, Principal, Revision,
+    TransportCredential, View,
+};
 
-pub(super) struct Broker {
+pub(super) struct ModelBroker {
     pub(super) view: View,
     /// The live sessions, each with the principal that it was admitted with.
-    pub(super) sessions: BTreeMap<Proof, Principal>,
-    pub(super) reverted: Option<Reverted>,
+    pub(super) sessions: BTreeMap<ModelCredentialId, Principal>,
+    pub(super) reverted: Option<RevertedFix>,
 }
 
-impl Broker {
+impl ModelBroker {
     /// The view that a newly started node would load.
     pub(super) fn snapshot(&self, store: &MemoryStore, revision: Revision) -> View {
-        let (mut changes, mut cursor) = query::snapshot(store, None, 2).expect(READS);
+        let (mut changes, mut cursor) = query::snapshot(store, None, 2).expect(READ_SUCCEEDS);
         while cursor.is_some() {
-            let (part, next) = query::snapshot(store, cursor, 2).expect(READS);
+            let (part, next) = query::snapshot(store, cursor, 2).expect(READ_SUCCEEDS);
             changes.extend(part);
             cursor = next;
         }
@@ -31,20 +34,20 @@ impl Broker {
     }
 
     fn knows(&self, change: &Change) -> bool {
-        self.reverted != Some(Reverted::Pruning) || !matches!(change, Change::Horizon(_))
+        self.reverted != Some(RevertedFix::Pruning) || !matches!(change, Change::Horizon(_))
     }
 
     /// Applies an event, and returns the sessions that it cuts.
-    pub(super) fn apply(&mut self, mut event: Event, now: Millis) -> Vec<Proof> {
+    pub(super) fn apply(&mut self, mut event: Event, now: Millis) -> Vec<ModelCredentialId> {
         event.changes.retain(|change| self.knows(change));
         let affected = self.view.apply(&event);
         self.sweep(&affected, now)
     }
 
-    pub(super) fn sweep(&mut self, affected: &[Affected], now: Millis) -> Vec<Proof> {
-        let is_cut = |_: &Proof, principal: &mut Principal| {
+    pub(super) fn sweep(&mut self, affected: &[AffectedPrincipals], now: Millis) -> Vec<ModelCredentialId> {
+        let is_cut = |_: &ModelCredentialId, principal: &mut Principal| {
             affected.iter().any(|one| one.concerns(principal))
-                && self.view.verdict(principal, now) != Verdict::Allow
+                && self.view.verdict(principal, now) != AdmissionVerdict::Allow
         };
         self.sessions.extract_if(.., is_cut).map(|(proof, _)| proof).collect()
     }
@@ -54,18 +57,19 @@ impl Broker {
     pub(super) fn identify(
         &self,
         store: &MemoryStore,
-        proof: Proof,
-        row: Option<&Held>,
+        proof: ModelCredentialId,
+        row: Option<&DeviceCredential>,
     ) -> Option<Principal> {
-        if let Proof::Leaf(leaf) = proof
-            && let Some(principal) = self.vouched(leaf)
+        if let ModelCredentialId::Leaf(leaf) = proof
+            && let Some(principal) = self.principal_from_view(leaf)
         {
             return Some(principal);
         }
-        let mut principal = Admissions::new(store).expect(READS).principal(row?).expect(READS);
-        if let Credential::Certificate { chain, .. } = &mut principal.credential
-            && (self.reverted == Some(Reverted::AuthorityPaths)
-                || (self.reverted == Some(Reverted::Replay)
+        let mut principal =
+            AdmissionEvaluator::new(store).expect(READ_SUCCEEDS).principal(row?).expect(READ_SUCCEEDS);
+        if let TransportCredential::Certificate { chain, .. } = &mut principal.credential
+            && (self.reverted == Some(RevertedFix::AuthorityPaths)
+                || (self.reverted == Some(RevertedFix::Replay)
                     && chain.as_ref().is_some_and(|chain| chain.leaf.is_none())))
         {
             *chain = None;
@@ -73,12 +77,12 @@ impl Broker {
         Some(principal)
     }
 
-    fn vouched(&self, leaf: usize) -> Option<Principal> {
+    fn principal_from_view(&self, leaf: usize) -> Option<Principal> {
         let leaf = &PKI.leaves[leaf];
         let issuer = PKI.cas[leaf.issuer?].parsed.fingerprint;
         let issuer =
             self.view.authorities().find(|authority| authority.signs && authority.fingerprint == issuer)?;
-        let credential = Credential::Certificate {
+        let credential = TransportCredential::Certificate {
             fingerprint: leaf.parsed.fingerprint,
             twin: None,
             authority: Some(issuer.name.clone()),

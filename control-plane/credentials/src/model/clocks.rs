@@ -1,7 +1,7 @@
 //! The clocks of three replicas.
 
 use super::pki::START;
-use crate::cluster_time::{Clocks, ClusterTime, Reading, Voters};
+use crate::cluster_time::{ClusterTime, LocalClocks, PeerClockReading, VoterMembership};
 use crate::ids::Millis;
 
 pub(super) const REPLICAS: usize = 3;
@@ -17,7 +17,7 @@ pub(super) struct ReplicaClocks {
 impl ReplicaClocks {
     pub(super) fn new() -> ReplicaClocks {
         let estimates =
-            std::array::from_fn(|_| ClusterTime::new(Clocks { wall: START, monotonic: START.0 }, None));
+            std::array::from_fn(|_| ClusterTime::new(LocalClocks { wall: START, monotonic: START.0 }, None));
         let mut clocks = ReplicaClocks { now: START, errors: [0; REPLICAS], estimates };
         clocks.exchange();
         clocks
@@ -45,16 +45,21 @@ impl ReplicaClocks {
         self.estimates[replica].stamp(self.local(replica))
     }
 
-    fn local(&self, replica: usize) -> Clocks {
-        Clocks { wall: self.wall(replica), monotonic: self.now.0 }
+    fn local(&self, replica: usize) -> LocalClocks {
+        LocalClocks { wall: self.wall(replica), monotonic: self.now.0 }
     }
 
     fn exchange(&mut self) {
         for replica in 0..REPLICAS {
-            let reading = |peer| Reading { wall: self.wall(peer), verified: None, monotonic: self.now.0 };
+            let reading =
+                |peer| PeerClockReading { wall: self.wall(peer), verified: None, monotonic: self.now.0 };
             let readings: Vec<_> = (0..REPLICAS).filter(|peer| *peer != replica).map(reading).collect();
             let local = self.local(replica);
-            self.estimates[replica].update(local, Voters { count: REPLICAS, includes_self: true }, &readings);
+            self.estimates[replica].update(
+                local,
+                VoterMembership { count: REPLICAS, includes_self: true },
+                &readings,
+            );
         }
     }
 }

@@ -2,26 +2,26 @@
 
 use revoq_rows::MemoryStore;
 
-use super::Reverted;
+use super::RevertedFix;
 use crate::outcome::{Outcome, Refusal};
-use crate::plan::{self, LinkScan};
+use crate::plan::{self, MissingLinkScan};
 use crate::query::{self, AuditHead};
 use crate::{
     AuditEntry, Authority, Command, Event, Feature, Fingerprint, Millis, Node, NodeId, NodeKind, Operation,
     Revision, SealedTicketKeys, Selector, TenantName, Transition, apply, replay,
 };
 
-pub(super) const READS: &str = "rows in memory are readable";
+pub(super) const READ_SUCCEEDS: &str = "rows in memory are readable";
 
 #[derive(Clone)]
-pub(super) struct Cluster {
+pub(super) struct ModelCluster {
     pub(super) store: MemoryStore,
     pub(super) revision: Revision,
     /// The timestamp for the next commands.
     pub(super) time: Millis,
     /// Events that have not been delivered to the broker node yet.
     pub(super) events: Vec<Event>,
-    pub(super) reverted: Option<Reverted>,
+    pub(super) reverted: Option<RevertedFix>,
 }
 
 pub(super) fn replica(number: u8) -> Node {
@@ -36,49 +36,51 @@ pub(super) fn replica(number: u8) -> Node {
     }
 }
 
-impl Cluster {
+impl ModelCluster {
     pub(super) fn commit(&mut self, operation: Operation) -> Result<Outcome, Refusal> {
         self.revision.0 += 1;
-        let command =
-            Command::decode(&Command::new("model", self.time, operation).encode()).expect("the command decodes");
-        let applied = apply(&self.store, self.revision, &command).expect(READS);
+        let command = Command::decode(&Command::new("model", self.time, operation).encode())
+            .expect("the command decodes");
+        let applied = apply(&self.store, self.revision, &command).expect(READ_SUCCEEDS);
         self.store.commit(&applied.writes);
         self.events.extend(applied.event);
         applied.result
     }
 
     pub(super) fn is_upgraded(&self) -> bool {
-        query::is_in_use(&self.store, Feature::DurableRevocation).expect(READS)
+        query::is_in_use(&self.store, Feature::DurableRevocation).expect(READ_SUCCEEDS)
     }
 
     /// One step of the leader's background work; false if there is none.
     pub(super) fn upkeep(&mut self) -> bool {
-        if self.reverted == Some(Reverted::AuthorityPaths) {
+        if self.reverted == Some(RevertedFix::AuthorityPaths) {
             return false;
         }
-        if query::needs_repair(&self.store, self.time).expect(READS) {
+        if query::needs_repair(&self.store, self.time).expect(READ_SUCCEEDS) {
             return self.commit(Operation::Repair {}).is_ok();
         }
         self.link_next(None)
     }
 
     fn link_next(&mut self, tenant: Option<&TenantName>) -> bool {
-        let Some(authority) = query::next_to_link(&self.store, tenant).expect(READS) else { return false };
+        let Some(authority) = query::next_to_link(&self.store, tenant).expect(READ_SUCCEEDS) else {
+            return false;
+        };
         self.link(&authority);
         self.commit(Operation::FinishLinking { tenant: authority.tenant, authority: authority.name }).is_ok()
     }
 
     /// Returns whether every link was written.
     fn link(&mut self, authority: &Authority) -> bool {
-        let mut scan = LinkScan::new(&self.store, authority).expect(READS);
+        let mut scan = MissingLinkScan::new(&self.store, authority).expect(READ_SUCCEEDS);
         let mut is_complete = true;
-        while let Some(links) = scan.next_page(&self.store).expect(READS) {
+        while let Some(links) = scan.next_page(&self.store).expect(READ_SUCCEEDS) {
             is_complete &= self.write_links(links);
         }
         is_complete
     }
 
-    pub(super) fn write_links(&mut self, mut links: Vec<plan::Link>) -> bool {
+    pub(super) fn write_links(&mut self, mut links: Vec<plan::MissingAuthorityLink>) -> bool {
         links.retain(|link| self.is_upgraded() || !link.is_overlap());
         let refused =
             plan::link_operations(&links).into_iter().filter_map(|operation| self.commit(operation).err());
@@ -90,8 +92,8 @@ impl Cluster {
         if let Operation::Transition { selector, .. } = &operation {
             self.prepare(selector);
         }
-        if self.reverted != Some(Reverted::Replay) {
-            for certificate in plan::precautions(&self.store, &operation).expect(READS) {
+        if self.reverted != Some(RevertedFix::Replay) {
+            for certificate in plan::precautions(&self.store, &operation).expect(READ_SUCCEEDS) {
                 let (selector, transition) = (Selector::Id(certificate.id), Transition::Suspend);
                 // The certificate may already be suspended.
                 let _ = self.commit(Operation::Transition { selector, transition, comment: String::new() });
@@ -107,36 +109,40 @@ impl Cluster {
         else {
             return;
         };
-        let Some(authority) = query::authority(&self.store, tenant, name).expect(READS) else { return };
+        let Some(authority) = query::authority(&self.store, tenant, name).expect(READ_SUCCEEDS) else {
+            return;
+        };
         if !self.is_upgraded() {
             let is_linked = self.link(&authority);
-            if !is_linked || plan::exceeds_listed_denials(&self.store, &authority, 0).expect(READS) {
+            if !is_linked || plan::exceeds_listed_denials(&self.store, &authority, 0).expect(READ_SUCCEEDS) {
                 self.upkeep();
             }
         }
         if matches!(selector, Selector::IssuedBefore { .. })
-            && (self.is_upgraded() || plan::has_indirect_links(&self.store, &authority).expect(READS))
+            && (self.is_upgraded() || plan::has_indirect_links(&self.store, &authority).expect(READ_SUCCEEDS))
         {
-            while !query::is_migrated(&self.store).expect(READS) && self.upkeep() {}
+            while !query::is_migrated(&self.store).expect(READ_SUCCEEDS) && self.upkeep() {}
             while self.link_next(Some(tenant)) {}
         }
     }
 
     /// Loses all rows, restores `backup`, and replays the lost audit log.
-    pub(super) fn restore(&mut self, backup: &Cluster) {
+    pub(super) fn restore(&mut self, backup: &ModelCluster) {
         let lost = std::mem::replace(&mut self.store, backup.store.clone());
         let (revision, time) = (backup.revision, backup.time);
         let (node, ticket_keys) = (replica(9), SealedTicketKeys(vec![4]));
         self.commit(Operation::Restore { node, replicas: Vec::new(), ticket_keys, revision, time })
             .expect("the restore succeeds");
-        while !query::is_migrated(&self.store).expect(READS) && self.upkeep() {}
-        let mut until = query::restored(&self.store).expect(READS).expect("the cluster was restored").replayed;
-        while let Some(entry) = query::audit(&lost, until.number, 1).expect(READS).pop() {
+        while !query::is_migrated(&self.store).expect(READ_SUCCEEDS) && self.upkeep() {}
+        let mut until =
+            query::restored(&self.store).expect(READ_SUCCEEDS).expect("the cluster was restored").replayed;
+        while let Some(entry) = query::audit(&lost, until.number, 1).expect(READ_SUCCEEDS).pop() {
             until = AuditHead { number: entry.number, hash: entry.hash };
             self.trust_again(&lost, &entry);
             self.redo(entry);
         }
-        self.commit(Operation::NoteReplay { until, is_complete: true, progress: None }).expect("the replay finishes");
+        self.commit(Operation::NoteReplay { until, is_complete: true, progress: None })
+            .expect("the replay finishes");
         self.events.clear();
     }
 
@@ -149,7 +155,7 @@ impl Cluster {
         let (tenant, name) =
             entry.subject.trim_start_matches("authority ").split_once('/').expect("the subject has a tenant");
         let key = crate::keys::authority(&tenant.parse().expect("a name"), &name.parse().expect("a name"));
-        let authority = query::row(lost, &key).expect(READS).expect("authorities keep their rows");
+        let authority = query::row(lost, &key).expect(READ_SUCCEEDS).expect("authorities keep their rows");
         self.commit(Operation::CreateAuthority { authority }).expect("the authority was trusted before");
     }
 
@@ -164,7 +170,7 @@ impl Cluster {
             None => crate::keys::of_tenant(&tenant),
         });
         let range = (from.clone(), crate::keys::issued(from, time));
-        for certificate in query::rows_of_index(&self.store, range, usize::MAX).expect(READS) {
+        for certificate in query::rows_of_index(&self.store, range, usize::MAX).expect(READ_SUCCEEDS) {
             let selector = Selector::Id(certificate.id);
             // The certificate may already be in that state.
             let _ = self.commit(Operation::Transition { selector, transition, comment: String::new() });
@@ -172,12 +178,12 @@ impl Cluster {
     }
 
     fn redo(&mut self, mut entry: AuditEntry) {
-        if self.reverted == Some(Reverted::Replay) {
+        if self.reverted == Some(RevertedFix::Replay) {
             entry.record = None;
         }
         // A refusal means that the change was already applied, or that its credential is lost. The comparison
         // with the reference model verifies this.
-        match replay::redo(&entry).expect("the record is intact").operation {
+        match replay::action_for(&entry).expect("the record is intact").operation {
             Some(operation @ (Operation::Transition { .. } | Operation::RevokeSerial { .. })) => {
                 if let Err(Refusal::Limit { .. }) = self.change_state(operation.clone()) {
                     self.change_one_by_one(operation);

@@ -14,13 +14,13 @@ mod pki;
 mod reference;
 mod steps;
 
-use steps::World;
+use steps::ModelTestRun;
 
 const STEPS: usize = 120;
 
 /// A fix that a run disables, to show that the model detects the resulting bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reverted {
+enum RevertedFix {
     /// Principals name only their nearest authority, and higher authorities deny each certificate
     /// individually.
     AuthorityPaths,
@@ -33,9 +33,9 @@ enum Reverted {
 }
 
 /// A `SplitMix64` random number generator.
-struct Random(u64);
+struct SeededRng(u64);
 
-impl Random {
+impl SeededRng {
     fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -53,8 +53,8 @@ impl Random {
 }
 
 /// Runs one seed. The error holds the trace of steps and the first violation.
-fn run(seed: u64, reverted: Option<Reverted>) -> Result<(), String> {
-    let mut world = World::new(seed, reverted);
+fn run(seed: u64, reverted: Option<RevertedFix>) -> Result<(), String> {
+    let mut world = ModelTestRun::new(seed, reverted);
     let result = (0..STEPS).try_for_each(|_| world.step());
     result.map_err(|violation| format!("{}\nseed {seed}: {violation}", world.trace().join("\n")))
 }
@@ -76,28 +76,28 @@ fn admission_matches_the_reference() {
     }
 }
 
-fn assert_found(reverted: Reverted, violation: &str) {
+fn assert_found(reverted: RevertedFix, violation: &str) {
     let ends_in_it = |seed| run(seed, Some(reverted)).is_err_and(|trace| trace.contains(violation));
     assert!((0..1_000).any(ends_in_it), "no run without the fix {reverted:?} ends in `{violation}`");
 }
 
 #[test]
 fn finds_certificates_that_outlive_a_revoked_root() {
-    assert_found(Reverted::AuthorityPaths, "is accepted, although an authority above it is denied");
+    assert_found(RevertedFix::AuthorityPaths, "is accepted, although an authority above it is denied");
 }
 
 #[test]
 fn finds_revocations_that_a_replay_loses() {
-    assert_found(Reverted::Replay, "is accepted, although an authority above it is denied");
-    assert_found(Reverted::Replay, "is accepted, although it is denied");
+    assert_found(RevertedFix::Replay, "is accepted, although an authority above it is denied");
+    assert_found(RevertedFix::Replay, "is accepted, although it is denied");
 }
 
 #[test]
 fn finds_denials_that_a_wrong_clock_prunes() {
-    assert_found(Reverted::Pruning, "is accepted, although it is denied");
+    assert_found(RevertedFix::Pruning, "is accepted, although it is denied");
 }
 
 #[test]
 fn finds_certificates_taken_from_another_tenant() {
-    assert_found(Reverted::Overlaps, "was taken from another tenant");
+    assert_found(RevertedFix::Overlaps, "was taken from another tenant");
 }

@@ -7,7 +7,7 @@ use rcgen::{
 };
 
 use crate::ids::Millis;
-use crate::x509::{self, Parsed};
+use crate::x509::{self, ParsedCertificate};
 
 pub(super) const DAY: u64 = 86_400_000;
 /// 2026-01-01.
@@ -28,24 +28,24 @@ pub(super) const FIRST_OWN_CA: usize = 5;
 /// The issuer of each leaf.
 const LEAVES: [usize; 20] = [0, 1, 1, 1, 1, 2, 2, 2, 2, 3, 4, 4, 5, 5, 5, 5, 6, 6, 0, 1];
 
-pub(super) static PKI: LazyLock<Pki> = LazyLock::new(Pki::new);
+pub(super) static PKI: LazyLock<TestPki> = LazyLock::new(TestPki::new);
 
-pub(super) struct Pki {
-    pub(super) cas: Vec<Made>,
-    pub(super) leaves: Vec<Made>,
+pub(super) struct TestPki {
+    pub(super) cas: Vec<GeneratedCertificate>,
+    pub(super) leaves: Vec<GeneratedCertificate>,
 }
 
-pub(super) struct Made {
+pub(super) struct GeneratedCertificate {
     pub(super) der: Vec<u8>,
-    pub(super) parsed: Parsed,
+    pub(super) parsed: ParsedCertificate,
     /// Index of the CA; `None` for a root.
     pub(super) issuer: Option<usize>,
     /// Identifies the key pair. Certificates that share a key have the same value.
     pub(super) key: usize,
 }
 
-impl Pki {
-    fn new() -> Pki {
+impl TestPki {
+    fn new() -> TestPki {
         let (mut cas, mut issuers) = (Vec::new(), Vec::<Issuer<'static, KeyPair>>::new());
         for (index, (name, issuer)) in CAS.into_iter().enumerate() {
             let (mut params, key) = (params(name, 100 + index % 3), 100 + index);
@@ -54,7 +54,7 @@ impl Pki {
                 Some(issuer) => params.signed_by(&key_pair(key), &issuers[issuer]),
                 None => params.self_signed(&key_pair(key)),
             };
-            cas.push(Made::new(certificate.expect("signing succeeds").der(), issuer, key));
+            cas.push(GeneratedCertificate::new(certificate.expect("signing succeeds").der(), issuer, key));
             issuers.push(Issuer::new(params, key_pair(key)));
         }
         let leaf = |(index, issuer): (usize, usize)| {
@@ -65,9 +65,9 @@ impl Pki {
                 params.not_after = date_time_ymd(2026, 1, 8);
             }
             let certificate = params.signed_by(&key_pair(key), &issuers[issuer]).expect("signing succeeds");
-            Made::new(certificate.der(), Some(issuer), key)
+            GeneratedCertificate::new(certificate.der(), Some(issuer), key)
         };
-        Pki { leaves: LEAVES.into_iter().enumerate().map(leaf).collect(), cas }
+        TestPki { leaves: LEAVES.into_iter().enumerate().map(leaf).collect(), cas }
     }
 
     /// The CAs above a leaf, nearest first.
@@ -80,9 +80,14 @@ impl Pki {
     }
 }
 
-impl Made {
-    fn new(der: &[u8], issuer: Option<usize>, key: usize) -> Made {
-        Made { der: der.to_vec(), parsed: x509::parse(der).expect("the certificate parses"), issuer, key }
+impl GeneratedCertificate {
+    fn new(der: &[u8], issuer: Option<usize>, key: usize) -> GeneratedCertificate {
+        GeneratedCertificate {
+            der: der.to_vec(),
+            parsed: x509::parse(der).expect("the certificate parses"),
+            issuer,
+            key,
+        }
     }
 }
 

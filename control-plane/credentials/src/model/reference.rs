@@ -11,7 +11,7 @@ pub(super) const TENANTS: usize = 2;
 
 /// A credential that a client can present.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Proof {
+pub(super) enum ModelCredentialId {
     Leaf(usize),
     Password(usize),
     Token(usize),
@@ -19,8 +19,8 @@ pub(super) enum Proof {
 
 /// The target of a transition.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Target {
-    One(Proof),
+pub(super) enum TransitionTarget {
+    One(ModelCredentialId),
     Device(usize, usize),
     /// The devices of a tenant that have even numbers.
     Label(usize),
@@ -32,7 +32,7 @@ pub(super) enum Target {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Trusted {
+pub(super) struct ReferenceAuthority {
     pub(super) tenant: usize,
     pub(super) ca: usize,
     pub(super) has_first_use: bool,
@@ -42,7 +42,7 @@ pub(super) struct Trusted {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Owned {
+pub(super) struct ReferenceCredential {
     pub(super) tenant: usize,
     pub(super) device: usize,
     pub(super) status: Status,
@@ -55,7 +55,7 @@ pub(super) struct Owned {
 /// A revoked serial number of a leaf or CA certificate, for one issuer key or for every issuer with that
 /// name.
 #[derive(Debug, Clone)]
-pub(super) struct Revoked {
+pub(super) struct ReferenceRevokedSerial {
     pub(super) tenant: usize,
     pub(super) issuer: usize,
     pub(super) by_key: bool,
@@ -63,20 +63,20 @@ pub(super) struct Revoked {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Reference {
+pub(super) struct ReferenceModel {
     pub(super) step: usize,
     pub(super) tenants: [Status; TENANTS],
-    pub(super) authorities: Vec<Trusted>,
+    pub(super) authorities: Vec<ReferenceAuthority>,
     pub(super) devices: BTreeMap<(usize, usize), Status>,
-    pub(super) credentials: BTreeMap<Proof, Owned>,
-    pub(super) serials: Vec<Revoked>,
+    pub(super) credentials: BTreeMap<ModelCredentialId, ReferenceCredential>,
+    pub(super) serials: Vec<ReferenceRevokedSerial>,
     /// By tenant and key.
     pub(super) compromised: BTreeSet<(usize, usize)>,
 }
 
-impl Reference {
-    pub(super) fn new() -> Reference {
-        Reference {
+impl ReferenceModel {
+    pub(super) fn new() -> ReferenceModel {
+        ReferenceModel {
             step: 0,
             tenants: [Status::ACTIVE; TENANTS],
             authorities: Vec::new(),
@@ -88,7 +88,7 @@ impl Reference {
     }
 
     /// The reason why a credential must be rejected, other than expiry.
-    pub(super) fn objection(&self, proof: Proof) -> Option<&'static str> {
+    pub(super) fn rejection_reason(&self, proof: ModelCredentialId) -> Option<&'static str> {
         let Some(owned) = self.credentials.get(&proof) else { return Some("it is not registered") };
         let device = self.devices.get(&(owned.tenant, owned.device));
         if owned.status.state.is_denied() || device.is_none_or(|device| device.state.is_denied()) {
@@ -97,9 +97,9 @@ impl Reference {
         if self.tenants[owned.tenant].state.is_denied() {
             return Some("its tenant is denied");
         }
-        let Proof::Leaf(leaf) = proof else { return None };
+        let ModelCredentialId::Leaf(leaf) = proof else { return None };
         let path = self.path(leaf, owned.given, Some(owned.tenant));
-        let denies = |authority: &Trusted| match authority.status.state {
+        let denies = |authority: &ReferenceAuthority| match authority.status.state {
             State::Deleted => authority.changed > owned.step && !self.is_trusted(owned.tenant, authority.ca),
             state => state.is_denied(),
         };
@@ -146,7 +146,7 @@ impl Reference {
 
     pub(super) fn add(
         &mut self,
-        proof: Proof,
+        proof: ModelCredentialId,
         (tenant, device): (usize, usize),
         given: usize,
         issued: Millis,
@@ -154,25 +154,25 @@ impl Reference {
         self.devices.entry((tenant, device)).or_insert(Status::ACTIVE);
         self.credentials.insert(
             proof,
-            Owned { tenant, device, status: Status::INACTIVE, given, step: self.step, issued },
+            ReferenceCredential { tenant, device, status: Status::INACTIVE, given, step: self.step, issued },
         );
     }
 
-    pub(super) fn transition(&mut self, target: Target, transition: Transition) {
+    pub(super) fn transition(&mut self, target: TransitionTarget, transition: Transition) {
         let change = |status: &mut Status| {
             *status = status.escalate(transition).or(status.apply(transition).ok()).unwrap_or(*status);
         };
         match target {
-            Target::Tenant(tenant) => change(&mut self.tenants[tenant]),
-            Target::Authority(index) => {
+            TransitionTarget::Tenant(tenant) => change(&mut self.tenants[tenant]),
+            TransitionTarget::Authority(index) => {
                 change(&mut self.authorities[index].status);
                 self.authorities[index].changed = self.step;
             }
-            Target::Device(tenant, device) if transition != Transition::Delete => {
+            TransitionTarget::Device(tenant, device) if transition != Transition::Delete => {
                 self.devices.get_mut(&(tenant, device)).into_iter().for_each(change);
             }
             _ => {
-                let selected: Vec<Proof> =
+                let selected: Vec<ModelCredentialId> =
                     self.credentials.keys().copied().filter(|one| self.selects(target, *one)).collect();
                 self.credentials
                     .iter_mut()
@@ -180,24 +180,24 @@ impl Reference {
                     .for_each(|(_, one)| change(&mut one.status));
             }
         }
-        if let (Target::Device(tenant, device), Transition::Delete) = (target, transition) {
+        if let (TransitionTarget::Device(tenant, device), Transition::Delete) = (target, transition) {
             self.devices.remove(&(tenant, device));
         }
     }
 
-    fn selects(&self, target: Target, proof: Proof) -> bool {
+    fn selects(&self, target: TransitionTarget, proof: ModelCredentialId) -> bool {
         let owned = &self.credentials[&proof];
         match (target, proof) {
-            (Target::One(one), _) => one == proof,
-            (Target::Device(tenant, device), _) => (owned.tenant, owned.device) == (tenant, device),
-            (Target::Label(tenant), _) => owned.tenant == tenant && owned.device.is_multiple_of(2),
-            (Target::IssuedBefore(tenant, authority, time), Proof::Leaf(leaf)) => {
+            (TransitionTarget::One(one), _) => one == proof,
+            (TransitionTarget::Device(tenant, device), _) => (owned.tenant, owned.device) == (tenant, device),
+            (TransitionTarget::Label(tenant), _) => owned.tenant == tenant && owned.device.is_multiple_of(2),
+            (TransitionTarget::IssuedBefore(tenant, authority, time), ModelCredentialId::Leaf(leaf)) => {
                 let is_below = |index: usize| {
                     self.path(leaf, owned.given, Some(tenant)).contains(&self.authorities[index].ca)
                 };
                 owned.tenant == tenant && owned.issued < time && authority.is_none_or(is_below)
             }
-            (Target::Serial(like), Proof::Leaf(leaf)) => {
+            (TransitionTarget::Serial(like), ModelCredentialId::Leaf(leaf)) => {
                 let (one, other) = (&PKI.leaves[like].parsed, &PKI.leaves[leaf].parsed);
                 (&one.issuer, &one.serial) == (&other.issuer, &other.serial)
             }
@@ -206,13 +206,13 @@ impl Reference {
     }
 
     /// Records the keys of the certificates that are currently revoked for key compromise.
-    pub(super) fn note_compromised(&mut self) {
+    pub(super) fn record_compromised_keys(&mut self) {
         let is_compromised = |status: &Status| status.reason == Some(RevocationReason::KeyCompromise);
         for (proof, owned) in
             self.credentials.iter().filter(|(_, owned)| owned.status.state != State::Deleted)
         {
             let device = self.devices.get(&(owned.tenant, owned.device));
-            if let Proof::Leaf(leaf) = proof
+            if let ModelCredentialId::Leaf(leaf) = proof
                 && (is_compromised(&owned.status) || device.is_some_and(is_compromised))
             {
                 self.compromised.insert((owned.tenant, PKI.leaves[*leaf].key));

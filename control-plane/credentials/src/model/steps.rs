@@ -4,36 +4,38 @@ use std::str::FromStr;
 
 use revoq_rows::MemoryStore;
 
-use super::broker::Broker;
+use super::broker::ModelBroker;
 use super::clocks::{REPLICAS, ReplicaClocks};
-use super::cluster::{Cluster, READS, replica};
+use super::cluster::{ModelCluster, READ_SUCCEEDS, replica};
 use super::pki::{DAY, FIRST_OWN_CA, PKI, START};
-use super::reference::{Proof, Reference, Revoked, TENANTS, Target, Trusted};
-use super::{Random, Reverted};
-use crate::query::{self, Admissions};
+use super::reference::{
+    ModelCredentialId, ReferenceAuthority, ReferenceModel, ReferenceRevokedSerial, TENANTS, TransitionTarget,
+};
+use super::{RevertedFix, SeededRng};
+use crate::query::{self, AdmissionEvaluator};
 use crate::*;
 
 const DEVICES: usize = 4;
 const SECRETS: usize = 3;
 /// Tokens expire with the short-lived leaves.
-const TOKEN_END: Millis = Millis(START.0 + 7 * DAY);
+const TOKEN_EXPIRY: Millis = Millis(START.0 + 7 * DAY);
 
-pub(super) struct World {
-    random: Random,
+pub(super) struct ModelTestRun {
+    random: SeededRng,
     clocks: ReplicaClocks,
-    cluster: Cluster,
-    backup: (Cluster, Reference),
-    broker: Broker,
+    cluster: ModelCluster,
+    backup: (ModelCluster, ReferenceModel),
+    broker: ModelBroker,
     /// Sessions that began before a restore. The replay renumbers revisions, so a session below a deleted
     /// authority may be cut once, although its client can reconnect.
-    before_restore: Vec<Proof>,
-    reference: Reference,
+    before_restore: Vec<ModelCredentialId>,
+    reference: ReferenceModel,
     /// False if the cluster may deny more than the reference model, because it started on an earlier release.
     is_exact: bool,
     trace: Vec<String>,
 }
 
-type Checked = Result<(), String>;
+type CheckResult = Result<(), String>;
 
 fn name<T: FromStr<Err = NameError>>(prefix: &str, number: usize) -> T {
     format!("{prefix}{number}").parse().expect("a valid name")
@@ -56,23 +58,23 @@ fn labels(device: usize) -> Labels {
     device.is_multiple_of(2).then(|| (name("key", 0), name("value", 0))).into_iter().collect()
 }
 
-impl World {
-    pub(super) fn new(seed: u64, reverted: Option<Reverted>) -> World {
-        let cluster = Cluster {
+impl ModelTestRun {
+    pub(super) fn new(seed: u64, reverted: Option<RevertedFix>) -> ModelTestRun {
+        let cluster = ModelCluster {
             store: MemoryStore::new(),
             revision: Revision(0),
             time: START,
             events: Vec::new(),
             reverted,
         };
-        let mut world = World {
-            random: Random(seed),
+        let mut world = ModelTestRun {
+            random: SeededRng(seed),
             clocks: ReplicaClocks::new(),
-            backup: (cluster.clone(), Reference::new()),
+            backup: (cluster.clone(), ReferenceModel::new()),
             cluster,
-            broker: Broker { view: View::new(), sessions: Default::default(), reverted },
+            broker: ModelBroker { view: View::new(), sessions: Default::default(), reverted },
             before_restore: Vec::new(),
-            reference: Reference::new(),
+            reference: ReferenceModel::new(),
             is_exact: seed % 4 != 3 && reverted.is_none(),
             trace: Vec::new(),
         };
@@ -86,11 +88,8 @@ impl World {
     }
 
     fn initialize(&mut self) {
-        let cluster = crate::Cluster {
-            name: "model".to_owned(),
-            authority_der: vec![1],
-            sealed_authority_key: vec![2],
-        };
+        let cluster =
+            Cluster { name: "model".to_owned(), authority_der: vec![1], sealed_authority_key: vec![2] };
         let (role, fingerprint, not_after) = (Role::Administrator, Fingerprint([2; 32]), Millis(u64::MAX));
         let administrator =
             Administrator { name: name("root", 0), role, fingerprint, not_after, tenant: None, shows: None };
@@ -99,7 +98,9 @@ impl World {
             .commit(Operation::Initialize { cluster, node, administrator, ticket_keys })
             .expect("the cluster initializes");
         let (key, value) = ("client_certificate".to_owned(), Some("optional".to_owned()));
-        self.cluster.commit(Operation::SetSetting { key, value, before: None }).expect("the setting is valid");
+        self.cluster
+            .commit(Operation::SetSetting { key, value, before: None })
+            .expect("the setting is valid");
         while self.is_exact && self.cluster.upkeep() {}
         for tenant in 0..TENANTS {
             self.cluster
@@ -109,11 +110,11 @@ impl World {
         }
     }
 
-    pub(super) fn step(&mut self) -> Checked {
+    pub(super) fn step(&mut self) -> CheckResult {
         self.reference.step += 1;
         self.clocks.advance(1_000);
         let replica = self.random.below(REPLICAS);
-        let uses_wall = self.cluster.reverted == Some(Reverted::Pruning);
+        let uses_wall = self.cluster.reverted == Some(RevertedFix::Pruning);
         self.cluster.time = if uses_wall { self.clocks.wall(replica) } else { self.clocks.stamp(replica) };
         // Most certificates go to one tenant, so that they exceed its limits.
         let tenant = usize::from(self.random.one_in(4));
@@ -157,14 +158,14 @@ impl World {
                 .then(|| FirstUse::new(false, Template::common_name(), [].into()).expect("a rule")),
             changed: None,
         };
-        if plan::crosses_tenants(&self.cluster.store, &authority).expect(READS)
+        if plan::crosses_tenants(&self.cluster.store, &authority).expect(READ_SUCCEEDS)
             && !self.is_cluster_administrator()
         {
             return;
         }
         if self.cluster.commit(Operation::CreateAuthority { authority }).is_ok() {
             self.trace.push(format!("tenant {tenant} trusts CA {ca}, first use {has_first_use}"));
-            self.reference.authorities.push(Trusted {
+            self.reference.authorities.push(ReferenceAuthority {
                 tenant,
                 ca,
                 has_first_use,
@@ -210,9 +211,9 @@ impl World {
         }
     }
 
-    fn add_certificate(&mut self, tenant: usize) -> Checked {
+    fn add_certificate(&mut self, tenant: usize) -> CheckResult {
         let (leaf, device) = (self.random.below(PKI.leaves.len()), self.random.below(DEVICES));
-        let is_known = self.reference.credentials.get(&Proof::Leaf(leaf));
+        let is_known = self.reference.credentials.get(&ModelCredentialId::Leaf(leaf));
         if PKI.is_issued_here(leaf) {
             let tenant = PKI.above(leaf)[0] - FIRST_OWN_CA;
             // An authority never issues the same certificate twice.
@@ -230,7 +231,7 @@ impl World {
             return Ok(());
         }
         let given = self.random.below(3).min(PKI.above(leaf).len());
-        let Ok(placed) = plan::place(
+        let Ok(placed) = plan::place_certificate(
             &self.cluster.store,
             &tenant_name(tenant),
             &PKI.leaves[leaf].der,
@@ -239,14 +240,14 @@ impl World {
             return Ok(());
         };
         if !self.is_cluster_administrator() {
-            if placed.crosses_tenants && self.cluster.reverted != Some(Reverted::Overlaps) {
+            if placed.crosses_tenants && self.cluster.reverted != Some(RevertedFix::Overlaps) {
                 return Ok(());
             }
             let path = self.reference.path(leaf, given, None);
-            let claims = |one: &Trusted| {
+            let claims = |one: &ReferenceAuthority| {
                 one.has_first_use && one.status.state != State::Deleted && path.contains(&one.ca)
             };
-            if self.is_exact_or(Reverted::Overlaps)
+            if self.is_exact_or(RevertedFix::Overlaps)
                 && self.reference.authorities.iter().any(|one| one.tenant != tenant && claims(one))
             {
                 return Err(format!("leaf {leaf} was taken from another tenant"));
@@ -258,22 +259,28 @@ impl World {
         self.commit_certificate(leaf, new, (tenant, device), given)
     }
 
-    fn is_exact_or(&self, reverted: Reverted) -> bool {
+    fn is_exact_or(&self, reverted: RevertedFix) -> bool {
         self.is_exact || self.cluster.reverted == Some(reverted)
     }
 
-    fn first_use(&mut self) -> Checked {
+    fn first_use(&mut self) -> CheckResult {
         let leaf = self.random.below(PKI.leaves.len());
         let given = PKI.above(leaf).len().min(2);
-        let newcomer = Newcomer { leaf: PKI.leaves[leaf].der.clone(), intermediates: chain(leaf, given) };
-        let authorities = query::external_authorities(&self.cluster.store).expect(READS);
-        let Ok(by) = authorities.taker(&newcomer, self.cluster.time) else { return Ok(()) };
-        let Ok(placed) =
-            plan::place(&self.cluster.store, &by.tenant, &newcomer.leaf, &newcomer.intermediates)
-        else {
+        let unregistered =
+            UnregisteredCertificate { leaf: PKI.leaves[leaf].der.clone(), intermediates: chain(leaf, given) };
+        let authorities = query::external_authorities(&self.cluster.store).expect(READ_SUCCEEDS);
+        let Ok(by) = authorities.registering_authority(&unregistered, self.cluster.time) else {
             return Ok(());
         };
-        let was_known = self.reference.credentials.contains_key(&Proof::Leaf(leaf));
+        let Ok(placed) = plan::place_certificate(
+            &self.cluster.store,
+            &by.tenant,
+            &unregistered.leaf,
+            &unregistered.intermediates,
+        ) else {
+            return Ok(());
+        };
+        let was_known = self.reference.credentials.contains_key(&ModelCredentialId::Leaf(leaf));
         if was_known && !self.is_exact {
             return Ok(());
         }
@@ -287,7 +294,7 @@ impl World {
         let is_new = self
             .reference
             .credentials
-            .get(&Proof::Leaf(leaf))
+            .get(&ModelCredentialId::Leaf(leaf))
             .is_some_and(|one| one.step == self.reference.step);
         if was_known && is_new { Err(format!("leaf {leaf} came back by first use")) } else { Ok(()) }
     }
@@ -298,7 +305,7 @@ impl World {
         new: NewCertificate,
         owner: (usize, usize),
         given: usize,
-    ) -> Checked {
+    ) -> CheckResult {
         let id = new.id;
         // The cluster may have added intermediates that were registered with other certificates.
         let companions = new.registration.iter().flat_map(|registration| &registration.companions);
@@ -309,9 +316,9 @@ impl World {
             return Ok(());
         }
         self.trace.push(format!("leaf {leaf} with {given} intermediates is added to {owner:?}"));
-        self.cluster.write_links(plan::missing_links(&self.cluster.store, &id).expect(READS));
-        self.reference.add(Proof::Leaf(leaf), owner, given, self.cluster.time);
-        self.broker.sessions.remove(&Proof::Leaf(leaf));
+        self.cluster.write_links(plan::missing_links(&self.cluster.store, &id).expect(READ_SUCCEEDS));
+        self.reference.add(ModelCredentialId::Leaf(leaf), owner, given, self.cluster.time);
+        self.broker.sessions.remove(&ModelCredentialId::Leaf(leaf));
         if self.is_exact && self.reference.compromised.contains(&(owner.0, PKI.leaves[leaf].key)) {
             return Err(format!("leaf {leaf} has a compromised key"));
         }
@@ -331,9 +338,9 @@ impl World {
                 fingerprint: token_fingerprint(number),
                 tenant,
                 device,
-                not_after: Some(TOKEN_END),
+                not_after: Some(TOKEN_EXPIRY),
             };
-            (Proof::Token(number), Operation::AddToken { token: Box::new(token) })
+            (ModelCredentialId::Token(number), Operation::AddToken { token: Box::new(token) })
         } else {
             let salt = (self.reference.step as u64).to_be_bytes().to_vec();
             let verifier = Verifier::new(salt, 4_096, [1; 32], [2; 32]).expect("the parameters are in range");
@@ -345,7 +352,7 @@ impl World {
                 client_id: None,
                 as_token: None,
             };
-            (Proof::Password(number), Operation::SetPassword { password: Box::new(password) })
+            (ModelCredentialId::Password(number), Operation::SetPassword { password: Box::new(password) })
         };
         if self.cluster.commit(operation).is_ok() {
             self.trace.push(format!("{proof:?} is set"));
@@ -373,16 +380,16 @@ impl World {
             .unwrap_or_default();
         let transition = match (self.random.below(10), target) {
             (0..3, _) => Transition::Suspend,
-            (3..7, _) | (_, Target::Tenant(_)) => Transition::Reactivate,
+            (3..7, _) | (_, TransitionTarget::Tenant(_)) => Transition::Reactivate,
             // Earlier releases accept a deleted authority's devices again if any other authority is above
             // them.
-            (_, Target::Authority(_)) if !self.is_exact => Transition::Revoke(reason),
+            (_, TransitionTarget::Authority(_)) if !self.is_exact => Transition::Revoke(reason),
             (7..9, _) => Transition::Revoke(reason),
             _ => Transition::Delete,
         };
         // Reactivating a certificate that was suspended as a precaution is the operator's decision.
         let lifts_precaution =
-            !plan::incomplete_certificates(&self.cluster.store, None).expect(READS).is_empty();
+            !plan::incomplete_certificates(&self.cluster.store, None).expect(READ_SUCCEEDS).is_empty();
         if transition == Transition::Reactivate && lifts_precaution {
             return;
         }
@@ -393,26 +400,27 @@ impl World {
         {
             self.trace.push(format!("{transition:?} {target:?}"));
             self.reference.transition(target, transition);
-            self.reference.note_compromised();
+            self.reference.record_compromised_keys();
         }
     }
 
-    fn target(&mut self, tenant: usize) -> Option<(Target, Selector)> {
-        let is_usable = |one: &Trusted| one.tenant == tenant && one.status.state != State::Deleted;
+    fn target(&mut self, tenant: usize) -> Option<(TransitionTarget, Selector)> {
+        let is_usable = |one: &ReferenceAuthority| one.tenant == tenant && one.status.state != State::Deleted;
         let authorities = self.reference.authorities.iter().enumerate().filter(|(_, one)| is_usable(one));
         let authority = self.random.pick(&authorities.map(|(index, _)| index).collect::<Vec<_>>());
         let (named, device) = (tenant_name(tenant), self.random.below(DEVICES));
         Some(match self.random.below(16) {
-            0 => (Target::Tenant(tenant), Selector::Tenant(named)),
+            0 => (TransitionTarget::Tenant(tenant), Selector::Tenant(named)),
             1..6 => (
-                Target::Authority(authority?),
+                TransitionTarget::Authority(authority?),
                 Selector::Authority { tenant: named, name: name("a", authority?) },
             ),
-            6 => {
-                (Target::Device(tenant, device), Selector::Device { tenant: named, name: name("d", device) })
-            }
+            6 => (
+                TransitionTarget::Device(tenant, device),
+                Selector::Device { tenant: named, name: name("d", device) },
+            ),
             7 => (
-                Target::Label(tenant),
+                TransitionTarget::Label(tenant),
                 Selector::Label { tenant: named, key: name("key", 0), value: name("value", 0) },
             ),
             8..11 => {
@@ -420,7 +428,7 @@ impl World {
                 let index = authority.filter(|_| !self.random.one_in(4));
                 let authority = index.map(|index| name("a", index));
                 (
-                    Target::IssuedBefore(tenant, index, time),
+                    TransitionTarget::IssuedBefore(tenant, index, time),
                     Selector::IssuedBefore { tenant: named, authority, time },
                 )
             }
@@ -432,20 +440,22 @@ impl World {
         })
     }
 
-    fn one(&mut self, proof: Proof) -> Option<(Target, Selector)> {
+    fn one(&mut self, proof: ModelCredentialId) -> Option<(TransitionTarget, Selector)> {
         let selector = match (self.row(proof)?, proof, self.random.below(3)) {
-            (Held::Certificate(row), Proof::Leaf(leaf), 0) if self.is_exact => {
+            (DeviceCredential::Certificate(row), ModelCredentialId::Leaf(leaf), 0) if self.is_exact => {
                 return Some((
-                    Target::Serial(leaf),
+                    TransitionTarget::Serial(leaf),
                     Selector::Serial { issuer: Issuer::Der(row.issuer), serial: row.serial },
                 ));
             }
-            (Held::Certificate(row), _, 1) => Selector::Fingerprint(row.fingerprint),
-            (Held::Certificate(row), ..) => Selector::Id(row.id),
-            (Held::Password(row), ..) => Selector::Password { tenant: row.tenant, username: row.username },
-            (Held::Token(row), ..) => Selector::Token(row.id()),
+            (DeviceCredential::Certificate(row), _, 1) => Selector::Fingerprint(row.fingerprint),
+            (DeviceCredential::Certificate(row), ..) => Selector::Id(row.id),
+            (DeviceCredential::Password(row), ..) => {
+                Selector::Password { tenant: row.tenant, username: row.username }
+            }
+            (DeviceCredential::Token(row), ..) => Selector::Token(row.id()),
         };
-        Some((Target::One(proof), selector))
+        Some((TransitionTarget::One(proof), selector))
     }
 
     fn revoke_serial(&mut self, tenant: usize) {
@@ -458,7 +468,7 @@ impl World {
         let (scope, name) = (tenant_name(tenant), Issuer::Text(ca.parsed.subject_text.clone()));
         let found =
             plan::serial_issuers(&self.cluster.store, Some(&scope), &name, by_key.then_some(&ca.der[..]));
-        let Some(found) = found.expect(READS).pop() else { return };
+        let Some(found) = found.expect(READ_SUCCEEDS).pop() else { return };
         let (serial, reason) = (made.parsed.serial.clone(), RevocationReason::Unspecified);
         let revoked = RevokedSerial {
             tenant: scope,
@@ -474,7 +484,7 @@ impl World {
         {
             self.trace
                 .push(format!("tenant {tenant} revokes serial {serial} of CA {issuer}, by key {by_key}"));
-            self.reference.serials.push(Revoked { tenant, issuer, by_key, serial });
+            self.reference.serials.push(ReferenceRevokedSerial { tenant, issuer, by_key, serial });
         }
     }
 
@@ -493,60 +503,63 @@ impl World {
     }
 
     fn restore(&mut self) {
-        if self.cluster.reverted == Some(Reverted::AuthorityPaths) {
+        if self.cluster.reverted == Some(RevertedFix::AuthorityPaths) {
             return;
         }
         self.trace.push(format!("restore the backup of step {}", self.backup.1.step));
         self.cluster.restore(&self.backup.0);
         // Passwords and tokens that were set after the backup are lost.
-        let is_lost = |proof: &Proof, step| !matches!(proof, Proof::Leaf(_)) && step > self.backup.1.step;
+        let is_lost = |proof: &ModelCredentialId, step| {
+            !matches!(proof, ModelCredentialId::Leaf(_)) && step > self.backup.1.step
+        };
         for (proof, _) in self.reference.credentials.extract_if(.., |proof, owned| is_lost(proof, owned.step))
         {
             self.broker.sessions.remove(&proof);
         }
         self.backup = (self.cluster.clone(), self.reference.clone());
         self.broker.view = self.broker.snapshot(&self.cluster.store, self.cluster.revision);
-        self.broker.sweep(&[Affected::All], self.clocks.now());
+        self.broker.sweep(&[AffectedPrincipals::All], self.clocks.now());
         self.before_restore = self.broker.sessions.keys().copied().collect();
     }
 
-    fn row(&self, proof: Proof) -> Option<Held> {
+    fn row(&self, proof: ModelCredentialId) -> Option<DeviceCredential> {
         let store = &self.cluster.store;
         match proof {
-            Proof::Leaf(leaf) => {
-                query::held_by_fingerprint(store, &PKI.leaves[leaf].parsed.fingerprint).expect(READS)
+            ModelCredentialId::Leaf(leaf) => {
+                query::credential_by_fingerprint(store, &PKI.leaves[leaf].parsed.fingerprint)
+                    .expect(READ_SUCCEEDS)
             }
-            Proof::Token(number) => {
-                query::held_by_fingerprint(store, &token_fingerprint(number)).expect(READS)
+            ModelCredentialId::Token(number) => {
+                query::credential_by_fingerprint(store, &token_fingerprint(number)).expect(READ_SUCCEEDS)
             }
-            Proof::Password(number) => {
+            ModelCredentialId::Password(number) => {
                 let password =
                     query::password(store, &tenant_name(owner_of_secret(number).0), &name("u", number));
-                password.expect(READS).map(|password| Held::Password(Box::new(password)))
+                password.expect(READ_SUCCEEDS).map(|password| DeviceCredential::Password(Box::new(password)))
             }
         }
     }
 
     /// Whether a credential must be accepted. The cluster may deny too much until prematurely pruned denials
     /// are restored.
-    fn must_be_accepted(&self, proof: Proof) -> bool {
+    fn must_be_accepted(&self, proof: ModelCredentialId) -> bool {
         let end = match proof {
-            Proof::Leaf(leaf) => PKI.leaves[leaf].parsed.not_after,
-            Proof::Token(_) => TOKEN_END,
-            Proof::Password(_) => Millis(u64::MAX),
+            ModelCredentialId::Leaf(leaf) => PKI.leaves[leaf].parsed.not_after,
+            ModelCredentialId::Token(_) => TOKEN_EXPIRY,
+            ModelCredentialId::Password(_) => Millis(u64::MAX),
         };
         let now = self.clocks.now().max(self.broker.view.horizon());
-        self.is_exact && now <= end && self.reference.objection(proof).is_none()
+        self.is_exact && now <= end && self.reference.rejection_reason(proof).is_none()
     }
 
-    fn check_cut(&mut self, cut: &[Proof]) -> Checked {
+    fn check_cut(&mut self, cut: &[ModelCredentialId]) -> CheckResult {
         let excused: Vec<_> = self.before_restore.extract_if(.., |proof| cut.contains(proof)).collect();
         cut.iter()
             .find(|proof| self.must_be_accepted(**proof) && !excused.contains(proof))
             .map_or(Ok(()), |proof| Err(format!("{proof:?} was cut")))
     }
 
-    fn check(&mut self) -> Checked {
+    fn check(&mut self) -> CheckResult {
         for event in std::mem::take(&mut self.cluster.events) {
             let cut = self.broker.apply(event, self.clocks.now());
             self.check_cut(&cut)?;
@@ -555,22 +568,25 @@ impl World {
         if self.broker.view != self.broker.snapshot(&self.cluster.store, self.cluster.revision) {
             return Err("the events and the snapshot give different views".to_owned());
         }
-        let is_repaired = !query::needs_repair(&self.cluster.store, self.clocks.now()).expect(READS);
+        let is_repaired = !query::needs_repair(&self.cluster.store, self.clocks.now()).expect(READ_SUCCEEDS);
         if is_repaired && self.broker.view.horizon() > self.clocks.now() {
             return Err("the horizon stays in the future".to_owned());
         }
-        let proofs: Vec<Proof> = self.reference.credentials.keys().copied().collect();
+        let proofs: Vec<ModelCredentialId> = self.reference.credentials.keys().copied().collect();
         proofs.into_iter().try_for_each(|proof| self.check_credential(proof))
     }
 
-    fn check_credential(&mut self, proof: Proof) -> Checked {
+    fn check_credential(&mut self, proof: ModelCredentialId) -> CheckResult {
         let (store, now, row) = (&self.cluster.store, self.clocks.now(), self.row(proof));
         let principal = self.broker.identify(store, proof, row.as_ref());
-        let is_accepted =
-            |now| principal.as_ref().is_some_and(|one| self.broker.view.verdict(one, now) == Verdict::Allow);
+        let is_accepted = |now| {
+            principal
+                .as_ref()
+                .is_some_and(|one| self.broker.view.verdict(one, now) == AdmissionVerdict::Allow)
+        };
         // Before the upgrade there is no horizon to correct a broker node's slow clock.
-        let has_horizon = query::is_migrated(store).expect(READS) && self.cluster.reverted.is_none();
-        if let Some(objection) = self.reference.objection(proof)
+        let has_horizon = query::is_migrated(store).expect(READ_SUCCEEDS) && self.cluster.reverted.is_none();
+        if let Some(objection) = self.reference.rejection_reason(proof)
             && (is_accepted(now)
                 || (has_horizon && is_accepted(START))
                 || self.broker.sessions.contains_key(&proof))
@@ -584,9 +600,9 @@ impl World {
             ));
         }
         if let Some(row) = row.filter(|_| self.is_exact) {
-            let mut admissions = Admissions::new(store).expect(READS);
-            let explained = admissions.principal(&row).expect(READS);
-            if (admissions.view().verdict(&explained, now) == Verdict::Allow) != is_accepted(now) {
+            let mut admissions = AdmissionEvaluator::new(store).expect(READ_SUCCEEDS);
+            let explained = admissions.principal(&row).expect(READ_SUCCEEDS);
+            if (admissions.view().verdict(&explained, now) == AdmissionVerdict::Allow) != is_accepted(now) {
                 return Err(format!("`explain` and the handshake disagree about {proof:?}"));
             }
         }

@@ -14,7 +14,7 @@ use super::all_authorities;
 
 /// The unknown issuers of a tenant's certificates and authorities that are not denied.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Gaps {
+pub struct UnknownIssuers {
     /// The issuer names.
     pub issuers: BTreeSet<String>,
     /// Whether the list may be incomplete, because more than a page of certificates have no authority.
@@ -22,7 +22,7 @@ pub struct Gaps {
 }
 
 /// The unknown issuers that could be below a DER CA certificate, excluding that certificate's own issuer.
-pub fn gaps(reader: &dyn Reader, tenant: &TenantName, below: &[u8]) -> Result<Gaps, ReadError> {
+pub fn gaps(reader: &dyn Reader, tenant: &TenantName, below: &[u8]) -> Result<UnknownIssuers, ReadError> {
     let index = all_authorities(reader)?;
     let unknown_issuer = |der: &[u8]| {
         let certificate = PathCertificate::new(der).filter(|one| !one.outline().is_self_issued())?;
@@ -50,5 +50,5 @@ pub fn gaps(reader: &dyn Reader, tenant: &TenantName, below: &[u8]) -> Result<Ga
     if let Ok(parsed) = x509::parse(below) {
         issuers.retain(|name| *name != parsed.issuer_text && *name != parsed.subject_text);
     }
-    Ok(Gaps { issuers, is_truncated: page.next.is_some() })
+    Ok(UnknownIssuers { issuers, is_truncated: page.next.is_some() })
 }

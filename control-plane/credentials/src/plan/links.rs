@@ -11,7 +11,7 @@ use crate::ids::{CertificateId, Fingerprint};
 use crate::keys;
 use crate::limits::{LINK_MAX, LINKED_PER_AUTHORITY_MAX, PAGE_SIZE_MAX};
 use crate::names::{AuthorityName, TenantName};
-use crate::query::{self, IssuedBy, PageToken};
+use crate::query::{self, IssuerSearchKind, PageToken};
 use crate::records::{Authority, Certificate};
 use crate::state::State;
 use crate::x509;
@@ -21,7 +21,7 @@ use super::{all_authorities, companions};
 
 /// A missing link between a certificate and an authority above it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Link {
+pub struct MissingAuthorityLink {
     /// The authority's tenant.
     pub tenant: TenantName,
     /// The authority.
@@ -35,7 +35,7 @@ pub struct Link {
     pub owner: TenantName,
 }
 
-impl Link {
+impl MissingAuthorityLink {
     /// Whether the link leads to this authority.
     pub fn leads_to(&self, authority: &Authority) -> bool {
         (&self.tenant, &self.authority) == (&authority.tenant, &authority.name)
@@ -48,11 +48,11 @@ impl Link {
 }
 
 /// The commands that write links, in the order given.
-pub fn link_operations(links: &[Link]) -> Vec<Operation> {
+pub fn link_operations(links: &[MissingAuthorityLink]) -> Vec<Operation> {
     let by_authority =
         links.chunk_by(|one, next| (&one.tenant, &one.authority) == (&next.tenant, &next.authority));
     let batches = by_authority.flat_map(|links| links.chunks(LINK_MAX));
-    let operation = |batch: &[Link]| Operation::LinkCertificates {
+    let operation = |batch: &[MissingAuthorityLink]| Operation::LinkCertificates {
         tenant: batch[0].tenant.clone(),
         authority: batch[0].authority.clone(),
         certificates: batch.iter().map(|link| link.certificate).collect(),
@@ -61,7 +61,10 @@ pub fn link_operations(links: &[Link]) -> Vec<Operation> {
 }
 
 /// The links that one certificate lacks.
-pub fn missing_links(reader: &dyn Reader, id: &CertificateId) -> Result<Vec<Link>, ReadError> {
+pub fn missing_links(
+    reader: &dyn Reader,
+    id: &CertificateId,
+) -> Result<Vec<MissingAuthorityLink>, ReadError> {
     let Some(certificate) = query::row::<Certificate>(reader, &keys::certificate(id))? else {
         return Ok(Vec::new());
     };
@@ -72,7 +75,7 @@ fn links_of(
     reader: &dyn Reader,
     index: &AuthorityIndex,
     certificate: &Certificate,
-) -> Result<Vec<Link>, ReadError> {
+) -> Result<Vec<MissingAuthorityLink>, ReadError> {
     let registration = query::registration(reader, &certificate.id)?;
     let is_issued_here = registration.is_none() && certificate.authority.is_some();
     if is_issued_here || certificate.status.state == State::Deleted {
@@ -89,7 +92,7 @@ fn links_of(
     for AuthorityView { tenant, name, .. } in own.into_iter().chain(foreign).map(|node| &node.authority) {
         if !is_linked(reader, certificate, tenant, name)? {
             let (tenant, authority, owner) = (tenant.clone(), name.clone(), certificate.tenant.clone());
-            links.push(Link {
+            links.push(MissingAuthorityLink {
                 tenant,
                 authority,
                 certificate: certificate.id,
@@ -117,18 +120,18 @@ fn is_linked(
 
 /// Finds the missing links of all certificates below an authority, one page of certificates at a time. Each
 /// page may be read from a newer state.
-pub struct LinkScan {
+pub struct MissingLinkScan {
     tenant: TenantName,
     authority: AuthorityName,
     index: AuthorityIndex,
     /// The issuer names still to be searched; the last one is in progress.
-    searches: Vec<(Vec<u8>, IssuedBy)>,
+    searches: Vec<(Vec<u8>, IssuerSearchKind)>,
     token: Option<PageToken>,
 }
 
-impl LinkScan {
+impl MissingLinkScan {
     /// Starts a scan. The authority does not have to be trusted yet.
-    pub fn new(reader: &dyn Reader, authority: &Authority) -> Result<LinkScan, ReadError> {
+    pub fn new(reader: &dyn Reader, authority: &Authority) -> Result<MissingLinkScan, ReadError> {
         let is_it =
             |other: &AuthorityView| (&other.tenant, &other.name) == (&authority.tenant, &authority.name);
         let others = query::all_authorities(reader)?.into_iter().filter(|other| !is_it(other));
@@ -144,12 +147,12 @@ impl LinkScan {
                 && !searches.iter().any(|(name, _)| *name == parsed.subject)
             {
                 searches.extend([
-                    (parsed.subject.clone(), IssuedBy::Companion),
-                    (parsed.subject, IssuedBy::Itself),
+                    (parsed.subject.clone(), IssuerSearchKind::Companion),
+                    (parsed.subject, IssuerSearchKind::Itself),
                 ]);
             }
         }
-        Ok(LinkScan {
+        Ok(MissingLinkScan {
             tenant: authority.tenant.clone(),
             authority: authority.name.clone(),
             index,
@@ -160,7 +163,7 @@ impl LinkScan {
 
     /// The missing links on the next page, to this authority and to others; `None` after the last page. A
     /// certificate can appear on several pages until its links are written.
-    pub fn next_page(&mut self, reader: &dyn Reader) -> Result<Option<Vec<Link>>, ReadError> {
+    pub fn next_page(&mut self, reader: &dyn Reader) -> Result<Option<Vec<MissingAuthorityLink>>, ReadError> {
         self.next_page_of(reader, |_| true)
     }
 
@@ -169,7 +172,7 @@ impl LinkScan {
         &mut self,
         reader: &dyn Reader,
         is_wanted: impl Fn(&Certificate) -> bool,
-    ) -> Result<Option<Vec<Link>>, ReadError> {
+    ) -> Result<Option<Vec<MissingAuthorityLink>>, ReadError> {
         let Some((issuer, by)) = self.searches.last() else { return Ok(None) };
         let page = query::certificates_of_issuer(reader, issuer, *by, PAGE_SIZE_MAX, self.token.as_ref())?;
         let mut links = Vec::new();

@@ -11,11 +11,14 @@ mod precautions;
 mod registration;
 mod serials;
 
-pub use gaps::{Gaps, gaps};
-pub use links::{Link, LinkScan, exceeds_listed_denials, has_indirect_links, link_operations, missing_links};
-pub use overlaps::{Overlap, crosses_tenants, overlaps};
+pub use gaps::{UnknownIssuers, gaps};
+pub use links::{
+    MissingAuthorityLink, MissingLinkScan, exceeds_listed_denials, has_indirect_links, link_operations,
+    missing_links,
+};
+pub use overlaps::{CrossTenantOverlap, crosses_tenants, overlaps};
 pub use precautions::{incomplete_certificates, precautions};
-pub use registration::{Placement, place, revoked_predecessor};
+pub use registration::{CertificatePlacement, place_certificate, revoked_predecessor};
 pub use serials::{SerialIssuer, serial_issuers};
 
 use crate::authority_path::{AuthorityIndex, PathCertificate};

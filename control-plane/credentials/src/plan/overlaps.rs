@@ -12,11 +12,11 @@ use crate::records::Authority;
 use crate::state::State;
 use revoq_rows::{ReadError, Reader};
 
-use super::LinkScan;
+use super::MissingLinkScan;
 
 /// The certificates of another tenant that remain valid when an authority is denied.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Overlap {
+pub struct CrossTenantOverlap {
     /// The other tenant.
     pub tenant: TenantName,
     /// The device of each certificate.
@@ -25,7 +25,10 @@ pub struct Overlap {
 
 /// The overlaps below an authority by tenant, and whether the list is complete. The search stops after about
 /// one page.
-pub fn overlaps(reader: &dyn Reader, authority: &Authority) -> Result<(Vec<Overlap>, bool), ReadError> {
+pub fn overlaps(
+    reader: &dyn Reader,
+    authority: &Authority,
+) -> Result<(Vec<CrossTenantOverlap>, bool), ReadError> {
     let mut by_tenant: BTreeMap<_, Vec<_>> = BTreeMap::new();
     let (mut token, mut count) = (None, 0);
     loop {
@@ -39,7 +42,8 @@ pub fn overlaps(reader: &dyn Reader, authority: &Authority) -> Result<(Vec<Overl
         }
         token = page.next;
         if token.is_none() || count >= PAGE_SIZE_MAX {
-            let overlaps = by_tenant.into_iter().map(|(tenant, devices)| Overlap { tenant, devices });
+            let overlaps =
+                by_tenant.into_iter().map(|(tenant, devices)| CrossTenantOverlap { tenant, devices });
             return Ok((overlaps.collect(), token.is_none()));
         }
     }
@@ -52,7 +56,7 @@ pub fn crosses_tenants(reader: &dyn Reader, authority: &Authority) -> Result<boo
     if is_related_to_foreign_authority(reader, authority)? {
         return Ok(true);
     }
-    let mut scan = LinkScan::new(reader, authority)?;
+    let mut scan = MissingLinkScan::new(reader, authority)?;
     while let Some(links) = scan.next_page_of(reader, |certificate| certificate.tenant != authority.tenant)? {
         if links.iter().any(|link| link.leads_to(authority)) {
             return Ok(true);

@@ -1,11 +1,11 @@
 //! Failing closed on certificates that were restored without enough information to select them.
 
 use crate::command::Operation;
-use crate::held::Held;
+use crate::device_credential::DeviceCredential;
 use crate::keys;
 use crate::names::{AuthorityName, LabelKey, TenantName};
 use crate::outcome::Error;
-use crate::query::{self, Selection};
+use crate::query::{self, SelectorMatches};
 use crate::records::Certificate;
 use crate::selector::Selector;
 use crate::state::Transition;
@@ -43,14 +43,14 @@ fn staying_suspended(reader: &dyn Reader, selector: &Selector) -> Result<Vec<Cer
         return Ok(Vec::new());
     }
     let selected = match query::select(reader, selector) {
-        Ok(Selection::Credentials { device: None, credentials }) => credentials,
+        Ok(SelectorMatches::Credentials { device: None, credentials }) => credentials,
         Err(Error::Read(error)) => return Err(error),
         Ok(_) | Err(Error::Refused(_)) => Vec::new(),
     };
     let mut found = Vec::new();
     for credential in selected {
         if query::stays_suspended(reader, &credential)?
-            && let Held::Certificate(certificate) = credential
+            && let DeviceCredential::Certificate(certificate) = credential
         {
             found.push(*certificate);
         }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::authority_path::{AuthorityIndex, Chain, PathCertificate, PathDenial};
+use crate::authority_path::{AuthorityIndex, CertificateChain, PathCertificate, PathDenial};
 use crate::event::AuthorityView;
 use crate::ids::Revision;
 use crate::limits::COMPANIONS_MAX;
 use crate::names::{AuthorityName, TenantName};
 use crate::outcome::{Error, Refusal};
-use crate::query::{self, Admissions};
+use crate::query::{self, AdmissionEvaluator};
 use crate::records::{Authority, Companion, Registration};
 use crate::state::State;
 use crate::x509;
@@ -19,7 +19,7 @@ use super::intermediates::KnownIntermediates;
 
 /// The position of a leaf among the authorities.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Placement {
+pub struct CertificatePlacement {
     /// The tenant's nearest authority above the leaf.
     pub authority: Option<AuthorityName>,
     /// The intermediates on the leaf's path, and the tenant's other authorities above it.
@@ -34,12 +34,12 @@ pub struct Placement {
 ///
 /// # Errors
 /// A refusal if the path is denied, or has an intermediate that may not sign certificates.
-pub fn place(
+pub fn place_certificate(
     reader: &dyn Reader,
     tenant: &TenantName,
     der: &[u8],
     given: &[Vec<u8>],
-) -> Result<Placement, Error> {
+) -> Result<CertificatePlacement, Error> {
     x509::parse(der).map_err(Refusal::from)?;
     let leaf =
         PathCertificate::new(der).ok_or_else(|| Refusal::invalid("certificate", "DER", "give X.509"))?;
@@ -70,7 +70,7 @@ pub fn place(
     let authority = (!registration.authorities.is_empty()).then(|| registration.authorities.remove(0));
     let all = distinct(der, given.iter().chain(known.of(None)));
     let crosses_tenants = known.is_truncated || is_claimed_elsewhere(&index, tenant, &leaf, &all);
-    Ok(Placement { authority, registration, crosses_tenants })
+    Ok(CertificatePlacement { authority, registration, crosses_tenants })
 }
 
 /// The well-formed DER certificates other than the leaf, each once.
@@ -81,15 +81,15 @@ fn distinct<'a>(leaf: &[u8], all: impl Iterator<Item = &'a Vec<u8>>) -> Vec<Path
 
 /// Refuses a path that is denied. A deleted authority denies only earlier registrations, unless it had been
 /// revoked.
-fn check_path(reader: &dyn Reader, tenant: &TenantName, chain: Chain) -> Result<(), Error> {
+fn check_path(reader: &dyn Reader, tenant: &TenantName, chain: CertificateChain) -> Result<(), Error> {
     const NOW: Revision = Revision(u64::MAX - 1);
-    let mut admissions = Admissions::new(reader)?;
+    let mut admissions = AdmissionEvaluator::new(reader)?;
     admissions.load_tenant(tenant)?;
     let mut hierarchy = admissions.view().hierarchy(tenant).cloned().unwrap_or_default();
     for authority in query::revoked_and_deleted(reader, tenant)? {
         hierarchy.set_authority(AuthorityView { changed: Some(Revision(u64::MAX)), ..(&authority).into() });
     }
-    let problem = match hierarchy.denial(tenant, None, Some(&Chain { registered: NOW, ..chain })) {
+    let problem = match hierarchy.denial(tenant, None, Some(&CertificateChain { registered: NOW, ..chain })) {
         None => return Ok(()),
         Some(PathDenial::Serial(revoked)) => format!("has the revoked {revoked}"),
         Some(denial) if denial.state() == State::Deleted => {

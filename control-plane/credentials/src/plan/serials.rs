@@ -65,7 +65,7 @@ pub fn serial_issuers(
     Ok(found)
 }
 
-fn has_name(authority: &x509::Parsed, name: &Issuer) -> bool {
+fn has_name(authority: &x509::ParsedCertificate, name: &Issuer) -> bool {
     match name {
         Issuer::Der(der) => authority.subject == *der,
         Issuer::Text(text) => {

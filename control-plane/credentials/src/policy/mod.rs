@@ -46,8 +46,8 @@ use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 pub use attachment::Attachment;
 pub use lint::{PolicyWarning, lint};
 pub use pattern::Pattern;
-pub use policies::Policies;
-pub use rules::{Decision, Rules};
+pub use policies::TenantPolicies;
+pub use rules::{AuthorizationDecision, CompiledPolicyRules};
 pub use subject::{Subject, Value};
 pub use text::PolicyError;
 pub use topic_map::TopicMap;
@@ -143,7 +143,7 @@ impl Statement {
 }
 
 #[derive(Encode, Decode)]
-struct Parts {
+struct EncodedStatement {
     #[n(0)]
     effect: Effect,
     #[n(1)]
@@ -159,13 +159,13 @@ struct Parts {
 impl<C> Encode<C> for Statement {
     fn encode<W: encode::Write>(&self, e: &mut Encoder<W>, c: &mut C) -> Result<(), encode::Error<W::Error>> {
         let Statement { effect, actions, filter, qos, retain } = self.clone();
-        Parts { effect, actions, filter, qos, retain }.encode(e, c)
+        EncodedStatement { effect, actions, filter, qos, retain }.encode(e, c)
     }
 }
 
 impl<'b, C> Decode<'b, C> for Statement {
     fn decode(d: &mut Decoder<'b>, c: &mut C) -> Result<Self, decode::Error> {
-        let Parts { effect, actions, filter, qos, retain } = Parts::decode(d, c)?;
+        let EncodedStatement { effect, actions, filter, qos, retain } = EncodedStatement::decode(d, c)?;
         Statement::from_parts(effect, actions, filter, qos, retain)
             .ok_or_else(|| decode::Error::message("the statement has inconsistent fields"))
     }

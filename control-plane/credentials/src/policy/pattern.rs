@@ -16,17 +16,17 @@ use crate::names::{LabelKey, NameError};
 /// and `${cert.san.uri}`; see [`Subject`]. `${` always begins a variable. A pattern has at most
 /// [`PATTERN_BYTES_MAX`] bytes.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub struct Pattern(Vec<Part>);
+pub struct Pattern(Vec<PatternPart>);
 
 #[derive(Clone, PartialEq, Eq, Hash)]
-enum Part {
+enum PatternPart {
     Text(String),
-    Variable(Variable),
+    Variable(PolicyVariable),
 }
 
 /// A placeholder for a per-client value.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub(super) enum Variable {
+pub(super) enum PolicyVariable {
     Device,
     ClientId,
     Username,
@@ -44,8 +44,8 @@ impl Pattern {
         let mut filter = String::new();
         for part in &self.0 {
             match part {
-                Part::Text(text) => filter.push_str(text),
-                Part::Variable(variable) => {
+                PatternPart::Text(text) => filter.push_str(text),
+                PatternPart::Variable(variable) => {
                     let value = subject.level(variable)?;
                     if filter.is_empty() && value.starts_with('$') {
                         return None;
@@ -59,10 +59,10 @@ impl Pattern {
 
     /// Whether the pattern uses a variable other than `${device}`, `${client_id}` and `${tenant}`.
     pub(super) fn needs_details(&self) -> bool {
-        let is_name = |variable: &Variable| {
-            matches!(variable, Variable::Device | Variable::ClientId | Variable::Tenant)
+        let is_name = |variable: &PolicyVariable| {
+            matches!(variable, PolicyVariable::Device | PolicyVariable::ClientId | PolicyVariable::Tenant)
         };
-        self.0.iter().any(|part| matches!(part, Part::Variable(variable) if !is_name(variable)))
+        self.0.iter().any(|part| matches!(part, PatternPart::Variable(variable) if !is_name(variable)))
     }
 }
 
@@ -80,7 +80,7 @@ impl FromStr for Pattern {
         while let Some((before, after)) = rest.split_once("${") {
             let (name, after) = after.split_once('}').ok_or_else(|| error("`${` has no closing `}`"))?;
             parts.extend(literal(before));
-            parts.push(Part::Variable(name.parse()?));
+            parts.push(PatternPart::Variable(name.parse()?));
             plain.extend([before, "v"]);
             rest = after;
         }
@@ -91,8 +91,8 @@ impl FromStr for Pattern {
     }
 }
 
-fn literal(text: &str) -> Option<Part> {
-    (!text.is_empty()).then(|| Part::Text(text.to_owned()))
+fn literal(text: &str) -> Option<PatternPart> {
+    (!text.is_empty()).then(|| PatternPart::Text(text.to_owned()))
 }
 
 /// No-break and zero-width characters. Pasted into a filter, they keep it from matching the intended topics.
@@ -125,20 +125,20 @@ fn check(filter: &str) -> Result<(), &'static str> {
     Err("`+` and `#` must each fill a whole level, and `#` must be last, as in a/+/b/#")
 }
 
-impl FromStr for Variable {
+impl FromStr for PolicyVariable {
     type Err = NameError;
 
     /// Parses the text between `${` and `}`.
-    fn from_str(name: &str) -> Result<Variable, NameError> {
+    fn from_str(name: &str) -> Result<PolicyVariable, NameError> {
         Ok(match name {
-            "device" => Variable::Device,
-            "client_id" => Variable::ClientId,
-            "username" => Variable::Username,
-            "tenant" => Variable::Tenant,
-            "cert.cn" => Variable::CertificateName,
-            "cert.san.uri" => Variable::CertificateUri,
+            "device" => PolicyVariable::Device,
+            "client_id" => PolicyVariable::ClientId,
+            "username" => PolicyVariable::Username,
+            "tenant" => PolicyVariable::Tenant,
+            "cert.cn" => PolicyVariable::CertificateName,
+            "cert.san.uri" => PolicyVariable::CertificateUri,
             _ => match name.strip_prefix("label.") {
-                Some(key) => Variable::Label(key.parse()?),
+                Some(key) => PolicyVariable::Label(key.parse()?),
                 None => {
                     let rule = "one of ${device}, ${client_id}, ${username}, ${tenant}, ${label.NAME}, ${cert.cn} and \
                                 ${cert.san.uri}";
@@ -150,16 +150,16 @@ impl FromStr for Variable {
 }
 
 /// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for Variable {
+impl fmt::Display for PolicyVariable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Variable::Device => f.write_str("${device}"),
-            Variable::ClientId => f.write_str("${client_id}"),
-            Variable::Username => f.write_str("${username}"),
-            Variable::Tenant => f.write_str("${tenant}"),
-            Variable::Label(key) => write!(f, "${{label.{key}}}"),
-            Variable::CertificateName => f.write_str("${cert.cn}"),
-            Variable::CertificateUri => f.write_str("${cert.san.uri}"),
+            PolicyVariable::Device => f.write_str("${device}"),
+            PolicyVariable::ClientId => f.write_str("${client_id}"),
+            PolicyVariable::Username => f.write_str("${username}"),
+            PolicyVariable::Tenant => f.write_str("${tenant}"),
+            PolicyVariable::Label(key) => write!(f, "${{label.{key}}}"),
+            PolicyVariable::CertificateName => f.write_str("${cert.cn}"),
+            PolicyVariable::CertificateUri => f.write_str("${cert.san.uri}"),
         }
     }
 }
@@ -168,8 +168,8 @@ impl fmt::Display for Variable {
 impl fmt::Display for Pattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|part| match part {
-            Part::Text(text) => f.write_str(text),
-            Part::Variable(variable) => write!(f, "{variable}"),
+            PatternPart::Text(text) => f.write_str(text),
+            PatternPart::Variable(variable) => write!(f, "{variable}"),
         })
     }
 }

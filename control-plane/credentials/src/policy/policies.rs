@@ -11,14 +11,14 @@ use crate::names::{DeviceName, Labels, PolicyName};
 /// A tenant's policies, attachments and topic maps, which determine the topics that a client can use. Clones
 /// share structure.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Policies {
+pub struct TenantPolicies {
     policies: OrdMap<PolicyName, Arc<Policy>>,
     attached: OrdMap<Attachment, BTreeSet<PolicyName>>,
     /// Keyed by the client-side topic prefix.
     maps: OrdMap<String, Arc<TopicMap>>,
 }
 
-impl Policies {
+impl TenantPolicies {
     /// Adds a policy, replacing any with the same name.
     pub fn set(&mut self, policy: Policy) {
         self.policies.insert(policy.name.clone(), Arc::new(policy));

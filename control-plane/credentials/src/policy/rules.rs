@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::filter::{Filter, Matched};
+use super::filter::{FilterMatchProgress, SplitTopicFilter};
 use super::{Action, Effect, QoS, Statement, Subject};
 
 /// A client's statements with its variables substituted. Compiled once per client; decisions do not allocate.
@@ -13,15 +13,15 @@ use super::{Action, Effect, QoS, Statement, Subject};
 /// are then unknown: an allow matches nothing, and a deny matches every request for its actions, regardless
 /// of its conditions.
 #[derive(Debug, Clone)]
-pub struct Rules {
-    rules: Box<[Rule]>,
+pub struct CompiledPolicyRules {
+    rules: Box<[CompiledPolicyRule]>,
     /// The levels of all the rules' topic filters, stored contiguously so that they occupy few cache lines.
     levels: Box<[u8]>,
 }
 
 /// One compiled statement.
 #[derive(Debug, Clone)]
-struct Rule {
+struct CompiledPolicyRule {
     effect: Effect,
     /// The [kinds](kind) of request that the rule applies to.
     kinds: u32,
@@ -36,7 +36,7 @@ struct Rule {
 
 /// An authorization decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Decision {
+pub struct AuthorizationDecision {
     /// Whether the request is allowed.
     pub allowed: bool,
     /// The index of the deciding statement; `None` if no statement matched.
@@ -48,31 +48,34 @@ fn kind(action: Action, qos: QoS, retain: bool) -> u32 {
     1 << (6 * action as u32 + 2 * qos as u32 + u32::from(retain))
 }
 
-impl Rules {
+impl CompiledPolicyRules {
     /// Compiles the statements of a client's policies, in evaluation order; see
     /// [`TenantPolicies::of`](super::TenantPolicies::of).
-    pub fn compile<'a>(statements: impl IntoIterator<Item = &'a Statement>, subject: &Subject<'_>) -> Rules {
-        let (mut rules, mut levels) = (Vec::<Rule>::new(), Vec::new());
+    pub fn compile<'a>(
+        statements: impl IntoIterator<Item = &'a Statement>,
+        subject: &Subject<'_>,
+    ) -> CompiledPolicyRules {
+        let (mut rules, mut levels) = (Vec::<CompiledPolicyRule>::new(), Vec::new());
         for statement in statements {
             let before = rules.last().map_or(0..0, |rule| rule.levels.clone());
-            rules.push(Rule::of(statement, subject, before, &mut levels));
+            rules.push(CompiledPolicyRule::of(statement, subject, before, &mut levels));
         }
-        Rules { rules: rules.into(), levels: levels.into() }
+        CompiledPolicyRules { rules: rules.into(), levels: levels.into() }
     }
 
     /// Whether the client may connect.
-    pub fn connect(&self) -> Decision {
+    pub fn connect(&self) -> AuthorizationDecision {
         let kind = kind(Action::Connect, QoS::AtMostOnce, false);
         self.first(|rule| rule.kinds & kind != 0)
     }
 
     /// Whether the client may publish such a message. The topic name is given as text or as its bytes.
-    pub fn publish(&self, topic: impl AsRef<[u8]>, qos: QoS, retain: bool) -> Decision {
+    pub fn publish(&self, topic: impl AsRef<[u8]>, qos: QoS, retain: bool) -> AuthorizationDecision {
         let (topic, kind) = (topic.as_ref(), kind(Action::Publish, qos, retain));
         // Many filters share a prefix, such as the device name, so each comparison resumes where the previous
         // one failed. `matched` is how far the previous comparison got, and `shared` is the length of the
         // prefix that the two filters share.
-        let (mut matched, mut shared) = (Matched::default(), 0);
+        let (mut matched, mut shared) = (FilterMatchProgress::default(), 0);
         self.first(|rule| {
             shared = rule.shared.min(shared);
             // If the shared prefix extends past the previous mismatch, this filter fails at the same byte.
@@ -89,7 +92,7 @@ impl Rules {
                 return false;
             }
             let filter = self.filter(rule);
-            let known = if shared == matched.levels { matched } else { Matched::default() };
+            let known = if shared == matched.levels { matched } else { FilterMatchProgress::default() };
             matched = filter.compare(topic, known);
             shared = usize::MAX;
             filter.is_match(topic, matched)
@@ -99,8 +102,9 @@ impl Rules {
     /// Whether the client may subscribe to a valid topic filter, given as text or bytes. An allow must match
     /// all of the filter's topics, a deny only one. For a shared subscription, the filter after the share
     /// name is evaluated.
-    pub fn subscribe(&self, filter: impl AsRef<[u8]>, qos: QoS) -> Decision {
-        let (wanted, kind) = (Filter::of_subscription(filter.as_ref()), kind(Action::Subscribe, qos, false));
+    pub fn subscribe(&self, filter: impl AsRef<[u8]>, qos: QoS) -> AuthorizationDecision {
+        let (wanted, kind) =
+            (SplitTopicFilter::of_subscription(filter.as_ref()), kind(Action::Subscribe, qos, false));
         self.first(|rule| {
             rule.kinds & kind != 0
                 && match rule.effect {
@@ -111,34 +115,47 @@ impl Rules {
     }
 
     /// The decision of the first matching rule.
-    fn first(&self, is_match: impl FnMut(&Rule) -> bool) -> Decision {
+    fn first(&self, is_match: impl FnMut(&CompiledPolicyRule) -> bool) -> AuthorizationDecision {
         let by = self.rules.iter().position(is_match);
-        Decision { allowed: by.is_some_and(|by| self.rules[by].effect == Effect::Allow), by }
+        AuthorizationDecision { allowed: by.is_some_and(|by| self.rules[by].effect == Effect::Allow), by }
     }
 
-    fn filter(&self, rule: &Rule) -> Filter<'_> {
-        Filter { levels: &self.levels[rule.levels.clone()], is_open: rule.is_open }
+    fn filter(&self, rule: &CompiledPolicyRule) -> SplitTopicFilter<'_> {
+        SplitTopicFilter { levels: &self.levels[rule.levels.clone()], is_open: rule.is_open }
     }
 }
 
-impl Rule {
+impl CompiledPolicyRule {
     /// Compiles a statement and appends its levels to `levels`. `before` is the range of the previous rule's
     /// levels.
-    fn of(statement: &Statement, subject: &Subject<'_>, before: Range<usize>, levels: &mut Vec<u8>) -> Rule {
+    fn of(
+        statement: &Statement,
+        subject: &Subject<'_>,
+        before: Range<usize>,
+        levels: &mut Vec<u8>,
+    ) -> CompiledPolicyRule {
         let effect = statement.effect;
         let resolved = statement.filter.as_ref().map(|pattern| pattern.resolve(subject));
         let kinds = match (&resolved, effect) {
             (Some(None), Effect::Allow) => 0,
             (Some(None), Effect::Deny) => kinds(|action, _, _| statement.actions.contains(&action)),
-            _ => kinds(|action, qos, retain| is_about(statement, action, qos, retain)),
+            _ => kinds(|action, qos, retain| applies_to(statement, action, qos, retain)),
         };
         let text = resolved.flatten();
-        let filter = text.as_ref().map_or(Filter::EVERYTHING, |text| Filter::of(text.as_bytes()));
+        let filter =
+            text.as_ref().map_or(SplitTopicFilter::EVERYTHING, |text| SplitTopicFilter::of(text.as_bytes()));
         let shared = levels[before].iter().zip(filter.levels).take_while(|(a, b)| a == b).count();
         let next = filter.levels.get(shared).copied().filter(|next| *next != b'+');
         let start = levels.len();
         levels.extend(filter.levels);
-        Rule { effect, kinds, levels: start..levels.len(), is_open: filter.is_open, shared, next }
+        CompiledPolicyRule {
+            effect,
+            kinds,
+            levels: start..levels.len(),
+            is_open: filter.is_open,
+            shared,
+            next,
+        }
     }
 }
 
@@ -156,7 +173,7 @@ fn kinds(is_meant: impl Fn(Action, QoS, bool) -> bool) -> u32 {
 }
 
 /// Whether a statement applies to a request, ignoring the topic.
-fn is_about(statement: &Statement, action: Action, qos: QoS, retain: bool) -> bool {
+fn applies_to(statement: &Statement, action: Action, qos: QoS, retain: bool) -> bool {
     let has_qos = match (statement.effect, statement.qos) {
         (_, None) => true,
         (Effect::Allow, Some(highest)) => qos <= highest,

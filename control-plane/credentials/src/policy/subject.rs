@@ -1,6 +1,6 @@
 //! The client attributes that policy variables refer to.
 
-use super::pattern::Variable;
+use super::pattern::PolicyVariable;
 use crate::names::Labels;
 
 /// The values that one client has for the variables of a [`Pattern`](super::Pattern).
@@ -60,17 +60,17 @@ impl Default for Subject<'_> {
 impl Subject<'_> {
     /// The value of a variable, if it is valid within one topic level. Any other value could make the filter
     /// match unintended topics.
-    pub(super) fn level(&self, variable: &Variable) -> Option<&str> {
+    pub(super) fn level(&self, variable: &PolicyVariable) -> Option<&str> {
         let value = match variable {
-            Variable::Device => self.device,
-            Variable::ClientId => self.client_id,
-            Variable::Username => self.username,
-            Variable::Tenant => self.tenant,
-            Variable::Label(key) => {
+            PolicyVariable::Device => self.device,
+            PolicyVariable::ClientId => self.client_id,
+            PolicyVariable::Username => self.username,
+            PolicyVariable::Tenant => self.tenant,
+            PolicyVariable::Label(key) => {
                 self.labels.get(key).map_or(Value::Unset, |value| Value::Known(value.as_str()))
             }
-            Variable::CertificateName => self.certificate_name,
-            Variable::CertificateUri => self.certificate_uri,
+            PolicyVariable::CertificateName => self.certificate_name,
+            PolicyVariable::CertificateUri => self.certificate_uri,
         };
         match value {
             Value::Known(text) if !text.is_empty() && !text.contains(['/', '+', '#', '\0']) => Some(text),

@@ -25,9 +25,9 @@ pub(super) fn parse(text: &str) -> Result<Vec<(usize, Statement)>, PolicyError> 
     // Some editors begin a file with a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut statements = Vec::new();
-    let mut line = Line { number: 1, rest: "" };
+    let mut line = PolicyLineParser { number: 1, rest: "" };
     for (number, rest) in (1..).zip(text.lines()) {
-        line = Line { number, rest };
+        line = PolicyLineParser { number, rest };
         let Some(effect) = line.word() else { continue };
         if statements.len() == STATEMENTS_PER_POLICY_MAX {
             return Err(line.error(effect, "a policy has at most 100 statements; split it into several"));
@@ -41,7 +41,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<(usize, Statement)>, PolicyError> 
 }
 
 /// Parses the statement that begins with the word `effect`.
-fn statement(effect: &str, line: &mut Line<'_>) -> Result<Statement, PolicyError> {
+fn statement(effect: &str, line: &mut PolicyLineParser<'_>) -> Result<Statement, PolicyError> {
     let effect =
         keyword(effect, &Effect::ALL).ok_or_else(|| line.error(effect, "begin with allow or deny"))?;
     let actions = actions(line)?;
@@ -67,7 +67,7 @@ fn statement(effect: &str, line: &mut Line<'_>) -> Result<Statement, PolicyError
 }
 
 /// Parses a comma-separated list of actions. White space may follow a comma.
-fn actions(line: &mut Line<'_>) -> Result<BTreeSet<Action>, PolicyError> {
+fn actions(line: &mut PolicyLineParser<'_>) -> Result<BTreeSet<Action>, PolicyError> {
     let remedy = "give connect, publish or subscribe, or a comma-separated list of them";
     let mut actions = BTreeSet::new();
     loop {
@@ -82,7 +82,7 @@ fn actions(line: &mut Line<'_>) -> Result<BTreeSet<Action>, PolicyError> {
     }
 }
 
-fn filter(line: &mut Line<'_>) -> Result<Pattern, PolicyError> {
+fn filter(line: &mut PolicyLineParser<'_>) -> Result<Pattern, PolicyError> {
     let text = match line.rest.trim_start().strip_prefix('"') {
         Some(rest) => quoted(rest, line)?,
         None => line
@@ -96,7 +96,7 @@ fn filter(line: &mut Line<'_>) -> Result<Pattern, PolicyError> {
 }
 
 /// Reads up to the closing `"`. Inside the quotes, `""` is an escaped `"`.
-fn quoted<'a>(mut rest: &'a str, line: &mut Line<'a>) -> Result<String, PolicyError> {
+fn quoted<'a>(mut rest: &'a str, line: &mut PolicyLineParser<'a>) -> Result<String, PolicyError> {
     let mut text = String::new();
     loop {
         let Some((part, after)) = rest.split_once('"') else {
@@ -118,7 +118,10 @@ fn quoted<'a>(mut rest: &'a str, line: &mut Line<'a>) -> Result<String, PolicyEr
 }
 
 /// Parses the conditions after a topic filter: each at most once, in any order.
-fn conditions(line: &mut Line<'_>, is_publish: bool) -> Result<(Option<QoS>, Option<bool>), PolicyError> {
+fn conditions(
+    line: &mut PolicyLineParser<'_>,
+    is_publish: bool,
+) -> Result<(Option<QoS>, Option<bool>), PolicyError> {
     let (mut qos, mut retain) = (None, None);
     while let Some(word) = line.word() {
         if qos.is_none() && word.eq_ignore_ascii_case("qos") {
@@ -144,12 +147,12 @@ fn yes_or_no(word: &str) -> Option<bool> {
 }
 
 /// The unparsed rest of a line.
-struct Line<'a> {
+struct PolicyLineParser<'a> {
     number: usize,
     rest: &'a str,
 }
 
-impl<'a> Line<'a> {
+impl<'a> PolicyLineParser<'a> {
     /// The next word; `None` at the end of the line or the start of a comment.
     fn word(&mut self) -> Option<&'a str> {
         if self.rest.trim_start().starts_with('#') {

@@ -3,37 +3,39 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::authority_path::{Chain, PathCertificate};
+use crate::authority_path::{CertificateChain, PathCertificate};
+use crate::device_credential::DeviceCredential;
 use crate::event::{AuthorityView, Change};
-use crate::held::Held;
 use crate::ids::{Fingerprint, Millis};
 use crate::keys;
 use crate::names::TenantName;
-use crate::principal::{Credential, Principal, Secret, SecretKind};
+use crate::principal::{Principal, SecretCredential, SecretKind, TransportCredential};
 use crate::records::{Authority, Certificate, Registration};
 use crate::state::State;
 use crate::view::View;
 use revoq_rows::{ReadError, Reader};
 
-use super::{certificate_der, denied, held_by_fingerprint, horizon, registration, rows, settings, tenant};
+use super::{
+    certificate_der, credential_by_fingerprint, denied, horizon, registration, rows, settings, tenant,
+};
 
 /// The part of a broker node's view that some credentials need, loaded from the rows on demand. Verdicts then
 /// come from the same function as in a handshake.
-pub struct Admissions<'a> {
+pub struct AdmissionEvaluator<'a> {
     reader: &'a dyn Reader,
     view: View,
     tenants: BTreeSet<TenantName>,
 }
 
-impl<'a> Admissions<'a> {
+impl<'a> AdmissionEvaluator<'a> {
     /// Creates an evaluator with the settings loaded, but no tenant yet.
-    pub fn new(reader: &'a dyn Reader) -> Result<Admissions<'a>, ReadError> {
+    pub fn new(reader: &'a dyn Reader) -> Result<AdmissionEvaluator<'a>, ReadError> {
         let mut view = View::new();
         view.change(&Change::Horizon(horizon(reader)?));
         for (key, value) in settings(reader)?.iter() {
             view.change(&Change::Setting { key: key.to_owned(), value });
         }
-        Ok(Admissions { reader, view, tenants: BTreeSet::new() })
+        Ok(AdmissionEvaluator { reader, view, tenants: BTreeSet::new() })
     }
 
     /// The view. It is complete for the principals returned so far.
@@ -42,14 +44,16 @@ impl<'a> Admissions<'a> {
     }
 
     /// The principal of a client that authenticates with this credential alone.
-    pub fn principal(&mut self, credential: &Held) -> Result<Principal, ReadError> {
+    pub fn principal(&mut self, credential: &DeviceCredential) -> Result<Principal, ReadError> {
         let (tenant, fingerprint) = (credential.tenant(), credential.fingerprint());
         self.load(tenant, &fingerprint)?;
-        let secret = |kind, not_after| (Credential::Anonymous, Some(Secret { kind, fingerprint, not_after }));
+        let secret = |kind, not_after| {
+            (TransportCredential::Anonymous, Some(SecretCredential { kind, fingerprint, not_after }))
+        };
         let (proof, secret) = match credential {
-            Held::Certificate(certificate) => (self.credential(certificate)?, None),
-            Held::Password(_) => secret(SecretKind::Password, None),
-            Held::Token(token) => secret(SecretKind::Token, token.not_after),
+            DeviceCredential::Certificate(certificate) => (self.credential(certificate)?, None),
+            DeviceCredential::Password(_) => secret(SecretKind::Password, None),
+            DeviceCredential::Token(token) => secret(SecretKind::Token, token.not_after),
         };
         Ok(Principal {
             tenant: tenant.clone(),
@@ -65,12 +69,12 @@ impl<'a> Admissions<'a> {
         tenant: &TenantName,
         fingerprint: &Fingerprint,
     ) -> Result<Principal, ReadError> {
-        match held_by_fingerprint(self.reader, fingerprint)? {
+        match credential_by_fingerprint(self.reader, fingerprint)? {
             Some(credential) if credential.tenant() == tenant => self.principal(&credential),
             _ => {
                 self.load(tenant, fingerprint)?;
                 let (fingerprint, not_before, not_after) = (*fingerprint, Millis(0), Millis(u64::MAX));
-                let credential = Credential::Certificate {
+                let credential = TransportCredential::Certificate {
                     fingerprint,
                     twin: None,
                     authority: None,
@@ -83,7 +87,7 @@ impl<'a> Admissions<'a> {
         }
     }
 
-    fn credential(&self, certificate: &Certificate) -> Result<Credential, ReadError> {
+    fn credential(&self, certificate: &Certificate) -> Result<TransportCredential, ReadError> {
         let Certificate { id, tenant, authority, fingerprint, not_before, not_after, .. } = certificate;
         let issuer = authority.as_ref().and_then(|name| self.view.hierarchy(tenant)?.authority(name));
         let chain = match issuer {
@@ -94,7 +98,7 @@ impl<'a> Admissions<'a> {
             }
         };
         let (fingerprint, not_before, not_after) = (*fingerprint, *not_before, *not_after);
-        Ok(Credential::Certificate {
+        Ok(TransportCredential::Certificate {
             fingerprint,
             twin: None,
             authority: authority.clone(),
@@ -143,13 +147,13 @@ pub(crate) fn revoked_and_deleted(
 }
 
 /// The chain of a registered DER certificate.
-pub(crate) fn chain(der: &[u8], registration: Registration) -> Chain {
+pub(crate) fn chain(der: &[u8], registration: Registration) -> CertificateChain {
     let Registration { companions, authorities, registered_at, .. } = registration;
     let intermediates = companions.iter().filter_map(|companion| PathCertificate::new(&companion.der));
-    Chain {
+    CertificateChain {
         intermediates: intermediates.map(Arc::new).collect(),
         authorities,
         registered: registered_at.unwrap_or_default(),
-        ..Chain::of_leaf(der)
+        ..CertificateChain::of_leaf(der)
     }
 }

@@ -1,7 +1,7 @@
 //! Certificate queries.
 
+use crate::device_credential::DeviceCredential;
 use crate::features::Feature;
-use crate::held::Held;
 use crate::ids::{CertificateId, Fingerprint, Serial};
 use crate::keys;
 use crate::limits::{CERTIFICATES_PER_DEVICE_MAX, PAGE_SIZE_MAX};
@@ -28,7 +28,7 @@ pub struct CertificateFilter {
 
 /// The states that determine the verdict on a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Standing {
+pub struct CertificateStatuses {
     /// The certificate's own status.
     pub certificate: Status,
     /// The device's status; `None` if the device is deleted.
@@ -39,16 +39,16 @@ pub struct Standing {
     pub tenant: Option<Status>,
 }
 
-impl Standing {
+impl CertificateStatuses {
     /// The most severe of the certificate, device and tenant states.
     pub fn worst(&self) -> State {
         let state = |status: Option<Status>| status.map_or(State::Deleted, |status| status.state);
-        effective(effective(self.certificate.state, state(self.device)), state(self.tenant))
+        effective_state(effective_state(self.certificate.state, state(self.device)), state(self.tenant))
     }
 }
 
 /// The effective state of a credential: the more severe of its own state and an inherited denial.
-pub fn effective(own: State, above: State) -> State {
+pub fn effective_state(own: State, above: State) -> State {
     if above.is_denied() { own.max(above) } else { own }
 }
 
@@ -99,7 +99,7 @@ pub fn list_certificates(
         _ => keys::of_tenant(tenant),
     };
     page::list(reader, prefix, size, token, |key, _| {
-        let certificate = row_by_id(reader, &id_behind(key)?)?;
+        let certificate = row_by_id(reader, &id_from_index_key(key)?)?;
         let wanted = match &filter.authority {
             Some(name) if certificate.authority.as_ref() != Some(name) => {
                 registration(reader, &certificate.id)?.is_some_and(|linked| linked.authorities.contains(name))
@@ -113,7 +113,7 @@ pub fn list_certificates(
 
 /// Which issuer a certificate search matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum IssuedBy {
+pub enum IssuerSearchKind {
     /// The issuer of the certificate itself.
     Itself,
     /// The issuer of an intermediate that was registered with the certificate.
@@ -125,15 +125,15 @@ pub enum IssuedBy {
 pub fn certificates_of_issuer(
     reader: &dyn Reader,
     issuer: &[u8],
-    by: IssuedBy,
+    by: IssuerSearchKind,
     size: usize,
     token: Option<&PageToken>,
 ) -> Result<Page<Certificate>, ReadError> {
     let prefix = match by {
-        IssuedBy::Itself => keys::issuer(issuer),
-        IssuedBy::Companion => keys::companion_issuer(issuer),
+        IssuerSearchKind::Itself => keys::issuer(issuer),
+        IssuerSearchKind::Companion => keys::companion_issuer(issuer),
     };
-    page::list(reader, prefix, size, token, |key, _| row_by_id(reader, &id_behind(key)?).map(Some))
+    page::list(reader, prefix, size, token, |key, _| row_by_id(reader, &id_from_index_key(key)?).map(Some))
 }
 
 /// Whether a first-use rule registered the certificate as suspended, and its state has not changed since.
@@ -147,8 +147,8 @@ pub fn awaits_approval(reader: &dyn Reader, certificate: &Certificate) -> Result
 
 /// Whether a replay must not reactivate a credential: an incomplete certificate may have been suspended as a
 /// [precaution](crate::plan::precautions), in place of a revocation.
-pub(crate) fn stays_suspended(reader: &dyn Reader, credential: &Held) -> Result<bool, ReadError> {
-    let Held::Certificate(certificate) = credential else { return Ok(false) };
+pub(crate) fn stays_suspended(reader: &dyn Reader, credential: &DeviceCredential) -> Result<bool, ReadError> {
+    let DeviceCredential::Certificate(certificate) = credential else { return Ok(false) };
     let incomplete = keys::with_id(keys::incomplete(&certificate.tenant), &certificate.id);
     Ok(certificate.status.state == State::Suspended
         && reader.get(&incomplete)?.is_some()
@@ -156,12 +156,15 @@ pub(crate) fn stays_suspended(reader: &dyn Reader, credential: &Held) -> Result<
 }
 
 /// Reads the states that determine the verdict on a certificate.
-pub fn standing(reader: &dyn Reader, certificate: &Certificate) -> Result<Standing, ReadError> {
+pub fn certificate_statuses(
+    reader: &dyn Reader,
+    certificate: &Certificate,
+) -> Result<CertificateStatuses, ReadError> {
     let Certificate { tenant, device, authority, status, .. } = certificate;
     let device: Option<Device> = row(reader, &keys::device(tenant, device))?;
     let authority = authority.as_ref().map(|name| row(reader, &keys::authority(tenant, name))).transpose()?;
     let tenant: Option<Tenant> = row(reader, &keys::tenant(tenant))?;
-    Ok(Standing {
+    Ok(CertificateStatuses {
         certificate: *status,
         device: device.map(|device| device.status),
         authority: authority.flatten(),
@@ -186,7 +189,7 @@ pub(crate) fn indexed(
     token: Option<&PageToken>,
 ) -> Result<Page<Certificate>, ReadError> {
     page::list(reader, prefix, PAGE_SIZE_MAX, token, |key, _| {
-        let certificate: Option<Certificate> = row(reader, &keys::certificate(&id_behind(key)?))?;
+        let certificate: Option<Certificate> = row(reader, &keys::certificate(&id_from_index_key(key)?))?;
         Ok(certificate.filter(|certificate| certificate.status.state != State::Deleted))
     })
 }
@@ -246,11 +249,11 @@ pub(crate) fn rows_of_index(
     limit: usize,
 ) -> Result<Vec<Certificate>, ReadError> {
     let entries = reader.scan(&from, &to, limit)?;
-    entries.iter().map(|(key, _)| row_by_id(reader, &id_behind(key)?)).collect()
+    entries.iter().map(|(key, _)| row_by_id(reader, &id_from_index_key(key)?)).collect()
 }
 
 /// The certificate id at the end of an index key.
-pub(crate) fn id_behind(key: &[u8]) -> Result<CertificateId, ReadError> {
+pub(crate) fn id_from_index_key(key: &[u8]) -> Result<CertificateId, ReadError> {
     let id = key.last_chunk().ok_or_else(|| ReadError(format!("key {} has no id", key.escape_ascii())))?;
     Ok(CertificateId(*id))
 }

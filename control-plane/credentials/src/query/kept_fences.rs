@@ -2,19 +2,19 @@
 
 use crate::features::Feature;
 use crate::ids::Revision;
-use crate::kept_fence::{KeptFence, KeptFences};
+use crate::kept_fence::{KeptFence, StoredFenceRange};
 use crate::keys;
 use revoq_rows::{ReadError, Reader};
 
 use super::{row, rows};
 
 /// The range of stored fence results. It starts at the revision at which the cluster began to support them.
-pub fn kept_fences(reader: &dyn Reader) -> Result<KeptFences, ReadError> {
+pub fn kept_fences(reader: &dyn Reader) -> Result<StoredFenceRange, ReadError> {
     if let Some(kept) = row(reader, &keys::kept_fences())? {
         return Ok(kept);
     }
     let since: Option<Revision> = row(reader, &keys::feature(Feature::Access.name()))?;
-    Ok(KeptFences { until: since.unwrap_or_default(), nodes: 0 })
+    Ok(StoredFenceRange { until: since.unwrap_or_default(), nodes: 0 })
 }
 
 /// The stored result of a fence.

@@ -19,34 +19,35 @@ mod upkeep;
 
 use minicbor::{Decode, Encode};
 
+use crate::device_credential::DeviceCredential;
 use crate::event::{AuthorityView, Denial};
 use crate::features::Feature;
 use crate::first_use::ExternalAuthorities;
-use crate::held::Held;
+use crate::idempotency::{IdempotentRequest, StoredOutcome};
 use crate::ids::{CertificateId, Fingerprint, Millis, NodeId};
 use crate::keys;
 use crate::limits::{
     ADMINISTRATORS_MAX, AUTHORITIES_PER_TENANT_MAX, DRAINED_MAX, JOIN_TOKENS_MAX, PAGE_SIZE_MAX,
 };
 use crate::names::{AdministratorName, AuthorityName, DeviceName, LabelKey, LabelValue, TenantName};
-use crate::once::{Answered, Once};
 use crate::outcome::{Error, Outcome, Refusal};
 use crate::records::{
     Administrator, AuditEntry, Authority, Cluster, Device, Drained, JoinToken, Node, Registration,
     SealedTicketKeys, Seat, Tenant,
 };
-use crate::restored::Restored;
+use crate::restored::RestoreState;
 use crate::settings::{self, Settings};
 use crate::state::{State, Status};
-pub use admissions::Admissions;
+pub use admissions::AdmissionEvaluator;
 pub(crate) use admissions::{chain, revoked_and_deleted};
 pub use certificates::{
-    CertificateFilter, IssuedBy, Standing, awaits_approval, certificate_by_fingerprint, certificate_by_id,
-    certificates_by_serial, certificates_of_device, certificates_of_issuer, effective, list_certificates,
-    standing,
+    CertificateFilter, CertificateStatuses, IssuerSearchKind, awaits_approval, certificate_by_fingerprint,
+    certificate_by_id, certificate_statuses, certificates_by_serial, certificates_of_device,
+    certificates_of_issuer, effective_state, list_certificates,
 };
 pub(crate) use certificates::{
-    certificate_der, id_behind, indexed, row_by_fingerprint, row_by_id, rows_of_index, stays_suspended,
+    certificate_der, id_from_index_key, indexed, row_by_fingerprint, row_by_id, rows_of_index,
+    stays_suspended,
 };
 pub(crate) use kept_fences::oldest_kept_fences;
 pub use kept_fences::{kept_fence, kept_fences};
@@ -60,17 +61,17 @@ pub use policies::{
 pub use quotas::{quota_settings, tenant_quota_settings};
 use revoq_rows::{ReadError, Reader, decode_row};
 pub(crate) use select::expect_found;
-pub use select::{Selection, select};
+pub use select::{SelectorMatches, select};
 pub use sign_ins::{sign_in, sign_ins};
 pub use snapshot::{SnapshotCursor, snapshot};
 pub use tokens::{TokenFilter, list_tokens, token, token_by_id, tokens_of_device};
-pub(crate) use upkeep::{Repair, horizon, repair};
+pub(crate) use upkeep::{RepairProgress, horizon, repair};
 pub use upkeep::{is_linked, is_migrated, needs_repair, next_to_link};
 
 /// The cluster's row counts, excluding deleted objects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[expect(missing_docs, reason = "the field names are self-explanatory")]
-pub struct Counts {
+pub struct ClusterRowCounts {
     #[n(0)]
     pub tenants: u64,
     #[n(1)]
@@ -99,7 +100,7 @@ pub struct Counts {
 /// A tenant's row counts, excluding deleted objects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[expect(missing_docs, reason = "the field names are self-explanatory")]
-pub struct TenantCounts {
+pub struct TenantRowCounts {
     #[n(0)]
     pub authorities: u64,
     #[n(1)]
@@ -123,36 +124,40 @@ pub struct AuditHead {
 }
 
 /// The credential of any kind with this fingerprint.
-pub(crate) fn held_by_fingerprint(
+pub(crate) fn credential_by_fingerprint(
     reader: &dyn Reader,
     fingerprint: &Fingerprint,
-) -> Result<Option<Held>, ReadError> {
+) -> Result<Option<DeviceCredential>, ReadError> {
     if let Some(certificate) = row_by_fingerprint(reader, fingerprint)? {
-        return Ok(Some(Held::Certificate(Box::new(certificate))));
+        return Ok(Some(DeviceCredential::Certificate(Box::new(certificate))));
     }
     if let Some(password) = password_by_fingerprint(reader, fingerprint)? {
-        return Ok(Some(Held::Password(Box::new(password))));
+        return Ok(Some(DeviceCredential::Password(Box::new(password))));
     }
-    Ok(token(reader, fingerprint)?.map(|token| Held::Token(Box::new(token))))
+    Ok(token(reader, fingerprint)?.map(|token| DeviceCredential::Token(Box::new(token))))
 }
 
 /// The stored outcome of a completed request. Refuses a key that a different request has used.
-pub fn answered(reader: &dyn Reader, once: &Once, time: Millis) -> Result<Option<Outcome>, Error> {
-    let answered: Option<Answered> = row(reader, &keys::request(&once.key))?;
-    let Some(answered) = answered.filter(|answered| time < answered.until) else { return Ok(None) };
-    if answered.request != once.request {
+pub fn stored_outcome(
+    reader: &dyn Reader,
+    once: &IdempotentRequest,
+    time: Millis,
+) -> Result<Option<Outcome>, Error> {
+    let stored: Option<StoredOutcome> = row(reader, &keys::request(&once.key))?;
+    let Some(stored) = stored.filter(|stored| time < stored.until) else { return Ok(None) };
+    if stored.request != once.request {
         // This text is frozen because `apply` writes it to the audit log.
         let remedy = "give each request a key of its own";
         return Err(
             Refusal::precondition("the idempotency key", "was that of another request", remedy).into()
         );
     }
-    Ok(Some(answered.outcome))
+    Ok(Some(stored.outcome))
 }
 
 /// The number of stored request outcomes.
-pub(crate) fn requests_kept(reader: &dyn Reader) -> Result<u64, ReadError> {
-    Ok(row(reader, &keys::requests_kept())?.unwrap_or_default())
+pub(crate) fn stored_outcome_count(reader: &dyn Reader) -> Result<u64, ReadError> {
+    Ok(row(reader, &keys::stored_outcome_count())?.unwrap_or_default())
 }
 
 pub(crate) fn row<T: for<'b> Decode<'b, ()>>(
@@ -178,12 +183,12 @@ pub fn cluster(reader: &dyn Reader) -> Result<Option<Cluster>, ReadError> {
 }
 
 /// The cluster's row counts.
-pub fn counts(reader: &dyn Reader) -> Result<Counts, ReadError> {
+pub fn counts(reader: &dyn Reader) -> Result<ClusterRowCounts, ReadError> {
     Ok(row(reader, &keys::counts())?.unwrap_or_default())
 }
 
 /// A tenant's row counts.
-pub fn tenant_counts(reader: &dyn Reader, name: &TenantName) -> Result<TenantCounts, ReadError> {
+pub fn tenant_counts(reader: &dyn Reader, name: &TenantName) -> Result<TenantRowCounts, ReadError> {
     Ok(row(reader, &keys::tenant_counts(name))?.unwrap_or_default())
 }
 
@@ -254,7 +259,7 @@ pub fn list_authorities(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<
 /// The external authorities of all tenants.
 pub fn external_authorities(reader: &dyn Reader) -> Result<ExternalAuthorities, ReadError> {
     let present = all_authorities(reader)?.into_iter().filter(|authority| authority.state != State::Deleted);
-    Ok(ExternalAuthorities::among(present))
+    Ok(ExternalAuthorities::from_authorities(present))
 }
 
 /// The authorities of all tenants, including the deleted ones.
@@ -415,17 +420,17 @@ pub fn features(reader: &dyn Reader) -> Result<Vec<String>, ReadError> {
 }
 
 /// The replica that bootstraps the message log; `None` until there is a log. It may have been removed since.
-pub fn messages_founder(reader: &dyn Reader) -> Result<Option<NodeId>, ReadError> {
-    row(reader, &keys::messages_founder())
+pub fn message_log_bootstrap_replica(reader: &dyn Reader) -> Result<Option<NodeId>, ReadError> {
+    row(reader, &keys::message_log_bootstrap_replica())
 }
 
 /// The desired replica membership; empty if it was never set.
-pub fn seats(reader: &dyn Reader) -> Result<Vec<Seat>, ReadError> {
-    Ok(row(reader, &keys::seats())?.unwrap_or_default())
+pub fn desired_replicas(reader: &dyn Reader) -> Result<Vec<Seat>, ReadError> {
+    Ok(row(reader, &keys::desired_replicas())?.unwrap_or_default())
 }
 
 /// The state of a restore, until the lost cluster's audit log has been replayed.
-pub fn restored(reader: &dyn Reader) -> Result<Option<Restored>, ReadError> {
+pub fn restored(reader: &dyn Reader) -> Result<Option<RestoreState>, ReadError> {
     row(reader, &keys::restored())
 }
 

@@ -10,7 +10,7 @@ use revoq_rows::{ReadError, Reader};
 
 /// The maximum number of page-sized batches that are scanned to fill one page. A filter that matches few rows
 /// then causes many short calls rather than one long one.
-const LOOK_FACTOR: usize = count!(20, model: 2);
+const SCAN_BATCHES_MAX: usize = count!(20, model: 2);
 
 /// One page of a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,7 +69,7 @@ pub(super) fn list<T>(
         from = from.max(successor(after));
     }
     let mut items = Vec::new();
-    for _ in 0..LOOK_FACTOR {
+    for _ in 0..SCAN_BATCHES_MAX {
         let rows = reader.scan(&from, &to, size)?;
         let exhausted = rows.len() < size;
         for (key, bytes) in rows {

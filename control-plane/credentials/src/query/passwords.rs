@@ -46,7 +46,7 @@ pub fn passwords_of_device(
 ) -> Result<Vec<Password>, ReadError> {
     let (from, to) = revoq_rows::prefix(keys::passwords_of_device(tenant, device));
     let entries = reader.scan(&from, &to, PASSWORDS_PER_DEVICE_MAX)?;
-    entries.iter().map(|(key, bytes)| named(reader, tenant, key, bytes)).collect()
+    entries.iter().map(|(key, bytes)| row_for_index_entry(reader, tenant, key, bytes)).collect()
 }
 
 /// The passwords of a tenant, by username.
@@ -64,12 +64,17 @@ pub fn list_passwords(
         });
     };
     page::list(reader, keys::passwords_of_device(tenant, device), size, token, |key, bytes| {
-        Ok(Some(named(reader, tenant, key, bytes)?).filter(wanted))
+        Ok(Some(row_for_index_entry(reader, tenant, key, bytes)?).filter(wanted))
     })
 }
 
 /// The row that an index entry refers to. A missing row means that the store is inconsistent.
-fn named(reader: &dyn Reader, tenant: &TenantName, key: &[u8], bytes: &[u8]) -> Result<Password, ReadError> {
+fn row_for_index_entry(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    key: &[u8],
+    bytes: &[u8],
+) -> Result<Password, ReadError> {
     let username: Username = decode_row(key, bytes)?;
     password(reader, tenant, &username)?
         .ok_or_else(|| ReadError(format!("an index refers to missing password {tenant}/{username}")))

@@ -3,7 +3,7 @@
 use crate::keys;
 use crate::limits::{POLICIES_PER_TENANT_MAX, TOPIC_MAPS_PER_TENANT_MAX};
 use crate::names::{PolicyName, TenantName};
-use crate::policy::{Attachment, Policies, Policy, TopicMap};
+use crate::policy::{Attachment, Policy, TenantPolicies, TopicMap};
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::page::{self, Page, PageToken};
@@ -70,8 +70,8 @@ pub fn topic_maps(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<TopicM
 }
 
 /// A tenant's policies, attachments and topic maps, as broker nodes see them.
-pub fn policies_in_force(reader: &dyn Reader, tenant: &TenantName) -> Result<Policies, ReadError> {
-    let mut all = Policies::default();
+pub fn policies_in_force(reader: &dyn Reader, tenant: &TenantName) -> Result<TenantPolicies, ReadError> {
+    let mut all = TenantPolicies::default();
     for policy in policies(reader, tenant)? {
         all.set(policy);
     }

@@ -1,6 +1,6 @@
 //! Resolves selectors. The refusals here are frozen because `apply` writes them to the audit log.
 
-use crate::held::Held;
+use crate::device_credential::DeviceCredential;
 use crate::ids::Fingerprint;
 use crate::keys;
 use crate::limits::count;
@@ -18,13 +18,13 @@ use super::{authority, device, row, tenant};
 
 /// The objects that a selector matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Selection {
+pub enum SelectorMatches {
     /// Individual credentials, or a device with its credentials.
     Credentials {
         /// The device, if the selector names one.
         device: Option<Box<Device>>,
         /// The matching credentials.
-        credentials: Vec<Held>,
+        credentials: Vec<DeviceCredential>,
     },
     /// A tenant, with everything below it.
     Tenant(Tenant),
@@ -32,34 +32,36 @@ pub enum Selection {
     Authority(Box<Authority>),
 }
 
-impl Selection {
+impl SelectorMatches {
     /// The fingerprints of the individually selected credentials.
     pub fn fingerprints(&self) -> Vec<Fingerprint> {
         match self {
-            Selection::Credentials { credentials, .. } => credentials.iter().map(Held::fingerprint).collect(),
-            Selection::Tenant(_) | Selection::Authority(_) => Vec::new(),
+            SelectorMatches::Credentials { credentials, .. } => {
+                credentials.iter().map(DeviceCredential::fingerprint).collect()
+            }
+            SelectorMatches::Tenant(_) | SelectorMatches::Authority(_) => Vec::new(),
         }
     }
 }
 
 /// Resolves a selector. Refuses one that matches nothing or more than [`SELECTOR_MATCH_MAX`] credentials. A
 /// selected device may have no credentials.
-pub fn select(reader: &dyn Reader, selector: &Selector) -> Result<Selection, Error> {
+pub fn select(reader: &dyn Reader, selector: &Selector) -> Result<SelectorMatches, Error> {
     match selector {
         Selector::Tenant(name) => {
-            Ok(Selection::Tenant(expect_found(tenant(reader, name)?, "tenant", name.as_str())?))
+            Ok(SelectorMatches::Tenant(expect_found(tenant(reader, name)?, "tenant", name.as_str())?))
         }
         Selector::Authority { tenant, name } => {
             let found = authority(reader, tenant, name)?;
             let found = expect_found(found, "authority", &format!("{tenant}/{name}"))?;
-            Ok(Selection::Authority(Box::new(found)))
+            Ok(SelectorMatches::Authority(Box::new(found)))
         }
         Selector::Device { tenant, name } => {
             let found = expect_found(device(reader, tenant, name)?, "device", &format!("{tenant}/{name}"))?;
-            let credentials = held_by(reader, tenant, name)?;
-            Ok(Selection::Credentials { device: Some(Box::new(found)), credentials })
+            let credentials = credentials_of_device(reader, tenant, name)?;
+            Ok(SelectorMatches::Credentials { device: Some(Box::new(found)), credentials })
         }
-        _ => Ok(Selection::Credentials { device: None, credentials: credentials(reader, selector)? }),
+        _ => Ok(SelectorMatches::Credentials { device: None, credentials: credentials(reader, selector)? }),
     }
 }
 
@@ -68,10 +70,10 @@ pub(crate) fn expect_found<T>(found: Option<T>, what: &str, value: &str) -> Resu
 }
 
 /// The credentials that a selector matches. Refuses a selector that matches none, or too many.
-fn credentials(reader: &dyn Reader, selector: &Selector) -> Result<Vec<Held>, Error> {
+fn credentials(reader: &dyn Reader, selector: &Selector) -> Result<Vec<DeviceCredential>, Error> {
     let found = find(reader, selector)?;
     if found.is_empty() {
-        return Err(nothing(selector).into());
+        return Err(not_found_refusal(selector).into());
     }
     if found.len() > SELECTOR_MATCH_MAX {
         let remedy = "it names more credentials than one command may change; narrow it, for example by an earlier \
@@ -81,7 +83,7 @@ fn credentials(reader: &dyn Reader, selector: &Selector) -> Result<Vec<Held>, Er
     Ok(found)
 }
 
-fn find(reader: &dyn Reader, selector: &Selector) -> Result<Vec<Held>, ReadError> {
+fn find(reader: &dyn Reader, selector: &Selector) -> Result<Vec<DeviceCredential>, ReadError> {
     let certificates = match selector {
         Selector::Id(id) => row(reader, &keys::certificate(id))?.into_iter().collect(),
         Selector::Fingerprint(fingerprint) => row_by_fingerprint(reader, fingerprint)?.into_iter().collect(),
@@ -96,37 +98,48 @@ fn find(reader: &dyn Reader, selector: &Selector) -> Result<Vec<Held>, ReadError
         }
         Selector::Password { tenant, username } => {
             let password = password(reader, tenant, username)?;
-            return Ok(password.map(|password| Held::Password(Box::new(password))).into_iter().collect());
+            return Ok(password
+                .map(|password| DeviceCredential::Password(Box::new(password)))
+                .into_iter()
+                .collect());
         }
         Selector::Token(id) => {
             let token = token_by_id(reader, id)?;
-            return Ok(token.map(|token| Held::Token(Box::new(token))).into_iter().collect());
+            return Ok(token.map(|token| DeviceCredential::Token(Box::new(token))).into_iter().collect());
         }
-        Selector::Device { tenant, name } => return held_by(reader, tenant, name),
+        Selector::Device { tenant, name } => return credentials_of_device(reader, tenant, name),
         Selector::Label { tenant, key, value } => {
             return with_label(reader, tenant, keys::labelled(tenant, key, value));
         }
         Selector::Tenant(_) | Selector::Authority { .. } => Vec::new(),
     };
-    Ok(held(certificates).collect())
+    Ok(into_credentials(certificates).collect())
 }
 
-fn held(certificates: Vec<Certificate>) -> impl Iterator<Item = Held> {
-    certificates.into_iter().map(|certificate| Held::Certificate(Box::new(certificate)))
+fn into_credentials(certificates: Vec<Certificate>) -> impl Iterator<Item = DeviceCredential> {
+    certificates.into_iter().map(|certificate| DeviceCredential::Certificate(Box::new(certificate)))
 }
 
 /// The certificates, passwords and tokens of a device. Limits bound their number.
-fn held_by(reader: &dyn Reader, tenant: &TenantName, device: &DeviceName) -> Result<Vec<Held>, ReadError> {
+fn credentials_of_device(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    device: &DeviceName,
+) -> Result<Vec<DeviceCredential>, ReadError> {
     let certificates = rows_of_device(reader, tenant, device)?;
     let passwords = passwords_of_device(reader, tenant, device)?;
-    let passwords = passwords.into_iter().map(|password| Held::Password(Box::new(password)));
+    let passwords = passwords.into_iter().map(|password| DeviceCredential::Password(Box::new(password)));
     let tokens = tokens_of_device(reader, tenant, device)?;
-    let tokens = tokens.into_iter().map(|token| Held::Token(Box::new(token)));
-    Ok(held(certificates).chain(passwords).chain(tokens).collect())
+    let tokens = tokens.into_iter().map(|token| DeviceCredential::Token(Box::new(token)));
+    Ok(into_credentials(certificates).chain(passwords).chain(tokens).collect())
 }
 
 /// The credentials of the devices in a label index. Stops once the limit is exceeded.
-fn with_label(reader: &dyn Reader, tenant: &TenantName, prefix: Vec<u8>) -> Result<Vec<Held>, ReadError> {
+fn with_label(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    prefix: Vec<u8>,
+) -> Result<Vec<DeviceCredential>, ReadError> {
     const DEVICES_AT_ONCE: usize = count!(1_000, model: 2);
     let (mut from, to) = revoq_rows::prefix(prefix);
     let mut found = Vec::new();
@@ -135,7 +148,7 @@ fn with_label(reader: &dyn Reader, tenant: &TenantName, prefix: Vec<u8>) -> Resu
         let exhausted = entries.len() < DEVICES_AT_ONCE;
         for (key, bytes) in entries {
             let device: DeviceName = decode_row(&key, &bytes)?;
-            found.extend(held_by(reader, tenant, &device)?);
+            found.extend(credentials_of_device(reader, tenant, &device)?);
             from = successor(&key);
         }
         if exhausted || found.len() > SELECTOR_MATCH_MAX {
@@ -144,7 +157,7 @@ fn with_label(reader: &dyn Reader, tenant: &TenantName, prefix: Vec<u8>) -> Resu
     }
 }
 
-fn nothing(selector: &Selector) -> Refusal {
+fn not_found_refusal(selector: &Selector) -> Refusal {
     match selector {
         Selector::Id(id) => Refusal::not_found("certificate", id),
         Selector::Fingerprint(fingerprint) => Refusal::not_found("certificate with fingerprint", fingerprint),

@@ -13,12 +13,12 @@ use super::{drained, horizon, nodes, settings, ticket_keys};
 /// Where the next part of a snapshot begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotCursor {
-    table: Table,
+    table: SnapshotTable,
     from: Vec<u8>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Table {
+enum SnapshotTable {
     Tenants,
     Authorities,
     RevokedSerials,
@@ -29,52 +29,54 @@ enum Table {
 }
 
 impl SnapshotCursor {
-    fn start(table: Table) -> SnapshotCursor {
+    fn start(table: SnapshotTable) -> SnapshotCursor {
         SnapshotCursor { table, from: keys::table(table.key()) }
     }
 }
 
-impl Table {
+impl SnapshotTable {
     fn key(self) -> [u8; 2] {
         match self {
-            Table::Tenants => keys::TENANTS,
-            Table::Authorities => keys::AUTHORITIES,
-            Table::RevokedSerials => keys::REVOKED_SERIALS,
-            Table::Denied => keys::DENIED,
-            Table::Policies => keys::POLICIES,
-            Table::Attachments => keys::ATTACHMENTS,
-            Table::TopicMaps => keys::TOPIC_MAPS,
+            SnapshotTable::Tenants => keys::TENANTS,
+            SnapshotTable::Authorities => keys::AUTHORITIES,
+            SnapshotTable::RevokedSerials => keys::REVOKED_SERIALS,
+            SnapshotTable::Denied => keys::DENIED,
+            SnapshotTable::Policies => keys::POLICIES,
+            SnapshotTable::Attachments => keys::ATTACHMENTS,
+            SnapshotTable::TopicMaps => keys::TOPIC_MAPS,
         }
     }
 
-    fn next(self) -> Option<Table> {
+    fn next(self) -> Option<SnapshotTable> {
         match self {
-            Table::Tenants => Some(Table::Authorities),
-            Table::Authorities => Some(Table::RevokedSerials),
-            Table::RevokedSerials => Some(Table::Denied),
-            Table::Denied => Some(Table::Policies),
-            Table::Policies => Some(Table::Attachments),
-            Table::Attachments => Some(Table::TopicMaps),
-            Table::TopicMaps => None,
+            SnapshotTable::Tenants => Some(SnapshotTable::Authorities),
+            SnapshotTable::Authorities => Some(SnapshotTable::RevokedSerials),
+            SnapshotTable::RevokedSerials => Some(SnapshotTable::Denied),
+            SnapshotTable::Denied => Some(SnapshotTable::Policies),
+            SnapshotTable::Policies => Some(SnapshotTable::Attachments),
+            SnapshotTable::Attachments => Some(SnapshotTable::TopicMaps),
+            SnapshotTable::TopicMaps => None,
         }
     }
 
     /// Converts a row to a change for broker nodes. A deleted tenant yields none.
     fn change(self, key: &[u8], bytes: &[u8]) -> Result<Option<Change>, ReadError> {
         Ok(match self {
-            Table::Tenants => {
+            SnapshotTable::Tenants => {
                 let Tenant { name, status, created } = decode_row(key, bytes)?;
                 let change = Change::Tenant { name, state: status.state, created };
                 (status.state != State::Deleted).then_some(change)
             }
-            Table::Authorities => {
+            SnapshotTable::Authorities => {
                 Some(Change::Authority(AuthorityView::from(&decode_row::<Authority>(key, bytes)?)))
             }
-            Table::RevokedSerials => Some(Change::SerialRevoked(decode_row(key, bytes)?)),
-            Table::Denied => Some(Change::Denied(decode_row(key, bytes)?)),
-            Table::Policies => Some(Change::Policy(keys::tenant_of(key)?, decode_row(key, bytes)?)),
-            Table::TopicMaps => Some(Change::TopicMap(keys::tenant_of(key)?, decode_row(key, bytes)?)),
-            Table::Attachments => {
+            SnapshotTable::RevokedSerials => Some(Change::SerialRevoked(decode_row(key, bytes)?)),
+            SnapshotTable::Denied => Some(Change::Denied(decode_row(key, bytes)?)),
+            SnapshotTable::Policies => Some(Change::Policy(keys::tenant_of(key)?, decode_row(key, bytes)?)),
+            SnapshotTable::TopicMaps => {
+                Some(Change::TopicMap(keys::tenant_of(key)?, decode_row(key, bytes)?))
+            }
+            SnapshotTable::Attachments => {
                 let (attachment, policy) = decode_row(key, bytes)?;
                 Some(Change::Attached(keys::tenant_of(key)?, policy, attachment))
             }
@@ -95,7 +97,7 @@ pub fn snapshot(
         Some(cursor) => cursor,
         None => {
             changes = unpaged(reader)?;
-            SnapshotCursor::start(Table::Tenants)
+            SnapshotCursor::start(SnapshotTable::Tenants)
         }
     };
     let limit = limit.max(1);

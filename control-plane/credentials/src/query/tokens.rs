@@ -38,7 +38,7 @@ pub fn tokens_of_device(
 ) -> Result<Vec<Token>, ReadError> {
     let (from, to) = revoq_rows::prefix(keys::tokens_of_device(tenant, device));
     let entries = reader.scan(&from, &to, TOKENS_PER_DEVICE_MAX)?;
-    entries.iter().map(|(key, _)| named(reader, key)).collect()
+    entries.iter().map(|(key, _)| row_for_index_entry(reader, key)).collect()
 }
 
 /// The tokens of a tenant, by device.
@@ -54,16 +54,15 @@ pub fn list_tokens(
         None => keys::tokens(tenant),
     };
     page::list(reader, prefix, size, after, |key, _| {
-        let token = named(reader, key)?;
+        let token = row_for_index_entry(reader, key)?;
         Ok(Some(token).filter(|token| filter.state.is_none_or(|state| state == token.status.state)))
     })
 }
 
 /// The row for an index entry, whose key ends with the fingerprint. A missing row means that the store is
 /// inconsistent.
-fn named(reader: &dyn Reader, key: &[u8]) -> Result<Token, ReadError> {
-    let inconsistent =
-        || ReadError(format!("an index refers to missing token {}", key.escape_ascii()));
+fn row_for_index_entry(reader: &dyn Reader, key: &[u8]) -> Result<Token, ReadError> {
+    let inconsistent = || ReadError(format!("an index refers to missing token {}", key.escape_ascii()));
     let fingerprint = key.last_chunk().map(|bytes| Fingerprint(*bytes)).ok_or_else(inconsistent)?;
     token(reader, &fingerprint)?.ok_or_else(inconsistent)
 }

@@ -5,21 +5,21 @@
 //! policies, so such entries are reported to the operator instead. Entries from earlier releases have no
 //! record, and [`entry_text`] parses their text.
 
-mod prose;
+mod entry_text;
 
 use crate::command::Operation;
 use crate::ids::Fingerprint;
 use crate::records::AuditEntry;
 use crate::selector::Selector;
 use crate::state::Transition;
-pub(crate) use prose::{denied as denial_from_text, operation as operation_from_text};
+pub(crate) use entry_text::{denied as denial_from_text, operation as operation_from_text};
 
 /// The comment of replayed transitions in the audit log.
 const COMMENT: &str = "from the lost cluster's audit log";
 
 /// Actions that are not replayed, because they concern only the lost cluster's nodes and sessions, or follow
 /// from other actions.
-const PASSING: [&str; 22] = [
+const SKIPPED_ACTIONS: [&str; 22] = [
     "activate",
     "authority.link",
     "cluster.resize",
@@ -46,7 +46,7 @@ const PASSING: [&str; 22] = [
 
 /// The work that repeats an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Redo {
+pub struct ReplayAction {
     /// The operation to propose.
     pub operation: Option<Operation>,
     /// Whether the log lacks the data to repeat the entry fully, so that the operator must repeat it
@@ -57,19 +57,19 @@ pub struct Redo {
 /// The record of an entry is unreadable or contradicts the entry's text, which the hash chain protects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the record of entry {0} is damaged or was changed; replay an intact export of the audit log")]
-pub struct DamagedRecord(pub u64);
+pub struct DamagedAuditRecord(pub u64);
 
 /// The work that repeats an entry.
-pub fn redo(entry: &AuditEntry) -> Result<Redo, DamagedRecord> {
-    if entry.outcome != "ok" || PASSING.contains(&entry.action.as_str()) {
-        return Ok(Redo { operation: None, is_lost: false });
+pub fn action_for(entry: &AuditEntry) -> Result<ReplayAction, DamagedAuditRecord> {
+    if entry.outcome != "ok" || SKIPPED_ACTIONS.contains(&entry.action.as_str()) {
+        return Ok(ReplayAction { operation: None, is_lost: false });
     }
     let operation = match &entry.record {
-        Some(record) => Some(from_record(entry, record).ok_or(DamagedRecord(entry.number))?),
-        None => prose::operation(entry),
+        Some(record) => Some(from_record(entry, record).ok_or(DamagedAuditRecord(entry.number))?),
+        None => entry_text::operation(entry),
     };
     let is_lost = operation.is_none() || entry.action == "password.set";
-    Ok(Redo { operation, is_lost })
+    Ok(ReplayAction { operation, is_lost })
 }
 
 /// The record for the audit entry of a successful operation. `replaces` is true if the entry has a previous

@@ -14,7 +14,7 @@ use values::{boolean, range};
 
 /// Whether clients must present a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum ClientCertificate {
+pub enum ClientCertificateMode {
     /// Not requested.
     Off,
     /// Requested, but clients without one are accepted.
@@ -25,7 +25,7 @@ pub enum ClientCertificate {
 
 /// The handling of clients without a credential.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Anonymous {
+pub enum AnonymousClientPolicy {
     /// Anonymous clients are rejected. Changing to this value cuts their sessions.
     Refuse,
     /// Anonymous clients are accepted.
@@ -36,7 +36,7 @@ pub enum Anonymous {
 
 /// The handling of a denied PUBLISH before MQTT 5.0, where the client cannot be notified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum DeniedPublish {
+pub enum DeniedPublishPolicy {
     /// The message is acknowledged and dropped.
     Acknowledge,
     /// The connection is closed.
@@ -45,7 +45,7 @@ pub enum DeniedPublish {
 
 /// How long a broker node serves existing sessions after its lease expires. `Never` sorts last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum StaleGrace {
+pub enum LeaseGracePeriod {
     /// For this duration.
     Bounded(Duration),
     /// Indefinitely. A fence then cannot complete by timeout on such a node.
@@ -54,7 +54,7 @@ pub enum StaleGrace {
 
 /// How a broker node handles new sessions after its lease expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum StaleNew {
+pub enum ExpiredLeaseConnectPolicy {
     /// Rejects new sessions.
     Refuse,
     /// Accepts new sessions based on its last view.
@@ -63,7 +63,7 @@ pub enum StaleNew {
 
 /// Where sessions and retained messages are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Keeping {
+pub enum SessionStorageMode {
     /// In the memory of one broker node. They are lost when it stops.
     Node,
     /// In the message log.
@@ -88,21 +88,21 @@ pub enum MessageAccess {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     /// The handling of clients without a credential.
-    pub anonymous: Anonymous,
+    pub anonymous: AnonymousClientPolicy,
     /// Whether clients must present a certificate.
-    pub client_certificate: ClientCertificate,
+    pub client_certificate: ClientCertificateMode,
     /// The handling of a denied PUBLISH from an MQTT 3.1 or 3.1.1 client.
-    pub denied_publish: DeniedPublish,
+    pub denied_publish: DeniedPublishPolicy,
     /// How long a broker node may use its view, counted from its lease request.
     pub lease: Duration,
     /// Administrators' access to client messages.
     pub message_access: MessageAccess,
     /// Where sessions and retained messages are stored.
-    pub sessions: Keeping,
+    pub sessions: SessionStorageMode,
     /// How long existing sessions outlive the lease.
-    pub stale_grace: StaleGrace,
+    pub stale_grace: LeaseGracePeriod,
     /// The handling of new sessions after the lease expires.
-    pub stale_new: StaleNew,
+    pub stale_new: ExpiredLeaseConnectPolicy,
     /// How long the socket of a cut session may stay open before it is reset.
     pub cut_deadline: Duration,
     /// Whether the will of a cut session is published.
@@ -114,14 +114,14 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
-            anonymous: Anonymous::Unchecked,
-            client_certificate: ClientCertificate::Required,
-            denied_publish: DeniedPublish::Acknowledge,
+            anonymous: AnonymousClientPolicy::Unchecked,
+            client_certificate: ClientCertificateMode::Required,
+            denied_publish: DeniedPublishPolicy::Acknowledge,
             lease: Duration::from_secs(5),
             message_access: MessageAccess::Refuse,
-            sessions: Keeping::Node,
-            stale_grace: StaleGrace::Bounded(Duration::from_secs(300)),
-            stale_new: StaleNew::Refuse,
+            sessions: SessionStorageMode::Node,
+            stale_grace: LeaseGracePeriod::Bounded(Duration::from_secs(300)),
+            stale_new: ExpiredLeaseConnectPolicy::Refuse,
             cut_deadline: Duration::from_secs(2),
             will_on_cut: true,
             ticket_rotation: Duration::from_secs(6 * 3600),
@@ -131,7 +131,7 @@ impl Default for Settings {
 
 /// The definition of a setting.
 #[derive(Debug)]
-pub struct Definition {
+pub struct SettingDefinition {
     /// The key.
     pub key: &'static str,
     /// The default value, as text.
@@ -165,8 +165,8 @@ impl From<SettingError> for Refusal {
     }
 }
 
-static DEFINITIONS: [Definition; 11] = [
-    Definition {
+static DEFINITIONS: [SettingDefinition; 11] = [
+    SettingDefinition {
         key: "anonymous",
         default: "allow",
         unset: "unchecked",
@@ -177,7 +177,7 @@ static DEFINITIONS: [Definition; 11] = [
         set: |settings, text| values::word(text, &mut settings.anonymous),
         show: |settings| settings.anonymous.to_string(),
     },
-    Definition {
+    SettingDefinition {
         key: "client_certificate",
         default: "required",
         unset: "required",
@@ -188,7 +188,7 @@ static DEFINITIONS: [Definition; 11] = [
         set: |settings, text| values::word(text, &mut settings.client_certificate),
         show: |settings| settings.client_certificate.to_string(),
     },
-    Definition {
+    SettingDefinition {
         key: "cut_deadline",
         default: "2s",
         unset: "2s",
@@ -198,7 +198,7 @@ static DEFINITIONS: [Definition; 11] = [
         set: |settings, text| range(text, 10..=60_000, &mut settings.cut_deadline),
         show: |settings| format_duration(settings.cut_deadline),
     },
-    Definition {
+    SettingDefinition {
         key: "denied_publish",
         default: "acknowledge",
         unset: "acknowledge",
@@ -208,7 +208,7 @@ static DEFINITIONS: [Definition; 11] = [
         set: |settings, text| values::word(text, &mut settings.denied_publish),
         show: |settings| settings.denied_publish.to_string(),
     },
-    Definition {
+    SettingDefinition {
         key: "lease",
         default: "5s",
         unset: "5s",
@@ -218,7 +218,7 @@ static DEFINITIONS: [Definition; 11] = [
         set: |settings, text| range(text, 100..=300_000, &mut settings.lease),
         show: |settings| format_duration(settings.lease),
     },
-    Definition {
+    SettingDefinition {
         key: MESSAGE_ACCESS,
         default: "refuse",
         unset: "refuse",
@@ -229,7 +229,7 @@ static DEFINITIONS: [Definition; 11] = [
         set: |settings, text| values::word(text, &mut settings.message_access),
         show: |settings| settings.message_access.to_string(),
     },
-    Definition {
+    SettingDefinition {
         key: "sessions",
         default: "replicated",
         unset: "node",
@@ -240,7 +240,7 @@ static DEFINITIONS: [Definition; 11] = [
         set: |settings, text| values::word(text, &mut settings.sessions),
         show: |settings| settings.sessions.to_string(),
     },
-    Definition {
+    SettingDefinition {
         key: "stale_grace",
         default: "5m",
         unset: "5m",
@@ -250,7 +250,7 @@ static DEFINITIONS: [Definition; 11] = [
         set: |settings, text| values::grace(text, &mut settings.stale_grace),
         show: |settings| settings.stale_grace.to_string(),
     },
-    Definition {
+    SettingDefinition {
         key: "stale_new",
         default: "refuse",
         unset: "refuse",
@@ -259,7 +259,7 @@ static DEFINITIONS: [Definition; 11] = [
         set: |settings, text| values::word(text, &mut settings.stale_new),
         show: |settings| settings.stale_new.to_string(),
     },
-    Definition {
+    SettingDefinition {
         key: "ticket_rotation",
         default: "6h",
         unset: "6h",
@@ -268,7 +268,7 @@ static DEFINITIONS: [Definition; 11] = [
         set: |settings, text| range(text, 1_000..=604_800_000, &mut settings.ticket_rotation),
         show: |settings| format_duration(settings.ticket_rotation),
     },
-    Definition {
+    SettingDefinition {
         key: "will_on_cut",
         default: "true",
         unset: "true",
@@ -280,7 +280,7 @@ static DEFINITIONS: [Definition; 11] = [
 ];
 
 /// All settings, by key.
-pub fn definitions() -> &'static [Definition] {
+pub fn definitions() -> &'static [SettingDefinition] {
     &DEFINITIONS
 }
 
@@ -318,53 +318,53 @@ impl Settings {
 }
 
 /// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for StaleGrace {
+impl fmt::Display for LeaseGracePeriod {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            StaleGrace::Bounded(grace) => f.pad(&format_duration(*grace)),
-            StaleGrace::Never => f.pad("never"),
+            LeaseGracePeriod::Bounded(grace) => f.pad(&format_duration(*grace)),
+            LeaseGracePeriod::Never => f.pad("never"),
         }
     }
 }
 
 /// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for ClientCertificate {
+impl fmt::Display for ClientCertificateMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            ClientCertificate::Off => "off",
-            ClientCertificate::Optional => "optional",
-            ClientCertificate::Required => "required",
+            ClientCertificateMode::Off => "off",
+            ClientCertificateMode::Optional => "optional",
+            ClientCertificateMode::Required => "required",
         })
     }
 }
 
 /// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for Anonymous {
+impl fmt::Display for AnonymousClientPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Anonymous::Refuse => "refuse",
-            Anonymous::Allow => "allow",
-            Anonymous::Unchecked => "unchecked",
+            AnonymousClientPolicy::Refuse => "refuse",
+            AnonymousClientPolicy::Allow => "allow",
+            AnonymousClientPolicy::Unchecked => "unchecked",
         })
     }
 }
 
 /// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for DeniedPublish {
+impl fmt::Display for DeniedPublishPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            DeniedPublish::Acknowledge => "acknowledge",
-            DeniedPublish::Disconnect => "disconnect",
+            DeniedPublishPolicy::Acknowledge => "acknowledge",
+            DeniedPublishPolicy::Disconnect => "disconnect",
         })
     }
 }
 
 /// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for Keeping {
+impl fmt::Display for SessionStorageMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Keeping::Node => "node",
-            Keeping::Replicated => "replicated",
+            SessionStorageMode::Node => "node",
+            SessionStorageMode::Replicated => "replicated",
         })
     }
 }
@@ -381,11 +381,11 @@ impl fmt::Display for MessageAccess {
 }
 
 /// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for StaleNew {
+impl fmt::Display for ExpiredLeaseConnectPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            StaleNew::Refuse => "refuse",
-            StaleNew::Serve => "serve",
+            ExpiredLeaseConnectPolicy::Refuse => "refuse",
+            ExpiredLeaseConnectPolicy::Serve => "serve",
         })
     }
 }
@@ -393,11 +393,11 @@ impl fmt::Display for StaleNew {
 /// Converts a value to the form that `apply` accepts in every release. A duration becomes one number with one
 /// unit, so `1m 30s` becomes `90s`. A value that `apply` already accepts, or refuses in any form, is
 /// unchanged.
-pub fn replicated(key: &str, value: String) -> String {
-    let is_taken = |value: &str| Settings::default().set(key, Some(value)).is_ok();
-    if is_taken(&value) {
+pub fn to_replicated_form(key: &str, value: String) -> String {
+    let is_accepted = |value: &str| Settings::default().set(key, Some(value)).is_ok();
+    if is_accepted(&value) {
         return value;
     }
     let time = duration::parse(&value).ok().filter(|time| time.subsec_nanos() % 1_000_000 == 0);
-    time.map(format_duration).filter(|value| is_taken(value)).unwrap_or(value)
+    time.map(format_duration).filter(|value| is_accepted(value)).unwrap_or(value)
 }

@@ -33,7 +33,7 @@ const UNITS: [(&str, u64); 8] = [
 /// The policy for a message that matches a full queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
-pub enum Overflow {
+pub enum QueueOverflowPolicy {
     /// The queue's oldest messages are evicted.
     #[default]
     #[n(0)]
@@ -44,11 +44,11 @@ pub enum Overflow {
 }
 
 /// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for Overflow {
+impl fmt::Display for QueueOverflowPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Overflow::DropOldest => "drop-oldest",
-            Overflow::Reject => "reject",
+            QueueOverflowPolicy::DropOldest => "drop-oldest",
+            QueueOverflowPolicy::Reject => "reject",
         })
     }
 }
@@ -59,7 +59,7 @@ impl fmt::Display for Overflow {
 pub struct QuotaSettings {
     /// The policy for full queues.
     #[n(0)]
-    pub overflow: Option<Overflow>,
+    pub overflow: Option<QueueOverflowPolicy>,
     /// The total size of a tenant's queued messages.
     #[n(1)]
     pub queue_bytes: Option<u64>,
@@ -82,76 +82,76 @@ pub struct QuotaSettings {
 
 /// A quota setting.
 #[derive(Debug)]
-pub struct Definition {
+pub struct QuotaDefinition {
     /// The key.
     pub key: &'static str,
     /// The default value, as text.
     pub default: &'static str,
     /// A description of the setting and its values.
     pub description: &'static str,
-    field: Field,
+    field: QuotaField,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Field {
+enum QuotaField {
     Overflow,
     Bytes(fn(&mut QuotaSettings) -> &mut Option<u64>),
     Count(fn(&mut QuotaSettings) -> &mut Option<u64>),
 }
 
 /// All quota settings, sorted by key.
-pub static DEFINITIONS: [Definition; 7] = [
-    Definition {
+pub static DEFINITIONS: [QuotaDefinition; 7] = [
+    QuotaDefinition {
         key: OVERFLOW,
         default: "drop-oldest",
         description: "The policy when a tenant's queues are full. drop-oldest: evict the oldest messages of its \
                       largest offline or stalled queues. reject: reject publishes that match a full queue.",
-        field: Field::Overflow,
+        field: QuotaField::Overflow,
     },
-    Definition {
+    QuotaDefinition {
         key: "quota_queue_bytes",
         default: "auto",
         description: "The size limit for a tenant's queued messages: a size such as 10GiB, or auto for \
                       three quarters of `quota_total_bytes`.",
-        field: Field::Bytes(|settings| &mut settings.queue_bytes),
+        field: QuotaField::Bytes(|settings| &mut settings.queue_bytes),
     },
-    Definition {
+    QuotaDefinition {
         key: "quota_queue_messages",
         default: "unlimited",
         description: "The maximum number of messages in one queue, or unlimited.",
-        field: Field::Count(|settings| &mut settings.queue_messages),
+        field: QuotaField::Count(|settings| &mut settings.queue_messages),
     },
-    Definition {
+    QuotaDefinition {
         key: "quota_retained_bytes",
         default: "auto",
         description: "The size limit for a tenant's retained messages: a size such as 1GiB, or auto for \
                       a quarter of `quota_total_bytes`.",
-        field: Field::Bytes(|settings| &mut settings.retained_bytes),
+        field: QuotaField::Bytes(|settings| &mut settings.retained_bytes),
     },
-    Definition {
+    QuotaDefinition {
         key: "quota_retained_messages",
         default: "1000000",
         description: "The maximum number of a tenant's retained messages, or unlimited.",
-        field: Field::Count(|settings| &mut settings.retained_messages),
+        field: QuotaField::Count(|settings| &mut settings.retained_messages),
     },
-    Definition {
+    QuotaDefinition {
         key: "quota_sessions",
         default: "10000000",
         description: "The maximum number of a tenant's sessions, including those of connected clients, or \
                       unlimited.",
-        field: Field::Count(|settings| &mut settings.sessions),
+        field: QuotaField::Count(|settings| &mut settings.sessions),
     },
-    Definition {
+    QuotaDefinition {
         key: TOTAL_BYTES,
         default: "auto",
         description: "The size limit for the queued and retained messages of all tenants: a size such as \
                       20GiB, or auto for a third of the space on the smallest replica's disk.",
-        field: Field::Bytes(|settings| &mut settings.total_bytes),
+        field: QuotaField::Bytes(|settings| &mut settings.total_bytes),
     },
 ];
 
 /// Returns the quota setting with this key.
-pub fn definition(key: &str) -> Option<&'static Definition> {
+pub fn definition(key: &str) -> Option<&'static QuotaDefinition> {
     DEFINITIONS.iter().find(|definition| definition.key == key)
 }
 
@@ -160,7 +160,7 @@ pub(crate) fn subject(tenant: Option<&TenantName>, key: &str) -> String {
     tenant.map_or_else(|| format!("setting {key}"), |tenant| format!("tenant {tenant} setting {key}"))
 }
 
-impl Definition {
+impl QuotaDefinition {
     /// Whether a tenant can have its own value.
     pub fn is_per_tenant(&self) -> bool {
         self.key != TOTAL_BYTES
@@ -173,24 +173,24 @@ impl QuotaSettings {
     ///
     /// # Errors
     /// Fails, and changes nothing, if the text is not a valid value.
-    pub fn set(&mut self, definition: &Definition, text: Option<&str>) -> Result<(), SettingError> {
+    pub fn set(&mut self, definition: &QuotaDefinition, text: Option<&str>) -> Result<(), SettingError> {
         let invalid = |remedy: &str| SettingError {
             key: definition.key.to_owned(),
             value: text.unwrap_or_default().to_owned(),
             remedy: remedy.to_owned(),
         };
         match definition.field {
-            Field::Overflow => {
+            QuotaField::Overflow => {
                 let parse = |text| overflow(text).ok_or_else(|| invalid("give drop-oldest or reject"));
                 self.overflow = text.map(parse).transpose()?;
             }
-            Field::Bytes(field) => {
+            QuotaField::Bytes(field) => {
                 let remedy = "give auto, or a size from 1KiB to below 2^64 bytes: a whole number with one of the units \
                               kB, MB, GB, TB, KiB, MiB, GiB and TiB, such as 1500MB";
                 let parse = |text| size(text).ok_or_else(|| invalid(remedy));
                 *field(self) = text.filter(|text| *text != "auto").map(parse).transpose()?;
             }
-            Field::Count(field) => {
+            QuotaField::Count(field) => {
                 let parse = |text| count(text).ok_or_else(|| invalid("give a positive number, or unlimited"));
                 *field(self) = text.map(parse).transpose()?;
             }
@@ -199,12 +199,12 @@ impl QuotaSettings {
     }
 
     /// Returns a value as text, or the default if it is not set.
-    pub fn show(mut self, definition: &Definition) -> String {
+    pub fn show(mut self, definition: &QuotaDefinition) -> String {
         let count = |count: u64| if count == u64::MAX { "unlimited".to_owned() } else { count.to_string() };
         let text = match definition.field {
-            Field::Overflow => self.overflow.map(|overflow| overflow.to_string()),
-            Field::Bytes(field) => field(&mut self).map(format_size),
-            Field::Count(field) => field(&mut self).map(count),
+            QuotaField::Overflow => self.overflow.map(|overflow| overflow.to_string()),
+            QuotaField::Bytes(field) => field(&mut self).map(format_size),
+            QuotaField::Count(field) => field(&mut self).map(count),
         };
         text.unwrap_or_else(|| definition.default.to_owned())
     }
@@ -224,8 +224,10 @@ impl QuotaSettings {
     }
 }
 
-fn overflow(text: &str) -> Option<Overflow> {
-    [Overflow::DropOldest, Overflow::Reject].into_iter().find(|policy| policy.to_string() == text)
+fn overflow(text: &str) -> Option<QueueOverflowPolicy> {
+    [QueueOverflowPolicy::DropOldest, QueueOverflowPolicy::Reject]
+        .into_iter()
+        .find(|policy| policy.to_string() == text)
 }
 
 fn count(text: &str) -> Option<u64> {

@@ -5,41 +5,45 @@ use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::{Anonymous, ClientCertificate, DeniedPublish, Keeping, MessageAccess, StaleGrace, StaleNew};
+use super::{
+    AnonymousClientPolicy, ClientCertificateMode, DeniedPublishPolicy, ExpiredLeaseConnectPolicy,
+    LeaseGracePeriod, MessageAccess, SessionStorageMode,
+};
 
 const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
 /// A setting value that is one of a fixed set of keywords.
-pub(super) trait Word: Copy + Display + 'static {
+pub(super) trait KeywordSetting: Copy + Display + 'static {
     const ALL: &'static [Self];
 }
 
-impl Word for ClientCertificate {
+impl KeywordSetting for ClientCertificateMode {
     const ALL: &'static [Self] =
-        &[ClientCertificate::Off, ClientCertificate::Optional, ClientCertificate::Required];
+        &[ClientCertificateMode::Off, ClientCertificateMode::Optional, ClientCertificateMode::Required];
 }
 
-impl Word for Anonymous {
-    const ALL: &'static [Self] = &[Anonymous::Refuse, Anonymous::Allow, Anonymous::Unchecked];
+impl KeywordSetting for AnonymousClientPolicy {
+    const ALL: &'static [Self] =
+        &[AnonymousClientPolicy::Refuse, AnonymousClientPolicy::Allow, AnonymousClientPolicy::Unchecked];
 }
 
-impl Word for DeniedPublish {
-    const ALL: &'static [Self] = &[DeniedPublish::Acknowledge, DeniedPublish::Disconnect];
+impl KeywordSetting for DeniedPublishPolicy {
+    const ALL: &'static [Self] = &[DeniedPublishPolicy::Acknowledge, DeniedPublishPolicy::Disconnect];
 }
 
-impl Word for Keeping {
-    const ALL: &'static [Self] = &[Keeping::Node, Keeping::Replicated];
+impl KeywordSetting for SessionStorageMode {
+    const ALL: &'static [Self] = &[SessionStorageMode::Node, SessionStorageMode::Replicated];
 }
 
-impl Word for MessageAccess {
+impl KeywordSetting for MessageAccess {
     const ALL: &'static [Self] = &[MessageAccess::Refuse, MessageAccess::Allow, MessageAccess::Withhold];
 }
 
-impl Word for StaleNew {
-    const ALL: &'static [Self] = &[StaleNew::Refuse, StaleNew::Serve];
+impl KeywordSetting for ExpiredLeaseConnectPolicy {
+    const ALL: &'static [Self] = &[ExpiredLeaseConnectPolicy::Refuse, ExpiredLeaseConnectPolicy::Serve];
 }
 
-pub(super) fn word<T: Word>(text: &str, place: &mut T) -> Result<(), String> {
+pub(super) fn word<T: KeywordSetting>(text: &str, place: &mut T) -> Result<(), String> {
     let Some(found) = T::ALL.iter().find(|value| value.to_string() == text) else {
         let words = T::ALL.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         return Err(format!("give one of {words}"));
@@ -72,14 +76,14 @@ pub(super) fn range(
     Ok(())
 }
 
-pub(super) fn grace(text: &str, place: &mut StaleGrace) -> Result<(), String> {
+pub(super) fn grace(text: &str, place: &mut LeaseGracePeriod) -> Result<(), String> {
     if text == "never" {
-        *place = StaleGrace::Never;
+        *place = LeaseGracePeriod::Never;
         return Ok(());
     }
     let mut value = Duration::ZERO;
     range(text, 0..=604_800_000, &mut value).map_err(|remedy| format!("{remedy}, or never"))?;
-    *place = StaleGrace::Bounded(value);
+    *place = LeaseGracePeriod::Bounded(value);
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
 
 use super::name::{attribute_name, is_attribute, value_text};
-use super::spellings::shown_name;
+use super::spellings::stored_attribute_name;
 use super::{X509Error, describe, field};
 use crate::names::NameError;
 
@@ -30,7 +30,8 @@ impl FromStr for Field {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Field, NameError> {
-        let attribute = |name: &str| Some(shown_name(name.trim())).filter(|name| is_attribute(name));
+        let attribute =
+            |name: &str| Some(stored_attribute_name(name.trim())).filter(|name| is_attribute(name));
         let field = match text {
             "cn" => Some(Field::Subject("CN".to_owned())),
             "san.dns" => Some(Field::Dns),

@@ -10,18 +10,18 @@ use x509_parser::x509::SubjectPublicKeyInfo;
 use super::dotted;
 
 /// The supported key types, for messages.
-pub const KEYS_TAKEN: &str =
+pub const SUPPORTED_KEYS: &str =
     "supported keys are RSA of 2048 to 8192 bits, P-256, P-384, P-521, Ed25519 and ML-DSA";
 
 const RSA: &str = "1.2.840.113549.1.1.1";
 const RSA_BITS_MIN: usize = 2_048;
 const RSA_BITS_MAX: usize = 8_192;
 
-type Reads = Option<&'static dyn VerificationAlgorithm>;
+type OptionalVerificationAlgorithm = Option<&'static dyn VerificationAlgorithm>;
 
 /// Key algorithms by OID or curve OID, each with its name and, if rustls supports it, an algorithm that
 /// parses the key.
-static KINDS: [(&str, &str, Reads); 19] = [
+static KEY_ALGORITHMS: [(&str, &str, OptionalVerificationAlgorithm); 19] = [
     (RSA, "RSA", Some(&signature::RSA_PSS_2048_8192_SHA256)),
     ("1.2.840.10045.3.1.7", "P-256", Some(&signature::ECDSA_P256_SHA256_ASN1)),
     ("1.3.132.0.34", "P-384", Some(&signature::ECDSA_P384_SHA384_ASN1)),
@@ -45,16 +45,16 @@ static KINDS: [(&str, &str, Reads); 19] = [
 
 /// The type of a public key. Displayed as `RSA of 2048 bits`, `P-256` or `Ed448`, for example.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Key {
+pub struct PublicKeyType {
     name: &'static str,
     /// The modulus length of an RSA key.
     bits: Option<usize>,
     can_authenticate: bool,
 }
 
-impl Key {
+impl PublicKeyType {
     /// Determines the type of a public key.
-    pub fn of(key: &SubjectPublicKeyInfo<'_>) -> Key {
+    pub fn of(key: &SubjectPublicKeyInfo<'_>) -> PublicKeyType {
         let (algorithm, parameters) = (dotted(&key.algorithm.algorithm), key.algorithm.parameters.as_ref());
         let parsed = key.parsed();
         let (oid, bits) = match &parsed {
@@ -65,8 +65,8 @@ impl Key {
             }
             _ => (algorithm, None),
         };
-        let Some((_, name, reads)) = KINDS.iter().find(|(known, ..)| *known == oid) else {
-            return Key { name: "unknown key", bits: None, can_authenticate: false };
+        let Some((_, name, reads)) = KEY_ALGORITHMS.iter().find(|(known, ..)| *known == oid) else {
+            return PublicKeyType { name: "unknown key", bits: None, can_authenticate: false };
         };
         // The identifier must match the standards exactly: NULL parameters for RSA, no extra ones otherwise.
         let is_usual = match &parsed {
@@ -77,7 +77,7 @@ impl Key {
         let has_size = bits.is_none_or(|bits| (RSA_BITS_MIN..=RSA_BITS_MAX).contains(&bits));
         let is_read = reads
             .is_some_and(|algorithm| ParsedPublicKey::new(algorithm, &key.subject_public_key.data).is_ok());
-        Key { name, bits, can_authenticate: is_usual && has_size && is_read }
+        PublicKeyType { name, bits, can_authenticate: is_usual && has_size && is_read }
     }
 
     /// Whether broker nodes can verify signatures made with this key.
@@ -86,7 +86,7 @@ impl Key {
     }
 }
 
-impl fmt::Display for Key {
+impl fmt::Display for PublicKeyType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.bits {
             Some(bits) => write!(f, "{} of {bits} bits", self.name),

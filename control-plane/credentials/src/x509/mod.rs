@@ -5,10 +5,10 @@ mod device_uri;
 mod fields;
 mod key;
 mod name;
-mod outline;
 mod path;
 mod signature;
 mod spellings;
+mod summary;
 mod twin;
 mod version_1;
 
@@ -24,19 +24,19 @@ use crate::limits::{CERTIFICATE_BYTES_MAX, DISTINGUISHED_NAME_BYTES_MAX};
 use crate::outcome::Refusal;
 pub use device_uri::DeviceUri;
 pub use fields::{Field, Fields};
-pub use key::{KEYS_TAKEN, Key};
+pub use key::{PublicKeyType, SUPPORTED_KEYS};
 pub use name::{name_text, name_text_of, value_text};
 pub(crate) use name::{normal_form, reversed};
-pub use outline::{Outline, key_id};
 pub use path::verify_path;
 pub use signature::is_signed_by;
 pub(crate) use signature::is_signed_with;
 pub use spellings::{spellings, without_label};
+pub use summary::{CertificateSummary, key_id};
 pub use twin::twin;
 
 /// A parsed certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Parsed {
+pub struct ParsedCertificate {
     /// SHA-256 of the DER.
     pub fingerprint: Fingerprint,
     /// The serial number.
@@ -58,7 +58,7 @@ pub struct Parsed {
     /// The subject's `SubjectPublicKeyInfo`, in DER.
     pub spki: Vec<u8>,
     /// The type of the public key.
-    pub key: Key,
+    pub key: PublicKeyType,
     /// The X.509 version: 1, 2 or 3.
     pub version: u8,
     /// Whether the basic constraints say CA:TRUE.
@@ -67,7 +67,7 @@ pub struct Parsed {
     pub uris: Vec<String>,
 }
 
-impl Parsed {
+impl ParsedCertificate {
     /// The device URI in a certificate issued by this cluster.
     pub fn device_uri(&self) -> Option<DeviceUri> {
         self.uris.iter().find_map(|uri| uri.parse().ok())
@@ -109,7 +109,7 @@ impl From<X509Error> for Refusal {
 }
 
 /// Parses exactly one certificate.
-pub fn parse(der: &[u8]) -> Result<Parsed, X509Error> {
+pub fn parse(der: &[u8]) -> Result<ParsedCertificate, X509Error> {
     match der {
         [] => return Err(X509Error::Empty),
         long if long.len() > CERTIFICATE_BYTES_MAX => return Err(X509Error::TooLong(long.len())),
@@ -127,7 +127,7 @@ pub fn parse(der: &[u8]) -> Result<Parsed, X509Error> {
     if not_before > not_after {
         return Err(field("validity", format!("notBefore {not_before} is later than notAfter {not_after}")));
     }
-    Ok(Parsed {
+    Ok(ParsedCertificate {
         fingerprint: Fingerprint::of(der),
         serial: Serial::from_bytes(certificate.raw_serial())
             .map_err(|error| field("serial number", error.to_string()))?,
@@ -160,9 +160,7 @@ fn describe(error: x509_parser::nom::Err<x509_parser::error::X509Error>) -> Stri
 fn name_bytes(which: &'static str, der: &[u8]) -> Result<Vec<u8>, X509Error> {
     match der.len() {
         0..=DISTINGUISHED_NAME_BYTES_MAX => Ok(der.to_vec()),
-        length => {
-            Err(field(which, format!("{length} bytes; the limit is {DISTINGUISHED_NAME_BYTES_MAX}")))
-        }
+        length => Err(field(which, format!("{length} bytes; the limit is {DISTINGUISHED_NAME_BYTES_MAX}"))),
     }
 }
 
@@ -201,9 +199,9 @@ fn uris(certificate: &X509Certificate<'_>) -> Result<Vec<String>, X509Error> {
         .collect())
 }
 
-fn key(spki: &SubjectPublicKeyInfo<'_>) -> Result<Key, X509Error> {
+fn key(spki: &SubjectPublicKeyInfo<'_>) -> Result<PublicKeyType, X509Error> {
     spki.parsed().map_err(|error| field("public key", error.to_string()))?;
-    Ok(Key::of(spki))
+    Ok(PublicKeyType::of(spki))
 }
 
 /// The dotted form of an OID.

@@ -5,11 +5,11 @@ use std::time::Duration;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, Error, KeyUsage};
 
-use super::{Outline, parse, version_1};
+use super::{CertificateSummary, parse, version_1};
 use crate::ids::Millis;
 
-pub(super) const ABOVE_EXPIRED: &str = "a CA certificate in its chain has expired";
-pub(super) const ABOVE_NOT_VALID_YET: &str = "a CA certificate in its chain is not valid yet";
+pub(super) const ISSUER_EXPIRED: &str = "a CA certificate in its chain has expired";
+pub(super) const ISSUER_NOT_VALID_YET: &str = "a CA certificate in its chain is not valid yet";
 
 /// Verifies the path from a leaf through intermediates to an authority (all DER). Unlike
 /// [`is_signed_by`](super::is_signed_by), this establishes trust: it rejects weak signatures, violated
@@ -31,7 +31,7 @@ pub fn verify_path(
     let all: Vec<&[u8]> = intermediates.iter().map(Vec::as_slice).collect();
     // `webpki` ignores key usage, so it is offered only the certificates that may sign others.
     let mut signers = all.clone();
-    signers.retain(|der| Outline::of(der).is_some_and(|outline| outline.may_sign_certificates));
+    signers.retain(|der| CertificateSummary::of(der).is_some_and(|outline| outline.may_sign_certificates));
     verify(leaf, &signers, authority, now).map_err(|problem| {
         if signers.len() < all.len() && verify(leaf, &all, authority, now).is_ok() {
             return "the key usage of an intermediate certificate lacks keyCertSign".to_owned();
@@ -61,8 +61,8 @@ fn verify_version_3(
         Error::RequiredEkuNotFoundContext(_) => {
             "its extended key usage excludes client authentication".to_owned()
         }
-        Error::CertExpired { .. } => ABOVE_EXPIRED.to_owned(),
-        Error::CertNotValidYet { .. } => ABOVE_NOT_VALID_YET.to_owned(),
+        Error::CertExpired { .. } => ISSUER_EXPIRED.to_owned(),
+        Error::CertNotValidYet { .. } => ISSUER_NOT_VALID_YET.to_owned(),
         other => other.to_string(),
     })
 }

@@ -4,7 +4,7 @@ use aws_lc_rs::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
-use super::Outline;
+use super::CertificateSummary;
 
 /// Signature algorithms, common ones first. Weak ones are included: this identifies the signer, not trust.
 static ALGORITHMS: [&dyn VerificationAlgorithm; 23] = [
@@ -36,7 +36,10 @@ static ALGORITHMS: [&dyn VerificationAlgorithm; 23] = [
 /// Whether a DER certificate names `signer` as its issuer and was signed with its key. The name alone is not
 /// enough: an authority that is renewed with a new key keeps its name.
 pub fn is_signed_by(certificate: &[u8], signer: &[u8]) -> bool {
-    let (Some(signed), Some(signer)) = (Outline::of(certificate), Outline::of(signer)) else { return false };
+    let (Some(signed), Some(signer)) = (CertificateSummary::of(certificate), CertificateSummary::of(signer))
+    else {
+        return false;
+    };
     signed.issuer == signer.subject && is_signed_with(certificate, &signer.public_key)
 }
 

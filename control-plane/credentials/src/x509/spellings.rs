@@ -45,7 +45,7 @@ const ALIASES: [(&str, &str); 24] = [
 ];
 
 /// An attribute of a distinguished name, as it was typed.
-struct Attribute {
+struct NameAttribute {
     /// The separator before this attribute.
     separator: char,
     name: String,
@@ -65,7 +65,7 @@ pub fn spellings(text: &str) -> Vec<String> {
         if spellings.len() * values.len() > SPELLINGS_MAX {
             values.truncate(1);
         }
-        let name = shown_name(&attribute.name);
+        let name = stored_attribute_name(&attribute.name);
         // A newline or slash is equivalent to a comma.
         let separator = match (index, attribute.separator) {
             (0, _) => "",
@@ -82,12 +82,12 @@ pub fn spellings(text: &str) -> Vec<String> {
 
 /// Parses the attributes, removing escapes and quotes. A piece without `=` belongs to the previous value,
 /// which contained an unescaped separator.
-fn attributes(text: &str) -> Vec<Attribute> {
-    let mut attributes: Vec<Attribute> = Vec::new();
+fn attributes(text: &str) -> Vec<NameAttribute> {
+    let mut attributes: Vec<NameAttribute> = Vec::new();
     for (separator, piece) in pieces(without_label(text)) {
         match (piece.split_once('='), attributes.last_mut()) {
             (Some((name, value)), _) => {
-                attributes.push(Attribute {
+                attributes.push(NameAttribute {
                     separator,
                     name: name.trim().to_owned(),
                     value: value.to_owned(),
@@ -142,7 +142,7 @@ fn pieces(text: &str) -> Vec<(char, String)> {
 }
 
 /// The stored name of an attribute: its short name in [`TYPES`], or else its OID.
-pub(super) fn shown_name(typed: &str) -> String {
+pub(super) fn stored_attribute_name(typed: &str) -> String {
     let lower = typed.to_ascii_lowercase();
     let lower = lower.strip_prefix("oid.").unwrap_or(&lower);
     let alias = ALIASES.iter().find(|(alias, _)| *alias == lower);

@@ -10,7 +10,7 @@ use x509_parser::extensions::{ParsedExtension, X509Extension};
 use x509_parser::prelude::FromDer;
 
 use super::millis;
-use super::path::{ABOVE_EXPIRED, ABOVE_NOT_VALID_YET};
+use super::path::{ISSUER_EXPIRED, ISSUER_NOT_VALID_YET};
 use crate::ids::Millis;
 
 /// Verifies the path from a v1 leaf through intermediate certificates to an authority.
@@ -56,8 +56,8 @@ fn check_intermediate(certificate: &X509Certificate<'_>, depth: u32, now: Millis
         Some(constraints) if constraints.path_len_constraint.is_some_and(|most| depth > most) => {
             "its chain exceeds an intermediate's path length constraint"
         }
-        Some(_) if now < millis(validity.not_before) => ABOVE_NOT_VALID_YET,
-        Some(_) if now > millis(validity.not_after) => ABOVE_EXPIRED,
+        Some(_) if now < millis(validity.not_before) => ISSUER_NOT_VALID_YET,
+        Some(_) if now > millis(validity.not_after) => ISSUER_EXPIRED,
         Some(_) if !certificate.extensions().iter().all(permits_clients) => {
             "an intermediate excludes client authentication or has an unknown critical extension"
         }

@@ -4,7 +4,7 @@ use revoq_credentials::*;
 
 use crate::support::*;
 
-fn refused(plane: &mut Plane, operation: Operation) -> String {
+fn refused(plane: &mut TestControlPlane, operation: Operation) -> String {
     let refusal = plane.run(operation).expect_err("is refused");
     format!("{}: {refusal}", refusal.code())
 }
@@ -21,7 +21,7 @@ fn join(number: u8, node: &str, kind: NodeKind, fingerprint: u8) -> Operation {
 
 #[test]
 fn initialize_comes_first_and_once() {
-    let mut plane = Plane::empty();
+    let mut plane = TestControlPlane::empty();
     let operation = Operation::CreateTenant { name: name("t1") };
     assert_eq!(
         refused(&mut plane, operation),
@@ -39,12 +39,12 @@ fn initialize_comes_first_and_once() {
 
 #[test]
 fn versions_and_actors() {
-    let plane = Plane::new();
+    let plane = TestControlPlane::new();
     for (version, actor, ok) in
         [(1, "a", true), (0, "a", false), (2, "a", false), (1, &*"a".repeat(257), false)]
     {
         let operation = Operation::CreateTenant { name: name("t1") };
-        let command = Command { version, actor: actor.to_owned(), time: START, operation, once: None };
+        let command = Command { version, actor: actor.to_owned(), time: START, operation, idempotency: None };
         let applied = apply(&plane.store, Revision(9), &command).expect("reads");
         assert_eq!(applied.result.is_ok(), ok, "{version} {}", actor.len());
     }
@@ -52,7 +52,7 @@ fn versions_and_actors() {
 
 #[test]
 fn tenants() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     plane.run(Operation::CreateTenant { name: name("t1") }).expect("creates");
     assert_eq!(plane.changes().len(), 1);
     assert_eq!(
@@ -70,7 +70,7 @@ fn tenants() {
 
 #[test]
 fn authorities() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     plane.run(Operation::CreateTenant { name: name("t1") }).expect("creates");
     let created = query::authority(&plane.store, &TenantName::default(), &name("ca")).expect("reads");
     let created = created.expect("exists");
@@ -105,7 +105,7 @@ fn authorities() {
 
 #[test]
 fn devices() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     plane.run(create_device("default", "d1", &[("site", "north"), ("line", "")])).expect("creates");
     assert_eq!(plane.last_entry().detail, "line= site=north");
     assert_eq!(plane.changes(), []);
@@ -117,7 +117,7 @@ fn devices() {
 
 #[test]
 fn joining() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     plane.run(Operation::CreateJoinToken { token: token(1, NodeKind::Broker, Some(2)) }).expect("creates");
     plane.run(Operation::CreateJoinToken { token: token(2, NodeKind::Replica, Some(1)) }).expect("creates");
     plane.run(Operation::CreateJoinToken { token: token(3, NodeKind::Broker, None) }).expect("creates");
@@ -152,7 +152,7 @@ fn joining() {
 
 #[test]
 fn invalid_join_tokens_are_refused() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     for (token, text) in [
         (token(1, NodeKind::Broker, Some(0)), "give at least 1"),
         (token(1, NodeKind::Replica, None), "a token for replicas needs a limit"),
@@ -172,14 +172,14 @@ fn invalid_join_tokens_are_refused() {
 
 #[test]
 fn removing_nodes() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let refusal = refused(&mut plane, Operation::RemoveNode { node: NodeId(1) });
     assert!(refusal.contains("node 1 is the last replica; let another replica join first"), "{refusal}");
     plane.run(Operation::CreateJoinToken { token: token(1, NodeKind::Broker, None) }).expect("creates");
     plane.run(join(1, "b1", NodeKind::Broker, 10)).expect("joins");
     plane.run(Operation::RemoveNode { node: NodeId(2) }).expect("removes");
     assert_eq!(plane.changes(), [Change::NodeRemoved(NodeId(2))]);
-    assert_eq!(plane.affected, [Affected::Node(NodeId(2))]);
+    assert_eq!(plane.affected, [AffectedPrincipals::Node(NodeId(2))]);
     assert!(refused(&mut plane, Operation::RemoveNode { node: NodeId(2) }).contains("there is no node `2`"));
     assert_eq!(query::node_by_fingerprint(&plane.store, &Fingerprint([10; 32])).expect("reads"), None);
     let outcome = plane.run(join(1, "b1", NodeKind::Broker, 11)).expect("joins");
@@ -188,7 +188,7 @@ fn removing_nodes() {
 
 #[test]
 fn administrators() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let add = |administrator| Operation::AddAdministrator { administrator };
     let remove = |who: &str| Operation::RemoveAdministrator { name: name(who) };
     plane.run(add(administrator("olga", Role::Operator, 2))).expect("adds");
@@ -221,7 +221,7 @@ fn administrators() {
 
 #[test]
 fn ticket_keys() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let keys = SealedTicketKeys(vec![9; 100]);
     plane.run(Operation::RotateTicketKeys { keys: keys.clone() }).expect("rotates");
     assert_eq!(plane.view.ticket_keys(), Some(&keys));

@@ -9,19 +9,19 @@ fn add(new: &NewCertificate) -> Operation {
     Operation::AddCertificate { certificate: Box::new(new.clone()) }
 }
 
-fn refused(plane: &mut Plane, new: &NewCertificate) -> String {
+fn refused(plane: &mut TestControlPlane, new: &NewCertificate) -> String {
     let refusal = plane.run(add(new)).expect_err("is refused");
     format!("{}: {refusal}", refusal.code())
 }
 
 #[test]
 fn issuing() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let new = certificate("default", "d1", 1, Some("ca"), plane.time);
     let outcome = plane.run(add(&new)).expect("adds");
     assert_eq!((outcome.changed, outcome.certificate), (1, Some(new.id)));
     assert_eq!(plane.changes(), [Change::Registered(new.fingerprint)]);
-    assert_eq!(plane.verdict(&new), Verdict::Allow);
+    assert_eq!(plane.verdict(&new), AdmissionVerdict::Allow);
     let row = plane.certificate(&new).expect("exists");
     assert_eq!((row.status, row.issued, row.revision), (Status::INACTIVE, plane.time, plane.revision));
     assert_eq!((row.der, row.first_used, row.last_used), (new.der.clone(), None, None));
@@ -33,7 +33,7 @@ fn issuing() {
 
 #[test]
 fn invalid_certificates_are_refused() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let good = certificate("default", "d1", 1, Some("ca"), plane.time);
     for (new, text) in [
         (NewCertificate { fingerprint: Fingerprint([0; 32]), ..good.clone() }, "give the SHA-256"),
@@ -59,7 +59,7 @@ fn invalid_certificates_are_refused() {
 
 #[test]
 fn duplicates() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let new = plane.add("d1", 1, Some("ca"));
     assert!(refused(&mut plane, &new).contains("propose it again with another id"));
     let other_id = NewCertificate { id: CertificateId([7; 16]), ..new.clone() };
@@ -78,7 +78,7 @@ fn duplicates() {
 
 #[test]
 fn adding_under_a_denied_authority_or_device() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let new = certificate("default", "d1", 1, Some("ca"), plane.time);
     plane.transition(authority_selector("ca"), Transition::Suspend).expect("suspends");
     assert!(refused(&mut plane, &new).contains("authority default/ca is suspended; reactivate it"));
@@ -88,7 +88,7 @@ fn adding_under_a_denied_authority_or_device() {
     plane.run(create_device("default", "d2", &[])).expect("creates");
     plane.transition(device("d2"), Transition::Suspend).expect("suspends");
     plane.run(add(&leaf)).expect("adds to a suspended device");
-    assert_eq!(plane.verdict(&leaf), Verdict::Deny(Cause::Certificate(State::Suspended)));
+    assert_eq!(plane.verdict(&leaf), AdmissionVerdict::Deny(RejectionCause::Certificate(State::Suspended)));
     plane.transition(device("d2"), REVOKE).expect("revokes");
     let leaf = certificate("default", "d2", 3, None, plane.time);
     assert!(refused(&mut plane, &leaf).contains("device default/d2 is revoked; name another device"));
@@ -96,7 +96,7 @@ fn adding_under_a_denied_authority_or_device() {
 
 #[test]
 fn first_use_activates_a_certificate() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let (one, two) = (plane.add("d1", 1, Some("ca")), plane.add("d1", 2, None));
     let usage = |time| Operation::RecordUsage {
         used: vec![one.fingerprint, Fingerprint([9; 32]), two.fingerprint, one.fingerprint],
@@ -131,7 +131,7 @@ fn first_use_activates_a_certificate() {
 
 #[test]
 fn use_reported_after_the_suspension() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let new = plane.add("d1", 1, Some("ca"));
     plane.transition(Selector::Id(new.id), Transition::Suspend).expect("suspends");
     let used = Operation::RecordUsage { used: vec![new.fingerprint], time: plane.time };
@@ -143,10 +143,10 @@ fn use_reported_after_the_suspension() {
 
 #[test]
 fn a_deleted_certificate_of_an_authority_stays_denied() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let new = plane.add("d1", 1, Some("ca"));
     plane.transition(Selector::Id(new.id), Transition::Delete).expect("deletes");
-    assert_eq!(plane.verdict(&new), Verdict::Deny(Cause::Certificate(State::Deleted)));
+    assert_eq!(plane.verdict(&new), AdmissionVerdict::Deny(RejectionCause::Certificate(State::Deleted)));
     assert_eq!(plane.state(&new), State::Deleted, "the row remains to explain the denial");
     let counts = plane.counts();
     assert_eq!((counts.certificates, counts.denied, counts.devices), (0, 1, 1));
@@ -157,20 +157,24 @@ fn a_deleted_certificate_of_an_authority_stays_denied() {
 
 #[test]
 fn a_deleted_registered_certificate_is_removed_but_stays_denied() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let new = plane.add("d1", 1, None);
     plane.transition(Selector::Fingerprint(new.fingerprint), Transition::Delete).expect("deletes");
     assert_eq!(plane.certificate(&new), None, "a look-up finds nothing");
-    assert_eq!(plane.affected, [Affected::Credential(new.fingerprint)]);
-    assert_eq!(plane.verdict(&new), Verdict::Deny(Cause::Certificate(State::Deleted)), "for live sessions");
+    assert_eq!(plane.affected, [AffectedPrincipals::Credential(new.fingerprint)]);
+    assert_eq!(
+        plane.verdict(&new),
+        AdmissionVerdict::Deny(RejectionCause::Certificate(State::Deleted)),
+        "for live sessions"
+    );
     plane.run(add(&new)).expect("registers it again");
     assert_eq!(plane.changes(), [Change::Allowed(new.fingerprint), Change::Registered(new.fingerprint)]);
-    assert_eq!(plane.verdict(&new), Verdict::Allow);
+    assert_eq!(plane.verdict(&new), AdmissionVerdict::Allow);
 }
 
 #[test]
 fn denials_are_pruned_long_after_expiry() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let deleted = plane.add("d1", 1, Some("ca"));
     let revoked = plane.add("d1", 2, Some("ca"));
     let leaf = plane.add("d1", 3, None);
@@ -187,13 +191,13 @@ fn denials_are_pruned_long_after_expiry() {
     assert_eq!(plane.certificate(&deleted), None);
     assert_eq!(plane.state(&revoked), State::Revoked, "a revoked row is not pruned");
     for new in [deleted, revoked, leaf] {
-        assert_eq!(plane.verdict(&new), Verdict::Deny(Cause::Expired));
+        assert_eq!(plane.verdict(&new), AdmissionVerdict::Deny(RejectionCause::Expired));
     }
 }
 
 #[test]
 fn pruning_produces_an_event_even_if_nothing_else_changed() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let new = plane.add("d1", 1, Some("ca"));
     let other = plane.add("d2", 2, Some("ca"));
     plane.transition(Selector::Id(new.id), REVOKE).expect("revokes");

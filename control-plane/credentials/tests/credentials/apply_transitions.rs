@@ -11,7 +11,7 @@ fn every_pair_for_a_certificate() {
         [&[], &[Transition::Suspend], &[REVOKE], &[Transition::Delete], &[REVOKE, Transition::Delete]];
     for (path, used) in paths.iter().flat_map(|path| [(path, false), (path, true)]) {
         for transition in TRANSITIONS {
-            let mut plane = Plane::new();
+            let mut plane = TestControlPlane::new();
             let new = plane.add("d1", 1, Some("ca"));
             if used {
                 plane
@@ -29,8 +29,8 @@ fn every_pair_for_a_certificate() {
                     assert_eq!(result.expect("legal").changed, 1);
                     assert_eq!(after, expected);
                     let denied = after.state.is_denied();
-                    let verdict = Verdict::Deny(Cause::Certificate(after.state));
-                    assert_eq!(plane.verdict(&new), if denied { verdict } else { Verdict::Allow });
+                    let verdict = AdmissionVerdict::Deny(RejectionCause::Certificate(after.state));
+                    assert_eq!(plane.verdict(&new), if denied { verdict } else { AdmissionVerdict::Allow });
                     assert_eq!(
                         plane.view.denied(&new.fingerprint).and_then(|denial| denial.reason),
                         after.reason
@@ -48,7 +48,7 @@ fn every_pair_for_a_certificate() {
 
 #[test]
 fn a_device_denies_its_certificates() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let (one, two) = (plane.add("d1", 1, Some("ca")), plane.add("d1", 2, None));
     let other = plane.add("d2", 3, Some("ca"));
     plane.transition(Selector::Id(two.id), Transition::Suspend).expect("suspends");
@@ -56,13 +56,13 @@ fn a_device_denies_its_certificates() {
     assert_eq!((outcome.changed, outcome.unchanged), (1, 1), "one was denied before");
     assert_eq!(plane.changes().len(), 1);
     assert_eq!(plane.state(&one), State::Inactive, "its own state stays");
-    assert_eq!(plane.verdict(&one), Verdict::Deny(Cause::Certificate(State::Suspended)));
-    assert_eq!(plane.verdict(&other), Verdict::Allow);
+    assert_eq!(plane.verdict(&one), AdmissionVerdict::Deny(RejectionCause::Certificate(State::Suspended)));
+    assert_eq!(plane.verdict(&other), AdmissionVerdict::Allow);
 
     let outcome = plane.transition(device("d1"), Transition::Reactivate).expect("reactivates");
     assert_eq!((outcome.changed, outcome.unchanged), (1, 1));
     assert_eq!(plane.changes(), [Change::Allowed(one.fingerprint)]);
-    assert_eq!(plane.verdict(&two), Verdict::Deny(Cause::Certificate(State::Suspended)));
+    assert_eq!(plane.verdict(&two), AdmissionVerdict::Deny(RejectionCause::Certificate(State::Suspended)));
 
     let outcome = plane.transition(device("d1"), REVOKE).expect("revokes");
     assert_eq!(outcome.changed, 2);
@@ -74,14 +74,14 @@ fn a_device_denies_its_certificates() {
 
 #[test]
 fn deleting_a_device_deletes_its_certificates() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     plane.run(create_device("default", "d1", &[("site", "north")])).expect("creates");
     let (one, two) = (plane.add("d1", 1, Some("ca")), plane.add("d1", 2, None));
     plane.transition(Selector::Id(one.id), REVOKE).expect("revokes");
     let outcome = plane.transition(device("d1"), Transition::Delete).expect("deletes");
     assert_eq!(outcome.changed, 2);
     for new in [&one, &two] {
-        assert_eq!(plane.verdict(new), Verdict::Deny(Cause::Certificate(State::Deleted)));
+        assert_eq!(plane.verdict(new), AdmissionVerdict::Deny(RejectionCause::Certificate(State::Deleted)));
     }
     assert_eq!((plane.state(&one), plane.certificate(&two)), (State::Deleted, None));
     assert_eq!(query::device(&plane.store, &one.tenant, &one.device).expect("reads"), None);
@@ -92,29 +92,29 @@ fn deleting_a_device_deletes_its_certificates() {
     // The name can be reused, but the new device does not inherit the old certificates.
     plane.run(create_device("default", "d1", &[])).expect("creates");
     plane.transition(device("d1"), Transition::Suspend).expect("suspends");
-    assert_eq!(plane.verdict(&one), Verdict::Deny(Cause::Certificate(State::Deleted)));
+    assert_eq!(plane.verdict(&one), AdmissionVerdict::Deny(RejectionCause::Certificate(State::Deleted)));
 }
 
 #[test]
 fn an_authority_transition_is_a_single_change() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let new: Vec<_> = (0..5).map(|number| plane.add("d1", number, Some("ca"))).collect();
     let leaf = plane.add("d1", 9, None);
     let outcome = plane.transition(authority_selector("ca"), Transition::Suspend).expect("suspends");
     assert_eq!(outcome.changed, 5, "the authority's certificates are counted");
     assert_eq!(plane.changes().len(), 1, "in one change");
-    let affected = Affected::Certificates(TenantName::default());
+    let affected = AffectedPrincipals::Certificates(TenantName::default());
     assert_eq!(plane.affected, [affected]);
-    assert_eq!(plane.verdict(&new[0]), Verdict::Deny(Cause::Authority(State::Suspended)));
-    assert_eq!(plane.verdict(&leaf), Verdict::Allow);
+    assert_eq!(plane.verdict(&new[0]), AdmissionVerdict::Deny(RejectionCause::Authority(State::Suspended)));
+    assert_eq!(plane.verdict(&leaf), AdmissionVerdict::Allow);
     plane.transition(authority_selector("ca"), Transition::Reactivate).expect("reactivates");
-    assert_eq!(plane.verdict(&new[0]), Verdict::Allow);
+    assert_eq!(plane.verdict(&new[0]), AdmissionVerdict::Allow);
     plane.transition(authority_selector("ca"), REVOKE).expect("revokes");
-    assert_eq!(plane.verdict(&new[0]), Verdict::Deny(Cause::Authority(State::Revoked)));
+    assert_eq!(plane.verdict(&new[0]), AdmissionVerdict::Deny(RejectionCause::Authority(State::Revoked)));
     let refusal = plane.transition(authority_selector("ca"), Transition::Suspend).expect_err("is final");
     assert_eq!(refusal.to_string(), "authority default/ca is revoked and cannot become suspended");
     plane.transition(authority_selector("ca"), Transition::Delete).expect("deletes");
-    assert_eq!(plane.verdict(&new[0]), Verdict::Deny(Cause::AuthorityUnknown));
+    assert_eq!(plane.verdict(&new[0]), AdmissionVerdict::Deny(RejectionCause::AuthorityUnknown));
     assert_eq!(plane.view.authorities().count(), 0);
     assert!(matches!(plane.run(create_authority("default", "ca")), Err(Refusal::Exists { .. })));
     assert!(!plane.store.rows().any(|(_, row)| row.ends_with(&[0x41, 4])), "the key is gone");
@@ -122,17 +122,17 @@ fn an_authority_transition_is_a_single_change() {
 
 #[test]
 fn a_tenant_transition_applies_to_the_whole_tenant() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let new = plane.add("d1", 1, Some("ca"));
     let tenant = Selector::Tenant(TenantName::default());
     let outcome = plane.transition(tenant.clone(), Transition::Suspend).expect("suspends");
     assert_eq!(outcome.changed, 1);
-    assert_eq!(plane.affected, [Affected::Tenant(TenantName::default())]);
-    assert_eq!(plane.verdict(&new), Verdict::Deny(Cause::Tenant(State::Suspended)));
+    assert_eq!(plane.affected, [AffectedPrincipals::Tenant(TenantName::default())]);
+    assert_eq!(plane.verdict(&new), AdmissionVerdict::Deny(RejectionCause::Tenant(State::Suspended)));
     let refusal = plane.transition(tenant.clone(), Transition::Suspend).expect_err("is suspended");
     assert_eq!(refusal.to_string(), "tenant default is suspended and cannot become suspended");
     plane.transition(tenant.clone(), Transition::Reactivate).expect("reactivates");
-    assert_eq!(plane.verdict(&new), Verdict::Allow);
+    assert_eq!(plane.verdict(&new), AdmissionVerdict::Allow);
     let refusal = plane.transition(tenant, Transition::Delete).expect_err("always exists");
     assert_eq!(
         refusal.to_string(),
@@ -142,7 +142,7 @@ fn a_tenant_transition_applies_to_the_whole_tenant() {
 
 #[test]
 fn a_non_empty_tenant_cannot_be_deleted() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let tenant = Selector::Tenant(name("t1"));
     plane.run(Operation::CreateTenant { name: name("t1") }).expect("creates");
     plane.run(create_authority("t1", "ca")).expect("creates");
@@ -162,7 +162,7 @@ fn a_non_empty_tenant_cannot_be_deleted() {
 
 #[test]
 fn not_found_errors_name_the_missing_object() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let tenant = TenantName::default();
     for (selector, text) in [
         (Selector::Tenant(name("t9")), "there is no tenant `t9`"),
@@ -185,7 +185,7 @@ fn not_found_errors_name_the_missing_object() {
 
 #[test]
 fn long_comments_are_refused() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let comment = "x".repeat(257);
     let operation = Operation::Transition { selector: device("d1"), transition: REVOKE, comment };
     let refusal = plane.run(operation).expect_err("is too long");
@@ -194,7 +194,7 @@ fn long_comments_are_refused() {
 
 #[test]
 fn a_dry_run_counts_as_the_command_would() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     (0..5).for_each(|number| drop(plane.add("d1", number, Some("ca"))));
     let operation =
         Operation::Transition { selector: device("d1"), transition: REVOKE, comment: String::new() };

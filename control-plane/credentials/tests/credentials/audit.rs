@@ -1,12 +1,12 @@
 //! The audit log: its contents and tamper detection.
 
-use revoq_credentials::audit::{AuditFault, Verifier, hash, verify};
+use revoq_credentials::audit::{AuditChainError, AuditChainVerifier, hash, verify};
 use revoq_credentials::*;
 
 use crate::support::*;
 
-fn chain() -> (Plane, Vec<AuditEntry>) {
-    let mut plane = Plane::new();
+fn chain() -> (TestControlPlane, Vec<AuditEntry>) {
+    let mut plane = TestControlPlane::new();
     let new = plane.add("d1", 1, Some("ca"));
     plane.transition(Selector::Id(new.id), Transition::Suspend).expect("suspends");
     plane.transition(Selector::Id(new.id), Transition::Suspend).expect_err("is suspended");
@@ -22,7 +22,7 @@ fn a_chain_verifies_from_any_entry() {
     for first in 0..entries.len() {
         assert_eq!(verify(&entries[first..]), Ok(()));
     }
-    let mut verifier = Verifier::new();
+    let mut verifier = AuditChainVerifier::new();
     entries.iter().try_for_each(|entry| verifier.check(entry)).expect("the chain is intact");
     let last = entries.last().expect("not empty");
     assert_eq!(verifier.last(), Some((last.number, last.hash)));
@@ -45,21 +45,21 @@ fn tampering_is_detected() {
     for change in changes {
         let mut entries = entries.clone();
         change(&mut entries[3]);
-        assert_eq!(verify(&entries), Err(AuditFault::Hash { number: 4 }));
+        assert_eq!(verify(&entries), Err(AuditChainError::Hash { number: 4 }));
         entries[3].hash = hash(&entries[3]);
-        assert_eq!(verify(&entries), Err(AuditFault::Chain { number: 5 }), "rehashed");
+        assert_eq!(verify(&entries), Err(AuditChainError::Chain { number: 5 }), "rehashed");
     }
     let mut moved = entries.clone();
     let AuditEntry { subject, action, .. } = &mut moved[3];
     std::mem::swap(subject, action);
-    assert_eq!(verify(&moved[..4]), Err(AuditFault::Hash { number: 4 }), "texts moved between fields");
+    assert_eq!(verify(&moved[..4]), Err(AuditChainError::Hash { number: 4 }), "texts moved between fields");
     let mut dropped = entries.clone();
     dropped.remove(2);
-    assert_eq!(verify(&dropped), Err(AuditFault::Number { expected: 3, found: 4 }));
+    assert_eq!(verify(&dropped), Err(AuditChainError::Number { expected: 3, found: 4 }));
     let mut forged = entries;
     forged[0].previous_hash = [7; 32];
     forged[0].hash = hash(&forged[0]);
-    assert_eq!(verify(&forged[..1]), Err(AuditFault::Chain { number: 1 }));
+    assert_eq!(verify(&forged[..1]), Err(AuditChainError::Chain { number: 1 }));
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn the_hash_is_stable() {
 
 #[test]
 fn entries_say_who_what_and_why() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let new = plane.add("d1", 1, Some("ca"));
     let entry = plane.last_entry();
     assert_eq!(
@@ -106,7 +106,7 @@ fn entries_say_who_what_and_why() {
 
 #[test]
 fn a_recorded_refusal_only_adds_an_audit_entry() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let operation = Operation::RecordRefusal {
         action: "authority.create".to_owned(),
         subject: "authority default/x".to_owned(),

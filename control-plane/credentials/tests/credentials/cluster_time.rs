@@ -3,33 +3,34 @@
 use proptest::prelude::*;
 use revoq_credentials::Millis;
 use revoq_credentials::cluster_time::{
-    Checkpoint, Clocks, ClusterTime, DOWNTIME_MAX_MS, Reading, SETTLING_MS, SKEW_TOLERANCE_MS, Voters,
+    ClusterTime, ClusterTimeCheckpoint, DOWNTIME_MAX_MS, LocalClocks, PeerClockReading, SETTLING_MS,
+    SKEW_TOLERANCE_MS, VoterMembership,
 };
 
 const SECOND: u64 = 1_000;
 const HOUR: i64 = 3_600_000;
 const DAY: i64 = 24 * HOUR;
 
-struct Replica {
+struct SimulatedReplica {
     /// The error of the replica's wall clock.
     error: i64,
     /// The true time of its last boot.
     booted: u64,
     time: ClusterTime,
-    stored: Option<Checkpoint>,
+    stored: Option<ClusterTimeCheckpoint>,
 }
 
 /// Simulated replicas and the true time. The first `voters` replicas are voters.
-struct World {
+struct ClockSimulation {
     now: u64,
     voters: usize,
-    replicas: Vec<Replica>,
+    replicas: Vec<SimulatedReplica>,
 }
 
-impl World {
+impl ClockSimulation {
     /// Replicas with correct clocks that have exchanged readings.
-    fn new(voters: usize) -> World {
-        let mut world = World { now: 1_800_000_000_000, voters, replicas: Vec::new() };
+    fn new(voters: usize) -> ClockSimulation {
+        let mut world = ClockSimulation { now: 1_800_000_000_000, voters, replicas: Vec::new() };
         (0..voters).for_each(|_| world.add(0));
         world.run(SECOND);
         world
@@ -37,14 +38,19 @@ impl World {
 
     /// Starts a replica without a checkpoint.
     fn add(&mut self, error: i64) {
-        let local = Clocks { wall: Millis(self.now.saturating_add_signed(error)), monotonic: 5_000 };
+        let local = LocalClocks { wall: Millis(self.now.saturating_add_signed(error)), monotonic: 5_000 };
         let time = ClusterTime::new(local, None);
-        self.replicas.push(Replica { error, booted: self.now - local.monotonic, time, stored: None });
+        self.replicas.push(SimulatedReplica {
+            error,
+            booted: self.now - local.monotonic,
+            time,
+            stored: None,
+        });
     }
 
-    fn clocks(&self, n: usize) -> Clocks {
-        let Replica { error, booted, .. } = self.replicas[n];
-        Clocks { wall: Millis(self.now.saturating_add_signed(error)), monotonic: self.now - booted }
+    fn clocks(&self, n: usize) -> LocalClocks {
+        let SimulatedReplica { error, booted, .. } = self.replicas[n];
+        LocalClocks { wall: Millis(self.now.saturating_add_signed(error)), monotonic: self.now - booted }
     }
 
     /// Runs one round of clock readings on replica `n`. Only the voters that it `reaches` respond.
@@ -53,11 +59,11 @@ impl World {
         let reading = |peer: usize| {
             let (clocks, time) = (self.clocks(peer), &self.replicas[peer].time);
             let verified = time.is_verified().then(|| time.stamp(clocks));
-            Reading { wall: clocks.wall, verified, monotonic: local.monotonic }
+            PeerClockReading { wall: clocks.wall, verified, monotonic: local.monotonic }
         };
         let peers = (0..self.voters).filter(|peer| *peer != n && reaches(*peer));
-        let readings: Vec<Reading> = peers.map(reading).collect();
-        let voters = Voters { count: self.voters, includes_self: n < self.voters };
+        let readings: Vec<PeerClockReading> = peers.map(reading).collect();
+        let voters = VoterMembership { count: self.voters, includes_self: n < self.voters };
         let replica = &mut self.replicas[n];
         replica.time.update(local, voters, &readings);
         replica.stored = replica.time.checkpoint(local).or(replica.stored);
@@ -77,7 +83,7 @@ impl World {
         self.now += downtime;
         let replica = &mut self.replicas[n];
         replica.booted = self.now;
-        replica.stored = replica.stored.map(|stored| Checkpoint { monotonic: None, ..stored });
+        replica.stored = replica.stored.map(|stored| ClusterTimeCheckpoint { monotonic: None, ..stored });
         self.restart(n);
     }
 
@@ -104,7 +110,7 @@ impl World {
 #[test]
 fn one_wrong_clock_moves_no_replica_and_is_reported() {
     for (voters, error) in [1, 2, 3, 4, 5].into_iter().flat_map(|n| [(n, 40 * DAY), (n, -40 * DAY)]) {
-        let mut world = World::new(voters);
+        let mut world = ClockSimulation::new(voters);
         world.replicas[0].error = error;
         assert_eq!(world.error(0), 0, "before the next update");
         world.run(SECOND);
@@ -122,7 +128,7 @@ fn one_wrong_clock_moves_no_replica_and_is_reported() {
 
 #[test]
 fn a_majority_moves_the_time_in_both_directions() {
-    let mut world = World::new(3);
+    let mut world = ClockSimulation::new(3);
     for error in [40 * DAY, 0] {
         (world.replicas[0].error, world.replicas[1].error) = (error, error);
         world.run(SECOND);
@@ -132,7 +138,7 @@ fn a_majority_moves_the_time_in_both_directions() {
 
 #[test]
 fn a_clock_within_the_tolerance_is_used_as_it_is() {
-    let mut world = World::new(3);
+    let mut world = ClockSimulation::new(3);
     let tolerance = SKEW_TOLERANCE_MS.cast_signed();
     for (error, expected) in [(tolerance, tolerance), (tolerance + 1, 0), (-tolerance - 1, 0)] {
         world.replicas[0].error = error;
@@ -144,7 +150,7 @@ fn a_clock_within_the_tolerance_is_used_as_it_is() {
 #[test]
 fn a_wrong_clock_does_not_win_while_another_replica_is_down() {
     for error in [40 * DAY, -40 * DAY] {
-        let mut world = World::new(3);
+        let mut world = ClockSimulation::new(3);
         world.replicas[0].error = error;
         world.reboot(0, HOUR.unsigned_abs());
         (0..2).for_each(|n| world.exchange(n, |peer| peer != 2));
@@ -154,7 +160,7 @@ fn a_wrong_clock_does_not_win_while_another_replica_is_down() {
 
 #[test]
 fn without_a_majority_the_stamp_is_a_time_that_has_passed() {
-    let mut world = World::new(3);
+    let mut world = ClockSimulation::new(3);
     world.replicas[0].error = 40 * DAY;
     world.reboot(0, HOUR.unsigned_abs());
     world.exchange(0, |_| false);
@@ -170,7 +176,7 @@ fn without_a_majority_the_stamp_is_a_time_that_has_passed() {
 #[test]
 fn growing_and_shrinking_keep_the_time_whichever_clock_is_wrong() {
     for (first, second) in [(40 * DAY, 0), (-40 * DAY, 0), (0, 40 * DAY), (0, -40 * DAY)] {
-        let mut world = World::new(1);
+        let mut world = ClockSimulation::new(1);
         world.replicas[0].error = first;
         world.add(second);
         // The new replica is a learner, then a second voter, and then not a voter again.
@@ -184,7 +190,7 @@ fn growing_and_shrinking_keep_the_time_whichever_clock_is_wrong() {
 
 #[test]
 fn a_single_replica_follows_drift_and_small_steps_gradually() {
-    let mut world = World::new(1);
+    let mut world = ClockSimulation::new(1);
     world.replicas[0].error = 60_000;
     world.run(100 * SECOND);
     assert_eq!(world.error(0), 1_000);
@@ -194,7 +200,7 @@ fn a_single_replica_follows_drift_and_small_steps_gradually() {
 
 #[test]
 fn a_single_replica_accepts_downtime_and_early_corrections_after_a_reboot() {
-    let mut world = World::new(1);
+    let mut world = ClockSimulation::new(1);
     // Without a hardware clock, a machine boots with the time of its shutdown.
     world.replicas[0].error = -DAY;
     world.reboot(0, DAY.unsigned_abs());
@@ -213,7 +219,7 @@ fn a_single_replica_accepts_downtime_and_early_corrections_after_a_reboot() {
 #[test]
 fn a_single_replica_that_boots_with_a_wrong_clock_waits_for_the_correction() {
     for error in [40 * DAY, -40 * DAY] {
-        let mut world = World::new(1);
+        let mut world = ClockSimulation::new(1);
         world.replicas[0].error = error;
         world.reboot(0, HOUR.unsigned_abs());
         world.run(2 * SETTLING_MS);
@@ -230,7 +236,7 @@ fn a_single_replica_that_boots_with_a_wrong_clock_waits_for_the_correction() {
 
 #[test]
 fn a_long_downtime_expires_credentials_at_once_and_prunes_after_an_operator_confirms_it() {
-    let mut world = World::new(1);
+    let mut world = ClockSimulation::new(1);
     let downtime = DOWNTIME_MAX_MS + SECOND;
     world.reboot(0, downtime);
     world.run(SECOND);
@@ -243,7 +249,7 @@ fn a_long_downtime_expires_credentials_at_once_and_prunes_after_an_operator_conf
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum ClockSimulationStep {
     /// Sets the error of the faulty clock.
     Jump(i64),
     Wait(u64),
@@ -254,15 +260,15 @@ enum Step {
     LoseCheckpoint(usize),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = ClockSimulationStep> {
     let duration = || prop_oneof![0..10 * SECOND, 0..50 * DAY.unsigned_abs()];
     prop_oneof![
-        2 => prop_oneof![Just(0), -5_000..5_000_i64, -400 * DAY..400 * DAY].prop_map(Step::Jump),
-        2 => duration().prop_map(Step::Wait),
-        6 => (0..60_usize, any::<u8>()).prop_map(|(n, mask)| Step::Exchange(n, mask)),
-        1 => (0..60_usize).prop_map(Step::Restart),
-        1 => (0..60_usize, duration()).prop_map(|(n, downtime)| Step::Reboot(n, downtime)),
-        1 => (0..60_usize).prop_map(Step::LoseCheckpoint),
+        2 => prop_oneof![Just(0), -5_000..5_000_i64, -400 * DAY..400 * DAY].prop_map(ClockSimulationStep::Jump),
+        2 => duration().prop_map(ClockSimulationStep::Wait),
+        6 => (0..60_usize, any::<u8>()).prop_map(|(n, mask)| ClockSimulationStep::Exchange(n, mask)),
+        1 => (0..60_usize).prop_map(ClockSimulationStep::Restart),
+        1 => (0..60_usize, duration()).prop_map(|(n, downtime)| ClockSimulationStep::Reboot(n, downtime)),
+        1 => (0..60_usize).prop_map(ClockSimulationStep::LoseCheckpoint),
     ]
 }
 
@@ -272,16 +278,16 @@ proptest! {
         voters in 2..=5_usize,
         steps in prop::collection::vec(step(), 1..200),
     ) {
-        let mut world = World::new(voters);
+        let mut world = ClockSimulation::new(voters);
         let tolerance = SKEW_TOLERANCE_MS.cast_signed();
         for step in steps {
             match step {
-                Step::Jump(error) => world.replicas[0].error = error,
-                Step::Wait(ms) => world.now += ms,
-                Step::Exchange(n, mask) => world.exchange(n % voters, |peer| mask >> peer & 1 == 1),
-                Step::Restart(n) => world.restart(n % voters),
-                Step::Reboot(n, downtime) => world.reboot(n % voters, downtime),
-                Step::LoseCheckpoint(n) => world.replicas[n % voters].stored = None,
+                ClockSimulationStep::Jump(error) => world.replicas[0].error = error,
+                ClockSimulationStep::Wait(ms) => world.now += ms,
+                ClockSimulationStep::Exchange(n, mask) => world.exchange(n % voters, |peer| mask >> peer & 1 == 1),
+                ClockSimulationStep::Restart(n) => world.restart(n % voters),
+                ClockSimulationStep::Reboot(n, downtime) => world.reboot(n % voters, downtime),
+                ClockSimulationStep::LoseCheckpoint(n) => world.replicas[n % voters].stored = None,
             }
             // A peer's stamp may be off by the tolerance, and so may the clock that is compared with it.
             prop_assert!(world.errors().iter().all(|error| *error <= 2 * tolerance), "{:?}", world.errors());

@@ -1,10 +1,10 @@
 //! Browser sign-ins and stored fence results.
 
 use revoq_credentials::limits::SIGN_INS_MAX;
-use revoq_credentials::sign_in::IDLE_MS;
+use revoq_credentials::sign_in::IDLE_TIMEOUT_MS;
 use revoq_credentials::*;
 
-use crate::support::{Plane, START, name};
+use crate::support::{START, TestControlPlane, name};
 
 const LINK: Fingerprint = Fingerprint([11; 32]);
 const COOKIE: Fingerprint = Fingerprint([12; 32]);
@@ -24,13 +24,13 @@ fn redeem(link: Fingerprint, cookie: Fingerprint, not_after: Millis) -> Operatio
     sign_in(SignInStep::Redeem { link, cookie, not_after })
 }
 
-fn is_open(plane: &Plane, cookie: &Fingerprint) -> bool {
+fn is_open(plane: &TestControlPlane, cookie: &Fingerprint) -> bool {
     query::sign_in(&plane.store, cookie).expect("reads").is_some_and(|one| !one.has_ended(plane.time))
 }
 
 #[test]
 fn a_link_signs_in_one_browser_once() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     plane.run(offer(LINK, START.plus(MINUTE))).expect("offers");
     plane.run(redeem(LINK, COOKIE, START.plus(8 * 60 * MINUTE))).expect("signs in");
     assert!(is_open(&plane, &COOKIE) && !is_open(&plane, &LINK));
@@ -46,7 +46,7 @@ fn a_link_signs_in_one_browser_once() {
 
 #[test]
 fn a_link_expires() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     plane.run(offer(LINK, START.plus(MINUTE))).expect("offers");
     plane.time = START.plus(MINUTE + 1);
     plane.run(redeem(LINK, COOKIE, plane.time.plus(MINUTE))).expect_err("it has expired");
@@ -54,13 +54,13 @@ fn a_link_expires() {
 
 #[test]
 fn a_sign_in_ends_at_its_idle_timeout_or_expiry() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let end = START.plus(8 * 60 * MINUTE);
     plane.run(offer(LINK, START.plus(MINUTE))).expect("offers");
     plane.run(redeem(LINK, COOKIE, end)).expect("signs in");
     let note = || sign_in(SignInStep::Use { cookie: COOKIE });
     while plane.time < end {
-        plane.time = plane.time.plus(IDLE_MS);
+        plane.time = plane.time.plus(IDLE_TIMEOUT_MS);
         assert_eq!(plane.run_unchecked(note()).expect("records").changed, 1);
         assert_eq!(plane.run_unchecked(note()).expect("records").unchanged, 1, "at most once a minute");
     }
@@ -71,7 +71,7 @@ fn a_sign_in_ends_at_its_idle_timeout_or_expiry() {
 
     plane.run(offer(LINK, plane.time.plus(MINUTE))).expect("offers");
     plane.run(redeem(LINK, COOKIE, plane.time.plus(8 * 60 * MINUTE))).expect("signs in");
-    plane.time = plane.time.plus(IDLE_MS + 1);
+    plane.time = plane.time.plus(IDLE_TIMEOUT_MS + 1);
     assert!(!is_open(&plane, &COOKIE), "the idle timeout has passed");
     assert_eq!(plane.run_unchecked(note()).expect("records").unchanged, 1, "use does not revive it");
     assert!(!is_open(&plane, &COOKIE));
@@ -79,7 +79,7 @@ fn a_sign_in_ends_at_its_idle_timeout_or_expiry() {
 
 #[test]
 fn only_administrators_get_a_link() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let certificate = Fingerprint([9; 32]);
     let offer = SignInStep::Offer { link: LINK, certificate, not_after: START.plus(MINUTE) };
     plane.run(sign_in(offer)).expect_err("nobody has that certificate");
@@ -101,7 +101,7 @@ fn offer_of_olga() -> Operation {
 
 #[test]
 fn links_are_limited_and_expired_ones_are_pruned() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let numbered = |number: u64| {
         let mut bytes = [0; 32];
         bytes[..8].copy_from_slice(&number.to_be_bytes());
@@ -132,8 +132,8 @@ fn fence(revision: u64, end: FenceEnd) -> KeptFence {
 
 #[test]
 fn fence_results_are_stored_once_and_only_after_the_feature_is_enabled() {
-    let mut plane = Plane::new();
-    assert_eq!(query::kept_fences(&plane.store).expect("reads"), KeptFences::default());
+    let mut plane = TestControlPlane::new();
+    assert_eq!(query::kept_fences(&plane.store).expect("reads"), StoredFenceRange::default());
     plane.run(offer(LINK, START.plus(MINUTE))).expect("offers");
     let since = plane.revision;
     assert_eq!(query::kept_fences(&plane.store).expect("reads").until, since);
@@ -152,6 +152,6 @@ fn fence_results_are_stored_once_and_only_after_the_feature_is_enabled() {
     assert_eq!(kept(&before), None);
     assert_eq!(kept(&first), Some(first.clone()));
     assert_eq!(kept(&second), Some(second.clone()));
-    let expected = KeptFences { until: Revision(since.0 + 2), nodes: 2 };
+    let expected = StoredFenceRange { until: Revision(since.0 + 2), nodes: 2 };
     assert_eq!(query::kept_fences(&plane.store).expect("reads"), expected);
 }

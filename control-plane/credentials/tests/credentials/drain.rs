@@ -7,8 +7,8 @@ use crate::support::*;
 const TOKEN: [u8; 32] = [1; 32];
 
 /// Returns a control plane with a broker node `b1`.
-fn plane() -> Plane {
-    let mut plane = Plane::new();
+fn plane() -> TestControlPlane {
+    let mut plane = TestControlPlane::new();
     let token = JoinToken { hash: TOKEN, kind: NodeKind::Broker, uses_left: None, expires: START.plus(DAY) };
     plane.run(Operation::CreateJoinToken { token }).expect("creates the token");
     join(&mut plane, 11);
@@ -16,18 +16,18 @@ fn plane() -> Plane {
 }
 
 /// Joins a new process named `b1`.
-fn join(plane: &mut Plane, certificate: u8) -> NodeId {
+fn join(plane: &mut TestControlPlane, certificate: u8) -> NodeId {
     let fingerprint = Fingerprint([certificate; 32]);
     let node = NewNode { name: name("b1"), kind: NodeKind::Broker, address: None, fingerprint };
     plane.run(Operation::JoinNode { token: TOKEN, node }).expect("joins").node.expect("has an id")
 }
 
-fn set(plane: &mut Plane, named: &str, duration_ms: Option<u64>) -> Result<Outcome, Refusal> {
+fn set(plane: &mut TestControlPlane, named: &str, duration_ms: Option<u64>) -> Result<Outcome, Refusal> {
     plane.run(Operation::SetDrain { node: name(named), duration_ms })
 }
 
 /// Returns the drain duration of `b1` according to the view.
-fn duration_ms(plane: &Plane) -> Option<u64> {
+fn duration_ms(plane: &TestControlPlane) -> Option<u64> {
     plane.view.drained("b1").map(|drained| drained.duration_ms)
 }
 

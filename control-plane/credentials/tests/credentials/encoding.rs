@@ -135,7 +135,7 @@ fn added_fields_are_ignored() {
 
 #[test]
 fn outcomes_and_refusals_round_trip() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let results = [
         plane.run(create_device("default", "d1", &[])),
         plane.run(create_device("default", "d1", &[])),

@@ -9,7 +9,7 @@ use revoq_credentials::*;
 
 use crate::support::*;
 
-struct Signer {
+struct TestAuthority {
     der: Vec<u8>,
     issuer: Issuer<'static, KeyPair>,
 }
@@ -20,7 +20,7 @@ fn params(common_name: &str) -> CertificateParams {
     params
 }
 
-fn signer(common_name: &str, above: Option<&Signer>) -> Signer {
+fn signer(common_name: &str, above: Option<&TestAuthority>) -> TestAuthority {
     let mut params = params(common_name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = KeyPair::generate().expect("a key");
@@ -28,15 +28,15 @@ fn signer(common_name: &str, above: Option<&Signer>) -> Signer {
         Some(above) => params.signed_by(&key, &above.issuer),
         None => params.self_signed(&key),
     };
-    Signer { der: certificate.expect("signs").der().to_vec(), issuer: Issuer::new(params, key) }
+    TestAuthority { der: certificate.expect("signs").der().to_vec(), issuer: Issuer::new(params, key) }
 }
 
-fn leaf(by: &Signer, change: impl FnOnce(&mut CertificateParams)) -> Newcomer {
+fn leaf(by: &TestAuthority, change: impl FnOnce(&mut CertificateParams)) -> UnregisteredCertificate {
     let mut params = params("pump 7");
     change(&mut params);
     let key = KeyPair::generate().expect("a key");
     let leaf = params.signed_by(&key, &by.issuer).expect("signs").der().to_vec();
-    Newcomer { leaf, intermediates: Vec::new() }
+    UnregisteredCertificate { leaf, intermediates: Vec::new() }
 }
 
 fn template(text: &str) -> Template {
@@ -48,7 +48,7 @@ fn rule(device: &str) -> Option<FirstUse> {
 }
 
 /// An external authority as broker nodes see it.
-fn view(tenant: &str, named: &str, signer: &Signer, first_use: Option<FirstUse>) -> AuthorityView {
+fn view(tenant: &str, named: &str, signer: &TestAuthority, first_use: Option<FirstUse>) -> AuthorityView {
     let der = signer.der.clone();
     let fingerprint = Fingerprint::of(&der);
     let row = Authority { der, fingerprint, sealed_key: None, first_use, ..authority(tenant, named) };
@@ -56,12 +56,12 @@ fn view(tenant: &str, named: &str, signer: &Signer, first_use: Option<FirstUse>)
 }
 
 fn external<const N: usize>(views: [AuthorityView; N]) -> ExternalAuthorities {
-    ExternalAuthorities::among(views.into_iter())
+    ExternalAuthorities::from_authorities(views.into_iter())
 }
 
 /// The name of the authority that registers the certificate, or the reason why none does.
-fn taker(authorities: &ExternalAuthorities, newcomer: &Newcomer) -> String {
-    match authorities.taker(newcomer, START) {
+fn registering_authority(authorities: &ExternalAuthorities, newcomer: &UnregisteredCertificate) -> String {
+    match authorities.registering_authority(newcomer, START) {
         Ok(authority) => authority.name.to_string(),
         Err(not_taken) => not_taken.to_string(),
     }
@@ -73,7 +73,8 @@ fn the_nearest_authority_decides() {
     let line = signer("Line 7", Some(&root));
     let direct = leaf(&root, |_| {});
     let alone = leaf(&line, |_| {});
-    let whole = Newcomer { intermediates: vec![line.der.clone(), root.der.clone()], ..alone.clone() };
+    let whole =
+        UnregisteredCertificate { intermediates: vec![line.der.clone(), root.der.clone()], ..alone.clone() };
     let stranger = leaf(&signer("Root", None), |_| {});
     let of_root = external([view("default", "root", &root, rule("${cn}"))]);
     for (newcomer, expected) in [
@@ -82,25 +83,31 @@ fn the_nearest_authority_decides() {
         (&alone, "certificate not registered"),
         (&stranger, "certificate not registered"),
     ] {
-        assert_eq!(taker(&of_root, newcomer), expected);
+        assert_eq!(registering_authority(&of_root, newcomer), expected);
     }
     let both =
         external([view("default", "root", &root, rule("${cn}")), view("default", "line", &line, None)]);
-    assert_eq!(taker(&both, &whole), "certificate not registered", "the nearest one has no rule");
+    assert_eq!(
+        registering_authority(&both, &whole),
+        "certificate not registered",
+        "the nearest one has no rule"
+    );
     let both =
         external([view("default", "root", &root, None), view("default", "line", &line, rule("${cn}"))]);
-    assert_eq!(taker(&both, &alone), "line");
-    assert!(both.take_any() && !external([view("default", "root", &root, None)]).take_any());
+    assert_eq!(registering_authority(&both, &alone), "line");
+    assert!(
+        both.has_first_use_rule() && !external([view("default", "root", &root, None)]).has_first_use_rule()
+    );
 }
 
 #[test]
 fn a_chain_that_spans_tenants_is_rejected() {
     let root = signer("Root", None);
     let line = signer("Line 7", Some(&root));
-    let whole = Newcomer { intermediates: vec![line.der.clone()], ..leaf(&line, |_| {}) };
+    let whole = UnregisteredCertificate { intermediates: vec![line.der.clone()], ..leaf(&line, |_| {}) };
     let authorities =
         external([view("acme", "root", &root, None), view("other", "line", &line, rule("${cn}"))]);
-    let text = taker(&authorities, &whole);
+    let text = registering_authority(&authorities, &whole);
     assert!(text.contains("authority other/line and authority acme/root both signed it"), "{text}");
 }
 
@@ -117,18 +124,27 @@ fn each_refusal_has_its_cause() {
         (leaf(&root, |params| params.not_after = date_time_ymd(2020, 1, 1)), "it expired at 2020"),
         (leaf(&root, |params| params.not_before = date_time_ymd(2030, 1, 1)), "it is not valid before 2030"),
         (leaf(&root, ca), "it is a CA certificate"),
-        (Newcomer { leaf: root.der.clone(), intermediates: Vec::new() }, "it is a CA certificate"),
+        (
+            UnregisteredCertificate { leaf: root.der.clone(), intermediates: Vec::new() },
+            "it is a CA certificate",
+        ),
         (leaf(&root, server), "its extended key usage excludes client authentication"),
-        (Newcomer { leaf: vec![1, 2, 3], intermediates: Vec::new() }, "not an X.509 certificate"),
+        (
+            UnregisteredCertificate { leaf: vec![1, 2, 3], intermediates: Vec::new() },
+            "not an X.509 certificate",
+        ),
     ] {
-        let text = taker(&authorities, &newcomer);
+        let text = registering_authority(&authorities, &newcomer);
         assert!(text.contains(expected), "{expected}: {text}");
     }
     let good_leaf = leaf(&root, |_| {});
     let suspended = external([AuthorityView { state: State::Suspended, ..good.clone() }]);
-    assert_eq!(taker(&suspended, &good_leaf), "authority suspended; authority default/root");
+    assert_eq!(registering_authority(&suspended, &good_leaf), "authority suspended; authority default/root");
     let expired = external([AuthorityView { not_after: START.minus(1), ..good }]);
-    assert!(taker(&expired, &good_leaf).starts_with("authority expired; authority default/root expired at"));
+    assert!(
+        registering_authority(&expired, &good_leaf)
+            .starts_with("authority expired; authority default/root expired at")
+    );
 }
 
 #[test]
@@ -137,9 +153,9 @@ fn an_intermediate_that_is_not_a_ca_is_rejected() {
     let key = KeyPair::generate().expect("a key");
     let device = params("Device");
     let der = device.signed_by(&key, &root.issuer).expect("signs").der().to_vec();
-    let device = Signer { der, issuer: Issuer::new(device, key) };
-    let forged = Newcomer { intermediates: vec![device.der.clone()], ..leaf(&device, |_| {}) };
-    let text = taker(&external([view("default", "root", &root, rule("${cn}"))]), &forged);
+    let device = TestAuthority { der, issuer: Issuer::new(device, key) };
+    let forged = UnregisteredCertificate { intermediates: vec![device.der.clone()], ..leaf(&device, |_| {}) };
+    let text = registering_authority(&external([view("default", "root", &root, rule("${cn}"))]), &forged);
     assert!(text.starts_with("certificate not valid for authority default/root; "), "{text}");
 }
 
@@ -150,7 +166,7 @@ fn an_ecdsa_certificate_has_one_equally_valid_twin() {
         root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate_for(algorithm).expect("a key");
         let der = root.self_signed(&key).expect("signs").der().to_vec();
-        let root = Signer { der, issuer: Issuer::new(root, key) };
+        let root = TestAuthority { der, issuer: Issuer::new(root, key) };
         for _ in 0..20 {
             let leaf = leaf(&root, |_| {}).leaf;
             let twin = x509::twin(&leaf).expect("an ECDSA certificate has a twin");

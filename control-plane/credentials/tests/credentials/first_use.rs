@@ -13,18 +13,24 @@ fn rule(needs_approval: bool) -> FirstUse {
 }
 
 /// Returns a control plane with the external authority `factory`, which has a first-use rule.
-fn plane(needs_approval: bool) -> Plane {
-    let mut plane = Plane::new();
+fn plane(needs_approval: bool) -> TestControlPlane {
+    let mut plane = TestControlPlane::new();
     trust(&mut plane, "factory", Some(rule(needs_approval)));
     plane
 }
 
-fn trust(plane: &mut Plane, named: &str, first_use: Option<FirstUse>) {
+fn trust(plane: &mut TestControlPlane, named: &str, first_use: Option<FirstUse>) {
     let external = Authority { sealed_key: None, first_use, ..authority("default", named) };
     plane.run(Operation::CreateAuthority { authority: external }).expect("trusts");
 }
 
-fn newcomer(plane: &Plane, device: &str, number: u32, by: &str, needs_approval: bool) -> NewCertificate {
+fn newcomer(
+    plane: &TestControlPlane,
+    device: &str,
+    number: u32,
+    by: &str,
+    needs_approval: bool,
+) -> NewCertificate {
     let labels = [(name("site"), name("north"))].into();
     let taken = Taken { needs_approval, labels, twin: None };
     NewCertificate {
@@ -35,21 +41,21 @@ fn newcomer(plane: &Plane, device: &str, number: u32, by: &str, needs_approval: 
     }
 }
 
-fn register(plane: &mut Plane, new: &NewCertificate) -> Result<Outcome, Refusal> {
+fn register(plane: &mut TestControlPlane, new: &NewCertificate) -> Result<Outcome, Refusal> {
     plane.run(Operation::AddCertificate { certificate: Box::new(new.clone()) })
 }
 
-fn refused(plane: &mut Plane, new: &NewCertificate, expected: &str) {
+fn refused(plane: &mut TestControlPlane, new: &NewCertificate, expected: &str) {
     let refusal = register(plane, new).expect_err(expected).to_string();
     assert!(refusal.contains(expected), "{refusal}");
 }
 
-fn device_row(plane: &Plane, named: &str) -> Device {
+fn device_row(plane: &TestControlPlane, named: &str) -> Device {
     let found = query::device(&plane.store, &TenantName::default(), &name(named));
     found.expect("reads").expect("exists")
 }
 
-fn awaits_approval(plane: &Plane, new: &NewCertificate) -> bool {
+fn awaits_approval(plane: &TestControlPlane, new: &NewCertificate) -> bool {
     let row = plane.certificate(new).expect("exists");
     query::awaits_approval(&plane.store, &row).expect("reads")
 }
@@ -62,7 +68,7 @@ fn the_first_certificate_creates_the_device_and_others_join_it() {
     for new in [&first, &second] {
         register(&mut plane, new).expect("registers");
         assert_eq!(plane.last_entry().action, "register.on-first-use");
-        assert_eq!((plane.verdict(new), plane.state(new)), (Verdict::Allow, State::Inactive));
+        assert_eq!((plane.verdict(new), plane.state(new)), (AdmissionVerdict::Allow, State::Inactive));
     }
     let device = device_row(&plane, "pump");
     assert_eq!((device.made_by, device.certificates), (Some(name("factory")), 2));
@@ -91,10 +97,10 @@ fn reactivation_approves_a_pending_certificate() {
     let new = newcomer(&plane, "pump", 1, "factory", true);
     register(&mut plane, &new).expect("registers");
     assert_eq!(plane.last_entry().action, "register.on-approval");
-    assert_eq!(plane.verdict(&new), Verdict::Deny(Cause::Certificate(State::Suspended)));
+    assert_eq!(plane.verdict(&new), AdmissionVerdict::Deny(RejectionCause::Certificate(State::Suspended)));
     assert!(awaits_approval(&plane, &new) && device_row(&plane, "pump").status == Status::ACTIVE);
     plane.transition(Selector::Id(new.id), Transition::Reactivate).expect("approves");
-    assert_eq!((plane.verdict(&new), plane.state(&new)), (Verdict::Allow, State::Inactive));
+    assert_eq!((plane.verdict(&new), plane.state(&new)), (AdmissionVerdict::Allow, State::Inactive));
     plane.transition(Selector::Id(new.id), Transition::Suspend).expect("suspends");
     assert!(!awaits_approval(&plane, &new), "a later suspension is not a pending approval");
     plane.transition(Selector::Id(new.id), Transition::Delete).expect("deletes");
@@ -103,7 +109,7 @@ fn reactivation_approves_a_pending_certificate() {
 #[test]
 fn first_use_does_not_bypass_a_denial() {
     let mut plane = plane(false);
-    let new = |plane: &Plane, number| newcomer(plane, "pump", number, "factory", false);
+    let new = |plane: &TestControlPlane, number| newcomer(plane, "pump", number, "factory", false);
     let first = new(&plane, 1);
     register(&mut plane, &first).expect("registers");
     plane.transition(Selector::Id(first.id), Transition::Delete).expect("deletes");
@@ -116,7 +122,7 @@ fn first_use_does_not_bypass_a_denial() {
     plane.transition(device("pump"), Transition::Suspend).expect("suspends");
     let second = new(&plane, 2);
     register(&mut plane, &second).expect("joins the device");
-    assert_eq!(plane.verdict(&second), Verdict::Deny(Cause::Certificate(State::Suspended)));
+    assert_eq!(plane.verdict(&second), AdmissionVerdict::Deny(RejectionCause::Certificate(State::Suspended)));
     plane.transition(device("pump"), REVOKE).expect("revokes");
     let third = new(&plane, 3);
     refused(&mut plane, &third, "device default/pump is revoked");
@@ -166,8 +172,8 @@ fn the_current_rule_applies() {
 
 #[test]
 fn only_rules_need_the_feature() {
-    let mut plane = Plane::new();
-    let features = |plane: &Plane| query::features(&plane.store).expect("reads");
+    let mut plane = TestControlPlane::new();
+    let features = |plane: &TestControlPlane| query::features(&plane.store).expect("reads");
     trust(&mut plane, "factory", None);
     plane.add("pump", 1, None);
     assert!(features(&plane).is_empty());
@@ -225,7 +231,7 @@ struct ReleasedDevice {
 
 #[test]
 fn rows_without_a_rule_keep_their_released_encoding() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     plane.add("pump", 1, None);
     let Device { tenant, name, labels, status, created, certificates, .. } = device_row(&plane, "pump");
     let released = ReleasedDevice { tenant, name, labels, status, created, certificates };

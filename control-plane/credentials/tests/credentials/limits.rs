@@ -6,7 +6,7 @@ use revoq_credentials::*;
 use crate::support::*;
 
 /// Runs operations until one hits a limit. Returns the number that succeeded and the limit's name.
-fn fill(plane: &mut Plane, operations: impl Iterator<Item = Operation>) -> (u64, String) {
+fn fill(plane: &mut TestControlPlane, operations: impl Iterator<Item = Operation>) -> (u64, String) {
     let mut done = 0;
     for operation in operations {
         match plane.run_unchecked(operation) {
@@ -27,14 +27,14 @@ fn fingerprint(number: u64) -> Fingerprint {
 
 #[test]
 fn tenants() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let operations = (0..).map(|number| Operation::CreateTenant { name: name(&format!("t{number}")) });
     assert_eq!(fill(&mut plane, operations), (TENANTS_MAX - 1, "tenants_max".to_owned()));
 }
 
 #[test]
 fn authorities_of_a_tenant() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let operations = (0..).map(|number| create_authority("default", &format!("a{number}")));
     let expected = (AUTHORITIES_PER_TENANT_MAX - 1, "authorities_per_tenant_max".to_owned());
     assert_eq!(fill(&mut plane, operations), expected);
@@ -45,7 +45,7 @@ fn authorities_of_a_tenant() {
 
 #[test]
 fn certificates_of_a_device() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let operations = (0..).map(|number| {
         let new = certificate("default", "d1", number, Some("ca"), START);
         Operation::AddCertificate { certificate: Box::new(new) }
@@ -59,7 +59,7 @@ fn certificates_of_a_device() {
 
 #[test]
 fn labels_of_a_device() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let labels: Vec<_> = (0..=LABELS_PER_DEVICE_MAX).map(|number| format!("k{number}")).collect();
     let labels: Vec<_> = labels.iter().map(|key| (key.as_str(), "v")).collect();
     let refusal = plane.run(create_device("default", "d1", &labels)).expect_err("too many");
@@ -69,7 +69,7 @@ fn labels_of_a_device() {
 
 #[test]
 fn join_tokens_and_nodes() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let token = |number: u64| JoinToken {
         hash: fingerprint(number).0,
         kind: NodeKind::Broker,
@@ -92,7 +92,7 @@ fn join_tokens_and_nodes() {
 
 #[test]
 fn administrators() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let operations = (0..).map(|number| Operation::AddAdministrator {
         administrator: Administrator {
             tenant: None,
@@ -108,7 +108,7 @@ fn administrators() {
 
 #[test]
 fn usage_reports() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let used = vec![Fingerprint([0; 32]); USAGE_REPORT_MAX + 1];
     let refusal = plane.run(Operation::RecordUsage { used, time: START }).expect_err("too many");
     assert_eq!(refusal.code(), "limit");
@@ -118,7 +118,7 @@ fn usage_reports() {
 /// fits into one message of the watch stream.
 #[test]
 fn matches_of_a_selector() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let per_device = CERTIFICATES_PER_DEVICE_MAX as usize;
     let label = Selector::Label { tenant: TenantName::default(), key: name("all"), value: name("yes") };
     let before =

@@ -12,21 +12,21 @@ const AUTHORITIES: [&str; 2] = ["ca", "cb"];
 const DEVICES: [&str; 3] = ["d1", "d2", "d3"];
 
 /// The kind of a step, and parameters whose meaning depends on the kind.
-type Step = (u8, [u8; 4]);
+type RandomCommand = (u8, [u8; 4]);
 
-struct Owned {
+struct ModelCertificate {
     new: NewCertificate,
     status: Status,
     issued: Millis,
 }
 
 #[derive(Default)]
-struct Model {
+struct CredentialModel {
     tenants: BTreeMap<&'static str, Status>,
     authorities: BTreeMap<(&'static str, &'static str), Status>,
     /// The status and `site` label of each device, by tenant and name.
     devices: BTreeMap<(String, String), (Status, String)>,
-    certificates: BTreeMap<Fingerprint, Owned>,
+    certificates: BTreeMap<Fingerprint, ModelCertificate>,
     optional: bool,
 }
 
@@ -40,7 +40,7 @@ fn transition(number: u8) -> Transition {
 
 /// Returns the selector of a step. Tenants are rarely selected, because a denied tenant masks all other
 /// changes within it.
-fn selector([which, a, b, _]: [u8; 4], model: &Model, now: Millis) -> Selector {
+fn selector([which, a, b, _]: [u8; 4], model: &CredentialModel, now: Millis) -> Selector {
     let tenant = pick(TENANTS, a);
     let of_any = || {
         let index = usize::from(b) % model.certificates.len().max(1);
@@ -74,7 +74,7 @@ fn selector([which, a, b, _]: [u8; 4], model: &Model, now: Millis) -> Selector {
     }
 }
 
-fn operation((kind, parts): Step, model: &Model, number: u32, now: Millis) -> Operation {
+fn operation((kind, parts): RandomCommand, model: &CredentialModel, number: u32, now: Millis) -> Operation {
     let [a, b, c, d] = parts;
     let tenant = pick(TENANTS, a);
     match kind % 16 {
@@ -109,9 +109,9 @@ fn key(tenant: &TenantName, device: &DeviceName) -> (String, String) {
     (tenant.to_string(), device.to_string())
 }
 
-impl Model {
-    fn new() -> Model {
-        let mut model = Model::default();
+impl CredentialModel {
+    fn new() -> CredentialModel {
+        let mut model = CredentialModel::default();
         model.tenants.insert("default", Status::ACTIVE);
         model.authorities.insert(("default", "ca"), Status::ACTIVE);
         model
@@ -138,7 +138,7 @@ impl Model {
                 let new = NewCertificate::clone(certificate);
                 let device = (Status::ACTIVE, String::new());
                 self.devices.entry(key(&new.tenant, &new.device)).or_insert(device);
-                let owned = Owned { status: Status::INACTIVE, issued: now, new };
+                let owned = ModelCertificate { status: Status::INACTIVE, issued: now, new };
                 self.certificates.insert(owned.new.fingerprint, owned);
             }
             Operation::SetSetting { value, .. } => self.optional = value.as_deref() == Some("optional"),
@@ -196,7 +196,11 @@ impl Model {
         None
     }
 
-    fn matches(&self, selector: &Selector, Owned { new, status, issued }: &Owned) -> bool {
+    fn matches(
+        &self,
+        selector: &Selector,
+        ModelCertificate { new, status, issued }: &ModelCertificate,
+    ) -> bool {
         let live = status.state != State::Deleted;
         match selector {
             Selector::Id(id) => new.id == *id,
@@ -221,18 +225,22 @@ impl Model {
 
     /// The acceptable verdicts, by exhaustive search. There can be two, because long-expired rows may be
     /// pruned.
-    fn verdicts(&self, Owned { new, status, .. }: &Owned, now: Millis) -> Vec<Verdict> {
-        let deny = |cause| vec![Verdict::Deny(cause)];
+    fn verdicts(
+        &self,
+        ModelCertificate { new, status, .. }: &ModelCertificate,
+        now: Millis,
+    ) -> Vec<AdmissionVerdict> {
+        let deny = |cause| vec![AdmissionVerdict::Deny(cause)];
         let tenant = self.tenants.get(new.tenant.as_str()).map_or(State::Deleted, |status| status.state);
         if tenant.is_denied() {
-            return deny(Cause::Tenant(tenant));
+            return deny(RejectionCause::Tenant(tenant));
         }
         if let Some(authority) = &new.authority {
             let found =
                 self.authorities.iter().find(|(key, _)| **key == (new.tenant.as_str(), authority.as_str()));
             match found.expect("the issuer exists").1.state {
-                State::Deleted => return deny(Cause::AuthorityUnknown),
-                state if state.is_denied() => return deny(Cause::Authority(state)),
+                State::Deleted => return deny(RejectionCause::AuthorityUnknown),
+                state if state.is_denied() => return deny(RejectionCause::Authority(state)),
                 _ => {}
             }
         }
@@ -243,20 +251,28 @@ impl Model {
         let effective = if device.is_denied() { status.state.max(device) } else { status.state };
         let expired = now > new.not_after;
         match (effective.is_denied(), expired) {
-            (true, false) => deny(Cause::Certificate(effective)),
-            (true, true) => vec![Verdict::Deny(Cause::Certificate(effective)), Verdict::Deny(Cause::Expired)],
-            (false, true) => deny(Cause::Expired),
-            (false, false) => vec![Verdict::Allow],
+            (true, false) => deny(RejectionCause::Certificate(effective)),
+            (true, true) => vec![
+                AdmissionVerdict::Deny(RejectionCause::Certificate(effective)),
+                AdmissionVerdict::Deny(RejectionCause::Expired),
+            ],
+            (false, true) => deny(RejectionCause::Expired),
+            (false, false) => vec![AdmissionVerdict::Allow],
         }
     }
 }
 
 /// Returns whether `affected` causes the principal's sessions to be re-evaluated.
-fn reached(affected: &[Affected], principal: &Principal) -> bool {
+fn reached(affected: &[AffectedPrincipals], principal: &Principal) -> bool {
     affected.iter().any(|affected| affected.concerns(principal))
 }
 
-fn step(plane: &mut Plane, model: &mut Model, step: Step, number: u32) -> Result<(), TestCaseError> {
+fn step(
+    plane: &mut TestControlPlane,
+    model: &mut CredentialModel,
+    step: RandomCommand,
+    number: u32,
+) -> Result<(), TestCaseError> {
     let operation = operation(step, model, number, plane.time);
     let before = plane.view.clone();
     if let Ok(outcome) = plane.run(operation.clone()) {
@@ -277,7 +293,7 @@ fn step(plane: &mut Plane, model: &mut Model, step: Step, number: u32) -> Result
     for tenant in TENANTS {
         let verdict = plane.view.verdict(&anonymous(tenant), plane.time);
         let state = model.tenants.get(tenant).map_or(State::Deleted, |status| status.state);
-        prop_assert_eq!(verdict == Verdict::Allow, model.optional && !state.is_denied());
+        prop_assert_eq!(verdict == AdmissionVerdict::Allow, model.optional && !state.is_denied());
         let changed = before.verdict(&anonymous(tenant), plane.time) != verdict;
         prop_assert!(!changed || reached(&plane.affected, &anonymous(tenant)));
     }
@@ -293,8 +309,8 @@ proptest! {
 
     /// After each command, [`TestControlPlane::run`] also compares the view with one built from a snapshot.
     #[test]
-    fn the_view_agrees_with_a_naive_model(steps in prop::collection::vec((any::<Step>(), 0..8_u64), 1..80)) {
-        let (mut plane, mut model) = (Plane::new(), Model::new());
+    fn the_view_agrees_with_a_naive_model(steps in prop::collection::vec((any::<RandomCommand>(), 0..8_u64), 1..80)) {
+        let (mut plane, mut model) = (TestControlPlane::new(), CredentialModel::new());
         for (number, (parts, days)) in (100..).zip(steps) {
             plane.time = plane.time.plus(days * DAY);
             step(&mut plane, &mut model, parts, number)?;
@@ -305,9 +321,9 @@ proptest! {
 
     /// Replicas that apply the same commands write the same bytes.
     #[test]
-    fn equal_commands_give_equal_bytes(steps in prop::collection::vec(any::<Step>(), 1..40)) {
-        let (mut one, mut two) = (Plane::new(), Plane::new());
-        let mut model = Model::new();
+    fn equal_commands_give_equal_bytes(steps in prop::collection::vec(any::<RandomCommand>(), 1..40)) {
+        let (mut one, mut two) = (TestControlPlane::new(), TestControlPlane::new());
+        let mut model = CredentialModel::new();
         for (number, parts) in (100..).zip(steps) {
             let operation = operation(parts, &model, number, one.time);
             let results = (one.run_unchecked(operation.clone()), two.run_unchecked(operation.clone()));

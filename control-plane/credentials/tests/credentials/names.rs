@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use revoq_credentials::*;
 use unicode_normalization::UnicodeNormalization;
 
-use crate::support::{Plane, create_device, device, device_name};
+use crate::support::{TestControlPlane, create_device, device, device_name};
 
 fn error<T: std::str::FromStr<Err = NameError> + std::fmt::Debug>(text: &str) -> NameError {
     text.parse::<T>().expect_err("not a valid name")
@@ -67,7 +67,7 @@ fn device_names_are_normalized() {
 
 #[test]
 fn a_device_is_found_by_every_spelling_of_its_name() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     plane.run(create_device("default", "pump-7", &[])).expect("creates");
     assert!(query::features(&plane.store).expect("reads").is_empty(), "an ASCII name needs no feature");
     plane.run(create_device("default", "Pumpe S\u{fc}d", &[("site", "north")])).expect("creates");
@@ -191,12 +191,12 @@ fn serials_as_tools_print_them() {
         "00:10",
         "\u{200e}00 10 h",
     ] {
-        let expected = SerialText { serial: sixteen.clone(), in_hexadecimal: None };
+        let expected = ParsedSerialNumber { serial: sixteen.clone(), in_hexadecimal: None };
         assert_eq!(text.parse(), Ok(expected), "{text:?}");
     }
     let long = Serial::from_bytes(&[0x3f, 0xa9, 0x10]).expect("valid");
     for text in ["3f:a9:10", "3F A9 10", "3fa910", "Serial Number:\n    3f:a9:10\n", "serial=3FA910"] {
-        let SerialText { serial, in_hexadecimal } = text.parse().expect(text);
+        let ParsedSerialNumber { serial, in_hexadecimal } = text.parse().expect(text);
         assert_eq!((&serial, in_hexadecimal), (&long, None), "{text:?}");
     }
     // Plain digits can be decimal or hexadecimal.
@@ -204,7 +204,8 @@ fn serials_as_tools_print_them() {
         [("10", 10, Some(16)), ("0010", 10, Some(16)), ("9", 9, None), ("1 2", 12, Some(18))]
     {
         let serial = |byte| Serial::from_bytes(&[byte]).expect("valid");
-        let expected = SerialText { serial: serial(decimal), in_hexadecimal: hexadecimal.map(serial) };
+        let expected =
+            ParsedSerialNumber { serial: serial(decimal), in_hexadecimal: hexadecimal.map(serial) };
         assert_eq!(text.parse(), Ok(expected), "{text:?}");
     }
 }

@@ -28,23 +28,27 @@ fn selector(username: &str) -> Selector {
     Selector::Password { tenant: TenantName::default(), username: name(username) }
 }
 
-fn password(plane: &Plane, username: &str) -> Option<Password> {
+fn password(plane: &TestControlPlane, username: &str) -> Option<Password> {
     query::password(&plane.store, &TenantName::default(), &name(username)).expect("reads")
 }
 
-fn secret(fingerprint: Fingerprint) -> Secret {
-    Secret { kind: SecretKind::Password, fingerprint, not_after: None }
+fn secret(fingerprint: Fingerprint) -> SecretCredential {
+    SecretCredential { kind: SecretKind::Password, fingerprint, not_after: None }
 }
 
-fn verdict(plane: &Plane, fingerprint: Fingerprint, certificate: Option<&NewCertificate>) -> Verdict {
+fn verdict(
+    plane: &TestControlPlane,
+    fingerprint: Fingerprint,
+    certificate: Option<&NewCertificate>,
+) -> AdmissionVerdict {
     let of = certificate.map_or_else(|| anonymous("default"), principal);
     let principal = Principal { secret: Some(secret(fingerprint)), ..of };
     plane.view.verdict(&principal, plane.time)
 }
 
 /// A cluster that does not require client certificates.
-fn plane() -> Plane {
-    let mut plane = Plane::new();
+fn plane() -> TestControlPlane {
+    let mut plane = TestControlPlane::new();
     let optional = Some("optional".to_owned());
     let operation =
         Operation::SetSetting { key: "client_certificate".to_owned(), value: optional, before: None };
@@ -61,17 +65,17 @@ fn a_password_is_set_used_and_denied() {
     let key = Password::look_up_key(&first.tenant, &first.username);
     assert_eq!(plane.changes(), [Change::Registered(key)], "cached lookups are invalidated");
     assert_eq!(plane.counts().passwords, 1);
-    assert_eq!(verdict(&plane, first.fingerprint, None), Verdict::Allow);
+    assert_eq!(verdict(&plane, first.fingerprint, None), AdmissionVerdict::Allow);
     let used = Operation::RecordUsage { used: vec![first.fingerprint], time: START };
     plane.run(used).expect("records");
     assert_eq!(plane.last_entry().subject, "password default/pump of device default/d1");
     assert_eq!(password(&plane, "pump").expect("exists").status, Status::ACTIVE);
     plane.transition(selector("pump"), Transition::Suspend).expect("suspends");
-    assert_eq!(plane.affected, [Affected::Credential(first.fingerprint)]);
-    let suspended = Verdict::Deny(Cause::Password(State::Suspended));
+    assert_eq!(plane.affected, [AffectedPrincipals::Credential(first.fingerprint)]);
+    let suspended = AdmissionVerdict::Deny(RejectionCause::Password(State::Suspended));
     assert_eq!(verdict(&plane, first.fingerprint, None), suspended);
     plane.transition(selector("pump"), Transition::Reactivate).expect("reactivates");
-    assert_eq!(verdict(&plane, first.fingerprint, None), Verdict::Allow);
+    assert_eq!(verdict(&plane, first.fingerprint, None), AdmissionVerdict::Allow);
     plane.transition(selector("pump"), REVOKE).expect("revokes");
     let error = plane.run(set("pump", "d1", 2)).expect_err("revocation is final").to_string();
     assert_eq!(error, "password default/pump is revoked; delete it first");
@@ -80,8 +84,8 @@ fn a_password_is_set_used_and_denied() {
     assert_eq!(plane.counts().passwords, 0);
     plane.run(set("pump", "d2", 2)).expect("the name is free");
     let second = password(&plane, "pump").expect("exists").fingerprint;
-    assert_eq!(verdict(&plane, second, None), Verdict::Allow);
-    let deleted = Verdict::Deny(Cause::Password(State::Deleted));
+    assert_eq!(verdict(&plane, second, None), AdmissionVerdict::Allow);
+    let deleted = AdmissionVerdict::Deny(RejectionCause::Password(State::Deleted));
     assert_eq!(verdict(&plane, first.fingerprint, None), deleted, "the old password stays denied");
 }
 
@@ -94,14 +98,20 @@ fn a_new_password_denies_the_previous_one() {
     assert!(error.starts_with("password default/pump is device d1's; give another username"), "{error}");
     plane.run(set("pump", "d1", 1)).expect("even the same verifier makes another credential");
     let second = password(&plane, "pump").expect("exists").fingerprint;
-    assert!(plane.affected.contains(&Affected::Credential(first)), "its sessions are re-evaluated");
-    assert_eq!(verdict(&plane, first, None), Verdict::Deny(Cause::Password(State::Suspended)));
-    assert_eq!(verdict(&plane, second, None), Verdict::Allow);
+    assert!(plane.affected.contains(&AffectedPrincipals::Credential(first)), "its sessions are re-evaluated");
+    assert_eq!(
+        verdict(&plane, first, None),
+        AdmissionVerdict::Deny(RejectionCause::Password(State::Suspended))
+    );
+    assert_eq!(verdict(&plane, second, None), AdmissionVerdict::Allow);
     plane.transition(selector("pump"), Transition::Suspend).expect("suspends");
     plane.run(set("pump", "d1", 3)).expect("sets");
     let third = password(&plane, "pump").expect("exists");
     assert_eq!(third.status.state, State::Suspended, "a new password stays suspended");
-    assert_eq!(verdict(&plane, third.fingerprint, None), Verdict::Deny(Cause::Password(State::Suspended)));
+    assert_eq!(
+        verdict(&plane, third.fingerprint, None),
+        AdmissionVerdict::Deny(RejectionCause::Password(State::Suspended))
+    );
     assert_eq!((plane.counts().passwords, plane.counts().denied), (1, 3));
     plane.time = plane.time.plus(DENIED_AFTER_EXPIRY_MS + 2 * DAY);
     plane.run(set("valve", "d1", 4)).expect("prunes");
@@ -115,42 +125,48 @@ fn device_label_and_tenant_selectors_apply_to_passwords() {
     let certificate = plane.add("d1", 1, Some("ca"));
     plane.run(set("pump", "d1", 1)).expect("sets");
     let fingerprint = password(&plane, "pump").expect("exists").fingerprint;
-    let both = |plane: &Plane| (plane.verdict(&certificate), verdict(plane, fingerprint, None));
+    let both = |plane: &TestControlPlane| (plane.verdict(&certificate), verdict(plane, fingerprint, None));
     let outcome = plane.transition(device("d1"), Transition::Suspend).expect("suspends");
     assert_eq!(outcome.changed, 2);
     let state = State::Suspended;
-    let denied = (Verdict::Deny(Cause::Certificate(state)), Verdict::Deny(Cause::Password(state)));
+    let denied = (
+        AdmissionVerdict::Deny(RejectionCause::Certificate(state)),
+        AdmissionVerdict::Deny(RejectionCause::Password(state)),
+    );
     assert_eq!(both(&plane), denied);
     plane.transition(device("d1"), Transition::Reactivate).expect("reactivates");
-    assert_eq!(both(&plane), (Verdict::Allow, Verdict::Allow));
+    assert_eq!(both(&plane), (AdmissionVerdict::Allow, AdmissionVerdict::Allow));
     let label = Selector::Label { tenant: name("default"), key: name("site"), value: name("north") };
     assert_eq!(plane.transition(label.clone(), Transition::Suspend).expect("suspends").changed, 2);
     assert_eq!(both(&plane), denied);
     plane.transition(label, Transition::Reactivate).expect("reactivates");
     let tenant = Selector::Tenant(TenantName::default());
     assert_eq!(plane.transition(tenant.clone(), Transition::Suspend).expect("suspends").changed, 2);
-    assert_eq!(verdict(&plane, fingerprint, None), Verdict::Deny(Cause::Tenant(state)));
+    assert_eq!(verdict(&plane, fingerprint, None), AdmissionVerdict::Deny(RejectionCause::Tenant(state)));
     plane.transition(tenant, Transition::Reactivate).expect("reactivates");
     plane.transition(device("d1"), Transition::Delete).expect("deletes");
-    assert_eq!(verdict(&plane, fingerprint, None), Verdict::Deny(Cause::Password(State::Deleted)));
+    assert_eq!(
+        verdict(&plane, fingerprint, None),
+        AdmissionVerdict::Deny(RejectionCause::Password(State::Deleted))
+    );
     assert_eq!((password(&plane, "pump"), plane.counts().passwords), (None, 0));
 }
 
 #[test]
 fn a_session_with_certificate_and_password_is_denied_by_either() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let certificate = plane.add("d1", 1, Some("ca"));
     plane.run(set("pump", "d1", 1)).expect("sets");
     let fingerprint = password(&plane, "pump").expect("exists").fingerprint;
-    let required = Verdict::Deny(Cause::CertificateRequired);
+    let required = AdmissionVerdict::Deny(RejectionCause::CertificateRequired);
     assert_eq!(verdict(&plane, fingerprint, None), required, "a certificate is still required");
-    let both = |plane: &Plane| verdict(plane, fingerprint, Some(&certificate));
-    assert_eq!(both(&plane), Verdict::Allow);
+    let both = |plane: &TestControlPlane| verdict(plane, fingerprint, Some(&certificate));
+    assert_eq!(both(&plane), AdmissionVerdict::Allow);
     plane.transition(selector("pump"), Transition::Suspend).expect("suspends");
-    assert_eq!(both(&plane), Verdict::Deny(Cause::Password(State::Suspended)));
+    assert_eq!(both(&plane), AdmissionVerdict::Deny(RejectionCause::Password(State::Suspended)));
     plane.transition(selector("pump"), Transition::Reactivate).expect("reactivates");
     plane.transition(Selector::Id(certificate.id), REVOKE).expect("revokes");
-    assert_eq!(both(&plane), Verdict::Deny(Cause::Certificate(State::Revoked)));
+    assert_eq!(both(&plane), AdmissionVerdict::Deny(RejectionCause::Certificate(State::Revoked)));
 }
 
 #[test]
@@ -218,13 +234,13 @@ const USERNAMES: [&str; 3] = ["a", "b", "c"];
 /// Tracks each username's fingerprint, status and device, and the final state of each replaced or deleted
 /// password.
 #[derive(Default)]
-struct Model {
+struct PasswordModel {
     devices: BTreeMap<&'static str, Status>,
     passwords: BTreeMap<&'static str, (Fingerprint, Status, &'static str)>,
     ended: BTreeMap<Fingerprint, State>,
 }
 
-impl Model {
+impl PasswordModel {
     fn set(&mut self, username: &'static str, device: &'static str, fingerprint: Fingerprint) {
         self.devices.entry(device).or_insert(Status::ACTIVE);
         let mut status = Status::INACTIVE;
@@ -256,10 +272,10 @@ impl Model {
         }
     }
 
-    fn expected(&self) -> impl Iterator<Item = (Fingerprint, Verdict)> + '_ {
+    fn expected(&self) -> impl Iterator<Item = (Fingerprint, AdmissionVerdict)> + '_ {
         let of = |state: State| match state.is_denied() {
-            true => Verdict::Deny(Cause::Password(state)),
-            false => Verdict::Allow,
+            true => AdmissionVerdict::Deny(RejectionCause::Password(state)),
+            false => AdmissionVerdict::Allow,
         };
         let there = self.passwords.values().map(move |(fingerprint, own, device)| {
             let above = self.devices[device].state;
@@ -269,7 +285,11 @@ impl Model {
     }
 }
 
-fn step(plane: &mut Plane, model: &mut Model, [kind, a, b, c]: [u8; 4]) -> Result<(), TestCaseError> {
+fn step(
+    plane: &mut TestControlPlane,
+    model: &mut PasswordModel,
+    [kind, a, b, c]: [u8; 4],
+) -> Result<(), TestCaseError> {
     let username = USERNAMES[usize::from(a) % 3];
     let device_name = DEVICES[usize::from(b) % 2];
     let transition = TRANSITIONS[usize::from(c) % 4];
@@ -303,7 +323,7 @@ fn step(plane: &mut Plane, model: &mut Model, [kind, a, b, c]: [u8; 4]) -> Resul
         prop_assert_eq!(verdict(plane, fingerprint, None), expected);
         let principal = Principal { secret: Some(secret(fingerprint)), ..anonymous("default") };
         let changed = before.verdict(&principal, plane.time) != expected;
-        prop_assert!(!changed || plane.affected.contains(&Affected::Credential(fingerprint)));
+        prop_assert!(!changed || plane.affected.contains(&AffectedPrincipals::Credential(fingerprint)));
     }
     prop_assert_eq!(plane.counts().passwords, model.passwords.len() as u64);
     prop_assert_eq!(plane.counts().denied, plane.view.denied_len() as u64);
@@ -319,7 +339,7 @@ proptest! {
     /// After each command, [`TestControlPlane::run`] also compares the view with one built from a snapshot.
     #[test]
     fn the_view_agrees_with_a_naive_model(steps in prop::collection::vec(any::<[u8; 4]>(), 1..60)) {
-        let (mut plane, mut model) = (plane(), Model::default());
+        let (mut plane, mut model) = (plane(), PasswordModel::default());
         for parts in steps {
             step(&mut plane, &mut model, parts)?;
         }
@@ -329,7 +349,7 @@ proptest! {
     #[test]
     fn equal_commands_give_equal_bytes(steps in prop::collection::vec(any::<[u8; 4]>(), 1..30)) {
         let (mut one, mut two) = (plane(), plane());
-        let (mut of_one, mut of_two) = (Model::default(), Model::default());
+        let (mut of_one, mut of_two) = (PasswordModel::default(), PasswordModel::default());
         for parts in steps {
             step(&mut one, &mut of_one, parts)?;
             step(&mut two, &mut of_two, parts)?;

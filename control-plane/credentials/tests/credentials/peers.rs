@@ -7,26 +7,26 @@ use crate::support::*;
 const TOKEN: [u8; 32] = [1; 32];
 
 /// A cluster in which broker nodes can join.
-fn plane() -> Plane {
-    let mut plane = Plane::new();
+fn plane() -> TestControlPlane {
+    let mut plane = TestControlPlane::new();
     let token = JoinToken { hash: TOKEN, kind: NodeKind::Broker, uses_left: None, expires: START.plus(DAY) };
     plane.run(Operation::CreateJoinToken { token }).expect("creates the token");
     plane
 }
 
 /// Joins a broker node and returns its id. `certificate` determines its fingerprint.
-fn join(plane: &mut Plane, named: &str, certificate: u8) -> NodeId {
+fn join(plane: &mut TestControlPlane, named: &str, certificate: u8) -> NodeId {
     let fingerprint = Fingerprint([certificate; 32]);
     let node = NewNode { name: name(named), kind: NodeKind::Broker, address: None, fingerprint };
     plane.run(Operation::JoinNode { token: TOKEN, node }).expect("joins").node.expect("has an id")
 }
 
-fn set(plane: &mut Plane, node: NodeId, address: &str) -> Result<Outcome, Refusal> {
+fn set(plane: &mut TestControlPlane, node: NodeId, address: &str) -> Result<Outcome, Refusal> {
     let address = (!address.is_empty()).then(|| address.to_owned());
     plane.run(Operation::SetNodeAddress { node, address })
 }
 
-fn peers(plane: &Plane) -> Vec<(u64, &str, &str)> {
+fn peers(plane: &TestControlPlane) -> Vec<(u64, &str, &str)> {
     plane.view.peers().map(|peer| (peer.node.0, peer.name.as_str(), peer.address.as_str())).collect()
 }
 

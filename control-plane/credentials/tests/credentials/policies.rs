@@ -29,7 +29,7 @@ fn delete(of: &str) -> Operation {
 }
 
 /// The policies of a device without labels.
-fn of_device(plane: &Plane, device: &str) -> Vec<String> {
+fn of_device(plane: &TestControlPlane, device: &str) -> Vec<String> {
     let Some(policies) = plane.view.policies(&TenantName::default()) else { return Vec::new() };
     let found = policies.of(Some(&name(device)), &Labels::new());
     found.iter().map(|(attachment, policy)| format!("{attachment}: {}", policy.name)).collect()
@@ -37,7 +37,7 @@ fn of_device(plane: &Plane, device: &str) -> Vec<String> {
 
 #[test]
 fn a_policy_is_applied_attached_changed_and_deleted() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     plane.run(create_device("default", "d1", &[])).expect("creates");
     plane.run(apply("own", "allow connect", Some(Attachment::Tenant))).expect("applies");
     assert!(plane.affected.is_empty(), "no session is re-evaluated");
@@ -61,7 +61,7 @@ fn a_policy_is_applied_attached_changed_and_deleted() {
 
 #[test]
 fn deleting_a_device_removes_its_attachments() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let unknown = apply("own", "allow connect", Some(Attachment::Device(name("d1"))));
     assert!(matches!(plane.run(unknown.clone()), Err(Refusal::NotFound { .. })), "unknown device");
     plane.run(create_device("default", "d1", &[])).expect("creates");
@@ -73,7 +73,7 @@ fn deleting_a_device_removes_its_attachments() {
 
 #[test]
 fn policies_are_limited_per_tenant_and_deleted_with_it() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let t1: TenantName = name("t1");
     plane.run(Operation::CreateTenant { name: t1.clone() }).expect("creates");
     let apply = |number: usize, attachment| Operation::ApplyPolicy {
@@ -99,7 +99,7 @@ proptest! {
     /// The model is a list of (policy, attachment) pairs.
     #[test]
     fn attachments_agree_with_a_naive_model(steps in prop::collection::vec((0..4_u8, 0..3_usize, 0..4_usize), 1..40)) {
-        let mut plane = Plane::new();
+        let mut plane = TestControlPlane::new();
         plane.run(create_device("default", "d1", &[])).expect("creates");
         let label = |value: Option<&str>| Attachment::Label(name("site"), value.map(name));
         let clients = [Attachment::Device(name("d1")), label(None), label(Some("")), Attachment::Tenant];
@@ -137,7 +137,7 @@ fn map(theirs: &str, ours: &str) -> TopicMap {
 
 #[test]
 fn topic_maps_are_set_and_deleted() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let set = |map: TopicMap, set| Operation::SetTopicMap { tenant: TenantName::default(), map, set };
     plane.run(set(map("v1/devices/me/#", "devices/${device}/#"), true)).expect("sets");
     plane.run(set(map("v1/devices/me/rpc/#", "rpc/${label.site}/${device}/#"), true)).expect("sets");

@@ -19,7 +19,7 @@ fn all<T>(mut page: impl FnMut(Option<&PageToken>) -> Page<T>) -> Vec<T> {
 
 #[test]
 fn certificates_are_paginated() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let tenant = TenantName::default();
     let new: Vec<_> = (0..25)
         .map(|number| {
@@ -51,7 +51,7 @@ fn certificates_are_paginated() {
 
 #[test]
 fn a_sparse_filter_scans_over_several_pages() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let new: Vec<_> = (0..60)
         .map(|number| {
             plane.time = START.plus(u64::from(number));
@@ -74,7 +74,7 @@ fn a_sparse_filter_scans_over_several_pages() {
 
 #[test]
 fn tenants_devices_and_authorities() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     for tenant in ["t1", "t2", "t3"] {
         plane.run(Operation::CreateTenant { name: name(tenant) }).expect("creates");
     }
@@ -107,7 +107,7 @@ fn tenants_devices_and_authorities() {
 
 #[test]
 fn a_page_token_from_another_list_is_harmless() {
-    let plane = Plane::new();
+    let plane = TestControlPlane::new();
     for text in ["ff", "00", "6365"] {
         let token: PageToken = text.parse().expect("hexadecimal");
         query::list_tenants(&plane.store, 5, Some(&token)).expect("reads");
@@ -120,11 +120,11 @@ fn a_page_token_from_another_list_is_harmless() {
 
 #[test]
 fn the_effective_state_is_the_worst_of_certificate_and_owners() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let new = plane.add("d1", 1, Some("ca"));
-    let worst = |plane: &Plane| {
+    let worst = |plane: &TestControlPlane| {
         let certificate = plane.certificate(&new).expect("exists");
-        query::standing(&plane.store, &certificate).expect("reads").worst()
+        query::certificate_statuses(&plane.store, &certificate).expect("reads").worst()
     };
     assert_eq!(worst(&plane), State::Inactive);
     plane.transition(device("d1"), Transition::Suspend).expect("suspends");
@@ -135,13 +135,13 @@ fn the_effective_state_is_the_worst_of_certificate_and_owners() {
     assert_eq!(worst(&plane), State::Deleted);
     plane.transition(authority_selector("ca"), REVOKE).expect("revokes");
     let certificate = plane.certificate(&new).expect("exists");
-    let authority = query::standing(&plane.store, &certificate).expect("reads").authority;
+    let authority = query::certificate_statuses(&plane.store, &certificate).expect("reads").authority;
     assert_eq!(authority.expect("exists").status.state, State::Revoked);
 }
 
 #[test]
 fn a_damaged_row_is_a_read_error_that_names_it() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let (key, _) = plane.store.rows().find(|(key, _)| key.starts_with(b"te")).expect("a tenant");
     let damaged = Write::Put(key.to_vec(), vec![0xff]);
     plane.store.commit(&[damaged]);

@@ -2,7 +2,7 @@
 //! credentials as the lost cluster.
 
 use revoq_credentials::query::AuditHead;
-use revoq_credentials::replay::redo;
+use revoq_credentials::replay::action_for;
 use revoq_credentials::*;
 
 use crate::support::*;
@@ -11,10 +11,11 @@ use crate::support::*;
 const REVISION: u64 = 1_000_000_000;
 
 /// Restores a cluster from a backup of `backup` at its latest revision.
-fn restore(backup: &Plane) -> Plane {
+fn restore(backup: &TestControlPlane) -> TestControlPlane {
     let (store, revision) = (backup.store.clone(), Revision(REVISION));
     let view = snapshot_view(&store, revision);
-    let mut plane = Plane { store, view, revision, time: backup.time, event: None, affected: Vec::new() };
+    let mut plane =
+        TestControlPlane { store, view, revision, time: backup.time, event: None, affected: Vec::new() };
     let node = Node {
         id: NodeId(0),
         name: name("replica-1"),
@@ -31,11 +32,11 @@ fn restore(backup: &Plane) -> Plane {
 }
 
 /// Replays the changes of `lost` since the backup, and returns the subjects that need manual action.
-fn replay(restored: &mut Plane, lost: &Plane) -> Vec<String> {
+fn replay(restored: &mut TestControlPlane, lost: &TestControlPlane) -> Vec<String> {
     let from = query::restored(&restored.store).expect("reads").expect("replay is pending").replayed;
     let mut left = Vec::new();
     for entry in query::audit(&lost.store, from.number, 1_000).expect("reads") {
-        let redo = redo(&entry).expect("the entry is intact");
+        let redo = action_for(&entry).expect("the entry is intact");
         let is_refused = redo.operation.is_some_and(|operation| restored.run(operation).is_err());
         if redo.is_lost || is_refused {
             left.push(entry.subject);
@@ -44,8 +45,8 @@ fn replay(restored: &mut Plane, lost: &Plane) -> Vec<String> {
     left
 }
 
-fn copy(plane: &Plane) -> Plane {
-    Plane {
+fn copy(plane: &TestControlPlane) -> TestControlPlane {
+    TestControlPlane {
         store: plane.store.clone(),
         view: snapshot_view(&plane.store, plane.revision),
         revision: plane.revision,
@@ -61,7 +62,7 @@ fn device(device: &str) -> Selector {
 
 #[test]
 fn replay_restores_the_denials_made_after_the_backup() {
-    let mut lost = Plane::new();
+    let mut lost = TestControlPlane::new();
     let old: Vec<_> =
         ["kept", "revoked", "suspended", "back", "deleted"].into_iter().zip(1..).collect::<Vec<_>>();
     let mut certificates: Vec<_> =
@@ -92,7 +93,7 @@ fn replay_restores_the_denials_made_after_the_backup() {
     }
 
     let mut restored = restore(&backup);
-    assert_eq!(restored.verdict(&certificates[1]), Verdict::Allow, "revoked after the backup");
+    assert_eq!(restored.verdict(&certificates[1]), AdmissionVerdict::Allow, "revoked after the backup");
     assert_eq!(replay(&mut restored, &lost), Vec::<String>::new());
     for certificate in &certificates {
         assert_eq!(restored.verdict(certificate), lost.verdict(certificate), "{}", certificate.device);
@@ -106,7 +107,7 @@ fn replay_restores_the_denials_made_after_the_backup() {
 
 #[test]
 fn changes_that_cannot_be_replayed_are_reported() {
-    let mut lost = Plane::new();
+    let mut lost = TestControlPlane::new();
     let backup = copy(&lost);
     lost.run(create_authority("default", "other")).expect("creates");
     lost.run(Operation::AddAdministrator { administrator: administrator("eve", Role::Operator, 7) })
@@ -122,7 +123,7 @@ fn changes_that_cannot_be_replayed_are_reported() {
 
 #[test]
 fn a_restore_is_pending_until_replay_is_marked_complete() {
-    let mut plane = restore(&Plane::new());
+    let mut plane = restore(&TestControlPlane::new());
     let nodes = query::nodes(&plane.store).expect("reads");
     assert_eq!(nodes.len(), 1, "the lost replica is gone");
     assert!(nodes[0].id.0 > 1_000, "the lost cluster may have assigned lower ids");

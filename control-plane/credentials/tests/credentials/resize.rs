@@ -8,12 +8,12 @@ fn seat(number: u64) -> Seat {
     Seat { name: name(&format!("replica-{number}")), address: format!("127.0.0.1:{}", 6999 + number) }
 }
 
-fn resize(plane: &mut Plane, numbers: &[u64]) -> Result<Outcome, Refusal> {
+fn resize(plane: &mut TestControlPlane, numbers: &[u64]) -> Result<Outcome, Refusal> {
     plane.run(Operation::Resize { replicas: numbers.iter().map(|number| seat(*number)).collect() })
 }
 
 /// Joins a replica with a new single-use token.
-fn join(plane: &mut Plane, number: u64) {
+fn join(plane: &mut TestControlPlane, number: u64) {
     let hash = [u8::try_from(number).expect("a small number"); 32];
     let token = JoinToken { hash, kind: NodeKind::Replica, uses_left: Some(1), expires: START.plus(DAY) };
     plane.run(Operation::CreateJoinToken { token }).expect("creates the token");
@@ -23,29 +23,33 @@ fn join(plane: &mut Plane, number: u64) {
     plane.run(Operation::JoinNode { token: hash, node }).expect("joins");
 }
 
-fn seats(plane: &Plane) -> Vec<Seat> {
-    query::seats(&plane.store).expect("reads")
+fn desired_replicas(plane: &TestControlPlane) -> Vec<Seat> {
+    query::desired_replicas(&plane.store).expect("reads")
 }
 
 #[test]
 fn resize_and_join_update_the_desired_replicas() {
-    let mut plane = Plane::new();
-    assert_eq!(seats(&plane), []);
+    let mut plane = TestControlPlane::new();
+    assert_eq!(desired_replicas(&plane), []);
     resize(&mut plane, &[1, 2]).expect("adds a replica");
-    assert_eq!(seats(&plane), [seat(1), seat(2)]);
+    assert_eq!(desired_replicas(&plane), [seat(1), seat(2)]);
     assert!(query::features(&plane.store).expect("reads").contains(&"resize".to_owned()));
     assert_eq!(resize(&mut plane, &[1, 2]).expect("changes nothing").unchanged, 1);
     [2, 3].into_iter().for_each(|number| join(&mut plane, number));
-    assert_eq!(seats(&plane), [seat(1), seat(2), seat(3)], "joining adds a desired replica");
+    assert_eq!(desired_replicas(&plane), [seat(1), seat(2), seat(3)], "joining adds a desired replica");
 
     resize(&mut plane, &[2]).expect("drops the other replicas");
-    let there_are = query::nodes(&plane.store).expect("reads").len();
-    assert_eq!((there_are, plane.last_entry().after), (3, "replica-2".to_owned()), "nodes are removed later");
+    let node_count = query::nodes(&plane.store).expect("reads").len();
+    assert_eq!(
+        (node_count, plane.last_entry().after),
+        (3, "replica-2".to_owned()),
+        "nodes are removed later"
+    );
 }
 
 #[test]
 fn an_invalid_resize_changes_nothing() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let moved = Seat { address: "elsewhere:9440".to_owned(), ..seat(1) };
     let twice = Seat { address: seat(1).address, ..seat(2) };
     for (wanted, expected) in [
@@ -58,6 +62,6 @@ fn an_invalid_resize_changes_nothing() {
     ] {
         let refusal = plane.run(Operation::Resize { replicas: wanted }).expect_err(expected).to_string();
         assert!(refusal.contains(expected), "{refusal}");
-        assert_eq!(seats(&plane), []);
+        assert_eq!(desired_replicas(&plane), []);
     }
 }

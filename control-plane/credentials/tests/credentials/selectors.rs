@@ -1,14 +1,14 @@
 //! Selector resolution.
 
-use revoq_credentials::query::{Selection, select};
+use revoq_credentials::query::{SelectorMatches, select};
 use revoq_credentials::*;
 
 use crate::support::*;
 
 /// Creates two devices labelled `north` with two certificates each, one labelled `south` with one, and an
 /// unlabelled device with a registered certificate.
-fn plant() -> (Plane, Vec<NewCertificate>) {
-    let mut plane = Plane::new();
+fn plant() -> (TestControlPlane, Vec<NewCertificate>) {
+    let mut plane = TestControlPlane::new();
     plane.run(create_authority("default", "cb")).expect("creates");
     for (device, site) in [("n1", "north"), ("n2", "north"), ("s1", "south")] {
         plane.run(create_device("default", device, &[("site", site)])).expect("creates");
@@ -29,7 +29,7 @@ fn plant() -> (Plane, Vec<NewCertificate>) {
 }
 
 /// Returns the 1-based positions in `all` of the certificates that `selector` matches.
-fn numbers(plane: &Plane, all: &[NewCertificate], selector: &Selector) -> Vec<usize> {
+fn numbers(plane: &TestControlPlane, all: &[NewCertificate], selector: &Selector) -> Vec<usize> {
     let selection = select(&plane.store, selector).expect("the selector matches");
     let fingerprints = selection.fingerprints();
     let mut numbers: Vec<_> = fingerprints
@@ -72,7 +72,7 @@ fn each_selector_matches_the_expected_certificates() {
         assert_eq!(numbers(&plane, &all, &selector), expected, "{selector}");
     }
     let found = select(&plane.store, &authority_selector("ca")).expect("exists");
-    assert!(matches!(found, Selection::Authority(authority) if authority.name == name("ca")));
+    assert!(matches!(found, SelectorMatches::Authority(authority) if authority.name == name("ca")));
     for selector in [issued_before(None, 1), issued_before(Some("cb"), 4), label("east")] {
         assert!(matches!(select(&plane.store, &selector), Err(Error::Refused(Refusal::NotFound { .. }))));
     }
@@ -97,14 +97,13 @@ fn bulk_selectors_skip_illegal_transitions_and_single_ones_fail() {
     assert!(matches!(refusal, Err(Refusal::Illegal { from: State::Revoked, to: State::Suspended, .. })));
     // A label selector changes credentials, not their devices.
     plane.transition(label("south"), Transition::Delete).expect("deletes");
-    let device =
-        query::device(&plane.store, &all[4].tenant, &all[4].device).expect("reads").expect("exists");
+    let device = query::device(&plane.store, &all[4].tenant, &all[4].device).expect("reads").expect("exists");
     assert_eq!((device.status, device.certificates), (Status::ACTIVE, 0));
 }
 
 #[test]
 fn leaves_with_one_serial_number_are_changed_together() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let twins: Vec<_> = [1, 2]
         .into_iter()
         .map(|number| NewCertificate {
@@ -123,7 +122,7 @@ fn leaves_with_one_serial_number_are_changed_together() {
 /// The first release stored a `T61String` or `BMPString` as the hexadecimal digits of its contents.
 #[test]
 fn issuers_stored_by_the_first_release_are_found_by_their_printed_form() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let new = NewCertificate {
         issuer_text: "CN=#0047007200f600df0065,O=#506c616e74202620436f,C=DE".to_owned(),
         ..certificate("default", "d1", 1, None, START)

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use revoq_credentials::settings::{definitions, quota, replicated};
+use revoq_credentials::settings::{definitions, quota, to_replicated_form};
 use revoq_credentials::{
-    Anonymous, Change, ClientCertificate, Feature, MessageAccess, Operation, Refusal, Settings, StaleGrace,
-    StaleNew, query,
+    AnonymousClientPolicy, Change, ClientCertificateMode, ExpiredLeaseConnectPolicy, Feature,
+    LeaseGracePeriod, MessageAccess, Operation, Refusal, Settings, query,
 };
 
-use crate::support::Plane;
+use crate::support::TestControlPlane;
 
 #[test]
 fn definitions_agree_with_the_defaults() {
@@ -46,9 +46,9 @@ fn values() {
         settings.set(key, Some(value)).expect("valid");
         assert_eq!(settings.show(key).as_deref(), Some(shown), "{key}");
     }
-    assert_eq!(settings.client_certificate, ClientCertificate::Optional);
-    assert_eq!(settings.stale_grace, StaleGrace::Bounded(Duration::ZERO));
-    assert_eq!(settings.stale_new, StaleNew::Serve);
+    assert_eq!(settings.client_certificate, ClientCertificateMode::Optional);
+    assert_eq!(settings.stale_grace, LeaseGracePeriod::Bounded(Duration::ZERO));
+    assert_eq!(settings.stale_new, ExpiredLeaseConnectPolicy::Serve);
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn set(key: &str, value: Option<&str>) -> Operation {
 
 #[test]
 fn setting_and_resetting() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let outcome = plane.run(set("lease", Some("2000ms"))).expect("sets");
     assert_eq!((outcome.changed, outcome.unchanged), (1, 0));
     assert_eq!(plane.changes(), [Change::Setting { key: "lease".to_owned(), value: "2s".to_owned() }]);
@@ -111,7 +111,7 @@ fn setting_and_resetting() {
 
 #[test]
 fn refusals() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     for operation in [set("lease", Some("1y")), set("nope", None), set("nope", Some(&"x".repeat(300)))] {
         assert!(matches!(plane.run(operation), Err(Refusal::Invalid { .. })));
     }
@@ -138,36 +138,36 @@ fn durations_are_replicated_in_a_form_that_every_release_accepts() {
         ("will_on_cut", "5 s", "5 s"),
         ("leese", "5 s", "5 s"),
     ] {
-        assert_eq!(replicated(key, typed.to_owned()), expected, "{key} {typed}");
+        assert_eq!(to_replicated_form(key, typed.to_owned()), expected, "{key} {typed}");
     }
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     assert!(matches!(plane.run(set("lease", Some("1m 30s"))), Err(Refusal::Invalid { .. })), "as released");
-    plane.run(set("lease", Some(&replicated("lease", "1m 30s".to_owned())))).expect("sets");
+    plane.run(set("lease", Some(&to_replicated_form("lease", "1m 30s".to_owned())))).expect("sets");
     assert_eq!(plane.view.settings().lease, Duration::from_secs(90));
 }
 
 #[test]
 fn anonymous_is_unchecked_until_it_is_first_set() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let set = |value: Option<&str>| Operation::SetSetting {
         key: "anonymous".to_owned(),
         value: value.map(str::to_owned),
         before: None,
     };
     assert!(set(None).features().eq([Feature::Login]));
-    let shown = |plane: &Plane| query::setting(&plane.store, "anonymous").expect("reads");
+    let shown = |plane: &TestControlPlane| query::setting(&plane.store, "anonymous").expect("reads");
     assert_eq!(shown(&plane).as_deref(), Some("unchecked"));
     plane.run(set(Some("refuse"))).expect("sets");
     plane.run(set(None)).expect("sets");
     assert_eq!(shown(&plane).as_deref(), Some("allow"), "a reset selects the default value");
-    assert_eq!(plane.view.settings().anonymous, Anonymous::Allow);
+    assert_eq!(plane.view.settings().anonymous, AnonymousClientPolicy::Allow);
     plane.run(set(Some("unchecked"))).expect("sets");
     assert_eq!(shown(&plane).as_deref(), Some("unchecked"));
 }
 
 #[test]
 fn withholding_payloads_needs_a_feature_and_a_new_command() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     for value in ["withhold", "nothing"] {
         let refusal = plane.run(set("message_access", Some(value))).expect_err("as older replicas do");
         assert!(refusal.to_string().ends_with("give one of refuse, allow"), "{refusal}");

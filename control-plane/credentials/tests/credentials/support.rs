@@ -9,27 +9,34 @@ pub(crate) const DAY: u64 = 86_400_000;
 /// When the cluster is initialized.
 pub(crate) const START: Millis = Millis(1_767_225_600_000);
 
-pub(crate) struct Plane {
+pub(crate) struct TestControlPlane {
     pub(crate) store: MemoryStore,
     pub(crate) view: View,
     pub(crate) revision: Revision,
     pub(crate) time: Millis,
     pub(crate) event: Option<Event>,
-    pub(crate) affected: Vec<Affected>,
+    pub(crate) affected: Vec<AffectedPrincipals>,
 }
 
-impl Plane {
+impl TestControlPlane {
     /// Returns an initialized control plane with the authority `default/ca`.
-    pub(crate) fn new() -> Plane {
-        let mut plane = Plane::empty();
+    pub(crate) fn new() -> TestControlPlane {
+        let mut plane = TestControlPlane::empty();
         plane.run(initialize()).expect("initializes");
         plane.run(create_authority("default", "ca")).expect("creates the authority");
         plane
     }
 
-    pub(crate) fn empty() -> Plane {
+    pub(crate) fn empty() -> TestControlPlane {
         let (store, view) = (MemoryStore::new(), View::new());
-        Plane { store, view, revision: Revision(0), time: START, event: None, affected: Vec::new() }
+        TestControlPlane {
+            store,
+            view,
+            revision: Revision(0),
+            time: START,
+            event: None,
+            affected: Vec::new(),
+        }
     }
 
     /// Applies and commits an operation, then checks the invariants.
@@ -96,7 +103,7 @@ impl Plane {
         self.certificate(new).expect("exists").status.state
     }
 
-    pub(crate) fn verdict(&self, new: &NewCertificate) -> Verdict {
+    pub(crate) fn verdict(&self, new: &NewCertificate) -> AdmissionVerdict {
         self.view.verdict(&principal(new), self.time)
     }
 
@@ -104,7 +111,7 @@ impl Plane {
         self.event.as_ref().map_or(&[], |event| &event.changes)
     }
 
-    pub(crate) fn counts(&self) -> query::Counts {
+    pub(crate) fn counts(&self) -> query::ClusterRowCounts {
         query::counts(&self.store).expect("reads")
     }
 
@@ -138,7 +145,7 @@ pub(crate) fn principal(new: &NewCertificate) -> Principal {
     Principal {
         tenant: new.tenant.clone(),
         device: Some(new.device.clone()),
-        credential: Credential::Certificate {
+        credential: TransportCredential::Certificate {
             fingerprint: new.fingerprint,
             twin: None,
             authority: new.authority.clone(),
@@ -151,7 +158,7 @@ pub(crate) fn principal(new: &NewCertificate) -> Principal {
 }
 
 pub(crate) fn anonymous(tenant: &str) -> Principal {
-    Principal { tenant: name(tenant), device: None, credential: Credential::Anonymous, secret: None }
+    Principal { tenant: name(tenant), device: None, credential: TransportCredential::Anonymous, secret: None }
 }
 
 /// Parses a name or identifier of any type.

@@ -23,14 +23,14 @@ fn token(number: u8) -> Selector {
     Selector::Token(TokenId::of(&fingerprint(number)))
 }
 
-fn verdict(plane: &Plane, number: u8, not_after: Option<Millis>) -> Verdict {
-    let secret = Secret { kind: SecretKind::Token, fingerprint: fingerprint(number), not_after };
+fn verdict(plane: &TestControlPlane, number: u8, not_after: Option<Millis>) -> AdmissionVerdict {
+    let secret = SecretCredential { kind: SecretKind::Token, fingerprint: fingerprint(number), not_after };
     plane.view.verdict(&Principal { secret: Some(secret), ..anonymous("default") }, plane.time)
 }
 
 /// A cluster that does not require client certificates.
-fn plane() -> Plane {
-    let mut plane = Plane::new();
+fn plane() -> TestControlPlane {
+    let mut plane = TestControlPlane::new();
     let (key, value) = ("client_certificate".to_owned(), Some("off".to_owned()));
     plane.run(Operation::SetSetting { key, value, before: None }).expect("sets");
     plane
@@ -44,28 +44,31 @@ fn a_token_is_denied_directly_or_through_its_device_or_tenant() {
     let device = Selector::Device { tenant: TenantName::default(), name: name("pump") };
     let tenant = Selector::Tenant(TenantName::default());
     for (selector, one, other) in [
-        (token(1), Verdict::Deny(Cause::Token(State::Suspended)), Verdict::Allow),
+        (token(1), AdmissionVerdict::Deny(RejectionCause::Token(State::Suspended)), AdmissionVerdict::Allow),
         (
             device,
-            Verdict::Deny(Cause::Token(State::Suspended)),
-            Verdict::Deny(Cause::Token(State::Suspended)),
+            AdmissionVerdict::Deny(RejectionCause::Token(State::Suspended)),
+            AdmissionVerdict::Deny(RejectionCause::Token(State::Suspended)),
         ),
         (
             tenant,
-            Verdict::Deny(Cause::Tenant(State::Suspended)),
-            Verdict::Deny(Cause::Tenant(State::Suspended)),
+            AdmissionVerdict::Deny(RejectionCause::Tenant(State::Suspended)),
+            AdmissionVerdict::Deny(RejectionCause::Tenant(State::Suspended)),
         ),
     ] {
         plane.run(change(selector.clone(), Transition::Suspend)).expect("suspends");
         assert_eq!((verdict(&plane, 1, None), verdict(&plane, 2, None)), (one, other), "{selector}");
         plane.run(change(selector, Transition::Reactivate)).expect("reactivates");
-        assert_eq!((verdict(&plane, 1, None), verdict(&plane, 2, None)), (Verdict::Allow, Verdict::Allow));
+        assert_eq!(
+            (verdict(&plane, 1, None), verdict(&plane, 2, None)),
+            (AdmissionVerdict::Allow, AdmissionVerdict::Allow)
+        );
     }
     plane.run(change(token(1), Transition::Delete)).expect("deletes");
-    assert_eq!(verdict(&plane, 1, None), Verdict::Deny(Cause::Token(State::Deleted)));
+    assert_eq!(verdict(&plane, 1, None), AdmissionVerdict::Deny(RejectionCause::Token(State::Deleted)));
     assert_eq!(query::token_by_id(&plane.store, &TokenId::of(&fingerprint(1))), Ok(None));
     plane.run(add(1, "valve", None)).expect("a deleted token can be reused");
-    assert_eq!(verdict(&plane, 1, None), Verdict::Allow);
+    assert_eq!(verdict(&plane, 1, None), AdmissionVerdict::Allow);
 }
 
 #[test]
@@ -103,9 +106,9 @@ fn a_token_expires_at_not_after() {
     let passed = plane.run(add(1, "pump", Some(plane.time.minus(1)))).expect_err("expired");
     assert!(matches!(passed, Refusal::Invalid { .. }), "{passed}");
     plane.run(add(1, "pump", Some(end))).expect("adds");
-    assert_eq!(verdict(&plane, 1, Some(end)), Verdict::Allow);
+    assert_eq!(verdict(&plane, 1, Some(end)), AdmissionVerdict::Allow);
     plane.time = end.plus(1);
-    assert_eq!(verdict(&plane, 1, Some(end)), Verdict::Deny(Cause::TokenExpired));
+    assert_eq!(verdict(&plane, 1, Some(end)), AdmissionVerdict::Deny(RejectionCause::TokenExpired));
 }
 
 #[test]

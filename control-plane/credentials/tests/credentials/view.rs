@@ -6,57 +6,66 @@ use crate::support::*;
 
 #[test]
 fn rejection_causes_have_a_fixed_precedence() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let new = plane.add("d1", 1, Some("ca"));
     let late = new.not_after.plus(1);
-    let verdict = |plane: &Plane, now| plane.view.verdict(&principal(&new), now);
-    assert_eq!(verdict(&plane, new.not_after), Verdict::Allow, "notAfter is inclusive");
-    assert_eq!(verdict(&plane, late), Verdict::Deny(Cause::Expired));
+    let verdict = |plane: &TestControlPlane, now| plane.view.verdict(&principal(&new), now);
+    assert_eq!(verdict(&plane, new.not_after), AdmissionVerdict::Allow, "notAfter is inclusive");
+    assert_eq!(verdict(&plane, late), AdmissionVerdict::Deny(RejectionCause::Expired));
     plane.transition(Selector::Id(new.id), Transition::Suspend).expect("suspends");
-    assert_eq!(verdict(&plane, late), Verdict::Deny(Cause::Certificate(State::Suspended)));
+    assert_eq!(verdict(&plane, late), AdmissionVerdict::Deny(RejectionCause::Certificate(State::Suspended)));
     plane.transition(authority_selector("ca"), Transition::Suspend).expect("suspends");
-    assert_eq!(verdict(&plane, late), Verdict::Deny(Cause::Authority(State::Suspended)));
+    assert_eq!(verdict(&plane, late), AdmissionVerdict::Deny(RejectionCause::Authority(State::Suspended)));
     plane.transition(Selector::Tenant(TenantName::default()), REVOKE).expect("revokes");
-    assert_eq!(verdict(&plane, late), Verdict::Deny(Cause::Tenant(State::Revoked)));
+    assert_eq!(verdict(&plane, late), AdmissionVerdict::Deny(RejectionCause::Tenant(State::Revoked)));
     let stranger = Principal { tenant: name("t9"), ..principal(&new) };
-    assert_eq!(plane.view.verdict(&stranger, START), Verdict::Deny(Cause::Tenant(State::Deleted)));
+    assert_eq!(
+        plane.view.verdict(&stranger, START),
+        AdmissionVerdict::Deny(RejectionCause::Tenant(State::Deleted))
+    );
 }
 
 #[test]
 fn an_expired_authority_denies_its_certificates() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let short = Authority { not_after: START.plus(DAY), ..authority("default", "short") };
     plane.run(Operation::CreateAuthority { authority: short }).expect("creates");
     let new = plane.add("d1", 1, Some("short"));
-    assert_eq!(plane.view.verdict(&principal(&new), START.plus(DAY)), Verdict::Allow);
-    assert_eq!(plane.view.verdict(&principal(&new), START.plus(DAY + 1)), Verdict::Deny(Cause::Expired));
+    assert_eq!(plane.view.verdict(&principal(&new), START.plus(DAY)), AdmissionVerdict::Allow);
+    assert_eq!(
+        plane.view.verdict(&principal(&new), START.plus(DAY + 1)),
+        AdmissionVerdict::Deny(RejectionCause::Expired)
+    );
     let unknown = NewCertificate { authority: Some(name("x")), ..new };
-    assert_eq!(plane.verdict(&unknown), Verdict::Deny(Cause::AuthorityUnknown));
+    assert_eq!(plane.verdict(&unknown), AdmissionVerdict::Deny(RejectionCause::AuthorityUnknown));
 }
 
 #[test]
 fn clients_without_a_certificate() {
-    let mut plane = Plane::new();
+    let mut plane = TestControlPlane::new();
     let new = plane.add("d1", 1, Some("ca"));
     let anonymous = anonymous("default");
     assert_eq!(
         plane.view.verdict(&anonymous, START),
-        Verdict::Deny(Cause::CertificateRequired),
+        AdmissionVerdict::Deny(RejectionCause::CertificateRequired),
         "the default"
     );
     for (value, expected) in [
-        ("off", Verdict::Allow),
-        ("optional", Verdict::Allow),
-        ("required", Verdict::Deny(Cause::CertificateRequired)),
+        ("off", AdmissionVerdict::Allow),
+        ("optional", AdmissionVerdict::Allow),
+        ("required", AdmissionVerdict::Deny(RejectionCause::CertificateRequired)),
     ] {
         let (key, value) = ("client_certificate".to_owned(), Some(value.to_owned()));
         plane.run(Operation::SetSetting { key, value, before: None }).expect("sets");
-        assert_eq!(plane.affected, [Affected::Settings]);
+        assert_eq!(plane.affected, [AffectedPrincipals::Settings]);
         assert_eq!(plane.view.verdict(&anonymous, START), expected);
-        assert_eq!(plane.verdict(&new), Verdict::Allow);
+        assert_eq!(plane.verdict(&new), AdmissionVerdict::Allow);
     }
     plane.transition(Selector::Tenant(TenantName::default()), Transition::Suspend).expect("suspends");
-    assert_eq!(plane.view.verdict(&anonymous, START), Verdict::Deny(Cause::Tenant(State::Suspended)));
+    assert_eq!(
+        plane.view.verdict(&anonymous, START),
+        AdmissionVerdict::Deny(RejectionCause::Tenant(State::Suspended))
+    );
 }
 
 fn event(revision: u64, changes: Vec<Change>) -> Event {
@@ -77,16 +86,19 @@ fn denied(number: u8) -> Change {
 #[test]
 fn stale_events_are_ignored() {
     let mut view = View::new();
-    let one = Affected::Credential(Fingerprint([1; 32]));
+    let one = AffectedPrincipals::Credential(Fingerprint([1; 32]));
     assert_eq!(view.apply(&event(5, vec![denied(1)])), [one]);
     assert_eq!(view.apply(&event(4, vec![Change::Allowed(Fingerprint([1; 32]))])), []);
     assert_eq!((view.revision(), view.denied_len()), (Revision(5), 1));
     // An event can arrive in several parts with the same revision.
-    assert_eq!(view.apply(&event(5, vec![denied(2)])), [Affected::Credential(Fingerprint([2; 32]))]);
+    assert_eq!(
+        view.apply(&event(5, vec![denied(2)])),
+        [AffectedPrincipals::Credential(Fingerprint([2; 32]))]
+    );
     view.advance(Revision(9));
     view.advance(Revision(3));
     assert_eq!((view.revision(), view.denied_len()), (Revision(9), 2));
-    assert_eq!(view.affected_by_snapshot(), [Affected::All]);
+    assert_eq!(view.affected_by_snapshot(), [AffectedPrincipals::All]);
 }
 
 #[test]
@@ -112,12 +124,12 @@ fn clones_are_independent() {
 #[test]
 fn rejection_causes_have_readable_text() {
     for (cause, text) in [
-        (Cause::Certificate(State::Revoked), "certificate revoked"),
-        (Cause::Authority(State::Suspended), "authority suspended"),
-        (Cause::Tenant(State::Deleted), "tenant deleted"),
-        (Cause::AuthorityUnknown, "authority unknown"),
-        (Cause::Expired, "certificate expired"),
-        (Cause::CertificateRequired, "certificate required"),
+        (RejectionCause::Certificate(State::Revoked), "certificate revoked"),
+        (RejectionCause::Authority(State::Suspended), "authority suspended"),
+        (RejectionCause::Tenant(State::Deleted), "tenant deleted"),
+        (RejectionCause::AuthorityUnknown, "authority unknown"),
+        (RejectionCause::Expired, "certificate expired"),
+        (RejectionCause::CertificateRequired, "certificate required"),
     ] {
         assert_eq!(cause.to_string(), text);
     }

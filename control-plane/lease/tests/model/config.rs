@@ -1,12 +1,12 @@
 //! Model configurations: sizes, optional features and injected faults.
 
 /// A revision, term or number of ticks.
-pub(crate) type Small = u8;
+pub(crate) type SmallInt = u8;
 
 /// `stale_grace`, in ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Grace {
-    Bounded(Small),
+pub(crate) enum GracePeriod {
+    Bounded(SmallInt),
     Never,
 }
 
@@ -16,7 +16,7 @@ pub(crate) enum Fault {
     None,
     /// Leases are granted without a quorum: `LeaseKeeper::serve` skips `prove_leadership`.
     NoQuorum,
-    /// `Watcher::next_grant` does not wait for the events up to the grant's commit index.
+    /// `BrokerWatcher::next_grant` does not wait for the events up to the grant's commit index.
     GrantOvertakes,
     /// `LeaseTracker::elected` does not presume that nodes hold leases.
     OldLeasesForgotten,
@@ -40,7 +40,7 @@ pub(crate) enum Fault {
     AckEndsAnyOther,
     /// A node's next process starts while its predecessor is still serving.
     ProcessesOverlap,
-    /// `Watcher::grant` does not compare incarnations.
+    /// `BrokerWatcher::grant` does not compare incarnations.
     GrantOfAnotherProcess,
     /// Each watch stream of a process restarts the renewal sequence at 1.
     SequenceOfStream,
@@ -73,15 +73,15 @@ pub(crate) struct Config {
     /// Maximum number of outstanding renewals per process, 1 or 2.
     pub(crate) renewals: usize,
     /// Lease duration in ticks.
-    pub(crate) lease: Small,
-    pub(crate) grace: Grace,
+    pub(crate) lease: SmallInt,
+    pub(crate) grace: GracePeriod,
     /// The leader's margin in ticks: `with_margin`.
-    pub(crate) margin: Small,
+    pub(crate) margin: SmallInt,
     /// Over one lease and grace period, the broker's clock lags the leader's by `lag_min..=lag_max` ticks.
-    pub(crate) lag_min: Small,
-    pub(crate) lag_max: Small,
+    pub(crate) lag_min: SmallInt,
+    pub(crate) lag_max: SmallInt,
     /// Maximum number of committed revisions whose fence is incomplete.
-    pub(crate) window: Small,
+    pub(crate) window: SmallInt,
     /// Acks may reach each leader late or never. Otherwise they arrive immediately.
     pub(crate) acks_late: bool,
     /// Broker processes may be killed or shut down gracefully, and then restart.
@@ -103,7 +103,7 @@ impl Config {
         brokers: 2,
         renewals: 1,
         lease: 1,
-        grace: Grace::Bounded(0),
+        grace: GracePeriod::Bounded(0),
         margin: 1,
         lag_min: 1,
         lag_max: 1,
@@ -123,34 +123,34 @@ impl Config {
 
     /// Returns the length of the lease and grace period on the leader, in ticks from its receipt of the
     /// `Renew`.
-    pub(crate) fn leader_ticks(&self) -> Small {
+    pub(crate) fn leader_ticks(&self) -> SmallInt {
         let grace = if self.has(Fault::GraceForgotten) { 0 } else { self.grace_ticks() };
         self.lease + self.margin + grace
     }
 
     /// Returns the length of the lease and grace period on a broker whose clock lags by `lag`, in leader
     /// ticks from the sending of the `Renew`.
-    pub(crate) fn broker_ticks(&self, lag: Small) -> Small {
+    pub(crate) fn broker_ticks(&self, lag: SmallInt) -> SmallInt {
         self.lease + self.grace_ticks() + lag
     }
 
-    pub(crate) fn lag_worst(&self) -> Small {
-        self.lag_max + Small::from(self.has(Fault::ClockBeyondMargin))
+    pub(crate) fn lag_worst(&self) -> SmallInt {
+        self.lag_max + SmallInt::from(self.has(Fault::ClockBeyondMargin))
     }
 
     /// An unbounded grace period is modelled as one tick that never elapses.
-    fn grace_ticks(&self) -> Small {
+    fn grace_ticks(&self) -> SmallInt {
         match self.grace {
-            Grace::Bounded(ticks) => ticks,
-            Grace::Never => 1,
+            GracePeriod::Bounded(ticks) => ticks,
+            GracePeriod::Never => 1,
         }
     }
 
     /// Returns the remaining ticks after one more tick has passed.
-    pub(crate) fn count_down(&self, left: Small) -> Small {
+    pub(crate) fn count_down(&self, left: SmallInt) -> SmallInt {
         match self.grace {
-            Grace::Never => left.min(left.saturating_sub(1).max(1)),
-            Grace::Bounded(_) => left.saturating_sub(1),
+            GracePeriod::Never => left.min(left.saturating_sub(1).max(1)),
+            GracePeriod::Bounded(_) => left.saturating_sub(1),
         }
     }
 }

@@ -38,14 +38,14 @@ mod steps;
 mod tracker;
 mod world;
 
-use config::{Config, Fault, Grace};
-use protocol::{INVARIANT, Protocol, Reachable};
+use config::{Config, Fault, GracePeriod};
+use protocol::{INVARIANT, LeaseModel, ReachabilityProperty};
 use stateright::{Checker, HasDiscoveries, Model};
-use world::{History, REPLICAS, World};
+use world::{BrokerHistory, ModelState, REPLICAS};
 
 /// Checks every reachable state. The search has no depth or size limit.
-fn check(name: &str, config: Config, reachable: &'static [Reachable]) {
-    let checker = Protocol { config, reachable }.checker().spawn_bfs().join();
+fn check(name: &str, config: Config, reachable: &'static [ReachabilityProperty]) {
+    let checker = LeaseModel { config, reachable }.checker().spawn_bfs().join();
     let (states, steps, depth) = (checker.unique_state_count(), checker.state_count(), checker.max_depth());
     println!("{name}: {states} states, {steps} steps, depth {depth}");
     assert!(checker.is_done() && states > 1_000, "{name}: only {states} states");
@@ -61,7 +61,7 @@ fn is_long() -> bool {
 
 /// Asserts that the injected fault produces a counterexample.
 fn assert_counterexample(config: Config) {
-    let checker = Protocol { config, reachable: &[] }
+    let checker = LeaseModel { config, reachable: &[] }
         .checker()
         .finish_when(HasDiscoveries::AnyFailures)
         .spawn_bfs()
@@ -78,19 +78,19 @@ const LATE_PROOFS: Config = Config { proofs_late: true, ..ONE_BROKER };
 const RESTARTS: Config = Config { restarts: true, ..ONE_BROKER };
 const SUCCESSORS: Config = Config { successors: true, acks_late: true, ..ONE_BROKER };
 
-const TRACKED: &[Reachable] = &[
+const TRACKED: &[ReachabilityProperty] = &[
     ("acks complete a fence while the broker is serving", |_, world| {
         world.fenced > 0 && world.fenced == world.log && world.brokers[0].fresh > 0
     }),
     ("expiry completes a fence while the broker is partitioned", |_, world| {
-        world.brokers[0].history == History::Fenced
+        world.brokers[0].history == BrokerHistory::Fenced
     }),
-    ("a fenced broker serves again", |_, world| world.brokers[0].history == History::Healed),
+    ("a fenced broker serves again", |_, world| world.brokers[0].history == BrokerHistory::Healed),
     ("two leader changes", |_, world| world.elections == 3 && world.brokers[0].fresh > 0),
 ];
 
 /// Returns whether all leases have expired but the fence of the last revision is still incomplete.
-fn is_unconfirmed(protocol: &Protocol, world: &World) -> bool {
+fn is_unconfirmed(protocol: &LeaseModel, world: &ModelState) -> bool {
     let leads = |replica: usize| {
         world.is_current(replica)
             && world.replicas[replica].tracker.is_some_and(|tracker| {
@@ -107,13 +107,17 @@ fn the_invariant_holds_with_two_brokers() {
 
 #[test]
 fn the_invariant_holds_with_a_grace_period() {
-    check("two brokers with grace", Config { grace: Grace::Bounded(1), ..Config::MAIN }, &[]);
+    check("two brokers with grace", Config { grace: GracePeriod::Bounded(1), ..Config::MAIN }, &[]);
 }
 
 #[test]
 fn with_unbounded_grace_a_fence_stays_unconfirmed() {
-    let unconfirmed: &[Reachable] = &[("a fence stays unconfirmed", is_unconfirmed)];
-    check("unbounded grace", Config { grace: Grace::Never, acks_late: true, ..ONE_BROKER }, unconfirmed);
+    let unconfirmed: &[ReachabilityProperty] = &[("a fence stays unconfirmed", is_unconfirmed)];
+    check(
+        "unbounded grace",
+        Config { grace: GracePeriod::Never, acks_late: true, ..ONE_BROKER },
+        unconfirmed,
+    );
 }
 
 #[test]
@@ -146,10 +150,10 @@ fn successors_report_exited_processes() {
     check("successors", SUCCESSORS, &[]);
     // With an unbounded grace period, only an exit proof can complete a fence that the broker has not
     // confirmed.
-    let proved: &[Reachable] = &[("an exit proof completes a fence", |_, world| {
+    let proved: &[ReachabilityProperty] = &[("an exit proof completes a fence", |_, world| {
         world.brokers[0].removed && world.brokers[0].swept < world.fenced
     })];
-    check("successors, unbounded grace", Config { grace: Grace::Never, ..SUCCESSORS }, proved);
+    check("successors, unbounded grace", Config { grace: GracePeriod::Never, ..SUCCESSORS }, proved);
 }
 
 #[test]
@@ -179,7 +183,7 @@ faults! {
     fault_ack_before_the_sweep: AckBeforeSweep in ONE_BROKER;
     fault_fresh_from_receipt: FreshFromReceipt in ONE_BROKER;
     fault_expiry_checked_only_by_a_timer: TimerOnly in ONE_BROKER;
-    fault_grace_forgotten: GraceForgotten in Config { grace: Grace::Bounded(1), ..ONE_BROKER };
+    fault_grace_forgotten: GraceForgotten in Config { grace: GracePeriod::Bounded(1), ..ONE_BROKER };
     fault_unproven_forgotten: UnprovenForgotten in LATE_PROOFS;
     fault_ack_ends_any_other: AckEndsAnyOther in RESTARTS;
     fault_processes_overlap: ProcessesOverlap in RESTARTS;

@@ -1,11 +1,11 @@
 //! State normalization: maps equivalent states to one representative.
-use crate::config::{Config, Fault, Small};
-use crate::tracker::{Process, RenewalId, Tracker};
-use crate::world::{Broker, REPLICAS, World};
+use crate::config::{Config, Fault, SmallInt};
+use crate::tracker::{ModelLeaseTracker, RenewalId, TrackedProcess};
+use crate::world::{ModelBroker, ModelState, REPLICAS};
 
-impl World {
+impl ModelState {
     /// Returns the canonical representative of all states that behave like this one.
-    pub(crate) fn normalized(mut self, config: &Config) -> World {
+    pub(crate) fn normalized(mut self, config: &Config) -> ModelState {
         self.rank_terms();
         self.drop_useless(config);
         self.renumber();
@@ -23,7 +23,7 @@ impl World {
             for (at, term) in terms.iter().enumerate() {
                 below[at] = *term < replica.term && !terms[..at].contains(term);
             }
-            replica.term = below.iter().map(|below| Small::from(*below)).sum();
+            replica.term = below.iter().map(|below| SmallInt::from(*below)).sum();
         }
     }
 
@@ -59,7 +59,7 @@ impl World {
         if base == 0 {
             return;
         }
-        let lower = |revision: &mut Small| *revision = revision.saturating_sub(base);
+        let lower = |revision: &mut SmallInt| *revision = revision.saturating_sub(base);
         lower(&mut self.log);
         lower(&mut self.fenced);
         for broker in &mut self.brokers {
@@ -72,20 +72,20 @@ impl World {
     }
 
     /// Symmetry reduction: replicas are interchangeable, and so are brokers.
-    fn sorted(mut self, config: &Config) -> World {
+    fn sorted(mut self, config: &Config) -> ModelState {
         self.replicas.sort_unstable();
         if config.brokers < 2 {
             return self;
         }
         let mut swapped = self;
         swapped.brokers.swap(0, 1);
-        swapped.trackers().for_each(Tracker::swap_nodes);
+        swapped.trackers().for_each(ModelLeaseTracker::swap_nodes);
         swapped.replicas.sort_unstable();
         self.min(swapped)
     }
 }
 
-impl Broker {
+impl ModelBroker {
     /// Drops a renewal that can no longer extend the lease, and returns whether it did.
     fn drop_useless(&mut self, id: RenewalId, config: &Config) -> bool {
         let swept = self.swept;
@@ -102,7 +102,7 @@ impl Broker {
         useless
     }
 
-    fn revisions(&mut self) -> impl Iterator<Item = &mut Small> {
+    fn revisions(&mut self) -> impl Iterator<Item = &mut SmallInt> {
         let grants =
             self.renewals.iter_mut().flatten().flatten().filter_map(|renewal| renewal.grant.as_mut());
         let last_ack = self.last_ack.iter_mut().map(|(acked, _)| acked);
@@ -110,8 +110,8 @@ impl Broker {
     }
 }
 
-impl Tracker {
-    fn drop_useless(&mut self, fenced: Small, config: &Config) {
+impl ModelLeaseTracker {
+    fn drop_useless(&mut self, fenced: SmallInt, config: &Config) {
         for process in self.nodes.iter_mut().flat_map(|node| &mut node.processes) {
             process.merge(process.acked.max(fenced));
             if !config.restarts {
@@ -137,7 +137,7 @@ impl Tracker {
         }
     }
 
-    fn lower(&mut self, base: Small) {
+    fn lower(&mut self, base: SmallInt) {
         self.floor = self.floor.saturating_sub(base);
         self.proven = self.proven.saturating_sub(base);
         self.proof.iter_mut().for_each(|proof| proof.commit = proof.commit.saturating_sub(base));
@@ -154,8 +154,8 @@ impl Tracker {
     }
 }
 
-impl Process {
-    fn lower(&mut self, base: Small) {
+impl TrackedProcess {
+    fn lower(&mut self, base: SmallInt) {
         self.acked = self.acked.saturating_sub(base);
         self.registered.iter_mut().for_each(|then| *then = then.saturating_sub(base));
         self.merge(base);

@@ -1,11 +1,11 @@
 //! The model's state transitions.
-use crate::config::{Config, Fault, Small};
-use crate::tracker::{Proof, RenewalId, Tracker};
-use crate::world::{REPLICAS, Renewal, World};
+use crate::config::{Config, Fault, SmallInt};
+use crate::tracker::{ModelLeaseTracker, PendingProof, RenewalId};
+use crate::world::{ModelState, REPLICAS, SentRenewal};
 
 /// A new node's evidence about an older one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Evidence {
+pub(crate) enum ExitEvidence {
     /// Both have the same name.
     Name,
     /// It has a copy of the older node's runtime directory, in which nothing is locked.
@@ -16,7 +16,7 @@ pub(crate) enum Evidence {
 
 /// One state transition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum ModelStep {
     /// Time passes.
     Tick,
     /// An administrator's change is committed: `Group::propose`.
@@ -33,11 +33,11 @@ pub(crate) enum Step {
     Event(usize),
     /// Fault only: the broker shuts its gates after it has sent the ack.
     Sweep(usize),
-    /// An ack reaches a leader: `Stream::acknowledge`, `Watcher::acknowledge`, or later `Watcher::standing`.
+    /// An ack reaches a leader: `Stream::acknowledge`, `BrokerWatcher::acknowledge`, or later `BrokerWatcher::standing`.
     Ack { broker: usize, replica: usize },
     /// `Stream::renew`, on a clock that will lag by `lag` ticks. Replaces the oldest renewal if there are too
     /// many.
-    Renew { broker: usize, lag: Small },
+    Renew { broker: usize, lag: SmallInt },
     /// A renewal reaches a leader: `LeaseKeeper::renew`.
     Receive { replica: usize, id: RenewalId },
     /// An instant proof grants a renewal: `LeaseKeeper::serve`.
@@ -50,53 +50,53 @@ pub(crate) enum Step {
     Finish(usize),
     /// `LeaseTracker::fail_proof`.
     Fail(usize),
-    /// A grant reaches the broker: `Watcher::next_grant`, `Stream::handle_grant`, `LeaseFreshness::grant`.
+    /// A grant reaches the broker: `BrokerWatcher::next_grant`, `Stream::handle_grant`, `LeaseFreshness::grant`.
     Grant { broker: usize, slot: usize },
     /// Fault only: `lease::watch` notices that the lease and grace period have expired.
     Lapse(usize),
     /// The broker's process exits, with or without a farewell, and its successor starts.
     Restart { broker: usize, farewell: bool },
-    /// The predecessor's last ack or farewell reaches a leader: `Watcher::standing`.
+    /// The predecessor's last ack or farewell reaches a leader: `BrokerWatcher::standing`.
     LastAck { broker: usize, replica: usize },
     /// The broker's process is killed, and its node never runs again.
     Exit(usize),
     /// A new node examines its evidence and reports the broker as exited: `RuntimeDirectory::examine`,
     /// `Api::remove_exited`.
-    ReportExit { broker: usize, evidence: Evidence },
+    ReportExit { broker: usize, evidence: ExitEvidence },
     /// Fault only: `LeaseKeeper::settle` obtains its proof.
     Settle(usize),
     /// Fault only: `LeaseKeeper::settle` records its proof.
     RecordProof(usize),
 }
 
-impl World {
+impl ModelState {
     /// Returns the state after `step`, or `None` if the step is not enabled.
-    pub(crate) fn step(mut self, step: Step, config: &Config) -> Option<World> {
+    pub(crate) fn step(mut self, step: ModelStep, config: &Config) -> Option<ModelState> {
         match step {
-            Step::Tick => self.tick(config),
-            Step::Deny => self.deny(config)?,
-            Step::Elect { replica, voter } => self.elect(replica, voter, config)?,
-            Step::LearnTerm(replica) => self.learn_term(replica)?,
-            Step::NotifyKeeper(replica) => self.notify_keeper(replica, config)?,
-            Step::Crash(replica) => self.crash(replica)?,
-            Step::Event(broker) => self.event(broker, config)?,
-            Step::Sweep(broker) => self.sweep(broker)?,
-            Step::Ack { broker, replica } => self.ack(broker, replica, config)?,
-            Step::Renew { broker, lag } => self.renew(broker, lag, config),
-            Step::Receive { replica, id } => self.receive(replica, id, config)?,
-            Step::Prove { replica, id } => self.prove(replica, id, config)?,
-            Step::Begin(replica) => self.begin(replica)?,
-            Step::Confirm(replica) => self.confirm(replica)?,
-            Step::Finish(replica) => self.finish(replica)?,
-            Step::Fail(replica) => self.fail(replica)?,
-            Step::Grant { broker, slot } => self.grant(broker, slot, config)?,
-            Step::Lapse(broker) => self.lapse(broker)?,
-            Step::Restart { broker, farewell } => self.restart(broker, farewell, config),
-            Step::LastAck { broker, replica } => self.last_ack(broker, replica, config)?,
-            Step::Exit(broker) => self.exit(broker),
-            Step::ReportExit { broker, evidence } => self.report_exit(broker, evidence, config)?,
-            Step::Settle(replica) => self.begin_settling(replica)?,
-            Step::RecordProof(replica) => self.record_proof(replica)?,
+            ModelStep::Tick => self.tick(config),
+            ModelStep::Deny => self.deny(config)?,
+            ModelStep::Elect { replica, voter } => self.elect(replica, voter, config)?,
+            ModelStep::LearnTerm(replica) => self.learn_term(replica)?,
+            ModelStep::NotifyKeeper(replica) => self.notify_keeper(replica, config)?,
+            ModelStep::Crash(replica) => self.crash(replica)?,
+            ModelStep::Event(broker) => self.event(broker, config)?,
+            ModelStep::Sweep(broker) => self.sweep(broker)?,
+            ModelStep::Ack { broker, replica } => self.ack(broker, replica, config)?,
+            ModelStep::Renew { broker, lag } => self.renew(broker, lag, config),
+            ModelStep::Receive { replica, id } => self.receive(replica, id, config)?,
+            ModelStep::Prove { replica, id } => self.prove(replica, id, config)?,
+            ModelStep::Begin(replica) => self.begin(replica)?,
+            ModelStep::Confirm(replica) => self.confirm(replica)?,
+            ModelStep::Finish(replica) => self.finish(replica)?,
+            ModelStep::Fail(replica) => self.fail(replica)?,
+            ModelStep::Grant { broker, slot } => self.grant(broker, slot, config)?,
+            ModelStep::Lapse(broker) => self.lapse(broker)?,
+            ModelStep::Restart { broker, farewell } => self.restart(broker, farewell, config),
+            ModelStep::LastAck { broker, replica } => self.last_ack(broker, replica, config)?,
+            ModelStep::Exit(broker) => self.exit(broker),
+            ModelStep::ReportExit { broker, evidence } => self.report_exit(broker, evidence, config)?,
+            ModelStep::Settle(replica) => self.begin_settling(replica)?,
+            ModelStep::RecordProof(replica) => self.record_proof(replica)?,
         }
         Some(self)
     }
@@ -138,7 +138,7 @@ impl World {
             }
         }
         let log = self.log;
-        self.replicas[replica].tracker.get_or_insert_with(|| Tracker::elected(log, config));
+        self.replicas[replica].tracker.get_or_insert_with(|| ModelLeaseTracker::elected(log, config));
         Some(())
     }
 
@@ -160,7 +160,7 @@ impl World {
             None => replica.leads,
         };
         let log = self.log;
-        unaware.then(|| replica.tracker = replica.leads.then(|| Tracker::elected(log, config)))
+        unaware.then(|| replica.tracker = replica.leads.then(|| ModelLeaseTracker::elected(log, config)))
     }
 
     fn crash(&mut self, replica: usize) -> Option<()> {
@@ -194,7 +194,7 @@ impl World {
             .then(|| tracker.acknowledge((broker, 0), swept, false, config))
     }
 
-    fn renew(&mut self, broker: usize, lag: Small, config: &Config) {
+    fn renew(&mut self, broker: usize, lag: SmallInt, config: &Config) {
         let slots = &mut self.brokers[broker].renewals[0][..config.renewals];
         let oldest =
             (0..config.renewals).min_by_key(|slot| slots[*slot].map_or(0, |renewal| renewal.left + 1));
@@ -206,7 +206,7 @@ impl World {
             renewal.left = left;
             return;
         }
-        slots[slot] = Some(Renewal { left, grant: None });
+        slots[slot] = Some(SentRenewal { left, grant: None });
         self.forget(RenewalId { broker, process: 0, slot });
     }
 
@@ -219,7 +219,7 @@ impl World {
         }
     }
 
-    fn renewal(&mut self, id: RenewalId) -> &mut Option<Renewal> {
+    fn renewal(&mut self, id: RenewalId) -> &mut Option<SentRenewal> {
         &mut self.brokers[id.broker].renewals[id.process][id.slot]
     }
 
@@ -248,7 +248,7 @@ impl World {
     }
 
     /// Puts a grant in flight to the broker.
-    fn granted(&mut self, id: RenewalId, commit: Small) {
+    fn granted(&mut self, id: RenewalId, commit: SmallInt) {
         let renewal = self.renewal(id);
         match renewal {
             Some(renewal) if id.process == 0 => {
@@ -266,7 +266,7 @@ impl World {
             return None;
         }
         let batch = std::mem::take(&mut tracker.queue);
-        tracker.proof = Some(Proof { batch, commit: tracker.proven, confirmed: false });
+        tracker.proof = Some(PendingProof { batch, commit: tracker.proven, confirmed: false });
         Some(())
     }
 
@@ -337,7 +337,7 @@ impl World {
         }
         if config.has(Fault::GrantOfAnotherProcess) {
             // The new process has not sent this renewal yet.
-            let unsent = |renewal: Renewal| Renewal { left: 0, ..renewal };
+            let unsent = |renewal: SentRenewal| SentRenewal { left: 0, ..renewal };
             broker.renewals[0] = before.renewals[0].map(|renewal| renewal.map(unsent));
         }
         self.trackers().for_each(|tracker| tracker.next_process(at));
@@ -356,11 +356,11 @@ impl World {
         (broker.exited, broker.fresh) = (true, 0);
     }
 
-    fn report_exit(&mut self, broker: usize, evidence: Evidence, config: &Config) -> Option<()> {
+    fn report_exit(&mut self, broker: usize, evidence: ExitEvidence, config: &Config) -> Option<()> {
         let is_accepted = match evidence {
-            Evidence::Name => config.has(Fault::TrustsNames),
-            Evidence::Copy => config.has(Fault::TrustsCopies),
-            Evidence::Original => self.brokers[broker].exited || config.has(Fault::LockReleasedEarly),
+            ExitEvidence::Name => config.has(Fault::TrustsNames),
+            ExitEvidence::Copy => config.has(Fault::TrustsCopies),
+            ExitEvidence::Original => self.brokers[broker].exited || config.has(Fault::LockReleasedEarly),
         };
         let can_commit = (0..REPLICAS).any(|replica| self.can_prove(replica));
         (is_accepted && can_commit).then(|| self.brokers[broker].removed = true)

@@ -1,5 +1,5 @@
 //! The leader's lease tracker. Models `revoq_lease::LeaseTracker` (leases.rs, incarnation.rs, fence.rs).
-use crate::config::{Config, Fault, Small};
+use crate::config::{Config, Fault, SmallInt};
 
 /// Maximum number of distinct revisions. All revisions before the last fence count as one.
 pub(crate) const REVISIONS: usize = 5;
@@ -31,23 +31,23 @@ impl RenewalId {
 
 /// The leader's state for one process of a node: `incarnation::Incarnation`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Process {
+pub(crate) struct TrackedProcess {
     /// `Incarnation::acknowledged`.
-    pub(crate) acked: Small,
+    pub(crate) acked: SmallInt,
     /// `Incarnation::registered`.
-    pub(crate) registered: Option<Small>,
+    pub(crate) registered: Option<SmallInt>,
     /// `Incarnation::ended`.
     pub(crate) ended: bool,
     /// `Incarnation::leases`: the remaining ticks of lease, margin and grace, by commit index.
-    pub(crate) leases: [Small; REVISIONS],
+    pub(crate) leases: [SmallInt; REVISIONS],
     /// `Incarnation::pending`: the remaining ticks of each renewal, counted from its receipt, or 0 if it has
     /// not been received.
-    pub(crate) pending: [Small; RENEWALS_MAX],
+    pub(crate) pending: [SmallInt; RENEWALS_MAX],
 }
 
-impl Process {
+impl TrackedProcess {
     /// `Incarnation::add_lease`.
-    pub(crate) fn add_lease(&mut self, commit: Small, left: Small) {
+    pub(crate) fn add_lease(&mut self, commit: SmallInt, left: SmallInt) {
         let lease = &mut self.leases[usize::from(commit)];
         *lease = (*lease).max(left);
         self.merge(self.acked);
@@ -55,7 +55,7 @@ impl Process {
 
     /// `Incarnation::merge_acknowledged`: leases up to `revision` block the same fences. Also drops any lease
     /// that blocks no more than an earlier one.
-    pub(crate) fn merge(&mut self, revision: Small) {
+    pub(crate) fn merge(&mut self, revision: SmallInt) {
         let at = usize::from(revision);
         let upto = self.leases[..=at].iter().copied().max().unwrap_or(0);
         self.leases[..at].fill(0);
@@ -78,7 +78,7 @@ impl Process {
 
     /// `Incarnation::lease_ends` and `LeaseTracker::fence_status`: whether the process may serve with a view
     /// that lacks `revision`.
-    fn blocks(&self, revision: Small, config: &Config) -> bool {
+    fn blocks(&self, revision: SmallInt, config: &Config) -> bool {
         let pending = self.pending.iter().any(|left| *left > 0) && !config.has(Fault::UnprovenForgotten);
         let held = self.leases[..usize::from(revision)].iter().any(|left| *left > 0);
         self.acked < revision && (pending || held)
@@ -93,43 +93,43 @@ impl Process {
 
 /// A tracked node: `leases::TrackedNode`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Node {
+pub(crate) struct TrackedNode {
     /// `TrackedNode::presumed` and `LeaseTracker::presumed_lease_end`: the remaining ticks of the presumed
     /// lease.
-    pub(crate) presumed: Small,
+    pub(crate) presumed: SmallInt,
     /// `TrackedNode::incarnations`: the node's current process and its predecessor.
-    pub(crate) processes: [Process; 2],
+    pub(crate) processes: [TrackedProcess; 2],
 }
 
 /// A leadership proof in progress, with its renewals: `leases::RenewalBatch` in `LeaseKeeper::serve`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Proof {
+pub(crate) struct PendingProof {
     pub(crate) batch: u8,
     /// The commit index when the proof started, as returned by `Group::prove_leadership`.
-    pub(crate) commit: Small,
+    pub(crate) commit: SmallInt,
     /// A quorum has responded.
     pub(crate) confirmed: bool,
 }
 
 /// The tracker for one term of leadership: `leases::LeaseTracker` while `leading` is set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Tracker {
+pub(crate) struct ModelLeaseTracker {
     /// `LeaderState::term` is out of date, because `LeaseKeeper` has not yet learned of a leadership change.
     pub(crate) stale: bool,
     /// `LeaderState::floor`.
-    pub(crate) floor: Small,
+    pub(crate) floor: SmallInt,
     /// `LeaderState::proven`.
-    pub(crate) proven: Small,
+    pub(crate) proven: SmallInt,
     /// `LeaderState::batch`: the renewals queued for the next proof.
     pub(crate) queue: u8,
-    pub(crate) proof: Option<Proof>,
-    pub(crate) nodes: [Node; BROKERS_MAX],
+    pub(crate) proof: Option<PendingProof>,
+    pub(crate) nodes: [TrackedNode; BROKERS_MAX],
 }
 
-impl Tracker {
+impl ModelLeaseTracker {
     /// `LeaseTracker::elected`, followed by the first proof at commit index `floor`.
-    pub(crate) fn elected(floor: Small, config: &Config) -> Tracker {
-        let mut tracker = Tracker { floor, proven: floor, ..Tracker::default() };
+    pub(crate) fn elected(floor: SmallInt, config: &Config) -> ModelLeaseTracker {
+        let mut tracker = ModelLeaseTracker { floor, proven: floor, ..ModelLeaseTracker::default() };
         if !config.has(Fault::OldLeasesForgotten) {
             for node in &mut tracker.nodes[..config.brokers] {
                 node.presumed = config.leader_ticks();
@@ -150,7 +150,7 @@ impl Tracker {
         self.proof.iter_mut().for_each(|proof| proof.batch = next(proof.batch));
     }
 
-    pub(crate) fn process(&mut self, id: RenewalId) -> &mut Process {
+    pub(crate) fn process(&mut self, id: RenewalId) -> &mut TrackedProcess {
         &mut self.nodes[id.broker].processes[id.process]
     }
 
@@ -170,7 +170,7 @@ impl Tracker {
     }
 
     /// `LeaseTracker::complete_proof`, for one renewal. Returns whether it is granted.
-    pub(crate) fn proved(&mut self, id: RenewalId, commit: Small) -> bool {
+    pub(crate) fn proved(&mut self, id: RenewalId, commit: SmallInt) -> bool {
         let process = self.process(id);
         let left = std::mem::take(&mut process.pending[id.slot]);
         if left > 0 {
@@ -184,7 +184,7 @@ impl Tracker {
     pub(crate) fn acknowledge(
         &mut self,
         (broker, process): (usize, usize),
-        revision: Small,
+        revision: SmallInt,
         farewell: bool,
         config: &Config,
     ) {
@@ -200,7 +200,7 @@ impl Tracker {
             let other = &mut node.processes[1 - process];
             let gone = other.registered.is_some_and(|then| then < revision);
             if gone || config.has(Fault::AckEndsAnyOther) {
-                *other = Process::default();
+                *other = TrackedProcess::default();
             }
             self.lift_presumption(broker, process);
         }
@@ -219,9 +219,10 @@ impl Tracker {
 
     /// Returns whether the fence is complete: `LeaseTracker::pending_nodes` finds no node, and no node is
     /// `Unconfirmed`.
-    pub(crate) fn completes(&self, revision: Small, config: &Config) -> bool {
-        let blocks =
-            |node: &Node| node.presumed > 0 || node.processes.iter().any(|p| p.blocks(revision, config));
+    pub(crate) fn completes(&self, revision: SmallInt, config: &Config) -> bool {
+        let blocks = |node: &TrackedNode| {
+            node.presumed > 0 || node.processes.iter().any(|p| p.blocks(revision, config))
+        };
         !self.nodes[..config.brokers].iter().any(blocks)
     }
 

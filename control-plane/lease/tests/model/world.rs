@@ -1,23 +1,23 @@
 //! The model's state.
-use crate::config::{Config, Fault, Small};
-use crate::tracker::{BROKERS_MAX, Node, RENEWALS_MAX, Tracker};
+use crate::config::{Config, Fault, SmallInt};
+use crate::tracker::{BROKERS_MAX, ModelLeaseTracker, RENEWALS_MAX, TrackedNode};
 
 pub(crate) const REPLICAS: usize = 3;
 
 /// A `Renew` that has been sent, and its grant if one is in flight: `Stream::renewals` on the broker, and
-/// `Watcher` on the relaying replica. It stays in the network, so it may arrive at any replica, at any time,
+/// `BrokerWatcher` on the relaying replica. It stays in the network, so it may arrive at any replica, at any time,
 /// repeatedly or never.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Renewal {
+pub(crate) struct SentRenewal {
     /// Remaining ticks of the lease and grace period, measured from when the renewal was sent.
-    pub(crate) left: Small,
+    pub(crate) left: SmallInt,
     /// The commit index of the grant, `LeaseGrant::commit`. If there are several grants, the lowest.
-    pub(crate) grant: Option<Small>,
+    pub(crate) grant: Option<SmallInt>,
 }
 
 /// A broker's history, recorded if `Config::track` is set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum History {
+pub(crate) enum BrokerHistory {
     #[default]
     Nothing,
     /// The broker has served clients.
@@ -30,48 +30,48 @@ pub(crate) enum History {
 
 /// A broker node and its current process: `broker::node::Node`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Broker {
+pub(crate) struct ModelBroker {
     /// `View::revision`.
-    pub(crate) view: Small,
+    pub(crate) view: SmallInt,
     /// The gates are shut for all revisions up to this one: `apply::events` has swept the registry.
-    pub(crate) swept: Small,
+    pub(crate) swept: SmallInt,
     /// `LeaseFreshness`: the remaining ticks of the lease and grace period. While any remain, the next device
     /// to be denied is assumed to have a session, since it has had time to open one.
-    pub(crate) fresh: Small,
+    pub(crate) fresh: SmallInt,
     /// The renewals of the current process and of its predecessor.
-    pub(crate) renewals: [[Option<Renewal>; RENEWALS_MAX]; 2],
+    pub(crate) renewals: [[Option<SentRenewal>; RENEWALS_MAX]; 2],
     /// The predecessor's last ack, and whether it was a farewell. It may arrive late.
-    pub(crate) last_ack: Option<(Small, bool)>,
+    pub(crate) last_ack: Option<(SmallInt, bool)>,
     /// Fault only: sessions stay open after `fresh` has expired, until the timer notices.
     pub(crate) unnoticed: bool,
     /// Fault only: the `swept` and `fresh` values of a predecessor that is still running.
-    pub(crate) overlap: (Small, Small),
+    pub(crate) overlap: (SmallInt, SmallInt),
     /// The process has exited, and no other process will run as this node.
     pub(crate) exited: bool,
     /// The node's removal with an exit proof is committed.
     pub(crate) removed: bool,
-    pub(crate) history: History,
+    pub(crate) history: BrokerHistory,
 }
 
-impl Broker {
+impl ModelBroker {
     /// Returns the `swept` revision of each process that is serving. Such a process may serve clients that
     /// later revisions deny.
     ///
     /// `Node::is_lapsed` is checked for every packet, so a process that was paused checks its clock before it
     /// serves.
-    pub(crate) fn serves_at(&self) -> impl Iterator<Item = Small> {
+    pub(crate) fn serves_at(&self) -> impl Iterator<Item = SmallInt> {
         let current = (self.fresh > 0 || self.unnoticed).then_some(self.swept);
         let overlap = (self.overlap.1 > 0).then_some(self.overlap.0);
         current.into_iter().chain(overlap)
     }
 }
 
-impl Broker {
-    fn track(&mut self, fenced: Small) {
+impl ModelBroker {
+    fn track(&mut self, fenced: SmallInt) {
         self.history = match self.history {
-            History::Nothing if self.fresh > 0 => History::Served,
-            History::Served if self.fresh == 0 && self.swept < fenced => History::Fenced,
-            History::Fenced if self.fresh > 0 => History::Healed,
+            BrokerHistory::Nothing if self.fresh > 0 => BrokerHistory::Served,
+            BrokerHistory::Served if self.fresh == 0 && self.swept < fenced => BrokerHistory::Fenced,
+            BrokerHistory::Fenced if self.fresh > 0 => BrokerHistory::Healed,
             history => history,
         };
     }
@@ -79,31 +79,31 @@ impl Broker {
 
 /// A replica of the control plane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Replica {
+pub(crate) struct ModelReplica {
     /// The rank of the replica's Raft term among the three replicas. It rejects leaders of earlier terms.
-    pub(crate) term: Small,
+    pub(crate) term: SmallInt,
     /// The replica's Raft state is leader in `term`: `Leadership::is_leader`.
     pub(crate) leads: bool,
     /// The tracker in `LeaseKeeper`, while the keeper believes that this replica is the leader.
-    pub(crate) tracker: Option<Tracker>,
+    pub(crate) tracker: Option<ModelLeaseTracker>,
     /// Fault only: the commit index of a proof that `LeaseKeeper::settle` has not recorded yet.
-    pub(crate) settling: Option<Small>,
+    pub(crate) settling: Option<SmallInt>,
 }
 
 /// The complete state of the model.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct World {
+pub(crate) struct ModelState {
     /// The commit index. Every log entry denies some client.
-    pub(crate) log: Small,
+    pub(crate) log: SmallInt,
     /// The last revision whose fence has completed.
-    pub(crate) fenced: Small,
-    pub(crate) replicas: [Replica; REPLICAS],
-    pub(crate) brokers: [Broker; BROKERS_MAX],
+    pub(crate) fenced: SmallInt,
+    pub(crate) replicas: [ModelReplica; REPLICAS],
+    pub(crate) brokers: [ModelBroker; BROKERS_MAX],
     /// The number of elections, saturating at 3. Counted only if `Config::track` is set.
-    pub(crate) elections: Small,
+    pub(crate) elections: SmallInt,
 }
 
-impl World {
+impl ModelState {
     /// Returns how many replicas, including itself, would confirm `replica` as the leader.
     fn confirmations(&self, replica: usize) -> usize {
         let leader = &self.replicas[replica];
@@ -122,10 +122,10 @@ impl World {
 
     /// Returns whether a broker serves a client that the last completed fence reported as cut.
     pub(crate) fn is_violated(&self) -> bool {
-        self.brokers.iter().flat_map(Broker::serves_at).any(|swept| swept < self.fenced)
+        self.brokers.iter().flat_map(ModelBroker::serves_at).any(|swept| swept < self.fenced)
     }
 
-    pub(crate) fn trackers(&mut self) -> impl Iterator<Item = &mut Tracker> {
+    pub(crate) fn trackers(&mut self) -> impl Iterator<Item = &mut ModelLeaseTracker> {
         self.replicas.iter_mut().filter_map(|replica| replica.tracker.as_mut())
     }
 
@@ -149,7 +149,7 @@ impl World {
         }
         // `LeaseTracker::exit`, on every replica as soon as the removal is committed.
         for (at, _) in self.brokers.into_iter().enumerate().filter(|(_, broker)| broker.removed) {
-            self.trackers().for_each(|tracker| tracker.nodes[at] = Node::default());
+            self.trackers().for_each(|tracker| tracker.nodes[at] = TrackedNode::default());
         }
         self.fence(config);
         if config.track {

@@ -2,8 +2,8 @@
 
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::{STEP, publishing, queues, sessions};
-use crate::command::{Client, Discard, Sweep};
+use super::{STEP_ROWS, publishing, queues, sessions};
+use crate::command::{Client, DiscardTarget, SweepQueueCommand};
 use crate::keys;
 use crate::records::SessionRow;
 use crate::transaction::Transaction;
@@ -11,25 +11,31 @@ use crate::{Effect, Outcome, Position};
 
 pub(super) fn perform(
     transaction: &mut Transaction<'_>,
-    discard: &Discard<'_>,
+    discard: &DiscardTarget<'_>,
 ) -> Result<Outcome, ReadError> {
     match discard {
-        Discard::Session { client, number, disconnects } => end(transaction, client, *number, *disconnects),
-        Discard::Retained { tenant, topics, until } => {
+        DiscardTarget::Session { client, number, disconnects } => {
+            end(transaction, client, *number, *disconnects)
+        }
+        DiscardTarget::Retained { tenant, topics, until } => {
             for topic in topics {
                 publishing::discard(transaction, tenant, topic, *until)?;
             }
             Ok(Outcome::Done)
         }
-        Discard::Tenant { tenant, until } => forget(transaction, tenant, *until),
+        DiscardTarget::Tenant { tenant, until } => delete_tenant(transaction, tenant, *until),
     }
 }
 
 /// Removes the state of a deleted tenant, one step at a time. If a session or retained message is newer than
 /// `until`, a new tenant has taken the name and owns the remaining rows.
-fn forget(transaction: &mut Transaction<'_>, tenant: &str, until: Position) -> Result<Outcome, ReadError> {
-    let mut room = STEP;
-    for (key, row) in transaction.below(keys::sessions(tenant), room)? {
+fn delete_tenant(
+    transaction: &mut Transaction<'_>,
+    tenant: &str,
+    until: Position,
+) -> Result<Outcome, ReadError> {
+    let mut room = STEP_ROWS;
+    for (key, row) in transaction.scan_prefix(keys::sessions(tenant), room)? {
         let mut session: SessionRow = decode_row(&key, &row)?;
         if session.number > until {
             return Ok(Outcome::Done);
@@ -52,18 +58,19 @@ fn forget(transaction: &mut Transaction<'_>, tenant: &str, until: Position) -> R
         from.push(0);
         room -= 1;
     }
-    if room < STEP {
+    if room < STEP_ROWS {
         return Ok(Outcome::More);
     }
-    if let Some((queue, _)) = transaction.below(keys::all_abandoned(tenant), 1)?.first() {
-        let sweep = Sweep { tenant, filter: keys::last_number(queue)?, until: Position(u64::MAX - 1) };
+    if let Some((queue, _)) = transaction.scan_prefix(keys::all_abandoned(tenant), 1)?.first() {
+        let sweep =
+            SweepQueueCommand { tenant, filter: keys::last_number(queue)?, until: Position(u64::MAX - 1) };
         queues::sweep(transaction, &sweep)?;
         return Ok(Outcome::More);
     }
     // Only the counters remain.
-    let rest = transaction.below(keys::all_of(tenant), STEP)?;
+    let rest = transaction.scan_prefix(keys::tenant_prefix(tenant), STEP_ROWS)?;
     rest.iter().for_each(|(key, _)| transaction.delete(key.clone()));
-    Ok(if rest.len() == STEP { Outcome::More } else { Outcome::Done })
+    Ok(if rest.len() == STEP_ROWS { Outcome::More } else { Outcome::Done })
 }
 
 /// Ends a session if it still exists. A connected session is ended only if `disconnects` is set.

@@ -8,90 +8,95 @@
 use bytes::Bytes;
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::{Admission, PLACES_OF_STEP, STEP, publishing, queues};
+use super::{AdmissionMode, POSITIONS_PER_STEP, STEP_ROWS, publishing, queues};
 use crate::keys;
-use crate::records::{FilterRow, GroupRow, MessageRow, ProgressRow};
+use crate::records::{DeliveryProgressRow, MessageRow, QueueRow, SharedSubscriptionRow};
 use crate::transaction::Transaction;
-use crate::{Effect, Position, Rule};
+use crate::{Effect, Position, UpgradeRule};
 
 /// The maximum number of messages redistributed in one step. Each needs a position.
-const PASSED_MAX: usize = 256;
+const REDISTRIBUTED_MAX: usize = 256;
 
 /// A shared subscription of a tenant, and the number of a member's queue in it.
-type Member = (u64, Position);
+type GroupMember = (u64, Position);
 
 /// Makes a connected session a member of the shared subscription `filter`.
 pub(super) fn join(
     transaction: &mut Transaction<'_>,
     (tenant, session): (&str, Position),
     filter: &str,
-    (group, number): Member,
+    (group, number): GroupMember,
 ) -> Result<(), ReadError> {
-    let row = transaction.row::<GroupRow>(&keys::group(tenant, group))?;
-    let mut row = row.unwrap_or_else(|| GroupRow { filter: filter.to_owned(), ..GroupRow::default() });
+    let row = transaction.row::<SharedSubscriptionRow>(&keys::group(tenant, group))?;
+    let mut row = row.unwrap_or_else(|| SharedSubscriptionRow {
+        filter: filter.to_owned(),
+        ..SharedSubscriptionRow::default()
+    });
     row.members += 1;
-    transaction.put(keys::member(tenant, group, number), &FilterRow::new(number, session));
+    transaction.put(keys::member(tenant, group, number), &QueueRow::new(number, session));
     change_progress(transaction, (tenant, session), |groups| groups.push((group, number)))?;
-    arrive(transaction, tenant, (group, number), row)
+    mark_connected(transaction, tenant, (group, number), row)
 }
 
 /// Marks a session as connected in each of its shared subscriptions.
-pub(super) fn enter(
+pub(super) fn go_online(
     transaction: &mut Transaction<'_>,
     tenant: &str,
-    groups: &[Member],
+    groups: &[GroupMember],
 ) -> Result<(), ReadError> {
     for (group, queue) in groups {
         // After a takeover, the member is already marked as connected.
-        let is_there = transaction.exists(&keys::present(tenant, *group, *queue))?;
-        let row = transaction.row::<GroupRow>(&keys::group(tenant, *group))?;
+        let is_there = transaction.exists(&keys::connected_member(tenant, *group, *queue))?;
+        let row = transaction.row::<SharedSubscriptionRow>(&keys::group(tenant, *group))?;
         if let Some(row) = row.filter(|_| !is_there) {
-            arrive(transaction, tenant, (*group, *queue), row)?;
+            mark_connected(transaction, tenant, (*group, *queue), row)?;
         }
     }
     Ok(())
 }
 
-fn arrive(
+fn mark_connected(
     transaction: &mut Transaction<'_>,
     tenant: &str,
-    (group, queue): Member,
-    mut row: GroupRow,
+    (group, queue): GroupMember,
+    mut row: SharedSubscriptionRow,
 ) -> Result<(), ReadError> {
-    transaction.mark(keys::present(tenant, group, queue));
+    transaction.mark(keys::connected_member(tenant, group, queue));
     row.present += 1;
     if row.present == 1 && row.members > 1 {
         // Redistribute the messages that arrived while all members were offline.
-        plan(transaction, tenant, group, &mut row);
+        schedule_redistribution(transaction, tenant, group, &mut row);
     }
-    keep(transaction, tenant, group, &row);
+    store_and_announce(transaction, tenant, group, &row);
     Ok(())
 }
 
 /// Marks a session as offline in each of its shared subscriptions.
-pub(super) fn go_away(
+pub(super) fn go_offline(
     transaction: &mut Transaction<'_>,
     tenant: &str,
-    groups: &[Member],
+    groups: &[GroupMember],
 ) -> Result<(), ReadError> {
     for (group, queue) in groups {
-        let Some(mut row) = transaction.row::<GroupRow>(&keys::group(tenant, *group))? else { continue };
-        depart(transaction, tenant, (*group, *queue), &mut row)?;
+        let Some(mut row) = transaction.row::<SharedSubscriptionRow>(&keys::group(tenant, *group))? else {
+            continue;
+        };
+        mark_disconnected(transaction, tenant, (*group, *queue), &mut row)?;
         if row.present > 0 {
-            plan(transaction, tenant, *group, &mut row);
+            schedule_redistribution(transaction, tenant, *group, &mut row);
         }
-        keep(transaction, tenant, *group, &row);
+        store_and_announce(transaction, tenant, *group, &row);
     }
     Ok(())
 }
 
-fn depart(
+fn mark_disconnected(
     transaction: &mut Transaction<'_>,
     tenant: &str,
-    (group, queue): Member,
-    row: &mut GroupRow,
+    (group, queue): GroupMember,
+    row: &mut SharedSubscriptionRow,
 ) -> Result<(), ReadError> {
-    let present = keys::present(tenant, group, queue);
+    let present = keys::connected_member(tenant, group, queue);
     if transaction.exists(&present)? {
         transaction.delete(present);
         row.present -= 1;
@@ -103,32 +108,39 @@ fn depart(
 pub(super) fn leave(
     transaction: &mut Transaction<'_>,
     (tenant, session): (&str, Position),
-    (group, number): Member,
+    (group, number): GroupMember,
 ) -> Result<(), ReadError> {
     let member = keys::member(tenant, group, number);
-    let Some(queue) = transaction.row::<FilterRow>(&member)? else { return Ok(()) };
-    let Some(mut row) = transaction.row::<GroupRow>(&keys::group(tenant, group))? else { return Ok(()) };
-    for position in begun(transaction, (tenant, session))? {
+    let Some(queue) = transaction.row::<QueueRow>(&member)? else { return Ok(()) };
+    let Some(mut row) = transaction.row::<SharedSubscriptionRow>(&keys::group(tenant, group))? else {
+        return Ok(());
+    };
+    for position in in_flight_qos2(transaction, (tenant, session))? {
         queues::release(transaction, tenant, position, |queued| queued.filter == number)?;
     }
     change_progress(transaction, (tenant, session), |groups| groups.retain(|(_, other)| *other != number))?;
-    depart(transaction, tenant, (group, number), &mut row)?;
+    mark_disconnected(transaction, tenant, (group, number), &mut row)?;
     row.members -= 1;
     if row.members > 0 {
-        transaction.put(member, &FilterRow { subscribers: 0, ..queue });
-        plan(transaction, tenant, group, &mut row);
+        transaction.put(member, &QueueRow { subscribers: 0, ..queue });
+        schedule_redistribution(transaction, tenant, group, &mut row);
     } else {
         transaction.delete(member);
         transaction.mark(keys::abandoned(tenant, number));
     }
-    keep(transaction, tenant, group, &row);
+    store_and_announce(transaction, tenant, group, &row);
     Ok(())
 }
 
 /// Writes the row, and announces its member counts to broker nodes.
-fn keep(transaction: &mut Transaction<'_>, tenant: &str, group: u64, row: &GroupRow) {
+fn store_and_announce(
+    transaction: &mut Transaction<'_>,
+    tenant: &str,
+    group: u64,
+    row: &SharedSubscriptionRow,
+) {
     let key = keys::group(tenant, group);
-    if row.members > 0 || row.passing_on.is_some() {
+    if row.members > 0 || row.redistribute_after.is_some() {
         transaction.put(key, row);
     } else {
         transaction.delete(key);
@@ -144,10 +156,10 @@ fn keep(transaction: &mut Transaction<'_>, tenant: &str, group: u64, row: &Group
 fn change_progress(
     transaction: &mut Transaction<'_>,
     (tenant, session): (&str, Position),
-    change: impl FnOnce(&mut Vec<Member>),
+    change: impl FnOnce(&mut Vec<GroupMember>),
 ) -> Result<(), ReadError> {
     let key = keys::progress(tenant, session);
-    if let Some(mut progress) = transaction.row::<ProgressRow>(&key)? {
+    if let Some(mut progress) = transaction.row::<DeliveryProgressRow>(&key)? {
         change(&mut progress.groups);
         transaction.put(key, &progress);
     }
@@ -155,11 +167,11 @@ fn change_progress(
 }
 
 /// Returns the messages that the client may have received with QoS 2. No other member may receive them.
-fn begun(
+fn in_flight_qos2(
     transaction: &Transaction<'_>,
     (tenant, session): (&str, Position),
 ) -> Result<Vec<Position>, ReadError> {
-    let progress = transaction.row::<ProgressRow>(&keys::progress(tenant, session))?;
+    let progress = transaction.row::<DeliveryProgressRow>(&keys::progress(tenant, session))?;
     let exchanges = progress.into_iter().flat_map(|progress| progress.exchanges);
     let begun = exchanges.filter(|exchange| !exchange.is_at_least_once);
     Ok(begun.filter_map(|exchange| exchange.message).collect())
@@ -171,9 +183,9 @@ pub(super) fn choose(
     transaction: &mut Transaction<'_>,
     tenant: &str,
     group: u64,
-) -> Result<Option<(Vec<u8>, FilterRow)>, ReadError> {
+) -> Result<Option<(Vec<u8>, QueueRow)>, ReadError> {
     let Some((row, queue)) = next_member(transaction, tenant, group)? else { return Ok(None) };
-    transaction.put(keys::group(tenant, group), &GroupRow { last: queue.number, ..row });
+    transaction.put(keys::group(tenant, group), &SharedSubscriptionRow { last: queue.number, ..row });
     Ok(Some((keys::member(tenant, group, queue.number), queue)))
 }
 
@@ -182,8 +194,8 @@ pub(super) fn next_member(
     transaction: &Transaction<'_>,
     tenant: &str,
     group: u64,
-) -> Result<Option<(GroupRow, FilterRow)>, ReadError> {
-    let row = transaction.row::<GroupRow>(&keys::group(tenant, group))?;
+) -> Result<Option<(SharedSubscriptionRow, QueueRow)>, ReadError> {
+    let row = transaction.row::<SharedSubscriptionRow>(&keys::group(tenant, group))?;
     let Some(row) = row.filter(|row| row.members > 0) else { return Ok(None) };
     let after = row.last.0 + 1;
     for range in [(after, u64::MAX), (0, after)] {
@@ -201,9 +213,9 @@ fn first_member(
     (tenant, group): (&str, u64),
     is_connected: bool,
     (mut from, to): (u64, u64),
-) -> Result<Option<FilterRow>, ReadError> {
-    let table = if is_connected { keys::present } else { keys::member };
-    let most = if is_connected { 1 } else { STEP };
+) -> Result<Option<QueueRow>, ReadError> {
+    let table = if is_connected { keys::connected_member } else { keys::member };
+    let most = if is_connected { 1 } else { STEP_ROWS };
     loop {
         let rows = transaction.scan(
             &table(tenant, group, Position(from)),
@@ -212,41 +224,49 @@ fn first_member(
         )?;
         for (found, _) in &rows {
             let number = keys::last_number(found)?;
-            let queue = transaction.row::<FilterRow>(&keys::member(tenant, group, number))?;
+            let queue = transaction.row::<QueueRow>(&keys::member(tenant, group, number))?;
             if let Some(queue) = queue.filter(|queue| queue.subscribers > 0) {
                 return Ok(Some(queue));
             }
             from = number.0 + 1;
         }
-        if rows.len() < most || from == to || !transaction.is_enabled(Rule::SearchAllMembers)? {
+        if rows.len() < most || from == to || !transaction.is_enabled(UpgradeRule::SearchAllMembers)? {
             return Ok(None);
         }
     }
 }
 
 /// Schedules [`redistribute`] to run now, starting from the first member.
-fn plan(transaction: &mut Transaction<'_>, tenant: &str, group: u64, row: &mut GroupRow) {
-    row.passing_on = Some(Position::START);
-    transaction.mark(keys::due(transaction.time, &keys::group(tenant, group)));
+fn schedule_redistribution(
+    transaction: &mut Transaction<'_>,
+    tenant: &str,
+    group: u64,
+    row: &mut SharedSubscriptionRow,
+) {
+    row.redistribute_after = Some(Position::START);
+    transaction.mark(keys::timer(transaction.time, &keys::group(tenant, group)));
 }
 
 /// Runs one step of redistributing messages from offline and former members to connected members.
-pub(super) fn pass_on(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<(), ReadError> {
+pub(super) fn redistribute(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<(), ReadError> {
     let (tenant, group) = (keys::tenant(key)?, keys::last_number(key)?.0);
-    let row = transaction.row::<GroupRow>(key)?;
-    let Some(GroupRow { members, present, passing_on: Some(mut done), .. }) = row else { return Ok(()) };
-    let places = usize::try_from(transaction.places().saturating_sub(PLACES_OF_STEP)).unwrap_or(0);
-    let (mut room, mut is_over) = (PASSED_MAX.min(places), true);
+    let row = transaction.row::<SharedSubscriptionRow>(key)?;
+    let Some(SharedSubscriptionRow { members, present, redistribute_after: Some(mut done), .. }) = row else {
+        return Ok(());
+    };
+    let places =
+        usize::try_from(transaction.positions_left().saturating_sub(POSITIONS_PER_STEP)).unwrap_or(0);
+    let (mut room, mut is_over) = (REDISTRIBUTED_MAX.min(places), true);
     if present > 0 || members == 0 {
         let from = keys::member(tenant, group, Position(done.0 + 1));
-        let rows = transaction.scan(&from, &keys::member(tenant, group, Position(u64::MAX)), STEP)?;
-        is_over = rows.len() < STEP;
+        let rows = transaction.scan(&from, &keys::member(tenant, group, Position(u64::MAX)), STEP_ROWS)?;
+        is_over = rows.len() < STEP_ROWS;
         for (member, queue) in rows {
-            let queue: FilterRow = decode_row(&member, &queue)?;
+            let queue: QueueRow = decode_row(&member, &queue)?;
             if members == 0 {
                 transaction.delete(member);
                 transaction.mark(keys::abandoned(tenant, queue.number));
-            } else if !empty(transaction, tenant, group, &queue, &mut room)? {
+            } else if !drain_member(transaction, tenant, group, &queue, &mut room)? {
                 is_over = false;
                 break;
             }
@@ -254,10 +274,10 @@ pub(super) fn pass_on(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<(
         }
     }
     // Read the row again, because choosing a recipient changes it.
-    let Some(mut row) = transaction.row::<GroupRow>(key)? else { return Ok(()) };
-    row.passing_on = (!is_over).then_some(done);
+    let Some(mut row) = transaction.row::<SharedSubscriptionRow>(key)? else { return Ok(()) };
+    row.redistribute_after = (!is_over).then_some(done);
     if !is_over {
-        transaction.mark(keys::due(transaction.time + 1, key));
+        transaction.mark(keys::timer(transaction.time + 1, key));
     }
     if row.members > 0 || !is_over {
         transaction.put(key.to_vec(), &row);
@@ -268,28 +288,29 @@ pub(super) fn pass_on(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<(
 }
 
 /// Redistributes one member's messages, unless it is connected. Returns `false` if more may remain.
-fn empty(
+fn drain_member(
     transaction: &mut Transaction<'_>,
     tenant: &str,
     group: u64,
-    queue: &FilterRow,
+    queue: &QueueRow,
     room: &mut usize,
 ) -> Result<bool, ReadError> {
-    if transaction.exists(&keys::present(tenant, group, queue.number))? {
+    if transaction.exists(&keys::connected_member(tenant, group, queue.number))? {
         return Ok(true);
     }
     // A former member's queue no longer holds messages that its client may have received.
     let member = queue.only.filter(|_| queue.subscribers > 0);
-    let begun = member.map(|session| begun(transaction, (tenant, session))).transpose()?.unwrap_or_default();
+    let begun =
+        member.map(|session| in_flight_qos2(transaction, (tenant, session))).transpose()?.unwrap_or_default();
     let most = *room + begun.len();
-    let rows = transaction.below(keys::queue(tenant, queue.number), most)?;
+    let rows = transaction.scan_prefix(keys::queue(tenant, queue.number), most)?;
     let positions: Result<Vec<_>, _> = rows.iter().map(|(key, _)| keys::last_number(key)).collect();
     for position in positions?.into_iter().filter(|position| !begun.contains(position)) {
         if *room == 0 || !transaction.may_copy() {
             return Ok(false);
         }
         *room -= 1;
-        hand_over(transaction, tenant, group, queue.number, position)?;
+        move_message(transaction, tenant, group, queue.number, position)?;
     }
     if rows.len() == most {
         return Ok(false);
@@ -302,7 +323,7 @@ fn empty(
 
 /// Moves a message to the queue of the next member in turn. It gets a new position, because that session may
 /// already be past the old one.
-fn hand_over(
+fn move_message(
     transaction: &mut Transaction<'_>,
     tenant: &str,
     group: u64,
@@ -317,13 +338,13 @@ fn hand_over(
     queues::release(transaction, tenant, position, |queued| queued.filter == from)?;
     if let Some(member) = choose(transaction, tenant, group)? {
         let position = transaction.advance();
-        publishing::wait(
+        publishing::enqueue_message(
             transaction,
             tenant,
             (position, publisher),
             vec![member],
             (&message, expires),
-            Admission::Moved,
+            AdmissionMode::Moved,
         )?;
     }
     Ok(())

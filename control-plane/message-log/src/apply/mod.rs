@@ -7,6 +7,7 @@
 mod claims;
 mod discards;
 mod groups;
+mod maintenance;
 mod progress;
 mod publishing;
 mod queues;
@@ -14,25 +15,24 @@ mod quotas;
 mod rejections;
 mod sessions;
 mod subscriptions;
-mod upkeep;
 mod wills;
 
 use bytes::Bytes;
 use minicbor::Decoder;
 use revoq_rows::{ReadError, Write};
 
-use crate::command::{FETCHED_MAX, GROUPS_MAX, Share, WILLS_MAX};
-use crate::entry::{Batch, Entry, Process};
+use crate::command::{FETCHED_MAX, GROUPS_MAX, SharedPublishCommand, WILLS_MAX};
+use crate::entry::{CommandBatch, MessageLogEntry, Process};
 use crate::keys;
 use crate::records::NodeRow;
 use crate::transaction::Transaction;
-use crate::{Command, Effect, Outcome, Position};
-use quotas::Admission;
-pub(crate) use quotas::Budget;
+use crate::{Effect, LogCommand, Outcome, Position};
+use quotas::AdmissionMode;
+pub(crate) use quotas::EvictionBudget;
 
 /// The result of applying an entry.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedEntry {
     /// The rows to write, in one batch, in key order.
     pub writes: Vec<Write>,
     /// The effects for the leader to act on, in order, once the rows are written.
@@ -40,17 +40,17 @@ pub struct Applied {
 }
 
 /// The number of rows that one step of a leader command processes. The command is repeated for the rest.
-const STEP: usize = 1000;
+const STEP_ROWS: usize = 1000;
 /// The positions that a leader command may need: its own, and one for each will that it fires.
-const PLACES_OF_STEP: u64 = STEP as u64 + 1;
-const _: () = assert!(WILLS_MAX <= STEP, "each published will needs a position");
+const POSITIONS_PER_STEP: u64 = STEP_ROWS as u64 + 1;
+const _: () = assert!(WILLS_MAX <= STEP_ROWS, "each published will needs a position");
 /// The positions that a broker node's command may need. It ends at most one session, queues a message for
 /// shared subscriptions, or fetches retained messages.
-const PLACES_OF_COMMAND: u64 = 2 + if GROUPS_MAX > FETCHED_MAX { GROUPS_MAX } else { FETCHED_MAX } as u64;
+const POSITIONS_PER_COMMAND: u64 = 2 + if GROUPS_MAX > FETCHED_MAX { GROUPS_MAX } else { FETCHED_MAX } as u64;
 
 /// The sender and position of a command.
 #[derive(Clone, Copy)]
-struct Origin {
+struct CommandOrigin {
     process: Process,
     /// The sequence number that the process assigned.
     number: u64,
@@ -62,24 +62,26 @@ struct Origin {
 ///
 /// # Errors
 /// Fails if the store cannot read a row. Nothing is applied in that case.
-pub fn apply(reader: &dyn revoq_rows::Reader, index: u64, entry: &Bytes) -> Result<Applied, ReadError> {
-    let Ok(parsed) = revoq_rows::decode::<Entry<'_>>(entry) else { return Ok(Applied::default()) };
+pub fn apply(reader: &dyn revoq_rows::Reader, index: u64, entry: &Bytes) -> Result<AppliedEntry, ReadError> {
+    let Ok(parsed) = revoq_rows::decode::<MessageLogEntry<'_>>(entry) else {
+        return Ok(AppliedEntry::default());
+    };
     let mut transaction = Transaction::new(reader, index, &parsed)?;
     for batch in &parsed.batches {
         match batch.from {
-            Some(process) => take(&mut transaction, entry, batch, process)?,
-            None => take_own(&mut transaction, batch)?,
+            Some(process) => apply_node_batch(&mut transaction, entry, batch, process)?,
+            None => apply_leader_batch(&mut transaction, batch)?,
         }
     }
     let (writes, effects) = transaction.finish();
-    Ok(Applied { writes, effects })
+    Ok(AppliedEntry { writes, effects })
 }
 
 /// Applies the commands of a broker node, each once and in order.
-fn take(
+fn apply_node_batch(
     transaction: &mut Transaction<'_>,
     entry: &Bytes,
-    batch: &Batch<'_>,
+    batch: &CommandBatch<'_>,
     to: Process,
 ) -> Result<(), ReadError> {
     let key = keys::node(to.node);
@@ -92,24 +94,24 @@ fn take(
     let rejected_before = (number <= node.last).then(|| rejections::of(transaction, to)).transpose()?;
     let was_rejected = |number| rejected_before.as_ref().is_some_and(|before| before.may_contain(number));
     while decoder.position() < batch.commands.len() {
-        if number > node.last + 1 || transaction.places() < PLACES_OF_COMMAND {
+        if number > node.last + 1 || transaction.positions_left() < POSITIONS_PER_COMMAND {
             transaction.effects.push(Effect::Gap { to, expected: node.last + 1 });
             break;
         }
-        let Some(command) = next(&mut decoder) else { break };
+        let Some(command) = next_command(&mut decoder) else { break };
         // A command that was already applied copies nothing, and would not be resent after a gap.
         if number > node.last && !transaction.may_copy() && command.as_ref().is_some_and(copies_messages) {
             transaction.effects.push(Effect::Gap { to, expected: number });
             break;
         }
-        let origin = Origin { process: to, number, position: transaction.advance() };
+        let origin = CommandOrigin { process: to, number, position: transaction.advance() };
         let (position, outcome) = match &command {
             None => (origin.position, Outcome::Unknown),
-            Some(Command::Publish(_)) if was_rejected(number) => (origin.position, Outcome::Full),
-            Some(command) if number <= node.last => recall(transaction, entry, origin, command)?,
+            Some(LogCommand::Publish(_)) if was_rejected(number) => (origin.position, Outcome::Full),
+            Some(command) if number <= node.last => recover_outcome(transaction, entry, origin, command)?,
             Some(command) => (origin.position, perform(transaction, entry, origin, command)?),
         };
-        if number > node.last && outcome == Outcome::Full && matches!(command, Some(Command::Publish(_))) {
+        if number > node.last && outcome == Outcome::Full && matches!(command, Some(LogCommand::Publish(_))) {
             rejected.push(number);
         }
         node.last = node.last.max(number);
@@ -121,10 +123,10 @@ fn take(
 }
 
 /// Whether a command may write many more bytes than its own size.
-fn copies_messages(command: &Command<'_>) -> bool {
+fn copies_messages(command: &LogCommand<'_>) -> bool {
     match command {
-        Command::Fetch(_) | Command::Share(_) => true,
-        Command::Publish(publish) => !publish.groups.is_empty(),
+        LogCommand::FetchRetained(_) | LogCommand::PublishShared(_) => true,
+        LogCommand::Publish(publish) => !publish.groups.is_empty(),
         _ => false,
     }
 }
@@ -132,7 +134,7 @@ fn copies_messages(command: &Command<'_>) -> bool {
 /// Decodes the next command. `Some(None)` means that it is invalid or from a later release, but more commands
 /// may follow.
 #[expect(clippy::option_option, reason = "the end of the batch differs from an unknown command")]
-fn next<'b>(decoder: &mut Decoder<'b>) -> Option<Option<Command<'b>>> {
+fn next_command<'b>(decoder: &mut Decoder<'b>) -> Option<Option<LogCommand<'b>>> {
     let begin = decoder.position();
     if let Ok(command) = decoder.decode() {
         return Some(Some(command));
@@ -142,16 +144,16 @@ fn next<'b>(decoder: &mut Decoder<'b>) -> Option<Option<Command<'b>>> {
 }
 
 /// Applies commands from the leader and administrators. Any that do not fit in the entry must be resubmitted.
-fn take_own(transaction: &mut Transaction<'_>, batch: &Batch<'_>) -> Result<(), ReadError> {
+fn apply_leader_batch(transaction: &mut Transaction<'_>, batch: &CommandBatch<'_>) -> Result<(), ReadError> {
     let mut decoder = Decoder::new(batch.commands);
     let mut number = batch.first;
     while decoder.position() < batch.commands.len() {
-        let Some(command) = next(&mut decoder) else { break };
-        let (position, outcome) = if transaction.places() < PLACES_OF_STEP {
+        let Some(command) = next_command(&mut decoder) else { break };
+        let (position, outcome) = if transaction.positions_left() < POSITIONS_PER_STEP {
             (transaction.last(), Outcome::More)
         } else {
             let position = transaction.advance();
-            let outcome = command.map(|command| upkeep::perform(transaction, &command)).transpose()?;
+            let outcome = command.map(|command| maintenance::perform(transaction, &command)).transpose()?;
             (position, outcome.unwrap_or(Outcome::Unknown))
         };
         transaction.effects.push(Effect::Answer { to: None, number, position, outcome });
@@ -163,60 +165,73 @@ fn take_own(transaction: &mut Transaction<'_>, batch: &Batch<'_>) -> Result<(), 
 fn perform(
     transaction: &mut Transaction<'_>,
     entry: &Bytes,
-    origin: Origin,
-    command: &Command<'_>,
+    origin: CommandOrigin,
+    command: &LogCommand<'_>,
 ) -> Result<Outcome, ReadError> {
     let position = origin.position;
     match command {
-        Command::Claim(claim) => claims::claim(transaction, origin, claim),
-        Command::Detach(detach) => claims::detach(transaction, detach),
-        Command::Return { client, claim } => claims::give_back(transaction, origin.process, client, *claim),
-        Command::Subscribe(subscribe) => subscriptions::subscribe(transaction, position, subscribe),
-        Command::Unsubscribe { session, filter } => subscriptions::unsubscribe(transaction, session, filter),
-        Command::Publish(publish) => publishing::publish(transaction, entry, position, publish),
-        Command::Forget { session, packet_id } => progress::forget(transaction, session, *packet_id),
-        Command::Sent { session, exchanges } => progress::sent(transaction, session, exchanges),
-        Command::Received { session, packet_ids } => progress::received(transaction, session, packet_ids),
-        Command::Progress { session, floor, finished, completed } => {
+        LogCommand::Claim(claim) => claims::claim(transaction, origin, claim),
+        LogCommand::Detach(detach) => claims::detach(transaction, detach),
+        LogCommand::Reattach { client, claim } => {
+            claims::reattach(transaction, origin.process, client, *claim)
+        }
+        LogCommand::Subscribe(subscribe) => subscriptions::subscribe(transaction, position, subscribe),
+        LogCommand::Unsubscribe { session, filter } => {
+            subscriptions::unsubscribe(transaction, session, filter)
+        }
+        LogCommand::Publish(publish) => publishing::publish(transaction, entry, position, publish),
+        LogCommand::ReleasePacketId { session, packet_id } => {
+            progress::release_packet_id(transaction, session, *packet_id)
+        }
+        LogCommand::Sent { session, exchanges } => progress::sent(transaction, session, exchanges),
+        LogCommand::Received { session, packet_ids } => progress::received(transaction, session, packet_ids),
+        LogCommand::Progress { session, floor, finished, completed } => {
             progress::advance(transaction, session, *floor, finished, completed)
         }
-        Command::Share(Share { tenant, message, groups }) => {
+        LogCommand::PublishShared(SharedPublishCommand { tenant, message, groups }) => {
             let message = entry.slice_ref(message);
-            publishing::share(transaction, tenant, Position::START, &message, groups, Admission::BestEffort)
+            publishing::share(
+                transaction,
+                tenant,
+                Position::START,
+                &message,
+                groups,
+                AdmissionMode::BestEffort,
+            )
         }
-        Command::Spoken(will) => {
-            transaction.delete(keys::spoken(*will));
+        LogCommand::ConfirmWill(will) => {
+            transaction.delete(keys::unconfirmed_will(*will));
             Ok(Outcome::Done)
         }
-        Command::Fetch(fetch) => subscriptions::fetch(transaction, position, fetch),
-        Command::Greet(_)
-        | Command::Tick
-        | Command::Lost(_)
-        | Command::Purge(_)
-        | Command::Sweep(_)
-        | Command::Discard(_)
-        | Command::Enable(_)
-        | Command::DecideWills(_)
-        | Command::SetQuotas(_)
-        | Command::SetTenantQuota { .. }
-        | Command::Evict(_) => Ok(Outcome::Unknown),
+        LogCommand::FetchRetained(fetch) => subscriptions::fetch(transaction, position, fetch),
+        LogCommand::RegisterProcess(_)
+        | LogCommand::Tick
+        | LogCommand::ProcessLost(_)
+        | LogCommand::Purge(_)
+        | LogCommand::Sweep(_)
+        | LogCommand::Discard(_)
+        | LogCommand::Enable(_)
+        | LogCommand::DecideWills(_)
+        | LogCommand::SetQuotas(_)
+        | LogCommand::SetTenantQuota { .. }
+        | LogCommand::Evict(_) => Ok(Outcome::Unknown),
     }
 }
 
 /// Reconstructs the outcome of a command that was already applied, but whose response was lost.
-fn recall(
+fn recover_outcome(
     transaction: &mut Transaction<'_>,
     entry: &Bytes,
-    origin: Origin,
-    command: &Command<'_>,
+    origin: CommandOrigin,
+    command: &LogCommand<'_>,
 ) -> Result<(Position, Outcome), ReadError> {
     let outcome = match command {
-        Command::Claim(claim) => claims::recall(transaction, origin, claim)?,
-        Command::Subscribe(subscribe) => subscriptions::recall(transaction, subscribe)?,
-        Command::Unsubscribe { .. } => Outcome::Unsubscribed(true),
-        Command::Share(_) => Outcome::Published(true),
-        Command::Publish(publish) => {
-            let position = publishing::recall(transaction, entry, publish)?;
+        LogCommand::Claim(claim) => claims::recover_outcome(transaction, origin, claim)?,
+        LogCommand::Subscribe(subscribe) => subscriptions::recover_outcome(transaction, subscribe)?,
+        LogCommand::Unsubscribe { .. } => Outcome::Unsubscribed(true),
+        LogCommand::PublishShared(_) => Outcome::Published(true),
+        LogCommand::Publish(publish) => {
+            let position = publishing::recover_position(transaction, entry, publish)?;
             return Ok((position, Outcome::Published(true)));
         }
         _ => Outcome::Done,

@@ -3,18 +3,18 @@
 use revoq_rows::ReadError;
 
 use super::queues;
-use crate::command::{Exchange, Session};
+use crate::command::{InFlightMessage, Session};
 use crate::keys;
-use crate::records::{Activity, ProgressRow, Queued};
+use crate::records::{ConsumerActivity, DeliveryProgressRow, QueueMembership};
 use crate::transaction::Transaction;
 use crate::{Outcome, Position};
 
 /// Returns the progress of a session, if the session is persistent and this claim is still current.
-pub(super) fn of(
+pub(super) fn current(
     transaction: &Transaction<'_>,
     session: &Session<'_>,
-) -> Result<Option<ProgressRow>, ReadError> {
-    let row = transaction.row::<ProgressRow>(&keys::progress(session.tenant, session.number))?;
+) -> Result<Option<DeliveryProgressRow>, ReadError> {
+    let row = transaction.row::<DeliveryProgressRow>(&keys::progress(session.tenant, session.number))?;
     Ok(row.filter(|row| row.claim == session.claim))
 }
 
@@ -25,9 +25,9 @@ pub(super) fn set_connected(
     is_connected: bool,
 ) -> Result<Vec<(u64, Position)>, ReadError> {
     let key = keys::progress(tenant, session);
-    let Some(mut row) = transaction.row::<ProgressRow>(&key)? else { return Ok(Vec::new()) };
+    let Some(mut row) = transaction.row::<DeliveryProgressRow>(&key)? else { return Ok(Vec::new()) };
     if let Some(now) = transaction.activity() {
-        row.activity = Some(if is_connected { now } else { Activity::Offline });
+        row.activity = Some(if is_connected { now } else { ConsumerActivity::Offline });
         transaction.put(key, &row);
     }
     Ok(row.groups)
@@ -38,14 +38,14 @@ pub(super) fn set_connected(
 fn change(
     transaction: &mut Transaction<'_>,
     session: &Session<'_>,
-    is_last_word: bool,
-    change: impl FnOnce(&mut Transaction<'_>, &mut ProgressRow) -> Result<(), ReadError>,
+    is_final_report: bool,
+    change: impl FnOnce(&mut Transaction<'_>, &mut DeliveryProgressRow) -> Result<(), ReadError>,
 ) -> Result<Outcome, ReadError> {
     let key = keys::progress(session.tenant, session.number);
-    let Some(mut row) = transaction.row::<ProgressRow>(&key)? else { return Ok(Outcome::TakenOver) };
+    let Some(mut row) = transaction.row::<DeliveryProgressRow>(&key)? else { return Ok(Outcome::TakenOver) };
     if row.claim == session.claim {
-        row.before = None;
-    } else if !is_last_word || row.before != Some(session.claim) {
+        row.previous_claim = None;
+    } else if !is_final_report || row.previous_claim != Some(session.claim) {
         return Ok(Outcome::TakenOver);
     }
     change(transaction, &mut row)?;
@@ -53,12 +53,12 @@ fn change(
     Ok(Outcome::Done)
 }
 
-pub(super) fn forget(
+pub(super) fn release_packet_id(
     transaction: &mut Transaction<'_>,
     session: &Session<'_>,
     packet_id: u16,
 ) -> Result<Outcome, ReadError> {
-    if of(transaction, session)?.is_none() {
+    if current(transaction, session)?.is_none() {
         return Ok(Outcome::TakenOver);
     }
     transaction.delete(keys::received(session.tenant, session.number, packet_id));
@@ -68,16 +68,16 @@ pub(super) fn forget(
 pub(super) fn sent(
     transaction: &mut Transaction<'_>,
     session: &Session<'_>,
-    exchanges: &[Exchange],
+    exchanges: &[InFlightMessage],
 ) -> Result<Outcome, ReadError> {
     // A connection that was taken over may not send any more QoS 2 messages.
-    let is_last_word = exchanges.iter().all(|exchange| exchange.is_at_least_once);
-    change(transaction, session, is_last_word, |transaction, row| {
-        let again = sent_again(row);
-        let is_free = |new: &&Exchange| again.iter().all(|known| known.packet_id != new.packet_id);
-        let exchanges: Vec<Exchange> = exchanges.iter().filter(is_free).copied().collect();
+    let is_final_report = exchanges.iter().all(|exchange| exchange.is_at_least_once);
+    change(transaction, session, is_final_report, |transaction, row| {
+        let resent = possibly_resent(row);
+        let is_free = |new: &&InFlightMessage| resent.iter().all(|known| known.packet_id != new.packet_id);
+        let exchanges: Vec<InFlightMessage> = exchanges.iter().filter(is_free).copied().collect();
         for position in exchanges.iter().filter_map(|exchange| exchange.message) {
-            queues::outlive(transaction, session.tenant, position)?;
+            queues::cancel_expiry(transaction, session.tenant, position)?;
         }
         row.exchanges.retain(|known| exchanges.iter().all(|new| new.packet_id != known.packet_id));
         row.exchanges.extend(exchanges);
@@ -108,11 +108,11 @@ pub(super) fn advance(
     completed: &[u16],
 ) -> Result<Outcome, ReadError> {
     change(transaction, session, true, |transaction, row| {
-        let again = sent_again(row);
-        let is_over = |position: &Position| again.iter().all(|known| known.message != Some(*position));
+        let resent = possibly_resent(row);
+        let is_over = |position: &Position| resent.iter().all(|known| known.message != Some(*position));
         let finished: Vec<Position> = finished.iter().copied().filter(is_over).collect();
         row.exchanges.retain(|exchange| {
-            again.contains(exchange)
+            resent.contains(exchange)
                 || !completed.contains(&exchange.packet_id)
                     && exchange.message.is_none_or(|message| !finished.contains(&message))
         });
@@ -122,25 +122,29 @@ pub(super) fn advance(
 
 /// During the previous node's final report, returns the QoS 2 messages that the current connection may have
 /// resent under the same identifiers. The previous node does not know their current state.
-fn sent_again(row: &ProgressRow) -> Vec<Exchange> {
-    let is_open = |exchange: &&Exchange| !exchange.is_at_least_once && exchange.message.is_some();
-    if row.before.is_none() { Vec::new() } else { row.exchanges.iter().filter(is_open).copied().collect() }
+fn possibly_resent(row: &DeliveryProgressRow) -> Vec<InFlightMessage> {
+    let is_open = |exchange: &&InFlightMessage| !exchange.is_at_least_once && exchange.message.is_some();
+    if row.previous_claim.is_none() {
+        Vec::new()
+    } else {
+        row.exchanges.iter().filter(is_open).copied().collect()
+    }
 }
 
 /// Marks messages as finished for a session, and immediately deletes those that no other session needs.
 fn finish(
     transaction: &mut Transaction<'_>,
     session: &Session<'_>,
-    row: &mut ProgressRow,
+    row: &mut DeliveryProgressRow,
     floor: Position,
     finished: &[Position],
 ) -> Result<(), ReadError> {
-    if (floor > row.floor || !finished.is_empty()) && row.activity != Some(Activity::Offline) {
+    if (floor > row.floor || !finished.is_empty()) && row.activity != Some(ConsumerActivity::Offline) {
         row.activity = transaction.activity();
     }
     let floor = row.floor.max(floor);
     for position in finished {
-        let is_own = |queued: &Queued| queued.only == Some(session.number);
+        let is_own = |queued: &QueueMembership| queued.only == Some(session.number);
         let is_gone = queues::release(transaction, session.tenant, *position, is_own)?;
         if !is_gone {
             row.finished.push(*position);

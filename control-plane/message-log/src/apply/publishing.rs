@@ -1,17 +1,17 @@
 //! Adds messages to the queues of matching filters, and stores retained messages.
 
 use bytes::Bytes;
-use revoq_credentials::settings::quota::Overflow;
-use revoq_message::{Age, Epoch, Message, Tick};
+use revoq_credentials::settings::quota::QueueOverflowPolicy;
+use revoq_message::{ClockEpoch, ExpiryState, Message, Tick};
 use revoq_mqtt::{QoS, Topic};
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::{Admission, groups, progress, queues, quotas};
-use crate::command::{GROUPS_MAX, Publish, Session};
+use super::{AdmissionMode, groups, progress, queues, quotas};
+use crate::command::{GROUPS_MAX, PublishCommand, Session};
 use crate::keys;
 use crate::quota::cost;
-use crate::records::{FilterRow, MessageRow, Queued, RetainedRow};
-use crate::topics::Levels;
+use crate::records::{MessageRow, QueueMembership, QueueRow, RetainedRow};
+use crate::topics::TopicLevels;
 use crate::transaction::Transaction;
 use crate::{Effect, Outcome, Position};
 
@@ -19,9 +19,9 @@ pub(super) fn publish(
     transaction: &mut Transaction<'_>,
     entry: &Bytes,
     position: Position,
-    publish: &Publish<'_>,
+    publish: &PublishCommand<'_>,
 ) -> Result<Outcome, ReadError> {
-    let Publish { tenant, session, packet_id, message, groups } = publish;
+    let PublishCommand { tenant, session, packet_id, message, groups } = publish;
     if !keys::is_tenant(tenant) || session.is_some_and(|session| session.tenant != *tenant) {
         return Ok(Outcome::Unknown);
     }
@@ -29,7 +29,7 @@ pub(super) fn publish(
     let Some(session) = session else {
         return store_and_share(transaction, tenant, (position, Position::START), &message, groups);
     };
-    if progress::of(transaction, session)?.is_none() {
+    if progress::current(transaction, session)?.is_none() {
         return Ok(Outcome::TakenOver);
     }
     let received = (*packet_id > 0).then(|| keys::received(tenant, session.number, *packet_id));
@@ -57,9 +57,9 @@ fn store_and_share(
     if member_rejects(transaction, tenant, groups, message.len())? {
         return Ok(Outcome::Full);
     }
-    match store(transaction, tenant, (position, publisher), message, Admission::AllOrNone)? {
+    match store(transaction, tenant, (position, publisher), message, AdmissionMode::AllOrNone)? {
         Outcome::Published(is_wanted) if !groups.is_empty() => {
-            let shared = share(transaction, tenant, publisher, message, groups, Admission::AllOrNone)?;
+            let shared = share(transaction, tenant, publisher, message, groups, AdmissionMode::AllOrNone)?;
             Ok(if is_wanted { Outcome::Published(true) } else { shared })
         }
         outcome => Ok(outcome),
@@ -77,7 +77,7 @@ fn member_rejects(
     let cost = cost(len);
     for group in groups.iter().take(GROUPS_MAX) {
         let Some(quota) = transaction.quota(tenant)? else { break };
-        if quota.overflow == Overflow::DropOldest
+        if quota.overflow == QueueOverflowPolicy::DropOldest
             && cost <= quota.threshold()
             && transaction.fits_on_disk(cost, 0)
         {
@@ -100,9 +100,9 @@ pub(super) fn share(
     publisher: Position,
     message: &Bytes,
     groups: &[u64],
-    admission: Admission,
+    admission: AdmissionMode,
 ) -> Result<Outcome, ReadError> {
-    let parsed = Message::decode(&mut message.clone(), Epoch(0));
+    let parsed = Message::decode(&mut message.clone(), ClockEpoch(0));
     let Some(parsed) = parsed.ok().filter(|parsed| parsed.qos() > QoS::AtMostOnce && keys::is_tenant(tenant))
     else {
         return Ok(Outcome::Unknown);
@@ -112,18 +112,24 @@ pub(super) fn share(
         let Some(member) = groups::choose(transaction, tenant, *group)? else { continue };
         let position = transaction.advance();
         transaction.count_copy(message.len());
-        outcome =
-            wait(transaction, tenant, (position, publisher), vec![member], (message, expires), admission)?;
+        outcome = enqueue_message(
+            transaction,
+            tenant,
+            (position, publisher),
+            vec![member],
+            (message, expires),
+            admission,
+        )?;
     }
     Ok(outcome)
 }
 
 /// Returns when a message expires.
 fn expires(transaction: &Transaction<'_>, message: &Message) -> Option<u64> {
-    let left_s = match message.age(Tick(transaction.time)) {
-        Age::Fresh => message.properties().expiry_s?,
-        Age::Waited { expiry_s } => expiry_s,
-        Age::Expired => 0,
+    let left_s = match message.expiry_state(Tick(transaction.time)) {
+        ExpiryState::Fresh => message.properties().expiry_s?,
+        ExpiryState::Remaining { expiry_s } => expiry_s,
+        ExpiryState::Expired => 0,
     };
     Some(transaction.time.saturating_add(u64::from(left_s) * 1000))
 }
@@ -134,14 +140,16 @@ pub(super) fn store(
     tenant: &str,
     (position, publisher): (Position, Position),
     message: &Bytes,
-    admission: Admission,
+    admission: AdmissionMode,
 ) -> Result<Outcome, ReadError> {
-    let Ok(parsed) = Message::decode(&mut message.clone(), Epoch(0)) else { return Ok(Outcome::Unknown) };
+    let Ok(parsed) = Message::decode(&mut message.clone(), ClockEpoch(0)) else {
+        return Ok(Outcome::Unknown);
+    };
     let mut wanted = match parsed.qos() {
         QoS::AtMostOnce => Vec::new(),
         _ => matching(transaction, tenant, parsed.topic())?,
     };
-    if admission == Admission::AllOrNone
+    if admission == AdmissionMode::AllOrNone
         && (quotas::rejects(transaction, tenant, &mut wanted, cost(message.len()))?
             || lacks_disk_to_retain(transaction, tenant, &parsed, message.len())?)
     {
@@ -154,17 +162,17 @@ pub(super) fn store(
         return Ok(Outcome::Published(false));
     }
     let expires = expires(transaction, &parsed);
-    wait(transaction, tenant, (position, publisher), wanted, (message, expires), admission)
+    enqueue_message(transaction, tenant, (position, publisher), wanted, (message, expires), admission)
 }
 
 /// Stores a message and adds it to `queues`.
-pub(super) fn wait(
+pub(super) fn enqueue_message(
     transaction: &mut Transaction<'_>,
     tenant: &str,
     (position, publisher): (Position, Position),
-    queues: Vec<(Vec<u8>, FilterRow)>,
+    queues: Vec<(Vec<u8>, QueueRow)>,
     (message, expires): (&Bytes, Option<u64>),
-    admission: Admission,
+    admission: AdmissionMode,
 ) -> Result<Outcome, ReadError> {
     let filters = if transaction.has_quotas() {
         quotas::enqueue(transaction, (tenant, position), queues, cost(message.len()), admission)?
@@ -187,9 +195,9 @@ pub(super) fn wait(
 /// Before quotas are in force, checks a message against the entry's limit, and counts it if it does not fit.
 fn fits_limit(transaction: &mut Transaction<'_>, tenant: &str, len: usize) -> Result<bool, ReadError> {
     let limit = transaction.limits.queue_bytes;
-    let sums = transaction.sums(tenant)?;
-    let fits = sums.queued_bytes + len as u64 <= limit;
-    sums.dropped += u64::from(!fits);
+    let usage = transaction.usage(tenant)?;
+    let fits = usage.queued_bytes + len as u64 <= limit;
+    usage.dropped += u64::from(!fits);
     Ok(fits)
 }
 
@@ -202,12 +210,12 @@ fn put(
 ) -> Result<(), ReadError> {
     let key = keys::message(tenant, position);
     if let Some(expires) = row.expires {
-        transaction.mark(keys::due(expires, &key));
+        transaction.mark(keys::timer(expires, &key));
     }
     transaction.put(key, row);
-    transaction.take_room(cost(row.message.len()));
-    let sums = transaction.sums(tenant)?;
-    (sums.queued, sums.queued_bytes) = (sums.queued + 1, sums.queued_bytes + row.message.len() as u64);
+    transaction.charge_disk(cost(row.message.len()));
+    let usage = transaction.usage(tenant)?;
+    (usage.queued, usage.queued_bytes) = (usage.queued + 1, usage.queued_bytes + row.message.len() as u64);
     Ok(())
 }
 
@@ -231,12 +239,12 @@ pub(super) fn fetch(
     transaction.count_copy(message.len());
     let filters = if has_quotas {
         let key = keys::fetched(tenant, session.number, filter);
-        let row = transaction.row(&key)?.unwrap_or_else(|| FilterRow::new(queue, session.number));
+        let row = transaction.row(&key)?.unwrap_or_else(|| QueueRow::new(queue, session.number));
         let cost = cost(message.len());
-        quotas::enqueue(transaction, (tenant, position), vec![(key, row)], cost, Admission::BestEffort)?
+        quotas::enqueue(transaction, (tenant, position), vec![(key, row)], cost, AdmissionMode::BestEffort)?
     } else {
         transaction.put(keys::queued(tenant, queue, position), &0_u64);
-        vec![Queued { filter: queue, only: Some(session.number) }]
+        vec![QueueMembership { filter: queue, only: Some(session.number) }]
     };
     if filters.is_empty() {
         return Ok(());
@@ -251,13 +259,13 @@ fn enqueue(
     transaction: &mut Transaction<'_>,
     tenant: &str,
     position: Position,
-    filters: Vec<(Vec<u8>, FilterRow)>,
-) -> Result<Vec<Queued>, ReadError> {
+    filters: Vec<(Vec<u8>, QueueRow)>,
+) -> Result<Vec<QueueMembership>, ReadError> {
     let mut queued = Vec::with_capacity(filters.len());
     for (key, mut row) in filters {
         transaction.put(keys::queued(tenant, row.number, position), &row.count);
         row.count += 1;
-        queued.push(Queued { filter: row.number, only: row.only });
+        queued.push(QueueMembership { filter: row.number, only: row.only });
         if row.count - row.before > transaction.limits.queue_messages {
             queues::make_room(transaction, tenant, &mut row)?;
         }
@@ -271,8 +279,8 @@ fn matching(
     transaction: &mut Transaction<'_>,
     tenant: &str,
     topic: &Topic,
-) -> Result<Vec<(Vec<u8>, FilterRow)>, ReadError> {
-    let levels = Levels::of(topic);
+) -> Result<Vec<(Vec<u8>, QueueRow)>, ReadError> {
+    let levels = TopicLevels::of(topic);
     let shapes = transaction.shapes(tenant)?.iter().filter(|(shape, _)| levels.fit(shape));
     let key = |(shape, _): &(String, u64)| {
         let mut key = keys::filters(tenant);
@@ -283,7 +291,7 @@ fn matching(
     let keys: Vec<_> = shapes.map(key).collect();
     let mut matching = Vec::new();
     for key in keys {
-        if let Some(row) = transaction.row::<FilterRow>(&key)? {
+        if let Some(row) = transaction.row::<QueueRow>(&key)? {
             matching.push((key, row));
         }
     }
@@ -324,12 +332,12 @@ fn retain(
     if parsed.payload().is_empty() || !may_retain(transaction, tenant, message.len(), replaced)? {
         return Ok(());
     }
-    transaction.take_room(cost(message.len()));
-    let (sums, bytes) = (transaction.sums(tenant)?, message.len() as u64);
-    (sums.retained, sums.retained_bytes) = (sums.retained + 1, sums.retained_bytes + bytes);
+    transaction.charge_disk(cost(message.len()));
+    let (usage, bytes) = (transaction.usage(tenant)?, message.len() as u64);
+    (usage.retained, usage.retained_bytes) = (usage.retained + 1, usage.retained_bytes + bytes);
     let expires = expires(transaction, parsed);
     if let Some(expires) = expires {
-        transaction.mark(keys::due(expires, &key));
+        transaction.mark(keys::timer(expires, &key));
     }
     transaction.put(key, &RetainedRow { position, message, expires });
     Ok(())
@@ -345,16 +353,16 @@ fn may_retain(
     replaced: usize,
 ) -> Result<bool, ReadError> {
     let (limits, quota) = (transaction.limits, transaction.quota(tenant)?);
-    let sums = transaction.sums(tenant)?;
+    let usage = transaction.usage(tenant)?;
     let Some(quota) = quota else {
-        let fits = sums.retained < limits.retained_messages
-            && sums.retained_bytes + len as u64 <= limits.retained_bytes;
-        sums.dropped += u64::from(!fits);
+        let fits = usage.retained < limits.retained_messages
+            && usage.retained_bytes + len as u64 <= limits.retained_bytes;
+        usage.dropped += u64::from(!fits);
         return Ok(fits);
     };
     let fits = len <= replaced
-        || (sums.retained < quota.retained_messages
-            && sums.retained_usage() + cost(len) <= quota.retained_bytes);
+        || (usage.retained < quota.retained_messages
+            && usage.retained_usage() + cost(len) <= quota.retained_bytes);
     if !fits {
         transaction.count_rejected(tenant)?;
     }
@@ -366,13 +374,14 @@ fn may_retain(
 fn remove(transaction: &mut Transaction<'_>, tenant: &str, key: &[u8]) -> Result<usize, ReadError> {
     let Some(row) = transaction.get(key)? else { return Ok(0) };
     let RetainedRow { message, expires, .. } = decode_row(key, &row)?;
-    let sums = transaction.sums(tenant)?;
-    (sums.retained, sums.retained_bytes) = (sums.retained - 1, sums.retained_bytes - message.len() as u64);
+    let usage = transaction.usage(tenant)?;
+    (usage.retained, usage.retained_bytes) =
+        (usage.retained - 1, usage.retained_bytes - message.len() as u64);
     if let Some(expires) = expires {
-        transaction.delete(keys::due(expires, key));
+        transaction.delete(keys::timer(expires, key));
     }
     transaction.delete(key.to_vec());
-    transaction.free_room(cost(message.len()));
+    transaction.release_disk(cost(message.len()));
     Ok(message.len())
 }
 
@@ -412,12 +421,12 @@ pub(super) fn expire(transaction: &mut Transaction<'_>, key: &[u8], at: u64) -> 
 
 /// Returns the position of a message that was already published. If it is no longer retained, returns
 /// [`Position::START`], which shows only that it was superseded.
-pub(super) fn recall(
+pub(super) fn recover_position(
     transaction: &Transaction<'_>,
     entry: &Bytes,
-    publish: &Publish<'_>,
+    publish: &PublishCommand<'_>,
 ) -> Result<Position, ReadError> {
-    let parsed = Message::decode(&mut entry.slice_ref(publish.message), Epoch(0));
+    let parsed = Message::decode(&mut entry.slice_ref(publish.message), ClockEpoch(0));
     let Ok(parsed) = parsed else { return Ok(Position::START) };
     let key = keys::retained(publish.tenant, parsed.topic().as_bytes());
     let Some(bytes) = transaction.get(&key)? else { return Ok(Position::START) };

@@ -2,15 +2,15 @@
 
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::STEP;
-use crate::command::Sweep;
-use crate::records::{FilterRow, MessageRow, Queued};
+use super::STEP_ROWS;
+use crate::command::SweepQueueCommand;
+use crate::records::{MessageRow, QueueMembership, QueueRow};
 use crate::transaction::Transaction;
 use crate::{Outcome, Position, keys, quota};
 
 /// A full queue drops `limit / EVICTION_DIVISOR` extra messages at a time, because finding the oldest costs
 /// more than handling a message.
-const ROOM_PART: u64 = 8;
+const EVICTION_DIVISOR: u64 = 8;
 
 /// Removes a message from the queues that `is_selected` selects. Returns `true` if no other queue holds it,
 /// so that it is deleted.
@@ -18,9 +18,9 @@ pub(super) fn release(
     transaction: &mut Transaction<'_>,
     tenant: &str,
     position: Position,
-    is_meant: impl Fn(&Queued) -> bool,
+    is_selected: impl Fn(&QueueMembership) -> bool,
 ) -> Result<bool, ReadError> {
-    remove(transaction, tenant, position, is_meant).map(|(is_deleted, _)| is_deleted)
+    remove(transaction, tenant, position, is_selected).map(|(is_deleted, _)| is_deleted)
 }
 
 /// Like [`release`], but also returns the length of the message.
@@ -28,7 +28,7 @@ pub(super) fn remove(
     transaction: &mut Transaction<'_>,
     tenant: &str,
     position: Position,
-    is_meant: impl Fn(&Queued) -> bool,
+    is_selected: impl Fn(&QueueMembership) -> bool,
 ) -> Result<(bool, usize), ReadError> {
     let key = keys::message(tenant, position);
     let Some(bytes) = transaction.get(&key)? else { return Ok((true, 0)) };
@@ -40,7 +40,7 @@ pub(super) fn remove(
         if filters.len() > 1 && !transaction.exists(&row)? {
             continue;
         }
-        if is_meant(queued) {
+        if is_selected(queued) {
             transaction.delete_once(row);
         } else {
             left += 1;
@@ -50,12 +50,12 @@ pub(super) fn remove(
         return Ok((false, message.len()));
     }
     if let Some(expires) = expires {
-        transaction.delete(keys::due(expires, &key));
+        transaction.delete(keys::timer(expires, &key));
     }
     transaction.delete_once(key);
-    let sums = transaction.sums(tenant)?;
-    (sums.queued, sums.queued_bytes) = (sums.queued - 1, sums.queued_bytes - message.len() as u64);
-    transaction.free_room(quota::cost(message.len()));
+    let usage = transaction.usage(tenant)?;
+    (usage.queued, usage.queued_bytes) = (usage.queued - 1, usage.queued_bytes - message.len() as u64);
+    transaction.release_disk(quota::cost(message.len()));
     Ok((true, message.len()))
 }
 
@@ -64,14 +64,14 @@ pub(super) fn expire(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<()
     if transaction.exists(key)? {
         let tenant = keys::tenant(key)?;
         release(transaction, tenant, keys::last_number(key)?, |_| true)?;
-        transaction.sums(tenant)?.expired += 1;
+        transaction.usage(tenant)?.expired += 1;
     }
     Ok(())
 }
 
 /// Cancels the expiry of a message that was sent to a client, because it may have to be resent (MQTT 5.0
 /// section 4.3.3). Broker nodes do not send it to other clients after its expiry time.
-pub(super) fn outlive(
+pub(super) fn cancel_expiry(
     transaction: &mut Transaction<'_>,
     tenant: &str,
     position: Position,
@@ -79,7 +79,7 @@ pub(super) fn outlive(
     let key = keys::message(tenant, position);
     let Some(bytes) = transaction.get(&key)? else { return Ok(()) };
     if let Some(expires) = decode_row::<MessageRow<'_>>(&key, &bytes)?.expires {
-        transaction.delete(keys::due(expires, &key));
+        transaction.delete(keys::timer(expires, &key));
     }
     Ok(())
 }
@@ -90,40 +90,43 @@ pub(super) fn outlive(
 pub(super) fn make_room(
     transaction: &mut Transaction<'_>,
     tenant: &str,
-    row: &mut FilterRow,
+    row: &mut QueueRow,
 ) -> Result<(), ReadError> {
     let limit = transaction.limits.queue_messages.max(1);
     let mut enough = limit;
     let to = keys::queued(tenant, row.number, Position(u64::MAX));
     // The first row usually shows that nothing needs to be dropped.
-    for rows in [1, STEP] {
+    for rows in [1, STEP_ROWS] {
         let from = keys::queued(tenant, row.number, row.first);
         for (key, bytes) in transaction.scan(&from, &to, rows)? {
             (row.first, row.before) = (keys::last_number(&key)?, decode_row(&key, &bytes)?);
             if row.count - row.before <= enough {
                 return Ok(());
             }
-            enough = limit - limit / ROOM_PART;
+            enough = limit - limit / EVICTION_DIVISOR;
             release(transaction, tenant, row.first, |queued| queued.filter == row.number)?;
-            transaction.sums(tenant)?.dropped += 1;
+            transaction.usage(tenant)?.dropped += 1;
         }
     }
     Ok(())
 }
 
 /// Empties the queue of a filter up to a message, a step at a time.
-pub(super) fn sweep(transaction: &mut Transaction<'_>, sweep: &Sweep<'_>) -> Result<Outcome, ReadError> {
-    let Sweep { tenant, filter, until } = *sweep;
+pub(super) fn sweep(
+    transaction: &mut Transaction<'_>,
+    sweep: &SweepQueueCommand<'_>,
+) -> Result<Outcome, ReadError> {
+    let SweepQueueCommand { tenant, filter, until } = *sweep;
     let abandoned = keys::abandoned(tenant, filter);
     // The last subscriber may have left since this was proposed.
     let until = if transaction.exists(&abandoned)? { u64::MAX } else { until.0.saturating_add(1) };
     let (from, to) =
         (keys::queued(tenant, filter, Position::START), keys::queued(tenant, filter, Position(until)));
-    let rows = transaction.scan(&from, &to, STEP)?;
+    let rows = transaction.scan(&from, &to, STEP_ROWS)?;
     for (key, _) in &rows {
         release(transaction, tenant, keys::last_number(key)?, |queued| queued.filter == filter)?;
     }
-    if rows.len() == STEP {
+    if rows.len() == STEP_ROWS {
         return Ok(Outcome::More);
     }
     transaction.delete(abandoned);

@@ -1,14 +1,14 @@
 //! Admission and eviction under [`UpgradeRule::Quotas`]. [`crate::quota`] gives the overview.
 
-use revoq_credentials::settings::quota::{Overflow, QuotaSettings};
+use revoq_credentials::settings::quota::{QueueOverflowPolicy, QuotaSettings};
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{STEP, queues};
-use crate::backlog::{self, Consumer};
-use crate::command::{EVICTED_QUEUES_MAX, Evict};
-use crate::records::{FilterRow, Queued};
+use super::{STEP_ROWS, queues};
+use crate::backlog::{self, ConsumerState};
+use crate::command::{EVICTED_QUEUES_MAX, EvictCommand};
+use crate::records::{QueueMembership, QueueRow};
 use crate::transaction::Transaction;
-use crate::{Outcome, Position, Quota, Quotas, Rule, keys};
+use crate::{ClusterQuotas, Outcome, Position, TenantQuota, UpgradeRule, keys};
 
 /// The maximum number of subscribers examined to decide whether a queue is being consumed.
 const SUBSCRIBERS_CHECKED: usize = 8;
@@ -28,13 +28,14 @@ const CHUNK: usize = 64;
 
 /// A bound on the work of evictions: of one [`EvictCommand`] step, or of all publishes in one entry.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Budget {
+pub(crate) struct EvictionBudget {
     messages: usize,
     bytes: u64,
 }
 
-impl Budget {
-    pub(crate) const FULL: Budget = Budget { messages: 4 * STEP, bytes: 16 * 1024 * 1024 };
+impl EvictionBudget {
+    pub(crate) const FULL: EvictionBudget =
+        EvictionBudget { messages: 4 * STEP_ROWS, bytes: 16 * 1024 * 1024 };
 
     fn is_spent(&self) -> bool {
         self.messages == 0 || self.bytes == 0
@@ -43,7 +44,7 @@ impl Budget {
 
 /// The handling of a message that a queue rejects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Admission {
+pub(super) enum AdmissionMode {
     /// The publisher can be notified, so the message goes to all of its queues or to none: see [`rejects`].
     AllOrNone,
     /// No publisher can be notified, so only the rejecting queue misses the message.
@@ -52,7 +53,7 @@ pub(super) enum Admission {
     Moved,
 }
 
-enum Verdict {
+enum AdmissionVerdict {
     Fits,
     /// The message fits once the queue is reduced to this size.
     Evict {
@@ -62,8 +63,8 @@ enum Verdict {
     Reject,
 }
 
-pub(super) fn set(transaction: &mut Transaction<'_>, quotas: &Quotas) -> Result<Outcome, ReadError> {
-    if !transaction.is_enabled(Rule::Quotas)? {
+pub(super) fn set(transaction: &mut Transaction<'_>, quotas: &ClusterQuotas) -> Result<Outcome, ReadError> {
+    if !transaction.is_enabled(UpgradeRule::Quotas)? {
         return Ok(Outcome::Unknown);
     }
     transaction.set_quotas(*quotas);
@@ -75,7 +76,7 @@ pub(super) fn set_tenant(
     tenant: &str,
     settings: &QuotaSettings,
 ) -> Result<Outcome, ReadError> {
-    if !transaction.is_enabled(Rule::Quotas)? || !keys::is_tenant(tenant) {
+    if !transaction.is_enabled(UpgradeRule::Quotas)? || !keys::is_tenant(tenant) {
         return Ok(Outcome::Unknown);
     }
     transaction.set_quota_settings(tenant, *settings);
@@ -86,13 +87,13 @@ pub(super) fn set_tenant(
 pub(super) fn rejects(
     transaction: &mut Transaction<'_>,
     tenant: &str,
-    queues: &mut [(Vec<u8>, FilterRow)],
+    queues: &mut [(Vec<u8>, QueueRow)],
     cost: u64,
 ) -> Result<bool, ReadError> {
     let mut is_rejected = false;
     for (key, row) in queues {
-        if matches!(verdict(transaction, tenant, row, cost)?, Verdict::Reject) {
-            row.tally().rejected += 1;
+        if matches!(verdict(transaction, tenant, row, cost)?, AdmissionVerdict::Reject) {
+            row.counters().rejected += 1;
             transaction.put(key.clone(), row);
             is_rejected = true;
         }
@@ -107,22 +108,25 @@ pub(super) fn rejects(
 pub(super) fn enqueue(
     transaction: &mut Transaction<'_>,
     (tenant, position): (&str, Position),
-    queues: Vec<(Vec<u8>, FilterRow)>,
+    queues: Vec<(Vec<u8>, QueueRow)>,
     cost: u64,
-    admission: Admission,
-) -> Result<Vec<Queued>, ReadError> {
+    admission: AdmissionMode,
+) -> Result<Vec<QueueMembership>, ReadError> {
     let mut queued = Vec::with_capacity(queues.len());
     for (key, mut row) in queues {
         match (verdict(transaction, tenant, &mut row, cost)?, admission) {
-            (Verdict::Reject, Admission::BestEffort) => {
-                row.tally().rejected += 1;
+            (AdmissionVerdict::Reject, AdmissionMode::BestEffort) => {
+                row.counters().rejected += 1;
                 transaction.put(key, &row);
                 transaction.count_rejected(tenant)?;
                 continue;
             }
-            (Verdict::Evict { bytes, messages }, Admission::AllOrNone | Admission::BestEffort) => {
+            (
+                AdmissionVerdict::Evict { bytes, messages },
+                AdmissionMode::AllOrNone | AdmissionMode::BestEffort,
+            ) => {
                 let mut budget = transaction.eviction_budget;
-                let is_enough = |row: &FilterRow, _| row.bytes() <= bytes && row.messages() <= messages;
+                let is_enough = |row: &QueueRow, _| row.bytes() <= bytes && row.messages() <= messages;
                 evict_oldest(transaction, tenant, &mut row, &mut budget, is_enough)?;
                 transaction.eviction_budget = budget;
             }
@@ -131,7 +135,7 @@ pub(super) fn enqueue(
         let entry = row.push(cost, transaction.time);
         transaction.put(keys::queued(tenant, row.number, position), &entry);
         transaction.put(key, &row);
-        queued.push(Queued { filter: row.number, only: row.only });
+        queued.push(QueueMembership { filter: row.number, only: row.only });
     }
     Ok(queued)
 }
@@ -139,14 +143,16 @@ pub(super) fn enqueue(
 fn verdict(
     transaction: &mut Transaction<'_>,
     tenant: &str,
-    row: &mut FilterRow,
+    row: &mut QueueRow,
     cost: u64,
-) -> Result<Verdict, ReadError> {
-    let Some(quota) = transaction.quota(tenant)? else { return Ok(Verdict::Fits) };
+) -> Result<AdmissionVerdict, ReadError> {
+    let Some(quota) = transaction.quota(tenant)? else { return Ok(AdmissionVerdict::Fits) };
     // The row's own figures are upper bounds, and usually show that the message fits.
-    let is_measured = row.tally.is_some() && !row.count.is_multiple_of(MEASURE_EVERY);
-    if is_measured && matches!(compare(transaction, (tenant, &quota), row, Some(0), cost)?, Verdict::Fits) {
-        return Ok(Verdict::Fits);
+    let is_measured = row.counters.is_some() && !row.count.is_multiple_of(MEASURE_EVERY);
+    if is_measured
+        && matches!(compare(transaction, (tenant, &quota), row, Some(0), cost)?, AdmissionVerdict::Fits)
+    {
+        return Ok(AdmissionVerdict::Fits);
     }
     let oldest = backlog::measure(transaction, tenant, row)?;
     if oldest.is_none() {
@@ -158,31 +164,31 @@ fn verdict(
 /// Compares a queue with the limits. `oldest` is when its oldest message was enqueued.
 fn compare(
     transaction: &mut Transaction<'_>,
-    (tenant, quota): (&str, &Quota),
-    row: &FilterRow,
+    (tenant, quota): (&str, &TenantQuota),
+    row: &QueueRow,
     oldest: Option<u64>,
     cost: u64,
-) -> Result<Verdict, ReadError> {
-    let usage = transaction.sums(tenant)?.queue_usage();
+) -> Result<AdmissionVerdict, ReadError> {
+    let usage = transaction.usage(tenant)?.queue_usage();
     let (is_over_quota, is_disk_low) = (usage + cost > quota.threshold(), !transaction.fits_on_disk(cost, 0));
     let is_consumed = (is_over_quota || is_disk_low)
         && backlog::consumers(transaction, (tenant, row), (oldest, transaction.time), SUBSCRIBERS_CHECKED)?
-            .contains(&Consumer::Consuming);
+            .contains(&ConsumerState::Consuming);
     let size = row.bytes();
     let is_transient =
         is_consumed && size <= LOW_DISK_QUEUE_BYTES && transaction.fits_on_disk(cost, LOW_DISK_OVERDRAFT);
     if cost > quota.queue_bytes || (is_disk_low && !is_transient) {
-        return Ok(Verdict::Reject);
+        return Ok(AdmissionVerdict::Reject);
     }
     let is_too_large = is_over_quota && size + cost > quota.allowance(usage, is_consumed);
     let limit = quota.queue_messages.max(1);
     let is_too_long = row.messages() >= limit;
     Ok(match quota.overflow {
-        _ if !is_too_large && !is_too_long => Verdict::Fits,
-        Overflow::Reject => Verdict::Reject,
-        Overflow::DropOldest => {
+        _ if !is_too_large && !is_too_long => AdmissionVerdict::Fits,
+        QueueOverflowPolicy::Reject => AdmissionVerdict::Reject,
+        QueueOverflowPolicy::DropOldest => {
             let batch = cost.max((size / 16).min(BATCH_BYTES_MAX));
-            Verdict::Evict {
+            AdmissionVerdict::Evict {
                 bytes: if is_too_large { size.saturating_sub(batch) } else { u64::MAX },
                 messages: if is_too_long { limit - limit / 8 - 1 } else { u64::MAX },
             }
@@ -191,20 +197,21 @@ fn compare(
 }
 
 /// Runs one step of [`crate::LogCommand::Evict`].
-pub(super) fn evict(transaction: &mut Transaction<'_>, evict: &Evict) -> Result<Outcome, ReadError> {
-    let Evict { tenant, keep_bytes, queues } = evict;
-    let mut budget = Budget::FULL;
+pub(super) fn evict(transaction: &mut Transaction<'_>, evict: &EvictCommand) -> Result<Outcome, ReadError> {
+    let EvictCommand { tenant, keep_bytes, queues } = evict;
+    let mut budget = EvictionBudget::FULL;
     for queue in queues.iter().take(EVICTED_QUEUES_MAX) {
         let Some(key) = keys::of_queue(tenant, &queue.0) else { return Ok(Outcome::Unknown) };
-        let Some(mut row) = transaction.row::<FilterRow>(&key)? else { continue };
+        let Some(mut row) = transaction.row::<QueueRow>(&key)? else { continue };
         // The settings or the usage may have changed since the leader selected the queue.
-        let quota = transaction.quota(tenant)?.filter(|quota| quota.overflow == Overflow::DropOldest);
+        let quota =
+            transaction.quota(tenant)?.filter(|quota| quota.overflow == QueueOverflowPolicy::DropOldest);
         let Some(target) = quota.map(|quota| quota.target()) else { break };
-        if transaction.sums(tenant)?.queue_usage() <= target {
+        if transaction.usage(tenant)?.queue_usage() <= target {
             break;
         }
         backlog::measure(transaction, tenant, &mut row)?;
-        let is_enough = |row: &FilterRow, usage| row.bytes() <= *keep_bytes || usage <= target;
+        let is_enough = |row: &QueueRow, usage| row.bytes() <= *keep_bytes || usage <= target;
         evict_oldest(transaction, tenant, &mut row, &mut budget, is_enough)?;
         transaction.put(key, &row);
         if budget.is_spent() {
@@ -219,23 +226,25 @@ pub(super) fn evict(transaction: &mut Transaction<'_>, evict: &Evict) -> Result<
 fn evict_oldest(
     transaction: &mut Transaction<'_>,
     tenant: &str,
-    row: &mut FilterRow,
-    budget: &mut Budget,
-    is_enough: impl Fn(&FilterRow, u64) -> bool,
+    row: &mut QueueRow,
+    budget: &mut EvictionBudget,
+    is_enough: impl Fn(&QueueRow, u64) -> bool,
 ) -> Result<(), ReadError> {
     while !budget.is_spent() {
         let (from, to) = row.range(tenant);
         let entries = transaction.scan(&from, &to, CHUNK)?;
         for (key, entry) in &entries {
             row.begin_at(key, entry)?;
-            if budget.is_spent() || is_enough(row, transaction.sums(tenant)?.queue_usage()) {
+            if budget.is_spent() || is_enough(row, transaction.usage(tenant)?.queue_usage()) {
                 return Ok(());
             }
             let (_, len) =
                 queues::remove(transaction, tenant, row.first, |queued| queued.filter == row.number)?;
-            *budget =
-                Budget { messages: budget.messages - 1, bytes: budget.bytes.saturating_sub(len as u64) };
-            row.tally().evicted += 1;
+            *budget = EvictionBudget {
+                messages: budget.messages - 1,
+                bytes: budget.bytes.saturating_sub(len as u64),
+            };
+            row.counters().evicted += 1;
             transaction.count_evicted(tenant)?;
             // The next scan need not step over this deletion.
             row.first = Position(row.first.0 + 1);

@@ -2,7 +2,7 @@
 
 use revoq_rows::ReadError;
 
-use crate::records::RejectionsRow;
+use crate::records::RejectedPublishesRow;
 use crate::transaction::Transaction;
 use crate::{Process, keys};
 
@@ -10,9 +10,9 @@ use crate::{Process, keys};
 const RUNS_MAX: usize = 4096;
 
 /// Returns the rejected publishes of a process.
-pub(super) fn of(transaction: &Transaction<'_>, process: Process) -> Result<RejectionsRow, ReadError> {
-    let row = transaction.row::<RejectionsRow>(&keys::rejections(process.node))?;
-    let empty = RejectionsRow { process, runs: Vec::new(), forgotten: 0 };
+pub(super) fn of(transaction: &Transaction<'_>, process: Process) -> Result<RejectedPublishesRow, ReadError> {
+    let row = transaction.row::<RejectedPublishesRow>(&keys::rejections(process.node))?;
+    let empty = RejectedPublishesRow { process, runs: Vec::new(), forgotten: 0 };
     Ok(row.filter(|row| row.process == process).unwrap_or(empty))
 }
 
@@ -38,7 +38,7 @@ pub(super) fn record(
     Ok(())
 }
 
-impl RejectionsRow {
+impl RejectedPublishesRow {
     /// Whether a publish may have been rejected. A false rejection causes a duplicate, but a false
     /// acknowledgement would lose the message.
     pub(super) fn may_contain(&self, number: u64) -> bool {

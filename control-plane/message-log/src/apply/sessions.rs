@@ -9,12 +9,12 @@ use crate::transaction::Transaction;
 
 /// Handles the end of a session's connection. The will fires or is delayed, and the session goes offline or
 /// ends.
-pub(super) fn go_away(
+pub(super) fn go_offline(
     transaction: &mut Transaction<'_>,
     key: &[u8],
     mut session: SessionRow,
 ) -> Result<(), ReadError> {
-    leave_indexes(transaction, key, &session);
+    remove_from_indexes(transaction, key, &session);
     session.holder = None;
     session.due = None;
     if session.expiry_s == 0 {
@@ -25,44 +25,44 @@ pub(super) fn go_away(
     }
     let (tenant, number) = (keys::tenant(key)?, session.number);
     let groups = progress::set_connected(transaction, (tenant, number), false)?;
-    groups::go_away(transaction, tenant, &groups)?;
+    groups::go_offline(transaction, tenant, &groups)?;
     let after = |seconds: u32| transaction.time.saturating_add(u64::from(seconds) * 1000);
-    session.away = Some(transaction.time);
-    session.ends = (session.expiry_s < u32::MAX).then(|| after(session.expiry_s));
+    session.offline_since = Some(transaction.time);
+    session.expires_at = (session.expiry_s < u32::MAX).then(|| after(session.expiry_s));
     if let Some(will) = &mut session.will {
         // If the session ends first, the will fires then (MQTT 5.0 section 3.1.3.2.2).
         will.due = Some(after(will.delay_s));
     }
     for fingerprint in &session.fingerprints {
-        transaction.mark([keys::used(fingerprint), key.to_vec()].concat());
+        transaction.mark([keys::credential_sessions(fingerprint), key.to_vec()].concat());
     }
-    wait(transaction, key, session);
+    store_offline(transaction, key, session);
     Ok(())
 }
 
 /// Stores an offline session, with a timer for its delayed will or its expiry, whichever is first.
-fn wait(transaction: &mut Transaction<'_>, key: &[u8], mut session: SessionRow) {
-    session.due = session.will.as_ref().and_then(|will| will.due).into_iter().chain(session.ends).min();
+fn store_offline(transaction: &mut Transaction<'_>, key: &[u8], mut session: SessionRow) {
+    session.due = session.will.as_ref().and_then(|will| will.due).into_iter().chain(session.expires_at).min();
     if let Some(due) = session.due {
-        transaction.mark(keys::due(due, key));
+        transaction.mark(keys::timer(due, key));
     }
     transaction.put(key.to_vec(), &session);
 }
 
 /// Handles a delayed will or session expiry that is due.
-pub(super) fn come_due(transaction: &mut Transaction<'_>, key: &[u8], at: u64) -> Result<(), ReadError> {
+pub(super) fn handle_timer(transaction: &mut Transaction<'_>, key: &[u8], at: u64) -> Result<(), ReadError> {
     let session = transaction.row::<SessionRow>(key)?.filter(|session| session.due == Some(at));
     let Some(mut session) = session else { return Ok(()) };
-    let has_come = |time: Option<u64>| time.is_some_and(|time| time <= transaction.time);
-    if has_come(session.ends) {
+    let has_passed = |time: Option<u64>| time.is_some_and(|time| time <= transaction.time);
+    if has_passed(session.expires_at) {
         return end(transaction, key, &session);
     }
-    if has_come(session.will.as_ref().and_then(|will| will.due))
+    if has_passed(session.will.as_ref().and_then(|will| will.due))
         && let Some(will) = session.will.take()
     {
         wills::fire(transaction, key, &session.fingerprints, &will.message)?;
     }
-    wait(transaction, key, session);
+    store_offline(transaction, key, session);
     Ok(())
 }
 
@@ -74,31 +74,31 @@ pub(super) fn end(
     session: &SessionRow,
 ) -> Result<(), ReadError> {
     let (tenant, number) = (keys::tenant(key)?, session.number);
-    leave_indexes(transaction, key, session);
+    remove_from_indexes(transaction, key, session);
     if let Some(will) = &session.will {
         wills::fire(transaction, key, &session.fingerprints, &will.message)?;
     }
-    for (row, _) in transaction.below(keys::subscriptions(tenant, number), usize::MAX)? {
+    for (row, _) in transaction.scan_prefix(keys::subscriptions(tenant, number), usize::MAX)? {
         subscriptions::remove(transaction, tenant, number, row)?;
     }
-    for (row, _) in transaction.below(keys::all_received(tenant, number), usize::MAX)? {
+    for (row, _) in transaction.scan_prefix(keys::all_received(tenant, number), usize::MAX)? {
         transaction.delete(row);
     }
     transaction.delete(keys::progress(tenant, number));
     transaction.delete(key.to_vec());
-    transaction.sums(tenant)?.sessions -= 1;
+    transaction.usage(tenant)?.sessions -= 1;
     Ok(())
 }
 
 /// Removes the session from the holder, credential and timer indexes.
-pub(super) fn leave_indexes(transaction: &mut Transaction<'_>, key: &[u8], session: &SessionRow) {
+pub(super) fn remove_from_indexes(transaction: &mut Transaction<'_>, key: &[u8], session: &SessionRow) {
     if let Some(holder) = &session.holder {
         transaction.delete([keys::held(holder), key.to_vec()].concat());
     }
     for fingerprint in &session.fingerprints {
-        transaction.delete([keys::used(fingerprint), key.to_vec()].concat());
+        transaction.delete([keys::credential_sessions(fingerprint), key.to_vec()].concat());
     }
     if let Some(due) = session.due {
-        transaction.delete(keys::due(due, key));
+        transaction.delete(keys::timer(due, key));
     }
 }

@@ -6,10 +6,10 @@ use revoq_mqtt::{QoS, TopicFilter};
 use revoq_rows::ReadError;
 
 use super::{groups, progress, publishing};
-use crate::command::{FETCHED_MAX, Fetch, Session, Stands, Subscribe};
+use crate::command::{FETCHED_MAX, FetchRetainedCommand, RetainedRef, Session, SubscribeCommand};
 use crate::keys;
-use crate::query::{Drops, retained};
-use crate::records::{FilterRow, SubscriptionRow};
+use crate::query::{DropCounts, retained};
+use crate::records::{QueueRow, SubscriptionRow};
 use crate::topics::shape;
 use crate::transaction::Transaction;
 use crate::{Effect, Outcome, Position};
@@ -20,11 +20,11 @@ const SHAPES_MAX: usize = 256;
 pub(super) fn subscribe(
     transaction: &mut Transaction<'_>,
     position: Position,
-    subscribe: &Subscribe<'_>,
+    subscribe: &SubscribeCommand<'_>,
 ) -> Result<Outcome, ReadError> {
-    let Subscribe { session, filter, terms, .. } = subscribe;
+    let SubscribeCommand { session, filter, terms, .. } = subscribe;
     let Some(is_queued) = is_queued(subscribe) else { return Ok(Outcome::Unknown) };
-    if progress::of(transaction, session)?.is_none() {
+    if progress::current(transaction, session)?.is_none() {
         return Ok(Outcome::TakenOver);
     }
     let key = keys::subscription(session.tenant, session.number, filter);
@@ -36,7 +36,7 @@ pub(super) fn subscribe(
             if let Some(before) = before {
                 leave(transaction, (session.tenant, session.number), filter, &before)?;
             }
-            begin(transaction, position, subscribe, is_queued)?
+            create(transaction, position, subscribe, is_queued)?
         }
     };
     let Some(mut row) = row else {
@@ -45,7 +45,7 @@ pub(super) fn subscribe(
         return Ok(Outcome::Full);
     };
     row.terms = terms.to_vec();
-    if is_read(transaction, subscribe, is_new)? {
+    if has_retained_to_read(transaction, subscribe, is_new)? {
         row.reads_after = Some(String::new());
     }
     transaction.put(key, &row);
@@ -54,13 +54,13 @@ pub(super) fn subscribe(
 
 /// Creates a subscription, with a queue if `is_queued`. Returns `None` if there are too many shapes, or disk
 /// space is low.
-fn begin(
+fn create(
     transaction: &mut Transaction<'_>,
     position: Position,
-    subscribe: &Subscribe<'_>,
+    subscribe: &SubscribeCommand<'_>,
     is_queued: bool,
 ) -> Result<Option<SubscriptionRow>, ReadError> {
-    let Subscribe { session, filter, group, .. } = subscribe;
+    let SubscribeCommand { session, filter, group, .. } = subscribe;
     if !transaction.fits_on_disk(1, 0) {
         return Ok(None);
     }
@@ -83,7 +83,7 @@ fn begin(
             Some(position)
         }
         None => join(transaction, position, session, filter)?.map(|queue| {
-            let Drops { evicted, rejected } = queue.drops();
+            let DropCounts { evicted, rejected } = queue.drops();
             row.drops_before = (evicted + rejected > 0).then_some((evicted, rejected));
             queue.number
         }),
@@ -93,16 +93,16 @@ fn begin(
 
 /// Whether messages are queued for the subscription. They never are for QoS 0, or for a shared subscription
 /// without a group. Returns `None` if the subscription is invalid.
-fn is_queued(Subscribe { filter, terms, group, .. }: &Subscribe<'_>) -> Option<bool> {
+fn is_queued(SubscribeCommand { filter, terms, group, .. }: &SubscribeCommand<'_>) -> Option<bool> {
     let filter: TopicFilter = filter.parse().ok()?;
     let terms = SubscriptionTerms::decode(&mut Bytes::copy_from_slice(terms)).ok()?;
     Some(filter.is_shared() == group.is_some() && terms.options.qos > QoS::AtMostOnce)
 }
 
 /// Whether there are retained messages to read for the subscription. They are never queued for QoS 0.
-fn is_read(
+fn has_retained_to_read(
     transaction: &Transaction<'_>,
-    subscribe: &Subscribe<'_>,
+    subscribe: &SubscribeCommand<'_>,
     is_new: bool,
 ) -> Result<bool, ReadError> {
     let terms = SubscriptionTerms::decode(&mut Bytes::copy_from_slice(subscribe.terms));
@@ -123,10 +123,10 @@ fn join(
     position: Position,
     session: &Session<'_>,
     filter: &str,
-) -> Result<Option<FilterRow>, ReadError> {
+) -> Result<Option<QueueRow>, ReadError> {
     let key = keys::filter(session.tenant, filter);
-    let row = match transaction.row::<FilterRow>(&key)? {
-        Some(row) => FilterRow { subscribers: row.subscribers + 1, only: None, ..row },
+    let row = match transaction.row::<QueueRow>(&key)? {
+        Some(row) => QueueRow { subscribers: row.subscribers + 1, only: None, ..row },
         None => {
             let (shape, shapes) = (shape(filter), transaction.shapes(session.tenant)?);
             if shapes.len() >= SHAPES_MAX && !shapes.iter().any(|(known, _)| *known == shape) {
@@ -134,7 +134,7 @@ fn join(
             }
             transaction.count_shape(session.tenant, shape, true)?;
             announce(transaction, session.tenant, filter, true);
-            FilterRow::new(position, session.number)
+            QueueRow::new(position, session.number)
         }
     };
     transaction.put(key, &row);
@@ -143,9 +143,12 @@ fn join(
 }
 
 /// Returns the outcome of a resent subscription. If it is missing, it was rejected or has since been removed.
-pub(super) fn recall(transaction: &Transaction<'_>, subscribe: &Subscribe<'_>) -> Result<Outcome, ReadError> {
-    let Subscribe { session, filter, .. } = subscribe;
-    if progress::of(transaction, session)?.is_none() {
+pub(super) fn recover_outcome(
+    transaction: &Transaction<'_>,
+    subscribe: &SubscribeCommand<'_>,
+) -> Result<Outcome, ReadError> {
+    let SubscribeCommand { session, filter, .. } = subscribe;
+    if progress::current(transaction, session)?.is_none() {
         return Ok(Outcome::TakenOver);
     }
     let row = transaction.row(&keys::subscription(session.tenant, session.number, filter))?;
@@ -161,7 +164,7 @@ pub(super) fn unsubscribe(
     session: &Session<'_>,
     filter: &str,
 ) -> Result<Outcome, ReadError> {
-    if progress::of(transaction, session)?.is_none() {
+    if progress::current(transaction, session)?.is_none() {
         return Ok(Outcome::TakenOver);
     }
     let key = keys::subscription(session.tenant, session.number, filter);
@@ -207,13 +210,16 @@ fn leave(
     }
     transaction.delete(keys::subscriber(tenant, number, session));
     let key = keys::filter(tenant, filter);
-    let Some(row) = transaction.row::<FilterRow>(&key)? else { return Ok(()) };
+    let Some(row) = transaction.row::<QueueRow>(&key)? else { return Ok(()) };
     if row.subscribers > 1 {
         let left = row.subscribers - 1;
-        let last =
-            if left == 1 { transaction.below(keys::subscribers(tenant, number), 1)? } else { Vec::new() };
+        let last = if left == 1 {
+            transaction.scan_prefix(keys::subscribers(tenant, number), 1)?
+        } else {
+            Vec::new()
+        };
         let only = last.first().map(|(key, _)| keys::last_number(key)).transpose()?;
-        transaction.put(key, &FilterRow { subscribers: left, only, ..row });
+        transaction.put(key, &QueueRow { subscribers: left, only, ..row });
         return Ok(());
     }
     transaction.delete(key);
@@ -234,17 +240,17 @@ fn announce(transaction: &mut Transaction<'_>, tenant: &str, filter: &str, is_wa
 pub(super) fn fetch(
     transaction: &mut Transaction<'_>,
     position: Position,
-    fetch: &Fetch<'_>,
+    fetch: &FetchRetainedCommand<'_>,
 ) -> Result<Outcome, ReadError> {
-    let Fetch { session, filter, messages, next } = fetch;
-    if progress::of(transaction, session)?.is_none() {
+    let FetchRetainedCommand { session, filter, messages, next } = fetch;
+    if progress::current(transaction, session)?.is_none() {
         return Ok(Outcome::TakenOver);
     }
     let key = keys::subscription(session.tenant, session.number, filter);
     let row = transaction.row::<SubscriptionRow>(&key)?;
     let Some(mut row) = row.filter(|row| row.reads_after.is_some()) else { return Ok(Outcome::Done) };
     if let Some(number) = row.filter {
-        for Stands { position: read, topic } in messages.iter().take(FETCHED_MAX) {
+        for RetainedRef { position: read, topic } in messages.iter().take(FETCHED_MAX) {
             let queue = *row.fetched.get_or_insert(position);
             publishing::fetch(transaction, session, (queue, number, filter), topic, *read)?;
         }

@@ -4,18 +4,22 @@
 //! will that fires therefore becomes *pending*, and the leader commits its decision as a command.
 
 use bytes::{Bytes, BytesMut};
-use revoq_message::{Epoch, Message, Tick};
+use revoq_message::{ClockEpoch, Message, Tick};
 use revoq_rows::ReadError;
 
-use super::{Admission, publishing};
-use crate::records::{Author, PendingWillRow, SpokenRow};
+use super::{AdmissionMode, publishing};
+use crate::records::{PendingWillRow, UnconfirmedWillRow, WillAuthor};
 use crate::transaction::Transaction;
-use crate::{Client, Effect, Fingerprint, Outcome, Position, Rule, WILLS_MAX, WillDecision, keys};
+use crate::{Client, Effect, Fingerprint, Outcome, Position, UpgradeRule, WILLS_MAX, WillDecision, keys};
 
 /// Returns the client of the session with this key, as the author of a will.
-pub(super) fn author(session: &[u8], fingerprints: &[Fingerprint]) -> Result<Author, ReadError> {
+pub(super) fn author(session: &[u8], fingerprints: &[Fingerprint]) -> Result<WillAuthor, ReadError> {
     let Client { device, id, .. } = keys::client(session)?;
-    Ok(Author { device: device.to_owned(), client_id: id.to_owned(), fingerprints: fingerprints.to_vec() })
+    Ok(WillAuthor {
+        device: device.to_owned(),
+        client_id: id.to_owned(),
+        fingerprints: fingerprints.to_vec(),
+    })
 }
 
 /// Fires the will of the session with this key.
@@ -32,10 +36,10 @@ pub(super) fn fire(
 pub(super) fn fire_as(
     transaction: &mut Transaction<'_>,
     tenant: &str,
-    author: Option<Author>,
+    author: Option<WillAuthor>,
     will: &[u8],
 ) -> Result<(), ReadError> {
-    if !transaction.is_enabled(Rule::AuthorizeWills)? {
+    if !transaction.is_enabled(UpgradeRule::AuthorizeWills)? {
         return publish(transaction, tenant, will);
     }
     if decode(will).is_none() {
@@ -95,20 +99,21 @@ pub(super) fn decide(
 pub(super) fn publish(transaction: &mut Transaction<'_>, tenant: &str, will: &[u8]) -> Result<(), ReadError> {
     let Some(will) = decode(will) else { return Ok(()) };
     let mut message = BytesMut::new();
-    will.received_at(Tick(transaction.time)).encode(Epoch(0), &mut message);
+    will.received_at(Tick(transaction.time)).encode(ClockEpoch(0), &mut message);
     let (position, message) = (transaction.advance(), message.freeze());
-    publishing::store(transaction, tenant, (position, Position::START), &message, Admission::BestEffort)?;
+    publishing::store(transaction, tenant, (position, Position::START), &message, AdmissionMode::BestEffort)?;
     let since = transaction.time;
-    transaction.put(keys::spoken(position), &SpokenRow { tenant, message: &message, since });
+    transaction
+        .put(keys::unconfirmed_will(position), &UnconfirmedWillRow { tenant, message: &message, since });
     transaction.effects.push(Effect::Will { tenant: tenant.to_owned(), position, message });
     Ok(())
 }
 
 fn decode(will: &[u8]) -> Option<Message> {
-    Message::decode(&mut Bytes::copy_from_slice(will), Epoch(0)).ok()
+    Message::decode(&mut Bytes::copy_from_slice(will), ClockEpoch(0)).ok()
 }
 
 fn latest_key(row: &PendingWillRow) -> Option<Vec<u8>> {
-    let Author { device, client_id, .. } = row.author.as_ref()?;
+    let WillAuthor { device, client_id, .. } = row.author.as_ref()?;
     Some(keys::latest_pending_will(&Client { tenant: &row.tenant, device, id: client_id }))
 }

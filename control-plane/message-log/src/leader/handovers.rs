@@ -5,54 +5,59 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-use revoq_lease::Moment;
+use revoq_lease::MonotonicTime;
 
-use super::Answer;
+use super::CommandResponse;
 use crate::{Position, Process};
 
 /// How long to wait for the previous node. Without its report, the client may receive messages again under
 /// different packet identifiers.
-const PATIENCE: Duration = Duration::from_millis(250);
+const HANDOVER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The claim responses that are being held.
 #[derive(Debug, Default)]
-pub(super) struct Handovers {
+pub(super) struct PendingHandovers {
     /// Keyed by the claim of the previous connection, with the process that holds that connection.
-    waiting: HashMap<Position, (Process, Answer)>,
+    waiting: HashMap<Position, (Process, CommandResponse)>,
     /// The deadlines, in order.
-    ends: VecDeque<(Moment, Position)>,
+    deadlines: VecDeque<(MonotonicTime, Position)>,
 }
 
-impl Handovers {
+impl PendingHandovers {
     /// Holds a response until the final report on the previous connection arrives.
-    pub(super) fn wait(&mut self, now: Moment, (from, claim): (Process, Position), answer: Answer) {
-        self.waiting.insert(claim, (from, answer));
-        self.ends.push_back((now + PATIENCE, claim));
+    pub(super) fn wait(
+        &mut self,
+        now: MonotonicTime,
+        (from, claim): (Process, Position),
+        response: CommandResponse,
+    ) {
+        self.waiting.insert(claim, (from, response));
+        self.deadlines.push_back((now + HANDOVER_TIMEOUT, claim));
     }
 
     /// Handles the final report on a connection, and returns the response that waited for it.
-    pub(super) fn parted(&mut self, claim: Position) -> Option<Answer> {
-        self.waiting.remove(&claim).map(|(_, answer)| answer)
+    pub(super) fn handle_final_report(&mut self, claim: Position) -> Option<CommandResponse> {
+        self.waiting.remove(&claim).map(|(_, response)| response)
     }
 
     /// Handles the end of a process's stream. Drops the responses addressed to it, and returns those that
     /// waited for its report.
-    pub(super) fn close(&mut self, process: &Process) -> Vec<Answer> {
-        self.waiting.retain(|_, (_, answer)| answer.to != *process);
-        self.waiting.extract_if(|_, (from, _)| from == process).map(|(_, (_, answer))| answer).collect()
+    pub(super) fn close(&mut self, process: &Process) -> Vec<CommandResponse> {
+        self.waiting.retain(|_, (_, response)| response.to != *process);
+        self.waiting.extract_if(|_, (from, _)| from == process).map(|(_, (_, response))| response).collect()
     }
 
     /// Returns the next response whose deadline has passed.
-    pub(super) fn next_late(&mut self, now: Moment) -> Option<Answer> {
-        while let Some((_, claim)) = self.ends.pop_front_if(|(end, _)| *end <= now) {
-            if let Some(answer) = self.parted(claim) {
-                return Some(answer);
+    pub(super) fn next_expired(&mut self, now: MonotonicTime) -> Option<CommandResponse> {
+        while let Some((_, claim)) = self.deadlines.pop_front_if(|(end, _)| *end <= now) {
+            if let Some(response) = self.handle_final_report(claim) {
+                return Some(response);
             }
         }
         None
     }
 
-    pub(super) fn next_timeout(&self) -> Option<Moment> {
-        self.ends.front().map(|(end, _)| *end)
+    pub(super) fn next_timeout(&self) -> Option<MonotonicTime> {
+        self.deadlines.front().map(|(end, _)| *end)
     }
 }

@@ -11,24 +11,25 @@
 //! flight, and for a few milliseconds after its submission, because an entry costs the replicas as much as
 //! many commands.
 
+mod batcher;
 mod handovers;
-mod inbox;
 mod stream;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
-use revoq_credentials::StaleGrace;
+use revoq_credentials::LeaseGracePeriod;
 use revoq_lease::{
-    Acknowledgement, Batch, Granted, IncarnationId, Leases, Moment, NodeRow, Proof, Renewal, Terms,
+    BrokerNodeRow, IncarnationId, LeadershipProof, LeaseGrant, LeaseRenewal, LeaseTerms, LeaseTracker,
+    MonotonicTime, RenewalBatch, RevisionAck,
 };
 
-use crate::query::{SharedSubscription, Unspoken};
-use crate::wire::{Down, Items, Up};
-use crate::{COMMAND_BYTES_PORTABLE, Command, Effect, Limits, Outcome, Position, Process};
-use handovers::Handovers;
-use inbox::Inbox;
-use stream::Stream;
+use crate::query::{SharedSubscription, UnconfirmedWill};
+use crate::wire::{FrameDecoder, LeaderToNode, NodeToLeader};
+use crate::{COMMAND_BYTES_PORTABLE, Effect, LogCommand, Outcome, Position, Process, TenantLimits};
+use batcher::EntryBatcher;
+use handovers::PendingHandovers;
+use stream::NodeStream;
 
 /// A process is lost once it has had no stream for this long and holds no lease. Its clients are then
 /// offline, and their wills are due.
@@ -39,12 +40,12 @@ const REPLACED_AFTER: Duration = Duration::from_secs(1);
 
 /// An action for the driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Output {
+pub enum LeaderAction {
     /// Read every filter that persistent sessions use, and pass them to [`LogLeader::announce`] for this
     /// node.
     Announce(u64),
     /// Confirm leadership with a quorum, then call [`LogLeader::handle_proof`].
-    Prove,
+    ConfirmLeadership,
 }
 
 /// The leader's side of the streams of all broker nodes. It is created when a replica becomes leader, and
@@ -57,12 +58,12 @@ pub enum Output {
 /// [`LogLeader::poll`] until `None`, and calls [`LogLeader::take_frame`] for each node that has room.
 /// [`LogLeader::next_timeout`] returns when to call [`LogLeader::handle_timeout`].
 #[derive(Debug)]
-pub struct Desk {
-    now: Moment,
-    leases: Leases,
-    inbox: Inbox,
+pub struct LogLeader {
+    now: MonotonicTime,
+    leases: LeaseTracker,
+    batcher: EntryBatcher,
     /// Keyed by node number. Each node has one current process.
-    streams: BTreeMap<u64, Stream>,
+    streams: BTreeMap<u64, NodeStream>,
     /// For each filter, the nodes with connected sessions that subscribe to it.
     wanted_by: HashMap<Position, Vec<u64>>,
     /// The index of the last entry whose effects were handled.
@@ -71,27 +72,27 @@ pub struct Desk {
     interest: u64,
     /// Subscription responses that are held until every node knows the filter, each with the index of the
     /// interest change.
-    fenced: VecDeque<(u64, Answer)>,
-    handovers: Handovers,
+    fenced: VecDeque<(u64, CommandResponse)>,
+    handovers: PendingHandovers,
     /// The connection taken over by the command whose response comes next.
     taken_over: Option<(Process, Position)>,
     /// The pending will reported by the command whose response comes next.
     pending_will: Option<Position>,
     /// Claim responses, keyed by claim. Each is held until the will of the client's previous connection is
     /// decided, so that the will precedes everything that the new connection publishes.
-    behind_wills: BTreeMap<Position, (Position, Answer)>,
+    held_for_wills: BTreeMap<Position, (Position, CommandResponse)>,
     /// Grants that are held until the state has reached the index of their leadership proof.
-    granted: Vec<Granted>,
-    proving: Option<Batch>,
+    granted: Vec<LeaseGrant>,
+    proving: Option<RenewalBatch>,
     /// When each process without a stream was last heard from.
-    silent: BTreeMap<Process, Moment>,
-    outputs: VecDeque<Output>,
+    silent: BTreeMap<Process, MonotonicTime>,
+    outputs: VecDeque<LeaderAction>,
     /// The log time at the last call to `next_entry`, in ms.
     time: u64,
 }
 
 #[derive(Debug)]
-struct Answer {
+struct CommandResponse {
     to: Process,
     number: u64,
     position: Position,
@@ -100,31 +101,31 @@ struct Answer {
 
 /// These leases have no grace period: without a lease, a node must not rely on the interest that it has
 /// received.
-fn terms(lease: Duration) -> Terms {
-    Terms { lease, grace: StaleGrace::Bounded(Duration::ZERO) }
+fn terms(lease: Duration) -> LeaseTerms {
+    LeaseTerms { lease, grace: LeaseGracePeriod::Bounded(Duration::ZERO) }
 }
 
-impl Desk {
+impl LogLeader {
     /// Creates the state for the leader of `term`, whose applied index is `applied`. That index must cover
     /// everything that earlier leaders committed, or nodes would be sent older state than they already have.
     /// `lease` is the same duration as the credential lease.
     #[must_use]
-    pub fn new(now: Moment, term: u64, applied: u64, lease: Duration) -> Desk {
-        let mut leases = Leases::new(terms(lease));
+    pub fn new(now: MonotonicTime, term: u64, applied: u64, lease: Duration) -> LogLeader {
+        let mut leases = LeaseTracker::new(terms(lease));
         leases.elected(now, term);
-        Desk {
+        LogLeader {
             now,
             leases,
-            inbox: Inbox::new(term),
+            batcher: EntryBatcher::new(term),
             streams: BTreeMap::new(),
             wanted_by: HashMap::new(),
             applied,
             interest: applied,
             fenced: VecDeque::new(),
-            handovers: Handovers::default(),
+            handovers: PendingHandovers::default(),
             taken_over: None,
             pending_will: None,
-            behind_wills: BTreeMap::new(),
+            held_for_wills: BTreeMap::new(),
             granted: Vec::new(),
             proving: None,
             silent: BTreeMap::new(),
@@ -135,37 +136,37 @@ impl Desk {
 
     /// Sets the broker nodes of the cluster. A node that joins later receives the full state before it
     /// serves.
-    pub fn handle_nodes(&mut self, now: Moment, nodes: impl IntoIterator<Item = NodeRow>) {
+    pub fn handle_nodes(&mut self, now: MonotonicTime, nodes: impl IntoIterator<Item = BrokerNodeRow>) {
         self.advance(now);
         self.leases.rows(now, self.applied, nodes);
         self.release();
     }
 
     /// Handles a change to the `lease` setting.
-    pub fn handle_lease(&mut self, now: Moment, lease: Duration) {
+    pub fn handle_lease(&mut self, now: MonotonicTime, lease: Duration) {
         self.advance(now);
         self.leases.set_terms(now, self.applied, terms(lease));
     }
 
     /// Handles a new stream from a broker process, and closes any earlier stream of its node.
-    pub fn open(&mut self, now: Moment, process: Process) {
+    pub fn open(&mut self, now: MonotonicTime, process: Process) {
         self.advance(now);
         self.close(now, process.node);
-        self.inbox.push_own(&Command::Greet(process));
-        self.streams.insert(process.node, Stream::new(process));
+        self.batcher.push_own(&LogCommand::RegisterProcess(process));
+        self.streams.insert(process.node, NodeStream::new(process));
         self.silent.remove(&process);
-        self.outputs.push_back(Output::Announce(process.node));
+        self.outputs.push_back(LeaderAction::Announce(process.node));
     }
 
     /// Handles the end of a node's stream.
-    pub fn close(&mut self, now: Moment, node: u64) {
+    pub fn close(&mut self, now: MonotonicTime, node: u64) {
         self.advance(now);
         let Some(stream) = self.streams.remove(&node) else { return };
         self.silent.insert(stream.process, now);
-        self.inbox.forget(&stream.process);
-        self.fenced.retain(|(_, answer)| answer.to != stream.process);
-        self.behind_wills.retain(|_, (_, answer)| answer.to != stream.process);
-        self.handovers.close(&stream.process).iter().for_each(|answer| self.give(answer));
+        self.batcher.drop_commands_of(&stream.process);
+        self.fenced.retain(|(_, response)| response.to != stream.process);
+        self.held_for_wills.retain(|_, (_, response)| response.to != stream.process);
+        self.handovers.close(&stream.process).iter().for_each(|response| self.send_response(response));
         self.wanted_by.retain(|_, nodes| {
             nodes.retain(|other| *other != node);
             !nodes.is_empty()
@@ -184,36 +185,38 @@ impl Desk {
     /// Fails if the frame is malformed. The caller must then close the stream.
     pub fn handle_frame(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         node: u64,
         frame: &[u8],
     ) -> Result<(), minicbor::decode::Error> {
         self.advance(now);
         let Some(process) = self.process(node) else { return Ok(()) };
-        let mut items = Items::new(frame);
-        while let Some(item) = items.take::<Up<'_>>()? {
+        let mut items = FrameDecoder::new(frame);
+        while let Some(item) = items.take::<NodeToLeader<'_>>()? {
             match item {
-                Up::Commands { first, count, commands } => self.inbox.push(process, first, count, commands),
-                Up::Want(filters) => self.want(node, &filters),
-                Up::Leave(filters) => self.leave(node, &filters),
-                Up::Known(index) => self.acknowledge(process, index),
-                Up::Renew(sequence) => self.renew(process, sequence),
+                NodeToLeader::Commands { first, count, commands } => {
+                    self.batcher.push(process, first, count, commands)
+                }
+                NodeToLeader::StartDelivery(filters) => self.start_delivery(node, &filters),
+                NodeToLeader::StopDelivery(filters) => self.stop_delivery(node, &filters),
+                NodeToLeader::AckInterest(index) => self.acknowledge(process, index),
+                NodeToLeader::Renew(sequence) => self.renew(process, sequence),
             }
         }
         Ok(())
     }
 
-    fn want(&mut self, node: u64, filters: &[Position]) {
+    fn start_delivery(&mut self, node: u64, filters: &[Position]) {
         for filter in filters {
             let nodes = self.wanted_by.entry(*filter).or_default();
             if !nodes.contains(&node) {
                 nodes.push(node);
             }
         }
-        self.send(node, &Down::From(Position::end_of(self.applied)));
+        self.send(node, &LeaderToNode::DeliveryStarted(Position::end_of(self.applied)));
     }
 
-    fn leave(&mut self, node: u64, filters: &[Position]) {
+    fn stop_delivery(&mut self, node: u64, filters: &[Position]) {
         for filter in filters {
             let Some(nodes) = self.wanted_by.get_mut(filter) else { continue };
             nodes.retain(|other| *other != node);
@@ -224,7 +227,7 @@ impl Desk {
     }
 
     fn acknowledge(&mut self, process: Process, index: u64) {
-        let ack = Acknowledgement {
+        let ack = RevisionAck {
             node: process.node,
             incarnation: IncarnationId(process.incarnation),
             revision: index,
@@ -240,7 +243,7 @@ impl Desk {
     fn renew(&mut self, process: Process, sequence: u64) {
         let incarnation = IncarnationId(process.incarnation);
         // If the renewal is rejected, the node retries.
-        let _ = self.leases.renew(self.now, Renewal { node: process.node, incarnation, sequence });
+        let _ = self.leases.renew(self.now, LeaseRenewal { node: process.node, incarnation, sequence });
         self.prove();
     }
 
@@ -248,18 +251,18 @@ impl Desk {
         if self.proving.is_none() {
             self.proving = self.leases.begin_proof();
             if self.proving.is_some() {
-                self.outputs.push_back(Output::Prove);
+                self.outputs.push_back(LeaderAction::ConfirmLeadership);
             }
         }
     }
 
     /// Handles the result of [`LeaderAction::ConfirmLeadership`]. `proof` is `None` if no quorum responded.
-    pub fn proved(&mut self, now: Moment, proof: Option<Proof>) {
+    pub fn handle_proof(&mut self, now: MonotonicTime, proof: Option<LeadershipProof>) {
         self.advance(now);
         if let Some(batch) = self.proving.take() {
             match proof {
-                Some(proof) => self.granted.extend(self.leases.proved(&batch, proof)),
-                None => self.leases.failed(&batch),
+                Some(proof) => self.granted.extend(self.leases.complete_proof(&batch, proof)),
+                None => self.leases.fail_proof(&batch),
             }
         }
         self.grant();
@@ -270,21 +273,22 @@ impl Desk {
     /// stream has since ended must request a lease again.
     fn grant(&mut self) {
         let (applied, streams) = (self.applied, &self.streams);
-        let is_heard = |renewal: &Renewal| {
+        let has_stream = |renewal: &LeaseRenewal| {
             let stream = streams.get(&renewal.node);
             stream.is_some_and(|stream| stream.process.incarnation == renewal.incarnation.0)
         };
-        let knows_all = |renewal: &Renewal| streams.get(&renewal.node).is_some_and(Stream::is_announced);
-        self.granted.retain(|granted| is_heard(&granted.renewal));
-        let is_due = |granted: &Granted| granted.commit <= applied && knows_all(&granted.renewal);
+        let is_announced =
+            |renewal: &LeaseRenewal| streams.get(&renewal.node).is_some_and(NodeStream::is_announced);
+        self.granted.retain(|granted| has_stream(&granted.renewal));
+        let is_due = |granted: &LeaseGrant| granted.commit <= applied && is_announced(&granted.renewal);
         let (due, later) = self.granted.drain(..).partition(is_due);
         self.granted = later;
-        for Granted { renewal, lease, .. } in due {
+        for LeaseGrant { renewal, lease, .. } in due {
             let lease_ms = u64::try_from(lease.as_millis()).unwrap_or(u64::MAX);
             // Prompt an acknowledgement: a process that is granted many leases without acknowledging anything
             // is denied further ones.
-            self.send(renewal.node, &Down::Announced(applied));
-            let grant = Down::Grant { sequence: renewal.sequence, lease_ms, time: self.time };
+            self.send(renewal.node, &LeaderToNode::Announced(applied));
+            let grant = LeaderToNode::Grant { sequence: renewal.sequence, lease_ms, time: self.time };
             self.send(renewal.node, &grant);
         }
     }
@@ -299,10 +303,10 @@ impl Desk {
     ) {
         let Some(stream) = self.streams.get_mut(&node) else { return };
         for (tenant, filter) in filters {
-            stream.send(&Down::Interest { index, tenant, filter, is_wanted: true });
+            stream.send(&LeaderToNode::Interest { index, tenant, filter, is_wanted: true });
         }
         if is_last {
-            stream.send(&Down::HeldAll(Position::end_of(index)));
+            stream.send(&LeaderToNode::HeldClaimsEnd(Position::end_of(index)));
             stream.announced(index);
             self.grant();
         }
@@ -311,7 +315,7 @@ impl Desk {
     /// Sends a node the claims of the connections that it holds. Call before the final
     /// [`LogLeader::announce`].
     pub fn announce_claims(&mut self, node: u64, claims: Vec<Position>) {
-        self.send(node, &Down::Held(claims));
+        self.send(node, &LeaderToNode::HeldClaims(claims));
     }
 
     /// Sends a node the shared subscriptions with persistent members. Call before the final
@@ -323,12 +327,12 @@ impl Desk {
     ) {
         let Some(stream) = self.streams.get_mut(&node) else { return };
         for (tenant, SharedSubscription { filter, members, present }) in groups {
-            stream.send(&Down::Members { tenant, filter, members: *members, present: *present });
+            stream.send(&LeaderToNode::Members { tenant, filter, members: *members, present: *present });
         }
     }
 
     /// Handles the effects of an applied entry. Must be called for every entry, in order.
-    pub fn handle_applied(&mut self, now: Moment, index: u64, effects: &[Effect]) {
+    pub fn handle_applied(&mut self, now: MonotonicTime, index: u64, effects: &[Effect]) {
         self.advance(now);
         for effect in effects {
             self.handle_effect(index, effect);
@@ -345,18 +349,23 @@ impl Desk {
         match effect {
             Effect::Answer { to: None, number, outcome, .. } => {
                 (self.taken_over, self.pending_will) = (None, None);
-                self.inbox.settle(*number, *outcome);
+                self.batcher.handle_own_outcome(*number, *outcome);
             }
             Effect::Answer { to: Some(to), number, position, outcome } => {
-                self.respond(Answer { to: *to, number: *number, position: *position, outcome: *outcome });
+                self.respond(CommandResponse {
+                    to: *to,
+                    number: *number,
+                    position: *position,
+                    outcome: *outcome,
+                });
             }
             Effect::Gap { to, expected } => {
                 if self.process(to.node) == Some(*to) {
-                    self.send(to.node, &Down::Gap(*expected));
+                    self.send(to.node, &LeaderToNode::Gap(*expected));
                 }
             }
             Effect::Stored { position, publisher, filters, message } => {
-                let item = Down::Message {
+                let item = LeaderToNode::Message {
                     position: *position,
                     publisher: *publisher,
                     filters: filters.clone(),
@@ -365,71 +374,79 @@ impl Desk {
                 self.deliver(filters, &item);
             }
             Effect::Interest { tenant, filter, is_wanted } => {
-                self.notify(index, &Down::Interest { index, tenant, filter, is_wanted: *is_wanted });
+                self.notify(index, &LeaderToNode::Interest { index, tenant, filter, is_wanted: *is_wanted });
             }
             Effect::Members { tenant, filter, members, present } => {
                 let (members, present) = (*members, *present);
-                self.notify(index, &Down::Members { tenant, filter, members, present });
+                self.notify(index, &LeaderToNode::Members { tenant, filter, members, present });
             }
             Effect::TakenOver { from, claim } => {
                 // A node can only cut a connection whose claim it knows.
-                if let Some((_, answer)) = self.behind_wills.remove(claim) {
-                    self.give(&answer);
+                if let Some((_, response)) = self.held_for_wills.remove(claim) {
+                    self.send_response(&response);
                 }
                 if self.process(from.node) == Some(*from) {
-                    self.send(from.node, &Down::TakenOver(*claim));
+                    self.send(from.node, &LeaderToNode::TakenOver(*claim));
                     self.taken_over = Some((*from, *claim));
                 }
             }
             Effect::Parted(claim) => {
-                if let Some(answer) = self.handovers.parted(*claim) {
-                    self.give(&Answer { position: Position::end_of(index), ..answer });
+                if let Some(response) = self.handovers.handle_final_report(*claim) {
+                    self.send_response(&CommandResponse { position: Position::end_of(index), ..response });
                 }
             }
-            Effect::Will { tenant, position, message } => self.speak(tenant, *position, message),
+            Effect::Will { tenant, position, message } => self.dispatch_will(tenant, *position, message),
             Effect::WillPending(will) => self.pending_will = Some(*will),
-            Effect::WillsDecided(wills) => self.release_behind(wills),
+            Effect::WillsDecided(wills) => self.release_held_for_wills(wills),
             Effect::Dropped { .. } => {}
         }
     }
 
     /// Sends the responses that were held for these wills.
-    fn release_behind(&mut self, wills: &[Position]) {
-        let released = self.behind_wills.extract_if(.., |_, (will, _)| wills.contains(will));
-        for (_, (_, answer)) in released.collect::<Vec<_>>() {
-            self.give(&answer);
+    fn release_held_for_wills(&mut self, wills: &[Position]) {
+        let released = self.held_for_wills.extract_if(.., |_, (will, _)| wills.contains(will));
+        for (_, (_, response)) in released.collect::<Vec<_>>() {
+            self.send_response(&response);
         }
     }
 
     /// Asks one node to publish a will. From there, it reaches all other nodes.
-    fn speak(&mut self, tenant: &str, position: Position, message: &[u8]) {
+    fn dispatch_will(&mut self, tenant: &str, position: Position, message: &[u8]) {
         if let Some(stream) = self.streams.values_mut().next() {
-            stream.send(&Down::Will { tenant, position, message });
+            stream.send(&LeaderToNode::Will { tenant, position, message });
             stream.wills.insert(position);
         }
     }
 
     /// Handles unconfirmed wills. `wills` must list all of them up to `until`, in order. Those that were due
     /// before the Unix time `before` are reassigned if the node that was to publish them is gone.
-    pub fn handle_unspoken(&mut self, now: Moment, wills: &[Unspoken], until: Position, before: u64) {
+    pub fn handle_unconfirmed_wills(
+        &mut self,
+        now: MonotonicTime,
+        wills: &[UnconfirmedWill],
+        until: Position,
+        before: u64,
+    ) {
         self.advance(now);
-        let is_open =
+        let is_unconfirmed =
             |of: &Position| *of > until || wills.binary_search_by_key(of, |will| will.position).is_ok();
-        self.streams.values_mut().for_each(|stream| stream.wills.retain(is_open));
-        for Unspoken { tenant, position, message, .. } in wills.iter().filter(|will| will.since < before) {
+        self.streams.values_mut().for_each(|stream| stream.wills.retain(is_unconfirmed));
+        for UnconfirmedWill { tenant, position, message, .. } in
+            wills.iter().filter(|will| will.since < before)
+        {
             if !self.streams.values().any(|stream| stream.wills.contains(position)) {
-                self.speak(tenant, *position, message);
+                self.dispatch_will(tenant, *position, message);
             }
         }
     }
 
-    fn notify(&mut self, index: u64, item: &Down<'_>) {
+    fn notify(&mut self, index: u64, item: &LeaderToNode<'_>) {
         self.interest = index;
         self.streams.values_mut().for_each(|stream| stream.notify(index, item));
     }
 
     /// Sends a message once to each node, however many of its sessions subscribe to it.
-    fn deliver(&mut self, filters: &[Position], item: &Down<'_>) {
+    fn deliver(&mut self, filters: &[Position], item: &LeaderToNode<'_>) {
         let mut nodes: Vec<u64> =
             filters.iter().filter_map(|filter| self.wanted_by.get(filter)).flatten().copied().collect();
         nodes.sort_unstable();
@@ -441,50 +458,50 @@ impl Desk {
         }
     }
 
-    fn respond(&mut self, answer: Answer) {
+    fn respond(&mut self, response: CommandResponse) {
         let (taken_over, pending_will) = (self.taken_over.take(), self.pending_will.take());
-        if self.process(answer.to.node) != Some(answer.to) {
+        if self.process(response.to.node) != Some(response.to) {
             return;
         }
-        if let (Outcome::Claimed { is_present: true, .. }, Some(before)) = (answer.outcome, taken_over) {
-            return self.handovers.wait(self.now, before, answer);
+        if let (Outcome::Claimed { is_present: true, .. }, Some(before)) = (response.outcome, taken_over) {
+            return self.handovers.wait(self.now, before, response);
         }
-        if let (Outcome::Claimed { claim, .. }, Some(will)) = (answer.outcome, pending_will) {
-            self.behind_wills.insert(claim, (will, answer));
+        if let (Outcome::Claimed { claim, .. }, Some(will)) = (response.outcome, pending_will) {
+            self.held_for_wills.insert(claim, (will, response));
             return;
         }
-        let Outcome::Subscribed { filter: Some(filter), .. } = answer.outcome else {
-            return self.give(&answer);
+        let Outcome::Subscribed { filter: Some(filter), .. } = response.outcome else {
+            return self.send_response(&response);
         };
         let nodes = self.wanted_by.entry(filter).or_default();
-        if !nodes.contains(&answer.to.node) {
-            nodes.push(answer.to.node);
+        if !nodes.contains(&response.to.node) {
+            nodes.push(response.to.node);
         }
-        self.fenced.push_back((self.interest, answer));
+        self.fenced.push_back((self.interest, response));
     }
 
-    fn give(&mut self, answer: &Answer) {
-        let Answer { number, position, outcome, .. } = *answer;
-        self.send(answer.to.node, &Down::Answer { number, position, outcome });
+    fn send_response(&mut self, response: &CommandResponse) {
+        let CommandResponse { number, position, outcome, .. } = *response;
+        self.send(response.to.node, &LeaderToNode::Response { number, position, outcome });
     }
 
     /// Sends the handover responses that have timed out. Also sends each subscription response once every
     /// node either knows the filter or can no longer rely on its earlier state.
     fn release(&mut self) {
-        while let Some(answer) = self.handovers.next_late(self.now) {
-            self.give(&answer);
+        while let Some(response) = self.handovers.next_expired(self.now) {
+            self.send_response(&response);
         }
         while let Some((interest, _)) = self.fenced.front() {
-            if self.leases.waiting(self.now, *interest).nodes > 0 {
+            if self.leases.pending_nodes(self.now, *interest).nodes > 0 {
                 return;
             }
-            if let Some((_, answer)) = self.fenced.pop_front() {
-                self.give(&answer);
+            if let Some((_, response)) = self.fenced.pop_front() {
+                self.send_response(&response);
             }
         }
     }
 
-    fn send(&mut self, node: u64, item: &Down<'_>) {
+    fn send(&mut self, node: u64, item: &LeaderToNode<'_>) {
         if let Some(stream) = self.streams.get_mut(&node) {
             stream.send(item);
         }
@@ -492,7 +509,7 @@ impl Desk {
 
     /// Checks the processes that hold connections, as returned by [`crate::query::processes`].
     /// The clients of lost processes are marked offline.
-    pub fn handle_holders(&mut self, now: Moment, holders: impl IntoIterator<Item = Process>) {
+    pub fn handle_holders(&mut self, now: MonotonicTime, holders: impl IntoIterator<Item = Process>) {
         self.advance(now);
         for holder in holders {
             let served = self.process(holder.node);
@@ -501,52 +518,53 @@ impl Desk {
             }
             // A process that an earlier leader served counts as silent from now.
             let since = *self.silent.entry(holder).or_insert(now);
-            let is_leased = || self.leases.waits_for_one(now, u64::MAX, &mut vec![holder.node]).is_some();
+            let is_leased =
+                || self.leases.next_pending_deadline(now, u64::MAX, &mut vec![holder.node]).is_some();
             let is_lost = match served {
                 Some(_) => now >= since + REPLACED_AFTER,
                 None => now >= since + LOST_AFTER && !is_leased(),
             };
             if is_lost {
                 self.silent.remove(&holder);
-                self.inbox.push_own(&Command::Lost(holder));
+                self.batcher.push_own(&LogCommand::ProcessLost(holder));
             }
         }
     }
 
     /// Enqueues one of the leader's own commands, such as [`LogCommand::Tick`] or
     /// [`LogCommand::DecideWills`].
-    pub fn command(&mut self, command: &Command<'_>) {
-        self.inbox.push_own(command);
+    pub fn command(&mut self, command: &LogCommand<'_>) {
+        self.batcher.push_own(command);
     }
 
     /// Returns the next entry, which must be submitted after the earlier ones. `time` is Unix time in
     /// milliseconds.
-    pub fn next_entry(&mut self, time: u64, limits: Limits) -> Option<Vec<u8>> {
+    pub fn next_entry(&mut self, time: u64, limits: TenantLimits) -> Option<Vec<u8>> {
         self.time = time;
-        self.inbox.next_entry(self.now, time, limits)
+        self.batcher.next_entry(self.now, time, limits)
     }
 
     /// Records that the outcome of an entry is known, which may make room for the next one.
-    pub fn handle_landed(&mut self) {
-        self.inbox.landed();
+    pub fn handle_entry_completed(&mut self) {
+        self.batcher.entry_completed();
     }
 
     /// The total size of the queued commands, in bytes. Beyond a few megabytes, the driver should stop
     /// reading from streams.
     #[must_use]
     pub fn backlog(&self) -> usize {
-        self.inbox.bytes()
+        self.batcher.bytes()
     }
 
     /// The number of the leader's own commands that are unfinished. Each may take many entries, so run only a
     /// few at a time to leave room for broker nodes.
     #[must_use]
-    pub fn chores(&self) -> usize {
-        self.inbox.chores()
+    pub fn own_commands_pending(&self) -> usize {
+        self.batcher.own_commands_pending()
     }
 
     /// Returns the next action for the driver.
-    pub fn poll(&mut self) -> Option<Output> {
+    pub fn poll(&mut self) -> Option<LeaderAction> {
         self.outputs.pop_front()
     }
 
@@ -563,19 +581,19 @@ impl Desk {
 
     /// When [`handle_timeout`](LogLeader::handle_timeout) is due.
     #[must_use]
-    pub fn next_timeout(&self) -> Option<Moment> {
+    pub fn next_timeout(&self) -> Option<MonotonicTime> {
         let interest = self.fenced.front().map(|(interest, _)| *interest);
-        let fence = interest.and_then(|interest| self.leases.waiting(self.now, interest).next);
-        [fence, self.handovers.next_timeout(), self.inbox.next_timeout()].into_iter().flatten().min()
+        let fence = interest.and_then(|interest| self.leases.pending_nodes(self.now, interest).next);
+        [fence, self.handovers.next_timeout(), self.batcher.next_timeout()].into_iter().flatten().min()
     }
 
     /// Advances the time, and sends the responses that are due.
-    pub fn handle_timeout(&mut self, now: Moment) {
+    pub fn handle_timeout(&mut self, now: MonotonicTime) {
         self.advance(now);
         self.release();
     }
 
-    fn advance(&mut self, now: Moment) {
+    fn advance(&mut self, now: MonotonicTime) {
         self.now = self.now.max(now);
     }
 }

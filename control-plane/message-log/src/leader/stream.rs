@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use crate::wire::{self, Down, FRAME_BYTES};
+use crate::wire::{self, FRAME_BYTES, LeaderToNode};
 use crate::{Position, Process};
 
 /// The backlog in bytes beyond which messages for a node are skipped. The node reads them once it has caught
@@ -10,7 +10,7 @@ use crate::{Position, Process};
 const BACKLOG_BYTES: usize = 8 * 1024 * 1024;
 
 #[derive(Debug)]
-pub(super) struct Stream {
+pub(super) struct NodeStream {
     pub(super) process: Process,
     /// Each frame holds whole items.
     frames: VecDeque<Vec<u8>>,
@@ -23,9 +23,9 @@ pub(super) struct Stream {
     pub(super) wills: BTreeSet<Position>,
 }
 
-impl Stream {
-    pub(super) fn new(process: Process) -> Stream {
-        Stream {
+impl NodeStream {
+    pub(super) fn new(process: Process) -> NodeStream {
+        NodeStream {
             process,
             frames: VecDeque::new(),
             bytes: 0,
@@ -35,7 +35,7 @@ impl Stream {
         }
     }
 
-    pub(super) fn send(&mut self, item: &Down<'_>) {
+    pub(super) fn send(&mut self, item: &LeaderToNode<'_>) {
         self.append(|frame| wire::put(item, frame));
     }
 
@@ -51,7 +51,7 @@ impl Stream {
     }
 
     /// Sends a message, unless the node has fallen too far behind.
-    pub(super) fn deliver(&mut self, item: &Down<'_>) {
+    pub(super) fn deliver(&mut self, item: &LeaderToNode<'_>) {
         self.has_missed |= self.bytes > BACKLOG_BYTES;
         if !self.has_missed {
             self.send(item);
@@ -59,7 +59,7 @@ impl Stream {
     }
 
     /// Sends an interest change, or holds it until the initial announcement is complete.
-    pub(super) fn notify(&mut self, index: u64, item: &Down<'_>) {
+    pub(super) fn notify(&mut self, index: u64, item: &LeaderToNode<'_>) {
         match &mut self.unannounced {
             Some(later) => {
                 let mut bytes = Vec::new();
@@ -73,7 +73,7 @@ impl Stream {
     /// Signals that all changes of the entry at `index` have been sent.
     pub(super) fn complete(&mut self, index: u64) {
         if self.is_announced() {
-            self.send(&Down::Announced(index));
+            self.send(&LeaderToNode::Announced(index));
         }
     }
 
@@ -90,7 +90,7 @@ impl Stream {
             self.append(|frame| frame.extend_from_slice(&item));
             last = index;
         }
-        self.send(&Down::Announced(last));
+        self.send(&LeaderToNode::Announced(last));
     }
 
     pub(super) fn has_frame(&self) -> bool {
@@ -101,7 +101,7 @@ impl Stream {
     /// position from which delivery resumes.
     pub(super) fn take_frame(&mut self, applied: u64) -> Option<Vec<u8>> {
         if self.frames.is_empty() && std::mem::take(&mut self.has_missed) {
-            self.send(&Down::Missed(Position::end_of(applied)));
+            self.send(&LeaderToNode::Missed(Position::end_of(applied)));
         }
         let frame = self.frames.pop_front()?;
         self.bytes -= frame.len();

@@ -1,39 +1,42 @@
 //! Read-only queries, which any replica can serve. Each sees the reader's single consistent state.
 
-mod kept;
+mod maintenance;
 mod offline;
 mod pages;
+mod persistent;
 mod quotas;
 mod resume;
 mod retained;
-mod upkeep;
 mod wills;
 
 use revoq_mqtt::TopicFilter;
 use revoq_rows::{ReadError, Reader, decode_row, prefix};
 
-pub use crate::backlog::{Consumer, STALLED_AFTER_MS};
-use crate::command::{Client, Exchange};
+pub use crate::backlog::{ConsumerState, STALLED_AFTER_MS};
+use crate::command::{Client, InFlightMessage};
 use crate::keys;
-pub use crate::records::{Author, Sums};
-use crate::records::{FilterRow, GroupRow, SessionRow};
+use crate::records::{QueueRow, SessionRow, SharedSubscriptionRow};
+pub use crate::records::{TenantUsage, WillAuthor};
 use crate::{Position, Process};
-pub use kept::{
-    Backlog, Kept, Subscribed, away_in, away_with, backlog, devices_with, kept, subscribed, waiting,
+pub use maintenance::{
+    UnconfirmedWill, claims, credentials, is_due, is_enabled, processes, sweepable_queues, unconfirmed_wills,
 };
-pub use offline::{Offline, offline};
-pub use pages::{Page, Waiting, message, page};
+pub use offline::{OfflineSessionCounts, offline};
+pub use pages::{MessagePage, QueuedMessage, message, page};
+pub use persistent::{
+    PersistentSession, SessionBacklog, SubscriptionInfo, backlog, devices_with_client_id, offline_in_tenant,
+    offline_with_credential, persistent_session, queued_count, subscription_infos,
+};
 pub use quotas::{
-    Drops, Queue, drops, evictions, largest_queues, needs_eviction, quota, quota_settings, quotas,
+    DropCounts, QueueInfo, drops, evictions, largest_queues, needs_eviction, quota, quota_settings, quotas,
 };
-pub use resume::{in_flight, resumed, subscriptions};
-pub use retained::{Content, Retained, retained};
-pub use upkeep::{Unspoken, claims, credentials, is_due, is_enabled, lingering, processes, unspoken};
+pub use resume::{in_flight, resume_state, subscriptions};
+pub use retained::{MessageContent, StoredRetainedMessage, retained};
 pub use wills::{PendingWill, pending_wills};
 
 /// A stored session.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stored {
+pub struct StoredSession {
     /// The session number.
     pub number: Position,
     /// The position of the latest claim.
@@ -41,20 +44,20 @@ pub struct Stored {
     /// The process that holds the connection, or `None` if the client is offline.
     pub holder: Option<Process>,
     /// When the offline session expires, in ms. `None` if it never expires or the client is connected.
-    pub ends: Option<u64>,
+    pub expires_at: Option<u64>,
     /// The total number of data streams that the session has opened.
     pub streams_opened: u32,
 }
 
 /// The state needed to resume a persistent session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Resumed {
+pub struct SessionResumeState {
     /// The session's subscriptions.
     pub subscriptions: Vec<Subscription>,
     /// The packet identifiers of the client's QoS 2 publishes that await PUBREL.
     pub received: Vec<u16>,
     /// Messages in flight to the client.
-    pub exchanges: Vec<Exchange>,
+    pub exchanges: Vec<InFlightMessage>,
     /// All messages up to this position are finished.
     pub floor: Position,
 }
@@ -77,7 +80,7 @@ fn row<T: for<'b> minicbor::Decode<'b, ()>>(reader: &dyn Reader, key: &[u8]) -> 
 }
 
 /// Calls `each` for the rows with a prefix, reading a page at a time, until it returns `false`.
-fn each_below(
+fn each_with_prefix(
     reader: &dyn Reader,
     below: Vec<u8>,
     mut each: impl FnMut(&[u8], &[u8]) -> Result<bool, ReadError>,
@@ -103,20 +106,20 @@ fn each_below(
 ///
 /// # Errors
 /// Fails if a row cannot be read, as do the functions below.
-pub fn session(reader: &dyn Reader, client: &Client<'_>) -> Result<Option<Stored>, ReadError> {
+pub fn session(reader: &dyn Reader, client: &Client<'_>) -> Result<Option<StoredSession>, ReadError> {
     let row = row::<SessionRow>(reader, &keys::session(client))?;
-    Ok(row.map(|SessionRow { number, claim, holder, ends, streams_opened, .. }| Stored {
+    Ok(row.map(|SessionRow { number, claim, holder, expires_at: ends, streams_opened, .. }| StoredSession {
         number,
         claim,
         holder,
-        ends,
+        expires_at: ends,
         streams_opened,
     }))
 }
 
 /// Returns the usage counters of a tenant.
-pub fn sums(reader: &dyn Reader, tenant: &str) -> Result<Sums, ReadError> {
-    Ok(row(reader, &keys::sums(tenant))?.unwrap_or_default())
+pub fn tenant_usage(reader: &dyn Reader, tenant: &str) -> Result<TenantUsage, ReadError> {
+    Ok(row(reader, &keys::tenant_usage(tenant))?.unwrap_or_default())
 }
 
 /// Calls `each` for every filter that a tenant's persistent sessions subscribe to, until it returns `false`.
@@ -127,8 +130,8 @@ pub fn filters(
 ) -> Result<(), ReadError> {
     let below = keys::filters(tenant);
     let skip = below.len();
-    each_below(reader, below, |key, bytes| {
-        let _: FilterRow = decode_row(key, bytes)?;
+    each_with_prefix(reader, below, |key, bytes| {
+        let _: QueueRow = decode_row(key, bytes)?;
         let filter = TopicFilter::try_from(bytes::Bytes::copy_from_slice(&key[skip..]));
         Ok(filter.map_or(true, |filter| each(&filter)))
     })
@@ -152,8 +155,8 @@ pub fn shared_subscriptions(
     tenant: &str,
     mut each: impl FnMut(SharedSubscription) -> bool,
 ) -> Result<(), ReadError> {
-    each_below(reader, keys::groups(tenant), |key, bytes| {
-        let GroupRow { filter, members, present, .. } = decode_row(key, bytes)?;
+    each_with_prefix(reader, keys::groups(tenant), |key, bytes| {
+        let SharedSubscriptionRow { filter, members, present, .. } = decode_row(key, bytes)?;
         Ok(members == 0 || each(SharedSubscription { filter, members, present }))
     })
 }

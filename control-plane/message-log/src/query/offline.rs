@@ -2,12 +2,12 @@
 
 use revoq_rows::{ReadError, Reader};
 
-use super::{away_in, each_below};
+use super::{each_with_prefix, offline_in_tenant};
 use crate::keys;
 
 /// The offline sessions of a tenant.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Offline {
+pub struct OfflineSessionCounts {
     /// The number of sessions.
     pub sessions: u64,
     /// The number of their subscriptions.
@@ -18,11 +18,11 @@ pub struct Offline {
 ///
 /// # Errors
 /// Fails if a row cannot be read.
-pub fn offline(reader: &dyn Reader, tenant: &str) -> Result<Offline, ReadError> {
-    let mut offline = Offline::default();
-    away_in(reader, tenant, |_, session| {
+pub fn offline(reader: &dyn Reader, tenant: &str) -> Result<OfflineSessionCounts, ReadError> {
+    let mut offline = OfflineSessionCounts::default();
+    offline_in_tenant(reader, tenant, |_, session| {
         offline.sessions += 1;
-        each_below(reader, keys::subscriptions(tenant, session), |_, _| {
+        each_with_prefix(reader, keys::subscriptions(tenant, session), |_, _| {
             offline.subscriptions += 1;
             Ok(true)
         })

@@ -4,26 +4,26 @@ use std::collections::BTreeMap;
 
 use revoq_rows::{ReadError, Reader, Rows, decode_row};
 
-use super::{each_below, row};
+use super::{each_with_prefix, row};
 use crate::Position;
 use crate::keys;
-use crate::records::{MessageRow, ProgressRow, SubscriptionRow};
+use crate::records::{DeliveryProgressRow, MessageRow, SubscriptionRow};
 
 /// The size in bytes at which [`scan_page`] stops.
 const SCAN_BYTES: usize = 1024 * 1024;
 
 /// A page of queued messages for a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Page {
+pub struct MessagePage {
     /// The messages, ordered by position.
-    pub messages: Vec<Waiting>,
+    pub messages: Vec<QueuedMessage>,
     /// All of the session's messages up to this position are in this page or precede it.
     pub until: Position,
 }
 
 /// A message queued for a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Waiting {
+pub struct QueuedMessage {
     /// The position of the message in the log.
     pub position: Position,
     /// The persistent session that published it, or [`Position::START`].
@@ -47,9 +47,9 @@ pub fn page(
     after: Position,
     applied: u64,
     (messages_max, bytes_max): (usize, usize),
-) -> Result<Page, ReadError> {
-    let Some(progress) = row::<ProgressRow>(reader, &keys::progress(tenant, session))? else {
-        return Ok(Page { messages: Vec::new(), until: Position::end_of(applied) });
+) -> Result<MessagePage, ReadError> {
+    let Some(progress) = row::<DeliveryProgressRow>(reader, &keys::progress(tenant, session))? else {
+        return Ok(MessagePage { messages: Vec::new(), until: Position::end_of(applied) });
     };
     let after = after.max(progress.floor);
     let messages_max = messages_max.max(1);
@@ -69,9 +69,9 @@ pub fn page(
             break;
         }
         let (message, is_retained) = (message.to_vec(), retained_for.is_some());
-        messages.push(Waiting { position, publisher, filters, message, is_retained });
+        messages.push(QueuedMessage { position, publisher, filters, message, is_retained });
     }
-    Ok(Page { messages, until })
+    Ok(MessagePage { messages, until })
 }
 
 /// Returns the queued message at a position with all filters that match it, or `None` if no session needs it
@@ -79,7 +79,11 @@ pub fn page(
 ///
 /// # Errors
 /// Fails if a row cannot be read.
-pub fn message(reader: &dyn Reader, tenant: &str, position: Position) -> Result<Option<Waiting>, ReadError> {
+pub fn message(
+    reader: &dyn Reader,
+    tenant: &str,
+    position: Position,
+) -> Result<Option<QueuedMessage>, ReadError> {
     let key = keys::message(tenant, position);
     let Some(row) = reader.get(&key)? else { return Ok(None) };
     let MessageRow { publisher, filters, message, retained_for, .. } = decode_row(&key, &row)?;
@@ -88,7 +92,7 @@ pub fn message(reader: &dyn Reader, tenant: &str, position: Position) -> Result<
         None => filters.iter().map(|queued| queued.filter).collect(),
     };
     let (message, is_retained) = (message.to_vec(), retained_for.is_some());
-    Ok(Some(Waiting { position, publisher, filters, message, is_retained }))
+    Ok(Some(QueuedMessage { position, publisher, filters, message, is_retained }))
 }
 
 /// Returns up to `limit` positions from a filter's queue, starting after `after`.
@@ -111,11 +115,11 @@ pub(super) fn scan_page(
     to: &[u8],
     limit: usize,
 ) -> Result<Rows, ReadError> {
-    const AT_ONCE: usize = 8;
+    const ROWS_PER_SCAN: usize = 8;
     let (mut from, mut rows, mut bytes) = (from.to_vec(), Rows::new(), 0);
     loop {
-        let found = reader.scan(&from, to, AT_ONCE)?;
-        let is_last = found.len() < AT_ONCE;
+        let found = reader.scan(&from, to, ROWS_PER_SCAN)?;
+        let is_last = found.len() < ROWS_PER_SCAN;
         for (key, row) in found {
             if rows.len() == limit || bytes >= SCAN_BYTES {
                 return Ok(rows);
@@ -130,7 +134,7 @@ pub(super) fn scan_page(
     }
 }
 
-type Merged = BTreeMap<Position, Vec<Position>>;
+type MergedQueues = BTreeMap<Position, Vec<Position>>;
 
 /// Merges the queues of a session's filters, up to the position at which the result is still complete.
 fn merged(
@@ -139,9 +143,9 @@ fn merged(
     after: Position,
     applied: u64,
     messages_max: usize,
-) -> Result<(Merged, Position), ReadError> {
-    let (mut merged, mut until) = (Merged::new(), Position::end_of(applied));
-    each_below(reader, keys::subscriptions(tenant, session), |key, bytes| {
+) -> Result<(MergedQueues, Position), ReadError> {
+    let (mut merged, mut until) = (MergedQueues::new(), Position::end_of(applied));
+    each_with_prefix(reader, keys::subscriptions(tenant, session), |key, bytes| {
         let SubscriptionRow { filter: Some(filter), since, fetched, .. } = decode_row(key, bytes)? else {
             return Ok(true);
         };

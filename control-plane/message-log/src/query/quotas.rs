@@ -3,22 +3,22 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use revoq_credentials::settings::quota::{Overflow, QuotaSettings};
+use revoq_credentials::settings::quota::{QueueOverflowPolicy, QuotaSettings};
 use revoq_rows::{ReadError, Reader, decode_row};
 
-use super::{each_below, row, sums};
-use crate::backlog::{self, Consumer};
-use crate::command::{EVICTED_QUEUES_MAX, Evict, QueueId};
+use super::{each_with_prefix, row, tenant_usage};
+use crate::backlog::{self, ConsumerState};
+use crate::command::{EVICTED_QUEUES_MAX, EvictCommand, QueueId};
 use crate::quota::level;
-use crate::records::{FilterRow, GroupRow, SessionRow, SubscriptionRow};
-use crate::{Position, Quota, Quotas, keys};
+use crate::records::{QueueRow, SessionRow, SharedSubscriptionRow, SubscriptionRow};
+use crate::{ClusterQuotas, Position, TenantQuota, keys};
 
 /// The approximate maximum size of an [`EvictCommand`], in bytes.
 const EVICT_BYTES_MAX: usize = 64 * 1024;
 
 /// The messages that a queue has lost to a quota.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Drops {
+pub struct DropCounts {
     /// Queued messages that were removed before delivery.
     pub evicted: u64,
     /// Messages that were not queued.
@@ -27,7 +27,7 @@ pub struct Drops {
 
 /// A queue, as shown to administrators.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Queue {
+pub struct QueueInfo {
     /// The topic filter.
     pub filter: String,
     /// Whether the queue holds the retained messages that were read for a new subscription.
@@ -37,33 +37,35 @@ pub struct Queue {
     /// The device and client ID, if exactly one session reads the queue.
     pub client: Option<(String, String)>,
     /// The worst state among the queue's subscribers.
-    pub consumer: Consumer,
+    pub consumer: ConsumerState,
     /// The number of messages, including finished ones that are newer than the oldest queued message.
     pub messages: u64,
     /// The bytes charged for those messages.
     pub bytes: u64,
     /// The messages lost since the queue was created.
-    pub drops: Drops,
+    pub drops: DropCounts,
 }
 
 /// A queue with its current size.
-struct Measured {
+struct MeasuredQueue {
     key: Vec<u8>,
-    row: FilterRow,
+    row: QueueRow,
     oldest: Option<u64>,
 }
 
-impl Measured {
-    fn consumer(&self, reader: &dyn Reader, tenant: &str, time: u64) -> Result<Consumer, ReadError> {
+impl MeasuredQueue {
+    fn consumer(&self, reader: &dyn Reader, tenant: &str, time: u64) -> Result<ConsumerState, ReadError> {
         let all = backlog::consumers(reader, (tenant, &self.row), (self.oldest, time), usize::MAX)?;
-        Ok(all.into_iter().max().unwrap_or(Consumer::Offline))
+        Ok(all.into_iter().max().unwrap_or(ConsumerState::Offline))
     }
 }
 
-impl FilterRow {
-    pub(crate) fn drops(&self) -> Drops {
-        self.tally
-            .map_or(Drops::default(), |tally| Drops { evicted: tally.evicted, rejected: tally.rejected })
+impl QueueRow {
+    pub(crate) fn drops(&self) -> DropCounts {
+        self.counters.map_or(DropCounts::default(), |tally| DropCounts {
+            evicted: tally.evicted,
+            rejected: tally.rejected,
+        })
     }
 }
 
@@ -71,22 +73,22 @@ impl FilterRow {
 ///
 /// # Errors
 /// Fails if a row cannot be read, as do the functions below.
-pub fn quotas(reader: &dyn Reader) -> Result<Option<Quotas>, ReadError> {
+pub fn quotas(reader: &dyn Reader) -> Result<Option<ClusterQuotas>, ReadError> {
     row(reader, &keys::quotas())
 }
 
 /// Returns the limits of a tenant.
-pub fn quota(reader: &dyn Reader, tenant: &str) -> Result<Option<Quota>, ReadError> {
+pub fn quota(reader: &dyn Reader, tenant: &str) -> Result<Option<TenantQuota>, ReadError> {
     let Some(quotas) = quotas(reader)? else { return Ok(None) };
     let own = row(reader, &keys::quota_settings(tenant))?.unwrap_or_default();
-    Ok(Some(quotas.of(&own, &sums(reader, tenant)?)))
+    Ok(Some(quotas.for_tenant(&own, &tenant_usage(reader, tenant)?)))
 }
 
 /// Returns the committed settings of each tenant that has its own.
 pub fn quota_settings(reader: &dyn Reader) -> Result<BTreeMap<String, QuotaSettings>, ReadError> {
     let below = keys::quota_settings("");
     let (skip, mut all) = (below.len(), BTreeMap::new());
-    each_below(reader, below, |key, bytes| {
+    each_with_prefix(reader, below, |key, bytes| {
         all.insert(String::from_utf8_lossy(&key[skip..]).into_owned(), decode_row(key, bytes)?);
         Ok(true)
     })?;
@@ -95,9 +97,10 @@ pub fn quota_settings(reader: &dyn Reader) -> Result<BTreeMap<String, QuotaSetti
 
 /// Whether a tenant exceeds its quota and allows eviction.
 pub fn needs_eviction(reader: &dyn Reader, tenant: &str) -> Result<bool, ReadError> {
-    let usage = sums(reader, tenant)?.queue_usage();
+    let usage = tenant_usage(reader, tenant)?.queue_usage();
     let quota = quota(reader, tenant)?;
-    Ok(quota.is_some_and(|quota| quota.overflow == Overflow::DropOldest && usage > quota.queue_bytes))
+    Ok(quota
+        .is_some_and(|quota| quota.overflow == QueueOverflowPolicy::DropOldest && usage > quota.queue_bytes))
 }
 
 /// Calls `each` with the commands that bring a tenant back within its quota at log time `time`.
@@ -109,18 +112,25 @@ pub fn evictions(
     reader: &dyn Reader,
     tenant: &str,
     time: u64,
-    mut each: impl FnMut(Evict),
+    mut each: impl FnMut(EvictCommand),
 ) -> Result<(), ReadError> {
     let Some(levels) = levels(reader, tenant, time)? else { return Ok(()) };
     let mut batches = levels.map(|level| {
-        (Evict { tenant: tenant.to_owned(), keep_bytes: level.unwrap_or(u64::MAX), queues: Vec::new() }, 0)
+        (
+            EvictCommand {
+                tenant: tenant.to_owned(),
+                keep_bytes: level.unwrap_or(u64::MAX),
+                queues: Vec::new(),
+            },
+            0,
+        )
     });
     let lowest = levels.into_iter().flatten().min().unwrap_or(u64::MAX);
     each_queue(reader, tenant, |queue| {
         if queue.row.bytes() <= lowest {
             return Ok(());
         }
-        let is_consumed = queue.consumer(reader, tenant, time)? == Consumer::Consuming;
+        let is_consumed = queue.consumer(reader, tenant, time)? == ConsumerState::Consuming;
         let (batch, bytes) = &mut batches[usize::from(is_consumed)];
         if queue.row.bytes() > batch.keep_bytes {
             *bytes += queue.key.len();
@@ -128,7 +138,7 @@ pub fn evictions(
         }
         if batch.queues.len() == EVICTED_QUEUES_MAX || *bytes > EVICT_BYTES_MAX {
             let queues = std::mem::take(&mut batch.queues);
-            each(Evict { queues, ..batch.clone() });
+            each(EvictCommand { queues, ..batch.clone() });
             *bytes = 0;
         }
         Ok(())
@@ -146,15 +156,15 @@ fn levels(reader: &dyn Reader, tenant: &str, time: u64) -> Result<Option<[Option
     each_queue(reader, tenant, |queue| {
         if queue.oldest.is_some() {
             match queue.consumer(reader, tenant, time)? {
-                Consumer::Consuming => consumed.push(queue.row.bytes()),
-                Consumer::Stalled | Consumer::Offline => idle.push(queue.row.bytes()),
+                ConsumerState::Consuming => consumed.push(queue.row.bytes()),
+                ConsumerState::Stalled | ConsumerState::Offline => idle.push(queue.row.bytes()),
             }
         }
         Ok(())
     })?;
     let (idle_bytes, consumed_bytes): (u64, u64) = (idle.iter().sum(), consumed.iter().sum());
     // A message in several queues counts toward each of them, but only once toward the usage.
-    let usage = sums(reader, tenant)?.queue_usage();
+    let usage = tenant_usage(reader, tenant)?.queue_usage();
     let budget =
         u128::from(quota.target()) * u128::from(usage.max(idle_bytes + consumed_bytes)) / u128::from(usage);
     let budget = u64::try_from(budget).unwrap_or(u64::MAX);
@@ -165,13 +175,13 @@ fn levels(reader: &dyn Reader, tenant: &str, time: u64) -> Result<Option<[Option
 fn each_queue(
     reader: &dyn Reader,
     tenant: &str,
-    mut each: impl FnMut(Measured) -> Result<(), ReadError>,
+    mut each: impl FnMut(MeasuredQueue) -> Result<(), ReadError>,
 ) -> Result<(), ReadError> {
     for table in keys::queue_tables(tenant) {
-        each_below(reader, table, |key, bytes| {
+        each_with_prefix(reader, table, |key, bytes| {
             let mut row = decode_row(key, bytes)?;
             let oldest = backlog::measure(reader, tenant, &mut row)?;
-            each(Measured { key: key.to_vec(), row, oldest })?;
+            each(MeasuredQueue { key: key.to_vec(), row, oldest })?;
             Ok(true)
         })?;
     }
@@ -184,14 +194,14 @@ pub fn largest_queues(
     tenant: &str,
     time: u64,
     limit: usize,
-) -> Result<Vec<Queue>, ReadError> {
+) -> Result<Vec<QueueInfo>, ReadError> {
     let mut largest = Vec::new();
-    let cut = |largest: &mut Vec<Measured>| {
+    let cut = |largest: &mut Vec<MeasuredQueue>| {
         largest.sort_by_key(|queue| Reverse(queue.row.bytes()));
         largest.truncate(limit);
     };
     each_queue(reader, tenant, |queue| {
-        if queue.oldest.is_some() || queue.row.drops() != Drops::default() {
+        if queue.oldest.is_some() || queue.row.drops() != DropCounts::default() {
             largest.push(queue);
         }
         if largest.len() > limit.saturating_mul(2) {
@@ -201,17 +211,21 @@ pub fn largest_queues(
     })?;
     cut(&mut largest);
     let clients = clients(reader, tenant, largest.iter().filter_map(|queue| queue.row.only).collect())?;
-    let describe = |queue: &Measured| -> Result<Queue, ReadError> {
+    let describe = |queue: &MeasuredQueue| -> Result<QueueInfo, ReadError> {
         let client = queue.row.only.and_then(|only| clients.get(&only));
         // A session that has been offline since before `UpgradeRule::Quotas` has no recorded activity.
         let is_offline = client.is_some_and(|(_, is_connected)| !is_connected);
         let (filter, is_retained) = filter_of(reader, tenant, &queue.key)?;
-        Ok(Queue {
+        Ok(QueueInfo {
             filter,
             is_retained,
             subscribers: queue.row.subscribers,
             client: client.map(|(name, _)| name.clone()),
-            consumer: if is_offline { Consumer::Offline } else { queue.consumer(reader, tenant, time)? },
+            consumer: if is_offline {
+                ConsumerState::Offline
+            } else {
+                queue.consumer(reader, tenant, time)?
+            },
             messages: queue.row.messages(),
             bytes: queue.row.bytes(),
             drops: queue.row.drops(),
@@ -221,11 +235,15 @@ pub fn largest_queues(
 }
 
 /// The device and client ID of each session, and whether it is connected.
-type Clients = BTreeMap<Position, ((String, String), bool)>;
+type ClientsBySession = BTreeMap<Position, ((String, String), bool)>;
 
-fn clients(reader: &dyn Reader, tenant: &str, mut wanted: BTreeSet<Position>) -> Result<Clients, ReadError> {
-    let mut found = Clients::new();
-    each_below(reader, keys::sessions(tenant), |key, bytes| {
+fn clients(
+    reader: &dyn Reader,
+    tenant: &str,
+    mut wanted: BTreeSet<Position>,
+) -> Result<ClientsBySession, ReadError> {
+    let mut found = ClientsBySession::new();
+    each_with_prefix(reader, keys::sessions(tenant), |key, bytes| {
         let session: SessionRow = decode_row(key, bytes)?;
         if wanted.remove(&session.number) {
             let client = keys::client(key)?;
@@ -244,7 +262,8 @@ fn filter_of(reader: &dyn Reader, tenant: &str, key: &[u8]) -> Result<(String, b
     Ok(match (keys::table(key), rest.split_first_chunk::<8>()) {
         (Some(b'T'), Some((_, filter))) => (text(filter), true),
         (Some(b'B'), Some((group, _))) => {
-            let group = row::<GroupRow>(reader, &keys::group(tenant, u64::from_be_bytes(*group)))?;
+            let group =
+                row::<SharedSubscriptionRow>(reader, &keys::group(tenant, u64::from_be_bytes(*group)))?;
             (group.unwrap_or_default().filter, false)
         }
         _ => (text(rest), false),
@@ -254,10 +273,10 @@ fn filter_of(reader: &dyn Reader, tenant: &str, key: &[u8]) -> Result<(String, b
 /// Returns the messages that the queues of a session's subscriptions have lost since it subscribed. If
 /// several sessions share a queue, this includes messages that the session had received before they were
 /// evicted.
-pub fn drops(reader: &dyn Reader, tenant: &str, session: Position) -> Result<Drops, ReadError> {
+pub fn drops(reader: &dyn Reader, tenant: &str, session: Position) -> Result<DropCounts, ReadError> {
     let below = keys::subscriptions(tenant, session);
-    let (skip, mut sum) = (below.len(), Drops::default());
-    each_below(reader, below, |key, bytes| {
+    let (skip, mut sum) = (below.len(), DropCounts::default());
+    each_with_prefix(reader, below, |key, bytes| {
         let subscription: SubscriptionRow = decode_row(key, bytes)?;
         let Some(number) = subscription.filter else { return Ok(true) };
         let filter = String::from_utf8_lossy(&key[skip..]);
@@ -269,7 +288,7 @@ pub fn drops(reader: &dyn Reader, tenant: &str, session: Position) -> Result<Dro
         for (key, (evicted, rejected)) in
             [(queue, subscription.drops_before.unwrap_or_default()), (fetched, (0, 0))]
         {
-            let drops = row::<FilterRow>(reader, &key)?.map(|row| row.drops()).unwrap_or_default();
+            let drops = row::<QueueRow>(reader, &key)?.map(|row| row.drops()).unwrap_or_default();
             sum.evicted += drops.evicted.saturating_sub(evicted);
             sum.rejected += drops.rejected.saturating_sub(rejected);
         }

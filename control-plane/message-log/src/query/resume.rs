@@ -3,30 +3,38 @@
 use revoq_rows::{ReadError, Reader, decode_row, prefix};
 
 use super::pages::scan_page;
-use super::{Resumed, Subscription, each_below, row};
-use crate::records::{ProgressRow, SubscriptionRow};
+use super::{SessionResumeState, Subscription, each_with_prefix, row};
+use crate::records::{DeliveryProgressRow, SubscriptionRow};
 use crate::{Position, keys};
 
 /// Returns the whole state of a session.
 ///
 /// # Errors
 /// Fails if a row cannot be read.
-pub fn resumed(reader: &dyn Reader, tenant: &str, session: Position) -> Result<Resumed, ReadError> {
+pub fn resume_state(
+    reader: &dyn Reader,
+    tenant: &str,
+    session: Position,
+) -> Result<SessionResumeState, ReadError> {
     let (subscriptions, _) = subscriptions(reader, (tenant, session), "", usize::MAX)?;
-    Ok(Resumed { subscriptions, ..in_flight(reader, tenant, session)? })
+    Ok(SessionResumeState { subscriptions, ..in_flight(reader, tenant, session)? })
 }
 
 /// Returns the state of a session without its subscriptions. The range of packet identifiers bounds its size.
 ///
 /// # Errors
 /// Fails if a row cannot be read.
-pub fn in_flight(reader: &dyn Reader, tenant: &str, session: Position) -> Result<Resumed, ReadError> {
-    let mut resumed = Resumed::default();
-    each_below(reader, keys::all_received(tenant, session), |key, _| {
+pub fn in_flight(
+    reader: &dyn Reader,
+    tenant: &str,
+    session: Position,
+) -> Result<SessionResumeState, ReadError> {
+    let mut resumed = SessionResumeState::default();
+    each_with_prefix(reader, keys::all_received(tenant, session), |key, _| {
         resumed.received.extend(key.last_chunk().map(|bytes| u16::from_be_bytes(*bytes)));
         Ok(true)
     })?;
-    if let Some(progress) = row::<ProgressRow>(reader, &keys::progress(tenant, session))? {
+    if let Some(progress) = row::<DeliveryProgressRow>(reader, &keys::progress(tenant, session))? {
         (resumed.exchanges, resumed.floor) = (progress.exchanges, progress.floor);
     }
     Ok(resumed)

@@ -1,7 +1,7 @@
 //! Finds the retained messages that match a filter.
 
 use bytes::Bytes;
-use revoq_message::{Epoch, Message};
+use revoq_message::{ClockEpoch, Message};
 use revoq_mqtt::{Level, Topic, TopicFilter, matches};
 use revoq_rows::{ReadError, Reader, decode_row, prefix};
 
@@ -10,13 +10,13 @@ use crate::keys;
 use crate::records::RetainedRow;
 
 /// A page ends early after scanning this many rows for each message that it may hold.
-const LOOK_FACTOR: usize = 16;
+const SCAN_FACTOR: usize = 16;
 /// A page ends with the message that brings it to this size, in bytes.
 const PAGE_BYTES: usize = 512 * 1024;
 
 /// The retained message of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Retained {
+pub struct StoredRetainedMessage {
     /// The position of the message in the log.
     pub position: Position,
     /// Its topic.
@@ -27,7 +27,7 @@ pub struct Retained {
 
 /// The contents of a message, apart from its topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Content {
+pub struct MessageContent {
     /// When a broker node received it from its publisher, in ms.
     pub received: u64,
     /// The QoS with which it was published.
@@ -36,16 +36,16 @@ pub struct Content {
     pub payload: Bytes,
 }
 
-impl Retained {
+impl StoredRetainedMessage {
     /// Decodes the contents of the message.
     ///
     /// # Errors
     /// Fails if this release does not know the message's wire format.
-    pub fn content(&self) -> Result<Content, ReadError> {
-        let message = Message::decode(&mut Bytes::copy_from_slice(&self.message), Epoch(0));
+    pub fn content(&self) -> Result<MessageContent, ReadError> {
+        let message = Message::decode(&mut Bytes::copy_from_slice(&self.message), ClockEpoch(0));
         let message = message.map_err(|error| ReadError(format!("invalid retained message: {error}")))?;
         let payload = message.payload().clone();
-        Ok(Content { received: received(&self.message), qos: message.qos() as u8, payload })
+        Ok(MessageContent { received: received(&self.message), qos: message.qos() as u8, payload })
     }
 }
 
@@ -70,7 +70,7 @@ pub fn retained(
     filter: &TopicFilter,
     after: Option<&Topic>,
     limit: usize,
-) -> Result<(Vec<Retained>, Option<Topic>), ReadError> {
+) -> Result<(Vec<StoredRetainedMessage>, Option<Topic>), ReadError> {
     let limit = limit.max(1);
     let skip = keys::retained(tenant, b"").len();
     let (mut from, to) = range(tenant, filter);
@@ -78,7 +78,7 @@ pub fn retained(
         from = from.max([&keys::retained(tenant, after.as_bytes())[..], &[0]].concat());
     }
     let (mut found, mut bytes, mut last) = (Vec::new(), 0, None);
-    for _ in 0..limit.saturating_mul(LOOK_FACTOR) {
+    for _ in 0..limit.saturating_mul(SCAN_FACTOR) {
         // One row at a time, because each may hold megabytes.
         let row = if from < to { reader.scan(&from, &to, 1)?.pop() } else { None };
         let Some((key, row)) = row else { return Ok((found, None)) };
@@ -86,7 +86,7 @@ pub fn retained(
         if matches(filter, &topic) {
             let RetainedRow { position, message, .. } = decode_row(&key, &row)?;
             bytes += message.len();
-            found.push(Retained { position, topic: topic.clone(), message: message.to_vec() });
+            found.push(StoredRetainedMessage { position, topic: topic.clone(), message: message.to_vec() });
             from = [&key[..], &[0]].concat();
         } else {
             from = [&key[..skip], &next(filter, &key[skip..])].concat();
@@ -113,7 +113,7 @@ fn range(tenant: &str, filter: &TopicFilter) -> (Vec<u8>, Vec<u8>) {
 /// zero bytes.
 fn next(filter: &TopicFilter, topic: &[u8]) -> Vec<u8> {
     // The first key after all subtopics of `levels`, which has no trailing zero byte.
-    let behind = |levels: &[u8]| [levels, &[1]].concat();
+    let key_after = |levels: &[u8]| [levels, &[1]].concat();
     let mut start = 0;
     for level in filter.levels() {
         let Some(rest) = topic.get(start..) else { break };
@@ -121,7 +121,7 @@ fn next(filter: &TopicFilter, topic: &[u8]) -> Vec<u8> {
         match level {
             Level::Name(wanted) if name < wanted => return [&topic[..start], wanted].concat(),
             Level::Name(wanted) if name > wanted => {
-                return if start == 0 { vec![u8::MAX] } else { behind(&topic[..start - 1]) };
+                return if start == 0 { vec![u8::MAX] } else { key_after(&topic[..start - 1]) };
             }
             // Topics that start with `$` are hidden from a leading wildcard.
             Level::Single | Level::Multi if start == 0 && name.starts_with(b"$") => return vec![b'$' + 1],
@@ -129,7 +129,7 @@ fn next(filter: &TopicFilter, topic: &[u8]) -> Vec<u8> {
         }
     }
     match topic.get(..start.saturating_sub(1)) {
-        Some(levels) if start <= topic.len() => behind(levels),
+        Some(levels) if start <= topic.len() => key_after(levels),
         // The topic has fewer levels than the filter.
         _ => [topic, &[0]].concat(),
     }

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use revoq_message::{Epoch, Message};
+use revoq_message::{ClockEpoch, Message};
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::pages::scan_page;
-use crate::records::{Author, PendingWillRow};
+use crate::records::{PendingWillRow, WillAuthor};
 use crate::{Position, WILLS_MAX, keys};
 
 /// A will that has fired, with everything that its authorization depends on.
@@ -19,7 +19,7 @@ pub struct PendingWill {
     pub tenant: String,
     /// The client that left the will. `None` if its connection was taken over before
     /// [`UpgradeRule::AuthorizeWills`](crate::UpgradeRule::AuthorizeWills) was enabled.
-    pub author: Option<Author>,
+    pub author: Option<WillAuthor>,
     /// The will message.
     pub message: Arc<Message>,
 }
@@ -34,7 +34,7 @@ pub fn pending_wills(reader: &dyn Reader, after: Position) -> Result<Vec<Pending
     let rows = scan_page(reader, &from, &keys::pending_will(Position(u64::MAX)), WILLS_MAX)?;
     let pending = |(key, row): (Vec<u8>, Vec<u8>)| {
         let PendingWillRow { tenant, author, message } = decode_row(&key, &row)?;
-        let message = Message::decode(&mut Bytes::from(message), Epoch(0));
+        let message = Message::decode(&mut Bytes::from(message), ClockEpoch(0));
         let message = message.map_err(|error| ReadError(format!("invalid pending will: {error}")))?;
         Ok(PendingWill { position: keys::last_number(&key)?, tenant, author, message: Arc::new(message) })
     };

@@ -21,7 +21,7 @@ struct SessionRow {
 }
 
 #[derive(Decode)]
-struct ProgressRow {
+struct DeliveryProgressRow {
     #[n(1)]
     floor: Position,
     #[n(2)]
@@ -39,7 +39,7 @@ struct SubscriptionRow {
 }
 
 #[derive(Decode)]
-struct GroupRow {
+struct SharedSubscriptionRow {
     #[n(1)]
     members: usize,
     #[n(2)]
@@ -47,7 +47,7 @@ struct GroupRow {
 }
 
 #[derive(Decode)]
-struct FilterRow {
+struct QueueRow {
     #[n(0)]
     number: Position,
     #[n(1)]
@@ -57,11 +57,11 @@ struct FilterRow {
     #[n(4)]
     first: Position,
     #[n(6)]
-    tally: Option<Tally>,
+    counters: Option<QueueCounters>,
 }
 
 #[derive(Decode)]
-struct Tally {
+struct QueueCounters {
     #[n(0)]
     bytes: u64,
     #[n(1)]
@@ -71,13 +71,13 @@ struct Tally {
 #[derive(Decode)]
 struct MessageRow<'b> {
     #[n(1)]
-    filters: Vec<Queued>,
+    filters: Vec<QueueMembership>,
     #[cbor(b(2), with = "minicbor::bytes")]
     message: &'b [u8],
 }
 
 #[derive(Decode)]
-struct Queued {
+struct QueueMembership {
     #[n(0)]
     filter: Position,
 }
@@ -89,21 +89,21 @@ struct RetainedRow<'b> {
 }
 
 #[derive(Decode)]
-struct ShapesRow {
+struct FilterShapesRow {
     #[n(0)]
     shapes: Vec<(String, u64)>,
 }
 
 /// Rows by tenant (empty for rows without one) and table, with both removed from the keys.
-type Tables<'a> = BTreeMap<(&'a str, u8), BTreeMap<&'a [u8], &'a [u8]>>;
+type RowsByTable<'a> = BTreeMap<(&'a str, u8), BTreeMap<&'a [u8], &'a [u8]>>;
 
-struct Tenant<'a> {
+struct TenantChecker<'a> {
     name: &'a str,
-    tables: &'a Tables<'a>,
+    tables: &'a RowsByTable<'a>,
 }
 
 pub(crate) fn check(store: &MemoryStore) {
-    let mut tables = Tables::new();
+    let mut tables = RowsByTable::new();
     for (key, value) in store.rows() {
         let end = key.iter().position(|byte| *byte == 0).expect("a zero byte ends the tenant's name");
         let tenant = str::from_utf8(&key[..end]).expect("tenant names are UTF-8");
@@ -113,10 +113,10 @@ pub(crate) fn check(store: &MemoryStore) {
         tables.keys().map(|(name, _)| *name).filter(|name| !name.is_empty()).collect();
     let mut indexed = BTreeSet::new();
     for name in names {
-        let tenant = Tenant { name, tables: &tables };
-        tenant.check_sums(store);
+        let tenant = TenantChecker { name, tables: &tables };
+        tenant.check_usage(store);
         tenant.check_queues();
-        tenant.check_tallies();
+        tenant.check_queue_counters();
         tenant.check_filters();
         tenant.check_groups();
         tenant.check_sessions(&mut indexed);
@@ -140,7 +140,7 @@ fn number(bytes: &[u8]) -> Position {
     Position(u64::from_be_bytes(*bytes.first_chunk().expect("a number")))
 }
 
-impl Tenant<'_> {
+impl TenantChecker<'_> {
     fn table(&self, table: u8) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.tables.get(&(self.name, table)).into_iter().flatten().map(|(key, value)| (*key, *value))
     }
@@ -149,15 +149,19 @@ impl Tenant<'_> {
         self.table(table).map(|(key, value)| (key, decode_row(key, value).expect("the row is valid")))
     }
 
-    fn check_sums(&self, store: &MemoryStore) {
-        let sums = query::sums(store, self.name).expect("the read succeeds");
+    fn check_usage(&self, store: &MemoryStore) {
+        let usage = query::tenant_usage(store, self.name).expect("the read succeeds");
         let queued = self.rows::<MessageRow<'_>>(b'M').map(|(_, row)| row.message.len() as u64);
         let retained = self.rows::<RetainedRow<'_>>(b'R').map(|(_, row)| row.message.len() as u64);
         let (queued, retained): (Vec<_>, Vec<_>) = (queued.collect(), retained.collect());
-        assert_eq!(sums.sessions, self.table(b'S').count() as u64, "sessions");
-        assert_eq!((sums.queued, sums.queued_bytes), (queued.len() as u64, queued.iter().sum()), "messages");
+        assert_eq!(usage.sessions, self.table(b'S').count() as u64, "sessions");
         assert_eq!(
-            (sums.retained, sums.retained_bytes),
+            (usage.queued, usage.queued_bytes),
+            (queued.len() as u64, queued.iter().sum()),
+            "messages"
+        );
+        assert_eq!(
+            (usage.retained, usage.retained_bytes),
             (retained.len() as u64, retained.iter().sum()),
             "retained messages"
         );
@@ -174,7 +178,7 @@ impl Tenant<'_> {
             named.extend(places);
         }
         assert_eq!(queues, named, "each queue entry has its message");
-        let filters = [b'F', b'B'].into_iter().flat_map(|table| self.rows::<FilterRow>(table));
+        let filters = [b'F', b'B'].into_iter().flat_map(|table| self.rows::<QueueRow>(table));
         let fetched = self.rows::<SubscriptionRow>(b'U').filter_map(|(_, row)| row.fetched);
         let filters = filters.map(|(_, row)| row.number).chain(fetched);
         let filters: BTreeSet<_> = filters.chain(self.table(b'G').map(|(key, _)| number(key))).collect();
@@ -182,19 +186,19 @@ impl Tenant<'_> {
     }
 
     /// Checks that each queue's byte count covers its entries.
-    fn check_tallies(&self) {
+    fn check_queue_counters(&self) {
         let cost = |row: &MessageRow<'_>| row.message.len() as u64 + MESSAGE_OVERHEAD;
         let costs: BTreeMap<_, _> = self.rows(b'M').map(|(key, row)| (number(key), cost(&row))).collect();
-        for (_, row) in [b'F', b'B', b'T'].into_iter().flat_map(|table| self.rows::<FilterRow>(table)) {
-            let Some(tally) = row.tally else { continue };
-            let mut offset = tally.bytes_before;
+        for (_, row) in [b'F', b'B', b'T'].into_iter().flat_map(|table| self.rows::<QueueRow>(table)) {
+            let Some(counters) = row.counters else { continue };
+            let mut offset = counters.bytes_before;
             for (key, entry) in self.table(b'Q').filter(|(key, _)| number(key) == row.number) {
                 // Entries from before quotas were in force have no byte count.
                 let Ok((_, before, _)) = decode_row::<(u64, u64, u64)>(key, entry) else { continue };
                 assert!(before >= offset && number(&key[8..]) >= row.first, "the entry is counted");
                 offset = before + costs[&number(&key[8..])];
             }
-            assert!(offset <= tally.bytes, "the newest entry is counted");
+            assert!(offset <= counters.bytes, "the newest entry is counted");
         }
     }
 
@@ -207,7 +211,7 @@ impl Tenant<'_> {
         }
         let mut shapes = BTreeMap::new();
         let mut filters = BTreeSet::new();
-        for (key, row) in self.rows::<FilterRow>(b'F') {
+        for (key, row) in self.rows::<QueueRow>(b'F') {
             let sessions = subscribers.get(&(row.number, key)).expect("each filter has a subscriber");
             let only = sessions.first().copied().filter(|_| sessions.len() == 1);
             assert_eq!((row.subscribers, row.only), (sessions.len() as u64, only), "subscribers");
@@ -216,7 +220,7 @@ impl Tenant<'_> {
             filters.insert((row.number, key));
         }
         assert!(subscribers.keys().eq(&filters), "each queue has its filter");
-        let known = self.rows::<ShapesRow>(b'X').flat_map(|(_, row)| row.shapes).collect();
+        let known = self.rows::<FilterShapesRow>(b'X').flat_map(|(_, row)| row.shapes).collect();
         assert_eq!(shapes, known, "shapes");
         let known = self.table(b'V').map(|(key, _)| (number(key), number(&key[8..])));
         let each =
@@ -227,7 +231,7 @@ impl Tenant<'_> {
     /// Checks the members of shared subscriptions, and which of them are connected.
     fn check_groups(&self) {
         let of = |key: &[u8]| (u64::from_be_bytes(*key.first_chunk().expect("a group")), number(&key[8..]));
-        let members = self.rows::<FilterRow>(b'B').filter(|(_, row)| row.subscribers > 0);
+        let members = self.rows::<QueueRow>(b'B').filter(|(_, row)| row.subscribers > 0);
         let members: BTreeMap<_, _> = members.map(|(key, row)| (of(key), row.only)).collect();
         let subscribed = self.rows::<SubscriptionRow>(b'U');
         let subscribed = subscribed
@@ -242,7 +246,7 @@ impl Tenant<'_> {
         let (connected, members) = (connected.collect(), members.keys().copied().collect::<BTreeSet<_>>());
         assert_eq!(present, connected, "connected members");
         let mut groups = BTreeSet::new();
-        for (key, row) in self.rows::<GroupRow>(b'C') {
+        for (key, row) in self.rows::<SharedSubscriptionRow>(b'C') {
             let group = u64::from_be_bytes(*key.first_chunk().expect("a group"));
             let count = |all: &BTreeSet<(u64, Position)>| all.iter().filter(|(of, _)| *of == group).count();
             assert_eq!((row.members, row.present), (count(&members), count(&present)), "members of {group}");
@@ -273,7 +277,7 @@ impl Tenant<'_> {
                 char::from(table)
             );
         }
-        for (_, row) in self.rows::<ProgressRow>(b'P') {
+        for (_, row) in self.rows::<DeliveryProgressRow>(b'P') {
             assert!(row.finished.iter().all(|position| *position > row.floor), "listed below the floor");
             assert!(row.finished.is_sorted_by(|one, next| one < next), "sorted and distinct");
         }

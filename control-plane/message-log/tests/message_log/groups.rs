@@ -3,39 +3,46 @@
 use std::collections::BTreeSet;
 
 use revoq_message_log::{
-    Claim, Command, Effect, Exchange, Outcome, Position, Publish, Rule, Session, Share, Subscribe, query,
+    ClaimCommand, Effect, InFlightMessage, LogCommand, Outcome, Position, PublishCommand, Session,
+    SharedPublishCommand, SubscribeCommand, UpgradeRule, query,
 };
 use revoq_mqtt::QoS;
 
-use crate::random::Random;
-use crate::rig::*;
+use crate::harness::*;
+use crate::random::SeededRng;
 
 const FILTER: &str = "$share/workers/a";
 const GROUP: u64 = 7;
 
-fn join(rig: &mut Rig, session: Session<'_>) {
+fn join(log: &mut TestLog, session: Session<'_>) {
     let terms = terms(QoS::ExactlyOnce);
-    let subscribe = Subscribe { session, filter: FILTER, terms: &terms, group: Some(GROUP) };
-    let outcome = rig.ask(A, Command::Subscribe(subscribe));
+    let subscribe = SubscribeCommand { session, filter: FILTER, terms: &terms, group: Some(GROUP) };
+    let outcome = log.request(A, LogCommand::Subscribe(subscribe));
     assert!(matches!(outcome, Outcome::Subscribed { filter: Some(_), .. }), "{outcome:?}");
 }
 
-fn publish(rig: &mut Rig, payload: &str) -> Outcome {
+fn publish(log: &mut TestLog, payload: &str) -> Outcome {
     let message = message("a", QoS::ExactlyOnce, false, payload);
     let groups = vec![GROUP];
-    rig.ask(
+    log.request(
         A,
-        Command::Publish(Publish { tenant: "t", session: None, packet_id: 0, message: &message, groups }),
+        LogCommand::Publish(PublishCommand {
+            tenant: "t",
+            session: None,
+            packet_id: 0,
+            message: &message,
+            groups,
+        }),
     )
 }
 
 /// Disconnects the client.
-fn go(rig: &mut Rig, id: &str, session: &Session<'_>) {
-    assert_eq!(rig.ask(A, Command::Detach(detach(client(id), session))), Outcome::Done);
+fn disconnect(log: &mut TestLog, id: &str, session: &Session<'_>) {
+    assert_eq!(log.request(A, LogCommand::Detach(detach(client(id), session))), Outcome::Done);
 }
 
-fn members(rig: &Rig) -> Option<(u32, u32)> {
-    let known = rig.news.iter().rev().find_map(|effect| match effect {
+fn members(log: &TestLog) -> Option<(u32, u32)> {
+    let known = log.effects.iter().rev().find_map(|effect| match effect {
         Effect::Members { filter, members, present, .. } if filter == FILTER => Some((*members, *present)),
         _ => None,
     });
@@ -44,7 +51,7 @@ fn members(rig: &Rig) -> Option<(u32, u32)> {
         stored = Some((shared.members, shared.present));
         true
     };
-    query::shared_subscriptions(&rig.store, "t", each).expect("the read succeeds");
+    query::shared_subscriptions(&log.store, "t", each).expect("the read succeeds");
     if known.is_some() {
         assert_eq!(known.filter(|(members, _)| *members > 0), stored, "effects match the rows");
     }
@@ -53,70 +60,73 @@ fn members(rig: &Rig) -> Option<(u32, u32)> {
 
 #[test]
 fn messages_are_distributed_round_robin() {
-    let mut rig = Rig::new();
-    let sessions = ["1", "2", "3"].map(|id| rig.claim(A, claim(id)));
+    let mut log = TestLog::new();
+    let sessions = ["1", "2", "3"].map(|id| log.claim(A, claim(id)));
     for (session, expected) in sessions.iter().zip(1..) {
-        join(&mut rig, *session);
-        assert_eq!(members(&rig), Some((expected, expected)));
+        join(&mut log, *session);
+        assert_eq!(members(&log), Some((expected, expected)));
     }
     for payload in ["a", "b", "c", "d"] {
-        assert_eq!(publish(&mut rig, payload), Outcome::Published(true));
+        assert_eq!(publish(&mut log, payload), Outcome::Published(true));
     }
-    let mut read = sessions.map(|session| rig.read(&session));
+    let mut read = sessions.map(|session| log.read(&session));
     read.sort();
     assert_eq!(read, ["a d", "b", "c"]);
     let other = message("a", QoS::AtLeastOnce, false, "for nobody else");
-    let share = Share { tenant: "t", message: &other, groups: vec![GROUP, 8] };
-    rig.ask(A, Command::Share(share));
-    assert_eq!(rig.sums().queued, 5, "one copy, and none for the unknown group");
+    let share = SharedPublishCommand { tenant: "t", message: &other, groups: vec![GROUP, 8] };
+    log.request(A, LogCommand::PublishShared(share));
+    assert_eq!(log.usage().queued, 5, "one copy, and none for the unknown group");
 }
 
 #[test]
 fn messages_of_an_offline_member_are_redistributed_unless_sent_with_qos_2() {
-    let mut rig = Rig::new();
-    let (one, two) = (rig.claim(A, claim("1")), rig.claim(A, claim("2")));
-    join(&mut rig, one);
-    join(&mut rig, two);
+    let mut log = TestLog::new();
+    let (one, two) = (log.claim(A, claim("1")), log.claim(A, claim("2")));
+    join(&mut log, one);
+    join(&mut log, two);
     for payload in ["1", "2", "3", "4", "5", "6"] {
-        publish(&mut rig, payload);
+        publish(&mut log, payload);
     }
-    let (of_one, of_two) = (rig.read(&one), rig.read(&two));
-    let sent =
-        Exchange { packet_id: 1, message: Some(rig.waiting(&one)[0].position), is_at_least_once: false };
-    rig.ask(A, Command::Sent { session: one, exchanges: vec![sent] });
-    go(&mut rig, "1", &one);
-    assert_eq!(members(&rig), Some((2, 1)));
-    rig.tick(1);
+    let (of_one, of_two) = (log.read(&one), log.read(&two));
+    let sent = InFlightMessage {
+        packet_id: 1,
+        message: Some(log.queued(&one)[0].position),
+        is_at_least_once: false,
+    };
+    log.request(A, LogCommand::Sent { session: one, exchanges: vec![sent] });
+    disconnect(&mut log, "1", &one);
+    assert_eq!(members(&log), Some((2, 1)));
+    log.tick(1);
     let (first, rest) = of_one.split_once(' ').expect("three messages");
-    assert_eq!(rig.read(&one), first, "this message was sent with QoS 2");
-    assert_eq!(rig.read(&two), format!("{of_two} {rest}"));
+    assert_eq!(log.read(&one), first, "this message was sent with QoS 2");
+    assert_eq!(log.read(&two), format!("{of_two} {rest}"));
     // The session ends, and no other member may receive that message.
-    rig.ask(A, Command::Claim(Claim { clean_start: true, ..claim("1") }));
-    rig.tick(1);
-    assert_eq!(members(&rig), Some((1, 1)));
-    assert_eq!(rig.read(&two), format!("{of_two} {rest}"));
-    let unsubscribe = Command::Unsubscribe { session: two, filter: FILTER };
-    assert_eq!(rig.ask(A, unsubscribe), Outcome::Unsubscribed(true));
-    rig.sweep("t");
-    rig.tick(1);
-    assert_eq!((rig.sums().queued, members(&rig)), (0, None), "the last member has left");
-    assert_eq!(publish(&mut rig, "7"), Outcome::Published(false));
+    log.request(A, LogCommand::Claim(ClaimCommand { clean_start: true, ..claim("1") }));
+    log.tick(1);
+    assert_eq!(members(&log), Some((1, 1)));
+    assert_eq!(log.read(&two), format!("{of_two} {rest}"));
+    let unsubscribe = LogCommand::Unsubscribe { session: two, filter: FILTER };
+    assert_eq!(log.request(A, unsubscribe), Outcome::Unsubscribed(true));
+    log.sweep("t");
+    log.tick(1);
+    assert_eq!((log.usage().queued, members(&log)), (0, None), "the last member has left");
+    assert_eq!(publish(&mut log, "7"), Outcome::Published(false));
 }
 
 #[test]
 fn messages_queued_while_all_are_offline_go_to_the_first_member_to_reconnect() {
-    let mut rig = Rig::new();
-    let (one, two) = (rig.claim(A, claim("1")), rig.claim(A, claim("2")));
-    join(&mut rig, one);
-    join(&mut rig, two);
-    go(&mut rig, "1", &one);
-    go(&mut rig, "2", &two);
+    let mut log = TestLog::new();
+    let (one, two) = (log.claim(A, claim("1")), log.claim(A, claim("2")));
+    join(&mut log, one);
+    join(&mut log, two);
+    disconnect(&mut log, "1", &one);
+    disconnect(&mut log, "2", &two);
     for payload in ["1", "2", "3"] {
-        assert_eq!(publish(&mut rig, payload), Outcome::Published(true));
+        assert_eq!(publish(&mut log, payload), Outcome::Published(true));
     }
-    let two = rig.claim(B, claim("2"));
-    rig.tick(1);
-    let mut read: Vec<String> = rig.read(&two).split(' ').map(str::to_owned).collect();
+    let two = log.claim(B, claim("2"));
+    log.tick(1);
+    let mut read: Vec<String> = log.read(&two).split(' ').map(str::to_owned).collect();
     read.sort();
     assert_eq!(read, ["1", "2", "3"]);
 }
@@ -126,84 +136,84 @@ fn messages_queued_while_all_are_offline_go_to_the_first_member_to_reconnect() {
 #[test]
 fn no_message_is_lost_or_duplicated() {
     for seed in 0..40 {
-        let (mut rig, mut random) = (Rig::new(), Random(seed));
+        let (mut log, mut random) = (TestLog::new(), SeededRng(seed));
         let ids = ["1", "2", "3", "4", "5"];
         let mut sessions = ids.map(|_| None::<Session<'_>>);
         // One session never leaves, so that there is always a member.
-        let faithful = rig.claim(A, claim("faithful"));
-        join(&mut rig, faithful);
-        go(&mut rig, "faithful", &faithful);
+        let permanent = log.claim(A, claim("faithful"));
+        join(&mut log, permanent);
+        disconnect(&mut log, "faithful", &permanent);
         let (mut sent, mut got) = (BTreeSet::new(), BTreeSet::new());
-        let read = |rig: &mut Rig, session: Session<'_>, got: &mut BTreeSet<String>| {
-            let waiting: Vec<_> = rig.waiting(&session);
+        let read = |log: &mut TestLog, session: Session<'_>, got: &mut BTreeSet<String>| {
+            let waiting: Vec<_> = log.queued(&session);
             for one in &waiting {
                 assert!(got.insert(payload(&one.message)), "seed {seed}: duplicate message");
             }
             let finished: Vec<Position> = waiting.iter().map(|one| one.position).collect();
-            rig.finish(session, Position::START, &finished);
+            log.finish(session, Position::START, &finished);
         };
         for step in 0..200 {
             let which = random.below(ids.len());
             match (sessions[which], random.below(5)) {
                 (None, 0) => {
-                    let session = rig.claim(A, claim(ids[which]));
+                    let session = log.claim(A, claim(ids[which]));
                     sessions[which] = Some(session);
-                    join(&mut rig, session);
+                    join(&mut log, session);
                 }
                 (Some(session), 0) => {
-                    go(&mut rig, ids[which], &session);
+                    disconnect(&mut log, ids[which], &session);
                     sessions[which] = None;
                 }
-                (Some(session), 1) => read(&mut rig, session, &mut got),
+                (Some(session), 1) => read(&mut log, session, &mut got),
                 (Some(session), 2) if random.one_in(4) => {
-                    rig.ask(A, Command::Unsubscribe { session, filter: FILTER });
-                    join(&mut rig, session);
+                    log.request(A, LogCommand::Unsubscribe { session, filter: FILTER });
+                    join(&mut log, session);
                 }
-                (_, 3) => rig.tick(1),
+                (_, 3) => log.tick(1),
                 _ => {
-                    assert_eq!(publish(&mut rig, &step.to_string()), Outcome::Published(true));
+                    assert_eq!(publish(&mut log, &step.to_string()), Outcome::Published(true));
                     sent.insert(step.to_string());
                 }
             }
         }
-        let last = rig.claim(A, claim("faithful"));
+        let last = log.claim(A, claim("faithful"));
         for (id, session) in ids.iter().zip(sessions) {
             if let Some(session) = session {
-                go(&mut rig, id, &session);
+                disconnect(&mut log, id, &session);
             }
         }
-        rig.tick(1);
-        rig.tick(1);
-        read(&mut rig, last, &mut got);
+        log.tick(1);
+        log.tick(1);
+        read(&mut log, last, &mut got);
         assert_eq!(got, sent, "seed {seed}");
     }
 }
 
 #[test]
 fn an_offline_member_is_found_after_any_number_of_former_members() {
-    let (mut rig, terms) = (Rig::new(), terms(QoS::AtLeastOnce));
+    let (mut log, terms) = (TestLog::new(), terms(QoS::AtLeastOnce));
     let ids: Vec<String> = (0..=1000).map(|number| number.to_string()).collect();
-    let claims: Vec<_> = ids.iter().map(|id| Command::Claim(claim(id))).collect();
+    let claims: Vec<_> = ids.iter().map(|id| LogCommand::Claim(claim(id))).collect();
     let subscribe = |outcome| {
         let Outcome::Claimed { session: number, claim, .. } = outcome else { panic!("{outcome:?}") };
         let session = Session { tenant: "t", number, claim };
-        Command::Subscribe(Subscribe { session, filter: FILTER, terms: &terms, group: Some(GROUP) })
+        LogCommand::Subscribe(SubscribeCommand { session, filter: FILTER, terms: &terms, group: Some(GROUP) })
     };
-    let subscriptions: Vec<_> = rig.send(A, &claims).into_iter().map(subscribe).collect();
-    rig.send(A, &subscriptions);
-    let last = rig.claim(A, Claim { expiry_s: 1000, ..claim("last") });
-    join(&mut rig, last);
-    while rig.lead(Command::Lost(A)) == Outcome::More {}
-    rig.tick(100);
-    assert_eq!(rig.sums().sessions, 1, "the others have expired");
+    let subscriptions: Vec<_> = log.send(A, &claims).into_iter().map(subscribe).collect();
+    log.send(A, &subscriptions);
+    let last = log.claim(A, ClaimCommand { expiry_s: 1000, ..claim("last") });
+    join(&mut log, last);
+    while log.apply_as_leader(LogCommand::ProcessLost(A)) == Outcome::More {}
+    log.tick(100);
+    assert_eq!(log.usage().sessions, 1, "the others have expired");
     assert_eq!(
-        publish(&mut rig, "lost"),
+        publish(&mut log, "lost"),
         Outcome::Published(false),
         "the outcome must match earlier releases"
     );
-    rig.lead(Command::Enable(Rule::SearchAllMembers));
+    log.apply_as_leader(LogCommand::Enable(UpgradeRule::SearchAllMembers));
     for payload in ["a", "b"] {
-        assert_eq!(publish(&mut rig, payload), Outcome::Published(true));
+        assert_eq!(publish(&mut log, payload), Outcome::Published(true));
     }
-    assert_eq!(rig.read(&last), "a b");
+    assert_eq!(log.read(&last), "a b");
 }

@@ -2,131 +2,137 @@
 
 use std::time::Duration;
 
-use revoq_message_log::leader::Desk;
-use revoq_message_log::{Claim, Command, Down, Items, Outcome, Position, Rule, WillDecision, query};
+use revoq_message_log::leader::LogLeader;
+use revoq_message_log::{
+    ClaimCommand, FrameDecoder, LeaderToNode, LogCommand, Outcome, Position, UpgradeRule, WillDecision, query,
+};
 use revoq_mqtt::QoS;
 
-use crate::rig::*;
+use crate::harness::*;
 
 /// The leader of a log, and its state.
-struct Leader {
-    rig: Rig,
-    desk: Desk,
+struct TestLeader {
+    log: TestLog,
+    state: LogLeader,
     now: Duration,
 }
 
-impl Leader {
-    fn new() -> Leader {
-        let rig = Rig::new();
-        let mut desk = Desk::new(Duration::ZERO, 1, rig.index, Duration::from_secs(10));
-        [A, B].iter().for_each(|process| desk.open(Duration::ZERO, *process));
-        Leader { rig, desk, now: Duration::ZERO }
+impl TestLeader {
+    fn new() -> TestLeader {
+        let log = TestLog::new();
+        let mut state = LogLeader::new(Duration::ZERO, 1, log.index, Duration::from_secs(10));
+        [A, B].iter().for_each(|process| state.open(Duration::ZERO, *process));
+        TestLeader { log, state, now: Duration::ZERO }
     }
 
     /// Applies a command from a process.
-    fn take(&mut self, from: revoq_message_log::Process, number: u64, command: Command<'_>) {
-        let entry = self.rig.entry(&[(Some(from), number, &encoded(&[command]))]);
-        let effects = self.rig.apply(&entry);
-        self.desk.handle_applied(self.now, self.rig.index, &effects);
+    fn apply_node_command(&mut self, from: revoq_message_log::Process, number: u64, command: LogCommand<'_>) {
+        let entry = self.log.entry(&[(Some(from), number, &encoded(&[command]))]);
+        let effects = self.log.apply(&entry);
+        self.state.handle_applied(self.now, self.log.index, &effects);
     }
 
     /// Applies a leader command.
-    fn lead(&mut self, command: Command<'_>) {
-        let entry = self.rig.entry(&[(None, 1, &encoded(&[command]))]);
-        let effects = self.rig.apply(&entry);
-        self.desk.handle_applied(self.now, self.rig.index, &effects);
+    fn apply_leader_command(&mut self, command: LogCommand<'_>) {
+        let entry = self.log.entry(&[(None, 1, &encoded(&[command]))]);
+        let effects = self.log.apply(&entry);
+        self.state.handle_applied(self.now, self.log.index, &effects);
     }
 
     /// A client whose node is lost reconnects to node B while its will is pending.
-    fn return_behind_will(&mut self) -> Position {
-        let words = message("w", QoS::AtLeastOnce, false, "gone");
-        self.lead(Command::Enable(Rule::AuthorizeWills));
-        self.take(A, 1, Command::Claim(Claim { will: will(&words, 0), ..claim("c") }));
-        self.lead(Command::Lost(A));
-        self.take(B, 1, Command::Claim(claim("c")));
-        query::pending_wills(&self.rig.store, Position::START).expect("the read succeeds")[0].position
+    fn reconnect_with_pending_will(&mut self) -> Position {
+        let will_bytes = message("w", QoS::AtLeastOnce, false, "gone");
+        self.apply_leader_command(LogCommand::Enable(UpgradeRule::AuthorizeWills));
+        self.apply_node_command(
+            A,
+            1,
+            LogCommand::Claim(ClaimCommand { will: will(&will_bytes, 0), ..claim("c") }),
+        );
+        self.apply_leader_command(LogCommand::ProcessLost(A));
+        self.apply_node_command(B, 1, LogCommand::Claim(claim("c")));
+        query::pending_wills(&self.log.store, Position::START).expect("the read succeeds")[0].position
     }
 
     /// Returns the position as of which node B must read the claimed session, or `None` if it has received no
     /// response.
-    fn told(&mut self) -> Option<Position> {
-        let mut told = None;
-        while let Some(frame) = self.desk.take_frame(B.node) {
-            let mut items = Items::new(&frame);
-            while let Some(item) = items.take::<Down<'_>>().expect("items") {
-                if let Down::Answer { position, outcome: Outcome::Claimed { .. }, .. } = item {
-                    told = Some(position);
+    fn claim_response(&mut self) -> Option<Position> {
+        let mut claim_response = None;
+        while let Some(frame) = self.state.take_frame(B.node) {
+            let mut items = FrameDecoder::new(&frame);
+            while let Some(item) = items.take::<LeaderToNode<'_>>().expect("items") {
+                if let LeaderToNode::Response { position, outcome: Outcome::Claimed { .. }, .. } = item {
+                    claim_response = Some(position);
                 }
             }
         }
-        told
+        claim_response
     }
 
     /// A client with a session on node A connects to node B.
-    fn move_client(&mut self) -> Command<'static> {
-        self.take(A, 1, Command::Claim(claim("c")));
-        let claim_there = Position::new(self.rig.index, 0);
-        self.take(B, 1, Command::Claim(claim("c")));
+    fn move_client(&mut self) -> LogCommand<'static> {
+        self.apply_node_command(A, 1, LogCommand::Claim(claim("c")));
+        let claim_there = Position::new(self.log.index, 0);
+        self.apply_node_command(B, 1, LogCommand::Claim(claim("c")));
         let session = revoq_message_log::Session { tenant: "t", number: claim_there, claim: claim_there };
-        Command::Detach(detach(client("c"), &session))
+        LogCommand::Detach(detach(client("c"), &session))
     }
 }
 
 #[test]
 fn a_claim_is_answered_after_the_final_report_of_the_previous_node() {
-    let mut leader = Leader::new();
-    let last_word = leader.move_client();
-    assert_eq!(leader.told(), None);
-    leader.take(A, 2, last_word);
-    let told = leader.told().expect("the previous node has sent its final report");
-    assert_eq!(told.index(), leader.rig.index, "the read position includes the final report");
+    let mut leader = TestLeader::new();
+    let final_report = leader.move_client();
+    assert_eq!(leader.claim_response(), None);
+    leader.apply_node_command(A, 2, final_report);
+    let claim_response = leader.claim_response().expect("the previous node has sent its final report");
+    assert_eq!(claim_response.index(), leader.log.index, "the read position includes the final report");
 }
 
 #[test]
 fn a_handover_times_out_without_a_final_report() {
-    let mut leader = Leader::new();
+    let mut leader = TestLeader::new();
     leader.move_client();
-    let patience = Duration::from_millis(250);
-    assert!(leader.desk.next_timeout().is_some_and(|due| due <= patience));
-    leader.desk.handle_timeout(patience);
-    assert!(leader.told().is_some());
+    let timeout = Duration::from_millis(250);
+    assert!(leader.state.next_timeout().is_some_and(|due| due <= timeout));
+    leader.state.handle_timeout(timeout);
+    assert!(leader.claim_response().is_some());
 }
 
 #[test]
 fn a_handover_does_not_wait_for_a_node_whose_stream_has_ended() {
     for is_before in [true, false] {
-        let mut leader = Leader::new();
+        let mut leader = TestLeader::new();
         if is_before {
-            leader.desk.close(Duration::ZERO, A.node);
+            leader.state.close(Duration::ZERO, A.node);
         }
         leader.move_client();
         if !is_before {
-            assert_eq!(leader.told(), None);
-            leader.desk.close(Duration::ZERO, A.node);
+            assert_eq!(leader.claim_response(), None);
+            leader.state.close(Duration::ZERO, A.node);
         }
-        assert!(leader.told().is_some(), "the stream ended before the claim: {is_before}");
+        assert!(leader.claim_response().is_some(), "the stream ended before the claim: {is_before}");
     }
 }
 
 #[test]
 fn a_claim_is_answered_after_the_pending_will_of_its_client_is_decided() {
     for is_authorized in [true, false] {
-        let mut leader = Leader::new();
-        let will = leader.return_behind_will();
-        assert_eq!(leader.told(), None);
-        leader.take(B, 1, Command::Claim(claim("c")));
-        assert_eq!(leader.told(), None, "a resent claim is held too");
-        leader.take(B, 2, Command::Claim(claim("other")));
-        assert!(leader.told().is_some(), "other clients do not wait");
-        leader.lead(Command::DecideWills(vec![WillDecision { will, is_authorized }]));
-        assert!(leader.told().is_some());
+        let mut leader = TestLeader::new();
+        let will = leader.reconnect_with_pending_will();
+        assert_eq!(leader.claim_response(), None);
+        leader.apply_node_command(B, 1, LogCommand::Claim(claim("c")));
+        assert_eq!(leader.claim_response(), None, "a resent claim is held too");
+        leader.apply_node_command(B, 2, LogCommand::Claim(claim("other")));
+        assert!(leader.claim_response().is_some(), "other clients do not wait");
+        leader.apply_leader_command(LogCommand::DecideWills(vec![WillDecision { will, is_authorized }]));
+        assert!(leader.claim_response().is_some());
     }
 }
 
 #[test]
 fn a_claim_that_waits_for_a_will_is_answered_when_it_is_taken_over() {
-    let mut leader = Leader::new();
-    leader.return_behind_will();
-    leader.take(A, 2, Command::Claim(claim("c")));
-    assert!(leader.told().is_some());
+    let mut leader = TestLeader::new();
+    leader.reconnect_with_pending_will();
+    leader.apply_node_command(A, 2, LogCommand::Claim(claim("c")));
+    assert!(leader.claim_response().is_some());
 }

@@ -5,106 +5,111 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use revoq_message::{Epoch, Message, SubscriptionTerms, Tick};
+use revoq_message::{ClockEpoch, Message, SubscriptionTerms, Tick};
 use revoq_message_log::{
-    Claim, Client, Command, Detach, Effect, Exchange, Fingerprint, Outcome, Position, Process, Publish, Rule,
-    Session, Subscribe,
+    ClaimCommand, Client, DetachCommand, Effect, Fingerprint, InFlightMessage, LogCommand, Outcome, Position,
+    Process, PublishCommand, Session, SubscribeCommand, UpgradeRule,
 };
 use revoq_mqtt::{QoS, Topic, TopicFilter, matches};
 
-use crate::rig::decoded;
+use crate::harness::decoded;
 
 /// Tenant, device and client ID.
-type Name = (String, String, String);
+type SessionKey = (String, String, String);
 
-pub(crate) struct Kept {
+pub(crate) struct ModelSession {
     pub(crate) number: Position,
     pub(crate) claim: Position,
     /// The number of the command that claimed it.
     command: u64,
     pub(crate) holder: Option<Process>,
     expiry_s: u32,
-    ends: Option<u64>,
-    will: Option<Words>,
+    expires_at: Option<u64>,
+    will: Option<ModelWill>,
     fingerprints: Vec<Fingerprint>,
     /// Whether the session is persistent. Other sessions do not use the fields below.
-    is_kept: bool,
-    pub(crate) subscriptions: BTreeMap<String, Subscribed>,
+    is_persistent: bool,
+    pub(crate) subscriptions: BTreeMap<String, ModelSubscription>,
     floor: Position,
     done: BTreeSet<Position>,
     pub(crate) received: BTreeSet<u16>,
-    pub(crate) exchanges: BTreeMap<u16, Exchange>,
+    pub(crate) exchanges: BTreeMap<u16, InFlightMessage>,
     /// The claim that was taken over, while its node may still send a final report.
     before: Option<Position>,
 }
 
-struct Words {
+struct ModelWill {
     message: Vec<u8>,
     delay_s: u32,
     due: Option<u64>,
 }
 
 #[derive(Clone)]
-pub(crate) struct Subscribed {
+pub(crate) struct ModelSubscription {
     /// The queue number.
     pub(crate) number: Option<Position>,
     since: Position,
 }
 
-struct Stored {
+struct ModelMessage {
     tenant: String,
     position: Position,
     message: Arc<Message>,
     expires: Option<u64>,
 }
 
-pub(crate) struct Retained {
+pub(crate) struct ModelRetainedMessage {
     pub(crate) position: Position,
     pub(crate) bytes: Vec<u8>,
     expires: Option<u64>,
 }
 
 #[derive(Default)]
-pub(crate) struct Oracle {
+pub(crate) struct ReferenceModel {
     index: u64,
-    place: u64,
+    next_offset: u64,
     time: u64,
     /// The number of the last command of each current process.
     last: BTreeMap<Process, u64>,
     /// The previous process of each node, and the number of its last command.
     before: BTreeMap<u64, (Process, u64)>,
-    pub(crate) sessions: BTreeMap<Name, Kept>,
+    pub(crate) sessions: BTreeMap<SessionKey, ModelSession>,
     /// The wills of connections that were taken over, with their due times, by tenant and claim.
-    left_wills: BTreeMap<(String, Position), (u64, Vec<u8>)>,
-    messages: Vec<Stored>,
-    pub(crate) retained: BTreeMap<(String, Topic), Retained>,
+    takeover_wills: BTreeMap<(String, Position), (u64, Vec<u8>)>,
+    messages: Vec<ModelMessage>,
+    pub(crate) retained: BTreeMap<(String, Topic), ModelRetainedMessage>,
     purged: BTreeMap<Fingerprint, u64>,
     /// The expected effects of the entry.
     pub(crate) effects: Vec<Effect>,
 }
 
-fn name(client: &Client<'_>) -> Name {
+fn name(client: &Client<'_>) -> SessionKey {
     (client.tenant.to_owned(), client.device.to_owned(), client.id.to_owned())
 }
 
-fn finds(filter: &str, topic: &Topic) -> bool {
+fn filter_matches(filter: &str, topic: &Topic) -> bool {
     matches(&filter.parse::<TopicFilter>().expect("a filter"), topic)
 }
 
-impl Oracle {
+impl ReferenceModel {
     pub(crate) fn begin(&mut self, index: u64, time: u64) {
-        (self.index, self.place, self.time) = (index, 0, time);
+        (self.index, self.next_offset, self.time) = (index, 0, time);
         self.effects.clear();
     }
 
     fn advance(&mut self) -> Position {
-        self.place += 1;
-        Position::new(self.index, self.place - 1)
+        self.next_offset += 1;
+        Position::new(self.index, self.next_offset - 1)
     }
 
     /// Applies a command from a process. Returns `false` if the process is not current or the command follows
     /// a gap, so that the rest of the batch is skipped too.
-    pub(crate) fn take(&mut self, from: Process, number: u64, command: &Command<'_>) -> bool {
+    pub(crate) fn apply_node_command(
+        &mut self,
+        from: Process,
+        number: u64,
+        command: &LogCommand<'_>,
+    ) -> bool {
         let Some(&last) = self.last.get(&from) else { return false };
         if number > last + 1 {
             self.effects.push(Effect::Gap { to: from, expected: last + 1 });
@@ -112,7 +117,7 @@ impl Oracle {
         }
         let position = self.advance();
         let (position, outcome) = if number <= last {
-            self.recall(from, number, position, command)
+            self.recover_outcome(from, number, position, command)
         } else {
             self.last.insert(from, number);
             (position, self.perform(from, number, position, command))
@@ -122,10 +127,10 @@ impl Oracle {
     }
 
     /// Applies a leader command.
-    pub(crate) fn lead(&mut self, number: u64, command: &Command<'_>) {
+    pub(crate) fn apply_leader_command(&mut self, number: u64, command: &LogCommand<'_>) {
         let position = self.advance();
         match command {
-            Command::Greet(process) => {
+            LogCommand::RegisterProcess(process) => {
                 let served = self.last.keys().copied().find(|known| known.node == process.node);
                 if served != Some(*process) {
                     let before = served.and_then(|served| self.last.remove_entry(&served));
@@ -134,13 +139,13 @@ impl Oracle {
                     self.last.insert(*process, again.map_or(0, |(_, last)| last));
                 }
             }
-            Command::Tick => self.tick(),
-            Command::Lost(process) => {
+            LogCommand::Tick => self.tick(),
+            LogCommand::ProcessLost(process) => {
                 for name in self.names(|session| session.holder == Some(*process)) {
-                    self.go_away(&name);
+                    self.go_offline(&name);
                 }
             }
-            Command::Purge(purge) => {
+            LogCommand::Purge(purge) => {
                 let revision = self.purged.entry(purge.fingerprint).or_default();
                 *revision = purge.revision.max(*revision);
                 for name in self.names(|session| session.fingerprints.contains(&purge.fingerprint)) {
@@ -150,15 +155,21 @@ impl Oracle {
                 }
             }
             // The model keeps evicted messages, and the comparison accounts for them.
-            Command::Sweep(_) | Command::Enable(Rule::Quotas) | Command::SetQuotas(_) | Command::Evict(_) => {
-            }
+            LogCommand::Sweep(_)
+            | LogCommand::Enable(UpgradeRule::Quotas)
+            | LogCommand::SetQuotas(_)
+            | LogCommand::Evict(_) => {}
             other => panic!("{other:?} is not a leader command"),
         }
         self.effects.push(Effect::Answer { to: None, number, position, outcome: Outcome::Done });
     }
 
-    fn names(&self, is_meant: impl Fn(&Kept) -> bool) -> Vec<Name> {
-        self.sessions.iter().filter(|(_, session)| is_meant(session)).map(|(name, _)| name.clone()).collect()
+    fn names(&self, is_selected: impl Fn(&ModelSession) -> bool) -> Vec<SessionKey> {
+        self.sessions
+            .iter()
+            .filter(|(_, session)| is_selected(session))
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 
     fn tick(&mut self) {
@@ -166,21 +177,23 @@ impl Oracle {
         let is_over = |expires: Option<u64>| expires.is_some_and(|expires| expires <= time);
         self.messages.retain(|stored| !is_over(stored.expires));
         self.retained.retain(|_, retained| !is_over(retained.expires));
-        let due = |session: &Kept| {
-            session.will.as_ref().and_then(|will| will.due).into_iter().chain(session.ends).min()
+        let due = |session: &ModelSession| {
+            session.will.as_ref().and_then(|will| will.due).into_iter().chain(session.expires_at).min()
         };
         let names = self.names(|session| is_over(due(session))).into_iter();
         let sessions = names.map(|name| (due(&self.sessions[&name]), name.0.clone(), None, Some(name)));
-        let left = self.left_wills.iter().filter(|(_, (due, _))| *due <= time);
+        let left = self.takeover_wills.iter().filter(|(_, (due, _))| *due <= time);
         let left = left.map(|((tenant, claim), (due, _))| (Some(*due), tenant.clone(), Some(*claim), None));
         for (_, tenant, claim, name) in sessions.chain(left).collect::<BTreeSet<_>>() {
             let Some(name) = name else {
-                let will = self.left_wills.remove(&(tenant.clone(), claim.expect("a claim if there is no session")));
+                let will = self
+                    .takeover_wills
+                    .remove(&(tenant.clone(), claim.expect("a claim if there is no session")));
                 self.publish_will(&tenant, &will.expect("the key was just listed").1);
                 continue;
             };
             let session = self.sessions.get_mut(&name).expect("the key was just listed");
-            if is_over(session.ends) {
+            if is_over(session.expires_at) {
                 self.end(&name);
             } else if let Some(will) = session.will.take() {
                 self.publish_will(&name.0, &will.message);
@@ -188,61 +201,73 @@ impl Oracle {
         }
     }
 
-    fn perform(&mut self, from: Process, number: u64, position: Position, command: &Command<'_>) -> Outcome {
+    fn perform(
+        &mut self,
+        from: Process,
+        number: u64,
+        position: Position,
+        command: &LogCommand<'_>,
+    ) -> Outcome {
         match command {
-            Command::Claim(claim) => return self.claim(from, number, position, claim),
-            Command::Detach(detach) => return self.detach(detach),
-            Command::Publish(publish) => return self.publish(position, publish),
+            LogCommand::Claim(claim) => return self.claim(from, number, position, claim),
+            LogCommand::Detach(detach) => return self.detach(detach),
+            LogCommand::Publish(publish) => return self.publish(position, publish),
             _ => {}
         }
-        let (Command::Subscribe(Subscribe { session, .. })
-        | Command::Unsubscribe { session, .. }
-        | Command::Forget { session, .. }
-        | Command::Sent { session, .. }
-        | Command::Received { session, .. }
-        | Command::Progress { session, .. }) = command
+        let (LogCommand::Subscribe(SubscribeCommand { session, .. })
+        | LogCommand::Unsubscribe { session, .. }
+        | LogCommand::ReleasePacketId { session, .. }
+        | LogCommand::Sent { session, .. }
+        | LogCommand::Received { session, .. }
+        | LogCommand::Progress { session, .. }) = command
         else {
             return Outcome::Unknown;
         };
-        let is_last_word = match command {
-            Command::Sent { exchanges, .. } => exchanges.iter().all(|exchange| exchange.is_at_least_once),
-            Command::Progress { .. } => true,
+        let is_final_report = match command {
+            LogCommand::Sent { exchanges, .. } => exchanges.iter().all(|exchange| exchange.is_at_least_once),
+            LogCommand::Progress { .. } => true,
             _ => false,
         };
-        let before = || self.find_by(session, |kept| kept.before).filter(|_| is_last_word);
+        let before = || self.find_by(session, |state| state.before).filter(|_| is_final_report);
         let Some(name) = self.find(session).or_else(before) else { return Outcome::TakenOver };
-        let kept = self.sessions.get_mut(&name).expect("the session exists");
-        let says_how_far =
-            matches!(command, Command::Sent { .. } | Command::Received { .. } | Command::Progress { .. });
-        kept.before.take_if(|_| says_how_far && kept.claim == session.claim);
-        let (is_late, known) = (kept.before.is_some(), kept.exchanges.clone());
-        let may_be_sent_again = |one: &&Exchange| is_late && !one.is_at_least_once && one.message.is_some();
-        let again: Vec<Exchange> = known.into_values().filter(|one| may_be_sent_again(&one)).collect();
+        let state = self.sessions.get_mut(&name).expect("the session exists");
+        let reports_progress = matches!(
+            command,
+            LogCommand::Sent { .. } | LogCommand::Received { .. } | LogCommand::Progress { .. }
+        );
+        state.before.take_if(|_| reports_progress && state.claim == session.claim);
+        let (is_late, known) = (state.before.is_some(), state.exchanges.clone());
+        let may_be_sent_again =
+            |one: &&InFlightMessage| is_late && !one.is_at_least_once && one.message.is_some();
+        let again: Vec<InFlightMessage> = known.into_values().filter(|one| may_be_sent_again(&one)).collect();
         match command {
-            Command::Subscribe(subscribe) => return self.subscribe(&name, position, subscribe),
-            Command::Unsubscribe { filter, .. } => return Outcome::Unsubscribed(self.leave(&name, filter)),
-            Command::Forget { packet_id, .. } => _ = kept.received.remove(packet_id),
-            Command::Sent { exchanges, .. } => {
-                kept.exchanges.extend(exchanges.iter().chain(&again).map(|one| (one.packet_id, *one)));
-                let is_sent = |stored: &&mut Stored| {
+            LogCommand::Subscribe(subscribe) => return self.subscribe(&name, position, subscribe),
+            LogCommand::Unsubscribe { filter, .. } => {
+                return Outcome::Unsubscribed(self.leave(&name, filter));
+            }
+            LogCommand::ReleasePacketId { packet_id, .. } => _ = state.received.remove(packet_id),
+            LogCommand::Sent { exchanges, .. } => {
+                state.exchanges.extend(exchanges.iter().chain(&again).map(|one| (one.packet_id, *one)));
+                let is_sent = |stored: &&mut ModelMessage| {
                     stored.tenant == session.tenant
                         && exchanges.iter().any(|one| one.message == Some(stored.position))
                 };
                 self.messages.iter_mut().filter(is_sent).for_each(|stored| stored.expires = None);
             }
-            Command::Received { packet_ids, .. } => {
+            LogCommand::Received { packet_ids, .. } => {
                 for packet_id in packet_ids {
-                    kept.done.extend(kept.exchanges.get_mut(packet_id).and_then(|one| one.message.take()));
+                    state.done.extend(state.exchanges.get_mut(packet_id).and_then(|one| one.message.take()));
                 }
             }
-            Command::Progress { floor, finished, completed, .. } => {
-                kept.floor = kept.floor.max(*floor);
-                kept.done
+            LogCommand::Progress { floor, finished, completed, .. } => {
+                state.floor = state.floor.max(*floor);
+                state
+                    .done
                     .extend(finished.iter().filter(|one| again.iter().all(|own| own.message != Some(**one))));
-                kept.exchanges.retain(|packet_id, Exchange { message, .. }| {
+                state.exchanges.retain(|packet_id, InFlightMessage { message, .. }| {
                     !completed.contains(packet_id) && message.is_none_or(|one| !finished.contains(&one))
                 });
-                kept.exchanges.extend(again.iter().map(|one| (one.packet_id, *one)));
+                state.exchanges.extend(again.iter().map(|one| (one.packet_id, *one)));
             }
             _ => {}
         }
@@ -250,38 +275,55 @@ impl Oracle {
     }
 
     /// Finds the persistent session with this number, if the claim is still current.
-    fn find(&self, session: &Session<'_>) -> Option<Name> {
-        self.find_by(session, |kept| Some(kept.claim))
+    fn find(&self, session: &Session<'_>) -> Option<SessionKey> {
+        self.find_by(session, |state| Some(state.claim))
     }
 
-    fn find_by(&self, session: &Session<'_>, claim: impl Fn(&Kept) -> Option<Position>) -> Option<Name> {
-        let is_it = |(name, kept): &(&Name, &Kept)| {
-            (name.0.as_str(), kept.number) == (session.tenant, session.number)
-                && claim(kept) == Some(session.claim)
+    fn find_by(
+        &self,
+        session: &Session<'_>,
+        claim: impl Fn(&ModelSession) -> Option<Position>,
+    ) -> Option<SessionKey> {
+        let is_it = |(name, state): &(&SessionKey, &ModelSession)| {
+            (name.0.as_str(), state.number) == (session.tenant, session.number)
+                && claim(state) == Some(session.claim)
         };
-        self.sessions.iter().find(is_it).filter(|(_, kept)| kept.is_kept).map(|(name, _)| name.clone())
+        self.sessions
+            .iter()
+            .find(is_it)
+            .filter(|(_, state)| state.is_persistent)
+            .map(|(name, _)| name.clone())
     }
 
-    fn claim(&mut self, from: Process, command: u64, position: Position, claim: &Claim<'_>) -> Outcome {
+    fn claim(
+        &mut self,
+        from: Process,
+        command: u64,
+        position: Position,
+        claim: &ClaimCommand<'_>,
+    ) -> Outcome {
         let is_old = |one| self.purged.get(one).is_some_and(|revision| claim.revision < *revision);
         if claim.fingerprints.iter().any(is_old) {
             return Outcome::JudgeAgain;
         }
         let name = name(&claim.client);
         self.take_over(&name, claim.clean_start);
-        let will =
-            claim.will.map(|will| Words { message: will.message.to_vec(), delay_s: will.delay_s, due: None });
+        let will = claim.will.map(|will| ModelWill {
+            message: will.message.to_vec(),
+            delay_s: will.delay_s,
+            due: None,
+        });
         let is_present = self.sessions.contains_key(&name);
-        let session = self.sessions.entry(name).or_insert_with(|| Kept {
+        let session = self.sessions.entry(name).or_insert_with(|| ModelSession {
             number: position,
             claim: position,
             command,
             holder: None,
             expiry_s: 0,
-            ends: None,
+            expires_at: None,
             will: None,
             fingerprints: Vec::new(),
-            is_kept: claim.expiry_s > 0,
+            is_persistent: claim.expiry_s > 0,
             subscriptions: BTreeMap::new(),
             floor: position,
             done: BTreeSet::new(),
@@ -294,26 +336,28 @@ impl Oracle {
         session.command = command;
         session.holder = Some(from);
         session.expiry_s = claim.expiry_s;
-        session.ends = None;
+        session.expires_at = None;
         session.will = will;
         session.fingerprints.clone_from(&claim.fingerprints);
         Outcome::Claimed { session: session.number, claim: position, is_present }
     }
 
-    fn take_over(&mut self, name: &Name, clean_start: bool) {
+    fn take_over(&mut self, name: &SessionKey, clean_start: bool) {
         let time = self.time;
         let Some(session) = self.sessions.get_mut(name) else { return };
         let is_held = session.holder.is_some();
         if let Some(from) = session.holder {
             self.effects.push(Effect::TakenOver { from, claim: session.claim });
         }
-        let has_ended = clean_start || session.expiry_s == 0 || session.ends.is_some_and(|ends| ends <= time);
-        let is_due = |will: &mut Words| {
+        let has_ended = clean_start
+            || session.expiry_s == 0
+            || session.expires_at.is_some_and(|expires_at| expires_at <= time);
+        let is_due = |will: &mut ModelWill| {
             if is_held { will.delay_s == 0 || has_ended } else { will.due.is_some_and(|due| due <= time) }
         };
         if let Some(will) = session.will.take_if(is_due) {
             if is_held {
-                self.left_wills.insert((name.0.clone(), session.claim), (time + 1000, will.message));
+                self.takeover_wills.insert((name.0.clone(), session.claim), (time + 1000, will.message));
             } else {
                 self.publish_will(&name.0, &will.message);
             }
@@ -323,12 +367,12 @@ impl Oracle {
         }
     }
 
-    fn detach(&mut self, detach: &Detach<'_>) -> Outcome {
+    fn detach(&mut self, detach: &DetachCommand<'_>) -> Outcome {
         let name = name(&detach.client);
-        let is_it = |kept: &&mut Kept| kept.claim == detach.claim && kept.holder.is_some();
+        let is_it = |state: &&mut ModelSession| state.claim == detach.claim && state.holder.is_some();
         let Some(session) = self.sessions.get_mut(&name).filter(is_it) else {
             self.effects.push(Effect::Parted(detach.claim));
-            let will = self.left_wills.remove(&(name.0.clone(), detach.claim));
+            let will = self.takeover_wills.remove(&(name.0.clone(), detach.claim));
             if let Some((_, message)) = will.filter(|_| !detach.is_will_void) {
                 self.publish_will(&name.0, &message);
             }
@@ -336,11 +380,11 @@ impl Oracle {
         };
         session.expiry_s = detach.expiry_s;
         session.will.take_if(|_| detach.is_will_void);
-        self.go_away(&name);
+        self.go_offline(&name);
         Outcome::Done
     }
 
-    fn go_away(&mut self, name: &Name) {
+    fn go_offline(&mut self, name: &SessionKey) {
         let time = self.time;
         let session = self.sessions.get_mut(name).expect("the key was just listed");
         session.holder = None;
@@ -348,7 +392,7 @@ impl Oracle {
             return self.end(name);
         }
         let after = |seconds: u32| time + u64::from(seconds) * 1000;
-        session.ends = (session.expiry_s < u32::MAX).then(|| after(session.expiry_s));
+        session.expires_at = (session.expiry_s < u32::MAX).then(|| after(session.expiry_s));
         if let Some(will) = &mut session.will {
             will.due = Some(after(will.delay_s.min(session.expiry_s)));
         }
@@ -357,7 +401,7 @@ impl Oracle {
         }
     }
 
-    fn end(&mut self, name: &Name) {
+    fn end(&mut self, name: &SessionKey) {
         if let Some(will) = self.sessions.get_mut(name).and_then(|session| session.will.take()) {
             self.publish_will(&name.0, &will.message);
         }
@@ -371,7 +415,7 @@ impl Oracle {
     fn publish_will(&mut self, tenant: &str, message: &[u8]) {
         let position = self.advance();
         let mut bytes = Vec::new();
-        decoded(message).received_at(Tick(self.time)).encode(Epoch(0), &mut bytes);
+        decoded(message).received_at(Tick(self.time)).encode(ClockEpoch(0), &mut bytes);
         self.store(tenant, position, Position::START, &bytes);
         self.effects.push(Effect::Will { tenant: tenant.to_owned(), position, message: bytes.into() });
     }
@@ -382,27 +426,32 @@ impl Oracle {
         sessions.filter_map(|(_, session)| session.subscriptions.get(filter)?.number).next()
     }
 
-    fn subscribe(&mut self, name: &Name, position: Position, subscribe: &Subscribe<'_>) -> Outcome {
+    fn subscribe(
+        &mut self,
+        name: &SessionKey,
+        position: Position,
+        subscribe: &SubscribeCommand<'_>,
+    ) -> Outcome {
         let terms = SubscriptionTerms::decode(&mut Bytes::copy_from_slice(subscribe.terms)).expect("terms");
         let is_queued = terms.options.qos > QoS::AtMostOnce && !subscribe.filter.starts_with("$share/");
         let before = self.sessions[name].subscriptions.get(subscribe.filter).cloned();
         let is_new = before.is_none();
-        let kept = before.filter(|before| is_queued && before.number.is_some());
-        let subscribed = kept.unwrap_or_else(|| {
+        let state = before.filter(|before| is_queued && before.number.is_some());
+        let subscribed = state.unwrap_or_else(|| {
             self.leave(name, subscribe.filter);
             let known = self.queue(&name.0, subscribe.filter);
             if is_queued && known.is_none() {
                 self.announce(&name.0, subscribe.filter, true);
             }
-            Subscribed { number: is_queued.then(|| known.unwrap_or(position)), since: position }
+            ModelSubscription { number: is_queued.then(|| known.unwrap_or(position)), since: position }
         });
-        let Subscribed { number: filter, since } = subscribed;
+        let ModelSubscription { number: filter, since } = subscribed;
         let session = self.sessions.get_mut(name).expect("the session exists");
         session.subscriptions.insert(subscribe.filter.to_owned(), subscribed);
         Outcome::Subscribed { filter, is_new, since }
     }
 
-    fn leave(&mut self, name: &Name, filter: &str) -> bool {
+    fn leave(&mut self, name: &SessionKey, filter: &str) -> bool {
         let before = self.sessions.get_mut(name).and_then(|session| session.subscriptions.remove(filter));
         let was_queued = before.as_ref().is_some_and(|before| before.number.is_some());
         if was_queued && self.queue(&name.0, filter).is_none() {
@@ -416,11 +465,11 @@ impl Oracle {
         self.effects.push(Effect::Interest { tenant, filter, is_wanted });
     }
 
-    fn publish(&mut self, position: Position, publish: &Publish<'_>) -> Outcome {
+    fn publish(&mut self, position: Position, publish: &PublishCommand<'_>) -> Outcome {
         if let Some(session) = &publish.session {
             let Some(name) = self.find(session) else { return Outcome::TakenOver };
-            let kept = self.sessions.get_mut(&name).expect("the session exists");
-            if publish.packet_id > 0 && !kept.received.insert(publish.packet_id) {
+            let state = self.sessions.get_mut(&name).expect("the session exists");
+            if publish.packet_id > 0 && !state.received.insert(publish.packet_id) {
                 return Outcome::Published(true);
             }
         }
@@ -435,48 +484,48 @@ impl Oracle {
             let key = (tenant.clone(), message.topic().clone());
             self.retained.remove(&key);
             if !message.payload().is_empty() {
-                self.retained.insert(key, Retained { position, bytes: bytes.to_vec(), expires });
+                self.retained.insert(key, ModelRetainedMessage { position, bytes: bytes.to_vec(), expires });
             }
         }
         let sessions = self.sessions.iter().filter(|(name, _)| name.0 == tenant);
         let subscriptions = sessions.flat_map(|(_, session)| &session.subscriptions);
-        let matching = subscriptions.filter(|(filter, _)| finds(filter, message.topic()));
+        let matching = subscriptions.filter(|(filter, _)| filter_matches(filter, message.topic()));
         let filters: BTreeSet<Position> = matching.filter_map(|(_, subscribed)| subscribed.number).collect();
         if message.qos() == QoS::AtMostOnce || filters.is_empty() {
             return false;
         }
         let (filters, bytes) = (filters.into_iter().collect(), Bytes::copy_from_slice(bytes));
         self.effects.push(Effect::Stored { position, publisher, filters, message: bytes });
-        self.messages.push(Stored { tenant, position, message, expires });
+        self.messages.push(ModelMessage { tenant, position, message, expires });
         true
     }
 
-    fn recall(
+    fn recover_outcome(
         &self,
         from: Process,
         number: u64,
         position: Position,
-        command: &Command<'_>,
+        command: &LogCommand<'_>,
     ) -> (Position, Outcome) {
         let outcome = match command {
-            Command::Claim(claim) => match self.sessions.get(&name(&claim.client)) {
-                Some(kept) if (kept.holder, kept.command) == (Some(from), number) => {
-                    let is_present = kept.number != kept.claim;
-                    Outcome::Claimed { session: kept.number, claim: kept.claim, is_present }
+            LogCommand::Claim(claim) => match self.sessions.get(&name(&claim.client)) {
+                Some(state) if (state.holder, state.command) == (Some(from), number) => {
+                    let is_present = state.number != state.claim;
+                    Outcome::Claimed { session: state.number, claim: state.claim, is_present }
                 }
                 _ => Outcome::TakenOver,
             },
-            Command::Subscribe(subscribe) => {
+            LogCommand::Subscribe(subscribe) => {
                 let name = self.find(&subscribe.session);
-                let kept = name.map(|name| self.sessions[&name].subscriptions.get(subscribe.filter));
-                kept.map_or(Outcome::TakenOver, |subscribed| {
-                    subscribed.map_or(Outcome::Full, |&Subscribed { number: filter, since }| {
+                let state = name.map(|name| self.sessions[&name].subscriptions.get(subscribe.filter));
+                state.map_or(Outcome::TakenOver, |subscribed| {
+                    subscribed.map_or(Outcome::Full, |&ModelSubscription { number: filter, since }| {
                         Outcome::Subscribed { filter, is_new: true, since }
                     })
                 })
             }
-            Command::Unsubscribe { .. } => Outcome::Unsubscribed(true),
-            Command::Publish(publish) => {
+            LogCommand::Unsubscribe { .. } => Outcome::Unsubscribed(true),
+            LogCommand::Publish(publish) => {
                 let key = (publish.tenant.to_owned(), decoded(publish.message).topic().clone());
                 let retained = self.retained.get(&key).filter(|retained| retained.bytes == publish.message);
                 let position = retained.map_or(Position::START, |retained| retained.position);
@@ -488,12 +537,12 @@ impl Oracle {
     }
 
     /// Returns the positions of a session's queued messages.
-    pub(crate) fn waiting(&self, tenant: &str, session: &Kept) -> Vec<Position> {
-        let is_wanted = |stored: &&Stored| {
-            let wants = |(filter, subscribed): (&String, &Subscribed)| {
+    pub(crate) fn queued(&self, tenant: &str, session: &ModelSession) -> Vec<Position> {
+        let is_wanted = |stored: &&ModelMessage| {
+            let wants = |(filter, subscribed): (&String, &ModelSubscription)| {
                 subscribed.number.is_some()
                     && stored.position > subscribed.since
-                    && finds(filter, stored.message.topic())
+                    && filter_matches(filter, stored.message.topic())
             };
             stored.tenant == tenant
                 && stored.position > session.floor
@@ -510,11 +559,13 @@ impl Oracle {
         self.sessions.iter().any(|(name, session)| {
             let mut queues =
                 session.subscriptions.iter().filter(|(_, subscribed)| subscribed.number.is_some());
-            name.0 == tenant && session.floor < position && queues.any(|(filter, _)| finds(filter, topic))
+            name.0 == tenant
+                && session.floor < position
+                && queues.any(|(filter, _)| filter_matches(filter, topic))
         })
     }
 
-    pub(crate) fn exchanges(session: &Kept) -> Vec<Exchange> {
+    pub(crate) fn exchanges(session: &ModelSession) -> Vec<InFlightMessage> {
         session.exchanges.values().copied().collect()
     }
 }

@@ -1,88 +1,92 @@
 //! Session progress, and the resulting removal of queued messages.
 
-use revoq_message_log::{Command, Position, query};
+use revoq_message_log::{LogCommand, Position, query};
 use revoq_mqtt::QoS;
 
-use crate::rig::*;
+use crate::harness::*;
 
-fn positions(waiting: &[query::Waiting]) -> Vec<Position> {
+fn positions(waiting: &[query::QueuedMessage]) -> Vec<Position> {
     waiting.iter().map(|waiting| waiting.position).collect()
 }
 
 #[test]
 fn messages_are_deleted_when_the_sole_subscriber_finishes_them() {
-    let mut rig = Rig::new();
-    let session = rig.claim(A, claim("c"));
-    rig.subscribe(session, "a", QoS::AtLeastOnce);
-    rig.subscribe(session, "+", QoS::AtLeastOnce);
+    let mut log = TestLog::new();
+    let session = log.claim(A, claim("c"));
+    log.subscribe(session, "a", QoS::AtLeastOnce);
+    log.subscribe(session, "+", QoS::AtLeastOnce);
     for payload in ["1", "2", "3"] {
-        rig.publish("a", payload);
+        log.publish("a", payload);
     }
-    let all = positions(&rig.waiting(&session));
-    rig.finish(session, Position::START, &[all[1]]);
-    assert_eq!((rig.read(&session).as_str(), rig.sums().queued), ("1 3", 2));
-    rig.finish(session, all[1], &[all[0]]);
-    assert_eq!((rig.read(&session).as_str(), rig.sums().queued), ("3", 1));
-    rig.finish(session, all[2], &[all[0], all[2]]);
-    assert_eq!(rig.tables("t"), "AFPSUVX", "no message is left");
-    assert_eq!(query::lingering(&rig.store, "t"), Ok(Vec::new()));
+    let all = positions(&log.queued(&session));
+    log.finish(session, Position::START, &[all[1]]);
+    assert_eq!((log.read(&session).as_str(), log.usage().queued), ("1 3", 2));
+    log.finish(session, all[1], &[all[0]]);
+    assert_eq!((log.read(&session).as_str(), log.usage().queued), ("3", 1));
+    log.finish(session, all[2], &[all[0], all[2]]);
+    assert_eq!(log.tables("t"), "AFPSUVX", "no message is left");
+    assert_eq!(query::sweepable_queues(&log.store, "t"), Ok(Vec::new()));
 }
 
 #[test]
 fn a_queue_is_swept_up_to_the_floor_of_its_slowest_subscriber() {
-    let mut rig = Rig::new();
-    let (one, two) = (rig.claim(A, claim("one")), rig.claim(A, claim("two")));
+    let mut log = TestLog::new();
+    let (one, two) = (log.claim(A, claim("one")), log.claim(A, claim("two")));
     for session in [one, two] {
-        rig.subscribe(session, "a", QoS::AtLeastOnce);
+        log.subscribe(session, "a", QoS::AtLeastOnce);
     }
     for payload in ["1", "2", "3"] {
-        rig.publish("a", payload);
+        log.publish("a", payload);
     }
-    let all = positions(&rig.waiting(&one));
-    rig.finish(one, all[2], &all);
-    rig.sweep("t");
-    assert_eq!((rig.read(&one).as_str(), rig.read(&two).as_str()), ("", "1 2 3"));
-    rig.finish(two, all[0], &[all[0], all[2]]);
-    rig.sweep("t");
-    assert_eq!((rig.sums().queued, rig.read(&two).as_str()), (2, "2"));
-    rig.finish(two, all[2], &[all[1]]);
-    rig.sweep("t");
-    assert_eq!(rig.sums().queued, 0);
+    let all = positions(&log.queued(&one));
+    log.finish(one, all[2], &all);
+    log.sweep("t");
+    assert_eq!((log.read(&one).as_str(), log.read(&two).as_str()), ("", "1 2 3"));
+    log.finish(two, all[0], &[all[0], all[2]]);
+    log.sweep("t");
+    assert_eq!((log.usage().queued, log.read(&two).as_str()), (2, "2"));
+    log.finish(two, all[2], &[all[1]]);
+    log.sweep("t");
+    assert_eq!(log.usage().queued, 0);
 }
 
 #[test]
 fn a_queue_without_subscribers_is_emptied() {
-    let mut rig = Rig::new();
-    let session = rig.claim(A, claim("c"));
-    let filter = rig.subscribe(session, "a", QoS::AtLeastOnce).expect("a queue exists");
-    rig.subscribe(session, "+", QoS::AtLeastOnce);
+    let mut log = TestLog::new();
+    let session = log.claim(A, claim("c"));
+    let filter = log.subscribe(session, "a", QoS::AtLeastOnce).expect("a queue exists");
+    log.subscribe(session, "+", QoS::AtLeastOnce);
     for number in 0..3 {
-        rig.publish("a", &number.to_string());
+        log.publish("a", &number.to_string());
     }
-    let first = rig.waiting(&session)[0].position;
-    rig.ask(A, Command::Unsubscribe { session, filter: "a" });
+    let first = log.queued(&session)[0].position;
+    log.request(A, LogCommand::Unsubscribe { session, filter: "a" });
     // This sweep was proposed while the filter still had a subscriber.
-    rig.lead(Command::Sweep(revoq_message_log::Sweep { tenant: "t", filter, until: first }));
-    rig.sweep("t");
-    assert_eq!(rig.read(&session), "0 1 2", "the other queue still holds the messages");
-    rig.ask(A, Command::Unsubscribe { session, filter: "+" });
-    rig.sweep("t");
-    assert_eq!(rig.tables("t"), "APSX");
+    log.apply_as_leader(LogCommand::Sweep(revoq_message_log::SweepQueueCommand {
+        tenant: "t",
+        filter,
+        until: first,
+    }));
+    log.sweep("t");
+    assert_eq!(log.read(&session), "0 1 2", "the other queue still holds the messages");
+    log.request(A, LogCommand::Unsubscribe { session, filter: "+" });
+    log.sweep("t");
+    assert_eq!(log.tables("t"), "APSX");
 }
 
 #[test]
 fn pages_respect_their_limits() {
-    let mut rig = Rig::new();
-    let session = rig.claim(A, claim("c"));
-    rig.subscribe(session, "a", QoS::AtLeastOnce);
-    rig.subscribe(session, "#", QoS::AtLeastOnce);
+    let mut log = TestLog::new();
+    let session = log.claim(A, claim("c"));
+    log.subscribe(session, "a", QoS::AtLeastOnce);
+    log.subscribe(session, "#", QoS::AtLeastOnce);
     for payload in ["1", "2", "3", "4"] {
-        rig.publish("a", payload);
+        log.publish("a", payload);
     }
     let size = message("a", QoS::AtLeastOnce, false, "1").len();
-    let index = rig.index;
+    let index = log.index;
     let page = |after, limits| {
-        let page = query::page(&rig.store, ("t", session.number), after, index, limits);
+        let page = query::page(&log.store, ("t", session.number), after, index, limits);
         page.expect("the read succeeds")
     };
     for (limits, expected) in
@@ -94,6 +98,6 @@ fn pages_respect_their_limits() {
         assert_eq!((rest.messages.len(), rest.until), (4 - expected, Position::end_of(index)), "{limits:?}");
     }
     assert_eq!(page(Position(u64::MAX), (9, 9999)).messages, []);
-    let nobody = query::page(&rig.store, ("t", Position(1)), Position::START, index, (9, 9999));
+    let nobody = query::page(&log.store, ("t", Position(1)), Position::START, index, (9, 9999));
     assert_eq!(nobody.expect("the read succeeds").messages, []);
 }

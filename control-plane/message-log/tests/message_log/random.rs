@@ -1,9 +1,9 @@
 //! A seeded, deterministic random number generator.
 
 /// Splitmix64.
-pub(crate) struct Random(pub(crate) u64);
+pub(crate) struct SeededRng(pub(crate) u64);
 
-impl Random {
+impl SeededRng {
     pub(crate) fn below(&mut self, end: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut bits = self.0;

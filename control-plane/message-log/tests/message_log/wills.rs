@@ -1,81 +1,85 @@
 //! Wills with `UpgradeRule::AuthorizeWills` enabled.
 
-use revoq_message_log::query::{Author, PendingWill};
+use revoq_message_log::query::{PendingWill, WillAuthor};
 use revoq_message_log::{
-    Claim, Command, Detach, Discard, Fingerprint, Outcome, Position, Purge, Rule, Session, WILLS_MAX,
-    WillCheck, WillDecision, query,
+    ClaimCommand, DetachCommand, DiscardTarget, Fingerprint, LogCommand, Outcome, Position,
+    PurgeCredentialCommand, Session, UpgradeRule, WILLS_MAX, WillAuthorization, WillDecision, query,
 };
 use revoq_mqtt::QoS;
 
-use crate::rig::*;
+use crate::harness::*;
 
 const KEY: Fingerprint = Fingerprint([7; 32]);
 
-fn authorizing() -> Rig {
-    let mut rig = Rig::new();
-    assert_eq!(rig.lead(Command::Enable(Rule::AuthorizeWills)), Outcome::Done);
-    rig
+fn log_with_will_authorization() -> TestLog {
+    let mut log = TestLog::new();
+    assert_eq!(log.apply_as_leader(LogCommand::Enable(UpgradeRule::AuthorizeWills)), Outcome::Done);
+    log
 }
 
-fn words() -> Vec<u8> {
+fn will_message() -> Vec<u8> {
     message("w", QoS::AtLeastOnce, true, "gone")
 }
 
-fn connect(rig: &mut Rig, delay_s: u32) -> Session<'static> {
-    let words = words();
-    let claim = Claim { will: will(&words, delay_s), fingerprints: vec![KEY], ..claim("c") };
-    let Session { number, claim, .. } = rig.claim(A, claim);
+fn connect(log: &mut TestLog, delay_s: u32) -> Session<'static> {
+    let will_bytes = will_message();
+    let claim = ClaimCommand { will: will(&will_bytes, delay_s), fingerprints: vec![KEY], ..claim("c") };
+    let Session { number, claim, .. } = log.claim(A, claim);
     Session { tenant: "t", number, claim }
 }
 
-fn disconnect(rig: &mut Rig, session: &Session<'_>, will_check: Option<WillCheck>) {
-    rig.ask(A, Command::Detach(Detach { will_check, ..detach(client("c"), session) }));
+fn disconnect(log: &mut TestLog, session: &Session<'_>, will_check: Option<WillAuthorization>) {
+    log.request(A, LogCommand::Detach(DetachCommand { will_check, ..detach(client("c"), session) }));
 }
 
-fn pending(rig: &Rig) -> Vec<PendingWill> {
-    query::pending_wills(&rig.store, Position::START).expect("the read succeeds")
+fn pending(log: &TestLog) -> Vec<PendingWill> {
+    query::pending_wills(&log.store, Position::START).expect("the read succeeds")
 }
 
-fn decide(wills: &[PendingWill], is_authorized: bool) -> Command<'static> {
-    Command::DecideWills(
+fn decide(wills: &[PendingWill], is_authorized: bool) -> LogCommand<'static> {
+    LogCommand::DecideWills(
         wills.iter().map(|will| WillDecision { will: will.position, is_authorized }).collect(),
     )
 }
 
-type Trigger = fn(&mut Rig, &Session<'_>);
+type WillTrigger = fn(&mut TestLog, &Session<'_>);
 
 /// Every way in which a will fires, with its delay.
-const TRIGGERS: [(&str, u32, Trigger); 10] = [
-    ("an earlier release reports the disconnect", 0, |rig, session| disconnect(rig, session, None)),
-    ("the node's authorization is too old", 0, |rig, session| {
-        disconnect(rig, session, Some(WillCheck::AuthorizedUntil(rig.time)));
+const TRIGGERS: [(&str, u32, WillTrigger); 10] = [
+    ("an earlier release reports the disconnect", 0, |log, session| disconnect(log, session, None)),
+    ("the node's authorization is too old", 0, |log, session| {
+        disconnect(log, session, Some(WillAuthorization::AuthorizedUntil(log.time)));
     }),
-    ("the delay ends", 10, |rig, session| {
-        disconnect(rig, session, Some(WillCheck::AuthorizedUntil(u64::MAX)));
-        rig.tick(10);
+    ("the delay ends", 10, |log, session| {
+        disconnect(log, session, Some(WillAuthorization::AuthorizedUntil(u64::MAX)));
+        log.tick(10);
     }),
-    ("the session expires", 500, |rig, session| {
-        disconnect(rig, session, None);
-        rig.tick(100);
+    ("the session expires", 500, |log, session| {
+        disconnect(log, session, None);
+        log.tick(100);
     }),
-    ("the node is lost", 0, |rig, _| _ = rig.lead(Command::Lost(A))),
-    ("a clean start", 500, |rig, session| {
-        disconnect(rig, session, None);
-        rig.claim(B, Claim { clean_start: true, ..claim("c") });
+    ("the node is lost", 0, |log, _| _ = log.apply_as_leader(LogCommand::ProcessLost(A))),
+    ("a clean start", 500, |log, session| {
+        disconnect(log, session, None);
+        log.claim(B, ClaimCommand { clean_start: true, ..claim("c") });
     }),
-    ("a takeover that the node reports", 0, |rig, session| {
-        rig.claim(B, claim("c"));
-        disconnect(rig, session, Some(WillCheck::Deferred));
+    ("a takeover that the node reports", 0, |log, session| {
+        log.claim(B, claim("c"));
+        disconnect(log, session, Some(WillAuthorization::Deferred));
     }),
-    ("a takeover from a silent node", 0, |rig, _| {
-        rig.claim(B, claim("c"));
-        rig.tick(1);
+    ("a takeover from a silent node", 0, |log, _| {
+        log.claim(B, claim("c"));
+        log.tick(1);
     }),
-    ("a revocation", 500, |rig, _| {
-        rig.lead(Command::Purge(Purge { fingerprint: KEY, revision: 1, publishes_wills: true }));
+    ("a revocation", 500, |log, _| {
+        log.apply_as_leader(LogCommand::Purge(PurgeCredentialCommand {
+            fingerprint: KEY,
+            revision: 1,
+            publishes_wills: true,
+        }));
     }),
-    ("an administrator ends the session", 500, |rig, session| {
-        rig.lead(Command::Discard(Discard::Session {
+    ("an administrator ends the session", 500, |log, session| {
+        log.apply_as_leader(LogCommand::Discard(DiscardTarget::Session {
             client: client("c"),
             number: session.number,
             disconnects: true,
@@ -85,30 +89,30 @@ const TRIGGERS: [(&str, u32, Trigger); 10] = [
 
 #[test]
 fn a_will_is_published_only_once_it_is_authorized() {
-    let author = Author { device: "d".to_owned(), client_id: "c".to_owned(), fingerprints: vec![KEY] };
+    let author = WillAuthor { device: "d".to_owned(), client_id: "c".to_owned(), fingerprints: vec![KEY] };
     for (way, delay_s, trigger) in TRIGGERS {
         for is_authorized in [true, false] {
             // The will is stored before the upgrade.
-            let mut rig = Rig::new();
-            let session = connect(&mut rig, delay_s);
-            rig.lead(Command::Enable(Rule::AuthorizeWills));
-            trigger(&mut rig, &session);
-            assert_eq!((rig.wills().len(), rig.sums().retained), (0, 0), "{way}");
-            let wills = pending(&rig);
+            let mut log = TestLog::new();
+            let session = connect(&mut log, delay_s);
+            log.apply_as_leader(LogCommand::Enable(UpgradeRule::AuthorizeWills));
+            trigger(&mut log, &session);
+            assert_eq!((log.wills().len(), log.usage().retained), (0, 0), "{way}");
+            let wills = pending(&log);
             assert_eq!(
                 wills.iter().map(|will| will.author.as_ref()).collect::<Vec<_>>(),
                 [Some(&author)],
                 "{way}"
             );
-            rig.lead(decide(&wills, is_authorized));
-            assert_eq!(rig.wills().len(), usize::from(is_authorized), "{way}");
-            rig.lead(decide(&wills, true));
+            log.apply_as_leader(decide(&wills, is_authorized));
+            assert_eq!(log.wills().len(), usize::from(is_authorized), "{way}");
+            log.apply_as_leader(decide(&wills, true));
             assert_eq!(
-                (rig.wills().len(), rig.sums().retained),
+                (log.wills().len(), log.usage().retained),
                 (0, is_authorized.into()),
                 "{way}: second decision"
             );
-            assert!(!rig.tables("").contains(['J', 'O']), "{way}: {}", rig.tables(""));
+            assert!(!log.tables("").contains(['J', 'O']), "{way}: {}", log.tables(""));
         }
     }
 }
@@ -116,76 +120,88 @@ fn a_will_is_published_only_once_it_is_authorized() {
 #[test]
 fn wills_are_published_immediately_until_the_rule_is_enabled() {
     for (way, delay_s, trigger) in TRIGGERS {
-        let mut rig = Rig::new();
-        let session = connect(&mut rig, delay_s);
-        trigger(&mut rig, &session);
-        assert_eq!((rig.wills(), pending(&rig).len()), (vec!["gone".to_owned()], 0), "{way}");
+        let mut log = TestLog::new();
+        let session = connect(&mut log, delay_s);
+        trigger(&mut log, &session);
+        assert_eq!((log.wills(), pending(&log).len()), (vec!["gone".to_owned()], 0), "{way}");
     }
 }
 
 #[test]
 fn until_the_rule_is_enabled_new_fields_change_no_row() {
-    let words = words();
+    let will_bytes = will_message();
     let rows = |denied_will, will_check| {
-        let mut rig = Rig::new();
-        rig.claim(A, Claim { denied_will, ..claim("denied") });
-        let session = connect(&mut rig, 10);
-        rig.ask(
+        let mut log = TestLog::new();
+        log.claim(A, ClaimCommand { denied_will, ..claim("denied") });
+        let session = connect(&mut log, 10);
+        log.request(
             A,
-            Command::Detach(Detach { is_will_void: true, will_check, ..detach(client("c"), &session) }),
+            LogCommand::Detach(DetachCommand {
+                is_will_void: true,
+                will_check,
+                ..detach(client("c"), &session)
+            }),
         );
-        rig.store.rows().map(|(key, row)| (key.to_vec(), row.to_vec())).collect::<Vec<_>>()
+        log.store.rows().map(|(key, row)| (key.to_vec(), row.to_vec())).collect::<Vec<_>>()
     };
-    assert_eq!(rows(will(&words, 0), Some(WillCheck::Deferred)), rows(None, None));
+    assert_eq!(rows(will(&will_bytes, 0), Some(WillAuthorization::Deferred)), rows(None, None));
 }
 
 #[test]
 fn a_will_that_its_node_has_just_authorized_is_published_at_once() {
     for is_taken_over in [false, true] {
-        let mut rig = authorizing();
-        let session = connect(&mut rig, 0);
+        let mut log = log_with_will_authorization();
+        let session = connect(&mut log, 0);
         if is_taken_over {
-            rig.claim(B, claim("c"));
+            log.claim(B, claim("c"));
         }
-        let until = rig.time + 1;
-        disconnect(&mut rig, &session, Some(WillCheck::AuthorizedUntil(until)));
-        assert_eq!((rig.wills(), pending(&rig).len()), (vec!["gone".to_owned()], 0));
+        let until = log.time + 1;
+        disconnect(&mut log, &session, Some(WillAuthorization::AuthorizedUntil(until)));
+        assert_eq!((log.wills(), pending(&log).len()), (vec!["gone".to_owned()], 0));
     }
 }
 
 #[test]
 fn a_will_that_was_denied_earlier_is_decided_when_it_fires() {
-    let (mut rig, words) = (authorizing(), words());
-    let session = rig.claim(A, Claim { denied_will: will(&words, 10), ..claim("c") });
-    let will_check = Some(WillCheck::Deferred);
-    rig.ask(A, Command::Detach(Detach { is_will_void: true, will_check, ..detach(client("c"), &session) }));
-    rig.tick(10);
-    assert_eq!(pending(&rig).len(), 1);
+    let (mut log, will_bytes) = (log_with_will_authorization(), will_message());
+    let session = log.claim(A, ClaimCommand { denied_will: will(&will_bytes, 10), ..claim("c") });
+    let will_check = Some(WillAuthorization::Deferred);
+    log.request(
+        A,
+        LogCommand::Detach(DetachCommand { is_will_void: true, will_check, ..detach(client("c"), &session) }),
+    );
+    log.tick(10);
+    assert_eq!(pending(&log).len(), 1);
 }
 
 #[test]
 fn a_will_that_was_taken_over_before_the_upgrade_has_no_author() {
-    let mut rig = Rig::new();
-    connect(&mut rig, 0);
-    rig.claim(B, claim("c"));
-    rig.lead(Command::Enable(Rule::AuthorizeWills));
-    rig.tick(1);
-    assert_eq!(pending(&rig).into_iter().map(|will| will.author).collect::<Vec<_>>(), [None]);
+    let mut log = TestLog::new();
+    connect(&mut log, 0);
+    log.claim(B, claim("c"));
+    log.apply_as_leader(LogCommand::Enable(UpgradeRule::AuthorizeWills));
+    log.tick(1);
+    assert_eq!(pending(&log).into_iter().map(|will| will.author).collect::<Vec<_>>(), [None]);
 }
 
 #[test]
 fn pending_wills_beyond_the_limit_of_one_command_are_paged() {
-    let (mut rig, words) = (authorizing(), words());
+    let (mut log, will_bytes) = (log_with_will_authorization(), will_message());
     let ids: Vec<String> = (0..=WILLS_MAX).map(|number| number.to_string()).collect();
-    let claims = ids.iter().map(|id| Command::Claim(Claim { will: will(&words, 0), ..claim(id) }));
-    rig.send(A, &claims.collect::<Vec<_>>());
-    while rig.lead(Command::Lost(A)) == Outcome::More {}
-    let first = pending(&rig);
-    let rest = query::pending_wills(&rig.store, first[WILLS_MAX - 1].position).expect("the read succeeds");
-    assert_eq!(rig.lead(decide(&[first.clone(), rest.clone()].concat(), true)), Outcome::Unknown, "too many");
+    let claims =
+        ids.iter().map(|id| LogCommand::Claim(ClaimCommand { will: will(&will_bytes, 0), ..claim(id) }));
+    log.send(A, &claims.collect::<Vec<_>>());
+    while log.apply_as_leader(LogCommand::ProcessLost(A)) == Outcome::More {}
+    let first = pending(&log);
+    let rest = query::pending_wills(&log.store, first[WILLS_MAX - 1].position).expect("the read succeeds");
+    assert_eq!(
+        log.apply_as_leader(decide(&[first.clone(), rest.clone()].concat(), true)),
+        Outcome::Unknown,
+        "too many"
+    );
     for (wills, expected) in [(first, WILLS_MAX), (rest, 1)] {
-        assert_eq!(rig.lead(decide(&wills, true)), Outcome::Done);
-        assert_eq!(rig.wills().len(), expected);
+        assert_eq!(log.apply_as_leader(decide(&wills, true)), Outcome::Done);
+        assert_eq!(log.wills().len(), expected);
     }
-    assert!(pending(&rig).is_empty());
+    assert!(pending(&log).is_empty());
 }

@@ -7,9 +7,9 @@ use proptest::strategy::ValueTree as _;
 use super::*;
 
 /// Whether any order explains the responses, by exhaustive search.
-fn naive(records: &[Record], taken: &mut Vec<bool>, register: Register) -> bool {
+fn naive(records: &[OperationRecord], taken: &mut Vec<bool>, register: CredentialRegister) -> bool {
     let open: Vec<usize> = (0..records.len()).filter(|n| !taken[*n]).collect();
-    let must = |n: &&usize| records[**n].outcome != Outcome::Unknown;
+    let must = |n: &&usize| records[**n].outcome != OperationOutcome::Unknown;
     let Some(first_answer) = open.iter().filter(must).map(|n| records[*n].responded).min() else {
         return true;
     };
@@ -20,12 +20,17 @@ fn naive(records: &[Record], taken: &mut Vec<bool>, register: Register) -> bool 
             continue;
         }
         let after = match (record.action, record.outcome) {
-            (Action::Change(change), Outcome::Done { .. } | Outcome::Unknown) => register.after(change),
-            (Action::Change(change), Outcome::Refused { state }) => {
+            (
+                OperationRequest::StateChange(change),
+                OperationOutcome::Done { .. } | OperationOutcome::Unknown,
+            ) => register.after(change),
+            (OperationRequest::StateChange(change), OperationOutcome::Refused { state }) => {
                 (register.after(change).is_none() && register.state() == state).then_some(register)
             }
-            (Action::Read, Outcome::Seen { state, .. }) => (register.state() == state).then_some(register),
-            (Action::Connect { .. }, _) => register.used(),
+            (OperationRequest::Read, OperationOutcome::Seen { state, .. }) => {
+                (register.state() == state).then_some(register)
+            }
+            (OperationRequest::Connect { .. }, _) => register.used(),
             _ => unreachable!("the strategy generates no other records"),
         };
         if let Some(after) = after {
@@ -40,20 +45,27 @@ fn naive(records: &[Record], taken: &mut Vec<bool>, register: Register) -> bool 
     false
 }
 
-fn records() -> impl Strategy<Value = Vec<Record>> {
-    let kind = prop_oneof![4 => Just(Change::Suspend), 4 => Just(Change::Reactivate), 1 => Just(Change::Revoke),
-        1 => Just(Change::Delete)];
-    let state = prop::sample::select(&State::ALL[..]);
+fn records() -> impl Strategy<Value = Vec<OperationRecord>> {
+    let kind = prop_oneof![4 => Just(StateChange::Suspend), 4 => Just(StateChange::Reactivate), 1 => Just(StateChange::Revoke),
+        1 => Just(StateChange::Delete)];
+    let state = prop::sample::select(&CredentialState::ALL[..]);
     let one =
         (kind, state, 0..8_u8, 0..24_u64, 0..10_u64).prop_map(|(kind, state, which, invoked, lasts)| {
             let times = (invoked, invoked + lasts);
             match which {
                 0..=2 => change(0, kind, times, done(1)),
-                3 => change(0, kind, times, Outcome::Refused { state }),
-                4 => record(0, Action::Change(kind), (invoked, None), Outcome::Unknown),
+                3 => change(0, kind, times, OperationOutcome::Refused { state }),
+                4 => {
+                    record(0, OperationRequest::StateChange(kind), (invoked, None), OperationOutcome::Unknown)
+                }
                 // The search assumes that a first use is reported at any later time, or never.
-                5 => record(0, Action::Connect { broker: 0 }, (invoked, None), Outcome::Unknown),
-                _ => record(0, Action::Read, times, seen(state)),
+                5 => record(
+                    0,
+                    OperationRequest::Connect { broker: 0 },
+                    (invoked, None),
+                    OperationOutcome::Unknown,
+                ),
+                _ => record(0, OperationRequest::Read, times, seen(state)),
             }
         });
     vec(one, 1..8)
@@ -64,7 +76,7 @@ proptest! {
 
     #[test]
     fn the_search_agrees_with_the_naive_one(records in records()) {
-        let expected = naive(&records, &mut vec![false; records.len()], Register::Inactive);
+        let expected = naive(&records, &mut vec![false; records.len()], CredentialRegister::Inactive);
         prop_assert_eq!(linearizable(&history(records)).is_empty(), expected);
     }
 }

@@ -5,55 +5,66 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_message_log::query;
 
-use super::subscriptions::Subscriptions;
-use super::{Invariant, Scene};
-use crate::messages::fact::Fact;
-use crate::messages::letter::TENANTS;
+use super::subscriptions::ConfirmedSubscriptions;
+use super::{Invariant, InvariantContext};
+use crate::messages::observation::Observation;
+use crate::messages::test_message::TENANTS;
 
 #[derive(Debug, Default)]
-pub(super) struct Acknowledged {
+pub(super) struct AcknowledgedDeliveryInvariant {
     /// A logical clock that counts observations.
     time: u64,
     /// When each message first reached a node.
-    came: BTreeMap<u64, u64>,
+    arrivals: BTreeMap<u64, u64>,
     acknowledged: BTreeSet<u64>,
-    subscriptions: Subscriptions,
+    subscriptions: ConfirmedSubscriptions,
     /// Pairs of client index and message ID.
     delivered: BTreeSet<(usize, u64)>,
 }
 
-impl Invariant for Acknowledged {
+impl Invariant for AcknowledgedDeliveryInvariant {
     fn name(&self) -> &'static str {
         "acknowledged"
     }
 
-    fn check(&mut self, fact: &Fact, _scene: &Scene<'_>) -> Result<(), String> {
+    fn check(&mut self, observation: &Observation, _context: &InvariantContext<'_>) -> Result<(), String> {
         self.time += 1;
-        match *fact {
-            Fact::Came { letter, .. } => _ = self.came.entry(letter).or_insert(self.time),
-            Fact::Acknowledged { letter } => _ = self.acknowledged.insert(letter),
-            Fact::Delivered { client, letter, .. } => _ = self.delivered.insert((client, letter)),
+        match *observation {
+            Observation::PublishReceived { message_id, .. } => {
+                _ = self.arrivals.entry(message_id).or_insert(self.time)
+            }
+            Observation::Acknowledged { message_id } => _ = self.acknowledged.insert(message_id),
+            Observation::Delivered { client, message_id, .. } => {
+                _ = self.delivered.insert((client, message_id))
+            }
             _ => {}
         }
-        self.subscriptions.note(fact, self.time);
+        self.subscriptions.record(observation, self.time);
         Ok(())
     }
 
-    fn lacks(&self, scene: &Scene<'_>) -> Option<String> {
+    fn unmet_condition(&self, context: &InvariantContext<'_>) -> Option<String> {
         let mut missing = Vec::new();
-        for (client, topic, since) in self.subscriptions.standing(&scene.log.rows) {
-            let is_missing = |letter: &&u64| {
-                let of = scene.stage.letter(**letter);
-                let is_wanted = of.tenant == client % 2 && of.topic == topic && self.came[*letter] > since;
-                is_wanted && !self.delivered.contains(&(client, **letter))
+        for (client, topic, since) in self.subscriptions.active(&context.log.rows) {
+            let is_missing = |message_id: &&u64| {
+                let of = context.engine.message(**message_id);
+                let is_wanted =
+                    of.tenant == client % 2 && of.topic == topic && self.arrivals[*message_id] > since;
+                is_wanted && !self.delivered.contains(&(client, **message_id))
             };
-            missing.extend(self.acknowledged.iter().filter(is_missing).map(|letter| (client, *letter)));
+            missing
+                .extend(self.acknowledged.iter().filter(is_missing).map(|message_id| (client, *message_id)));
         }
-        let sums = |tenant: &&str| query::sums(&scene.log.rows, tenant).expect("in-memory reads cannot fail");
+        let sums = |tenant: &&str| {
+            query::tenant_usage(&context.log.rows, tenant).expect("in-memory reads cannot fail")
+        };
         let dropped: u64 = TENANTS.iter().map(|tenant| sums(tenant).dropped).sum();
         // A message that is dropped from one queue is missed by every subscriber of that queue.
-        let is_excused = missing.len() as u64 <= dropped * scene.clients.len() as u64;
-        let (client, letter) = missing.first().filter(|_| !is_excused)?;
-        Some(format!("client {client} never received message {letter}, {:?}", scene.stage.letter(*letter)))
+        let is_excused = missing.len() as u64 <= dropped * context.clients.len() as u64;
+        let (client, message_id) = missing.first().filter(|_| !is_excused)?;
+        Some(format!(
+            "client {client} never received message {message_id}, {:?}",
+            context.engine.message(*message_id)
+        ))
     }
 }

@@ -4,30 +4,30 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_message_log::{Effect, Process};
 
-use super::{Invariant, Scene};
-use crate::messages::fact::Fact;
-use crate::messages::letter::number;
+use super::{Invariant, InvariantContext};
+use crate::messages::observation::Observation;
+use crate::messages::test_message::id_of_encoded;
 
 #[derive(Debug, Default)]
-pub(super) struct AppliedOnce {
+pub(super) struct AppliedOnceInvariant {
     /// The sequence number of the last answered command of each process.
     last: BTreeMap<Process, u64>,
     stored: BTreeSet<u64>,
 }
 
-impl Invariant for AppliedOnce {
+impl Invariant for AppliedOnceInvariant {
     fn name(&self) -> &'static str {
         "applied_once"
     }
 
-    fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), String> {
-        let Fact::Committed { applied, .. } = fact else { return Ok(()) };
+    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
+        let Observation::Committed { applied, .. } = observation else { return Ok(()) };
         for effect in &applied.effects {
             match effect {
                 Effect::Stored { message, .. } => {
-                    let letter = number(message);
-                    if scene.stage.letter(letter).qos == 2 && !self.stored.insert(letter) {
-                        return Err(format!("message {letter} was stored twice"));
+                    let message_id = id_of_encoded(message);
+                    if context.engine.message(message_id).qos == 2 && !self.stored.insert(message_id) {
+                        return Err(format!("message {message_id} was stored twice"));
                     }
                 }
                 Effect::Answer { to: Some(to), number, .. } => {

@@ -2,24 +2,26 @@
 
 use std::collections::BTreeSet;
 
-use super::{Invariant, Scene};
-use crate::messages::fact::Fact;
+use super::{Invariant, InvariantContext};
+use crate::messages::observation::Observation;
 
 #[derive(Debug, Default)]
-pub(super) struct ExactlyOnce {
+pub(super) struct ExactlyOnceInvariant {
     /// Pairs of client index and message ID.
     delivered: BTreeSet<(usize, u64)>,
 }
 
-impl Invariant for ExactlyOnce {
+impl Invariant for ExactlyOnceInvariant {
     fn name(&self) -> &'static str {
         "exactly_once"
     }
 
-    fn check(&mut self, fact: &Fact, _scene: &Scene<'_>) -> Result<(), String> {
-        match fact {
-            Fact::Delivered { client, letter, qos: 2 } if !self.delivered.insert((*client, *letter)) => {
-                Err(format!("client {client} received message {letter} twice"))
+    fn check(&mut self, observation: &Observation, _context: &InvariantContext<'_>) -> Result<(), String> {
+        match observation {
+            Observation::Delivered { client, message_id, qos: 2 }
+                if !self.delivered.insert((*client, *message_id)) =>
+            {
+                Err(format!("client {client} received message {message_id} twice"))
             }
             _ => Ok(()),
         }

@@ -1,37 +1,37 @@
 //! The invariants of the message log simulation, one per file.
 
 mod acknowledged;
-mod apart;
 mod applied_once;
-mod counted;
 mod exactly_once;
-mod fenced;
+mod interest_table;
 mod ordered;
-mod present;
 mod purged;
+mod queue_accounting;
 mod same_rows;
+mod session_persistence;
 mod subscriptions;
-mod trusted;
+mod takeover;
+mod tenant_isolation;
 mod wills;
 
 use std::fmt;
 
-use super::client::Client;
-use super::fact::Fact;
-use super::log::Log;
-use super::node::Node;
-use super::replica::Replica;
-use super::stage::Stage;
-use crate::invariants::Broken;
+use super::client::SimulatedClient;
+use super::engine::SimulationEngine;
+use super::log::SimulatedLog;
+use super::node::SimulatedBroker;
+use super::observation::Observation;
+use super::replica::SimulatedReplica;
+use crate::invariants::InvariantViolation;
 
 /// The state of the whole simulation, as the invariants see it.
 #[derive(Clone, Copy)]
-pub(super) struct Scene<'a> {
-    pub(super) stage: &'a Stage,
-    pub(super) log: &'a Log,
-    pub(super) replicas: &'a [Replica],
-    pub(super) nodes: &'a [Node],
-    pub(super) clients: &'a [Client],
+pub(super) struct InvariantContext<'a> {
+    pub(super) engine: &'a SimulationEngine,
+    pub(super) log: &'a SimulatedLog,
+    pub(super) replicas: &'a [SimulatedReplica],
+    pub(super) nodes: &'a [SimulatedBroker],
+    pub(super) clients: &'a [SimulatedClient],
 }
 
 /// A property that must hold throughout every run.
@@ -40,72 +40,81 @@ pub(super) trait Invariant: fmt::Debug {
     fn name(&self) -> &'static str;
 
     /// Checks an observation.
-    fn check(&mut self, _fact: &Fact, _scene: &Scene<'_>) -> Result<(), String> {
+    fn check(&mut self, _observation: &Observation, _context: &InvariantContext<'_>) -> Result<(), String> {
         Ok(())
     }
 
     /// Checks the whole cluster periodically.
-    fn survey(&mut self, _scene: &Scene<'_>) -> Result<(), String> {
+    fn check_periodically(&mut self, _context: &InvariantContext<'_>) -> Result<(), String> {
         Ok(())
     }
 
     /// Describes something that must still happen before the run can end, if there is anything.
-    fn lacks(&self, _scene: &Scene<'_>) -> Option<String> {
+    fn unmet_condition(&self, _context: &InvariantContext<'_>) -> Option<String> {
         None
     }
 
     /// Checks the final state of the run.
-    fn end(&mut self, _scene: &Scene<'_>) -> Result<(), String> {
+    fn check_final(&mut self, _context: &InvariantContext<'_>) -> Result<(), String> {
         Ok(())
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Invariants(Vec<Box<dyn Invariant>>);
+pub(super) struct InvariantSet(Vec<Box<dyn Invariant>>);
 
-impl Invariants {
-    pub(super) fn new() -> Invariants {
-        Invariants(vec![
-            Box::<acknowledged::Acknowledged>::default(),
-            Box::<apart::Apart>::default(),
-            Box::<applied_once::AppliedOnce>::default(),
-            Box::<counted::Counted>::default(),
-            Box::<exactly_once::ExactlyOnce>::default(),
-            Box::<fenced::Fenced>::default(),
-            Box::<ordered::Ordered>::default(),
-            Box::<present::Present>::default(),
-            Box::<purged::Purged>::default(),
-            Box::<same_rows::SameRows>::default(),
-            Box::<trusted::Trusted>::default(),
-            Box::<wills::Wills>::default(),
+impl InvariantSet {
+    pub(super) fn new() -> InvariantSet {
+        InvariantSet(vec![
+            Box::<acknowledged::AcknowledgedDeliveryInvariant>::default(),
+            Box::<tenant_isolation::TenantIsolationInvariant>::default(),
+            Box::<applied_once::AppliedOnceInvariant>::default(),
+            Box::<queue_accounting::QueueAccountingInvariant>::default(),
+            Box::<exactly_once::ExactlyOnceInvariant>::default(),
+            Box::<takeover::TakeoverInvariant>::default(),
+            Box::<ordered::DeliveryOrderInvariant>::default(),
+            Box::<session_persistence::SessionPersistenceInvariant>::default(),
+            Box::<purged::CredentialPurgeInvariant>::default(),
+            Box::<same_rows::SameRowsInvariant>::default(),
+            Box::<interest_table::InterestTableInvariant>::default(),
+            Box::<wills::WillInvariant>::default(),
         ])
     }
 
-    pub(super) fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), Broken> {
-        self.each(|invariant| invariant.check(fact, scene))
+    pub(super) fn check(
+        &mut self,
+        observation: &Observation,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), InvariantViolation> {
+        self.each(|invariant| invariant.check(observation, context))
     }
 
-    pub(super) fn survey(&mut self, scene: &Scene<'_>) -> Result<(), Broken> {
-        self.each(|invariant| invariant.survey(scene))
+    pub(super) fn check_periodically(
+        &mut self,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), InvariantViolation> {
+        self.each(|invariant| invariant.check_periodically(context))
     }
 
-    pub(super) fn end(&mut self, scene: &Scene<'_>) -> Result<(), Broken> {
-        self.each(|invariant| invariant.end(scene))
+    pub(super) fn check_final(&mut self, context: &InvariantContext<'_>) -> Result<(), InvariantViolation> {
+        self.each(|invariant| invariant.check_final(context))
     }
 
     /// Returns the first condition for ending the run that is not met yet.
-    pub(super) fn lacks(&self, scene: &Scene<'_>) -> Option<Broken> {
-        let mut lacks = self.0.iter().map(|invariant| (invariant.name(), invariant.lacks(scene)));
-        lacks.find_map(|(invariant, how)| Some(Broken { invariant, how: how? }))
+    pub(super) fn unmet_condition(&self, context: &InvariantContext<'_>) -> Option<InvariantViolation> {
+        let mut unmet_condition =
+            self.0.iter().map(|invariant| (invariant.name(), invariant.unmet_condition(context)));
+        unmet_condition.find_map(|(invariant, how)| Some(InvariantViolation { invariant, description: how? }))
     }
 
     fn each(
         &mut self,
         mut check: impl FnMut(&mut dyn Invariant) -> Result<(), String>,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), InvariantViolation> {
         for invariant in &mut self.0 {
             let name = invariant.name();
-            check(invariant.as_mut()).map_err(|how| Broken { invariant: name, how })?;
+            check(invariant.as_mut())
+                .map_err(|how| InvariantViolation { invariant: name, description: how })?;
         }
         Ok(())
     }

@@ -5,46 +5,46 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::subscriptions::Subscriptions;
-use super::{Invariant, Scene};
-use crate::messages::fact::Fact;
+use super::subscriptions::ConfirmedSubscriptions;
+use super::{Invariant, InvariantContext};
+use crate::messages::observation::Observation;
 
 #[derive(Debug, Default)]
-pub(super) struct Ordered {
+pub(super) struct DeliveryOrderInvariant {
     /// A logical clock that counts observations.
     time: u64,
     /// When each message first reached a node.
-    came: BTreeMap<u64, u64>,
-    subscriptions: Subscriptions,
+    arrivals: BTreeMap<u64, u64>,
+    subscriptions: ConfirmedSubscriptions,
     delivered: BTreeSet<(usize, u64)>,
     /// The last message that each client received, by publisher, publisher's session, topic and QoS.
     last: BTreeMap<(usize, usize, u64, u8, u8), u64>,
 }
 
-impl Invariant for Ordered {
+impl Invariant for DeliveryOrderInvariant {
     fn name(&self) -> &'static str {
         "ordered"
     }
 
-    fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), String> {
+    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
         self.time += 1;
-        self.subscriptions.note(fact, self.time);
-        if let Fact::Came { letter, .. } = fact {
-            self.came.entry(*letter).or_insert(self.time);
+        self.subscriptions.record(observation, self.time);
+        if let Observation::PublishReceived { message_id, .. } = observation {
+            self.arrivals.entry(*message_id).or_insert(self.time);
         }
-        let Fact::Delivered { client, letter, .. } = *fact else { return Ok(()) };
-        let of = scene.stage.letter(letter);
-        let may_make_way = of.qos == 1 && scene.stage.plan.has_full_queues();
-        if of.is_will || may_make_way || !self.delivered.insert((client, letter)) {
+        let Observation::Delivered { client, message_id, .. } = *observation else { return Ok(()) };
+        let of = context.engine.message(message_id);
+        let may_be_dropped = of.qos == 1 && context.engine.plan.has_full_queues();
+        if of.is_will || may_be_dropped || !self.delivered.insert((client, message_id)) {
             return Ok(());
         }
-        let last = self.last.insert((client, of.by, of.era, of.topic, of.qos), letter);
-        let Some(last) = last.filter(|last| *last > letter) else { return Ok(()) };
-        let mut standing = self.subscriptions.standing(&scene.log.rows);
+        let last = self.last.insert((client, of.publisher, of.session_count, of.topic, of.qos), message_id);
+        let Some(last) = last.filter(|last| *last > message_id) else { return Ok(()) };
+        let mut standing = self.subscriptions.active(&context.log.rows);
         match standing
-            .any(|(by, topic, since)| (by, topic) == (client, of.topic) && since < self.came[&letter])
+            .any(|(by, topic, since)| (by, topic) == (client, of.topic) && since < self.arrivals[&message_id])
         {
-            true => Err(format!("client {client} received message {letter} after message {last}")),
+            true => Err(format!("client {client} received message {message_id} after message {last}")),
             false => Ok(()),
         }
     }

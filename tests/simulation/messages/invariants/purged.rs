@@ -2,31 +2,31 @@
 
 use std::collections::BTreeSet;
 
-use revoq_message_log::{Command, Effect, Fingerprint, Outcome};
+use revoq_message_log::{Effect, Fingerprint, LogCommand, Outcome};
 use revoq_rows::{Reader as _, prefix};
 
-use super::{Invariant, Scene};
-use crate::messages::fact::Fact;
+use super::{Invariant, InvariantContext};
 use crate::messages::log::commands;
+use crate::messages::observation::Observation;
 
 #[derive(Debug, Default)]
-pub(super) struct Purged {
+pub(super) struct CredentialPurgeInvariant {
     ended: BTreeSet<Fingerprint>,
 }
 
-impl Invariant for Purged {
+impl Invariant for CredentialPurgeInvariant {
     fn name(&self) -> &'static str {
         "purged"
     }
 
-    fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), String> {
-        let Fact::Committed { entry, applied, .. } = fact else { return Ok(()) };
+    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
+        let Observation::Committed { entry, applied, .. } = observation else { return Ok(()) };
         let is_done = |number: u64| {
             let is_it = |effect: &Effect| matches!(effect, Effect::Answer { to: None, number: of, outcome: Outcome::Done, .. } if *of == number);
             applied.effects.iter().any(is_it)
         };
         for (_, number, command) in commands(entry) {
-            if let Command::Purge(purge) = command
+            if let LogCommand::Purge(purge) = command
                 && is_done(number)
             {
                 self.ended.insert(purge.fingerprint);
@@ -34,7 +34,7 @@ impl Invariant for Purged {
         }
         for fingerprint in &self.ended {
             let (from, to) = prefix([&[0, b'K'], &fingerprint.0[..]].concat());
-            if !scene.log.rows.scan(&from, &to, 1).expect("in-memory reads cannot fail").is_empty() {
+            if !context.log.rows.scan(&from, &to, 1).expect("in-memory reads cannot fail").is_empty() {
                 return Err(format!("a session still uses the purged credential {fingerprint:?}"));
             }
         }

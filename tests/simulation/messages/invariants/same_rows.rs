@@ -4,44 +4,44 @@
 use revoq_message_log::apply;
 use revoq_rows::MemoryStore;
 
-use super::{Invariant, Scene};
-use crate::messages::node::Node;
-use crate::messages::replica::{Replica, filters};
+use super::{Invariant, InvariantContext};
+use crate::messages::node::SimulatedBroker;
+use crate::messages::replica::{SimulatedReplica, filters};
 
 #[derive(Debug, Default)]
-pub(super) struct SameRows;
+pub(super) struct SameRowsInvariant;
 
-impl Invariant for SameRows {
+impl Invariant for SameRowsInvariant {
     fn name(&self) -> &'static str {
         "same_rows"
     }
 
-    fn lacks(&self, scene: &Scene<'_>) -> Option<String> {
-        let wanted = filters(&scene.log.rows).into_iter().collect();
-        let is_other = |node: &&Node| node.table.known != wanted;
-        scene
+    fn unmet_condition(&self, context: &InvariantContext<'_>) -> Option<String> {
+        let wanted = filters(&context.log.rows).into_iter().collect();
+        let is_other = |node: &&SimulatedBroker| node.table.known != wanted;
+        context
             .nodes
             .iter()
             .find(is_other)
-            .map(|node| format!("node {} has outdated filters: {:?}", node.seat, node.table.known))
+            .map(|node| format!("node {} has outdated filters: {:?}", node.slot, node.table.known))
     }
 
-    fn end(&mut self, scene: &Scene<'_>) -> Result<(), String> {
-        let is_behind = |replica: &&Replica| replica.rows != scene.log.rows;
-        if let Some(replica) = scene.replicas.iter().find(is_behind) {
-            return Err(format!("the rows of replica {} differ from the log's", replica.seat));
+    fn check_final(&mut self, context: &InvariantContext<'_>) -> Result<(), String> {
+        let is_behind = |replica: &&SimulatedReplica| replica.rows != context.log.rows;
+        if let Some(replica) = context.replicas.iter().find(is_behind) {
+            return Err(format!("the rows of replica {} differ from the log's", replica.slot));
         }
         // A replay takes as long as the run itself, so only do it in about one run in four.
-        if !scene.log.committed().is_multiple_of(4) {
+        if !context.log.committed().is_multiple_of(4) {
             return Ok(());
         }
-        let mut anew = MemoryStore::new();
-        for (index, committed) in (1..).zip(&scene.log.entries) {
-            let applied = apply(&anew, index, &committed.entry).expect("in-memory reads cannot fail");
+        let mut replayed = MemoryStore::new();
+        for (index, committed) in (1..).zip(&context.log.entries) {
+            let applied = apply(&replayed, index, &committed.entry).expect("in-memory reads cannot fail");
             if applied != *committed.applied {
                 return Err(format!("entry {index} has a different result when it is replayed"));
             }
-            anew.commit(&applied.writes);
+            replayed.commit(&applied.writes);
         }
         Ok(())
     }

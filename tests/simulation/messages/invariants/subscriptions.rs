@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use revoq_message_log::{Position, query};
 use revoq_rows::MemoryStore;
 
-use crate::messages::fact::Fact;
-use crate::messages::people;
+use crate::messages::identities;
+use crate::messages::observation::Observation;
 
 /// Subscriptions by session and topic.
 #[derive(Debug, Default)]
-pub(super) struct Subscriptions(BTreeMap<(Position, u8), Subscription>);
+pub(super) struct ConfirmedSubscriptions(BTreeMap<(Position, u8), Subscription>);
 
 #[derive(Clone, Copy, Debug)]
 struct Subscription {
@@ -22,13 +22,15 @@ struct Subscription {
     since: Option<u64>,
 }
 
-impl Subscriptions {
-    pub(super) fn note(&mut self, fact: &Fact, time: u64) {
-        let (key, claim, client, since) = match *fact {
-            Fact::Subscribed { session, claim, client, topic } => {
+impl ConfirmedSubscriptions {
+    pub(super) fn record(&mut self, observation: &Observation, time: u64) {
+        let (key, claim, client, since) = match *observation {
+            Observation::Subscribed { session, claim, client, topic } => {
                 ((session, topic), claim, client, Some(time))
             }
-            Fact::Unsubscribed { session, claim, client, topic } => ((session, topic), claim, client, None),
+            Observation::Unsubscribed { session, claim, client, topic } => {
+                ((session, topic), claim, client, None)
+            }
             _ => return,
         };
         let known = self.0.entry(key).or_insert(Subscription { client, claim, since });
@@ -38,9 +40,10 @@ impl Subscriptions {
     }
 
     /// Returns the client, topic and start time of each subscription whose session still exists.
-    pub(super) fn standing(&self, rows: &MemoryStore) -> impl Iterator<Item = (usize, u8, u64)> {
+    pub(super) fn active(&self, rows: &MemoryStore) -> impl Iterator<Item = (usize, u8, u64)> {
         self.0.iter().filter_map(|((session, topic), known)| {
-            let stored = query::session(rows, &people::name(known.client)).expect("in-memory reads cannot fail");
+            let stored =
+                query::session(rows, &identities::name(known.client)).expect("in-memory reads cannot fail");
             let goes_on = stored.is_some_and(|stored| stored.number == *session);
             known.since.filter(|_| goes_on).map(|since| (known.client, *topic, since))
         })

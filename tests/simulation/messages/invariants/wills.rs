@@ -3,22 +3,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use revoq_lease::Permitted;
-use revoq_message_log::{Command, Effect, Outcome, Position, Process, Rule, query};
+use revoq_lease::LeaseState;
+use revoq_message_log::{Effect, LogCommand, Outcome, Position, Process, UpgradeRule, query};
 
-use super::{Invariant, Scene};
-use crate::messages::fact::Fact;
-use crate::messages::letter::{number, number_in};
+use super::{Invariant, InvariantContext};
+use crate::messages::identities;
 use crate::messages::log::commands;
-use crate::messages::people;
+use crate::messages::observation::Observation;
+use crate::messages::test_message::{id_of, id_of_encoded};
 
 /// How long a DISCONNECT may still be in flight after the client has reconnected, in milliseconds.
-const GOODBYE: u64 = 1_000;
+const DISCONNECT_GRACE_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
-pub(super) struct Wills {
+pub(super) struct WillInvariant {
     /// The registered wills, by the claim of their connection.
-    left: BTreeMap<Position, Left>,
+    left: BTreeMap<Position, RegisteredWill>,
     /// The last claim on each client ID, by tenant and client ID.
     claims: BTreeMap<(String, String), Position>,
     /// When each will fired, in milliseconds, by message ID.
@@ -33,78 +33,89 @@ pub(super) struct Wills {
 
 /// A registered will without a delay.
 #[derive(Clone, Copy, Debug)]
-struct Left {
-    letter: u64,
+struct RegisteredWill {
+    message_id: u64,
     /// When another connection took over the client ID, in milliseconds.
     taken: Option<u64>,
     /// Set once the log knows that the connection ended. True if it ended with DISCONNECT.
-    goodbye: Option<bool>,
+    clean_disconnect: Option<bool>,
 }
 
-impl Wills {
+impl WillInvariant {
     /// Returns the message ID of the will that this effect fires, if any.
-    fn follow(&mut self, effect: &Effect, scene: &Scene<'_>) -> Result<Option<u64>, String> {
+    fn follow(&mut self, effect: &Effect, context: &InvariantContext<'_>) -> Result<Option<u64>, String> {
         match effect {
             Effect::WillPending(position) if self.seen.insert(*position) => {
-                let pending = query::pending_wills(&scene.log.rows, Position(position.0 - 1));
+                let pending = query::pending_wills(&context.log.rows, Position(position.0 - 1));
                 let pending = pending.expect("in-memory reads cannot fail");
                 let will = pending.first().filter(|will| will.position == *position);
-                let letter =
-                    number_in(&will.ok_or_else(|| format!("no will is pending at {position}"))?.message);
-                self.pending.insert(letter);
-                Ok(Some(letter))
+                let message_id =
+                    id_of(&will.ok_or_else(|| format!("no will is pending at {position}"))?.message);
+                self.pending.insert(message_id);
+                Ok(Some(message_id))
             }
             Effect::Will { message, .. } => {
-                let letter = number(message);
-                if self.is_authorizing && people::is_will_denied(letter) {
-                    return Err(format!("will {letter} is denied, but was published"));
+                let message_id = id_of_encoded(message);
+                if self.is_authorizing && identities::is_will_denied(message_id) {
+                    return Err(format!("will {message_id} is denied, but was published"));
                 }
-                Ok((!self.pending.remove(&letter)).then_some(letter))
+                Ok((!self.pending.remove(&message_id)).then_some(message_id))
             }
             _ => Ok(None),
         }
     }
 
-    fn fire(&mut self, letter: u64, time: u64, scene: &Scene<'_>) -> Result<(), String> {
-        if self.fired.insert(letter, time).is_some() {
-            return Err(format!("will {letter} fired twice"));
+    fn fire(&mut self, message_id: u64, time: u64, context: &InvariantContext<'_>) -> Result<(), String> {
+        if self.fired.insert(message_id, time).is_some() {
+            return Err(format!("will {message_id} fired twice"));
         }
-        for node in scene.nodes.iter().filter(|node| node.permitted(scene.stage) == Permitted::Fresh) {
-            let is_its = |link: &&crate::messages::node::Link| {
-                link.is_up && link.connect.will.is_some_and(|(own, _)| own == letter)
+        for node in context.nodes.iter().filter(|node| node.lease_state(context.engine) == LeaseState::Fresh)
+        {
+            let is_its = |link: &&crate::messages::node::ClientConnection| {
+                link.is_up && link.connect.will.is_some_and(|(own, _)| own == message_id)
             };
             let Some(link) = node.links.values().find(is_its) else { continue };
-            let stored = query::session(&scene.log.rows, &people::name(link.client));
+            let stored = query::session(&context.log.rows, &identities::name(link.client));
             let claim = stored.expect("in-memory reads cannot fail").map(|stored| stored.claim);
             // The session of a revoked credential is removed before its node finds out.
             if claim.is_some() && claim == link.session.map(|(_, claim)| claim) {
-                return Err(format!("will {letter} fired while node {} serves its client", node.seat));
+                return Err(format!("will {message_id} fired while node {} serves its client", node.slot));
             }
         }
         Ok(())
     }
 
     /// Records a granted claim.
-    fn claimed(&mut self, claim: &revoq_message_log::Claim<'_>, position: Position, time: u64) {
+    fn claimed(&mut self, claim: &revoq_message_log::ClaimCommand<'_>, position: Position, time: u64) {
         let name = (claim.client.tenant.to_owned(), claim.client.id.to_owned());
         if let Some(left) = self.claims.insert(name, position).and_then(|before| self.left.get_mut(&before)) {
             left.taken.get_or_insert(time);
         }
         if let Some(will) = claim.will.filter(|will| will.delay_s == 0) {
-            self.left.insert(position, Left { letter: number(will.message), taken: None, goodbye: None });
+            self.left.insert(
+                position,
+                RegisteredWill {
+                    message_id: id_of_encoded(will.message),
+                    taken: None,
+                    clean_disconnect: None,
+                },
+            );
         }
     }
 
-    fn detached(&mut self, detach: &revoq_message_log::Detach<'_>, time: u64) -> Result<(), String> {
+    fn detached(&mut self, detach: &revoq_message_log::DetachCommand<'_>, time: u64) -> Result<(), String> {
         let Some(left) = self.left.get_mut(&detach.claim) else { return Ok(()) };
-        left.goodbye.get_or_insert(detach.is_will_void);
-        let (taken, published) = (left.taken, self.fired.get(&left.letter));
+        left.clean_disconnect.get_or_insert(detach.is_will_void);
+        let (taken, published) = (left.taken, self.fired.get(&left.message_id));
         // A will that fired before the takeover had another cause: its node was lost.
         let is_wrong = taken.is_some_and(|taken| {
-            time < taken + GOODBYE && published.is_some_and(|published| *published >= taken)
+            time < taken + DISCONNECT_GRACE_MS && published.is_some_and(|published| *published >= taken)
         });
         if detach.is_will_void && is_wrong {
-            return Err(format!("will {} was published although its client sent DISCONNECT", left.letter));
+            return Err(format!(
+                "will {} was published although its client sent DISCONNECT",
+                left.message_id
+            ));
         }
         Ok(())
     }
@@ -128,51 +139,55 @@ fn is_answered(effects: &[Effect], by: Option<Process>, command: u64) -> bool {
     effects.iter().any(is_it)
 }
 
-impl Invariant for Wills {
+impl Invariant for WillInvariant {
     fn name(&self) -> &'static str {
         "wills"
     }
 
-    fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), String> {
-        let Fact::Committed { entry, applied, .. } = fact else { return Ok(()) };
-        let time = revoq_rows::decode::<revoq_message_log::Entry<'_>>(entry).map_or(0, |entry| entry.time);
+    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
+        let Observation::Committed { entry, applied, .. } = observation else { return Ok(()) };
+        let time =
+            revoq_rows::decode::<revoq_message_log::MessageLogEntry<'_>>(entry).map_or(0, |entry| entry.time);
         for (by, number, command) in commands(entry) {
             match command {
-                Command::Claim(claim) => {
+                LogCommand::Claim(claim) => {
                     if let Some(position) = granted(&applied.effects, by, number) {
                         self.claimed(&claim, position, time);
                     }
                 }
-                Command::Detach(detach) if is_answered(&applied.effects, by, number) => {
+                LogCommand::Detach(detach) if is_answered(&applied.effects, by, number) => {
                     self.detached(&detach, time)?;
                 }
                 _ => {}
             }
         }
-        let purges = commands(entry).iter().any(|(_, _, command)| matches!(command, Command::Purge(_)));
+        let purges = commands(entry).iter().any(|(_, _, command)| matches!(command, LogCommand::Purge(_)));
         for effect in &applied.effects {
-            let Some(letter) = self.follow(effect, scene)? else { continue };
-            self.fire(letter, time, scene)?;
+            let Some(message_id) = self.follow(effect, context)? else { continue };
+            self.fire(message_id, time, context)?;
             if purges {
                 // After a purge, a later DISCONNECT from the client cannot cancel the will.
-                self.left.retain(|_, left| left.letter != letter);
+                self.left.retain(|_, left| left.message_id != message_id);
             }
         }
-        self.is_authorizing |=
-            commands(entry).iter().any(|(_, _, command)| *command == Command::Enable(Rule::AuthorizeWills));
+        self.is_authorizing |= commands(entry)
+            .iter()
+            .any(|(_, _, command)| *command == LogCommand::Enable(UpgradeRule::AuthorizeWills));
         Ok(())
     }
 
     /// Every connection that ended without DISCONNECT must have fired its will.
-    fn lacks(&self, _scene: &Scene<'_>) -> Option<String> {
-        if let Some(letter) = self.pending.iter().find(|letter| !people::is_will_denied(**letter)) {
-            return Some(format!("will {letter} is allowed, but was never published"));
+    fn unmet_condition(&self, _context: &InvariantContext<'_>) -> Option<String> {
+        if let Some(message_id) =
+            self.pending.iter().find(|message_id| !identities::is_will_denied(**message_id))
+        {
+            return Some(format!("will {message_id} is allowed, but was never published"));
         }
-        let is_due = |left: &&Left| match left.goodbye {
-            Some(is_goodbye) => !is_goodbye,
+        let is_due = |left: &&RegisteredWill| match left.clean_disconnect {
+            Some(is_clean) => !is_clean,
             None => left.taken.is_some(),
         };
-        let lacking = |left: &&Left| is_due(left) && !self.fired.contains_key(&left.letter);
+        let lacking = |left: &&RegisteredWill| is_due(left) && !self.fired.contains_key(&left.message_id);
         self.left.values().find(lacking).map(|left| format!("{left:?} was never published"))
     }
 }

@@ -6,57 +6,60 @@
 //! PUBLISH is sent, and PUBREC is committed before PUBREL is sent. Delivery progress is reported
 //! periodically.
 
-mod answers;
 mod packets;
+mod responses;
 mod table;
 mod window;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use revoq_credentials::StaleGrace;
-use revoq_lease::{Freshness, Now, Permitted};
-use revoq_message_log::{Command, Detach, Items, Line, Position, Process, Session, Up, WillCheck};
+use revoq_credentials::LeaseGracePeriod;
+use revoq_lease::{ClockReading, LeaseFreshness, LeaseState};
+use revoq_message_log::{
+    CommandQueue, DetachCommand, FrameDecoder, LogCommand, NodeToLeader, Position, Process, Session,
+    WillAuthorization,
+};
 
-use super::fact::Fact;
-use super::fault::Fault;
-use super::packet::{Connect, Load, Packet, Place, What};
-use super::people;
-use super::stage::Stage;
-use crate::clock::{Clock, MILLISECOND, SECOND, Time};
-use answers::Ask;
-use table::Table;
-use window::Window;
+use super::engine::SimulationEngine;
+use super::fault::InjectedFault;
+use super::identities;
+use super::observation::Observation;
+use super::packet::{ConnectPacket, ConnectionPayload, MqttPacket, SimAddress, SimulationEvent};
+use crate::clock::{MILLISECOND, SECOND, SimulatedClock, SimulatedTime};
+use responses::PendingCommand;
+use table::InterestTable;
+use window::SendWindow;
 
 /// The maximum interval of a node's periodic timer.
-const DUTY: Time = 50 * MILLISECOND;
+const TICK_INTERVAL: SimulatedTime = 50 * MILLISECOND;
 /// How often delivery progress is reported.
-const REPORTS: Time = 200 * MILLISECOND;
+const REPORT_INTERVAL: SimulatedTime = 200 * MILLISECOND;
 /// How long a node keeps its connections after its lease expires.
-pub(super) const GRACE: Time = 4 * SECOND;
+pub(super) const GRACE_PERIOD: SimulatedTime = 4 * SECOND;
 
 /// One process of a broker node.
 #[derive(Debug)]
-pub(super) struct Node {
-    pub(super) seat: u8,
-    pub(super) life: u32,
+pub(super) struct SimulatedBroker {
+    pub(super) slot: u8,
+    pub(super) generation: u32,
     pub(super) is_up: bool,
-    pub(super) clock: Clock,
-    pub(super) table: Table,
-    pub(super) links: BTreeMap<u64, Link>,
+    pub(super) clock: SimulatedClock,
+    pub(super) table: InterestTable,
+    pub(super) links: BTreeMap<u64, ClientConnection>,
     process: Process,
-    line: Line,
-    wire: Option<u64>,
-    freshness: Freshness,
-    renewals: BTreeMap<u64, Now>,
-    renewed: Time,
+    command_queue: CommandQueue,
+    connection: Option<u64>,
+    freshness: LeaseFreshness,
+    renewals: BTreeMap<u64, ClockReading>,
+    renewed: SimulatedTime,
     /// The sequence number of the last renewal.
     sequence: u64,
-    reported: Time,
-    asks: BTreeMap<u64, Ask>,
+    reported: SimulatedTime,
+    pending_commands: BTreeMap<u64, PendingCommand>,
     /// For each [`NodeToLeader::StartDelivery`] that the leader has not confirmed yet, the connections that
     /// it covers.
-    wanting: VecDeque<Vec<u64>>,
+    pending_starts: VecDeque<Vec<u64>>,
     /// Set until the leader confirms the start of delivery on a new stream.
     is_new_stream: bool,
     /// The position of the last message that the leader pushed.
@@ -66,209 +69,214 @@ pub(super) struct Node {
 }
 
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct ClientConnection {
     pub(super) client: usize,
-    pub(super) connect: Connect,
+    pub(super) connect: ConnectPacket,
     /// The session number and claim, once the connection holds its client ID.
     pub(super) session: Option<(Position, Position)>,
     /// Whether CONNACK has been sent.
     pub(super) is_up: bool,
     is_present: bool,
-    window: Window,
+    window: SendWindow,
 }
 
-impl Node {
-    pub(super) fn new(seat: u8, clock: Clock) -> Node {
-        Node {
-            seat,
-            life: 0,
+impl SimulatedBroker {
+    pub(super) fn new(slot: u8, clock: SimulatedClock) -> SimulatedBroker {
+        SimulatedBroker {
+            slot,
+            generation: 0,
             is_up: false,
             clock,
-            table: Table::default(),
+            table: InterestTable::default(),
             links: BTreeMap::new(),
-            process: Process { node: u64::from(seat) + 1, incarnation: [0; 16] },
-            line: Line::default(),
-            wire: None,
-            freshness: Freshness::default(),
+            process: Process { node: u64::from(slot) + 1, incarnation: [0; 16] },
+            command_queue: CommandQueue::default(),
+            connection: None,
+            freshness: LeaseFreshness::default(),
             renewals: BTreeMap::new(),
             renewed: 0,
             sequence: 0,
             reported: 0,
-            asks: BTreeMap::new(),
-            wanting: VecDeque::new(),
+            pending_commands: BTreeMap::new(),
+            pending_starts: VecDeque::new(),
             is_new_stream: false,
             seen: Position::START,
             revision: 0,
         }
     }
 
-    pub(super) fn place(&self) -> Place {
-        Place::Node(self.seat)
+    pub(super) fn address(&self) -> SimAddress {
+        SimAddress::Node(self.slot)
     }
 
     /// Starts a new process, without any state from the previous one.
-    pub(super) fn start(&mut self, stage: &mut Stage) {
+    pub(super) fn start(&mut self, engine: &mut SimulationEngine) {
         if self.is_up {
             return;
         }
-        *self = Node { life: self.life + 1, is_up: true, ..Node::new(self.seat, self.clock.clone()) };
-        self.process.incarnation[..4].copy_from_slice(&self.life.to_be_bytes());
-        self.revision = stage.credentials.revision();
-        self.freshness.set_grace(StaleGrace::Bounded(Duration::from_micros(GRACE)));
-        stage.start(self.place());
-        self.look_later(stage);
+        *self = SimulatedBroker {
+            generation: self.generation + 1,
+            is_up: true,
+            ..SimulatedBroker::new(self.slot, self.clock.clone())
+        };
+        self.process.incarnation[..4].copy_from_slice(&self.generation.to_be_bytes());
+        self.revision = engine.credentials.revision();
+        self.freshness.set_grace(LeaseGracePeriod::Bounded(Duration::from_micros(GRACE_PERIOD)));
+        engine.start(self.address());
+        self.schedule_tick(engine);
     }
 
-    pub(super) fn stop(&mut self, stage: &mut Stage) {
+    pub(super) fn stop(&mut self, engine: &mut SimulationEngine) {
         self.is_up = false;
         self.links.clear();
-        stage.stop(self.place());
+        engine.stop(self.address());
     }
 
-    fn look_later(&self, stage: &mut Stage) {
-        let delay = stage.chance.between(DUTY / 2, DUTY);
-        stage.after(delay, What::Duty { place: self.place(), life: self.life });
+    fn schedule_tick(&self, engine: &mut SimulationEngine) {
+        let delay = engine.rng.between(TICK_INTERVAL / 2, TICK_INTERVAL);
+        engine.after(delay, SimulationEvent::Tick { address: self.address(), generation: self.generation });
     }
 
     /// Runs the node's periodic tasks.
-    pub(super) fn look(&mut self, stage: &mut Stage) {
-        self.look_later(stage);
-        self.connect(stage);
-        self.renew(stage);
-        self.follow_credentials(stage);
-        if self.permitted(stage) == Permitted::Lapsed {
+    pub(super) fn tick(&mut self, engine: &mut SimulationEngine) {
+        self.schedule_tick(engine);
+        self.connect(engine);
+        self.renew(engine);
+        self.follow_credentials(engine);
+        if self.lease_state(engine) == LeaseState::Lapsed {
             let all: Vec<u64> = self.links.keys().copied().collect();
-            all.into_iter().for_each(|link| self.cut(stage, link));
+            all.into_iter().for_each(|link| self.cut(engine, link));
         }
-        if stage.now >= self.reported + REPORTS {
-            self.reported = stage.now;
+        if engine.now >= self.reported + REPORT_INTERVAL {
+            self.reported = engine.now;
             let all: Vec<u64> = self.links.keys().copied().collect();
             all.into_iter().for_each(|link| self.report(link));
         }
         let all: Vec<u64> = self.links.keys().copied().collect();
-        all.into_iter().for_each(|link| self.read(stage, link));
+        all.into_iter().for_each(|link| self.read(engine, link));
     }
 
-    pub(super) fn permitted(&self, stage: &Stage) -> Permitted {
-        self.freshness.permitted(self.clock.read(stage.now))
+    pub(super) fn lease_state(&self, engine: &SimulationEngine) -> LeaseState {
+        self.freshness.state(self.clock.read(engine.now))
     }
 
     /// Opens a stream to a random replica, which may be the leader.
-    fn connect(&mut self, stage: &mut Stage) {
-        if self.wire.is_some() {
+    fn connect(&mut self, engine: &mut SimulationEngine) {
+        if self.connection.is_some() {
             return;
         }
-        let seat = u8::try_from(stage.chance.below(u64::from(stage.plan.replicas))).expect("few replicas");
-        self.wire = Some(stage.open(self.place(), Place::Replica(seat), Some(self.process)));
+        let slot = u8::try_from(engine.rng.below(u64::from(engine.plan.replicas))).expect("few replicas");
+        self.connection = Some(engine.open(self.address(), SimAddress::Replica(slot), Some(self.process)));
         let wanted = self.links.values().flat_map(|link| link.window.queues()).collect();
-        self.line.open(wanted);
+        self.command_queue.open(wanted);
         self.table.begin();
         self.is_new_stream = true;
         self.renewals.clear();
         self.renewed = 0;
-        self.wanting.clear();
-        self.wanting.push_back(self.links.keys().copied().collect());
-        self.links.values_mut().for_each(|link| link.window.is_fed = false);
+        self.pending_starts.clear();
+        self.pending_starts.push_back(self.links.keys().copied().collect());
+        self.links.values_mut().for_each(|link| link.window.is_pushed = false);
         // The limit is needed because each reconnection doubles the pending commands.
-        if stage.has(Fault::AskedAnew) && self.asks.len() < 100 {
-            self.ask_anew(stage);
+        if engine.has_fault(InjectedFault::CommandsRenumbered) && self.pending_commands.len() < 100 {
+            self.resend_renumbered(engine);
         }
     }
 
     /// Resends the unanswered publish commands with new sequence numbers.
-    fn ask_anew(&mut self, stage: &Stage) {
-        for ask in self.asks.values().copied().collect::<Vec<_>>() {
-            if let Ask::Publish { link, packet_id, letter, level } = ask {
-                self.store(stage, link, (packet_id, letter, level));
+    fn resend_renumbered(&mut self, engine: &SimulationEngine) {
+        for pending in self.pending_commands.values().copied().collect::<Vec<_>>() {
+            if let PendingCommand::Publish { link, packet_id, message_id, level } = pending {
+                self.store(engine, link, (packet_id, message_id, level));
             }
         }
     }
 
-    fn renew(&mut self, stage: &mut Stage) {
-        let third = stage.plan.lease_ms * MILLISECOND / 3;
-        let pause = if self.permitted(stage) == Permitted::Fresh { third } else { third.min(REPORTS) };
-        if stage.now < self.renewed + pause {
+    fn renew(&mut self, engine: &mut SimulationEngine) {
+        let third = engine.plan.lease_ms * MILLISECOND / 3;
+        let pause =
+            if self.lease_state(engine) == LeaseState::Fresh { third } else { third.min(REPORT_INTERVAL) };
+        if engine.now < self.renewed + pause {
             return;
         }
-        self.renewed = stage.now;
+        self.renewed = engine.now;
         self.sequence += 1;
-        self.renewals.insert(self.sequence, self.clock.read(stage.now));
-        self.line.say(&Up::Renew(self.sequence));
+        self.renewals.insert(self.sequence, self.clock.read(engine.now));
+        self.command_queue.send_item(&NodeToLeader::Renew(self.sequence));
     }
 
     /// Cuts the connections whose certificates have been revoked.
-    fn follow_credentials(&mut self, stage: &mut Stage) {
-        if stage.chance.percent(70) {
+    fn follow_credentials(&mut self, engine: &mut SimulationEngine) {
+        if engine.rng.percent(70) {
             return;
         }
-        self.revision = stage.credentials.revision();
-        let is_bad = |link: &Link| {
-            let fingerprint = people::fingerprint(link.client, link.connect.credential);
-            !stage.credentials.is_good(fingerprint, self.revision)
+        self.revision = engine.credentials.revision();
+        let is_bad = |link: &ClientConnection| {
+            let fingerprint = identities::fingerprint(link.client, link.connect.credential);
+            !engine.credentials.is_valid(fingerprint, self.revision)
         };
         let bad: Vec<u64> =
             self.links.iter().filter(|(_, link)| is_bad(link)).map(|(name, _)| *name).collect();
-        bad.into_iter().for_each(|link| self.cut(stage, link));
+        bad.into_iter().for_each(|link| self.cut(engine, link));
     }
 
     /// Sends the pending frames to the leader.
-    pub(super) fn drain(&mut self, stage: &mut Stage) {
-        let Some(wire) = self.wire else { return };
-        while let Some(frame) = self.line.take_frame() {
-            stage.say(wire, 0, Load::Frame(frame));
+    pub(super) fn drain(&mut self, engine: &mut SimulationEngine) {
+        let Some(connection) = self.connection else { return };
+        while let Some(frame) = self.command_queue.take_frame() {
+            engine.send(connection, 0, ConnectionPayload::Frame(frame));
         }
     }
 
     /// Handles a frame from the leader.
-    pub(super) fn hear(&mut self, stage: &mut Stage, wire: u64, frame: &[u8]) {
-        if self.wire != Some(wire) {
+    pub(super) fn handle_frame(&mut self, engine: &mut SimulationEngine, connection: u64, frame: &[u8]) {
+        if self.connection != Some(connection) {
             return;
         }
-        let mut items = Items::new(frame);
+        let mut items = FrameDecoder::new(frame);
         while let Some(item) = items.take().expect("the leader sends frames") {
-            stage.trace.line(stage.now, &(self.seat, &item));
-            self.take(stage, &item);
+            engine.trace.line(engine.now, &(self.slot, &item));
+            self.handle_leader_message(engine, &item);
         }
     }
 
     /// Handles a connection that the other end has closed.
-    pub(super) fn close(&mut self, stage: &mut Stage, wire: u64) {
-        if self.wire == Some(wire) {
-            self.wire = None;
-            self.line.close();
+    pub(super) fn close(&mut self, engine: &mut SimulationEngine, connection: u64) {
+        if self.connection == Some(connection) {
+            self.connection = None;
+            self.command_queue.close();
             return;
         }
-        self.end(stage, wire, false);
+        self.end(engine, connection, false);
     }
 
     /// Closes a client connection from the node's side.
-    fn cut(&mut self, stage: &mut Stage, link: u64) {
-        stage.hang_up(link, 1);
-        self.end(stage, link, false);
+    fn cut(&mut self, engine: &mut SimulationEngine, link: u64) {
+        engine.close(link, 1);
+        self.end(engine, link, false);
     }
 
-    fn command(&mut self, command: &Command<'_>, ask: Ask) {
-        let number = self.line.command(command).expect("the command queue never fills up");
-        self.asks.insert(number, ask);
+    fn command(&mut self, command: &LogCommand<'_>, pending: PendingCommand) {
+        let number = self.command_queue.command(command).expect("the command queue never fills up");
+        self.pending_commands.insert(number, pending);
     }
 
     /// Removes a connection, and reports its final progress and its end to the log.
-    fn end(&mut self, stage: &mut Stage, link: u64, is_goodbye: bool) {
+    fn end(&mut self, engine: &mut SimulationEngine, link: u64, is_clean_disconnect: bool) {
         self.report(link);
         let Some(ended) = self.links.remove(&link) else { return };
-        stage.tell(Fact::Ended { link, client: ended.client, is_goodbye });
+        engine.observe(Observation::Ended { link, client: ended.client, is_clean_disconnect });
         let Some((_, claim)) = ended.session else { return };
-        self.detach(ended.client, &ended.connect, claim, is_goodbye);
-        self.leave(stage, &ended);
+        self.detach(ended.client, &ended.connect, claim, is_clean_disconnect);
+        self.stop_delivery(engine, &ended);
     }
 
     /// Stops delivery for the queues of an ended connection that no other connection on this node needs.
-    fn leave(&mut self, stage: &Stage, ended: &Link) {
+    fn stop_delivery(&mut self, engine: &SimulationEngine, ended: &ClientConnection) {
         let is_wanted = |topic: &u8, queue: Position| {
             self.links.values().any(|link| {
                 // The leader starts to push a filter's messages when it confirms a subscription.
-                let is_asked =
-                    link.window.subscribing.contains(topic) && !stage.has(Fault::LeftWhileSubscribing);
+                let is_asked = link.window.subscribing.contains(topic)
+                    && !engine.has_fault(InjectedFault::StoppedWhileSubscribing);
                 is_asked || link.window.queues().any(|other| other == queue)
             })
         };
@@ -276,36 +284,36 @@ impl Node {
         let left: Vec<Position> =
             queues.filter(|(topic, queue)| !is_wanted(topic, *queue)).map(|(_, queue)| queue).collect();
         if !left.is_empty() {
-            self.line.say(&Up::Leave(left));
+            self.command_queue.send_item(&NodeToLeader::StopDelivery(left));
         }
     }
 
-    fn detach(&mut self, client: usize, connect: &Connect, claim: Position, is_will_void: bool) {
+    fn detach(&mut self, client: usize, connect: &ConnectPacket, claim: Position, is_will_void: bool) {
         // The node never learns that a will is denied, so it defers those. It authorizes the others, some
         // with an authorization that has already expired.
-        let check = |(letter, _): (u64, u32)| match letter % 2 {
-            _ if people::is_will_denied(letter) => WillCheck::Deferred,
-            0 => WillCheck::AuthorizedUntil(u64::MAX),
-            _ => WillCheck::AuthorizedUntil(0),
+        let check = |(message_id, _): (u64, u32)| match message_id % 2 {
+            _ if identities::is_will_denied(message_id) => WillAuthorization::Deferred,
+            0 => WillAuthorization::AuthorizedUntil(u64::MAX),
+            _ => WillAuthorization::AuthorizedUntil(0),
         };
-        let detach = Detach {
-            client: people::name(client),
+        let detach = DetachCommand {
+            client: identities::name(client),
             claim,
             expiry_s: connect.expiry_s,
             is_will_void,
             streams_opened: 0,
             will_check: connect.will.filter(|_| !is_will_void).map(check),
         };
-        self.command(&Command::Detach(detach), Ask::Nothing);
+        self.command(&LogCommand::Detach(detach), PendingCommand::Nothing);
     }
 
     fn session(&self, link: u64) -> Option<Session<'static>> {
         let link = self.links.get(&link).filter(|link| link.connect.expiry_s > 0)?;
         let (number, claim) = link.session?;
-        Some(Session { tenant: people::name(link.client).tenant, number, claim })
+        Some(Session { tenant: identities::name(link.client).tenant, number, claim })
     }
 
-    fn tell(stage: &mut Stage, link: u64, packet: Packet) {
-        stage.say(link, 1, Load::Packet(packet));
+    fn send_packet(engine: &mut SimulationEngine, link: u64, packet: MqttPacket) {
+        engine.send(link, 1, ConnectionPayload::MqttPacket(packet));
     }
 }

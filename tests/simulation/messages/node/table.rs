@@ -3,22 +3,22 @@
 use std::collections::BTreeSet;
 
 #[derive(Debug, Default)]
-pub(in super::super) struct Table {
+pub(in super::super) struct InterestTable {
     /// Pairs of tenant and filter.
     pub(in super::super) known: BTreeSet<(String, String)>,
     /// The filters that the leader has announced so far on a new stream.
-    coming: Option<BTreeSet<(String, String)>>,
+    incoming: Option<BTreeSet<(String, String)>>,
 }
 
-impl Table {
+impl InterestTable {
     /// Starts a full announcement, which replaces the table once it is complete.
     pub(super) fn begin(&mut self) {
-        self.coming = Some(BTreeSet::new());
+        self.incoming = Some(BTreeSet::new());
     }
 
     pub(super) fn change(&mut self, tenant: &str, filter: &str, is_wanted: bool) {
         let (set, key) =
-            (self.coming.as_mut().unwrap_or(&mut self.known), (tenant.to_owned(), filter.to_owned()));
+            (self.incoming.as_mut().unwrap_or(&mut self.known), (tenant.to_owned(), filter.to_owned()));
         if is_wanted {
             set.insert(key);
         } else {
@@ -28,13 +28,13 @@ impl Table {
 
     /// Completes the announcement.
     pub(super) fn complete(&mut self) {
-        if let Some(coming) = self.coming.take() {
-            self.known = coming;
+        if let Some(incoming) = self.incoming.take() {
+            self.known = incoming;
         }
     }
 
     /// Returns whether a persistent session subscribes to the topic. No filter here has wildcards.
-    pub(super) fn wants(&self, tenant: &str, topic: &str) -> bool {
+    pub(super) fn has_subscriber(&self, tenant: &str, topic: &str) -> bool {
         self.known.contains(&(tenant.to_owned(), topic.to_owned()))
     }
 }

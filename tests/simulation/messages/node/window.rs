@@ -2,23 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use revoq_message_log::{Cursor, Exchange, Position};
+use revoq_message_log::{DeliveryCursor, InFlightMessage, Position};
 
 #[derive(Debug)]
-pub(super) struct Window {
-    pub(super) cursor: Cursor,
+pub(super) struct SendWindow {
+    pub(super) cursor: DeliveryCursor,
     /// All messages up to this position have been passed on for delivery.
-    pub(super) handed: Position,
+    pub(super) delivered_until: Position,
     pub(super) is_reading: bool,
     /// Whether the leader pushes the messages of all the session's queues to this node.
-    pub(super) is_fed: bool,
+    pub(super) is_pushed: bool,
     /// The topics of unconfirmed subscriptions. The leader may or may not be pushing their messages yet.
     pub(super) subscribing: Vec<u8>,
     /// The queue number of each subscribed topic.
     pub(super) subscriptions: BTreeMap<u8, Option<Position>>,
-    pub(super) flying: BTreeMap<u16, Flying>,
+    pub(super) in_flight: BTreeMap<u16, InFlightDelivery>,
     /// Exchanges from an earlier connection whose messages will be redelivered.
-    pub(super) exchanges: Vec<Exchange>,
+    pub(super) exchanges: Vec<InFlightMessage>,
     /// Progress that has not been reported yet.
     pub(super) finished: Vec<Position>,
     pub(super) completed: Vec<u16>,
@@ -27,35 +27,35 @@ pub(super) struct Window {
 
 /// A message whose delivery is in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Flying {
+pub(super) struct InFlightDelivery {
     pub(super) position: Position,
-    pub(super) letter: u64,
-    pub(super) step: Step,
+    pub(super) message_id: u64,
+    pub(super) phase: DeliveryPhase,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum DeliveryPhase {
     /// The QoS 2 packet ID has not been committed yet.
-    Binding,
+    CommittingId,
     /// PUBLISH has been sent.
     Sent,
     /// PUBREC has arrived but has not been committed yet.
-    Noting,
+    CommittingPubrec,
     /// PUBREL has been sent.
     Released,
 }
 
-impl Window {
+impl SendWindow {
     /// Creates the window of a session that has received all messages up to `after`.
-    pub(super) fn new(after: Position) -> Window {
-        Window {
-            cursor: Cursor::following(after),
-            handed: after,
+    pub(super) fn new(after: Position) -> SendWindow {
+        SendWindow {
+            cursor: DeliveryCursor::following(after),
+            delivered_until: after,
             is_reading: false,
-            is_fed: true,
+            is_pushed: true,
             subscribing: Vec::new(),
             subscriptions: BTreeMap::new(),
-            flying: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             exchanges: Vec::new(),
             finished: Vec::new(),
             completed: Vec::new(),
@@ -69,10 +69,10 @@ impl Window {
     }
 
     /// Returns the lowest free packet ID, so that IDs are reused quickly.
-    pub(super) fn identifier(&self) -> u16 {
+    pub(super) fn free_packet_id(&self) -> u16 {
         let is_used = |id: &u16| {
             // An ID whose completion is unreported is still in use: the report would end a new exchange too.
-            self.flying.contains_key(id)
+            self.in_flight.contains_key(id)
                 || self.completed.contains(id)
                 || self.exchanges.iter().any(|exchange| exchange.packet_id == *id)
         };
@@ -80,13 +80,15 @@ impl Window {
     }
 
     pub(super) fn room(&self, receive_max: usize) -> usize {
-        receive_max.saturating_sub(self.flying.len())
+        receive_max.saturating_sub(self.in_flight.len())
     }
 
     /// Returns the position up to which the client has received every message.
     pub(super) fn done_until(&self) -> Position {
-        let is_open = |flying: &&Flying| flying.step != Step::Released;
-        let first = self.flying.values().filter(is_open).map(|flying| flying.position).min();
-        first.map_or(self.handed, |first| Position(first.0 - 1).min(self.handed)).max(self.floor)
+        let is_open = |in_flight: &&InFlightDelivery| in_flight.phase != DeliveryPhase::Released;
+        let first = self.in_flight.values().filter(is_open).map(|in_flight| in_flight.position).min();
+        first
+            .map_or(self.delivered_until, |first| Position(first.0 - 1).min(self.delivered_until))
+            .max(self.floor)
     }
 }

@@ -6,11 +6,11 @@ use revoq_credentials::{Fingerprint, Labels, Principal};
 use revoq_proto::convert::labels;
 use revoq_proto::v1;
 
-use super::{Client, KEPT_MS, LookUps, NoAnswer};
+use super::{CACHE_TTL_MS, CredentialLookups, LookupError, NodeApiClient};
 
 /// The details of a client, as reported by the control plane.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Details {
+pub(crate) struct ClientDetails {
     /// The device's labels.
     pub(crate) labels: Labels,
     /// The username that belongs to the password.
@@ -21,11 +21,11 @@ pub(crate) struct Details {
     pub(crate) uri: Option<String>,
 }
 
-impl Details {
+impl ClientDetails {
     /// Fills in missing fields from another credential of the same device.
-    fn and(&self, other: &Details) -> Details {
+    fn merge(&self, other: &ClientDetails) -> ClientDetails {
         let either = |one: &Option<String>, other: &Option<String>| one.clone().or_else(|| other.clone());
-        Details {
+        ClientDetails {
             labels: self.labels.clone(),
             username: either(&self.username, &other.username),
             common_name: either(&self.common_name, &other.common_name),
@@ -34,46 +34,50 @@ impl Details {
     }
 }
 
-impl LookUps {
+impl CredentialLookups {
     /// Returns the merged details of all credentials that a client presented. `now` is boot time.
     pub(crate) async fn find_details(
         &self,
         principal: &Principal,
         now: u64,
-    ) -> Result<Arc<Details>, NoAnswer> {
-        let mut all: Option<Arc<Details>> = None;
-        for fingerprint in principal.shown() {
+    ) -> Result<Arc<ClientDetails>, LookupError> {
+        let mut all: Option<Arc<ClientDetails>> = None;
+        for fingerprint in principal.presented_fingerprints() {
             let mut found = self.details_of(fingerprint, now).await?;
             // The control plane only knows the certificate in the encoding in which it was issued.
-            if let Some(twin) = principal.twin().filter(|_| *found == Details::default()) {
+            if let Some(twin) = principal.twin().filter(|_| *found == ClientDetails::default()) {
                 found = self.details_of(twin, now).await?;
             }
-            all = Some(all.map_or_else(|| found.clone(), |all| Arc::new(all.and(&found))));
+            all = Some(all.map_or_else(|| found.clone(), |all| Arc::new(all.merge(&found))));
         }
         Ok(all.unwrap_or_default())
     }
 
-    async fn details_of(&self, fingerprint: Fingerprint, now: u64) -> Result<Arc<Details>, NoAnswer> {
+    async fn details_of(
+        &self,
+        fingerprint: Fingerprint,
+        now: u64,
+    ) -> Result<Arc<ClientDetails>, LookupError> {
         if let Some(found) = self.details.find(&fingerprint, now) {
             return Ok(found);
         }
-        let asked = self.details.voids(&fingerprint);
-        let found = Arc::new(self.limited(self.ask_details(fingerprint)).await?);
-        self.details.keep(fingerprint, found.clone(), now.saturating_add(KEPT_MS), asked);
+        let generation = self.details.generation(&fingerprint);
+        let found = Arc::new(self.limited(self.fetch_details(fingerprint)).await?);
+        self.details.insert(fingerprint, found.clone(), now.saturating_add(CACHE_TTL_MS), generation);
         Ok(found)
     }
 
-    async fn ask_details(&self, fingerprint: Fingerprint) -> Result<Details, NoAnswer> {
+    async fn fetch_details(&self, fingerprint: Fingerprint) -> Result<ClientDetails, LookupError> {
         let request = v1::LookUpDetailsRequest { fingerprint: fingerprint.0.to_vec().into() };
-        let call = |mut client: Client, request| async move { client.look_up_details(request).await };
-        self.ask(&format!("the details of {fingerprint}"), request, call, read).await
+        let call = |mut client: NodeApiClient, request| async move { client.look_up_details(request).await };
+        self.query(&format!("the details of {fingerprint}"), request, call, decode).await
     }
 }
 
 /// Returns `None` if the response is malformed.
-fn read(response: v1::LookUpDetailsResponse) -> Option<Details> {
+fn decode(response: v1::LookUpDetailsResponse) -> Option<ClientDetails> {
     let text = |text: String| Some(text).filter(|text| !text.is_empty());
-    Some(Details {
+    Some(ClientDetails {
         labels: labels("labels", &response.labels).ok()?,
         username: text(response.username),
         common_name: text(response.common_name),
@@ -89,15 +93,15 @@ mod tests {
     fn responses_are_decoded_and_merged() {
         let label = v1::Label { key: "site".into(), value: "north".into() };
         let response = v1::LookUpDetailsResponse { labels: vec![label], ..Default::default() };
-        let of_password = read(v1::LookUpDetailsResponse { username: "u".into(), ..response.clone() });
-        let of_certificate = read(v1::LookUpDetailsResponse { common_name: "cn".into(), ..response });
-        let all = of_password.expect("a valid response").and(&of_certificate.expect("a valid response"));
+        let of_password = decode(v1::LookUpDetailsResponse { username: "u".into(), ..response.clone() });
+        let of_certificate = decode(v1::LookUpDetailsResponse { common_name: "cn".into(), ..response });
+        let all = of_password.expect("a valid response").merge(&of_certificate.expect("a valid response"));
         let (username, common_name) = (Some("u".to_owned()), Some("cn".to_owned()));
         assert_eq!(
             (all.labels.len(), all.username, all.common_name, all.uri),
             (1, username, common_name, None)
         );
         let broken = vec![v1::Label { key: "no key".into(), value: String::new() }];
-        assert_eq!(read(v1::LookUpDetailsResponse { labels: broken, ..Default::default() }), None);
+        assert_eq!(decode(v1::LookUpDetailsResponse { labels: broken, ..Default::default() }), None);
     }
 }

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use prometheus_client::metrics::counter::Counter;
 use revoq_credentials::{
-    AuthorityName, CertificateId, Chain, Credential, DeviceName, Fingerprint, Millis, Newcomer, NotTaken,
-    PathCertificate, Principal, Revision, State, TenantName,
+    AuthorityName, CertificateChain, CertificateId, DeviceName, Fingerprint, Millis, NotTaken,
+    PathCertificate, Principal, Revision, State, TenantName, TransportCredential, UnregisteredCertificate,
 };
 use revoq_proto::client::{ControlChannel, Persistence};
 use revoq_proto::v1;
@@ -21,28 +21,28 @@ use tonic::{Response, Status};
 
 use crate::cache::Cache;
 use crate::config::Limits;
-pub(crate) use details::Details;
-pub(crate) use passwords::{FoundPassword, KnownPassword};
-use users::KeptUser;
-pub(crate) use users::{KnownToken, User};
+pub(crate) use details::ClientDetails;
+pub(crate) use passwords::{PasswordLookup, StoredPassword};
+use users::CachedUsername;
+pub(crate) use users::{StoredToken, UsernameLookup};
 
-type Client = v1::node_client::NodeClient<Channel>;
+type NodeApiClient = v1::node_client::NodeClient<Channel>;
 
 /// How long a result is cached, in milliseconds. Events invalidate results earlier, so this only limits the
 /// staleness of changes that no event identifies.
-const KEPT_MS: u64 = 300_000;
+const CACHE_TTL_MS: u64 = 300_000;
 /// How long a negative result is cached, in milliseconds.
-const KEPT_UNKNOWN_MS: u64 = 5_000;
+const NEGATIVE_TTL_MS: u64 = 5_000;
 /// Intermediate certificates that principals can share. Beyond that, principals hold copies.
 const INTERMEDIATES_MAX: usize = 1_024;
 /// How long a lookup waits for a permit when `lookups_max` lookups are in flight.
-const TURN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+const PERMIT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 /// The timeout of a lookup, once it has a permit.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// The result of looking up a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum CertificateLookup {
     /// Registered. The view may still deny it.
     Registered(Principal),
     /// Registered, but suspended, revoked or deleted.
@@ -55,7 +55,7 @@ pub(crate) enum Found {
         id: CertificateId,
     },
     /// Not registered, and no external authority accepts it.
-    NotTaken {
+    Rejected {
         why: String,
         /// The device that the certificate would belong to, if known.
         device: Option<(TenantName, DeviceName)>,
@@ -66,7 +66,7 @@ pub(crate) enum Found {
 
 /// Why a lookup failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NoAnswer {
+pub(crate) enum LookupError {
     /// Too many lookups are in flight.
     Busy,
     /// The control plane cannot be reached.
@@ -74,224 +74,238 @@ pub(crate) enum NoAnswer {
 }
 
 /// Looks up credentials in the control plane, and caches the results.
-pub(crate) struct LookUps {
+pub(crate) struct CredentialLookups {
     channel: ControlChannel,
-    under_way: Semaphore,
+    permits: Semaphore,
     /// Counts the lookups that timed out while waiting for a permit.
     refused: Counter,
-    cache: Cached<Found>,
-    intermediates: Intermediates,
+    cache: LookupCache<CertificateLookup>,
+    intermediates: IntermediateCache,
     /// Keyed by `Password::look_up_key`.
-    passwords: Cached<Arc<FoundPassword>>,
-    users: Cached<KeptUser>,
-    details: Cached<Arc<Details>>,
+    passwords: LookupCache<Arc<PasswordLookup>>,
+    users: LookupCache<CachedUsername>,
+    details: LookupCache<Arc<ClientDetails>>,
     /// Incremented by each event about a credential.
     changes: AtomicU64,
 }
 
 /// Intermediate certificates by fingerprint. Sharing one saves memory, and its signature is verified once for
 /// all sessions.
-type Intermediates = Cache<Arc<PathCertificate>>;
+type IntermediateCache = Cache<Arc<PathCertificate>>;
 
 /// Lookup results, each with its expiry in boot time.
-struct Cached<T> {
-    answers: Cache<(T, u64)>,
+struct LookupCache<T> {
+    entries: Cache<(T, u64)>,
     /// One counter for each first byte of a fingerprint, incremented when an event invalidates such a
     /// fingerprint. The result of a lookup that started before the increment is not cached.
-    voids: [AtomicU64; 256],
+    generations: [AtomicU64; 256],
 }
 
-impl LookUps {
+impl CredentialLookups {
     /// Creates the caches. `refused` counts the lookups that fail because too many are in flight.
-    pub(crate) fn new(channel: ControlChannel, limits: &Limits, refused: Counter) -> LookUps {
-        LookUps {
+    pub(crate) fn new(channel: ControlChannel, limits: &Limits, refused: Counter) -> CredentialLookups {
+        CredentialLookups {
             channel,
-            under_way: Semaphore::new(limits.lookups_max.min(Semaphore::MAX_PERMITS)),
+            permits: Semaphore::new(limits.lookups_max.min(Semaphore::MAX_PERMITS)),
             refused,
-            cache: Cached::new(limits.lookups_cached_max),
+            cache: LookupCache::new(limits.lookups_cached_max),
             intermediates: Cache::new(INTERMEDIATES_MAX),
-            passwords: Cached::new(limits.lookups_cached_max),
-            users: Cached::new(limits.lookups_cached_max),
-            details: Cached::new(limits.lookups_cached_max),
+            passwords: LookupCache::new(limits.lookups_cached_max),
+            users: LookupCache::new(limits.lookups_cached_max),
+            details: LookupCache::new(limits.lookups_cached_max),
             changes: AtomicU64::new(0),
         }
     }
 
     /// Looks up the owner of a certificate. `now` is boot time.
-    pub(crate) async fn find(&self, fingerprint: Fingerprint, now: u64) -> Result<Found, NoAnswer> {
+    pub(crate) async fn find(
+        &self,
+        fingerprint: Fingerprint,
+        now: u64,
+    ) -> Result<CertificateLookup, LookupError> {
         if let Some(found) = self.cache.find(&fingerprint, now) {
             return Ok(found);
         }
-        let asked = self.cache.voids(&fingerprint);
-        let found = self.limited(self.ask_owner(fingerprint)).await?;
-        self.cache.keep(fingerprint, found.clone(), now.saturating_add(found.kept_ms()), asked);
+        let generation = self.cache.generation(&fingerprint);
+        let found = self.limited(self.fetch_owner(fingerprint)).await?;
+        self.cache.insert(fingerprint, found.clone(), now.saturating_add(found.ttl_ms()), generation);
         Ok(found)
     }
 
     /// Tries to register an unknown certificate on its first use, and caches the result. `newcomer` is the
     /// chain to register, or the reason why the node has already rejected it. `now` is boot time.
-    pub(crate) async fn introduce(
+    pub(crate) async fn register_on_first_use(
         &self,
         fingerprint: Fingerprint,
-        newcomer: Result<&Newcomer, NotTaken>,
+        newcomer: Result<&UnregisteredCertificate, NotTaken>,
         now: u64,
-    ) -> Result<Found, NoAnswer> {
-        let asked = self.cache.voids(&fingerprint);
+    ) -> Result<CertificateLookup, LookupError> {
+        let generation = self.cache.generation(&fingerprint);
         let found = match newcomer {
-            Ok(newcomer) => self.limited(self.ask_to_register(fingerprint, newcomer)).await?,
-            Err(not_taken) => Found::NotTaken { why: not_taken.to_string(), device: None },
+            Ok(newcomer) => self.limited(self.request_registration(fingerprint, newcomer)).await?,
+            Err(not_taken) => CertificateLookup::Rejected { why: not_taken.to_string(), device: None },
         };
-        self.cache.keep(fingerprint, found.clone(), now.saturating_add(found.kept_ms()), asked);
+        self.cache.insert(fingerprint, found.clone(), now.saturating_add(found.ttl_ms()), generation);
         Ok(found)
     }
 
     /// Runs a lookup within the concurrency limit. When thousands of clients reconnect at once, they queue
     /// here.
-    async fn limited<T>(&self, ask: impl Future<Output = Result<T, NoAnswer>>) -> Result<T, NoAnswer> {
-        let Ok(Ok(_permit)) = tokio::time::timeout(TURN_TIMEOUT, self.under_way.acquire()).await else {
+    async fn limited<T>(
+        &self,
+        query: impl Future<Output = Result<T, LookupError>>,
+    ) -> Result<T, LookupError> {
+        let Ok(Ok(_permit)) = tokio::time::timeout(PERMIT_TIMEOUT, self.permits.acquire()).await else {
             self.refused.inc();
-            return Err(NoAnswer::Busy);
+            return Err(LookupError::Busy);
         };
-        tokio::time::timeout(TIMEOUT, ask).await.map_err(|_| NoAnswer::Unavailable)?
+        tokio::time::timeout(TIMEOUT, query).await.map_err(|_| LookupError::Unavailable)?
     }
 
-    async fn ask_owner(&self, fingerprint: Fingerprint) -> Result<Found, NoAnswer> {
+    async fn fetch_owner(&self, fingerprint: Fingerprint) -> Result<CertificateLookup, LookupError> {
         let request = v1::LookUpRequest { fingerprint: fingerprint.0.to_vec().into() };
-        let call = |mut client: Client, request| async move { client.look_up(request).await };
+        let call = |mut client: NodeApiClient, request| async move { client.look_up(request).await };
         let what = format!("certificate {fingerprint}");
-        self.ask(&what, request, call, |response| read(fingerprint, response, &self.intermediates)).await
+        self.query(&what, request, call, |response| decode(fingerprint, response, &self.intermediates)).await
     }
 
-    async fn ask_to_register(
+    async fn request_registration(
         &self,
         fingerprint: Fingerprint,
-        newcomer: &Newcomer,
-    ) -> Result<Found, NoAnswer> {
+        newcomer: &UnregisteredCertificate,
+    ) -> Result<CertificateLookup, LookupError> {
         let chain = std::iter::once(&newcomer.leaf).chain(&newcomer.intermediates);
         let request = v1::FirstUseRequest { chain: chain.map(|der| der.clone().into()).collect() };
-        let call = |mut client: Client, request| async move { client.first_use(request).await };
+        let call = |mut client: NodeApiClient, request| async move { client.first_use(request).await };
         let what = format!("first use of certificate {fingerprint}");
-        self.ask(&what, request, call, |response| read(fingerprint, response, &self.intermediates)).await
+        self.query(&what, request, call, |response| decode(fingerprint, response, &self.intermediates)).await
     }
 
     /// Calls the control plane. `what` describes the lookup in logs. `decode` returns `None` for a malformed
     /// response.
-    async fn ask<M: Clone, T, A, R>(
+    async fn query<M: Clone, T, A, R>(
         &self,
         what: &str,
         request: M,
-        call: impl Fn(Client, M) -> R,
-        read: impl FnOnce(T) -> Option<A>,
-    ) -> Result<A, NoAnswer>
+        call: impl Fn(NodeApiClient, M) -> R,
+        decode: impl FnOnce(T) -> Option<A>,
+    ) -> Result<A, LookupError>
     where
         R: Future<Output = Result<Response<T>, Status>>,
     {
-        let call = |channel| call(Client::new(channel), request.clone());
+        let call = |channel| call(NodeApiClient::new(channel), request.clone());
         let response = self.channel.call(Persistence::READ, call).await.map_err(|status| {
             tracing::debug!(what, %status, "lookup failed");
-            NoAnswer::Unavailable
+            LookupError::Unavailable
         })?;
-        read(response.into_inner()).ok_or_else(|| {
+        decode(response.into_inner()).ok_or_else(|| {
             tracing::warn!(what, "cannot decode the response to a lookup");
-            NoAnswer::Unavailable
+            LookupError::Unavailable
         })
     }
 
     /// Invalidates the results for a certificate or username that an event refers to.
-    pub(crate) fn void(&self, fingerprint: &Fingerprint) {
+    pub(crate) fn invalidate(&self, fingerprint: &Fingerprint) {
         self.changes.fetch_add(1, Ordering::SeqCst);
-        self.cache.void(fingerprint);
-        self.passwords.void(fingerprint);
-        self.users.void(fingerprint);
-        self.details.void(fingerprint);
+        self.cache.invalidate(fingerprint);
+        self.passwords.invalidate(fingerprint);
+        self.users.invalidate(fingerprint);
+        self.details.invalidate(fingerprint);
     }
 
     /// Returns the number of cached results.
     pub(crate) fn cached(&self) -> usize {
-        let of_logins = self.passwords.answers.len() + self.users.answers.len();
-        self.cache.answers.len() + of_logins + self.details.answers.len()
+        let of_logins = self.passwords.entries.len() + self.users.entries.len();
+        self.cache.entries.len() + of_logins + self.details.entries.len()
     }
 
     /// Invalidates all results, after a snapshot has replaced the view.
-    pub(crate) fn void_all(&self) {
+    pub(crate) fn invalidate_all(&self) {
         self.changes.fetch_add(1, Ordering::SeqCst);
-        self.cache.void_all();
-        self.passwords.void_all();
-        self.users.void_all();
-        self.details.void_all();
+        self.cache.invalidate_all();
+        self.passwords.invalidate_all();
+        self.users.invalidate_all();
+        self.details.invalidate_all();
     }
 }
 
-impl Found {
-    fn kept_ms(&self) -> u64 {
+impl CertificateLookup {
+    fn ttl_ms(&self) -> u64 {
         match self {
-            Found::Unknown | Found::NotTaken { .. } => KEPT_UNKNOWN_MS,
+            CertificateLookup::Unknown | CertificateLookup::Rejected { .. } => NEGATIVE_TTL_MS,
             // Retry soon: an upgraded replica returns the full chain.
-            Found::Registered(Principal {
-                credential: Credential::Certificate { chain: Some(chain), .. },
+            CertificateLookup::Registered(Principal {
+                credential: TransportCredential::Certificate { chain: Some(chain), .. },
                 ..
-            }) if chain.is_partial => KEPT_UNKNOWN_MS,
-            _ => KEPT_MS,
+            }) if chain.is_partial => NEGATIVE_TTL_MS,
+            _ => CACHE_TTL_MS,
         }
     }
 }
 
-impl<T: Clone> Cached<T> {
-    fn new(entries_max: usize) -> Cached<T> {
-        Cached { answers: Cache::new(entries_max), voids: std::array::from_fn(|_| AtomicU64::new(0)) }
+impl<T: Clone> LookupCache<T> {
+    fn new(entries_max: usize) -> LookupCache<T> {
+        LookupCache {
+            entries: Cache::new(entries_max),
+            generations: std::array::from_fn(|_| AtomicU64::new(0)),
+        }
     }
 
     fn find(&self, fingerprint: &Fingerprint, now: u64) -> Option<T> {
-        self.answers.find(fingerprint).filter(|(_, until)| now < *until).map(|(found, _)| found)
+        self.entries.find(fingerprint).filter(|(_, until)| now < *until).map(|(found, _)| found)
     }
 
-    fn voids(&self, fingerprint: &Fingerprint) -> u64 {
-        self.voids[usize::from(fingerprint.0[0])].load(Ordering::SeqCst)
+    fn generation(&self, fingerprint: &Fingerprint) -> u64 {
+        self.generations[usize::from(fingerprint.0[0])].load(Ordering::SeqCst)
     }
 
     /// Caches a result. `generation` is the fingerprint's generation at the start of the lookup.
-    fn keep(&self, fingerprint: Fingerprint, found: T, until: u64, asked: u64) {
-        self.answers.keep(fingerprint, (found, until));
+    fn insert(&self, fingerprint: Fingerprint, found: T, until: u64, generation: u64) {
+        self.entries.insert(fingerprint, (found, until));
         // Check after inserting: if this races with `invalidate`, whichever runs last removes the entry.
-        if self.voids(&fingerprint) != asked {
-            self.answers.remove(&fingerprint);
+        if self.generation(&fingerprint) != generation {
+            self.entries.remove(&fingerprint);
         }
     }
 
-    fn void(&self, fingerprint: &Fingerprint) {
-        self.voids[usize::from(fingerprint.0[0])].fetch_add(1, Ordering::SeqCst);
-        self.answers.remove(fingerprint);
+    fn invalidate(&self, fingerprint: &Fingerprint) {
+        self.generations[usize::from(fingerprint.0[0])].fetch_add(1, Ordering::SeqCst);
+        self.entries.remove(fingerprint);
     }
 
-    fn void_all(&self) {
-        for count in &self.voids {
+    fn invalidate_all(&self) {
+        for count in &self.generations {
             count.fetch_add(1, Ordering::SeqCst);
         }
-        self.answers.clear();
+        self.entries.clear();
     }
 }
 
 /// Returns `None` if the response is malformed.
-fn read(fingerprint: Fingerprint, response: v1::LookUpResponse, shared: &Intermediates) -> Option<Found> {
+fn decode(
+    fingerprint: Fingerprint,
+    response: v1::LookUpResponse,
+    shared: &IntermediateCache,
+) -> Option<CertificateLookup> {
     let effective = response.effective();
     let Some(certificate) = response.certificate else {
         if response.refusal.is_empty() {
-            return Some(Found::Unknown);
+            return Some(CertificateLookup::Unknown);
         }
         let device = response.refused_device;
         let device = device.and_then(|of| Some((of.tenant.parse().ok()?, of.name.parse().ok()?)));
-        return Some(Found::NotTaken { why: response.refusal, device });
+        return Some(CertificateLookup::Rejected { why: response.refusal, device });
     };
     match effective {
         v1::State::Unspecified => None,
-        v1::State::Suspended if response.awaits_approval => Some(Found::AwaitsApproval {
+        v1::State::Suspended if response.awaits_approval => Some(CertificateLookup::AwaitsApproval {
             tenant: certificate.tenant.parse().ok()?,
             device: certificate.device.parse().ok()?,
             id: certificate.id.parse().ok()?,
         }),
-        v1::State::Suspended => Some(Found::Denied(State::Suspended)),
-        v1::State::Revoked => Some(Found::Denied(State::Revoked)),
-        v1::State::Deleted => Some(Found::Denied(State::Deleted)),
+        v1::State::Suspended => Some(CertificateLookup::Denied(State::Suspended)),
+        v1::State::Revoked => Some(CertificateLookup::Denied(State::Revoked)),
+        v1::State::Deleted => Some(CertificateLookup::Denied(State::Deleted)),
         v1::State::Inactive | v1::State::Active => {
             let tenant: TenantName = certificate.tenant.parse().ok()?;
             let device: DeviceName = certificate.device.parse().ok()?;
@@ -302,29 +316,41 @@ fn read(fingerprint: Fingerprint, response: v1::LookUpResponse, shared: &Interme
             let (not_before, not_after) =
                 (Millis(certificate.not_before_ms), Millis(certificate.not_after_ms));
             let chain = Some(Arc::new(chain(&certificate.der, response.path, shared)?));
-            let credential =
-                Credential::Certificate { fingerprint, twin: None, authority, chain, not_before, not_after };
+            let credential = TransportCredential::Certificate {
+                fingerprint,
+                twin: None,
+                authority,
+                chain,
+                not_before,
+                not_after,
+            };
             let device = Some(device);
-            Some(Found::Registered(Principal { tenant, device, credential, secret: None }))
+            Some(CertificateLookup::Registered(Principal { tenant, device, credential, secret: None }))
         }
     }
 }
 
-fn chain(leaf: &[u8], path: Option<v1::look_up_response::Path>, shared: &Intermediates) -> Option<Chain> {
-    let Some(path) = path else { return Some(Chain { is_partial: true, ..Chain::of_leaf(leaf) }) };
+fn chain(
+    leaf: &[u8],
+    path: Option<v1::look_up_response::Path>,
+    shared: &IntermediateCache,
+) -> Option<CertificateChain> {
+    let Some(path) = path else {
+        return Some(CertificateChain { is_partial: true, ..CertificateChain::of_leaf(leaf) });
+    };
     let intermediate = |der: &[u8]| {
         let fingerprint = Fingerprint::of(der);
         shared.find(&fingerprint).or_else(|| {
             let certificate = Arc::new(PathCertificate::new(der)?);
-            shared.keep(fingerprint, Arc::clone(&certificate));
+            shared.insert(fingerprint, Arc::clone(&certificate));
             Some(certificate)
         })
     };
-    Some(Chain {
+    Some(CertificateChain {
         intermediates: path.intermediates.iter().map(|der| intermediate(der)).collect::<Option<_>>()?,
         authorities: path.authorities.iter().map(|name| name.parse().ok()).collect::<Option<_>>()?,
         registered: Revision(path.registered_revision),
-        ..Chain::of_leaf(leaf)
+        ..CertificateChain::of_leaf(leaf)
     })
 }
 
@@ -347,16 +373,17 @@ mod tests {
 
     #[test]
     fn responses_are_decoded() {
-        let read = |fingerprint, response| read(fingerprint, response, &Cache::new(1));
-        let Some(Found::Registered(principal)) = read(ONE, response(v1::State::Inactive)) else {
+        let decode = |fingerprint, response| decode(fingerprint, response, &Cache::new(1));
+        let Some(CertificateLookup::Registered(principal)) = decode(ONE, response(v1::State::Inactive))
+        else {
             panic!("an inactive certificate authenticates");
         };
         assert_eq!(principal.tenant.as_ref(), "t");
-        let chain = Some(Arc::new(Chain { is_partial: true, ..Chain::default() }));
+        let chain = Some(Arc::new(CertificateChain { is_partial: true, ..CertificateChain::default() }));
         let (not_before, not_after) = (Millis(0), Millis(9));
         assert_eq!(
             principal.credential,
-            Credential::Certificate {
+            TransportCredential::Certificate {
                 fingerprint: ONE,
                 twin: None,
                 authority: None,
@@ -365,42 +392,48 @@ mod tests {
                 not_after
             }
         );
-        assert_eq!(read(ONE, response(v1::State::Suspended)), Some(Found::Denied(State::Suspended)));
-        assert_eq!(read(ONE, v1::LookUpResponse::default()), Some(Found::Unknown));
+        assert_eq!(
+            decode(ONE, response(v1::State::Suspended)),
+            Some(CertificateLookup::Denied(State::Suspended))
+        );
+        assert_eq!(decode(ONE, v1::LookUpResponse::default()), Some(CertificateLookup::Unknown));
         let refused = v1::LookUpResponse { refusal: "no".into(), ..Default::default() };
-        assert_eq!(read(ONE, refused), Some(Found::NotTaken { why: "no".into(), device: None }));
+        assert_eq!(
+            decode(ONE, refused),
+            Some(CertificateLookup::Rejected { why: "no".into(), device: None })
+        );
         let mut waiting = v1::LookUpResponse { awaits_approval: true, ..response(v1::State::Suspended) };
-        assert_eq!(read(ONE, waiting.clone()), None, "the certificate has no id");
+        assert_eq!(decode(ONE, waiting.clone()), None, "the certificate has no id");
         waiting.certificate.as_mut().expect("a certificate").id = "07".repeat(16);
-        assert!(matches!(read(ONE, waiting.clone()), Some(Found::AwaitsApproval { .. })));
+        assert!(matches!(decode(ONE, waiting.clone()), Some(CertificateLookup::AwaitsApproval { .. })));
         waiting.effective = v1::State::Revoked.into();
-        assert_eq!(read(ONE, waiting), Some(Found::Denied(State::Revoked)));
-        assert_eq!(read(ONE, response(v1::State::Unspecified)), None);
+        assert_eq!(decode(ONE, waiting), Some(CertificateLookup::Denied(State::Revoked)));
+        assert_eq!(decode(ONE, response(v1::State::Unspecified)), None);
     }
 
     #[test]
     fn results_are_cached_until_they_expire() {
-        let cached = Cached::new(100);
-        cached.keep(ONE, Found::Unknown, 7, 0);
-        assert_eq!(cached.find(&ONE, 6), Some(Found::Unknown));
+        let cached = LookupCache::new(100);
+        cached.insert(ONE, CertificateLookup::Unknown, 7, 0);
+        assert_eq!(cached.find(&ONE, 6), Some(CertificateLookup::Unknown));
         assert_eq!(cached.find(&ONE, 7), None);
-        cached.keep(ONE, Found::Denied(State::Revoked), 9, 0);
-        assert_eq!(cached.find(&ONE, 8), Some(Found::Denied(State::Revoked)));
+        cached.insert(ONE, CertificateLookup::Denied(State::Revoked), 9, 0);
+        assert_eq!(cached.find(&ONE, 8), Some(CertificateLookup::Denied(State::Revoked)));
     }
 
     #[test]
     fn an_event_invalidates_cached_and_in_flight_lookups() {
-        let cached = Cached::new(100);
-        cached.keep(ONE, Found::Unknown, 9, cached.voids(&ONE));
-        cached.void(&ONE);
+        let cached = LookupCache::new(100);
+        cached.insert(ONE, CertificateLookup::Unknown, 9, cached.generation(&ONE));
+        cached.invalidate(&ONE);
         assert_eq!(cached.find(&ONE, 1), None);
-        let asked = cached.voids(&ONE);
-        cached.void(&ONE);
-        cached.keep(ONE, Found::Unknown, 9, asked);
+        let generation = cached.generation(&ONE);
+        cached.invalidate(&ONE);
+        cached.insert(ONE, CertificateLookup::Unknown, 9, generation);
         assert_eq!(cached.find(&ONE, 1), None);
-        let asked = cached.voids(&ONE);
-        cached.void_all();
-        cached.keep(ONE, Found::Unknown, 9, asked);
+        let generation = cached.generation(&ONE);
+        cached.invalidate_all();
+        cached.insert(ONE, CertificateLookup::Unknown, 9, generation);
         assert_eq!(cached.find(&ONE, 1), None);
     }
 }

@@ -7,20 +7,20 @@ use revoq_credentials::limits::{ITERATIONS_DEFAULT, SALT_BYTES_DEFAULT};
 use revoq_credentials::{DeviceName, Fingerprint, Password, TenantName, Username, Verifier};
 use revoq_proto::v1;
 
-use super::{Client, KEPT_MS, LookUps, NoAnswer};
+use super::{CACHE_TTL_MS, CredentialLookups, LookupError, NodeApiClient};
 
 /// The result of looking up a password. An unknown username gets a challenge too, as if it had a password.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct FoundPassword {
+pub(crate) struct PasswordLookup {
     pub(crate) salt: Vec<u8>,
     pub(crate) iterations: u32,
     /// The password, regardless of its state. The view decides whether it is denied.
-    pub(crate) known: Option<KnownPassword>,
+    pub(crate) known: Option<StoredPassword>,
 }
 
 /// A password that is registered in the control plane.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct KnownPassword {
+pub(crate) struct StoredPassword {
     pub(crate) tenant: TenantName,
     pub(crate) device: DeviceName,
     pub(crate) fingerprint: Fingerprint,
@@ -29,12 +29,12 @@ pub(crate) struct KnownPassword {
     pub(crate) client_id: Option<String>,
 }
 
-impl FoundPassword {
+impl PasswordLookup {
     /// Returns the result for a syntactically invalid username. No such password can exist, so there is
     /// nothing to look up or to conceal.
-    pub(crate) fn impossible(name: &str) -> FoundPassword {
+    pub(crate) fn for_invalid_username(name: &str) -> PasswordLookup {
         let salt = digest(&SHA256, name.as_bytes()).as_ref()[..SALT_BYTES_DEFAULT].to_vec();
-        FoundPassword { salt, iterations: ITERATIONS_DEFAULT, known: None }
+        PasswordLookup { salt, iterations: ITERATIONS_DEFAULT, known: None }
     }
 
     /// Returns the device that owns the password, if there is one.
@@ -43,7 +43,7 @@ impl FoundPassword {
     }
 }
 
-impl LookUps {
+impl CredentialLookups {
     /// Looks up the password of a username. `now` is boot time. Negative results are cached for as long as
     /// positive ones, so that the response time does not reveal whether a username exists.
     pub(crate) async fn find_password(
@@ -51,50 +51,50 @@ impl LookUps {
         tenant: &TenantName,
         username: &Username,
         now: u64,
-    ) -> Result<Arc<FoundPassword>, NoAnswer> {
+    ) -> Result<Arc<PasswordLookup>, LookupError> {
         let key = Password::look_up_key(tenant, username);
         if let Some(found) = self.passwords.find(&key, now) {
             return Ok(found);
         }
-        let asked = self.passwords.voids(&key);
-        let found = Arc::new(self.limited(self.ask_password(tenant, username)).await?);
-        self.passwords.keep(key, found.clone(), now.saturating_add(KEPT_MS), asked);
+        let generation = self.passwords.generation(&key);
+        let found = Arc::new(self.limited(self.fetch_password(tenant, username)).await?);
+        self.passwords.insert(key, found.clone(), now.saturating_add(CACHE_TTL_MS), generation);
         Ok(found)
     }
 
     /// Caches a result as if the control plane had returned it.
     #[cfg(test)]
-    pub(crate) fn know_password(&self, tenant: &TenantName, username: &Username, found: FoundPassword) {
+    pub(crate) fn insert_password(&self, tenant: &TenantName, username: &Username, found: PasswordLookup) {
         let key = Password::look_up_key(tenant, username);
-        self.passwords.keep(key, Arc::new(found), u64::MAX, self.passwords.voids(&key));
+        self.passwords.insert(key, Arc::new(found), u64::MAX, self.passwords.generation(&key));
     }
 
-    async fn ask_password(
+    async fn fetch_password(
         &self,
         tenant: &TenantName,
         username: &Username,
-    ) -> Result<FoundPassword, NoAnswer> {
+    ) -> Result<PasswordLookup, LookupError> {
         let request = v1::PasswordName { tenant: tenant.to_string(), username: username.to_string() };
-        let call = |mut client: Client, request| async move { client.look_up_password(request).await };
+        let call = |mut client: NodeApiClient, request| async move { client.look_up_password(request).await };
         // The username may be a token, so it must not be logged.
-        self.ask("the password of a username", request, call, read).await
+        self.query("the password of a username", request, call, decode).await
     }
 }
 
 /// Returns `None` if the response is malformed.
-fn read(response: v1::LookUpPasswordResponse) -> Option<FoundPassword> {
+fn decode(response: v1::LookUpPasswordResponse) -> Option<PasswordLookup> {
     let verifier = response.verifier?;
     let (salt, iterations) = (verifier.salt.to_vec(), verifier.iterations);
     let known = match response.password {
         None => None,
-        Some(password) => Some(known_password(password, verifier)?),
+        Some(password) => Some(stored_password(password, verifier)?),
     };
-    Some(FoundPassword { salt, iterations, known })
+    Some(PasswordLookup { salt, iterations, known })
 }
 
 /// Returns `None` if the response is malformed.
-pub(super) fn known_password(password: v1::Password, verifier: v1::Verifier) -> Option<KnownPassword> {
-    Some(KnownPassword {
+pub(super) fn stored_password(password: v1::Password, verifier: v1::Verifier) -> Option<StoredPassword> {
+    Some(StoredPassword {
         tenant: password.tenant.parse().ok()?,
         device: password.device.parse().ok()?,
         fingerprint: Fingerprint(password.fingerprint[..].try_into().ok()?),
@@ -128,22 +128,22 @@ mod tests {
 
     #[test]
     fn responses_are_decoded() {
-        let found = read(response()).expect("a valid response");
+        let found = decode(response()).expect("a valid response");
         let known = found.known.as_ref().expect("a password");
         assert_eq!((known.fingerprint, known.client_id.as_deref()), (Fingerprint([7; 32]), None));
         assert_eq!(found.iterations, 4_096);
         let unknown =
-            read(v1::LookUpPasswordResponse { password: None, ..response() }).expect("a valid response");
+            decode(v1::LookUpPasswordResponse { password: None, ..response() }).expect("a valid response");
         assert_eq!((unknown.known, unknown.salt), (None, found.salt));
-        assert_eq!(read(v1::LookUpPasswordResponse { verifier: None, ..response() }), None);
+        assert_eq!(decode(v1::LookUpPasswordResponse { verifier: None, ..response() }), None);
         let mut broken = response();
         broken.verifier.as_mut().expect("a verifier").stored_key.clear();
-        assert_eq!(read(broken), None);
+        assert_eq!(decode(broken), None);
     }
 
     #[test]
     fn invalid_usernames_get_a_stable_salt() {
-        let of = FoundPassword::impossible;
+        let of = PasswordLookup::for_invalid_username;
         assert_eq!(of("ü"), of("ü"));
         assert_ne!(of("ü").salt, of("ö").salt);
     }

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use revoq_credentials::{Keeping, Millis, Principal};
+use revoq_credentials::{Millis, Principal, SessionStorageMode};
 use revoq_mqtt::{ClientId, Version};
 
 use super::mailbox::Mailbox;
-use crate::access::gate::{Gate, Shut};
+use crate::access::gate::{DisconnectCause, Gate};
 
 /// How a client is connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -38,7 +38,7 @@ impl Transport {
 
 /// A connection's identity, gate and mailbox.
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub(crate) struct ConnectionEntry {
     /// Unique on this node.
     pub(crate) id: u64,
     pub(crate) principal: Principal,
@@ -50,9 +50,9 @@ pub(crate) struct Entry {
     /// The earliest expiry of the client's credentials, which also ends the session.
     not_after: Option<Millis>,
     /// Whether the session persists after the connection closes.
-    pub(crate) outlives: bool,
+    pub(crate) is_persistent: bool,
     /// Where the session is stored. Later changes of the setting do not affect this.
-    pub(crate) keeping: Keeping,
+    pub(crate) storage: SessionStorageMode,
     pub(crate) gate: Gate,
     pub(crate) mailbox: Mailbox,
     /// The memory of its session's queue, in bytes, as last reported by the connection.
@@ -62,22 +62,30 @@ pub(crate) struct Entry {
 }
 
 /// The parameters of a new [`ConnectionEntry`].
-pub(crate) struct NewEntry {
+pub(crate) struct NewConnection {
     pub(crate) principal: Principal,
     pub(crate) client_id: ClientId,
     pub(crate) version: Version,
     pub(crate) address: SocketAddr,
     pub(crate) transport: Transport,
     pub(crate) connected: Millis,
-    pub(crate) outlives: bool,
-    pub(crate) keeping: Keeping,
+    pub(crate) is_persistent: bool,
+    pub(crate) storage: SessionStorageMode,
 }
 
-impl Entry {
-    pub(super) fn new(id: u64, new: NewEntry) -> Entry {
-        let NewEntry { principal, client_id, version, address, transport, connected, outlives, keeping } =
-            new;
-        Entry {
+impl ConnectionEntry {
+    pub(super) fn new(id: u64, new: NewConnection) -> ConnectionEntry {
+        let NewConnection {
+            principal,
+            client_id,
+            version,
+            address,
+            transport,
+            connected,
+            is_persistent,
+            storage,
+        } = new;
+        ConnectionEntry {
             id,
             not_after: principal.not_after(),
             principal,
@@ -86,8 +94,8 @@ impl Entry {
             address,
             transport,
             connected,
-            outlives,
-            keeping,
+            is_persistent,
+            storage,
             gate: Gate::default(),
             mailbox: Mailbox::default(),
             queue_memory: AtomicUsize::new(0),
@@ -111,14 +119,14 @@ impl Entry {
     }
 
     /// Shuts the gate and wakes the task.
-    pub(crate) fn cut(&self, why: Shut) -> bool {
+    pub(crate) fn cut(&self, why: DisconnectCause) -> bool {
         let shut = self.gate.shut(why);
         self.gate.wake();
         shut
     }
 
     /// Shuts the gate without waking the task. Returns whether that ended a live session.
-    pub(super) fn gate_for_sweep(&self, why: Shut) -> bool {
+    pub(super) fn shut_without_waking(&self, why: DisconnectCause) -> bool {
         let admitted = self.admitted.load(Ordering::SeqCst);
         self.gate.shut(why) && admitted
     }

@@ -7,17 +7,17 @@ use revoq_mqtt::QoS;
 use revoq_session::Delivery;
 
 /// An emptied mailbox keeps capacity for this many messages, and frees the rest.
-const CAPACITY_KEPT: usize = 16;
+const IDLE_CAPACITY: usize = 16;
 
 /// A short, bounded queue. The connection's task empties it whenever it runs, and the session then applies
 /// the client's own limits.
 #[derive(Debug, Default)]
 pub(crate) struct Mailbox {
-    queue: Mutex<Queue>,
+    queue: Mutex<MailboxQueue>,
 }
 
 #[derive(Debug, Default)]
-struct Queue {
+struct MailboxQueue {
     deliveries: VecDeque<Delivery>,
     bytes: usize,
     shut: bool,
@@ -25,7 +25,7 @@ struct Queue {
 
 /// The result of posting a message to a mailbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Posted {
+pub(crate) enum EnqueueResult {
     /// Queued after other messages, for which the task has already been woken.
     Queued,
     /// Queued in an empty mailbox, so the task must be woken.
@@ -41,25 +41,30 @@ pub(crate) enum Posted {
 impl Mailbox {
     /// Queues a message, and returns the result and the number of dropped messages. If the mailbox is full, a
     /// QoS 0 message is dropped, while a QoS 1 or 2 message evicts the oldest QoS 0 messages.
-    pub(crate) fn post(&self, delivery: Delivery, messages_max: usize, bytes_max: usize) -> (Posted, u64) {
+    pub(crate) fn post(
+        &self,
+        delivery: Delivery,
+        messages_max: usize,
+        bytes_max: usize,
+    ) -> (EnqueueResult, u64) {
         let size = delivery.message().size();
         let mut queue = self.queue.lock();
         let mut dropped = 0;
         if queue.shut {
-            return (Posted::Shut, 0);
+            return (EnqueueResult::Shut, 0);
         }
         while !queue.has_room(size, messages_max, bytes_max) {
             if delivery.qos() == QoS::AtMostOnce {
-                return (Posted::Dropped, dropped + 1);
+                return (EnqueueResult::Dropped, dropped + 1);
             }
             if !queue.drop_oldest() {
-                return (Posted::Overflow, dropped);
+                return (EnqueueResult::Overflow, dropped);
             }
             dropped += 1;
         }
         queue.bytes += size;
         queue.deliveries.push_back(delivery);
-        (if queue.deliveries.len() == 1 { Posted::First } else { Posted::Queued }, dropped)
+        (if queue.deliveries.len() == 1 { EnqueueResult::First } else { EnqueueResult::Queued }, dropped)
     }
 
     /// Moves all queued messages into `out`.
@@ -67,8 +72,8 @@ impl Mailbox {
         let mut queue = self.queue.lock();
         out.extend(queue.deliveries.drain(..));
         queue.bytes = 0;
-        if queue.deliveries.capacity() > CAPACITY_KEPT {
-            queue.deliveries.shrink_to(CAPACITY_KEPT);
+        if queue.deliveries.capacity() > IDLE_CAPACITY {
+            queue.deliveries.shrink_to(IDLE_CAPACITY);
         }
     }
 
@@ -82,10 +87,10 @@ impl Mailbox {
     }
 
     /// Removes and returns the messages that the client may no longer receive.
-    pub(crate) fn withdraw(&self, may_have: impl Fn(&Delivery) -> bool) -> VecDeque<Delivery> {
+    pub(crate) fn withdraw(&self, may_receive: impl Fn(&Delivery) -> bool) -> VecDeque<Delivery> {
         let mut queue = self.queue.lock();
         let all = std::mem::take(&mut queue.deliveries);
-        let (kept, taken): (VecDeque<Delivery>, VecDeque<Delivery>) = all.into_iter().partition(may_have);
+        let (kept, taken): (VecDeque<Delivery>, VecDeque<Delivery>) = all.into_iter().partition(may_receive);
         queue.bytes = kept.iter().map(|delivery| delivery.message().size()).sum();
         queue.deliveries = kept;
         taken
@@ -94,12 +99,12 @@ impl Mailbox {
     /// Rejects all further messages, and returns the queued ones.
     pub(crate) fn close(&self) -> VecDeque<Delivery> {
         let mut queue = self.queue.lock();
-        let closed = std::mem::replace(&mut *queue, Queue { shut: true, ..Queue::default() });
+        let closed = std::mem::replace(&mut *queue, MailboxQueue { shut: true, ..MailboxQueue::default() });
         closed.deliveries
     }
 }
 
-impl Queue {
+impl MailboxQueue {
     fn has_room(&self, size: usize, messages_max: usize, bytes_max: usize) -> bool {
         // An empty mailbox accepts any message, or one larger than the limit could never be sent.
         self.deliveries.is_empty()
@@ -148,29 +153,29 @@ mod tests {
     #[test]
     fn only_the_first_message_wakes_the_task() {
         let mailbox = Mailbox::default();
-        assert_eq!(mailbox.post(delivery(QoS::AtMostOnce, "a"), 9, 99), (Posted::First, 0));
-        assert_eq!(mailbox.post(delivery(QoS::AtMostOnce, "b"), 9, 99), (Posted::Queued, 0));
+        assert_eq!(mailbox.post(delivery(QoS::AtMostOnce, "a"), 9, 99), (EnqueueResult::First, 0));
+        assert_eq!(mailbox.post(delivery(QoS::AtMostOnce, "b"), 9, 99), (EnqueueResult::Queued, 0));
         assert_eq!(contents(&mailbox), ["a", "b"]);
-        assert_eq!(mailbox.post(delivery(QoS::AtMostOnce, "c"), 9, 99), (Posted::First, 0));
+        assert_eq!(mailbox.post(delivery(QoS::AtMostOnce, "c"), 9, 99), (EnqueueResult::First, 0));
     }
 
     #[test]
     fn qos_0_is_lost_first_and_qos_1_never_silently() {
         let mailbox = Mailbox::default();
         let post = |qos, payload| mailbox.post(delivery(qos, payload), 2, 99);
-        assert_eq!(post(QoS::AtLeastOnce, "a").0, Posted::First);
-        assert_eq!(post(QoS::AtMostOnce, "b").0, Posted::Queued);
-        assert_eq!(post(QoS::AtMostOnce, "c"), (Posted::Dropped, 1));
-        assert_eq!(post(QoS::AtLeastOnce, "d"), (Posted::Queued, 1));
-        assert_eq!(post(QoS::AtLeastOnce, "e"), (Posted::Overflow, 0));
+        assert_eq!(post(QoS::AtLeastOnce, "a").0, EnqueueResult::First);
+        assert_eq!(post(QoS::AtMostOnce, "b").0, EnqueueResult::Queued);
+        assert_eq!(post(QoS::AtMostOnce, "c"), (EnqueueResult::Dropped, 1));
+        assert_eq!(post(QoS::AtLeastOnce, "d"), (EnqueueResult::Queued, 1));
+        assert_eq!(post(QoS::AtLeastOnce, "e"), (EnqueueResult::Overflow, 0));
         assert_eq!(contents(&mailbox), ["a", "d"]);
     }
 
     #[test]
     fn bytes_are_bounded_and_one_message_always_fits() {
         let mailbox = Mailbox::default();
-        assert_eq!(mailbox.post(delivery(QoS::AtLeastOnce, "0123456789"), 9, 5).0, Posted::First);
-        assert_eq!(mailbox.post(delivery(QoS::AtLeastOnce, "0"), 9, 5).0, Posted::Overflow);
+        assert_eq!(mailbox.post(delivery(QoS::AtLeastOnce, "0123456789"), 9, 5).0, EnqueueResult::First);
+        assert_eq!(mailbox.post(delivery(QoS::AtLeastOnce, "0"), 9, 5).0, EnqueueResult::Overflow);
     }
 
     #[test]
@@ -191,7 +196,7 @@ mod tests {
         let mailbox = Mailbox::default();
         mailbox.post(delivery(QoS::AtMostOnce, "a"), 9, 99);
         assert_eq!(mailbox.close().len(), 1);
-        assert_eq!(mailbox.post(delivery(QoS::AtLeastOnce, "b"), 9, 99).0, Posted::Shut);
+        assert_eq!(mailbox.post(delivery(QoS::AtLeastOnce, "b"), 9, 99).0, EnqueueResult::Shut);
         assert!(contents(&mailbox).is_empty());
     }
 }

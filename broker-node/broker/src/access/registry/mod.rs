@@ -11,26 +11,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use revoq_credentials::{Affected, Fingerprint, Principal};
+use revoq_credentials::{AffectedPrincipals, Fingerprint, Principal};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-pub(crate) use entry::{Entry, NewEntry, Transport};
-pub(crate) use mailbox::Posted;
+pub(crate) use entry::{ConnectionEntry, NewConnection, Transport};
+pub(crate) use mailbox::EnqueueResult;
 
-use super::gate::Shut;
+use super::gate::DisconnectCause;
 
 const SHARDS: usize = 64;
 /// The minimum number of connections in a batch that is woken to close.
-const WAKE_AT_ONCE: usize = 32;
+const WAKE_BATCH_MIN: usize = 32;
 const WAKE_PAUSE: Duration = Duration::from_millis(2);
 /// Limits the number of batches, so that the last connection is woken after about a quarter of a second.
 const WAKE_BATCHES_MAX: usize = 128;
 
-type ByNumber = Mutex<HashMap<u64, Arc<Entry>>>;
+type ConnectionsById = Mutex<HashMap<u64, Arc<ConnectionEntry>>>;
 /// Ordered, so that the connections of one credential form a range. A credential may have ten thousand, and
 /// removing one must be as cheap as inserting it.
-type ByFingerprint = Mutex<BTreeMap<(Fingerprint, u64), Arc<Entry>>>;
+type ConnectionsByFingerprint = Mutex<BTreeMap<(Fingerprint, u64), Arc<ConnectionEntry>>>;
 
 /// Sharded by connection id, with a separately sharded index by fingerprint, so that connecting takes no
 /// global lock.
@@ -39,25 +39,25 @@ type ByFingerprint = Mutex<BTreeMap<(Fingerprint, u64), Arc<Entry>>>;
 /// is applied to the view before the registry is swept. Whether the insert or the sweep takes a shard's lock
 /// first, no event is missed: either the sweep finds the connection, or the verdict uses a view that includes
 /// the event.
-pub(crate) struct Registry {
+pub(crate) struct ConnectionRegistry {
     next: AtomicU64,
-    by_number: [ByNumber; SHARDS],
-    by_fingerprint: [ByFingerprint; SHARDS],
+    by_id: [ConnectionsById; SHARDS],
+    by_fingerprint: [ConnectionsByFingerprint; SHARDS],
 }
 
 /// Keeps a connection in the registry until it is dropped.
-pub(crate) struct Registered {
-    registry: Arc<Registry>,
-    entry: Arc<Entry>,
+pub(crate) struct RegistrationGuard {
+    registry: Arc<ConnectionRegistry>,
+    entry: Arc<ConnectionEntry>,
 }
 
-impl Registered {
-    pub(crate) fn entry(&self) -> &Arc<Entry> {
+impl RegistrationGuard {
+    pub(crate) fn entry(&self) -> &Arc<ConnectionEntry> {
         &self.entry
     }
 }
 
-impl Drop for Registered {
+impl Drop for RegistrationGuard {
     fn drop(&mut self) {
         self.registry.remove(&self.entry);
     }
@@ -65,19 +65,19 @@ impl Drop for Registered {
 
 /// The outcome of a sweep. The tasks are not woken yet.
 #[derive(Default)]
-pub(crate) struct Swept {
+pub(crate) struct SweepResult {
     /// Live sessions whose gate this sweep shut.
     pub(crate) sessions: u64,
-    by_cause: [u64; Shut::ALL.len()],
-    shut: Vec<Arc<Entry>>,
+    by_cause: [u64; DisconnectCause::ALL.len()],
+    shut: Vec<Arc<ConnectionEntry>>,
 }
 
-impl Swept {
+impl SweepResult {
     /// Wakes the tasks to close their connections. Call this after the acknowledgement. Closing ten thousand
     /// connections takes more CPU time than shutting their gates, so a large sweep is paced to leave time for
     /// the remaining sessions.
     pub(crate) fn wake(self) {
-        let batch = WAKE_AT_ONCE.max(self.shut.len() / WAKE_BATCHES_MAX);
+        let batch = WAKE_BATCH_MIN.max(self.shut.len() / WAKE_BATCHES_MAX);
         match Handle::try_current() {
             Ok(runtime) if self.shut.len() > batch => drop(runtime.spawn(wake_paced(self.shut, batch))),
             // There are few connections, or there is no runtime because the process is exiting.
@@ -86,46 +86,46 @@ impl Swept {
     }
 
     /// Returns the number of live sessions that were shut for one cause.
-    pub(crate) fn sessions_by(&self, why: Shut) -> u64 {
+    pub(crate) fn sessions_by(&self, why: DisconnectCause) -> u64 {
         self.by_cause[why.index()]
     }
 
-    fn shut(&mut self, entry: &Arc<Entry>, why: Shut) {
-        let live = u64::from(entry.gate_for_sweep(why));
+    fn shut(&mut self, entry: &Arc<ConnectionEntry>, why: DisconnectCause) {
+        let live = u64::from(entry.shut_without_waking(why));
         self.sessions += live;
         self.by_cause[why.index()] += live;
         self.shut.push(entry.clone());
     }
 }
 
-async fn wake_paced(shut: Vec<Arc<Entry>>, batch: usize) {
+async fn wake_paced(shut: Vec<Arc<ConnectionEntry>>, batch: usize) {
     for entries in shut.chunks(batch) {
         entries.iter().for_each(|entry| entry.gate.wake());
         sleep(WAKE_PAUSE).await;
     }
 }
 
-impl Registry {
-    pub(crate) fn new() -> Arc<Registry> {
-        Arc::new(Registry {
+impl ConnectionRegistry {
+    pub(crate) fn new() -> Arc<ConnectionRegistry> {
+        Arc::new(ConnectionRegistry {
             next: AtomicU64::new(1),
-            by_number: std::array::from_fn(|_| Mutex::default()),
+            by_id: std::array::from_fn(|_| Mutex::default()),
             by_fingerprint: std::array::from_fn(|_| Mutex::default()),
         })
     }
 
     /// Registers a connection. This must happen before it is evaluated against the view.
-    pub(crate) fn register(self: &Arc<Registry>, new: NewEntry) -> Registered {
-        let entry = Arc::new(Entry::new(self.next.fetch_add(1, Ordering::Relaxed), new));
-        self.number_shard(entry.id).lock().insert(entry.id, entry.clone());
+    pub(crate) fn register(self: &Arc<ConnectionRegistry>, new: NewConnection) -> RegistrationGuard {
+        let entry = Arc::new(ConnectionEntry::new(self.next.fetch_add(1, Ordering::Relaxed), new));
+        self.id_shard(entry.id).lock().insert(entry.id, entry.clone());
         for fingerprint in entry.principal.fingerprints() {
             self.fingerprint_shard(&fingerprint).lock().insert((fingerprint, entry.id), entry.clone());
         }
-        Registered { registry: self.clone(), entry }
+        RegistrationGuard { registry: self.clone(), entry }
     }
 
-    fn remove(&self, entry: &Arc<Entry>) {
-        self.number_shard(entry.id).lock().remove(&entry.id);
+    fn remove(&self, entry: &Arc<ConnectionEntry>) {
+        self.id_shard(entry.id).lock().remove(&entry.id);
         for fingerprint in entry.principal.fingerprints() {
             self.fingerprint_shard(&fingerprint).lock().remove(&(fingerprint, entry.id));
         }
@@ -133,21 +133,28 @@ impl Registry {
 
     /// Evaluates every affected connection, and shuts its gate if `evaluate` returns a cause. The view that
     /// `evaluate` reads must already include the event.
-    pub(crate) fn sweep(&self, affected: &[Affected], judge: impl Fn(&Principal) -> Option<Shut>) -> Swept {
-        let mut swept = Swept::default();
+    pub(crate) fn sweep(
+        &self,
+        affected: &[AffectedPrincipals],
+        evaluate: impl Fn(&Principal) -> Option<DisconnectCause>,
+    ) -> SweepResult {
+        let mut swept = SweepResult::default();
         let mut broad = Vec::new();
         for one in affected {
             match one {
-                Affected::Credential(fingerprint) => {
+                AffectedPrincipals::Credential(fingerprint) => {
                     for entry in self.of_fingerprint(fingerprint) {
-                        if let Some(why) = judge(&entry.principal) {
+                        if let Some(why) = evaluate(&entry.principal) {
                             swept.shut(&entry, why);
                         }
                     }
                 }
                 // Node changes do not affect clients.
-                Affected::Node(_) => {}
-                Affected::All | Affected::Settings | Affected::Tenant(_) | Affected::Certificates(_) => {
+                AffectedPrincipals::Node(_) => {}
+                AffectedPrincipals::All
+                | AffectedPrincipals::Settings
+                | AffectedPrincipals::Tenant(_)
+                | AffectedPrincipals::Certificates(_) => {
                     broad.push(one);
                 }
             }
@@ -155,7 +162,7 @@ impl Registry {
         if !broad.is_empty() {
             self.each(|entry| {
                 if broad.iter().any(|one| one.concerns(&entry.principal))
-                    && let Some(why) = judge(&entry.principal)
+                    && let Some(why) = evaluate(&entry.principal)
                 {
                     swept.shut(entry, why);
                 }
@@ -165,29 +172,29 @@ impl Registry {
     }
 
     /// Returns the connections of one credential.
-    pub(crate) fn of_fingerprint(&self, fingerprint: &Fingerprint) -> Vec<Arc<Entry>> {
+    pub(crate) fn of_fingerprint(&self, fingerprint: &Fingerprint) -> Vec<Arc<ConnectionEntry>> {
         let shard = self.fingerprint_shard(fingerprint).lock();
         shard.range((*fingerprint, 0)..=(*fingerprint, u64::MAX)).map(|(_, entry)| entry.clone()).collect()
     }
 
     /// Calls `each` for every connection. It runs under a shard's lock, so it must be fast.
-    pub(crate) fn each(&self, mut each: impl FnMut(&Arc<Entry>)) {
-        for shard in &self.by_number {
+    pub(crate) fn each(&self, mut each: impl FnMut(&Arc<ConnectionEntry>)) {
+        for shard in &self.by_id {
             shard.lock().values().for_each(&mut each);
         }
     }
 
     /// Shuts every gate.
-    pub(crate) fn shut_all(&self, why: Shut) -> Swept {
-        let mut swept = Swept::default();
+    pub(crate) fn shut_all(&self, why: DisconnectCause) -> SweepResult {
+        let mut swept = SweepResult::default();
         self.each(|entry| swept.shut(entry, why));
         swept
     }
 
     /// Shuts up to `most` open gates.
-    pub(crate) fn shut_some(&self, most: usize, why: Shut) -> Swept {
-        let mut swept = Swept::default();
-        for shard in &self.by_number {
+    pub(crate) fn shut_some(&self, most: usize, why: DisconnectCause) -> SweepResult {
+        let mut swept = SweepResult::default();
+        for shard in &self.by_id {
             for entry in shard.lock().values().filter(|entry| entry.gate.is_open()) {
                 if swept.shut.len() == most {
                     return swept;
@@ -199,10 +206,10 @@ impl Registry {
     }
 
     /// Shuts the gates of the given connections, if they are still open.
-    pub(crate) fn shut_these(&self, connections: &[u64], why: Shut) -> Swept {
-        let mut swept = Swept::default();
+    pub(crate) fn shut_these(&self, connections: &[u64], why: DisconnectCause) -> SweepResult {
+        let mut swept = SweepResult::default();
         for number in connections {
-            let entry = self.number_shard(*number).lock().get(number).cloned();
+            let entry = self.id_shard(*number).lock().get(number).cloned();
             if let Some(entry) = entry.filter(|entry| entry.gate.is_open()) {
                 swept.shut(&entry, why);
             }
@@ -225,14 +232,14 @@ impl Registry {
 
     /// Returns the number of registered connections.
     pub(crate) fn len(&self) -> usize {
-        self.by_number.iter().map(|shard| shard.lock().len()).sum()
+        self.by_id.iter().map(|shard| shard.lock().len()).sum()
     }
 
-    fn number_shard(&self, number: u64) -> &ByNumber {
-        &self.by_number[usize::try_from(number % SHARDS as u64).unwrap_or(0)]
+    fn id_shard(&self, number: u64) -> &ConnectionsById {
+        &self.by_id[usize::try_from(number % SHARDS as u64).unwrap_or(0)]
     }
 
-    fn fingerprint_shard(&self, fingerprint: &Fingerprint) -> &ByFingerprint {
+    fn fingerprint_shard(&self, fingerprint: &Fingerprint) -> &ConnectionsByFingerprint {
         &self.by_fingerprint[usize::from(fingerprint.0[0]) % SHARDS]
     }
 }

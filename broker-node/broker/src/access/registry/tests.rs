@@ -2,12 +2,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use revoq_credentials::{
-    Change, Credential, Denial, Event, Keeping, Millis, Revision, Secret, SecretKind, State, TenantName, View,
+    Change, Denial, Event, Millis, Revision, SecretCredential, SecretKind, SessionStorageMode, State,
+    TenantName, TransportCredential, View,
 };
 use revoq_mqtt::Version;
 
 use super::*;
-use crate::access::judge;
+use crate::access::evaluate;
 
 const NOW: Millis = Millis(1_000);
 
@@ -26,10 +27,10 @@ fn denied(fingerprint: Fingerprint) -> Change {
     Change::Denied(Denial { fingerprint, state: State::Suspended, reason: None, not_after: Millis(u64::MAX) })
 }
 
-fn new(fingerprint: Option<Fingerprint>) -> NewEntry {
+fn new(fingerprint: Option<Fingerprint>) -> NewConnection {
     let credential = match fingerprint {
-        None => Credential::Anonymous,
-        Some(fingerprint) => Credential::Certificate {
+        None => TransportCredential::Anonymous,
+        Some(fingerprint) => TransportCredential::Certificate {
             fingerprint,
             twin: None,
             authority: None,
@@ -38,19 +39,19 @@ fn new(fingerprint: Option<Fingerprint>) -> NewEntry {
             not_after: Millis(u64::MAX),
         },
     };
-    NewEntry {
+    NewConnection {
         principal: Principal { tenant: TenantName::default(), device: None, credential, secret: None },
         client_id: "c".parse().expect("a client id"),
         version: Version::V5,
         address: "127.0.0.1:1".parse().expect("an address"),
         transport: Transport::Tcp,
         connected: NOW,
-        outlives: false,
-        keeping: Keeping::Node,
+        is_persistent: false,
+        storage: SessionStorageMode::Node,
     }
 }
 
-fn admitted(registry: &Arc<Registry>, fingerprint: Option<Fingerprint>) -> Registered {
+fn admitted(registry: &Arc<ConnectionRegistry>, fingerprint: Option<Fingerprint>) -> RegistrationGuard {
     let registered = registry.register(new(fingerprint));
     registered.entry().admit();
     registered
@@ -58,45 +59,45 @@ fn admitted(registry: &Arc<Registry>, fingerprint: Option<Fingerprint>) -> Regis
 
 #[test]
 fn a_sweep_finds_all_sessions_of_a_certificate_and_no_other() {
-    let registry = Registry::new();
+    let registry = ConnectionRegistry::new();
     let (one, other) = (Fingerprint([1; 32]), Fingerprint([65; 32]));
     let hit = [admitted(&registry, Some(one)), admitted(&registry, Some(one))];
     let missed = [admitted(&registry, Some(other)), admitted(&registry, None)];
     let mut view = view();
     let affected = view.apply(&event(2, denied(one)));
-    let swept = registry.sweep(&affected, |principal| judge(&view, principal, NOW));
-    assert_eq!((swept.sessions, swept.sessions_by(Shut::Denied)), (2, 2));
-    assert!(hit.iter().all(|session| session.entry().gate.shut_by() == Some(Shut::Denied)));
+    let swept = registry.sweep(&affected, |principal| evaluate(&view, principal, NOW));
+    assert_eq!((swept.sessions, swept.sessions_by(DisconnectCause::Denied)), (2, 2));
+    assert!(hit.iter().all(|session| session.entry().gate.shut_by() == Some(DisconnectCause::Denied)));
     assert!(missed.iter().all(|session| session.entry().gate.is_open()));
-    let again = registry.sweep(&affected, |principal| judge(&view, principal, NOW));
+    let again = registry.sweep(&affected, |principal| evaluate(&view, principal, NOW));
     assert_eq!(again.sessions, 0, "a session is cut once");
 }
 
 #[test]
 fn a_connection_not_yet_accepted_is_shut_but_not_counted() {
-    let registry = Registry::new();
+    let registry = ConnectionRegistry::new();
     let waiting = registry.register(new(Some(Fingerprint([1; 32]))));
-    let swept = registry.sweep(&[Affected::All], |_| Some(Shut::Denied));
+    let swept = registry.sweep(&[AffectedPrincipals::All], |_| Some(DisconnectCause::Denied));
     assert_eq!(swept.sessions, 0);
     assert!(!waiting.entry().gate.is_open());
 }
 
 #[test]
 fn a_setting_change_re_evaluates_every_session() {
-    let registry = Registry::new();
+    let registry = ConnectionRegistry::new();
     let with = admitted(&registry, Some(Fingerprint([1; 32])));
     let without = admitted(&registry, None);
     let mut view = view();
     let required = Change::Setting { key: "client_certificate".into(), value: "required".into() };
     let affected = view.apply(&event(2, required));
-    let swept = registry.sweep(&affected, |principal| judge(&view, principal, NOW));
-    assert_eq!(swept.sessions_by(Shut::CertificateRequired), 1);
+    let swept = registry.sweep(&affected, |principal| evaluate(&view, principal, NOW));
+    assert_eq!(swept.sessions_by(DisconnectCause::CertificateRequired), 1);
     assert!(with.entry().gate.is_open() && !without.entry().gate.is_open());
 }
 
 #[test]
 fn dropping_the_guard_removes_the_connection_from_both_indexes() {
-    let registry = Registry::new();
+    let registry = ConnectionRegistry::new();
     let one = Fingerprint([1; 32]);
     let sessions: Vec<_> = (0..100).map(|_| registry.register(new(Some(one)))).collect();
     assert_eq!((registry.len(), registry.of_fingerprint(&one).len()), (100, 100));
@@ -111,14 +112,14 @@ fn dropping_the_guard_removes_the_connection_from_both_indexes() {
 fn no_revocation_falls_between_registering_and_deciding() {
     let one = Fingerprint([1; 32]);
     for _ in 0..200 {
-        let (registry, published) = (Registry::new(), ArcSwap::from_pointee(view()));
+        let (registry, published) = (ConnectionRegistry::new(), ArcSwap::from_pointee(view()));
         let (started, done, left) = (AtomicU64::new(0), AtomicBool::new(false), Mutex::new(Vec::new()));
         std::thread::scope(|scope| {
             for _ in 0..2 {
                 scope.spawn(|| {
                     while !done.load(Ordering::SeqCst) {
                         let session = registry.register(new(Some(one)));
-                        if judge(&published.load(), &session.entry().principal, NOW).is_none() {
+                        if evaluate(&published.load(), &session.entry().principal, NOW).is_none() {
                             session.entry().admit();
                             left.lock().push(session);
                         }
@@ -132,7 +133,7 @@ fn no_revocation_falls_between_registering_and_deciding() {
             let mut view = View::clone(&published.load());
             let affected = view.apply(&event(2, denied(one)));
             published.store(Arc::new(view.clone()));
-            registry.sweep(&affected, |principal| judge(&view, principal, NOW));
+            registry.sweep(&affected, |principal| evaluate(&view, principal, NOW));
             done.store(true, Ordering::SeqCst);
         });
         let left = left.into_inner();
@@ -152,11 +153,11 @@ fn ten_thousand_gates_are_shut_quickly() {
         Change::Tenant { name: TenantName::default(), state: State::Suspended, created: Millis(0) };
     let affected = view.apply(&event(2, suspended));
     let sweep = || {
-        let registry = Registry::new();
+        let registry = ConnectionRegistry::new();
         let sessions: Vec<_> =
             (0..10_000).map(|number| admitted(&registry, Some(fingerprint(number)))).collect();
         let start = std::time::Instant::now();
-        let swept = registry.sweep(&affected, |principal| judge(&view, principal, NOW));
+        let swept = registry.sweep(&affected, |principal| evaluate(&view, principal, NOW));
         let took = start.elapsed();
         assert_eq!(swept.sessions, sessions.len() as u64);
         took
@@ -171,16 +172,16 @@ fn ten_thousand_gates_are_shut_quickly() {
 fn a_session_with_a_certificate_and_a_password_is_cut_if_either_is_denied() {
     let (certificate, password) = (Fingerprint([1; 32]), Fingerprint([2; 32]));
     for ended in [certificate, password] {
-        let registry = Registry::new();
+        let registry = ConnectionRegistry::new();
         let mut both = new(Some(certificate));
         both.principal.secret =
-            Some(Secret { kind: SecretKind::Password, fingerprint: password, not_after: None });
+            Some(SecretCredential { kind: SecretKind::Password, fingerprint: password, not_after: None });
         let both = registry.register(both);
         both.entry().admit();
         let mut view = view();
         let affected = view.apply(&event(2, denied(ended)));
-        let swept = registry.sweep(&affected, |principal| judge(&view, principal, NOW));
-        assert_eq!((swept.sessions, both.entry().gate.shut_by()), (1, Some(Shut::Denied)));
+        let swept = registry.sweep(&affected, |principal| evaluate(&view, principal, NOW));
+        assert_eq!((swept.sessions, both.entry().gate.shut_by()), (1, Some(DisconnectCause::Denied)));
         drop(both);
         assert!(
             registry.of_fingerprint(&certificate).is_empty() && registry.of_fingerprint(&password).is_empty()

@@ -9,9 +9,9 @@ use base64::engine::general_purpose::STANDARD;
 use revoq_credentials::{Fingerprint, TenantName, Verifier};
 use tracing::Level;
 
-use super::bench::{Bench, packet};
-use super::handshakes::Log;
-use crate::access::{FoundPassword, KnownPassword};
+use super::handshakes::CapturedLog;
+use super::harness::{TestBroker, packet};
+use crate::access::{PasswordLookup, StoredPassword};
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::setting;
 
@@ -42,8 +42,8 @@ fn connect(data: &str) -> Vec<u8> {
 }
 
 /// Sends `connect`, and returns the CONNACK reason code after checking that the stream ends.
-async fn refused(bench: &Bench, connect: &[u8]) -> u8 {
-    let mut client = bench.socket().await;
+async fn refused(broker: &TestBroker, connect: &[u8]) -> u8 {
+    let mut client = broker.socket().await;
     client.send(connect).await;
     let (first, body) = client.receive().await.expect("a response");
     assert_eq!(first, 0x20, "CONNACK");
@@ -52,8 +52,8 @@ async fn refused(bench: &Bench, connect: &[u8]) -> u8 {
 }
 
 /// Runs a full exchange with this client key, and returns the CONNACK reason code.
-async fn log_in(bench: &Bench, username: &str, client_key: [u8; 32]) -> u8 {
-    let mut client = bench.socket().await;
+async fn log_in(broker: &TestBroker, username: &str, client_key: [u8; 32]) -> u8 {
+    let mut client = broker.socket().await;
     client.send(&connect(&format!("n,,n={username},r=x"))).await;
     let (first, body) = client.receive().await.expect("a challenge");
     assert_eq!(first, 0xf0, "AUTH");
@@ -71,49 +71,50 @@ async fn log_in(bench: &Bench, username: &str, client_key: [u8; 32]) -> u8 {
 }
 
 /// Starts a node that has cached the password of `pump` and cannot look up others.
-fn bench(limits: Limits) -> Bench {
-    let bench = Bench::new(limits, [setting("client_certificate", "optional")]);
+fn broker(limits: Limits) -> TestBroker {
+    let broker = TestBroker::new(limits, [setting("client_certificate", "optional")]);
     let mut stored_key = [0; 32];
     stored_key.copy_from_slice(digest(&SHA256, &RIGHT).as_ref());
     let (salt, iterations) = (vec![1; 16], 4_096);
-    let known = KnownPassword {
+    let known = StoredPassword {
         tenant: TenantName::default(),
         device: "pump-7".parse().expect("a name"),
         fingerprint: Fingerprint([1; 32]),
         verifier: Verifier::new(salt.clone(), iterations, stored_key, [2; 32]).expect("in range"),
         client_id: None,
     };
-    let found = FoundPassword { salt, iterations, known: Some(known) };
+    let found = PasswordLookup { salt, iterations, known: Some(known) };
     let username = "pump".parse().expect("a username");
-    bench.node.access.lookups.know_password(&TenantName::default(), &username, found);
-    bench
+    broker.node.access.lookups.insert_password(&TenantName::default(), &username, found);
+    broker
 }
 
 /// Returns the device, client ID and cause of each rejection, oldest first.
-fn told(bench: &Bench) -> Vec<(String, String, String)> {
-    let last = bench.node.access.refusals.last(usize::MAX).into_iter().rev();
-    last.map(|refusal| (refusal.who(), refusal.client_id, refusal.cause)).collect()
+fn rejections(broker: &TestBroker) -> Vec<(String, String, String)> {
+    let last = broker.node.access.refusals.last(usize::MAX).into_iter().rev();
+    last.map(|refusal| (refusal.device_path(), refusal.client_id, refusal.cause)).collect()
 }
 
 #[tokio::test]
 async fn failed_authentications_are_recorded_with_device_and_cause() {
-    let (log, _guard) = Log::listen(Level::INFO);
-    let bench = bench(Limits::default());
-    assert_eq!(refused(&bench, &connect("p=tls-exporter,,n=pump,r=x")).await, 0x87);
-    assert_eq!(refused(&bench, &connect("n,,n=secret,r=x")).await, 0x88);
-    assert_eq!(refused(&bench, &connect_by("GS2-KRB5", "x")).await, 0x8c);
+    let (log, _guard) = CapturedLog::capture(Level::INFO);
+    let broker = broker(Limits::default());
+    assert_eq!(refused(&broker, &connect("p=tls-exporter,,n=pump,r=x")).await, 0x87);
+    assert_eq!(refused(&broker, &connect("n,,n=secret,r=x")).await, 0x88);
+    assert_eq!(refused(&broker, &connect_by("GS2-KRB5", "x")).await, 0x8c);
     for _ in 0..2 {
-        assert_eq!(log_in(&bench, "no secret", RIGHT).await, 0x87);
-        assert_eq!(log_in(&bench, "pump", WRONG).await, 0x87);
+        assert_eq!(log_in(&broker, "no secret", RIGHT).await, 0x87);
+        assert_eq!(log_in(&broker, "pump", WRONG).await, 0x87);
     }
-    assert_eq!(log_in(&bench, "pump", RIGHT).await, 0);
-    let told = told(&bench);
-    let told: Vec<_> = told.iter().map(|(who, id, cause)| (&who[..], &id[..], &cause[..])).collect();
+    assert_eq!(log_in(&broker, "pump", RIGHT).await, 0);
+    let rejections = rejections(&broker);
+    let rejections: Vec<_> =
+        rejections.iter().map(|(who, id, cause)| (&who[..], &id[..], &cause[..])).collect();
     let (unknown, wrong) = (("", "a", "unknown username"), ("default/pump-7", "a", "wrong password"));
     let malformed = "malformed SCRAM-SHA-256 message; channel binding is not supported";
-    let unasked = "the control plane is unreachable";
-    let first = [("", "a", malformed), ("", "a", unasked), ("", "", "Bad authentication method")];
-    assert_eq!(told, [&first[..], &[unknown, wrong, unknown, wrong]].concat());
+    let unreachable_cause = "the control plane is unreachable";
+    let first = [("", "a", malformed), ("", "a", unreachable_cause), ("", "", "Bad authentication method")];
+    assert_eq!(rejections, [&first[..], &[unknown, wrong, unknown, wrong]].concat());
     let log = log.text();
     for (_, _, cause) in [first[0], first[1], first[2], unknown, wrong] {
         assert_eq!(log.lines().filter(|line| line.contains(cause)).count(), 1, "{cause}: {log}");
@@ -123,56 +124,56 @@ async fn failed_authentications_are_recorded_with_device_and_cause() {
 
 #[tokio::test]
 async fn malformed_scram_is_rejected_immediately() {
-    let bench = Bench::new(Limits::default(), [setting("client_certificate", "optional")]);
+    let broker = TestBroker::new(Limits::default(), [setting("client_certificate", "optional")]);
     for data in ["", "n,,", "p=tls-exporter,,n=pump,r=x"] {
-        assert_eq!(refused(&bench, &connect(data)).await, 0x87, "{data:?}");
+        assert_eq!(refused(&broker, &connect(data)).await, 0x87, "{data:?}");
     }
-    assert_eq!(bench.node.metrics.authentications.malformed.get(), 3);
+    assert_eq!(broker.node.metrics.authentications.malformed.get(), 3);
 }
 
 #[tokio::test]
 async fn password_lookup_fails_without_the_control_plane() {
-    let bench = Bench::new(Limits::default(), [setting("client_certificate", "optional")]);
-    assert_eq!(refused(&bench, &connect("n,,n=pump,r=x")).await, 0x88);
-    assert_eq!(bench.node.metrics.authentications.no_answer.get(), 1);
+    let broker = TestBroker::new(Limits::default(), [setting("client_certificate", "optional")]);
+    assert_eq!(refused(&broker, &connect("n,,n=pump,r=x")).await, 0x88);
+    assert_eq!(broker.node.metrics.authentications.no_answer.get(), 1);
     // An invalid username is not looked up, but is challenged like any other.
-    let mut client = bench.socket().await;
+    let mut client = broker.socket().await;
     client.send(&connect("n,,n=no such,r=x")).await;
     assert_eq!(client.receive().await.expect("a challenge").0, 0xf0);
 }
 
 #[tokio::test]
 async fn guesses_are_rate_limited_but_a_cached_password_is_accepted() {
-    let bench = bench(Limits::default());
-    let guesses = &bench.node.metrics.limits.guesses;
+    let broker = broker(Limits::default());
+    let guesses = &broker.node.metrics.limits.guesses;
     for _ in 0..12 {
-        assert_eq!(log_in(&bench, "pump", WRONG).await, 0x87);
+        assert_eq!(log_in(&broker, "pump", WRONG).await, 0x87);
     }
     assert!(guesses.get() > 0, "further guesses should be rate limited");
     // Seconds may have passed on a busy machine.
-    while log_in(&bench, "pump", RIGHT).await != 0 {
+    while log_in(&broker, "pump", RIGHT).await != 0 {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let before = guesses.get();
     while guesses.get() == before {
-        assert_eq!(log_in(&bench, "pump", WRONG).await, 0x87);
+        assert_eq!(log_in(&broker, "pump", WRONG).await, 0x87);
     }
-    assert_eq!(log_in(&bench, "pump", RIGHT).await, 0, "the verified password should be cached");
+    assert_eq!(log_in(&broker, "pump", RIGHT).await, 0, "the verified password should be cached");
 }
 
 #[tokio::test]
 async fn unknown_usernames_are_not_logged() {
-    let (log, _guard) = Log::listen(Level::DEBUG);
-    let bench = bench(Limits::default());
-    assert_eq!(refused(&bench, &connect("n,,n=secret,r=x")).await, 0x88);
+    let (log, _guard) = CapturedLog::capture(Level::DEBUG);
+    let broker = broker(Limits::default());
+    assert_eq!(refused(&broker, &connect("n,,n=secret,r=x")).await, 0x88);
     let log = log.text();
     assert!(log.contains("lookup failed") && !log.contains("secret"), "{log}");
 }
 
 #[tokio::test]
 async fn the_connect_timeout_ends_an_exchange() {
-    let bench = bench(Limits { connect_timeout: Duration::from_millis(200), ..Limits::default() });
-    let mut client = bench.socket().await;
+    let broker = broker(Limits { connect_timeout: Duration::from_millis(200), ..Limits::default() });
+    let mut client = broker.socket().await;
     let start = Instant::now();
     client.send(&connect("n,,n=no such,r=x")).await;
     assert_eq!(client.receive().await.expect("a challenge").0, 0xf0);
@@ -181,5 +182,5 @@ async fn the_connect_timeout_ends_an_exchange() {
     let took = start.elapsed();
     assert!(took >= Duration::from_millis(200) && took < Duration::from_secs(2), "{took:?}");
     let late = (String::new(), "a".to_owned(), "not authenticated within 200 ms".to_owned());
-    assert_eq!(told(&bench), [late]);
+    assert_eq!(rejections(&broker), [late]);
 }

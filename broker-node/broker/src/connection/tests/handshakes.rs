@@ -10,40 +10,40 @@ use tokio::net::TcpStream;
 use tracing::Level;
 use tracing::subscriber::DefaultGuard;
 
-use super::bench::{Bench, PATIENCE};
+use super::harness::{TEST_TIMEOUT, TestBroker};
 use crate::config::Limits;
-use crate::transport::tls::tests::certificates::{Authority, revoked, setting, version_1};
+use crate::transport::tls::tests::certificates::{TestAuthority, revoked, setting, version_1};
 use crate::transport::tls::tests::client;
 
-fn bench(limits: Limits) -> Bench {
-    Bench::new(limits, [setting("client_certificate", "optional")])
+fn broker(limits: Limits) -> TestBroker {
+    TestBroker::new(limits, [setting("client_certificate", "optional")])
 }
 
 /// Reads until the stream is closed or reset.
 async fn rest(stream: &mut TcpStream) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let end = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut bytes)).await;
+    let end = tokio::time::timeout(TEST_TIMEOUT, stream.read_to_end(&mut bytes)).await;
     assert!(end.is_ok(), "the connection stays open");
     bytes
 }
 
 #[tokio::test]
 async fn non_tls_connections_are_closed_immediately() {
-    let bench = bench(Limits::default());
-    let mut stream = TcpStream::connect(bench.tls).await.expect("connect failed");
+    let broker = broker(Limits::default());
+    let mut stream = TcpStream::connect(broker.tls).await.expect("connect failed");
     let start = Instant::now();
     stream.write_all(&[0x10, 0x12, 0x00, 0x04, 0x4d, 0x51]).await.expect("send failed");
     assert!(rest(&mut stream).await.is_empty());
     assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
-    assert_eq!(bench.node.metrics.handshakes.not_tls.get(), 1);
+    assert_eq!(broker.node.metrics.handshakes.not_tls.get(), 1);
 }
 
 #[tokio::test]
 async fn stalled_handshakes_do_not_delay_other_clients() {
-    let bench = bench(Limits::default());
+    let broker = broker(Limits::default());
     let mut stalled = Vec::new();
     for number in 0..300 {
-        let mut stream = TcpStream::connect(bench.tls).await.expect("connect failed");
+        let mut stream = TcpStream::connect(broker.tls).await.expect("connect failed");
         // Some clients send nothing, and others stop mid-record.
         if number % 2 == 0 {
             stream.write_all(&[0x16, 0x03, 0x01, 0x02]).await.expect("send failed");
@@ -51,82 +51,83 @@ async fn stalled_handshakes_do_not_delay_other_clients() {
         stalled.push(stream);
     }
     let start = Instant::now();
-    let mut good = bench.handshake(&client(None, &TLS13)).await.expect("handshake failed");
+    let mut good = broker.handshake(&client(None, &TLS13)).await.expect("handshake failed");
     assert_eq!(good.connect("good").await, 0);
     assert!(start.elapsed() < Duration::from_millis(500), "{:?}", start.elapsed());
 }
 
 #[tokio::test]
 async fn a_stalled_handshake_times_out() {
-    let bench = bench(Limits { handshake_timeout: Duration::from_millis(100), ..Limits::default() });
-    let mut stream = TcpStream::connect(bench.tls).await.expect("connect failed");
+    let broker = broker(Limits { handshake_timeout: Duration::from_millis(100), ..Limits::default() });
+    let mut stream = TcpStream::connect(broker.tls).await.expect("connect failed");
     stream.write_all(&[0x16]).await.expect("send failed");
     assert!(rest(&mut stream).await.is_empty());
-    bench.until("the failure to be counted", |node| node.metrics.handshakes.timed_out.get() == 1).await;
+    broker.until("the failure to be counted", |node| node.metrics.handshakes.timed_out.get() == 1).await;
 }
 
 #[tokio::test]
 async fn silence_after_the_handshake_times_out() {
-    let bench = bench(Limits { connect_timeout: Duration::from_millis(100), ..Limits::default() });
-    let mut stream = TcpStream::connect(bench.tcp).await.expect("connect failed");
+    let broker = broker(Limits { connect_timeout: Duration::from_millis(100), ..Limits::default() });
+    let mut stream = TcpStream::connect(broker.tcp).await.expect("connect failed");
     assert!(rest(&mut stream).await.is_empty());
 }
 
 #[tokio::test]
 async fn each_limit_refuses_and_counts() {
-    let bench = bench(Limits { handshakes_max: 1, ..Limits::default() });
-    let _first = TcpStream::connect(bench.tls).await.expect("connect failed");
-    bench.until("a connection", |node| node.metrics.connections.get() == 1).await;
-    let mut second = TcpStream::connect(bench.tls).await.expect("connect failed");
+    let broker = broker(Limits { handshakes_max: 1, ..Limits::default() });
+    let _first = TcpStream::connect(broker.tls).await.expect("connect failed");
+    broker.until("a connection", |node| node.metrics.connections.get() == 1).await;
+    let mut second = TcpStream::connect(broker.tls).await.expect("connect failed");
     assert!(rest(&mut second).await.is_empty());
-    assert_eq!(bench.node.metrics.limits.handshakes.get(), 1);
+    assert_eq!(broker.node.metrics.limits.handshakes.get(), 1);
 
     let limits = Limits { connections_max: 2, connections_per_address_max: 1, ..Limits::default() };
-    let bench = Bench::new(limits, [setting("client_certificate", "optional")]);
-    let one = bench.tcp("one").await;
-    let mut second = TcpStream::connect(bench.tcp).await.expect("connect failed");
+    let broker = TestBroker::new(limits, [setting("client_certificate", "optional")]);
+    let one = broker.tcp("one").await;
+    let mut second = TcpStream::connect(broker.tcp).await.expect("connect failed");
     assert!(rest(&mut second).await.is_empty());
-    assert_eq!(bench.node.metrics.limits.connections_per_address.get(), 1);
+    assert_eq!(broker.node.metrics.limits.connections_per_address.get(), 1);
     drop(one);
-    bench.until("a connection to close", |node| node.metrics.connections.get() == 0).await;
-    bench.tcp("two").await.ping().await;
+    broker.until("a connection to close", |node| node.metrics.connections.get() == 0).await;
+    broker.tcp("two").await.ping().await;
 }
 
 #[tokio::test]
 async fn the_handshake_does_not_wait_for_a_certificate_lookup() {
-    let bench = bench(Limits::default());
+    let broker = broker(Limits::default());
     for version in [&TLS12, &TLS13] {
         let leaf = version_1();
         let mut stranger =
-            bench.handshake(&client(Some(&leaf), version)).await.expect("the signature should be valid");
+            broker.handshake(&client(Some(&leaf), version)).await.expect("the signature should be valid");
         // There is no control plane for the lookup.
         assert_eq!(stranger.connect("stranger").await, 0x88);
-        bench.apply(revoked(&leaf));
-        if let Ok(mut again) = bench.handshake(&client(Some(&leaf), version)).await {
+        broker.apply(revoked(&leaf));
+        if let Ok(mut again) = broker.handshake(&client(Some(&leaf), version)).await {
             assert_eq!(again.receive().await, None);
         }
     }
-    bench.until("two failures", |node| node.metrics.handshakes.failed.get() == 2).await;
+    broker.until("two failures", |node| node.metrics.handshakes.failed.get() == 2).await;
 }
 
 #[tokio::test]
 async fn a_revoked_authority_is_refused_in_the_handshake() {
-    let authority = Authority::new("devices");
+    let authority = TestAuthority::new("devices");
     let leaf = authority.issue("urn:revoq:default:meter-1");
-    let bench = Bench::new(Limits::default(), [authority.change("devices", State::Revoked, true)]);
-    let error = bench.handshake(&client(Some(&leaf), &TLS12)).await.err().expect("the handshake should fail");
+    let broker = TestBroker::new(Limits::default(), [authority.change("devices", State::Revoked, true)]);
+    let error =
+        broker.handshake(&client(Some(&leaf), &TLS12)).await.err().expect("the handshake should fail");
     assert!(format!("{error:?}").contains("CertificateRevoked"), "{error:?}");
 }
 
 #[tokio::test]
 async fn connections_beyond_the_rate_are_closed_at_once() {
-    let bench = bench(Limits { connect_rate_max: Some(2), ..Limits::default() });
-    let (mut one, mut two) = (bench.tcp("one").await, bench.tcp("two").await);
+    let broker = broker(Limits { connect_rate_max: Some(2), ..Limits::default() });
+    let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
     let mut others = Vec::new();
     for _ in 0..8 {
-        others.push(TcpStream::connect(bench.tcp).await.expect("connect failed"));
+        others.push(TcpStream::connect(broker.tcp).await.expect("connect failed"));
     }
-    bench.until("refusals", |node| node.metrics.limits.connect_rate.get() >= 4).await;
+    broker.until("refusals", |node| node.metrics.limits.connect_rate.get() >= 4).await;
     assert!(rest(others.last_mut().expect("eight connections")).await.is_empty());
     one.ping().await;
     two.ping().await;
@@ -134,12 +135,12 @@ async fn connections_beyond_the_rate_are_closed_at_once() {
 
 /// Captures this thread's log output.
 #[derive(Clone, Default)]
-pub(super) struct Log(Arc<Mutex<Vec<u8>>>);
+pub(super) struct CapturedLog(Arc<Mutex<Vec<u8>>>);
 
-impl Log {
+impl CapturedLog {
     /// Captures logs until the guard is dropped.
-    pub(super) fn listen(level: Level) -> (Log, DefaultGuard) {
-        let log = Log::default();
+    pub(super) fn capture(level: Level) -> (CapturedLog, DefaultGuard) {
+        let log = CapturedLog::default();
         let writer = log.clone();
         let subscriber = tracing_subscriber::fmt().with_max_level(level).with_ansi(false);
         let subscriber = subscriber.with_writer(move || writer.clone()).finish();
@@ -151,7 +152,7 @@ impl Log {
     }
 }
 
-impl io::Write for Log {
+impl io::Write for CapturedLog {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().extend_from_slice(bytes);
         Ok(bytes.len())
@@ -164,34 +165,34 @@ impl io::Write for Log {
 
 #[tokio::test]
 async fn a_handshake_failure_is_logged_once_with_cause_and_remedy() {
-    let (log, _guard) = Log::listen(Level::INFO);
+    let (log, _guard) = CapturedLog::capture(Level::INFO);
     let limits = Limits { handshake_timeout: Duration::from_millis(300), ..Limits::default() };
-    let bench = Bench::new(limits, [setting("client_certificate", "required")]);
+    let broker = TestBroker::new(limits, [setting("client_certificate", "required")]);
     for _ in 0..3 {
-        let mut plain = TcpStream::connect(bench.tls).await.expect("connect failed");
+        let mut plain = TcpStream::connect(broker.tls).await.expect("connect failed");
         plain.write_all(&[0x10, 0x12, 0x00, 0x04, 0x4d, 0x51]).await.expect("send failed");
         rest(&mut plain).await;
-        bench.handshake(&client(None, &TLS12)).await.err().expect("a certificate should be required");
+        broker.handshake(&client(None, &TLS12)).await.err().expect("a certificate should be required");
         // One client stalls after a complete record. The other sends nothing, like a load balancer's health
         // check.
-        let mut stalled = TcpStream::connect(bench.tls).await.expect("connect failed");
+        let mut stalled = TcpStream::connect(broker.tls).await.expect("connect failed");
         stalled.write_all(&[0x16, 3, 1, 0, 1, 1]).await.expect("send failed");
-        let mut silent = TcpStream::connect(bench.tls).await.expect("connect failed");
+        let mut silent = TcpStream::connect(broker.tls).await.expect("connect failed");
         rest(&mut stalled).await;
         rest(&mut silent).await;
     }
-    bench.until("six timeouts", |node| node.metrics.handshakes.timed_out.get() == 6).await;
+    broker.until("six timeouts", |node| node.metrics.handshakes.timed_out.get() == 6).await;
     let log = log.text();
     for (cause, remedy) in [
         ("no TLS", "tcp_listen"),
         ("no certificate", "client_certificate"),
         ("too slow", "handshake_timeout"),
     ] {
-        assert_eq!(bench.node.metrics.handshake_failures(cause).get(), 3, "{cause}");
-        let told: Vec<_> = log.lines().filter(|line| line.contains(&format!("{cause:?}"))).collect();
-        assert_eq!(told.len(), 1, "{cause}: {log}");
+        assert_eq!(broker.node.metrics.handshake_failures(cause).get(), 3, "{cause}");
+        let lines: Vec<_> = log.lines().filter(|line| line.contains(&format!("{cause:?}"))).collect();
+        assert_eq!(lines.len(), 1, "{cause}: {log}");
         assert!(
-            told[0].contains(" INFO ") && told[0].contains(remedy) && told[0].contains("127.0.0.1"),
+            lines[0].contains(" INFO ") && lines[0].contains(remedy) && lines[0].contains("127.0.0.1"),
             "{log}"
         );
     }

@@ -1,18 +1,18 @@
 use revoq_routing::Strategy;
 
-use super::bench::{Bench, Connect};
-use crate::access::Shut;
+use super::harness::{ConnectOptions, TestBroker};
+use crate::access::DisconnectCause;
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::setting;
 
-fn bench() -> Bench {
-    Bench::new(Limits::default(), [setting("client_certificate", "optional")])
+fn broker() -> TestBroker {
+    TestBroker::new(Limits::default(), [setting("client_certificate", "optional")])
 }
 
 #[tokio::test]
 async fn a_message_reaches_its_subscribers_before_it_is_acknowledged() {
-    let bench = bench();
-    let (mut one, mut two) = (bench.tcp("one").await, bench.tcp("two").await);
+    let broker = broker();
+    let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
     assert_eq!(one.subscribe("meters/+/state").await, 1);
     assert_eq!(one.subscribe("meters/7/#").await, 1);
     two.publish("meters/7/state", b"on").await;
@@ -26,28 +26,28 @@ async fn a_message_reaches_its_subscribers_before_it_is_acknowledged() {
 
 #[tokio::test]
 async fn rejected_filters_and_dropped_messages_are_counted_during_the_session() {
-    let bench = bench();
-    let (mut one, mut two) = (bench.tcp("one").await, bench.tcp("two").await);
+    let broker = broker();
+    let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
     assert_eq!(one.subscribe(&"/".repeat(128)).await, 0x8f);
-    bench.until("a counted filter", |node| node.metrics.limits.filters.get() == 1).await;
+    broker.until("a counted filter", |node| node.metrics.limits.filters.get() == 1).await;
     assert_eq!(one.subscribe("t").await, 1);
     // The subscriber does not read, so its socket fills, then its queue, and further messages are dropped.
     let dropped = |node: &crate::node::Node| node.metrics.dropped.get();
     let payload = vec![0; 60_000];
     for _ in 0..2_000 {
-        two.publish_lossy("t", &payload).await;
-        if dropped(&bench.node) > 0 {
+        two.publish_qos0("t", &payload).await;
+        if dropped(&broker.node) > 0 {
             break;
         }
     }
-    bench.until("dropped messages", |node| dropped(node) > 0).await;
-    assert_eq!(bench.node.access.registry.len(), 2, "both clients stay connected");
+    broker.until("dropped messages", |node| dropped(node) > 0).await;
+    assert_eq!(broker.node.access.registry.len(), 2, "both clients stay connected");
 }
 
 #[tokio::test]
 async fn retained_messages_follow_the_retain_handling_option() {
-    let bench = bench();
-    let (mut one, mut two) = (bench.tcp("one").await, bench.tcp("two").await);
+    let broker = broker();
+    let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
     let retained = |value: &[u8]| Some((0x31, [b"\x00\x03a/1\x00", value].concat()));
     let live = |value: &[u8]| Some((0x30, [b"\x00\x03a/1\x00", value].concat()));
     two.publish_retained("a/1", b"x").await;
@@ -67,21 +67,21 @@ async fn retained_messages_follow_the_retain_handling_option() {
     assert_eq!(one.receive().await, live(b""));
     assert_eq!(one.subscribe_with("+/1", 1).await, 1);
     one.ping().await;
-    assert_eq!(bench.node.router.retained(), (0, 0));
+    assert_eq!(broker.node.router.retained(), (0, 0));
 }
 
 #[tokio::test]
 async fn the_members_of_a_group_share_messages() {
-    let bench = bench();
+    let broker = broker();
     let (mut one, mut two, mut other) =
-        (bench.tcp("one").await, bench.tcp("two").await, bench.tcp("other").await);
+        (broker.tcp("one").await, broker.tcp("two").await, broker.tcp("other").await);
     other.publish_retained("t", b"retained").await;
     other.ping().await;
     for member in [&mut one, &mut two] {
         assert_eq!(member.subscribe("$share/g/t").await, 1);
     }
     for payload in [b"1", b"2", b"3", b"4"] {
-        other.publish_lossy("t", payload).await;
+        other.publish_qos0("t", payload).await;
     }
     let packet = |payload: &[u8]| Some((0x30, [b"\x00\x01t\x00", payload].concat()));
     for (member, payloads) in [(&mut one, [b"1", b"3"]), (&mut two, [b"2", b"4"])] {
@@ -91,9 +91,9 @@ async fn the_members_of_a_group_share_messages() {
         member.ping().await;
     }
     drop(one);
-    bench.until("one member to leave", |node| node.access.registry.len() == 2).await;
+    broker.until("one member to leave", |node| node.access.registry.len() == 2).await;
     for payload in [b"5", b"6"] {
-        other.publish_lossy("t", payload).await;
+        other.publish_qos0("t", payload).await;
         assert_eq!(two.receive().await, packet(payload));
     }
 }
@@ -101,21 +101,21 @@ async fn the_members_of_a_group_share_messages() {
 #[tokio::test]
 async fn a_sticky_group_switches_when_its_member_leaves() {
     let anonymous = [setting("client_certificate", "optional")];
-    let bench = Bench::with_strategy(Strategy::Sticky, Limits::default(), anonymous);
+    let broker = TestBroker::with_strategy(Strategy::Sticky, Limits::default(), anonymous);
     let (mut one, mut two, mut other) =
-        (bench.tcp("one").await, bench.tcp("two").await, bench.tcp("other").await);
+        (broker.tcp("one").await, broker.tcp("two").await, broker.tcp("other").await);
     for member in [&mut one, &mut two] {
         assert_eq!(member.subscribe("$share/g/t").await, 1);
     }
     let packet = |payload: &[u8]| Some((0x30, [b"\x00\x01t\x00", payload].concat()));
     for payload in [b"1", b"2", b"3"] {
-        other.publish_lossy("t", payload).await;
+        other.publish_qos0("t", payload).await;
         assert_eq!(one.receive().await, packet(payload));
     }
     drop(one);
-    bench.until("one member to leave", |node| node.access.registry.len() == 2).await;
+    broker.until("one member to leave", |node| node.access.registry.len() == 2).await;
     for payload in [b"4", b"5"] {
-        other.publish_lossy("t", payload).await;
+        other.publish_qos0("t", payload).await;
         assert_eq!(two.receive().await, packet(payload));
     }
 }
@@ -123,26 +123,26 @@ async fn a_sticky_group_switches_when_its_member_leaves() {
 #[tokio::test]
 async fn a_large_set_of_retained_messages_is_delivered_completely() {
     const COUNT: u32 = 12_000;
-    let bench = bench();
-    let (mut one, mut two) = (bench.tcp("one").await, bench.tcp("two").await);
+    let broker = broker();
+    let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
     for number in 0..COUNT {
         two.publish_retained(&format!("a/{number:05}"), b"x").await;
     }
     two.ping().await;
-    assert_eq!(bench.node.router.retained().0, COUNT as usize);
+    assert_eq!(broker.node.router.retained().0, COUNT as usize);
     one.subscribe("a/+").await;
     for number in 0..COUNT {
         let (first, body) = one.receive().await.expect("a message");
         assert_eq!((first, &body[2..9]), (0x31, format!("a/{number:05}").as_bytes()));
     }
     one.ping().await;
-    assert_eq!(bench.node.metrics.dropped.get(), 0);
+    assert_eq!(broker.node.metrics.dropped.get(), 0);
 }
 
 #[tokio::test]
 async fn a_large_message_is_delivered_intact() {
-    let bench = bench();
-    let (mut one, mut two) = (bench.tcp("one").await, bench.tcp("two").await);
+    let broker = broker();
+    let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
     one.subscribe("t").await;
     let payload: Vec<u8> = (0..500_000_u32).map(|n| n.to_be_bytes()[3]).collect();
     two.publish("t", &payload).await;
@@ -152,62 +152,64 @@ async fn a_large_message_is_delivered_intact() {
 
 #[tokio::test]
 async fn disconnecting_removes_the_subscriptions_of_a_clean_session() {
-    let bench = bench();
-    let mut one = bench.tcp("one").await;
+    let broker = broker();
+    let mut one = broker.tcp("one").await;
     one.subscribe("a").await;
     one.subscribe("b/+").await;
-    let space = bench.node.router.space(&revoq_credentials::TenantName::default());
+    let space = broker.node.router.for_tenant(&revoq_credentials::TenantName::default());
     assert_eq!(space.len(), (2, 1));
     drop(one);
-    bench.until("an empty table", |_| space.len() == (0, 0)).await;
-    bench
+    broker.until("an empty table", |_| space.len() == (0, 0)).await;
+    broker
         .until("an empty registry", |node| node.access.registry.len() == 0 && node.sessions.len() == (0, 0))
         .await;
-    bench.until("no socket", |node| node.metrics.connections.get() == 0).await;
+    broker.until("no socket", |node| node.metrics.connections.get() == 0).await;
 }
 
 #[tokio::test]
 async fn a_second_connection_takes_over_the_client_id() {
-    let bench = bench();
-    let mut one = bench.tcp("same").await;
-    let mut two = bench.tcp("same").await;
-    one.is_cut(0x8e).await;
+    let broker = broker();
+    let mut one = broker.tcp("same").await;
+    let mut two = broker.tcp("same").await;
+    one.expect_disconnect(0x8e).await;
     two.ping().await;
-    bench.until("one session", |node| node.access.registry.len() == 1 && node.sessions.len() == (1, 0)).await;
-    assert_eq!(bench.node.metrics.cuts.of(Shut::TakenOver).get(), 1);
+    broker
+        .until("one session", |node| node.access.registry.len() == 1 && node.sessions.len() == (1, 0))
+        .await;
+    assert_eq!(broker.node.metrics.cuts.of(DisconnectCause::TakenOver).get(), 1);
 }
 
 #[tokio::test]
 async fn a_client_without_an_id_gets_one() {
-    let bench = bench();
-    let (mut one, mut two) = (bench.tcp("").await, bench.tcp("").await);
+    let broker = broker();
+    let (mut one, mut two) = (broker.tcp("").await, broker.tcp("").await);
     one.ping().await;
     two.ping().await;
-    assert_eq!(bench.node.sessions.len(), (2, 0));
+    assert_eq!(broker.node.sessions.len(), (2, 0));
 }
 
 #[tokio::test]
 async fn draining_disconnects_clients_and_closes_the_listener() {
-    let bench = bench();
-    let mut one = bench.tcp("one").await;
-    assert_eq!(bench.node.access.drain(), 1);
-    one.is_cut(0x8b).await;
-    assert_eq!(bench.node.unready(), Some("the node is shutting down"));
-    bench.until("a closed port", |_| std::net::TcpStream::connect(bench.tcp).is_err()).await;
+    let broker = broker();
+    let mut one = broker.tcp("one").await;
+    assert_eq!(broker.node.access.drain(), 1);
+    one.expect_disconnect(0x8b).await;
+    assert_eq!(broker.node.not_ready_reason(), Some("the node is shutting down"));
+    broker.until("a closed port", |_| std::net::TcpStream::connect(broker.tcp).is_err()).await;
 }
 
 #[tokio::test]
 async fn rate_limited_input_is_processed_after_the_client_closes() {
     let session = revoq_session::Config { publish_rate_max: Some(20), ..revoq_session::Config::default() };
     let limits = Limits { session, ..Limits::default() };
-    let bench = Bench::new(limits, [setting("client_certificate", "optional")]);
-    let mut witness = bench.tcp("witness").await;
+    let broker = TestBroker::new(limits, [setting("client_certificate", "optional")]);
+    let mut witness = broker.tcp("witness").await;
     assert_eq!((witness.subscribe("t").await, witness.subscribe("will").await), (1, 1));
-    let with_will = Connect { clean_start: true, expiry_s: 0, will_delay_s: Some(0) };
-    let (mut hasty, _) = bench.tcp_with("hasty", with_will).await;
+    let with_will = ConnectOptions { clean_start: true, expiry_s: 0, will_delay_s: Some(0) };
+    let (mut hasty, _) = broker.tcp_with("hasty", with_will).await;
     // The first 20 pass immediately. The rest are delayed, and DISCONNECT follows them.
     for _ in 0..30 {
-        hasty.publish_lossy("t", b"m").await;
+        hasty.publish_qos0("t", b"m").await;
     }
     hasty.send(&[0xe0, 0]).await;
     drop(hasty);
@@ -215,7 +217,7 @@ async fn rate_limited_input_is_processed_after_the_client_closes() {
         let (first, body) = witness.receive().await.expect("a message");
         assert_eq!((first, body.last()), (0x30, Some(&b'm')));
     }
-    bench.until("the client to be gone", |node| node.access.registry.len() == 1).await;
+    broker.until("the client to be gone", |node| node.access.registry.len() == 1).await;
     // No will was published.
     witness.ping().await;
 }

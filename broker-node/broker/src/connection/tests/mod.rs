@@ -1,17 +1,17 @@
 //! End-to-end connection tests over loopback, against a node whose view the test controls.
 
 mod authenticate;
-mod bench;
 mod cuts;
-mod figures;
 mod handshakes;
-mod logged;
+mod harness;
+mod message_log;
 mod messages;
 mod proxy;
 mod quic;
 mod rates;
 mod replica;
 mod sessions;
-mod stopped;
+mod statistics;
 mod streams;
+mod suspended;
 mod websocket;

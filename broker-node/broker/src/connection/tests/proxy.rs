@@ -8,82 +8,82 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::bench::{Bench, Client, PATIENCE, connect};
+use super::harness::{TEST_TIMEOUT, TestBroker, TestClient, connect};
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::setting;
 use crate::transport::tls::tests::client;
 
-fn bench(limits: Limits) -> Bench {
-    Bench::new(limits, [setting("client_certificate", "optional")])
+fn broker(limits: Limits) -> TestBroker {
+    TestBroker::new(limits, [setting("client_certificate", "optional")])
 }
 
 fn header(address: &str) -> String {
     format!("PROXY TCP4 {address} 192.0.2.1 54321 8883\r\n")
 }
 
-async fn behind(bench: &Bench, header: &[u8]) -> Client<TcpStream> {
-    let mut stream = TcpStream::connect(bench.proxied).await.expect("connect failed");
+async fn connect_proxied(broker: &TestBroker, header: &[u8]) -> TestClient<TcpStream> {
+    let mut stream = TcpStream::connect(broker.proxied).await.expect("connect failed");
     stream.write_all(header).await.expect("send failed");
-    Client { stream }
+    TestClient { stream }
 }
 
 async fn is_closed(mut stream: TcpStream) {
     let mut rest = Vec::new();
-    let end = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut rest)).await;
+    let end = tokio::time::timeout(TEST_TIMEOUT, stream.read_to_end(&mut rest)).await;
     assert!(end.is_ok() && rest.is_empty(), "{rest:?}");
 }
 
 #[tokio::test]
 async fn the_client_is_shown_and_limited_by_its_own_address() {
-    let bench = bench(Limits { connections_per_address_max: 1, ..Limits::default() });
-    let mut one = behind(&bench, header("203.0.113.7").as_bytes()).await;
+    let broker = broker(Limits { connections_per_address_max: 1, ..Limits::default() });
+    let mut one = connect_proxied(&broker, header("203.0.113.7").as_bytes()).await;
     assert_eq!(one.connect("one").await, 0);
     let mut addresses = Vec::new();
-    bench.node.access.registry.each(|entry| addresses.push(entry.address.to_string()));
+    broker.node.access.registry.each(|entry| addresses.push(entry.address.to_string()));
     assert_eq!(addresses, ["203.0.113.7:54321"]);
-    let mut other = behind(&bench, header("203.0.113.8").as_bytes()).await;
+    let mut other = connect_proxied(&broker, header("203.0.113.8").as_bytes()).await;
     assert_eq!(other.connect("other").await, 0);
-    let again = behind(&bench, header("203.0.113.7").as_bytes()).await;
+    let again = connect_proxied(&broker, header("203.0.113.7").as_bytes()).await;
     is_closed(again.stream).await;
-    assert_eq!(bench.node.metrics.limits.connections_per_address.get(), 1);
+    assert_eq!(broker.node.metrics.limits.connections_per_address.get(), 1);
     // A load balancer's own connection is counted under its own address.
-    let mut own = behind(&bench, b"PROXY UNKNOWN\r\n").await;
+    let mut own = connect_proxied(&broker, b"PROXY UNKNOWN\r\n").await;
     assert_eq!(own.connect("own").await, 0);
     drop(one);
-    bench.until("a connection to close", |node| node.metrics.connections.get() == 2).await;
-    let mut again = behind(&bench, header("203.0.113.7").as_bytes()).await;
+    broker.until("a connection to close", |node| node.metrics.connections.get() == 2).await;
+    let mut again = connect_proxied(&broker, header("203.0.113.7").as_bytes()).await;
     assert_eq!(again.connect("again").await, 0);
 }
 
 #[tokio::test]
 async fn the_header_comes_before_tls() {
-    let bench = bench(Limits::default());
-    let mut socket = TcpStream::connect(bench.proxied_tls).await.expect("connect failed");
+    let broker = broker(Limits::default());
+    let mut socket = TcpStream::connect(broker.proxied_tls).await.expect("connect failed");
     socket.write_all(header("203.0.113.7").as_bytes()).await.expect("send failed");
     let name = ServerName::try_from("localhost").expect("a name");
     let stream =
         TlsConnector::from(client(None, &TLS13)).connect(name, socket).await.expect("handshake failed");
-    assert_eq!(Client { stream }.connect("one").await, 0);
+    assert_eq!(TestClient { stream }.connect("one").await, 0);
     let mut addresses = Vec::new();
-    bench.node.access.registry.each(|entry| addresses.push(entry.address.to_string()));
+    broker.node.access.registry.each(|entry| addresses.push(entry.address.to_string()));
     assert_eq!(addresses, ["203.0.113.7:54321"]);
 }
 
 #[tokio::test]
 async fn a_missing_or_slow_header_closes_the_connection() {
     let limits = Limits { handshake_timeout: Duration::from_millis(300), ..Limits::default() };
-    let bench = bench(limits);
-    let mut direct = TcpStream::connect(bench.proxied).await.expect("connect failed");
+    let broker = broker(limits);
+    let mut direct = TcpStream::connect(broker.proxied).await.expect("connect failed");
     direct.write_all(&connect("direct")).await.expect("send failed");
     is_closed(direct).await;
-    is_closed(behind(&bench, b"PROXY TCP4 nobody\r\n").await.stream).await;
-    bench.until("two failures", |node| node.metrics.handshakes.no_proxy_header.get() == 2).await;
-    is_closed(behind(&bench, b"PROXY TCP4 203.0").await.stream).await;
-    is_closed(behind(&bench, b"").await.stream).await;
-    bench.until("two timeouts", |node| node.metrics.handshakes.timed_out.get() == 2).await;
+    is_closed(connect_proxied(&broker, b"PROXY TCP4 nobody\r\n").await.stream).await;
+    broker.until("two failures", |node| node.metrics.handshakes.no_proxy_header.get() == 2).await;
+    is_closed(connect_proxied(&broker, b"PROXY TCP4 203.0").await.stream).await;
+    is_closed(connect_proxied(&broker, b"").await.stream).await;
+    broker.until("two timeouts", |node| node.metrics.handshakes.timed_out.get() == 2).await;
     // A listener that expects no header rejects one.
-    let mut stream = TcpStream::connect(bench.tcp).await.expect("connect failed");
+    let mut stream = TcpStream::connect(broker.tcp).await.expect("connect failed");
     stream.write_all(header("203.0.113.7").as_bytes()).await.expect("send failed");
     is_closed(stream).await;
-    bench.until("no socket", |node| node.metrics.connections.get() == 0).await;
+    broker.until("no socket", |node| node.metrics.connections.get() == 0).await;
 }

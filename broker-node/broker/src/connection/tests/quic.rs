@@ -15,26 +15,26 @@ use rustls::{AlertDescription, ClientConfig};
 use tokio::io::{AsyncWriteExt, Join};
 use tokio::net::TcpStream;
 
-use super::bench::{Bench, Client, PATIENCE};
+use super::harness::{TEST_TIMEOUT, TestBroker, TestClient};
 use crate::config::Limits;
-use crate::transport::tls::tests::certificates::{Authority, Leaf, denied, revoked, setting};
+use crate::transport::tls::tests::certificates::{TestAuthority, TestCertificate, denied, revoked, setting};
 use crate::transport::tls::tests::{client, counting_client, resolver};
 
-pub(super) type Quic = Client<Join<RecvStream, SendStream>>;
+pub(super) type QuicTestClient = TestClient<Join<RecvStream, SendStream>>;
 
 fn optional() -> Change {
     setting("client_certificate", "optional")
 }
 
-fn bench() -> Bench {
-    Bench::new(Limits::default(), [optional()])
+fn broker() -> TestBroker {
+    TestBroker::new(Limits::default(), [optional()])
 }
 
-pub(super) fn with_authority() -> (Bench, Leaf) {
-    let authority = Authority::new("devices");
+pub(super) fn with_authority() -> (TestBroker, TestCertificate) {
+    let authority = TestAuthority::new("devices");
     let known = authority.change("devices", State::Active, true);
     let leaf = authority.issue("urn:revoq:default:meter-1");
-    (Bench::new(Limits::default(), [known, optional()]), leaf)
+    (TestBroker::new(Limits::default(), [known, optional()]), leaf)
 }
 
 /// Connects from a new endpoint with this ALPN protocol, sharing the session tickets of `config`.
@@ -51,19 +51,22 @@ pub(super) async fn dial(
     endpoint.connect_with(config, address, "localhost").expect("a valid client configuration").await
 }
 
-pub(super) async fn open(address: SocketAddr, config: &Arc<ClientConfig>) -> (quinn::Connection, Quic) {
+pub(super) async fn open(
+    address: SocketAddr,
+    config: &Arc<ClientConfig>,
+) -> (quinn::Connection, QuicTestClient) {
     let connection = dial(address, config, "mqtt").await.expect("handshake failed");
     let (send, receive) = connection.open_bi().await.expect("a stream");
-    (connection, Client { stream: tokio::io::join(receive, send) })
+    (connection, TestClient { stream: tokio::io::join(receive, send) })
 }
 
 pub(super) async fn closed(connection: &quinn::Connection) -> ConnectionError {
-    tokio::time::timeout(PATIENCE, connection.closed()).await.expect("the connection should close")
+    tokio::time::timeout(TEST_TIMEOUT, connection.closed()).await.expect("the connection should close")
 }
 
 /// Expects a rejection in the handshake, which a TLS 1.3 client may only see afterwards.
-async fn refused(bench: &Bench, config: &Arc<ClientConfig>) -> ConnectionError {
-    match dial(bench.quic, config, "mqtt").await {
+async fn refused(broker: &TestBroker, config: &Arc<ClientConfig>) -> ConnectionError {
+    match dial(broker.quic, config, "mqtt").await {
         Ok(connection) => closed(&connection).await,
         Err(refused) => refused,
     }
@@ -77,14 +80,14 @@ fn is_alert(error: &ConnectionError, alert: AlertDescription) -> bool {
 
 #[tokio::test]
 async fn messages_pass_to_and_from_tcp() {
-    let bench = bench();
-    let (connection, mut one) = open(bench.quic, &client(None, &TLS13)).await;
+    let broker = broker();
+    let (connection, mut one) = open(broker.quic, &client(None, &TLS13)).await;
     assert_eq!(one.connect("one").await, 0);
     assert_eq!(one.subscribe("t").await, 1);
     let mut names = Vec::new();
-    bench.node.access.registry.each(|entry| names.push(entry.transport.name()));
+    broker.node.access.registry.each(|entry| names.push(entry.transport.name()));
     assert_eq!(names, ["QUIC"]);
-    let mut tcp = bench.tcp("tcp").await;
+    let mut tcp = broker.tcp("tcp").await;
     tcp.subscribe("t").await;
     // Larger than the flow control windows.
     for size in [10, 900_000] {
@@ -101,57 +104,57 @@ async fn messages_pass_to_and_from_tcp() {
     // Only one stream is allowed, and no datagrams.
     assert_eq!(connection.max_datagram_size(), None);
     let (mut second, mut uni) = (Box::pin(connection.open_bi()), Box::pin(connection.open_uni()));
-    bench.tcp("later").await.ping().await;
+    broker.tcp("later").await.ping().await;
     let are_granted =
         poll_fn(|cx| Poll::Ready(second.as_mut().poll(cx).is_ready() || uni.as_mut().poll(cx).is_ready()));
     assert!(!are_granted.await);
     connection.close(5_u8.into(), b"bye");
-    bench.until("only the TCP client to remain", |node| node.access.registry.len() == 1).await;
+    broker.until("only the TCP client to remain", |node| node.access.registry.len() == 1).await;
 }
 
 #[tokio::test]
 async fn the_cut_closes_the_connection() {
-    let (bench, leaf) = with_authority();
+    let (broker, leaf) = with_authority();
     let config = client(Some(&leaf), &TLS13);
-    let (connection, mut session) = open(bench.quic, &config).await;
+    let (connection, mut session) = open(broker.quic, &config).await;
     assert_eq!(session.connect("session").await, 0);
-    assert_eq!(bench.apply(denied(&leaf)), 1);
-    session.is_cut(0x98).await;
+    assert_eq!(broker.apply(denied(&leaf)), 1);
+    session.expect_disconnect(0x98).await;
     let ended = closed(&connection).await;
     assert!(
         matches!(&ended, ConnectionError::ApplicationClosed(close) if close.error_code == 0_u8.into()),
         "{ended:?}"
     );
-    bench.apply(revoked(&leaf));
-    let refused = refused(&bench, &config).await;
+    broker.apply(revoked(&leaf));
+    let refused = refused(&broker, &config).await;
     assert!(is_alert(&refused, AlertDescription::CertificateRevoked), "{refused:?}");
-    bench.until("the failure to be counted", |node| node.metrics.handshakes.failed.get() == 1).await;
-    bench.apply(Change::Allowed(leaf.fingerprint()));
-    let (_connection, mut again) = open(bench.quic, &config).await;
+    broker.until("the failure to be counted", |node| node.metrics.handshakes.failed.get() == 1).await;
+    broker.apply(Change::Allowed(leaf.fingerprint()));
+    let (_connection, mut again) = open(broker.quic, &config).await;
     assert_eq!(again.connect("session").await, 0);
-    assert_eq!(bench.node.metrics.resets.get(), 0);
+    assert_eq!(broker.node.metrics.resets.get(), 0);
 }
 
 #[tokio::test]
 async fn a_rejected_certificate_is_recorded_with_its_own_cause_and_device() {
-    let authority = Authority::new("devices");
+    let authority = TestAuthority::new("devices");
     let [leaf, old] = [
         authority.issue("urn:revoq:default:meter-1"),
         authority.issue_until("urn:revoq:default:meter-2", 2020),
     ];
     let changes = [authority.change("devices", State::Active, true), optional(), revoked(&leaf)];
-    let bench = Bench::new(Limits::default(), changes);
+    let broker = TestBroker::new(Limits::default(), changes);
     let (good, anonymous) = (authority.issue("urn:revoq:default:meter-3"), client(None, &TLS13));
     let mut stolen = ClientConfig::clone(&anonymous);
     stolen.client_auth_cert_resolver = resolver(good.chain(), &leaf);
     let (stolen, mut expected) = (Arc::new(stolen), Vec::new());
     for _ in 0..3 {
-        refused(&bench, &client(Some(&leaf), &TLS13)).await;
-        refused(&bench, &client(Some(&old), &TLS13)).await;
-        refused(&bench, &stolen).await;
-        dial(bench.quic, &anonymous, "h3").await.expect_err("another protocol");
+        refused(&broker, &client(Some(&leaf), &TLS13)).await;
+        refused(&broker, &client(Some(&old), &TLS13)).await;
+        refused(&broker, &stolen).await;
+        dial(broker.quic, &anonymous, "h3").await.expect_err("another protocol");
         // A failure over TCP, on the same thread.
-        let mut plain = TcpStream::connect(bench.tls).await.expect("connect failed");
+        let mut plain = TcpStream::connect(broker.tls).await.expect("connect failed");
         plain.write_all(&[0x10, 0x12]).await.expect("send failed");
         expected.extend([
             ("default/meter-1", "certificate denied"),
@@ -160,117 +163,119 @@ async fn a_rejected_certificate_is_recorded_with_its_own_cause_and_device() {
             ("", "no common ALPN protocol"),
             ("", "no TLS"),
         ]);
-        let refusals = &bench.node.access.refusals;
-        bench.until("all rejections to be recorded", |_| refusals.last(usize::MAX).len() == expected.len()).await;
+        let refusals = &broker.node.access.refusals;
+        broker
+            .until("all rejections to be recorded", |_| refusals.last(usize::MAX).len() == expected.len())
+            .await;
     }
-    let told = bench.node.access.refusals.last(usize::MAX).into_iter();
-    let mut told: Vec<_> = told.map(|refusal| (refusal.who(), refusal.cause)).collect();
-    told.sort();
+    let recorded = broker.node.access.refusals.last(usize::MAX).into_iter();
+    let mut recorded: Vec<_> = recorded.map(|refusal| (refusal.device_path(), refusal.cause)).collect();
+    recorded.sort();
     expected.sort_unstable();
-    let told: Vec<_> = told.iter().map(|(who, cause)| (&who[..], &cause[..])).collect();
-    assert_eq!(told, expected);
+    let recorded: Vec<_> = recorded.iter().map(|(who, cause)| (&who[..], &cause[..])).collect();
+    assert_eq!(recorded, expected);
 }
 
 #[tokio::test]
 async fn resumption_does_not_admit_a_suspended_certificate() {
-    let (bench, leaf) = with_authority();
-    bench.node.tickets.set([(&[1; 16][..], &[1; 32][..])].into_iter());
+    let (broker, leaf) = with_authority();
+    broker.node.tickets.set([(&[1; 16][..], &[1; 32][..])].into_iter());
     let (config, full) = counting_client(Some(&leaf), &TLS13);
-    let (_connection, mut session) = open(bench.quic, &config).await;
+    let (_connection, mut session) = open(broker.quic, &config).await;
     assert_eq!(session.connect("session").await, 0);
     session.ping().await;
-    bench.apply(denied(&leaf));
-    session.is_cut(0x98).await;
-    let (_connection, mut again) = open(bench.quic, &config).await;
+    broker.apply(denied(&leaf));
+    session.expect_disconnect(0x98).await;
+    let (_connection, mut again) = open(broker.quic, &config).await;
     assert_eq!(again.connect("again").await, 0x87);
     assert_eq!(full.load(Ordering::SeqCst), 1, "the second one was resumed");
 }
 
 #[tokio::test]
 async fn requiring_certificates_cuts_anonymous_clients() {
-    let (bench, leaf) = with_authority();
-    let (_with, mut with) = open(bench.quic, &client(Some(&leaf), &TLS13)).await;
+    let (broker, leaf) = with_authority();
+    let (_with, mut with) = open(broker.quic, &client(Some(&leaf), &TLS13)).await;
     assert_eq!(with.connect("with").await, 0);
     let anonymous = client(None, &TLS13);
-    let (connection, mut without) = open(bench.quic, &anonymous).await;
+    let (connection, mut without) = open(broker.quic, &anonymous).await;
     assert_eq!(without.connect("without").await, 0);
-    assert_eq!(bench.apply(setting("client_certificate", "required")), 1);
-    without.is_cut(0x87).await;
+    assert_eq!(broker.apply(setting("client_certificate", "required")), 1);
+    without.expect_disconnect(0x87).await;
     closed(&connection).await;
     with.ping().await;
-    let refused = refused(&bench, &anonymous).await;
+    let refused = refused(&broker, &anonymous).await;
     assert!(is_alert(&refused, AlertDescription::CertificateRequired), "{refused:?}");
 }
 
 #[tokio::test]
 async fn a_client_that_never_reads_is_dropped_at_the_deadline() {
-    let bench = Bench::new(Limits::default(), [optional(), setting("cut_deadline", "300ms")]);
-    let (connection, mut deaf) = open(bench.quic, &client(None, &TLS13)).await;
-    assert_eq!(deaf.connect("deaf").await, 0);
-    deaf.subscribe("t").await;
-    let mut loud = bench.tcp("loud").await;
+    let broker = TestBroker::new(Limits::default(), [optional(), setting("cut_deadline", "300ms")]);
+    let (connection, mut stalled) = open(broker.quic, &client(None, &TLS13)).await;
+    assert_eq!(stalled.connect("deaf").await, 0);
+    stalled.subscribe("t").await;
+    let mut publisher = broker.tcp("loud").await;
     for _ in 0..10 {
-        loud.publish("t", &[0; 300_000]).await;
-        loud.receive().await.expect("PUBACK");
+        publisher.publish("t", &[0; 300_000]).await;
+        publisher.receive().await.expect("PUBACK");
     }
     let start = Instant::now();
     let (name, state) = (TenantName::default(), State::Suspended);
-    bench.apply(Change::Tenant { name, state, created: Millis(0) });
-    bench.until("a reset", |node| node.metrics.resets.get() > 0).await;
+    broker.apply(Change::Tenant { name, state, created: Millis(0) });
+    broker.until("a reset", |node| node.metrics.resets.get() > 0).await;
     closed(&connection).await;
     assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
-    bench.until("no session", |node| node.access.registry.len() == 0).await;
+    broker.until("no session", |node| node.access.registry.len() == 0).await;
 }
 
 #[tokio::test]
 async fn silent_and_non_mqtt_peers_hold_no_connection_permit() {
     let limits = Limits { handshake_timeout: Duration::from_secs(1), ..Limits::default() };
-    let bench = Bench::new(limits, [optional()]);
+    let broker = TestBroker::new(limits, [optional()]);
     let config = client(None, &TLS13);
-    let silent = dial(bench.quic, &config, "mqtt").await.expect("handshake failed");
+    let silent = dial(broker.quic, &config, "mqtt").await.expect("handshake failed");
     closed(&silent).await;
-    assert_eq!(bench.node.metrics.handshakes.timed_out.get(), 1);
-    let other = dial(bench.quic, &config, "h3").await.expect_err("another protocol");
+    assert_eq!(broker.node.metrics.handshakes.timed_out.get(), 1);
+    let other = dial(broker.quic, &config, "h3").await.expect_err("another protocol");
     assert!(is_alert(&other, AlertDescription::NoApplicationProtocol), "{other:?}");
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
     for size in [1, 20, 1200, 9000] {
         for first in [0_u8, 0x40, 0xc0, 0xc3, 0xff] {
             let mut junk = vec![0x5a; size];
             junk[0] = first;
-            socket.send_to(&junk, bench.quic).expect("send failed");
+            socket.send_to(&junk, broker.quic).expect("send failed");
         }
     }
-    let (_connection, mut good) = open(bench.quic, &config).await;
+    let (_connection, mut good) = open(broker.quic, &config).await;
     assert_eq!(good.connect("good").await, 0);
-    bench.until("one connection", |node| node.metrics.connections.get() == 1).await;
+    broker.until("one connection", |node| node.metrics.connections.get() == 1).await;
 }
 
 #[tokio::test]
 async fn addresses_are_validated_before_they_are_counted() {
     let limits = Limits { connections_per_address_max: 1, ..Limits::default() };
-    let bench = Bench::new(limits, [optional()]);
+    let broker = TestBroker::new(limits, [optional()]);
     let config = client(None, &TLS13);
-    let (connection, mut one) = open(bench.quic, &config).await;
+    let (connection, mut one) = open(broker.quic, &config).await;
     assert_eq!(one.connect("one").await, 0);
-    let refused = dial(bench.quic, &config, "mqtt").await.expect_err("the address should be at its limit");
+    let refused = dial(broker.quic, &config, "mqtt").await.expect_err("the address should be at its limit");
     assert!(
         matches!(&refused, ConnectionError::ConnectionClosed(close) if close.error_code == TransportErrorCode::CONNECTION_REFUSED),
         "{refused:?}"
     );
-    assert_eq!(bench.node.metrics.limits.connections_per_address.get(), 1);
+    assert_eq!(broker.node.metrics.limits.connections_per_address.get(), 1);
     connection.close(0_u8.into(), b"");
-    bench.until("a connection to close", |node| node.metrics.connections.get() == 0).await;
-    open(bench.quic, &config).await.1.connect("two").await;
+    broker.until("a connection to close", |node| node.metrics.connections.get() == 0).await;
+    open(broker.quic, &config).await.1.connect("two").await;
 }
 
 #[tokio::test]
 async fn draining_disconnects_clients_and_closes_the_listener() {
-    let bench = bench();
+    let broker = broker();
     let config = client(None, &TLS13);
-    let (connection, mut one) = open(bench.quic, &config).await;
+    let (connection, mut one) = open(broker.quic, &config).await;
     assert_eq!(one.connect("one").await, 0);
-    assert_eq!(bench.node.access.drain(), 1);
-    one.is_cut(0x8b).await;
+    assert_eq!(broker.node.access.drain(), 1);
+    one.expect_disconnect(0x8b).await;
     closed(&connection).await;
-    bench.until("a closed port", |_| std::net::UdpSocket::bind(bench.quic).is_ok()).await;
+    broker.until("a closed port", |_| std::net::UdpSocket::bind(broker.quic).is_ok()).await;
 }

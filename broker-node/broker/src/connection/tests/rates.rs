@@ -10,23 +10,23 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::TlsConnector;
 
-use super::bench::{Bench, Client, PATIENCE, secure};
+use super::harness::{TEST_TIMEOUT, TestBroker, TestClient, connect_tls};
 use super::quic::dial;
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::setting;
 use crate::transport::tls::tests::client;
 
 /// The burst size: one second's worth of connections, plus one.
-const AT_ONCE: u64 = 3;
+const BURST: u64 = 3;
 const TRIES: u64 = 8;
 
-fn bench() -> Bench {
+fn broker() -> TestBroker {
     let limits = Limits { connect_rate_per_address_max: Some(2), ..Limits::default() };
-    Bench::new(limits, [setting("client_certificate", "optional")])
+    TestBroker::new(limits, [setting("client_certificate", "optional")])
 }
 
-fn refused(bench: &Bench) -> u64 {
-    bench.node.metrics.limits.connect_rate_per_address.get()
+fn refused(broker: &TestBroker) -> u64 {
+    broker.node.metrics.limits.connect_rate_per_address.get()
 }
 
 async fn from(host: [u8; 4], to: SocketAddr) -> TcpStream {
@@ -36,27 +36,31 @@ async fn from(host: [u8; 4], to: SocketAddr) -> TcpStream {
 }
 
 async fn is_closed(mut stream: TcpStream) -> bool {
-    tokio::time::timeout(PATIENCE, stream.read(&mut [0])).await.is_ok_and(|read| !matches!(read, Ok(1..)))
+    tokio::time::timeout(TEST_TIMEOUT, stream.read(&mut [0])).await.is_ok_and(|read| !matches!(read, Ok(1..)))
 }
 
 #[tokio::test]
 async fn only_the_address_over_its_rate_limit_is_rejected() {
     for kind in ["tcp", "tls", "ws", "wss"] {
-        let bench = bench();
+        let broker = broker();
         let to = match kind {
-            "tcp" => bench.tcp,
-            "tls" => bench.tls,
-            "ws" => bench.ws,
-            _ => bench.wss,
+            "tcp" => broker.tcp,
+            "tls" => broker.tls,
+            "ws" => broker.ws,
+            _ => broker.wss,
         };
         let mut streams = Vec::new();
         for _ in 0..TRIES {
             streams.push(from([127, 0, 0, 1], to).await);
         }
-        bench.until("all to be accepted or rejected", |node| node.metrics.connections.get() + refused(&bench) >= TRIES).await;
+        broker
+            .until("all to be accepted or rejected", |node| {
+                node.metrics.connections.get() + refused(&broker) >= TRIES
+            })
+            .await;
         // A slow machine may accept more.
-        let let_in = TRIES - refused(&bench);
-        assert!((AT_ONCE..TRIES).contains(&let_in), "{kind}: {let_in}");
+        let accepted = TRIES - refused(&broker);
+        assert!((BURST..TRIES).contains(&accepted), "{kind}: {accepted}");
         let mut closed = Vec::new();
         for stream in streams {
             closed.push(Box::pin(is_closed(stream)));
@@ -64,85 +68,89 @@ async fn only_the_address_over_its_rate_limit_is_rejected() {
         let (first, ..) = futures_util::future::select_all(closed).await;
         assert!(first, "{kind}: no connection was closed");
         let _other = from([127, 0, 0, 2], to).await;
-        bench.until("the second address", |node| node.server.slots.rated() == 2).await;
-        bench.node.measure();
-        assert_eq!(bench.node.metrics.connect_rate_addresses.get(), 2);
-        assert_eq!(bench.node.metrics.handshakes.failed.get(), 0, "{kind}: there was no handshake");
+        broker.until("the second address", |node| node.server.limiter.tracked_addresses() == 2).await;
+        broker.node.update_gauges();
+        assert_eq!(broker.node.metrics.connect_rate_addresses.get(), 2);
+        assert_eq!(broker.node.metrics.handshakes.failed.get(), 0, "{kind}: there was no handshake");
     }
 }
 
 #[tokio::test]
 async fn a_rate_limited_client_is_accepted_later() {
-    let bench = bench();
+    let broker = broker();
     let config = client(None, &TLS13);
     let mut before = 0;
-    while refused(&bench) == 0 {
-        let _ = secure(bench.tls, &config).await;
+    while refused(&broker) == 0 {
+        let _ = connect_tls(broker.tls, &config).await;
         before += 1;
         assert!(before < 100, "no connection was rejected");
     }
     // Rejected attempts do not count, so a client that keeps retrying is eventually accepted.
     let start = Instant::now();
     let stream = loop {
-        match secure(bench.tls, &config).await {
+        match connect_tls(broker.tls, &config).await {
             Ok(stream) => break stream,
-            Err(error) => assert!(start.elapsed() < PATIENCE, "{error}"),
+            Err(error) => assert!(start.elapsed() < TEST_TIMEOUT, "{error}"),
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
-    assert_eq!(Client { stream }.connect("again").await, 0);
+    assert_eq!(TestClient { stream }.connect("again").await, 0);
 }
 
 #[tokio::test]
 async fn a_flood_from_one_address_does_not_use_up_the_node_rate() {
     let limits =
         Limits { connect_rate_per_address_max: Some(1), connect_rate_max: Some(20), ..Limits::default() };
-    let bench = Bench::new(limits, [setting("client_certificate", "optional")]);
+    let broker = TestBroker::new(limits, [setting("client_certificate", "optional")]);
     let mut flood = Vec::new();
     for _ in 0..100 {
-        flood.push(from([127, 0, 0, 1], bench.tcp).await);
+        flood.push(from([127, 0, 0, 1], broker.tcp).await);
     }
-    bench.until("refusals", |_| refused(&bench) > 90).await;
-    let mut other = Client { stream: from([127, 0, 0, 2], bench.tcp).await };
+    broker.until("refusals", |_| refused(&broker) > 90).await;
+    let mut other = TestClient { stream: from([127, 0, 0, 2], broker.tcp).await };
     assert_eq!(other.connect("other").await, 0);
-    assert_eq!(bench.node.metrics.limits.connect_rate.get(), 0);
+    assert_eq!(broker.node.metrics.limits.connect_rate.get(), 0);
 }
 
 #[tokio::test]
 async fn behind_a_load_balancer_the_limit_applies_to_the_client_network() {
-    let bench = bench();
+    let broker = broker();
     let attempt = async |addresses: &str| {
-        let mut stream = TcpStream::connect(bench.proxied_tls).await.expect("connect failed");
+        let mut stream = TcpStream::connect(broker.proxied_tls).await.expect("connect failed");
         let header = format!("PROXY {addresses} 54321 8883\r\n");
         stream.write_all(header.as_bytes()).await.expect("send failed");
         let name = ServerName::try_from("localhost").expect("a name");
         TlsConnector::from(client(None, &TLS13)).connect(name, stream).await
     };
-    let (mut let_in, mut closed) = (Vec::new(), 0);
+    let (mut accepted, mut closed) = (Vec::new(), 0);
     for host in 1..=TRIES {
         match attempt(&format!("TCP6 2001:db8::{host} 2001:db8::ffff")).await {
-            Ok(stream) => let_in.push(stream),
+            Ok(stream) => accepted.push(stream),
             Err(_) => closed += 1,
         }
     }
-    assert!(closed > 0 && refused(&bench) == closed, "{closed} of {}", refused(&bench));
-    assert_eq!(bench.node.metrics.handshakes.failed.get(), 0, "refused before the handshake");
+    assert!(closed > 0 && refused(&broker) == closed, "{closed} of {}", refused(&broker));
+    assert_eq!(broker.node.metrics.handshakes.failed.get(), 0, "refused before the handshake");
     for other in ["TCP6 2001:db8:0:1::1 2001:db8::ffff", "TCP4 203.0.113.7 192.0.2.1"] {
         let stream = attempt(other).await.expect("another network");
-        assert_eq!(Client { stream }.connect("other").await, 0);
+        assert_eq!(TestClient { stream }.connect("other").await, 0);
     }
-    assert_eq!(refused(&bench), closed);
-    bench.node.measure();
-    assert_eq!(bench.node.metrics.connect_rate_addresses.get(), 3, "the load balancer's address is not tracked");
+    assert_eq!(refused(&broker), closed);
+    broker.node.update_gauges();
+    assert_eq!(
+        broker.node.metrics.connect_rate_addresses.get(),
+        3,
+        "the load balancer's address is not tracked"
+    );
 }
 
 #[tokio::test]
 async fn quic_connections_over_the_limit_are_rejected_before_the_handshake() {
-    let bench = bench();
+    let broker = broker();
     let config = client(None, &TLS13);
     let (mut connections, mut refusals) = (Vec::new(), 0);
     for _ in 0..TRIES {
-        match dial(bench.quic, &config, "mqtt").await {
+        match dial(broker.quic, &config, "mqtt").await {
             Ok(connection) => connections.push(connection),
             Err(ConnectionError::ConnectionClosed(close))
                 if close.error_code == TransportErrorCode::CONNECTION_REFUSED =>
@@ -152,9 +160,9 @@ async fn quic_connections_over_the_limit_are_rejected_before_the_handshake() {
             Err(other) => panic!("{other:?}"),
         }
     }
-    assert!(refusals > 0 && refused(&bench) == refusals, "{refusals} of {}", refused(&bench));
+    assert!(refusals > 0 && refused(&broker) == refusals, "{refusals} of {}", refused(&broker));
     let served = connections.len() as u64;
-    bench
+    broker
         .until("the accepted clients' handshakes", |node| node.metrics.handshakes.quic.get() == served)
         .await;
     assert_eq!(served + refusals, TRIES);

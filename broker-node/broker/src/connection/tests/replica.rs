@@ -11,9 +11,11 @@ use bytes::Bytes;
 use futures_util::Stream;
 use parking_lot::Mutex;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer};
-use revoq_lease::{NodeRow, Proof};
-use revoq_message_log::leader::{Desk, Output};
-use revoq_message_log::{Command, Exchange, Limits, Position, Process, Purge, apply, query};
+use revoq_lease::{BrokerNodeRow, LeadershipProof};
+use revoq_message_log::leader::{LeaderAction, LogLeader};
+use revoq_message_log::{
+    InFlightMessage, LogCommand, Position, Process, PurgeCredentialCommand, TenantLimits, apply, query,
+};
 use revoq_mqtt::{Topic, TopicFilter};
 use revoq_proto::SERVER_NAME;
 use revoq_proto::client::{ControlChannel, Options, Tls};
@@ -35,7 +37,7 @@ use crate::clock;
 use crate::transport::tls::tests::certificates::key;
 
 /// Limits that no test reaches.
-const PLENTY: Limits = Limits {
+const GENEROUS_LIMITS: TenantLimits = TenantLimits {
     queue_messages: 10_000,
     queue_bytes: 10_000_000,
     retained_messages: 10_000,
@@ -48,55 +50,58 @@ const TICK: Duration = Duration::from_millis(20);
 
 /// An in-memory replica of the message log.
 #[derive(Clone)]
-pub(super) struct Replica {
-    state: Arc<Mutex<State>>,
+pub(super) struct InMemoryReplica {
+    state: Arc<Mutex<ReplicaState>>,
     address: SocketAddr,
     authority: Arc<Vec<u8>>,
 }
 
-struct State {
+struct ReplicaState {
     term: u64,
     rows: MemoryStore,
     applied: u64,
-    limits: Limits,
+    limits: TenantLimits,
     /// `None` while there is no leader.
-    desk: Option<Desk>,
+    leader: Option<LogLeader>,
     /// Whether commits are blocked.
-    is_stuck: bool,
+    is_blocked: bool,
     streams: BTreeMap<u64, mpsc::UnboundedSender<Result<MessagesFrame, Status>>>,
     /// Node IDs by process incarnation, since there are no certificates to supply them.
     nodes: HashMap<Bytes, u64>,
 }
 
-impl Replica {
-    pub(super) async fn start() -> Replica {
-        let (mut of_authority, authority_key, leaf_key) = (CertificateParams::default(), key(), key());
-        of_authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let authority = of_authority.self_signed(&authority_key).expect("signing failed").der().to_vec();
-        let issuer = Issuer::new(of_authority, authority_key);
+impl InMemoryReplica {
+    pub(super) async fn start() -> InMemoryReplica {
+        let (mut authority_parameters, authority_key, leaf_key) =
+            (CertificateParams::default(), key(), key());
+        authority_parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let authority =
+            authority_parameters.self_signed(&authority_key).expect("signing failed").der().to_vec();
+        let issuer = Issuer::new(authority_parameters, authority_key);
         let leaf = CertificateParams::new(vec![SERVER_NAME.to_owned()]).expect("a name");
         let leaf = leaf.signed_by(&leaf_key, &issuer).expect("signing failed").pem();
         let tls = ServerTlsConfig::new().identity(Identity::from_pem(leaf, leaf_key.serialize_pem()));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("a local address");
-        let state = State {
+        let state = ReplicaState {
             term: 0,
             rows: MemoryStore::new(),
             applied: 0,
-            limits: PLENTY,
-            desk: None,
-            is_stuck: false,
+            limits: GENEROUS_LIMITS,
+            leader: None,
+            is_blocked: false,
             streams: BTreeMap::new(),
             nodes: HashMap::new(),
         };
-        let replica = Replica { state: Arc::new(Mutex::new(state)), address, authority: Arc::new(authority) };
+        let replica =
+            InMemoryReplica { state: Arc::new(Mutex::new(state)), address, authority: Arc::new(authority) };
         replica.lead();
         let mut server = Server::builder().tls_config(tls).expect("a certificate");
         let serving = server
             .add_service(MessagesServer::new(replica.clone()))
             .serve_with_incoming(TcpIncoming::from(listener));
         tokio::spawn(serving);
-        tokio::spawn(replica.clone().look());
+        tokio::spawn(replica.clone().run_timers());
         replica
     }
 
@@ -109,62 +114,63 @@ impl Replica {
     /// Becomes the leader, unless it already is.
     pub(super) fn lead(&self) {
         let mut state = self.state.lock();
-        if state.desk.is_none() {
+        if state.leader.is_none() {
             state.term += 1;
-            state.desk = Some(Desk::new(clock::since_boot(), state.term, state.applied, LEASE));
+            state.leader = Some(LogLeader::new(clock::since_boot(), state.term, state.applied, LEASE));
         }
     }
 
     /// Steps down, which closes every stream.
     pub(super) fn resign(&self) {
         let mut state = self.state.lock();
-        state.desk = None;
+        state.leader = None;
         state.streams.clear();
     }
 
     /// Blocks or unblocks commits.
-    pub(super) fn stick(&self, is_stuck: bool) {
+    pub(super) fn block_commits(&self, is_blocked: bool) {
         let mut state = self.state.lock();
-        state.is_stuck = is_stuck;
+        state.is_blocked = is_blocked;
         state.drain();
     }
 
-    pub(super) fn limit(&self, limits: impl FnOnce(&mut Limits)) {
+    pub(super) fn limit(&self, limits: impl FnOnce(&mut TenantLimits)) {
         limits(&mut self.state.lock().limits);
     }
 
     /// Returns the totals for the tenant `default`.
-    pub(super) fn sums(&self) -> query::Sums {
-        query::sums(&self.state.lock().rows, "default").expect("reading from memory cannot fail")
+    pub(super) fn totals(&self) -> query::TenantUsage {
+        query::tenant_usage(&self.state.lock().rows, "default").expect("reading from memory cannot fail")
     }
 
     /// Purges a credential.
-    pub(super) fn purge(&self, purge: Purge) {
+    pub(super) fn purge(&self, purge: PurgeCredentialCommand) {
         let mut state = self.state.lock();
-        if let Some(desk) = &mut state.desk {
-            desk.command(&Command::Purge(purge));
+        if let Some(leader) = &mut state.leader {
+            leader.command(&LogCommand::Purge(purge));
         }
         state.drain();
     }
 
-    fn hear(&self, node: u64, frame: &MessagesFrame) {
+    fn handle_frame(&self, node: u64, frame: &MessagesFrame) {
         let mut state = self.state.lock();
-        if let Some(desk) = &mut state.desk {
-            desk.handle_frame(clock::since_boot(), node, &frame.items).expect("a valid frame");
+        if let Some(leader) = &mut state.leader {
+            leader.handle_frame(clock::since_boot(), node, &frame.items).expect("a valid frame");
         }
         state.drain();
     }
 
-    async fn look(self) {
+    async fn run_timers(self) {
         loop {
             tokio::time::sleep(TICK).await;
             let mut state = self.state.lock();
             let now = clock::since_boot();
-            let is_due = query::is_due(&state.rows, clock::now().wall).expect("reading from memory cannot fail");
-            if let Some(desk) = &mut state.desk {
-                desk.handle_timeout(now);
+            let is_due =
+                query::is_due(&state.rows, clock::now().wall).expect("reading from memory cannot fail");
+            if let Some(leader) = &mut state.leader {
+                leader.handle_timeout(now);
                 if is_due {
-                    desk.command(&Command::Tick);
+                    leader.command(&LogCommand::Tick);
                 }
             }
             state.drain();
@@ -172,28 +178,29 @@ impl Replica {
     }
 }
 
-impl State {
+impl ReplicaState {
     /// Processes the leader's output until there is none left.
     fn drain(&mut self) {
         loop {
             let before = self.applied;
             self.commit();
-            let Some(desk) = &mut self.desk else { return };
+            let Some(leader) = &mut self.leader else { return };
             let now = clock::since_boot();
-            while let Some(output) = desk.poll() {
+            while let Some(output) = leader.poll() {
                 match output {
-                    Output::Prove => desk.proved(now, Some(Proof { term: self.term, commit: self.applied })),
-                    Output::Announce(node) => {
+                    LeaderAction::ConfirmLeadership => leader
+                        .handle_proof(now, Some(LeadershipProof { term: self.term, commit: self.applied })),
+                    LeaderAction::Announce(node) => {
                         let filters = filters(&self.rows);
                         let filters =
                             filters.iter().map(|(tenant, filter)| (tenant.as_str(), filter.as_str()));
-                        desk.announce(node, self.applied, filters, true);
+                        leader.announce(node, self.applied, filters, true);
                     }
                 }
             }
-            let ready: Vec<u64> = desk.ready().collect();
+            let ready: Vec<u64> = leader.ready().collect();
             for node in ready {
-                while let Some(items) = desk.take_frame(node) {
+                while let Some(items) = leader.take_frame(node) {
                     let frame = MessagesFrame { incarnation: Bytes::new(), items: items.into() };
                     // If a node has gone, the reader of its stream closes it.
                     self.streams.get(&node).into_iter().for_each(|stream| _ = stream.send(Ok(frame.clone())));
@@ -206,31 +213,33 @@ impl State {
     }
 
     fn commit(&mut self) {
-        while !self.is_stuck
-            && let Some(desk) = &mut self.desk
-            && let Some(entry) = desk.next_entry(clock::now().wall, self.limits)
+        while !self.is_blocked
+            && let Some(leader) = &mut self.leader
+            && let Some(entry) = leader.next_entry(clock::now().wall, self.limits)
         {
             self.applied += 1;
-            let applied = apply(&self.rows, self.applied, &entry.into()).expect("reading from memory cannot fail");
+            let applied =
+                apply(&self.rows, self.applied, &entry.into()).expect("reading from memory cannot fail");
             self.rows.commit(&applied.writes);
-            desk.handle_landed();
-            desk.handle_applied(clock::since_boot(), self.applied, &applied.effects);
+            leader.handle_entry_completed();
+            leader.handle_applied(clock::since_boot(), self.applied, &applied.effects);
         }
     }
 
-    fn open(&mut self, incarnation: &Bytes) -> Result<(u64, Frames), Status> {
+    fn open(&mut self, incarnation: &Bytes) -> Result<(u64, FrameReceiver), Status> {
         let count = self.nodes.len() as u64;
         let node = *self.nodes.entry(incarnation.clone()).or_insert(count + 1);
-        let incarnation = incarnation[..].try_into().map_err(|_| Status::invalid_argument("invalid incarnation"))?;
-        let desk = self.desk.as_mut().ok_or_else(|| Status::failed_precondition("not the leader"))?;
+        let incarnation =
+            incarnation[..].try_into().map_err(|_| Status::invalid_argument("invalid incarnation"))?;
+        let leader = self.leader.as_mut().ok_or_else(|| Status::failed_precondition("not the leader"))?;
         let now = clock::since_boot();
-        let rows = (1..=self.nodes.len() as u64).map(|node| NodeRow {
+        let rows = (1..=self.nodes.len() as u64).map(|node| BrokerNodeRow {
             node,
             name: format!("node-{node}"),
             joined: 0,
         });
-        desk.handle_nodes(now, rows);
-        desk.open(now, Process { node, incarnation });
+        leader.handle_nodes(now, rows);
+        leader.open(now, Process { node, incarnation });
         let (stream, frames) = mpsc::unbounded_channel();
         self.streams.insert(node, stream);
         self.drain();
@@ -238,7 +247,7 @@ impl State {
     }
 }
 
-type Frames = mpsc::UnboundedReceiver<Result<MessagesFrame, Status>>;
+type FrameReceiver = mpsc::UnboundedReceiver<Result<MessagesFrame, Status>>;
 
 /// Returns the tenant and filter of each persistent session's subscriptions.
 fn filters(rows: &MemoryStore) -> Vec<(String, String)> {
@@ -253,7 +262,7 @@ fn filters(rows: &MemoryStore) -> Vec<(String, String)> {
     filters
 }
 
-fn stored(waiting: query::Waiting) -> StoredMessage {
+fn stored(waiting: query::QueuedMessage) -> StoredMessage {
     StoredMessage {
         position: waiting.position.0,
         publisher: waiting.publisher.0,
@@ -264,12 +273,12 @@ fn stored(waiting: query::Waiting) -> StoredMessage {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error by value")]
-fn unread(error: revoq_rows::ReadError) -> Status {
+fn read_error_status(error: revoq_rows::ReadError) -> Status {
     Status::internal(error.to_string())
 }
 
 #[async_trait]
-impl Messages for Replica {
+impl Messages for InMemoryReplica {
     type ServeStream = Pin<Box<dyn Stream<Item = Result<MessagesFrame, Status>> + Send>>;
 
     async fn serve(
@@ -283,7 +292,7 @@ impl Messages for Replica {
         tokio::spawn(async move {
             let mut next = Some(first);
             while let Some(frame) = next {
-                replica.hear(node, &frame);
+                replica.handle_frame(node, &frame);
                 next = frames.message().await.ok().flatten();
             }
         });
@@ -293,7 +302,8 @@ impl Messages for Replica {
     async fn resume(&self, request: Request<ResumeRequest>) -> Result<Response<ResumeReply>, Status> {
         let ResumeRequest { tenant, session, .. } = request.into_inner();
         let state = self.state.lock();
-        let resumed = query::resumed(&state.rows, &tenant, Position(session)).map_err(unread)?;
+        let resumed =
+            query::resume_state(&state.rows, &tenant, Position(session)).map_err(read_error_status)?;
         let subscriptions =
             resumed.subscriptions.into_iter().map(|subscription| resume_reply::Subscription {
                 filter: subscription.filter,
@@ -301,9 +311,9 @@ impl Messages for Replica {
                 terms: subscription.terms.into(),
                 reads_after: subscription.reads_after,
             });
-        let exchange = |Exchange { packet_id, message, is_at_least_once }: Exchange| {
+        let exchange = |InFlightMessage { packet_id, message, is_at_least_once }: InFlightMessage| {
             let message = message.map(|position| query::message(&state.rows, &tenant, position)).transpose();
-            let message = message.map_err(unread)?.flatten().map(stored);
+            let message = message.map_err(read_error_status)?.flatten().map(stored);
             Ok(resume_reply::Exchange { packet_id: packet_id.into(), message, is_at_least_once })
         };
         Ok(Response::new(ResumeReply {
@@ -324,8 +334,8 @@ impl Messages for Replica {
         let page = |PageRequest { tenant, session, after, messages_max, bytes_max, .. }: PageRequest| {
             let limits = (messages_max as usize, bytes_max as usize);
             let session = (tenant.as_str(), Position(session));
-            let page =
-                query::page(&state.rows, session, Position(after), state.applied, limits).map_err(unread)?;
+            let page = query::page(&state.rows, session, Position(after), state.applied, limits)
+                .map_err(read_error_status)?;
             let messages = page.messages.into_iter().map(stored).collect();
             Ok(PageReply { messages, until: page.until.0 })
         };
@@ -340,7 +350,7 @@ impl Messages for Replica {
         let after: Option<Topic> = after.parse().ok();
         let (found, next) =
             query::retained(&state.rows, &tenant, &filter, after.as_ref(), messages_max as usize)
-                .map_err(unread)?;
+                .map_err(read_error_status)?;
         let messages = found.into_iter().map(|retained| retained_reply::RetainedMessage {
             position: retained.position.0,
             message: retained.message.into(),

@@ -8,9 +8,9 @@ use quinn::Connection;
 use revoq_credentials::Change;
 use rustls::version::TLS13;
 
-use super::bench::{Bench, Connect};
-use super::quic::{Quic, closed, open, with_authority};
-use crate::access::Shut;
+use super::harness::{ConnectOptions, TestBroker};
+use super::quic::{QuicTestClient, closed, open, with_authority};
+use crate::access::DisconnectCause;
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::{denied, setting};
 use crate::transport::tls::tests::client;
@@ -19,24 +19,24 @@ fn optional() -> Change {
     setting("client_certificate", "optional")
 }
 
-fn bench() -> Bench {
-    Bench::new(Limits::default(), [optional()])
+fn broker() -> TestBroker {
+    TestBroker::new(Limits::default(), [optional()])
 }
 
 /// Returns an accepted client without a certificate.
-async fn connected(bench: &Bench, name: &str) -> (Connection, Quic) {
-    let (connection, mut control) = open(bench.multi_stream, &client(None, &TLS13)).await;
+async fn connected(broker: &TestBroker, name: &str) -> (Connection, QuicTestClient) {
+    let (connection, mut control) = open(broker.multi_stream, &client(None, &TLS13)).await;
     assert_eq!(control.connect(name).await, 0);
     (connection, control)
 }
 
 /// Opens a data stream.
-async fn data(connection: &Connection) -> Quic {
+async fn data(connection: &Connection) -> QuicTestClient {
     let (send, receive) = connection.open_bi().await.expect("a stream");
-    Quic { stream: tokio::io::join(receive, send) }
+    QuicTestClient { stream: tokio::io::join(receive, send) }
 }
 
-impl Quic {
+impl QuicTestClient {
     fn finish(&mut self) {
         self.stream.writer_mut().finish().expect("the stream should be open");
     }
@@ -62,15 +62,15 @@ impl Quic {
 
 #[tokio::test]
 async fn each_stream_carries_its_own_responses_and_messages() {
-    let bench = bench();
-    let (connection, mut control) = connected(&bench, "one").await;
+    let broker = broker();
+    let (connection, mut control) = connected(&broker, "one").await;
     let mut streams = Vec::new();
     for number in 0..4 {
         let mut stream = data(&connection).await;
         assert_eq!(stream.subscribe(&format!("s/{number}")).await, 1);
         streams.push(stream);
     }
-    assert_eq!(bench.node.metrics.data_streams.get(), 4);
+    assert_eq!(broker.node.metrics.data_streams.get(), 4);
     assert_eq!(control.subscribe("s/+").await, 1);
     // Use the same packet identifier concurrently on all data streams and the control stream.
     control.publish("x", b"").await;
@@ -80,7 +80,7 @@ async fn each_stream_carries_its_own_responses_and_messages() {
     for stream in streams.iter_mut().chain([&mut control]) {
         stream.is_acknowledged().await;
     }
-    let mut tcp = bench.tcp("tcp").await;
+    let mut tcp = broker.tcp("tcp").await;
     for number in (0..4).rev() {
         tcp.publish(&format!("s/{number}"), &vec![number; 100_000]).await;
     }
@@ -95,18 +95,18 @@ async fn each_stream_carries_its_own_responses_and_messages() {
     }
     control.ping().await;
     connection.close(0_u8.into(), b"");
-    bench.until("no data stream", |node| node.metrics.data_streams.get() == 0).await;
+    broker.until("no data stream", |node| node.metrics.data_streams.get() == 0).await;
 }
 
 #[tokio::test]
 async fn retained_messages_arrive_on_the_subscribing_stream() {
-    let bench = bench();
-    let mut tcp = bench.tcp("tcp").await;
+    let broker = broker();
+    let mut tcp = broker.tcp("tcp").await;
     for number in 0..100 {
         tcp.publish_retained(&format!("r/{number}"), b"kept").await;
     }
     tcp.ping().await;
-    let (connection, mut control) = connected(&bench, "one").await;
+    let (connection, mut control) = connected(&broker, "one").await;
     let mut stream = data(&connection).await;
     assert_eq!(stream.subscribe("r/#").await, 1);
     for _ in 0..100 {
@@ -118,41 +118,41 @@ async fn retained_messages_arrive_on_the_subscribing_stream() {
 
 #[tokio::test]
 async fn data_streams_are_not_read_before_connack() {
-    let bench = bench();
-    let (connection, mut control) = open(bench.multi_stream, &client(None, &TLS13)).await;
+    let broker = broker();
+    let (connection, mut control) = open(broker.multi_stream, &client(None, &TLS13)).await;
     let mut early = data(&connection).await;
     let subscribe = tokio::spawn(async move { (early.subscribe("t").await, early) });
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert!(!subscribe.is_finished());
-    assert_eq!((bench.node.access.registry.len(), bench.node.metrics.data_streams.get()), (0, 0));
+    assert_eq!((broker.node.access.registry.len(), broker.node.metrics.data_streams.get()), (0, 0));
     assert_eq!(control.connect("early").await, 0);
     let (granted, mut early) = subscribe.await.expect("the task panicked");
     assert_eq!(granted, 1);
     control.publish("t", b"m").await;
     early.message(b"m").await;
     // The data streams of a rejected client are never read.
-    let (connection, mut refused) = open(bench.multi_stream, &client(None, &TLS13)).await;
+    let (connection, mut refused) = open(broker.multi_stream, &client(None, &TLS13)).await;
     let mut stream = data(&connection).await;
     stream.publish("t", b"never").await;
-    bench.until("the second handshake", |node| node.metrics.handshakes.quic.get() == 2).await;
-    bench.apply(setting("client_certificate", "required"));
+    broker.until("the second handshake", |node| node.metrics.handshakes.quic.get() == 2).await;
+    broker.apply(setting("client_certificate", "required"));
     assert_eq!(refused.connect("refused").await, 0x87);
     closed(&connection).await;
-    assert_eq!(bench.node.metrics.published.get(), 1);
+    assert_eq!(broker.node.metrics.published.get(), 1);
 }
 
 #[tokio::test]
 async fn a_stalled_stream_blocks_no_other_until_its_queue_overflows() {
     let session = revoq_session::Config { queue_max: 5, ..revoq_session::Config::default() };
-    let bench = Bench::new(Limits { session, ..Limits::default() }, [optional()]);
-    let (connection, mut control) = connected(&bench, "one").await;
-    let (mut deaf, mut other) = (data(&connection).await, data(&connection).await);
-    assert_eq!((deaf.subscribe("deaf").await, other.subscribe("other").await), (1, 1));
-    let mut tcp = bench.tcp("tcp").await;
+    let broker = TestBroker::new(Limits { session, ..Limits::default() }, [optional()]);
+    let (connection, mut control) = connected(&broker, "one").await;
+    let (mut stalled, mut other) = (data(&connection).await, data(&connection).await);
+    assert_eq!((stalled.subscribe("deaf").await, other.subscribe("other").await), (1, 1));
+    let mut tcp = broker.tcp("tcp").await;
     let payload = vec![7; 500_000];
     // Send more than the client's window and all buffers hold.
-    while bench.node.metrics.dropped.get() == 0 {
-        tcp.publish_lossy("deaf", &payload).await;
+    while broker.node.metrics.dropped.get() == 0 {
+        tcp.publish_qos0("deaf", &payload).await;
         tcp.publish("other", b"on time").await;
         tcp.receive().await.expect("PUBACK");
         let id = other.message(b"on time").await;
@@ -165,24 +165,24 @@ async fn a_stalled_stream_blocks_no_other_until_its_queue_overflows() {
         tcp.publish("deaf", &payload).await;
         tcp.receive().await.expect("PUBACK");
     }
-    control.is_cut(0x97).await;
+    control.expect_disconnect(0x97).await;
     closed(&connection).await;
-    bench.until("only the TCP client to remain", |node| node.access.registry.len() == 1).await;
+    broker.until("only the TCP client to remain", |node| node.access.registry.len() == 1).await;
 }
 
 /// If a client does not read the responses on one stream, the broker stops reading that stream but serves the
 /// others.
 #[tokio::test]
 async fn unread_responses_block_only_their_own_stream() {
-    let bench = bench();
-    let (connection, mut control) = connected(&bench, "one").await;
-    let mut deaf = data(&connection).await;
+    let broker = broker();
+    let (connection, mut control) = connected(&broker, "one").await;
+    let mut stalled = data(&connection).await;
     // Each 12-byte packet gets a response of 4 or 6 bytes, so the broker stops reading long before all are
     // sent.
     let publishes = b"\x32\x0a\x00\x01x\x00\x09\x00four".repeat(10_000);
     let sends = tokio::spawn(async move {
         for _ in 0..100 {
-            deaf.send(&publishes).await;
+            stalled.send(&publishes).await;
         }
     });
     let mut other = data(&connection).await;
@@ -199,11 +199,11 @@ async fn unread_responses_block_only_their_own_stream() {
 #[tokio::test]
 async fn a_closed_stream_leaves_its_messages_to_the_control_stream() {
     for is_reset in [false, true] {
-        let bench = Bench::new(Limits { quic_streams_max: 1, ..Limits::default() }, [optional()]);
-        let (connection, mut control) = connected(&bench, "one").await;
+        let broker = TestBroker::new(Limits { quic_streams_max: 1, ..Limits::default() }, [optional()]);
+        let (connection, mut control) = connected(&broker, "one").await;
         let mut stream = data(&connection).await;
         assert_eq!(stream.subscribe("t").await, 1);
-        let mut tcp = bench.tcp("tcp").await;
+        let mut tcp = broker.tcp("tcp").await;
         tcp.publish("t", b"first").await;
         let id = stream.message(b"first").await;
         if is_reset {
@@ -223,7 +223,7 @@ async fn a_closed_stream_leaves_its_messages_to_the_control_stream() {
         tcp.publish("t", b"second").await;
         let id = control.message(b"second").await;
         control.acknowledge(id).await;
-        bench.until("no data stream", |node| node.metrics.data_streams.get() == 0).await;
+        broker.until("no data stream", |node| node.metrics.data_streams.get() == 0).await;
         // There is room for another stream, which inherits nothing from the previous one.
         let mut another = data(&connection).await;
         another.publish("t", b"third").await;
@@ -239,8 +239,8 @@ async fn a_closed_stream_leaves_its_messages_to_the_control_stream() {
 #[tokio::test]
 async fn packets_before_the_end_of_a_stream_are_acknowledged() {
     let session = revoq_session::Config { publish_rate_max: Some(50), ..revoq_session::Config::default() };
-    let bench = Bench::new(Limits { session, ..Limits::default() }, [optional()]);
-    let (connection, mut control) = connected(&bench, "one").await;
+    let broker = TestBroker::new(Limits { session, ..Limits::default() }, [optional()]);
+    let (connection, mut control) = connected(&broker, "one").await;
     let mut stream = data(&connection).await;
     // The first 50 pass immediately, and the rest are delayed.
     for _ in 0..80 {
@@ -256,20 +256,20 @@ async fn packets_before_the_end_of_a_stream_are_acknowledged() {
 
 #[tokio::test]
 async fn a_session_resumes_on_the_control_stream() {
-    let bench = bench();
-    let lasting = |clean_start| Connect { clean_start, expiry_s: 60, will_delay_s: None };
-    let (connection, mut control) = open(bench.multi_stream, &client(None, &TLS13)).await;
-    assert_eq!(control.connect_with("one", lasting(true)).await, (false, 0));
+    let broker = broker();
+    let persistent = |clean_start| ConnectOptions { clean_start, expiry_s: 60, will_delay_s: None };
+    let (connection, mut control) = open(broker.multi_stream, &client(None, &TLS13)).await;
+    assert_eq!(control.connect_with("one", persistent(true)).await, (false, 0));
     let mut stream = data(&connection).await;
     assert_eq!(stream.subscribe("t").await, 1);
-    let mut tcp = bench.tcp("tcp").await;
+    let mut tcp = broker.tcp("tcp").await;
     tcp.publish("t", b"sent").await;
     let id = stream.message(b"sent").await;
     connection.close(0_u8.into(), b"");
-    bench.until("the client to go offline", |node| node.access.registry.len() == 1).await;
+    broker.until("the client to go offline", |node| node.access.registry.len() == 1).await;
     tcp.publish("t", b"kept").await;
-    let (connection, mut control) = open(bench.multi_stream, &client(None, &TLS13)).await;
-    assert_eq!(control.connect_with("one", lasting(false)).await, (true, 0));
+    let (connection, mut control) = open(broker.multi_stream, &client(None, &TLS13)).await;
+    assert_eq!(control.connect_with("one", persistent(false)).await, (true, 0));
     let mut other = data(&connection).await;
     other.publish("x", b"").await;
     other.is_acknowledged().await;
@@ -283,32 +283,32 @@ async fn a_session_resumes_on_the_control_stream() {
 
 #[tokio::test]
 async fn control_packets_on_a_data_stream_close_the_connection() {
-    let bench = bench();
+    let broker = broker();
     // PINGREQ, DISCONNECT, AUTH, CONNECT, and the server's own CONNACK.
-    let connect = super::bench::connect("one");
+    let connect = super::harness::connect("one");
     for packet in [&[0xc0, 0][..], &[0xe0, 0], &[0xf0, 0], &connect, &[0x20, 3, 0, 0, 0]] {
-        let (connection, mut control) = connected(&bench, "one").await;
+        let (connection, mut control) = connected(&broker, "one").await;
         let mut stream = data(&connection).await;
         stream.send(packet).await;
-        control.is_cut(0x82).await;
+        control.expect_disconnect(0x82).await;
         closed(&connection).await;
     }
-    let (connection, mut control) = connected(&bench, "one").await;
+    let (connection, mut control) = connected(&broker, "one").await;
     data(&connection).await.send(&[0x30, 0xff, 0xff, 0xff, 0xff, 0xff]).await;
-    control.is_cut(0x81).await;
+    control.expect_disconnect(0x81).await;
     // Closing the control stream closes all streams.
-    let (connection, mut control) = connected(&bench, "one").await;
+    let (connection, mut control) = connected(&broker, "one").await;
     let mut stream = data(&connection).await;
     assert_eq!(stream.subscribe("t").await, 1);
     control.finish();
     closed(&connection).await;
-    bench.until("no clients", |node| node.access.registry.len() == 0).await;
+    broker.until("no clients", |node| node.access.registry.len() == 0).await;
 }
 
 #[tokio::test]
 async fn the_data_stream_limit_is_enforced() {
-    let bench = Bench::new(Limits { quic_streams_max: 2, ..Limits::default() }, [optional()]);
-    let (connection, mut control) = connected(&bench, "one").await;
+    let broker = TestBroker::new(Limits { quic_streams_max: 2, ..Limits::default() }, [optional()]);
+    let (connection, mut control) = connected(&broker, "one").await;
     let mut streams = [data(&connection).await, data(&connection).await];
     for stream in &mut streams {
         assert_eq!(stream.subscribe("t").await, 1);
@@ -318,7 +318,7 @@ async fn the_data_stream_limit_is_enforced() {
     let are_granted =
         poll_fn(|cx| Poll::Ready(third.as_mut().poll(cx).is_ready() || uni.as_mut().poll(cx).is_ready()));
     assert!(!are_granted.await);
-    assert_eq!(bench.node.metrics.data_streams.get(), 2);
+    assert_eq!(broker.node.metrics.data_streams.get(), 2);
     streams[0].finish();
     assert_eq!(streams[0].receive().await, None);
     third.await.expect("another stream should be allowed");
@@ -326,10 +326,10 @@ async fn the_data_stream_limit_is_enforced() {
 
 #[tokio::test]
 async fn the_cut_ends_all_streams_at_once() {
-    let (bench, leaf) = with_authority();
-    let mut witness = bench.tcp("witness").await;
+    let (broker, leaf) = with_authority();
+    let mut witness = broker.tcp("witness").await;
     assert_eq!(witness.subscribe("up").await, 1);
-    let (connection, mut control) = open(bench.multi_stream, &client(Some(&leaf), &TLS13)).await;
+    let (connection, mut control) = open(broker.multi_stream, &client(Some(&leaf), &TLS13)).await;
     assert_eq!(control.connect("one").await, 0);
     let mut streams = Vec::new();
     for _ in 0..3 {
@@ -337,32 +337,32 @@ async fn the_cut_ends_all_streams_at_once() {
         assert_eq!(stream.subscribe("down").await, 1);
         streams.push(stream);
     }
-    assert_eq!(bench.apply(denied(&leaf)), 1);
-    control.is_cut(0x98).await;
+    assert_eq!(broker.apply(denied(&leaf)), 1);
+    control.expect_disconnect(0x98).await;
     closed(&connection).await;
     for stream in &mut streams {
         assert_eq!(stream.receive().await, None);
     }
     witness.ping().await;
-    bench.until("no data stream", |node| node.metrics.data_streams.get() == 0).await;
-    assert_eq!(bench.node.metrics.resets.get(), 0);
+    broker.until("no data stream", |node| node.metrics.data_streams.get() == 0).await;
+    assert_eq!(broker.node.metrics.resets.get(), 0);
 }
 
 #[tokio::test]
 async fn nothing_passes_a_shut_gate_on_any_stream() {
-    let bench = bench();
-    let mut witness = bench.tcp("witness").await;
+    let broker = broker();
+    let mut witness = broker.tcp("witness").await;
     assert_eq!(witness.subscribe("up").await, 1);
     for is_publisher in [true, false] {
-        let (connection, mut control) = connected(&bench, "one").await;
+        let (connection, mut control) = connected(&broker, "one").await;
         let mut streams = [data(&connection).await, data(&connection).await];
         for stream in &mut streams {
             assert_eq!(stream.subscribe("down").await, 1);
         }
         // Shut the gate without waking the task, which sleeps until a packet arrives.
-        bench.node.access.registry.each(|entry| {
+        broker.node.access.registry.each(|entry| {
             if entry.client_id.as_bytes() == b"one" {
-                assert!(entry.gate.shut(Shut::Denied));
+                assert!(entry.gate.shut(DisconnectCause::Denied));
             }
         });
         if is_publisher {
@@ -372,7 +372,7 @@ async fn nothing_passes_a_shut_gate_on_any_stream() {
             witness.receive().await.expect("PUBACK");
             control.send(&[0xc0, 0]).await;
         }
-        control.is_cut(0x98).await;
+        control.expect_disconnect(0x98).await;
         closed(&connection).await;
         for stream in &mut streams {
             assert_eq!(stream.receive().await, None);
@@ -383,20 +383,20 @@ async fn nothing_passes_a_shut_gate_on_any_stream() {
 
 #[tokio::test]
 async fn requiring_certificates_cuts_anonymous_clients() {
-    let (bench, leaf) = with_authority();
-    let (with, mut kept) = open(bench.multi_stream, &client(Some(&leaf), &TLS13)).await;
-    assert_eq!(kept.connect("with").await, 0);
-    let mut kept_stream = data(&with).await;
-    assert_eq!(kept_stream.subscribe("t").await, 1);
-    let (connection, mut control) = connected(&bench, "without").await;
+    let (broker, leaf) = with_authority();
+    let (with, mut certified) = open(broker.multi_stream, &client(Some(&leaf), &TLS13)).await;
+    assert_eq!(certified.connect("with").await, 0);
+    let mut certified_stream = data(&with).await;
+    assert_eq!(certified_stream.subscribe("t").await, 1);
+    let (connection, mut control) = connected(&broker, "without").await;
     let mut stream = data(&connection).await;
     assert_eq!(stream.subscribe("t").await, 1);
-    assert_eq!(bench.apply(setting("client_certificate", "required")), 1);
-    control.is_cut(0x87).await;
+    assert_eq!(broker.apply(setting("client_certificate", "required")), 1);
+    control.expect_disconnect(0x87).await;
     closed(&connection).await;
     assert_eq!(stream.receive().await, None);
-    kept_stream.publish("t", b"still").await;
+    certified_stream.publish("t", b"still").await;
     for _ in 0..2 {
-        kept_stream.receive().await.expect("PUBACK, and PUBLISH");
+        certified_stream.receive().await.expect("PUBACK, and PUBLISH");
     }
 }

@@ -15,21 +15,21 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::{self, Message};
 use tokio_tungstenite::{WebSocketStream, client_async};
 
-use super::bench::{Bench, Client, PATIENCE, connect, secure};
+use super::harness::{TEST_TIMEOUT, TestBroker, TestClient, connect, connect_tls};
 use crate::config::Limits;
-use crate::transport::tls::tests::certificates::{Authority, Leaf, denied, setting};
+use crate::transport::tls::tests::certificates::{TestAuthority, TestCertificate, denied, setting};
 use crate::transport::tls::tests::client;
 use revoq_credentials::{Change, State, TenantName};
 
 /// Large enough for every packet of these tests.
-const PIPE: usize = 64 * 1024;
+const PIPE_CAPACITY: usize = 64 * 1024;
 
 fn optional() -> Change {
     setting("client_certificate", "optional")
 }
 
-fn bench() -> Bench {
-    Bench::new(Limits::default(), [optional()])
+fn broker() -> TestBroker {
+    TestBroker::new(Limits::default(), [optional()])
 }
 
 async fn upgrade<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> tungstenite::Result<WebSocketStream<S>> {
@@ -38,24 +38,24 @@ async fn upgrade<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> tungstenite::R
     Ok(client_async(request, stream).await?.0)
 }
 
-async fn ws(bench: &Bench) -> WebSocketStream<TcpStream> {
-    let socket = TcpStream::connect(bench.ws).await.expect("connect failed");
+async fn ws(broker: &TestBroker) -> WebSocketStream<TcpStream> {
+    let socket = TcpStream::connect(broker.ws).await.expect("connect failed");
     upgrade(socket).await.expect("the upgrade should succeed")
 }
 
 async fn wss(
-    bench: &Bench,
+    broker: &TestBroker,
     config: &Arc<rustls::ClientConfig>,
 ) -> tungstenite::Result<WebSocketStream<TlsStream<TcpStream>>> {
-    upgrade(secure(bench.wss, config).await?).await
+    upgrade(connect_tls(broker.wss, config).await?).await
 }
 
 /// Returns a byte-level client that sends each write in frames of at most `size` bytes.
 fn framed<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     mut socket: WebSocketStream<S>,
     size: usize,
-) -> Client<DuplexStream> {
-    let (stream, mut inner) = duplex(PIPE);
+) -> TestClient<DuplexStream> {
+    let (stream, mut inner) = duplex(PIPE_CAPACITY);
     tokio::spawn(async move {
         let mut buffer = vec![0; size];
         loop {
@@ -77,21 +77,21 @@ fn framed<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
             }
         }
     });
-    Client { stream }
+    TestClient { stream }
 }
 
 /// Expects another message, and returns it.
 async fn next<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut WebSocketStream<S>) -> Message {
-    let next = tokio::time::timeout(PATIENCE, socket.next()).await.expect("timed out waiting for data");
+    let next = tokio::time::timeout(TEST_TIMEOUT, socket.next()).await.expect("timed out waiting for data");
     next.expect("the stream ended").expect("a frame")
 }
 
 /// Returns the WebSocket of an accepted client.
-async fn connected(bench: &Bench, client_id: &str) -> WebSocketStream<TcpStream> {
-    let mut socket = ws(bench).await;
+async fn connected(broker: &TestBroker, client_id: &str) -> WebSocketStream<TcpStream> {
+    let mut socket = ws(broker).await;
     socket.send(Message::binary(connect(client_id))).await.expect("send failed");
-    let answer = next(&mut socket).await.into_data();
-    assert_eq!((answer[0], answer[3]), (0x20, 0), "CONNACK");
+    let response = next(&mut socket).await.into_data();
+    assert_eq!((response[0], response[3]), (0x20, 0), "CONNACK");
     socket
 }
 
@@ -106,29 +106,30 @@ async fn close_code<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut WebSocketStr
             }
         }
     };
-    let code = tokio::time::timeout(PATIENCE, listen).await.expect("timed out waiting for the close frame");
-    let end = tokio::time::timeout(PATIENCE, socket.next()).await.expect("the end");
+    let code =
+        tokio::time::timeout(TEST_TIMEOUT, listen).await.expect("timed out waiting for the close frame");
+    let end = tokio::time::timeout(TEST_TIMEOUT, socket.next()).await.expect("the end");
     assert!(end.is_none(), "{end:?}");
     code
 }
 
 #[tokio::test]
 async fn messages_pass_between_all_transports() {
-    let bench = bench();
+    let broker = broker();
     let tls = client(None, &TLS13);
-    let mut plain = framed(ws(&bench).await, PIPE);
-    let mut secure = framed(wss(&bench, &tls).await.expect("a WebSocket"), PIPE);
-    let mut bytewise = framed(ws(&bench).await, 1);
+    let mut plain = framed(ws(&broker).await, PIPE_CAPACITY);
+    let mut secure = framed(wss(&broker, &tls).await.expect("a WebSocket"), PIPE_CAPACITY);
+    let mut bytewise = framed(ws(&broker).await, 1);
     let names = ["plain", "secure", "bytewise"];
     for (client, name) in [&mut plain, &mut secure, &mut bytewise].into_iter().zip(names) {
         assert_eq!(client.connect(name).await, 0, "{name}");
         assert_eq!(client.subscribe("t").await, 1, "{name}");
     }
     let mut transports = Vec::new();
-    bench.node.access.registry.each(|entry| transports.push(entry.transport.name()));
+    broker.node.access.registry.each(|entry| transports.push(entry.transport.name()));
     transports.sort_unstable();
     assert_eq!(transports, ["WebSocket", "WebSocket", "WebSocket TLS 1.3"]);
-    let mut tcp = bench.tcp("tcp").await;
+    let mut tcp = broker.tcp("tcp").await;
     // Frames with 7-, 16- and 64-bit lengths.
     for size in [10, 1000, 70_000] {
         let payload = vec![7; size];
@@ -147,8 +148,8 @@ async fn messages_pass_between_all_transports() {
 
 #[tokio::test]
 async fn packets_need_not_align_with_frames() {
-    let bench = bench();
-    let mut socket = ws(&bench).await;
+    let broker = broker();
+    let mut socket = ws(&broker).await;
     let mut packets = connect("one");
     packets.extend([0xc0, 0, 0xc0, 0, 0xc0, 0]);
     // Three and a half packets in a message of three frames, with a ping in between.
@@ -160,11 +161,11 @@ async fn packets_need_not_align_with_frames() {
     socket.feed(frame(first, Data::Binary, false)).await.expect("send failed");
     socket.feed(frame(second, Data::Continue, false)).await.expect("send failed");
     socket.send(Message::Ping(b"within"[..].into())).await.expect("send failed");
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     let mut pongs = 0;
-    while pongs == 0 || answers.last() != Some(&0) || !answers.ends_with(&[0xd0, 0]) {
+    while pongs == 0 || responses.last() != Some(&0) || !responses.ends_with(&[0xd0, 0]) {
         match next(&mut socket).await {
-            Message::Binary(payload) => answers.extend(payload),
+            Message::Binary(payload) => responses.extend(payload),
             Message::Pong(payload) => {
                 assert_eq!(&payload[..], b"within");
                 pongs += 1;
@@ -174,49 +175,49 @@ async fn packets_need_not_align_with_frames() {
             other => panic!("{other:?}"),
         }
     }
-    while !answers.ends_with(&[0xd0, 0, 0xd0, 0, 0xd0, 0]) {
-        answers.extend(next(&mut socket).await.into_data());
+    while !responses.ends_with(&[0xd0, 0, 0xd0, 0, 0xd0, 0]) {
+        responses.extend(next(&mut socket).await.into_data());
     }
-    assert_eq!(answers[0], 0x20);
+    assert_eq!(responses[0], 0x20);
 }
 
 #[tokio::test]
 async fn protocol_violations_close_with_the_matching_code() {
     let limits = Limits { packet_size_max: 1000, ..Limits::default() };
-    let bench = Bench::new(limits, [optional()]);
-    let mut text = connected(&bench, "text").await;
+    let broker = TestBroker::new(limits, [optional()]);
+    let mut text = connected(&broker, "text").await;
     text.send(Message::text("MQTT")).await.expect("send failed");
     assert_eq!(close_code(&mut text).await, 1003);
     drop(text);
-    let mut large = connected(&bench, "large").await;
+    let mut large = connected(&broker, "large").await;
     // The header alone causes the rejection, without waiting for the payload.
     large.get_mut().write_all(&[0x82, 0xff, 0, 0, 0, 1, 0, 0, 0, 0, 1, 2, 3, 4]).await.expect("send failed");
     assert_eq!(close_code(&mut large).await, 1009);
     drop(large);
-    let mut unmasked = connected(&bench, "unmasked").await;
+    let mut unmasked = connected(&broker, "unmasked").await;
     unmasked.get_mut().write_all(&[0x82, 2, 0xc0, 0]).await.expect("send failed");
     assert_eq!(close_code(&mut unmasked).await, 1002);
     drop(unmasked);
     // Input after a violation is ignored, and does not turn the close into a reset.
-    let mut flood = connected(&bench, "flood").await;
+    let mut flood = connected(&broker, "flood").await;
     let bytes = [&[0x81, 0x80, 1, 2, 3, 4][..], &[0xff; 100_000]].concat();
     flood.get_mut().write_all(&bytes).await.expect("send failed");
     assert_eq!(close_code(&mut flood).await, 1003);
     drop(flood);
-    let mut leaves = connected(&bench, "leaves").await;
+    let mut leaves = connected(&broker, "leaves").await;
     leaves.close(None).await.expect("send failed");
     while let Some(message) = leaves.next().await {
         message.expect("a clean close");
     }
-    bench.until("an empty registry", |node| node.access.registry.len() == 0).await;
-    bench.until("no socket", |node| node.metrics.connections.get() == 0).await;
-    assert_eq!(bench.node.metrics.resets.get(), 0);
+    broker.until("an empty registry", |node| node.access.registry.len() == 0).await;
+    broker.until("no socket", |node| node.metrics.connections.get() == 0).await;
+    assert_eq!(broker.node.metrics.resets.get(), 0);
 }
 
 #[tokio::test]
 async fn pings_are_answered_on_an_idle_connection_without_queueing() {
-    let bench = bench();
-    let mut socket = connected(&bench, "pings").await;
+    let broker = broker();
+    let mut socket = connected(&broker, "pings").await;
     for number in 0..20_000_u32 {
         socket.feed(Message::Ping(number.to_be_bytes().to_vec().into())).await.expect("send failed");
     }
@@ -234,82 +235,83 @@ async fn pings_are_answered_on_an_idle_connection_without_queueing() {
     assert_eq!(next(&mut socket).await, Message::Pong(b"idle"[..].into()));
 }
 
-fn with_authority() -> (Bench, Leaf) {
-    let authority = Authority::new("devices");
+fn with_authority() -> (TestBroker, TestCertificate) {
+    let authority = TestAuthority::new("devices");
     let known = authority.change("devices", State::Active, true);
     let leaf = authority.issue("urn:revoq:default:meter-1");
-    (Bench::new(Limits::default(), [known, optional()]), leaf)
+    (TestBroker::new(Limits::default(), [known, optional()]), leaf)
 }
 
 #[tokio::test]
 async fn a_cut_closes_mqtt_websocket_and_tls_cleanly() {
-    let (bench, leaf) = with_authority();
+    let (broker, leaf) = with_authority();
     for version in [&TLS12, &TLS13] {
         let config = client(Some(&leaf), version);
-        let mut socket = wss(&bench, &config).await.expect("handshake failed");
+        let mut socket = wss(&broker, &config).await.expect("handshake failed");
         socket.send(Message::binary(connect("session"))).await.expect("send failed");
-        let answer = next(&mut socket).await.into_data();
-        assert_eq!((answer[0], answer[3]), (0x20, 0));
-        assert_eq!(bench.apply(denied(&leaf)), 1);
-        let word = next(&mut socket).await.into_data();
-        assert_eq!((word[0], word[2]), (0xe0, 0x98), "DISCONNECT");
+        let response = next(&mut socket).await.into_data();
+        assert_eq!((response[0], response[3]), (0x20, 0));
+        assert_eq!(broker.apply(denied(&leaf)), 1);
+        let disconnect = next(&mut socket).await.into_data();
+        assert_eq!((disconnect[0], disconnect[2]), (0xe0, 0x98), "DISCONNECT");
         assert_eq!(close_code(&mut socket).await, 1000);
         // An end without close_notify would be an error.
         assert_eq!(socket.get_mut().read(&mut [0; 10]).await.expect("close_notify"), 0);
-        if let Ok(mut again) = wss(&bench, &config).await {
+        if let Ok(mut again) = wss(&broker, &config).await {
             again.send(Message::binary(connect("again"))).await.expect("send failed");
-            let answer = next(&mut again).await.into_data();
-            assert_eq!(answer[3], 0x87);
+            let response = next(&mut again).await.into_data();
+            assert_eq!(response[3], 0x87);
         }
-        bench.apply(Change::Allowed(leaf.fingerprint()));
+        broker.apply(Change::Allowed(leaf.fingerprint()));
     }
-    assert_eq!(bench.node.metrics.resets.get(), 0);
+    assert_eq!(broker.node.metrics.resets.get(), 0);
 }
 
 #[tokio::test]
 async fn resumption_does_not_admit_a_suspended_certificate() {
-    let (bench, leaf) = with_authority();
-    bench.node.tickets.set([(&[1; 16][..], &[1; 32][..])].into_iter());
+    let (broker, leaf) = with_authority();
+    broker.node.tickets.set([(&[1; 16][..], &[1; 32][..])].into_iter());
     let config = client(Some(&leaf), &TLS13);
-    let mut session = framed(wss(&bench, &config).await.expect("handshake failed"), PIPE);
+    let mut session = framed(wss(&broker, &config).await.expect("handshake failed"), PIPE_CAPACITY);
     assert_eq!(session.connect("session").await, 0);
     session.ping().await;
-    bench.apply(denied(&leaf));
-    session.is_cut(0x98).await;
-    let mut again = framed(wss(&bench, &config).await.expect("resumption failed"), PIPE);
+    broker.apply(denied(&leaf));
+    session.expect_disconnect(0x98).await;
+    let mut again = framed(wss(&broker, &config).await.expect("resumption failed"), PIPE_CAPACITY);
     assert_eq!(again.connect("again").await, 0x87);
-    assert_eq!(bench.node.metrics.handshakes.resumed.get(), 1);
+    assert_eq!(broker.node.metrics.handshakes.resumed.get(), 1);
 }
 
 #[tokio::test]
 async fn requiring_certificates_cuts_anonymous_clients() {
-    let (bench, leaf) = with_authority();
-    let mut with = framed(wss(&bench, &client(Some(&leaf), &TLS13)).await.expect("handshake failed"), PIPE);
+    let (broker, leaf) = with_authority();
+    let mut with =
+        framed(wss(&broker, &client(Some(&leaf), &TLS13)).await.expect("handshake failed"), PIPE_CAPACITY);
     let anonymous = client(None, &TLS13);
-    let mut without = framed(wss(&bench, &anonymous).await.expect("handshake failed"), PIPE);
-    let mut plain = framed(ws(&bench).await, PIPE);
+    let mut without = framed(wss(&broker, &anonymous).await.expect("handshake failed"), PIPE_CAPACITY);
+    let mut plain = framed(ws(&broker).await, PIPE_CAPACITY);
     for (client, name) in [(&mut with, "with"), (&mut without, "without"), (&mut plain, "plain")] {
         assert_eq!(client.connect(name).await, 0, "{name}");
     }
-    assert_eq!(bench.apply(setting("client_certificate", "required")), 2);
-    without.is_cut(0x87).await;
-    plain.is_cut(0x87).await;
+    assert_eq!(broker.apply(setting("client_certificate", "required")), 2);
+    without.expect_disconnect(0x87).await;
+    plain.expect_disconnect(0x87).await;
     with.ping().await;
-    let mut again = framed(ws(&bench).await, PIPE);
+    let mut again = framed(ws(&broker).await, PIPE_CAPACITY);
     assert_eq!(again.connect("again").await, 0x87);
 }
 
 #[tokio::test]
 async fn a_client_that_never_reads_is_reset_within_the_deadline() {
-    let bench = Bench::new(Limits::default(), [optional(), setting("cut_deadline", "300ms")]);
-    let mut deaf = connected(&bench, "deaf").await;
+    let broker = TestBroker::new(Limits::default(), [optional(), setting("cut_deadline", "300ms")]);
+    let mut stalled = connected(&broker, "deaf").await;
     let subscribe = [0x82, 7, 0, 1, 0, 0, 1, b't', 1];
-    deaf.send(Message::binary(subscribe.to_vec())).await.expect("send failed");
-    next(&mut deaf).await;
-    let mut loud = bench.tcp("loud").await;
+    stalled.send(Message::binary(subscribe.to_vec())).await.expect("send failed");
+    next(&mut stalled).await;
+    let mut publisher = broker.tcp("loud").await;
     for _ in 0..40 {
-        loud.publish("t", &[0; 500_000]).await;
-        loud.receive().await.expect("PUBACK");
+        publisher.publish("t", &[0; 500_000]).await;
+        publisher.receive().await.expect("PUBACK");
     }
     let start = Instant::now();
     let tenant = Change::Tenant {
@@ -317,10 +319,10 @@ async fn a_client_that_never_reads_is_reset_within_the_deadline() {
         state: State::Suspended,
         created: revoq_credentials::Millis(0),
     };
-    bench.apply(tenant);
-    bench.until("a reset", |node| node.metrics.resets.get() > 0).await;
+    broker.apply(tenant);
+    broker.until("a reset", |node| node.metrics.resets.get() > 0).await;
     assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
-    bench.until("no session", |node| node.access.registry.len() == 0).await;
+    broker.until("no session", |node| node.access.registry.len() == 0).await;
 }
 
 #[tokio::test]
@@ -330,46 +332,46 @@ async fn slow_clients_are_closed_at_each_stage() {
         connect_timeout: Duration::from_secs(1),
         ..Limits::default()
     };
-    let bench = Bench::new(limits, [optional()]);
+    let broker = TestBroker::new(limits, [optional()]);
     let request = b"GET /mqtt HTTP/1.1\r\nHost: localhost\r\n";
     // Send one byte at a time, indefinitely.
-    let mut slow = TcpStream::connect(bench.ws).await.expect("connect failed");
+    let mut slow = TcpStream::connect(broker.ws).await.expect("connect failed");
     let start = Instant::now();
     while slow.write_all(&request[..1]).await.is_ok() {
-        assert!(start.elapsed() < PATIENCE, "the slow client was never closed");
+        assert!(start.elapsed() < TEST_TIMEOUT, "the slow client was never closed");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    bench.until("the failure to be counted", |node| node.metrics.handshakes.timed_out.get() == 1).await;
-    let mut secure = secure(bench.wss, &client(None, &TLS13)).await.expect("handshake failed");
+    broker.until("the failure to be counted", |node| node.metrics.handshakes.timed_out.get() == 1).await;
+    let mut secure = connect_tls(broker.wss, &client(None, &TLS13)).await.expect("handshake failed");
     secure.write_all(request).await.expect("send failed");
-    bench.until("a second timeout", |node| node.metrics.handshakes.timed_out.get() == 2).await;
+    broker.until("a second timeout", |node| node.metrics.handshakes.timed_out.get() == 2).await;
     // Send all but the last byte of a frame.
-    let mut stalled = ws(&bench).await;
+    let mut stalled = ws(&broker).await;
     let mut frame = Vec::new();
     let mut whole = Frame::message(connect("stalled"), OpCode::Data(Data::Binary), true);
     whole.header_mut().mask = Some([1, 2, 3, 4]);
     whole.format(&mut frame).expect("writing to memory cannot fail");
     stalled.get_mut().write_all(&frame[..frame.len() - 1]).await.expect("send failed");
     assert_eq!(close_code(&mut stalled).await, 1000);
-    bench.until("no socket", |node| node.metrics.connections.get() == 0).await;
+    broker.until("no socket", |node| node.metrics.connections.get() == 0).await;
 }
 
 #[tokio::test]
 async fn a_rejected_upgrade_gets_a_response_and_is_counted() {
-    let bench = bench();
+    let broker = broker();
     let mut request = "ws://localhost/other".into_client_request().expect("a request");
     request.headers_mut().insert("Sec-WebSocket-Protocol", "mqtt".parse().expect("a value"));
     for tls in [false, true] {
         let refused = if tls {
-            let stream = secure(bench.wss, &client(None, &TLS13)).await.expect("handshake failed");
+            let stream = connect_tls(broker.wss, &client(None, &TLS13)).await.expect("handshake failed");
             client_async(request.clone(), stream).await.err()
         } else {
-            let socket = TcpStream::connect(bench.ws).await.expect("connect failed");
+            let socket = TcpStream::connect(broker.ws).await.expect("connect failed");
             client_async(request.clone(), socket).await.err()
         };
         let Some(tungstenite::Error::Http(response)) = refused else { panic!("{refused:?}") };
         assert_eq!(response.status(), 404);
     }
-    bench.until("two failures", |node| node.metrics.handshakes.no_websocket.get() == 2).await;
-    bench.until("no socket", |node| node.metrics.connections.get() == 0).await;
+    broker.until("two failures", |node| node.metrics.handshakes.no_websocket.get() == 2).await;
+    broker.until("no socket", |node| node.metrics.connections.get() == 0).await;
 }

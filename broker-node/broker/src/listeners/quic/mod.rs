@@ -6,8 +6,8 @@
 //! are disabled. The verifier and session tickets are shared with TLS over TCP, so the same verdict follows
 //! the handshake.
 
-mod restart;
 mod runtime;
+mod stateless_reset;
 
 use std::future::Future;
 use std::net::{SocketAddr, UdpSocket};
@@ -17,11 +17,11 @@ use std::time::Duration;
 use quinn::crypto::rustls::QuicServerConfig;
 use quinn::{Endpoint, Incoming, TransportConfig, VarInt};
 
-use crate::connection::Server;
+use crate::connection::MqttServer;
 use crate::error::Error;
-use crate::transport::{Entrance, canonical};
-pub(crate) use restart::Secret;
-use runtime::Runtime;
+use crate::transport::{IncomingConnection, canonical};
+use runtime::QuicRuntime;
+pub(crate) use stateless_reset::StatelessResetSecret;
 
 /// The QUIC idle timeout, which applies regardless of the MQTT keep-alive.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -40,7 +40,7 @@ pub(crate) fn endpoint(
     socket: UdpSocket,
     tls: Arc<rustls::ServerConfig>,
     data_streams_max: u32,
-    secret: &Secret,
+    secret: &StatelessResetSecret,
 ) -> Result<Endpoint, Error> {
     let crypto =
         QuicServerConfig::try_from(tls).map_err(|error| rustls::Error::General(error.to_string()))?;
@@ -50,7 +50,7 @@ pub(crate) fn endpoint(
     let address = socket.local_addr().unwrap_or_else(|_| SocketAddr::from(([0; 4], 0)));
     let endpoint_config = secret.endpoint_config(address);
     let no_endpoint = |source| Error::Listen { what: "MQTT over QUIC", address, source };
-    Endpoint::new(endpoint_config, Some(config), socket, Arc::new(Runtime)).map_err(no_endpoint)
+    Endpoint::new(endpoint_config, Some(config), socket, Arc::new(QuicRuntime)).map_err(no_endpoint)
 }
 
 fn transport(data_streams_max: u32) -> TransportConfig {
@@ -71,10 +71,10 @@ fn transport(data_streams_max: u32) -> TransportConfig {
 
 /// Serves an endpoint until the node stops, then refuses new connections until the last one has closed.
 /// `multi_stream` allows data streams.
-pub(crate) async fn serve(server: &Arc<Server>, endpoint: &Endpoint, multi_stream: bool) {
+pub(crate) async fn serve(server: &Arc<MqttServer>, endpoint: &Endpoint, multi_stream: bool) {
     let stop = &server.access.stopping;
     while let Some(Some(incoming)) = stop.run_until_cancelled(endpoint.accept()).await {
-        take_in(server, incoming, multi_stream);
+        accept_connection(server, incoming, multi_stream);
     }
     refuse_until(endpoint, endpoint.wait_idle()).await;
 }
@@ -92,17 +92,20 @@ pub(super) async fn refuse_until(endpoint: &Endpoint, end: impl Future<Output = 
     }
 }
 
-fn take_in(server: &Arc<Server>, incoming: Incoming, multi_stream: bool) {
+fn accept_connection(server: &Arc<MqttServer>, incoming: Incoming, multi_stream: bool) {
     // An unvalidated address may be spoofed, so it must not take a slot that others need.
-    if !incoming.remote_address_validated() && incoming.may_retry() && server.slots.are_precious() {
+    if !incoming.remote_address_validated()
+        && incoming.may_retry()
+        && server.limiter.needs_address_validation()
+    {
         if let Err(error) = incoming.retry() {
             tracing::debug!(%error, "cannot send a QUIC Retry packet");
         }
         return;
     }
-    let Some(slot) = server.slots.take(Some(canonical(incoming.remote_address()))) else {
+    let Some(slot) = server.limiter.try_acquire(Some(canonical(incoming.remote_address()))) else {
         incoming.refuse();
         return;
     };
-    server.serve(Entrance::Quic(Box::new(incoming), multi_stream), slot);
+    server.serve(IncomingConnection::Quic(Box::new(incoming), multi_stream), slot);
 }

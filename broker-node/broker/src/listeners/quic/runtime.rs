@@ -9,19 +9,19 @@ use std::time::Instant;
 
 use quinn::{AsyncTimer, AsyncUdpSocket, TokioRuntime};
 
-use crate::transport::tls::objection;
+use crate::transport::tls::rejection;
 
 /// The tokio runtime, except that quinn's per-connection task inherits the context of its handshake.
 #[derive(Debug)]
-pub(super) struct Runtime;
+pub(super) struct QuicRuntime;
 
-impl quinn::Runtime for Runtime {
+impl quinn::Runtime for QuicRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
         TokioRuntime.new_timer(at)
     }
 
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        objection::spawn(task);
+        rejection::spawn(task);
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {

@@ -11,26 +11,26 @@ use revoq_proto::v1::MeshFrame;
 use tokio::time::{Instant, interval, sleep_until};
 use tonic::{Status, Streaming};
 
-use super::peer::Peer;
-use super::{Ack, Inbound, Mesh};
+use super::peer::MeshPeer;
+use super::{AckUrgency, InboundHandler, Mesh};
 
 /// Each node sends a frame at least this often, as a heartbeat.
-const WORD_INTERVAL: Duration = Duration::from_millis(500);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// A stream that receives nothing for this long is considered dead.
-const SILENCE_MAX: Duration = Duration::from_millis(1_800);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(1_800);
 /// The maximum delay before received items are acknowledged. Items that the peer is waiting on are
 /// acknowledged immediately.
 const ACK_DELAY: Duration = Duration::from_millis(20);
 
 /// The outgoing half of a stream.
-pub(super) struct Outgoing {
-    pub(super) peer: Arc<Peer>,
+pub(super) struct OutgoingFrames {
+    pub(super) peer: Arc<MeshPeer>,
     pub(super) stream: u64,
     /// Counts sent frames.
     pub(super) frames: Counter,
 }
 
-impl Stream for Outgoing {
+impl Stream for OutgoingFrames {
     type Item = MeshFrame;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<MeshFrame>> {
@@ -41,15 +41,15 @@ impl Stream for Outgoing {
 }
 
 /// Reads a stream until it ends.
-pub(super) async fn listen(
+pub(super) async fn read_stream(
     mesh: &Mesh,
-    inbound: &dyn Inbound,
-    peer: &Arc<Peer>,
+    inbound: &dyn InboundHandler,
+    peer: &Arc<MeshPeer>,
     stream: u64,
     mut frames: Streaming<MeshFrame>,
 ) -> Result<(), Status> {
-    let mut words = interval(WORD_INTERVAL);
-    let mut heard = Instant::now();
+    let mut heartbeats = interval(HEARTBEAT_INTERVAL);
+    let mut last_frame_at = Instant::now();
     let mut ack_at = None;
     loop {
         let ack = async {
@@ -61,26 +61,26 @@ pub(super) async fn listen(
         tokio::select! {
             frame = frames.message() => {
                 let frame = frame?.ok_or_else(|| Status::unavailable("the other node ended the stream"))?;
-                heard = Instant::now();
+                last_frame_at = Instant::now();
                 let has_items = frame.last > 0;
                 match mesh.receive(inbound, peer, stream, frame)? {
-                    Ack::Now => {
-                        peer.sending.lock().owe_word();
+                    AckUrgency::Now => {
+                        peer.sending.lock().schedule_frame();
                         ack_at = None;
                     }
-                    Ack::Soon if has_items => _ = ack_at.get_or_insert(heard + ACK_DELAY),
-                    Ack::Soon => {}
+                    AckUrgency::Soon if has_items => _ = ack_at.get_or_insert(last_frame_at + ACK_DELAY),
+                    AckUrgency::Soon => {}
                 }
             }
             () = ack => {
-                peer.sending.lock().owe_word();
+                peer.sending.lock().schedule_frame();
                 ack_at = None;
             }
-            _ = words.tick() => {
-                if heard.elapsed() > SILENCE_MAX {
+            _ = heartbeats.tick() => {
+                if last_frame_at.elapsed() > IDLE_TIMEOUT {
                     return Err(Status::unavailable("the other node is silent"));
                 }
-                peer.sending.lock().owe_word();
+                peer.sending.lock().schedule_frame();
             }
             () = peer.gone.cancelled() => return Ok(()),
         }

@@ -27,22 +27,22 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-use super::driver::{Outgoing, listen};
-use super::peer::Peer;
-use super::tls::Credentials;
-use super::{Inbound, Mesh};
+use super::driver::{OutgoingFrames, read_stream};
+use super::peer::MeshPeer;
+use super::tls::MeshCredentials;
+use super::{InboundHandler, Mesh};
 use crate::config::with_port;
 use crate::error::Error;
 
 /// Covers both the TCP and TLS handshakes. Short, so that a link recovers soon after the peer becomes
 /// reachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_millis(800);
-const MISSED_AFTER: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_millis(800);
+const OUTAGE_WARNING_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of concurrent incoming handshakes. Further connections wait in the kernel's backlog.
 const HANDSHAKES_MAX: usize = 64;
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The maximum frame size in bytes: the largest message that MQTT permits, plus metadata. The peer may accept
 /// larger messages from its clients than this node does.
 const FRAME_MAX: usize = PACKET_SIZE_MAX as usize + 1024 * 1024;
@@ -51,8 +51,8 @@ const FRAME_MAX: usize = PACKET_SIZE_MAX as usize + 1024 * 1024;
 const WINDOW: u32 = 16 * 1024 * 1024;
 
 /// Opens and accepts links to other nodes.
-pub(crate) struct Gateway {
-    links: Arc<Links>,
+pub(crate) struct MeshGateway {
+    links: Arc<LinkContext>,
     /// The local listening address.
     listener: SocketAddr,
     advertise: Option<String>,
@@ -60,20 +60,20 @@ pub(crate) struct Gateway {
 }
 
 /// State shared by all links.
-struct Links {
+struct LinkContext {
     mesh: Arc<Mesh>,
-    inbound: Arc<dyn Inbound>,
+    inbound: Arc<dyn InboundHandler>,
     node: NodeId,
-    credentials: Credentials,
+    credentials: MeshCredentials,
     stop: CancellationToken,
 }
 
 /// The dependencies of a [`MeshGateway`].
-pub(crate) struct Parts {
+pub(crate) struct MeshGatewayDependencies {
     pub(crate) mesh: Arc<Mesh>,
-    pub(crate) inbound: Arc<dyn Inbound>,
+    pub(crate) inbound: Arc<dyn InboundHandler>,
     pub(crate) node: NodeId,
-    pub(crate) credentials: Credentials,
+    pub(crate) credentials: MeshCredentials,
     /// Determines which nodes may connect.
     pub(crate) view: Arc<ArcSwap<View>>,
     /// The address at which other nodes reach this one. Detected automatically if `None`.
@@ -81,26 +81,26 @@ pub(crate) struct Parts {
     pub(crate) stop: CancellationToken,
 }
 
-impl Gateway {
+impl MeshGateway {
     /// Starts accepting connections from other nodes. Must be called within the runtime that will serve all
     /// links.
-    pub(crate) fn open(parts: Parts, socket: TcpListener) -> Result<Gateway, Error> {
-        let Parts { mesh, inbound, node, credentials, view, advertise, stop } = parts;
+    pub(crate) fn open(parts: MeshGatewayDependencies, socket: TcpListener) -> Result<MeshGateway, Error> {
+        let MeshGatewayDependencies { mesh, inbound, node, credentials, view, advertise, stop } = parts;
         let listener = socket.local_addr().unwrap_or(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)));
         let tls = TlsAcceptor::from(Arc::new(credentials.server(view)?));
-        let links = Arc::new(Links { mesh, inbound, node, credentials, stop });
+        let links = Arc::new(LinkContext { mesh, inbound, node, credentials, stop });
         tokio::spawn(links.clone().accept(socket, tls));
-        Ok(Gateway { links, listener, advertise, workers: Handle::current() })
+        Ok(MeshGateway { links, listener, advertise, workers: Handle::current() })
     }
 
     /// Returns the address at which other nodes reach this one.
     pub(crate) async fn address(&self, control_plane: &[String]) -> io::Result<String> {
-        reached_at(self.advertise.as_deref(), self.listener, control_plane).await
+        advertised_address(self.advertise.as_deref(), self.listener, control_plane).await
     }
 
     /// Returns the ids of peers that have no link.
-    pub(crate) fn missing(&self) -> Vec<u64> {
-        self.links.mesh.missing()
+    pub(crate) fn unlinked_peers(&self) -> Vec<u64> {
+        self.links.mesh.unlinked_peers()
     }
 
     /// Updates the set of peers from a view, and connects to the new peers that have a lower id.
@@ -110,50 +110,50 @@ impl Gateway {
         for peer in links.mesh.update(&*links.inbound, &mut others) {
             if peer.listed.node < links.node {
                 let (links, stop) = (links.clone(), links.stop.clone());
-                self.workers.spawn(async move { stop.run_until_cancelled(links.keep(peer)).await });
+                self.workers.spawn(async move { stop.run_until_cancelled(links.maintain_link(peer)).await });
             }
         }
     }
 }
 
-impl Links {
+impl LinkContext {
     /// Connects to a peer, and keeps reconnecting until it leaves the cluster.
-    async fn keep(&self, peer: Arc<Peer>) {
-        let (mut pause, mut missed) = (PAUSE_MIN, Missed::default());
+    async fn maintain_link(&self, peer: Arc<MeshPeer>) {
+        let (mut backoff, mut outage) = (BACKOFF_MIN, LinkOutage::default());
         while !peer.gone.is_cancelled() {
             let ended = match self.link(&peer).await {
                 Ok((stream, frames)) => {
-                    pause = PAUSE_MIN;
-                    missed.end(&peer);
-                    let ended = listen(&self.mesh, &*self.inbound, &peer, stream, frames).await;
+                    backoff = BACKOFF_MIN;
+                    outage.end(&peer);
+                    let ended = read_stream(&self.mesh, &*self.inbound, &peer, stream, frames).await;
                     peer.sending.lock().end(stream);
                     ended
                 }
                 Err(status) => Err(status),
             };
             if let Err(status) = ended {
-                missed.note(&peer, &status);
+                outage.record_failure(&peer, &status);
             }
-            tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            tokio::time::sleep(backoff.mul_f64(rand::random_range(0.5..1.0))).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 
     /// Opens a stream.
-    async fn link(&self, peer: &Arc<Peer>) -> Result<(u64, Streaming<MeshFrame>), Status> {
+    async fn link(&self, peer: &Arc<MeshPeer>) -> Result<(u64, Streaming<MeshFrame>), Status> {
         let channel = self.connect(peer).await?;
         let mut client = MeshClient::new(channel).max_decoding_message_size(FRAME_MAX);
-        let stream = peer.begin();
-        let opened = timeout(CONNECT_TIMEOUT, client.link(self.say(peer, stream))).await;
+        let stream = peer.begin_stream();
+        let opened = timeout(CONNECT_TIMEOUT, client.link(self.outgoing_frames(peer, stream))).await;
         let frames = opened.map_err(|_| Status::unavailable("the peer did not respond"))??.into_inner();
         Ok((stream, frames))
     }
 
-    fn say(&self, peer: &Arc<Peer>, stream: u64) -> Outgoing {
-        Outgoing { peer: peer.clone(), stream, frames: self.mesh.metrics.mesh.frames.clone() }
+    fn outgoing_frames(&self, peer: &Arc<MeshPeer>, stream: u64) -> OutgoingFrames {
+        OutgoingFrames { peer: peer.clone(), stream, frames: self.mesh.metrics.mesh.frames.clone() }
     }
 
-    async fn connect(&self, peer: &Peer) -> Result<Channel, Status> {
+    async fn connect(&self, peer: &MeshPeer) -> Result<Channel, Status> {
         let config = self.credentials.client(peer.listed.fingerprint);
         let tls = TlsConnector::from(Arc::new(config.map_err(|error| Status::internal(error.to_string()))?));
         let address = peer.listed.address.clone();
@@ -179,10 +179,10 @@ impl Links {
     }
 
     /// Accepts and serves connections from other nodes.
-    async fn accept(self: Arc<Links>, listener: TcpListener, tls: TlsAcceptor) {
+    async fn accept(self: Arc<LinkContext>, listener: TcpListener, tls: TlsAcceptor) {
         let (ready, accepted) = mpsc::channel(HANDSHAKES_MAX);
-        let accepting = shake_hands(listener, tls, ready);
-        let service = MeshServer::new(Service(self.clone())).max_decoding_message_size(FRAME_MAX);
+        let accepting = accept_tls(listener, tls, ready);
+        let service = MeshServer::new(MeshService(self.clone())).max_decoding_message_size(FRAME_MAX);
         let serving = Server::builder()
             .initial_stream_window_size(WINDOW)
             .initial_connection_window_size(WINDOW)
@@ -203,37 +203,37 @@ impl Links {
 /// Tracks how long a link has been down. An outage is logged once, and only if it persists, because starting
 /// nodes learn of each other at different times.
 #[derive(Default)]
-struct Missed {
+struct LinkOutage {
     since: Option<Instant>,
-    is_logged: bool,
+    is_reported: bool,
 }
 
-impl Missed {
-    fn note(&mut self, peer: &Peer, status: &Status) {
+impl LinkOutage {
+    fn record_failure(&mut self, peer: &MeshPeer, status: &Status) {
         let since = *self.since.get_or_insert_with(Instant::now);
         let (name, address, reason) = (&peer.listed.name, &peer.listed.address, status.message());
-        if self.is_logged {
+        if self.is_reported {
             tracing::debug!(%name, address, reason, "still no link");
-        } else if since.elapsed() < MISSED_AFTER {
+        } else if since.elapsed() < OUTAGE_WARNING_DELAY {
             tracing::debug!(%name, address, reason, "no link yet");
         } else {
             tracing::warn!(%name, address, reason, "no link to another broker node: its messages are queued");
-            self.is_logged = true;
+            self.is_reported = true;
         }
     }
 
-    fn end(&mut self, peer: &Peer) {
-        if self.is_logged {
+    fn end(&mut self, peer: &MeshPeer) {
+        if self.is_reported {
             tracing::info!(name = %peer.listed.name, "linked again");
         }
-        *self = Missed::default();
+        *self = LinkOutage::default();
     }
 }
 
 /// Returns the address at which other nodes reach a listener: the advertised address if one is configured,
 /// and otherwise the listener's own. If it listens on all interfaces, uses the local address that routes to
 /// the control plane.
-async fn reached_at(
+async fn advertised_address(
     advertise: Option<&str>,
     listener: SocketAddr,
     control_plane: &[String],
@@ -266,7 +266,7 @@ async fn own_address(replica: &str) -> io::Result<IpAddr> {
 }
 
 /// Accepts connections and performs their TLS handshakes.
-async fn shake_hands(
+async fn accept_tls(
     listener: TcpListener,
     tls: TlsAcceptor,
     ready: mpsc::Sender<io::Result<TlsStream<TcpStream>>>,
@@ -279,7 +279,7 @@ async fn shake_hands(
             Ok(_) => continue,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept connections from other broker nodes");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
@@ -298,10 +298,10 @@ async fn shake_hands(
     }
 }
 
-struct Service(Arc<Links>);
+struct MeshService(Arc<LinkContext>);
 
 #[async_trait]
-impl mesh_server::Mesh for Service {
+impl mesh_server::Mesh for MeshService {
     type LinkStream = Pin<Box<dyn Stream<Item = Result<MeshFrame, Status>> + Send>>;
 
     async fn link(
@@ -311,16 +311,17 @@ impl mesh_server::Mesh for Service {
         let links = &self.0;
         let certificates = request.peer_certs();
         let leaf = certificates.as_ref().and_then(|chain| chain.first());
-        let peer = leaf.and_then(|leaf| links.mesh.known(&Fingerprint::of(leaf)));
+        let peer = leaf.and_then(|leaf| links.mesh.peer_by_fingerprint(&Fingerprint::of(leaf)));
         // The peer may learn of this node before this node learns of the peer.
-        let peer = peer.ok_or_else(|| Status::unavailable("the peer does not know the connecting node yet"))?;
-        let (frames, stream) = (request.into_inner(), peer.begin());
-        let outgoing = links.say(&peer, stream);
-        let (links, listened) = (links.clone(), peer.clone());
+        let peer =
+            peer.ok_or_else(|| Status::unavailable("the peer does not know the connecting node yet"))?;
+        let (frames, stream) = (request.into_inner(), peer.begin_stream());
+        let outgoing = links.outgoing_frames(&peer, stream);
+        let (links, remote) = (links.clone(), peer.clone());
         tokio::spawn(async move {
-            let ended = listen(&links.mesh, &*links.inbound, &listened, stream, frames).await;
-            tracing::debug!(name = %listened.listed.name, ?ended, "a link ended");
-            listened.sending.lock().end(stream);
+            let ended = read_stream(&links.mesh, &*links.inbound, &remote, stream, frames).await;
+            tracing::debug!(name = %remote.listed.name, ?ended, "a link ended");
+            remote.sending.lock().end(stream);
         });
         Ok(Response::new(Box::pin(outgoing.map(Ok))))
     }
@@ -343,7 +344,7 @@ mod tests {
             (None, "[::]:7", "127.0.0.1:7"),
         ] {
             let listener = listener.parse().expect("an address");
-            let found = reached_at(advertise, listener, &["127.0.0.1:1".to_owned()]).await;
+            let found = advertised_address(advertise, listener, &["127.0.0.1:1".to_owned()]).await;
             assert_eq!(found.expect("loopback has a route"), expected, "{advertise:?}, {listener}");
         }
     }

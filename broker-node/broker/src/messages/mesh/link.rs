@@ -16,21 +16,21 @@ use bytes::Bytes;
 use revoq_message::Tick;
 use revoq_proto::v1::MeshFrame;
 use revoq_proto::v1::mesh_frame::Hello;
-use revoq_routing::Notice;
+use revoq_routing::InterestNotice;
 use tokio::sync::oneshot;
 
-use super::outbox::{Forgotten, Full, OfferId, Outbox, Publish};
+use super::outbox::{DiscardedItems, ForwardedMessage, OfferId, Outbox, OutboxFull};
 use crate::messages::ClusterEpoch;
 
 /// A peer that has acknowledged nothing for this long is considered stalled.
-const STUCK_AFTER_MS: u64 = 250;
+const STALL_TIMEOUT_MS: u64 = 250;
 
 /// The send state of a link.
 #[derive(Debug, Default)]
-pub(super) struct Sending {
+pub(super) struct SendState {
     outbox: Outbox,
     stream: u64,
-    phase: Phase,
+    phase: LinkPhase,
     /// Sent first.
     hello: Option<Hello>,
     /// The subscriptions of local clients, in parts. Sent before any item.
@@ -44,18 +44,18 @@ pub(super) struct Sending {
     /// The last item received from the peer.
     received: u64,
     /// A frame is due, even if there are no items.
-    owes_word: bool,
+    is_frame_due: bool,
     /// Waiters for the peer's acknowledgement, by item number.
-    waiting: VecDeque<(u64, oneshot::Sender<()>)>,
+    ack_waiters: VecDeque<(u64, oneshot::Sender<()>)>,
     /// Publishers waiting for the backlog to shrink.
-    slowed: Vec<oneshot::Sender<()>>,
+    blocked_publishers: Vec<oneshot::Sender<()>>,
     /// When the peer's acknowledgements last advanced.
     progressed: Tick,
     waker: Option<Waker>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Phase {
+enum LinkPhase {
     #[default]
     Down,
     Greeting,
@@ -63,34 +63,34 @@ enum Phase {
 }
 
 /// All subscriptions of local clients, sent at the start of a stream.
-pub(super) struct Announcement {
+pub(super) struct InterestAnnouncement {
     /// Contains at least one part, which may be empty.
     pub(super) parts: VecDeque<Bytes>,
     /// [`OwnInterest::sum`](revoq_routing::OwnInterest::sum).
     pub(super) sum: u64,
 }
 
-impl Sending {
+impl SendState {
     /// Creates a link that queues at most `bytes_max` bytes.
-    pub(super) fn new(bytes_max: usize) -> Sending {
-        Sending { outbox: Outbox::new(bytes_max), ..Sending::default() }
+    pub(super) fn new(bytes_max: usize) -> SendState {
+        SendState { outbox: Outbox::new(bytes_max), ..SendState::default() }
     }
 
     /// Starts a stream with our `hello`, replacing any previous stream.
     pub(super) fn begin(&mut self, stream: u64, hello: Hello, received: u64) {
         (self.stream, self.received) = (stream, received);
-        (self.phase, self.hello) = (Phase::Greeting, Some(hello));
-        self.settle();
+        (self.phase, self.hello) = (LinkPhase::Greeting, Some(hello));
+        self.release_waiters();
     }
 
     /// Opens the stream after the peer's hello, which acknowledges every item up to `received`. Returns the
     /// number of items to resend, or 0 if another stream has started.
-    pub(super) fn open(&mut self, stream: u64, received: u64, announcement: Announcement) -> usize {
-        if (self.stream, self.phase) != (stream, Phase::Greeting) {
+    pub(super) fn open(&mut self, stream: u64, received: u64, announcement: InterestAnnouncement) -> usize {
+        if (self.stream, self.phase) != (stream, LinkPhase::Greeting) {
             return 0;
         }
         let resent = self.outbox.reopen(received);
-        self.phase = Phase::Open;
+        self.phase = LinkPhase::Open;
         (self.announcement, self.interest) = (announcement.parts, announcement.sum);
         self.wake();
         resent
@@ -98,26 +98,26 @@ impl Sending {
 
     /// Ends the stream. Returns `false` if it was already replaced or ended.
     pub(super) fn end(&mut self, stream: u64) -> bool {
-        let is_current = self.stream == stream && self.phase != Phase::Down;
+        let is_current = self.stream == stream && self.phase != LinkPhase::Down;
         if is_current {
-            self.phase = Phase::Down;
-            self.settle();
+            self.phase = LinkPhase::Down;
+            self.release_waiters();
         }
         is_current
     }
 
     /// Releases everything that waits on the old stream. The next stream starts with a full announcement.
-    fn settle(&mut self) {
+    fn release_waiters(&mut self) {
         self.announcement.clear();
-        self.waiting.clear();
-        self.slowed.clear();
-        (self.owes_word, self.acknowledged) = (false, None);
+        self.ack_waiters.clear();
+        self.blocked_publishers.clear();
+        (self.is_frame_due, self.acknowledged) = (false, None);
         self.wake();
     }
 
     /// Whether the peer currently receives subscription updates.
     pub(super) fn is_open(&self) -> bool {
-        self.phase == Phase::Open
+        self.phase == LinkPhase::Open
     }
 
     /// Enqueues a message if there is room. If the backlog is long, returns a receiver that resolves once it
@@ -125,29 +125,30 @@ impl Sending {
     /// peer causes no backpressure.
     pub(super) fn publish(
         &mut self,
-        publish: &Publish,
+        publish: &ForwardedMessage,
         epoch: &ClusterEpoch,
         now: impl FnOnce() -> Tick,
-    ) -> Result<Option<oneshot::Receiver<()>>, Full> {
+    ) -> Result<Option<oneshot::Receiver<()>>, OutboxFull> {
         self.outbox.publish(publish, epoch)?;
         self.wake();
-        if !self.outbox.is_long() || !self.is_open() || now().since(self.progressed) >= STUCK_AFTER_MS {
+        if !self.outbox.is_backlogged() || !self.is_open() || now().since(self.progressed) >= STALL_TIMEOUT_MS
+        {
             return Ok(None);
         }
-        let (tell, told) = oneshot::channel();
-        self.slowed.push(tell);
-        Ok(Some(told))
+        let (sender, receiver) = oneshot::channel();
+        self.blocked_publishers.push(sender);
+        Ok(Some(receiver))
     }
 
     /// Enqueues the outcome of an offer that the peer made.
-    pub(super) fn answer(&mut self, offer: OfferId, is_taken: bool) {
+    pub(super) fn respond_to_offer(&mut self, offer: OfferId, is_taken: bool) {
         self.outbox.settle(offer, is_taken);
         self.wake();
     }
 
     /// Enqueues a subscription notice. `sum` is the interest checksum after it. Does nothing without an open
     /// stream, because the next stream starts with a full announcement.
-    pub(super) fn notify(&mut self, notice: &Notice, sum: u64) {
+    pub(super) fn notify(&mut self, notice: &InterestNotice, sum: u64) {
         if self.is_open() {
             self.interest = sum;
             self.last_notice = self.outbox.notify(notice);
@@ -157,13 +158,13 @@ impl Sending {
 
     /// Resolves when the peer has acknowledged all subscriptions, or when the stream ends. Returns `None` if
     /// it already has, or if there is no stream.
-    pub(super) fn until_told(&mut self) -> Option<oneshot::Receiver<()>> {
+    pub(super) fn until_interest_acked(&mut self) -> Option<oneshot::Receiver<()>> {
         self.until(self.last_notice)
     }
 
     /// Resolves when the peer has acknowledged all items, or when the stream ends. Returns `None` if it
     /// already has, or if there is no stream.
-    pub(super) fn until_heard(&mut self) -> Option<oneshot::Receiver<()>> {
+    pub(super) fn until_all_acked(&mut self) -> Option<oneshot::Receiver<()>> {
         self.until(self.outbox.last())
     }
 
@@ -171,52 +172,52 @@ impl Sending {
         if !self.is_open() || self.acknowledged.is_some_and(|acknowledged| acknowledged >= number) {
             return None;
         }
-        let (tell, told) = oneshot::channel();
-        self.waiting.push_back((number, tell));
-        Some(told)
+        let (sender, receiver) = oneshot::channel();
+        self.ack_waiters.push_back((number, sender));
+        Some(receiver)
     }
 
     /// See [`Outbox::discard`].
-    pub(super) fn forget(&mut self, is_last: bool) -> Forgotten {
-        self.outbox.forget(is_last)
+    pub(super) fn discard(&mut self, is_last: bool) -> DiscardedItems {
+        self.outbox.discard(is_last)
     }
 
     /// Handles the peer's acknowledgement of every item up to `number`.
     pub(super) fn acknowledge(&mut self, stream: u64, number: u64, now: Tick) {
-        if self.stream != stream || self.phase != Phase::Open {
+        if self.stream != stream || self.phase != LinkPhase::Open {
             return;
         }
         self.outbox.acknowledge(number);
         if self.acknowledged.replace(number) != Some(number) {
             self.progressed = now;
         }
-        if !self.outbox.is_long() {
+        if !self.outbox.is_backlogged() {
             // Dropping the senders releases the waiting publishers.
-            self.slowed.clear();
+            self.blocked_publishers.clear();
         }
-        while self.waiting.front().is_some_and(|(awaited, _)| *awaited <= number) {
-            if let Some((_, tell)) = self.waiting.pop_front() {
+        while self.ack_waiters.front().is_some_and(|(awaited, _)| *awaited <= number) {
+            if let Some((_, sender)) = self.ack_waiters.pop_front() {
                 // The waiter may be gone.
-                let _ = tell.send(());
+                let _ = sender.send(());
             }
         }
     }
 
     /// Records that items up to `number` have arrived from the peer's current process, for the next frame to
     /// acknowledge. The number may decrease, because each process counts from 1.
-    pub(super) fn note_received(&mut self, number: u64) {
+    pub(super) fn record_received(&mut self, number: u64) {
         self.received = number;
     }
 
     /// Schedules a frame immediately, as an acknowledgement or a heartbeat.
-    pub(super) fn owe_word(&mut self) {
-        self.owes_word = true;
+    pub(super) fn schedule_frame(&mut self) {
+        self.is_frame_due = true;
         self.wake();
     }
 
     /// Polls for the next frame of the stream. Returns `None` once the stream has ended.
     pub(super) fn poll_frame(&mut self, cx: &mut Context<'_>, stream: u64) -> Poll<Option<MeshFrame>> {
-        if self.stream != stream || self.phase == Phase::Down {
+        if self.stream != stream || self.phase == LinkPhase::Down {
             return Poll::Ready(None);
         }
         let frame = MeshFrame { received: self.received, ..MeshFrame::default() };
@@ -227,11 +228,11 @@ impl Sending {
             let is_announced = self.announcement.is_empty();
             return Poll::Ready(Some(MeshFrame { items, is_announced, ..frame }));
         }
-        if self.phase == Phase::Open && (self.outbox.has_news() || self.owes_word) {
-            self.owes_word = false;
+        if self.phase == LinkPhase::Open && (self.outbox.has_unsent() || self.is_frame_due) {
+            self.is_frame_due = false;
             let (items, last) = self.outbox.take().unwrap_or_default();
             // The checksum is valid only after the last notice.
-            let interest = if self.outbox.has_news() { 0 } else { self.interest };
+            let interest = if self.outbox.has_unsent() { 0 } else { self.interest };
             return Poll::Ready(Some(MeshFrame { items, last, interest, ..frame }));
         }
         self.waker = Some(cx.waker().clone());
@@ -239,8 +240,8 @@ impl Sending {
     }
 
     /// Returns the number of queued items and their size in bytes.
-    pub(super) fn waiting(&self) -> (usize, usize) {
-        self.outbox.waiting()
+    pub(super) fn backlog(&self) -> (usize, usize) {
+        self.outbox.backlog()
     }
 
     fn wake(&mut self) {

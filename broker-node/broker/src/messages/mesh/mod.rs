@@ -11,8 +11,8 @@
 
 mod driver;
 mod gateway;
-mod kept;
 mod link;
+mod log_interest;
 mod offers;
 mod outbox;
 mod peer;
@@ -36,7 +36,10 @@ use revoq_message::Message;
 use revoq_message_log::Position;
 use revoq_mqtt::{QoS, Topic, TopicFilter};
 use revoq_proto::v1::MeshFrame;
-use revoq_routing::{Draw, Group, HashKeys, Notice, OwnInterest, PeerInterest, Strategy, Wants, stable_hash};
+use revoq_routing::{
+    HashKeys, InterestNotice, OwnInterest, PeerInterest, QosClasses, SelectionInput, SharedGroup, Strategy,
+    stable_hash,
+};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::Status;
@@ -44,38 +47,38 @@ use tonic::Status;
 use crate::clock;
 use crate::messages::ClusterEpoch;
 use crate::metrics::Metrics;
-pub(crate) use gateway::{Gateway, Parts};
-use kept::KEPT;
-pub(crate) use kept::{Keeper, kept_group_notice, kept_notice};
-use link::Announcement;
-pub(crate) use offers::Offered;
-use offers::Offers;
-use outbox::{Full, Item, OFFERS_MAX, OfferId};
-pub(crate) use outbox::{Offer, Publish};
-pub(crate) use peer::Peer;
-pub(crate) use receipt::Receipt;
-pub(crate) use tls::Credentials;
-use wire::Reader;
+pub(crate) use gateway::{MeshGateway, MeshGatewayDependencies};
+use link::InterestAnnouncement;
+use log_interest::LOG_SLOT;
+pub(crate) use log_interest::{SharedSubscriptionStore, log_filter_notice, log_group_notice};
+pub(crate) use offers::OfferedMessage;
+use offers::OutstandingOffers;
+pub(crate) use outbox::{ForwardedMessage, GroupOffer};
+use outbox::{MeshItem, OFFERS_MAX, OfferId, OutboxFull};
+pub(crate) use peer::MeshPeer;
+pub(crate) use receipt::OfferReceipt;
+pub(crate) use tls::MeshCredentials;
+use wire::ItemDecoder;
 
 /// This node's slot in the interest table.
-const OWN: u8 = 0;
+const LOCAL_SLOT: u8 = 0;
 /// The maximum number of filters and groups that are tracked individually for one peer.
 const ANNOUNCED_MAX: usize = 10_000_000;
 /// The approximate size of one part of an announcement, in bytes.
 const PART_SIZE: usize = 64 * 1024;
 /// A peer that has not acknowledged a subscription within this time is treated as having no link.
-const TOLD_WITHIN: Duration = Duration::from_millis(250);
+const INTEREST_ACK_TIMEOUT: Duration = Duration::from_millis(250);
 /// The longest that a publisher waits for a slow peer.
-const ROOM_WITHIN: Duration = Duration::from_millis(250);
+const BACKPRESSURE_TIMEOUT: Duration = Duration::from_millis(250);
 /// The longest that a stopping node waits for its peers to acknowledge its last messages.
-const HEARD_WITHIN: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Handles messages and refused offers from other nodes.
-pub(crate) trait Inbound: Send + Sync {
+pub(crate) trait InboundHandler: Send + Sync {
     /// Delivers a message to local clients.
-    fn receive(&self, publish: Publish, from: &Arc<Peer>);
+    fn receive(&self, publish: ForwardedMessage, from: &Arc<MeshPeer>);
     /// Re-offers a message that a shared subscription on another node did not accept.
-    fn offer_again(&self, offered: Offered);
+    fn offer_again(&self, offered: OfferedMessage);
 }
 
 /// This node's peers and their interest.
@@ -88,35 +91,35 @@ pub(crate) struct Mesh {
     own: Mutex<OwnInterest>,
     others: RwLock<PeerInterest>,
     /// Indexed by slot in the interest table.
-    peers: ArcSwap<Vec<Option<Arc<Peer>>>>,
-    offers: Mutex<Offers>,
+    peers: ArcSwap<Vec<Option<Arc<MeshPeer>>>>,
+    offers: Mutex<OutstandingOffers>,
     /// The log position of the latest retained message that was delivered to local clients.
     retained: AtomicU64,
     epoch: ClusterEpoch,
-    keeper: OnceLock<Weak<dyn Keeper>>,
+    group_store: OnceLock<Weak<dyn SharedSubscriptionStore>>,
     metrics: Arc<Metrics>,
 }
 
 /// Resolves when other nodes have caught up enough for the client to get its response.
-pub(crate) type Told = BoxFuture<'static, ()>;
+pub(crate) type PeerAckFuture = BoxFuture<'static, ()>;
 
 /// A tenant's name, and the hash that identifies it in the interest table.
-pub(crate) struct SpaceName {
+pub(crate) struct TenantKey {
     pub(crate) name: TenantName,
     /// [`stable_hash`] of the name.
     pub(crate) key: u64,
 }
 
-impl SpaceName {
-    pub(crate) fn new(name: TenantName) -> SpaceName {
+impl TenantKey {
+    pub(crate) fn new(name: TenantName) -> TenantKey {
         let key = stable_hash(name.as_str().as_bytes());
-        SpaceName { name, key }
+        TenantKey { name, key }
     }
 }
 
 /// When an acknowledgement is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ack {
+enum AckUrgency {
     /// The peer is waiting for it.
     Now,
     Soon,
@@ -141,40 +144,40 @@ impl Mesh {
             offers: Mutex::default(),
             retained: AtomicU64::new(0),
             epoch,
-            keeper: OnceLock::new(),
+            group_store: OnceLock::new(),
             metrics,
         }
     }
 
     /// Returns the peer whose certificate has this fingerprint.
-    fn known(&self, fingerprint: &Fingerprint) -> Option<Arc<Peer>> {
+    fn peer_by_fingerprint(&self, fingerprint: &Fingerprint) -> Option<Arc<MeshPeer>> {
         self.peers.load().iter().flatten().find(|peer| peer.listed.fingerprint == *fingerprint).cloned()
     }
 
     /// Resolves when all linked peers have acknowledged everything sent so far.
-    pub(crate) async fn until_heard(&self) {
+    pub(crate) async fn until_all_acked(&self) {
         let peers = self.peers.load_full();
-        let heard = peers.iter().flatten().filter_map(|peer| peer.sending.lock().until_heard()).collect();
-        if let Some(heard) = within(HEARD_WITHIN, heard) {
-            heard.await;
+        let acks = peers.iter().flatten().filter_map(|peer| peer.sending.lock().until_all_acked()).collect();
+        if let Some(acks) = wait_all(SHUTDOWN_TIMEOUT, acks) {
+            acks.await;
         }
     }
 
     /// Returns the ids of peers that have no link.
-    pub(crate) fn missing(&self) -> Vec<u64> {
+    pub(crate) fn unlinked_peers(&self) -> Vec<u64> {
         let peers = self.peers.load();
         let missing = peers.iter().flatten().filter(|peer| !peer.sending.lock().is_open());
         missing.map(|peer| peer.listed.node.0).collect()
     }
 
     /// Updates the gauges.
-    pub(crate) fn measure(&self) {
+    pub(crate) fn update_metrics(&self) {
         let (mut links, mut queued, mut bytes) = (0, 0, 0);
         for peer in self.peers.load().iter().flatten() {
             let sending = peer.sending.lock();
-            let (items, of_items) = sending.waiting();
+            let (items, item_bytes) = sending.backlog();
             links += u64::from(sending.is_open());
-            (queued, bytes) = (queued + items as u64, bytes + of_items as u64);
+            (queued, bytes) = (queued + items as u64, bytes + item_bytes as u64);
         }
         let metrics = &self.metrics.mesh;
         metrics.links.set(links);
@@ -192,39 +195,39 @@ impl Mesh {
     pub(crate) fn subscribe<'a>(
         &self,
         tenant: u64,
-        filters: impl Iterator<Item = (&'a TopicFilter, Wants)>,
-    ) -> Option<Told> {
+        filters: impl Iterator<Item = (&'a TopicFilter, QosClasses)>,
+    ) -> Option<PeerAckFuture> {
         let mut own = self.own.lock();
         for (filter, wants) in filters {
             if let Some(notice) = own.add(tenant, filter, wants) {
-                self.tell(notice, own.sum());
+                self.broadcast_notice(notice, own.checksum());
             }
         }
         drop(own);
         // Wait even if nothing changed: another client's notices may still be in flight.
         let peers = self.peers.load();
-        let told: Vec<_> =
-            peers.iter().flatten().filter_map(|peer| peer.sending.lock().until_told()).collect();
-        within(TOLD_WITHIN, told)
+        let acks: Vec<_> =
+            peers.iter().flatten().filter_map(|peer| peer.sending.lock().until_interest_acked()).collect();
+        wait_all(INTEREST_ACK_TIMEOUT, acks)
     }
 
     /// Reverts one [`Mesh::subscribe`].
     pub(crate) fn unsubscribe<'a>(
         &self,
         tenant: u64,
-        filters: impl Iterator<Item = (&'a TopicFilter, Wants)>,
+        filters: impl Iterator<Item = (&'a TopicFilter, QosClasses)>,
     ) {
         let mut own = self.own.lock();
         for (filter, wants) in filters {
             if let Some(notice) = own.remove(tenant, filter, wants) {
-                self.tell(notice, own.sum());
+                self.broadcast_notice(notice, own.checksum());
             }
         }
     }
 
-    fn tell(&self, notice: Notice, sum: u64) {
-        if let Notice::Group { .. } = notice {
-            self.others.write().apply(OWN, &notice);
+    fn broadcast_notice(&self, notice: InterestNotice, sum: u64) {
+        if let InterestNotice::Group { .. } = notice {
+            self.others.write().apply(LOCAL_SLOT, &notice);
         }
         for peer in self.peers.load().iter().flatten() {
             peer.sending.lock().notify(&notice, sum);
@@ -236,49 +239,49 @@ impl Mesh {
     /// local members. For the position, see [`ForwardedMessage`].
     pub(crate) fn publish(
         &self,
-        space: &SpaceName,
+        tenant_key: &TenantKey,
         (message, position): (&Arc<Message>, Position),
-        logged: &[u64],
-        draw: Draw,
-        mut here: impl FnMut(u64) -> bool,
-    ) -> Sent {
-        let mut nodes: Vec<Route> = Vec::new();
-        let (topic, mut sent) = (message.topic(), Sent::default());
+        log_groups: &[u64],
+        draw: SelectionInput,
+        mut offer_locally: impl FnMut(u64) -> bool,
+    ) -> ForwardOutcome {
+        let mut nodes: Vec<PeerRoute> = Vec::new();
+        let (topic, mut sent) = (message.topic(), ForwardOutcome::default());
         let others = self.others.read();
-        others.each_node(space.key, topic, message.qos(), |place| {
-            if place == KEPT {
+        others.each_node(tenant_key.key, topic, message.qos(), |slot| {
+            if slot == LOG_SLOT {
                 return;
             }
-            nodes.push(Route { place, is_for_all: true, offers: Vec::new() });
+            nodes.push(PeerRoute { slot, is_for_non_shared: true, offers: Vec::new() });
         });
-        let asked = (topic, message.qos());
-        others.each_group(space.key, topic, |group| {
-            if logged.contains(&group.id()) {
+        let topic_and_qos = (topic, message.qos());
+        others.each_group(tenant_key.key, topic, |group| {
+            if log_groups.contains(&group.id()) {
                 sent.groups.push(group.id());
                 return;
             }
-            let mut owners = self.owners(group, asked, draw).filter(|place| *place != KEPT);
-            let owner = owners.find(|place| *place != OWN || here(group.id()));
+            let mut owners = self.owners(group, topic_and_qos, draw).filter(|slot| *slot != LOG_SLOT);
+            let owner = owners.find(|slot| *slot != LOCAL_SLOT || offer_locally(group.id()));
             if owner.is_some() {
                 sent.groups.push(group.id());
             }
             match owner {
-                Some(OWN) => sent.taken += 1,
-                Some(place) => {
-                    let offer = self.offer(space, message, group.id(), draw.publisher, vec![place]);
-                    Route::to(&mut nodes, place).offers.push(offer);
+                Some(LOCAL_SLOT) => sent.taken += 1,
+                Some(slot) => {
+                    let offer = self.offer(tenant_key, message, group.id(), draw.publisher, vec![slot]);
+                    PeerRoute::to(&mut nodes, slot).offers.push(offer);
                 }
                 None => {}
             }
         });
         drop(others);
         let (peers, mut room) = (self.peers.load(), Vec::new());
-        for Route { place, is_for_all, offers } in nodes {
-            let Some(Some(peer)) = peers.get(usize::from(place)) else { continue };
-            let publish = Publish {
-                tenant: space.name.clone(),
+        for PeerRoute { slot, is_for_non_shared, offers } in nodes {
+            let Some(Some(peer)) = peers.get(usize::from(slot)) else { continue };
+            let publish = ForwardedMessage {
+                tenant: tenant_key.name.clone(),
                 message: message.clone(),
-                is_for_all,
+                is_for_non_shared,
                 offers,
                 position,
             };
@@ -287,32 +290,32 @@ impl Mesh {
                 room.extend(until);
             }
         }
-        sent.room = within(ROOM_WITHIN, room);
+        sent.room = wait_all(BACKPRESSURE_TIMEOUT, room);
         sent
     }
 
     fn offer(
         &self,
-        space: &SpaceName,
+        tenant_key: &TenantKey,
         message: &Arc<Message>,
         group: u64,
         publisher: u64,
-        asked: Vec<u8>,
-    ) -> Offer {
+        tried: Vec<u8>,
+    ) -> GroupOffer {
         if message.qos() == QoS::AtMostOnce {
-            return Offer { group, publisher, id: OfferId::default() };
+            return GroupOffer { group, publisher, id: OfferId::default() };
         }
-        let (tenant, message) = (space.name.clone(), message.clone());
-        self.offers.lock().add(Offered { tenant, message, group, publisher, asked })
+        let (tenant, message) = (tenant_key.name.clone(), message.clone());
+        self.offers.lock().add(OfferedMessage { tenant, message, group, publisher, tried })
     }
 
     /// Enqueues a message for a peer. If the queue is full, its offers are added to `refused`.
     fn send(
         &self,
-        peer: &Peer,
-        publish: &Publish,
-        refused: &mut Vec<Offered>,
-    ) -> Result<Option<oneshot::Receiver<()>>, Full> {
+        peer: &MeshPeer,
+        publish: &ForwardedMessage,
+        refused: &mut Vec<OfferedMessage>,
+    ) -> Result<Option<oneshot::Receiver<()>>, OutboxFull> {
         let sent = peer.sending.lock().publish(publish, &self.epoch, || clock::tick(clock::now()));
         if sent.is_err() {
             self.metrics.mesh.lost[publish.message.qos() as usize].inc();
@@ -324,24 +327,34 @@ impl Mesh {
 
     /// Offers a message to the next owner of its group. `offer_locally` offers it to the local members.
     /// Returns `false` if no owner accepts it.
-    pub(crate) fn offer_again(&self, mut offered: Offered, mut here: impl FnMut(u64) -> bool) -> bool {
+    pub(crate) fn offer_again(
+        &self,
+        mut offered: OfferedMessage,
+        mut offer_locally: impl FnMut(u64) -> bool,
+    ) -> bool {
         loop {
-            let Some(place) = self.next_owner(&offered) else { return false };
-            offered.asked.push(place);
-            if place == OWN {
-                if here(offered.group) {
+            let Some(slot) = self.next_owner(&offered) else { return false };
+            offered.tried.push(slot);
+            if slot == LOCAL_SLOT {
+                if offer_locally(offered.group) {
                     return true;
                 }
                 continue;
             }
-            if place == KEPT {
-                return self.share_with_kept(&offered);
+            if slot == LOG_SLOT {
+                return self.offer_to_log(&offered);
             }
-            let Some(peer) = self.peer(place) else { continue };
+            let Some(peer) = self.peer(slot) else { continue };
             let (tenant, message) = (offered.tenant.clone(), offered.message.clone());
             let offers = vec![self.offers.lock().add(offered)];
             let mut refused = Vec::new();
-            let publish = Publish { tenant, message, is_for_all: false, offers, position: Position::START };
+            let publish = ForwardedMessage {
+                tenant,
+                message,
+                is_for_non_shared: false,
+                offers,
+                position: Position::START,
+            };
             if self.send(&peer, &publish, &mut refused).is_ok() {
                 return true;
             }
@@ -350,15 +363,15 @@ impl Mesh {
         }
     }
 
-    fn next_owner(&self, offered: &Offered) -> Option<u8> {
+    fn next_owner(&self, offered: &OfferedMessage) -> Option<u8> {
         let (topic, key) = (offered.message.topic(), stable_hash(offered.tenant.as_str().as_bytes()));
-        let draw = Draw { publisher: offered.publisher, random: rand::random() };
+        let draw = SelectionInput { publisher: offered.publisher, random: rand::random() };
         let mut next = None;
         self.others.read().each_group(key, topic, |group| {
             if group.id() == offered.group {
                 next = self
                     .owners(group, (topic, offered.message.qos()), draw)
-                    .find(|place| !offered.asked.contains(place));
+                    .find(|slot| !offered.tried.contains(slot));
             }
         });
         next
@@ -369,46 +382,46 @@ impl Mesh {
     /// members are offline.
     fn owners<'a>(
         &'a self,
-        group: &'a Group,
+        group: &'a SharedGroup,
         (topic, qos): (&Topic, QoS),
-        draw: Draw,
+        draw: SelectionInput,
     ) -> impl Iterator<Item = u8> + use<'a> {
-        let order = group.order(self.strategy, OWN, (topic, qos), draw, |place| self.node_at(place));
-        let order = order.filter(move |place| *place != KEPT || qos > QoS::AtMostOnce);
-        let is_reached = |place: &u8| matches!(*place, OWN | KEPT) || self.is_linked(*place);
-        let reached = order.clone().filter(is_reached);
-        let asleep = (qos > QoS::AtMostOnce && group.has(KEPT)).then_some(KEPT);
+        let order = group.order(self.strategy, LOCAL_SLOT, (topic, qos), draw, |slot| self.node_at(slot));
+        let order = order.filter(move |slot| *slot != LOG_SLOT || qos > QoS::AtMostOnce);
+        let is_reachable = |slot: &u8| matches!(*slot, LOCAL_SLOT | LOG_SLOT) || self.is_linked(*slot);
+        let reachable = order.clone().filter(is_reachable);
+        let offline_log_members = (qos > QoS::AtMostOnce && group.has(LOG_SLOT)).then_some(LOG_SLOT);
         // This repeats the linked peers, because a link may open in the meantime.
-        reached.chain(asleep).chain(order.filter(|place| *place != OWN))
+        reachable.chain(offline_log_members).chain(order.filter(|slot| *slot != LOCAL_SLOT))
     }
 
-    fn is_linked(&self, place: u8) -> bool {
+    fn is_linked(&self, slot: u8) -> bool {
         let peers = self.peers.load();
         peers
-            .get(usize::from(place))
+            .get(usize::from(slot))
             .and_then(Option::as_ref)
             .is_some_and(|peer| peer.sending.lock().is_open())
     }
 
     /// Returns the id of the node in a slot. Slots are local, whereas ids let all nodes make the same choice.
-    fn node_at(&self, place: u8) -> u64 {
+    fn node_at(&self, slot: u8) -> u64 {
         let peers = self.peers.load();
-        let peer = peers.get(usize::from(place)).and_then(Option::as_ref);
+        let peer = peers.get(usize::from(slot)).and_then(Option::as_ref);
         peer.map_or(self.node.0, |peer| peer.listed.node.0)
     }
 
-    fn peer(&self, place: u8) -> Option<Arc<Peer>> {
-        self.peers.load().get(usize::from(place)).cloned().flatten()
+    fn peer(&self, slot: u8) -> Option<Arc<MeshPeer>> {
+        self.peers.load().get(usize::from(slot)).cloned().flatten()
     }
 
     /// Handles an incoming frame.
     fn receive(
         &self,
-        inbound: &dyn Inbound,
-        peer: &Arc<Peer>,
+        inbound: &dyn InboundHandler,
+        peer: &Arc<MeshPeer>,
         stream: u64,
         frame: MeshFrame,
-    ) -> Result<Ack, Status> {
+    ) -> Result<AckUrgency, Status> {
         let mut receiving = peer.receiving.lock();
         if !receiving.is_current(stream) {
             return Err(Status::aborted("a newer stream has replaced this one"));
@@ -419,24 +432,24 @@ impl Mesh {
         }
         let mut orphans = Vec::new();
         if let Some(hello) = &frame.hello {
-            let is_new = receiving.greet(hello).map_err(Status::failed_precondition)?;
+            let is_new = receiving.handle_hello(hello).map_err(Status::failed_precondition)?;
             if is_new {
-                orphans = self.disown(peer, false);
+                orphans = self.discard_peer_state(peer, false);
             }
             let knows_us = hello.heard == peer.own[..];
             self.open(peer, stream, if knows_us { frame.received } else { 0 });
         } else {
             peer.sending.lock().acknowledge(stream, frame.received, clock::tick(clock::now()));
         }
-        let mut ack = Ack::Soon;
-        if frame.last == 0 || receiving.take(frame.last) {
-            ack = self.take_items(inbound, peer, frame.items)?;
+        let mut ack = AckUrgency::Soon;
+        if frame.last == 0 || receiving.record_received(frame.last) {
+            ack = self.handle_items(inbound, peer, frame.items)?;
         }
-        peer.sending.lock().note_received(receiving.received());
+        peer.sending.lock().record_received(receiving.received());
         if frame.is_announced {
-            self.others.write().complete(peer.place);
+            self.others.write().complete_resync(peer.slot);
         }
-        if frame.interest != 0 && self.others.read().sum(peer.place) != frame.interest {
+        if frame.interest != 0 && self.others.read().checksum(peer.slot) != frame.interest {
             return Err(Status::data_loss(
                 "subscription updates were lost; the next stream will resend all subscriptions",
             ));
@@ -448,27 +461,32 @@ impl Mesh {
         Ok(ack)
     }
 
-    fn take_items(&self, inbound: &dyn Inbound, peer: &Arc<Peer>, items: Bytes) -> Result<Ack, Status> {
-        let mut ack = Ack::Soon;
-        let mut items = Reader::new(items, clock::now(), &self.epoch).peekable();
+    fn handle_items(
+        &self,
+        inbound: &dyn InboundHandler,
+        peer: &Arc<MeshPeer>,
+        items: Bytes,
+    ) -> Result<AckUrgency, Status> {
+        let mut ack = AckUrgency::Soon;
+        let mut items = ItemDecoder::new(items, clock::now(), &self.epoch).peekable();
         while let Some(item) = items.next() {
-            match item.map_err(|fault| Status::invalid_argument(fault.to_string()))? {
-                Item::Publish(publish) => inbound.receive(publish, peer),
-                Item::Settled { offer, is_taken } => {
+            match item.map_err(|error| Status::invalid_argument(error.to_string()))? {
+                MeshItem::Publish(publish) => inbound.receive(publish, peer),
+                MeshItem::Settled { offer, is_taken } => {
                     // Release the lock first: re-offering takes it again.
                     let refused = self.offers.lock().settle(offer, is_taken);
                     if let Some(offered) = refused {
                         inbound.offer_again(offered);
                     }
                 }
-                Item::Notice(notice) => {
+                MeshItem::Notice(notice) => {
                     // Apply consecutive notices under one lock.
                     let mut others = self.others.write();
-                    others.apply(peer.place, &notice);
-                    while let Some(Ok(Item::Notice(notice))) = items.next_if(is_notice) {
-                        others.apply(peer.place, &notice);
+                    others.apply(peer.slot, &notice);
+                    while let Some(Ok(MeshItem::Notice(notice))) = items.next_if(is_notice) {
+                        others.apply(peer.slot, &notice);
                     }
-                    ack = Ack::Now;
+                    ack = AckUrgency::Now;
                 }
             }
         }
@@ -476,31 +494,32 @@ impl Mesh {
     }
 
     /// Opens a stream, starting with an announcement of all local subscriptions.
-    fn open(&self, peer: &Peer, stream: u64, received: u64) {
-        self.others.write().begin(peer.place);
+    fn open(&self, peer: &MeshPeer, stream: u64, received: u64) {
+        self.others.write().begin_resync(peer.slot);
         let own = self.own.lock();
         let mut parts = VecDeque::new();
         let mut part = BytesMut::new();
-        for notice in own.all() {
+        for notice in own.snapshot() {
             wire::put_notice(&notice, &mut part);
             if part.len() >= PART_SIZE {
                 parts.push_back(part.split().freeze());
             }
         }
         parts.push_back(part.freeze());
-        let resent = peer.sending.lock().open(stream, received, Announcement { parts, sum: own.sum() });
+        let resent =
+            peer.sending.lock().open(stream, received, InterestAnnouncement { parts, sum: own.checksum() });
         self.metrics.mesh.resent.inc_by(resent as u64);
     }
 
     /// Cleans up after the peer's process, or the whole node, has gone. Unacknowledged messages are lost,
     /// except those that can be offered to other owners, which are returned. Unsent items stay queued for the
     /// next process, unless `is_last`.
-    fn disown(&self, peer: &Peer, is_last: bool) -> Vec<Offered> {
+    fn discard_peer_state(&self, peer: &MeshPeer, is_last: bool) -> Vec<OfferedMessage> {
         peer.processes.fetch_add(1, Ordering::Relaxed);
-        let forgotten = peer.sending.lock().forget(is_last);
-        let (again, lost) = self.offers.lock().orphans(peer.place, &forgotten.unsent, is_last);
+        let discarded = peer.sending.lock().discard(is_last);
+        let (again, lost) = self.offers.lock().take_orphans(peer.slot, &discarded.unsent, is_last);
         self.metrics.mesh.lost[QoS::ExactlyOnce as usize].inc_by(lost as u64);
-        for (lost, messages) in self.metrics.mesh.lost.iter().zip(forgotten.messages) {
+        for (lost, messages) in self.metrics.mesh.lost.iter().zip(discarded.messages) {
             lost.inc_by(messages as u64);
         }
         again
@@ -509,9 +528,9 @@ impl Mesh {
     /// Updates the set of peers. Returns the new ones, which the caller must serve.
     pub(crate) fn update(
         &self,
-        inbound: &dyn Inbound,
+        inbound: &dyn InboundHandler,
         listed: &mut dyn Iterator<Item = &PeerRecord>,
-    ) -> Vec<Arc<Peer>> {
+    ) -> Vec<Arc<MeshPeer>> {
         let (mut all, mut new) = (Vec::clone(&self.peers.load()), Vec::new());
         let listed: Vec<&PeerRecord> = listed.collect();
         let mut gone = Vec::new();
@@ -524,12 +543,12 @@ impl Mesh {
             if all.iter().flatten().any(|peer| peer.listed == *one) {
                 continue;
             }
-            let Some(place) = free_place(&mut all) else {
+            let Some(slot) = free_slot(&mut all) else {
                 tracing::error!(name = %one.name, "cannot link to a broker node: the limit is 254 peers");
                 break;
             };
-            let peer = Arc::new(Peer::new(one.clone(), place, self.queue_bytes_max));
-            all[usize::from(place)] = Some(peer.clone());
+            let peer = Arc::new(MeshPeer::new(one.clone(), slot, self.queue_bytes_max));
+            all[usize::from(slot)] = Some(peer.clone());
             new.push(peer);
         }
         if gone.is_empty() && new.is_empty() {
@@ -537,24 +556,24 @@ impl Mesh {
         }
         self.peers.store(Arc::new(all));
         for peer in gone {
-            self.leave(inbound, &peer);
+            self.remove_peer(inbound, &peer);
         }
         new
     }
 
     /// Removes a peer. Anything that it still sends is ignored.
-    fn leave(&self, inbound: &dyn Inbound, peer: &Peer) {
+    fn remove_peer(&self, inbound: &dyn InboundHandler, peer: &MeshPeer) {
         peer.gone.cancel();
-        peer.end();
-        self.others.write().forget(peer.place);
-        for offered in self.disown(peer, true) {
+        peer.end_stream();
+        self.others.write().remove_node(peer.slot);
+        for offered in self.discard_peer_state(peer, true) {
             inbound.offer_again(offered);
         }
     }
 }
 
 /// Waits for all receivers, but no longer than `limit`.
-fn within(limit: Duration, all: Vec<oneshot::Receiver<()>>) -> Option<Told> {
+fn wait_all(limit: Duration, all: Vec<oneshot::Receiver<()>>) -> Option<PeerAckFuture> {
     if all.is_empty() {
         return None;
     }
@@ -569,7 +588,7 @@ fn within(limit: Duration, all: Vec<oneshot::Receiver<()>>) -> Option<Told> {
 
 /// The result of routing a message through the mesh.
 #[derive(Default)]
-pub(crate) struct Sent {
+pub(crate) struct ForwardOutcome {
     /// The number of peers that the message was sent to.
     pub(crate) nodes: usize,
     /// The groups for which an owner was found.
@@ -577,37 +596,37 @@ pub(crate) struct Sent {
     /// The number of those groups whose owner is this node.
     pub(crate) taken: u64,
     /// See [`PublishOutcome::room`](super::tenant_router::PublishOutcome::room).
-    pub(crate) room: Option<Told>,
+    pub(crate) room: Option<PeerAckFuture>,
     /// Offers that did not fit in their owner's queue and must be offered again.
-    pub(crate) refused: Vec<Offered>,
+    pub(crate) refused: Vec<OfferedMessage>,
 }
 
 /// A destination node, and the recipients of the message on it.
-struct Route {
-    place: u8,
-    is_for_all: bool,
-    offers: Vec<Offer>,
+struct PeerRoute {
+    slot: u8,
+    is_for_non_shared: bool,
+    offers: Vec<GroupOffer>,
 }
 
-impl Route {
+impl PeerRoute {
     /// Finds or adds a route to a node that has room for one more offer.
-    fn to(nodes: &mut Vec<Route>, place: u8) -> &mut Route {
-        let has_room = |route: &Route| route.place == place && route.offers.len() < OFFERS_MAX;
+    fn to(nodes: &mut Vec<PeerRoute>, slot: u8) -> &mut PeerRoute {
+        let has_room = |route: &PeerRoute| route.slot == slot && route.offers.len() < OFFERS_MAX;
         let index = nodes.iter().position(has_room).unwrap_or_else(|| {
-            nodes.push(Route { place, is_for_all: false, offers: Vec::new() });
+            nodes.push(PeerRoute { slot, is_for_non_shared: false, offers: Vec::new() });
             nodes.len() - 1
         });
         &mut nodes[index]
     }
 }
 
-fn is_notice(item: &Result<Item, wire::Fault>) -> bool {
-    matches!(item, Ok(Item::Notice(_)))
+fn is_notice(item: &Result<MeshItem, wire::DecodeError>) -> bool {
+    matches!(item, Ok(MeshItem::Notice(_)))
 }
 
 /// Returns the first free slot. The slots of this node and of the message log are reserved.
-fn free_place(all: &mut Vec<Option<Arc<Peer>>>) -> Option<u8> {
-    let free = (1..KEPT).find(|place| all.get(usize::from(*place)).is_none_or(Option::is_none))?;
+fn free_slot(all: &mut Vec<Option<Arc<MeshPeer>>>) -> Option<u8> {
+    let free = (1..LOG_SLOT).find(|slot| all.get(usize::from(*slot)).is_none_or(Option::is_none))?;
     if all.len() <= usize::from(free) {
         all.resize(usize::from(free) + 1, None);
     }

@@ -10,14 +10,14 @@ use revoq_credentials::TenantName;
 use revoq_message::Message;
 use revoq_mqtt::QoS;
 
-use super::outbox::{Offer, OfferId};
+use super::outbox::{GroupOffer, OfferId};
 
 /// The maximum number of tracked offers. Further offers are still sent, but are lost if they are refused.
-const OPEN_MAX: usize = 200_000;
+const OUTSTANDING_MAX: usize = 200_000;
 
 /// A message offered to a shared subscription.
 #[derive(Clone, Debug)]
-pub(crate) struct Offered {
+pub(crate) struct OfferedMessage {
     pub(crate) tenant: TenantName,
     pub(crate) message: Arc<Message>,
     /// [`Group::id`](revoq_routing::Group::id).
@@ -25,38 +25,38 @@ pub(crate) struct Offered {
     /// [`Draw::publisher`](revoq_routing::Draw::publisher).
     pub(crate) publisher: u64,
     /// The slots of the nodes that have been tried.
-    pub(super) asked: Vec<u8>,
+    pub(super) tried: Vec<u8>,
 }
 
-impl Offered {
+impl OfferedMessage {
     /// An offer that the local members did not accept.
-    pub(crate) fn here(tenant: TenantName, message: Arc<Message>, group: u64) -> Offered {
-        Offered { tenant, message, group, publisher: 0, asked: vec![super::OWN] }
+    pub(crate) fn refused_locally(tenant: TenantName, message: Arc<Message>, group: u64) -> OfferedMessage {
+        OfferedMessage { tenant, message, group, publisher: 0, tried: vec![super::LOCAL_SLOT] }
     }
 }
 
 /// The outstanding offers, by id.
 #[derive(Debug, Default)]
-pub(super) struct Offers {
-    open: HashMap<u64, Offered>,
+pub(super) struct OutstandingOffers {
+    open: HashMap<u64, OfferedMessage>,
     last: u64,
 }
 
-impl Offers {
+impl OutstandingOffers {
     /// Records an offer to the last node in `offered.tried`.
-    pub(super) fn add(&mut self, offered: Offered) -> Offer {
+    pub(super) fn add(&mut self, offered: OfferedMessage) -> GroupOffer {
         let (group, publisher) = (offered.group, offered.publisher);
         let mut id = OfferId::default();
-        if offered.message.qos() > QoS::AtMostOnce && self.open.len() < OPEN_MAX {
+        if offered.message.qos() > QoS::AtMostOnce && self.open.len() < OUTSTANDING_MAX {
             self.last += 1;
             self.open.insert(self.last, offered);
             id = OfferId(self.last);
         }
-        Offer { group, publisher, id }
+        GroupOffer { group, publisher, id }
     }
 
     /// Handles a peer's response. Returns the offer if it was refused and should go to another owner.
-    pub(super) fn settle(&mut self, id: OfferId, is_taken: bool) -> Option<Offered> {
+    pub(super) fn settle(&mut self, id: OfferId, is_taken: bool) -> Option<OfferedMessage> {
         self.open.remove(&id.0).filter(|_| !is_taken)
     }
 
@@ -65,15 +65,15 @@ impl Offers {
     /// Returns the messages to offer to other owners, in their original order, and the number of lost
     /// messages. QoS 2 messages are lost because a client may have received them, so no other client may
     /// ([MQTT-4.8.2-5]). The `unsent` offers wait for the next process, unless `is_last`.
-    pub(super) fn orphans(
+    pub(super) fn take_orphans(
         &mut self,
         node: u8,
         unsent: &HashSet<OfferId>,
         is_last: bool,
-    ) -> (Vec<Offered>, usize) {
+    ) -> (Vec<OfferedMessage>, usize) {
         let is_unsent = |id: &u64| unsent.contains(&OfferId(*id));
-        let is_orphan = |id: &u64, offered: &mut Offered| {
-            offered.asked.last() == Some(&node) && (is_last || !is_unsent(id))
+        let is_orphan = |id: &u64, offered: &mut OfferedMessage| {
+            offered.tried.last() == Some(&node) && (is_last || !is_unsent(id))
         };
         let (mut again, mut lost) = (Vec::new(), 0);
         for (id, offered) in self.open.extract_if(is_orphan) {

@@ -8,9 +8,9 @@ use revoq_credentials::TenantName;
 use revoq_message::Message;
 use revoq_message_log::Position;
 use revoq_mqtt::QoS;
-use revoq_routing::Notice;
+use revoq_routing::InterestNotice;
 
-use super::wire::Writer;
+use super::wire::ItemEncoder;
 use crate::messages::ClusterEpoch;
 
 /// The maximum number of queued items. QoS 0 messages may use only half. The byte limit is not enough,
@@ -24,24 +24,24 @@ pub(super) const OFFERS_MAX: usize = 255;
 
 /// An item sent over a link.
 #[derive(Clone, Debug)]
-pub(super) enum Item {
+pub(super) enum MeshItem {
     /// A message for the other node's clients.
-    Publish(Publish),
+    Publish(ForwardedMessage),
     /// A change in the subscriptions of this node's clients.
-    Notice(Notice),
+    Notice(InterestNotice),
     /// The outcome of an offer that the peer made to a group.
     Settled { offer: OfferId, is_taken: bool },
 }
 
 /// A message and its recipients on the peer.
 #[derive(Clone, Debug)]
-pub(crate) struct Publish {
+pub(crate) struct ForwardedMessage {
     pub(crate) tenant: TenantName,
     pub(crate) message: Arc<Message>,
     /// Whether the message is for non-shared subscriptions too, and not only for groups.
-    pub(crate) is_for_all: bool,
+    pub(crate) is_for_non_shared: bool,
     /// The shared subscriptions that should deliver it to a member on the peer. At most [`OFFERS_MAX`].
-    pub(crate) offers: Vec<Offer>,
+    pub(crate) offers: Vec<GroupOffer>,
     /// The message's position in the message log if it is retained there, and otherwise [`Position::START`].
     pub(crate) position: Position,
 }
@@ -52,7 +52,7 @@ pub(crate) struct OfferId(pub(super) u64);
 
 /// A message that is offered to a shared subscription on another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Offer {
+pub(crate) struct GroupOffer {
     /// [`Group::id`](revoq_routing::Group::id).
     pub(crate) group: u64,
     /// [`Draw::publisher`](revoq_routing::Draw::publisher).
@@ -63,7 +63,7 @@ pub(crate) struct Offer {
 
 /// A summary of the items that were queued for a peer process that has exited.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Forgotten {
+pub(super) struct DiscardedItems {
     /// The number of discarded messages for non-shared subscriptions, by QoS.
     pub(super) messages: [usize; 3],
     /// Offers that were never sent, so no client of the peer can have received them.
@@ -72,7 +72,7 @@ pub(super) struct Forgotten {
 
 /// The queue is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Full;
+pub(super) struct OutboxFull;
 
 /// An ordered queue of items with increasing numbers. Items stay until the peer acknowledges them, so a new
 /// stream resumes where the previous one ended.
@@ -83,11 +83,11 @@ pub(super) struct Full;
 pub(super) struct Outbox {
     /// The maximum number of queued bytes. QoS 0 messages may use only half.
     bytes_max: usize,
-    batches: VecDeque<Batch>,
+    batches: VecDeque<FrameBatch>,
     /// The number of batches at the front that were sent on the current stream.
     sent: usize,
     /// The batch that is being filled.
-    open: Open,
+    open: OpenBatch,
     /// The number of the last item.
     last: u64,
     /// The number of queued items. `bytes` is their size.
@@ -97,29 +97,29 @@ pub(super) struct Outbox {
 
 /// The items of one frame.
 #[derive(Debug)]
-struct Batch {
+struct FrameBatch {
     bytes: Bytes,
     last: u64,
-    content: Content,
+    content: BatchSummary,
     /// Whether it was sent on any stream, so that the peer may have it.
-    has_left: bool,
+    was_sent: bool,
 }
 
 #[derive(Debug, Default)]
-struct Open {
-    writer: Writer,
-    content: Content,
+struct OpenBatch {
+    writer: ItemEncoder,
+    content: BatchSummary,
 }
 
 #[derive(Debug, Default)]
-struct Content {
+struct BatchSummary {
     items: usize,
     /// The number of messages for non-shared subscriptions, by QoS.
     messages: [usize; 3],
     /// The offers that expect a response.
     offers: Vec<OfferId>,
     /// Whether the batch holds subscription notices. They never share a batch with other items.
-    is_news: bool,
+    is_interest: bool,
 }
 
 impl Outbox {
@@ -128,16 +128,20 @@ impl Outbox {
     }
 
     /// Enqueues a message, if there is room for its QoS.
-    pub(super) fn publish(&mut self, publish: &Publish, epoch: &ClusterEpoch) -> Result<(), Full> {
+    pub(super) fn publish(
+        &mut self,
+        publish: &ForwardedMessage,
+        epoch: &ClusterEpoch,
+    ) -> Result<(), OutboxFull> {
         let qos = publish.message.qos();
         let size = publish.message.size() + size_of_val(&publish.offers[..]);
         let share = if qos == QoS::AtMostOnce { 2 } else { 1 };
         if self.items > 0 && (self.bytes + size > self.bytes_max / share || self.items >= ITEMS_MAX / share) {
-            return Err(Full);
+            return Err(OutboxFull);
         }
         self.add(false, size, |writer| writer.put_message(publish, epoch));
         let content = &mut self.open.content;
-        content.messages[qos as usize] += usize::from(publish.is_for_all);
+        content.messages[qos as usize] += usize::from(publish.is_for_non_shared);
         content
             .offers
             .extend(publish.offers.iter().map(|offer| offer.id).filter(|id| *id != OfferId::default()));
@@ -146,7 +150,7 @@ impl Outbox {
 
     /// Enqueues a subscription notice and returns its number, which the peer will acknowledge. Notices must
     /// not be lost, so no limit applies: the caller must keep their volume small.
-    pub(super) fn notify(&mut self, notice: &Notice) -> u64 {
+    pub(super) fn notify(&mut self, notice: &InterestNotice) -> u64 {
         self.add(true, 0, |writer| writer.put_notice(notice));
         self.last
     }
@@ -161,14 +165,14 @@ impl Outbox {
         self.add(false, 0, |writer| writer.put_settled(offer, is_taken));
     }
 
-    fn add(&mut self, is_news: bool, size: usize, write: impl FnOnce(&mut Writer)) {
-        let Open { writer, content } = &self.open;
-        if content.items > 0 && (content.is_news != is_news || writer.len() + size > BATCH_SIZE) {
+    fn add(&mut self, is_interest: bool, size: usize, write: impl FnOnce(&mut ItemEncoder)) {
+        let OpenBatch { writer, content } = &self.open;
+        if content.items > 0 && (content.is_interest != is_interest || writer.len() + size > BATCH_SIZE) {
             self.close();
         }
         let before = self.open.writer.len();
         write(&mut self.open.writer);
-        self.open.content.is_news = is_news;
+        self.open.content.is_interest = is_interest;
         self.open.content.items += 1;
         self.bytes += self.open.writer.len() - before;
         self.items += 1;
@@ -177,13 +181,13 @@ impl Outbox {
 
     /// Closes the current batch, so that the next item starts a new one.
     fn close(&mut self) {
-        let Open { writer, content } = std::mem::take(&mut self.open);
+        let OpenBatch { writer, content } = std::mem::take(&mut self.open);
         if content.items > 0 {
-            self.batches.push_back(Batch {
+            self.batches.push_back(FrameBatch {
                 bytes: writer.finish(),
                 last: self.last,
                 content,
-                has_left: false,
+                was_sent: false,
             });
         }
     }
@@ -194,19 +198,19 @@ impl Outbox {
             self.close();
         }
         let batch = self.batches.get_mut(self.sent)?;
-        batch.has_left = true;
+        batch.was_sent = true;
         self.sent += 1;
         Some((batch.bytes.clone(), batch.last))
     }
 
     /// Whether any item is unsent.
-    pub(super) fn has_news(&self) -> bool {
+    pub(super) fn has_unsent(&self) -> bool {
         self.sent < self.batches.len() || self.open.content.items > 0
     }
 
     /// Removes the sent batches that the peer has acknowledged, up to item `number`.
     pub(super) fn acknowledge(&mut self, number: u64) {
-        while let Some(batch) = self.batches.pop_front_if(|batch| batch.has_left && batch.last <= number) {
+        while let Some(batch) = self.batches.pop_front_if(|batch| batch.was_sent && batch.last <= number) {
             self.items -= batch.content.items;
             self.bytes -= batch.bytes.len();
             self.sent = self.sent.saturating_sub(1);
@@ -219,24 +223,24 @@ impl Outbox {
         self.acknowledge(number);
         self.close();
         let sent = self.batches.iter().take(std::mem::take(&mut self.sent));
-        let resent = sent.filter(|batch| !batch.content.is_news).map(|batch| batch.content.items).sum();
-        self.batches.retain(|batch| !batch.content.is_news);
+        let resent = sent.filter(|batch| !batch.content.is_interest).map(|batch| batch.content.items).sum();
+        self.batches.retain(|batch| !batch.content.is_interest);
         self.count();
         resent
     }
 
     /// Discards the sent items after the peer's process has gone. If `is_last`, no process will replace it,
     /// and the unsent items are discarded too.
-    pub(super) fn forget(&mut self, is_last: bool) -> Forgotten {
+    pub(super) fn discard(&mut self, is_last: bool) -> DiscardedItems {
         self.close();
-        let mut forgotten = Forgotten::default();
-        self.batches.retain(|Batch { content, has_left, .. }| {
-            if !has_left {
-                forgotten.unsent.extend(&content.offers);
+        let mut discarded = DiscardedItems::default();
+        self.batches.retain(|FrameBatch { content, was_sent, .. }| {
+            if !was_sent {
+                discarded.unsent.extend(&content.offers);
             }
-            let stays = !has_left && !is_last;
+            let stays = !was_sent && !is_last;
             if !stays {
-                for (sum, messages) in forgotten.messages.iter_mut().zip(content.messages) {
+                for (sum, messages) in discarded.messages.iter_mut().zip(content.messages) {
                     *sum += messages;
                 }
             }
@@ -244,7 +248,7 @@ impl Outbox {
         });
         self.sent = 0;
         self.count();
-        forgotten
+        discarded
     }
 
     fn count(&mut self) {
@@ -253,45 +257,51 @@ impl Outbox {
     }
 
     /// Whether the backlog is long enough to apply backpressure to publishers.
-    pub(super) fn is_long(&self) -> bool {
+    pub(super) fn is_backlogged(&self) -> bool {
         self.bytes > self.bytes_max / 4 || self.items > ITEMS_MAX / 4
     }
 
     /// Returns the number of queued items and their size in bytes.
-    pub(super) fn waiting(&self) -> (usize, usize) {
+    pub(super) fn backlog(&self) -> (usize, usize) {
         (self.items, self.bytes)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use revoq_routing::{FilterKey, Wants};
+    use revoq_routing::{FilterKey, QosClasses};
 
     use super::super::tests::message;
-    use super::super::wire::Reader;
+    use super::super::wire::ItemDecoder;
     use super::*;
     use crate::clock;
 
-    fn publish(payload: Vec<u8>, qos: QoS) -> Publish {
+    fn publish(payload: Vec<u8>, qos: QoS) -> ForwardedMessage {
         let (tenant, message) = ("acme".parse().expect("a name"), message("t", qos, payload));
-        Publish { tenant, message, is_for_all: true, offers: Vec::new(), position: Position::START }
+        ForwardedMessage {
+            tenant,
+            message,
+            is_for_non_shared: true,
+            offers: Vec::new(),
+            position: Position::START,
+        }
     }
 
     /// Returns the payloads of the next batch, with `None` for a notice, and the number of its last item.
     fn take(outbox: &mut Outbox) -> Option<(Vec<Option<Bytes>>, u64)> {
         let (items, last) = outbox.take()?;
         let payload = |item| match item {
-            Ok(Item::Publish(publish)) => Some(publish.message.payload().clone()),
-            Ok(Item::Notice(_)) => None,
+            Ok(MeshItem::Publish(publish)) => Some(publish.message.payload().clone()),
+            Ok(MeshItem::Notice(_)) => None,
             other => panic!("{other:?}"),
         };
-        Some((Reader::new(items, clock::now(), &ClusterEpoch::default()).map(payload).collect(), last))
+        Some((ItemDecoder::new(items, clock::now(), &ClusterEpoch::default()).map(payload).collect(), last))
     }
 
     #[test]
     fn a_new_stream_resends_unacknowledged_messages_but_not_notices() {
         let key = FilterKey::new(1, &"a/b".parse().expect("a filter"));
-        let notice = Notice::Filter { key, was: Wants::NOTHING, wants: Wants::EVERYTHING };
+        let notice = InterestNotice::Filter { key, was: QosClasses::NOTHING, wants: QosClasses::EVERYTHING };
         let (mut outbox, one) = (Outbox::new(1_000), |n: u8| Some(Bytes::from(vec![n])));
         for n in 1..=2 {
             outbox
@@ -303,11 +313,11 @@ mod tests {
         outbox.publish(&publish(vec![4], QoS::AtMostOnce), &ClusterEpoch::default()).expect("there is room");
         assert_eq!(take(&mut outbox), Some((vec![None], 3)));
         assert_eq!(take(&mut outbox), Some((vec![one(4)], 4)));
-        assert_eq!((take(&mut outbox), outbox.waiting().0), (None, 4));
-        assert_eq!((outbox.reopen(2), outbox.waiting().0), (1, 1));
+        assert_eq!((take(&mut outbox), outbox.backlog().0), (None, 4));
+        assert_eq!((outbox.reopen(2), outbox.backlog().0), (1, 1));
         assert_eq!(take(&mut outbox), Some((vec![one(4)], 4)));
         outbox.acknowledge(4);
-        assert_eq!((outbox.waiting(), outbox.has_news()), ((0, 0), false));
+        assert_eq!((outbox.backlog(), outbox.has_unsent()), ((0, 0), false));
     }
 
     #[test]
@@ -318,9 +328,9 @@ mod tests {
             let large = publish(vec![0; bytes_max / 8 - 1_000], qos);
             assert_eq!(
                 [(); 5].map(|()| outbox.publish(&large, &ClusterEpoch::default())),
-                [Ok(()), Ok(()), Ok(()), Ok(()), Err(Full)]
+                [Ok(()), Ok(()), Ok(()), Ok(()), Err(OutboxFull)]
             );
         }
-        assert_eq!((outbox.forget(true).messages, outbox.waiting()), ([4, 4, 0], (0, 0)));
+        assert_eq!((outbox.discard(true).messages, outbox.backlog()), ([4, 4, 0], (0, 0)));
     }
 }

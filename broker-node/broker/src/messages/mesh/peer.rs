@@ -7,9 +7,9 @@ use revoq_credentials::Peer as PeerRecord;
 use revoq_proto::v1::mesh_frame::Hello;
 use tokio_util::sync::CancellationToken;
 
-use super::link::Sending;
+use super::link::SendState;
 
-/// The version of the item encoding. See [`super::wire`].
+/// The version of the item encoding. See [`super::stream`].
 const VERSION: u32 = 1;
 
 /// Identifies a process to one peer, from when it learns of that peer until it forgets it. Both sides restart
@@ -18,17 +18,17 @@ pub(super) type Incarnation = [u8; 16];
 
 /// Another broker node, for as long as the control plane lists it.
 #[derive(Debug)]
-pub(crate) struct Peer {
+pub(crate) struct MeshPeer {
     /// The control plane's record of the node.
     pub(super) listed: PeerRecord,
     /// Its slot in the interest table.
-    pub(super) place: u8,
+    pub(super) slot: u8,
     /// Our incarnation for this peer.
     pub(super) own: Incarnation,
-    pub(super) sending: Mutex<Sending>,
+    pub(super) sending: Mutex<SendState>,
     /// Locked while a frame is handled, so that a frame of an older stream never follows one of a newer
     /// stream.
-    pub(super) receiving: Mutex<Receiving>,
+    pub(super) receiving: Mutex<ReceiveState>,
     /// Cancelled when the node is gone.
     pub(super) gone: CancellationToken,
     /// Counts the peer's incarnations.
@@ -37,19 +37,19 @@ pub(crate) struct Peer {
 
 /// The receive state of a link.
 #[derive(Debug, Default)]
-pub(super) struct Receiving {
+pub(super) struct ReceiveState {
     stream: u64,
     /// The peer's current incarnation, and the number of its last item.
     process: Option<(Incarnation, u64)>,
 }
 
-impl Peer {
-    pub(super) fn new(listed: PeerRecord, place: u8, queue_bytes_max: usize) -> Peer {
-        Peer {
+impl MeshPeer {
+    pub(super) fn new(listed: PeerRecord, slot: u8, queue_bytes_max: usize) -> MeshPeer {
+        MeshPeer {
             listed,
-            place,
+            slot,
             own: rand::random(),
-            sending: Mutex::new(Sending::new(queue_bytes_max)),
+            sending: Mutex::new(SendState::new(queue_bytes_max)),
             receiving: Mutex::default(),
             gone: CancellationToken::new(),
             processes: AtomicU64::new(0),
@@ -62,7 +62,7 @@ impl Peer {
     }
 
     /// Starts a new stream, replacing any previous one, and returns its number.
-    pub(super) fn begin(&self) -> u64 {
+    pub(super) fn begin_stream(&self) -> u64 {
         let mut receiving = self.receiving.lock();
         receiving.stream += 1;
         let heard = receiving.process.map(|(process, _)| process.to_vec().into()).unwrap_or_default();
@@ -72,7 +72,7 @@ impl Peer {
     }
 
     /// Ends the current stream when the peer is removed. Frames that still arrive belong to no stream.
-    pub(super) fn end(&self) {
+    pub(super) fn end_stream(&self) {
         let mut receiving = self.receiving.lock();
         let stream = receiving.stream;
         receiving.stream += 1;
@@ -80,7 +80,7 @@ impl Peer {
     }
 }
 
-impl Receiving {
+impl ReceiveState {
     /// Whether this stream is the newest.
     pub(super) fn is_current(&self, stream: u64) -> bool {
         self.stream == stream
@@ -88,7 +88,7 @@ impl Receiving {
 
     /// Handles the peer's hello. Returns `true` for a new incarnation, which has received nothing from us
     /// yet.
-    pub(super) fn greet(&mut self, hello: &Hello) -> Result<bool, &'static str> {
+    pub(super) fn handle_hello(&mut self, hello: &Hello) -> Result<bool, &'static str> {
         if hello.version != VERSION {
             return Err("the peer uses an unsupported version of the mesh protocol");
         }
@@ -107,7 +107,7 @@ impl Receiving {
     }
 
     /// Records the arrival of items up to `last`. Returns `false` if they are duplicates.
-    pub(super) fn take(&mut self, last: u64) -> bool {
+    pub(super) fn record_received(&mut self, last: u64) -> bool {
         match &mut self.process {
             Some((_, received)) if last > *received => {
                 *received = last;

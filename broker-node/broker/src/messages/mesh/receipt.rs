@@ -3,43 +3,43 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use revoq_message::{Delivery, Guard};
+use revoq_message::{Delivery, DeliveryGuard};
 
 use super::outbox::OfferId;
-use super::peer::Peer;
+use super::peer::MeshPeer;
 
 /// Accompanies a message through a member's session, and sends the response when the last clone is dropped.
 /// That happens when the client acknowledges the message, or when the message is lost for a reason that
 /// trying another member would not fix.
 #[derive(Clone)]
-pub(crate) struct Receipt(Arc<Pending>);
+pub(crate) struct OfferReceipt(Arc<PendingOfferResponse>);
 
-struct Pending {
-    peer: Arc<Peer>,
+struct PendingOfferResponse {
+    peer: Arc<MeshPeer>,
     offer: OfferId,
     /// The process that made the offer. A later process would mistake the offer id for one of its own.
     process: u64,
     is_refused: AtomicBool,
 }
 
-impl Receipt {
+impl OfferReceipt {
     /// Returns `None` if the peer wants no response.
-    pub(crate) fn new(peer: &Arc<Peer>, offer: OfferId) -> Option<Receipt> {
+    pub(crate) fn new(peer: &Arc<MeshPeer>, offer: OfferId) -> Option<OfferReceipt> {
         if offer == OfferId::default() {
             return None;
         }
         let process = peer.process();
         let is_refused = AtomicBool::new(false);
-        Some(Receipt(Arc::new(Pending { peer: peer.clone(), offer, process, is_refused })))
+        Some(OfferReceipt(Arc::new(PendingOfferResponse { peer: peer.clone(), offer, process, is_refused })))
     }
 
     /// Returns the receipt attached to a delivery, if any.
-    pub(crate) fn of(delivery: &Delivery) -> Option<Receipt> {
-        delivery.guard().and_then(|guard| guard.0.clone().downcast().ok()).map(Receipt)
+    pub(crate) fn of(delivery: &Delivery) -> Option<OfferReceipt> {
+        delivery.guard().and_then(|guard| guard.0.clone().downcast().ok()).map(OfferReceipt)
     }
 
-    pub(crate) fn into_guard(self) -> Guard {
-        Guard(self.0)
+    pub(crate) fn into_guard(self) -> DeliveryGuard {
+        DeliveryGuard(self.0)
     }
 
     /// Records that no local member accepts the message.
@@ -48,11 +48,11 @@ impl Receipt {
     }
 }
 
-impl Drop for Pending {
+impl Drop for PendingOfferResponse {
     fn drop(&mut self) {
         if self.process == self.peer.process() {
             let is_taken = !self.is_refused.load(Ordering::Relaxed);
-            self.peer.sending.lock().answer(self.offer, is_taken);
+            self.peer.sending.lock().respond_to_offer(self.offer, is_taken);
         }
     }
 }

@@ -24,17 +24,17 @@ use rustls::{
 const HTTP_2: &[u8] = b"h2";
 
 /// The certificate and key that this node presents to its peers.
-pub(crate) struct Credentials {
+pub(crate) struct MeshCredentials {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     provider: Arc<CryptoProvider>,
 }
 
-impl Credentials {
+impl MeshCredentials {
     pub(crate) fn new(
         identity: &Identity,
         provider: Arc<CryptoProvider>,
-    ) -> Result<Credentials, crate::error::Error> {
+    ) -> Result<MeshCredentials, crate::error::Error> {
         let chain = pem::decode_all("node certificate", pem::CERTIFICATE, &identity.certificates_pem)?;
         let key = pem::private_key("node key", &identity.key_pem)?;
         let wrong = |problem: &str| crate::error::Error::Certificate {
@@ -42,7 +42,7 @@ impl Credentials {
             problem: problem.to_owned(),
         };
         let key = PrivateKeyDer::try_from(key.der).map_err(wrong)?;
-        Ok(Credentials { chain: chain.into_iter().map(CertificateDer::from).collect(), key, provider })
+        Ok(MeshCredentials { chain: chain.into_iter().map(CertificateDer::from).collect(), key, provider })
     }
 
     /// Builds a server configuration that accepts the nodes in the view.
@@ -51,7 +51,7 @@ impl Credentials {
             move |fingerprint: &Fingerprint| view.load().peers().any(|peer| peer.fingerprint == *fingerprint);
         let mut config = ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(Arc::new(ByFingerprint::new(&self.provider, known)))
+            .with_client_cert_verifier(Arc::new(FingerprintVerifier::new(&self.provider, known)))
             .with_single_cert(self.chain.clone(), self.key.clone_key())?;
         config.alpn_protocols = vec![HTTP_2.to_vec()];
         // Disable resumption, which would bypass the verifier.
@@ -62,7 +62,7 @@ impl Credentials {
     /// Builds a client configuration that accepts only `peer`.
     pub(super) fn client(&self, peer: Fingerprint) -> Result<ClientConfig, Error> {
         let verifier =
-            ByFingerprint::new(&self.provider, move |fingerprint: &Fingerprint| *fingerprint == peer);
+            FingerprintVerifier::new(&self.provider, move |fingerprint: &Fingerprint| *fingerprint == peer);
         let mut config = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
@@ -74,14 +74,14 @@ impl Credentials {
 }
 
 /// Verifies certificates by fingerprint, and checks that the peer holds the private key.
-struct ByFingerprint<F> {
+struct FingerprintVerifier<F> {
     is_known: F,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl<F: Fn(&Fingerprint) -> bool> ByFingerprint<F> {
-    fn new(provider: &CryptoProvider, is_known: F) -> ByFingerprint<F> {
-        ByFingerprint { is_known, algorithms: provider.signature_verification_algorithms }
+impl<F: Fn(&Fingerprint) -> bool> FingerprintVerifier<F> {
+    fn new(provider: &CryptoProvider, is_known: F) -> FingerprintVerifier<F> {
+        FingerprintVerifier { is_known, algorithms: provider.signature_verification_algorithms }
     }
 
     fn check(&self, leaf: &CertificateDer<'_>) -> Result<(), Error> {
@@ -93,7 +93,7 @@ impl<F: Fn(&Fingerprint) -> bool> ByFingerprint<F> {
     }
 }
 
-impl<F> std::fmt::Debug for ByFingerprint<F> {
+impl<F> std::fmt::Debug for FingerprintVerifier<F> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("FingerprintVerifier")
     }
@@ -104,7 +104,7 @@ fn no_tls12<T>() -> Result<T, Error> {
     Err(Error::General("TLS 1.2 is not supported between broker nodes".to_owned()))
 }
 
-impl<F: Fn(&Fingerprint) -> bool + Send + Sync> ServerCertVerifier for ByFingerprint<F> {
+impl<F: Fn(&Fingerprint) -> bool + Send + Sync> ServerCertVerifier for FingerprintVerifier<F> {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -139,7 +139,7 @@ impl<F: Fn(&Fingerprint) -> bool + Send + Sync> ServerCertVerifier for ByFingerp
     }
 }
 
-impl<F: Fn(&Fingerprint) -> bool + Send + Sync> ClientCertVerifier for ByFingerprint<F> {
+impl<F: Fn(&Fingerprint) -> bool + Send + Sync> ClientCertVerifier for FingerprintVerifier<F> {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

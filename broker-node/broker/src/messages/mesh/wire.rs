@@ -14,12 +14,12 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use revoq_credentials::TenantName;
-use revoq_message::{Epoch, Message, Tick};
+use revoq_message::{ClockEpoch, Message, Tick};
 use revoq_message_log::Position;
-use revoq_routing::{FilterKey, Notice, Shape};
+use revoq_routing::{FilterKey, FilterShape, InterestNotice};
 
-use super::outbox::{Item, Offer, OfferId, Publish};
-use crate::clock::{self, Now};
+use super::outbox::{ForwardedMessage, GroupOffer, MeshItem, OfferId};
+use crate::clock::{self, ClockReading};
 use crate::messages::ClusterEpoch;
 
 const TENANT: u8 = 1;
@@ -30,37 +30,37 @@ const SETTLED: u8 = 5;
 /// Sent only between nodes that support the message log. Older nodes do not know this item kind.
 const POSITION: u8 = 6;
 /// The fixed overhead of a message in bytes. Each offer adds `OFFER_SIZE`.
-const MESSAGE_HEAD: usize = 7;
+const MESSAGE_HEADER_SIZE: usize = 7;
 const OFFER_SIZE: usize = 24;
 
 /// An error in decoding items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Fault {
+pub(super) enum DecodeError {
     #[error("a mesh frame ends in the middle of an item")]
-    CutShort,
+    Truncated,
     #[error("a mesh frame has an item of unknown kind {0}")]
-    Kind(u8),
+    UnknownKind(u8),
     #[error("a mesh frame has an invalid tenant name, or a message without a tenant")]
-    Tenant,
+    InvalidTenant,
     #[error("a mesh frame has a message that cannot be decoded")]
-    Message,
+    InvalidMessage,
 }
 
-impl From<TryGetError> for Fault {
-    fn from(_: TryGetError) -> Fault {
-        Fault::CutShort
+impl From<TryGetError> for DecodeError {
+    fn from(_: TryGetError) -> DecodeError {
+        DecodeError::Truncated
     }
 }
 
 /// Encodes a sequence of items.
 #[derive(Debug, Default)]
-pub(super) struct Writer {
+pub(super) struct ItemEncoder {
     items: BytesMut,
     /// The tenant of the last message, and the epoch used for all receive times in this batch.
-    context: Option<(TenantName, Epoch)>,
+    context: Option<(TenantName, ClockEpoch)>,
 }
 
-impl Writer {
+impl ItemEncoder {
     /// The number of bytes written.
     pub(super) fn len(&self) -> usize {
         self.items.len()
@@ -70,10 +70,10 @@ impl Writer {
         self.items.freeze()
     }
 
-    pub(super) fn put_message(&mut self, publish: &Publish, cluster: &ClusterEpoch) {
-        let Publish { tenant, message, is_for_all, offers, position } = publish;
+    pub(super) fn put_message(&mut self, publish: &ForwardedMessage, cluster: &ClusterEpoch) {
+        let ForwardedMessage { tenant, message, is_for_non_shared, offers, position } = publish;
         let length = message.encoded_len();
-        self.items.reserve(MESSAGE_HEAD + OFFER_SIZE * offers.len() + length);
+        self.items.reserve(MESSAGE_HEADER_SIZE + OFFER_SIZE * offers.len() + length);
         let epoch = match &self.context {
             Some((last, epoch)) if last == tenant => *epoch,
             context => {
@@ -87,7 +87,7 @@ impl Writer {
             self.items.put_u8(POSITION);
             self.items.put_u64(position.0);
         }
-        self.items.put_slice(&[MESSAGE, (*is_for_all).into(), count(offers)]);
+        self.items.put_slice(&[MESSAGE, (*is_for_non_shared).into(), count(offers)]);
         for offer in offers {
             self.items.put_u64(offer.group);
             self.items.put_u64(offer.publisher);
@@ -97,7 +97,7 @@ impl Writer {
         message.encode(epoch, &mut self.items);
     }
 
-    pub(super) fn put_notice(&mut self, notice: &Notice) {
+    pub(super) fn put_notice(&mut self, notice: &InterestNotice) {
         put_notice(notice, &mut self.items);
     }
 
@@ -114,12 +114,12 @@ fn put_short(kind: u8, bytes: &[u8], out: &mut BytesMut) {
     out.put_slice(bytes);
 }
 
-fn count(offers: &[Offer]) -> u8 {
+fn count(offers: &[GroupOffer]) -> u8 {
     u8::try_from(offers.len()).expect("a message has at most OFFERS_MAX offers")
 }
 
 /// Encodes one interest notice.
-pub(super) fn put_notice(notice: &Notice, out: &mut BytesMut) {
+pub(super) fn put_notice(notice: &InterestNotice, out: &mut BytesMut) {
     let put_key = |kind: u8, key: &FilterKey, out: &mut BytesMut| {
         out.put_u8(kind);
         out.put_u64(key.tenant);
@@ -127,12 +127,12 @@ pub(super) fn put_notice(notice: &Notice, out: &mut BytesMut) {
         out.put_u64(key.hash);
     };
     match notice {
-        Notice::Filter { key, was, wants } => {
+        InterestNotice::Filter { key, was, wants } => {
             put_key(FILTER, key, out);
             out.put_u8((*was).into());
             out.put_u8((*wants).into());
         }
-        Notice::Group { key, group, was, members } => {
+        InterestNotice::Group { key, group, was, members } => {
             put_key(GROUP, key, out);
             out.put_u64(*group);
             out.put_u32(*was);
@@ -142,18 +142,18 @@ pub(super) fn put_notice(notice: &Notice, out: &mut BytesMut) {
 }
 
 /// Decodes a sequence of items. After an error, the remaining items are meaningless.
-pub(super) struct Reader {
+pub(super) struct ItemDecoder {
     items: Bytes,
     tenant: Option<TenantName>,
     /// The log position of the next message.
     position: Position,
     now: Tick,
-    epoch: Epoch,
+    epoch: ClockEpoch,
 }
 
-impl Reader {
-    pub(super) fn new(items: Bytes, now: Now, cluster: &ClusterEpoch) -> Reader {
-        Reader {
+impl ItemDecoder {
+    pub(super) fn new(items: Bytes, now: ClockReading, cluster: &ClusterEpoch) -> ItemDecoder {
+        ItemDecoder {
             items,
             tenant: None,
             position: Position::START,
@@ -162,7 +162,7 @@ impl Reader {
         }
     }
 
-    fn read(&mut self) -> Result<Item, Fault> {
+    fn read(&mut self) -> Result<MeshItem, DecodeError> {
         loop {
             return match self.items.try_get_u8()? {
                 TENANT => {
@@ -173,63 +173,64 @@ impl Reader {
                     self.position = Position(self.items.try_get_u64()?);
                     continue;
                 }
-                MESSAGE => self.read_message().map(Item::Publish),
+                MESSAGE => self.read_message().map(MeshItem::Publish),
                 FILTER => {
                     let key = self.read_key()?;
                     let (was, wants) = (self.items.try_get_u8()?.into(), self.items.try_get_u8()?.into());
-                    Ok(Item::Notice(Notice::Filter { key, was, wants }))
+                    Ok(MeshItem::Notice(InterestNotice::Filter { key, was, wants }))
                 }
                 GROUP => {
                     let (key, group) = (self.read_key()?, self.items.try_get_u64()?);
                     let (was, members) = (self.items.try_get_u32()?, self.items.try_get_u32()?);
-                    Ok(Item::Notice(Notice::Group { key, group, was, members }))
+                    Ok(MeshItem::Notice(InterestNotice::Group { key, group, was, members }))
                 }
                 SETTLED => {
                     let offer = OfferId(self.items.try_get_u64()?);
-                    Ok(Item::Settled { offer, is_taken: self.items.try_get_u8()? != 0 })
+                    Ok(MeshItem::Settled { offer, is_taken: self.items.try_get_u8()? != 0 })
                 }
-                other => Err(Fault::Kind(other)),
+                other => Err(DecodeError::UnknownKind(other)),
             };
         }
     }
 
-    fn split(&mut self, length: usize) -> Result<Bytes, Fault> {
-        if length > self.items.len() { Err(Fault::CutShort) } else { Ok(self.items.split_to(length)) }
+    fn split(&mut self, length: usize) -> Result<Bytes, DecodeError> {
+        if length > self.items.len() { Err(DecodeError::Truncated) } else { Ok(self.items.split_to(length)) }
     }
 
-    fn read_tenant(&mut self) -> Result<TenantName, Fault> {
+    fn read_tenant(&mut self) -> Result<TenantName, DecodeError> {
         let length = self.items.try_get_u8()?.into();
         let name = self.split(length)?;
-        let name = std::str::from_utf8(&name).map_err(|_| Fault::Tenant)?;
-        name.parse().map_err(|_| Fault::Tenant)
+        let name = std::str::from_utf8(&name).map_err(|_| DecodeError::InvalidTenant)?;
+        name.parse().map_err(|_| DecodeError::InvalidTenant)
     }
 
-    fn read_key(&mut self) -> Result<FilterKey, Fault> {
-        let (tenant, shape) = (self.items.try_get_u64()?, Shape::from(self.items.try_get_u32()?));
+    fn read_key(&mut self) -> Result<FilterKey, DecodeError> {
+        let (tenant, shape) = (self.items.try_get_u64()?, FilterShape::from(self.items.try_get_u32()?));
         Ok(FilterKey { tenant, shape, hash: self.items.try_get_u64()? })
     }
 
-    fn read_message(&mut self) -> Result<Publish, Fault> {
-        let is_for_all = self.items.try_get_u8()? != 0;
+    fn read_message(&mut self) -> Result<ForwardedMessage, DecodeError> {
+        let is_for_non_shared = self.items.try_get_u8()? != 0;
         let mut offers = Vec::new();
         for _ in 0..self.items.try_get_u8()? {
             let (group, publisher) = (self.items.try_get_u64()?, self.items.try_get_u64()?);
-            offers.push(Offer { group, publisher, id: OfferId(self.items.try_get_u64()?) });
+            offers.push(GroupOffer { group, publisher, id: OfferId(self.items.try_get_u64()?) });
         }
         let length = usize::try_from(self.items.try_get_u32()?).unwrap_or(usize::MAX);
         let mut message = self.split(length)?;
-        let message =
-            Message::decode(&mut message, self.epoch).map_err(|_| Fault::Message)?.received_by(self.now);
-        let tenant = self.tenant.clone().ok_or(Fault::Tenant)?;
+        let message = Message::decode(&mut message, self.epoch)
+            .map_err(|_| DecodeError::InvalidMessage)?
+            .clamp_received(self.now);
+        let tenant = self.tenant.clone().ok_or(DecodeError::InvalidTenant)?;
         let position = std::mem::take(&mut self.position);
-        Ok(Publish { tenant, message: message.into(), is_for_all, offers, position })
+        Ok(ForwardedMessage { tenant, message: message.into(), is_for_non_shared, offers, position })
     }
 }
 
-impl Iterator for Reader {
-    type Item = Result<Item, Fault>;
+impl Iterator for ItemDecoder {
+    type Item = Result<MeshItem, DecodeError>;
 
-    fn next(&mut self) -> Option<Result<Item, Fault>> {
+    fn next(&mut self) -> Option<Result<MeshItem, DecodeError>> {
         (!self.items.is_empty()).then(|| self.read())
     }
 }

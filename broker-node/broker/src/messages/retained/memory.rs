@@ -4,30 +4,30 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use revoq_mqtt::Topic;
-use revoq_routing::Retained;
+use revoq_routing::RetainedTrie;
 use revoq_session::{Delivery, Message, Tick};
 
-use super::{Cursor, RetainedStore};
+use super::{RetainedCursor, RetainedStore};
 use crate::config::Limits;
 
 /// A store bounded by `retained_messages_max` and `retained_bytes_max`.
-pub(crate) struct MemoryStore {
-    inner: RwLock<Inner>,
+pub(crate) struct MemoryRetainedStore {
+    inner: RwLock<RetainedMessages>,
     messages_max: usize,
     bytes_max: usize,
 }
 
 #[derive(Default)]
-struct Inner {
-    messages: Retained<Arc<Message>>,
+struct RetainedMessages {
+    messages: RetainedTrie<Arc<Message>>,
     /// The total size of topics, properties and payloads.
     bytes: usize,
 }
 
-impl MemoryStore {
+impl MemoryRetainedStore {
     /// Creates an empty store.
-    pub(crate) fn new(limits: &Limits) -> MemoryStore {
-        MemoryStore {
+    pub(crate) fn new(limits: &Limits) -> MemoryRetainedStore {
+        MemoryRetainedStore {
             inner: RwLock::default(),
             messages_max: limits.retained_messages_max,
             bytes_max: limits.retained_bytes_max,
@@ -35,7 +35,7 @@ impl MemoryStore {
     }
 
     /// Removes the messages of these topics, if they are still expired.
-    fn forget(&self, topics: &[Topic], now: Tick) {
+    fn remove_expired(&self, topics: &[Topic], now: Tick) {
         if topics.is_empty() {
             return;
         }
@@ -48,22 +48,22 @@ impl MemoryStore {
     }
 }
 
-impl RetainedStore for MemoryStore {
-    fn keep(&self, message: &Message) -> bool {
+impl RetainedStore for MemoryRetainedStore {
+    fn insert(&self, message: &Message) -> bool {
         let copy = (!message.payload().is_empty()).then(|| Arc::new(message.detached()));
         let mut inner = self.inner.write();
         inner.take(message.topic());
         let Some(copy) = copy else { return true };
         let bytes = inner.bytes.saturating_add(copy.size());
         let has_room = inner.messages.len() < self.messages_max && bytes <= self.bytes_max;
-        let is_kept = has_room && inner.messages.insert(message.topic(), copy).is_ok();
-        if is_kept {
+        let is_stored = has_room && inner.messages.insert(message.topic(), copy).is_ok();
+        if is_stored {
             inner.bytes = bytes;
         }
-        is_kept
+        is_stored
     }
 
-    fn read(&self, cursor: &mut Cursor, now: Tick, count: usize, out: &mut Vec<Delivery>) -> bool {
+    fn read(&self, cursor: &mut RetainedCursor, now: Tick, count: usize, out: &mut Vec<Delivery>) -> bool {
         let mut expired = Vec::new();
         let mut last = None;
         let (mut left, mut more) = (count, false);
@@ -79,7 +79,7 @@ impl RetainedStore for MemoryStore {
             !more
         });
         cursor.after = last.or(cursor.after.take());
-        self.forget(&expired, now);
+        self.remove_expired(&expired, now);
         more
     }
 
@@ -89,7 +89,7 @@ impl RetainedStore for MemoryStore {
     }
 }
 
-impl Inner {
+impl RetainedMessages {
     fn take(&mut self, topic: &Topic) {
         if let Some(message) = self.messages.remove(topic) {
             self.bytes -= message.size();
@@ -115,9 +115,12 @@ mod tests {
         )
     }
 
-    fn cursor(filter: &str) -> Cursor {
+    fn cursor(filter: &str) -> RetainedCursor {
         let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
-        Cursor::new(filter.parse().expect("a filter"), SubscriptionTerms { options, ..Default::default() })
+        RetainedCursor::new(
+            filter.parse().expect("a filter"),
+            SubscriptionTerms { options, ..Default::default() },
+        )
     }
 
     fn all(store: &dyn RetainedStore, filter: &str, now: Tick) -> Vec<String> {
@@ -132,11 +135,11 @@ mod tests {
 
     #[test]
     fn the_last_message_of_each_topic_is_read_page_by_page() {
-        let store = MemoryStore::new(&Limits::default());
+        let store = MemoryRetainedStore::new(&Limits::default());
         for (topic, payload) in
             [("a/1", "old"), ("a/1", "1"), ("a/2", "2"), ("a/3", "3"), ("a/2", ""), ("a/4", "4")]
         {
-            assert!(store.keep(&message(topic, payload, None)));
+            assert!(store.insert(&message(topic, payload, None)));
         }
         assert_eq!(all(&store, "a/+", Tick(0)), ["a/1 b\"1\"", "a/3 b\"3\"", "a/4 b\"4\""]);
         assert_eq!(store.len(), (3, 12));
@@ -145,9 +148,9 @@ mod tests {
     #[test]
     fn a_message_that_does_not_fit_still_deletes_the_previous_one() {
         let limits = Limits { retained_messages_max: 2, retained_bytes_max: 10, ..Limits::default() };
-        let (store, mut refused) = (MemoryStore::new(&limits), 0);
+        let (store, mut refused) = (MemoryRetainedStore::new(&limits), 0);
         for (topic, payload) in [("a", "1"), ("b", "1"), ("c", "1"), ("a", "23456789"), ("d", "2345678")] {
-            refused += usize::from(!store.keep(&message(topic, payload, None)));
+            refused += usize::from(!store.insert(&message(topic, payload, None)));
         }
         assert_eq!(all(&store, "#", Tick(0)), ["b b\"1\"", "d b\"2345678\""]);
         assert_eq!((store.len(), refused), ((2, 10), 2));
@@ -155,8 +158,8 @@ mod tests {
 
     #[test]
     fn expired_messages_are_removed_when_read() {
-        let store = MemoryStore::new(&Limits::default());
-        assert!(store.keep(&message("a", "1", Some(1))) && store.keep(&message("b", "2", None)));
+        let store = MemoryRetainedStore::new(&Limits::default());
+        assert!(store.insert(&message("a", "1", Some(1))) && store.insert(&message("b", "2", None)));
         assert_eq!(all(&store, "#", Tick(900)).len(), 2);
         assert_eq!(all(&store, "#", Tick(2_000)), ["b b\"2\""]);
         assert_eq!(store.len().0, 1);

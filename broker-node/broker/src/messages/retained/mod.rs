@@ -8,7 +8,7 @@ use revoq_credentials::TenantName;
 use revoq_mqtt::{Topic, TopicFilter};
 use revoq_session::{Delivery, Message, StreamId, SubscriptionTerms, Tick};
 
-pub(crate) use memory::MemoryStore;
+pub(crate) use memory::MemoryRetainedStore;
 
 /// Stores the last retained message of each topic of one tenant. Messages that the message log retains are
 /// read from there instead, in pages.
@@ -19,37 +19,37 @@ pub(crate) trait RetainedStore: Send + Sync {
     ///
     /// Returns `false` if the store is full. The previous message is deleted even then, so a retained message
     /// is never older than the last one published.
-    fn keep(&self, message: &Message) -> bool;
+    fn insert(&self, message: &Message) -> bool;
 
     /// Appends the cursor's next unexpired deliveries to `out`, in topic order. Reads at most `count`, or one
     /// if `count` is zero. Returns `false` once the end is reached.
-    fn read(&self, cursor: &mut Cursor, now: Tick, count: usize, out: &mut Vec<Delivery>) -> bool;
+    fn read(&self, cursor: &mut RetainedCursor, now: Tick, count: usize, out: &mut Vec<Delivery>) -> bool;
 
     /// Returns the number of messages, and the total bytes of their topics, properties and payloads.
     fn len(&self) -> (usize, usize);
 }
 
 /// Creates the store for a tenant.
-pub(crate) type NewStore = Box<dyn Fn(&TenantName) -> Box<dyn RetainedStore> + Send + Sync>;
+pub(crate) type RetainedStoreFactory = Box<dyn Fn(&TenantName) -> Box<dyn RetainedStore> + Send + Sync>;
 
 /// A new subscription's progress through the retained messages.
 #[derive(Debug)]
-pub(crate) struct Cursor {
+pub(crate) struct RetainedCursor {
     pub(crate) filter: TopicFilter,
     terms: SubscriptionTerms,
     after: Option<Topic>,
     /// Whether it reads from the message log rather than a local store.
-    pub(crate) is_logged: bool,
+    pub(crate) is_from_log: bool,
 }
 
-impl Cursor {
-    pub(crate) fn new(filter: TopicFilter, terms: SubscriptionTerms) -> Cursor {
-        Cursor { filter, terms, after: None, is_logged: false }
+impl RetainedCursor {
+    pub(crate) fn new(filter: TopicFilter, terms: SubscriptionTerms) -> RetainedCursor {
+        RetainedCursor { filter, terms, after: None, is_from_log: false }
     }
 
     /// Creates a cursor that reads from the message log.
-    pub(crate) fn logged(filter: TopicFilter, terms: SubscriptionTerms) -> Cursor {
-        Cursor { is_logged: true, ..Cursor::new(filter, terms) }
+    pub(crate) fn from_log(filter: TopicFilter, terms: SubscriptionTerms) -> RetainedCursor {
+        RetainedCursor { is_from_log: true, ..RetainedCursor::new(filter, terms) }
     }
 
     /// The last topic that was read.

@@ -9,19 +9,22 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use revoq_credentials::{DeviceName, Fingerprint, Keeping, Principal, TenantName};
+use revoq_credentials::{DeviceName, Fingerprint, Principal, SessionStorageMode, TenantName};
 use revoq_mqtt::ClientId;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::store::{Away, Before, Busy, Claimed, Due, NotKept, SessionStore, Waiting};
-use crate::access::{Entry, Shut};
+use super::store::{
+    ClaimOutcome, ClientIdBusy, DueSessionEvent, OfflineCounts, OfflineSession, PreviousSession,
+    SessionNotStored, SessionStore,
+};
+use crate::access::{ConnectionEntry, DisconnectCause};
 use crate::clock;
 
-const SHARDS: usize = 64;
+const PARTITIONS: usize = 64;
 /// How long a claim waits for the previous connection. After a takeover, that connection closes as soon as
 /// its last packets are handled, which is well within this time.
-const CLAIM_PATIENCE: Duration = Duration::from_secs(5);
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Will delays and session expiry are in seconds, so deadlines this close together are handled as one batch.
 const DUE_WAIT_MIN: Duration = Duration::from_millis(50);
 /// Limits each wait, because timers do not advance while the machine is suspended.
@@ -29,17 +32,17 @@ const DUE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// For replicated sessions the key includes the device, so two devices with the same client id do not
 /// conflict.
-type Key = (TenantName, Option<DeviceName>, ClientId);
-type ByFingerprint = Mutex<HashMap<Fingerprint, HashSet<Key>>>;
+type SessionKey = (TenantName, Option<DeviceName>, ClientId);
+type FingerprintIndex = Mutex<HashMap<Fingerprint, HashSet<SessionKey>>>;
 
 /// Client ids and offline sessions, with an index by credential. Both are partitioned to reduce lock
 /// contention.
-pub(crate) struct MemoryStore {
+pub(crate) struct MemorySessionStore {
     hasher: RandomState,
-    shards: [Mutex<Shard>; SHARDS],
-    by_fingerprint: [ByFingerprint; SHARDS],
-    away: AtomicUsize,
-    away_max: usize,
+    partitions: [Mutex<SessionPartition>; PARTITIONS],
+    by_fingerprint: [FingerprintIndex; PARTITIONS],
+    offline: AtomicUsize,
+    offline_max: usize,
     /// The earliest deadline in boot clock milliseconds, or `u64::MAX` if there is none.
     /// [`SessionStore::due`] is woken when an earlier one is added.
     next_due: AtomicU64,
@@ -47,55 +50,59 @@ pub(crate) struct MemoryStore {
 }
 
 #[derive(Default)]
-struct Shard {
-    holders: HashMap<Key, Holder>,
+struct SessionPartition {
+    holders: HashMap<SessionKey, ClientIdHolder>,
     /// The next deadline of each offline session.
-    due: BTreeSet<(u64, Key)>,
+    due: BTreeSet<(u64, SessionKey)>,
 }
 
-enum Holder {
-    Here {
-        entry: Arc<Entry>,
+enum ClientIdHolder {
+    Connected {
+        entry: Arc<ConnectionEntry>,
         /// Connections waiting for the session. The senders are dropped when it becomes available or ends.
         waiting: Vec<oneshot::Sender<()>>,
     },
-    Away(Box<Away>),
+    Offline(Box<OfflineSession>),
 }
 
-enum Attempt {
-    Done(Before),
+enum ClaimAttempt {
+    Done(PreviousSession),
     /// The connection that holds the session must close first.
     Wait {
         took_over: bool,
-        left: oneshot::Receiver<()>,
+        released: oneshot::Receiver<()>,
     },
 }
 
-impl MemoryStore {
+impl MemorySessionStore {
     /// Creates a store for at most `offline_max` offline sessions.
-    pub(crate) fn new(away_max: usize) -> MemoryStore {
-        MemoryStore {
+    pub(crate) fn new(offline_max: usize) -> MemorySessionStore {
+        MemorySessionStore {
             hasher: RandomState::new(),
-            shards: std::array::from_fn(|_| Mutex::default()),
+            partitions: std::array::from_fn(|_| Mutex::default()),
             by_fingerprint: std::array::from_fn(|_| Mutex::default()),
-            away: AtomicUsize::new(0),
-            away_max,
+            offline: AtomicUsize::new(0),
+            offline_max,
             next_due: AtomicU64::new(u64::MAX),
             earlier: Notify::new(),
         }
     }
 
-    async fn claim_patiently(&self, entry: &Arc<Entry>, clean_start: bool) -> Result<Claimed, Busy> {
-        let deadline = Instant::now() + CLAIM_PATIENCE;
+    async fn claim_with_timeout(
+        &self,
+        entry: &Arc<ConnectionEntry>,
+        clean_start: bool,
+    ) -> Result<ClaimOutcome, ClientIdBusy> {
+        let deadline = Instant::now() + CLAIM_TIMEOUT;
         let mut cut = false;
         loop {
-            let before = self.oust(entry);
-            match before.unwrap_or_else(|| self.try_claim(entry, clean_start)) {
-                Attempt::Done(before) => return Ok(Claimed { took_over: cut, before }),
-                Attempt::Wait { took_over, left } => {
+            let previous = self.cut_local_predecessor(entry);
+            match previous.unwrap_or_else(|| self.try_claim(entry, clean_start)) {
+                ClaimAttempt::Done(previous) => return Ok(ClaimOutcome { took_over: cut, previous }),
+                ClaimAttempt::Wait { took_over, released } => {
                     cut |= took_over;
                     // A dropped sender means that the connection has left.
-                    let _ = timeout_at(deadline, left).await.map_err(|_| Busy)?;
+                    let _ = timeout_at(deadline, released).await.map_err(|_| ClientIdBusy)?;
                 }
             }
         }
@@ -103,76 +110,87 @@ impl MemoryStore {
 
     /// Cuts a connection of the same device that started while sessions were stored locally. That
     /// connection must close before the claim proceeds.
-    fn oust(&self, entry: &Arc<Entry>) -> Option<Attempt> {
-        if entry.keeping == Keeping::Node || entry.principal.device.is_none() {
+    fn cut_local_predecessor(&self, entry: &Arc<ConnectionEntry>) -> Option<ClaimAttempt> {
+        if entry.storage == SessionStorageMode::Node || entry.principal.device.is_none() {
             return None;
         }
         let key = (entry.principal.tenant.clone(), None, entry.client_id.clone());
-        let mut shard = self.shard(&key).lock();
-        let Some(Holder::Here { entry: holder, waiting }) = shard.holders.get_mut(&key) else { return None };
+        let mut partition = self.partition(&key).lock();
+        let Some(ClientIdHolder::Connected { entry: holder, waiting }) = partition.holders.get_mut(&key)
+        else {
+            return None;
+        };
         if holder.principal.device != entry.principal.device {
             return None;
         }
-        let (tell, left) = oneshot::channel();
-        waiting.push(tell);
-        Some(Attempt::Wait { took_over: holder.cut(Shut::TakenOver), left })
+        let (sender, released) = oneshot::channel();
+        waiting.push(sender);
+        Some(ClaimAttempt::Wait { took_over: holder.cut(DisconnectCause::TakenOver), released })
     }
 
-    fn try_claim(&self, entry: &Arc<Entry>, clean_start: bool) -> Attempt {
+    fn try_claim(&self, entry: &Arc<ConnectionEntry>, clean_start: bool) -> ClaimAttempt {
         let key = key(entry);
-        let mut shard = self.shard(&key).lock();
-        if let Some(Holder::Here { entry: holder, waiting }) = shard.holders.get_mut(&key) {
-            let (tell, left) = oneshot::channel();
-            waiting.push(tell);
-            return Attempt::Wait { took_over: holder.cut(Shut::TakenOver), left };
+        let mut partition = self.partition(&key).lock();
+        if let Some(ClientIdHolder::Connected { entry: holder, waiting }) = partition.holders.get_mut(&key) {
+            let (sender, released) = oneshot::channel();
+            waiting.push(sender);
+            return ClaimAttempt::Wait { took_over: holder.cut(DisconnectCause::TakenOver), released };
         }
-        let here = Holder::Here { entry: entry.clone(), waiting: Vec::new() };
-        let mut before = Before::Nothing;
-        if let Some(Holder::Away(away)) = shard.holders.insert(key.clone(), here) {
-            shard.due.remove(&(away.due(), key.clone()));
-            self.forget(&away, &key);
-            let resumes = !clean_start && away.is_of(&entry.principal);
-            before = if resumes { Before::Resumed(away) } else { Before::Ended(away) };
+        let connected = ClientIdHolder::Connected { entry: entry.clone(), waiting: Vec::new() };
+        let mut previous = PreviousSession::Nothing;
+        if let Some(ClientIdHolder::Offline(offline)) = partition.holders.insert(key.clone(), connected) {
+            partition.due.remove(&(offline.due(), key.clone()));
+            self.unindex(&offline, &key);
+            let resumes = !clean_start && offline.belongs_to(&entry.principal);
+            previous =
+                if resumes { PreviousSession::Resumed(offline) } else { PreviousSession::Ended(offline) };
         }
-        Attempt::Done(before)
+        ClaimAttempt::Done(previous)
     }
 
     /// Returns the keys of the offline sessions of one credential, or of all credentials.
-    fn keys(&self, of: Option<&Fingerprint>) -> Vec<Key> {
-        match of {
-            Some(of) => self.fingerprint_shard(of).lock().get(of).into_iter().flatten().cloned().collect(),
-            None => self.shards.iter().flat_map(Shard::away).collect(),
+    fn keys(&self, credential: Option<&Fingerprint>) -> Vec<SessionKey> {
+        match credential {
+            Some(credential) => self
+                .fingerprint_partition(credential)
+                .lock()
+                .get(credential)
+                .into_iter()
+                .flatten()
+                .cloned()
+                .collect(),
+            None => self.partitions.iter().flat_map(SessionPartition::offline).collect(),
         }
     }
 
     /// Removes an offline session if `should_end` returns `true` for it.
-    fn take(&self, key: &Key, ends: impl Fn(&Away) -> bool) -> Option<Away> {
-        let mut shard = self.shard(key).lock();
-        let Some(Holder::Away(away)) = shard.holders.get(key) else { return None };
-        if !ends(away) {
+    fn take(&self, key: &SessionKey, should_end: impl Fn(&OfflineSession) -> bool) -> Option<OfflineSession> {
+        let mut partition = self.partition(key).lock();
+        let Some(ClientIdHolder::Offline(offline)) = partition.holders.get(key) else { return None };
+        if !should_end(offline) {
             return None;
         }
-        let due = away.due();
-        shard.due.remove(&(due, key.clone()));
-        let Some(Holder::Away(away)) = shard.holders.remove(key) else { return None };
-        self.forget(&away, key);
-        Some(*away)
+        let due = offline.due();
+        partition.due.remove(&(due, key.clone()));
+        let Some(ClientIdHolder::Offline(offline)) = partition.holders.remove(key) else { return None };
+        self.unindex(&offline, key);
+        Some(*offline)
     }
 
     /// Removes a session from the offline count and the credential index.
-    fn forget(&self, away: &Away, key: &Key) {
-        self.away.fetch_sub(1, Ordering::Relaxed);
-        for fingerprint in away.principal.fingerprints() {
-            let mut shard = self.fingerprint_shard(&fingerprint).lock();
-            let Some(keys) = shard.get_mut(&fingerprint) else { continue };
+    fn unindex(&self, offline: &OfflineSession, key: &SessionKey) {
+        self.offline.fetch_sub(1, Ordering::Relaxed);
+        for fingerprint in offline.principal.fingerprints() {
+            let mut partition = self.fingerprint_partition(&fingerprint).lock();
+            let Some(keys) = partition.get_mut(&fingerprint) else { continue };
             keys.remove(key);
             if keys.is_empty() {
-                shard.remove(&fingerprint);
+                partition.remove(&fingerprint);
             }
         }
     }
 
-    async fn wait_for_due(&self) -> Vec<Due> {
+    async fn wait_for_due(&self) -> Vec<DueSessionEvent> {
         loop {
             let now = clock::now().boot;
             let due = self.take_due(now);
@@ -188,135 +206,163 @@ impl MemoryStore {
     }
 
     /// Takes everything that is due at `now`, and stores the next deadline in `next_due`.
-    fn take_due(&self, now: u64) -> Vec<Due> {
+    fn take_due(&self, now: u64) -> Vec<DueSessionEvent> {
         // Reset first, so that a session stored during the scan records its own deadline.
         self.next_due.store(u64::MAX, Ordering::SeqCst);
         let (mut due, mut next) = (Vec::new(), u64::MAX);
-        for shard in &self.shards {
-            let mut shard = shard.lock();
-            while shard.due.first().is_some_and(|(at, _)| *at <= now) {
-                let (_, key) = shard.due.pop_first().expect("the set is not empty");
-                due.extend(self.act(&mut shard, key, now));
+        for partition in &self.partitions {
+            let mut partition = partition.lock();
+            while partition.due.first().is_some_and(|(at, _)| *at <= now) {
+                let (_, key) = partition.due.pop_first().expect("the set is not empty");
+                due.extend(self.handle_deadline(&mut partition, key, now));
             }
-            next = next.min(shard.due.first().map_or(u64::MAX, |(at, _)| *at));
+            next = next.min(partition.due.first().map_or(u64::MAX, |(at, _)| *at));
         }
         self.next_due.fetch_min(next, Ordering::SeqCst);
         due
     }
 
     /// Handles a session whose deadline has passed.
-    fn act(&self, shard: &mut Shard, key: Key, now: u64) -> Option<Due> {
-        let Some(Holder::Away(away)) = shard.holders.get_mut(&key) else { return None };
-        if away.expires <= now {
-            let Some(Holder::Away(away)) = shard.holders.remove(&key) else { return None };
-            self.forget(&away, &key);
-            return Some(Due::Expired(away));
+    fn handle_deadline(
+        &self,
+        partition: &mut SessionPartition,
+        key: SessionKey,
+        now: u64,
+    ) -> Option<DueSessionEvent> {
+        let Some(ClientIdHolder::Offline(offline)) = partition.holders.get_mut(&key) else { return None };
+        if offline.expires <= now {
+            let Some(ClientIdHolder::Offline(offline)) = partition.holders.remove(&key) else { return None };
+            self.unindex(&offline, &key);
+            return Some(DueSessionEvent::Expired(offline));
         }
-        let will = away.take_will()?;
-        let next = away.due();
-        shard.due.insert((next, key));
-        Some(Due::Will(Box::new(will)))
+        let will = offline.take_will()?;
+        let next = offline.due();
+        partition.due.insert((next, key));
+        Some(DueSessionEvent::Will(Box::new(will)))
     }
 
-    fn shard(&self, key: &Key) -> &Mutex<Shard> {
+    fn partition(&self, key: &SessionKey) -> &Mutex<SessionPartition> {
         let hash = self.hasher.hash_one(key);
-        &self.shards[usize::try_from(hash % SHARDS as u64).unwrap_or(0)]
+        &self.partitions[usize::try_from(hash % PARTITIONS as u64).unwrap_or(0)]
     }
 
-    fn fingerprint_shard(&self, fingerprint: &Fingerprint) -> &ByFingerprint {
-        &self.by_fingerprint[usize::from(fingerprint.0[0]) % SHARDS]
+    fn fingerprint_partition(&self, fingerprint: &Fingerprint) -> &FingerprintIndex {
+        &self.by_fingerprint[usize::from(fingerprint.0[0]) % PARTITIONS]
     }
 }
 
-impl SessionStore for MemoryStore {
-    fn claim<'a>(&'a self, entry: &'a Arc<Entry>, clean_start: bool) -> BoxFuture<'a, Result<Claimed, Busy>> {
-        self.claim_patiently(entry, clean_start).boxed()
+impl SessionStore for MemorySessionStore {
+    fn claim<'a>(
+        &'a self,
+        entry: &'a Arc<ConnectionEntry>,
+        clean_start: bool,
+    ) -> BoxFuture<'a, Result<ClaimOutcome, ClientIdBusy>> {
+        self.claim_with_timeout(entry, clean_start).boxed()
     }
 
-    fn keep(&self, entry: &Arc<Entry>, away: Box<Away>) -> Result<(), NotKept> {
+    fn insert_offline(
+        &self,
+        entry: &Arc<ConnectionEntry>,
+        offline: Box<OfflineSession>,
+    ) -> Result<(), SessionNotStored> {
         let key = key(entry);
-        let mut shard = self.shard(&key).lock();
-        let Some(holder) = shard.holders.get_mut(&key).filter(|holder| holder.is(entry)) else {
-            return Err(NotKept { away, is_full: false });
+        let mut partition = self.partition(&key).lock();
+        let Some(holder) = partition.holders.get_mut(&key).filter(|holder| holder.is(entry)) else {
+            return Err(SessionNotStored { offline, is_full: false });
         };
         // The limit does not apply if the client is already reconnecting: the session will not stay offline
         // long.
-        if self.away.fetch_add(1, Ordering::Relaxed) >= self.away_max && !holder.is_awaited() {
-            self.away.fetch_sub(1, Ordering::Relaxed);
-            shard.holders.remove(&key);
-            return Err(NotKept { away, is_full: true });
+        if self.offline.fetch_add(1, Ordering::Relaxed) >= self.offline_max && !holder.is_awaited() {
+            self.offline.fetch_sub(1, Ordering::Relaxed);
+            partition.holders.remove(&key);
+            return Err(SessionNotStored { offline, is_full: true });
         }
-        let (fingerprints, due) = (away.principal.fingerprints(), away.due());
+        let (fingerprints, due) = (offline.principal.fingerprints(), offline.due());
         // This drops the senders, so connections waiting for the session retry.
-        *holder = Holder::Away(away);
+        *holder = ClientIdHolder::Offline(offline);
         for fingerprint in fingerprints {
-            self.fingerprint_shard(&fingerprint).lock().entry(fingerprint).or_default().insert(key.clone());
+            self.fingerprint_partition(&fingerprint)
+                .lock()
+                .entry(fingerprint)
+                .or_default()
+                .insert(key.clone());
         }
-        shard.due.insert((due, key));
-        drop(shard);
+        partition.due.insert((due, key));
+        drop(partition);
         if self.next_due.fetch_min(due, Ordering::SeqCst) > due {
             self.earlier.notify_one();
         }
         Ok(())
     }
 
-    fn release(&self, entry: &Arc<Entry>) {
+    fn release(&self, entry: &Arc<ConnectionEntry>) {
         let key = key(entry);
-        let mut shard = self.shard(&key).lock();
-        if shard.holders.get(&key).is_some_and(|holder| holder.is(entry)) {
-            shard.holders.remove(&key);
+        let mut partition = self.partition(&key).lock();
+        if partition.holders.get(&key).is_some_and(|holder| holder.is(entry)) {
+            partition.holders.remove(&key);
         }
     }
 
-    fn discard(&self, of: Option<&Fingerprint>, ends: &dyn Fn(&Principal) -> bool) -> Vec<Away> {
-        self.keys(of).iter().filter_map(|key| self.take(key, |away| ends(&away.principal))).collect()
+    fn discard(
+        &self,
+        credential: Option<&Fingerprint>,
+        should_end: &dyn Fn(&Principal) -> bool,
+    ) -> Vec<OfflineSession> {
+        self.keys(credential)
+            .iter()
+            .filter_map(|key| self.take(key, |offline| should_end(&offline.principal)))
+            .collect()
     }
 
-    fn count(&self, of: Option<&Fingerprint>, is_meant: &dyn Fn(&Away) -> bool) -> Waiting {
-        let mut waiting = Waiting::default();
-        for key in self.keys(of) {
-            let shard = self.shard(&key).lock();
-            let Some(Holder::Away(away)) = shard.holders.get(&key) else { continue };
-            if is_meant(away) {
-                waiting.sessions += 1;
-                waiting.messages += away.subscriptions.waiting() as u64;
+    fn count(
+        &self,
+        credential: Option<&Fingerprint>,
+        is_selected: &dyn Fn(&OfflineSession) -> bool,
+    ) -> OfflineCounts {
+        let mut counts = OfflineCounts::default();
+        for key in self.keys(credential) {
+            let partition = self.partition(&key).lock();
+            let Some(ClientIdHolder::Offline(offline)) = partition.holders.get(&key) else { continue };
+            if is_selected(offline) {
+                counts.sessions += 1;
+                counts.messages += offline.subscriptions.queued_count() as u64;
             }
         }
-        waiting
+        counts
     }
 
-    fn due(&self) -> BoxFuture<'_, Vec<Due>> {
+    fn due(&self) -> BoxFuture<'_, Vec<DueSessionEvent>> {
         self.wait_for_due().boxed()
     }
 
     fn len(&self) -> (usize, usize) {
-        let holders: usize = self.shards.iter().map(|shard| shard.lock().holders.len()).sum();
-        let away = self.away.load(Ordering::Relaxed);
-        (holders.saturating_sub(away), away)
+        let holders: usize = self.partitions.iter().map(|partition| partition.lock().holders.len()).sum();
+        let offline = self.offline.load(Ordering::Relaxed);
+        (holders.saturating_sub(offline), offline)
     }
 }
 
-impl Shard {
-    fn away(this: &Mutex<Shard>) -> Vec<Key> {
+impl SessionPartition {
+    fn offline(this: &Mutex<SessionPartition>) -> Vec<SessionKey> {
         this.lock().due.iter().map(|(_, key)| key.clone()).collect()
     }
 }
 
-impl Holder {
-    fn is(&self, entry: &Arc<Entry>) -> bool {
-        matches!(self, Holder::Here { entry: holder, .. } if Arc::ptr_eq(holder, entry))
+impl ClientIdHolder {
+    fn is(&self, entry: &Arc<ConnectionEntry>) -> bool {
+        matches!(self, ClientIdHolder::Connected { entry: holder, .. } if Arc::ptr_eq(holder, entry))
     }
 
     /// Whether another connection is waiting for the session.
     fn is_awaited(&self) -> bool {
-        matches!(self, Holder::Here { waiting, .. } if waiting.iter().any(|tell| !tell.is_closed()))
+        matches!(self, ClientIdHolder::Connected { waiting, .. } if waiting.iter().any(|sender| !sender.is_closed()))
     }
 }
 
-fn key(entry: &Entry) -> Key {
-    let device = match entry.keeping {
-        Keeping::Node => None,
-        Keeping::Replicated => entry.principal.device.clone(),
+fn key(entry: &ConnectionEntry) -> SessionKey {
+    let device = match entry.storage {
+        SessionStorageMode::Node => None,
+        SessionStorageMode::Replicated => entry.principal.device.clone(),
     };
     (entry.principal.tenant.clone(), device, entry.client_id.clone())
 }

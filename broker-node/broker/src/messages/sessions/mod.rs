@@ -1,8 +1,8 @@
 //! One session per client (MQTT 5.0 section 3.1.4). Tracks which connection holds each client id on this
 //! node, and the sessions of offline clients.
 
-mod logged;
 mod memory;
+mod replicated;
 mod store;
 mod wills;
 
@@ -12,15 +12,15 @@ use arc_swap::ArcSwap;
 use revoq_credentials::{Fingerprint, Principal, View};
 use revoq_session::{CloseReason, Delivery, Message, SessionState};
 
-use super::shard::Shard;
+use super::log_client::LogClient;
 use super::{Router, Subscriptions};
-use crate::access::{Access, Entry, Renewed, Rights, Shut};
+use crate::access::{AccessControl, ClientRights, ConnectionEntry, DisconnectCause, RightsUpdate};
 use crate::clock;
 use crate::metrics::Metrics;
-pub(crate) use memory::MemoryStore;
-pub(crate) use store::{Away, Busy, SessionStore, Waiting};
-use store::{Before, DelayedWill, Due};
-use wills::{FiredWill, Wills};
+pub(crate) use memory::MemorySessionStore;
+pub(crate) use store::{ClientIdBusy, OfflineCounts, OfflineSession, SessionStore};
+use store::{DelayedWill, DueSessionEvent, PreviousSession};
+use wills::{FiredWill, WillDispatcher};
 
 /// Starts, resumes and ends sessions, and stores them while their clients are offline.
 ///
@@ -32,20 +32,20 @@ pub(crate) struct Sessions {
     router: Arc<Router>,
     view: Arc<ArcSwap<View>>,
     metrics: Arc<Metrics>,
-    shard: Arc<Shard>,
-    wills: Wills,
+    log_client: Arc<LogClient>,
+    wills: WillDispatcher,
 }
 
 impl Sessions {
     pub(crate) fn new(
         store: Box<dyn SessionStore>,
         router: Arc<Router>,
-        access: Arc<Access>,
+        access: Arc<AccessControl>,
         metrics: Arc<Metrics>,
-        shard: Arc<Shard>,
+        log_client: Arc<LogClient>,
     ) -> Sessions {
-        let (view, wills) = (access.view.clone(), Wills::new(access, metrics.clone()));
-        Sessions { store, router, view, metrics, shard, wills }
+        let (view, wills) = (access.view.clone(), WillDispatcher::new(access, metrics.clone()));
+        Sessions { store, router, view, metrics, log_client, wills }
     }
 
     /// Assigns the client id to a registered connection. The previous connection is cut, and has closed when
@@ -55,51 +55,55 @@ impl Sessions {
     /// changed meaning.
     pub(crate) async fn claim(
         &self,
-        entry: &Arc<Entry>,
+        entry: &Arc<ConnectionEntry>,
         clean_start: bool,
-        rights: Rights,
-    ) -> Result<(Subscriptions, Option<Box<SessionState>>), Busy> {
+        rights: ClientRights,
+    ) -> Result<(Subscriptions, Option<Box<SessionState>>), ClientIdBusy> {
         let claimed = self.store.claim(entry, clean_start).await?;
         if claimed.took_over {
-            self.metrics.cuts.of(Shut::TakenOver).inc();
+            self.metrics.cuts.of(DisconnectCause::TakenOver).inc();
         }
-        let resumed = match claimed.before {
-            Before::Resumed(away) if !away.subscriptions.are_touched(rights.topic_maps()) => Some(away),
-            Before::Resumed(away) | Before::Ended(away) => {
-                away.end(&self.wills);
+        let resumed = match claimed.previous {
+            PreviousSession::Resumed(offline)
+                if !offline.subscriptions.are_remapped_by(rights.topic_maps()) =>
+            {
+                Some(offline)
+            }
+            PreviousSession::Resumed(offline) | PreviousSession::Ended(offline) => {
+                offline.end(&self.wills);
                 None
             }
-            Before::Nothing => None,
+            PreviousSession::Nothing => None,
         };
-        self.wills.settle(entry).await;
-        if let Some(mut away) = resumed {
+        self.wills.resolve_postponed(entry).await;
+        if let Some(mut offline) = resumed {
             self.metrics.sessions_resumed.inc();
-            away.subscriptions.rights = rights;
-            let (session, told) = away.subscriptions.resume(entry);
-            if let Some(told) = told {
-                told.await;
+            offline.subscriptions.rights = rights;
+            let (session, peers_acked) = offline.subscriptions.resume(entry);
+            if let Some(peers_acked) = peers_acked {
+                peers_acked.await;
             }
-            return Ok((away.subscriptions, session));
+            return Ok((offline.subscriptions, session));
         }
-        let space = self.router.space(&entry.principal.tenant);
+        let space = self.router.for_tenant(&entry.principal.tenant);
         Ok((Subscriptions::new(space, &entry.client_id, rights), None))
     }
 
     /// Handles the end of a connection: its session is either stored or ended.
     pub(crate) fn detach(
         &self,
-        entry: &Arc<Entry>,
+        entry: &Arc<ConnectionEntry>,
         mut subscriptions: Subscriptions,
         mut reason: CloseReason,
     ) {
-        let (view, Entry { principal, client_id, .. }) = (self.view.load(), &**entry);
-        let is_meaningless = subscriptions.renew(&view, principal, client_id) == Renewed::Renamed;
-        if let Some(held) = subscriptions.take_held() {
-            return self.detach_logged(entry, subscriptions, *held, reason, is_meaningless);
+        let (view, ConnectionEntry { principal, client_id, .. }) = (self.view.load(), &**entry);
+        let is_remapped = subscriptions.renew(&view, principal, client_id) == RightsUpdate::TopicsRemapped;
+        if let Some(claim) = subscriptions.take_claim() {
+            return self.detach_replicated(entry, subscriptions, *claim, reason, is_remapped);
         }
         let session = reason.session.take();
-        match session.filter(|_| !is_meaningless && !self.ends(principal)) {
-            Some(state) => self.keep(entry, subscriptions, reason, state),
+        match session.filter(|_| !is_remapped && !self.is_revoked(principal)) {
+            Some(state) => self.store_offline(entry, subscriptions, reason, state),
             None => self.end(entry, subscriptions, reason.will, reason.transferable),
         }
     }
@@ -107,7 +111,7 @@ impl Sessions {
     /// Ends a session together with its connection.
     pub(crate) fn end(
         &self,
-        entry: &Arc<Entry>,
+        entry: &Arc<ConnectionEntry>,
         subscriptions: Subscriptions,
         will: Option<Arc<Message>>,
         transferable: Vec<Delivery>,
@@ -122,9 +126,9 @@ impl Sessions {
     }
 
     /// Stores the session until its client reconnects.
-    fn keep(
+    fn store_offline(
         &self,
-        entry: &Arc<Entry>,
+        entry: &Arc<ConnectionEntry>,
         mut subscriptions: Subscriptions,
         reason: CloseReason,
         state: Box<SessionState>,
@@ -142,17 +146,17 @@ impl Sessions {
             }
             will => will.map(|message| DelayedWill { message, due: after(reason.will_delay_s) }),
         };
-        subscriptions.keep(entry, state);
+        subscriptions.set_offline(entry, state);
         let (principal, client_id) = (entry.principal.clone(), entry.client_id.clone());
-        let away = Box::new(Away { principal, client_id, subscriptions, will, expires });
-        if let Err(not_kept) = self.store.keep(entry, away) {
-            if not_kept.is_full {
+        let offline = Box::new(OfflineSession { principal, client_id, subscriptions, will, expires });
+        if let Err(not_stored) = self.store.insert_offline(entry, offline) {
+            if not_stored.is_full {
                 self.metrics.limits.sessions.inc();
             }
-            not_kept.away.end(&self.wills);
+            not_stored.offline.end(&self.wills);
         }
         // Store, then check: a concurrent event has either found the session or is visible here.
-        if self.ends(&entry.principal) {
+        if self.is_revoked(&entry.principal) {
             for fingerprint in entry.principal.fingerprints() {
                 self.discard(Some(&fingerprint));
             }
@@ -161,12 +165,12 @@ impl Sessions {
 
     /// Ends the offline sessions whose credential is permanently invalid. Checks one credential, or all if
     /// `credential` is `None`.
-    pub(crate) fn discard(&self, of: Option<&Fingerprint>) {
+    pub(crate) fn discard(&self, credential: Option<&Fingerprint>) {
         let revision = self.view.load().revision().0;
-        for away in self.store.discard(of, &|principal| self.ends(principal)) {
-            let tenant = &away.principal.tenant;
+        for offline in self.store.discard(credential, &|principal| self.is_revoked(principal)) {
+            let tenant = &offline.principal.tenant;
             tracing::info!(%tenant, revision, "discarded the session of a revoked client");
-            away.end(&self.wills);
+            offline.end(&self.wills);
         }
     }
 
@@ -179,10 +183,10 @@ impl Sessions {
         loop {
             for due in self.store.due().await {
                 match due {
-                    Due::Will(will) => self.wills.fire(*will),
-                    Due::Expired(away) => {
+                    DueSessionEvent::Will(will) => self.wills.fire(*will),
+                    DueSessionEvent::Expired(offline) => {
                         self.metrics.sessions_expired.inc();
-                        away.end(&self.wills);
+                        offline.end(&self.wills);
                     }
                 }
             }
@@ -190,8 +194,12 @@ impl Sessions {
     }
 
     /// Counts the offline sessions that match `is_selected`, for one credential or for all.
-    pub(crate) fn count(&self, of: Option<&Fingerprint>, is_meant: &dyn Fn(&Away) -> bool) -> Waiting {
-        self.store.count(of, is_meant)
+    pub(crate) fn count(
+        &self,
+        credential: Option<&Fingerprint>,
+        is_selected: &dyn Fn(&OfflineSession) -> bool,
+    ) -> OfflineCounts {
+        self.store.count(credential, is_selected)
     }
 
     /// Returns the number of client ids held by connections, and the number of offline sessions.
@@ -199,7 +207,7 @@ impl Sessions {
         self.store.len()
     }
 
-    fn ends(&self, principal: &Principal) -> bool {
+    fn is_revoked(&self, principal: &Principal) -> bool {
         self.view.load().ends_session(principal)
     }
 }
@@ -207,12 +215,12 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use revoq_credentials::{
-        AuthorityName, Change, Credential, Denial, Millis, RevocationReason, Secret, SecretKind, State,
-        TenantName,
+        AuthorityName, Change, Denial, Millis, RevocationReason, SecretCredential, SecretKind, State,
+        TenantName, TransportCredential,
     };
 
     use super::*;
-    use crate::transport::tls::tests::certificates::{Authority, view};
+    use crate::transport::tls::tests::certificates::{TestAuthority, view};
 
     const CERTIFICATE: Fingerprint = Fingerprint([1; 32]);
     const PASSWORD: Fingerprint = Fingerprint([2; 32]);
@@ -222,7 +230,7 @@ mod tests {
         Principal {
             tenant: TenantName::default(),
             device: Some("pump".parse().expect("a name")),
-            credential: Credential::Certificate {
+            credential: TransportCredential::Certificate {
                 fingerprint: CERTIFICATE,
                 twin: None,
                 authority: Some(authority),
@@ -230,7 +238,11 @@ mod tests {
                 not_before: Millis(0),
                 not_after: Millis(u64::MAX),
             },
-            secret: Some(Secret { kind: SecretKind::Password, fingerprint: PASSWORD, not_after: None }),
+            secret: Some(SecretCredential {
+                kind: SecretKind::Password,
+                fingerprint: PASSWORD,
+                not_after: None,
+            }),
         }
     }
 
@@ -240,7 +252,7 @@ mod tests {
 
     #[test]
     fn a_session_ends_when_its_credential_is_revoked_but_not_when_it_is_superseded() {
-        let authority = Authority::new("devices");
+        let authority = TestAuthority::new("devices");
         let authority = |state| authority.change("devices", state, true);
         let superseded = || denied(CERTIFICATE, State::Revoked, Some(RevocationReason::Superseded));
         let compromised = |of| denied(of, State::Revoked, Some(RevocationReason::KeyCompromise));

@@ -7,8 +7,8 @@ use revoq_credentials::{Fingerprint, Principal};
 use revoq_mqtt::ClientId;
 use revoq_session::Message;
 
-use super::wills::{FiredWill, Wills};
-use crate::access::Entry;
+use super::wills::{FiredWill, WillDispatcher};
+use crate::access::ConnectionEntry;
 use crate::messages::Subscriptions;
 
 /// Tracks client id claims and stores offline sessions. For sessions in the message log, see
@@ -17,30 +17,46 @@ pub(crate) trait SessionStore: Send + Sync {
     /// Assigns the client id to a registered connection. The previous holder is cut, and has closed when this
     /// returns, so everything that it sent precedes the new connection's packets. The existing session ends
     /// if `clean_start` is set or the device differs.
-    fn claim<'a>(&'a self, entry: &'a Arc<Entry>, clean_start: bool) -> BoxFuture<'a, Result<Claimed, Busy>>;
+    fn claim<'a>(
+        &'a self,
+        entry: &'a Arc<ConnectionEntry>,
+        clean_start: bool,
+    ) -> BoxFuture<'a, Result<ClaimOutcome, ClientIdBusy>>;
 
     /// Stores the session of a client that has gone offline. If another connection holds the client id, or
     /// there are too many sessions, the session is returned in the error and must end.
-    fn keep(&self, entry: &Arc<Entry>, away: Box<Away>) -> Result<(), NotKept>;
+    fn insert_offline(
+        &self,
+        entry: &Arc<ConnectionEntry>,
+        offline: Box<OfflineSession>,
+    ) -> Result<(), SessionNotStored>;
 
     /// Releases the client id, unless another connection has claimed it since.
-    fn release(&self, entry: &Arc<Entry>);
+    fn release(&self, entry: &Arc<ConnectionEntry>);
 
     /// Removes and returns the sessions whose principal matches `should_end`, for one credential or for all.
-    fn discard(&self, of: Option<&Fingerprint>, ends: &dyn Fn(&Principal) -> bool) -> Vec<Away>;
+    fn discard(
+        &self,
+        credential: Option<&Fingerprint>,
+        should_end: &dyn Fn(&Principal) -> bool,
+    ) -> Vec<OfflineSession>;
 
     /// Counts the offline sessions that match `is_selected`, for one credential or for all.
-    fn count(&self, of: Option<&Fingerprint>, is_meant: &dyn Fn(&Away) -> bool) -> Waiting;
+    fn count(
+        &self,
+        credential: Option<&Fingerprint>,
+        is_selected: &dyn Fn(&OfflineSession) -> bool,
+    ) -> OfflineCounts;
 
     /// Waits until a will or an expiry is due, and takes it. Only one task may call this.
-    fn due(&self) -> BoxFuture<'_, Vec<Due>>;
+    fn due(&self) -> BoxFuture<'_, Vec<DueSessionEvent>>;
 
     /// Returns the number of client ids held by connections, and the number of offline sessions.
     fn len(&self) -> (usize, usize);
 }
 
 /// The session of an offline client. It keeps its slot in the router and continues to queue messages.
-pub(crate) struct Away {
+pub(crate) struct OfflineSession {
     pub(crate) principal: Principal,
     pub(crate) client_id: ClientId,
     pub(crate) subscriptions: Subscriptions,
@@ -57,49 +73,49 @@ pub(crate) struct DelayedWill {
 }
 
 /// The result of a claim.
-pub(crate) struct Claimed {
+pub(crate) struct ClaimOutcome {
     /// Whether a live connection was taken over.
     pub(crate) took_over: bool,
-    pub(crate) before: Before,
+    pub(crate) previous: PreviousSession,
 }
 
 /// The previous session of the client id.
-pub(crate) enum Before {
+pub(crate) enum PreviousSession {
     Nothing,
     /// The session is resumed.
-    Resumed(Box<Away>),
+    Resumed(Box<OfflineSession>),
     /// The session must end.
-    Ended(Box<Away>),
+    Ended(Box<OfflineSession>),
 }
 
 /// The connection that holds the client id did not close in time.
 #[derive(Debug)]
-pub(crate) struct Busy;
+pub(crate) struct ClientIdBusy;
 
 /// A session that could not be stored and must end.
-pub(crate) struct NotKept {
-    pub(crate) away: Box<Away>,
+pub(crate) struct SessionNotStored {
+    pub(crate) offline: Box<OfflineSession>,
     /// Whether the session limit was reached.
     pub(crate) is_full: bool,
 }
 
 /// Counts of offline sessions and their queued messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Waiting {
+pub(crate) struct OfflineCounts {
     pub(crate) sessions: u64,
     pub(crate) messages: u64,
 }
 
 /// A delayed will or session expiry that is due.
-pub(crate) enum Due {
+pub(crate) enum DueSessionEvent {
     Will(Box<FiredWill>),
-    Expired(Box<Away>),
+    Expired(Box<OfflineSession>),
 }
 
-impl Away {
+impl OfflineSession {
     /// Whether `principal` may resume this session. A client id alone does not prove identity: it must be the
     /// same device, with any of its credentials, or both clients must be anonymous.
-    pub(super) fn is_of(&self, principal: &Principal) -> bool {
+    pub(super) fn belongs_to(&self, principal: &Principal) -> bool {
         let Principal { tenant, device, .. } = &self.principal;
         (tenant, device) == (&principal.tenant, &principal.device)
     }
@@ -116,7 +132,7 @@ impl Away {
     }
 
     /// Ends the session, and fires its delayed will immediately ([MQTT-3.1.2-8]).
-    pub(super) fn end(mut self, wills: &Wills) {
+    pub(super) fn end(mut self, wills: &WillDispatcher) {
         if let Some(will) = self.take_will() {
             wills.fire(will);
         }

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 /// The start of a version 2 header.
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 /// The size of the fixed part of a version 2 header: signature, version and command, family, and length.
-const HEAD_SIZE: usize = 16;
+const HEADER_SIZE: usize = 16;
 /// The start of a version 1 header. The shortest such header is longer than the version 2 signature.
 const PREFIX: &[u8] = b"PROXY ";
 /// The maximum size of a version 1 header in bytes (section 2.1).
@@ -24,32 +24,32 @@ const BODY_MAX: usize = 4096;
 
 /// An error reading the header, which closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Fault {
+pub(crate) enum ProxyHeaderError {
     #[error("the peer disconnected before the PROXY header was complete")]
-    Gone,
+    Disconnected,
     #[error("the listener requires a PROXY header, but the peer sent none")]
     Missing,
     #[error("the PROXY header is malformed or too long")]
     Malformed,
 }
 
-impl From<std::io::Error> for Fault {
-    fn from(_: std::io::Error) -> Fault {
-        Fault::Gone
+impl From<std::io::Error> for ProxyHeaderError {
+    fn from(_: std::io::Error) -> ProxyHeaderError {
+        ProxyHeaderError::Disconnected
     }
 }
 
 /// Reads a header and returns the client's address. Returns `None` if the load balancer does not know it, or
 /// connects on its own behalf, as for a health check. The caller sets the timeout.
-pub(crate) async fn read(socket: &mut TcpStream) -> Result<Option<SocketAddr>, Fault> {
-    let mut head = [0; HEAD_SIZE];
+pub(crate) async fn read(socket: &mut TcpStream) -> Result<Option<SocketAddr>, ProxyHeaderError> {
+    let mut head = [0; HEADER_SIZE];
     // Check the first byte, so that a peer that waits for our response or uses another protocol fails before
     // the timeout.
     if socket.peek(&mut head[..1]).await? == 0 {
-        return Err(Fault::Gone);
+        return Err(ProxyHeaderError::Disconnected);
     }
     if ![PREFIX[0], SIGNATURE[0]].contains(&head[0]) {
-        return Err(Fault::Missing);
+        return Err(ProxyHeaderError::Missing);
     }
     let (signature, rest) = head.split_at_mut(SIGNATURE.len());
     socket.read_exact(signature).await?;
@@ -60,18 +60,18 @@ pub(crate) async fn read(socket: &mut TcpStream) -> Result<Option<SocketAddr>, F
         return parse_binary(&head, &body);
     }
     if !signature.starts_with(PREFIX) {
-        return Err(Fault::Missing);
+        return Err(ProxyHeaderError::Missing);
     }
     let mut line = signature.to_vec();
     while !line.ends_with(b"\n") {
         let mut next = [0; LINE_MAX];
         let room = LINE_MAX - line.len();
         if room == 0 {
-            return Err(Fault::Malformed);
+            return Err(ProxyHeaderError::Malformed);
         }
         let seen = socket.peek(&mut next[..room]).await?;
         if seen == 0 {
-            return Err(Fault::Gone);
+            return Err(ProxyHeaderError::Disconnected);
         }
         let end = next[..seen].iter().position(|byte| *byte == b'\n').map_or(seen, |at| at + 1);
         socket.read_exact(&mut next[..end]).await?;
@@ -81,17 +81,19 @@ pub(crate) async fn read(socket: &mut TcpStream) -> Result<Option<SocketAddr>, F
 }
 
 /// Parses a version 1 header: one line of fields separated by single spaces (section 2.1).
-fn parse_text(line: &[u8]) -> Result<Option<SocketAddr>, Fault> {
-    let line =
-        line.strip_prefix(PREFIX).and_then(|line| line.strip_suffix(b"\r\n")).ok_or(Fault::Malformed)?;
-    let line = std::str::from_utf8(line).map_err(|_| Fault::Malformed)?;
+fn parse_text(line: &[u8]) -> Result<Option<SocketAddr>, ProxyHeaderError> {
+    let line = line
+        .strip_prefix(PREFIX)
+        .and_then(|line| line.strip_suffix(b"\r\n"))
+        .ok_or(ProxyHeaderError::Malformed)?;
+    let line = std::str::from_utf8(line).map_err(|_| ProxyHeaderError::Malformed)?;
     let parts: Vec<&str> = line.split(' ').collect();
     match parts[..] {
         // The rest of the line must be ignored.
         ["UNKNOWN", ..] => Ok(None),
         ["TCP4", from, to, from_port, to_port] => text_address::<Ipv4Addr>(from, to, from_port, to_port),
         ["TCP6", from, to, from_port, to_port] => text_address::<Ipv6Addr>(from, to, from_port, to_port),
-        _ => Err(Fault::Malformed),
+        _ => Err(ProxyHeaderError::Malformed),
     }
 }
 
@@ -100,11 +102,11 @@ fn text_address<A: std::str::FromStr + Into<IpAddr>>(
     to: &str,
     from_port: &str,
     to_port: &str,
-) -> Result<Option<SocketAddr>, Fault> {
-    let address = |text: &str| text.parse::<A>().map_err(|_| Fault::Malformed);
+) -> Result<Option<SocketAddr>, ProxyHeaderError> {
+    let address = |text: &str| text.parse::<A>().map_err(|_| ProxyHeaderError::Malformed);
     let port = |text: &str| {
         let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
-        text.parse::<u16>().ok().filter(|_| is_number).ok_or(Fault::Malformed)
+        text.parse::<u16>().ok().filter(|_| is_number).ok_or(ProxyHeaderError::Malformed)
     };
     let (from, _) = (address(from)?, address(to)?);
     let (from_port, _) = (port(from_port)?, port(to_port)?);
@@ -112,13 +114,13 @@ fn text_address<A: std::str::FromStr + Into<IpAddr>>(
 }
 
 /// Returns the size of the variable part of a version 2 header (section 2.2).
-fn body_size(head: &[u8; HEAD_SIZE]) -> Result<usize, Fault> {
+fn body_size(head: &[u8; HEADER_SIZE]) -> Result<usize, ProxyHeaderError> {
     let size = usize::from(u16::from_be_bytes([head[14], head[15]]));
     // Require version 2 and a known command.
-    if head[12] & 0xfe != 0x20 || size > BODY_MAX { Err(Fault::Malformed) } else { Ok(size) }
+    if head[12] & 0xfe != 0x20 || size > BODY_MAX { Err(ProxyHeaderError::Malformed) } else { Ok(size) }
 }
 
-fn parse_binary(head: &[u8; HEAD_SIZE], body: &[u8]) -> Result<Option<SocketAddr>, Fault> {
+fn parse_binary(head: &[u8; HEADER_SIZE], body: &[u8]) -> Result<Option<SocketAddr>, ProxyHeaderError> {
     const LOCAL: u8 = 0x20;
     if head[12] == LOCAL {
         return Ok(None);
@@ -129,18 +131,18 @@ fn parse_binary(head: &[u8; HEAD_SIZE], body: &[u8]) -> Result<Option<SocketAddr
         // Addresses, then ports, each with the client's first.
         0x11 => {
             let Some(([a, b, c, d, _, _, _, _, high, low, _, _], _)) = body.split_first_chunk::<12>() else {
-                return Err(Fault::Malformed);
+                return Err(ProxyHeaderError::Malformed);
             };
             let port = u16::from_be_bytes([*high, *low]);
             Ok(Some(SocketAddr::from(([*a, *b, *c, *d], port))))
         }
         0x21 => {
-            let (addresses, _) = body.split_first_chunk::<36>().ok_or(Fault::Malformed)?;
-            let (client, rest) = addresses.split_first_chunk::<16>().ok_or(Fault::Malformed)?;
+            let (addresses, _) = body.split_first_chunk::<36>().ok_or(ProxyHeaderError::Malformed)?;
+            let (client, rest) = addresses.split_first_chunk::<16>().ok_or(ProxyHeaderError::Malformed)?;
             let port = u16::from_be_bytes([rest[16], rest[17]]);
             Ok(Some(SocketAddr::from((*client, port))))
         }
         // MQTT only runs over stream sockets.
-        _ => Err(Fault::Malformed),
+        _ => Err(ProxyHeaderError::Malformed),
     }
 }

@@ -18,7 +18,7 @@ fn v6() -> Vec<u8> {
 }
 
 /// Sends `bytes` in chunks of `size`, and returns the parse result and the unread remainder.
-async fn read_from(bytes: &[u8], size: usize) -> (Result<Option<SocketAddr>, Fault>, Vec<u8>) {
+async fn read_from(bytes: &[u8], size: usize) -> (Result<Option<SocketAddr>, ProxyHeaderError>, Vec<u8>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let mut client = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connect failed");
     let (mut server, _) = listener.accept().await.expect("accept failed");
@@ -42,7 +42,7 @@ async fn read_from(bytes: &[u8], size: usize) -> (Result<Option<SocketAddr>, Fau
     tokio::join!(read, send).0
 }
 
-fn address(text: &str) -> Result<Option<SocketAddr>, Fault> {
+fn address(text: &str) -> Result<Option<SocketAddr>, ProxyHeaderError> {
     Ok(Some(text.parse().expect("an address")))
 }
 
@@ -75,29 +75,29 @@ async fn invalid_headers_are_rejected() {
     let long = format!("PROXY UNKNOWN {}\r\n", "x".repeat(100));
     let short = |bytes: &[u8]| bytes.to_vec();
     for (bytes, fault) in [
-        (short(b"\x10\x12\0\x04MQTT\x04\x02\0\x3c\0\0"), Fault::Missing),
-        (short(b"\x16\x03\x01\x02\0\x01\0\x01\xfc\x03\x03\0\0"), Fault::Missing),
-        (short(b"POST /mqtt HTTP/1.1\r\n\r\n"), Fault::Missing),
-        (short(b"PROXY TCP4 203.0.113.7 192.0.2.1 54321\r\n"), Fault::Malformed),
-        (short(b"PROXY TCP4 203.0.113.7 192.0.2.1 54321 8883 \r\n"), Fault::Malformed),
-        (short(b"PROXY TCP4  203.0.113.7 192.0.2.1 54321 8883\r\n"), Fault::Malformed),
-        (short(b"PROXY TCP4 203.0.113.256 192.0.2.1 54321 8883\r\n"), Fault::Malformed),
-        (short(b"PROXY TCP4 2001:db8::7 ffff::1 54321 8883\r\n"), Fault::Malformed),
-        (short(b"PROXY TCP4 203.0.113.7 192.0.2.1 +4321 8883\r\n"), Fault::Malformed),
-        (short(b"PROXY TCP4 203.0.113.7 192.0.2.1 65536 8883\r\n"), Fault::Malformed),
-        (short(b"PROXY TCP4 203.0.113.7 192.0.2.1 54321 8883\n"), Fault::Malformed),
-        (short(b"PROXY UDP4 203.0.113.7 192.0.2.1 54321 8883\r\n"), Fault::Malformed),
-        (short(b"PROXY TCP4 \xff\xff\r\n"), Fault::Malformed),
-        (long.into_bytes(), Fault::Malformed),
-        (binary(0x31, 0x11, &V4), Fault::Malformed),
-        (binary(0x22, 0x11, &V4), Fault::Malformed),
-        (binary(0x21, 0x12, &V4), Fault::Malformed),
-        (binary(0x21, 0x11, &V4[..11]), Fault::Malformed),
-        (binary(0x21, 0x21, &V4), Fault::Malformed),
-        (binary(0x21, 0x11, &[0; 4097]), Fault::Malformed),
-        (short(b""), Fault::Gone),
-        (short(b"PROXY TCP4 203.0.113.7"), Fault::Gone),
-        (binary(0x21, 0x11, &V4)[..20].to_vec(), Fault::Gone),
+        (short(b"\x10\x12\0\x04MQTT\x04\x02\0\x3c\0\0"), ProxyHeaderError::Missing),
+        (short(b"\x16\x03\x01\x02\0\x01\0\x01\xfc\x03\x03\0\0"), ProxyHeaderError::Missing),
+        (short(b"POST /mqtt HTTP/1.1\r\n\r\n"), ProxyHeaderError::Missing),
+        (short(b"PROXY TCP4 203.0.113.7 192.0.2.1 54321\r\n"), ProxyHeaderError::Malformed),
+        (short(b"PROXY TCP4 203.0.113.7 192.0.2.1 54321 8883 \r\n"), ProxyHeaderError::Malformed),
+        (short(b"PROXY TCP4  203.0.113.7 192.0.2.1 54321 8883\r\n"), ProxyHeaderError::Malformed),
+        (short(b"PROXY TCP4 203.0.113.256 192.0.2.1 54321 8883\r\n"), ProxyHeaderError::Malformed),
+        (short(b"PROXY TCP4 2001:db8::7 ffff::1 54321 8883\r\n"), ProxyHeaderError::Malformed),
+        (short(b"PROXY TCP4 203.0.113.7 192.0.2.1 +4321 8883\r\n"), ProxyHeaderError::Malformed),
+        (short(b"PROXY TCP4 203.0.113.7 192.0.2.1 65536 8883\r\n"), ProxyHeaderError::Malformed),
+        (short(b"PROXY TCP4 203.0.113.7 192.0.2.1 54321 8883\n"), ProxyHeaderError::Malformed),
+        (short(b"PROXY UDP4 203.0.113.7 192.0.2.1 54321 8883\r\n"), ProxyHeaderError::Malformed),
+        (short(b"PROXY TCP4 \xff\xff\r\n"), ProxyHeaderError::Malformed),
+        (long.into_bytes(), ProxyHeaderError::Malformed),
+        (binary(0x31, 0x11, &V4), ProxyHeaderError::Malformed),
+        (binary(0x22, 0x11, &V4), ProxyHeaderError::Malformed),
+        (binary(0x21, 0x12, &V4), ProxyHeaderError::Malformed),
+        (binary(0x21, 0x11, &V4[..11]), ProxyHeaderError::Malformed),
+        (binary(0x21, 0x21, &V4), ProxyHeaderError::Malformed),
+        (binary(0x21, 0x11, &[0; 4097]), ProxyHeaderError::Malformed),
+        (short(b""), ProxyHeaderError::Disconnected),
+        (short(b"PROXY TCP4 203.0.113.7"), ProxyHeaderError::Disconnected),
+        (binary(0x21, 0x11, &V4)[..20].to_vec(), ProxyHeaderError::Disconnected),
     ] {
         for size in [1, bytes.len().max(1)] {
             let shown = String::from_utf8_lossy(&bytes);
@@ -112,7 +112,7 @@ fn random_input_does_not_panic() {
     for _ in 0..20_000 {
         let mut bytes: Vec<u8> = (0..random.random_range(0..80_usize)).map(|_| random.random()).collect();
         let _ = parse_text(&[PREFIX, &bytes, b"\r\n"].concat());
-        let mut head = [0; HEAD_SIZE];
+        let mut head = [0; HEADER_SIZE];
         random.fill(&mut head[..]);
         head[12] = 0x20 | random.random_range(0..2_u8);
         head[13] = [0x00, 0x11, 0x21, 0x31, 0xff][random.random_range(0..5)];

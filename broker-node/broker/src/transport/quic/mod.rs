@@ -12,29 +12,29 @@ use quinn::{ConnectionError, ReadError, RecvStream, SendStream, StoppedError, Va
 pub(crate) use streams::{DataStream, DataStreams};
 
 /// The application error code for closing. MQTT over QUIC defines none.
-const CLOSED: VarInt = VarInt::from_u32(0);
+const CLOSE_CODE: VarInt = VarInt::from_u32(0);
 
 /// The server side of a QUIC connection and its control stream, which carries CONNECT.
-pub(crate) struct Quic {
+pub(crate) struct QuicConnection {
     connection: quinn::Connection,
     send: SendStream,
     receive: RecvStream,
     /// Resolves when the client has received all data.
-    delivered: Option<Delivered>,
+    delivered: Option<DeliveryFuture>,
     /// Present if the connection may have data streams.
     pub(crate) data: Option<Box<DataStreams>>,
 }
 
-type Delivered = Pin<Box<dyn Future<Output = Result<Option<VarInt>, StoppedError>> + Send>>;
+type DeliveryFuture = Pin<Box<dyn Future<Output = Result<Option<VarInt>, StoppedError>> + Send>>;
 
-impl Quic {
+impl QuicConnection {
     pub(crate) fn new(
         connection: quinn::Connection,
         (send, receive): (SendStream, RecvStream),
         multi_stream: bool,
-    ) -> Quic {
+    ) -> QuicConnection {
         let data = multi_stream.then(|| Box::new(DataStreams::new(connection.clone())));
-        Quic { connection, send, receive, delivered: None, data }
+        QuicConnection { connection, send, receive, delivered: None, data }
     }
 
     /// Reads into `buffer`. Returns zero at the end of the stream.
@@ -71,6 +71,6 @@ impl Quic {
 
     /// Closes the connection immediately, discarding unsent data.
     pub(crate) fn close(&self) {
-        self.connection.close(CLOSED, b"");
+        self.connection.close(CLOSE_CODE, b"");
     }
 }

@@ -9,15 +9,15 @@ use bytes::{Buf, BytesMut};
 use quinn::{ConnectionError, RecvStream, SendStream};
 use revoq_session::StreamId;
 
-use super::CLOSED;
-use crate::metrics::{Counted, Level};
+use super::CLOSE_CODE;
+use crate::metrics::{GaugeGuard, U64Gauge};
 
-type Accepting = Pin<Box<dyn Future<Output = Result<(SendStream, RecvStream), ConnectionError>> + Send>>;
+type AcceptFuture = Pin<Box<dyn Future<Output = Result<(SendStream, RecvStream), ConnectionError>> + Send>>;
 
 /// The data streams of one connection. The transport limits their number.
 pub(crate) struct DataStreams {
     connection: quinn::Connection,
-    accepting: Option<Accepting>,
+    accepting: Option<AcceptFuture>,
     pub(crate) open: Vec<DataStream>,
 }
 
@@ -30,16 +30,16 @@ pub(crate) struct DataStream {
     pub(crate) unread: BytesMut,
     /// Bytes waiting to be written to the client.
     pub(crate) unwritten: BytesMut,
-    state: State,
-    _counted: Counted,
+    state: DataStreamState,
+    _counted: GaugeGuard,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum DataStreamState {
     Open,
     /// The client has closed its side, and `unwritten` holds the final bytes.
     Ending,
-    Over,
+    Closed,
 }
 
 impl DataStreams {
@@ -69,15 +69,19 @@ impl DataStreams {
 }
 
 impl DataStream {
-    pub(crate) fn new(id: StreamId, (send, receive): (SendStream, RecvStream), open: &Level) -> DataStream {
+    pub(crate) fn new(
+        id: StreamId,
+        (send, receive): (SendStream, RecvStream),
+        open: &U64Gauge,
+    ) -> DataStream {
         DataStream {
             id,
             send,
             receive,
             unread: BytesMut::new(),
             unwritten: BytesMut::new(),
-            state: State::Open,
-            _counted: Counted::new(open),
+            state: DataStreamState::Open,
+            _counted: GaugeGuard::new(open),
         }
     }
 
@@ -91,30 +95,30 @@ impl DataStream {
     /// Queues the final bytes after the client has closed its side.
     pub(crate) fn end(&mut self, last: BytesMut) {
         self.unwritten.unsplit(last);
-        self.state = State::Ending;
+        self.state = DataStreamState::Ending;
     }
 
     pub(crate) fn is_ending(&self) -> bool {
-        self.state != State::Open
+        self.state != DataStreamState::Open
     }
 
     /// Finishes an ending stream. Call this after the last byte is written.
     pub(crate) fn finish_if_ending(&mut self) {
-        if self.state == State::Ending {
+        if self.state == DataStreamState::Ending {
             // The stream may already be closed.
             let _ = self.send.finish();
-            self.state = State::Over;
+            self.state = DataStreamState::Closed;
         }
     }
 
     /// Closes both directions immediately, discarding unsent data.
     pub(crate) fn reset(&mut self) {
         // Either direction may already be closed.
-        let _ = (self.send.reset(CLOSED), self.receive.stop(CLOSED));
-        self.state = State::Over;
+        let _ = (self.send.reset(CLOSE_CODE), self.receive.stop(CLOSE_CODE));
+        self.state = DataStreamState::Closed;
     }
 
-    pub(crate) fn is_over(&self) -> bool {
-        self.state == State::Over
+    pub(crate) fn is_closed(&self) -> bool {
+        self.state == DataStreamState::Closed
     }
 }

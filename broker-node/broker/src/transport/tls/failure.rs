@@ -5,38 +5,41 @@ use std::io;
 use quinn::{ConnectionError, TransportErrorCode};
 use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
 
-use super::Objection;
+use super::CertificateRejection;
 
 /// Why a handshake failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Cause {
+pub(crate) struct HandshakeFailureCause {
     /// The name used in metrics and logs.
     pub(crate) name: &'static str,
     /// Advice for the operator, or empty if there is none.
     pub(crate) remedy: &'static str,
 }
 
-const fn cause(name: &'static str, remedy: &'static str) -> Cause {
-    Cause { name, remedy }
+const fn cause(name: &'static str, remedy: &'static str) -> HandshakeFailureCause {
+    HandshakeFailureCause { name, remedy }
 }
 
-impl Cause {
-    pub(crate) const NO_TLS: Cause =
+impl HandshakeFailureCause {
+    pub(crate) const NO_TLS: HandshakeFailureCause =
         cause("no TLS", "the client did not use TLS; plain MQTT needs a separate port (tcp_listen)");
-    pub(crate) const TOO_SLOW: Cause =
+    pub(crate) const TOO_SLOW: HandshakeFailureCause =
         cause("too slow", "the handshake timed out; raise handshake_timeout, or check for packet loss");
 
     /// Classifies the error from a handshake over TCP.
-    pub(crate) fn of(error: &io::Error) -> Cause {
+    pub(crate) fn of(error: &io::Error) -> HandshakeFailureCause {
         let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
         let closed = cause("connection closed", "the client may not trust the server certificate");
-        inner.map_or(closed, Cause::of_tls)
+        inner.map_or(closed, HandshakeFailureCause::of_tls)
     }
 
     /// Classifies the error from a QUIC handshake, using any error that the verifier recorded.
-    pub(crate) fn of_quic(error: &ConnectionError, objection: &Objection) -> Cause {
-        if let Some(objection) = objection.error() {
-            return Cause::of_tls(objection);
+    pub(crate) fn of_quic(
+        error: &ConnectionError,
+        rejection: &CertificateRejection,
+    ) -> HandshakeFailureCause {
+        if let Some(rejection) = rejection.error() {
+            return HandshakeFailureCause::of_tls(rejection);
         }
         let (code, is_ours) = match error {
             ConnectionError::TransportError(error) => (error.code, true),
@@ -44,24 +47,30 @@ impl Cause {
             _ => return cause("QUIC", ""),
         };
         match alert(code) {
-            Some(alert) if !is_ours => refused_by_client(alert),
-            Some(AlertDescription::CertificateRequired) => Cause::of_tls(&Error::NoCertificatesPresented),
-            Some(AlertDescription::NoApplicationProtocol) => Cause::of_tls(&Error::NoApplicationProtocol),
+            Some(alert) if !is_ours => rejected_by_client(alert),
+            Some(AlertDescription::CertificateRequired) => {
+                HandshakeFailureCause::of_tls(&Error::NoCertificatesPresented)
+            }
+            Some(AlertDescription::NoApplicationProtocol) => {
+                HandshakeFailureCause::of_tls(&Error::NoApplicationProtocol)
+            }
             _ => cause("QUIC", ""),
         }
     }
 
-    fn of_tls(error: &Error) -> Cause {
+    fn of_tls(error: &Error) -> HandshakeFailureCause {
         match error {
             Error::PeerIncompatible(reason) => incompatible(reason),
             Error::InvalidCertificate(reason) => certificate(reason),
-            Error::AlertReceived(alert) => refused_by_client(*alert),
-            Error::NoCertificatesPresented => {
-                cause("no certificate", "give the client a certificate, or set client_certificate to optional")
-            }
-            Error::NoApplicationProtocol => {
-                cause("no common ALPN protocol", "the client must offer mqtt (http/1.1 for WebSocket), or omit ALPN")
-            }
+            Error::AlertReceived(alert) => rejected_by_client(*alert),
+            Error::NoCertificatesPresented => cause(
+                "no certificate",
+                "give the client a certificate, or set client_certificate to optional",
+            ),
+            Error::NoApplicationProtocol => cause(
+                "no common ALPN protocol",
+                "the client must offer mqtt (http/1.1 for WebSocket), or omit ALPN",
+            ),
             _ => cause("malformed", ""),
         }
     }
@@ -73,7 +82,7 @@ fn alert(code: TransportErrorCode) -> Option<AlertDescription> {
     u8::try_from(alert).ok().map(AlertDescription::from)
 }
 
-fn incompatible(reason: &PeerIncompatible) -> Cause {
+fn incompatible(reason: &PeerIncompatible) -> HandshakeFailureCause {
     match reason {
         // Versions before TLS 1.2 have no signature algorithms extension, which rustls checks for first.
         PeerIncompatible::Tls12NotOffered
@@ -96,16 +105,20 @@ fn incompatible(reason: &PeerIncompatible) -> Cause {
     }
 }
 
-fn certificate(reason: &CertificateError) -> Cause {
+fn certificate(reason: &CertificateError) -> HandshakeFailureCause {
     const EXPLAIN: &str = "run `revoqctl certificate explain` for the reason";
     match reason {
         CertificateError::Expired => cause("certificate expired", "issue a new certificate"),
-        CertificateError::NotValidYet => cause("certificate not valid yet", "check the clocks of the issuer and this node"),
+        CertificateError::NotValidYet => {
+            cause("certificate not valid yet", "check the clocks of the issuer and this node")
+        }
         CertificateError::Revoked => cause("certificate denied", EXPLAIN),
         CertificateError::BadSignature => {
             cause("wrong private key", "the client's private key does not match its certificate")
         }
-        CertificateError::BadEncoding => cause("certificate unreadable", "the client must send a DER-encoded X.509 certificate"),
+        CertificateError::BadEncoding => {
+            cause("certificate unreadable", "the client must send a DER-encoded X.509 certificate")
+        }
         // The `signature` module reports an unusable key this way.
         CertificateError::Other(_) => cause(
             "certificate key not usable",
@@ -115,7 +128,7 @@ fn certificate(reason: &CertificateError) -> Cause {
     }
 }
 
-fn refused_by_client(alert: AlertDescription) -> Cause {
+fn rejected_by_client(alert: AlertDescription) -> HandshakeFailureCause {
     match alert {
         AlertDescription::UnknownCA
         | AlertDescription::BadCertificate

@@ -21,14 +21,14 @@ const HOST_NAME: u8 = 0;
 const CLIENT_HELLO: u8 = 1;
 
 /// The size of a TLS record header: type, version and content length.
-const HEAD_SIZE: usize = 5;
+const HEADER_SIZE: usize = 5;
 const CHANGE_CIPHER_SPEC: u8 = 0x14;
 /// The maximum number of bytes to search for the `ClientHello`. If it is still incomplete, it is left to
 /// rustls.
 const SIZE_MAX: usize = 18 * 1024;
 
 /// Returns whether `bytes` holds a complete `ClientHello`, or something that will never become one.
-pub(super) fn is_whole(bytes: &[u8]) -> bool {
+pub(super) fn is_complete(bytes: &[u8]) -> bool {
     bytes.len() >= SIZE_MAX || message(bytes).is_some()
 }
 
@@ -57,19 +57,19 @@ pub(super) fn restored(messages: &[u8]) -> Cow<'_, [u8]> {
 /// section 4.1.3).
 pub(super) fn is_retry_request(record: &[u8]) -> bool {
     // Skip the record header, the message header and the version.
-    record.get(HEAD_SIZE + 6..).is_some_and(|random| random.starts_with(&[0xcf, 0x21, 0xad, 0x74]))
+    record.get(HEADER_SIZE + 6..).is_some_and(|random| random.starts_with(&[0xcf, 0x21, 0xad, 0x74]))
 }
 
 /// Returns the content range of the first record, or `None` if it is incomplete. Skips the dummy change
 /// cipher spec record that precedes a second `ClientHello` (RFC 8446 appendix D.4).
 fn message(bytes: &[u8]) -> Option<Range<usize>> {
-    let mut start = HEAD_SIZE;
+    let mut start = HEADER_SIZE;
     loop {
         let end = start + length(bytes, start - 2)?;
-        if bytes[start - HEAD_SIZE] != CHANGE_CIPHER_SPEC {
+        if bytes[start - HEADER_SIZE] != CHANGE_CIPHER_SPEC {
             return (end <= bytes.len()).then_some(start..end);
         }
-        start = end + HEAD_SIZE;
+        start = end + HEADER_SIZE;
     }
 }
 
@@ -109,18 +109,18 @@ fn length(bytes: &[u8], at: usize) -> Option<usize> {
 mod tests {
     use super::*;
 
-    fn counted(bytes: &[u8]) -> Vec<u8> {
+    fn length_prefixed(bytes: &[u8]) -> Vec<u8> {
         [&u16::try_from(bytes.len()).expect("the length should fit").to_be_bytes()[..], bytes].concat()
     }
 
     /// A record with a `ClientHello` that has two extensions, the second with this name.
     fn first_flight(name: &[u8]) -> Vec<u8> {
-        let names = counted(&[&[HOST_NAME][..], &counted(name)].concat());
-        let extensions = [&[0xff, 0x01, 0, 1, 0][..], &SERVER_NAME, &counted(&names)].concat();
+        let names = length_prefixed(&[&[HOST_NAME][..], &length_prefixed(name)].concat());
+        let extensions = [&[0xff, 0x01, 0, 1, 0][..], &SERVER_NAME, &length_prefixed(&names)].concat();
         let fixed = [&[3, 3][..], &[7; 32], &[2, 8, 8], &[0, 2, 0x13, 0x01], &[1, 0]].concat();
-        let body = [fixed, counted(&extensions)].concat();
-        let message = [&[CLIENT_HELLO, 0][..], &counted(&body)].concat();
-        [&[0x16, 3, 1][..], &counted(&message)].concat()
+        let body = [fixed, length_prefixed(&extensions)].concat();
+        let message = [&[CLIENT_HELLO, 0][..], &length_prefixed(&body)].concat();
+        [&[0x16, 3, 1][..], &length_prefixed(&message)].concat()
     }
 
     #[test]
@@ -139,7 +139,7 @@ mod tests {
             let mut seen = sent.clone();
             assert_eq!(hide_name(&mut seen), is_hidden, "{name:?}");
             assert_eq!(seen != sent, is_hidden, "{name:?}");
-            assert_eq!(*restored(&seen[HEAD_SIZE..]), sent[HEAD_SIZE..], "{name:?}");
+            assert_eq!(*restored(&seen[HEADER_SIZE..]), sent[HEADER_SIZE..], "{name:?}");
             assert!(!hide_name(&mut seen), "{name:?}");
         }
     }
@@ -148,7 +148,7 @@ mod tests {
     fn truncated_or_corrupt_input_is_handled_safely() {
         let sent = first_flight(b"[broker.local]");
         for end in 0..sent.len() {
-            assert!(!is_whole(&sent[..end]) && !hide_name(&mut sent[..end].to_vec()), "{end}");
+            assert!(!is_complete(&sent[..end]) && !hide_name(&mut sent[..end].to_vec()), "{end}");
         }
         for at in 0..sent.len() {
             for value in [0, 1, 0x14, 0x7f, 0xff] {
@@ -156,12 +156,12 @@ mod tests {
                 damaged[at] = value;
                 let before = damaged.clone();
                 if hide_name(&mut damaged) {
-                    assert_eq!(*restored(&damaged[HEAD_SIZE..]), before[HEAD_SIZE..], "{at}: {value}");
+                    assert_eq!(*restored(&damaged[HEADER_SIZE..]), before[HEADER_SIZE..], "{at}: {value}");
                 }
             }
         }
         let empty = [CHANGE_CIPHER_SPEC, 3, 3, 0, 0].repeat(SIZE_MAX / 5 + 1);
-        assert!(is_whole(&empty), "the wait for a ClientHello must be bounded");
+        assert!(is_complete(&empty), "the wait for a ClientHello must be bounded");
         let second = [&[CHANGE_CIPHER_SPEC, 3, 3, 0, 1, 1][..], &sent].concat();
         assert!(hide_name(&mut second.clone()));
     }

@@ -3,7 +3,7 @@
 mod failure;
 mod files;
 mod hello;
-pub(crate) mod objection;
+pub(crate) mod rejection;
 mod server_certificate;
 mod signature;
 mod socket;
@@ -23,21 +23,21 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{CipherSuite, ServerConfig, SupportedCipherSuite};
 use tokio_rustls::{FallibleAccept, TlsAcceptor};
 
-pub(crate) use failure::Cause;
-pub(crate) use objection::Objection;
+pub(crate) use failure::HandshakeFailureCause;
+pub(crate) use rejection::CertificateRejection;
 pub(crate) use server_certificate::ServerCertificate;
 use server_certificate::{from_issued, new_request};
 pub(crate) use socket::TlsSocket;
-pub(crate) use source::Source;
-pub(crate) use tickets::Tickets;
-pub(crate) use trust::{Candidate, Identity, Trust};
-pub(crate) use verifier::Verifier;
+pub(crate) use source::ServerCertificateSource;
+pub(crate) use tickets::SessionTicketKeys;
+pub(crate) use trust::{CertificateIdentity, ClientTrustStore, FirstUseCandidate};
+pub(crate) use verifier::ClientCertificateVerifier;
 
 /// The maximum plaintext that TLS buffers for a client that does not read, in bytes.
 pub(crate) const WRITE_BUFFER_MAX: usize = 32 * 1024;
 
 /// The size of a record header (RFC 8446 section 5.1), which rustls includes in the fragment size.
-const RECORD_HEAD_SIZE: usize = 5;
+const RECORD_HEADER_SIZE: usize = 5;
 
 /// Returns the provider for this crate's TLS configurations, which do not rely on a process-wide default.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
@@ -46,20 +46,20 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 
 /// The application protocol of a TLS listener, as negotiated by ALPN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Carries {
+pub(crate) enum AlpnProtocol {
     Mqtt,
     /// HTTP, for the WebSocket upgrade. Browsers offer it.
     Http,
 }
 
-impl Carries {
+impl AlpnProtocol {
     /// Returns the ALPN protocols. A client that offers only others is rejected in the handshake (RFC 7301
     /// section 3.2). A client that offers none is accepted.
     fn protocols(self) -> Vec<Vec<u8>> {
         match self {
             // AWS IoT Core devices request `x-amzn-mqtt-ca`.
-            Carries::Mqtt => vec![b"mqtt".to_vec(), b"x-amzn-mqtt-ca".to_vec()],
-            Carries::Http => vec![b"http/1.1".to_vec()],
+            AlpnProtocol::Mqtt => vec![b"mqtt".to_vec(), b"x-amzn-mqtt-ca".to_vec()],
+            AlpnProtocol::Http => vec![b"http/1.1".to_vec()],
         }
     }
 }
@@ -86,55 +86,58 @@ fn device_provider() -> CryptoProvider {
 
 /// The state shared by a node's TLS listeners. The verifier, tickets and certificate are updated at run time.
 #[derive(Clone)]
-pub(crate) struct Setup {
-    pub(crate) verifier: Verifier,
-    pub(crate) tickets: Arc<Tickets>,
+pub(crate) struct TlsSetup {
+    pub(crate) verifier: ClientCertificateVerifier,
+    pub(crate) tickets: Arc<SessionTicketKeys>,
     pub(crate) certificate: Arc<ServerCertificate>,
     /// The maximum content size of an outgoing record in bytes, or `None` for the TLS limit of 16,384.
     pub(crate) record_size_max: Option<usize>,
 }
 
-impl Setup {
-    pub(crate) fn config(&self, carries: Carries) -> Result<ServerConfig, rustls::Error> {
-        self.config_with(Arc::new(device_provider()), self.verifier.clone(), carries)
+impl TlsSetup {
+    pub(crate) fn config(&self, protocol: AlpnProtocol) -> Result<ServerConfig, rustls::Error> {
+        self.config_with(Arc::new(device_provider()), self.verifier.clone(), protocol)
     }
 
-    pub(crate) fn acceptor(&self, carries: Carries) -> Result<Acceptor, rustls::Error> {
+    pub(crate) fn acceptor(&self, protocol: AlpnProtocol) -> Result<ClientTlsAcceptor, rustls::Error> {
         let restoring =
-            self.config_with(transcript::restoring_provider(), self.verifier.restoring(), carries)?;
-        Ok(Acceptor { usual: Arc::new(self.config(carries)?).into(), restoring: Arc::new(restoring).into() })
+            self.config_with(transcript::restoring_provider(), self.verifier.restoring(), protocol)?;
+        Ok(ClientTlsAcceptor {
+            usual: Arc::new(self.config(protocol)?).into(),
+            restoring: Arc::new(restoring).into(),
+        })
     }
 
     fn config_with(
         &self,
         provider: Arc<CryptoProvider>,
-        verifier: Verifier,
-        carries: Carries,
+        verifier: ClientCertificateVerifier,
+        protocol: AlpnProtocol,
     ) -> Result<ServerConfig, rustls::Error> {
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13, &TLS12])?
             .with_client_cert_verifier(Arc::new(verifier))
             .with_cert_resolver(self.certificate.clone());
         config.ignore_client_order = true;
-        config.alpn_protocols = carries.protocols();
+        config.alpn_protocols = protocol.protocols();
         config.ticketer = self.tickets.clone();
         config.send_tls13_tickets = 1;
         // Resume only by ticket, whose keys all nodes share. A session cache would only work on this node.
         config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.max_fragment_size = self.record_size_max.map(|size| size + RECORD_HEAD_SIZE);
+        config.max_fragment_size = self.record_size_max.map(|size| size + RECORD_HEADER_SIZE);
         Ok(config)
     }
 }
 
 /// Accepts TLS connections over TCP.
 #[derive(Clone)]
-pub(crate) struct Acceptor {
+pub(crate) struct ClientTlsAcceptor {
     usual: TlsAcceptor,
     /// For clients whose server name is hidden.
     restoring: TlsAcceptor,
 }
 
-impl Acceptor {
+impl ClientTlsAcceptor {
     /// Performs the handshake with a client whose `ClientHello` has arrived.
     pub(crate) fn accept(&self, socket: TlsSocket) -> FallibleAccept<TlsSocket> {
         let acceptor = if socket.hides_name() { &self.restoring } else { &self.usual };

@@ -19,11 +19,11 @@ use crate::error::Error;
 /// is set.
 #[derive(Debug, Default)]
 pub(crate) struct ServerCertificate {
-    current: ArcSwapOption<Shown>,
+    current: ArcSwapOption<ServerCertificateSet>,
 }
 
 #[derive(Debug)]
-struct Shown {
+struct ServerCertificateSet {
     /// The default, for clients that request an unknown name or none.
     first: Arc<CertifiedKey>,
     /// All certificates by lowercase DNS name. Wildcard names keep their `*`.
@@ -40,7 +40,7 @@ impl ServerCertificate {
                 names.entry(name).or_insert_with(|| certificate.clone());
             }
         }
-        self.current.store(Some(Arc::new(Shown { first, names })));
+        self.current.store(Some(Arc::new(ServerCertificateSet { first, names })));
     }
 
     pub(crate) fn is_set(&self) -> bool {
@@ -50,14 +50,14 @@ impl ServerCertificate {
 
 impl ResolvesServerCert for ServerCertificate {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let shown = self.current.load();
-        let shown = shown.as_ref()?;
-        let named = hello.server_name().and_then(|name| shown.find(name));
-        Some(named.unwrap_or(&shown.first).clone())
+        let certificates = self.current.load();
+        let certificates = certificates.as_ref()?;
+        let named = hello.server_name().and_then(|name| certificates.find(name));
+        Some(named.unwrap_or(&certificates.first).clone())
     }
 }
 
-impl Shown {
+impl ServerCertificateSet {
     /// Looks up a lowercase name, as rustls provides it. A wildcard matches the first label (RFC 6125 section
     /// 6.4.3).
     fn find(&self, name: &str) -> Option<&Arc<CertifiedKey>> {
@@ -74,18 +74,18 @@ fn dns_names(certificate: &CertifiedKey) -> Vec<String> {
 
 /// Generates a key and a certificate signing request for these names.
 pub(crate) fn new_request(names: &[String]) -> Result<(Vec<u8>, KeyPair), Error> {
-    let wrong =
+    let to_error =
         |error: rcgen::Error| Error::Certificate { what: "tls_names".to_owned(), problem: error.to_string() };
-    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(wrong)?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(to_error)?;
     let mut parameters = CertificateParams::default();
     for name in names {
         let name = match name.parse::<IpAddr>() {
             Ok(address) => SanType::IpAddress(address),
-            Err(_) => SanType::DnsName(name.as_str().try_into().map_err(wrong)?),
+            Err(_) => SanType::DnsName(name.as_str().try_into().map_err(to_error)?),
         };
         parameters.subject_alt_names.push(name);
     }
-    let request = parameters.serialize_request(&key).map_err(wrong)?;
+    let request = parameters.serialize_request(&key).map_err(to_error)?;
     Ok((request.der().to_vec(), key))
 }
 
@@ -93,9 +93,9 @@ pub(crate) fn new_request(names: &[String]) -> Result<(Vec<u8>, KeyPair), Error>
 /// lifetime.
 pub(crate) fn from_issued(chain: Vec<Vec<u8>>, key: &KeyPair) -> Result<(CertifiedKey, Millis), Error> {
     let what = "the server certificate that the control plane issued";
-    let wrong = |problem: String| Error::Certificate { what: what.to_owned(), problem };
-    let leaf = chain.first().ok_or_else(|| wrong("the chain is empty".to_owned()))?;
-    let parsed = x509::parse(leaf).map_err(|error| wrong(error.to_string()))?;
+    let to_error = |problem: String| Error::Certificate { what: what.to_owned(), problem };
+    let leaf = chain.first().ok_or_else(|| to_error("the chain is empty".to_owned()))?;
+    let parsed = x509::parse(leaf).map_err(|error| to_error(error.to_string()))?;
     let life = parsed.not_after.0.saturating_sub(parsed.not_before.0);
     let renew = Millis(parsed.not_before.0 + life / 3 * 2);
     let chain = chain.into_iter().map(CertificateDer::from).collect();

@@ -15,7 +15,7 @@ use webpki::{EndEntityCert, RawPublicKeyEntity};
 /// The error for a key that can never authenticate, whatever it signs.
 #[derive(Debug, thiserror::Error)]
 #[error("the certificate's key cannot be used: {0}")]
-struct UnusableKey(x509::Key);
+struct UnusableKey(x509::PublicKeyType);
 
 /// Verifies a TLS 1.3 signature (RFC 8446 section 4.4.3).
 pub(super) fn verify_tls13(

@@ -25,35 +25,42 @@ const HELLO_SIZE: usize = 2048;
 /// Sending them in their own packet costs as much as sending CONNACK, so they are held back and sent with it.
 pub(crate) struct TlsSocket {
     tcp: TcpStream,
-    phase: Phase,
+    phase: TlsSocketPhase,
     /// Whether the client requested an invalid server name: see [`hello`].
     hides_name: bool,
     /// Whether a second `ClientHello`, with the same name, is expected next.
     awaits_hello: bool,
     /// Bytes that have been read but not yet passed to TLS.
-    early: Vec<u8>,
+    read_ahead: Vec<u8>,
     /// Bytes held back, which must be written before anything else.
     held: Vec<u8>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
+enum TlsSocketPhase {
     /// Nothing has been read yet.
     Silent,
     /// The first bytes were not TLS.
-    Foreign,
+    NotTls,
     Handshake,
     Open,
 }
 
 impl TlsSocket {
     pub(crate) fn new(tcp: TcpStream) -> TlsSocket {
-        let (early, held) = (Vec::new(), Vec::new());
-        TlsSocket { tcp, phase: Phase::Silent, hides_name: false, awaits_hello: false, early, held }
+        let (read_ahead, held) = (Vec::new(), Vec::new());
+        TlsSocket {
+            tcp,
+            phase: TlsSocketPhase::Silent,
+            hides_name: false,
+            awaits_hello: false,
+            read_ahead,
+            held,
+        }
     }
 
     /// Waits for the `ClientHello`.
-    pub(crate) async fn greet(&mut self) -> io::Result<()> {
+    pub(crate) async fn read_client_hello(&mut self) -> io::Result<()> {
         poll_fn(|cx| self.poll_hello(cx)).await
     }
 
@@ -64,17 +71,17 @@ impl TlsSocket {
 
     /// Marks the handshake as complete. Held bytes are now sent with the next write or flush.
     pub(crate) fn open(&mut self) {
-        self.phase = Phase::Open;
+        self.phase = TlsSocketPhase::Open;
     }
 
     /// Returns whether the peer sent nothing before the handshake failed.
     pub(crate) fn is_silent(&self) -> bool {
-        self.phase == Phase::Silent
+        self.phase == TlsSocketPhase::Silent
     }
 
     /// Returns whether the handshake failed because the first bytes were not TLS.
-    pub(crate) fn is_foreign(&self) -> bool {
-        self.phase == Phase::Foreign
+    pub(crate) fn is_not_tls(&self) -> bool {
+        self.phase == TlsSocketPhase::NotTls
     }
 
     pub(crate) fn tcp(&self) -> &TcpStream {
@@ -83,23 +90,23 @@ impl TlsSocket {
 
     /// Returns whether a write can be held back. During the handshake, the peer waits for flights that start
     /// in plaintext. Any other write is a ticket, or an alert for a failed handshake.
-    fn may_wait(&self, first: Option<&u8>) -> bool {
-        self.phase == Phase::Handshake && (first == Some(&APPLICATION_DATA) || !self.held.is_empty())
+    fn may_defer(&self, first: Option<&u8>) -> bool {
+        self.phase == TlsSocketPhase::Handshake && (first == Some(&APPLICATION_DATA) || !self.held.is_empty())
     }
 
     /// Reads until the `ClientHello` is complete or the stream ends.
     fn poll_hello(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while !hello::is_whole(&self.early) {
+        while !hello::is_complete(&self.read_ahead) {
             let mut bytes = [0; HELLO_SIZE];
             let mut buffer = ReadBuf::new(&mut bytes);
             ready!(self.poll_tcp(cx, &mut buffer))?;
             if buffer.filled().is_empty() {
                 break;
             }
-            self.early.extend_from_slice(buffer.filled());
+            self.read_ahead.extend_from_slice(buffer.filled());
         }
         self.awaits_hello = false;
-        self.hides_name |= hello::hide_name(&mut self.early);
+        self.hides_name |= hello::hide_name(&mut self.read_ahead);
         Poll::Ready(Ok(()))
     }
 
@@ -107,14 +114,14 @@ impl TlsSocket {
     fn poll_tcp(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let start = buffer.filled().len();
         ready!(Pin::new(&mut self.tcp).poll_read(cx, buffer))?;
-        if self.phase == Phase::Silent
+        if self.phase == TlsSocketPhase::Silent
             && let Some(first) = buffer.filled().get(start)
         {
             if *first != HANDSHAKE {
-                self.phase = Phase::Foreign;
+                self.phase = TlsSocketPhase::NotTls;
                 return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));
             }
-            self.phase = Phase::Handshake;
+            self.phase = TlsSocketPhase::Handshake;
         }
         Poll::Ready(Ok(()))
     }
@@ -149,14 +156,14 @@ impl AsyncRead for TlsSocket {
         if self.awaits_hello {
             ready!(self.poll_hello(cx))?;
         }
-        if self.early.is_empty() {
+        if self.read_ahead.is_empty() {
             return self.poll_tcp(cx, buffer);
         }
-        let count = buffer.remaining().min(self.early.len());
-        buffer.put_slice(&self.early[..count]);
-        self.early.drain(..count);
-        if self.early.is_empty() {
-            self.early = Vec::new();
+        let count = buffer.remaining().min(self.read_ahead.len());
+        buffer.put_slice(&self.read_ahead[..count]);
+        self.read_ahead.drain(..count);
+        if self.read_ahead.is_empty() {
+            self.read_ahead = Vec::new();
         }
         Poll::Ready(Ok(()))
     }
@@ -175,7 +182,7 @@ impl AsyncWrite for TlsSocket {
         if self.hides_name && slices.first().is_some_and(|record| hello::is_retry_request(record)) {
             self.awaits_hello = true;
         }
-        if self.may_wait(slices.iter().find_map(|slice| slice.first())) {
+        if self.may_defer(slices.iter().find_map(|slice| slice.first())) {
             self.held.extend(slices.iter().flat_map(|slice| slice.iter()));
             return Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()));
         }
@@ -198,7 +205,7 @@ impl AsyncWrite for TlsSocket {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.phase == Phase::Open {
+        if self.phase == TlsSocketPhase::Open {
             ready!(self.poll_held(cx))?;
         }
         Pin::new(&mut self.tcp).poll_flush(cx)
@@ -225,7 +232,7 @@ mod tests {
     }
 
     /// Returns the result of one read.
-    async fn arrived(peer: &mut TcpStream) -> Vec<u8> {
+    async fn read_once(peer: &mut TcpStream) -> Vec<u8> {
         let mut bytes = [0; 4096];
         let count = peer.read(&mut bytes).await.expect("read failed");
         bytes[..count].to_vec()
@@ -236,12 +243,12 @@ mod tests {
         assert!(socket.is_silent());
         // A record of one byte.
         peer.write_all(&[HANDSHAKE, 3, 1, 0, 1, 9, 7]).await.expect("write failed");
-        socket.greet().await.expect("a TLS record should be accepted");
+        socket.read_client_hello().await.expect("a TLS record should be accepted");
         let mut read = [0; 7];
         socket.read_exact(&mut read[..2]).await.expect("read failed");
         socket.read_exact(&mut read[2..]).await.expect("read failed");
         assert_eq!(read, [HANDSHAKE, 3, 1, 0, 1, 9, 7]);
-        assert!(!socket.is_silent() && !socket.is_foreign());
+        assert!(!socket.is_silent() && !socket.is_not_tls());
         (socket, peer)
     }
 
@@ -250,16 +257,19 @@ mod tests {
         let (mut socket, mut peer) = in_handshake().await;
         let flight = [IoSlice::new(&[HANDSHAKE, 1]), IoSlice::new(&[APPLICATION_DATA, 2])];
         assert_eq!(socket.write_vectored(&flight).await.expect("write failed"), 4);
-        assert_eq!(arrived(&mut peer).await, [HANDSHAKE, 1, APPLICATION_DATA, 2]);
+        assert_eq!(read_once(&mut peer).await, [HANDSHAKE, 1, APPLICATION_DATA, 2]);
         socket.write_all(&[APPLICATION_DATA, 3]).await.expect("write failed");
         socket.flush().await.expect("write failed");
-        assert_eq!(peer.try_read(&mut [0; 9]).expect_err("the ticket should be held back").kind(), io::ErrorKind::WouldBlock);
+        assert_eq!(
+            peer.try_read(&mut [0; 9]).expect_err("the ticket should be held back").kind(),
+            io::ErrorKind::WouldBlock
+        );
         socket.open();
         let more = [IoSlice::new(&[APPLICATION_DATA]), IoSlice::new(&[4])];
         assert_eq!(socket.write_vectored(&more).await.expect("write failed"), 2);
-        assert_eq!(arrived(&mut peer).await, [APPLICATION_DATA, 3, APPLICATION_DATA, 4]);
+        assert_eq!(read_once(&mut peer).await, [APPLICATION_DATA, 3, APPLICATION_DATA, 4]);
         socket.write_all(&[5]).await.expect("write failed");
-        assert_eq!(arrived(&mut peer).await, [5]);
+        assert_eq!(read_once(&mut peer).await, [5]);
     }
 
     #[tokio::test]
@@ -268,12 +278,12 @@ mod tests {
         socket.write_all(&[APPLICATION_DATA, 1]).await.expect("write failed");
         socket.open();
         socket.flush().await.expect("write failed");
-        assert_eq!(arrived(&mut peer).await, [APPLICATION_DATA, 1]);
+        assert_eq!(read_once(&mut peer).await, [APPLICATION_DATA, 1]);
         let (mut failed, mut peer) = in_handshake().await;
         failed.write_all(&[APPLICATION_DATA, 2]).await.expect("write failed");
         failed.shutdown().await.expect("write failed");
-        assert_eq!(arrived(&mut peer).await, [APPLICATION_DATA, 2]);
-        assert!(arrived(&mut peer).await.is_empty());
+        assert_eq!(read_once(&mut peer).await, [APPLICATION_DATA, 2]);
+        assert!(read_once(&mut peer).await.is_empty());
     }
 
     #[tokio::test]
@@ -296,8 +306,8 @@ mod tests {
     async fn non_tls_input_is_rejected() {
         let (mut socket, mut peer) = pair().await;
         peer.write_all(b"GET / HTTP/1.1").await.expect("write failed");
-        let error = socket.greet().await.expect_err("HTTP should be rejected");
+        let error = socket.read_client_hello().await.expect_err("HTTP should be rejected");
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);
-        assert!(socket.is_foreign());
+        assert!(socket.is_not_tls());
     }
 }

@@ -7,51 +7,51 @@ use revoq_credentials::Millis;
 use revoq_proto::client::{ControlChannel, Persistence};
 use revoq_proto::v1;
 
-use super::files::Files;
+use super::files::CertificateFiles;
 use super::{ServerCertificate, from_issued, new_request};
 use crate::clock;
 use crate::config::Config;
 use crate::error::Error;
 
-const PAUSE_MIN: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 /// The longest sleep between renewal checks, whatever the certificate's lifetime, because the wall clock may
 /// be adjusted.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
 
 /// The server certificates, and where they come from.
-pub(crate) struct Source {
+pub(crate) struct ServerCertificateSource {
     certificate: Arc<ServerCertificate>,
-    origin: Origin,
+    origin: CertificateOrigin,
 }
 
-enum Origin {
-    Files(Files),
+enum CertificateOrigin {
+    Files(CertificateFiles),
     /// The control plane issues a certificate for these names.
     Issued(Vec<String>),
 }
 
-impl Source {
+impl ServerCertificateSource {
     /// Reads the configured files. If there are none, validates the names, and the certificate is issued
     /// later.
     ///
     /// # Errors
     /// Fails if a file or a name is invalid.
-    pub(crate) fn open(config: &Config) -> Result<Source, Error> {
+    pub(crate) fn open(config: &Config) -> Result<ServerCertificateSource, Error> {
         let certificate = Arc::<ServerCertificate>::default();
-        let origin = match Files::new(config) {
+        let origin = match CertificateFiles::new(config) {
             Some(mut files) => {
                 files.load(&certificate)?;
-                Origin::Files(files)
+                CertificateOrigin::Files(files)
             }
             None => {
                 let own = std::slice::from_ref(&config.name);
                 let names = if config.tls_names.is_empty() { own } else { &config.tls_names };
                 new_request(names)?;
-                Origin::Issued(names.to_vec())
+                CertificateOrigin::Issued(names.to_vec())
             }
         };
-        Ok(Source { certificate, origin })
+        Ok(ServerCertificateSource { certificate, origin })
     }
 
     pub(crate) fn certificate(&self) -> Arc<ServerCertificate> {
@@ -59,16 +59,18 @@ impl Source {
     }
 
     /// Keeps the certificates current. Never returns.
-    pub(crate) async fn keep(self, channel: ControlChannel) {
+    pub(crate) async fn keep_current(self, channel: ControlChannel) {
         match self.origin {
-            Origin::Files(files) => files.keep(self.certificate).await,
-            Origin::Issued(names) => keep_issued(&channel, &names, &self.certificate).await,
+            CertificateOrigin::Files(files) => files.watch(self.certificate).await,
+            CertificateOrigin::Issued(names) => {
+                renew_from_control_plane(&channel, &names, &self.certificate).await
+            }
         }
     }
 }
 
-async fn keep_issued(channel: &ControlChannel, names: &[String], current: &ServerCertificate) {
-    let mut pause = PAUSE_MIN;
+async fn renew_from_control_plane(channel: &ControlChannel, names: &[String], current: &ServerCertificate) {
+    let mut retry_delay = RETRY_DELAY_MIN;
     let mut renew = Millis(0);
     loop {
         let left = Duration::from_millis(renew.0.saturating_sub(clock::now().wall));
@@ -80,12 +82,12 @@ async fn keep_issued(channel: &ControlChannel, names: &[String], current: &Serve
             Ok(next) => {
                 // Avoid a busy loop if the new certificate is already past two thirds of its lifetime.
                 renew = next.max(Millis(clock::now().wall + 60_000));
-                pause = PAUSE_MIN;
+                retry_delay = RETRY_DELAY_MIN;
             }
             Err(reason) => {
                 tracing::warn!(reason, "cannot obtain a server certificate from the control plane");
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
+                tokio::time::sleep(retry_delay).await;
+                retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
             }
         }
     }

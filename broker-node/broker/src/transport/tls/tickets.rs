@@ -23,22 +23,22 @@ const LIFETIME_MAX: u32 = 7 * 24 * 3600;
 /// A ticket is valid while its key exists: for at least two rotation periods, which is the advertised
 /// lifetime, and at most three. A resumed client is evaluated like any other, so tickets never need to be
 /// revoked.
-pub(crate) struct Tickets {
-    keys: ArcSwap<Vec<Key>>,
+pub(crate) struct SessionTicketKeys {
+    keys: ArcSwap<Vec<TicketKey>>,
     /// The lifetime of a ticket issued now, in seconds.
     lifetime: AtomicU32,
 }
 
-struct Key {
+struct TicketKey {
     name: [u8; NAME_LENGTH],
     key: LessSafeKey,
 }
 
-impl Default for Tickets {
+impl Default for SessionTicketKeys {
     /// Starts with no keys.
-    fn default() -> Tickets {
+    fn default() -> SessionTicketKeys {
         let lifetime = lifetime(Settings::default().ticket_rotation);
-        Tickets { keys: ArcSwap::default(), lifetime: AtomicU32::new(lifetime) }
+        SessionTicketKeys { keys: ArcSwap::default(), lifetime: AtomicU32::new(lifetime) }
     }
 }
 
@@ -48,7 +48,7 @@ fn lifetime(rotation: Duration) -> u32 {
     u32::try_from(seconds).map_or(LIFETIME_MAX, |seconds| seconds.min(LIFETIME_MAX))
 }
 
-impl Tickets {
+impl SessionTicketKeys {
     /// Applies the `ticket_rotation` setting, which is how often the control plane replaces the current key.
     pub(crate) fn set_rotation(&self, rotation: Duration) {
         self.lifetime.store(lifetime(rotation), Ordering::Relaxed);
@@ -57,20 +57,20 @@ impl Tickets {
     /// Replaces all keys. Skips any without a 16-byte name and a 32-byte key, and returns how many were
     /// skipped.
     pub(crate) fn set<'a>(&self, keys: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> usize {
-        let mut refused = 0;
+        let mut skipped = 0;
         let mut parsed = Vec::new();
         for (name, key) in keys {
             match (name.try_into(), UnboundKey::new(&AES_256_GCM, key)) {
-                (Ok(name), Ok(key)) => parsed.push(Key { name, key: LessSafeKey::new(key) }),
-                _ => refused += 1,
+                (Ok(name), Ok(key)) => parsed.push(TicketKey { name, key: LessSafeKey::new(key) }),
+                _ => skipped += 1,
             }
         }
         self.keys.store(parsed.into());
-        refused
+        skipped
     }
 }
 
-impl ProducesTickets for Tickets {
+impl ProducesTickets for SessionTicketKeys {
     fn enabled(&self) -> bool {
         !self.keys.load().is_empty()
     }
@@ -83,7 +83,7 @@ impl ProducesTickets for Tickets {
     /// few hours, long before 2^32 tickets.
     fn encrypt(&self, plain: &[u8]) -> Option<Vec<u8>> {
         let keys = self.keys.load();
-        let Key { name, key } = keys.first()?;
+        let TicketKey { name, key } = keys.first()?;
         let mut nonce = [0; NONCE_LENGTH];
         aws_lc_rs::rand::fill(&mut nonce).ok()?;
         let mut body = plain.to_vec();
@@ -95,7 +95,7 @@ impl ProducesTickets for Tickets {
         let (name, rest) = ticket.split_at_checked(NAME_LENGTH)?;
         let (nonce, body) = rest.split_at_checked(NONCE_LENGTH)?;
         let keys = self.keys.load();
-        let Key { name, key } = keys.iter().find(|key| key.name == name)?;
+        let TicketKey { name, key } = keys.iter().find(|key| key.name == name)?;
         let mut body = body.to_vec();
         let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
         let length = key.open_in_place(nonce, Aad::from(name), &mut body).ok()?.len();
@@ -104,7 +104,7 @@ impl ProducesTickets for Tickets {
     }
 }
 
-impl fmt::Debug for Tickets {
+impl fmt::Debug for SessionTicketKeys {
     // The keys stay out of logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "SessionTicketKeys({} keys)", self.keys.load().len())
@@ -115,8 +115,8 @@ impl fmt::Debug for Tickets {
 mod tests {
     use super::*;
 
-    fn with(keys: &[(u8, u8)]) -> Tickets {
-        let tickets = Tickets::default();
+    fn with(keys: &[(u8, u8)]) -> SessionTicketKeys {
+        let tickets = SessionTicketKeys::default();
         let keys: Vec<_> = keys.iter().map(|(name, key)| ([*name; 16], [*key; 32])).collect();
         assert_eq!(tickets.set(keys.iter().map(|(name, key)| (&name[..], &key[..]))), 0);
         tickets
@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn the_advertised_lifetime_is_two_rotation_periods() {
         const HOUR: u64 = 3600;
-        let tickets = Tickets::default();
+        let tickets = SessionTicketKeys::default();
         assert_eq!(u64::from(tickets.lifetime()), 12 * HOUR);
         for (rotation, expected) in [(1, 2), (HOUR, 2 * HOUR), (7 * 24 * HOUR, 7 * 24 * HOUR)] {
             tickets.set_rotation(Duration::from_secs(rotation));
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn without_keys_there_are_no_tickets() {
-        let tickets = Tickets::default();
+        let tickets = SessionTicketKeys::default();
         assert!(!tickets.enabled());
         assert_eq!(tickets.encrypt(b"state"), None);
         assert_eq!(tickets.set([(&[1; 16][..], &[1; 31][..]), (&[1; 15], &[1; 32])].into_iter()), 2);

@@ -7,8 +7,8 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use revoq_credentials::x509::{self, DeviceUri};
 use revoq_credentials::{
-    AuthorityName, AuthorityView, Credential, DeviceName, ExternalAuthorities, Fingerprint, Millis, Newcomer,
-    NotTaken, Principal, TenantName, View,
+    AuthorityName, AuthorityView, DeviceName, ExternalAuthorities, Fingerprint, Millis, NotTaken, Principal,
+    TenantName, TransportCredential, UnregisteredCertificate, View,
 };
 use rustls::CertificateError;
 use rustls::crypto::WebPkiSupportedAlgorithms;
@@ -19,9 +19,9 @@ use crate::cache::Cache;
 
 /// The identity of a leaf whose key the client has proved it holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Identity {
+pub(crate) enum CertificateIdentity {
     /// One of our authorities issued the leaf, which names the device.
-    Vouched(Principal),
+    Issued(Principal),
     /// None of our authorities issued the leaf, but it may be registered directly.
     Unknown {
         /// The fingerprint of the whole leaf.
@@ -33,16 +33,16 @@ pub(crate) enum Identity {
 
 /// An unknown leaf, and the external authorities that may register it on first use.
 #[derive(Debug)]
-pub(crate) struct Candidate {
-    newcomer: Newcomer,
+pub(crate) struct FirstUseCandidate {
+    newcomer: UnregisteredCertificate,
     authorities: Arc<ExternalAuthorities>,
 }
 
-impl Candidate {
+impl FirstUseCandidate {
     /// Returns the request for the control plane to decide on, or the reason why the leaf can be rejected
     /// locally.
-    pub(crate) fn judge(&self, now: Millis) -> Result<&Newcomer, NotTaken> {
-        self.authorities.taker(&self.newcomer, now).map(|_| &self.newcomer)
+    pub(crate) fn evaluate(&self, now: Millis) -> Result<&UnregisteredCertificate, NotTaken> {
+        self.authorities.registering_authority(&self.newcomer, now).map(|_| &self.newcomer)
     }
 }
 
@@ -50,26 +50,26 @@ impl Candidate {
 ///
 /// Intermediates sent by the client are ignored, because our authorities sign leaves directly. The result
 /// therefore depends only on the leaf and the authorities, and is the same on any node at any time.
-pub(crate) struct Trust {
-    anchors: ArcSwap<Anchors>,
+pub(crate) struct ClientTrustStore {
+    anchors: ArcSwap<TrustAnchors>,
     external: ArcSwap<ExternalAuthorities>,
-    known: Cache<Leaf>,
+    known: Cache<CachedLeaf>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 #[derive(Default)]
-struct Anchors {
+struct TrustAnchors {
     anchors: Vec<TrustAnchor<'static>>,
     /// All signing authorities, including unusable ones.
-    of: Vec<Voucher>,
+    all_signers: Vec<SigningAuthority>,
     /// The authority for the anchor at the same index.
-    vouchers: Vec<Voucher>,
+    signers: Vec<SigningAuthority>,
 }
 
 /// The details of a signing authority that are needed to identify its leaves. Every certificate that it
 /// issued was registered at signing.
 #[derive(Clone, PartialEq, Eq)]
-struct Voucher {
+struct SigningAuthority {
     tenant: TenantName,
     name: AuthorityName,
     fingerprint: Fingerprint,
@@ -78,30 +78,30 @@ struct Voucher {
 
 /// The time-independent facts about a leaf.
 #[derive(Clone)]
-struct Leaf {
-    identity: Identity,
+struct CachedLeaf {
+    identity: CertificateIdentity,
     not_before: Millis,
 }
 
-impl Trust {
-    pub(crate) fn new(algorithms: WebPkiSupportedAlgorithms, cached_max: usize) -> Trust {
+impl ClientTrustStore {
+    pub(crate) fn new(algorithms: WebPkiSupportedAlgorithms, cached_max: usize) -> ClientTrustStore {
         let (anchors, external) = (ArcSwap::default(), ArcSwap::default());
-        Trust { anchors, external, known: Cache::new(cached_max), algorithms }
+        ClientTrustStore { anchors, external, known: Cache::new(cached_max), algorithms }
     }
 
     /// Adopts the view's authorities if they have changed, regardless of their states. An authority that is
     /// not a usable trust anchor is skipped.
     pub(crate) fn update(&self, view: &View) {
-        if !self.external.load().are_those_of(view.authorities()) {
-            self.external.store(Arc::new(ExternalAuthorities::among(view.authorities().cloned())));
+        if !self.external.load().is_current_for(view.authorities()) {
+            self.external.store(Arc::new(ExternalAuthorities::from_authorities(view.authorities().cloned())));
         }
         // Device names from an external authority are not trusted, so its leaves are looked up.
         let signing = || view.authorities().filter(|authority| authority.signs);
-        let vouchers: Vec<_> = signing().map(Voucher::from).collect();
-        if vouchers == self.anchors.load().of {
+        let signers: Vec<_> = signing().map(SigningAuthority::from).collect();
+        if signers == self.anchors.load().all_signers {
             return;
         }
-        let mut anchors = Anchors { of: vouchers, ..Anchors::default() };
+        let mut anchors = TrustAnchors { all_signers: signers, ..TrustAnchors::default() };
         for authority in signing() {
             let der = CertificateDer::from(authority.der.as_slice());
             let Ok(anchor) = webpki::anchor_from_trusted_cert(&der) else {
@@ -109,7 +109,7 @@ impl Trust {
                 continue;
             };
             anchors.anchors.push(anchor.to_owned());
-            anchors.vouchers.push(authority.into());
+            anchors.signers.push(authority.into());
         }
         self.anchors.store(anchors.into());
         self.known.clear();
@@ -124,24 +124,24 @@ impl Trust {
         &self,
         leaf: &CertificateDer<'_>,
         now: Millis,
-    ) -> Result<Identity, CertificateError> {
+    ) -> Result<CertificateIdentity, CertificateError> {
         let fingerprint = Fingerprint::of(leaf);
         let known = match self.known.find(&fingerprint) {
             Some(known) => known,
-            None => self.find_out(leaf, fingerprint)?,
+            None => self.identify_and_cache(leaf, fingerprint)?,
         };
         if now < known.not_before { Err(CertificateError::NotValidYet) } else { Ok(known.identity) }
     }
 
     /// Builds a candidate from the chain of an unknown leaf. Returns `None` if no external authority
     /// registers certificates on first use.
-    pub(crate) fn candidate(&self, chain: &[CertificateDer<'_>]) -> Option<Box<Candidate>> {
+    pub(crate) fn candidate(&self, chain: &[CertificateDer<'_>]) -> Option<Box<FirstUseCandidate>> {
         let authorities = self.external.load_full();
-        if !authorities.take_any() {
+        if !authorities.has_first_use_rule() {
             return None;
         }
-        let newcomer = Newcomer::from_chain(chain.iter().map(|der| der.to_vec()))?;
-        Some(Box::new(Candidate { newcomer, authorities }))
+        let newcomer = UnregisteredCertificate::from_chain(chain.iter().map(|der| der.to_vec()))?;
+        Some(Box::new(FirstUseCandidate { newcomer, authorities }))
     }
 
     /// Returns the number of cached leaves.
@@ -149,26 +149,35 @@ impl Trust {
         self.known.len()
     }
 
-    fn find_out(&self, der: &CertificateDer<'_>, fingerprint: Fingerprint) -> Result<Leaf, CertificateError> {
+    fn identify_and_cache(
+        &self,
+        der: &CertificateDer<'_>,
+        fingerprint: Fingerprint,
+    ) -> Result<CachedLeaf, CertificateError> {
         let parsed = x509::parse(der).map_err(|_| CertificateError::BadEncoding)?;
         let anchors = self.anchors.load_full();
-        let vouched = self.voucher(&anchors, der, parsed.not_before).and_then(|voucher| {
-            let device = device(&parsed, &voucher.tenant)?;
-            let credential = Credential::Certificate {
+        let issued = self.find_signer(&anchors, der, parsed.not_before).and_then(|signer| {
+            let device = device(&parsed, &signer.tenant)?;
+            let credential = TransportCredential::Certificate {
                 fingerprint,
                 twin: x509::twin(der).map(|twin| Fingerprint::of(&twin)),
-                authority: Some(voucher.name),
+                authority: Some(signer.name),
                 chain: None,
                 not_before: parsed.not_before,
                 // A session does not outlive the authority either.
-                not_after: parsed.not_after.min(voucher.not_after),
+                not_after: parsed.not_after.min(signer.not_after),
             };
-            let tenant = voucher.tenant;
-            Some(Identity::Vouched(Principal { tenant, device: Some(device), credential, secret: None }))
+            let tenant = signer.tenant;
+            Some(CertificateIdentity::Issued(Principal {
+                tenant,
+                device: Some(device),
+                credential,
+                secret: None,
+            }))
         });
-        let unknown = Identity::Unknown { fingerprint, not_after: parsed.not_after };
-        let leaf = Leaf { identity: vouched.unwrap_or(unknown), not_before: parsed.not_before };
-        self.known.keep(fingerprint, leaf.clone());
+        let unknown = CertificateIdentity::Unknown { fingerprint, not_after: parsed.not_after };
+        let leaf = CachedLeaf { identity: issued.unwrap_or(unknown), not_before: parsed.not_before };
+        self.known.insert(fingerprint, leaf.clone());
         // Check after inserting, so that whichever of this and `update` runs later sees the other.
         if !Arc::ptr_eq(&anchors, &self.anchors.load()) {
             self.known.remove(&fingerprint);
@@ -177,7 +186,12 @@ impl Trust {
     }
 
     /// Returns the authority that signed a leaf. Any `webpki` error means that none of ours did.
-    fn voucher(&self, anchors: &Anchors, leaf: &CertificateDer<'_>, valid_at: Millis) -> Option<Voucher> {
+    fn find_signer(
+        &self,
+        anchors: &TrustAnchors,
+        leaf: &CertificateDer<'_>,
+        valid_at: Millis,
+    ) -> Option<SigningAuthority> {
         let end_entity = EndEntityCert::try_from(leaf).ok()?;
         let path = end_entity.verify_for_usage(
             self.algorithms.all,
@@ -190,19 +204,19 @@ impl Trust {
         );
         let path = path.ok()?;
         let index = anchors.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()))?;
-        Some(anchors.vouchers[index].clone())
+        Some(anchors.signers[index].clone())
     }
 }
 
 /// Returns the device named in one of our certificates. An authority can only name devices of its own tenant.
-fn device(parsed: &x509::Parsed, tenant: &TenantName) -> Option<DeviceName> {
+fn device(parsed: &x509::ParsedCertificate, tenant: &TenantName) -> Option<DeviceName> {
     let mut devices = parsed.uris.iter().filter_map(|uri| uri.parse::<DeviceUri>().ok());
     devices.find(|uri| uri.tenant == *tenant).map(|uri| uri.device)
 }
 
-impl From<&AuthorityView> for Voucher {
-    fn from(authority: &AuthorityView) -> Voucher {
-        Voucher {
+impl From<&AuthorityView> for SigningAuthority {
+    fn from(authority: &AuthorityView) -> SigningAuthority {
+        SigningAuthority {
             tenant: authority.tenant.clone(),
             name: authority.name.clone(),
             fingerprint: authority.fingerprint,
@@ -211,8 +225,8 @@ impl From<&AuthorityView> for Voucher {
     }
 }
 
-impl std::fmt::Debug for Trust {
+impl std::fmt::Debug for ClientTrustStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "ClientTrustStore({} authorities)", self.anchors.load().vouchers.len())
+        write!(f, "ClientTrustStore({} authorities)", self.anchors.load().signers.len())
     }
 }

@@ -4,16 +4,16 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use revoq_credentials::{Cause, ClientCertificate, State, Verdict, View};
+use revoq_credentials::{AdmissionVerdict, ClientCertificateMode, RejectionCause, State, View};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::trust::{Identity, Trust};
-use super::{hello, objection, signature};
-use crate::clock::{self, Now};
+use super::trust::{CertificateIdentity, ClientTrustStore};
+use super::{hello, rejection, signature};
+use crate::clock::{self, ClockReading};
 
 /// Rejects permanently denied certificates during the handshake. Suspended ones are rejected in CONNACK
 /// instead, because clients retry after that, while many give up after a failed handshake.
@@ -23,80 +23,87 @@ use crate::clock::{self, Now};
 ///
 /// A resumed handshake skips the verifier, so the verdict is repeated after every handshake.
 #[derive(Clone, Debug)]
-pub(crate) struct Verifier {
+pub(crate) struct ClientCertificateVerifier {
     view: Arc<ArcSwap<View>>,
-    trust: Arc<Trust>,
+    trust: Arc<ClientTrustStore>,
     algorithms: WebPkiSupportedAlgorithms,
     /// Whether the client's server name is hidden from rustls: see [`super::hello`].
     restores: bool,
 }
 
-impl Verifier {
+impl ClientCertificateVerifier {
     pub(crate) fn new(
         view: Arc<ArcSwap<View>>,
-        trust: Arc<Trust>,
+        trust: Arc<ClientTrustStore>,
         algorithms: WebPkiSupportedAlgorithms,
-    ) -> Verifier {
-        Verifier { view, trust, algorithms, restores: false }
+    ) -> ClientCertificateVerifier {
+        ClientCertificateVerifier { view, trust, algorithms, restores: false }
     }
 
     /// Returns a verifier for clients whose server name is hidden from rustls.
-    pub(super) fn restoring(&self) -> Verifier {
-        Verifier { restores: true, ..self.clone() }
+    pub(super) fn restoring(&self) -> ClientCertificateVerifier {
+        ClientCertificateVerifier { restores: true, ..self.clone() }
     }
 
-    fn client_certificate(&self) -> ClientCertificate {
+    fn client_certificate(&self) -> ClientCertificateMode {
         self.view.load().settings().client_certificate
     }
 
-    fn judge(&self, leaf: &CertificateDer<'_>, now: Now) -> Result<(), CertificateError> {
+    fn evaluate(&self, leaf: &CertificateDer<'_>, now: ClockReading) -> Result<(), CertificateError> {
         let identity = self.trust.identify(leaf, now.millis())?;
         let view = self.view.load();
         match identity {
-            Identity::Vouched(principal) => match view.verdict(&principal, now.millis()) {
-                Verdict::Deny(cause) if !is_for_now(&cause) => {
-                    objection::note_device(&principal);
-                    Err(refusal(&cause))
+            CertificateIdentity::Issued(principal) => match view.verdict(&principal, now.millis()) {
+                AdmissionVerdict::Deny(cause) if !is_temporary(&cause) => {
+                    rejection::record_device(&principal);
+                    Err(certificate_error(&cause))
                 }
-                Verdict::Allow | Verdict::Deny(_) => Ok(()),
+                AdmissionVerdict::Allow | AdmissionVerdict::Deny(_) => Ok(()),
             },
-            Identity::Unknown { fingerprint, .. }
+            CertificateIdentity::Unknown { fingerprint, .. }
                 if view.denied(&fingerprint).is_some_and(|denial| denial.state != State::Suspended) =>
             {
                 Err(CertificateError::Revoked)
             }
-            Identity::Unknown { not_after, .. } if now.millis() > not_after => Err(CertificateError::Expired),
-            Identity::Unknown { .. } => Ok(()),
+            CertificateIdentity::Unknown { not_after, .. } if now.millis() > not_after => {
+                Err(CertificateError::Expired)
+            }
+            CertificateIdentity::Unknown { .. } => Ok(()),
         }
     }
 }
 
 /// Returns whether a denial is temporary.
-fn is_for_now(cause: &Cause) -> bool {
-    let (Cause::Certificate(state) | Cause::Authority(state) | Cause::Tenant(state)) = cause else {
+fn is_temporary(cause: &RejectionCause) -> bool {
+    let (RejectionCause::Certificate(state)
+    | RejectionCause::Authority(state)
+    | RejectionCause::Tenant(state)) = cause
+    else {
         return false;
     };
     *state == State::Suspended
 }
 
 /// Returns the error whose alert best describes a cause (RFC 8446 section 6.2).
-fn refusal(cause: &Cause) -> CertificateError {
+fn certificate_error(cause: &RejectionCause) -> CertificateError {
     match cause {
-        Cause::Expired => CertificateError::Expired,
-        Cause::NotYetValid => CertificateError::NotValidYet,
-        Cause::AuthorityUnknown => CertificateError::UnknownIssuer,
-        Cause::Certificate(_) | Cause::Authority(_) | Cause::Tenant(_) => CertificateError::Revoked,
+        RejectionCause::Expired => CertificateError::Expired,
+        RejectionCause::NotYetValid => CertificateError::NotValidYet,
+        RejectionCause::AuthorityUnknown => CertificateError::UnknownIssuer,
+        RejectionCause::Certificate(_) | RejectionCause::Authority(_) | RejectionCause::Tenant(_) => {
+            CertificateError::Revoked
+        }
         _ => CertificateError::ApplicationVerificationFailure,
     }
 }
 
-impl ClientCertVerifier for Verifier {
+impl ClientCertVerifier for ClientCertificateVerifier {
     fn offer_client_auth(&self) -> bool {
-        self.client_certificate() != ClientCertificate::Off
+        self.client_certificate() != ClientCertificateMode::Off
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.client_certificate() == ClientCertificate::Required
+        self.client_certificate() == ClientCertificateMode::Required
     }
 
     /// Sends no hints: the list may be long and changes at run time, and a client with one certificate does
@@ -111,7 +118,7 @@ impl ClientCertVerifier for Verifier {
         _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.judge(end_entity, clock::now()).map_err(|error| objection::noted(error.into()))?;
+        self.evaluate(end_entity, clock::now()).map_err(|error| rejection::record_error(error.into()))?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -132,7 +139,7 @@ impl ClientCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        signature::verify_tls13(message, cert, dss, &self.algorithms).map_err(objection::noted)
+        signature::verify_tls13(message, cert, dss, &self.algorithms).map_err(rejection::record_error)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

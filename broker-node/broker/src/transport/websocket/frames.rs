@@ -13,7 +13,7 @@ const CONTROL_PAYLOAD_MAX: u64 = 125;
 
 /// A protocol violation by the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Fault {
+pub(super) enum WebSocketFrameError {
     #[error("WebSocket frame violates RFC 6455")]
     Protocol,
     /// A text frame, which MQTT-6.0.0-1 forbids.
@@ -25,20 +25,20 @@ pub(super) enum Fault {
     TooLarge,
 }
 
-impl Fault {
+impl WebSocketFrameError {
     /// Returns the status code for the close frame (RFC 6455 section 7.4.1).
     pub(super) fn code(self) -> CloseCode {
         match self {
-            Fault::Protocol => CloseCode::Protocol,
-            Fault::Text => CloseCode::Unsupported,
-            Fault::NotUtf8 => CloseCode::Invalid,
-            Fault::TooLarge => CloseCode::Size,
+            WebSocketFrameError::Protocol => CloseCode::Protocol,
+            WebSocketFrameError::Text => CloseCode::Unsupported,
+            WebSocketFrameError::NotUtf8 => CloseCode::Invalid,
+            WebSocketFrameError::TooLarge => CloseCode::Size,
         }
     }
 }
 
 /// The frame whose payload is being read.
-struct Frame {
+struct IncomingFrame {
     opcode: OpCode,
     mask: [u8; 4],
     /// The number of payload bytes remaining.
@@ -46,11 +46,11 @@ struct Frame {
 }
 
 /// Reads a client's frames.
-pub(super) struct Reader {
+pub(super) struct FrameReader {
     /// An incomplete header.
     head: [u8; HEADER_MAX],
     head_len: usize,
-    frame: Option<Frame>,
+    frame: Option<IncomingFrame>,
     /// The size so far of an incomplete message, in bytes.
     message: Option<u64>,
     message_max: u64,
@@ -61,9 +61,9 @@ pub(super) struct Reader {
     close: Option<CloseCode>,
 }
 
-impl Reader {
-    pub(super) fn new(message_max: u64) -> Reader {
-        Reader {
+impl FrameReader {
+    pub(super) fn new(message_max: u64) -> FrameReader {
+        FrameReader {
             head: [0; HEADER_MAX],
             head_len: 0,
             frame: None,
@@ -90,7 +90,7 @@ impl Reader {
     }
 
     /// Unmasks the payload of binary frames, moves it to the front of `bytes`, and returns its length.
-    pub(super) fn take(&mut self, bytes: &mut [u8]) -> Result<usize, Fault> {
+    pub(super) fn decode(&mut self, bytes: &mut [u8]) -> Result<usize, WebSocketFrameError> {
         let (mut from, mut to) = (0, 0);
         while from < bytes.len() && !self.is_closed() {
             let Some(frame) = &mut self.frame else {
@@ -115,56 +115,58 @@ impl Reader {
     }
 
     /// Parses header bytes, and returns how many were consumed.
-    fn take_header(&mut self, bytes: &[u8]) -> Result<usize, Fault> {
+    fn take_header(&mut self, bytes: &[u8]) -> Result<usize, WebSocketFrameError> {
         let known = self.head_len;
         let count = bytes.len().min(HEADER_MAX - known);
         self.head[known..known + count].copy_from_slice(&bytes[..count]);
         let mut cursor = Cursor::new(&self.head[..known + count]);
-        let parsed = FrameHeader::parse(&mut cursor).map_err(|_| Fault::Protocol)?;
+        let parsed = FrameHeader::parse(&mut cursor).map_err(|_| WebSocketFrameError::Protocol)?;
         let Some((header, length)) = parsed else {
             self.head_len = known + count;
             return Ok(count);
         };
-        let whole = usize::try_from(cursor.position()).map_err(|_| Fault::Protocol)?;
+        let whole = usize::try_from(cursor.position()).map_err(|_| WebSocketFrameError::Protocol)?;
         self.head_len = 0;
         // The length must use the shortest encoding.
         if header.len(length) != whole {
-            return Err(Fault::Protocol);
+            return Err(WebSocketFrameError::Protocol);
         }
         self.begin_frame(&header, length)?;
         self.end_frame()?;
         Ok(whole - known)
     }
 
-    fn begin_frame(&mut self, header: &FrameHeader, length: u64) -> Result<(), Fault> {
+    fn begin_frame(&mut self, header: &FrameHeader, length: u64) -> Result<(), WebSocketFrameError> {
         let FrameHeader { is_final, rsv1, rsv2, rsv3, opcode, mask } = *header;
-        let mask = mask.ok_or(Fault::Protocol)?;
+        let mask = mask.ok_or(WebSocketFrameError::Protocol)?;
         if rsv1 || rsv2 || rsv3 {
-            return Err(Fault::Protocol);
+            return Err(WebSocketFrameError::Protocol);
         }
         match opcode {
-            OpCode::Control(_) if !is_final || length > CONTROL_PAYLOAD_MAX => return Err(Fault::Protocol),
+            OpCode::Control(_) if !is_final || length > CONTROL_PAYLOAD_MAX => {
+                return Err(WebSocketFrameError::Protocol);
+            }
             OpCode::Control(_) => {}
-            OpCode::Data(Data::Text) => return Err(Fault::Text),
+            OpCode::Data(Data::Text) => return Err(WebSocketFrameError::Text),
             OpCode::Data(data) => {
                 // A message must end before the next begins, and a continuation needs a message in progress.
                 if self.message.is_some() != (data == Data::Continue) {
-                    return Err(Fault::Protocol);
+                    return Err(WebSocketFrameError::Protocol);
                 }
                 let message = self.message.unwrap_or(0).saturating_add(length);
                 if message > self.message_max {
-                    return Err(Fault::TooLarge);
+                    return Err(WebSocketFrameError::TooLarge);
                 }
                 self.message = (!is_final).then_some(message);
             }
         }
-        self.frame = Some(Frame { opcode, mask, left: length });
+        self.frame = Some(IncomingFrame { opcode, mask, left: length });
         Ok(())
     }
 
     /// Completes the current frame if all of its payload has been read.
-    fn end_frame(&mut self) -> Result<(), Fault> {
-        let Some(Frame { opcode, left: 0, .. }) = self.frame else { return Ok(()) };
+    fn end_frame(&mut self) -> Result<(), WebSocketFrameError> {
+        let Some(IncomingFrame { opcode, left: 0, .. }) = self.frame else { return Ok(()) };
         self.frame = None;
         let OpCode::Control(control) = opcode else { return Ok(()) };
         let payload = std::mem::take(&mut self.control);
@@ -179,17 +181,17 @@ impl Reader {
 }
 
 /// Returns the code for responding to a close frame, which echoes the client's (RFC 6455 section 5.5.1).
-fn close_code(payload: &[u8]) -> Result<CloseCode, Fault> {
+fn close_code(payload: &[u8]) -> Result<CloseCode, WebSocketFrameError> {
     match payload {
         [] => Ok(CloseCode::Normal),
         [high, low, reason @ ..] => {
             let code = CloseCode::from(u16::from_be_bytes([*high, *low]));
             if !code.is_allowed() {
-                return Err(Fault::Protocol);
+                return Err(WebSocketFrameError::Protocol);
             }
-            std::str::from_utf8(reason).map(|_| code).map_err(|_| Fault::NotUtf8)
+            std::str::from_utf8(reason).map(|_| code).map_err(|_| WebSocketFrameError::NotUtf8)
         }
-        [_] => Err(Fault::Protocol),
+        [_] => Err(WebSocketFrameError::Protocol),
     }
 }
 
@@ -208,7 +210,7 @@ fn unmask(bytes: &mut [u8], mask: &mut [u8; 4]) {
 
 /// The unwritten part of an outgoing binary frame.
 #[derive(Clone, Copy, Default)]
-pub(super) struct DataFrame {
+pub(super) struct OutgoingDataFrame {
     head: [u8; 10],
     from: u8,
     to: u8,
@@ -216,10 +218,10 @@ pub(super) struct DataFrame {
     pub(super) left: usize,
 }
 
-impl DataFrame {
-    pub(super) fn new(payload: usize) -> DataFrame {
+impl OutgoingDataFrame {
+    pub(super) fn new(payload: usize) -> OutgoingDataFrame {
         let header = FrameHeader { opcode: OpCode::Data(Data::Binary), ..FrameHeader::default() };
-        let mut frame = DataFrame { left: payload, ..DataFrame::default() };
+        let mut frame = OutgoingDataFrame { left: payload, ..OutgoingDataFrame::default() };
         let mut cursor = Cursor::new(&mut frame.head[..]);
         header.format(payload as u64, &mut cursor).expect("a header without a mask has at most 10 bytes");
         frame.to = u8::try_from(cursor.position()).expect("a header has at most 10 bytes");
@@ -227,7 +229,7 @@ impl DataFrame {
     }
 
     /// Returns whether the frame is partially written.
-    pub(super) fn is_midway(&self) -> bool {
+    pub(super) fn is_mid_frame(&self) -> bool {
         self.from > 0 && self.left > 0
     }
 

@@ -18,21 +18,21 @@ use revoq_mqtt::{PACKET_SIZE_MAX, Peek, peek};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tungstenite::protocol::frame::coding::CloseCode;
 
-use frames::{DataFrame, Reader, control};
-pub(crate) use upgrade::{NoWebSocket, Terms, upgrade};
+use frames::{FrameReader, OutgoingDataFrame, control};
+pub(crate) use upgrade::{WebSocketOptions, WebSocketUpgradeError, upgrade};
 
 /// The number of bytes by which a frame or message may exceed the maximum packet size, since several packets
 /// may share a message.
-const BEYOND_PACKET: u64 = 64 * 1024;
+const MESSAGE_SIZE_ALLOWANCE: u64 = 64 * 1024;
 /// The maximum number of frames per write. Stack space for all of them is set up even for a single frame.
 const FRAMES_MAX: usize = 32;
 
 /// The server side of a WebSocket. One task polls both directions.
 pub(crate) struct WebSocket<S> {
     io: S,
-    reader: Reader,
+    reader: FrameReader,
     /// The data frame that is being written.
-    begun: DataFrame,
+    current_frame: OutgoingDataFrame,
     /// The control frame that is being written.
     control: Bytes,
     /// The payload of the next pong, which is that of the latest ping (RFC 6455 section 5.5.3).
@@ -50,8 +50,8 @@ impl<S> WebSocket<S> {
     fn new(io: S, packet_size_max: u32) -> WebSocket<S> {
         WebSocket {
             io,
-            reader: Reader::new(u64::from(packet_size_max) + BEYOND_PACKET),
-            begun: DataFrame::default(),
+            reader: FrameReader::new(u64::from(packet_size_max) + MESSAGE_SIZE_ALLOWANCE),
+            current_frame: OutgoingDataFrame::default(),
             control: Bytes::new(),
             pong: None,
             code: CloseCode::Normal,
@@ -66,13 +66,13 @@ impl<S> WebSocket<S> {
     }
 
     /// Returns whether a frame is partially written, in which case its remainder must come next.
-    pub(crate) fn is_midway(&self) -> bool {
-        self.begun.is_midway()
+    pub(crate) fn is_mid_frame(&self) -> bool {
+        self.current_frame.is_mid_frame()
     }
 
     /// Returns whether a control frame is waiting to be written by [`WebSocket::poll_flush`].
-    pub(crate) fn owes(&self) -> bool {
-        (self.pong.is_some() || !self.control.is_empty()) && !self.is_midway()
+    pub(crate) fn has_pending_control(&self) -> bool {
+        (self.pong.is_some() || !self.control.is_empty()) && !self.is_mid_frame()
     }
 }
 
@@ -92,7 +92,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
             if count == 0 || self.is_broken {
                 return Poll::Ready(Ok(count));
             }
-            let payload = match self.reader.take(&mut buffer[..count]) {
+            let payload = match self.reader.decode(&mut buffer[..count]) {
                 Ok(payload) => payload,
                 Err(fault) => {
                     (self.code, self.is_broken) = (fault.code(), true);
@@ -118,9 +118,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
     /// [`WebSocket::is_mid_frame`] is true, the next call must pass the remaining bytes.
     pub(crate) fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         loop {
-            let mut frames = [DataFrame::default(); FRAMES_MAX];
-            let count = if self.is_midway() {
-                frames[0] = self.begun;
+            let mut frames = [OutgoingDataFrame::default(); FRAMES_MAX];
+            let count = if self.is_mid_frame() {
+                frames[0] = self.current_frame;
                 1
             } else {
                 ready!(self.poll_controls(cx))?;
@@ -141,7 +141,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
     fn poll_write_frames(
         &mut self,
         cx: &mut Context<'_>,
-        frames: &[DataFrame],
+        frames: &[OutgoingDataFrame],
         mut bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut slices = [IoSlice::new(&[]); 2 * FRAMES_MAX];
@@ -154,14 +154,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
     }
 
     /// Advances through `frames` by `written` bytes, and returns how many of them were payload.
-    fn advance(&mut self, frames: &[DataFrame], mut written: usize) -> usize {
+    fn advance(&mut self, frames: &[OutgoingDataFrame], mut written: usize) -> usize {
         let mut payload = 0;
         for frame in frames {
-            self.begun = *frame;
-            let (of_head, of_payload) = self.begun.advance(written);
+            self.current_frame = *frame;
+            let (of_head, of_payload) = self.current_frame.advance(written);
             payload += of_payload;
             written -= of_head + of_payload;
-            if self.begun.left > 0 {
+            if self.current_frame.left > 0 {
                 break;
             }
         }
@@ -180,7 +180,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         ready!(self.poll_controls(cx))?;
         if !self.is_closing {
             self.is_closing = true;
-            if !self.is_midway() {
+            if !self.is_mid_frame() {
                 self.control = control::close(self.code);
             }
         }
@@ -190,7 +190,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
 
     /// Writes pending control frames, unless a data frame is partially written.
     fn poll_controls(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.is_midway() {
+        if self.is_mid_frame() {
             return Poll::Ready(Ok(()));
         }
         loop {
@@ -213,7 +213,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
 /// Creates one frame for each packet at the start of `bytes`, and returns the count. Packets may share a
 /// frame (MQTT 5.0 section 6), but the Paho C library then processes only the first until the next frame
 /// arrives.
-fn split(mut bytes: &[u8], frames: &mut [DataFrame]) -> usize {
+fn split(mut bytes: &[u8], frames: &mut [OutgoingDataFrame]) -> usize {
     let mut count = 0;
     for frame in frames {
         let packet = match peek(bytes, PACKET_SIZE_MAX) {
@@ -223,7 +223,7 @@ fn split(mut bytes: &[u8], frames: &mut [DataFrame]) -> usize {
         if packet == 0 {
             break;
         }
-        *frame = DataFrame::new(packet);
+        *frame = OutgoingDataFrame::new(packet);
         bytes = &bytes[packet..];
         count += 1;
     }

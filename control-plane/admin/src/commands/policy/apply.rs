@@ -7,9 +7,9 @@ use revoq_proto::v1::apply_policy_request::Beside;
 use revoq_proto::v1::policies_client::PoliciesClient;
 use tonic::Code;
 
-use super::{ApplyArgs, NameArgs, ask_before_closing, show};
-use crate::api::Api;
-use crate::app::App;
+use super::{ApplyPolicyArgs, PolicyNameArgs, confirm_first_attachment, show};
+use crate::api::ControlPlaneClient;
+use crate::app::CommandContext;
 use crate::commands::changed;
 use crate::error::Error;
 use crate::files;
@@ -23,13 +23,13 @@ const OWN_TOPICS_TEXT: &str = "allow connect\nallow publish,subscribe devices/${
 const SERVICES: &str = "services";
 const SERVICES_TEXT: &str = "allow connect\nallow publish,subscribe #\nallow subscribe $SYS/#\n";
 /// The label that marks a device as a service, whatever its value.
-const SERVICE: &str = "service";
+const SERVICE_LABEL: &str = "service";
 
 /// Runs the command.
 ///
 /// # Errors
 /// As [`run`](super::run).
-pub(super) async fn run(app: &mut App<'_>, arguments: &ApplyArgs) -> Result<(), Error> {
+pub(super) async fn run(app: &mut CommandContext<'_>, arguments: &ApplyPolicyArgs) -> Result<(), Error> {
     let (name, wait) = (&arguments.name, arguments.wait);
     let clients = arguments.clients.wire();
     let source = match (&arguments.file, name.name.as_str()) {
@@ -47,7 +47,7 @@ pub(super) async fn run(app: &mut App<'_>, arguments: &ApplyArgs) -> Result<(), 
         }
     };
     let api = app.api()?;
-    ask_before_closing(app, &api, clients.as_ref()).await?;
+    confirm_first_attachment(app, &api, clients.as_ref()).await?;
     let whom = clients.clone().map(|clients| format!(" and attached to {}", Clients::from(clients)));
     let whom = whom.unwrap_or_default();
     let change = apply(&api, &app.tenant().await?, name.name.as_str(), &source, clients, None).await?;
@@ -64,7 +64,7 @@ fn read(name: PolicyName, file: &Path) -> Result<String, Error> {
 }
 
 async fn apply(
-    api: &Api,
+    api: &ControlPlaneClient,
     tenant: &TenantName,
     name: &str,
     source: &str,
@@ -81,15 +81,15 @@ async fn apply(
 /// Attaches the device and service policies in one change, so that no client is locked out in between.
 /// Idempotent.
 async fn own_topics(
-    app: &mut App<'_>,
-    arguments: &ApplyArgs,
+    app: &mut CommandContext<'_>,
+    arguments: &ApplyPolicyArgs,
     clients: v1::PolicyClients,
 ) -> Result<(), Error> {
     let api = app.api()?;
-    ask_before_closing(app, &api, Some(&clients)).await?;
+    confirm_first_attachment(app, &api, Some(&clients)).await?;
     let tenant = &app.tenant().await?;
-    make_services(app, &api, tenant).await?;
-    let service = Attachment::Label(SERVICE.parse().expect("a label"), None);
+    create_services_policy(app, &api, tenant).await?;
+    let service = Attachment::Label(SERVICE_LABEL.parse().expect("a label"), None);
     let services = Beside { policy: SERVICES.to_owned(), clients: Some((&service).into()) };
     let change =
         apply(&api, tenant, OWN_TOPICS, OWN_TOPICS_TEXT, Some(clients.clone()), Some(services)).await?;
@@ -97,7 +97,7 @@ async fn own_topics(
     let text = format!(
         "policy {OWN_TOPICS} is attached to {}; revision {}\n\
          A device may publish and subscribe under devices/ITS-NAME/. Anything not allowed is denied.\n\
-         Services may use every topic: `revoqctl device create NAME --label {SERVICE}=yes{option}`, or, for \
+         Services may use every topic: `revoqctl device create NAME --label {SERVICE_LABEL}=yes{option}`, or, for \
          an existing device, `revoqctl policy attach {SERVICES} --device NAME{option}`\n",
         Clients::from(clients),
         change.revision
@@ -106,8 +106,12 @@ async fn own_topics(
 }
 
 /// Creates the `services` policy. An existing one is left unchanged, because it may have been edited.
-async fn make_services(app: &mut App<'_>, api: &Api, tenant: &TenantName) -> Result<(), Error> {
-    let name = NameArgs { name: SERVICES.parse().expect("a name") };
+async fn create_services_policy(
+    app: &mut CommandContext<'_>,
+    api: &ControlPlaneClient,
+    tenant: &TenantName,
+) -> Result<(), Error> {
+    let name = PolicyNameArgs { name: SERVICES.parse().expect("a name") };
     match show(api, name.wire(tenant)).await {
         Err(Error::Status(status)) if status.code() == Code::NotFound => {
             apply(api, tenant, SERVICES, SERVICES_TEXT, None, None).await?;

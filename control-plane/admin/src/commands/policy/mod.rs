@@ -8,44 +8,44 @@ use revoq_credentials::{Attachment, DeviceName, LabelKey, LabelValue, PolicyName
 use revoq_proto::v1;
 use revoq_proto::v1::policies_client::PoliciesClient;
 
-use crate::api::Api;
-use crate::app::App;
+use crate::api::ControlPlaneClient;
+use crate::app::CommandContext;
 use crate::commands::changed;
-use crate::commands::transition::{a_person_is_there, ask};
+use crate::commands::transition::{is_interactive, prompt_yes};
 use crate::error::Error;
 use crate::fence::WaitArgs;
 use crate::parse;
-use crate::view::{Change, Clients, List, Policy, PolicyStatement, PolicyTest};
+use crate::view::{Change, Clients, List, Policy, PolicyStatement, PolicyTestResult};
 
 /// Manage policies, which authorize clients to connect, publish and subscribe
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum PolicyCommand {
     /// Create or replace a policy; `policy apply own-topics` isolates a tenant's devices from each other
-    Apply(ApplyArgs),
+    Apply(ApplyPolicyArgs),
     /// List policies and the clients they are attached to
     List,
     /// Show a policy in the format that `policy apply` reads
-    Show(NameArgs),
+    Show(PolicyNameArgs),
     /// Attach a policy to clients
-    Attach(AttachArgs),
+    Attach(AttachPolicyArgs),
     /// Detach a policy from clients. If the tenant has no attached policy left, its clients may do everything
-    Detach(AttachArgs),
+    Detach(AttachPolicyArgs),
     /// Delete a policy. If the tenant has no attached policy left, its clients may do everything
-    Delete(DeleteArgs),
+    Delete(DeletePolicyArgs),
     /// Test whether a device may perform an action, and show the deciding statement
-    Test(TestArgs),
+    Test(TestPolicyArgs),
     /// Show the statements that apply to a device
-    Explain(ExplainArgs),
+    Explain(ExplainPolicyArgs),
 }
 
 /// The argument that names a policy.
 #[derive(Debug, Args)]
-pub struct NameArgs {
+pub struct PolicyNameArgs {
     /// The policy's name
     pub name: PolicyName,
 }
 
-impl NameArgs {
+impl PolicyNameArgs {
     fn wire(&self, tenant: &TenantName) -> v1::PolicyName {
         v1::PolicyName { tenant: tenant.to_string(), name: self.name.to_string() }
     }
@@ -54,7 +54,7 @@ impl NameArgs {
 /// The clients that a policy is attached to.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
-pub struct ClientsArgs {
+pub struct PolicyClientsArgs {
     /// Select the clients of this device
     #[arg(long)]
     pub device: Option<DeviceName>,
@@ -66,7 +66,7 @@ pub struct ClientsArgs {
     pub all: bool,
 }
 
-impl ClientsArgs {
+impl PolicyClientsArgs {
     fn wire(&self) -> Option<v1::PolicyClients> {
         let label = self.label.clone().map(|(key, value)| Attachment::Label(key, value));
         let device = self.device.clone().map(Attachment::Device);
@@ -77,15 +77,15 @@ impl ClientsArgs {
 
 /// The arguments of `policy apply`.
 #[derive(Debug, Args)]
-pub struct ApplyArgs {
+pub struct ApplyPolicyArgs {
     /// The target of the command.
     #[command(flatten)]
-    pub name: NameArgs,
+    pub name: PolicyNameArgs,
     /// The policy file, or - for standard input. Omit it for a built-in policy: own-topics, services
     pub file: Option<PathBuf>,
     /// Additional clients to attach the policy to.
     #[command(flatten)]
-    pub clients: ClientsArgs,
+    pub clients: PolicyClientsArgs,
     /// Whether to wait for the fence.
     #[command(flatten)]
     pub wait: WaitArgs,
@@ -94,13 +94,13 @@ pub struct ApplyArgs {
 /// The arguments of `policy attach` and `policy detach`.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("whom").required(true).args(["device", "label", "all"])))]
-pub struct AttachArgs {
+pub struct AttachPolicyArgs {
     /// The target of the command.
     #[command(flatten)]
-    pub name: NameArgs,
+    pub name: PolicyNameArgs,
     /// The clients to attach or detach.
     #[command(flatten)]
-    pub clients: ClientsArgs,
+    pub clients: PolicyClientsArgs,
     /// Whether to wait for the fence.
     #[command(flatten)]
     pub wait: WaitArgs,
@@ -108,10 +108,10 @@ pub struct AttachArgs {
 
 /// The arguments of `policy delete`.
 #[derive(Debug, Args)]
-pub struct DeleteArgs {
+pub struct DeletePolicyArgs {
     /// The target of the command.
     #[command(flatten)]
-    pub name: NameArgs,
+    pub name: PolicyNameArgs,
     /// Whether to wait for the fence.
     #[command(flatten)]
     pub wait: WaitArgs,
@@ -119,7 +119,7 @@ pub struct DeleteArgs {
 
 /// An action that policies authorize.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum ActionName {
+pub enum PolicyActionArg {
     /// Start a session.
     Connect,
     /// Publish a message.
@@ -128,19 +128,19 @@ pub enum ActionName {
     Subscribe,
 }
 
-impl From<ActionName> for v1::PolicyAction {
-    fn from(name: ActionName) -> v1::PolicyAction {
+impl From<PolicyActionArg> for v1::PolicyAction {
+    fn from(name: PolicyActionArg) -> v1::PolicyAction {
         match name {
-            ActionName::Connect => v1::PolicyAction::Connect,
-            ActionName::Publish => v1::PolicyAction::Publish,
-            ActionName::Subscribe => v1::PolicyAction::Subscribe,
+            PolicyActionArg::Connect => v1::PolicyAction::Connect,
+            PolicyActionArg::Publish => v1::PolicyAction::Publish,
+            PolicyActionArg::Subscribe => v1::PolicyAction::Subscribe,
         }
     }
 }
 
 /// The arguments of `policy explain`, which also identify the client in `policy test`.
 #[derive(Debug, Args)]
-pub struct ExplainArgs {
+pub struct ExplainPolicyArgs {
     /// The device
     pub device: DeviceName,
     /// The client identifier [default: the device's name]
@@ -148,7 +148,7 @@ pub struct ExplainArgs {
     pub client_id: Option<String>,
 }
 
-impl ExplainArgs {
+impl ExplainPolicyArgs {
     fn wire(&self, tenant: &TenantName) -> v1::PolicySubject {
         v1::PolicySubject {
             tenant: tenant.to_string(),
@@ -160,13 +160,13 @@ impl ExplainArgs {
 
 /// The arguments of `policy test`.
 #[derive(Debug, Args)]
-pub struct TestArgs {
+pub struct TestPolicyArgs {
     /// The client to test.
     #[command(flatten)]
-    pub client: ExplainArgs,
+    pub client: ExplainPolicyArgs,
     /// The action to test
     #[arg(value_enum)]
-    pub action: ActionName,
+    pub action: PolicyActionArg,
     /// The topic to publish to, or the topic filter to subscribe to
     #[arg(required_if_eq_any([("action", "publish"), ("action", "subscribe")]))]
     pub topic: Option<String>,
@@ -182,45 +182,45 @@ pub struct TestArgs {
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::File`], [`Error::Policy`], [`Error::Unconfirmed`].
-pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, command: PolicyCommand) -> Result<(), Error> {
     match command {
-        Command::Apply(arguments) => apply::run(app, &arguments).await,
-        Command::List => {
-            let answer = list(&app.api()?, &app.tenant().await?).await?;
-            app.screen.list(&List::<Policy>::new(answer.revision, answer.policies))
+        PolicyCommand::Apply(arguments) => apply::run(app, &arguments).await,
+        PolicyCommand::List => {
+            let response = list(&app.api()?, &app.tenant().await?).await?;
+            app.output.list(&List::<Policy>::new(response.revision, response.policies))
         }
-        Command::Show(name) => {
+        PolicyCommand::Show(name) => {
             let policy = show(&app.api()?, name.wire(&app.tenant().await?)).await?;
-            app.screen.either(&policy, || policy.file())
+            app.output.document_or_text(&policy, || policy.file())
         }
-        Command::Attach(arguments) => set(app, &arguments, true).await,
-        Command::Detach(arguments) => set(app, &arguments, false).await,
-        Command::Delete(DeleteArgs { name, wait }) => {
+        PolicyCommand::Attach(arguments) => set(app, &arguments, true).await,
+        PolicyCommand::Detach(arguments) => set(app, &arguments, false).await,
+        PolicyCommand::Delete(DeletePolicyArgs { name, wait }) => {
             let api = app.api()?;
             let call = |channel, request| async move { PoliciesClient::new(channel).delete(request).await };
             let change = Change::from(api.change(name.wire(&app.tenant().await?), call).await?);
             let text = format!("policy {} is deleted; revision {}\n", name.name, change.revision);
             changed::show(app, &api, change, wait, text).await
         }
-        Command::Test(arguments) => test(app, &arguments).await,
-        Command::Explain(arguments) => explain(app, &arguments).await,
+        PolicyCommand::Test(arguments) => test(app, &arguments).await,
+        PolicyCommand::Explain(arguments) => explain(app, &arguments).await,
     }
 }
 
-async fn list(api: &Api, tenant: &TenantName) -> Result<v1::ListPoliciesResponse, Error> {
+async fn list(api: &ControlPlaneClient, tenant: &TenantName) -> Result<v1::ListPoliciesResponse, Error> {
     let call = |channel, request| async move { PoliciesClient::new(channel).list(request).await };
     api.read(v1::ListPoliciesRequest { tenant: tenant.to_string() }, call).await
 }
 
 /// Asks an interactive user to confirm a tenant's first attachment, after which everything else is denied by
 /// default. Does not ask if the policy is attached to all clients.
-async fn ask_before_closing(
-    app: &mut App<'_>,
-    api: &Api,
+async fn confirm_first_attachment(
+    app: &mut CommandContext<'_>,
+    api: &ControlPlaneClient,
     clients: Option<&v1::PolicyClients>,
 ) -> Result<(), Error> {
     let is_for_some = clients.is_some_and(|clients| *clients != (&Attachment::Tenant).into());
-    if !is_for_some || !a_person_is_there() {
+    if !is_for_some || !is_interactive() {
         return Ok(());
     }
     let is_in_force = |listed: &v1::list_policies_response::Listed| listed.clients_count > 0;
@@ -232,20 +232,25 @@ async fn ask_before_closing(
         "This is the first attached policy in tenant {tenant}: all other clients will be denied everything.\n\
          To keep them unrestricted for now, first run `revoqctl policy apply services --all`."
     );
-    ask(app, &preview)
+    prompt_yes(app, &preview)
 }
 
-async fn show(api: &Api, name: v1::PolicyName) -> Result<Policy, Error> {
+async fn show(api: &ControlPlaneClient, name: v1::PolicyName) -> Result<Policy, Error> {
     let call = |channel, request| async move { PoliciesClient::new(channel).show(request).await };
     api.read(name, call).await.map(Policy::from)
 }
 
 /// Attaches or detaches a policy.
-async fn set(app: &mut App<'_>, arguments: &AttachArgs, attached: bool) -> Result<(), Error> {
+async fn set(
+    app: &mut CommandContext<'_>,
+    arguments: &AttachPolicyArgs,
+    attached: bool,
+) -> Result<(), Error> {
     let api = app.api()?;
-    let clients = arguments.clients.wire().ok_or(Error::Usage("give --device, --label or --all".to_owned()))?;
+    let clients =
+        arguments.clients.wire().ok_or(Error::Usage("give --device, --label or --all".to_owned()))?;
     if attached {
-        ask_before_closing(app, &api, Some(&clients)).await?;
+        confirm_first_attachment(app, &api, Some(&clients)).await?;
     }
     let change = attach(&api, arguments.name.wire(&app.tenant().await?), clients.clone(), attached).await?;
     let (name, clients) = (&arguments.name.name, Clients::from(clients));
@@ -255,7 +260,7 @@ async fn set(app: &mut App<'_>, arguments: &AttachArgs, attached: bool) -> Resul
 }
 
 async fn attach(
-    api: &Api,
+    api: &ControlPlaneClient,
     v1::PolicyName { tenant, name: policy }: v1::PolicyName,
     clients: v1::PolicyClients,
     attached: bool,
@@ -265,7 +270,7 @@ async fn attach(
     api.change(request, call).await.map(Change::from)
 }
 
-async fn test(app: &mut App<'_>, arguments: &TestArgs) -> Result<(), Error> {
+async fn test(app: &mut CommandContext<'_>, arguments: &TestPolicyArgs) -> Result<(), Error> {
     let request = v1::TestPolicyRequest {
         subject: Some(arguments.client.wire(&app.tenant().await?)),
         action: v1::PolicyAction::from(arguments.action).into(),
@@ -274,20 +279,20 @@ async fn test(app: &mut App<'_>, arguments: &TestArgs) -> Result<(), Error> {
         retain: arguments.retain,
     };
     let call = |channel, request| async move { PoliciesClient::new(channel).test(request).await };
-    let test = PolicyTest::from(app.api()?.read(request, call).await?);
-    app.screen.either(&test, || test.summary() + "\n")
+    let test = PolicyTestResult::from(app.api()?.read(request, call).await?);
+    app.output.document_or_text(&test, || test.summary() + "\n")
 }
 
-async fn explain(app: &mut App<'_>, arguments: &ExplainArgs) -> Result<(), Error> {
+async fn explain(app: &mut CommandContext<'_>, arguments: &ExplainPolicyArgs) -> Result<(), Error> {
     let request = v1::ExplainPolicyRequest { subject: Some(arguments.wire(&app.tenant().await?)) };
     let call = |channel, request| async move { PoliciesClient::new(channel).explain(request).await };
-    let answer = app.api()?.read(request, call).await?;
-    let list = List::<PolicyStatement>::new(answer.revision, answer.statements);
-    let may = match (answer.is_open, list.items.is_empty()) {
+    let response = app.api()?.read(request, call).await?;
+    let list = List::<PolicyStatement>::new(response.revision, response.statements);
+    let may = match (response.is_open, list.items.is_empty()) {
         (true, _) => ": the tenant has no attached policy, so everything is allowed",
         (false, true) => ": policies are attached only to other clients, so everything is denied",
         (false, false) => "",
     };
-    app.note(&format!("device {} at revision {}{may}", arguments.device, answer.revision));
-    app.screen.list(&list)
+    app.note(&format!("device {} at revision {}{may}", arguments.device, response.revision));
+    app.output.list(&list)
 }

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
-use revoq_consensus::{Applied, Budget, Config, Dial, Error, Group, Machine, Proposed, Store, service, tune};
+use revoq_consensus::{
+    Applied, Budget, Config, Dial, Error, Group, Machine, Proposed, Store, service, tune_endpoint,
+};
 use revoq_rows::{ReadError, Reader, Write};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -70,13 +72,13 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
-pub(crate) struct Plaintext;
+pub(crate) struct PlaintextDialer;
 
-impl Dial for Plaintext {
+impl Dial for PlaintextDialer {
     fn channel(&self, address: &str) -> Result<Channel, Error> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|e| Error::Address { address: address.to_owned(), reason: e.to_string() })?;
-        Ok(tune(endpoint).connect_lazy())
+        Ok(tune_endpoint(endpoint).connect_lazy())
     }
 }
 
@@ -92,9 +94,9 @@ pub(crate) fn config(node: u64) -> Config {
 }
 
 /// A simulated process. Dropping it aborts all its tasks.
-struct Process(Option<Runtime>);
+struct SimulatedProcess(Option<Runtime>);
 
-impl Process {
+impl SimulatedProcess {
     fn start() -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         Ok(Self(Some(runtime)))
@@ -108,7 +110,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for SimulatedProcess {
     fn drop(&mut self) {
         // Shut the runtime down on another thread, because blocking on it from an async context is not
         // allowed.
@@ -119,9 +121,9 @@ impl Drop for Process {
 }
 
 /// A running replica.
-pub(crate) struct Replica {
+pub(crate) struct TestReplica {
     /// Declared first, so that its tasks have stopped before the other fields are dropped.
-    process: Process,
+    process: SimulatedProcess,
     pub(crate) node: u64,
     pub(crate) address: String,
     pub(crate) group: Group<KvMachine>,
@@ -131,7 +133,7 @@ pub(crate) struct Replica {
     store: Store,
 }
 
-impl Replica {
+impl TestReplica {
     /// Starts a replica from `dir`, listening on `address` or on an ephemeral port.
     pub(crate) async fn start(config: Config, dir: &Path, address: Option<&str>) -> Result<Self> {
         Self::start_with(config, dir, address, Budget::default()).await
@@ -143,7 +145,7 @@ impl Replica {
         address: Option<&str>,
         budget: Budget,
     ) -> Result<Self> {
-        let process = Process::start()?;
+        let process = SimulatedProcess::start()?;
         let listener = listen(address).await?;
         let address = listener.local_addr()?.to_string();
         let listener = listener.into_std()?;
@@ -152,7 +154,7 @@ impl Replica {
         let starting = {
             let (config, store, machine) = (config.clone(), store.clone(), Arc::clone(&machine));
             process.spawn(async move {
-                let group = Group::start(config, &store, machine, Arc::new(Plaintext)).await?;
+                let group = Group::start(config, &store, machine, Arc::new(PlaintextDialer)).await?;
                 let incoming = TcpIncoming::from(TcpListener::from_std(listener)?).with_nodelay(Some(true));
                 tokio::spawn(
                     Server::builder()
@@ -219,8 +221,8 @@ pub(crate) struct StoppedReplica {
 }
 
 impl StoppedReplica {
-    pub(crate) async fn start(self) -> Result<Replica> {
-        Replica::start(self.config, &self.dir, Some(&self.address)).await
+    pub(crate) async fn start(self) -> Result<TestReplica> {
+        TestReplica::start(self.config, &self.dir, Some(&self.address)).await
     }
 }
 
@@ -232,7 +234,7 @@ async fn listen(address: Option<&str>) -> Result<TcpListener> {
 }
 
 /// Writes `count` incompressible values of `bytes` each, under the keys `row0`, `row1` and so on.
-pub(crate) async fn write_rows(leader: &Replica, count: u64, bytes: u64) -> Result<()> {
+pub(crate) async fn write_rows(leader: &TestReplica, count: u64, bytes: u64) -> Result<()> {
     for n in 0..count {
         let mut command = format!("row{n}=").into_bytes();
         let mut state = n + 1;
@@ -260,7 +262,7 @@ pub(crate) async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> Resul
 }
 
 /// Starts a group of `size` replicas in subdirectories of `root`.
-pub(crate) async fn cluster(root: &Path, size: u64) -> Result<Vec<Replica>> {
+pub(crate) async fn cluster(root: &Path, size: u64) -> Result<Vec<TestReplica>> {
     cluster_with(root, size, config).await
 }
 
@@ -268,10 +270,10 @@ pub(crate) async fn cluster_with(
     root: &Path,
     size: u64,
     config: impl Fn(u64) -> Config,
-) -> Result<Vec<Replica>> {
-    let mut replicas: Vec<Replica> = Vec::new();
+) -> Result<Vec<TestReplica>> {
+    let mut replicas: Vec<TestReplica> = Vec::new();
     for node in 1..=size {
-        let replica = Replica::start(config(node), &root.join(node.to_string()), None).await?;
+        let replica = TestReplica::start(config(node), &root.join(node.to_string()), None).await?;
         let address = replica.address.clone();
         if node == 1 {
             replica.run(|group| async move { group.bootstrap(&address).await }).await?;
@@ -284,10 +286,10 @@ pub(crate) async fn cluster_with(
 }
 
 /// Waits until all replicas agree on a leader, and returns its position in `replicas`.
-pub(crate) async fn leader(replicas: &[Replica]) -> Result<usize> {
+pub(crate) async fn leader(replicas: &[TestReplica]) -> Result<usize> {
     let mut found = 0;
     eventually("all replicas agree on a leader", async || {
-        let Some(position) = replicas.iter().position(Replica::is_leader) else { return Ok(false) };
+        let Some(position) = replicas.iter().position(TestReplica::is_leader) else { return Ok(false) };
         found = position;
         let node = Some(replicas[position].node);
         Ok(replicas.iter().all(|r| r.group.leadership().borrow().leader == node))
@@ -297,22 +299,22 @@ pub(crate) async fn leader(replicas: &[Replica]) -> Result<usize> {
 }
 
 /// Retries a proposal until a leader accepts it. Fails if the outcome is unknown.
-pub(crate) async fn propose(replica: &Replica, command: &str) -> Result<Proposed> {
-    let mut answer = None;
+pub(crate) async fn propose(replica: &TestReplica, command: &str) -> Result<Proposed> {
+    let mut response = None;
     eventually("the command is accepted", async || match replica.propose(command).await {
         Ok(proposed) => {
-            answer = Some(proposed);
+            response = Some(proposed);
             Ok(true)
         }
         Err(Error::NoLeader) => Ok(false),
         Err(error) => Err(error.into()),
     })
     .await?;
-    answer.context("the command was not accepted")
+    response.context("the command was not accepted")
 }
 
 /// Waits until all replicas have applied the whole log, and checks that their digests match.
-pub(crate) async fn wait_for_convergence(replicas: &[Replica]) -> Result<()> {
+pub(crate) async fn wait_for_convergence(replicas: &[TestReplica]) -> Result<()> {
     eventually("all replicas have applied the whole log", async || {
         let last = replicas.iter().map(|r| r.group.status().last_log).max();
         Ok(replicas.iter().all(|r| Some(r.group.status().applied) == last))

@@ -23,8 +23,8 @@ use tonic::codegen::http;
 use tonic::server::NamedService;
 use tower::Service;
 
-use crate::blocking::off_the_workers;
-use crate::counts::{Counts, Limit};
+use crate::blocking::run_blocking;
+use crate::counts::{LimitKind, ReplicaCounters};
 use crate::error::Error;
 
 /// The maximum number of concurrent reads.
@@ -35,7 +35,7 @@ const SHARES: usize = 4;
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Limits the total size of unsent responses.
-pub(super) struct Budget {
+pub(super) struct ResponseBudget {
     reads: Arc<Semaphore>,
     /// The free bytes of the whole budget.
     total: Arc<Semaphore>,
@@ -43,22 +43,22 @@ pub(super) struct Budget {
     nodes: Mutex<HashMap<u64, Weak<Semaphore>>>,
     /// The size of one node's share. A larger response takes the whole share.
     share: u32,
-    counts: Counts,
+    counts: ReplicaCounters,
 }
 
 /// Bytes taken from a node's share and from the whole budget.
-type Permits = [OwnedSemaphorePermit; 2];
+type BudgetPermits = [OwnedSemaphorePermit; 2];
 
 /// The memory reserved for one response.
-struct Reservation {
-    _permits: Permits,
+struct MemoryReservation {
+    _permits: BudgetPermits,
     bytes: i64,
     gauge: Gauge,
 }
 
-impl Budget {
-    pub(super) fn new(bytes: usize, counts: Counts) -> Budget {
-        Budget {
+impl ResponseBudget {
+    pub(super) fn new(bytes: usize, counts: ReplicaCounters) -> ResponseBudget {
+        ResponseBudget {
             reads: Arc::new(Semaphore::new(READS_MAX)),
             total: Arc::new(Semaphore::new(bytes)),
             nodes: Mutex::default(),
@@ -74,21 +74,21 @@ impl Budget {
         read: impl Fn() -> Result<T, Error> + Send + Sync + 'static,
     ) -> Result<Response<T>, Error> {
         let (read, share) = (Arc::new(read), self.share_of(node));
-        let (mut reserved, mut deadline) = (None::<Permits>, None);
+        let (mut reserved, mut deadline) = (None::<BudgetPermits>, None);
         loop {
             let (read, turn) = (Arc::clone(&read), Arc::clone(&self.reads).acquire_owned().await);
-            let (reply, turn) = off_the_workers(move || Ok((read()?, turn))).await?;
+            let (reply, turn) = run_blocking(move || Ok((read()?, turn))).await?;
             let bytes = reply.encoded_len();
             let charge = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.share);
             let enough = reserved.take().filter(|[permit, _]| permit.num_permits() >= charge as usize);
             if let Some(permits) = enough.or_else(|| self.try_reserve(&share, charge)) {
-                let reservation = Reservation::new(permits, bytes, &self.counts.response_bytes);
+                let reservation = MemoryReservation::new(permits, bytes, &self.counts.response_bytes);
                 let mut response = Response::new(reply);
                 response.extensions_mut().insert(Arc::new(reservation));
                 return Ok(response);
             }
             drop((reply, turn));
-            self.counts.limit(Limit::Responses, 1);
+            self.counts.limit(LimitKind::Responses, 1);
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + WAIT_MAX);
             reserved = timeout_at(deadline, self.reserve(&share, charge)).await.ok().flatten();
             if reserved.is_none() {
@@ -109,27 +109,27 @@ impl Budget {
         share
     }
 
-    fn try_reserve(&self, share: &Arc<Semaphore>, bytes: u32) -> Option<Permits> {
+    fn try_reserve(&self, share: &Arc<Semaphore>, bytes: u32) -> Option<BudgetPermits> {
         let of_node = Arc::clone(share).try_acquire_many_owned(bytes).ok()?;
         Some([of_node, Arc::clone(&self.total).try_acquire_many_owned(bytes).ok()?])
     }
 
     /// Takes the node's share first, so that only reads within their share queue for the whole budget.
-    async fn reserve(&self, share: &Arc<Semaphore>, bytes: u32) -> Option<Permits> {
+    async fn reserve(&self, share: &Arc<Semaphore>, bytes: u32) -> Option<BudgetPermits> {
         let of_node = Arc::clone(share).acquire_many_owned(bytes).await.ok()?;
         Some([of_node, Arc::clone(&self.total).acquire_many_owned(bytes).await.ok()?])
     }
 }
 
-impl Reservation {
-    fn new(permits: Permits, bytes: usize, gauge: &Gauge) -> Reservation {
+impl MemoryReservation {
+    fn new(permits: BudgetPermits, bytes: usize, gauge: &Gauge) -> MemoryReservation {
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
         gauge.inc_by(bytes);
-        Reservation { _permits: permits, bytes, gauge: gauge.clone() }
+        MemoryReservation { _permits: permits, bytes, gauge: gauge.clone() }
     }
 }
 
-impl Drop for Reservation {
+impl Drop for MemoryReservation {
     fn drop(&mut self) {
         self.gauge.dec_by(self.bytes);
     }
@@ -140,12 +140,12 @@ impl Drop for Reservation {
 pub(crate) struct HoldUntilSent<S>(pub(super) S);
 
 /// Encoded bytes of a response, with their reservation.
-struct Unsent {
+struct UnsentBytes {
     bytes: Bytes,
-    _reservation: Arc<Reservation>,
+    _reservation: Arc<MemoryReservation>,
 }
 
-impl AsRef<[u8]> for Unsent {
+impl AsRef<[u8]> for UnsentBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -173,8 +173,11 @@ impl<R, S: Service<R, Response = HttpResponse>> Service<R> for HoldUntilSent<S> 
 }
 
 fn hold(mut response: HttpResponse) -> HttpResponse {
-    let Some(reservation) = response.extensions_mut().remove::<Arc<Reservation>>() else { return response };
-    let unsent = move |bytes| Bytes::from_owner(Unsent { bytes, _reservation: Arc::clone(&reservation) });
+    let Some(reservation) = response.extensions_mut().remove::<Arc<MemoryReservation>>() else {
+        return response;
+    };
+    let unsent =
+        move |bytes| Bytes::from_owner(UnsentBytes { bytes, _reservation: Arc::clone(&reservation) });
     response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(&unsent))))
 }
 
@@ -184,14 +187,14 @@ mod tests {
 
     const BUDGET: usize = 4_000;
 
-    async fn respond(budget: &Budget, node: u64, bytes: usize) -> Result<Response<Bytes>, Error> {
+    async fn respond(budget: &ResponseBudget, node: u64, bytes: usize) -> Result<Response<Bytes>, Error> {
         budget.respond(node, move || Ok(Bytes::from(vec![0; bytes]))).await
     }
 
     #[tokio::test]
     async fn a_stalled_node_holds_only_its_share() {
-        let counts = Counts::default();
-        let budget = Budget::new(BUDGET, counts.clone());
+        let counts = ReplicaCounters::default();
+        let budget = ResponseBudget::new(BUDGET, counts.clone());
         let stalled = respond(&budget, 1, 2 * BUDGET).await.expect("one response always fits");
         assert!(matches!(respond(&budget, 1, 10).await, Err(Error::Unavailable(_))));
         assert_eq!(counts.limit_of("responses"), 1);
@@ -203,8 +206,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_read_waits_until_the_bytes_of_another_are_sent() {
-        let counts = Counts::default();
-        let (budget, mut unsent) = (Budget::new(BUDGET, counts.clone()), Vec::new());
+        let counts = ReplicaCounters::default();
+        let (budget, mut unsent) = (ResponseBudget::new(BUDGET, counts.clone()), Vec::new());
         for node in 1..=4 {
             let (_, bytes, extensions) = respond(&budget, node, BUDGET).await.expect("it fits").into_parts();
             let mut response = http::Response::new(Body::new(http_body_util::Full::new(bytes)));

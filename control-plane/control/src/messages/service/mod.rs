@@ -17,29 +17,29 @@ use tokio_stream::Stream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-use super::Messages;
+use super::MessageLogHost;
 use crate::access::{Caller, caller};
 use crate::error::Error;
-use crate::plane::Plane;
-use budget::{Budget, HoldUntilSent};
-use statistics::Statistics;
+use crate::plane::ControlPlane;
+use budget::{HoldUntilSent, ResponseBudget};
+use statistics::OfflineSessionStatistics;
 
 /// How long a read waits for this replica to apply the requested position.
-const CATCH_UP: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves the streams and reads of broker nodes.
 pub(crate) struct MessagesService {
-    messages: Arc<Messages>,
-    budget: Budget,
-    statistics: Arc<Statistics>,
+    messages: Arc<MessageLogHost>,
+    budget: ResponseBudget,
+    statistics: Arc<OfflineSessionStatistics>,
 }
 
 impl MessagesService {
     /// Creates the service of this replica.
-    pub(crate) fn server(plane: &Plane) -> HoldUntilSent<MessagesServer<MessagesService>> {
+    pub(crate) fn server(plane: &ControlPlane) -> HoldUntilSent<MessagesServer<MessagesService>> {
         let service = MessagesService {
             messages: Arc::clone(&plane.messages),
-            budget: Budget::new(plane.memory.responses(), plane.counts().clone()),
+            budget: ResponseBudget::new(plane.memory.responses(), plane.counts().clone()),
             statistics: Arc::default(),
         };
         let server = MessagesServer::new(service);
@@ -57,7 +57,7 @@ impl MessagesService {
     ) -> Result<Response<T>, Status> {
         let (node, request) = (node(&request)?, request.into_inner());
         let group = self.messages.serving()?;
-        group.wait_applied(Position(at_least).index(), CATCH_UP).await.map_err(Error::from)?;
+        group.wait_applied(Position(at_least).index(), CATCH_UP_TIMEOUT).await.map_err(Error::from)?;
         Ok(self.budget.respond(node, move || reply(&group.reader()?, &request)).await?)
     }
 }
@@ -75,8 +75,7 @@ impl Service for MessagesService {
         if !leadership.is_leader {
             return Err(not_leading(leadership.leader_address.as_deref()));
         }
-        let frames: Self::ServeStream =
-            Box::pin(self.messages.reception()?.serve(node, request.into_inner()));
+        let frames: Self::ServeStream = Box::pin(self.messages.acceptor()?.serve(node, request.into_inner()));
         let mut response = Response::new(frames);
         response.metadata_mut().insert("command-bytes-max", MetadataValue::from(COMMAND_BYTES_MAX as u64));
         Ok(response)

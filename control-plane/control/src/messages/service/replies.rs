@@ -2,7 +2,7 @@
 
 use prost::Message as _;
 use revoq_consensus::StateReader;
-use revoq_message_log::query::{self, Resumed, Retained, Waiting};
+use revoq_message_log::query::{self, QueuedMessage, SessionResumeState, StoredRetainedMessage};
 use revoq_message_log::{Client, Position};
 use revoq_mqtt::{Topic, TopicFilter};
 use revoq_proto::v1::resume_reply::{Exchange, Subscription};
@@ -53,10 +53,10 @@ fn add_in_flight(
     bytes_max: usize,
     reply: &mut v1::ResumeReply,
 ) -> Result<bool, Error> {
-    let Resumed { received, exchanges, floor, .. } = query::in_flight(reader, tenant, session)?;
+    let SessionResumeState { received, exchanges, floor, .. } = query::in_flight(reader, tenant, session)?;
     (reply.received, reply.floor) = (received.into_iter().map(u32::from).collect(), floor.0);
     let (mut bytes, mut is_complete) = (reply.encoded_len(), true);
-    for revoq_message_log::Exchange { packet_id, message, is_at_least_once } in exchanges {
+    for revoq_message_log::InFlightMessage { packet_id, message, is_at_least_once } in exchanges {
         let message = match message {
             Some(position) if bytes >= bytes_max => {
                 is_complete = false;
@@ -101,8 +101,8 @@ fn reference(position: Position) -> StoredMessage {
     StoredMessage { position: position.0, ..StoredMessage::default() }
 }
 
-fn stored_message(waiting: Waiting) -> StoredMessage {
-    let Waiting { position, publisher, filters, message, is_retained } = waiting;
+fn stored_message(waiting: QueuedMessage) -> StoredMessage {
+    let QueuedMessage { position, publisher, filters, message, is_retained } = waiting;
     let queues = filters.into_iter().map(|filter| filter.0).collect();
     StoredMessage {
         position: position.0,
@@ -153,7 +153,8 @@ pub(super) fn retained(
     let filter =
         filter.map_err(|_| Error::invalid("filter", &request.filter, "it must be a topic filter"))?;
     let next = Some(after).filter(|after| !after.is_empty()).map(|after| after.parse::<Topic>()).transpose();
-    let mut next = next.map_err(|_| Error::invalid("after", after, "it must be `next` of an earlier reply"))?;
+    let mut next =
+        next.map_err(|_| Error::invalid("after", after, "it must be `next` of an earlier reply"))?;
     let (limit, mut found) = (at_most(*messages_max, PAGE_MESSAGES_MAX), Vec::new());
     for _ in 0..RETAINED_QUERIES_MAX {
         (found, next) = query::retained(reader, tenant, &filter, next.as_ref(), limit)?;
@@ -161,7 +162,7 @@ pub(super) fn retained(
             break;
         }
     }
-    let message = |Retained { position, message, .. }| RetainedMessage {
+    let message = |StoredRetainedMessage { position, message, .. }| RetainedMessage {
         position: position.0,
         message: message.into(),
     };

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use revoq_consensus::{Group, StateReader};
-use revoq_message_log::query::{self, Offline};
+use revoq_message_log::query::{self, OfflineSessionCounts};
 use revoq_proto::v1;
 use revoq_proto::v1::statistics_reply::Counts;
 use tokio::task::spawn_blocking;
@@ -20,15 +20,15 @@ const PAUSE_FACTOR: u32 = 50;
 
 /// The latest count of offline sessions.
 #[derive(Default)]
-pub(super) struct Statistics {
-    offline: Mutex<HashMap<String, Offline>>,
+pub(super) struct OfflineSessionStatistics {
+    offline: Mutex<HashMap<String, OfflineSessionCounts>>,
     /// The earliest time for the next count. Locked while one is running.
     due: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
-impl Statistics {
+impl OfflineSessionStatistics {
     /// Starts a count in the background, if one is due.
-    pub(super) fn refresh(self: &Arc<Statistics>, group: Group<MessageLog>) {
+    pub(super) fn refresh(self: &Arc<OfflineSessionStatistics>, group: Group<MessageLog>) {
         let (statistics, start) = (Arc::clone(self), Instant::now());
         let due = Arc::clone(&self.due).try_lock_owned().ok();
         let Some(mut due) = due.filter(|due| due.is_none_or(|due| due <= start)) else { return };
@@ -48,7 +48,7 @@ impl Statistics {
     ) -> Result<v1::StatisticsReply, Error> {
         let mut tenants = Vec::with_capacity(request.tenants.len());
         for tenant in &request.tenants {
-            let sums = query::sums(reader, tenant)?;
+            let sums = query::tenant_usage(reader, tenant)?;
             let offline = self.offline.lock().get(tenant).copied().unwrap_or_default();
             tenants.push(Counts {
                 retained_messages: sums.retained,
@@ -62,7 +62,7 @@ impl Statistics {
     }
 }
 
-fn count(group: &Group<MessageLog>) -> Result<HashMap<String, Offline>, Error> {
+fn count(group: &Group<MessageLog>) -> Result<HashMap<String, OfflineSessionCounts>, Error> {
     let (reader, mut offline) = (group.reader()?, HashMap::new());
     for tenant in query::tenants(&reader)? {
         let counted = query::offline(&reader, &tenant)?;

@@ -4,13 +4,13 @@ use anyhow::{Result, ensure};
 use revoq_proto::v1;
 use serde_json::{Value, json};
 
-use super::{Program, on_loopback};
-use crate::support::Replicas;
+use super::{RestClient, on_loopback};
+use crate::support::TestCluster;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_change_of_policies_reports_its_warnings() -> Result<()> {
-    let replicas = Replicas::start_with(1, on_loopback).await?;
-    let program = Program::create(&replicas, "ci", v1::Role::Administrator, "").await?;
+    let replicas = TestCluster::start_with(1, on_loopback).await?;
+    let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
     let policy = |name: &str, text: &str| json!({"name": name, "text": text});
     let (all, locked_out) = (json!({"all": true}), "so every client is refused");
     for (method, path, body, expected) in [
@@ -26,7 +26,7 @@ async fn every_change_of_policies_reports_its_warnings() -> Result<()> {
         ("DELETE", "/topics", Value::Null, &[]),
     ] {
         let body = Some(body).filter(|body| !body.is_null());
-        let (code, done) = program.ask(0, method, &format!("/api/v1/policies{path}"), body).await?;
+        let (code, done) = client.request(0, method, &format!("/api/v1/policies{path}"), body).await?;
         let warnings: Vec<_> =
             done["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
         ensure!(code < 300 && warnings.len() == expected.len(), "{method} {path}: {done}");

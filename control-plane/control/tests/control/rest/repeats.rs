@@ -7,26 +7,26 @@ use revoq_proto::{repeat, v1};
 use serde_json::json;
 use tonic::Code;
 
-use super::{Program, create_device, on_loopback};
-use crate::support::{Replicas, TENANT};
+use super::{RestClient, create_device, on_loopback};
+use crate::support::{TENANT, TestCluster};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_state_change_names_a_revision_that_covers_the_first() -> Result<()> {
-    let replicas = Replicas::start_with(3, on_loopback).await?;
-    let program = Program::create(&replicas, "ci", v1::Role::Operator, "").await?;
+    let replicas = TestCluster::start_with(3, on_loopback).await?;
+    let client = RestClient::create(&replicas, "ci", v1::Role::Operator, "").await?;
     let password = json!({"username": "pump", "device": "pump", "iterations": 4096});
-    program.ask(0, "POST", "/api/v1/passwords", Some(password)).await?;
+    client.request(0, "POST", "/api/v1/passwords", Some(password)).await?;
     let path = "/api/v1/passwords/pump/state";
     for (state, expected) in [("suspended", 200), ("active", 200), ("revoked", 200), ("deleted", 404)] {
-        let (_, first) = program.ask(0, "PUT", path, Some(json!({"state": state}))).await?;
+        let (_, first) = client.request(0, "PUT", path, Some(json!({"state": state}))).await?;
         let first = first["revision"].as_u64().with_context(|| format!("{state}: {first}"))?;
         let by_selector = json!({"selector": {"password": "pump"}, "state": state});
         for (code, again) in [
-            program.ask(1, "PUT", path, Some(json!({"state": state}))).await?,
-            program.ask(2, "POST", "/api/v1/transitions", Some(by_selector)).await?,
+            client.request(1, "PUT", path, Some(json!({"state": state}))).await?,
+            client.request(2, "POST", "/api/v1/transitions", Some(by_selector)).await?,
         ] {
             ensure!(code == expected && again["revision"].as_u64() >= Some(first), "{state}: {code} {again}");
-            let (_, fence) = program.get(1, &format!("/api/v1/fences/{}?wait=15", again["revision"])).await?;
+            let (_, fence) = client.get(1, &format!("/api/v1/fences/{}?wait=15", again["revision"])).await?;
             ensure!(fence["effective"] == true, "{fence}");
         }
     }
@@ -35,7 +35,7 @@ async fn a_repeated_state_change_names_a_revision_that_covers_the_first() -> Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn grpc_rejects_a_repeat_and_reports_the_revision() -> Result<()> {
-    let replicas = Replicas::start_with(1, on_loopback).await?;
+    let replicas = TestCluster::start_with(1, on_loopback).await?;
     create_device(&replicas, TENANT, "pump").await?;
     let device = Selector::Device(v1::DeviceName { tenant: TENANT.to_owned(), name: "pump".to_owned() });
     let request = |transition: v1::Transition| v1::TransitionRequest {
@@ -54,9 +54,9 @@ async fn grpc_rejects_a_repeat_and_reports_the_revision() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificate_hold_produces_a_warning() -> Result<()> {
-    let replicas = Replicas::start_with(1, on_loopback).await?;
+    let replicas = TestCluster::start_with(1, on_loopback).await?;
     create_device(&replicas, TENANT, "pump").await?;
-    let program = Program::create(&replicas, "ci", v1::Role::Operator, "").await?;
+    let client = RestClient::create(&replicas, "ci", v1::Role::Operator, "").await?;
     for (query, reason, is_warned) in [
         ("?dry_run=true", "superseded", false),
         ("?dry_run=true", "certificateHold", true),
@@ -65,7 +65,7 @@ async fn certificate_hold_produces_a_warning() -> Result<()> {
     ] {
         let (path, body) =
             (format!("/api/v1/devices/pump/state{query}"), json!({"state": "revoked", "reason": reason}));
-        let (code, done) = program.ask(0, "PUT", &path, Some(body)).await?;
+        let (code, done) = client.request(0, "PUT", &path, Some(body)).await?;
         let warning = done["warnings"][0].as_str().unwrap_or_default();
         ensure!(
             code == 200 && (warning.contains("permanent") && warning.contains("suspend")) == is_warned,

@@ -20,24 +20,24 @@ use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 
 pub(crate) const TENANT: &str = "default";
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// In-process replicas, numbered from 0, and their data directories.
-pub(crate) struct Replicas {
-    folder: TempDir,
+pub(crate) struct TestCluster {
+    directory: TempDir,
     running: Vec<Option<Replica>>,
     adjust: fn(&mut Config),
 }
 
-impl Replicas {
+impl TestCluster {
     /// Bootstraps a cluster and joins the other replicas to it.
-    pub(crate) async fn start(count: usize) -> Result<Replicas> {
-        Replicas::start_with(count, |_| {}).await
+    pub(crate) async fn start(count: usize) -> Result<TestCluster> {
+        TestCluster::start_with(count, |_| {}).await
     }
 
     /// Like `start`, but applies `adjust` to each replica's configuration.
-    pub(crate) async fn start_with(count: usize, adjust: fn(&mut Config)) -> Result<Replicas> {
-        let mut replicas = Replicas { folder: TempDir::new()?, running: Vec::new(), adjust };
+    pub(crate) async fn start_with(count: usize, adjust: fn(&mut Config)) -> Result<TestCluster> {
+        let mut replicas = TestCluster { directory: TempDir::new()?, running: Vec::new(), adjust };
         replicas.running.push(Some(Replica::start(replicas.config(0)).await?));
         for _ in 1..count {
             replicas.add().await?;
@@ -47,7 +47,7 @@ impl Replicas {
 
     /// Joins one more replica.
     pub(crate) async fn add(&mut self) -> Result<()> {
-        let token = self.get(0).create_join_token(NodeKind::Replica, Some(1), PATIENCE).await?;
+        let token = self.get(0).create_join_token(NodeKind::Replica, Some(1), WAIT_TIMEOUT).await?;
         let joined = self.join(self.running.len(), token).await?;
         self.running.push(Some(joined));
         Ok(())
@@ -73,7 +73,7 @@ impl Replicas {
     }
 
     pub(crate) fn data(&self, n: usize) -> PathBuf {
-        self.folder.path().join(n.to_string())
+        self.directory.path().join(n.to_string())
     }
 
     pub(crate) fn get(&self, n: usize) -> &Replica {
@@ -99,7 +99,7 @@ impl Replicas {
     }
 
     /// Restarts all replicas from their data directories, at their previous addresses.
-    pub(crate) async fn start_again(&mut self) -> Result<()> {
+    pub(crate) async fn restart(&mut self) -> Result<()> {
         for n in 0..self.running.len() {
             self.running[n] = Some(Replica::start(self.config(n)).await?);
         }
@@ -137,7 +137,7 @@ impl Replicas {
 
     /// Joins a broker node and returns its TLS identity.
     pub(crate) async fn join_broker(&self, name: &str) -> Result<Tls> {
-        let token = self.get(0).create_join_token(NodeKind::Broker, Some(1), PATIENCE).await?;
+        let token = self.get(0).create_join_token(NodeKind::Broker, Some(1), WAIT_TIMEOUT).await?;
         let key = KeyPair::generate()?;
         let csr = CertificateParams::default().serialize_request(&key)?.der().to_vec();
         let request = v1::JoinRequest {
@@ -174,7 +174,7 @@ impl Replicas {
 
 /// Issues a certificate for a cluster-wide administrator.
 pub(crate) async fn administrator(
-    replicas: &Replicas,
+    replicas: &TestCluster,
     name: &str,
     role: v1::Role,
     ttl_ms: u64,
@@ -186,7 +186,11 @@ pub(crate) async fn administrator(
 }
 
 /// Creates an administrator of one tenant, and returns a channel authenticated as that administrator.
-pub(crate) async fn within(replicas: &Replicas, name: &str, tenant: &str) -> Result<Channel> {
+pub(crate) async fn tenant_administrator(
+    replicas: &TestCluster,
+    name: &str,
+    tenant: &str,
+) -> Result<Channel> {
     let within = v1::RoleWithin { tenant: tenant.into(), role: v1::Role::Administrator.into() };
     let request =
         v1::IssueAdministratorRequest { name: name.into(), within: Some(within), ..Default::default() };
@@ -196,7 +200,7 @@ pub(crate) async fn within(replicas: &Replicas, name: &str, tenant: &str) -> Res
 
 /// Polls until the closure returns a value. Errors are retried until the timeout.
 pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let answer = ask().await;
         if let Ok(Some(answer)) = answer {
@@ -211,7 +215,7 @@ pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<Op
 }
 
 /// Checks that `result` is an error with this code, and that its message contains all of `names`.
-pub(crate) fn refused<T: std::fmt::Debug>(
+pub(crate) fn expect_error<T: std::fmt::Debug>(
     result: Result<T, tonic::Status>,
     code: tonic::Code,
     names: &[&str],

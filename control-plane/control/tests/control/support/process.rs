@@ -18,15 +18,15 @@ use tonic::transport::Channel;
 use super::until;
 
 /// A replica process, killed on drop.
-pub(crate) struct Process {
+pub(crate) struct ReplicaProcess {
     child: Child,
     log: PathBuf,
 }
 
-impl Process {
+impl ReplicaProcess {
     /// Starts a replica with the data directory `data`. `join` is a join token and the address to join.
-    pub(crate) fn start(data: &Path, name: &str, join: Option<(&str, &str)>) -> Result<Process> {
-        Process::spawn(data, &mut Command::new(env!("CARGO_BIN_EXE_revoq-control")), name, join)
+    pub(crate) fn start(data: &Path, name: &str, join: Option<(&str, &str)>) -> Result<ReplicaProcess> {
+        ReplicaProcess::spawn(data, &mut Command::new(env!("CARGO_BIN_EXE_revoq-control")), name, join)
     }
 
     /// Like [`ReplicaProcess::start`], but passes `limit` to the shell's `ulimit` first.
@@ -35,14 +35,19 @@ impl Process {
         name: &str,
         join: Option<(&str, &str)>,
         limit: &str,
-    ) -> Result<Process> {
+    ) -> Result<ReplicaProcess> {
         let mut command = Command::new("sh");
         // Ignore SIGXFSZ, so that exceeding the file size limit only fails the write.
         command.args(["-c", &format!("trap '' XFSZ; ulimit {limit}; exec \"$@\""), "sh"]);
-        Process::spawn(data, command.arg(env!("CARGO_BIN_EXE_revoq-control")), name, join)
+        ReplicaProcess::spawn(data, command.arg(env!("CARGO_BIN_EXE_revoq-control")), name, join)
     }
 
-    fn spawn(data: &Path, command: &mut Command, name: &str, join: Option<(&str, &str)>) -> Result<Process> {
+    fn spawn(
+        data: &Path,
+        command: &mut Command,
+        name: &str,
+        join: Option<(&str, &str)>,
+    ) -> Result<ReplicaProcess> {
         let log = data.with_extension("log");
         command
             .args(["--name", name, "--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--data"])
@@ -52,7 +57,7 @@ impl Process {
         }
         let file = File::options().create(true).append(true).open(&log)?;
         let child = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).spawn()?;
-        Ok(Process { child, log })
+        Ok(ReplicaProcess { child, log })
     }
 
     /// Returns the output of this process and of earlier ones with the same data directory.
@@ -68,13 +73,13 @@ impl Process {
     }
 
     /// Waits for the process to exit, and returns its exit code.
-    pub(crate) async fn ended(&mut self) -> Result<i32> {
+    pub(crate) async fn wait_for_exit(&mut self) -> Result<i32> {
         let ended = until("the process exits", async || Ok(self.child.try_wait()?)).await;
         ended.with_context(|| self.log())?.code().with_context(|| self.log())
     }
 }
 
-impl Drop for Process {
+impl Drop for ReplicaProcess {
     fn drop(&mut self) {
         // The process may have exited already.
         let _ = self.child.kill();
@@ -83,20 +88,21 @@ impl Drop for Process {
 }
 
 /// A cluster of three processes.
-pub(crate) struct Processes {
-    folder: TempDir,
-    running: Vec<Option<Process>>,
+pub(crate) struct ProcessCluster {
+    directory: TempDir,
+    running: Vec<Option<ReplicaProcess>>,
     channels: Vec<Channel>,
 }
 
-impl Processes {
-    pub(crate) async fn start() -> Result<Processes> {
-        let mut processes = Processes { folder: TempDir::new()?, running: Vec::new(), channels: Vec::new() };
+impl ProcessCluster {
+    pub(crate) async fn start() -> Result<ProcessCluster> {
+        let mut processes =
+            ProcessCluster { directory: TempDir::new()?, running: Vec::new(), channels: Vec::new() };
         for n in 0..3 {
             let (data, name) = (processes.data(n), format!("replica-{n}"));
             let process = match n {
-                0 => Process::start(&data, &name, None)?,
-                _ => Process::start(
+                0 => ReplicaProcess::start(&data, &name, None)?,
+                _ => ReplicaProcess::start(
                     &data,
                     &name,
                     Some((&processes.token().await?, &address(&processes.data(0))?)),
@@ -105,13 +111,13 @@ impl Processes {
             processes.running.push(Some(process));
             let address = until("the replica has an address", async || Ok(address(&data).ok())).await?;
             processes.channels.push(administrator(&processes.data(0), &address)?);
-            processes.settled().await?;
+            processes.wait_for_leader().await?;
         }
         Ok(processes)
     }
 
     pub(crate) fn data(&self, n: usize) -> PathBuf {
-        self.folder.path().join(n.to_string())
+        self.directory.path().join(n.to_string())
     }
 
     async fn token(&self) -> Result<String> {
@@ -125,8 +131,8 @@ impl Processes {
     }
 
     /// Restarts the stopped replica `n` from its data directory.
-    pub(crate) fn start_again(&mut self, n: usize) -> Result<()> {
-        self.running[n] = Some(Process::start(&self.data(n), &format!("replica-{n}"), None)?);
+    pub(crate) fn restart(&mut self, n: usize) -> Result<()> {
+        self.running[n] = Some(ReplicaProcess::start(&self.data(n), &format!("replica-{n}"), None)?);
         Ok(())
     }
 
@@ -136,7 +142,7 @@ impl Processes {
     }
 
     /// Waits until all running replicas agree on a leader, and returns its index.
-    pub(crate) async fn settled(&self) -> Result<usize> {
+    pub(crate) async fn wait_for_leader(&self) -> Result<usize> {
         let running: Vec<_> = (0..self.running.len()).filter(|n| self.running[*n].is_some()).collect();
         until("all replicas agree on a leader", async || {
             let (mut leaders, mut complete) = (Vec::new(), false);

@@ -1,26 +1,26 @@
 //! Examples of authorization decisions.
 
 use revoq_credentials::policy::{QoS, Value};
-use revoq_credentials::{Decision, Labels, Rules, Subject};
+use revoq_credentials::{AuthorizationDecision, CompiledPolicyRules, Labels, Subject};
 
 use super::policy;
 use crate::support::name;
 
 const QOS: [QoS; 3] = QoS::ALL;
 
-fn rules(text: &str, subject: &Subject<'_>) -> Rules {
-    Rules::compile(policy(text).statements(), subject)
+fn rules(text: &str, subject: &Subject<'_>) -> CompiledPolicyRules {
+    CompiledPolicyRules::compile(policy(text).statements(), subject)
 }
 
-fn allowed(by: usize) -> Decision {
-    Decision { allowed: true, by: Some(by) }
+fn allowed(by: usize) -> AuthorizationDecision {
+    AuthorizationDecision { allowed: true, by: Some(by) }
 }
 
-fn denied(by: usize) -> Decision {
-    Decision { allowed: false, by: Some(by) }
+fn denied(by: usize) -> AuthorizationDecision {
+    AuthorizationDecision { allowed: false, by: Some(by) }
 }
 
-const NO_MATCH: Decision = Decision { allowed: false, by: None };
+const NO_MATCH: AuthorizationDecision = AuthorizationDecision { allowed: false, by: None };
 
 #[test]
 fn the_first_statement_that_matches_decides() {
@@ -59,7 +59,7 @@ fn the_first_statement_that_matches_decides() {
 
 #[test]
 fn requests_are_denied_by_default() {
-    let nothing = Rules::compile([], &Subject::default());
+    let nothing = CompiledPolicyRules::compile([], &Subject::default());
     assert_eq!((nothing.connect(), nothing.publish("a", QOS[0], false)), (NO_MATCH, NO_MATCH));
 }
 

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use proptest::prelude::*;
 use revoq_credentials::policy::{QoS, Value};
-use revoq_credentials::{Decision, Rules, Subject};
+use revoq_credentials::{AuthorizationDecision, CompiledPolicyRules, Subject};
 
 use super::policy;
 
@@ -61,8 +61,8 @@ fn matching_containment_and_overlap_agree_with_the_reference() {
     let matched: Vec<Vec<bool>> = FILTERS.iter().map(|filter| matched(filter)).collect();
     for (filter, own) in FILTERS.iter().zip(&matched) {
         let statements = policy(&format!("allow publish,subscribe {filter}\ndeny subscribe {filter}"));
-        let allow = Rules::compile(&statements.statements()[..1], &Subject::default());
-        let deny = Rules::compile(&statements.statements()[1..], &Subject::default());
+        let allow = CompiledPolicyRules::compile(&statements.statements()[..1], &Subject::default());
+        let deny = CompiledPolicyRules::compile(&statements.statements()[1..], &Subject::default());
         for (topic, is_match) in TOPICS.iter().zip(own) {
             assert_eq!(allow.publish(topic, QoS::AtMostOnce, false).allowed, *is_match, "{filter} {topic}");
         }
@@ -82,7 +82,7 @@ fn matching_containment_and_overlap_agree_with_the_reference() {
 
 /// The reference's representation of a policy statement.
 #[derive(Debug, Clone)]
-struct Written {
+struct ReferenceStatement {
     allow: bool,
     actions: Vec<&'static str>,
     filter: String,
@@ -91,7 +91,7 @@ struct Written {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Request<'a> {
+struct AuthorizationRequest<'a> {
     action: &'static str,
     /// A topic or a filter.
     topics: &'a str,
@@ -100,7 +100,7 @@ struct Request<'a> {
     retain: Option<bool>,
 }
 
-impl Written {
+impl ReferenceStatement {
     fn text(&self) -> String {
         let effect = if self.allow { "allow" } else { "deny" };
         let mut text = format!("{effect} {}", self.actions.join(","));
@@ -114,7 +114,7 @@ impl Written {
         text + "\n"
     }
 
-    fn matches(&self, request: Request<'_>, device: Option<&str>) -> bool {
+    fn matches(&self, request: AuthorizationRequest<'_>, device: Option<&str>) -> bool {
         if !self.actions.contains(&request.action) {
             return false;
         }
@@ -152,11 +152,11 @@ const ACTIONS: &[&[&str]] = &[
 /// Prefixes that many filters of a policy share.
 const STARTS: &[&str] = &["", "a/", "+/", "${device}/", "${device}/"];
 
-fn written() -> impl Strategy<Value = Written> {
+fn written() -> impl Strategy<Value = ReferenceStatement> {
     let filter = (prop::sample::select(STARTS), prop::sample::select(&FILTERS[..]));
     let conditions = (prop::option::weighted(0.3, 0..3_u8), prop::option::weighted(0.3, any::<bool>()));
     (any::<bool>(), prop::sample::select(ACTIONS), filter, conditions).prop_map(
-        |(allow, actions, (start, filter), (qos, retain))| Written {
+        |(allow, actions, (start, filter), (qos, retain))| ReferenceStatement {
             allow,
             actions: actions.to_vec(),
             filter: start.to_owned() + &filter,
@@ -177,23 +177,23 @@ proptest! {
         qos in 0..3_u8,
         retain in any::<bool>(),
     ) {
-        let text: String = statements.iter().map(Written::text).collect();
+        let text: String = statements.iter().map(ReferenceStatement::text).collect();
         let subject = Subject { device: device.map_or(Value::Unset, Value::Known), ..Subject::default() };
-        let rules = Rules::compile(policy(&text).statements(), &subject);
+        let rules = CompiledPolicyRules::compile(policy(&text).statements(), &subject);
         let usable = device.filter(|device| !device.is_empty() && !device.contains('/'));
-        let expected = |request: Request<'_>| {
+        let expected = |request: AuthorizationRequest<'_>| {
             let by = statements.iter().position(|statement| statement.matches(request, usable));
-            Decision { allowed: by.is_some_and(|by| statements[by].allow), by }
+            AuthorizationDecision { allowed: by.is_some_and(|by| statements[by].allow), by }
         };
         let level = QoS::from_code(qos).expect("one of three");
-        let connect = Request { action: "connect", topics: "", qos: 0, retain: None };
+        let connect = AuthorizationRequest { action: "connect", topics: "", qos: 0, retain: None };
         prop_assert_eq!(rules.connect(), expected(connect), "{}", text);
         for topics in TOPICS.iter() {
-            let request = Request { action: "publish", topics, qos, retain: Some(retain) };
+            let request = AuthorizationRequest { action: "publish", topics, qos, retain: Some(retain) };
             prop_assert_eq!(rules.publish(topics, level, retain), expected(request), "{:?} {}", request, text);
         }
         for topics in &filters {
-            let request = Request { action: "subscribe", topics, qos, retain: None };
+            let request = AuthorizationRequest { action: "subscribe", topics, qos, retain: None };
             prop_assert_eq!(rules.subscribe(topics, level), expected(request), "{:?} {}", request, text);
         }
     }

@@ -1,6 +1,6 @@
 //! The policies of a client, and their evaluation order.
 
-use revoq_credentials::{Attachment, Labels, Policies, Policy};
+use revoq_credentials::{Attachment, Labels, Policy, TenantPolicies};
 
 use crate::support::name;
 
@@ -17,8 +17,8 @@ fn device(device: &str) -> Attachment {
 }
 
 /// Returns a fixed set of policies with the given attachments.
-fn policies(attached: &[(Attachment, &str)]) -> Policies {
-    let mut policies = Policies::default();
+fn policies(attached: &[(Attachment, &str)]) -> TenantPolicies {
+    let mut policies = TenantPolicies::default();
     for letter in ["z", "y", "e", "d", "c", "b", "a"] {
         policies.set(policy(letter, "allow publish x/${client_id}"));
     }
@@ -64,7 +64,7 @@ fn device_then_labels_then_tenant() {
 
 #[test]
 fn details_are_needed_where_labels_or_credentials_decide() {
-    let needs = |policies: &Policies| policies.need_details(&name("d1"));
+    let needs = |policies: &TenantPolicies| policies.need_details(&name("d1"));
     let mut one = policies(&[(Attachment::Tenant, "a"), (device("d2"), "b")]);
     assert!(!needs(&one) && one.are_in_force());
     for variable in ["label.site", "username", "cert.cn", "cert.san.uri"] {

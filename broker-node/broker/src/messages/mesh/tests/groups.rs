@@ -6,18 +6,18 @@ use super::*;
 
 /// Counts messages that a group did not get.
 #[derive(Default)]
-struct Refused(Mutex<usize>);
+struct RefusedOfferCounter(Mutex<usize>);
 
-impl Inbound for Refused {
-    fn receive(&self, _: Publish, _: &Arc<Peer>) {}
+impl InboundHandler for RefusedOfferCounter {
+    fn receive(&self, _: ForwardedMessage, _: &Arc<MeshPeer>) {}
 
-    fn offer_again(&self, _: Offered) {
+    fn offer_again(&self, _: OfferedMessage) {
         *self.0.lock() += 1;
     }
 }
 
 /// Creates a mesh that knows of one group member on each listed node.
-fn with_members_on(listed: &[PeerRecord]) -> (Mesh, Vec<Arc<Peer>>) {
+fn with_members_on(listed: &[PeerRecord]) -> (Mesh, Vec<Arc<MeshPeer>>) {
     let mesh = Mesh::new(
         NodeId(1),
         Strategy::RoundRobin,
@@ -25,39 +25,39 @@ fn with_members_on(listed: &[PeerRecord]) -> (Mesh, Vec<Arc<Peer>>) {
         ClusterEpoch::default(),
         Arc::new(Metrics::new()),
     );
-    let peers = mesh.update(&Refused::default(), &mut listed.iter());
+    let peers = mesh.update(&RefusedOfferCounter::default(), &mut listed.iter());
     let mut theirs = OwnInterest::new(HashKeys::from([1, 2, 3, 4]));
     let filter = "$share/workers/jobs/#".parse().expect("a filter");
-    let notice = theirs.add(space().key, &filter, Wants::EVERYTHING).expect("the filter is new");
-    peers.iter().for_each(|peer| assert!(mesh.others.write().apply(peer.place, &notice)));
+    let notice = theirs.add(tenant_key().key, &filter, QosClasses::EVERYTHING).expect("the filter is new");
+    peers.iter().for_each(|peer| assert!(mesh.others.write().apply(peer.slot, &notice)));
     (mesh, peers)
 }
 
 /// Publishes ten messages, and checks that each goes to one node.
 fn publish(mesh: &Mesh, qos: QoS) {
-    let draw = Draw { publisher: 0, random: 0 };
+    let draw = SelectionInput { publisher: 0, random: 0 };
     for _ in 0..10 {
         let message = message("jobs/1", qos, Vec::new());
-        assert_eq!(mesh.publish(&space(), (&message, Position::START), &[], draw, |_| false).nodes, 1);
+        assert_eq!(mesh.publish(&tenant_key(), (&message, Position::START), &[], draw, |_| false).nodes, 1);
     }
 }
 
-fn link(peer: &Peer) {
+fn link(peer: &MeshPeer) {
     let mut sending = peer.sending.lock();
     sending.begin(1, Hello::default(), 0);
-    sending.open(1, 0, Announcement { parts: VecDeque::new(), sum: 0 });
+    sending.open(1, 0, InterestAnnouncement { parts: VecDeque::new(), sum: 0 });
 }
 
 #[test]
 fn shared_subscriptions_prefer_linked_peers() {
     let (mesh, peers) = with_members_on(&[listed(2), listed(3)]);
-    let waiting = || [0, 1].map(|peer: usize| peers[peer].sending.lock().waiting().0);
+    let backlog = || [0, 1].map(|peer: usize| peers[peer].sending.lock().backlog().0);
     link(&peers[1]);
     publish(&mesh, QoS::AtLeastOnce);
-    assert_eq!(waiting(), [0, 10]);
+    assert_eq!(backlog(), [0, 10]);
     peers[1].sending.lock().end(1);
     publish(&mesh, QoS::AtLeastOnce);
-    assert_eq!(waiting(), [5, 15], "without any link, the peers take turns");
+    assert_eq!(backlog(), [5, 15], "without any link, the peers take turns");
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn only_sent_qos_2_offers_are_lost_when_a_peer_is_removed() {
         // Send the hello and the messages.
         (0..2).for_each(|_| assert!(peers[0].sending.lock().poll_frame(&mut cx, 1).is_ready()));
         publish(&mesh, qos);
-        let refused = Refused::default();
+        let refused = RefusedOfferCounter::default();
         mesh.update(&refused, &mut [].iter());
         assert_eq!(*refused.0.lock(), sent_again, "{qos:?}");
         let lost = mesh.metrics.mesh.lost[qos as usize].get();

@@ -15,7 +15,7 @@ use revoq_mqtt::{Publish as Packet, PublishProperties};
 use super::*;
 
 /// A filter that always has a subscriber.
-const ALWAYS: &str = "always/+";
+const ALWAYS_SUBSCRIBED: &str = "always/+";
 /// The maximum number of frames that a link may take to become idle.
 const FRAMES_MAX: usize = 10_000;
 /// More than any test queues.
@@ -23,34 +23,34 @@ const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Stands in for a node's clients, and records the numbers of the messages received.
 #[derive(Default)]
-struct Clients(Mutex<Vec<u32>>);
+struct MockClients(Mutex<Vec<u32>>);
 
-impl Inbound for Clients {
-    fn receive(&self, publish: Publish, _: &Arc<Peer>) {
+impl InboundHandler for MockClients {
+    fn receive(&self, publish: ForwardedMessage, _: &Arc<MeshPeer>) {
         let payload = publish.message.payload()[..].try_into().expect("a number");
         self.0.lock().push(u32::from_be_bytes(payload));
     }
 
-    fn offer_again(&self, _: Offered) {
+    fn offer_again(&self, _: OfferedMessage) {
         unreachable!("nothing is offered");
     }
 }
 
 /// One end of the link.
-struct Side {
+struct TestNode {
     mesh: Mesh,
-    clients: Clients,
+    clients: MockClients,
     /// The control plane's record of the other node.
     listed: PeerRecord,
     /// This node's state for the other node.
-    peer: Arc<Peer>,
+    peer: Arc<MeshPeer>,
     stream: u64,
     /// Frames that the other node has sent and this one has not read yet.
-    coming: VecDeque<MeshFrame>,
+    inbox: VecDeque<MeshFrame>,
 }
 
-impl Side {
-    fn new(own: u64, other: u64) -> Side {
+impl TestNode {
+    fn new(own: u64, other: u64) -> TestNode {
         let mesh = Mesh::new(
             NodeId(own),
             Strategy::RoundRobin,
@@ -59,20 +59,20 @@ impl Side {
             Arc::new(Metrics::new()),
         );
         let listed = listed(other);
-        let clients = Clients::default();
+        let clients = MockClients::default();
         let peer = mesh.update(&clients, &mut [&listed].into_iter()).pop().expect("the peer is new");
-        Side { mesh, clients, listed, peer, stream: 0, coming: VecDeque::new() }
+        TestNode { mesh, clients, listed, peer, stream: 0, inbox: VecDeque::new() }
     }
 
     /// Removes the peer and adds it again.
-    fn give_up(&mut self) {
+    fn remove_peer(&mut self) {
         self.mesh.update(&self.clients, &mut [].iter());
         let listed = &mut [&self.listed].into_iter();
         self.peer = self.mesh.update(&self.clients, listed).pop().expect("the peer was removed");
     }
 
     /// Returns the next outgoing frame, if one is due.
-    fn say(&self) -> Option<MeshFrame> {
+    fn next_frame(&self) -> Option<MeshFrame> {
         let mut cx = Context::from_waker(Waker::noop());
         match self.peer.sending.lock().poll_frame(&mut cx, self.stream) {
             Poll::Ready(frame) => frame,
@@ -80,26 +80,26 @@ impl Side {
         }
     }
 
-    fn hear(&self, frame: MeshFrame) {
+    fn receive_frame(&self, frame: MeshFrame) {
         self.mesh.receive(&self.clients, &self.peer, self.stream, frame).expect("the frame is valid");
-        self.peer.sending.lock().owe_word();
+        self.peer.sending.lock().schedule_frame();
     }
 
     fn subscribe(&self, filter: &str) {
         let filter = filter.parse().expect("a filter");
-        _ = self.mesh.subscribe(space().key, std::iter::once((&filter, Wants::EVERYTHING)));
+        _ = self.mesh.subscribe(tenant_key().key, std::iter::once((&filter, QosClasses::EVERYTHING)));
     }
 
     fn unsubscribe(&self, filter: &str) {
         let filter = filter.parse().expect("a filter");
-        self.mesh.unsubscribe(space().key, std::iter::once((&filter, Wants::EVERYTHING)));
+        self.mesh.unsubscribe(tenant_key().key, std::iter::once((&filter, QosClasses::EVERYTHING)));
     }
 
     /// Returns [`ForwardOutcome::room`].
-    fn publish(&self, topic: &str, number: u32) -> Option<Told> {
+    fn publish(&self, topic: &str, number: u32) -> Option<PeerAckFuture> {
         let message = message(topic, QoS::AtLeastOnce, number.to_be_bytes().to_vec());
-        let draw = Draw { publisher: 0, random: 0 };
-        self.mesh.publish(&space(), (&message, Position::START), &[], draw, |_| false).room
+        let draw = SelectionInput { publisher: 0, random: 0 };
+        self.mesh.publish(&tenant_key(), (&message, Position::START), &[], draw, |_| false).room
     }
 
     fn lost(&self) -> u64 {
@@ -132,12 +132,12 @@ fn listed(node: u64) -> PeerRecord {
     }
 }
 
-fn space() -> SpaceName {
-    SpaceName::new("default".parse().expect("a name"))
+fn tenant_key() -> TenantKey {
+    TenantKey::new("default".parse().expect("a name"))
 }
 
 #[derive(Clone, Debug)]
-enum Action {
+enum SimulationAction {
     /// Publishes to a topic that always has a subscriber, or to one that only sometimes does.
     Publish {
         is_always: bool,
@@ -145,7 +145,7 @@ enum Action {
     Subscribe,
     Unsubscribe,
     /// One side sends `leave` frames, and the other reads `arrive` frames.
-    Carry {
+    TransferFrames {
         is_back: bool,
         leave: u8,
         arrive: u8,
@@ -155,50 +155,50 @@ enum Action {
     /// The subscriber's process exits and is replaced.
     Restart,
     /// One node briefly considers the other dead.
-    GiveUp {
+    RemovePeer {
         is_subscriber: bool,
     },
 }
 
-fn action() -> impl proptest::strategy::Strategy<Value = Action> {
+fn action() -> impl proptest::strategy::Strategy<Value = SimulationAction> {
     prop_oneof![
-        8 => any::<bool>().prop_map(|is_always| Action::Publish { is_always }),
-        1 => Just(Action::Subscribe),
-        1 => Just(Action::Unsubscribe),
+        8 => any::<bool>().prop_map(|is_always| SimulationAction::Publish { is_always }),
+        1 => Just(SimulationAction::Subscribe),
+        1 => Just(SimulationAction::Unsubscribe),
         8 => (any::<bool>(), 0..4_u8, 0..4_u8)
-            .prop_map(|(is_back, leave, arrive)| Action::Carry { is_back, leave, arrive }),
-        1 => Just(Action::Break),
+            .prop_map(|(is_back, leave, arrive)| SimulationAction::TransferFrames { is_back, leave, arrive }),
+        1 => Just(SimulationAction::Break),
     ]
 }
 
-fn give_up() -> impl proptest::strategy::Strategy<Value = Action> {
-    any::<bool>().prop_map(|is_subscriber| Action::GiveUp { is_subscriber })
+fn remove_peer() -> impl proptest::strategy::Strategy<Value = SimulationAction> {
+    any::<bool>().prop_map(|is_subscriber| SimulationAction::RemovePeer { is_subscriber })
 }
 
 /// Two linked nodes, with publishers on one and subscribers on the other.
-struct Pair {
-    from: Side,
-    to: Side,
+struct NodePair {
+    from: TestNode,
+    to: TestNode,
     /// The number of subscribers to the filter that only sometimes has any.
     subscribed: usize,
     /// The publishing node has removed the peer and has not heard from it since.
-    is_given_up: bool,
+    is_peer_removed: bool,
     published: u32,
     /// The numbers of the messages that must arrive.
-    awaited: Vec<u32>,
+    expected: Vec<u32>,
 }
 
-impl Pair {
-    fn new() -> Pair {
-        let mut pair = Pair {
-            from: Side::new(1, 2),
-            to: Side::new(2, 1),
+impl NodePair {
+    fn new() -> NodePair {
+        let mut pair = NodePair {
+            from: TestNode::new(1, 2),
+            to: TestNode::new(2, 1),
             subscribed: 0,
-            is_given_up: false,
+            is_peer_removed: false,
             published: 0,
-            awaited: Vec::new(),
+            expected: Vec::new(),
         };
-        pair.to.subscribe(ALWAYS);
+        pair.to.subscribe(ALWAYS_SUBSCRIBED);
         pair.connect();
         pair.settle();
         pair
@@ -206,49 +206,49 @@ impl Pair {
 
     fn connect(&mut self) {
         for side in [&mut self.from, &mut self.to] {
-            side.coming.clear();
-            side.stream = side.peer.begin();
+            side.inbox.clear();
+            side.stream = side.peer.begin_stream();
         }
     }
 
-    fn act(&mut self, action: &Action) {
+    fn act(&mut self, action: &SimulationAction) {
         match *action {
-            Action::Publish { is_always } => {
+            SimulationAction::Publish { is_always } => {
                 self.published += 1;
                 self.from.publish(if is_always { "always/1" } else { "now/and/then" }, self.published);
-                if is_always && !self.is_given_up {
-                    self.awaited.push(self.published);
+                if is_always && !self.is_peer_removed {
+                    self.expected.push(self.published);
                 }
             }
-            Action::Subscribe => {
+            SimulationAction::Subscribe => {
                 self.to.subscribe("now/#");
                 self.subscribed += 1;
             }
-            Action::Unsubscribe if self.subscribed > 0 => {
+            SimulationAction::Unsubscribe if self.subscribed > 0 => {
                 self.to.unsubscribe("now/#");
                 self.subscribed -= 1;
             }
-            Action::Unsubscribe => {}
-            Action::Carry { is_back, leave, arrive } => {
+            SimulationAction::Unsubscribe => {}
+            SimulationAction::TransferFrames { is_back, leave, arrive } => {
                 let (from, to) =
                     if is_back { (&self.to, &mut self.from) } else { (&self.from, &mut self.to) };
-                to.coming.extend((0..leave).map_while(|_| from.say()));
-                for frame in to.coming.drain(..to.coming.len().min(arrive.into())).collect::<Vec<_>>() {
-                    to.hear(frame);
-                    self.is_given_up &= !is_back;
+                to.inbox.extend((0..leave).map_while(|_| from.next_frame()));
+                for frame in to.inbox.drain(..to.inbox.len().min(arrive.into())).collect::<Vec<_>>() {
+                    to.receive_frame(frame);
+                    self.is_peer_removed &= !is_back;
                 }
             }
-            Action::Break => self.connect(),
-            Action::GiveUp { is_subscriber } => {
+            SimulationAction::Break => self.connect(),
+            SimulationAction::RemovePeer { is_subscriber } => {
                 let side = if is_subscriber { &mut self.to } else { &mut self.from };
-                side.give_up();
-                self.is_given_up |= !is_subscriber;
+                side.remove_peer();
+                self.is_peer_removed |= !is_subscriber;
                 self.connect();
             }
-            Action::Restart => {
-                let old = std::mem::replace(&mut self.to, Side::new(2, 1));
+            SimulationAction::Restart => {
+                let old = std::mem::replace(&mut self.to, TestNode::new(2, 1));
                 self.to.clients = old.clients;
-                self.to.subscribe(ALWAYS);
+                self.to.subscribe(ALWAYS_SUBSCRIBED);
                 self.subscribed = 0;
                 self.connect();
             }
@@ -259,9 +259,9 @@ impl Pair {
     fn settle(&mut self) {
         for _ in 0..FRAMES_MAX {
             for is_back in [false, true] {
-                self.act(&Action::Carry { is_back, leave: 1, arrive: u8::MAX });
+                self.act(&SimulationAction::TransferFrames { is_back, leave: 1, arrive: u8::MAX });
             }
-            let waiting = |side: &Side| side.peer.sending.lock().waiting().0;
+            let waiting = |side: &TestNode| side.peer.sending.lock().backlog().0;
             if waiting(&self.from) + waiting(&self.to) == 0 && self.knows_all() {
                 return;
             }
@@ -271,37 +271,37 @@ impl Pair {
 
     /// Whether the publishing node knows all subscriptions of the other.
     fn knows_all(&self) -> bool {
-        self.from.mesh.others.read().sum(self.from.peer.place) == self.to.mesh.own.lock().sum()
+        self.from.mesh.others.read().checksum(self.from.peer.slot) == self.to.mesh.own.lock().checksum()
     }
 
     /// Returns the messages in `received` that were required to arrive.
-    fn awaited_of(&self, came: &[u32]) -> Vec<u32> {
-        came.iter().copied().filter(|number| self.awaited.binary_search(number).is_ok()).collect()
+    fn expected_of(&self, received: &[u32]) -> Vec<u32> {
+        received.iter().copied().filter(|number| self.expected.binary_search(number).is_ok()).collect()
     }
 }
 
 proptest! {
     #[test]
     fn a_broken_link_does_not_lose_duplicate_or_reorder_messages(actions in vec(action(), 0..200)) {
-        let mut pair = Pair::new();
+        let mut pair = NodePair::new();
         actions.iter().for_each(|action| pair.act(action));
         pair.settle();
         let came = pair.to.clients.0.lock();
         prop_assert!(came.is_sorted_by(|one, next| one < next), "{:?}", came);
-        prop_assert_eq!(&pair.awaited_of(&came), &pair.awaited);
+        prop_assert_eq!(&pair.expected_of(&came), &pair.expected);
         prop_assert_eq!(pair.from.lost(), 0);
     }
 
     #[test]
     fn every_message_lost_with_a_peer_process_is_counted(
-        actions in vec(prop_oneof![20 => action(), 1 => Just(Action::Restart), 2 => give_up()], 0..300),
+        actions in vec(prop_oneof![20 => action(), 1 => Just(SimulationAction::Restart), 2 => remove_peer()], 0..300),
     ) {
-        let mut pair = Pair::new();
+        let mut pair = NodePair::new();
         actions.iter().for_each(|action| pair.act(action));
         pair.settle();
         let came = pair.to.clients.0.lock();
         prop_assert!(came.is_sorted_by(|one, next| one < next), "{:?}", came);
-        let missing = pair.awaited.len() - pair.awaited_of(&came).len();
+        let missing = pair.expected.len() - pair.expected_of(&came).len();
         prop_assert!(missing as u64 <= pair.from.lost(), "{} are missing, {} counted", missing, pair.from.lost());
     }
 }
@@ -309,7 +309,7 @@ proptest! {
 /// Frames have a size limit, so a backlog is sent in as many frames as it needs.
 #[test]
 fn a_backlog_is_delivered_in_full_after_reconnecting() {
-    let mut pair = Pair::new();
+    let mut pair = NodePair::new();
     for number in 1..=5_000 {
         pair.from.publish("always/1", number);
     }
@@ -320,19 +320,19 @@ fn a_backlog_is_delivered_in_full_after_reconnecting() {
 
 #[test]
 fn no_later_message_is_lost_after_a_peer_is_removed_and_added_again() {
-    let mut pair = Pair::new();
+    let mut pair = NodePair::new();
     for round in 0..2 {
         for number in 1..=5_000 {
             pair.from.publish("always/1", round * 5_000 + number);
             // Part of the backlog is already queued when the peer's acknowledgement arrives.
             if number == 2_500 {
-                pair.act(&Action::Carry { is_back: true, leave: 1, arrive: 1 });
+                pair.act(&SimulationAction::TransferFrames { is_back: true, leave: 1, arrive: 1 });
             }
         }
         pair.settle();
-        pair.act(&Action::GiveUp { is_subscriber: false });
+        pair.act(&SimulationAction::RemovePeer { is_subscriber: false });
         for is_back in [false, true] {
-            pair.act(&Action::Carry { is_back, leave: 1, arrive: 1 });
+            pair.act(&SimulationAction::TransferFrames { is_back, leave: 1, arrive: 1 });
         }
     }
     assert_eq!(*pair.to.clients.0.lock(), Vec::from_iter(1..=10_000));
@@ -340,15 +340,15 @@ fn no_later_message_is_lost_after_a_peer_is_removed_and_added_again() {
 
 #[tokio::test]
 async fn publishers_wait_for_a_slow_peer_but_not_for_a_stalled_one() {
-    let mut pair = Pair::new();
+    let mut pair = NodePair::new();
     for number in 1..=55_000 {
         pair.from.publish("always/1", number);
     }
     for is_back in [false, true] {
-        pair.act(&Action::Carry { is_back, leave: 1, arrive: 1 });
+        pair.act(&SimulationAction::TransferFrames { is_back, leave: 1, arrive: 1 });
     }
     let room = pair.from.publish("always/1", 55_001).expect("the peer is making progress");
-    tokio::time::sleep(ROOM_WITHIN).await;
+    tokio::time::sleep(BACKPRESSURE_TIMEOUT).await;
     assert!(pair.from.publish("always/1", 55_002).is_none(), "the peer is stalled");
     pair.settle();
     assert!(room.now_or_never().is_some(), "the peer has acknowledged everything");

@@ -1,34 +1,33 @@
 //! Tests the encoding of items.
 
 use proptest::sample::Index;
-use revoq_routing::{FilterKey, Shape};
+use revoq_routing::{FilterKey, FilterShape};
 
-use super::super::wire::{Fault, Reader, Writer};
+use super::super::wire::{DecodeError, ItemDecoder, ItemEncoder};
 use super::*;
 
-fn wants() -> impl proptest::strategy::Strategy<Value = Wants> {
-    any::<(bool, bool)>().prop_map(|(qos_0, qos_1_2)| Wants { qos_0, qos_1_2 })
+fn wants() -> impl proptest::strategy::Strategy<Value = QosClasses> {
+    any::<(bool, bool)>().prop_map(|(qos_0, qos_1_2)| QosClasses { qos_0, qos_1_2 })
 }
 
-fn notice() -> impl proptest::strategy::Strategy<Value = Notice> {
+fn notice() -> impl proptest::strategy::Strategy<Value = InterestNotice> {
     let key = any::<(u64, u32, u64)>().prop_map(|(tenant, shape, hash)| FilterKey {
         tenant,
-        shape: Shape::from(shape),
+        shape: FilterShape::from(shape),
         hash,
     });
-    let filter =
-        (key.clone(), wants(), wants()).prop_map(|(key, was, wants)| Notice::Filter { key, was, wants });
-    let group = (key, any::<(u64, u32, u32)>()).prop_map(|(key, (group, was, members))| Notice::Group {
+    let filter = (key.clone(), wants(), wants()).prop_map(|(key, was, wants)| InterestNotice::Filter {
         key,
-        group,
         was,
-        members,
+        wants,
     });
+    let group = (key, any::<(u64, u32, u32)>())
+        .prop_map(|(key, (group, was, members))| InterestNotice::Group { key, group, was, members });
     prop_oneof![filter, group]
 }
 
-fn publish() -> impl proptest::strategy::Strategy<Value = Publish> {
-    let offer = any::<(u64, u64, u64)>().prop_map(|(group, publisher, id)| Offer {
+fn publish() -> impl proptest::strategy::Strategy<Value = ForwardedMessage> {
+    let offer = any::<(u64, u64, u64)>().prop_map(|(group, publisher, id)| GroupOffer {
         group,
         publisher,
         id: OfferId(id),
@@ -37,35 +36,41 @@ fn publish() -> impl proptest::strategy::Strategy<Value = Publish> {
         |(tenant, is_for_all, offers, payload, position)| {
             let tenant = format!("tenant-{tenant}").parse().expect("a name");
             let (message, position) = (message("a/b", QoS::AtMostOnce, payload), Position(position));
-            Publish { tenant, message, is_for_all, offers, position }
+            ForwardedMessage { tenant, message, is_for_non_shared: is_for_all, offers, position }
         },
     )
 }
 
-fn item() -> impl proptest::strategy::Strategy<Value = Item> {
+fn item() -> impl proptest::strategy::Strategy<Value = MeshItem> {
     prop_oneof![
-        publish().prop_map(Item::Publish),
-        notice().prop_map(Item::Notice),
-        any::<(u64, bool)>().prop_map(|(id, is_taken)| Item::Settled { offer: OfferId(id), is_taken }),
+        publish().prop_map(MeshItem::Publish),
+        notice().prop_map(MeshItem::Notice),
+        any::<(u64, bool)>().prop_map(|(id, is_taken)| MeshItem::Settled { offer: OfferId(id), is_taken }),
     ]
 }
 
-fn written(items: &[Item]) -> Bytes {
-    let mut writer = Writer::default();
+fn encode(items: &[MeshItem]) -> Bytes {
+    let mut writer = ItemEncoder::default();
     for item in items {
         match item {
-            Item::Publish(publish) => writer.put_message(publish, &ClusterEpoch::default()),
-            Item::Notice(notice) => writer.put_notice(notice),
-            Item::Settled { offer, is_taken } => writer.put_settled(*offer, *is_taken),
+            MeshItem::Publish(publish) => writer.put_message(publish, &ClusterEpoch::default()),
+            MeshItem::Notice(notice) => writer.put_notice(notice),
+            MeshItem::Settled { offer, is_taken } => writer.put_settled(*offer, *is_taken),
         }
     }
     writer.finish()
 }
 
 /// Formats an item without the message's timestamp, which may be off by a millisecond.
-fn shown(item: &Item) -> String {
+fn describe(item: &MeshItem) -> String {
     match item {
-        Item::Publish(Publish { tenant, message, is_for_all, offers, position }) => {
+        MeshItem::Publish(ForwardedMessage {
+            tenant,
+            message,
+            is_for_non_shared: is_for_all,
+            offers,
+            position,
+        }) => {
             format!("{tenant} {} {:?} {is_for_all} {offers:?} {position}", message.topic(), message.payload())
         }
         other => format!("{other:?}"),
@@ -75,9 +80,9 @@ fn shown(item: &Item) -> String {
 proptest! {
     #[test]
     fn items_round_trip(items in vec(item(), 0..10)) {
-        let read: Result<Vec<Item>, Fault> = Reader::new(written(&items), clock::now(), &ClusterEpoch::default()).collect();
+        let read: Result<Vec<MeshItem>, DecodeError> = ItemDecoder::new(encode(&items), clock::now(), &ClusterEpoch::default()).collect();
         let read = read.expect("the items are valid");
-        prop_assert_eq!(Vec::from_iter(read.iter().map(shown)), Vec::from_iter(items.iter().map(shown)));
+        prop_assert_eq!(Vec::from_iter(read.iter().map(describe)), Vec::from_iter(items.iter().map(describe)));
     }
 
     /// Corrupted bytes are either rejected or decoded as other items.
@@ -87,13 +92,13 @@ proptest! {
         changes in vec((any::<Index>(), any::<u8>()), 0..5),
         end in any::<Index>(),
     ) {
-        let mut bytes = BytesMut::from(&written(&items)[..]);
+        let mut bytes = BytesMut::from(&encode(&items)[..]);
         let length = bytes.len();
         if !bytes.is_empty() {
             changes.iter().for_each(|(at, byte)| bytes[at.index(length)] = *byte);
             bytes.truncate(end.index(bytes.len()) + 1);
         }
-        let read = Reader::new(bytes.freeze(), clock::now(), &ClusterEpoch::default()).take_while(Result::is_ok).count();
+        let read = ItemDecoder::new(bytes.freeze(), clock::now(), &ClusterEpoch::default()).take_while(Result::is_ok).count();
         prop_assert!(read <= length);
     }
 }

@@ -17,11 +17,11 @@ use crate::config::Passphrase;
 const SALT_LEN: usize = 8;
 
 /// Why a key could not be decrypted.
-enum Failure {
+enum KeyDecryptionError {
     /// The passphrase is wrong.
-    Passphrase,
+    WrongPassphrase,
     /// The encryption is unsupported, or the key is corrupt.
-    Form(String),
+    Unsupported(String),
 }
 
 /// Returns the decrypted key, or an error message.
@@ -32,30 +32,30 @@ pub(super) fn open(key: &EncryptedKey, passphrase: Option<&Passphrase>) -> Resul
             "{place} {PASSPHRASE_MISSING}, or decrypt the key with `openssl pkey -in FILE -out PLAIN`"
         ));
     };
-    let (opened, label) = match &key.encryption {
+    let (decrypted, label) = match &key.encryption {
         Encryption::Pkcs8 => (pkcs8(&key.block.der, passphrase), pem::PRIVATE_KEY),
         Encryption::Traditional { cipher, iv } => {
             (traditional(cipher, iv, &key.block.der, passphrase), key.block.label.as_str())
         }
     };
-    match opened {
-        Ok(opened) => Ok(Block { label: label.to_owned(), der: opened.as_bytes().to_vec() }),
-        Err(Failure::Passphrase) => Err(format!("{place} {PASSPHRASE_WRONG}")),
-        Err(Failure::Form(problem)) => Err(format!(
+    match decrypted {
+        Ok(decrypted) => Ok(Block { label: label.to_owned(), der: decrypted.as_bytes().to_vec() }),
+        Err(KeyDecryptionError::WrongPassphrase) => Err(format!("{place} {PASSPHRASE_WRONG}")),
+        Err(KeyDecryptionError::Unsupported(problem)) => Err(format!(
             "{place} uses unsupported encryption ({problem}): re-encrypt it with `openssl pkcs8 -topk8 -in FILE -out NEW`"
         )),
     }
 }
 
-fn pkcs8(der: &[u8], passphrase: &Passphrase) -> Result<SecretDocument, Failure> {
-    let form = |error: pkcs8::Error| Failure::Form(error.to_string());
-    let key = EncryptedPrivateKeyInfoRef::try_from(der).map_err(form)?;
+fn pkcs8(der: &[u8], passphrase: &Passphrase) -> Result<SecretDocument, KeyDecryptionError> {
+    let unsupported = |error: pkcs8::Error| KeyDecryptionError::Unsupported(error.to_string());
+    let key = EncryptedPrivateKeyInfoRef::try_from(der).map_err(unsupported)?;
     key.decrypt(passphrase.text()).map_err(|error| match error {
         // One wrong passphrase in 256 appears to decrypt, but the result does not parse as a key.
         pkcs8::Error::EncryptedPrivateKey(pkcs5::Error::DecryptFailed) | pkcs8::Error::Asn1(_) => {
-            Failure::Passphrase
+            KeyDecryptionError::WrongPassphrase
         }
-        error => form(error),
+        error => unsupported(error),
     })
 }
 
@@ -64,13 +64,13 @@ fn traditional(
     iv: &str,
     content: &[u8],
     passphrase: &Passphrase,
-) -> Result<SecretDocument, Failure> {
+) -> Result<SecretDocument, KeyDecryptionError> {
     let open = match cipher {
         "AES-128-CBC" => decrypt::<Aes128Dec>,
         "AES-192-CBC" => decrypt::<Aes192Dec>,
         "AES-256-CBC" => decrypt::<Aes256Dec>,
         "DES-EDE3-CBC" => decrypt::<TdesEde3>,
-        _ => return Err(Failure::Form(format!("cipher {cipher:?}"))),
+        _ => return Err(KeyDecryptionError::Unsupported(format!("cipher {cipher:?}"))),
     };
     let (digits, _) = iv.as_bytes().as_chunks::<2>();
     let byte = |digits: &[u8; 2]| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok();
@@ -82,12 +82,13 @@ fn decrypt<C: BlockCipherDecrypt + KeyInit>(
     iv: &[u8],
     content: &[u8],
     passphrase: &Passphrase,
-) -> Result<SecretDocument, Failure> {
+) -> Result<SecretDocument, KeyDecryptionError> {
     let key = derive(passphrase, iv, C::key_size());
     let cipher = Decryptor::<C>::new_from_slices(&key, iv)
-        .map_err(|_| Failure::Form("invalid initialization vector length".to_owned()))?;
-    let opened = cipher.decrypt_padded_vec::<Pkcs7>(content).map_err(|_| Failure::Passphrase)?;
-    SecretDocument::try_from(opened).map_err(|_| Failure::Passphrase)
+        .map_err(|_| KeyDecryptionError::Unsupported("invalid initialization vector length".to_owned()))?;
+    let decrypted =
+        cipher.decrypt_padded_vec::<Pkcs7>(content).map_err(|_| KeyDecryptionError::WrongPassphrase)?;
+    SecretDocument::try_from(decrypted).map_err(|_| KeyDecryptionError::WrongPassphrase)
 }
 
 /// Derives the cipher key with OpenSSL's `EVP_BytesToKey`, using MD5 and one round. This is weak, but the

@@ -9,7 +9,7 @@ use rustls::sign::CertifiedKey;
 use zeroize::Zeroizing;
 
 use super::super::server_certificate::certified;
-use super::{Pair, encrypted, pkcs12};
+use super::{CertificateAndKeyPaths, encrypted, pkcs12};
 use crate::config::Passphrase;
 use crate::error::Error;
 
@@ -25,64 +25,68 @@ const KEYSTORES: [([u8; 4], &str); 2] = [
     ),
 ];
 
-impl Pair {
+impl CertificateAndKeyPaths {
     /// Reads the certificate and key, and checks that they match.
     pub(super) fn read(&self, passphrase: Option<&Passphrase>) -> Result<CertifiedKey, Error> {
-        let file = Content::read(&self.certificate, passphrase)?;
+        let file = LoadedCertificateFile::read(&self.certificate, passphrase)?;
         let key = || match &self.key {
             None => file.own_key(passphrase),
             // The same file may be configured for both.
             Some(key) if *key == self.certificate => file.key(passphrase),
-            Some(key) => Content::read(key, passphrase)?.key(passphrase),
+            Some(key) => LoadedCertificateFile::read(key, passphrase)?.key(passphrase),
         };
-        let (chain, key) = match &file.form {
-            Form::Pem(text) => (pem::decode_all(&file.what, pem::CERTIFICATE, text)?, key()?),
-            Form::Pkcs12(archive) => {
+        let (chain, key) = match &file.format {
+            CertificateFileFormat::Pem(text) => {
+                (pem::decode_all(&file.file_name, pem::CERTIFICATE, text)?, key()?)
+            }
+            CertificateFileFormat::Pkcs12(archive) => {
                 let key = key()?;
-                (pkcs12::chain(archive, &key).map_err(|problem| file.wrong(problem))?, key)
+                (pkcs12::chain(archive, &key).map_err(|problem| file.to_error(problem))?, key)
             }
         };
-        certified(chain.into_iter().map(CertificateDer::from).collect(), key, &file.what)
+        certified(chain.into_iter().map(CertificateDer::from).collect(), key, &file.file_name)
     }
 }
 
 /// The contents of a file.
-struct Content {
+struct LoadedCertificateFile {
     /// The file name, for error messages.
-    what: String,
-    form: Form,
+    file_name: String,
+    format: CertificateFileFormat,
 }
 
-enum Form {
+enum CertificateFileFormat {
     Pem(Zeroizing<String>),
     Pkcs12(pkcs12::Archive),
 }
 
-impl Content {
-    fn read(path: &Path, passphrase: Option<&Passphrase>) -> Result<Content, Error> {
-        let what = path.display().to_string();
-        let wrong = |problem: String| Error::Certificate { what: what.clone(), problem };
-        let content = Zeroizing::new(input::read(path).map_err(|error| wrong(error.to_string()))?);
+impl LoadedCertificateFile {
+    fn read(path: &Path, passphrase: Option<&Passphrase>) -> Result<LoadedCertificateFile, Error> {
+        let file_name = path.display().to_string();
+        let to_error = |problem: String| Error::Certificate { what: file_name.clone(), problem };
+        let content = Zeroizing::new(input::read(path).map_err(|error| to_error(error.to_string()))?);
         if let Some((_, remedy)) = KEYSTORES.iter().find(|(start, _)| content.starts_with(start)) {
-            return Err(wrong((*remedy).to_owned()));
+            return Err(to_error((*remedy).to_owned()));
         }
-        let form = if pkcs12::is_archive(&content) {
-            Form::Pkcs12(pkcs12::open(&content, passphrase).map_err(wrong)?)
+        let format = if pkcs12::is_archive(&content) {
+            CertificateFileFormat::Pkcs12(pkcs12::open(&content, passphrase).map_err(to_error)?)
         } else {
-            Form::Pem(Zeroizing::new(input::loose_text(&content)))
+            CertificateFileFormat::Pem(Zeroizing::new(input::loose_text(&content)))
         };
-        Ok(Content { what, form })
+        Ok(LoadedCertificateFile { file_name, format })
     }
 
     fn key(&self, passphrase: Option<&Passphrase>) -> Result<PrivateKeyDer<'static>, Error> {
-        let text = match &self.form {
-            Form::Pem(text) => text,
-            Form::Pkcs12(archive) => return pkcs12::key(archive).map_err(|problem| self.wrong(problem)),
+        let text = match &self.format {
+            CertificateFileFormat::Pem(text) => text,
+            CertificateFileFormat::Pkcs12(archive) => {
+                return pkcs12::key(archive).map_err(|problem| self.to_error(problem));
+            }
         };
-        let key = match pem::any_private_key(&self.what, text)? {
+        let key = match pem::any_private_key(&self.file_name, text)? {
             pem::PrivateKey::Plain(key) => key,
             pem::PrivateKey::Encrypted(key) => {
-                encrypted::open(&key, passphrase).map_err(|problem| self.wrong(problem))?
+                encrypted::open(&key, passphrase).map_err(|problem| self.to_error(problem))?
             }
         };
         let text = Zeroizing::new(pem::encode(&key.label, &key.der));
@@ -100,7 +104,7 @@ impl Content {
         })
     }
 
-    fn wrong(&self, problem: String) -> Error {
-        Error::Certificate { what: self.what.clone(), problem }
+    fn to_error(&self, problem: String) -> Error {
+        Error::Certificate { what: self.file_name.clone(), problem }
     }
 }

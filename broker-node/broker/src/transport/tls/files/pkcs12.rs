@@ -21,7 +21,7 @@ pub(super) fn is_archive(content: &[u8]) -> bool {
 /// which is valid.
 pub(super) fn open(content: &[u8], passphrase: Option<&Passphrase>) -> Result<Archive, String> {
     Archive::from_pkcs12(content, passphrase.map_or("", Passphrase::text)).map_err(|error| {
-        if !is_passphrase(&error) && !is_garbled(content, &error) {
+        if !is_passphrase_error(&error) && !is_garbled(content, &error) {
             return format!(
                 "this PKCS#12 file cannot be read ({error}): convert it to PEM with `openssl pkcs12 -in FILE -out NEW.pem`"
             );
@@ -31,7 +31,7 @@ pub(super) fn open(content: &[u8], passphrase: Option<&Passphrase>) -> Result<Ar
     })
 }
 
-fn is_passphrase(error: &Error) -> bool {
+fn is_passphrase_error(error: &Error) -> bool {
     match error {
         Error::MacError(_) | Error::UnpadError => true,
         // This is the only error that is reported as a string.
@@ -46,7 +46,7 @@ fn is_passphrase(error: &Error) -> bool {
 fn is_garbled(content: &[u8], error: &Error) -> bool {
     let fails_at_padding = |probe: u8| {
         let opened = Archive::from_pkcs12(content, &format!("probe {probe}"));
-        opened.is_err_and(|error| is_passphrase(&error) && !matches!(error, Error::MacError(_)))
+        opened.is_err_and(|error| is_passphrase_error(&error) && !matches!(error, Error::MacError(_)))
     };
     matches!(error, Error::DerError(_) | Error::InvalidPrivateKey) && (0..4).any(fails_at_padding)
 }
@@ -75,8 +75,8 @@ pub(super) fn chain(archive: &Archive, key: &PrivateKeyDer<'_>) -> Result<Vec<Ve
     let mut others: Vec<&Certificate> = archive.certs.iter().map(|bag| &bag.cert).collect();
     let mut next = others.iter().position(is_leaf);
     let mut chain = Vec::new();
-    while let Some(place) = next {
-        let certificate = others.remove(place);
+    while let Some(index) = next {
+        let certificate = others.remove(index);
         chain.push(certificate.as_der().to_vec());
         let is_root = certificate.issuer() == certificate.subject();
         let issuer = || others.iter().position(|other| other.subject() == certificate.issuer());

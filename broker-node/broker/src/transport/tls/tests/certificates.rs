@@ -10,12 +10,12 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use crate::clock;
 
 /// A certificate with its key.
-pub(crate) struct Leaf {
+pub(crate) struct TestCertificate {
     pub(crate) der: Vec<u8>,
     key: Vec<u8>,
 }
 
-impl Leaf {
+impl TestCertificate {
     pub(crate) fn fingerprint(&self) -> Fingerprint {
         Fingerprint::of(&self.der)
     }
@@ -34,62 +34,62 @@ pub(crate) fn key() -> KeyPair {
 }
 
 /// An authority of the tenant `default`.
-pub(crate) struct Authority {
+pub(crate) struct TestAuthority {
     pub(crate) der: Vec<u8>,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
-    pub(crate) fn new(name: &str) -> Authority {
+impl TestAuthority {
+    pub(crate) fn new(name: &str) -> TestAuthority {
         let mut parameters = CertificateParams::default();
         parameters.distinguished_name.push(DnType::CommonName, name);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = key();
         let der = parameters.self_signed(&key).expect("signing failed").der().to_vec();
-        Authority { der, issuer: Issuer::new(parameters, key) }
+        TestAuthority { der, issuer: Issuer::new(parameters, key) }
     }
 
     /// Returns an authority signed by this one, valid until January 1 of `year`.
-    pub(crate) fn below(&self, name: &str, year: i32) -> Authority {
+    pub(crate) fn intermediate(&self, name: &str, year: i32) -> TestAuthority {
         let mut parameters = CertificateParams::default();
         parameters.distinguished_name.push(DnType::CommonName, name);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.not_after = rcgen::date_time_ymd(year, 1, 1);
         let key = key();
         let der = parameters.signed_by(&key, &self.issuer).expect("signing failed").der().to_vec();
-        Authority { der, issuer: Issuer::new(parameters, key) }
+        TestAuthority { der, issuer: Issuer::new(parameters, key) }
     }
 
     /// Issues a leaf as the control plane does, with the owner in the subject alternative name.
-    pub(crate) fn issue(&self, uri: &str) -> Leaf {
+    pub(crate) fn issue(&self, uri: &str) -> TestCertificate {
         self.issue_until(uri, 4000)
     }
 
-    pub(crate) fn issue_until(&self, uri: &str, year: i32) -> Leaf {
+    pub(crate) fn issue_until(&self, uri: &str, year: i32) -> TestCertificate {
         let mut parameters = CertificateParams::default();
         parameters.not_after = rcgen::date_time_ymd(year, 1, 1);
         self.sign(parameters, uri)
     }
 
     /// Issues a leaf that is valid for `life`, in whole seconds.
-    pub(crate) fn issue_for(&self, uri: &str, life: std::time::Duration) -> Leaf {
+    pub(crate) fn issue_for(&self, uri: &str, life: std::time::Duration) -> TestCertificate {
         let mut parameters = CertificateParams::default();
         parameters.not_after = (std::time::SystemTime::now() + life).into();
         self.sign(parameters, uri)
     }
 
     /// Issues a leaf that is valid from January 1 of `year`.
-    pub(crate) fn issue_from(&self, uri: &str, year: i32) -> Leaf {
+    pub(crate) fn issue_from(&self, uri: &str, year: i32) -> TestCertificate {
         let mut parameters = CertificateParams::default();
         parameters.not_before = rcgen::date_time_ymd(year, 1, 1);
         self.sign(parameters, uri)
     }
 
-    fn sign(&self, mut parameters: CertificateParams, uri: &str) -> Leaf {
+    fn sign(&self, mut parameters: CertificateParams, uri: &str) -> TestCertificate {
         parameters.subject_alt_names = vec![SanType::URI(uri.try_into().expect("ASCII"))];
         let key = key();
         let der = parameters.signed_by(&key, &self.issuer).expect("signing failed").der().to_vec();
-        Leaf { der, key: key.serialize_der() }
+        TestCertificate { der, key: key.serialize_der() }
     }
 
     pub(crate) fn change(&self, name: &str, state: State, signs: bool) -> Change {
@@ -110,21 +110,24 @@ impl Authority {
 }
 
 /// `openssl req -x509`: self-signed and CA:TRUE.
-pub(crate) fn self_signed_ca() -> Leaf {
+pub(crate) fn self_signed_ca() -> TestCertificate {
     let mut parameters = CertificateParams::default();
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = key();
-    Leaf { der: parameters.self_signed(&key).expect("signing failed").der().to_vec(), key: key.serialize_der() }
+    TestCertificate {
+        der: parameters.self_signed(&key).expect("signing failed").der().to_vec(),
+        key: key.serialize_der(),
+    }
 }
 
 /// An X.509 v1 certificate, as from `openssl x509 -req` without extensions. No builder generates these any
 /// more.
-pub(crate) fn version_1() -> Leaf {
+pub(crate) fn version_1() -> TestCertificate {
     version_1_from(b"200101000000Z")
 }
 
 /// Like `version_1`, but valid from `not_before`.
-pub(crate) fn version_1_from(not_before: &[u8]) -> Leaf {
+pub(crate) fn version_1_from(not_before: &[u8]) -> TestCertificate {
     let key = key();
     // ecdsa-with-SHA256
     let algorithm = tlv(0x30, &[&[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x02]]);
@@ -135,7 +138,7 @@ pub(crate) fn version_1_from(not_before: &[u8]) -> Leaf {
     let to_be_signed = tlv(0x30, &[&tlv(0x02, &[&[7]]), &algorithm, &name, &validity, &name, &spki]);
     let signature = key.sign(&to_be_signed).expect("signing failed");
     let der = tlv(0x30, &[&to_be_signed, &algorithm, &tlv(0x03, &[&[0], &signature])]);
-    Leaf { der, key: key.serialize_der() }
+    TestCertificate { der, key: key.serialize_der() }
 }
 
 fn tlv(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
@@ -160,15 +163,15 @@ pub(crate) fn setting(key: &str, value: &str) -> Change {
 }
 
 /// Returns the change that suspends `leaf`.
-pub(crate) fn denied(leaf: &Leaf) -> Change {
+pub(crate) fn denied(leaf: &TestCertificate) -> Change {
     denied_as(leaf, State::Suspended)
 }
 
-pub(crate) fn revoked(leaf: &Leaf) -> Change {
+pub(crate) fn revoked(leaf: &TestCertificate) -> Change {
     denied_as(leaf, State::Revoked)
 }
 
-fn denied_as(leaf: &Leaf, state: State) -> Change {
+fn denied_as(leaf: &TestCertificate, state: State) -> Change {
     let not_after = Millis(clock::now().wall + 1_000_000);
     Change::Denied(revoq_credentials::Denial {
         fingerprint: leaf.fingerprint(),

@@ -9,14 +9,14 @@ use rustls::HandshakeKind;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
-use super::certificates::{Leaf, self_signed_ca, setting, version_1, view};
+use super::certificates::{TestCertificate, self_signed_ca, setting, version_1, view};
 use super::*;
 
 /// The text that the server sends after the handshake.
 const GREETING: &str = "welcome";
 
 /// The outcome of serving a client.
-struct Served {
+struct OpensslClientOutcome {
     /// The handshake kind, and the leaf that the client presented.
     handshake: Result<(HandshakeKind, Option<CertificateDer<'static>>), io::Error>,
     /// The client's output.
@@ -24,21 +24,22 @@ struct Served {
 }
 
 /// Serves one client, which is given these arguments.
-async fn serve(side: &Side, arguments: &[&str]) -> Served {
+async fn serve(tls: &TestTlsServer, arguments: &[&str]) -> OpensslClientOutcome {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("a local address");
     let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
     let client = tokio::task::spawn_blocking(move || openssl(address, &arguments));
-    let handshake = accept(&listener, &side.setup.acceptor(Carries::Mqtt).expect("a configuration")).await;
-    Served { handshake, output: client.await.expect("the client task panicked") }
+    let handshake =
+        accept(&listener, &tls.setup.acceptor(AlpnProtocol::Mqtt).expect("a configuration")).await;
+    OpensslClientOutcome { handshake, output: client.await.expect("the client task panicked") }
 }
 
 async fn accept(
     listener: &TcpListener,
-    acceptor: &Acceptor,
+    acceptor: &ClientTlsAcceptor,
 ) -> Result<(HandshakeKind, Option<CertificateDer<'static>>), io::Error> {
     let mut socket = TlsSocket::new(listener.accept().await?.0);
-    socket.greet().await?;
+    socket.read_client_hello().await?;
     let mut stream = match acceptor.accept(socket).await {
         Ok(stream) => stream,
         Err((error, mut socket)) => {
@@ -52,7 +53,10 @@ async fn accept(
     stream.shutdown().await?;
     let connection = stream.get_ref().1;
     let leaf = connection.peer_certificates().and_then(|chain| chain.first().cloned());
-    Ok((connection.handshake_kind().expect("the handshake should be complete"), leaf.map(CertificateDer::into_owned)))
+    Ok((
+        connection.handshake_kind().expect("the handshake should be complete"),
+        leaf.map(CertificateDer::into_owned),
+    ))
 }
 
 fn openssl(address: SocketAddr, arguments: &[String]) -> String {
@@ -66,8 +70,8 @@ fn openssl(address: SocketAddr, arguments: &[String]) -> String {
 }
 
 /// Writes a leaf's certificate and key, and returns the arguments that present them.
-fn shown(folder: &Path, leaf: &Leaf) -> Vec<String> {
-    let [certificate, key] = ["certificate", "key"].map(|name| folder.join(name).display().to_string());
+fn certificate_arguments(directory: &Path, leaf: &TestCertificate) -> Vec<String> {
+    let [certificate, key] = ["certificate", "key"].map(|name| directory.join(name).display().to_string());
     std::fs::write(&certificate, &leaf.der).expect("write failed");
     std::fs::write(&key, leaf.key().secret_der()).expect("write failed");
     ["-cert", &certificate, "-certform", "DER", "-key", &key, "-keyform", "DER"].map(str::to_owned).into()
@@ -75,13 +79,13 @@ fn shown(folder: &Path, leaf: &Leaf) -> Vec<String> {
 
 #[tokio::test]
 async fn invalid_server_names_are_ignored() {
-    let side = Side::new(view([setting("client_certificate", "optional")]));
-    side.tickets.set([(&[1; 16][..], &[1; 32][..])].into_iter());
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let ticket = folder.path().join("ticket").display().to_string();
+    let tls = TestTlsServer::new(view([setting("client_certificate", "optional")]));
+    tls.tickets.set([(&[1; 16][..], &[1; 32][..])].into_iter());
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let ticket = directory.path().join("ticket").display().to_string();
     for (leaf, version) in [(self_signed_ca(), "-tls1_2"), (version_1(), "-tls1_2"), (version_1(), "-tls1_3")]
     {
-        let certificate = shown(folder.path(), &leaf);
+        let certificate = certificate_arguments(directory.path(), &leaf);
         for name in
             ["[broker.local]", "broker.local:8883", "b\u{fc}ro-pc", "192.0.2.1:8883", "a b", "good.example"]
         {
@@ -92,11 +96,12 @@ async fn invalid_server_names_are_ignored() {
                 let before = [&arguments[..], &["-sess_out", &ticket]].concat();
                 let again = [&arguments[..], &["-sess_in", &ticket]].concat();
                 for (arguments, is_resumed) in [(before, false), (again, true)] {
-                    let Served { handshake, output } = serve(&side, &arguments).await;
-                    let (kind, shown) = handshake.unwrap_or_else(|error| panic!("{arguments:?}: {error}"));
+                    let OpensslClientOutcome { handshake, output } = serve(&tls, &arguments).await;
+                    let (kind, presented) =
+                        handshake.unwrap_or_else(|error| panic!("{arguments:?}: {error}"));
                     assert!(output.contains(GREETING), "{arguments:?}: {output}");
                     assert_eq!(kind == HandshakeKind::Resumed, is_resumed, "{arguments:?}");
-                    assert_eq!(shown.as_deref(), Some(&leaf.der[..]), "{arguments:?}");
+                    assert_eq!(presented.as_deref(), Some(&leaf.der[..]), "{arguments:?}");
                 }
             }
         }
@@ -105,11 +110,11 @@ async fn invalid_server_names_are_ignored() {
 
 #[tokio::test]
 async fn handshake_failures_are_classified_by_cause() {
-    let required = Side::new(view([setting("client_certificate", "required")]));
-    let off = Side::new(view([setting("client_certificate", "off")]));
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let required = TestTlsServer::new(view([setting("client_certificate", "required")]));
+    let off = TestTlsServer::new(view([setting("client_certificate", "off")]));
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let [certificate, key] =
-        ["short.pem", "short.key"].map(|name| folder.path().join(name).display().to_string());
+        ["short.pem", "short.key"].map(|name| directory.path().join(name).display().to_string());
     let made = Command::new("openssl")
         .args(["req", "-x509", "-newkey", "rsa:1024", "-nodes", "-subj", "/CN=old", "-days", "9"])
         .args(["-out", &certificate, "-keyout", &key])
@@ -117,7 +122,7 @@ async fn handshake_failures_are_classified_by_cause() {
         .expect("openssl is installed");
     assert!(made.status.success(), "{made:?}");
     let short_key = ["-tls1_2", "-cipher", "ALL@SECLEVEL=0", "-cert", &certificate, "-key", &key];
-    for (side, arguments, cause) in [
+    for (tls, arguments, cause) in [
         (&off, &["-tls1_1", "-cipher", "ALL@SECLEVEL=0"][..], "old TLS version"),
         (&off, &["-tls1_2", "-cipher", "AES128-SHA"], "no common curve"),
         (&off, &["-tls1_2", "-cipher", "ECDHE-RSA-AES128-GCM-SHA256"], "no common cipher suite"),
@@ -130,7 +135,7 @@ async fn handshake_failures_are_classified_by_cause() {
         (&required, &["-tls1_3"], "no certificate"),
         (&required, &short_key, "certificate key not usable"),
     ] {
-        let failed = serve(side, arguments).await.handshake.expect_err("the handshake should fail");
-        assert_eq!(Cause::of(&failed).name, cause, "{arguments:?}: {failed}");
+        let failed = serve(tls, arguments).await.handshake.expect_err("the handshake should fail");
+        assert_eq!(HandshakeFailureCause::of(&failed).name, cause, "{arguments:?}: {failed}");
     }
 }

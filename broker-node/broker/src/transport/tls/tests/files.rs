@@ -8,26 +8,26 @@ use std::time::{Duration, Instant};
 
 use revoq_proto::pem;
 
-use super::certificates::{Authority, setting, view};
-use super::server_names::{certified, made, shown, shown_chain};
+use super::certificates::{TestAuthority, setting, view};
+use super::server_names::{certified, generate, presented, presented_chain};
 use super::*;
 use crate::config::{Config, Passphrase};
-use crate::transport::tls::files::Files;
+use crate::transport::tls::files::CertificateFiles;
 
 const PASSPHRASE: &str = "open sesame";
 
-fn side() -> Side {
-    Side::new(view([setting("client_certificate", "off")]))
+fn tls() -> TestTlsServer {
+    TestTlsServer::new(view([setting("client_certificate", "off")]))
 }
 
-fn files(certificates: &[PathBuf], keys: &[PathBuf], passphrase: Option<Passphrase>) -> Files {
+fn files(certificates: &[PathBuf], keys: &[PathBuf], passphrase: Option<Passphrase>) -> CertificateFiles {
     let config = Config {
         tls_certificate: certificates.to_vec(),
         tls_key: keys.to_vec(),
         tls_passphrase: passphrase,
         ..Config::default()
     };
-    Files::new(&config).expect("certificate files should be configured")
+    CertificateFiles::new(&config).expect("certificate files should be configured")
 }
 
 fn passphrase(text: &str) -> Option<Passphrase> {
@@ -35,22 +35,22 @@ fn passphrase(text: &str) -> Option<Passphrase> {
 }
 
 /// Writes the certificate and key files with this number, and returns the leaf.
-fn write(folder: &Path, number: usize, name: &str) -> CertificateDer<'static> {
-    let (certificate, key) = made(&[name]);
-    let [leaf, secret] = pair(folder, number);
+fn write(directory: &Path, number: usize, name: &str) -> CertificateDer<'static> {
+    let (certificate, key) = generate(&[name]);
+    let [leaf, secret] = pair(directory, number);
     std::fs::write(leaf, certificate.pem()).expect("write failed");
     std::fs::write(secret, key.serialize_pem()).expect("write failed");
     certificate.der().clone()
 }
 
-fn pair(folder: &Path, number: usize) -> [PathBuf; 2] {
-    ["certificate", "key"].map(|kind| folder.join(format!("{kind}-{number}.pem")))
+fn pair(directory: &Path, number: usize) -> [PathBuf; 2] {
+    ["certificate", "key"].map(|kind| directory.join(format!("{kind}-{number}.pem")))
 }
 
 /// Waits until a client that requests `name` is presented with `leaf`.
-async fn until_shown(side: &Side, name: &str, leaf: &CertificateDer<'_>) {
+async fn until_presented(tls: &TestTlsServer, name: &str, leaf: &CertificateDer<'_>) {
     let start = Instant::now();
-    while shown(side, Some(name)) != *leaf {
+    while presented(tls, Some(name)) != *leaf {
         assert!(start.elapsed() < Duration::from_secs(20), "the certificate was not reloaded");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -58,68 +58,68 @@ async fn until_shown(side: &Side, name: &str, leaf: &CertificateDer<'_>) {
 
 /// Runs a command in a directory, with the passphrase in its environment. Returns `false` if it is not
 /// installed.
-fn run(folder: &Path, program: &str, arguments: &str) -> bool {
-    let mut command = Command::new(program);
-    command.args(arguments.split(' ')).current_dir(folder).env("PASSPHRASE", PASSPHRASE);
+fn run(directory: &Path, binary: &str, arguments: &str) -> bool {
+    let mut command = Command::new(binary);
+    command.args(arguments.split(' ')).current_dir(directory).env("PASSPHRASE", PASSPHRASE);
     match command.output() {
-        Ok(output) => assert!(output.status.success(), "{program} {arguments}: {output:?}"),
+        Ok(output) => assert!(output.status.success(), "{binary} {arguments}: {output:?}"),
         Err(error) if error.kind() == ErrorKind::NotFound => return false,
-        Err(error) => panic!("{program}: {error}"),
+        Err(error) => panic!("{binary}: {error}"),
     }
     true
 }
 
-fn openssl(folder: &Path, arguments: &str) {
-    assert!(run(folder, "openssl", arguments), "openssl is not installed");
+fn openssl(directory: &Path, arguments: &str) {
+    assert!(run(directory, "openssl", arguments), "openssl is not installed");
 }
 
 /// Returns a directory with `leaf.pem`, `key.pem` and `issuers.pem` (root first), and the chain (leaf first).
 fn chain() -> (tempfile::TempDir, Vec<CertificateDer<'static>>) {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let root = Authority::new("root");
-    let issuer = root.below("issuer", 4000);
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let root = TestAuthority::new("root");
+    let issuer = root.intermediate("issuer", 4000);
     let leaf = issuer.issue("urn:server");
     for (name, text) in [
         ("leaf.pem", pem::encode_certificates(&[&leaf.der])),
         ("key.pem", pem::encode(pem::PRIVATE_KEY, leaf.key().secret_der())),
         ("issuers.pem", pem::encode_certificates(&[&root.der, &issuer.der])),
     ] {
-        std::fs::write(folder.path().join(name), text).expect("write failed");
+        std::fs::write(directory.path().join(name), text).expect("write failed");
     }
-    (folder, [leaf.der, issuer.der, root.der].map(CertificateDer::from).to_vec())
+    (directory, [leaf.der, issuer.der, root.der].map(CertificateDer::from).to_vec())
 }
 
 #[tokio::test]
 async fn certificate_files_are_reloaded_when_they_change() {
-    let side = side();
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let first = write(folder.path(), 0, "one.example");
-    write(folder.path(), 1, "two.example");
+    let tls = tls();
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let first = write(directory.path(), 0, "one.example");
+    write(directory.path(), 1, "two.example");
     let [certificates, keys] =
-        [0, 1].map(|kind| [0, 1].map(|number| pair(folder.path(), number)[kind].clone()));
+        [0, 1].map(|kind| [0, 1].map(|number| pair(directory.path(), number)[kind].clone()));
     let mut both = files(&certificates, &keys, None);
-    both.load(&side.certificate).expect("the key should match");
-    assert_eq!(shown(&side, Some("one.example")), first);
+    both.load(&tls.certificate).expect("the key should match");
+    assert_eq!(presented(&tls, Some("one.example")), first);
     // A change made before the node has joined is picked up too.
-    let renewed = write(folder.path(), 1, "two.example");
-    let keeper = tokio::spawn(both.keep(side.certificate.clone()));
-    until_shown(&side, "two.example", &renewed).await;
-    keeper.abort();
+    let renewed = write(directory.path(), 1, "two.example");
+    let watcher = tokio::spawn(both.watch(tls.certificate.clone()));
+    until_presented(&tls, "two.example", &renewed).await;
+    watcher.abort();
     // With one mismatched key, nothing is replaced, not even the valid pair.
     std::fs::copy(&keys[0], &keys[1]).expect("copy failed");
-    write(folder.path(), 0, "one.example");
+    write(directory.path(), 0, "one.example");
     let mut both = files(&certificates, &keys, None);
-    let error = both.load(&side.certificate).expect_err("the key should not match").to_string();
+    let error = both.load(&tls.certificate).expect_err("the key should not match").to_string();
     assert!(error.contains("certificate-1.pem"), "{error}");
-    assert_eq!(shown(&side, Some("one.example")), first);
+    assert_eq!(presented(&tls, Some("one.example")), first);
 }
 
 #[test]
 fn pem_files_load_in_any_encoding_and_line_ending() {
-    let side = side();
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let leaf = write(folder.path(), 0, "one.example");
-    let [certificate, key] = pair(folder.path(), 0);
+    let tls = tls();
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let leaf = write(directory.path(), 0, "one.example");
+    let [certificate, key] = pair(directory.path(), 0);
     let texts = [&certificate, &key].map(|path| std::fs::read_to_string(path).expect("read failed"));
     let forms: [fn(&str) -> Vec<u8>; 4] = [
         |text| format!("\u{feff}{}", text.replace('\n', "\r\n")).into_bytes(),
@@ -132,9 +132,9 @@ fn pem_files_load_in_any_encoding_and_line_ending() {
         for (path, text) in [&certificate, &key].into_iter().zip(&texts) {
             std::fs::write(path, form(text)).expect("write failed");
         }
-        side.certificate.set(certified(&["other.example"]), Vec::new());
-        files.load(&side.certificate).expect("the key should match");
-        assert_eq!(shown(&side, Some("one.example")), leaf);
+        tls.certificate.set(certified(&["other.example"]), Vec::new());
+        files.load(&tls.certificate).expect("the key should match");
+        assert_eq!(presented(&tls, Some("one.example")), leaf);
     }
 }
 
@@ -147,36 +147,36 @@ const PKCS12: [&str; 5] = [
     " -keypbe PBE-SHA1-3DES -certpbe PBE-SHA1-3DES -macalg sha1",
 ];
 
-fn export(folder: &Path, options: &str) {
+fn export(directory: &Path, options: &str) {
     let export = "pkcs12 -export -in leaf.pem -inkey key.pem -certfile issuers.pem -out server.p12 -passout env:PASSPHRASE";
-    openssl(folder, &format!("{export}{options}"));
+    openssl(directory, &format!("{export}{options}"));
 }
 
 #[test]
 fn pkcs12_holds_chain_and_key() {
-    let (side, (folder, chain)) = (side(), chain());
-    let file = folder.path().join("server.p12");
+    let (tls, (directory, chain)) = (tls(), chain());
+    let file = directory.path().join("server.p12");
     let read = |how: &str| {
-        side.certificate.set(certified(&["other.example"]), Vec::new());
+        tls.certificate.set(certified(&["other.example"]), Vec::new());
         for keys in [&[][..], from_ref(&file)] {
             let mut files = files(from_ref(&file), keys, passphrase(PASSPHRASE));
-            files.load(&side.certificate).unwrap_or_else(|error| panic!("{how:?}: {error}"));
-            assert_eq!(shown_chain(&side, None), chain, "{how:?}");
+            files.load(&tls.certificate).unwrap_or_else(|error| panic!("{how:?}: {error}"));
+            assert_eq!(presented_chain(&tls, None), chain, "{how:?}");
         }
     };
     for options in PKCS12 {
-        export(folder.path(), options);
+        export(directory.path(), options);
         read(options);
     }
-    export(folder.path(), "");
+    export(directory.path(), "");
     let import = "-importkeystore -srckeystore server.p12 -srcstorepass:env PASSPHRASE -destkeystore java.p12 \
                   -deststoretype PKCS12 -deststorepass:env PASSPHRASE";
-    if run(folder.path(), "keytool", import) {
-        std::fs::rename(folder.path().join("java.p12"), &file).expect("the output file should exist");
+    if run(directory.path(), "keytool", import) {
+        std::fs::rename(directory.path().join("java.p12"), &file).expect("the output file should exist");
         read("keytool");
     }
-    openssl(folder.path(), "pkcs12 -export -in leaf.pem -inkey key.pem -out server.p12 -passout pass:");
-    files(&[file], &[], None).load(&side.certificate).expect("an empty passphrase should be the default");
+    openssl(directory.path(), "pkcs12 -export -in leaf.pem -inkey key.pem -out server.p12 -passout pass:");
+    files(&[file], &[], None).load(&tls.certificate).expect("an empty passphrase should be the default");
 }
 
 /// OpenSSL commands that encrypt a key with a passphrase.
@@ -194,22 +194,24 @@ const ENCRYPTED: [&str; 9] = [
 
 #[test]
 fn encrypted_keys_are_decrypted() {
-    let (side, (folder, chain)) = (side(), chain());
-    let [leaf, key] = ["leaf.pem", "server.key"].map(|name| folder.path().join(name));
+    let (tls, (directory, chain)) = (tls(), chain());
+    let [leaf, key] = ["leaf.pem", "server.key"].map(|name| directory.path().join(name));
     for how in ENCRYPTED {
-        openssl(folder.path(), &format!("{how} -out server.key -passout env:PASSPHRASE"));
+        openssl(directory.path(), &format!("{how} -out server.key -passout env:PASSPHRASE"));
         let read =
-            |given: Option<Passphrase>| files(from_ref(&leaf), from_ref(&key), given).load(&side.certificate);
-        side.certificate.set(certified(&["other.example"]), Vec::new());
+            |given: Option<Passphrase>| files(from_ref(&leaf), from_ref(&key), given).load(&tls.certificate);
+        tls.certificate.set(certified(&["other.example"]), Vec::new());
         read(passphrase(PASSPHRASE)).unwrap_or_else(|error| panic!("{how}: {error}"));
-        assert_eq!(shown_chain(&side, None), chain[..1], "{how}");
+        assert_eq!(presented_chain(&tls, None), chain[..1], "{how}");
         let missing = read(None).expect_err("the key should need a passphrase").to_string();
         for part in ["server.key: line 1: ", "passphrase is missing", "tls_passphrase_file", "openssl pkey"] {
             assert!(missing.contains(part), "{how}: {missing}");
         }
         // With a cipher that has no checksum, a few of many wrong passphrases appear to decrypt.
         for number in 0..if how.starts_with("ec") { 600 } else { 1 } {
-            let wrong = read(passphrase(&format!("wrong {number}"))).expect_err("the passphrase is wrong").to_string();
+            let wrong = read(passphrase(&format!("wrong {number}")))
+                .expect_err("the passphrase is wrong")
+                .to_string();
             assert!(
                 wrong.contains("server.key: line 1: ") && wrong.contains("passphrase is wrong"),
                 "{wrong}"
@@ -221,14 +223,14 @@ fn encrypted_keys_are_decrypted() {
 
 #[test]
 fn a_missing_or_wrong_pkcs12_passphrase_is_reported() {
-    let (side, (folder, _)) = (side(), chain());
-    let file = folder.path().join("server.p12");
+    let (tls, (directory, _)) = (tls(), chain());
+    let file = directory.path().join("server.p12");
     for options in &PKCS12[..3] {
-        export(folder.path(), options);
+        export(directory.path(), options);
         for (given, expected) in
             [(None, "passphrase is missing"), (passphrase("wrong"), "passphrase is wrong")]
         {
-            let error = files(from_ref(&file), &[], given).load(&side.certificate);
+            let error = files(from_ref(&file), &[], given).load(&tls.certificate);
             let error = error.expect_err(expected).to_string();
             assert!(error.contains("server.p12: ") && error.contains(expected), "{options}: {error}");
         }
@@ -237,13 +239,13 @@ fn a_missing_or_wrong_pkcs12_passphrase_is_reported() {
 
 #[test]
 fn a_wrong_passphrase_that_yields_valid_padding_is_reported_as_wrong() {
-    let (side, (folder, _)) = (side(), chain());
-    let file = folder.path().join("server.p12");
+    let (tls, (directory, _)) = (tls(), chain());
+    let file = directory.path().join("server.p12");
     for options in [" -iter 1 -nomac", " -iter 1 -nomac -certpbe AES-256-CBC"] {
-        export(folder.path(), options);
+        export(directory.path(), options);
         for number in 0..2_000 {
             let error =
-                files(from_ref(&file), &[], passphrase(&format!("wrong {number}"))).load(&side.certificate);
+                files(from_ref(&file), &[], passphrase(&format!("wrong {number}"))).load(&tls.certificate);
             let error = error.expect_err("the passphrase is wrong").to_string();
             assert!(error.contains("passphrase is wrong"), "{options}: {error}");
         }
@@ -252,13 +254,13 @@ fn a_wrong_passphrase_that_yields_valid_padding_is_reported_as_wrong() {
 
 #[test]
 fn unsupported_files_are_rejected_with_a_remedy() {
-    let (side, (folder, _)) = (side(), chain());
-    let file = folder.path().join("server");
+    let (tls, (directory, _)) = (tls(), chain());
+    let file = directory.path().join("server");
     let exported = |options: &str| {
-        export(folder.path(), options);
-        std::fs::read(folder.path().join("server.p12")).expect("the output file should exist")
+        export(directory.path(), options);
+        std::fs::read(directory.path().join("server.p12")).expect("the output file should exist")
     };
-    let certificate = std::fs::read(folder.path().join("leaf.pem")).expect("read failed");
+    let certificate = std::fs::read(directory.path().join("leaf.pem")).expect("read failed");
     let without_key = exported(" -nokeys");
     for (content, expected) in [
         (&b"\xfe\xed\xfe\xed\0\0\0\x02"[..], "`keytool -importkeystore -srckeystore FILE -destkeystore"),
@@ -270,21 +272,21 @@ fn unsupported_files_are_rejected_with_a_remedy() {
     ] {
         std::fs::write(&file, content).expect("write failed");
         let mut files = files(from_ref(&file), &[], passphrase(PASSPHRASE));
-        let error = files.load(&side.certificate).expect_err(expected).to_string();
+        let error = files.load(&tls.certificate).expect_err(expected).to_string();
         assert!(error.contains("server: ") && error.contains(expected), "{error}");
     }
 }
 
 #[tokio::test]
 async fn a_new_file_with_a_new_passphrase_is_read_without_a_restart() {
-    let side = side();
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let (file, secret) = (folder.path().join("server.p12"), folder.path().join("passphrase"));
+    let tls = tls();
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (file, secret) = (directory.path().join("server.p12"), directory.path().join("passphrase"));
     let make = |passphrase: &str| {
-        let leaf = write(folder.path(), 0, "one.example");
+        let leaf = write(directory.path(), 0, "one.example");
         std::fs::write(&secret, format!("{passphrase}\n")).expect("write failed");
         openssl(
-            folder.path(),
+            directory.path(),
             "pkcs12 -export -in certificate-0.pem -inkey key-0.pem -out server.p12 -passout file:passphrase",
         );
         leaf
@@ -292,10 +294,10 @@ async fn a_new_file_with_a_new_passphrase_is_read_without_a_restart() {
     let first = make("first");
     let given = Passphrase::read(&secret).expect("a passphrase file");
     let mut files = files(&[file], &[], Some(given));
-    files.load(&side.certificate).expect("the file should load");
-    assert_eq!(shown(&side, None), first);
-    let keeper = tokio::spawn(files.keep(side.certificate.clone()));
+    files.load(&tls.certificate).expect("the file should load");
+    assert_eq!(presented(&tls, None), first);
+    let watcher = tokio::spawn(files.watch(tls.certificate.clone()));
     let second = make("a second one");
-    until_shown(&side, "one.example", &second).await;
-    keeper.abort();
+    until_presented(&tls, "one.example", &second).await;
+    watcher.abort();
 }

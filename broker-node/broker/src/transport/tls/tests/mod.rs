@@ -2,8 +2,8 @@ pub(crate) mod certificates;
 mod devices;
 mod files;
 mod handshakes;
+mod parameters;
 mod resumption;
-mod served;
 mod server_names;
 
 use std::sync::Arc;
@@ -21,37 +21,39 @@ use rustls::{
 };
 
 use super::*;
-use certificates::{Leaf, self_signed_ca};
+use certificates::{TestCertificate, self_signed_ca};
 
 /// A node's TLS server state, for in-memory handshakes.
-pub(crate) struct Side {
+pub(crate) struct TestTlsServer {
     pub(crate) view: Arc<ArcSwap<View>>,
-    pub(crate) trust: Arc<Trust>,
-    pub(crate) tickets: Arc<Tickets>,
+    pub(crate) trust: Arc<ClientTrustStore>,
+    pub(crate) tickets: Arc<SessionTicketKeys>,
     pub(crate) certificate: Arc<ServerCertificate>,
-    pub(crate) setup: Setup,
+    pub(crate) setup: TlsSetup,
     pub(crate) config: Arc<ServerConfig>,
 }
 
-impl Side {
-    pub(crate) fn new(view: View) -> Side {
+impl TestTlsServer {
+    pub(crate) fn new(view: View) -> TestTlsServer {
         let algorithms = provider().signature_verification_algorithms;
-        let trust = Arc::new(Trust::new(algorithms, 100));
+        let trust = Arc::new(ClientTrustStore::new(algorithms, 100));
         trust.update(&view);
         let view = Arc::new(ArcSwap::from_pointee(view));
-        let verifier = Verifier::new(view.clone(), trust.clone(), algorithms);
-        let (tickets, certificate) = (Arc::<Tickets>::default(), Arc::<ServerCertificate>::default());
+        let verifier = ClientCertificateVerifier::new(view.clone(), trust.clone(), algorithms);
+        let (tickets, certificate) =
+            (Arc::<SessionTicketKeys>::default(), Arc::<ServerCertificate>::default());
         let leaf = self_signed_ca();
-        let certified = CertifiedKey::from_der(leaf.chain(), leaf.key(), &provider()).expect("the key should match");
+        let certified =
+            CertifiedKey::from_der(leaf.chain(), leaf.key(), &provider()).expect("the key should match");
         certificate.set(certified, Vec::new());
-        let setup = Setup {
+        let setup = TlsSetup {
             verifier,
             tickets: tickets.clone(),
             certificate: certificate.clone(),
             record_size_max: None,
         };
-        let config = Arc::new(setup.config(Carries::Mqtt).expect("a configuration"));
-        Side { view, trust, tickets, certificate, setup, config }
+        let config = Arc::new(setup.config(AlpnProtocol::Mqtt).expect("a configuration"));
+        TestTlsServer { view, trust, tickets, certificate, setup, config }
     }
 
     pub(crate) fn publish(&self, view: View) {
@@ -61,13 +63,16 @@ impl Side {
 }
 
 /// Returns a client that trusts any server, since these tests are not about server verification.
-pub(crate) fn client(leaf: Option<&Leaf>, version: &'static SupportedProtocolVersion) -> Arc<ClientConfig> {
+pub(crate) fn client(
+    leaf: Option<&TestCertificate>,
+    version: &'static SupportedProtocolVersion,
+) -> Arc<ClientConfig> {
     counting_client(leaf, version).0
 }
 
 /// Like `client`, but also counts full handshakes. A resumed handshake presents no server certificate.
 pub(crate) fn counting_client(
-    leaf: Option<&Leaf>,
+    leaf: Option<&TestCertificate>,
     version: &'static SupportedProtocolVersion,
 ) -> (Arc<ClientConfig>, Arc<AtomicUsize>) {
     let full = Arc::<AtomicUsize>::default();
@@ -75,7 +80,7 @@ pub(crate) fn counting_client(
         .with_protocol_versions(&[version])
         .expect("a version")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anyone(full.clone())))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyServerVerifier(full.clone())))
         .with_no_client_auth();
     if let Some(leaf) = leaf {
         config.client_auth_cert_resolver = resolver(leaf.chain(), leaf);
@@ -86,31 +91,34 @@ pub(crate) fn counting_client(
 
 /// Presents a chain and signs with a key, without checking that they match or that rustls accepts the
 /// certificate.
-pub(crate) fn resolver(chain: Vec<CertificateDer<'static>>, key: &Leaf) -> Arc<SingleCertAndKey> {
+pub(crate) fn resolver(chain: Vec<CertificateDer<'static>>, key: &TestCertificate) -> Arc<SingleCertAndKey> {
     let key = provider().key_provider.load_private_key(key.key()).expect("a key");
     Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)))
 }
 
 /// The errors of both sides.
 #[derive(Debug)]
-pub(crate) struct Failed {
+pub(crate) struct HandshakeErrors {
     pub(crate) server: Error,
     pub(crate) client: Option<Error>,
 }
 
 /// Runs a handshake in memory, and returns the server side.
-pub(crate) fn connect(side: &Side, client: &Arc<ClientConfig>) -> Result<ServerConnection, Box<Failed>> {
+pub(crate) fn connect(
+    tls: &TestTlsServer,
+    client: &Arc<ClientConfig>,
+) -> Result<ServerConnection, Box<HandshakeErrors>> {
     let name = ServerName::try_from("localhost").expect("a name");
     let client = ClientConnection::new(client.clone(), name).expect("a client");
-    shake(side, client).map(|(server, _)| server)
+    handshake(tls, client).map(|(server, _)| server)
 }
 
 /// Runs a handshake with this client, and returns both sides.
-pub(crate) fn shake(
-    side: &Side,
+pub(crate) fn handshake(
+    tls: &TestTlsServer,
     mut client: ClientConnection,
-) -> Result<(ServerConnection, ClientConnection), Box<Failed>> {
-    let mut server = ServerConnection::new(side.config.clone()).expect("a server");
+) -> Result<(ServerConnection, ClientConnection), Box<HandshakeErrors>> {
+    let mut server = ServerConnection::new(tls.config.clone()).expect("a server");
     let mut failed = None;
     for _ in 0..10 {
         let mut wire = Vec::new();
@@ -131,11 +139,11 @@ pub(crate) fn shake(
             client.read_tls(&mut wire).expect("reading from memory cannot fail");
             if let Err(error) = client.process_new_packets() {
                 let server = failed.unwrap_or(Error::HandshakeNotComplete);
-                return Err(Box::new(Failed { server, client: Some(error) }));
+                return Err(Box::new(HandshakeErrors { server, client: Some(error) }));
             }
         }
         if let Some(failed) = failed {
-            return Err(Box::new(Failed { server: failed, client: None }));
+            return Err(Box::new(HandshakeErrors { server: failed, client: None }));
         }
     }
     assert!(!server.is_handshaking() && !client.is_handshaking(), "the handshake did not complete");
@@ -143,9 +151,9 @@ pub(crate) fn shake(
 }
 
 #[derive(Debug)]
-struct Anyone(Arc<AtomicUsize>);
+struct AcceptAnyServerVerifier(Arc<AtomicUsize>);
 
-impl ServerCertVerifier for Anyone {
+impl ServerCertVerifier for AcceptAnyServerVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

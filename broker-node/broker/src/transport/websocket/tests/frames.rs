@@ -2,7 +2,7 @@ use rand::{RngExt, SeedableRng};
 use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 use tungstenite::protocol::frame::{CloseFrame, Frame};
 
-use super::super::frames::{Fault, Reader};
+use super::super::frames::{FrameReader, WebSocketFrameError};
 
 const MASK: [u8; 4] = [0x37, 0xfa, 0x21, 0x3d];
 
@@ -23,11 +23,11 @@ fn close(code: u16, reason: &str) -> Vec<u8> {
 }
 
 /// Feeds `bytes` in chunks of `size`, and returns the payload.
-fn read(reader: &mut Reader, bytes: &[u8], size: usize) -> Result<Vec<u8>, Fault> {
+fn read(reader: &mut FrameReader, bytes: &[u8], size: usize) -> Result<Vec<u8>, WebSocketFrameError> {
     let mut payload = Vec::new();
     for piece in bytes.chunks(size) {
         let mut piece = piece.to_vec();
-        let count = reader.take(&mut piece)?;
+        let count = reader.decode(&mut piece)?;
         payload.extend(&piece[..count]);
     }
     Ok(payload)
@@ -51,7 +51,7 @@ fn payload_is_decoded_for_any_chunk_size() {
     stream.extend(bytes(Frame::ping(&b"last"[..])));
     expected.extend(b"MQTT");
     for size in [1, 2, 7, 13, 1000, 16_384, stream.len()] {
-        let mut reader = Reader::new(100_000);
+        let mut reader = FrameReader::new(100_000);
         assert!(read(&mut reader, &stream, size) == Ok(expected.clone()), "in pieces of {size}");
         assert_eq!(reader.take_ping().as_deref(), Some(&b"last"[..]), "only the latest is answered");
         assert_eq!(reader.take_ping(), None);
@@ -73,34 +73,42 @@ fn each_violation_has_its_close_code() {
     let good = data(Data::Binary, true, b"x");
     let large = [&[0x82, 0xff, 0, 0, 0, 0, 0, 1, 0, 0][..], &MASK].concat();
     let cases = [
-        (data(Data::Text, true, b"x"), Fault::Text, 1003),
-        (unmasked(Frame::message(&b"x"[..], OpCode::Data(Data::Binary), true)), Fault::Protocol, 1002),
-        (changed(good.clone(), 0, 0x40), Fault::Protocol, 1002),
-        (changed(good.clone(), 0, 0x10), Fault::Protocol, 1002),
+        (data(Data::Text, true, b"x"), WebSocketFrameError::Text, 1003),
+        (
+            unmasked(Frame::message(&b"x"[..], OpCode::Data(Data::Binary), true)),
+            WebSocketFrameError::Protocol,
+            1002,
+        ),
+        (changed(good.clone(), 0, 0x40), WebSocketFrameError::Protocol, 1002),
+        (changed(good.clone(), 0, 0x10), WebSocketFrameError::Protocol, 1002),
         // Opcodes 3 and 11 are reserved.
-        (changed(good.clone(), 0, 0x01), Fault::Protocol, 1002),
-        (changed(good.clone(), 0, 0x09), Fault::Protocol, 1002),
+        (changed(good.clone(), 0, 0x01), WebSocketFrameError::Protocol, 1002),
+        (changed(good.clone(), 0, 0x09), WebSocketFrameError::Protocol, 1002),
         // A length of 1, encoded in 16 bits.
-        ([&[0x82, 0xfe, 0, 1][..], &MASK, b"x"].concat(), Fault::Protocol, 1002),
+        ([&[0x82, 0xfe, 0, 1][..], &MASK, b"x"].concat(), WebSocketFrameError::Protocol, 1002),
         // A fragmented ping, and a ping of 126 bytes.
-        (changed(bytes(Frame::ping(&b"x"[..])), 0, 0x80), Fault::Protocol, 1002),
-        ([&[0x89, 0xfe, 0, 126][..], &MASK].concat(), Fault::Protocol, 1002),
-        (data(Data::Continue, true, b"x"), Fault::Protocol, 1002),
-        ([data(Data::Binary, false, b"x"), good.clone()].concat(), Fault::Protocol, 1002),
-        (bytes(Frame::from_close_payload(&[3])), Fault::Protocol, 1002),
-        (close(1005, ""), Fault::Protocol, 1002),
-        (bytes(Frame::from_close_payload(&[3, 232, 0xff])), Fault::NotUtf8, 1007),
+        (changed(bytes(Frame::ping(&b"x"[..])), 0, 0x80), WebSocketFrameError::Protocol, 1002),
+        ([&[0x89, 0xfe, 0, 126][..], &MASK].concat(), WebSocketFrameError::Protocol, 1002),
+        (data(Data::Continue, true, b"x"), WebSocketFrameError::Protocol, 1002),
+        ([data(Data::Binary, false, b"x"), good.clone()].concat(), WebSocketFrameError::Protocol, 1002),
+        (bytes(Frame::from_close_payload(&[3])), WebSocketFrameError::Protocol, 1002),
+        (close(1005, ""), WebSocketFrameError::Protocol, 1002),
+        (bytes(Frame::from_close_payload(&[3, 232, 0xff])), WebSocketFrameError::NotUtf8, 1007),
         // The header announces 65536 bytes, and none has arrived.
-        (large, Fault::TooLarge, 1009),
+        (large, WebSocketFrameError::TooLarge, 1009),
         (
             [data(Data::Binary, false, &[0; 60]), data(Data::Continue, true, &[0; 41])].concat(),
-            Fault::TooLarge,
+            WebSocketFrameError::TooLarge,
             1009,
         ),
     ];
     for (number, (bytes, fault, code)) in cases.into_iter().enumerate() {
         for size in [1, bytes.len()] {
-            assert_eq!(read(&mut Reader::new(100), &bytes, size), Err(fault), "case {number}: {bytes:x?}");
+            assert_eq!(
+                read(&mut FrameReader::new(100), &bytes, size),
+                Err(fault),
+                "case {number}: {bytes:x?}"
+            );
         }
         assert_eq!(u16::from(fault.code()), code);
     }
@@ -114,7 +122,7 @@ fn a_close_frame_is_echoed_and_ends_the_input() {
         (close(1001, "bye"), 1001),
         (close(4000, ""), 4000),
     ] {
-        let mut reader = Reader::new(100);
+        let mut reader = FrameReader::new(100);
         let stream = [data(Data::Binary, true, b"x"), frame, data(Data::Text, true, b"late")].concat();
         assert_eq!(read(&mut reader, &stream, stream.len()).as_deref(), Ok(&b"x"[..]));
         assert!(reader.is_closed());
@@ -126,7 +134,7 @@ fn a_close_frame_is_echoed_and_ends_the_input() {
 fn random_input_does_not_panic_or_expand() {
     let mut random = rand::rngs::SmallRng::seed_from_u64(1);
     for _ in 0..20_000 {
-        let mut reader = Reader::new(1000);
+        let mut reader = FrameReader::new(1000);
         let mut bytes: Vec<u8> = (0..random.random_range(1..200_usize)).map(|_| random.random()).collect();
         // Mostly plausible: final, known opcode, masked, short.
         if random.random_bool(0.8) {
@@ -136,7 +144,7 @@ fn random_input_does_not_panic_or_expand() {
             }
         }
         let length = bytes.len();
-        while let Ok(payload) = reader.take(&mut bytes) {
+        while let Ok(payload) = reader.decode(&mut bytes) {
             assert!(payload <= length);
             if reader.is_closed() || random.random_bool(0.3) {
                 break;
@@ -145,11 +153,11 @@ fn random_input_does_not_panic_or_expand() {
     }
 }
 
-trait ClosePayload {
+trait CloseFrameExt {
     fn from_close_payload(payload: &[u8]) -> Frame;
 }
 
-impl ClosePayload for Frame {
+impl CloseFrameExt for Frame {
     fn from_close_payload(payload: &[u8]) -> Frame {
         let mut frame = Frame::ping(payload.to_vec());
         frame.header_mut().opcode = OpCode::Control(Control::Close);

@@ -1,6 +1,6 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
-use super::super::{NoWebSocket, Terms, upgrade};
+use super::super::{WebSocketOptions, WebSocketUpgradeError, upgrade};
 
 const GOOD: [(&str, &str); 6] = [
     ("Host", "localhost"),
@@ -11,8 +11,8 @@ const GOOD: [(&str, &str); 6] = [
     ("Sec-WebSocket-Protocol", "mqtt"),
 ];
 
-fn terms(origins: &[&str]) -> Terms {
-    Terms { path: "/mqtt".to_owned(), origins: origins.iter().map(ToString::to_string).collect() }
+fn options(origins: &[&str]) -> WebSocketOptions {
+    WebSocketOptions { path: "/mqtt".to_owned(), origins: origins.iter().map(ToString::to_string).collect() }
 }
 
 fn request(line: &str, headers: &[(&str, &str)]) -> String {
@@ -30,17 +30,17 @@ fn with(name: &str, value: &str) -> String {
 }
 
 /// Returns the response, and whether the upgrade succeeded.
-async fn answer(terms: &Terms, request: &str) -> (String, bool) {
+async fn response(options: &WebSocketOptions, request: &str) -> (String, bool) {
     let (mut client, server) = duplex(64 * 1024);
     client.write_all(request.as_bytes()).await.expect("write failed");
-    let upgraded = match upgrade(server, terms, 1000).await {
+    let upgraded = match upgrade(server, options, 1000).await {
         Ok(_) => true,
-        Err(NoWebSocket::Told(_)) => false,
-        Err(NoWebSocket::Gone) => panic!("the client is still connected"),
+        Err(WebSocketUpgradeError::ErrorSent(_)) => false,
+        Err(WebSocketUpgradeError::Disconnected) => panic!("the client is still connected"),
     };
-    let mut answer = String::new();
-    client.read_to_string(&mut answer).await.expect("text");
-    (answer, upgraded)
+    let mut response = String::new();
+    client.read_to_string(&mut response).await.expect("text");
+    (response, upgraded)
 }
 
 #[tokio::test]
@@ -51,15 +51,18 @@ async fn a_good_request_is_answered_with_its_subprotocol() {
         ("chat, mqttv3.1,mqtt", "mqttv3.1"),
         ("mqtt , mqttv3.1", "mqtt"),
     ] {
-        let (answer, upgraded) = answer(&terms(&[]), &with("Sec-WebSocket-Protocol", offered)).await;
-        assert!(upgraded && answer.starts_with("HTTP/1.1 101 Switching Protocols\r\n"), "{answer}");
-        let answer = answer.to_ascii_lowercase();
+        let (response, upgraded) = response(&options(&[]), &with("Sec-WebSocket-Protocol", offered)).await;
+        assert!(upgraded && response.starts_with("HTTP/1.1 101 Switching Protocols\r\n"), "{response}");
+        let response = response.to_ascii_lowercase();
         // The example of RFC 6455 section 1.3.
-        assert!(answer.contains("\r\nsec-websocket-accept: s3pplmbitxaq9kygzzhzrbk+xoo=\r\n"), "{answer}");
-        assert!(answer.contains(&format!("\r\nsec-websocket-protocol: {chosen}\r\n")), "{answer}");
-        assert!(answer.ends_with("\r\n\r\n"));
+        assert!(
+            response.contains("\r\nsec-websocket-accept: s3pplmbitxaq9kygzzhzrbk+xoo=\r\n"),
+            "{response}"
+        );
+        assert!(response.contains(&format!("\r\nsec-websocket-protocol: {chosen}\r\n")), "{response}");
+        assert!(response.ends_with("\r\n\r\n"));
     }
-    let (_, upgraded) = answer(&terms(&[]), &request("GET /mqtt?token=1 HTTP/1.1", &GOOD)).await;
+    let (_, upgraded) = response(&options(&[]), &request("GET /mqtt?token=1 HTTP/1.1", &GOOD)).await;
     assert!(upgraded, "the query string is not part of the path");
 }
 
@@ -85,17 +88,17 @@ async fn invalid_requests_get_a_specific_error_response() {
         (with("X-Long", &long), "431 Request Header Fields Too Large", "8192"),
         (format!("{}\u{2}", with("", "")), "400 Bad Request", "unexpected data"),
     ] {
-        let (answer, upgraded) = answer(&terms(&[]), &request).await;
+        let (response, upgraded) = response(&options(&[]), &request).await;
         assert!(!upgraded, "{request}");
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}\r\n")), "{request}: {answer}");
-        assert!(answer.contains(text), "{request}: {answer}");
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}\r\n")), "{request}: {response}");
+        assert!(response.contains(text), "{request}: {response}");
     }
 }
 
 #[tokio::test]
 async fn an_origin_is_accepted_if_it_is_listed_or_the_list_is_empty() {
-    let listed = terms(&["https://console.example.com", "null"]);
-    for (origin, is_let_in) in [
+    let listed = options(&["https://console.example.com", "null"]);
+    for (origin, is_allowed) in [
         ("https://console.example.com", true),
         ("HTTPS://Console.Example.COM", true),
         ("null", true),
@@ -104,10 +107,10 @@ async fn an_origin_is_accepted_if_it_is_listed_or_the_list_is_empty() {
         ("https://console.example.com.evil.example", false),
         ("http://console.example.com", false),
     ] {
-        let (answer_listed, upgraded) = answer(&listed, &with("Origin", origin)).await;
-        assert_eq!(upgraded, is_let_in, "{origin}");
-        assert_eq!(answer_listed.starts_with("HTTP/1.1 403 Forbidden\r\n"), !is_let_in, "{origin}");
-        assert!(answer(&terms(&[]), &with("Origin", origin)).await.1, "{origin}: there is no list");
+        let (listed_response, upgraded) = response(&listed, &with("Origin", origin)).await;
+        assert_eq!(upgraded, is_allowed, "{origin}");
+        assert_eq!(listed_response.starts_with("HTTP/1.1 403 Forbidden\r\n"), !is_allowed, "{origin}");
+        assert!(response(&options(&[]), &with("Origin", origin)).await.1, "{origin}: there is no list");
     }
 }
 
@@ -118,16 +121,16 @@ async fn fragmented_and_truncated_requests_are_handled() {
         for byte in with("", "").bytes() {
             client.write_all(&[byte]).await.expect("write failed");
         }
-        let mut answer = [0; 12];
-        client.read_exact(&mut answer).await.expect("a response");
-        assert_eq!(&answer, b"HTTP/1.1 101");
+        let mut response = [0; 12];
+        client.read_exact(&mut response).await.expect("a response");
+        assert_eq!(&response, b"HTTP/1.1 101");
         drop(client);
     };
-    let (listed, ()) = (terms(&[]), ());
+    let (listed, ()) = (options(&[]), ());
     let (upgraded, ()) = tokio::join!(upgrade(server, &listed, 1000), send);
-    assert!(!matches!(upgraded, Err(NoWebSocket::Told(_))));
+    assert!(!matches!(upgraded, Err(WebSocketUpgradeError::ErrorSent(_))));
     let (mut client, server) = duplex(1000);
     client.write_all(b"GET /mqtt HT").await.expect("write failed");
     drop(client);
-    assert!(matches!(upgrade(server, &listed, 1000).await, Err(NoWebSocket::Gone)));
+    assert!(matches!(upgrade(server, &listed, 1000).await, Err(WebSocketUpgradeError::Disconnected)));
 }

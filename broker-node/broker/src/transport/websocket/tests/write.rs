@@ -37,7 +37,7 @@ async fn frames(bytes: &[u8], room: usize) -> Vec<Vec<u8>> {
             assert!(count > 0);
             rest = &rest[count..];
         }
-        assert!(!socket.is_midway());
+        assert!(!socket.is_mid_frame());
     };
     tokio::join!(write, read(peer)).1
 }

@@ -1,0 +1,486 @@
+//! Sessions in the message log, on nodes that share nothing else.
+
+use std::time::Duration;
+
+use revoq_credentials::{Change, State};
+use revoq_message_log::{Fingerprint, PurgeCredentialCommand};
+use rustls::version::TLS13;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::harness::{ConnectOptions, TestBroker, TestClient};
+use super::replica::InMemoryReplica;
+use crate::config::Limits;
+use crate::transport::tls::tests::certificates::{TestAuthority, setting};
+use crate::transport::tls::tests::client;
+
+const PERSISTENT: ConnectOptions = ConnectOptions { clean_start: false, expiry_s: 3600, will_delay_s: None };
+/// How long to wait before concluding that nothing arrives.
+const QUIET_PERIOD: Duration = Duration::from_millis(100);
+
+trait AsyncStream: AsyncRead + AsyncWrite + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncStream for S {}
+
+fn settings() -> [Change; 3] {
+    [setting("client_certificate", "optional"), setting("sessions", "replicated"), setting("lease", "1s")]
+}
+
+fn node(replica: &InMemoryReplica) -> TestBroker {
+    TestBroker::with_log(replica.channel(), Limits::default(), settings())
+}
+
+/// Returns the first byte, packet identifier and payload of the next PUBLISH, without acknowledging it.
+async fn receive<S: AsyncStream>(client: &mut TestClient<S>) -> (u8, u16, Vec<u8>) {
+    let (first, body) = client.receive().await.expect("a PUBLISH");
+    assert_eq!(first >> 4, 3, "{first:x} {body:?}");
+    let at = 2 + usize::from(u16::from_be_bytes([body[0], body[1]]));
+    if first & 6 == 0 {
+        return (first, 0, body[at + 1..].to_vec());
+    }
+    (first, u16::from_be_bytes([body[at], body[at + 1]]), body[at + 3..].to_vec())
+}
+
+/// Receives and acknowledges a QoS 1 PUBLISH, and returns its payload.
+async fn take<S: AsyncStream>(client: &mut TestClient<S>) -> Vec<u8> {
+    let (first, id, payload) = receive(client).await;
+    assert_eq!(first & 6, 2, "QoS 1");
+    let [high, low] = id.to_be_bytes();
+    client.send(&[0x40, 2, high, low]).await;
+    payload
+}
+
+async fn publish<S: AsyncStream>(client: &mut TestClient<S>, topic: &str, payload: &[u8]) -> Vec<u8> {
+    client.publish(topic, payload).await;
+    let (first, body) = client.receive().await.expect("a response");
+    assert_eq!(first, 0x40, "PUBACK");
+    body
+}
+
+async fn is_silent<S: AsyncStream>(client: &mut TestClient<S>) {
+    let next = tokio::time::timeout(QUIET_PERIOD, client.receive()).await;
+    assert!(next.is_err(), "{next:?}");
+}
+
+#[tokio::test]
+async fn a_session_resumes_on_another_node_with_its_queued_messages() {
+    let replica = InMemoryReplica::start().await;
+    let (a, b) = (node(&replica), node(&replica));
+    let (mut one, present) = a.tcp_with("one", PERSISTENT).await;
+    assert!(!present);
+    assert_eq!(one.subscribe("t/+").await, 1);
+    let mut two = b.tcp("two").await;
+    assert_eq!(publish(&mut two, "t/1", b"1").await, [0, 9], "a persistent session subscribes");
+    assert_eq!(take(&mut one).await, b"1");
+    drop(one);
+    for payload in [b"2", b"3"] {
+        assert_eq!(publish(&mut two, "t/2", payload).await, [0, 9]);
+    }
+    assert_eq!(publish(&mut two, "u", b"-").await, [0, 9, 0x10], "no matching subscribers");
+    let (mut one, present) = b.tcp_with("one", PERSISTENT).await;
+    assert!(present);
+    assert_eq!((take(&mut one).await, take(&mut one).await), (b"2".to_vec(), b"3".to_vec()));
+    publish(&mut two, "t/3", b"4").await;
+    assert_eq!(take(&mut one).await, b"4", "once, although publisher and subscriber are on one node");
+    is_silent(&mut one).await;
+    b.until("empty queues", |_| replica.totals().queued == 0).await;
+}
+
+#[tokio::test]
+async fn another_node_takes_a_client_id_over() {
+    let replica = InMemoryReplica::start().await;
+    let (a, b) = (node(&replica), node(&replica));
+    let (mut one, _) = a.tcp_with("one", PERSISTENT).await;
+    one.subscribe("t").await;
+    let (mut again, present) = b.tcp_with("one", PERSISTENT).await;
+    assert!(present);
+    one.expect_disconnect(0x8e).await;
+    let mut two = a.tcp("two").await;
+    publish(&mut two, "t", b"1").await;
+    assert_eq!(take(&mut again).await, b"1");
+    let (_clean, present) = a.tcp_with("one", ConnectOptions { clean_start: true, ..PERSISTENT }).await;
+    assert!(!present);
+    again.expect_disconnect(0x8e).await;
+    assert_eq!(publish(&mut two, "t", b"2").await, [0, 9, 0x10], "the session has ended");
+}
+
+#[tokio::test]
+async fn a_qos_2_message_is_resent_with_the_same_identifier_until_pubrec() {
+    let replica = InMemoryReplica::start().await;
+    let (a, b) = (node(&replica), node(&replica));
+    let (mut one, _) = a.tcp_with("one", PERSISTENT).await;
+    assert_eq!(one.subscribe_with("t", 2).await, 2);
+    let mut two = a.tcp("two").await;
+    two.send(&[0x34, 6, 0, 1, b't', 0, 7, 0]).await;
+    assert_eq!(two.receive().await, Some((0x50, vec![0, 7])), "PUBREC");
+    let (first, id, _) = receive(&mut one).await;
+    assert_eq!(first, 0x34);
+    drop(one);
+    let (mut one, _) = b.tcp_with("one", PERSISTENT).await;
+    assert_eq!(receive(&mut one).await, (0x3c, id, Vec::new()), "with DUP");
+    let [high, low] = id.to_be_bytes();
+    one.send(&[0x50, 2, high, low]).await;
+    assert_eq!(one.receive().await, Some((0x62, vec![high, low])), "PUBREL");
+    drop(one);
+    let (mut one, _) = a.tcp_with("one", PERSISTENT).await;
+    assert_eq!(one.receive().await, Some((0x62, vec![high, low])), "the client has the message");
+    one.send(&[0x70, 2, high, low]).await;
+    is_silent(&mut one).await;
+    a.until("empty queues", |_| replica.totals().queued == 0).await;
+}
+
+#[tokio::test]
+async fn the_log_publishes_wills() {
+    let replica = InMemoryReplica::start().await;
+    let (a, b) = (node(&replica), node(&replica));
+    let (mut witness, mut persistent) = (a.tcp("witness").await, b.tcp_with("kept", PERSISTENT).await.0);
+    witness.subscribe("will").await;
+    persistent.subscribe("will").await;
+    let with_will = ConnectOptions { will_delay_s: Some(0), ..PERSISTENT };
+    let (mut polite, _) = a.tcp_with("polite", with_will).await;
+    polite.send(&[0xe0, 0]).await;
+    assert_eq!(polite.receive().await, None);
+    drop(a.tcp_with("one", with_will).await);
+    assert_eq!(receive(&mut witness).await.2, b"gone");
+    is_silent(&mut witness).await;
+    is_silent(&mut persistent).await;
+}
+
+#[tokio::test]
+async fn messages_that_need_the_log_wait_for_it_in_order() {
+    let replica = InMemoryReplica::start().await;
+    let broker = node(&replica);
+    let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
+    one.subscribe_with("#", 1).await;
+    broker.until("a current routing table", |node| node.log_client.is_current()).await;
+    replica.block_commits(true);
+    two.publish("a", b"1").await;
+    assert_eq!(receive(&mut one).await.2, b"1", "no persistent session subscribes");
+    assert_eq!(two.receive().await, Some((0x40, vec![0, 9])));
+    two.send(&[0x33, 7, 0, 1, b'a', 0, 8, 0, b'2']).await;
+    two.publish_qos0("a", b"3").await;
+    is_silent(&mut one).await;
+    is_silent(&mut two).await;
+    replica.block_commits(false);
+    assert_eq!((receive(&mut one).await.2, receive(&mut one).await.2), (b"2".to_vec(), b"3".to_vec()));
+    assert_eq!(two.receive().await, Some((0x40, vec![0, 8])));
+    assert_eq!(replica.totals().retained, 1);
+}
+
+#[tokio::test]
+async fn retained_messages_are_read_from_the_log() {
+    let replica = InMemoryReplica::start().await;
+    let (a, b) = (node(&replica), node(&replica));
+    let mut two = a.tcp("two").await;
+    for number in 0..100_u8 {
+        two.publish_retained(&format!("t/{number:02}"), &[number]).await;
+    }
+    two.publish_retained("t/50", b"").await;
+    // QoS 0 is not acknowledged, so send the last message at QoS 1.
+    two.send(&[0x33, 9, 0, 3, b't', b'/', b'x', 0, 8, 0, b'x']).await;
+    assert_eq!(two.receive().await, Some((0x40, vec![0, 8, 0x10])));
+    let mut one = b.tcp("one").await;
+    one.subscribe("t/#").await;
+    for number in (0..100_u8).filter(|number| *number != 50) {
+        let (first, _, payload) = receive(&mut one).await;
+        assert_eq!((first, payload), (0x31, vec![number]));
+    }
+    let (first, _, payload) = receive(&mut one).await;
+    assert_eq!((first, payload), (0x33, b"x".to_vec()));
+    one.subscribe("$SYS/#").await;
+    is_silent(&mut one).await;
+}
+
+#[tokio::test]
+async fn without_a_leader_existing_clients_stay_and_new_clients_are_rejected() {
+    let replica = InMemoryReplica::start().await;
+    let broker = node(&replica);
+    let (mut one, _) = broker.tcp_with("one", PERSISTENT).await;
+    one.subscribe("t").await;
+    let mut two = broker.tcp("two").await;
+    replica.resign();
+    two.publish("t", b"1").await;
+    let (_, reason) = broker.socket().await.connect_with("three", PERSISTENT).await;
+    assert_eq!(reason, 0x88);
+    one.ping().await;
+    replica.lead();
+    assert_eq!(take(&mut one).await, b"1");
+    assert_eq!(two.receive().await, Some((0x40, vec![0, 9])));
+    let (_, present) = broker.tcp_with("three", PERSISTENT).await;
+    assert!(!present);
+}
+
+#[tokio::test]
+async fn exceeded_log_quotas_are_reported_to_the_client() {
+    let replica = InMemoryReplica::start().await;
+    let broker = node(&replica);
+    let (mut one, _) = broker.tcp_with("one", PERSISTENT).await;
+    one.subscribe("t").await;
+    let mut two = broker.tcp("two").await;
+    replica.limit(|limits| limits.queue_bytes = 0);
+    assert_eq!(publish(&mut two, "t", b"1").await, [0, 9, 0x97]);
+    replica.limit(|limits| limits.sessions = 2);
+    let (_, reason) = broker.socket().await.connect_with("three", PERSISTENT).await;
+    assert_eq!(reason, 0x97);
+}
+
+/// Sends more messages than the session or the node can buffer.
+#[tokio::test]
+async fn a_slow_client_gets_everything_in_order() {
+    const MESSAGES: u16 = 1_000;
+    let replica = InMemoryReplica::start().await;
+    let session = revoq_session::Config { queue_max: 50, inflight_max: 10, ..Limits::default().session };
+    let limits = Limits { session, ..Limits::default() };
+    let broker = TestBroker::with_log(replica.channel(), limits, settings());
+    let (mut one, _) = broker.tcp_with("one", PERSISTENT).await;
+    one.subscribe("t").await;
+    let mut two = broker.tcp("two").await;
+    for number in 0..MESSAGES {
+        publish(&mut two, "t", &number.to_be_bytes()).await;
+    }
+    for number in 0..MESSAGES {
+        assert_eq!(take(&mut one).await, number.to_be_bytes());
+    }
+    broker.until("empty queues", |_| replica.totals().queued == 0).await;
+}
+
+#[tokio::test]
+async fn a_client_that_unsubscribes_gets_nothing_more() {
+    let replica = InMemoryReplica::start().await;
+    let broker = node(&replica);
+    let (mut one, _) = broker.tcp_with("one", PERSISTENT).await;
+    one.subscribe("t").await;
+    one.send(&[0xa2, 6, 0, 3, 0, 0, 1, b't']).await;
+    assert_eq!(one.receive().await, Some((0xb0, vec![0, 3, 0, 0])), "UNSUBACK");
+    let mut two = broker.tcp("two").await;
+    assert_eq!(publish(&mut two, "t", b"1").await, [0, 9, 0x10]);
+    drop(one);
+    let (mut one, present) = broker.tcp_with("one", PERSISTENT).await;
+    assert!(present);
+    is_silent(&mut one).await;
+}
+
+#[tokio::test]
+async fn a_persistent_session_going_offline_keeps_the_interest_of_other_clients() {
+    let replica = InMemoryReplica::start().await;
+    let broker = node(&replica);
+    let mut other = broker.tcp("other").await;
+    other.subscribe("t").await;
+    let announced = broker.node.mesh.interest_checksum();
+    let (mut one, _) = broker.tcp_with("one", PERSISTENT).await;
+    one.subscribe("t").await;
+    drop(one);
+    broker.until("one client", |node| node.sessions.len().0 == 1).await;
+    assert_eq!(broker.node.mesh.interest_checksum(), announced, "the interest of `other` stays announced");
+}
+
+#[tokio::test]
+async fn a_client_id_belongs_to_its_device() {
+    let replica = InMemoryReplica::start().await;
+    let authority = TestAuthority::new("devices");
+    let known = authority.change("devices", State::Active, true);
+    let broker = || {
+        TestBroker::with_log(
+            replica.channel(),
+            Limits::default(),
+            settings().into_iter().chain([known.clone()]),
+        )
+    };
+    let (a, b) = (broker(), broker());
+    let [one, other] = ["urn:revoq:default:one", "urn:revoq:default:other"].map(|uri| authority.issue(uri));
+    let [of_one, of_other] = [&one, &other].map(|leaf| client(Some(leaf), &TLS13));
+    let mut first = a.handshake(&of_one).await.expect("handshake failed");
+    assert_eq!(first.connect_with("c", PERSISTENT).await, (false, 0));
+    first.subscribe("t").await;
+    let mut second = a.handshake(&of_other).await.expect("handshake failed");
+    assert_eq!(second.connect_with("c", PERSISTENT).await, (false, 0), "the session is another device's");
+    first.ping().await;
+    let mut third = b.handshake(&of_one).await.expect("handshake failed");
+    assert_eq!(third.connect_with("c", PERSISTENT).await, (true, 0));
+    first.expect_disconnect(0x8e).await;
+    second.ping().await;
+
+    // The log knows that the credential was revoked, but the node does not yet.
+    let revision = b.node.access.view.load().revision().0 + 1;
+    replica.purge(PurgeCredentialCommand {
+        fingerprint: Fingerprint(one.fingerprint().0),
+        revision,
+        publishes_wills: true,
+    });
+    let mut again = b.handshake(&of_one).await.expect("handshake failed");
+    let news = async {
+        tokio::time::sleep(QUIET_PERIOD).await;
+        b.apply(setting("will_on_cut", "false"));
+    };
+    let (connected, ()) = tokio::join!(again.connect_with("c", PERSISTENT), news);
+    assert_eq!(connected, (false, 0), "the client is re-evaluated, and its session is gone");
+}
+
+/// Collects the numbers of incoming messages, up to `last`.
+async fn take_until<S: AsyncStream>(client: &mut TestClient<S>, last: u16, numbers: &mut Vec<u16>) {
+    while numbers.last() != Some(&last) {
+        numbers.push(u16::from_be_bytes(take(client).await.try_into().expect("a number")));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn elections_do_not_lose_duplicate_or_reorder_messages() {
+    const MESSAGES: u16 = 600;
+    let replica = InMemoryReplica::start().await;
+    let (a, b) = (node(&replica), node(&replica));
+    let (mut one, _) = a.tcp_with("one", PERSISTENT).await;
+    one.subscribe("t").await;
+    let mut two = b.tcp("two").await;
+    let flood = async {
+        for number in 0..MESSAGES {
+            assert_eq!(publish(&mut two, "t", &number.to_be_bytes()).await, [0, 9]);
+        }
+    };
+    let elections = async {
+        for pause in [3, 20, 50, 0, 5] {
+            tokio::time::sleep(Duration::from_millis(20 + pause)).await;
+            replica.resign();
+            tokio::time::sleep(Duration::from_millis(pause)).await;
+            replica.lead();
+        }
+    };
+    let mut numbers = Vec::new();
+    tokio::join!(flood, elections, take_until(&mut one, MESSAGES - 1, &mut numbers));
+    assert_eq!(numbers, Vec::from_iter(0..MESSAGES));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_that_moves_from_node_to_node_misses_nothing() {
+    const MESSAGES: u16 = 1_000;
+    let replica = InMemoryReplica::start().await;
+    let nodes = [node(&replica), node(&replica)];
+    let (mut one, _) = nodes[0].tcp_with("one", PERSISTENT).await;
+    one.subscribe("t").await;
+    let mut two = nodes[0].tcp("two").await;
+    let flood = async {
+        for number in 0..MESSAGES {
+            publish(&mut two, "t", &number.to_be_bytes()).await;
+        }
+    };
+    let mut numbers = Vec::new();
+    let moves = async {
+        for round in 1..20_u64 {
+            // Sometimes the previous connection is still open.
+            let rest = Duration::from_millis(round % 7 * 5);
+            let _ = tokio::time::timeout(rest, take_until(&mut one, MESSAGES - 1, &mut numbers)).await;
+            let (next, present) = nodes[usize::from(round % 2 == 1)].tcp_with("one", PERSISTENT).await;
+            assert!(present);
+            one = next;
+        }
+        take_until(&mut one, MESSAGES - 1, &mut numbers).await;
+    };
+    tokio::join!(flood, moves);
+    let mut first = Vec::new();
+    for number in numbers {
+        if !first.contains(&number) {
+            first.push(number);
+        }
+    }
+    assert_eq!(first, Vec::from_iter(0..MESSAGES), "each first delivery is in order");
+}
+
+#[tokio::test]
+async fn enabling_replication_keeps_a_local_session_until_its_client_reconnects() {
+    let replica = InMemoryReplica::start().await;
+    let optional = setting("client_certificate", "optional");
+    let broker = TestBroker::with_log(replica.channel(), Limits::default(), [optional]);
+    let (mut one, _) = broker.tcp_with("one", PERSISTENT).await;
+    one.subscribe("t").await;
+    broker.apply(setting("sessions", "replicated"));
+    let mut two = broker.tcp("two").await;
+    publish(&mut two, "t", b"1").await;
+    assert_eq!(take(&mut one).await, b"1");
+    let (_again, present) = broker.tcp_with("one", PERSISTENT).await;
+    assert!(!present, "the old session was local to the node");
+    one.expect_disconnect(0x8e).await;
+}
+
+/// The state of a QoS 2 client across connections.
+#[derive(Default)]
+struct Qos2Receiver {
+    /// The identifiers of messages that await PUBREL.
+    open: Vec<u16>,
+    numbers: Vec<u16>,
+}
+
+impl Qos2Receiver {
+    async fn take_until<S: AsyncStream>(&mut self, client: &mut TestClient<S>, last: u16) {
+        while self.numbers.last() != Some(&last) || !self.open.is_empty() {
+            let (first, body) = client.receive().await.expect("a packet");
+            let id = |at: usize| u16::from_be_bytes([body[at], body[at + 1]]);
+            if first == 0x62 {
+                self.open.retain(|open| *open != id(0));
+                client.send(&[0x70, 2, body[0], body[1]]).await;
+                continue;
+            }
+            assert_eq!(first & 0xf6, 0x34, "QoS 2 PUBLISH, possibly with DUP");
+            if !self.open.contains(&id(3)) {
+                self.open.push(id(3));
+                self.numbers.push(id(6));
+            }
+            client.send(&[0x50, 2, body[3], body[4]]).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_that_moves_gets_qos_2_exactly_once() {
+    const MESSAGES: u16 = 400;
+    let replica = InMemoryReplica::start().await;
+    let nodes = [node(&replica), node(&replica)];
+    let (mut one, _) = nodes[0].tcp_with("one", PERSISTENT).await;
+    assert_eq!(one.subscribe_with("t", 2).await, 2);
+    let mut two = nodes[0].tcp("two").await;
+    let flood = async {
+        for number in 0..MESSAGES {
+            let [high, low] = number.to_be_bytes();
+            two.send(&[0x34, 8, 0, 1, b't', 0, 7, 0, high, low]).await;
+            assert_eq!(two.receive().await, Some((0x50, vec![0, 7])), "PUBREC");
+            two.send(&[0x62, 2, 0, 7]).await;
+            assert_eq!(two.receive().await, Some((0x70, vec![0, 7])), "PUBCOMP");
+        }
+    };
+    let mut client = Qos2Receiver::default();
+    let moves = async {
+        for round in 1..16_u64 {
+            let rest = Duration::from_millis(round % 5 * 7);
+            let _ = tokio::time::timeout(rest, client.take_until(&mut one, MESSAGES - 1)).await;
+            let (next, present) = nodes[usize::from(round % 3 == 1)].tcp_with("one", PERSISTENT).await;
+            assert!(present);
+            one = next;
+        }
+        client.take_until(&mut one, MESSAGES - 1).await;
+    };
+    tokio::join!(flood, moves);
+    assert_eq!(client.numbers, Vec::from_iter(0..MESSAGES));
+}
+
+/// Backpressure also stops the client's pings from being read.
+#[tokio::test]
+async fn keep_alive_does_not_expire_during_log_backpressure() {
+    let replica = InMemoryReplica::start().await;
+    let broker = node(&replica);
+    let mut one = broker.socket().await;
+    // With a keep-alive of one second.
+    one.send(&[0x10, 16, 0, 4, b'M', b'Q', b'T', b'T', 5, 2, 0, 1, 0, 0, 3, b'o', b'n', b'e']).await;
+    assert_eq!(one.receive().await.expect("CONNACK").1[1], 0);
+    let mut others = Vec::new();
+    for name in ["two", "three", "four", "five", "six"] {
+        others.push(broker.tcp(name).await);
+    }
+    replica.block_commits(true);
+    for other in &mut others {
+        for _ in 0..1_000 {
+            other.publish_retained("a", b"1").await;
+        }
+    }
+    broker.until("backpressure from the log", |node| !node.log_client.has_room()).await;
+    one.send(&[0xc0, 0]).await;
+    tokio::time::sleep(Duration::from_millis(1_800)).await;
+    replica.block_commits(false);
+    assert_eq!(one.receive().await, Some((0xd0, vec![])));
+}

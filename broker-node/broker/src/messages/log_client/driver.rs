@@ -1,0 +1,359 @@
+//! Opens, reads and reopens the stream to the leader of the message log.
+
+use std::collections::{HashSet, VecDeque};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::Stream;
+use revoq_credentials::TenantName;
+use revoq_credentials::will::WillDenial;
+use revoq_message::Message;
+use revoq_message_log::{
+    COMMAND_BYTES_PORTABLE, FrameDecoder, LeaderToNode, LogCommand, NodeToLeader, Position,
+    SharedPublishCommand,
+};
+use revoq_mqtt::PACKET_SIZE_MAX;
+use revoq_proto::v1::MessagesFrame;
+use revoq_proto::v1::messages_client::MessagesClient;
+use revoq_routing::InterestNotice;
+use tokio::time::{Instant, sleep_until, timeout};
+use tonic::Status;
+use tonic::transport::Channel;
+
+use super::{CommandResult, LogClient};
+use crate::access::DisconnectCause;
+use crate::clock::{self, ClockReading, duration_millis};
+use crate::messages::Publisher;
+use crate::messages::mesh::{SharedSubscriptionStore, log_filter_notice, log_group_notice};
+
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+/// Short compared with an election, because clients wait during this backoff.
+const BACKOFF_MAX: Duration = Duration::from_millis(200);
+/// A replica that does not open the stream within this time is considered unavailable.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of renewals per lease duration.
+const RENEWALS_PER_LEASE: u32 = 3;
+/// The maximum size in bytes of a frame to or from a replica: the largest message that MQTT permits, plus
+/// metadata.
+const FRAME_MAX: usize = PACKET_SIZE_MAX as usize + 1024 * 1024;
+
+/// Creates a client for a replica's message service.
+pub(super) fn client(replica: Channel) -> MessagesClient<Channel> {
+    MessagesClient::new(replica).max_decoding_message_size(FRAME_MAX)
+}
+
+/// The outgoing half of a stream.
+struct OutgoingFrames {
+    log_client: Arc<LogClient>,
+    stream: u64,
+}
+
+impl Stream for OutgoingFrames {
+    type Item = MessagesFrame;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<MessagesFrame>> {
+        self.log_client.state.lock().poll_frame(cx, self.stream)
+    }
+}
+
+/// The incoming half of a stream.
+struct LogStreamReader<'a> {
+    log_client: &'a Arc<LogClient>,
+    /// The sequence number of this process's last renewal, across all streams.
+    sequence: &'a mut u64,
+    renewals: VecDeque<LeaseRenewal>,
+    last_frame_at: Instant,
+    /// Whether the interest of persistent sessions has been fully announced.
+    is_announced: bool,
+    /// The claims that the log has confirmed so far.
+    confirmed_claims: HashSet<Position>,
+    /// The highest index that the leader has announced.
+    announced: u64,
+    /// Present until a response proves that the log has not been replaced since the previous stream.
+    unverified: Option<UnverifiedLog>,
+}
+
+/// An outstanding request for a lease.
+struct LeaseRenewal {
+    sequence: u64,
+    /// The time just before it was sent.
+    sent: ClockReading,
+    /// The position of the last retained message that this node had seen by then.
+    retained: Position,
+}
+
+/// The state of a stream whose log may have been replaced.
+///
+/// In a log that was replaced, a queue number may belong to another tenant. Pushed messages are therefore
+/// skipped until the log has applied a new command, which it does only if it has all earlier ones.
+struct UnverifiedLog {
+    /// The highest command number that was acknowledged on earlier streams.
+    last_acknowledged: u64,
+    /// The position of the last message that was skipped.
+    skipped: Option<Position>,
+}
+
+impl LogClient {
+    /// Keeps a stream open to the current leader, starting when the log is first needed. Never returns.
+    pub(crate) async fn run(self: Arc<LogClient>) {
+        self.needed.notified().await;
+        let (mut backoff, mut sequence) = (BACKOFF_MIN, 0);
+        loop {
+            let (address, replica) = self.leader.current();
+            let mut reader = LogStreamReader::new(&self, &mut sequence);
+            let status = reader.read_stream(replica).await;
+            let served = reader.is_announced;
+            self.state.lock().end_stream();
+            if served {
+                tracing::info!(
+                    replica = address,
+                    reason = status.message(),
+                    "the stream to the message log ended"
+                );
+                backoff = BACKOFF_MIN;
+            } else {
+                tracing::debug!(
+                    replica = address,
+                    reason = status.message(),
+                    "the replica did not serve the message log"
+                );
+            }
+            self.record_failure(address, status.message());
+            let leader_hint = status.metadata().get("leader").and_then(|leader| leader.to_str().ok());
+            if !leader_hint.is_some_and(|leader| self.prefer(leader)) {
+                self.leader.failed(address);
+            }
+            tokio::time::sleep(backoff.mul_f64(rand::random_range(0.5..1.5))).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
+        }
+    }
+
+    /// Selects the replica with this address for the next attempt. Returns `false` if it is unknown.
+    fn prefer(&self, leader: &str) -> bool {
+        for _ in self.leader.addresses() {
+            match self.leader.current() {
+                (address, _) if address == leader => return true,
+                (address, _) => self.leader.failed(address),
+            }
+        }
+        false
+    }
+
+    /// Cuts the connection that made this claim, because it has lost its client id.
+    pub(super) fn cut(&self, claim: Position, reason: DisconnectCause) {
+        let entry = self.state.lock().claimant(claim).cloned();
+        if entry.is_some_and(|entry| entry.cut(reason)) {
+            self.metrics.cuts.of(reason).inc();
+        }
+    }
+
+    /// Publishes a disconnected client's will to all subscribers that the log does not serve.
+    fn publish_will(&self, tenant: &str, position: Position, will: Bytes) {
+        let (Ok(tenant), Some(will)) = (tenant.parse::<TenantName>(), self.epoch.decode(will)) else {
+            return tracing::error!(tenant, "the log sent a will that cannot be read");
+        };
+        // Until the log authorizes wills, it forwards whatever a node of an earlier release stored.
+        if will.topic().is_system() && will.topic().bridge_id().is_none() {
+            self.metrics.dropped_wills(WillDenial::ReservedTopic).inc();
+            return self.submit_no_wait(&LogCommand::ConfirmWill(position));
+        }
+        let retained_position = if will.retain() { position } else { Position::START };
+        let tenant_router = self.router.for_tenant(&tenant);
+        let groups = tenant_router.groups_for_log(&will, 0);
+        groups.iter().for_each(|group| self.store_for_group(&tenant, &will, *group));
+        let will = Arc::new(will);
+        tenant_router.copy_to_taps(&will, None);
+        tenant_router.route((&will, retained_position), &groups, Publisher::default());
+        self.submit_no_wait(&LogCommand::ConfirmWill(position));
+    }
+}
+
+impl SharedSubscriptionStore for LogClient {
+    fn store_for_group(&self, tenant: &TenantName, message: &Message, group: u64) {
+        let message = self.epoch.encode(message);
+        let share = SharedPublishCommand { tenant: tenant.as_str(), message: &message, groups: vec![group] };
+        self.submit_no_wait(&LogCommand::PublishShared(share));
+    }
+}
+
+impl<'a> LogStreamReader<'a> {
+    fn new(log_client: &'a Arc<LogClient>, sequence: &'a mut u64) -> LogStreamReader<'a> {
+        let (renewals, last_frame_at) = (VecDeque::new(), Instant::now());
+        let last_acknowledged = log_client.state.lock().last_acknowledged();
+        let unverified =
+            (last_acknowledged > 0).then_some(UnverifiedLog { last_acknowledged, skipped: None });
+        let (is_announced, confirmed_claims, announced) = (false, HashSet::new(), 0);
+        LogStreamReader {
+            log_client,
+            sequence,
+            renewals,
+            last_frame_at,
+            is_announced,
+            confirmed_claims,
+            announced,
+            unverified,
+        }
+    }
+
+    /// Reads the stream until it ends, and returns the reason.
+    async fn read_stream(&mut self, replica: Channel) -> Status {
+        let Err(status) = self.try_read_stream(replica).await;
+        status
+    }
+
+    async fn try_read_stream(&mut self, replica: Channel) -> Result<std::convert::Infallible, Status> {
+        let stream = self.log_client.begin_stream();
+        let mut client = client(replica);
+        let opening = client.serve(OutgoingFrames { log_client: self.log_client.clone(), stream });
+        let opened = timeout(OPEN_TIMEOUT, opening).await;
+        let opened =
+            opened.map_err(|_| Status::unavailable("the replica did not open the stream in time"))??;
+        let advertised_max =
+            opened.metadata().get("command-bytes-max").and_then(|max| max.to_str().ok()?.parse().ok());
+        let mut frames = opened.into_inner();
+        // The leader now announces the interest of persistent sessions from scratch. Until it has finished,
+        // they are assumed to want every message.
+        self.log_client.mesh.begin_log_interest();
+        self.log_client.state.lock().open(advertised_max.unwrap_or(COMMAND_BYTES_PORTABLE));
+        self.last_frame_at = Instant::now();
+        let mut renew_at = self.last_frame_at;
+        loop {
+            tokio::select! {
+                biased;
+                frame = frames.message() => {
+                    let frame = frame?.ok_or_else(|| Status::unavailable("the replica ended the stream"))?;
+                    self.last_frame_at = Instant::now();
+                    self.handle_frame(&frame.items)?;
+                }
+                () = sleep_until(renew_at) => {
+                    let lease = self.log_client.view.load().settings().lease;
+                    self.check_liveness(lease)?;
+                    self.renew();
+                    renew_at = Instant::now() + lease / RENEWALS_PER_LEASE;
+                }
+            }
+        }
+    }
+
+    /// Detects a replica that is silent or no longer the leader. Its stream stays open but renews no lease.
+    fn check_liveness(&self, lease: Duration) -> Result<(), Status> {
+        if self.last_frame_at.elapsed() > lease {
+            return Err(Status::unavailable("the replica is silent"));
+        }
+        let oldest = self.renewals.front().map(|oldest| clock::now().boot.saturating_sub(oldest.sent.boot));
+        if oldest.is_some_and(|waited| waited > duration_millis(lease)) {
+            return Err(Status::unavailable("the replica grants no lease"));
+        }
+        Ok(())
+    }
+
+    fn renew(&mut self) {
+        *self.sequence += 1;
+        // The lease is measured from before the request is sent.
+        let (sequence, retained) = (*self.sequence, self.log_client.mesh.last_retained());
+        self.renewals.push_back(LeaseRenewal { sequence, sent: clock::now(), retained });
+        self.log_client.state.lock().send(&NodeToLeader::Renew(*self.sequence));
+    }
+
+    fn grant(&mut self, granted: u64, lease_ms: u64) {
+        while let Some(LeaseRenewal { sequence, sent, retained }) =
+            self.renewals.pop_front_if(|renewal| renewal.sequence <= granted)
+        {
+            if sequence == granted {
+                self.log_client.freshness.grant(sent, lease_ms);
+                self.log_client.record_lease();
+                // The leader has announced everything that was committed before the renewal. A later position
+                // is from a log that was replaced, and reads would wait for it forever.
+                if retained.index() > self.announced {
+                    self.log_client.mesh.rewind_retained(retained, Position::end_of(self.announced));
+                }
+            }
+        }
+    }
+
+    fn handle_frame(&mut self, frame: &Bytes) -> Result<(), Status> {
+        let (mut items, mut interest) = (FrameDecoder::new(frame), Vec::new());
+        while let Some(item) =
+            items.take::<LeaderToNode<'_>>().map_err(|error| Status::data_loss(error.to_string()))?
+        {
+            match item {
+                LeaderToNode::Response { number, position, outcome } => {
+                    self.handle_response(number, CommandResult { position, outcome });
+                }
+                LeaderToNode::Gap(from) => self.resend(from)?,
+                LeaderToNode::Interest { tenant, filter, is_wanted, .. } => {
+                    interest.extend(log_filter_notice(tenant, filter, is_wanted));
+                }
+                LeaderToNode::Announced(index) => {
+                    self.apply(&mut interest);
+                    self.acknowledge(index);
+                }
+                LeaderToNode::TakenOver(claim) => self.log_client.cut(claim, DisconnectCause::TakenOver),
+                LeaderToNode::HeldClaims(claims) => self.confirmed_claims.extend(claims),
+                LeaderToNode::HeldClaimsEnd(until) => {
+                    let confirmed_claims = std::mem::take(&mut self.confirmed_claims);
+                    self.log_client.reclaim(&confirmed_claims, until);
+                }
+                LeaderToNode::Will { tenant, position, message } => {
+                    self.log_client.publish_will(tenant, position, frame.slice_ref(message));
+                }
+                LeaderToNode::Grant { sequence, lease_ms, time } => {
+                    self.log_client.state.lock().set_time(time);
+                    self.grant(sequence, lease_ms);
+                }
+                LeaderToNode::Message { position, publisher, filters, message } => match &mut self.unverified
+                {
+                    Some(unverified) => unverified.skipped = Some(position),
+                    None if message.is_empty() => self.log_client.mark_missed_in(&filters, position),
+                    None => self.log_client.deliver(position, publisher, &filters, frame.slice_ref(message)),
+                },
+                LeaderToNode::DeliveryStarted(position) => self.log_client.handle_push_start(position),
+                LeaderToNode::Missed(position) => self.log_client.mark_missed(position),
+                LeaderToNode::Members { tenant, filter, members, present } => {
+                    interest.extend(log_group_notice(tenant, filter, members, present));
+                }
+            }
+        }
+        self.apply(&mut interest);
+        Ok(())
+    }
+
+    fn handle_response(&mut self, number: u64, result: CommandResult) {
+        self.log_client.handle_response(number, result);
+        let verified = self.unverified.take_if(|unverified| number > unverified.last_acknowledged);
+        if let Some(skipped) = verified.and_then(|verified| verified.skipped) {
+            self.log_client.mark_missed(skipped);
+        }
+    }
+
+    /// Handles the log's report that it expects the command with this number next.
+    fn resend(&self, from: u64) -> Result<(), Status> {
+        let mut state = self.log_client.state.lock();
+        if from > state.last_acknowledged() {
+            state.resend(from);
+            return Ok(());
+        }
+        drop(state);
+        self.log_client.reset();
+        Err(Status::aborted("the message log was restored or replaced"))
+    }
+
+    /// Confirms that this node knows the interest of persistent sessions up to this log index.
+    fn acknowledge(&mut self, index: u64) {
+        self.announced = self.announced.max(index);
+        if !std::mem::replace(&mut self.is_announced, true) {
+            self.log_client.mesh.complete_log_interest();
+        }
+        self.log_client.state.lock().send(&NodeToLeader::AckInterest(index));
+    }
+
+    fn apply(&self, interest: &mut Vec<InterestNotice>) {
+        if !interest.is_empty() {
+            self.log_client.mesh.apply_log_interest(interest);
+            interest.clear();
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! A broker node's client for the replicated message log. The log stores sessions, queues, retained messages
+//! and wills if the `sessions` setting selects it.
+//!
+//! ```text
+//!  connections ── commands ──▶ LogClientState ── one stream ──▶ the leader
+//!       ▲                                                            │
+//!       ├── responses, cuts, wills ◀─────────────────────────────────┤
+//!       └── interest table ◀── persistent subscriptions ◀────────────┘
+//! ```
+//!
+//! - [`LogClient::command`] submits a command and returns its result. Commands are sent to the current leader
+//!   in order, and resent until it responds.
+//! - [`LogClient::is_wanted`] tells whether persistent sessions may want a message. While the node has no
+//!   lease on their interest, they are assumed to want every message.
+//! - [`SessionClaim`] is a local connection's claim on a client id in the log.
+//! - [`QueueReader`] reads the messages of a locally connected session from the log.
+//! - [`PublishQueue`] holds a client's published messages until they are routed.
+
+mod claims;
+mod driver;
+mod outage;
+mod pages;
+mod publish_queue;
+mod queue_reader;
+mod queues;
+mod reads;
+mod state;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use revoq_credentials::{SessionStorageMode, View};
+use revoq_lease::{LeaseFreshness, LeaseState};
+use revoq_message::Message;
+use revoq_message_log::{LogCommand, Outcome, Position};
+use revoq_mqtt::QoS;
+use revoq_proto::client::ControlChannel;
+use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::time::Instant;
+
+use super::mesh::Mesh;
+use super::{ClusterEpoch, Router, TenantRouter};
+use crate::access::DisconnectCause;
+use crate::clock;
+use crate::metrics::Metrics;
+pub(crate) use claims::{ClaimError, ClaimRequest, ResumedSession, SessionClaim, WillReport};
+use outage::LogOutage;
+use pages::PageBatcher;
+pub(crate) use publish_queue::{Acknowledgement, PendingAcknowledgement, PublishQueue};
+pub(crate) use queue_reader::QueueReader;
+use queues::QueueReaderIndex;
+pub(crate) use reads::{RestoredSubscription, RetainedPage};
+use state::{CommandWaiter, LogClientState, LogGeneration, ResponseAction};
+
+/// The longest that a stopping node waits for the log to record its clients as offline. After that, the log
+/// detects it by itself.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The maximum number of concurrent reads of sessions and retained messages. Further clients wait here, where
+/// they take none of the HTTP/2 streams that credential lookups need.
+const READS_MAX: usize = 64;
+
+/// The client for the message log.
+pub(crate) struct LogClient {
+    /// For reads, which any replica can serve.
+    replicas: ControlChannel,
+    /// The same replicas, preferring the presumed leader.
+    leader: ControlChannel,
+    /// Lock order: `queues` before `state`.
+    queues: Mutex<QueueReaderIndex>,
+    state: Mutex<LogClientState>,
+    /// Whether so many commands are outstanding that clients should wait. Mirrors `state`, for lock-free
+    /// reads.
+    is_full: AtomicBool,
+    /// Notified when the log is first needed.
+    needed: Notify,
+    pages: PageBatcher,
+    /// Limits the concurrent reads other than those of `pages`.
+    reads: Semaphore,
+    outage: Mutex<Option<LogOutage>>,
+    /// How long the interest table remains valid.
+    freshness: LeaseFreshness,
+    epoch: ClusterEpoch,
+    mesh: Arc<Mesh>,
+    router: Arc<Router>,
+    view: Arc<ArcSwap<View>>,
+    metrics: Arc<Metrics>,
+}
+
+/// The dependencies of a [`LogClient`].
+pub(crate) struct LogClientDependencies {
+    pub(crate) channel: ControlChannel,
+    /// This node's id.
+    pub(crate) node: u64,
+    pub(crate) epoch: ClusterEpoch,
+    pub(crate) mesh: Arc<Mesh>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) view: Arc<ArcSwap<View>>,
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+/// The result of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CommandResult {
+    /// The command's position in the log.
+    pub(crate) position: Position,
+    pub(crate) outcome: Outcome,
+}
+
+impl CommandResult {
+    /// The result of a command that was meant for a log that has been replaced.
+    const LOG_REPLACED: CommandResult =
+        CommandResult { position: Position::START, outcome: Outcome::TakenOver };
+}
+
+impl LogClient {
+    pub(crate) fn new(parts: LogClientDependencies) -> LogClient {
+        let LogClientDependencies { channel, node, epoch, mesh, router, view, metrics } = parts;
+        LogClient {
+            leader: channel.clone().in_order_of(node),
+            replicas: channel,
+            queues: Mutex::default(),
+            state: Mutex::default(),
+            is_full: AtomicBool::new(false),
+            needed: Notify::new(),
+            pages: PageBatcher::new(),
+            reads: Semaphore::new(READS_MAX),
+            outage: Mutex::default(),
+            freshness: LeaseFreshness::default(),
+            epoch,
+            mesh,
+            router,
+            view,
+            metrics,
+        }
+    }
+
+    /// Whether the settings select the log for new sessions.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.view.load().settings().sessions == SessionStorageMode::Replicated
+    }
+
+    /// Starts connecting to the log, if that has not happened yet.
+    pub(crate) fn ensure_started(&self) {
+        // The permit is stored if the driver is not running yet. The driver waits for it only once.
+        self.needed.notify_one();
+    }
+
+    /// Submits a command. The receiver resolves when the log has stored it, however long there is no leader.
+    pub(crate) fn command(&self, command: &LogCommand<'_>) -> oneshot::Receiver<CommandResult> {
+        self.command_in_generation(None, command)
+    }
+
+    /// Like [`LogClient::command`], for a command that is valid only in one generation.
+    fn command_in_generation(
+        &self,
+        generation: Option<LogGeneration>,
+        command: &LogCommand<'_>,
+    ) -> oneshot::Receiver<CommandResult> {
+        let (sender, receiver) = oneshot::channel();
+        self.submit(generation, command, Some(CommandWaiter { sender, action: ResponseAction::Nothing }));
+        receiver
+    }
+
+    /// Submits a command without waiting for the response.
+    pub(crate) fn submit_no_wait(&self, command: &LogCommand<'_>) {
+        self.submit(None, command, None);
+    }
+
+    /// Submits a command, unless its generation has ended. Returns the current generation.
+    fn submit(
+        &self,
+        generation: Option<LogGeneration>,
+        command: &LogCommand<'_>,
+        waiter: Option<CommandWaiter>,
+    ) -> LogGeneration {
+        let mut bytes = Vec::new();
+        command.encode(&mut bytes);
+        let mut state = self.state.lock();
+        let current = state.generation();
+        if generation.is_some_and(|generation| generation != current) {
+            drop(state);
+            self.complete(waiter, CommandResult::LOG_REPLACED);
+            return current;
+        }
+        state.submit(bytes, waiter);
+        self.is_full.store(!state.has_room(), Ordering::Relaxed);
+        state.wake();
+        current
+    }
+
+    /// Handles the log's response to a command.
+    fn handle_response(&self, number: u64, result: CommandResult) {
+        let mut state = self.state.lock();
+        let waiter = state.handle_response(number, &result);
+        self.is_full.store(!state.has_room(), Ordering::Relaxed);
+        drop(state);
+        self.complete(waiter, result);
+    }
+
+    /// Recovers from a log that has lost commands of this process, because it was restored from a backup or
+    /// replaced. It may have lost any part of a session, so all clients must connect again.
+    fn reset(&self) {
+        self.reset_last_seen();
+        let mut state = self.state.lock();
+        let (claimants, waiters) = state.reset();
+        self.is_full.store(false, Ordering::Relaxed);
+        drop(state);
+        let clients = claimants.iter().filter(|entry| entry.cut(DisconnectCause::LogReplaced)).count() as u64;
+        self.metrics.cuts.of(DisconnectCause::LogReplaced).inc_by(clients);
+        tracing::warn!(clients, "the message log was restored or replaced; clients must reconnect");
+        for waiter in waiters {
+            self.complete(Some(waiter), CommandResult::LOG_REPLACED);
+        }
+    }
+
+    fn complete(&self, waiter: Option<CommandWaiter>, result: CommandResult) {
+        let Some(CommandWaiter { sender: tell, action: then }) = waiter else { return };
+        if let ResponseAction::AddQueueReader(reader, filter) = then {
+            let queue = match result.outcome {
+                Outcome::Subscribed { filter, since, .. } => (filter, since),
+                _ => (None, result.position),
+            };
+            self.complete_subscribe(&reader, &filter, queue);
+        }
+        // The caller may be gone.
+        let _ = tell.send(result);
+    }
+
+    /// A lower bound on the log's time after `wait`, in milliseconds. `None` until the leader has granted a
+    /// lease.
+    pub(crate) fn time_after(&self, wait: Duration) -> Option<u64> {
+        self.state.lock().time_after(wait)
+    }
+
+    /// Whether clients may continue to publish messages that the log must store.
+    #[inline]
+    pub(crate) fn has_room(&self) -> bool {
+        !self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// Resolves when there may be room again.
+    pub(crate) fn until_room(&self) -> oneshot::Receiver<()> {
+        self.state.lock().until_room()
+    }
+
+    /// Whether the interest table is valid and complete.
+    #[cfg(test)]
+    pub(crate) fn is_current(&self) -> bool {
+        self.freshness.state(clock::now()) == LeaseState::Fresh && self.mesh.is_log_interest_complete()
+    }
+
+    /// Resolves when the log has responded to every command, or after `SHUTDOWN_TIMEOUT`. Used at shutdown.
+    pub(crate) async fn until_idle(&self) {
+        let end = Instant::now() + SHUTDOWN_TIMEOUT;
+        while !self.state.lock().is_idle() && Instant::now() < end {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether persistent sessions may want a message. The table is read before the lease is checked: a
+    /// subscription that is missing from the table waits until the lease expires.
+    pub(crate) fn is_wanted(&self, space: &TenantRouter, message: &Message) -> bool {
+        message.qos() > QoS::AtMostOnce
+            && (space.is_wanted_by_log(message) || self.freshness.state(clock::now()) != LeaseState::Fresh)
+    }
+}

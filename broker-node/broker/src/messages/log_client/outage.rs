@@ -1,0 +1,60 @@
+//! Tells the operator when and why the message log does not serve this node.
+
+use revoq_lease::LeaseState;
+use tokio::time::Instant;
+
+use super::LogClient;
+use crate::clock;
+
+const EFFECT: &str = "QoS 1 and 2 publishes are not acknowledged, and persistent sessions cannot connect";
+
+/// The time from a failed stream until the next lease.
+pub(super) struct LogOutage {
+    since: Instant,
+    /// The latest failure.
+    cause: String,
+    is_reported: bool,
+}
+
+impl LogClient {
+    /// Describes the outage, if the log is in use and this node has no stream or no lease from its leader.
+    pub(crate) fn outage(&self) -> Option<String> {
+        let is_leased = self.freshness.state(clock::now()) == LeaseState::Fresh;
+        if !self.is_enabled() || (is_leased && self.state.lock().is_open()) {
+            return None;
+        }
+        let outage = self.outage.lock();
+        let cause = outage.as_ref().map_or("its leader has not granted a lease", |outage| &outage.cause);
+        Some(format!("the message log is unavailable ({cause}): {EFFECT}"))
+    }
+
+    /// Records that a stream has ended or could not be opened. An outage is logged once, after it has lasted
+    /// for a lease, which is longer than an election.
+    pub(super) fn record_failure(&self, replica: &str, reason: &str) {
+        let mut outage = self.outage.lock();
+        let outage = outage.get_or_insert_with(|| LogOutage {
+            since: Instant::now(),
+            cause: String::new(),
+            is_reported: false,
+        });
+        outage.cause = format!("replica {replica}: {reason}");
+        if !outage.is_reported
+            && outage.since.elapsed() > self.view.load().settings().lease
+            && self.is_enabled()
+        {
+            outage.is_reported = true;
+            tracing::warn!(
+                cause = outage.cause,
+                "the message log is unavailable: {EFFECT}; check that a majority of the replicas is running"
+            );
+        }
+    }
+
+    /// Records that the leader has granted a lease.
+    pub(super) fn record_lease(&self) {
+        let ended = self.outage.lock().take();
+        if let Some(outage) = ended.filter(|outage| outage.is_reported) {
+            tracing::info!(after = ?outage.since.elapsed(), "the message log is available again");
+        }
+    }
+}

@@ -1,0 +1,285 @@
+//! A connected session whose QoS 1 and 2 messages come from the message log: its queues and its progress.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use revoq_message::{Delivery, Message, SubscriptionTerms};
+use revoq_message_log::{DeliveryCursor, Position};
+use revoq_mqtt::TopicFilter;
+use revoq_session::StreamId;
+
+use crate::access::ConnectionEntry;
+
+/// The maximum number of messages buffered for a session. It reads further ones from the log once it has
+/// room.
+const BUFFERED_MAX: usize = 256;
+/// The corresponding limit in bytes.
+const BUFFERED_BYTES_MAX: usize = 1024 * 1024;
+
+/// Reads the queues of one connected session.
+pub(crate) struct QueueReader {
+    entry: Arc<ConnectionEntry>,
+    /// The session number.
+    pub(super) session: Position,
+    state: Mutex<QueueReaderState>,
+}
+
+struct QueueReaderState {
+    cursor: DeliveryCursor,
+    /// Everything up to this position has been read from the log.
+    read_until: Position,
+    /// Whether the leader is pushing every new message in the session's queues. Until it is, messages could
+    /// arrive out of order.
+    accepts_pushes: bool,
+    /// The number of subscriptions awaiting the log's response. Their queues are unknown until then.
+    subscribing: usize,
+    /// The client's subscriptions, each with its queue number once that is known.
+    filters: HashMap<TopicFilter, (SubscriptionTerms, Option<Position>)>,
+    /// The same subscriptions, by queue.
+    queues: BTreeMap<Position, SubscriptionTerms>,
+    /// Deliveries to pass to the session, in order.
+    buffered: VecDeque<Delivery>,
+    bytes: usize,
+    /// Messages that have been read from the log but not completed.
+    unfinished: BTreeSet<u64>,
+    /// Messages sent on an earlier connection that pages may still contain, even if they were completed
+    /// since.
+    sent: BTreeSet<u64>,
+    /// Messages that were dropped here without being delivered.
+    dropped: Vec<u64>,
+}
+
+/// A message as stored in the log.
+pub(super) struct StoredMessageRef<'a> {
+    pub(super) position: Position,
+    /// The session that published it, or [`Position::START`].
+    pub(super) publisher: Position,
+    pub(super) queues: &'a [Position],
+    pub(super) message: &'a Arc<Message>,
+    /// Whether it is a retained message, delivered because the session subscribed.
+    pub(super) is_retained: bool,
+}
+
+impl StoredMessageRef<'_> {
+    /// Builds the delivery for a subscription to one of its queues.
+    fn delivery(&self, terms: &SubscriptionTerms, is_own: bool) -> Option<Delivery> {
+        if self.is_retained {
+            return Some(Delivery::retained(self.message, terms));
+        }
+        Delivery::new(self.message, terms, is_own)
+    }
+}
+
+impl QueueReader {
+    /// Creates the reader for a new or resumed session. Everything up to `read_until` has been read from the
+    /// log, as have the messages at the positions in `sent`, which were sent on an earlier connection.
+    pub(super) fn new(
+        entry: Arc<ConnectionEntry>,
+        session: Position,
+        (cursor, read_until): (DeliveryCursor, Position),
+        sent: Vec<u64>,
+    ) -> QueueReader {
+        QueueReader { entry, session, state: Mutex::new(QueueReaderState::new(cursor, read_until, sent)) }
+    }
+
+    /// Adds a subscription. Its messages arrive once its queue is known.
+    pub(super) fn subscribe(&self, filter: &TopicFilter, terms: SubscriptionTerms) {
+        let mut state = self.state.lock();
+        state.subscribing += 1;
+        let queue = state.filters.get(filter).and_then(|(_, queue)| *queue);
+        state.filters.insert(filter.clone(), (terms, queue));
+    }
+
+    /// Records the queue that the log assigned to a subscription. Returns the queue that it replaces, if any,
+    /// or `None` if the client has unsubscribed meanwhile.
+    pub(super) fn assign_queue(
+        &self,
+        filter: &TopicFilter,
+        queue: Option<Position>,
+    ) -> Option<Option<Position>> {
+        let mut state = self.state.lock();
+        state.subscribing -= 1;
+        let (terms, known) = state.filters.get_mut(filter)?;
+        let (terms, before) = (*terms, std::mem::replace(known, queue));
+        let replaced = before.filter(|before| Some(*before) != queue);
+        if let Some(replaced) = &replaced {
+            state.queues.remove(replaced);
+        }
+        state.queues.extend(queue.map(|queue| (queue, terms)));
+        Some(replaced)
+    }
+
+    /// Removes a subscription and returns its queue.
+    pub(super) fn unsubscribe(&self, filter: &TopicFilter) -> Option<Position> {
+        let mut state = self.state.lock();
+        let (_, queue) = state.filters.remove(filter)?;
+        state.queues.remove(&queue?);
+        queue
+    }
+
+    /// Returns all of the session's queues.
+    pub(super) fn queues(&self) -> Vec<Position> {
+        self.state.lock().queues.keys().copied().collect()
+    }
+
+    /// Offers a newly stored message. The session may already have it through another queue.
+    pub(super) fn offer(&self, stored: &StoredMessageRef<'_>) {
+        let mut state = self.state.lock();
+        let has_room = state.buffered.len() < BUFFERED_MAX && state.bytes < BUFFERED_BYTES_MAX;
+        let has_room = has_room && state.accepts_pushes && state.subscribing == 0;
+        if state.cursor.take(stored.position, has_room) {
+            let was_empty = state.buffered.is_empty();
+            state.enqueue(stored, self.session);
+            state.read_until = stored.position;
+            drop(state);
+            if was_empty {
+                self.entry.gate.wake();
+            }
+        }
+    }
+
+    /// Stops accepting pushed messages while more queues are requested from the leader, or a new stream
+    /// starts.
+    pub(super) fn pause_pushes(&self) {
+        self.state.lock().accepts_pushes = false;
+    }
+
+    /// Records that the leader pushes every message from this position on.
+    pub(super) fn resume_pushes(&self, from: Position) {
+        self.state.lock().accepts_pushes = true;
+        self.mark_missed(from);
+    }
+
+    /// Records that messages up to this position may not have been pushed.
+    pub(super) fn mark_missed(&self, until: Position) {
+        let mut state = self.state.lock();
+        state.cursor.miss(until);
+        let reads = state.cursor.next_page().is_some();
+        drop(state);
+        if reads {
+            self.entry.gate.wake();
+        }
+    }
+
+    /// Returns the start of the next page, if one should be read now.
+    pub(crate) fn next_page(&self) -> Option<Position> {
+        let state = self.state.lock();
+        state.cursor.next_page().filter(|_| state.buffered.is_empty() && state.subscribing == 0)
+    }
+
+    /// Adds the messages of a page that is complete up to `until`.
+    pub(super) fn add_page<'a>(&self, messages: impl Iterator<Item = StoredMessageRef<'a>>, until: Position) {
+        let mut state = self.state.lock();
+        for stored in messages {
+            if !state.sent.remove(&stored.position.0) {
+                state.enqueue(&stored, self.session);
+            }
+        }
+        state.cursor.advance(until);
+        state.read_until = state.read_until.max(until);
+    }
+
+    /// Returns the stream of the next delivery, if there is one.
+    pub(crate) fn next_stream(&self) -> Option<StreamId> {
+        self.state.lock().buffered.front().map(Delivery::stream)
+    }
+
+    /// Removes and returns the next delivery, if `accepts` returns `true` for it.
+    pub(crate) fn next_if(&self, accepts: impl FnOnce(&Delivery) -> bool) -> Option<Delivery> {
+        let mut state = self.state.lock();
+        let delivery = state.buffered.pop_front_if(|delivery| accepts(delivery))?;
+        state.bytes -= delivery.message().size();
+        Some(delivery)
+    }
+
+    /// Drops the deliveries that the client is no longer authorized to receive.
+    pub(crate) fn retain_authorized(&self, is_authorized: impl Fn(&Delivery) -> bool) {
+        let mut state = self.state.lock();
+        let all = std::mem::take(&mut state.buffered);
+        let (allowed, denied): (VecDeque<_>, VecDeque<_>) = all.into_iter().partition(is_authorized);
+        state.bytes = allowed.iter().map(|delivery| delivery.message().size()).sum();
+        state.buffered = allowed;
+        state.dropped.extend(denied.iter().filter_map(Delivery::position));
+    }
+
+    /// Whether any dropped messages have not been reported to the log yet.
+    pub(crate) fn has_dropped(&self) -> bool {
+        !self.state.lock().dropped.is_empty()
+    }
+
+    /// Marks messages as completed. Returns the position up to which everything is complete, and all messages
+    /// completed or dropped since the last call.
+    pub(super) fn finish(&self, mut finished: Vec<u64>) -> (Position, Vec<Position>) {
+        let mut state = self.state.lock();
+        finished.append(&mut state.dropped);
+        for position in &finished {
+            state.unfinished.remove(position);
+        }
+        (state.floor(), finished.into_iter().map(Position).collect())
+    }
+}
+
+impl QueueReaderState {
+    fn new(cursor: DeliveryCursor, read_until: Position, sent: Vec<u64>) -> QueueReaderState {
+        QueueReaderState {
+            cursor,
+            read_until,
+            accepts_pushes: true,
+            subscribing: 0,
+            filters: HashMap::new(),
+            queues: BTreeMap::new(),
+            buffered: VecDeque::new(),
+            bytes: 0,
+            unfinished: sent.iter().copied().collect(),
+            sent: sent.into_iter().collect(),
+            dropped: Vec::new(),
+        }
+    }
+
+    /// The position up to which everything is complete. Between resent messages there may be others that no
+    /// page has returned yet.
+    fn floor(&self) -> Position {
+        let before_first = self.unfinished.first().map(|first| Position(first.saturating_sub(1)));
+        before_first.map_or(self.read_until, |before| before.min(self.read_until))
+    }
+
+    /// Queues a single delivery, however many of the client's filters match.
+    fn enqueue(&mut self, stored: &StoredMessageRef<'_>, session: Position) {
+        let StoredMessageRef { position, publisher, queues, message, .. } = stored;
+        let is_own = *publisher == session;
+        let mut merged: Option<Delivery> = None;
+        for terms in queues.iter().filter_map(|queue| self.queues.get(queue)) {
+            match &mut merged {
+                Some(delivery) => delivery.merge(terms, is_own),
+                None => merged = stored.delivery(terms, is_own),
+            }
+        }
+        match merged {
+            Some(delivery) => {
+                self.bytes += message.size();
+                self.unfinished.insert(position.0);
+                self.buffered.push_back(delivery.with_position(position.0));
+            }
+            None => self.dropped.push(position.0),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_floor_never_passes_messages_that_were_not_read_from_the_log() {
+        let mut state =
+            QueueReaderState::new(DeliveryCursor::reading(Position(10)), Position(10), vec![11, 15]);
+        assert_eq!(state.floor(), Position(10));
+        state.unfinished.remove(&11);
+        assert_eq!(state.floor(), Position(10), "no page was read, and there may be messages before 15");
+        state.read_until = Position(20);
+        assert_eq!(state.floor(), Position(14));
+        state.unfinished.remove(&15);
+        assert_eq!(state.floor(), Position(20));
+    }
+}

@@ -1,0 +1,245 @@
+//! Commands for the message log and their waiters: a plain value that connections fill and the open stream
+//! drains.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use revoq_message_log::{
+    CommandQueue, FirstOrDuplicate, NodeToLeader, Outcome, PLACEHOLDER_COMMAND, Position,
+};
+use revoq_mqtt::TopicFilter;
+use revoq_proto::v1::MessagesFrame;
+use tokio::sync::oneshot;
+
+use super::CommandResult;
+use super::queue_reader::QueueReader;
+use crate::access::ConnectionEntry;
+
+/// The client-side state of the protocol with the log.
+#[derive(Default)]
+pub(super) struct LogClientState {
+    /// Identifies this process to the log. It is chosen for the first stream of each generation.
+    incarnation: Option<[u8; 16]>,
+    generation: LogGeneration,
+    commands: CommandQueue,
+    /// Commands that do not fit in `commands` yet.
+    overflow: VecDeque<(Vec<u8>, Option<CommandWaiter>)>,
+    /// Indexed by command number.
+    waiters: HashMap<u64, CommandWaiter>,
+    /// Client ids held by local connections, by the position of the claim.
+    claims: HashMap<Position, Arc<ConnectionEntry>>,
+    /// The number of the latest stream. An older stream ends when it is next polled.
+    stream: u64,
+    is_open: bool,
+    /// The log's time in milliseconds as last reported by the replica, and when that report arrived.
+    time: Option<(u64, Instant)>,
+    /// This process's incarnation, sent in the first frame of a stream.
+    greeting: Bytes,
+    waker: Option<Waker>,
+    /// Dropped when a stream opens.
+    until_open: Vec<oneshot::Sender<()>>,
+    /// Dropped when there is room for more commands.
+    until_room: Vec<oneshot::Sender<()>>,
+}
+
+/// Counts the times that the log was replaced. Positions from one generation mean nothing in the next.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct LogGeneration(u32);
+
+/// A caller waiting for a response.
+pub(super) struct CommandWaiter {
+    pub(super) sender: oneshot::Sender<CommandResult>,
+    pub(super) action: ResponseAction,
+}
+
+/// An action to run on a response before any further item is read, because the next item may depend on it.
+pub(super) enum ResponseAction {
+    Nothing,
+    /// Records that the connection holds the client id that it claimed.
+    RecordClaim(Arc<ConnectionEntry>),
+    /// Adds the session as a reader of this filter's queue.
+    AddQueueReader(Arc<QueueReader>, TopicFilter),
+}
+
+impl LogClientState {
+    pub(super) fn submit(&mut self, command: Vec<u8>, waiter: Option<CommandWaiter>) {
+        self.overflow.push_back((command, waiter));
+        self.drain_overflow();
+    }
+
+    pub(super) fn generation(&self) -> LogGeneration {
+        self.generation
+    }
+
+    /// The highest command number to which the log has responded, or 0.
+    pub(super) fn last_acknowledged(&self) -> u64 {
+        self.commands.last_answered()
+    }
+
+    /// Ends the stream and starts a new generation, in which the log sees a new process. Returns the
+    /// connections that held claims, and the waiters of all unanswered commands.
+    pub(super) fn reset(&mut self) -> (Vec<Arc<ConnectionEntry>>, Vec<CommandWaiter>) {
+        self.end_stream();
+        (self.incarnation, self.commands) = (None, CommandQueue::default());
+        self.generation.0 += 1;
+        self.until_room.clear();
+        let mut waiters: Vec<_> = self.waiters.drain().map(|(_, waiter)| waiter).collect();
+        waiters.extend(self.overflow.drain(..).filter_map(|(_, waiter)| waiter));
+        (self.claims.drain().map(|(_, entry)| entry).collect(), waiters)
+    }
+
+    /// Records a response and returns its waiter. Returns `None` for a duplicate response.
+    pub(super) fn handle_response(&mut self, number: u64, result: &CommandResult) -> Option<CommandWaiter> {
+        if self.commands.handle_response(number) == FirstOrDuplicate::Duplicate {
+            return None;
+        }
+        self.drain_overflow();
+        let waiter = self.waiters.remove(&number)?;
+        if let (ResponseAction::RecordClaim(entry), Outcome::Claimed { claim, .. }) =
+            (&waiter.action, result.outcome)
+        {
+            self.claims.insert(claim, entry.clone());
+        }
+        Some(waiter)
+    }
+
+    fn drain_overflow(&mut self) {
+        while self.commands.has_room()
+            && let Some((bytes, waiter)) = self.overflow.pop_front()
+        {
+            let number = self.commands.push(bytes);
+            self.waiters.extend(waiter.map(|waiter| (number, waiter)));
+        }
+        if self.has_room() {
+            self.until_room.clear();
+        }
+    }
+
+    /// Whether every command has had its response.
+    pub(super) fn is_idle(&self) -> bool {
+        self.commands.is_idle()
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.overflow.is_empty() && self.commands.has_room()
+    }
+
+    pub(super) fn until_room(&mut self) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        if !self.has_room() {
+            self.until_room.push(sender);
+        }
+        receiver
+    }
+
+    /// Resolves when a stream opens. Returns `None` if one is already open.
+    pub(super) fn until_open(&mut self) -> Option<oneshot::Receiver<()>> {
+        if self.is_open {
+            return None;
+        }
+        let (sender, receiver) = oneshot::channel();
+        self.until_open.push(sender);
+        Some(receiver)
+    }
+
+    /// Starts a stream to a replica that may be the leader. Returns the stream's number.
+    pub(super) fn begin_stream(&mut self) -> u64 {
+        self.end_stream();
+        // A different replica may have a different clock.
+        self.time = None;
+        self.greeting = Bytes::copy_from_slice(self.incarnation.get_or_insert_with(rand::random));
+        self.commands.open(Vec::new());
+        self.stream
+    }
+
+    /// Marks the stream as open: the replica is the leader, and accepts commands up to this size.
+    pub(super) fn open(&mut self, command_bytes_max: usize) {
+        self.is_open = true;
+        self.until_open.clear();
+        self.commands.set_command_bytes_max(command_bytes_max);
+        if self.commands.last_answered() > 0 {
+            // The response shows whether the log still has all earlier commands, even if this node is idle.
+            self.commands.push(PLACEHOLDER_COMMAND.to_vec());
+        }
+        self.wake();
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.is_open
+    }
+
+    /// Records the leader's time, in milliseconds.
+    pub(super) fn set_time(&mut self, time: u64) {
+        self.time = Some((time, Instant::now()));
+    }
+
+    /// A lower bound on the leader's time after `wait`.
+    pub(super) fn time_after(&self, wait: Duration) -> Option<u64> {
+        let (time, received_at) = self.time?;
+        u64::try_from((received_at.elapsed() + wait).as_millis()).ok().map(|passed| time + passed)
+    }
+
+    /// Ends the current stream.
+    pub(super) fn end_stream(&mut self) {
+        self.commands.close();
+        (self.stream, self.is_open) = (self.stream + 1, false);
+        self.wake();
+    }
+
+    /// Resends the commands from this number on, which the leader has not received.
+    pub(super) fn resend(&mut self, from: u64) {
+        self.commands.resend(from);
+        self.wake();
+    }
+
+    pub(super) fn send(&mut self, item: &NodeToLeader<'_>) {
+        self.commands.send_item(item);
+        self.wake();
+    }
+
+    /// Wakes the stream because there is something to send.
+    pub(super) fn wake(&mut self) {
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+
+    /// Polls for the next outgoing frame of a stream.
+    pub(super) fn poll_frame(&mut self, cx: &Context<'_>, stream: u64) -> Poll<Option<MessagesFrame>> {
+        if self.stream != stream {
+            return Poll::Ready(None);
+        }
+        let Some(items) = self.commands.take_frame() else {
+            self.waker = Some(cx.waker().clone());
+            return Poll::Pending;
+        };
+        Poll::Ready(Some(MessagesFrame {
+            incarnation: std::mem::take(&mut self.greeting),
+            items: items.into(),
+        }))
+    }
+
+    /// The connection that made a claim.
+    pub(super) fn claimant(&self, claim: Position) -> Option<&Arc<ConnectionEntry>> {
+        self.claims.get(&claim)
+    }
+
+    /// Returns the connections whose claims match `is_selected`.
+    pub(super) fn claimed(
+        &self,
+        is_selected: impl Fn(Position) -> bool,
+    ) -> Vec<(Position, Arc<ConnectionEntry>)> {
+        let selected = self.claims.iter().filter(|(claim, _)| is_selected(**claim));
+        selected.map(|(claim, entry)| (*claim, entry.clone())).collect()
+    }
+
+    /// Forgets a claim that its connection has released.
+    pub(super) fn release(&mut self, generation: LogGeneration, claim: Position) {
+        if generation == self.generation {
+            self.claims.remove(&claim);
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Records why a client certificate was rejected.
+//!
+//! The verifier returns its error to rustls, but QUIC only passes on an alert, and neither reports whose
+//! certificate it was. The verifier therefore also records the error and the device for the current
+//! handshake.
+
+use std::future::Future;
+use std::sync::{Arc, OnceLock};
+
+use revoq_credentials::{DeviceName, Principal, TenantName};
+use rustls::Error;
+
+tokio::task_local! {
+    /// The record for the handshake that this task performs.
+    static HERE: Arc<CertificateRejection>;
+}
+
+/// The rejection record of one handshake. Empty unless a certificate was rejected.
+#[derive(Debug, Default)]
+pub(crate) struct CertificateRejection {
+    device: OnceLock<(TenantName, DeviceName)>,
+    error: OnceLock<Error>,
+}
+
+impl CertificateRejection {
+    /// Runs a handshake, recording its verifier's findings here.
+    pub(crate) fn scope<F: Future>(
+        self: Arc<CertificateRejection>,
+        handshake: F,
+    ) -> impl Future<Output = F::Output> {
+        HERE.scope(self, handshake)
+    }
+
+    /// Returns the certificate's device, if one of our authorities issued it.
+    pub(crate) fn device(&self) -> Option<(TenantName, DeviceName)> {
+        self.device.get().cloned()
+    }
+
+    pub(crate) fn error(&self) -> Option<&Error> {
+        self.error.get()
+    }
+}
+
+/// Spawns a task that inherits the current handshake's record, if there is one.
+pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
+    match HERE.try_with(Arc::clone) {
+        Ok(rejection) => tokio::spawn(rejection.scope(task)),
+        Err(_) => tokio::spawn(task),
+    };
+}
+
+/// Records the device whose certificate is being rejected.
+pub(super) fn record_device(principal: &Principal) {
+    let device = principal.device.clone().map(|device| (principal.tenant.clone(), device));
+    // Outside a handshake, nothing needs the record.
+    let _ = HERE.try_with(|current| device.map(|device| current.device.set(device)));
+}
+
+/// Records an error, and returns it for rustls.
+pub(super) fn record_error(error: Error) -> Error {
+    let _ = HERE.try_with(|current| current.error.set(error.clone()));
+    error
+}

@@ -1,0 +1,42 @@
+//! Keeps a new cluster from serving until a majority of its replicas are voters.
+//!
+//! Until then, losing one volume could destroy the cluster.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use revoq_consensus::Status;
+
+use crate::data::DataDirectory;
+
+/// Tracks whether the initial majority is still outstanding.
+pub(crate) struct InitialMajority {
+    needed: usize,
+    is_awaited: AtomicBool,
+    data: DataDirectory,
+}
+
+impl InitialMajority {
+    /// Requires `needed` voters, unless the data directory records that a majority was reached.
+    pub(crate) fn new(data: DataDirectory, needed: usize) -> InitialMajority {
+        InitialMajority { needed, is_awaited: AtomicBool::new(data.is_awaiting_majority()), data }
+    }
+
+    /// Returns why the cluster cannot serve yet. Once this returns `None`, it always does.
+    pub(crate) fn missing(&self, status: impl FnOnce() -> Status) -> Option<String> {
+        if !self.is_awaited.load(Ordering::Relaxed) {
+            return None;
+        }
+        let voters = status().members.iter().filter(|member| member.voter).count();
+        if voters < self.needed {
+            return Some(format!(
+                "the cluster is being bootstrapped: it has {voters} of the {} voters that it needs to serve",
+                self.needed
+            ));
+        }
+        self.is_awaited.store(false, Ordering::Relaxed);
+        if let Err(error) = self.data.end_awaiting_majority() {
+            tracing::warn!(%error, "cannot record the initial majority; the next start waits for it again");
+        }
+        None
+    }
+}

@@ -1,0 +1,176 @@
+//! Searches for a device, label, credential or client.
+
+use axum::extract::State;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use revoq_proto::v1;
+use revoq_proto::v1::selector::Selector;
+use revoq_view::{Device, SessionList};
+use serde::Deserialize;
+
+use super::layout::{MenuItem, page as render_page};
+use super::response::{HtmlResult, Query, html_response};
+use super::signed_in::ConsoleSession;
+use super::{Console, Problem, link, parts};
+use crate::access::Caller;
+use crate::api::call_as;
+
+const DEVICES_SHOWN: usize = 50;
+const SESSIONS_SHOWN: u32 = 50;
+
+#[derive(Deserialize)]
+pub(super) struct SearchQuery {
+    #[serde(default)]
+    q: String,
+}
+
+/// The device that owns a matching credential.
+struct CredentialOwner {
+    what: String,
+    tenant: String,
+    device: String,
+}
+
+pub(super) async fn page(
+    State(console): State<Console>,
+    browser: ConsoleSession,
+    Query(SearchQuery { q }): Query<SearchQuery>,
+) -> Result<Response, Problem> {
+    let query = q.trim();
+    let (tenant, name) = query.split_once('/').unwrap_or(("", query));
+    let tenant = console.tenants(&browser, tenant).await?.current;
+    let devices = devices(&console, &browser.caller(), &tenant, name).await?;
+    let owners = owners(&console, &browser.caller(), &tenant, name).await;
+    let sessions = sessions(&console, &browser.caller(), query).await?;
+    let is_alone = owners.is_empty() && sessions.items.is_empty();
+    match devices.as_slice() {
+        [device] if is_alone || device.name == name => {
+            Ok(Redirect::to(&link::device(&device.tenant, &device.name)).into_response())
+        }
+        _ => Ok(results(&browser, query, &tenant, (&devices, &owners, &sessions)).into_response()),
+    }
+}
+
+async fn devices(
+    console: &Console,
+    caller: &Caller,
+    tenant: &str,
+    name: &str,
+) -> Result<Vec<Device>, Problem> {
+    let Ok(tenant) = tenant.parse() else { return Ok(Vec::new()) };
+    let found = console.api.operations.find_devices(caller, &tenant, name, DEVICES_SHOWN).await?;
+    Ok(found.iter().map(|device| Device::from(v1::Device::from(device))).collect())
+}
+
+/// Looks up `text` as a username, a certificate id or fingerprint, and a token id. Misses are ignored.
+async fn owners(console: &Console, caller: &Caller, tenant: &str, text: &str) -> Vec<CredentialOwner> {
+    let mut owners = Vec::new();
+    let name = v1::PasswordName { tenant: tenant.to_owned(), username: text.to_owned() };
+    let show = |request| v1::passwords_server::Passwords::show(&console.api, request);
+    if let Ok(one) = call_as(caller.clone(), name, show).await {
+        owners.push(CredentialOwner {
+            what: format!("Username {}", one.username),
+            tenant: one.tenant,
+            device: one.device,
+        });
+    }
+    let digits: String = text.chars().filter(|c| *c != ':' && !c.is_whitespace()).collect();
+    let bytes = (0..digits.len() / 2).map(|at| digits.get(2 * at..2 * at + 2));
+    let bytes: Option<Vec<u8>> = bytes.map(|pair| u8::from_str_radix(pair?, 16).ok()).collect();
+    let by = match (bytes, digits.len()) {
+        (Some(fingerprint), 64) => Selector::Fingerprint(fingerprint.into()),
+        (Some(_), 32) => Selector::CertificateId(digits.to_lowercase()),
+        _ => return owners,
+    };
+    let show = |request| v1::certificates_server::Certificates::show(&console.api, request);
+    if let Ok(one) = call_as(caller.clone(), v1::Selector { selector: Some(by) }, show).await {
+        owners.push(CredentialOwner {
+            what: format!("Certificate {}", one.id),
+            tenant: one.tenant,
+            device: one.device,
+        });
+    }
+    if digits.len() == 32 {
+        let show = |request| v1::tokens_server::Tokens::show(&console.api, request);
+        let id = v1::ShowTokenRequest { id: digits.to_lowercase() };
+        if let Ok(one) = call_as(caller.clone(), id, show).await {
+            owners.push(CredentialOwner {
+                what: format!("Token {}", one.id),
+                tenant: one.tenant,
+                device: one.device,
+            });
+        }
+    }
+    owners
+}
+
+/// Returns the sessions with a client identifier.
+async fn sessions(console: &Console, caller: &Caller, client_id: &str) -> Result<SessionList, Problem> {
+    if client_id.is_empty() {
+        return Ok(SessionList { total: 0, missing: Vec::new(), items: Vec::new() });
+    }
+    let client_id = client_id.to_owned();
+    let message = v1::ListSessionsRequest { client_id, limit: SESSIONS_SHOWN, ..Default::default() };
+    let list = |request| v1::sessions_server::Sessions::list(&console.api, request);
+    Ok(call_as(caller.clone(), message, list).await?.into())
+}
+
+fn results(
+    browser: &ConsoleSession,
+    query: &str,
+    tenant: &str,
+    (devices, owners, sessions): (&[Device], &[CredentialOwner], &SessionList),
+) -> HtmlResult {
+    let is_empty = devices.is_empty() && owners.is_empty() && sessions.items.is_empty();
+    html_response(render_page(
+        MenuItem::Devices,
+        &format!("Results for “{query}”"),
+        browser,
+        html! {
+            @if is_empty {
+                (parts::empty(
+                    "No results. Device names match by case-sensitive prefix; other names must match exactly. \
+                     To search another tenant, enter TENANT/NAME.",
+                    "",
+                ))
+            }
+            @if query.contains('=') {
+                p { a href=(link::with("/devices", &[("tenant", tenant), ("label", query)])) { "Devices with the label " (query) } }
+            }
+            (render_matches(devices, owners))
+            @if !sessions.items.is_empty() {
+                section {
+                    h2 { "Connected clients" }
+                    ul {
+                        @for session in &sessions.items {
+                            li {
+                                (session.client_id) " on " (session.node_name) ", "
+                                @match &session.device {
+                                    Some(device) => (parts::device(&session.tenant, device)),
+                                    None => "anonymous",
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        },
+    ))
+}
+
+fn render_matches(devices: &[Device], owners: &[CredentialOwner]) -> Markup {
+    html! {
+        @if !owners.is_empty() {
+            section {
+                h2 { "Credentials" }
+                ul { @for owner in owners { li { (owner.what) " of " (parts::device(&owner.tenant, &owner.device)) } } }
+            }
+        }
+        @if !devices.is_empty() {
+            section {
+                h2 { "Devices" }
+                ul { @for device in devices { li { (parts::device(&device.tenant, &device.name)) " " (parts::state(&device.state)) } } }
+            }
+        }
+    }
+}

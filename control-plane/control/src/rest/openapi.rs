@@ -1,0 +1,110 @@
+//! The `OpenAPI` document, generated from the handlers.
+
+use utoipa::PartialSchema;
+use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn, PathItem};
+use utoipa::openapi::schema::{ObjectBuilder, SchemaType, Type};
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
+use utoipa::openapi::{
+    Components, ContentBuilder, InfoBuilder, OpenApi, OpenApiBuilder, Ref, RefOr, Required, ResponseBuilder,
+    SecurityRequirement,
+};
+
+use super::Problem;
+use super::post::{IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_MAX};
+
+const TOKEN: &str = "token";
+const PROBLEM: &str = "Problem";
+const TENANT: &str = "^[a-z0-9][a-z0-9._-]{0,63}$";
+/// A GET treats an empty `tenant` as absent.
+const TENANT_OR_EMPTY: &str = "^([a-z0-9][a-z0-9._-]{0,63})?$";
+/// Routes for which the parameter `tenant` is not advertised.
+const CLUSTER_WIDE: [&str; 3] = ["/api/v1/settings", "/api/v1/status", "/api/v1/tenants"];
+
+/// Returns the document without any paths.
+pub(super) fn base_document() -> OpenApi {
+    let info = InfoBuilder::new()
+        .title("Revoq")
+        .description(Some(
+            "Manage device credentials and sessions. Create an API token with `revoqctl api-token create`.",
+        ))
+        .version(env!("CARGO_PKG_VERSION"));
+    OpenApiBuilder::new()
+        .info(info.build())
+        .security(Some([SecurityRequirement::new::<_, [&str; 0], &str>(TOKEN, [])]))
+        .build()
+}
+
+/// Adds the parts that operations share: authentication, errors, caching and idempotency.
+pub(super) fn complete(mut document: OpenApi) -> OpenApi {
+    let components = document.components.get_or_insert_with(Components::new);
+    components.add_security_scheme(TOKEN, SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)));
+    components.schemas.insert(PROBLEM.to_owned(), Problem::schema());
+    let schema = Ref::from_schema_name(PROBLEM);
+    let problem = ResponseBuilder::new()
+        .description("The request failed")
+        .content("application/problem+json", ContentBuilder::new().schema(Some(schema)).build());
+    components.responses.insert(PROBLEM.to_owned(), problem.build().into());
+    for (path, PathItem { get, put, post, delete, .. }) in &mut document.paths.paths {
+        // Messages are an event stream, and publishing is not idempotent.
+        if !path.ends_with("/messages") {
+            get.as_mut().map(add_if_none_match);
+            post.as_mut().map(add_idempotency_key);
+        }
+        let is_cluster_wide = CLUSTER_WIDE.iter().any(|prefix| path.starts_with(prefix));
+        for (operation, tenant) in [(get, TENANT_OR_EMPTY), (put, TENANT), (post, TENANT), (delete, TENANT)] {
+            let Some(operation) = operation else { continue };
+            if !is_cluster_wide {
+                add_tenant_parameter(operation, tenant);
+            }
+            let problem = RefOr::Ref(Ref::new(format!("#/components/responses/{PROBLEM}")));
+            operation.responses.responses.insert("default".to_owned(), problem);
+        }
+    }
+    document
+}
+
+/// Documents `tenant` on routes that would otherwise cover every tenant.
+fn add_tenant_parameter(operation: &mut Operation, pattern: &str) {
+    let name = ObjectBuilder::new().schema_type(Type::String).pattern(Some(pattern));
+    let scope = ParameterBuilder::new()
+        .name("tenant")
+        .parameter_in(ParameterIn::Query)
+        .required(Required::False)
+        .description(Some("Limits the request to this tenant. Defaults to all tenants of the API token."))
+        .schema(Some(name));
+    let parameters = operation.parameters.get_or_insert_default();
+    if !parameters.iter().any(|known| matches!(known, RefOr::T(known) if known.name == "tenant")) {
+        parameters.push(scope.build().into());
+    }
+}
+
+/// Documents `If-None-Match` and the 304 response.
+fn add_if_none_match(operation: &mut Operation) {
+    let known = "The `ETag` of an earlier response. If the resource is unchanged, the response is 304";
+    operation.parameters.get_or_insert_default().push(header("If-None-Match", known, None).into());
+    let same = ResponseBuilder::new().description("Not modified");
+    operation.responses.responses.insert("304".to_owned(), same.build().into());
+}
+
+/// Documents `Idempotency-Key` and the response to a repeated request.
+fn add_idempotency_key(operation: &mut Operation) {
+    let key = "A unique key of your choice. If a response is lost, retry with the same key within 24 hours; \
+               the change is made only once";
+    let parameter = header(IDEMPOTENCY_KEY, key, Some(IDEMPOTENCY_KEY_MAX));
+    operation.parameters.get_or_insert_default().push(parameter.into());
+    let responses = &mut operation.responses.responses;
+    if let Some(RefOr::T(mut made)) = responses.get("201").cloned() {
+        made.description = "An earlier request with this idempotency key made the change".to_owned();
+        responses.insert("200".to_owned(), made.into());
+    }
+}
+
+fn header(name: &str, description: &str, length_max: Option<usize>) -> Parameter {
+    let text = ObjectBuilder::new().schema_type(SchemaType::new(Type::String));
+    ParameterBuilder::new()
+        .name(name)
+        .parameter_in(ParameterIn::Header)
+        .description(Some(description))
+        .schema(Some(text.min_length(length_max.map(|_| 1)).max_length(length_max)))
+        .build()
+}

@@ -1,0 +1,44 @@
+//! Checks the API against its OpenAPI description, with valid and invalid requests from schemathesis.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use revoq_proto::v1;
+use serde_json::json;
+use tokio::process::Command;
+
+use super::{RestClient, on_loopback};
+use crate::support::TestCluster;
+
+/// The path where `tests/run` installs schemathesis.
+const SCHEMATHESIS: &str = "target/python/schemathesis-4.32.5/bin/schemathesis";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn api_conforms_to_its_openapi_description() -> Result<()> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let schemathesis = root.join(SCHEMATHESIS);
+    ensure!(schemathesis.is_file(), "{} is missing: run tests/run", schemathesis.display());
+    let replicas = TestCluster::start_with(1, on_loopback).await?;
+    let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
+    for number in 0..3 {
+        for (path, body) in [
+            ("devices", json!({"name": format!("pump {number}"), "labels": {"site": "berlin"}})),
+            ("certificates", json!({"device": format!("pump {number}")})),
+            ("tokens", json!({"device": format!("pump {number}")})),
+        ] {
+            let (code, answer) = client.request(0, "POST", &format!("/api/v1/{path}"), Some(body)).await?;
+            ensure!(code == 201, "{answer}");
+        }
+    }
+    let address = replicas.get(0).web_address().context("no REST address")?;
+    let done = Command::new(schemathesis)
+        .arg("--config-file")
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/control/rest/schemathesis.toml"))
+        .args(["run", &format!("http://{address}/api/v1/openapi.json"), "--no-color"])
+        .env("REVOQ_TOKEN", &client.token)
+        .current_dir(replicas.data(0))
+        .output()
+        .await?;
+    ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stdout));
+    Ok(())
+}

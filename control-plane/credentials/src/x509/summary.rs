@@ -1,0 +1,63 @@
+//! The parts of a certificate that place it in a hierarchy.
+
+use x509_parser::certificate::X509Certificate;
+use x509_parser::prelude::FromDer;
+use x509_parser::public_key::PublicKey;
+
+use crate::ids::{Fingerprint, Serial};
+
+/// The names, serial number and key of a certificate. Much cheaper to obtain than a
+/// [`ParsedCertificate`](super::ParsedCertificate).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateSummary {
+    /// SHA-256 of the issuer name's DER.
+    pub issuer: Fingerprint,
+    /// SHA-256 of the subject name's DER.
+    pub subject: Fingerprint,
+    /// The serial number; `None` if it is longer than RFC 5280 allows.
+    pub serial: Option<Serial>,
+    /// The contents of the `subjectPublicKey` bit string.
+    pub public_key: Box<[u8]>,
+    /// False if the certificate has a key usage that lacks keyCertSign (RFC 5280 section 4.2.1.3).
+    pub may_sign_certificates: bool,
+}
+
+impl CertificateSummary {
+    /// Reads a DER certificate; `None` if it is malformed.
+    pub fn of(der: &[u8]) -> Option<CertificateSummary> {
+        let (_, certificate) = X509Certificate::from_der(der).ok()?;
+        let usage = certificate.key_usage();
+        Some(CertificateSummary {
+            issuer: Fingerprint::of(certificate.issuer().as_raw()),
+            subject: Fingerprint::of(certificate.subject().as_raw()),
+            serial: Serial::from_bytes(certificate.raw_serial()).ok(),
+            public_key: certificate.public_key().subject_public_key.data.as_ref().into(),
+            may_sign_certificates: usage
+                .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign())),
+        })
+    }
+
+    /// Whether issuer and subject are the same name, as in a root certificate.
+    pub fn is_self_issued(&self) -> bool {
+        self.issuer == self.subject
+    }
+}
+
+/// Identifies the private key behind a DER certificate.
+///
+/// All public keys that one private key can sign for have the same id. An elliptic curve point and its
+/// negation share their x coordinate, whether compressed or not, and RSA keys with different exponents share
+/// their modulus.
+pub fn key_id(der: &[u8]) -> Option<Fingerprint> {
+    let (_, certificate) = X509Certificate::from_der(der).ok()?;
+    let key = certificate.public_key();
+    Some(match key.parsed().ok()? {
+        PublicKey::RSA(rsa) => Fingerprint::of(rsa.modulus.strip_prefix(&[0]).unwrap_or(rsa.modulus)),
+        PublicKey::EC(point) => match point.data() {
+            [2 | 3, x @ ..] => Fingerprint::of(x),
+            [_, both @ ..] => Fingerprint::of(&both[..both.len() / 2]),
+            [] => return None,
+        },
+        _ => Fingerprint::of(&key.subject_public_key.data),
+    })
+}

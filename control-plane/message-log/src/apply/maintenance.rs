@@ -1,0 +1,120 @@
+//! Commands from the leader and administrators. Each does a bounded amount of work, and reports whether more
+//! remains.
+
+use revoq_rows::{ReadError, Reader as _};
+
+use super::{STEP_ROWS, claims, discards, groups, publishing, queues, quotas, sessions, wills};
+use crate::Outcome;
+use crate::command::{LogCommand, PurgeCredentialCommand};
+use crate::entry::Process;
+use crate::keys;
+use crate::records::{NodeRow, PurgedCredentialRow, SessionRow};
+use crate::transaction::Transaction;
+
+/// How long a claim that was evaluated before its credential became invalid may remain in flight, in
+/// milliseconds.
+const PURGE_RETENTION_MS: u64 = 24 * 3_600 * 1000;
+
+pub(super) fn perform(
+    transaction: &mut Transaction<'_>,
+    command: &LogCommand<'_>,
+) -> Result<Outcome, ReadError> {
+    match command {
+        LogCommand::RegisterProcess(process) => register_process(transaction, *process),
+        LogCommand::Tick => tick(transaction),
+        LogCommand::ProcessLost(process) => handle_process_lost(transaction, process),
+        LogCommand::Purge(target) => purge(transaction, target),
+        LogCommand::Sweep(sweep) => queues::sweep(transaction, sweep),
+        LogCommand::Discard(discard) => discards::perform(transaction, discard),
+        LogCommand::Enable(rule) => {
+            transaction.mark(keys::enabled(*rule));
+            Ok(Outcome::Done)
+        }
+        LogCommand::DecideWills(decisions) => wills::decide(transaction, decisions),
+        LogCommand::SetQuotas(limits) => quotas::set(transaction, limits),
+        LogCommand::SetTenantQuota { tenant, settings } => quotas::set_tenant(transaction, tenant, settings),
+        LogCommand::Evict(evict) => quotas::evict(transaction, evict),
+        _ => Ok(Outcome::Unknown),
+    }
+}
+
+/// Makes `process` the current process of its node. A process numbers its commands from 1. In-flight commands
+/// of the previous process are ignored unless it is registered again. That happens when the stream of an
+/// exited process opens late and briefly displaces the live one.
+fn register_process(transaction: &mut Transaction<'_>, process: Process) -> Result<Outcome, ReadError> {
+    let key = keys::node(process.node);
+    let known = transaction.row::<NodeRow>(&key)?;
+    if known.is_none_or(|known| known.process != process) {
+        let before = known.and_then(|known| known.previous).filter(|(before, _)| *before == process);
+        let last = before.map_or(0, |(_, last)| last);
+        let before = known.map(|known| (known.process, known.last));
+        transaction.put(key, &NodeRow { process, last, previous: before });
+    }
+    Ok(Outcome::Done)
+}
+
+fn tick(transaction: &mut Transaction<'_>) -> Result<Outcome, ReadError> {
+    let (from, to) = keys::timers_before(transaction.time.saturating_add(1));
+    let due = transaction.scan(&from, &to, STEP_ROWS)?;
+    for (key, _) in &due {
+        let (target, at) = (keys::timer_target(key), keys::timer_time(key));
+        transaction.delete(key.clone());
+        match keys::table(target) {
+            Some(b'S') => sessions::handle_timer(transaction, target, at)?,
+            Some(b'W') => claims::handle_timer(transaction, target)?,
+            Some(b'M') => queues::expire(transaction, target)?,
+            Some(b'C') => groups::redistribute(transaction, target)?,
+            Some(b'R') => publishing::expire(transaction, target, at)?,
+            _ => transaction.delete(target.to_vec()),
+        }
+    }
+    Ok(if due.len() == STEP_ROWS { Outcome::More } else { Outcome::Done })
+}
+
+/// Marks the clients of a lost process as offline.
+fn handle_process_lost(transaction: &mut Transaction<'_>, process: &Process) -> Result<Outcome, ReadError> {
+    let prefix = keys::held(process);
+    let held = transaction.scan_prefix(prefix.clone(), STEP_ROWS)?;
+    for (index, _) in &held {
+        let key = &index[prefix.len()..];
+        transaction.delete(index.clone());
+        let session = transaction.row::<SessionRow>(key)?;
+        if let Some(session) = session.filter(|session| session.holder.as_ref() == Some(process)) {
+            sessions::go_offline(transaction, key, session)?;
+        }
+    }
+    Ok(if held.len() == STEP_ROWS { Outcome::More } else { Outcome::Done })
+}
+
+/// Ends the sessions that used a credential, and rejects claims that were evaluated before it became invalid.
+fn purge(transaction: &mut Transaction<'_>, purge: &PurgeCredentialCommand) -> Result<Outcome, ReadError> {
+    record_purge(transaction, purge)?;
+    let prefix = keys::credential_sessions(&purge.fingerprint);
+    let used = transaction.scan_prefix(prefix.clone(), STEP_ROWS)?;
+    for (index, _) in &used {
+        let key = &index[prefix.len()..];
+        transaction.delete(index.clone());
+        if let Some(mut session) = transaction.row::<SessionRow>(key)? {
+            if !purge.publishes_wills {
+                session.will = None;
+            }
+            sessions::end(transaction, key, &session)?;
+        }
+    }
+    Ok(if used.len() == STEP_ROWS { Outcome::More } else { Outcome::Done })
+}
+
+/// Records the latest revision that invalidated a credential.
+fn record_purge(transaction: &mut Transaction<'_>, purge: &PurgeCredentialCommand) -> Result<(), ReadError> {
+    let key = keys::purged(&purge.fingerprint);
+    if let Some(before) = transaction.row::<PurgedCredentialRow>(&key)? {
+        if before.revision >= purge.revision {
+            return Ok(());
+        }
+        transaction.delete(keys::timer(before.until, &key));
+    }
+    let until = transaction.time.saturating_add(PURGE_RETENTION_MS);
+    transaction.mark(keys::timer(until, &key));
+    transaction.put(key, &PurgedCredentialRow { revision: purge.revision, until });
+    Ok(())
+}

@@ -1,0 +1,135 @@
+//! Queries for the leader's maintenance tasks.
+
+use revoq_rows::{ReadError, Reader, prefix};
+
+use super::pages::scan_page;
+use super::{each_with_prefix, row};
+use crate::keys;
+use crate::records::{DeliveryProgressRow, QueueRow, UnconfirmedWillRow};
+use crate::{Fingerprint, Position, Process, UpgradeRule};
+
+/// Returns every process that holds a connection.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn processes(reader: &dyn Reader) -> Result<Vec<Process>, ReadError> {
+    let (mut from, to) = prefix(keys::all_held());
+    let mut processes = Vec::new();
+    while let Some(process) = reader.scan(&from, &to, 1)?.first().and_then(|(key, _)| keys::holder(key)) {
+        from = prefix(keys::held(&process)).1;
+        processes.push(process);
+    }
+    Ok(processes)
+}
+
+/// Calls `each` with the claim position of every connection that a process holds, until it returns `false`.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn claims(
+    reader: &dyn Reader,
+    process: &Process,
+    mut each: impl FnMut(Position) -> bool,
+) -> Result<(), ReadError> {
+    each_with_prefix(reader, keys::held(process), |key, claim| Ok(each(revoq_rows::decode_row(key, claim)?)))
+}
+
+/// A will that has not yet reached the clients without a persistent session.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnconfirmedWill {
+    /// The name of the tenant.
+    pub tenant: String,
+    /// The position of the will in the log.
+    pub position: Position,
+    /// The message, in the `revoq-message` wire format.
+    pub message: Vec<u8>,
+    /// When the will was published to the log, in ms.
+    pub since: u64,
+}
+
+/// Returns the first wills that no broker node has confirmed publishing: at most `limit`, and about 1 MiB.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn unconfirmed_wills(reader: &dyn Reader, limit: usize) -> Result<Vec<UnconfirmedWill>, ReadError> {
+    let (from, to) = prefix(keys::all_unconfirmed_wills());
+    let decode_will = |(key, row): &(Vec<u8>, Vec<u8>)| {
+        let UnconfirmedWillRow { tenant, message, since } = revoq_rows::decode_row(key, row)?;
+        let (tenant, message) = (tenant.to_owned(), message.to_vec());
+        Ok(UnconfirmedWill { tenant, position: keys::last_number(key)?, message, since })
+    };
+    scan_page(reader, &from, &to, limit)?.iter().map(decode_will).collect()
+}
+
+/// Whether [`crate::LogCommand::Tick`] has work to do at `time`, in ms.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn is_due(reader: &dyn Reader, time: u64) -> Result<bool, ReadError> {
+    let (from, to) = keys::timers_before(time.saturating_add(1));
+    Ok(!reader.scan(&from, &to, 1)?.is_empty())
+}
+
+/// Whether a rule is enabled.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn is_enabled(reader: &dyn Reader, rule: UpgradeRule) -> Result<bool, ReadError> {
+    Ok(reader.get(&keys::enabled(rule))?.is_some())
+}
+
+/// Calls `each` with the credential and tenant of every use of a credential by a session, until it returns
+/// `false`.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn credentials(
+    reader: &dyn Reader,
+    mut each: impl FnMut(Fingerprint, &str) -> bool,
+) -> Result<(), ReadError> {
+    let below = keys::all_credential_sessions();
+    let skip = below.len();
+    each_with_prefix(reader, below, |key, _| {
+        let Some((fingerprint, session)) = key[skip..].split_first_chunk() else { return Ok(true) };
+        Ok(each(Fingerprint(*fingerprint), keys::tenant(session)?))
+    })
+}
+
+/// Returns a tenant's queues that hold messages that no session needs, as the filter number and the position
+/// up to which to sweep. A session that was the sole subscriber when a message arrived removes that message
+/// itself.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn sweepable_queues(reader: &dyn Reader, tenant: &str) -> Result<Vec<(Position, Position)>, ReadError> {
+    let mut sweepable = Vec::new();
+    each_with_prefix(reader, keys::all_abandoned(tenant), |key, _| {
+        sweepable.push((keys::last_number(key)?, Position(u64::MAX - 1)));
+        Ok(true)
+    })?;
+    each_with_prefix(reader, keys::filters(tenant), |key, bytes| {
+        let filter: QueueRow = revoq_rows::decode_row(key, bytes)?;
+        let has_any = |until: Position| {
+            let queued = |position| keys::queued(tenant, filter.number, position);
+            let rows = reader.scan(&queued(filter.first), &queued(Position(until.0.saturating_add(1))), 1)?;
+            Ok::<bool, ReadError>(!rows.is_empty())
+        };
+        if filter.count == filter.before || !has_any(Position(u64::MAX))? {
+            return Ok(true);
+        }
+        let mut slowest = None;
+        each_with_prefix(reader, keys::subscribers(tenant, filter.number), |key, _| {
+            let session = keys::last_number(key)?;
+            let floor = row::<DeliveryProgressRow>(reader, &keys::progress(tenant, session))?;
+            let floor = floor.map_or(Position::START, |progress| progress.floor);
+            slowest = Some(slowest.map_or(floor, |slowest: Position| slowest.min(floor)));
+            Ok(true)
+        })?;
+        let until = slowest.unwrap_or_default();
+        if has_any(until)? {
+            sweepable.push((filter.number, until));
+        }
+        Ok(true)
+    })?;
+    Ok(sweepable)
+}

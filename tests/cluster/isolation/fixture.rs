@@ -1,0 +1,360 @@
+//! A cluster with the tenants `acme` and `rival`. Both use the same names, client ids and serial numbers. Everything that only
+//! `rival` has is marked with the word "covert".
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use prost::Message;
+use revoq_mqtt::{Connect, Version};
+use revoq_proto::v1::selector::Selector;
+use revoq_proto::{pem, scram, v1};
+use revoq_tests::external::ExternalAuthority;
+use revoq_tests::{Client, Device, InProcessLab, until};
+use tonic::transport::Channel;
+
+use super::transport::{HttpClient, RawResponse, contains, grpc};
+
+pub(super) const ACME: &str = "acme";
+pub(super) const RIVAL: &str = "rival";
+/// The issuer of a certificate with serial number 7 in each tenant.
+pub(super) const ISSUER: &str = "CN=plant";
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A message of `v1` with the given fields, each converted with `into`.
+macro_rules! message {
+    ($Type:ident $(, $field:ident: $value:expr)* $(,)?) => {{
+        #[allow(unused_mut, reason = "a message may have no fields")]
+        let mut message = revoq_proto::v1::$Type::default();
+        $(message.$field = $crate::isolation::fixture::field($value);)*
+        message
+    }};
+}
+pub(super) use message;
+
+pub(super) fn field<T>(value: impl Into<T>) -> T {
+    value.into()
+}
+
+/// Credentials that must be unique in the whole cluster.
+pub(super) struct UniqueCredentials {
+    pub(super) authority_pem: String,
+    pub(super) leaf_pem: String,
+    pub(super) token_text: String,
+}
+
+impl UniqueCredentials {
+    fn new(issuer: &str, token_text: &str) -> Result<UniqueCredentials> {
+        let authority = ExternalAuthority::root(issuer)?;
+        let leaf_pem = pem::encode_certificates(&authority.leaf("meter", 7)?.chain);
+        Ok(UniqueCredentials { authority_pem: authority.pem(), leaf_pem, token_text: token_text.to_owned() })
+    }
+}
+
+pub(super) struct TestTenant {
+    /// Connected as `online`, with a persistent session as `offline`.
+    pub(super) pump: Device,
+    /// A registered certificate from [`ISSUER`].
+    pub(super) registered: v1::Certificate,
+    pub(super) token_id: String,
+    /// The name of an API token that no other tenant has.
+    pub(super) api_token: String,
+    pub(super) credentials: UniqueCredentials,
+    pub(super) online: Client,
+    /// The revision that suspended the device `…-valve` and cut its session.
+    pub(super) cut_revision: u64,
+}
+
+/// The tenant and objects that the requests in a table refer to.
+pub(super) struct RequestTarget<'a> {
+    /// The tenant that requests name; empty to name none.
+    pub(super) tenant: &'a str,
+    /// The source of ids and fingerprints.
+    pub(super) of: &'a TestTenant,
+    /// An unused name.
+    pub(super) fresh: &'a str,
+    /// The credentials for requests that add one.
+    pub(super) spare: &'a UniqueCredentials,
+}
+
+pub(super) struct IsolationFixture {
+    pub(super) lab: InProcessLab,
+    /// The cluster administrator's channel. Reading the state takes many calls, which share it.
+    observer: Channel,
+    pub(super) acme: TestTenant,
+    pub(super) rival: TestTenant,
+    /// Credentials that the cluster does not know yet.
+    pub(super) spare: UniqueCredentials,
+}
+
+/// A cluster whose administrators may publish and follow messages.
+pub(super) async fn start_lab() -> Result<InProcessLab> {
+    let lab = InProcessLab::start(1, 1).await?;
+    lab.set("message_access", "allow").await?;
+    Ok(lab)
+}
+
+/// Calls an RPC as the cluster administrator.
+pub(super) async fn call<T: Message + Default>(
+    lab: &InProcessLab,
+    name: &str,
+    request: impl Message,
+) -> Result<T> {
+    call_on(lab.channel(0)?, name, request).await
+}
+
+pub(super) async fn call_on<T: Message + Default>(
+    channel: Channel,
+    name: &str,
+    request: impl Message,
+) -> Result<T> {
+    let reply = grpc(channel, name, None, &request.encode_to_vec()).await?;
+    ensure!(reply.is_ok, "{name}: {reply}");
+    Ok(T::decode(reply.received.as_slice())?)
+}
+
+pub(super) fn selector(selector: Selector) -> v1::Selector {
+    v1::Selector { selector: Some(selector) }
+}
+
+pub(super) fn verifier() -> v1::Verifier {
+    v1::Verifier::from(&scram::verifier("a password", vec![7; 16], 4_096).expect("a valid password"))
+}
+
+pub(super) fn all_clients() -> v1::PolicyClients {
+    v1::PolicyClients { clients: Some(v1::policy_clients::Clients::All(v1::policy_clients::All {})) }
+}
+
+/// Changes a state as the cluster administrator and waits for the fence.
+pub(super) async fn change(lab: &InProcessLab, transition: v1::Transition, of: Selector) -> Result<u64> {
+    let request = message!(TransitionRequest, transition: transition, selector: selector(of));
+    let done: v1::TransitionResponse = call(lab, "Credentials.Transition", request).await?;
+    lab.fence(0, done.revision).await?;
+    Ok(done.revision)
+}
+
+/// Creates an administrator who is bound to `tenant`, and returns a channel with those credentials.
+pub(super) async fn administrator(lab: &InProcessLab, tenant: &str, name: &str) -> Result<Channel> {
+    let within = message!(RoleWithin, tenant: tenant, role: v1::Role::Administrator);
+    let request = message!(IssueAdministratorRequest, name: name, within: within);
+    let issued: v1::IssueAdministratorResponse = call(lab, "Administrators.Issue", request).await?;
+    let key = pem::encode(pem::PRIVATE_KEY, &issued.private_key);
+    lab.channel_as(0, &pem::encode_certificates(&issued.certificates), &key)
+}
+
+/// A client with a new API token, bound to `tenant` unless that is empty.
+pub(super) async fn api_client(lab: &InProcessLab, tenant: &str, name: &str) -> Result<HttpClient> {
+    let request = message!(CreateAccessRequest, name: name, tenant: tenant, role: v1::Role::Administrator);
+    let created: v1::CreateAccessResponse = call(lab, "Administrators.CreateAccess", request).await?;
+    Ok(HttpClient::with_token(lab.rest(0)?, &created.token))
+}
+
+pub(super) async fn browser(lab: &InProcessLab, administrator: Channel) -> Result<HttpClient> {
+    let offer: v1::SignInResponse = call_on(administrator, "Administrators.SignIn", ()).await?;
+    HttpClient::signed_in(lab.rest(0)?, &offer.link).await
+}
+
+impl IsolationFixture {
+    pub(super) async fn start() -> Result<IsolationFixture> {
+        let lab = start_lab().await?;
+        lab.set("sessions", "replicated").await?;
+        let acme = Box::pin(TestTenant::create(&lab, ACME, "own")).await?;
+        let rival = Box::pin(TestTenant::create(&lab, RIVAL, "covert")).await?;
+        Ok(IsolationFixture {
+            observer: lab.channel(0)?,
+            lab,
+            acme,
+            rival,
+            spare: UniqueCredentials::new("spare", "spare-token-text-0123456789")?,
+        })
+    }
+
+    /// The target for requests that concern `acme` without naming it.
+    pub(super) fn acme_target(&self) -> RequestTarget<'_> {
+        RequestTarget { tenant: "", of: &self.acme, fresh: "new", spare: &self.spare }
+    }
+
+    /// A name or id of `rival` that the response contains and the request did not.
+    pub(super) fn leaked(&self, reply: &RawResponse) -> Option<String> {
+        let TestTenant { pump, registered, token_id, .. } = &self.rival;
+        let texts = [RIVAL, "covert", token_id, &pump.certificate.id, &registered.id].map(str::as_bytes);
+        let fingerprints = [&pump.certificate.fingerprint[..], &registered.fingerprint[..]];
+        let is_leaked = |secret: &&[u8]| contains(&reply.received, secret) && !contains(&reply.sent, secret);
+        texts.into_iter().chain(fingerprints).find(is_leaked).map(|secret| secret.escape_ascii().to_string())
+    }
+
+    /// The state of the other tenants and of the cluster itself.
+    pub(super) async fn state_outside_acme(&self) -> Result<String> {
+        let observer = &self.observer;
+        let mut tenants: v1::ListTenantsResponse = call_on(observer.clone(), "Tenants.List", ()).await?;
+        let settings: v1::ListSettingsResponse = call_on(observer.clone(), "Settings.List", ()).await?;
+        let mut administrators: v1::ListAdministratorsResponse =
+            call_on(observer.clone(), "Administrators.List", ()).await?;
+        tenants.tenants.retain(|one| one.name != ACME);
+        administrators.administrators.retain(|one| one.tenant != ACME);
+        let (rival, default) = (state_of(observer, RIVAL).await?, state_of(observer, "default").await?);
+        Ok(format!(
+            "{:?}\n{:?}\n{:?}\n{rival}{default}",
+            tenants.tenants, settings.settings, administrators.administrators
+        ))
+    }
+
+    /// The state of all tenants and of the cluster, including the length of the audit log.
+    pub(super) async fn whole_state(&self) -> Result<String> {
+        let audit: v1::ListAuditResponse = call_on(self.observer.clone(), "Audit.List", ()).await?;
+        let (others, acme) = (self.state_outside_acme().await?, state_of(&self.observer, ACME).await?);
+        Ok(format!("{} audit entries\n{others}{acme}", audit.last))
+    }
+
+    /// Checks that no message has reached `rival`: messages arrive in order, so a new one must be the first.
+    pub(super) async fn expect_no_message_for_rival(&mut self) -> Result<()> {
+        let last = message!(PublishRequest, tenant: RIVAL, topic: "commands", payload: "last");
+        call::<()>(&self.lab, "Topics.Publish", last).await?;
+        let first = self.rival.online.next_message().await?;
+        ensure!(first.payload == "last", "{first:?}");
+        Ok(())
+    }
+}
+
+async fn state_of(observer: &Channel, tenant: &str) -> Result<String> {
+    let mut state = String::new();
+    macro_rules! add {
+        ($name:literal, $request:expr, $Response:ident.$field:ident) => {
+            writeln!(
+                state,
+                "{:?}",
+                call_on::<v1::$Response>(observer.clone(), $name, $request).await?.$field
+            )?
+        };
+    }
+    add!(
+        "Authorities.List",
+        message!(ListAuthoritiesRequest, tenant: tenant),
+        ListAuthoritiesResponse.authorities
+    );
+    add!("Devices.List", message!(ListDevicesRequest, tenant: tenant), ListDevicesResponse.devices);
+    add!(
+        "Certificates.List",
+        message!(ListCertificatesRequest, tenant: tenant),
+        ListCertificatesResponse.certificates
+    );
+    add!("Passwords.List", message!(ListPasswordsRequest, tenant: tenant), ListPasswordsResponse.passwords);
+    add!("Tokens.List", message!(ListTokensRequest, tenant: tenant), ListTokensResponse.tokens);
+    add!("Policies.List", message!(ListPoliciesRequest, tenant: tenant), ListPoliciesResponse.policies);
+    add!("TopicMaps.List", message!(ListTopicMapsRequest, tenant: tenant), ListTopicMapsResponse.maps);
+    add!(
+        "Retained.List",
+        message!(ListRetainedRequest, tenant: tenant, filter: "#"),
+        ListRetainedResponse.messages
+    );
+    let offline = message!(ShowSessionsRequest, tenant: tenant, client_id: "offline");
+    add!("Sessions.Show", offline, ShowSessionsResponse.sessions);
+    let online = message!(ListSessionsRequest, selector: selector(Selector::Tenant(tenant.to_owned())));
+    add!("Sessions.List", online, ListSessionsResponse.sessions);
+    Ok(state)
+}
+
+impl TestTenant {
+    async fn create(lab: &InProcessLab, tenant: &str, mark: &str) -> Result<TestTenant> {
+        call::<()>(lab, "Tenants.Create", message!(CreateTenantRequest, name: tenant)).await?;
+        let credentials =
+            UniqueCredentials::new("plant", &format!("token-text-0123456789-{}", &tenant[..1]))?;
+        let (registered, token_id) = add_credentials(lab, tenant, mark, &credentials).await?;
+        add_policies(lab, tenant, mark).await?;
+        let api_token = format!("{}-ci", &tenant[..1]);
+        for name in ["ci", &api_token, &format!("{mark}-ci")] {
+            api_client(lab, tenant, name).await?;
+        }
+        let cut_revision = cut_and_refuse(lab, tenant, mark).await?;
+        let pump = lab.issue_in(tenant, "factory", "pump").await?;
+        leave_messages(lab, tenant, mark, &pump).await?;
+        let mut online = connect(lab, &pump, Connect::new(Version::V5, "online".parse()?)).await?;
+        online.subscribe("commands").await?;
+        wait_until_used(lab, &pump).await?;
+        Ok(TestTenant { pump, registered, token_id, api_token, credentials, online, cut_revision })
+    }
+}
+
+async fn add_credentials(
+    lab: &InProcessLab,
+    tenant: &str,
+    mark: &str,
+    UniqueCredentials { authority_pem, leaf_pem, token_text }: &UniqueCredentials,
+) -> Result<(v1::Certificate, String)> {
+    call::<()>(lab, "Authorities.Create", message!(CreateAuthorityRequest, tenant: tenant, name: "factory"))
+        .await?;
+    let trust =
+        message!(TrustAuthorityRequest, tenant: tenant, name: "plant", certificate: authority_pem.clone());
+    call::<()>(lab, "Authorities.Trust", trust).await?;
+    let labels =
+        vec![message!(Label, key: "site", value: "north"), message!(Label, key: "note", value: mark)];
+    call::<()>(
+        lab,
+        "Devices.Create",
+        message!(CreateDeviceRequest, tenant: tenant, name: "pump", labels: labels),
+    )
+    .await?;
+    let device = &format!("{mark}-meter");
+    let register =
+        message!(RegisterCertificateRequest, tenant: tenant, device: device, certificate: leaf_pem.clone());
+    let registered: v1::RegisterCertificateResponse = call(lab, "Certificates.Register", register).await?;
+    let password =
+        message!(SetPasswordRequest, tenant: tenant, username: "user", device: device, verifier: verifier());
+    call::<()>(lab, "Passwords.Set", password).await?;
+    let token = message!(CreateTokenRequest, tenant: tenant, device: device, text: token_text);
+    let token: v1::CreateTokenResponse = call(lab, "Tokens.Create", token).await?;
+    Ok((registered.certificate.context("a certificate")?, token.token.context("a token")?.id))
+}
+
+async fn add_policies(lab: &InProcessLab, tenant: &str, mark: &str) -> Result<()> {
+    let text = format!("allow connect\nallow publish,subscribe #\ndeny publish {mark}/never");
+    let policy = message!(Policy, tenant: tenant, name: "open", text: text);
+    call::<()>(lab, "Policies.Apply", message!(ApplyPolicyRequest, policy: policy, clients: all_clients()))
+        .await?;
+    let map = message!(TopicMap, tenant: tenant, theirs: "me/#", ours: format!("{mark}/${{device}}/#"));
+    call(lab, "TopicMaps.Set", message!(SetTopicMapRequest, map: map)).await
+}
+
+/// Creates a fence that cut one session, and a refusal. Returns the revision of the fence.
+async fn cut_and_refuse(lab: &InProcessLab, tenant: &str, mark: &str) -> Result<u64> {
+    let valve = lab.issue_in(tenant, "factory", &format!("{mark}-valve")).await?;
+    lab.fence(0, valve.certificate.revision).await?;
+    let _connected = lab.connect(0, &valve, mark).await?;
+    wait_until_used(lab, &valve).await?;
+    let revision = change(lab, v1::Transition::Suspend, valve.selector()).await?;
+    ensure!(lab.try_connect(0, &valve, mark).await?.is_err(), "a suspended device connects");
+    Ok(revision)
+}
+
+/// Publishes a retained message, which is also queued for an offline client.
+async fn leave_messages(lab: &InProcessLab, tenant: &str, mark: &str, pump: &Device) -> Result<()> {
+    let mut persistent = Connect::new(Version::V5, "offline".parse()?);
+    (persistent.clean_start, persistent.properties.session_expiry_s) = (false, Some(3_600));
+    let mut client = connect(lab, pump, persistent).await?;
+    client.subscribe("state/#").await?;
+    drop(client);
+    until("the client is offline", TIMEOUT, || async {
+        let request = message!(ShowSessionsRequest, tenant: tenant, client_id: "offline");
+        let shown: v1::ShowSessionsResponse = call(lab, "Sessions.Show", request).await?;
+        Ok(shown.sessions.iter().any(|session| session.away_ms > 0).then_some(()))
+    })
+    .await?;
+    let (topic, payload) = (format!("state/{mark}"), mark.to_owned());
+    let retained =
+        message!(PublishRequest, tenant: tenant, topic: topic, payload: payload, qos: 1_u32, retain: true);
+    call(lab, "Topics.Publish", retained).await
+}
+
+async fn connect(lab: &InProcessLab, device: &Device, connect: Connect) -> Result<Client> {
+    let attempt = Client::connect_with(lab.broker(0), lab.tls(Some(&device.leaf))?, connect).await?;
+    attempt.map_err(|refused| anyhow!("{refused:?}"))
+}
+
+/// Broker nodes report first use in the background, which would otherwise change the state during a test.
+async fn wait_until_used(lab: &InProcessLab, device: &Device) -> Result<()> {
+    until("the first use is recorded", TIMEOUT, || async {
+        let shown: v1::Certificate = call(lab, "Certificates.Show", selector(device.selector())).await?;
+        Ok((shown.first_used_ms > 0).then_some(()))
+    })
+    .await
+}

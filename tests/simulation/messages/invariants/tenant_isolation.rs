@@ -1,0 +1,24 @@
+//! No message is delivered to a client of another tenant.
+
+use super::{Invariant, InvariantContext};
+use crate::messages::observation::Observation;
+
+#[derive(Debug, Default)]
+pub(super) struct TenantIsolationInvariant;
+
+impl Invariant for TenantIsolationInvariant {
+    fn name(&self) -> &'static str {
+        "tenant_isolation"
+    }
+
+    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
+        match observation {
+            Observation::Delivered { client, message_id, .. }
+                if context.engine.message(*message_id).tenant != client % 2 =>
+            {
+                Err(format!("client {client} received message {message_id} of another tenant"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
