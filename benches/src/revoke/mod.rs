@@ -30,7 +30,7 @@ pub(crate) struct RevokeArguments {
     #[arg(long, default_value_t = 1_000)]
     sessions: usize,
     /// Certificates that the sessions use.
-    #[arg(long, default_value_t = 1_000)]
+    #[arg(long, default_value_t = 1_000, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..))]
     certificates: usize,
     /// For scenario root: registered certificates in the large fleet. The small fleet has --certificates.
     #[arg(long, default_value_t = 1_000_000)]

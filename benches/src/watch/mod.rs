@@ -31,7 +31,7 @@ pub(crate) struct WatchArguments {
     #[arg(long, default_value_t = 1_000)]
     events: usize,
     /// Events per second.
-    #[arg(long, default_value_t = 50)]
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
     /// Seconds for which the slow brokers stop reading.
     #[arg(long, default_value_t = 8)]
