@@ -23,7 +23,7 @@ const SIZES: [u64; 4] = [10, 1_000, 100_000, 1_000_000];
 /// The maximum number of topics to cycle through.
 const TOPICS_MAX: u64 = 65_536;
 
-type SubscriptionTable = SubscriptionTable<usize, SubscriptionTerms>;
+type BenchTable = SubscriptionTable<usize, SubscriptionTerms>;
 
 type FilterKind = (&'static str, fn(u64) -> String);
 
@@ -49,8 +49,8 @@ fn filter(text: &str) -> TopicFilter {
     text.parse().expect("a filter")
 }
 
-fn table(size: u64, text: impl Fn(u64) -> String) -> SubscriptionTable {
-    let mut table = SubscriptionTable::new(keys());
+fn table(size: u64, text: impl Fn(u64) -> String) -> BenchTable {
+    let mut table = BenchTable::new(keys());
     for n in 0..size {
         let target = usize::try_from(n).expect("in range");
         table.subscribe(&filter(&text(n)), target, SubscriptionTerms::default());
@@ -180,31 +180,31 @@ fn strategies(c: &mut Criterion) {
 /// A lock around a table.
 trait LockedTable: Sync {
     fn publish(&self, topic: &Topic);
-    fn change(&self, change: impl FnOnce(&mut SubscriptionTable));
+    fn change(&self, change: impl FnOnce(&mut BenchTable));
 }
 
-fn sum(table: &SubscriptionTable, topic: &Topic) {
+fn sum(table: &BenchTable, topic: &Topic) {
     let mut hits = 0;
     table.matches(topic, |target, _| hits += target);
     black_box(hits);
 }
 
-impl LockedTable for RwLock<SubscriptionTable> {
+impl LockedTable for RwLock<BenchTable> {
     fn publish(&self, topic: &Topic) {
         sum(&self.read(), topic);
     }
 
-    fn change(&self, change: impl FnOnce(&mut SubscriptionTable)) {
+    fn change(&self, change: impl FnOnce(&mut BenchTable)) {
         change(&mut self.write());
     }
 }
 
-impl LockedTable for ShardedLock<SubscriptionTable> {
+impl LockedTable for ShardedLock<BenchTable> {
     fn publish(&self, topic: &Topic) {
         sum(&self.read().expect("the lock is not poisoned"), topic);
     }
 
-    fn change(&self, change: impl FnOnce(&mut SubscriptionTable)) {
+    fn change(&self, change: impl FnOnce(&mut BenchTable)) {
         change(&mut self.write().expect("the lock is not poisoned"));
     }
 }

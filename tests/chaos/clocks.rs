@@ -243,7 +243,7 @@ async fn replicas_of_the_previous_release_outvote_a_wrong_clock() -> Result<()> 
     let Some(released) = UnpackedRelease::unpack(revoq_tests::released::SECOND)? else { return Ok(()) };
     let mut programs: Vec<_> = (0..2).map(|n| (Host::Replica(n), released.path("revoq-control"))).collect();
     programs.push((Host::Broker(0), released.path("revoq-broker")));
-    let fleet = ProcessFleet::start(FleetConfig { binaries, ..fleet_config(3) }).await?;
+    let fleet = ProcessFleet::start(FleetConfig { binaries: programs, ..fleet_config(3) }).await?;
     let expirable = ExpirableState::create(&fleet).await?;
     let clock = FakeClock::new(&fleet, 2)?;
     clock.set(JUMP_S)?;

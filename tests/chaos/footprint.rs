@@ -181,7 +181,7 @@ async fn snapshots_are_exchanged_with_the_previous_release() -> Result<()> {
     let replica_environment = vec![("REVOQ_CONTROL_LIMITS_SNAPSHOT_LOGS", "5")];
     let fleet = ProcessFleet::start(FleetConfig {
         brokers: 0,
-        binaries,
+        binaries: programs,
         replica_environment,
         ..FleetConfig::default()
     })

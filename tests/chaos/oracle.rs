@@ -38,7 +38,7 @@ async fn only_faults_excuse_loss_duplication_or_reordering() -> Result<()> {
         replicas: 1,
         brokers: NODES,
         settings,
-        other_listeners,
+        other_listeners: also,
         ..FleetConfig::default()
     })
     .await?;

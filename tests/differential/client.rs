@@ -142,7 +142,7 @@ impl ScriptedClient {
     pub(crate) async fn close(&mut self, close: CloseMethod) -> Result<()> {
         match close {
             CloseMethod::Disconnect => {
-                self.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)))?
+                self.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)))?;
             }
             CloseMethod::DisconnectWithWill => {
                 self.send(&Packet::Disconnect(Disconnect::new(ReasonCode::DisconnectWithWill)))?;

@@ -113,7 +113,7 @@ fn print(pace: ProposalRate, runs: &[ConsensusRun]) {
         ProposalRate::Steady(rate) => println!("{rate} messages per second"),
     }
     let row = |name, figure: fn(&ConsensusRun) -> f64| {
-        println!("  {name:<44} {}", MedianAndRange::of(runs.iter().map(figure)))
+        println!("  {name:<44} {}", MedianAndRange::of(runs.iter().map(figure)));
     };
     row("messages per second", |run| run.messages_per_s);
     row("entries per second", |run| run.entries_per_s);

@@ -34,7 +34,7 @@ impl Publisher {
                 self.acknowledged = (self.acknowledged + 1).min(self.sent);
             }
             ParsedPacket::Ack { kind: PacketType::PubRec, packet_id } => {
-                put_ack(PacketType::PubRel, packet_id, out)
+                put_ack(PacketType::PubRel, packet_id, out);
             }
             ref other => bail!("a publisher received an unexpected packet: {other:?}"),
         }

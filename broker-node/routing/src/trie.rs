@@ -114,7 +114,7 @@ impl<T: Copy + Eq + Hash, O> FilterTrie<T, O> {
     pub(crate) fn matches(&self, topic: &Topic, mut each: impl FnMut(T, &O)) {
         let name = topic.as_bytes();
         let mut each = |targets: &FilterTargets<T, O>| {
-            targets.iter().for_each(|(target, options)| each(*target, options))
+            targets.iter().for_each(|(target, options)| each(*target, options));
         };
         let hidden = topic.is_reserved();
         let mut stack: Vec<(u32, Option<usize>)> = Vec::new();

@@ -116,7 +116,7 @@ fn transitions(output: &mut RenderedOutput) {
     let dry = result(true, v1::TransitionResponse { sessions: kept, ..answer.clone() });
     let dry = TransitionResult { transition: "revoke".to_owned(), ..dry };
     output.add("dry run that discards", |screen| {
-        screen.document_or_text(&dry, || dry.summary()).expect("written")
+        screen.document_or_text(&dry, || dry.summary()).expect("written");
     });
     let done = result(false, v1::TransitionResponse { sessions: Vec::new(), unchanged: 0, ..answer });
     output.add("transition", |screen| screen.document_or_text(&done, || done.summary()).expect("written"));
@@ -331,7 +331,7 @@ fn messages(output: &mut RenderedOutput) {
     ] {
         let purge = SessionPurgeResult { dry_run, session };
         output.add(title, |screen| {
-            screen.document_or_text(&purge, || purge.summary() + "\n").expect("written")
+            screen.document_or_text(&purge, || purge.summary() + "\n").expect("written");
         });
     }
     let message = |topic: &str, payload: &[u8]| {

@@ -200,7 +200,7 @@ async fn a_large_backup_streams_in_bounded_memory() -> Result<()> {
 async fn a_released_replica_neither_omits_messages_nor_restores_them() -> Result<()> {
     let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
     let programs = vec![(Host::Replica(0), released.path("revoq-control"))];
-    let fleet = ProcessFleet::start(FleetConfig { brokers: 0, binaries, ..single_replica_plan() }).await?;
+    let fleet = ProcessFleet::start(FleetConfig { brokers: 0, binaries: programs, ..single_replica_plan() }).await?;
     let backup = fleet.directory().join("all.backup");
     let refused = run(&fleet, "cluster backup --messages all.backup").await?;
     ensure!(refused.code == 4 && refused.err.contains("too old") && !backup.exists(), "{refused:?}");

@@ -261,7 +261,7 @@ async fn nodes_of_the_previous_release_work_with_current_ones() -> Result<()> {
         (Host::Replica(0), release.path("revoq-control")),
         (Host::Broker(1), release.path("revoq-broker")),
     ];
-    let fleet = ProcessFleet::start(FleetConfig { binaries, ..plan(1, 2) }).await?;
+    let fleet = ProcessFleet::start(FleetConfig { binaries: programs, ..plan(1, 2) }).await?;
     let device = fleet.issue("device").await?;
     expect_session_moves(&fleet, &device, "old-replica").await?;
     fleet.upgrade_replica(0).await?;

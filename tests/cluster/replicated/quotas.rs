@@ -257,7 +257,7 @@ async fn an_upgrade_evicts_nothing() -> Result<()> {
         replicas: 1,
         brokers: 1,
         settings,
-        binaries,
+        binaries: programs,
         ..FleetConfig::default()
     })
     .await?;

@@ -17,7 +17,7 @@ async fn wills_stored_by_a_release_are_authorized_after_a_rolling_upgrade() -> R
     programs.push((Host::Broker(0), released.path("revoq-broker")));
     let settings = vec![("sessions", "replicated")];
     let fleet =
-        ProcessFleet::start(FleetConfig { brokers: 1, settings, binaries, ..FleetConfig::default() }).await?;
+        ProcessFleet::start(FleetConfig { brokers: 1, settings, binaries: programs, ..FleetConfig::default() }).await?;
     let device = fleet.issue("device").await?;
     let stored = ["wills/kept", "wills/removed", "$SYS/wills"];
     for topic in stored {

@@ -466,7 +466,7 @@ impl OracleClient {
         let mut link = self.link.take().context("not connected")?;
         match leave {
             DisconnectKind::Close | DisconnectKind::Reset | DisconnectKind::MidPacket(_) => {
-                self.ledger.lock().leaves(self.number)
+                self.ledger.lock().leaves(self.number);
             }
             _ => self.ledger.lock().sends_disconnect(self.number),
         }

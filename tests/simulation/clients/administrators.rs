@@ -87,13 +87,13 @@ impl AdminClient {
         match what {
             SimulationEvent::Timer(TimerEvent::NextOperation) => self.decide(engine, inventory),
             SimulationEvent::Timer(TimerEvent::CallTimeout { call }) => {
-                self.handle_response(engine, devices, call, RpcResponse::Unknown)
+                self.handle_response(engine, devices, call, RpcResponse::Unknown);
             }
             SimulationEvent::Packet { packet: NetworkPacket::Reply { call, response }, .. } => {
                 self.handle_response(engine, devices, call, response);
             }
             SimulationEvent::Packet { packet: NetworkPacket::ConnectionRefused { call }, .. } => {
-                self.handle_refused(engine, devices, call)
+                self.handle_refused(engine, devices, call);
             }
             other => unreachable!("unexpected event for an administrator: {other:?}"),
         }
@@ -213,7 +213,7 @@ impl AdminClient {
         }
         match known {
             ObservedOutcome::Done(outcome) if engine.rng.percent(65) => {
-                self.fence(engine, outcome.revision.0)
+                self.fence(engine, outcome.revision.0);
             }
             _ => self.schedule_next(engine),
         }
@@ -252,7 +252,7 @@ impl AdminClient {
                 FenceStatus::Fenced { .. } => engine.totals.fenced += 1,
                 FenceStatus::Exited => engine.totals.exited += 1,
                 FenceStatus::Unconfirmed { .. } | FenceStatus::Waiting { .. } => {
-                    engine.totals.unconfirmed += 1
+                    engine.totals.unconfirmed += 1;
                 }
             }
         }

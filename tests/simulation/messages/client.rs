@@ -89,7 +89,7 @@ impl SimulatedClient {
                 self.connect(engine);
             }
             ConnectionPhase::Connecting { since } if engine.now > since + 4 * SECOND => {
-                self.disconnect(engine)
+                self.disconnect(engine);
             }
             ConnectionPhase::Connected if !self.is_retired => self.use_connection(engine),
             _ => {}
@@ -232,11 +232,11 @@ impl SimulatedClient {
                 self.send_packet(engine, MqttPacket::Pubrel(packet_id));
             }
             MqttPacket::Suback(packet_id) | MqttPacket::Unsuback(packet_id) => {
-                _ = self.pending_subscriptions.remove(&packet_id)
+                _ = self.pending_subscriptions.remove(&packet_id);
             }
             MqttPacket::Pubcomp(packet_id) => self.outbox.retain(|out| out.packet_id != packet_id),
             MqttPacket::Publish { packet_id, message_id: letter, qos } => {
-                self.handle_publish(engine, packet_id, letter, qos)
+                self.handle_publish(engine, packet_id, letter, qos);
             }
             MqttPacket::Pubrel(packet_id) => {
                 self.received.remove(&packet_id);

@@ -203,10 +203,10 @@ impl RaftMember {
         }
         match message.body {
             RaftMessageBody::Vote { last, pre } => {
-                self.handle_vote(now, rng, message.from, message.term, last, pre)
+                self.handle_vote(now, rng, message.from, message.term, last, pre);
             }
             RaftMessageBody::Voted { granted, pre } => {
-                self.handle_voted(now, message.from, message.term, granted, pre)
+                self.handle_voted(now, message.from, message.term, granted, pre);
             }
             RaftMessageBody::Append { previous, entries, commit, round } if message.term == self.term => {
                 self.follow(now, rng, message.from);

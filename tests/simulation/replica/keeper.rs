@@ -239,7 +239,7 @@ impl SimulatedReplica {
         match self.keeper.routes.get(&grant.node) {
             Some(GrantRoute::Own) => self.grant(engine, grant),
             Some(GrantRoute::Peer(stream)) => {
-                engine.send_on_stream(self.address(), *stream, StreamMessage::Grant(grant))
+                engine.send_on_stream(self.address(), *stream, StreamMessage::Grant(grant));
             }
             None => {}
         }

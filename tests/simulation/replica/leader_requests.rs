@@ -148,13 +148,13 @@ impl SimulatedReplica {
         if leadership.is_leader {
             match kind {
                 LeaderRequestKind::Propose(command) => {
-                    self.propose_here(engine, command, ReplyTarget::Own(ask))
+                    self.propose_here(engine, command, ReplyTarget::Own(ask));
                 }
                 LeaderRequestKind::ReadIndex => {
-                    self.prove(engine, ProofPurpose::Index(ReplyTarget::Own(ask)))
+                    self.prove(engine, ProofPurpose::Index(ReplyTarget::Own(ask)));
                 }
                 LeaderRequestKind::Fence(revision) => {
-                    self.fence_here(engine, revision, ReplyTarget::Own(ask))
+                    self.fence_here(engine, revision, ReplyTarget::Own(ask));
                 }
             }
             return;
@@ -225,7 +225,7 @@ impl SimulatedReplica {
             }
             // Without a quorum, fall back to this replica's own state.
             (Requester::LookUp { to, call, fingerprint }, _) => {
-                self.serve_lookup(engine, to, call, fingerprint)
+                self.serve_lookup(engine, to, call, fingerprint);
             }
             (Requester::Opening { stream }, _) => self.begin(engine, stream, None),
         }
@@ -242,7 +242,7 @@ impl SimulatedReplica {
         for read in ready {
             match read.requester {
                 Requester::LookUp { to, call, fingerprint } => {
-                    self.serve_lookup(engine, to, call, fingerprint)
+                    self.serve_lookup(engine, to, call, fingerprint);
                 }
                 Requester::Opening { stream } => self.begin(engine, stream, Some(read.index)),
                 Requester::Nobody | Requester::Caller { .. } => {}
@@ -345,7 +345,7 @@ impl SimulatedReplica {
         match reply {
             ReplyTarget::Own(ask) => self.resolve(engine, ask, response),
             ReplyTarget::Peer { to, call } => {
-                engine.send(self.address(), to, NetworkPacket::Reply { call, response })
+                engine.send(self.address(), to, NetworkPacket::Reply { call, response });
             }
         }
     }

@@ -145,17 +145,17 @@ impl SimulatedReplica {
             NetworkPacket::Call { call, request } => self.handle_call(engine, from, call, request),
             NetworkPacket::Reply { call, response } => self.handle_response(engine, call, response),
             NetworkPacket::ConnectionRefused { call } => {
-                self.handle_response(engine, call, RpcResponse::NotLeader)
+                self.handle_response(engine, call, RpcResponse::NotLeader);
             }
             NetworkPacket::Open { stream, header: hello } => self.opened(engine, from, stream, &hello),
             NetworkPacket::StreamMessage { stream, message: StreamMessage::Broker(message) } => {
-                self.handle_broker_message(engine, stream, message)
+                self.handle_broker_message(engine, stream, message);
             }
             NetworkPacket::StreamMessage { stream, message: StreamMessage::Peer(message) } => {
-                self.handle_peer_message(engine, stream, message)
+                self.handle_peer_message(engine, stream, message);
             }
             NetworkPacket::StreamMessage { stream, message: StreamMessage::Grant(grant) } => {
-                self.handle_grant(engine, stream, grant)
+                self.handle_grant(engine, stream, grant);
             }
             // A relay sends to the leader without waiting for its stream to be accepted.
             NetworkPacket::Accepted { .. }

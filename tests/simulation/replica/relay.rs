@@ -88,7 +88,7 @@ impl SimulatedReplica {
             // If this replica is no longer the leader, the message is resent to the next one.
             RelayMode::Own => _ = self.handle_relayed(engine, message, GrantRoute::Own),
             RelayMode::Remote(stream) => {
-                engine.send_on_stream(self.address(), stream, StreamMessage::Peer(message))
+                engine.send_on_stream(self.address(), stream, StreamMessage::Peer(message));
             }
         }
     }

@@ -15,7 +15,7 @@ impl SimulatedCluster {
         match self.devices[device].state {
             DeviceState::Idle => self.connect(device),
             DeviceState::Connecting { broker, generation, attempt } => {
-                self.abandon(device, broker, generation, attempt)
+                self.abandon(device, broker, generation, attempt);
             }
             DeviceState::Connected { broker, generation, attempt, number } => {
                 let gone = self.engine.alive(SimAddress::Broker(broker)) != Some(generation);
@@ -85,7 +85,7 @@ impl SimulatedCluster {
             (DeviceState::Connected { attempt: asked, .. }, DeviceNotification::Closed)
                 if asked == attempt =>
             {
-                self.reconnect_later(device)
+                self.reconnect_later(device);
             }
             _ => {}
         }

@@ -178,7 +178,7 @@ impl SimulatedCluster {
                 self.handle_join_response(call, Some(response));
             }
             SimulationEvent::Packet { packet: NetworkPacket::ConnectionRefused { call }, .. } => {
-                self.handle_join_refused(call)
+                self.handle_join_refused(call);
             }
             SimulationEvent::Timer(TimerEvent::PeriodicCheck) => {
                 self.engine.after(CHECK_INTERVAL, SimAddress::World, TimerEvent::PeriodicCheck);

@@ -125,10 +125,10 @@ impl SimulatedCluster {
         let Some(repair) = self.nemesis.open.remove(&disruption) else { return };
         match repair {
             DisruptionRepair::Unblock(links) => {
-                links.into_iter().for_each(|(from, to)| self.engine.unblock(from, to))
+                links.into_iter().for_each(|(from, to)| self.engine.unblock(from, to));
             }
             DisruptionRepair::Fast(links) => {
-                links.into_iter().for_each(|(from, to)| self.engine.slow_down(from, to, 0))
+                links.into_iter().for_each(|(from, to)| self.engine.slow_down(from, to, 0));
             }
             DisruptionRepair::Resume(address) => self.resume(address),
             DisruptionRepair::Thaw(address) => {

@@ -152,7 +152,7 @@ impl AppliedChanges {
                     context.sessions.discard(None);
                 }
                 AffectedPrincipals::Tenant(_) | AffectedPrincipals::Certificates(_) => {
-                    context.sessions.discard(None)
+                    context.sessions.discard(None);
                 }
                 AffectedPrincipals::Settings | AffectedPrincipals::Node(_) => {}
             }

@@ -278,10 +278,10 @@ impl CrashSimulation {
                     }
                     SessionOutput::Sending(reserved) => self.commands.push_back(LogCommand::Sent(reserved)),
                     SessionOutput::Received(packet_ids) => {
-                        self.commands.push_back(LogCommand::Received(packet_ids))
+                        self.commands.push_back(LogCommand::Received(packet_ids));
                     }
                     SessionOutput::Closed(reason) => {
-                        assert_eq!(reason.cause, revoq_session::CloseCause::ConnectionLost)
+                        assert_eq!(reason.cause, revoq_session::CloseCause::ConnectionLost);
                     }
                     other => panic!("{other:?}"),
                 }

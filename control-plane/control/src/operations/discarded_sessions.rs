@@ -57,10 +57,10 @@ impl CredentialAndMessageState {
         for filter in filters {
             match filter {
                 SessionFilter::TopicMap(tenant, map) => {
-                    self.add_sessions_of_topic_map(tenant, map, now, &mut sessions)?
+                    self.add_sessions_of_topic_map(tenant, map, now, &mut sessions)?;
                 }
                 SessionFilter::Credentials(fingerprints) => {
-                    self.add_sessions_using(fingerprints, &mut sessions)?
+                    self.add_sessions_using(fingerprints, &mut sessions)?;
                 }
                 filter => self.add_sessions_using(&self.credentials_of(filter)?, &mut sessions)?,
             }

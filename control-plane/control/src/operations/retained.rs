@@ -192,7 +192,7 @@ fn entries(topics: &[String]) -> Vec<Vec<&str>> {
         bytes += topic.len();
         match entries.last_mut() {
             Some(last) if last.len() < TOPICS_PER_ENTRY_MAX && bytes <= TOPIC_BYTES_PER_ENTRY_MAX => {
-                last.push(topic)
+                last.push(topic);
             }
             _ => {
                 entries.push(vec![topic]);

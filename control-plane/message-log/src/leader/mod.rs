@@ -195,7 +195,7 @@ impl LogLeader {
         while let Some(item) = items.take::<NodeToLeader<'_>>()? {
             match item {
                 NodeToLeader::Commands { first, count, commands } => {
-                    self.batcher.push(process, first, count, commands)
+                    self.batcher.push(process, first, count, commands);
                 }
                 NodeToLeader::StartDelivery(filters) => self.start_delivery(node, &filters),
                 NodeToLeader::StopDelivery(filters) => self.stop_delivery(node, &filters),

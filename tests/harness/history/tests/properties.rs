@@ -157,7 +157,7 @@ fn reorder(run: &mut SimulatedRun, random: &mut SmallRng) -> Option<HistoryRule>
     let second = pick(run, random, |_, record| is_done(record) && one.precedes(record))?;
     let other = run.history.records[second];
     let times = |from: OperationRecord, to: &mut OperationRecord| {
-        (to.invoked, to.responded) = (from.invoked, from.responded)
+        (to.invoked, to.responded) = (from.invoked, from.responded);
     };
     times(other, &mut run.history.records[first]);
     times(one, &mut run.history.records[second]);

@@ -31,11 +31,11 @@ impl Invariant for AcknowledgedDeliveryInvariant {
         self.time += 1;
         match *observation {
             Observation::PublishReceived { message_id, .. } => {
-                _ = self.arrivals.entry(message_id).or_insert(self.time)
+                _ = self.arrivals.entry(message_id).or_insert(self.time);
             }
             Observation::Acknowledged { message_id } => _ = self.acknowledged.insert(message_id),
             Observation::Delivered { client, message_id, .. } => {
-                _ = self.delivered.insert((client, message_id))
+                _ = self.delivered.insert((client, message_id));
             }
             _ => {}
         }

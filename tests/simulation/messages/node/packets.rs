@@ -26,7 +26,7 @@ impl SimulatedBroker {
         match packet {
             MqttPacket::Connect(connect) => self.admit(engine, link, from, connect),
             MqttPacket::Publish { packet_id, message_id, qos } => {
-                self.publish(engine, link, (packet_id, message_id, qos))
+                self.publish(engine, link, (packet_id, message_id, qos));
             }
             MqttPacket::Pubrel(packet_id) => self.handle_pubrel(engine, link, packet_id),
             MqttPacket::Subscribe { packet_id, topic } => self.subscribe(link, packet_id, topic),

@@ -36,7 +36,7 @@ impl SimulatedBroker {
     pub(super) fn handle_leader_message(&mut self, engine: &mut SimulationEngine, item: &LeaderToNode<'_>) {
         match item {
             LeaderToNode::Response { number, position, outcome } => {
-                self.handle_response(engine, *number, *position, *outcome)
+                self.handle_response(engine, *number, *position, *outcome);
             }
             LeaderToNode::Gap(from) => self.command_queue.resend(*from),
             LeaderToNode::Message { position, filters, message, .. } => {
@@ -45,7 +45,7 @@ impl SimulatedBroker {
             }
             LeaderToNode::DeliveryStarted(until) => self.handle_delivery_started(engine, *until),
             LeaderToNode::Interest { tenant, filter, is_wanted, .. } => {
-                self.table.change(tenant, filter, *is_wanted)
+                self.table.change(tenant, filter, *is_wanted);
             }
             LeaderToNode::Announced(index) => {
                 self.table.complete();
@@ -125,13 +125,13 @@ impl SimulatedBroker {
                 }
             }
             (PendingCommand::ReleasePacketId { link, packet_id }, _) => {
-                SimulatedBroker::send_packet(engine, link, MqttPacket::Pubcomp(packet_id))
+                SimulatedBroker::send_packet(engine, link, MqttPacket::Pubcomp(packet_id));
             }
             (PendingCommand::Sent { link, packet_id }, _) => {
-                self.handle_id_committed(engine, link, packet_id)
+                self.handle_id_committed(engine, link, packet_id);
             }
             (PendingCommand::Received { link, packet_id }, _) => {
-                self.handle_pubrec_committed(engine, link, packet_id)
+                self.handle_pubrec_committed(engine, link, packet_id);
             }
             (PendingCommand::Progress(_) | PendingCommand::Nothing, _) => {}
             (ask, outcome) => unreachable!("unexpected outcome for {ask:?}: {outcome:?}"),

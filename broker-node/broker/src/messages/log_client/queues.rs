@@ -209,7 +209,7 @@ impl LogClient {
             Some(QueueRequest::Part) => {}
             Some(QueueRequest::One(reader)) => reader.resume_pushes(from),
             Some(QueueRequest::All) | None => {
-                queues.sessions.values().for_each(|reader| reader.resume_pushes(from))
+                queues.sessions.values().for_each(|reader| reader.resume_pushes(from));
             }
         }
     }

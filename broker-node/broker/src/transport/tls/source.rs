@@ -63,7 +63,7 @@ impl ServerCertificateSource {
         match self.origin {
             CertificateOrigin::Files(files) => files.watch(self.certificate).await,
             CertificateOrigin::Issued(names) => {
-                renew_from_control_plane(&channel, &names, &self.certificate).await
+                renew_from_control_plane(&channel, &names, &self.certificate).await;
             }
         }
     }

@@ -341,7 +341,7 @@ impl LeaderDriver {
                 }
             }
             BrokerStreamEvent::Closed { node, stream } => {
-                self.end(node, stream, Status::cancelled("closed by the node"))
+                self.end(node, stream, Status::cancelled("closed by the node"));
             }
         }
     }

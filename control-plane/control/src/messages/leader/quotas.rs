@@ -169,7 +169,7 @@ fn submit_evictions(context: &LeaderContext, commands: &mpsc::Sender<LeaderComma
             submit(LeaderCommand::Sweep { tenant: tenant.clone(), filter, until });
         }
         query::evictions(&log, &tenant, context.plane.clock.stamp().0, |evict| {
-            submit(LeaderCommand::Evict(evict))
+            submit(LeaderCommand::Evict(evict));
         })?;
     }
     Ok(())

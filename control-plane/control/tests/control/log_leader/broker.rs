@@ -133,7 +133,7 @@ impl FakeLogClient {
                 }
                 LeaderToNode::Gap(from) => self.queue.resend(from),
                 LeaderToNode::Message { position, message, .. } => {
-                    self.messages.push((position, payload(message)?))
+                    self.messages.push((position, payload(message)?));
                 }
                 LeaderToNode::Interest { filter, is_wanted, .. } => {
                     self.interest.retain(|known| known != filter);

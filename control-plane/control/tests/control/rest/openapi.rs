@@ -1,4 +1,4 @@
-//! Checks the API against its OpenAPI description, with valid and invalid requests from schemathesis.
+//! Checks the API against its `OpenAPI` description, with valid and invalid requests from schemathesis.
 
 use std::path::Path;
 
