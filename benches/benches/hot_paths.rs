@@ -19,7 +19,8 @@ fn denial(n: u32) -> Change {
     })
 }
 
-/// A broker node publishes a new view after each event. It shares all unchanged data with the previous view.
+/// A broker node publishes a new view after each event. The new view shares all unchanged data with the
+/// previous view.
 fn event(c: &mut Criterion) {
     for denied in [100_u32, 10_000, 1_000_000] {
         let mut current = Arc::new(View::from_snapshot(Revision(1), (0..denied).map(denial)));
@@ -71,8 +72,8 @@ fn verdict(c: &mut Criterion) {
     }
 }
 
-/// Evaluates 20 statements, of which the last matches. They differ in the first level, after the device name,
-/// or after a wildcard.
+/// Evaluates 20 statements, of which the last matches. The statements differ in the first level, after the
+/// device name, or after a wildcard.
 fn publish(c: &mut Criterion) {
     let subject = Subject { device: Value::Known("pump-17"), ..Subject::default() };
     for (place, before, topic) in [

@@ -12,7 +12,7 @@ use revoq_credentials::{
 
 use super::{AUTHORITY, FillRequest, FillTimings};
 
-/// Commands in flight: enough that they share commits.
+/// Commands in flight: enough that several commands share one commit.
 const IN_FLIGHT: usize = 256;
 /// Certificates per device.
 const PER_DEVICE: usize = 100;

@@ -1,7 +1,7 @@
 //! Measures the fence of a root authority with a small and with a large fleet of registered certificates.
 //!
 //! Both fleets have the same live sessions. A root can be revoked only once, so each cluster first suspends
-//! and reactivates it once per run.
+//! and reactivates its root once per run.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ use super::{RevokeArguments, row};
 use crate::fleet::{ClientCertificate, FleetJob, FleetProcess, FleetReport};
 use crate::statistics::MedianAndRange;
 
-/// Registrations in flight: enough that they share commits.
+/// Registrations in flight: enough that several registrations share one commit.
 const IN_FLIGHT: usize = 256;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -85,7 +85,7 @@ fn named(name: &str) -> CertificateParams {
 }
 
 /// Commits the commands that `certificate register` would, one per device. Returns `used` evenly spaced
-/// certificates. They share one key, which saves time and does not affect the measurement.
+/// certificates. The certificates share one key, which saves time and does not affect the measurement.
 async fn register(
     fixture: &RevokeFixture,
     issuer: &Issuer<'_, KeyPair>,

@@ -14,7 +14,8 @@ use crate::servers::Transport;
 pub(crate) use case::{LoadMode, TrafficCase};
 pub(crate) use report::TrafficReport;
 
-/// The maximum number of messages in flight to one subscriber. By default, servers queue no more per client.
+/// The maximum number of messages in flight to one subscriber. By default, servers queue no more than this
+/// number of messages per client.
 const IN_FLIGHT_PER_SUBSCRIBER_MAX: usize = 1_000;
 
 /// Traffic options.

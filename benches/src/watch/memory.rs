@@ -10,8 +10,8 @@ use crate::usage::ResourceUsage;
 
 /// Each replica's baseline memory usage without watchers.
 ///
-/// The ring of recent events is full and the store's growth per change is known, so that neither is
-/// attributed to watchers.
+/// The baseline is measured once the ring of recent events is full, and includes the store's growth per
+/// change. Neither the ring nor that growth is therefore attributed to watchers.
 pub(crate) struct MemoryBaseline {
     /// Memory usage in bytes.
     memory: Vec<f64>,

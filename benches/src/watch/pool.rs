@@ -10,7 +10,7 @@ use crate::watchers::{WatcherCounters, WatcherStatus, WatchersJob, WatchersProce
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// All brokers of a run. The slow ones are in the last process.
+/// All brokers of a run. The slow brokers are in the last process.
 pub(crate) struct WatcherPool {
     processes: Vec<WatchersProcess>,
     slow: bool,

@@ -37,7 +37,8 @@ pub(crate) struct WatchRun {
     pub(crate) beside_slow: Option<EventDeliveryStats>,
     /// Seconds from resuming the slow brokers until they had acknowledged every event.
     pub(crate) slow_caught_up_s: f64,
-    /// Stalled brokers reconnect after they were disconnected and their revision is no longer retained.
+    /// The stalled brokers reconnect. They were disconnected, and the replicas no longer retain their
+    /// revision.
     pub(crate) returned: Option<MassConnectResults>,
     /// All brokers lose their connections at once.
     pub(crate) reconnect: MassConnectResults,

@@ -301,7 +301,7 @@ async fn join(config: &Config, http: Option<&TcpListener>) -> Result<ClusterMemb
 }
 
 /// Returns a secret that is unchanged after a crash. The key of a node that joined with a token is not
-/// suitable, because it is generated at each start.
+/// suitable, because that key is generated at each start.
 fn stable_secret(config: &Config, member: &ClusterMembership) -> Vec<u8> {
     match (&config.join_token, &config.join_secret) {
         (Some(token), _) => token.clone().into_bytes(),

@@ -139,8 +139,9 @@ impl Gate {
     /// Shuts the gate, and returns whether it was open. The task is not woken, because a sweep shuts all
     /// gates before it wakes any task.
     ///
-    /// After a takeover, the client's final packets are still processed. If its credential becomes invalid in
-    /// the meantime, that replaces the cause, and the packets are discarded.
+    /// After a takeover, the client's final packets are still processed. If the client's credential becomes
+    /// invalid in the meantime, the new cause replaces the takeover as the gate's cause, and the packets are
+    /// discarded.
     pub(crate) fn shut(&self, why: DisconnectCause) -> bool {
         let replace =
             |state| self.state.compare_exchange(state, why as u8, Ordering::SeqCst, Ordering::SeqCst).is_ok();

@@ -25,12 +25,12 @@ use crate::cache::Cache;
 use crate::clock;
 
 /// The number of wrong passwords that one address may send for one username without a penalty. After that,
-/// each wrong password blocks further attempts for twice as long as the previous one.
+/// each wrong password blocks further attempts for twice as long as the previous wrong password did.
 const FREE_ATTEMPTS: u32 = 5;
 /// The first and the maximum penalty, in milliseconds.
 const PENALTY_MS: u64 = 1_000;
 const PENALTY_MS_MAX: u64 = 60_000;
-/// The count of wrong passwords is reset after this many milliseconds without one.
+/// The count of wrong passwords is reset after this many milliseconds without a wrong password.
 const RESET_AFTER_MS: u64 = 600_000;
 /// The number of distinct wrong passwords that are recognized when they are repeated.
 const RECENT_WRONG_MAX: usize = 4;
@@ -87,8 +87,9 @@ struct FailedAttempts {
     /// The time of the last wrong password, in milliseconds since boot.
     last: u64,
     blocked_until: u64,
-    /// Keyed hashes of the latest wrong passwords, newest first. Repeating one is not another guess, so
-    /// devices that retry an old password do not lock out those that share their address and login.
+    /// Keyed hashes of the latest wrong passwords, newest first. A repeat of one of these passwords does not
+    /// count as another guess. A device that retries an old password therefore does not lock out other
+    /// devices with the same address and username.
     wrong: [u64; RECENT_WRONG_MAX],
 }
 

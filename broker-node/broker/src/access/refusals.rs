@@ -7,8 +7,8 @@ use std::net::{IpAddr, SocketAddr};
 use parking_lot::Mutex;
 use revoq_credentials::{DeviceName, Millis, TenantName};
 
-/// Refusals kept in memory. Beyond that, the tenant with the most loses its oldest, so no tenant can displace
-/// another.
+/// The maximum number of refusals kept in memory. Beyond that, the tenant with the most refusals loses its
+/// oldest refusal, so no tenant can displace the refusals of another.
 const RECENT_MAX: usize = 1_000;
 /// Each cause is logged at most once per address in this interval, in milliseconds.
 const LOG_INTERVAL_MS: u64 = 60_000;

@@ -38,7 +38,7 @@ pub(crate) enum RightsUpdate {
     /// The policies have changed, and the client's subscriptions would map to other topics, so its session
     /// ends.
     TopicsRemapped,
-    /// The new policies need the client's details. The old rights apply until those are set.
+    /// The new policies need the client's details. The old rights apply until the details are set.
     NeedDetails,
 }
 

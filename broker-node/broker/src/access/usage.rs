@@ -67,7 +67,8 @@ impl UsageTracker {
         self.pending.lock().extend(batch);
     }
 
-    /// Makes the next use of a credential be reported. One that is registered again is inactive until then.
+    /// Ensures that the next use of a credential is reported. A credential that is registered again stays
+    /// inactive until that report.
     pub(crate) fn forget(&self, fingerprint: &Fingerprint) {
         self.reported.remove(fingerprint);
     }

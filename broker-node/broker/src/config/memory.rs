@@ -5,9 +5,9 @@ use super::Limits;
 const GIB: usize = 1024 * 1024 * 1024;
 
 /// Returns the default limits for a process that may use `memory` bytes. Each default assumes a certain
-/// amount of memory, and is scaled down proportionally if there is less. Reaching all limits at once then
-/// uses less than 90% of the memory: an idle connection costs 16 KiB including kernel memory, a handshake 10
-/// KiB more, and an offline client's session 3 KiB.
+/// amount of memory, and is scaled down proportionally if less memory is available. Reaching all limits at
+/// once then uses less than 90% of the memory: an idle connection costs 16 KiB including kernel memory, a
+/// handshake 10 KiB more, and an offline client's session 3 KiB.
 pub(super) fn limits(memory: usize) -> Limits {
     let part = |default: usize, made_for: usize| {
         let part = default as u128 * memory.min(made_for) as u128 / made_for as u128;

@@ -40,8 +40,8 @@ pub struct Config {
     pub join_secret: Option<Secret>,
     /// A node certificate, as an alternative to a token.
     pub identity: Option<IdentityFiles>,
-    /// A local directory that survives a restart of the process. It lets the next process prove that this one
-    /// has exited, so that fences need not wait for it. None by default.
+    /// A local directory that survives a restart of the process. It lets the next process prove that this
+    /// process has exited, so that fences need not wait for the exited process. None by default.
     pub runtime_directory: Option<PathBuf>,
     /// Addresses for MQTT over TLS. Default: port 8883 on all interfaces, IPv4 and IPv6.
     pub tls_listen: Vec<SocketAddr>,

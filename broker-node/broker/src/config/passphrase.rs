@@ -28,8 +28,8 @@ impl Passphrase {
     /// Reads the passphrase from a file that contains a single line.
     ///
     /// # Errors
-    /// Returns a message if the file is unreadable, empty or has several lines. It never includes the
-    /// content.
+    /// Returns a message if the file is unreadable, empty or has several lines. The message never includes
+    /// the file's content.
     pub fn read(file: &Path) -> Result<Passphrase, String> {
         let content = Zeroizing::new(input::read(file).map_err(|error| error.to_string())?);
         let text = input::text(&content).map_err(|error| error.to_string())?;

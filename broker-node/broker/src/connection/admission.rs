@@ -25,8 +25,8 @@ use crate::messages::log_client::{ClaimError, ClaimRequest};
 use crate::messages::sessions::ClientIdBusy;
 use crate::transport::{HandshakeIdentity, PeerInfo, TopicToken, TopicTokenRestriction};
 
-/// How long to wait for a credential change to reach this node. A node that takes longer soon loses its
-/// lease.
+/// How long to wait for a credential change to reach this node. If the change takes longer to arrive, the
+/// node will soon lose its lease.
 const REVISION_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 const REVISION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -77,8 +77,8 @@ pub(super) struct AdmittedClient {
 /// Authenticates and admits a client.
 ///
 /// On success, the client is registered, is allowed by a view loaded after its registration, and holds its
-/// client ID. It may publish to topics that match the pattern `required` only under its own token. `owner` is
-/// set to the client's device if that is known, even if the client is rejected.
+/// client ID. In topics that match the pattern `required`, the client may publish only under its own token.
+/// `owner` is set to the client's device if that is known, even if the client is rejected.
 pub(super) async fn admit(
     server: &MqttServer,
     peer_info: &PeerInfo,
@@ -153,8 +153,8 @@ pub(super) async fn admit(
     Ok(AdmittedClient { registered, subscriptions, policy_version, accept })
 }
 
-/// Restricts a client to the token with which it authenticated. Its will is checked now, because the message
-/// log does not know the listener when the will fires.
+/// Restricts a client to the token with which it authenticated. The client's will message is checked now,
+/// because the message log does not know the listener when the will fires.
 fn own_token(
     pattern: TopicToken,
     principal: &Principal,

@@ -10,8 +10,8 @@ use crate::clock;
 
 /// The minimum time between two searches of the registry, in milliseconds.
 const SHED_INTERVAL_MS: u64 = 20;
-/// A search frees the excess plus the limit divided by this value, so that the next search is not needed
-/// immediately.
+/// A search frees the bytes in excess of the limit, plus some headroom, so that the next search is not needed
+/// immediately. The headroom is the limit divided by this value.
 const HEADROOM_DIVISOR: usize = 8;
 
 impl Connection {

@@ -50,7 +50,7 @@ impl From<StoredToken> for VerifiedLogin {
 
 impl VerifiedLogin {
     /// Combines this login with the identity from the handshake. Without a certificate, the login identifies
-    /// the client. With one, both must belong to the same device.
+    /// the client. With a certificate, the login and the certificate must belong to the same device.
     pub(super) fn combine_with(
         self,
         presented: Principal,
@@ -76,8 +76,9 @@ impl VerifiedLogin {
     }
 }
 
-/// Verifies the credentials in CONNECT. Returns `None` if there are none or they are ignored. If they are
-/// invalid, the client is rejected, and `owner` is set to their device if known.
+/// Verifies the credentials in CONNECT. Returns `None` if there are none or they are ignored. If the
+/// credentials are invalid, the client is rejected, and `owner` is set to the device that owns them, if that
+/// device is known.
 pub(super) async fn verify_connect_fields(
     server: &MqttServer,
     peer_info: &PeerInfo,

@@ -210,8 +210,8 @@ impl Connection {
                         entry.principal.device.clone().map(|name| (entry.principal.tenant.clone(), name));
                     self.record_rejection(entry.address, Some(&entry.client_id), cause, device);
                     if token.is_some() {
-                        // In MQTT 3, any acknowledgement means success. Unlike a cut, this still sends the
-                        // acknowledgements of earlier messages.
+                        // In MQTT 3, any acknowledgement means success. Unlike a cut, closing the connection
+                        // this way still sends the acknowledgements of earlier messages.
                         self.session.handle_eof(clock::tick(now));
                     }
                     return;

@@ -98,8 +98,8 @@ impl Connection {
         }
     }
 
-    /// Returns whether a SUBACK is pending. Retained messages must follow it, as they do when no other node
-    /// has to be notified, because devices expect the SUBACK to be the next packet.
+    /// Returns whether a SUBACK is pending. Retained messages must follow the SUBACK, because devices expect
+    /// it to be the next packet. The order is then the same as when no other node has to be notified.
     pub(super) fn has_pending_suback(&self) -> bool {
         self.responses.iter().any(DeferredResponse::is_suback)
     }

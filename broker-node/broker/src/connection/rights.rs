@@ -114,8 +114,9 @@ impl Connection {
         }
     }
 
-    /// Passes deliveries to the session. They were taken from the mailbox before the policy check, so a
-    /// message published after a policy change is never evaluated against the old policies.
+    /// Passes deliveries to the session. The deliveries were taken from the mailbox before the check for
+    /// policy changes, so a message published after a policy change is never evaluated against the old
+    /// policies.
     pub(super) fn deliver_to_session(&mut self, now: ClockReading, deliveries: &mut Vec<Delivery>) {
         while !deliveries.is_empty() && !self.is_current() {
             // Put them back, so that they are re-evaluated with the rest of the mailbox.

@@ -175,7 +175,8 @@ impl Connection {
         });
     }
 
-    /// Delivers retained messages at the client's pace, reading a page once it has taken the previous one.
+    /// Delivers retained messages at the client's pace, reading a page once the client has taken the previous
+    /// page.
     fn take_retained(&mut self, now: ClockReading) -> MadeProgress {
         if self.has_pending_suback() {
             return false;
@@ -385,8 +386,8 @@ impl Connection {
         Ok(self.wants_retained())
     }
 
-    /// Returns `true` if the timer fired. The timer is reset only if it would fire too late. If it fires
-    /// early, it is set again.
+    /// Returns `true` if the timer fired. The timer is reset only if it would fire after the next deadline.
+    /// If it fires before that deadline, it is set again.
     fn poll_timer(&mut self, cx: &mut Context<'_>, now: ClockReading) -> MadeProgress {
         let Some(due) = self.due(now) else { return false };
         let at = due.min(now.boot.saturating_add(TIMER_MAX_MS));

@@ -41,7 +41,7 @@ pub(crate) struct ClusterMembership {
 pub(crate) async fn obtain(config: &Config) -> Result<ClusterMembership, Error> {
     let directory = config.runtime_directory.as_deref().map(RuntimeDirectory::open).transpose()?.flatten();
     match (&config.identity, &config.join_token, &config.join_secret) {
-        // The next process is the same node, so this one must not leave an exit proof.
+        // The next process is the same node, so this process must not leave an exit proof.
         (Some(files), ..) => {
             Ok(ClusterMembership { runtime_directory: directory, ..from_files(config, files)? })
         }
@@ -127,7 +127,7 @@ async fn join(
         _ => Ok(()),
     };
     let mut response = send_join(&channel, &request).await?;
-    // Write the proof before the node exists, so that no crash can leave a node without one.
+    // Write the proof before the node exists, so that no crash can leave a node without a proof.
     deposit(&response)?;
     if !response.offer.is_empty() {
         (request.prepare, request.offer) = (false, response.offer);

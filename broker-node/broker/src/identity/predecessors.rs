@@ -1,7 +1,7 @@
 //! Reports the exit of earlier processes to the control plane, so that fences stop waiting for them.
 //!
 //! A file is deleted only after its report is committed. If this process crashes first, its successor reports
-//! both.
+//! the exits of both this process and the earlier process.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

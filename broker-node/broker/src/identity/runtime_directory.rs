@@ -5,10 +5,10 @@
 //! locked, because a copy is always unlocked. Each file therefore begins with its own identity: the kernel's
 //! boot id, and its device, inode number and birth time.
 //!
-//! With an equal boot id, the writer ran on this kernel. While it runs it keeps the inode open, so no other
-//! file can have the same device and inode number, even if the original was deleted. The birth time covers
-//! inode numbers that wrap around. A file from another boot proves nothing: a reboot looks the same as a
-//! cloned disk whose original still runs.
+//! If the boot id equals the current one, the writer ran on this kernel. While the writer runs, it keeps the
+//! inode open, so no other file can have the same device and inode number, even if the original was deleted.
+//! The birth time distinguishes files if inode numbers wrap around. A file from another boot proves nothing:
+//! a reboot looks the same as a cloned disk whose original still runs.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Read as _, Write as _};

@@ -100,8 +100,8 @@ fn bind_tcp(address: SocketAddr, only_v6: bool) -> io::Result<Socket> {
     }
     let address = address.into();
     match socket.bind(&address) {
-        // The port may only be held by connections of an earlier process. `SO_REUSEADDR` is only a fallback,
-        // because two nodes that both set it could bind the same port until they listen.
+        // The port may be in use merely because connections of an earlier process remain. `SO_REUSEADDR` is
+        // only a fallback, because two nodes that both set it could bind the same port until they listen.
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
             socket.set_reuse_address(true)?;
             socket.bind(&address)?;

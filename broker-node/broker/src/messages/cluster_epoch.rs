@@ -1,8 +1,8 @@
 //! The time base of messages that leave or enter this node.
 //!
 //! A message carries the time at which it was received, and expires relative to it. If this node's wall clock
-//! were wrong, other nodes and the message log would discard its messages early, and it would discard theirs.
-//! So a wall clock that disagrees with cluster time is not used.
+//! were wrong, other nodes and the message log would discard its messages early, and this node would discard
+//! their messages early. So a wall clock that disagrees with cluster time is not used.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

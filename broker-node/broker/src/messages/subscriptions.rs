@@ -207,7 +207,8 @@ impl Subscriptions {
                 let (_, before) = std::mem::replace(&mut self.filters[index], (filter.clone(), terms));
                 let before = wants(before, is_replicated);
                 if index < known && before != wants(terms, is_replicated) {
-                    // Announce it to other nodes as a new subscription, then withdraw the old one.
+                    // Announce the filter to other nodes as a new subscription, then withdraw the old
+                    // subscription.
                     known -= 1;
                     self.filters.swap(index, known);
                     replaced.push((filter.clone(), before));
@@ -258,8 +259,8 @@ impl Subscriptions {
         denied
     }
 
-    /// Updates the client's rights; see [`ClientRights::renew`]. The old rights remain if the new ones would change
-    /// the meaning of its subscriptions.
+    /// Updates the client's rights; see [`ClientRights::renew`]. The old rights remain if the new rights
+    /// would change the meaning of the client's subscriptions.
     pub(crate) fn renew(&mut self, view: &View, principal: &Principal, client_id: &ClientId) -> RightsUpdate {
         let mut rights = self.rights.clone();
         let renewed = rights.renew(view, principal, client_id);
@@ -395,7 +396,7 @@ impl Subscriptions {
         !message.topic().is_reserved_for(entry.client_id.as_bytes()) && self.rights.may_publish(message)
     }
 
-    /// Copies a message from this client to the administrators who watch it.
+    /// Copies a message from this client to the administrators who watch its topic.
     #[inline]
     pub(crate) fn copy_to_taps(&self, entry: &ConnectionEntry, message: &Arc<Message>) {
         self.tenant_router.copy_to_taps(message, Some((&entry.principal, &entry.client_id)));

@@ -17,7 +17,7 @@ use crate::clock;
 
 /// The number of copies that a tap accepts between refills.
 const COPIES_MAX: usize = 100;
-/// The corresponding budget in bytes. It covers names and the displayed part of payloads.
+/// The corresponding budget in bytes. It counts names and the displayed part of payloads.
 const BYTES_MAX: usize = 256 * 1024;
 /// The byte budget of all taps on a node together. They share the path to the control plane with the traffic
 /// that ends sessions.

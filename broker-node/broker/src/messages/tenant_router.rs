@@ -378,8 +378,8 @@ impl TenantRouter {
     }
 
     /// Delivers one copy to each group that matches `is_selected`: to the member that the strategy selects,
-    /// or the next one with room. An offline member is used only if no other accepts. Returns the number of
-    /// groups that accepted.
+    /// or to the next member with room. An offline member is used only if no other member accepts the
+    /// message. Returns the number of groups that accepted.
     fn deliver_to_groups(
         &self,
         inner: &RoutingTables,
@@ -420,7 +420,7 @@ impl TenantRouter {
             return;
         }
         match receipt {
-            // The node where it was published looks for another owner.
+            // The node where the message was published looks for another owner.
             Some(receipt) => receipt.refuse(),
             None => self.offer_again(OfferedMessage::refused_locally(
                 self.name.name.clone(),
@@ -441,7 +441,8 @@ impl TenantRouter {
     }
 
     /// Returns a callback that offers the message to a group member. An offline member accepts only on the
-    /// second pass. A member whose session is in the log gets the message from there if it must be stored.
+    /// second pass. A member whose session is in the log gets the message from the log if the message must be
+    /// stored.
     fn member_callback<'a>(
         &'a self,
         inner: &'a RoutingTables,

@@ -286,7 +286,8 @@ impl HandshakeAttempt<'_> {
     }
 }
 
-/// Lets the client read the error. Closing a socket with unread data sends a reset, which may lose it.
+/// Lets the client read the error. Closing a socket with unread data sends a reset, which may make the client
+/// lose the error.
 async fn linger(mut stream: Box<dyn AsyncStream>) {
     if stream.shutdown().await.is_err() {
         return;

@@ -110,7 +110,7 @@ impl TransportStream {
     }
 
     /// Makes the socket reset on drop and discard its kernel buffers, so that a peer that does not read
-    /// cannot make it linger.
+    /// cannot make the socket linger.
     pub(crate) fn reset_on_drop(&self) {
         let socket = match self {
             TransportStream::Plain(socket) => socket,

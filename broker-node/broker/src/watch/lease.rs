@@ -8,7 +8,8 @@ use revoq_lease::LeaseState;
 use crate::access::{AccessControl, DisconnectCause};
 use crate::clock;
 
-/// The minimum interval between checks. Packets are checked on arrival, so only idle sessions depend on this.
+/// The minimum interval between checks. Packets are checked on arrival, so only idle sessions depend on these
+/// checks.
 const INTERVAL: Duration = Duration::from_millis(50);
 /// The maximum interval between checks. The lease may be replaced by a shorter one, and timers stop while the
 /// machine is suspended.

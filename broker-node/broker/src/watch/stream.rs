@@ -36,7 +36,7 @@ pub(super) enum WatchEnd {
     /// The node is shutting down.
     Farewell,
     /// An event reported that this node was removed from the cluster. A replica that does not recognize the
-    /// node is no proof of that, because it may be lagging.
+    /// node is no proof of removal, because the replica may be lagging.
     Removed,
     /// The stream failed, and another replica may work. `served` is whether this replica had granted a lease,
     /// and `is_unknown` whether it does not recognize this node.
@@ -65,8 +65,8 @@ struct WatchStream<'a> {
 /// Watches through one replica until the stream ends.
 ///
 /// `sequence` is the number of this process's last renewal. A reused number would refer to two points in
-/// time, and the leader would count the lease from the wrong one. `pauses` outlives the stream, because a
-/// pause often ends it.
+/// time, and the leader would count the lease from the wrong time. `pauses` outlives the stream, because a
+/// pause of this machine often ends the stream.
 pub(super) async fn watch(
     driver: &WatchDriver,
     replica: Channel,
@@ -106,7 +106,8 @@ impl WatchStream<'_> {
         outbound: mpsc::Receiver<v1::BrokerMessage>,
     ) -> Result<(), Status> {
         let context = &self.driver.context;
-        // Queue this before opening the stream, because a server may wait for it before responding.
+        // Queue the hello before opening the stream, because a server may wait for the first message before
+        // responding.
         self.send(Outbound::Hello(Hello {
             incarnation: self.driver.incarnation.to_vec().into(),
             revision: context.access.view.load().revision().0,
@@ -185,8 +186,8 @@ impl WatchStream<'_> {
     }
 
     /// Detects a pause of this machine from the replica's clock, `time_ms`. After a pause, the view may be
-    /// stale by as much, so no new clients are accepted until another lease is granted. A renewal is
-    /// requested immediately.
+    /// stale by the length of the pause, so no new clients are accepted until another lease is granted. A
+    /// renewal is requested immediately.
     fn detect_pause(&mut self, time_ms: u64) {
         let Some(paused_ms) = self.pauses.check(clock::now(), time_ms) else { return };
         tracing::warn!(
@@ -196,7 +197,7 @@ impl WatchStream<'_> {
         let context = &self.driver.context;
         context.metrics.pauses.inc();
         context.access.freshness.mark_stale();
-        // The responses to these may have been sent before the pause.
+        // The responses to the outstanding renewals may have been sent before the pause.
         self.renewals.clear();
         self.renew_at = tokio::time::Instant::now();
     }
@@ -214,7 +215,7 @@ impl WatchStream<'_> {
                 self.pauses.record_grant(sent, time_ms);
                 self.served = true;
                 // The lease may be shorter than this broker assumed when it sent the renewal: before its
-                // first view, it does not know the duration.
+                // first view, the broker does not know the lease duration.
                 let next = self.renewed + Duration::from_millis(grant.lease_ms) / RENEWALS;
                 self.renew_at = self.renew_at.min(next);
             }
@@ -319,8 +320,8 @@ fn decode(events: &[bytes::Bytes]) -> Result<Vec<Event>, Status> {
     events.iter().map(decode).collect()
 }
 
-/// Returns the error for an unreadable event. It must not be skipped, and the lease must not be renewed past
-/// it. Another replica, or a snapshot, may work.
+/// Returns the error for an unreadable event. The event must not be skipped, and the lease must not be
+/// renewed past it. Another replica, or a snapshot, may work.
 fn decode_error(what: &str) -> Status {
     tracing::error!(what, "cannot decode a message from the control plane");
     Status::data_loss(what)

@@ -28,12 +28,13 @@ pub(crate) use users::{StoredToken, UsernameLookup};
 
 type NodeApiClient = v1::node_client::NodeClient<Channel>;
 
-/// How long a result is cached, in milliseconds. Events invalidate results earlier, so this only limits the
-/// staleness of changes that no event identifies.
+/// How long a result is cached, in milliseconds. Events invalidate results earlier, so this duration only
+/// limits the staleness of changes that no event identifies.
 const CACHE_TTL_MS: u64 = 300_000;
 /// How long a negative result is cached, in milliseconds.
 const NEGATIVE_TTL_MS: u64 = 5_000;
-/// Intermediate certificates that principals can share. Beyond that, principals hold copies.
+/// The maximum number of intermediate certificates that principals can share. Principals hold their own
+/// copies of any further intermediates.
 const INTERMEDIATES_MAX: usize = 1_024;
 /// How long a lookup waits for a permit when `lookups_max` lookups are in flight.
 const PERMIT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);

@@ -36,12 +36,12 @@ impl UsernameLookup {
 }
 
 /// A cached result, with a counter that detects when it is stale. Events identify tokens by a hash that only
-/// replicas can compute, so they cannot invalidate an entry by its cache key.
+/// replicas can compute, so events cannot invalidate an entry by its cache key.
 #[derive(Clone)]
 pub(super) struct CachedUsername {
     user: Arc<UsernameLookup>,
     /// The counter's value when the result was cached. For a token, this is the generation of its
-    /// fingerprint. For an unknown username, it is the number of all credential events.
+    /// fingerprint. For an unknown username, it is the total number of credential events so far.
     changes: u64,
 }
 
@@ -105,7 +105,7 @@ impl CredentialLookups {
     }
 }
 
-/// Returns the cache key of a username. An event that sets its password carries the same key.
+/// Returns the cache key of a username. An event that sets the username's password carries the same key.
 fn key(default_tenant: &TenantName, username: &str) -> Fingerprint {
     match Username::within(username, default_tenant.clone()) {
         Some((tenant, username)) => Password::look_up_key(&tenant, &username),

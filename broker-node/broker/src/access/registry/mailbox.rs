@@ -106,7 +106,8 @@ impl Mailbox {
 
 impl MailboxQueue {
     fn has_room(&self, size: usize, messages_max: usize, bytes_max: usize) -> bool {
-        // An empty mailbox accepts any message, or one larger than the limit could never be sent.
+        // An empty mailbox accepts any message, because otherwise a message larger than the limit could never
+        // be sent.
         self.deliveries.is_empty()
             || (self.deliveries.len() < messages_max && self.bytes.saturating_add(size) <= bytes_max)
     }

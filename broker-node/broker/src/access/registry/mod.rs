@@ -28,8 +28,8 @@ const WAKE_PAUSE: Duration = Duration::from_millis(2);
 const WAKE_BATCHES_MAX: usize = 128;
 
 type ConnectionsById = Mutex<HashMap<u64, Arc<ConnectionEntry>>>;
-/// Ordered, so that the connections of one credential form a range. A credential may have ten thousand, and
-/// removing one must be as cheap as inserting it.
+/// Ordered, so that the connections of one credential form a range. A credential may have ten thousand
+/// connections, and removing a connection must be as cheap as inserting it.
 type ConnectionsByFingerprint = Mutex<BTreeMap<(Fingerprint, u64), Arc<ConnectionEntry>>>;
 
 /// Sharded by connection id, with a separately sharded index by fingerprint, so that connecting takes no

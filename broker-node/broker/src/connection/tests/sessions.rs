@@ -256,7 +256,7 @@ async fn unacknowledged_shared_messages_are_reassigned_when_a_session_ends() {
     assert_eq!(publish(&mut two).await.2, b"a", "b was acknowledged");
     two.ping().await;
     go_offline(&broker, two).await;
-    // With no other group member, the message stays with the session until that ends.
+    // With no other group member, the message stays with the session until the session ends.
     let mut three = broker.tcp("three").await;
     three.subscribe("$share/g/+").await;
     broker.tcp("two").await;

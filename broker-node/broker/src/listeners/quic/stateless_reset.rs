@@ -1,13 +1,13 @@
 //! Stateless resets (RFC 9000 section 10.3), which tell clients immediately that the node has restarted.
 //!
 //! An endpoint responds to packets for an unknown connection with a token that only this node could have
-//! given the client when it connected. The node must therefore derive the same tokens after a crash, and
-//! nobody else may be able to, because the tokens close connections.
+//! given the client when it connected. The node must therefore derive the same tokens after a crash, and it
+//! must be impossible for anyone else to derive them, because the tokens close connections.
 //!
 //! The node writes nothing to disk, and what the cluster issues to it differs at each start. Only the secret
 //! in its configuration is stable: the join token, or the key of the node certificate. Tokens are derived
-//! from that secret, the node name and the address. If a node restarts with a different join token, clients
-//! take as long to notice as if it had not come back.
+//! from that secret, the node name and the address. If a node restarts with a different join token, its
+//! resets are invalid, so clients notice the lost connection no sooner than if the node had stayed down.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,8 +32,9 @@ impl StatelessResetSecret {
         StatelessResetSecret { node: node.to_owned(), key: hmac::Key::new(HMAC_SHA256, secret) }
     }
 
-    /// Returns the configuration for the endpoint at `address`. Neither another node at that address nor
-    /// another endpoint of this node may be able to reset its connections (RFC 9000 section 21.11).
+    /// Returns the configuration for the endpoint at `address`. It must be impossible for another node at
+    /// that address, or for another endpoint of this node, to reset this endpoint's connections (RFC 9000
+    /// section 21.11).
     pub(super) fn endpoint_config(&self, address: SocketAddr) -> EndpointConfig {
         let StatelessResetSecret { node, key } = self;
         let purpose = format!("stateless resets of MQTT over QUIC, node {node}, address {address}");

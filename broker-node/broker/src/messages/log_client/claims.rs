@@ -75,7 +75,7 @@ pub(crate) enum ClaimError {
 pub(crate) struct SessionClaim {
     log_client: Arc<LogClient>,
     entry: Arc<ConnectionEntry>,
-    /// The generation in which the claim was made. `None` if the client was accepted without one.
+    /// The generation in which the claim was made. `None` if the client was accepted without a claim.
     generation: Option<LogGeneration>,
     /// The session number, which is the log position at which the session started.
     pub(super) number: Position,
@@ -104,7 +104,7 @@ impl LogClient {
     /// Assigns the client id to a registered connection, cluster-wide. Returns within the `lease` setting.
     ///
     /// A client without a persistent session waits only briefly if the log has no leader. Its id is then
-    /// claimed once there is one.
+    /// claimed later, once the log has a leader.
     pub(crate) async fn claim(
         self: &Arc<LogClient>,
         entry: &Arc<ConnectionEntry>,
@@ -145,10 +145,10 @@ impl LogClient {
         }
     }
 
-    /// Reclaims client ids on a new stream. `valid_claims` lists the claims up to `until` that the log
-    /// still considers valid. The others were either taken over, or this node was silent for so long that
-    /// their clients count as offline. Those clients continue unless another connection has claimed the id
-    /// meanwhile.
+    /// Reclaims client ids on a new stream. `valid_claims` lists the claims up to `until` that the log still
+    /// considers valid. Any other claim up to `until` is invalid for one of two reasons: it was taken over,
+    /// or this node was silent for so long that the client counts as offline. Such a client stays connected
+    /// unless another connection has claimed the id meanwhile.
     pub(super) fn reclaim(self: &Arc<LogClient>, valid_claims: &HashSet<Position>, until: Position) {
         let lost = self.state.lock().claimed(|claim| claim <= until && !valid_claims.contains(&claim));
         for (claim, entry) in lost {
@@ -227,8 +227,8 @@ impl SessionClaim {
             Outcome::TakenOver => return Err(ClaimError::Busy),
             _ => return Err(ClaimError::Refused),
         };
-        // These apply until the client is accepted. A new session that the client never learned of must not
-        // be present when it reconnects.
+        // This expiry interval and will report apply until the client is accepted. A new session that the
+        // client never learned of must not be present when it reconnects.
         let (expiry_s, will) = (if is_present { requested_expiry_s } else { 0 }, WillReport::VOID);
         let (streams_opened, queue_reader) = (0, None);
         Ok(SessionClaim {
@@ -449,7 +449,7 @@ impl SessionClaim {
     }
 
     /// Frees these packet identifiers for the client's next QoS 2 messages. Returns the response to the last
-    /// command, which covers all of them.
+    /// command, which implies that the earlier commands were applied too.
     pub(crate) fn release_packet_ids(
         &self,
         packet_ids: &[PacketId],

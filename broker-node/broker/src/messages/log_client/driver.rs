@@ -88,7 +88,8 @@ struct LeaseRenewal {
 /// The state of a stream whose log may have been replaced.
 ///
 /// In a log that was replaced, a queue number may belong to another tenant. Pushed messages are therefore
-/// skipped until the log has applied a new command, which it does only if it has all earlier ones.
+/// skipped until the log has applied a new command, which the log does only if it still has all earlier
+/// commands.
 struct UnverifiedLog {
     /// The highest command number that was acknowledged on earlier streams.
     last_acknowledged: u64,

@@ -11,7 +11,7 @@
 //! - [`LogClient::command`] submits a command and returns its result. Commands are sent to the current leader
 //!   in order, and resent until it responds.
 //! - [`LogClient::is_wanted`] tells whether persistent sessions may want a message. While the node has no
-//!   lease on their interest, they are assumed to want every message.
+//!   lease on the interest of persistent sessions, those sessions are assumed to want every message.
 //! - [`SessionClaim`] is a local connection's claim on a client id in the log.
 //! - [`QueueReader`] reads the messages of a locally connected session from the log.
 //! - [`PublishQueue`] holds a client's published messages until they are routed.
@@ -56,7 +56,7 @@ pub(crate) use reads::{RestoredSubscription, RetainedPage};
 use state::{CommandWaiter, LogClientState, LogGeneration, ResponseAction};
 
 /// The longest that a stopping node waits for the log to record its clients as offline. After that, the log
-/// detects it by itself.
+/// itself detects that the clients are offline.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The maximum number of concurrent reads of sessions and retained messages. Further clients wait here, where
@@ -261,8 +261,9 @@ impl LogClient {
         }
     }
 
-    /// Whether persistent sessions may want a message. The table is read before the lease is checked: a
-    /// subscription that is missing from the table waits until the lease expires.
+    /// Whether persistent sessions may want a message. The table is read before the lease is checked: if a
+    /// subscription is missing from the table, the log does not confirm it until this node's lease has
+    /// expired.
     pub(crate) fn is_wanted(&self, space: &TenantRouter, message: &Message) -> bool {
         message.qos() > QoS::AtMostOnce
             && (space.is_wanted_by_log(message) || self.freshness.state(clock::now()) != LeaseState::Fresh)

@@ -194,7 +194,7 @@ impl PublishQueue {
 
     /// Publishes the remaining messages after the client's connection has ended.
     pub(crate) async fn finish(mut self, tenant_router: Arc<TenantRouter>, from: Publisher) {
-        // Its router slot may belong to another client by now.
+        // The client's router slot may belong to another client by now.
         let from = Publisher { target: None, ..from };
         while poll_fn(|cx| self.poll_next(cx, &tenant_router, from)).await.is_some() {}
     }

@@ -11,8 +11,8 @@ use revoq_session::StreamId;
 
 use crate::access::ConnectionEntry;
 
-/// The maximum number of messages buffered for a session. It reads further ones from the log once it has
-/// room.
+/// The maximum number of messages buffered for a session. The session reads further messages from the log
+/// once it has room.
 const BUFFERED_MAX: usize = 256;
 /// The corresponding limit in bytes.
 const BUFFERED_BYTES_MAX: usize = 1024 * 1024;
@@ -43,8 +43,8 @@ struct QueueReaderState {
     bytes: usize,
     /// Messages that have been read from the log but not completed.
     unfinished: BTreeSet<u64>,
-    /// Messages sent on an earlier connection that pages may still contain, even if they were completed
-    /// since.
+    /// Messages that were sent on an earlier connection. Pages read from the log may still contain them, even
+    /// if they have been completed since.
     sent: BTreeSet<u64>,
     /// Messages that were dropped here without being delivered.
     dropped: Vec<u64>,
@@ -237,8 +237,8 @@ impl QueueReaderState {
         }
     }
 
-    /// The position up to which everything is complete. Between resent messages there may be others that no
-    /// page has returned yet.
+    /// The position up to which everything is complete. Between the positions of resent messages, there may
+    /// be other messages that have not been read from the log yet.
     fn floor(&self) -> Position {
         let before_first = self.unfinished.first().map(|first| Position(first.saturating_sub(1)));
         before_first.map_or(self.read_until, |before| before.min(self.read_until))

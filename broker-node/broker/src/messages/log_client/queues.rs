@@ -128,7 +128,7 @@ impl LogClient {
         let mut queues = self.queues.lock();
         queues.pending_subscriptions = queues.pending_subscriptions.saturating_sub(1);
         if queue.is_some() && queues.last_seen > since {
-            // The response may have waited for other nodes, and messages have overtaken it.
+            // The response may have waited for other nodes, so pushed messages may have overtaken it.
             reader.mark_missed(queues.last_seen);
         }
         match (reader.assign_queue(filter, queue), queue) {
@@ -153,7 +153,8 @@ impl LogClient {
     }
 
     /// Tells the leader which queues have no local readers. Deferred while subscriptions are in flight,
-    /// because the leader may already have added one of their queues and would remove it again.
+    /// because the leader may already have added the queue of such a subscription, and this report would make
+    /// the leader remove that queue again.
     fn release_unused_queues(&self, queues: &mut QueueReaderIndex) {
         if queues.pending_subscriptions > 0 || queues.unused.is_empty() {
             return;

@@ -22,8 +22,8 @@ use super::queue_reader::StoredMessageRef;
 use super::{ClaimError, LogClient, QueueReader, SessionClaim};
 use crate::messages::ClusterEpoch;
 
-/// The timeout for one replica. It may wait until its state is recent enough and it has memory for the
-/// response, which may hold the largest message. HTTP/2 pings detect a dead replica sooner.
+/// The timeout for one replica. The replica may wait until its state is recent enough and it has memory for
+/// the response, which may hold the largest message. HTTP/2 pings detect a dead replica sooner.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for statistics. The `$SYS` topics wait for them.
 const STATISTICS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -183,7 +183,7 @@ impl LogClient {
             return Vec::new();
         }
         let request = v1::StatisticsRequest { tenants: tenants.iter().map(ToString::to_string).collect() };
-        // The leader, because only it is known to respond and to be current.
+        // Ask the leader, because it is the only replica that is known to respond and to be current.
         let mut leader = client(self.leader.current().1);
         match timeout(STATISTICS_TIMEOUT, leader.statistics(request)).await {
             Ok(Ok(reply)) => reply.into_inner().tenants,

@@ -120,9 +120,9 @@ impl SendState {
         self.phase == LinkPhase::Open
     }
 
-    /// Enqueues a message if there is room. If the backlog is long, returns a receiver that resolves once it
-    /// has shrunk: publishers that wait for it keep other publishers' messages from being dropped. A stalled
-    /// peer causes no backpressure.
+    /// Enqueues a message if there is room. If the backlog is long, returns a receiver that resolves once the
+    /// backlog has shrunk. Publishers that wait for this receiver keep other publishers' messages from being
+    /// dropped. A stalled peer causes no backpressure.
     pub(super) fn publish(
         &mut self,
         publish: &ForwardedMessage,
@@ -157,13 +157,13 @@ impl SendState {
     }
 
     /// Resolves when the peer has acknowledged all subscriptions, or when the stream ends. Returns `None` if
-    /// it already has, or if there is no stream.
+    /// the peer has already acknowledged them, or if there is no stream.
     pub(super) fn until_interest_acked(&mut self) -> Option<oneshot::Receiver<()>> {
         self.until(self.last_notice)
     }
 
-    /// Resolves when the peer has acknowledged all items, or when the stream ends. Returns `None` if it
-    /// already has, or if there is no stream.
+    /// Resolves when the peer has acknowledged all items, or when the stream ends. Returns `None` if the peer
+    /// has already acknowledged them, or if there is no stream.
     pub(super) fn until_all_acked(&mut self) -> Option<oneshot::Receiver<()>> {
         self.until(self.outbox.last())
     }

@@ -14,8 +14,8 @@ use super::{Mesh, OfferedMessage, TenantKey};
 
 /// The message log's slot in the interest table.
 pub(super) const LOG_SLOT: u8 = u8::MAX;
-/// Filters with more levels than this share a table entry if they have the same prefix. Removing one of them
-/// must not remove the others.
+/// Filters with more levels than this share a table entry if they have the same prefix. Removing one such
+/// filter must not remove the entry, because other filters may still use it.
 const LEVELS_MAX: usize = 30;
 /// QoS 0 messages are never stored for a session.
 const STORED: QosClasses = QosClasses { qos_0: false, qos_1_2: true };
@@ -129,7 +129,7 @@ impl Mesh {
 
     /// Lowers [`Mesh::last_retained`] from `noted`, which was a position in a log that has been replaced.
     pub(crate) fn rewind_retained(&self, noted: Position, to: Position) {
-        // If it has changed meanwhile, the caller checks it again with the next lease.
+        // If the position has changed meanwhile, the caller checks it again with the next lease.
         let _ = self.retained.compare_exchange(noted.0, to.0, Ordering::SeqCst, Ordering::SeqCst);
     }
 

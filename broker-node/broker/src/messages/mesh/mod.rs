@@ -378,8 +378,8 @@ impl Mesh {
     }
 
     /// Returns the owners of a group in the order in which they are tried. Peers without a link come last,
-    /// because their messages are queued and they may never return. The log comes just before them if all its
-    /// members are offline.
+    /// because messages for them are only queued, and such peers may never return. The log comes just before
+    /// those peers if all the group's members in the log are offline.
     fn owners<'a>(
         &'a self,
         group: &'a SharedGroup,
@@ -391,7 +391,7 @@ impl Mesh {
         let is_reachable = |slot: &u8| matches!(*slot, LOCAL_SLOT | LOG_SLOT) || self.is_linked(*slot);
         let reachable = order.clone().filter(is_reachable);
         let offline_log_members = (qos > QoS::AtMostOnce && group.has(LOG_SLOT)).then_some(LOG_SLOT);
-        // This repeats the linked peers, because a link may open in the meantime.
+        // The last part lists the linked peers again, because a link may open in the meantime.
         reachable.chain(offline_log_members).chain(order.filter(|slot| *slot != LOCAL_SLOT))
     }
 
@@ -511,9 +511,9 @@ impl Mesh {
         self.metrics.mesh.resent.inc_by(resent as u64);
     }
 
-    /// Cleans up after the peer's process, or the whole node, has gone. Unacknowledged messages are lost,
-    /// except those that can be offered to other owners, which are returned. Unsent items stay queued for the
-    /// next process, unless `is_last`.
+    /// Cleans up after the peer's process, or the whole node, has gone. Returns the unacknowledged messages
+    /// that can be offered to other owners. The other unacknowledged messages are lost. Unsent items stay
+    /// queued for the next process, unless `is_last`.
     fn discard_peer_state(&self, peer: &MeshPeer, is_last: bool) -> Vec<OfferedMessage> {
         peer.processes.fetch_add(1, Ordering::Relaxed);
         let discarded = peer.sending.lock().discard(is_last);

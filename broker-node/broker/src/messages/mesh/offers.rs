@@ -60,11 +60,11 @@ impl OutstandingOffers {
         self.open.remove(&id.0).filter(|_| !is_taken)
     }
 
-    /// Removes the offers to a process that has gone, which its clients had not acknowledged.
+    /// Removes the unacknowledged offers that were made to a peer process that has gone.
     ///
     /// Returns the messages to offer to other owners, in their original order, and the number of lost
-    /// messages. QoS 2 messages are lost because a client may have received them, so no other client may
-    /// ([MQTT-4.8.2-5]). The `unsent` offers wait for the next process, unless `is_last`.
+    /// messages. QoS 2 messages are lost because a client may have received them, so they must not be sent to
+    /// another client ([MQTT-4.8.2-5]). The `unsent` offers wait for the next process, unless `is_last`.
     pub(super) fn take_orphans(
         &mut self,
         node: u8,

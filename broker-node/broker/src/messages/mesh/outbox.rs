@@ -17,7 +17,7 @@ use crate::messages::ClusterEpoch;
 /// because small messages cost the peer more than their size suggests.
 const ITEMS_MAX: usize = 200_000;
 /// The maximum batch size in bytes, unless a single item is larger. Large enough to amortize the cost of a
-/// frame, and small enough that the first item does not wait long for the last.
+/// frame, and small enough that the first item does not wait long for the last item.
 const BATCH_SIZE: usize = 64 * 1024;
 /// The maximum number of offers per message, so that no frame exceeds the peer's size limit.
 pub(super) const OFFERS_MAX: usize = 255;

@@ -12,8 +12,8 @@ use super::link::SendState;
 /// The version of the item encoding. See [`super::stream`].
 const VERSION: u32 = 1;
 
-/// Identifies a process to one peer, from when it learns of that peer until it forgets it. Both sides restart
-/// their item count with a new incarnation.
+/// Identifies a process to one peer, from when the process learns of that peer until the process forgets the
+/// peer. Both sides restart their item count with a new incarnation.
 pub(super) type Incarnation = [u8; 16];
 
 /// Another broker node, for as long as the control plane lists it.
@@ -26,8 +26,8 @@ pub(crate) struct MeshPeer {
     /// Our incarnation for this peer.
     pub(super) own: Incarnation,
     pub(super) sending: Mutex<SendState>,
-    /// Locked while a frame is handled, so that a frame of an older stream never follows one of a newer
-    /// stream.
+    /// Locked while a frame is handled, so that a frame of an older stream is never handled after a frame of
+    /// a newer stream.
     pub(super) receiving: Mutex<ReceiveState>,
     /// Cancelled when the node is gone.
     pub(super) gone: CancellationToken,

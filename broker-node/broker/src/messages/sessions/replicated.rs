@@ -101,7 +101,8 @@ impl Sessions {
         claim.release(if is_remapped { 0 } else { expiry_s }, will, streams_opened);
         // Release only now, so that the next claim of this client id follows the detach in the log.
         self.store.release(entry);
-        // The log redistributes its own queued messages to other members. These came through broker nodes.
+        // The log redistributes its own queued messages to other members. The messages here came through
+        // broker nodes instead, so this node redistributes them.
         let queued = reason.session.into_iter().flat_map(|state| state.into_transferable());
         let unread = entry.mailbox.close();
         let transferable: Vec<Delivery> =

@@ -14,9 +14,9 @@ use crate::messages::Subscriptions;
 /// Tracks client id claims and stores offline sessions. For sessions in the message log, see
 /// [`log_client`](crate::messages::log_client).
 pub(crate) trait SessionStore: Send + Sync {
-    /// Assigns the client id to a registered connection. The previous holder is cut, and has closed when this
-    /// returns, so everything that it sent precedes the new connection's packets. The existing session ends
-    /// if `clean_start` is set or the device differs.
+    /// Assigns the client id to a registered connection. The connection that previously held the id is cut,
+    /// and has closed when this returns, so everything that it sent precedes the new connection's packets.
+    /// The existing session ends if `clean_start` is set or the device differs.
     fn claim<'a>(
         &'a self,
         entry: &'a Arc<ConnectionEntry>,

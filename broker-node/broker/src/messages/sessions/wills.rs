@@ -35,8 +35,9 @@ type WillKey = (TenantName, ClientId);
 pub(super) struct WillDispatcher {
     access: Arc<AccessControl>,
     metrics: Arc<Metrics>,
-    /// Wills waiting for a lease or a lookup. A client id has at most one, and clients that would add more
-    /// cannot connect meanwhile, so the connection and session limits bound this map.
+    /// Wills waiting for a lease or a lookup. Each client id has at most one postponed will. Clients that
+    /// would add more wills cannot connect meanwhile, so the connection and session limits bound the size of
+    /// this map.
     postponed: Mutex<HashMap<WillKey, FiredWill>>,
     /// Written under the `postponed` lock. Lets CONNECT skip that lock when nothing is postponed.
     has_postponed: AtomicBool,
@@ -110,7 +111,7 @@ impl WillDispatcher {
         if self.decide(&mut will).is_ok() {
             return;
         }
-        // Its router slot may belong to another client by then.
+        // The client's router slot may belong to another client by the time the will is published.
         will.publisher.target = None;
         let mut postponed = self.postponed.lock();
         if postponed.insert((will.principal.tenant.clone(), will.client_id.clone()), will).is_some() {
@@ -220,7 +221,7 @@ impl WillDispatcher {
     }
 }
 
-/// Whether looked-up details may lack the device's labels, because it was deleted or its password was
+/// Whether looked-up details may lack the device's labels, because the device was deleted or its password was
 /// replaced.
 fn may_lack_labels(view: &View, principal: &Principal, details: &ClientDetails) -> bool {
     let mut denials = principal.fingerprints().filter_map(|fingerprint| view.denied(&fingerprint));

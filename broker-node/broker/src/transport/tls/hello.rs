@@ -37,7 +37,8 @@ pub(super) fn hide_name(bytes: &mut [u8]) -> bool {
     let Some(hello) = message(bytes).map(|message| &mut bytes[message]) else { return false };
     let Some(at) = extension(hello, SERVER_NAME) else { return false };
     let name = length(hello, at + 2).and_then(|length| hello.get(at + 4..at + 4 + length));
-    // No real client sends the `HIDDEN` type. One that does is rejected, as it would be without this module.
+    // No real client sends the `HIDDEN` type. A client that does send it is rejected, as it would be without
+    // this module.
     if name.is_none_or(is_usable) || extension(hello, HIDDEN).is_some() {
         return false;
     }

@@ -53,8 +53,8 @@ pub(crate) enum AlpnProtocol {
 }
 
 impl AlpnProtocol {
-    /// Returns the ALPN protocols. A client that offers only others is rejected in the handshake (RFC 7301
-    /// section 3.2). A client that offers none is accepted.
+    /// Returns the ALPN protocols. A client that offers only other protocols is rejected in the handshake
+    /// (RFC 7301 section 3.2). A client that offers none is accepted.
     fn protocols(self) -> Vec<Vec<u8>> {
         match self {
             // AWS IoT Core devices request `x-amzn-mqtt-ca`.

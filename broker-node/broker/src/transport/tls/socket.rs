@@ -10,19 +10,20 @@ use tokio::net::TcpStream;
 
 use super::hello;
 
-/// TLS record content types (RFC 8446 section 5.1). A handshake starts with the first. After `ServerHello`,
-/// its records appear as the second.
+/// TLS record content types (RFC 8446 section 5.1). A handshake starts with a `HANDSHAKE` record. After
+/// `ServerHello`, the handshake's records have the type `APPLICATION_DATA`.
 const HANDSHAKE: u8 = 0x16;
 const APPLICATION_DATA: u8 = 0x17;
 /// The maximum number of records per write, as in rustls.
 const SLICES_MAX: usize = 64;
-/// The read size until the `ClientHello` is complete. Most are smaller.
+/// The read size until the `ClientHello` is complete. Most `ClientHello` messages are smaller.
 const HELLO_SIZE: usize = 2048;
 
 /// A TCP socket beneath TLS.
 ///
 /// A TLS 1.3 server ends its handshake with tickets (RFC 8446 section 4.6.1), which no client waits for.
-/// Sending them in their own packet costs as much as sending CONNACK, so they are held back and sent with it.
+/// Sending the tickets in their own packet costs as much as sending CONNACK, so they are held back and sent
+/// with CONNACK.
 pub(crate) struct TlsSocket {
     tcp: TcpStream,
     phase: TlsSocketPhase,

@@ -20,8 +20,8 @@ const LIFETIME_MAX: u32 = 7 * 24 * 3600;
 /// The ticket keys. The first is current, and the others only decrypt. Without keys, tickets are neither
 /// issued nor accepted.
 ///
-/// A ticket is valid while its key exists: for at least two rotation periods, which is the advertised
-/// lifetime, and at most three. A resumed client is evaluated like any other, so tickets never need to be
+/// A ticket is valid while its key exists, which is between two and three rotation periods. The advertised
+/// ticket lifetime is two periods. A resumed client is evaluated like any other, so tickets never need to be
 /// revoked.
 pub(crate) struct SessionTicketKeys {
     keys: ArcSwap<Vec<TicketKey>>,

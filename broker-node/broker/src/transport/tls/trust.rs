@@ -178,7 +178,8 @@ impl ClientTrustStore {
         let unknown = CertificateIdentity::Unknown { fingerprint, not_after: parsed.not_after };
         let leaf = CachedLeaf { identity: issued.unwrap_or(unknown), not_before: parsed.not_before };
         self.known.insert(fingerprint, leaf.clone());
-        // Check after inserting, so that whichever of this and `update` runs later sees the other.
+        // Check after inserting, so that if this races with `update`, whichever runs last removes the stale
+        // entry.
         if !Arc::ptr_eq(&anchors, &self.anchors.load()) {
             self.known.remove(&fingerprint);
         }

@@ -15,8 +15,9 @@ use super::trust::{CertificateIdentity, ClientTrustStore};
 use super::{hello, rejection, signature};
 use crate::clock::{self, ClockReading};
 
-/// Rejects permanently denied certificates during the handshake. Suspended ones are rejected in CONNACK
-/// instead, because clients retry after that, while many give up after a failed handshake.
+/// Rejects permanently denied certificates during the handshake. Suspended certificates are rejected in
+/// CONNACK instead, because clients retry after a CONNACK rejection, while many give up after a failed
+/// handshake.
 ///
 /// An unknown leaf passes once its signature is verified. Checking its registration needs a lookup, which the
 /// handshake cannot wait for.

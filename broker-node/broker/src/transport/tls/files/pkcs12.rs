@@ -41,8 +41,8 @@ fn is_passphrase_error(error: &Error) -> bool {
 }
 
 /// Returns whether `error` comes from parsing data decrypted with a wrong passphrase. In an archive without a
-/// MAC, one wrong passphrase in 256 yields valid padding. Other passphrases then fail at the padding, whereas
-/// a damaged or unsupported archive fails in the same way with every passphrase.
+/// MAC, one wrong passphrase in 256 yields valid padding. With such an archive, other wrong passphrases fail
+/// at the padding, whereas a damaged or unsupported archive fails in the same way with every passphrase.
 fn is_garbled(content: &[u8], error: &Error) -> bool {
     let fails_at_padding = |probe: u8| {
         let opened = Archive::from_pkcs12(content, &format!("probe {probe}"));
