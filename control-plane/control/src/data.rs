@@ -449,7 +449,8 @@ mod tests {
         let data = DataDirectory::open(root.path())?;
         make_store(&data.state())?;
         data.complete(&member())?;
-        // The start was interrupted while the store was being created, before any other replica knew of it.
+        // The start was interrupted while the message store was being created, before any other replica knew
+        // of that store.
         fs::create_dir_all(data.messages().join("rocksdb"))?;
         DataDirectory::open(root.path())?;
         make_store(&data.messages())?;

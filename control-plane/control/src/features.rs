@@ -128,7 +128,7 @@ impl ControlPlane {
             self.broker_leases().await.map_err(|status| Error::Unavailable(status.message().to_owned()))?;
         let reader = self.stale_read()?;
         // A restored cluster that awaits its audit replay has granted no lease, although a new leader
-        // presumes that it has.
+        // presumes that every broker node holds a lease.
         let gives_leases = query::restored(&reader)?.is_none();
         let holds_lease = |node: NodeId| {
             let is_fresh = || leases.iter().any(|lease| lease.node == node.0 && lease.status == "fresh");

@@ -33,7 +33,8 @@ pub(crate) struct FenceUpdate {
 }
 
 impl FenceUpdate {
-    /// Removes the number of sessions cut, and the time taken to cut them, from which it could be estimated.
+    /// Removes the number of sessions cut, and also the time taken to cut them, because that time would
+    /// reveal the approximate number.
     pub(crate) fn without_counts(mut self) -> FenceUpdate {
         for node in &mut self.nodes {
             (node.sessions_cut, node.gate) = (0, Duration::ZERO);

@@ -29,8 +29,8 @@ const READY_MAX: usize = 64;
 /// The pause after a failed accept, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The TCP user timeout. Keepalive pings detect a dead peer sooner. Without either, its streams could stay
-/// open for 15 minutes.
+/// The TCP user timeout. Keepalive pings detect a dead peer sooner. Without the timeout and the pings, a dead
+/// peer's streams could stay open for 15 minutes.
 const UNACKNOWLEDGED_MS_MAX: u32 = 20_000;
 
 /// The listener of a replica.
@@ -113,7 +113,8 @@ impl TlsListener {
         ready: mpsc::Sender<io::Result<TlsConnection>>,
     ) -> impl Future<Output = ()> + Send + 'static {
         let (tls, limit, metrics) = (self.tls.clone(), self.handshake_timeout, Arc::clone(&self.metrics));
-        // Every read polls the token, so connections that shared one would contend for it.
+        // Every read polls the cancellation token, so a token shared by all connections would cause
+        // contention.
         let cut = self.cut.child_token();
         async move {
             // Both options are best effort. Without them, a socket is only slower or stays open longer.

@@ -51,7 +51,8 @@ async fn step(plane: &ControlPlane) -> Result<bool, Error> {
         return Ok(false);
     }
     if query::needs_repair(&plane.stale_read()?, plane.clock.stamp())? {
-        // Without an upgraded broker node, older ones may only be slow to reconnect, and would be locked out.
+        // Wait for an upgraded broker node. Until one connects, older broker nodes may merely be slow to
+        // reconnect, and enabling the feature would lock them out.
         let feature = Feature::DurableRevocation;
         if !plane.is_in_use(feature) && !plane.is_supported_by_a_broker(feature).await {
             return Ok(false);

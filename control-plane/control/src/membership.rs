@@ -85,7 +85,8 @@ impl DesiredMembership {
 }
 
 /// Makes at most one membership change, and returns whether there was nothing to do. `tried` is the replica
-/// that was last considered for promotion. The others go first, in case it is unreachable.
+/// that was last considered for promotion. The other replicas are tried before `tried`, which may be
+/// unreachable.
 async fn adjust<M: Machine>(plane: &ControlPlane, group: &Group<M>, tried: &mut u64) -> Result<bool, Error> {
     group.finish_membership_change().await?;
     let DesiredMembership { addresses, unwanted, seats } = DesiredMembership::read(plane).await?;
@@ -110,9 +111,10 @@ async fn adjust<M: Machine>(plane: &ControlPlane, group: &Group<M>, tried: &mut 
         group.remove_replica(gone.node).await?;
         return Ok(false);
     }
-    // The other replicas reject a replica without a row, so it keeps its row while they may need its vote.
+    // The other replicas reject a replica without a row, so a departing replica keeps its row while the
+    // others may need its vote.
     if let Some(node) = unwanted.iter().find(|node| plane.has_left_every_group(node.0)) {
-        // The task of the other group may have removed it already.
+        // The task of the other group may have removed the row already.
         let _ = plane.propose(ACTOR, Operation::RemoveNode { node: *node }).await?;
         return Ok(false);
     }
@@ -122,8 +124,8 @@ async fn adjust<M: Machine>(plane: &ControlPlane, group: &Group<M>, tried: &mut 
         .filter(|(node, _)| !is_voter(**node))
         .map(|(node, address)| (*node, address.as_str()))
         .collect();
-    // Two voters tolerate no failure, so a single voter gets two others at once, unless the cluster already
-    // depends on two.
+    // Two voters tolerate no failure, so a group with one voter promotes two replicas at once, unless the
+    // cluster already depends on two replicas.
     let depends_on_two = plane.data.is_awaiting_majority() || voters(&plane.group.status().members) == 2;
     let together = if is_alone && seats > 2 && !depends_on_two { 2 } else { 1 };
     if waiting.len() < together {

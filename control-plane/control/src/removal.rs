@@ -14,7 +14,7 @@ use crate::plane::ControlPlane;
 
 /// The interval between checks that the other replicas still know this one.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// The corresponding interval once a removal is suspected.
+/// The interval between those checks once a removal is suspected.
 const SUSPECT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of consecutive rejections that confirm a removal. Until then, the other replicas may need this
@@ -52,8 +52,8 @@ fn is_leaving(plane: &ControlPlane) -> Result<bool, Error> {
     Ok(!seats.is_empty() && seats.iter().all(|seat| seat.name != row.name))
 }
 
-/// Returns whether another replica rejects this one, although it has applied this one's join. One rejection
-/// suffices, because replicas that were removed together still know each other.
+/// Returns whether a peer rejects this replica, although that peer has applied this replica's join. One
+/// rejection suffices, because replicas that were removed together still know each other.
 async fn is_unknown(plane: &ControlPlane) -> bool {
     let status = plane.group.status();
     for member in status.members.iter().filter(|member| member.node != status.node) {

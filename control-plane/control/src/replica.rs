@@ -101,7 +101,7 @@ impl Replica {
         let startup = begin(&config, &data, (&listener, address), &clock).await?;
         let clock = ClusterClock::open(clock, &data);
         if startup.initialize.is_some() || startup.is_restored {
-            // The cluster's first certificates were issued by this clock.
+            // The cluster's first certificates were issued with this clock's time, so accept it as correct.
             clock.accept();
         }
         let is_forced_recovery = data.is_forced_recovery_pending();
@@ -256,7 +256,7 @@ impl Replica {
         }
     }
 
-    /// Removes the lost replicas. One that returns is rejected and must rejoin.
+    /// Removes the lost replicas. A lost replica that returns is rejected and must rejoin.
     async fn remove_lost_replicas(&self) -> Result<(), Error> {
         self.await_leadership().await?;
         let own = self.plane.group.status().node;

@@ -199,7 +199,7 @@ impl View {
         Some(read(hierarchy, authority.as_ref(), chain.as_deref().unwrap_or(&CertificateChain::default())))
     }
 
-    /// Whether the principal's certificate is revoked because another one replaced it.
+    /// Whether the principal's certificate is revoked because another certificate replaced it.
     pub fn is_superseded(&self, principal: &Principal) -> bool {
         let denial = self.certificate_denial(principal);
         denial.is_some_and(|denial| {
@@ -210,8 +210,8 @@ impl View {
     /// Whether the principal's persistent session must be deleted, because a credential, its authority path
     /// or its tenant is permanently denied.
     ///
-    /// A suspension keeps the session. So does a certificate that is revoked as superseded, even if its
-    /// authority is revoked afterwards: the device resumes the session with its new certificate.
+    /// A suspension keeps the session. The session is also kept if the certificate is revoked as superseded,
+    /// even if its authority is revoked afterwards: the device resumes the session with its new certificate.
     pub fn ends_session(&self, principal: &Principal) -> bool {
         let mut denials = principal.fingerprints().filter_map(|fingerprint| self.denied(&fingerprint));
         denials.any(|denial| denial.state.ends_sessions(denial.reason))

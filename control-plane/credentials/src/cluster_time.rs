@@ -175,11 +175,12 @@ impl ClusterTime {
         (self.verified, self.floor) = (Some(offset), None);
     }
 
-    /// As long as only a minority of the clocks is wrong, the true time lies between the latest time that a
-    /// majority has reached and the earliest time that a majority has not passed. With readings from all of
-    /// an odd number of voters, both bounds are the median. With fewer readings the bounds may be far apart,
-    /// and the previous estimate is clamped to them. A slow clock must not move the time either: deadlines
-    /// based on it would expire as soon as it is corrected.
+    /// As long as only a minority of the clocks is wrong, the true time lies between two bounds. The lower
+    /// bound is the latest time that a majority has reached. The upper bound is the earliest time that a
+    /// majority has not passed. With readings from all of an odd number of voters, both bounds are the
+    /// median. With fewer readings the bounds may be far apart, and the previous estimate is clamped to them.
+    /// A slow clock must not move the time either: deadlines based on the slow time would expire as soon as
+    /// the clock is corrected.
     fn update_by_majority(
         &mut self,
         local: LocalClocks,

@@ -473,8 +473,8 @@ pub enum Operation {
         #[n(0)]
         replica: NodeId,
     },
-    /// Sets the desired replicas. Others are removed once they no longer vote, and new replicas can join with
-    /// the replicas' shared secret.
+    /// Sets the desired replicas. Replicas that are not listed are removed once they no longer vote, and new
+    /// replicas can join with the replicas' shared secret.
     #[n(25)]
     Resize {
         /// The complete list.

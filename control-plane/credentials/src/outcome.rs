@@ -14,8 +14,9 @@ pub struct Outcome {
     /// completes.
     #[n(0)]
     pub revision: Revision,
-    /// The number of changed rows. A transition counts credentials: for a device, those whose effective state
-    /// changed; for a tenant or authority, those below it; otherwise, those whose own state changed.
+    /// The number of changed rows. A transition counts credentials instead. A device's transition counts the
+    /// credentials whose effective state changed. A tenant's or authority's transition counts the credentials
+    /// below it. Any other transition counts the credentials whose own state changed.
     #[n(1)]
     pub changed: u64,
     /// The number of matched objects that were already in the requested state or a more severe one.

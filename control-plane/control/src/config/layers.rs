@@ -148,7 +148,8 @@ impl ConfigValue {
     }
 }
 
-/// Reads all layers; later ones override earlier ones. `variable` reads the environment.
+/// Reads all configuration layers. Each layer overrides the layers before it. `variable` reads the
+/// environment.
 pub(super) fn load(args: &Args, variable: impl Fn(&str) -> Option<String>) -> Result<Config, Error> {
     let mut values = Vec::new();
     if let Some(path) = &args.config {

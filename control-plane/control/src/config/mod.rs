@@ -72,7 +72,8 @@ pub struct ServerFiles {
     pub key: PathBuf,
 }
 
-/// The settings in which a new cluster differs from one created before these settings existed.
+/// The settings whose values in a new cluster differ from their values in a cluster that was created before
+/// these settings existed.
 fn new_settings() -> Vec<(String, String)> {
     [("anonymous", "allow"), ("sessions", "replicated")].map(|(key, value)| (key.into(), value.into())).into()
 }
@@ -271,7 +272,7 @@ impl Config {
         }
     }
 
-    /// Sets one value by its key. The error is the remedy.
+    /// Sets one value by its key. The error text says how to correct the value.
     fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         match key {
             "name" => value.parse::<NodeName>().map(|_| self.name = value.to_owned()).map_err(text),

@@ -23,7 +23,8 @@ struct FenceMonitor {
     revision: u64,
     /// The last revision up to `revision` that has an event.
     target: u64,
-    /// The nodes left to check, with the awaited one last. If empty, every node is checked.
+    /// The nodes left to check, ending with the node that the fence is waiting for. If the list is empty,
+    /// every node is checked.
     waiting: Vec<u64>,
     /// A hash of the nodes in the last update. The update itself is large with a thousand nodes, and there
     /// may be many fences.

@@ -122,7 +122,8 @@ impl LeaseKeeper {
             {
                 debug!(reason = status.message(), "the leadership is not confirmed yet");
             }
-            // One proof serves all pending renewals. Those that arrive meanwhile share the next one.
+            // One proof serves all pending renewals. Renewals that arrive during a proof share the next
+            // proof.
             while let Some(batch) = self.begin_proof() {
                 let next = Instant::now() + (self.lease() / PROOFS_PER_LEASE).min(PROOF_INTERVAL_MAX);
                 self.serve(&batch).await;
@@ -201,8 +202,8 @@ impl LeaseKeeper {
         self.wake();
     }
 
-    /// Processes messages about brokers. Their grants go to `outlet`, the replica that serves them. Messages
-    /// before an error still take effect.
+    /// Processes messages about brokers. Their grants go to `outlet`, the replica that serves them. If a
+    /// message fails, the messages before it still take effect.
     pub(crate) fn receive(
         &self,
         messages: impl IntoIterator<Item = Result<v1::PeerMessage, Status>>,
@@ -285,7 +286,7 @@ impl LeaseKeeper {
     fn catch_up(&self, table: &mut LeaseTable) -> Result<(), Error> {
         let restored = self.marks.restored();
         if table.restored != restored {
-            // A broker may still use any past setting whose replacement it has not received.
+            // A broker may still use an earlier value of a setting, if it has not received the change yet.
             self.backend.each_event_after(table.settings_at, &mut |event| self.marks.record(event))?;
             self.take_settings(table);
             let (revision, settings) = self.backend.settings()?;
@@ -342,8 +343,8 @@ impl LeaseKeeper {
         let timeout = Duration::from_secs(5);
         self.backend.wait_applied(commit, timeout).await.map_err(crate::status::status)?;
         // Changes are tracked before events are published. If the feed has reached the commit, catching up
-        // therefore sees every row change up to it. Reading a thousand rows for each fence would delay its
-        // events.
+        // therefore sees every row change up to that commit. Reading a thousand rows for each fence would
+        // delay the delivery of the events that the fence waits for.
         let published = self.feed.revision() >= commit;
         let covered = self.with(|table| {
             table.leases.record_proof(proof);

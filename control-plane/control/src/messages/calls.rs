@@ -1,7 +1,7 @@
 //! Routes Raft calls from other replicas to the right group.
 //!
-//! Both groups share one address and one service. Calls to the message log name a dedicated host, so they can
-//! be moved to its threads before they are decoded.
+//! Both groups share one address and one service. Calls to the message log use a dedicated host name, so they
+//! can be moved to the message log's threads before they are decoded.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -21,7 +21,7 @@ use tower::Service;
 use super::MessageLogHost;
 use crate::plane::ControlPlane;
 
-/// The host of calls to the message log. No real host can have this name (RFC 6761).
+/// The host name in calls to the message log. No real host can have this name (RFC 6761).
 pub(crate) const HOST: &str = "messages.invalid";
 
 type CallResult = Result<Response<Body>, Infallible>;

@@ -27,8 +27,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// go backwards, even if every copy of the previous log is lost.
 pub(crate) const INDEXES_PER_MS: u64 = 64;
 
-/// Runs until `stop`. `nodes` changes with the setting `sessions`, with `FoundMessages` and with the node
-/// rows.
+/// Runs until `stop`. `nodes` is notified when the setting `sessions` or a node row changes, and when
+/// `FoundMessages` is applied.
 pub(crate) async fn run(plane: Arc<ControlPlane>, mut nodes: watch::Receiver<u64>, stop: CancellationToken) {
     let Some(founder) = stop.run_until_cancelled(wait_for_bootstrap_replica(&plane, &mut nodes)).await else {
         return;
@@ -71,7 +71,8 @@ async fn host(
     let context =
         LeaderContext { group: group.clone(), machine: Arc::clone(machine), plane: Arc::clone(plane) };
     let leads = workers.handle().spawn(leader::run(Arc::new(context), stream_events, stop.clone()));
-    // The task holds the plane, and through it the runtime that it runs on, so it must be aborted.
+    // The task must be aborted explicitly: it holds the `ControlPlane`, which keeps the task's own runtime
+    // alive.
     let leads = AbortOnDropHandle::new(leads);
     let group = group.clone();
     drop(hosted);

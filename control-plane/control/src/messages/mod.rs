@@ -6,8 +6,8 @@
 //!                                                            └─▶ on its leader: add the other replicas
 //! ```
 //!
-//! A cluster has this group once the `sessions` setting has required it. Its store is in `messages/`. It
-//! never delays credentials, except that a replica exits when a fault stops either group.
+//! A cluster has this group once the `sessions` setting has required it. Its store is in `messages/`. The
+//! message log never delays credential changes. However, a replica exits when a fault stops either group.
 
 mod calls;
 mod hosting;
@@ -52,8 +52,8 @@ pub(crate) struct MessageLogHost {
     dial: Arc<dyn Dial>,
     credentials: Group<CredentialStateMachine>,
     hosting: watch::Sender<HostingState>,
-    /// Sending a term requests a forced recovery in a later term. Also set at startup after `cluster
-    /// force-recover`.
+    /// Sending a Raft term on this channel requests a forced recovery, which restarts the log in a later
+    /// term. Also set at startup after `cluster force-recover`.
     recovery: watch::Sender<Option<u64>>,
 }
 

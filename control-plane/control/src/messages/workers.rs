@@ -1,5 +1,5 @@
-//! Dedicated threads for the message log. Applying an entry can block one for tens of milliseconds, which
-//! must not delay credentials.
+//! Dedicated threads for the message log. Applying an entry can block a thread for tens of milliseconds,
+//! which must not delay credential changes.
 
 use std::io;
 

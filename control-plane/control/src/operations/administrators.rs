@@ -175,7 +175,8 @@ impl Operations {
     }
 }
 
-/// Resolves a name to the administrator in `scope` or, without a scope, to the cluster-wide or only one.
+/// Resolves a name to the administrator in `scope` if a scope is given. Without a scope, resolves it to the
+/// cluster-wide administrator of that name, or else to the only administrator of that name.
 fn resolve_administrator(
     mut same_name: Vec<Administrator>,
     scope: Option<&TenantName>,

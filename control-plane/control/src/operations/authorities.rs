@@ -83,7 +83,7 @@ impl Operations {
             common_name: Some(common_name)
                 .filter(|name| name.len() <= SUBJECT_CHARACTERS_MAX)
                 .unwrap_or_default(),
-            // Long enough to also cover a later certificate with the same lifetime.
+            // The authority must also outlive a certificate that is issued later with the same lifetime.
             ttl_ms: request.ttl_ms.saturating_mul(2).clamp(AUTHORITY_TTL_MS, TTL_MAX_MS),
         };
         match self.without_idempotency_key().create_authority(caller, new).await {

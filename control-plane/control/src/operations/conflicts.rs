@@ -36,7 +36,7 @@ pub(super) fn redact_refusal(
 pub(super) fn redact_entry(entry: &mut AuditEntry) {
     let what = entry.detail.split(" `").next().unwrap_or_default();
     if entry.outcome == "exists" && !UNIQUE_PER_TENANT.contains(&what) {
-        // The id in the subject of a duplicate token is that of the existing one.
+        // The id in the subject of a duplicate token is the id of the existing token.
         if let ("token", Some((_, owner))) = (what, entry.subject.split_once(" of device ")) {
             entry.subject = format!("token … of device {owner}");
         }

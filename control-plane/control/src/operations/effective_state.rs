@@ -1,5 +1,5 @@
-//! The effective state of credentials: the most restrictive of their own and that of their tenant, device and
-//! authorities.
+//! The effective state of credentials: the most restrictive state among those of the credential, its tenant,
+//! its device and its authorities.
 
 use revoq_credentials::query::AdmissionEvaluator;
 use revoq_credentials::{

@@ -1,8 +1,8 @@
 //! Ensures that an operation on an external authority applies to every certificate below it.
 //!
 //! With [`Feature::DurableRevocation`], denying an authority needs no preparation. Until then an older broker
-//! node may know only a certificate's nearest authority. The authorities above that one deny the certificate
-//! through explicit links, whose number is limited.
+//! node may know only a certificate's nearest authority. The authorities above the nearest authority deny the
+//! certificate through explicit links, whose number is limited.
 
 use revoq_credentials::limits::LINKED_PER_AUTHORITY_MAX;
 use revoq_credentials::plan::{self, MissingAuthorityLink};
@@ -77,7 +77,8 @@ impl Operations {
         Ok(linked)
     }
 
-    /// Links the certificates below an authority: all of them if older broker nodes depend on the links.
+    /// Links the certificates below an authority. Links all of them if older broker nodes depend on the
+    /// links, and otherwise at most [`PAGES_PER_REQUEST`] pages.
     pub(super) async fn link(
         &self,
         permit: Permit<'_>,

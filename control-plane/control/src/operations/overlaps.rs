@@ -21,7 +21,8 @@ pub(super) fn forbidden(what: &str) -> Error {
 }
 
 /// Returns the warnings for a denial of an external authority. Only a cluster-wide caller learns which
-/// tenants are affected. That holds even if it named a tenant, which it must do to identify the authority.
+/// tenants are affected. That holds even if this caller named a tenant, which is required to identify the
+/// authority.
 pub(super) fn warnings(
     reader: &dyn Reader,
     permit: Permit<'_>,

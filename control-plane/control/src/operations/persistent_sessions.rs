@@ -33,8 +33,8 @@ const FILTER_BYTES_LISTED_MAX: usize = 64 * 1024;
 /// A connected client is reported as slow if a message stays unacknowledged for longer than this.
 const SLOW_ACK_THRESHOLD: Duration = Duration::from_secs(2);
 
-/// The limits in an entry with an administrator's command. They apply only until quotas are in force. Such an
-/// entry publishes at most one will.
+/// The tenant limits in a log entry that carries an administrator's command. These limits apply only until
+/// quotas are in force. Such an entry publishes at most one will.
 const NO_LIMITS: TenantLimits = TenantLimits {
     queue_messages: u64::MAX,
     queue_bytes: u64::MAX,
@@ -239,7 +239,8 @@ impl Operations {
     pub(super) async fn discard(&self, what: &DiscardTarget<'_>) -> Result<(), Error> {
         let mut commands = Vec::new();
         LogCommand::Discard(what.clone()).encode(&mut commands);
-        // The leader's own commands have higher numbers, so it cannot mistake this result for one of theirs.
+        // The leader's own commands have higher numbers, so it cannot mistake this result for the result of
+        // one of those commands.
         let batches = vec![CommandBatch { from: None, first: 0, commands: &commands }];
         let entry = MessageLogEntry { time: self.plane.clock.stamp().0, limits: NO_LIMITS, batches }.encode();
         self.plane.messages.serving()?.propose(entry).await?;

@@ -1,7 +1,7 @@
 //! State changes that repeat an earlier one.
 //!
-//! The caller may have lost the first response. A fence covers every earlier revision, so the current
-//! revision lets it wait for that change.
+//! The caller may have lost the first response. A fence covers every earlier revision, so the caller can use
+//! the current revision to wait for the original change.
 
 use revoq_credentials::{Refusal, Revision, State, Transition};
 

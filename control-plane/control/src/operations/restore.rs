@@ -111,7 +111,8 @@ fn plan(log: &RaftGroupSurvey, others_are_lost: bool) -> Result<MessageLogRecove
     Ok(MessageLogRecovery { survivor, removed })
 }
 
-/// Returns the name of a replica that is ahead of `node` in one group and behind it in none.
+/// Returns the name of a replica that is ahead of `node` in at least one group, and not behind `node` in
+/// either group.
 fn more_complete(survey: &ClusterSurvey, node: u64) -> Option<String> {
     let logs = |node| {
         let last_log =

@@ -129,8 +129,8 @@ impl Operations {
     }
 }
 
-/// Rejects a selector that matches anything outside the tenant, with the same error as one that matches
-/// nothing.
+/// Rejects a selector that matches anything outside the tenant, with the same error as for a selector that
+/// matches nothing.
 fn ensure_within_tenant(reader: &dyn Reader, selector: &Selector, own: &TenantName) -> Result<(), Error> {
     let is_within = match selector.tenant() {
         Some(tenant) => tenant == own,

@@ -140,7 +140,8 @@ impl LeaderRelay {
         info!(term, "this replica is now the leader");
         self.keeper.elected(term);
         *self.mode.write() = RelayMode::Local;
-        // Messages from before the mode change are recorded in the watchers. Later ones go to the keeper.
+        // Messages from before the mode change are recorded in the watchers, and are resent here. Later
+        // messages go directly to the lease keeper.
         self.send_to_keeper(self.state_to_resend());
     }
 

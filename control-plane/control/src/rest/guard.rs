@@ -138,7 +138,8 @@ fn parse_query(query: &str) -> Result<bool, Problem> {
     Ok(dry_run.unwrap_or_default())
 }
 
-/// An empty value is not a boolean: it usually comes from an unset variable, which could mean either.
+/// An empty value is not a boolean: it usually comes from an unset variable, so the caller may have meant
+/// either `true` or `false`.
 fn boolean(value: &str) -> Option<bool> {
     match value.to_ascii_lowercase().as_str() {
         "true" | "1" => Some(true),
@@ -186,8 +187,8 @@ fn letters(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
-/// Whether `name` is within one edit of `word`, or two if their first letters match. This keeps `rerun` and
-/// `pendant` from counting as typos.
+/// Whether `name` is a likely typo of `word`. The edit distance may be at most two if their first letters
+/// match, and at most one otherwise. This keeps `rerun` and `pendant` from counting as typos.
 fn is_typo(name: &str, word: &str) -> bool {
     let edits_max = if name.chars().next() == word.chars().next() { 2 } else { 1 };
     name.chars().count().abs_diff(word.len()) <= edits_max && strsim::osa_distance(name, word) <= edits_max

@@ -39,10 +39,11 @@ pub(crate) struct SignedCertificate {
 }
 
 const YEAR_MS: u64 = 365 * 24 * 60 * 60 * 1_000;
-/// How far a requested lifetime may exceed the authority's and be shortened instead of rejected.
+/// How far a requested lifetime may exceed the authority's remaining lifetime. Within this tolerance, the
+/// lifetime is shortened instead of rejected.
 ///
-/// The tolerance is this or 1% of the requested lifetime, whichever is greater. It covers an authority that
-/// was created moments earlier with the same lifetime.
+/// The tolerance is this value or 1% of the requested lifetime, whichever is greater. It allows for an
+/// authority that was created moments earlier with the same lifetime.
 const TTL_TOLERANCE_MS: u64 = 5 * 60 * 1_000;
 
 /// Signs a device certificate.

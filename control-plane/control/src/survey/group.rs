@@ -213,7 +213,8 @@ impl RaftGroupSurvey {
         if !self.has_quorum() {
             return self.outage();
         }
-        // A running replica exits soon after its removal, so a lagging one must not depend on it.
+        // A running replica exits soon after its removal, so a lagging replica must not depend on the removed
+        // replica.
         let is_running = |node: &u64| self.replica(*node).is_some_and(SurveyedReplica::is_reachable);
         let may_lag = !removed.iter().any(is_running);
         let is_fit = |replica: &SurveyedReplica| {

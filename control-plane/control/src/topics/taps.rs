@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 pub(crate) const FOLLOWERS_MAX: usize = 32;
 /// The maximum number of batches queued for a follower. Further ones are dropped.
 const QUEUED_BATCHES_MAX: usize = 64;
-/// The maximum size of a batch, in bytes. The messages of a larger one are dropped and counted.
+/// The maximum size of a batch, in bytes. The messages of a larger batch are dropped and counted.
 const BYTES_MAX: usize = 512 * 1024;
 
 /// The open taps, by number.

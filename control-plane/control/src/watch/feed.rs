@@ -48,7 +48,7 @@ pub(crate) enum FeedReadResult {
     Events {
         /// At least one event. Each has its `wire` form.
         events: Vec<Arc<FeedEvent>>,
-        /// The cursor afterwards: the last event's revision, or beyond it if nothing follows.
+        /// The cursor afterwards: the last event's revision, or a later revision if no further event follows.
         cursor: u64,
     },
     /// There are no events up to the new cursor.
@@ -175,7 +175,7 @@ impl EventFeed {
     }
 
     /// Returns the last revision up to `revision` that has an event, bounded by the ring's floor. A broker
-    /// that has reached it has every event up to `revision`.
+    /// that has reached the returned revision has every event up to `revision`.
     pub(crate) fn last_event(&self, revision: u64) -> u64 {
         let ring = self.ring.read();
         let next = ring.after(revision);

@@ -12,7 +12,8 @@ use super::watcher::BrokerWatcher;
 use crate::counts::StreamCloseReason;
 use crate::lease::moment;
 
-/// A broker renews three times per lease. One that is silent for a lease plus this time is presumed dead.
+/// A broker renews its lease three times per lease period. A broker that is silent for one lease period plus
+/// this time is presumed dead.
 const SILENCE_MARGIN: Duration = Duration::from_secs(10);
 
 /// A broker that reads no pending message for this long is disconnected, so that it reconnects and resyncs.
@@ -34,8 +35,8 @@ pub(crate) async fn enforce_timeouts(context: Arc<WatchContext>, stop: Cancellat
             () = stop.cancelled() => return,
         }
         let (now, lease) = (moment(), context.liaison.lease());
-        // Hold the permits until all streams are closed, so that a broker waiting for one sees no partial
-        // result.
+        // Hold the permits until all streams are closed, so that a broker that is waiting for a permit sees
+        // no partial result.
         let mut permits = Vec::new();
         for watcher in context.watchers.all() {
             if let Some((why, status)) = disconnect_reason(&watcher, now, lease) {

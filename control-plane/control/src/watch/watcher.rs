@@ -164,7 +164,8 @@ impl BrokerWatcher {
     /// Records a lease renewal, and returns the message for the leader.
     pub(crate) fn renew(&self, mut renew: Renew) -> v1::PeerMessage {
         renew.no_link_to.truncate(NO_LINK_TO_MAX);
-        // The renewal is stored until it is granted, and the list may have had millions of entries.
+        // The renewal is stored until it is granted, so release the spare capacity of `no_link_to`, which may
+        // have had millions of entries.
         renew.no_link_to.shrink_to_fit();
         let renewal = self.renewal(&renew);
         let mut state = self.state.lock();

@@ -27,8 +27,8 @@ impl WatcherRegistry {
         WatcherRegistry { counts, streams: RwLock::default(), closed: OnceLock::new() }
     }
 
-    /// Registers a stream, and closes an earlier one of the same node, whose process has exited or abandoned
-    /// it.
+    /// Registers a stream, and closes any earlier stream of the same node. The process that opened the
+    /// earlier stream has exited or abandoned it.
     pub(crate) fn register(&self, watcher: &Arc<BrokerWatcher>) -> Result<(), Status> {
         let mut streams = self.streams.write();
         if let Some(reason) = self.closed.get() {

@@ -157,7 +157,7 @@ fn check_validity(transaction: &Transaction<'_>, new: &NewCertificate) -> Result
         let remedy = format!("it must not be later than notAfter, {}", new.not_after);
         return Err(Refusal::invalid("notBefore", &new.not_before, remedy).into());
     }
-    // Before the horizon, the denial of a deleted certificate may be missing.
+    // If a deleted certificate expired before the pruning horizon, its denial may have been pruned.
     if new.not_after < transaction.time.max(query::horizon(transaction)?) {
         let remedy = "it has passed; give a certificate that is valid";
         return Err(Refusal::invalid("notAfter", &new.not_after, remedy).into());

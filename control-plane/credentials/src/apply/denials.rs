@@ -93,8 +93,9 @@ pub(super) fn prune(transaction: &mut Transaction<'_>, limit: usize) -> Result<(
     Ok(())
 }
 
-/// If the horizon is in the future, restores some of the denials that were pruned too early. After the last
-/// one it moves the horizon back, so that valid credentials that expire before it are accepted again.
+/// If the horizon is in the future, restores some of the denials that were pruned too early. After restoring
+/// the last of these denials, moves the horizon back, so that valid credentials that expire before the old
+/// horizon are accepted again.
 pub(super) fn unprune(transaction: &mut Transaction<'_>) -> Result<(), ReadError> {
     if query::horizon(transaction)? <= transaction.time {
         return Ok(());

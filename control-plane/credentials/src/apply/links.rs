@@ -267,8 +267,8 @@ fn update_denial(transaction: &mut Transaction<'_>, certificate: &Certificate) -
     certificates::deny(transaction, certificate, device).map(drop)
 }
 
-/// Unlinks a certificate from deleted authorities, so that older broker nodes accept it once one is trusted
-/// again.
+/// Unlinks a certificate from deleted authorities, so that older broker nodes accept the certificate once
+/// such an authority is trusted again.
 fn unlink_deleted_authorities(
     transaction: &mut Transaction<'_>,
     certificate: &Certificate,

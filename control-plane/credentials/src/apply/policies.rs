@@ -147,7 +147,8 @@ pub(super) fn detach_all_from_device(
     Ok(())
 }
 
-/// Removes a deleted tenant's policies, attachments and topic maps. The tenant's own event implies this.
+/// Removes a deleted tenant's policies, attachments and topic maps. Broker nodes infer these removals from
+/// the event that deletes the tenant.
 pub(super) fn remove_all_of_tenant(
     transaction: &mut Transaction<'_>,
     tenant: &TenantName,

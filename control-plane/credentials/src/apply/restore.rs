@@ -18,8 +18,8 @@ use super::{OperationResult, certificates, first_use, nodes, settings};
 /// The lost cluster may have assigned node ids after the backup. Skipping this many avoids reusing them.
 const NODE_IDS_SKIPPED: u64 = 1_000_000;
 
-/// Replaces the lost replicas with a single one. Also deletes the join tokens and replaces the ticket keys,
-/// which may have been used up or retired since the backup.
+/// Replaces the lost replicas with a single replica. Also deletes the join tokens, which may have been used
+/// up since the backup, and replaces the ticket keys, which may have been retired.
 pub(super) fn restore(
     transaction: &mut Transaction<'_>,
     node: &Node,

@@ -51,7 +51,7 @@ fn write(
         return Err(Refusal::precondition(format!("setting {key}"), "has changed meanwhile", remedy).into());
     }
     let after = settings.show(key).unwrap_or_default();
-    // The value that applies without a row may differ from the default.
+    // For some settings, a missing row means a value other than the default, so the default must be stored.
     if value.is_some() || !is_default_unset(key) {
         transaction.put(keys::setting(key), &after);
     } else {

@@ -146,8 +146,9 @@ fn change_authority(
     ))
 }
 
-/// Refuses to delete a revoked authority if another one with the same name and key would replace it, which
-/// would accept its certificates again. This is allowed if the authority was revoked as superseded.
+/// Refuses to delete a revoked authority if another authority with the same name and key would replace it,
+/// because the revoked authority's certificates would then be accepted again. The deletion is allowed if the
+/// authority was revoked as superseded.
 fn check_stays_denied(
     transaction: &Transaction<'_>,
     subject: &str,

@@ -97,8 +97,8 @@ impl AuthorityHierarchy {
         self.node(name).map(|node| &node.authority)
     }
 
-    /// The most severe denial on a certificate's path. `issuer` is the nearest authority, and the only one if
-    /// there is no chain.
+    /// The most severe denial on a certificate's path. `issuer` is the nearest authority, and is the only
+    /// authority that is checked if there is no chain.
     pub(crate) fn denial(
         &self,
         tenant: &TenantName,
@@ -215,9 +215,9 @@ impl AuthorityHierarchy {
 
     /// Whether a deleted authority has been replaced by an existing one with the same name and key.
     ///
-    /// In releases that did not record revisions, trusting an authority again unlinked the deleted one. A
-    /// link that remains from such a release therefore stays in effect until one of the two authorities
-    /// changes.
+    /// In releases that did not record revisions, trusting an authority again unlinked the deleted authority
+    /// from its certificates. A link that remains from such a release therefore stays in effect until one of
+    /// the two authorities changes.
     fn is_trusted_again(&self, deleted: &AuthorityNode) -> bool {
         let mut present = self.nodes.iter().filter(|node| {
             node.authority.state != State::Deleted

@@ -26,7 +26,8 @@ enum RevertedFix {
     AuthorityPaths,
     /// Replay reads only the text of audit entries, and takes no precautions.
     Replay,
-    /// Commands carry the clock of the replica that proposes them, and broker nodes know no horizon.
+    /// Commands carry the clock of the replica that proposes them, and broker nodes do not use the pruning
+    /// horizon.
     Pruning,
     /// Any tenant's administrator may register any certificate.
     Overlaps,

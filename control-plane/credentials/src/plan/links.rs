@@ -194,8 +194,8 @@ impl MissingLinkScan {
     }
 }
 
-/// Whether an authority, with `more` links, has more certificates than a cluster without
-/// [`Feature::DurableRevocation`](crate::Feature) can deny.
+/// Whether an authority, after `more` links are added, would have more linked certificates than a cluster
+/// without [`Feature::DurableRevocation`](crate::Feature) can deny.
 pub fn exceeds_listed_denials(
     reader: &dyn Reader,
     authority: &Authority,

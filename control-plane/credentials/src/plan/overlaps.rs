@@ -49,9 +49,9 @@ pub fn overlaps(
     }
 }
 
-/// Whether trusting an authority affects another tenant: it is above that tenant's certificates or
-/// authorities, or below one of that tenant's authorities with a first-use rule. If so, only a cluster
-/// administrator may trust it.
+/// Whether trusting an authority affects another tenant. That is the case if the authority is above that
+/// tenant's certificates or authorities. It is also the case if the authority is below an authority of that
+/// tenant that has a first-use rule. In both cases, only a cluster administrator may trust it.
 pub fn crosses_tenants(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
     if is_related_to_foreign_authority(reader, authority)? {
         return Ok(true);

@@ -63,7 +63,7 @@ fn possibly_selected(reader: &dyn Reader, selector: &Selector) -> Result<Vec<Cer
     Ok(match selector {
         Selector::Authority { tenant, name } => match query::authority(reader, tenant, name)? {
             Some(authority) if authority.sealed_key.is_none() => not_filed_under(reader, tenant, name)?,
-            // The authority was lost with the old cluster. Its name could be given to another one.
+            // The authority was lost with the old cluster. Its name could be given to another authority.
             None if is_replaying => {
                 let filed = all_indexed(reader, &keys::of_authority(tenant, Some(name)))?;
                 [filed, not_filed_under(reader, tenant, name)?].concat()

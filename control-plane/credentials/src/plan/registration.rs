@@ -50,7 +50,7 @@ pub fn place_certificate(
     let completed = distinct(der, given.iter().chain(known.of(Some(tenant))));
     let mut above = index.above(&leaf, &completed, Some(tenant));
     if above.intermediates.len() > COMPANIONS_MAX {
-        // Earlier registrations must not make this one exceed a limit.
+        // Intermediates from earlier registrations must not make this registration exceed a limit.
         above = index.above(&leaf, &offered, Some(tenant));
     }
     let mut registration = Registration::default();
@@ -79,8 +79,8 @@ fn distinct<'a>(leaf: &[u8], all: impl Iterator<Item = &'a Vec<u8>>) -> Vec<Path
     all.filter(|der| *der != leaf && seen.insert(*der)).filter_map(|der| PathCertificate::new(der)).collect()
 }
 
-/// Refuses a path that is denied. A deleted authority denies only earlier registrations, unless it had been
-/// revoked.
+/// Refuses a path that is denied. A deleted authority denies only certificates that were registered before
+/// its deletion. If it had been revoked, it also denies new registrations.
 fn check_path(reader: &dyn Reader, tenant: &TenantName, chain: CertificateChain) -> Result<(), Error> {
     const NOW: Revision = Revision(u64::MAX - 1);
     let mut admissions = AdmissionEvaluator::new(reader)?;
@@ -100,7 +100,7 @@ fn check_path(reader: &dyn Reader, tenant: &TenantName, chain: CertificateChain)
     Err(Refusal::precondition("this certificate", problem, "it would be rejected, so use another one").into())
 }
 
-/// The revoked and deleted authority that a new one replaces, because both have the same name and key.
+/// The revoked and deleted authority that a new authority replaces, because both have the same name and key.
 pub fn revoked_predecessor(
     reader: &dyn Reader,
     authority: &Authority,

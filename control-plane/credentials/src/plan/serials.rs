@@ -23,8 +23,9 @@ pub struct SerialIssuer {
 
 /// The issuers that match a name or a DER issuer certificate, in one tenant or in all.
 ///
-/// A name must belong to a trusted external authority. A certificate may also be directly below one. This
-/// cluster's issuing authorities are excluded, because all their serial numbers are registered.
+/// A name must belong to a trusted external authority. An issuer certificate may belong to such an authority,
+/// or be signed directly by such an authority. This cluster's issuing authorities are excluded, because all
+/// their serial numbers are registered.
 pub fn serial_issuers(
     reader: &dyn Reader,
     scope: Option<&TenantName>,

@@ -69,7 +69,8 @@ impl ControlPlane {
         run_blocking(move || {
             let disk = DiskUsage::of(&path)
                 .map_err(|error| Error::Unavailable(format!("cannot measure {}: {error}", path.display())))?;
-            // One reserve is the credential store's, and one is the message log's working space.
+            // Subtract the reserve twice: once for the credential store, and once as working space for the
+            // message log.
             let spare_bytes = disk.available.saturating_sub(2 * disk.reserve());
             Ok(v1::PeerDiskReply { spare_bytes, message_log_bytes: directory_bytes(&path) })
         })

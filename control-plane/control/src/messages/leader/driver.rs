@@ -30,7 +30,7 @@ const BACKLOG_MAX: usize = 8 * 1024 * 1024;
 /// The maximum number of the leader's own commands in flight. Each may need many entries, which are
 /// interleaved with those of broker nodes.
 const OWN_COMMANDS_MAX: usize = 4;
-/// How often the leader checks the connection holders, the deadlines and the node rows.
+/// How often the leader checks which broker nodes have client connections, the deadlines and the node rows.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the leader scans for messages that no session needs.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
@@ -110,8 +110,8 @@ impl LeaderDriver {
         if proof.term != term {
             return Err(Error::Unavailable("the leader has changed".to_owned()));
         }
-        // Also wait for the proposals of an earlier driver in this term, whose responses this one must not
-        // see.
+        // Also wait for the proposals of an earlier driver in this term, because the new driver must not see
+        // their responses.
         group.wait_applied(proof.index.max(group.status().last_log), CATCH_UP_TIMEOUT).await?;
         let applied = group.reader()?.applied();
         let leader = LogLeader::new(moment(), term, applied, plane.leases.lease());

@@ -16,8 +16,9 @@ const OVERHEAD: usize = 1024;
 const _: () = assert!(COMMAND_BYTES_MAX + OVERHEAD <= COMMAND_SIZE_MAX, "a command must fit in an entry");
 const _: () = assert!(COMMAND_BYTES_PORTABLE + OVERHEAD <= COMMAND_SIZE_PORTABLE, "also for older replicas");
 
-/// Replaces a command that no entry can hold with one whose outcome is `Unknown`. Otherwise its node would
-/// resend it forever, and no later command would be applied.
+/// Replaces a command that is too large for any log entry with a command whose outcome is `Unknown`.
+/// Otherwise the broker node would resend the oversized command forever, and no later command would be
+/// applied.
 ///
 /// # Errors
 /// The frame is malformed, or has an oversized batch of several commands, which no node sends.

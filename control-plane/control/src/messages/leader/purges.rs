@@ -22,9 +22,9 @@ use crate::machine::CredentialStateMachine;
 /// A new leader repeats the purges of the last lease period plus this time, in case its predecessor did not
 /// finish them.
 const REPEAT_MARGIN: Duration = Duration::from_secs(60);
-/// After an authority or tenant becomes permanently invalid, all sessions are scanned twice. The second scan
-/// runs a lease plus this time later, when no client that was authenticated before the change can still be
-/// accepted.
+/// After an authority or tenant becomes permanently invalid, all sessions are scanned twice. The delay before
+/// the second scan is one lease period plus this time. By then, no client that was authenticated before the
+/// change can still be accepted.
 const RESCAN_DELAY: Duration = Duration::from_secs(10);
 /// The step, in revisions, of the backward search for a point in time.
 const STRIDE: u64 = 1_000;
@@ -40,7 +40,8 @@ pub(super) async fn follow(
     let lately = context.plane.leases.lease() + REPEAT_MARGIN;
     let since = context.plane.clock.stamp().0.saturating_sub(millis(lately));
     let mut after = revision_before(&context.plane.group, since)?;
-    // The previous leader may have stopped partway through a purge that began before that.
+    // The previous leader may have stopped partway through a purge that began before the events that are
+    // replayed here.
     let mut later = Some(Instant::now());
     loop {
         let mut events = std::pin::pin!(context.plane.events(after));
@@ -154,7 +155,8 @@ async fn discard_deleted_tenants(
     Ok(())
 }
 
-/// Returns the applied revision, and the credentials that have sessions but are permanently invalid at it.
+/// Returns the applied revision, and the credentials that have sessions but are permanently invalid at that
+/// revision.
 fn ended(context: &LeaderContext) -> Result<(u64, Vec<Fingerprint>), Error> {
     let (state, sessions) = (context.plane.stale_read()?, context.group.reader()?);
     let (mut ended, mut failed) = (Vec::new(), Ok(()));

@@ -106,7 +106,8 @@ fn review(context: &LeaderContext, disks: &[DiskSpace]) -> Result<QuotaCheck, Er
         return Ok(review);
     }
     let settings = context.plane.stale_read()?;
-    // These come first, so that a tenant is never subject to the cluster's values instead of its own.
+    // The tenants' quotas are committed first, so that the cluster's quotas never apply to a tenant that has
+    // its own.
     review.changes = tenant_changes(&log, credentials::tenant_quota_settings(&settings)?)?;
     let committed = query::quotas(&log)?;
     let derived = ClusterQuotas::derive(
@@ -164,7 +165,8 @@ fn submit_evictions(context: &LeaderContext, commands: &mpsc::Sender<LeaderComma
         if !query::needs_eviction(&log, &tenant)? {
             continue;
         }
-        // Messages that no session needs go first. If that frees enough, the evictions do nothing.
+        // Messages that no session needs are deleted first. If that frees enough space, the evictions do
+        // nothing.
         for (filter, until) in query::sweepable_queues(&log, &tenant)? {
             submit(LeaderCommand::Sweep { tenant: tenant.clone(), filter, until });
         }

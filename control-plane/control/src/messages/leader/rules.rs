@@ -34,8 +34,8 @@ pub(super) async fn enable(
     context: Arc<LeaderContext>,
     commands: mpsc::Sender<LeaderCommand>,
 ) -> Result<(), Error> {
-    // The first row must be a broker node's: with any row the group counts as bootstrapped, however few
-    // replicas vote in it.
+    // Wait until a broker node has caused the first row to be written. As soon as any row exists, the group
+    // counts as bootstrapped, even if too few replicas are voters.
     while context.group.reader()?.scan(&[], &[u8::MAX], 1)?.is_empty() {
         sleep(BOOTSTRAP_POLL).await;
     }

@@ -1,8 +1,9 @@
 //! The memory budget for responses to reads.
 //!
 //! The size of a response is known only after the read. A few reads therefore run at a time, and each then
-//! reserves the size of its result. If that much is not free, the result is dropped, and read again once it
-//! is. The reservation lasts until HTTP/2 has written the response to the socket.
+//! reserves the size of its result. If not enough memory is free, the result is dropped, and the read is
+//! repeated once enough memory is free. The reservation lasts until HTTP/2 has written the response to the
+//! socket.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

@@ -15,7 +15,7 @@ use crate::error::Error;
 const PAGE_MESSAGES_MAX: usize = 1_000;
 /// The size in bytes at which a reply is full.
 const PAGE_BYTES_MAX: usize = 1024 * 1024;
-/// The corresponding size for a session that is resumed by a broker node of an earlier release, which cannot
+/// The size limit of the reply when a session is resumed by a broker node of an earlier release, which cannot
 /// request further pages.
 const UNPAGED_BYTES_MAX: usize = 20 * 1024 * 1024;
 /// The maximum number of queries for one page of retained messages, while none matches.
@@ -66,8 +66,8 @@ fn add_in_flight(
             None => None,
         };
         bytes += message.as_ref().map_or(0, StoredMessage::encoded_len);
-        // If a message is gone, PUBREL frees its identifier whether or not the client has it. QoS 1 has no
-        // PUBREL.
+        // If a message is gone, PUBREL frees its packet identifier whether or not the client received the
+        // message. QoS 1 has no PUBREL.
         if message.is_some() || !is_at_least_once {
             reply.exchanges.push(Exchange { packet_id: packet_id.into(), message, is_at_least_once });
         }
