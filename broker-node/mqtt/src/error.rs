@@ -6,7 +6,7 @@ use crate::reason::ReasonCode;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DecodeError {
     /// The reason code to send in an MQTT 5.0 CONNACK or DISCONNECT (MQTT 4.13). With earlier versions the
-    /// connection is closed without one.
+    /// connection is closed without a reason code.
     pub reason: ReasonCode,
     /// The rule that the packet violates.
     pub fault: Fault,
@@ -69,7 +69,8 @@ pub enum Fault {
     /// A property value that is out of range (see each property in 3.x.2.x).
     #[error("a property with a value out of range")]
     PropertyValue,
-    /// Authentication Data without Authentication Method (3.1.2.11.10), or AUTH without one (3.15.2.2.2).
+    /// Authentication Data without Authentication Method (3.1.2.11.10), or AUTH without Authentication Method
+    /// (3.15.2.2.2).
     #[error("the authentication method is missing")]
     AuthenticationMethod,
     /// A protocol name other than `MQTT` and `MQIsdp` ([MQTT-3.1.2-1]).

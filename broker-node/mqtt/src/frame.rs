@@ -49,7 +49,7 @@ pub fn peek(buf: &[u8], packet_size_max: u32) -> Result<Peek, DecodeError> {
 
 /// Decodes one complete frame, as delimited by [`peek`]. The packet's fields are slices of `frame`.
 ///
-/// `version` is the connection's protocol version. It is ignored for CONNECT, which carries its own.
+/// `version` is the connection's protocol version. It is ignored for CONNECT, which carries its own version.
 ///
 /// # Errors
 /// Returns the first protocol rule that the frame violates.

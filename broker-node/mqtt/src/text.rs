@@ -97,8 +97,8 @@ string_type! {
 string_type! {
     /// Client Identifier (MQTT 3.1.3.1).
     ///
-    /// An empty identifier asks the server to assign one. Before MQTT 5.0 it must be rejected unless Clean
-    /// Session is set; the session enforces that rule.
+    /// An empty identifier asks the server to assign an identifier. Before MQTT 5.0 an empty identifier must
+    /// be rejected unless Clean Session is set; the session enforces that rule.
     ClientId, check_text
 }
 

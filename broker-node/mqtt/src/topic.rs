@@ -115,7 +115,8 @@ impl TopicFilter {
 /// Returns whether `filter` matches `topic` (MQTT 4.7).
 ///
 /// This compares level by level and is the reference implementation for faster data structures. It does not
-/// strip a shared subscription prefix, so pass the result of [`TopicFilter::inner`] for those.
+/// strip a shared subscription prefix, so pass the result of [`TopicFilter::inner`] for a shared
+/// subscription.
 pub fn matches(filter: &TopicFilter, topic: &Topic) -> bool {
     let mut names = topic.levels();
     let mut hidden = topic.is_reserved();

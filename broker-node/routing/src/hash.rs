@@ -15,8 +15,8 @@ pub(crate) fn shrink_if_sparse<K: Eq + Hash, V>(map: &mut SeededMap<K, V>) {
 
 /// Secret random seeds for the hash tables.
 ///
-/// They prevent hash flooding: without them, a client cannot choose colliding names that turn every lookup
-/// into a linear scan.
+/// They prevent hash flooding: a client that does not know the seeds cannot choose colliding names that turn
+/// every lookup into a linear scan.
 #[derive(Clone, Copy)]
 pub struct HashKeys([u64; 4]);
 

@@ -1,8 +1,8 @@
 use std::borrow::Borrow;
 use std::hash::{Hash, Hasher};
 
-/// Maximum length of an inline [`LevelName`], chosen so that it is no larger than a heap name's pointer,
-/// length and tag.
+/// Maximum length of an inline [`LevelName`], chosen so that the inline variant is no larger than the heap
+/// variant (a pointer, a length and the enum tag).
 const INLINE_MAX: usize = 22;
 
 /// An owned topic level. It is a copy, because a slice of the packet would keep its whole frame in memory.

@@ -156,7 +156,8 @@ impl<T: Copy + Eq + Hash, O> LocalGroup<T, O> {
         self.normalize_turn();
         let last = self.members.as_slice().len() - 1;
         let Some((at, _)) = self.members.remove(target) else { return false };
-        // The last member was swapped into the vacated slot. If it was its turn, the turn moves with it.
+        // The last member was swapped into the vacated slot. If that member was next in turn, the turn moves
+        // to its new slot.
         let turn = self.turn.get_mut();
         if *turn == last {
             *turn = if at == last { 0 } else { at };
@@ -188,8 +189,8 @@ impl<T: Copy + Eq + Hash, O> LocalGroup<T, O> {
         let skipped = try_members(false).or_else(|| try_members(true));
         match (strategy, skipped) {
             (_, None) => return false,
-            // Skipped members lose their turns. Otherwise the member after them would receive their whole
-            // share.
+            // Skipped members lose their turns. Otherwise the next member would receive all the messages of
+            // the skipped members.
             (Strategy::RoundRobin | Strategy::LocalFirst, Some(skipped @ 1..)) => {
                 self.turn.fetch_add(skipped, Ordering::Relaxed);
             }

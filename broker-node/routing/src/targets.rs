@@ -7,8 +7,8 @@ const LINEAR_MAX: usize = 16;
 /// The targets of one filter, with their options. Their order is unspecified.
 #[derive(Clone)]
 pub(crate) enum FilterTargets<T, O> {
-    /// Zero or one target. Most filters have one, and storing it inline saves an allocation and a pointer
-    /// dereference.
+    /// Zero or one target. Most filters have a single target, and storing that target inline saves an
+    /// allocation and a pointer dereference.
     Inline(Option<(T, O)>),
     /// Two or more targets.
     Many(Box<TargetList<T, O>>),

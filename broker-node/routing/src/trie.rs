@@ -36,7 +36,7 @@ struct TrieNode<T, O> {
     multi: FilterTargets<T, O>,
 }
 
-/// The children of a node for literal levels. Most nodes have only one.
+/// The children of a node for literal levels. Most nodes have only one such child.
 #[derive(Clone, Default)]
 enum TrieChildren {
     #[default]
@@ -156,8 +156,8 @@ impl<T: Copy + Eq + Hash, O> FilterTrie<T, O> {
         child
     }
 
-    /// Rebuilds the vector once three quarters of it are free, so at most one node is moved per three
-    /// removed.
+    /// Rebuilds the vector once three quarters of it are free, so at most one node is moved for every three
+    /// nodes that were removed.
     fn compact(&mut self) {
         let used = self.nodes.len() - self.free.len();
         if self.nodes.len() < COMPACT_MIN || used * 4 > self.nodes.len() {

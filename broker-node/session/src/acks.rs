@@ -16,9 +16,9 @@ pub struct PublishToken {
 }
 
 impl PublishToken {
-    /// The packet identifier of a QoS 2 message on the control stream. A log that records it publishes the
-    /// message exactly once, whatever happens to this connection. Returns `None` on a data stream, whose
-    /// identifiers end with the stream.
+    /// The packet identifier of a QoS 2 message on the control stream. A log that records this identifier
+    /// publishes the message exactly once, whatever happens to this connection. Returns `None` on a data
+    /// stream, whose identifiers end with the stream.
     #[must_use]
     pub fn packet_id(&self) -> Option<PacketId> {
         self.packet_id
@@ -136,7 +136,7 @@ impl AckQueue {
     }
 
     /// Returns the identifiers of the QoS 2 messages that the router has accepted. The client retransmits the
-    /// others.
+    /// messages that were not accepted.
     pub(crate) fn into_received(mut self) -> BTreeSet<PacketId> {
         for waiting in self.waiting.iter().filter(|waiting| waiting.result.is_none_or(ReasonCode::is_error)) {
             self.received.remove(&waiting.packet_id);
@@ -144,8 +144,8 @@ impl AckQueue {
         self.received
     }
 
-    /// Frees an identifier on PUBREL. Returns `None` if it is unknown, or `Some(false)` without freeing it if
-    /// its PUBREC has not been sent yet.
+    /// Frees an identifier on PUBREL. Returns `None` if the identifier is unknown. If its PUBREC has not been
+    /// sent yet, keeps the identifier and returns `Some(false)`.
     pub(crate) fn release(&mut self, packet_id: PacketId) -> Option<bool> {
         let is_pending =
             |waiting: &PendingAck| waiting.kind == AckKind::PubRec && waiting.packet_id == packet_id;

@@ -13,7 +13,7 @@ const SLOT_SIZE: usize = 64;
 /// Counts the memory of the messages that are queued for connected clients. A message that is queued for
 /// several clients counts once. Clones share the count.
 ///
-/// Sessions only count. The driver decides which clients to disconnect when the limit is exceeded.
+/// Sessions only update the count. The driver decides which clients to disconnect when the limit is exceeded.
 #[derive(Clone, Debug)]
 pub struct Backlog(Arc<BacklogCounter>);
 
@@ -45,8 +45,8 @@ impl Backlog {
         self.0.bytes_max
     }
 
-    /// Whether stored messages may be read ahead. They may use half of the limit, since they can also wait
-    /// in the log.
+    /// Whether stored messages may be read ahead. They may use only half of the memory limit, because they
+    /// can wait in the log instead.
     pub(crate) fn has_room_for_stored(&self) -> bool {
         self.bytes() < self.bytes_max() / 2
     }

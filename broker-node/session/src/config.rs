@@ -24,9 +24,9 @@ pub struct Config {
     /// The maximum length of a client identifier in bytes. A longer one is rejected with 0x85, or with return
     /// code 2 in MQTT 3.1 and 3.1.1.
     pub client_id_bytes_max: usize,
-    /// The maximum keep-alive in seconds, or `None` for no limit. An MQTT 5.0 client that requests more, or
-    /// no keep-alive, is sent this value as Server Keep Alive. Older clients cannot be notified, and keep the
-    /// value that they requested.
+    /// The maximum keep-alive in seconds, or `None` for no limit. An MQTT 5.0 client that requests a longer
+    /// keep-alive, or disables it, is sent this value as Server Keep Alive. Older clients cannot be notified,
+    /// and keep the value that they requested.
     pub keepalive_s_max: Option<u16>,
     /// The maximum Session Expiry Interval in seconds, where `u32::MAX` means never. An MQTT 5.0 client that
     /// requests more is sent the granted value.
@@ -35,9 +35,9 @@ pub struct Config {
     /// a PUBLISH above it ends the session with 0x9B.
     pub qos_max: QoS,
     /// The maximum number of incoming QoS 1 and 2 PUBLISH packets that await PUBACK or PUBCOMP, advertised as
-    /// Receive Maximum. Must be at least 1. Exceeding it ends the session with 0x93. Older clients cannot be
-    /// notified: reading pauses while this many packets are waiting for the router, and messages that await
-    /// PUBREL are bounded by the number of packet identifiers.
+    /// Receive Maximum. Must be at least 1. Exceeding it ends the session with 0x93. Clients before MQTT 5.0
+    /// cannot be told this limit. For them, reading pauses while this many packets are waiting for the
+    /// router, and messages that await PUBREL are bounded by the number of packet identifiers.
     pub receive_max: u16,
     /// The number of topic aliases that the client may set, advertised as Topic Alias Maximum. A higher alias
     /// ends the session with 0x94.
@@ -56,17 +56,17 @@ pub struct Config {
     /// lower this. Further messages are queued.
     pub inflight_max: u16,
     /// The maximum number of messages queued for the send window or the write buffer. At this limit or at
-    /// `queue_bytes_max`, the oldest QoS 0 message is dropped. If there is none, a new QoS 0 message is
-    /// dropped, and a new QoS 1 or 2 message ends the connection with 0x97, or is dropped if the client is
-    /// offline.
+    /// `queue_bytes_max`, the oldest QoS 0 message is dropped. If no QoS 0 message is queued, the result
+    /// depends on the new message. At QoS 0, it is dropped. At QoS 1 or 2, it ends the connection with 0x97,
+    /// or is dropped if the client is offline.
     pub queue_max: usize,
     /// The maximum total size in bytes of the topics, properties and payloads in that queue.
     pub queue_bytes_max: usize,
     /// Counts the memory of those queues, for all connected clients together.
     pub backlog: Backlog,
-    /// The high-water mark of the write buffer, in bytes. Messages are queued once the buffer reaches it, and
-    /// reading pauses once unsent responses reach it. The buffer never holds more than twice this value plus
-    /// one message.
+    /// The high-water mark of the write buffer, in bytes. Messages are queued once the buffer reaches this
+    /// size, and reading pauses once the unsent responses alone reach this size. The buffer never holds more
+    /// than twice this value plus one message.
     pub write_bytes_high: usize,
     /// Whether retained messages are supported. If not, MQTT 5.0 clients are notified, and a PUBLISH with
     /// RETAIN ends the session with 0x9A. For older clients, the flag is passed on and has no effect.
@@ -75,11 +75,11 @@ pub struct Config {
     pub shared_subscription_available: bool,
     /// Whether wildcard filters are supported. If not, each one is rejected with 0xA2.
     pub wildcard_subscription_available: bool,
-    /// Whether subscription identifiers are supported. If not, the filters of a SUBSCRIBE that has one are
-    /// rejected with 0xA1.
+    /// Whether subscription identifiers are supported. If not, all filters of a SUBSCRIBE with a subscription
+    /// identifier are rejected with 0xA1.
     pub subscription_id_available: bool,
-    /// Whether payloads that are declared as UTF-8 are validated. An invalid one is acknowledged with 0x99
-    /// or, at QoS 0, ends the session.
+    /// Whether payloads that are declared as UTF-8 are validated. At QoS 1 and 2, an invalid payload is
+    /// acknowledged with 0x99. At QoS 0, it ends the session.
     pub payload_format_checked: bool,
     /// The maximum number of PUBLISH packets per second from a client, with a burst of one second's worth.
     /// Reading pauses while the client exceeds the rate.

@@ -58,11 +58,12 @@ pub enum SessionOutput {
     /// the log refers to the new message from then on.
     Sending(Vec<(PacketId, u64)>),
     /// Record in the log that the client has received the messages with these packet identifiers, then call
-    /// [`Session::handle_received`](crate::Session::handle_received) for each. They must never be sent again.
+    /// [`Session::handle_received`](crate::Session::handle_received) for each. These messages must never be
+    /// sent again.
     Received(Vec<PacketId>),
     /// Remove from the log these packet identifiers of incoming QoS 2 messages, then call
-    /// [`Session::handle_released`](crate::Session::handle_released) for each. They may then be reused for
-    /// other messages.
+    /// [`Session::handle_released`](crate::Session::handle_released) for each. The identifiers may then be
+    /// reused for other messages.
     Released(Vec<PacketId>),
     /// The last output. Flush [`Session::write_buffer`](crate::Session::write_buffer), close the connection,
     /// remove the session from the router and publish the will.
@@ -148,7 +149,7 @@ pub enum AdmissionDecision {
     Accept(AcceptOptions),
     /// Send a successful CONNACK, and wait for the topic that identifies the client
     /// ([`SessionOutput::FirstTopic`]). Until then, the client has no session and no will. CONNACK reports
-    /// that no session is present, so the driver must end any earlier one.
+    /// that no session is present, so the driver must end any earlier session.
     EarlyConnAck {
         /// See [`AcceptOptions::client_id`].
         client_id: Option<ClientId>,
@@ -188,11 +189,12 @@ pub struct CloseReason {
     /// The will, if it must be published. Its age counts from the end of the connection. After
     /// [`CloseCause::Cut`], the driver decides whether to publish it.
     pub will: Option<Arc<Message>>,
-    /// The delay in seconds before the will is due, unless the session is resumed ([MQTT-3.1.3-9]) or ends
-    /// (section 3.1.3.2.2) first. Never exceeds the session expiry interval.
+    /// The delay in seconds before the will is due. Resuming the session first cancels the will
+    /// ([MQTT-3.1.3-9]), and ending the session first makes the will due at once (section 3.1.3.2.2). The
+    /// delay never exceeds the session expiry interval.
     pub will_delay_s: u32,
     /// The session state to persist, or `None` if the session ends with the connection. The driver must also
-    /// pass it any deliveries that are still pending for the client.
+    /// pass this state any deliveries that are still pending for the client.
     pub session: Option<Box<SessionState>>,
     /// If the session ends, the messages of shared subscriptions to pass to other members.
     pub transferable: Vec<Delivery>,

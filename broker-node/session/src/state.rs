@@ -19,8 +19,8 @@ pub struct SessionState {
     pub(crate) expiry_s: u32,
     pub(crate) streams_opened: u32,
     pub(crate) subscriptions: BTreeSet<TopicFilter>,
-    /// Incoming QoS 2 messages that await PUBREL. The router may still accept pending ones until the state is
-    /// returned to the driver.
+    /// Incoming QoS 2 messages that await PUBREL. The router may still accept pending messages until the
+    /// state is returned to the driver.
     pub(crate) acks: AckQueue,
     /// Like `acks`, for the data streams. Empty once the state is returned to the driver.
     pub(crate) stream_acks: Vec<AckQueue>,
@@ -80,8 +80,8 @@ impl SessionState {
     }
 
     /// Finalizes the incoming QoS 2 state once no more messages can reach the router. The client retransmits
-    /// those that the router has not accepted, all on one stream. An identifier that it used on two streams
-    /// is therefore forgotten: a duplicate message is better than a lost one.
+    /// the messages that the router has not accepted, all on one stream. An identifier that the client used
+    /// on two streams is therefore forgotten: a duplicate message is better than a lost one.
     pub(crate) fn finalize(&mut self) {
         let mut received = std::mem::take(&mut self.acks).into_received();
         let mut ambiguous = Vec::new();
@@ -96,7 +96,7 @@ impl SessionState {
 
     /// Queues a message for the offline client. Returns false if the message is dropped, because it is QoS 0
     /// or the queue is full. Older messages are not evicted. Stored messages must stay in their log instead,
-    /// because the log would not learn of those that expire here.
+    /// because the log would not learn that a message expired in this queue.
     pub fn handle_delivery(&mut self, now: Tick, delivery: &Delivery, config: &Config) -> bool {
         if delivery.qos() == QoS::AtMostOnce {
             return false;
@@ -126,7 +126,7 @@ impl From<SessionState> for SessionSnapshot {
 }
 
 /// The queue limits are ignored. Small messages are copied out of the buffer from which the session was
-/// decoded, or the last of them would keep the whole buffer alive.
+/// decoded. Otherwise, a single remaining message would keep the whole buffer alive.
 impl From<SessionSnapshot> for SessionState {
     fn from(snapshot: SessionSnapshot) -> SessionState {
         let for_queue = |exchange: InFlightExchange| match exchange.stage {

@@ -27,7 +27,7 @@ pub struct CommandContext<'a> {
 }
 
 impl<'a> CommandContext<'a> {
-    /// Creates an `CommandContext` that writes results to `out` and diagnostics to `notes`.
+    /// Creates a `CommandContext` that writes results to `out` and diagnostics to `notes`.
     pub fn new(
         global: GlobalOptions,
         out: &'a mut dyn Write,
@@ -55,7 +55,8 @@ impl<'a> CommandContext<'a> {
         Ok(())
     }
 
-    /// The tenant that the command is limited to: the given one, or else the caller's own.
+    /// The tenant that the command is limited to: the tenant that the user gave, or else the caller's own
+    /// tenant.
     ///
     /// `None` means the whole cluster.
     pub(crate) async fn scope(&self) -> Result<Option<TenantName>, Error> {

@@ -135,7 +135,8 @@ struct ReplicaNodeFile {
     address: String,
 }
 
-/// Builds a bundle from the replica's own identity. Anyone who can read that already has full access.
+/// Builds a bundle from the replica's own identity. Anyone who can read the replica's data directory already
+/// has full access.
 fn read_data_directory(directory: &Path) -> Result<Bundle, Error> {
     let read = |name: &str| files::read_text(&directory.join(name));
     let member: ReplicaNodeFile = input::toml(&read("node.toml")?).map_err(|reason| Error::Context {

@@ -1,8 +1,9 @@
 //! Limits the size of a group's log.
 //!
 //! Every replica compacts its log at fixed intervals and retains one interval of entries. The leader retains
-//! more for a lagging follower, as long as that is much cheaper than a snapshot. Without this, a follower
-//! could never catch up after a long snapshot transfer: the entries that follow the snapshot would be gone.
+//! more for a lagging follower, as long as that is much cheaper than a snapshot. Without these extra entries,
+//! a follower could never catch up after a long snapshot transfer: the entries that follow the snapshot would
+//! be gone.
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
 //! The background task that detects state divergence by comparing digests between replicas.
 //!
 //! A digest is a hash chain over all writes, so two states that have diverged never match again and can be
-//! compared at any index that both know. Each replica checks only itself: it stops if a majority of the
-//! voters share a digest that differs from its own. If no digest has a majority (with two replicas, or too
-//! many unreachable ones), the correct state is unknown. The mismatch is then logged, reported in
-//! [`crate::Status::differing`], and left to the operator.
+//! compared at any index for which both replicas have a digest. Each replica checks only itself: it stops if
+//! a majority of the voters share a digest that differs from its own. If no digest has a majority (with two
+//! replicas, or too many unreachable ones), the correct state is unknown. The mismatch is then logged,
+//! reported in [`crate::Status::differing`], and left to the operator.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::Duration;
@@ -56,7 +56,8 @@ pub(crate) async fn run_comparison<M: Machine>(group: Weak<GroupInner<M>>, every
 }
 
 impl<M: Machine> Group<M> {
-    /// Requests the voters' digests. If one differs, requests them all again at that index.
+    /// Requests the voters' digests. If a digest differs, requests every voter's digest again at the index of
+    /// the mismatch.
     async fn compare(&self) -> Option<(u64, DigestVerdict)> {
         let (own, shared_state) = (self.config().node, self.shared_state());
         let members = self.status().members;
@@ -121,7 +122,8 @@ impl<M: Machine> Group<M> {
     }
 }
 
-/// Requests each replica's digest at `index`, or at the latest earlier index that it knows.
+/// Requests each replica's digest at `index`, or at the latest earlier index for which the replica has a
+/// digest.
 async fn fetch_digests(
     channels: &ReplicaChannels,
     others: &[Member],

@@ -44,20 +44,20 @@ pub struct Config {
     /// The group id, which distinguishes groups that share a store.
     pub group: u32,
     /// The leader's heartbeat interval. openraft checks its timers every 13/64 of this interval, so each
-    /// timer may fire up to a fifth of it late.
+    /// timer may fire late by up to a fifth of the interval.
     pub heartbeat: Duration,
-    /// The minimum election timeout. A follower first waits `election_max` for a silent leader, and then at
-    /// least this long before it starts an election.
+    /// The minimum election timeout. A follower first waits `election_max` for a silent leader, and then
+    /// waits at least this timeout before it starts an election.
     pub election_min: Duration,
     /// The maximum election timeout. A dead leader is replaced within twice this time, unless the vote is
     /// split.
     pub election_max: Duration,
     /// The interval between comparisons of the replicas' state digests.
     pub compare: Duration,
-    /// The log is compacted after this many entries, and at most this many are retained.
+    /// The log is compacted after this many entries, and a compaction retains at most this many entries.
     pub snapshot_logs: u64,
-    /// The log is compacted after this many bytes, and at most this many are retained, so it takes about
-    /// twice this size. `None` derives the limit from the size of the disk.
+    /// The log is compacted after this many bytes, and a compaction retains at most this many bytes. The log
+    /// therefore grows to about twice this size. `None` derives the limit from the size of the disk.
     ///
     /// For a lagging follower, the leader retains up to half the size of the state instead.
     pub log_bytes_max: Option<u64>,

@@ -1,11 +1,11 @@
 //! Feature negotiation between replicas that run different releases.
 //!
-//! A replica skips any command that it does not know, and its state then diverges. The log can therefore
-//! require features, and a replica that lacks one is excluded: it receives no entries and its vote does not
-//! count.
+//! A replica skips any command that it does not support, and its state then diverges. The log can therefore
+//! require features, and a replica that lacks a required feature is excluded: it receives no entries and its
+//! vote does not count.
 //!
 //! The first release neither announces nor checks features, but it rejects unknown request kinds. Once a
-//! feature is required, requests are sent with a kind that the first release does not know.
+//! feature is required, requests are sent with a kind that the first release does not support.
 use std::sync::Arc;
 
 use parking_lot::RwLock;

@@ -28,8 +28,8 @@ impl<M: Machine> Group<M> {
     /// Replicates a command, and returns its result once the leader has committed and applied it.
     ///
     /// # Errors
-    /// After [`Error::Unknown`], the command may have taken effect. After any other error, it has not and
-    /// never will.
+    /// After [`Error::Unknown`], the command may have taken effect. After any other error, the command has
+    /// not taken effect and never will.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Proposed, Error> {
         let command = command.into();
         check_size(&command, self.config().command_size_max)?;
@@ -83,8 +83,8 @@ impl<M: Machine> Group<M> {
 
     /// Runs `local` if this replica is the leader, and otherwise forwards the request to the leader.
     ///
-    /// Retries briefly while there is no leader, the leader is unreachable, or it has not yet heard from a
-    /// quorum.
+    /// Retries briefly while there is no leader, the leader is unreachable, or the leader has not yet heard
+    /// from a quorum.
     pub(crate) async fn at_leader<T, F>(
         &self,
         local: impl Fn() -> F,

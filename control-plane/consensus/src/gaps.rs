@@ -12,7 +12,7 @@ use crate::types::io_error;
 /// The first and last index of an SST file.
 type IndexRange = (u64, u64);
 
-/// Returns the first index at or after `first` that has no entry although a later index has one.
+/// Returns the first index at or after `first` that has no entry although a later index has an entry.
 pub(crate) fn first_gap(store: &GroupStore, first: u64) -> io::Result<Option<u64>> {
     let mut tables = gapless_tables(store)?;
     let mut rows = store.db().raw_iterator_cf(&store.log_family()?);

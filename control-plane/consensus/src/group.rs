@@ -121,7 +121,8 @@ pub struct Status {
 /// A replica's replication progress, for comparison with the other replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// The leader, unless this replica is out of contact with it, or is itself a leader without a quorum.
+    /// The leader. `None` if this replica is out of contact with the leader, or is itself a leader without a
+    /// quorum.
     pub leader: Option<u64>,
     /// The current term.
     pub term: u64,
@@ -345,7 +346,7 @@ impl<M: Machine> Group<M> {
         !is_alone && is_silent
     }
 
-    /// Returns whether this replica is a voter, and the change that made it one is complete.
+    /// Returns whether this replica is a voter, and the membership change that made it a voter is complete.
     #[must_use]
     pub fn is_voter(&self) -> bool {
         let metrics = self.raft().metrics();

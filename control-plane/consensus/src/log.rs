@@ -69,8 +69,8 @@ impl LogStore {
         Ok(())
     }
 
-    /// Checks that the log has no gaps and that the state reaches its first entry, and describes any problem.
-    /// This detects lost files that RocksDB itself did not notice.
+    /// Checks that the log has no gaps and that the state reaches the log's first entry, and describes any
+    /// problem. This detects lost files that RocksDB itself did not notice.
     fn find_damage(&self) -> io::Result<Option<String>> {
         let purged = self.store.meta::<LogId>(PURGED)?.map(|id| id.index);
         let applied = self.store.with_state(state_meta)?.index();
@@ -221,7 +221,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        // This write waits for the next flush. If it is lost, the older commit index is still correct.
+        // This write waits for the next flush. If the write is lost, the older commit index is still correct.
         let value = encode(&committed)?;
         let written = self.store.db().put_cf(&self.store.meta_family()?, COMMITTED, value);
         // Record the error, because only the first disk error names the cause.

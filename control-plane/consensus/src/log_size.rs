@@ -19,7 +19,8 @@ pub(crate) struct LogSize {
     first_retained: AtomicU64,
 }
 
-/// An amount of log data. As a limit, it is reached when either the bytes or the entries reach it.
+/// An amount of log data. When used as a limit, it is reached as soon as either the byte count or the entry
+/// count is reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogAmount {
     pub(crate) bytes: u64,

@@ -44,8 +44,9 @@ impl<M: Machine> Group<M> {
         with_timeout(async { self.promote(self.add_learners(replicas).await?).await }).await
     }
 
-    /// Leaves a joint configuration, which remains if a leader fails during a membership change. Until then,
-    /// a quorum needs a majority of both the old and the new voters. Must be called on the leader.
+    /// Ends a joint configuration, which remains if a leader fails during a membership change. While the
+    /// configuration is joint, a quorum needs a majority of both the old and the new voters. Must be called
+    /// on the leader.
     ///
     /// # Errors
     /// As for [`Group::add_replicas`].
@@ -117,7 +118,7 @@ impl<M: Machine> Group<M> {
     }
 
     /// Promotes the learners if they replicate the current log within one election timeout (Ongaro's
-    /// dissertation, section 4.2.1), and returns whether it did.
+    /// dissertation, section 4.2.1), and returns whether they were promoted.
     ///
     /// Measuring lag in entries is not enough: a few hundred entries can hold gigabytes, and a voter that is
     /// still receiving them can neither acknowledge writes nor become the leader.

@@ -32,7 +32,7 @@ pub(crate) async fn run_reclaim(state: Weak<SharedState>, mut applied: watch::Re
 }
 
 /// Compacts once a quarter of the state may be garbage, so the cost is proportional to the deleted data. If
-/// the disk is low, one file's worth is enough.
+/// the disk is low, one SST file's worth of garbage is enough to start a compaction.
 fn reclaim_if_due(state: &SharedState) -> io::Result<()> {
     let (store, tuning) = (&state.store, &state.store.shared.tuning);
     let on_disk = store.state_file_bytes()?;

@@ -84,8 +84,8 @@ trait GroupEndpoint: Send + Sync {
     fn features(&self) -> &Features;
     /// Checks that the request is addressed to this replica.
     ///
-    /// A replacement replica can have its predecessor's address but none of its log. If it responded in the
-    /// predecessor's name, the leader would see a log that went backwards.
+    /// A replacement replica can have its predecessor's address, but does not have the predecessor's log. If
+    /// it responded in the predecessor's name, the leader would see a log that went backwards.
     fn check_target(&self, node: u64) -> Result<(), Status>;
     async fn call(&self, kind: Kind, payload: Bytes) -> Result<Bytes, Status>;
     async fn snapshot(&self, header: &[u8], chunks: Streaming<RaftSnapshotChunk>) -> Result<Bytes, Status>;

@@ -105,8 +105,8 @@ pub(crate) async fn supervise<M: Machine>(
     let Some(mut metrics) = Group::upgrade(&group).map(|group| group.raft().metrics()) else { return };
     let mut task_exited = false;
     loop {
-        // openraft's task reports a fatal state before an orderly exit. If it disappears without one, it has
-        // panicked.
+        // openraft's task reports a fatal state before an orderly exit. If the task ends without reporting
+        // that state, it has panicked.
         let fatal = metrics.borrow_watched().running_state.clone().err();
         let fatal = fatal.or(task_exited.then_some(Fatal::Panicked));
         let known = fault.borrow_and_update().clone();

@@ -18,7 +18,7 @@ impl<M: Machine> Group<M> {
     /// The returned future resolves to the outcome. The command proceeds whether or not the future is polled.
     ///
     /// Commands that are submitted in sequence appear in the log in that order. After a leader change, an
-    /// earlier one may be missing although a later one is present.
+    /// earlier command may be missing from the log although a later command is present.
     ///
     /// # Errors
     /// An immediate error means that the command had no effect: [`Error::NotLeader`], [`Error::Refused`] if

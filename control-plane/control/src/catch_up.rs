@@ -1,8 +1,9 @@
 //! Driver: waits until a starting replica has caught up in every Raft group.
 //!
-//! Operators and orchestrators stop the next replica as soon as this one is ready, so by then it must be able
-//! to take that replica's place. This is checked once. A later outage of the message log does not make the
-//! replica unready, because load balancers would then cut administrators off from revocation.
+//! Operators and orchestrators stop the next replica as soon as this replica is ready, so by then this
+//! replica must be able to take the stopped replica's place. This is checked once. A later outage of the
+//! message log does not make the replica unready, because load balancers would then cut administrators off
+//! from revocation.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -37,7 +37,7 @@ pub struct ConnAckProperties {
     pub retain_available: bool,
     /// Maximum Packet Size in bytes. If absent, there is no limit.
     pub packet_size_max: Option<NonZeroU32>,
-    /// Assigned Client Identifier, for a client that connected with an empty one.
+    /// Assigned Client Identifier, for a client that connected with an empty client identifier.
     pub assigned_client_id: Option<ClientId>,
     /// Topic Alias Maximum. 0 disables aliases.
     pub topic_alias_max: u16,

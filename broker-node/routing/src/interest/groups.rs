@@ -116,7 +116,7 @@ impl SharedGroup {
         self.weighted(self.turn.fetch_add(1, Ordering::Relaxed).wrapping_mul(GOLDEN), qos)
     }
 
-    /// Maps `key` to one of all the group's members, and returns the index of that member's owner.
+    /// Maps `key` to one member of the group, on any node, and returns the index of that member's owner.
     fn weighted(&self, key: u64, qos: QoS) -> usize {
         let members = |owner: &GroupOwner| owner.members.accepting(qos) as usize;
         let mut member = scale(key, self.owners.iter().map(members).sum());

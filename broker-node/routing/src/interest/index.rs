@@ -10,8 +10,8 @@ use crate::hash::{HashKeys, shrink_if_sparse};
 /// Maximum number of filter shapes per tenant, across all nodes. Each message needs one lookup per shape.
 pub const SHAPES_MAX: usize = 256;
 
-/// Maximum number of tenants whose filters are stored. It exceeds the number of tenants that a cluster can
-/// have.
+/// Maximum number of tenants whose filters are stored. This limit exceeds the number of tenants that a
+/// cluster can have.
 pub const TENANTS_MAX: usize = 16_384;
 
 /// A map from filter keys to values that can be queried by topic.

@@ -11,8 +11,8 @@ use crate::strategy::stable_hash;
 
 /// The subscriptions of this broker node's clients.
 ///
-/// Filters are reference-counted, so peers are notified only of the first subscriber and of the last one to
-/// leave.
+/// Filters are reference-counted, so peers are notified only when a filter gains its first subscriber or
+/// loses its last subscriber.
 pub struct OwnInterest {
     filters: HashMap<FilterKey, QosCounts, RandomState>,
     /// Member counts, keyed by group id and inner filter: members that accept every QoS, and members that

@@ -24,7 +24,7 @@ use crate::hash::{HashKeys, shrink_if_sparse};
 /// 4. Call [`apply`](PeerInterest::apply) for each later notice.
 ///
 /// The local node also has an index. Apply its [group notices](InterestNotice::Group) like a peer's, so
-/// that its members take part in owner selection. Do not apply its other notices.
+/// that its members take part in owner selection. Do not apply the local node's other notices.
 pub struct PeerInterest {
     /// For each filter, the id in `sets` of the nodes that need it.
     filters: FilterIndex<u32>,
@@ -51,8 +51,8 @@ struct PeerState {
 }
 
 impl PeerInterest {
-    /// Creates an empty interest. At most `announced_max` filters and as many groups are stored per node.
-    /// Further filters are only counted.
+    /// Creates an empty interest. At most `announced_max` filters and `announced_max` groups are stored per
+    /// node. Further filters are only counted.
     #[must_use]
     pub fn new(keys: HashKeys, announced_max: usize) -> PeerInterest {
         PeerInterest {
@@ -122,11 +122,12 @@ impl PeerInterest {
     }
 
     /// Applies a notice from `node`. Returns false if the notice exceeds a limit or withdraws a filter that
-    /// exceeded one.
+    /// exceeded a limit.
     ///
-    /// A filter that exceeds a limit is treated as matching every topic of its tenant, or of all tenants if
-    /// it exceeds the tenant limit. A group that exceeds `announced_max` or the tenant limit is ignored, so
-    /// its members on that node receive only messages published on that node.
+    /// A filter that exceeds a limit is treated as matching every topic of its tenant. If that limit is the
+    /// number of tenants, the filter matches every topic of all tenants. A group that exceeds `announced_max`
+    /// or the tenant limit is ignored, so its members on that node receive only messages published on that
+    /// node.
     pub fn apply(&mut self, node: u8, notice: &InterestNotice) -> bool {
         let peer = &mut self.peers[usize::from(node)];
         peer.checksum = peer.checksum.wrapping_add(notice.checksum_delta());

@@ -130,7 +130,8 @@ impl NodeSetPool {
         id
     }
 
-    /// Moves `count` filter references between sets, and frees the old set if it has none left.
+    /// Moves `count` filter references between sets, and frees the old set if no filter refers to it any
+    /// more.
     fn move_filters(&mut self, count: usize, from: u32, to: u32) {
         if to != EMPTY {
             self.sets[to as usize].filters += count;

@@ -8,8 +8,8 @@ use ahash::RandomState;
 use crate::hash::{HashKeys, shrink_if_sparse};
 
 /// Maximum number of filters in a single table. A larger map is split into [`TABLE_COUNT`] tables that grow
-/// at different times. No single rehash then delays messages for long, and each can reuse the memory that the
-/// previous one freed.
+/// at different times. No single rehash then delays messages for long, and each rehash can reuse the memory
+/// that the previous rehash freed.
 const SINGLE_TABLE_MAX: usize = 4_096;
 const TABLE_COUNT: usize = 64;
 
@@ -43,8 +43,8 @@ impl<V> SplitMap<V> {
 
     fn table_index(&self, hash: u64) -> usize {
         let [one, two, ..] = hash.to_ne_bytes();
-        // The square root gives each table a larger share than the previous one. The tables thus do not all
-        // double at once, which would leave them all half empty.
+        // The square root gives each table a larger share of the hashes than the previous table. The tables
+        // thus do not all double at once, which would leave them all half empty.
         usize::from(u16::from_ne_bytes([one, two]).isqrt()) * self.tables.len() / 256
     }
 

@@ -100,7 +100,7 @@ impl OutboundState {
         if let Some(log) = &mut self.log {
             log.is_due = false;
             // The log overwrites its entry for a reused identifier. Reporting the old exchange as completed
-            // afterwards would end the new one.
+            // afterwards would end the new exchange.
             log.progress
                 .completed
                 .retain(|completed| reserved.iter().all(|(packet_id, _)| packet_id != completed));
@@ -170,8 +170,8 @@ impl OutboundState {
         }
     }
 
-    /// Releases all reserved identifiers when the connection ends. Unsent messages get new ones on the next
-    /// connection.
+    /// Releases all reserved identifiers when the connection ends. Unsent messages get new identifiers on the
+    /// next connection.
     pub(super) fn cancel_reservations(&mut self) {
         let packet_ids = self.current.queue.take_reserved_ids();
         if !packet_ids.is_empty() {

@@ -48,7 +48,8 @@ pub(crate) struct OutboundState {
     /// Whether in-flight messages outlive the connection.
     is_persistent: bool,
     counters: LimitCounters,
-    /// Present if a log stores the session, or from the first stored message on.
+    /// Present from the start if a log stores the session. Otherwise it is created for the first stored
+    /// message.
     log: Option<Box<PendingLogUpdates>>,
     pub(crate) topic_maps: TopicMaps,
 }
@@ -322,8 +323,8 @@ impl OutboundState {
     }
 
     /// Ends an in-flight exchange. An acknowledgement for an identifier that is not in flight may be a
-    /// harmless duplicate. One of the wrong type is an error, because no conforming receiver could have sent
-    /// it (4.3).
+    /// harmless duplicate. An acknowledgement of the wrong type for an in-flight identifier is an error,
+    /// because no conforming receiver could have sent it (4.3).
     fn handle_final_ack(
         &mut self,
         packet_id: PacketId,
@@ -444,7 +445,8 @@ impl OutboundState {
         true
     }
 
-    /// Returns false if the packet is too large for the client. It may then still be in the buffer.
+    /// Returns false if the packet is too large for the client. The rejected packet may then still be in the
+    /// buffer.
     #[inline]
     fn append(
         &mut self,

@@ -12,8 +12,9 @@ const IDLE_CAPACITY: usize = 32;
 
 /// Messages that are waiting for the send window or for room in the write buffer.
 ///
-/// QoS 0 is queued separately from QoS 1, because a full window must not block it and it is dropped first.
-/// Sequence numbers restore the order between the two when only the write buffer was full.
+/// QoS 0 is queued separately from QoS 1, because a full window must not block QoS 0 messages, and because
+/// they are dropped first. Sequence numbers restore the order between the two queues when only the write
+/// buffer was full.
 #[derive(Debug, Default)]
 pub(crate) struct OutboundQueue {
     at_most_once: VecDeque<QueuedDelivery>,
@@ -280,8 +281,8 @@ impl OutboundQueue {
     }
 
     /// Removes the oldest message that may be sent now, and returns it with its reserved packet identifier.
-    /// `is_confirmed` reports whether the log has recorded an identifier. Until it has, a stored QoS 2
-    /// message stays queued and blocks the QoS 2 messages after it.
+    /// `is_confirmed` reports whether the log has recorded an identifier. Until its identifier is recorded, a
+    /// stored QoS 2 message stays queued and blocks the QoS 2 messages after it.
     #[inline]
     pub(crate) fn pop(
         &mut self,

@@ -7,11 +7,11 @@ use revoq_mqtt::{PacketId, QoS};
 
 use crate::{Delivery, StreamId};
 
-/// The maximum number of packets in flight per stream once there are several, so that 33 streams fit in
-/// 65,535 identifiers.
+/// The maximum number of packets in flight per stream once a connection has several streams, so that 33
+/// streams fit in 65,535 identifiers.
 const SHARED_SIZE_MAX: u16 = 1_985;
 
-/// The number of identifiers that must be free before one is reused.
+/// The number of identifiers that must be free before any identifier is reused.
 const FREE_BEFORE_REUSE: usize = 8;
 
 /// The maximum number of identifiers reserved at a time. This allows 9,000 messages per second at a log
@@ -30,7 +30,7 @@ pub(crate) enum AwaitedEvent {
     PubRec,
     /// PUBREL was sent.
     PubComp,
-    /// PUBREL was sent, and PUBCOMP must be reported to the log, if there is one.
+    /// PUBREL was sent, and PUBCOMP must be reported to the log if the session has a log.
     ReportedPubComp,
     /// PUBREC has arrived. PUBREL is sent once the log has recorded it.
     PubRecLogged,
@@ -39,7 +39,7 @@ pub(crate) enum AwaitedEvent {
     /// The log has recorded the identifier. PUBLISH is sent in queue order.
     QueueTurn,
     /// The message was withdrawn before the log responded. The identifier stays reserved until the response
-    /// arrives, which could otherwise be attributed to another message.
+    /// arrives. Otherwise, the response could be attributed to another message.
     CancelledIdLogged,
 }
 
@@ -200,8 +200,8 @@ impl SendWindow {
         !self.free.is_empty() || self.slots.len() < usize::from(u16::MAX)
     }
 
-    /// The number of messages for which identifiers are reserved at a time. Each adds to the session's state
-    /// in the log.
+    /// The number of messages for which identifiers are reserved at a time. Each reservation adds to the
+    /// session's state in the log.
     pub(crate) fn reserved_max(&self) -> usize {
         usize::from(self.size_max.min(RESERVED_MAX))
     }
@@ -303,8 +303,8 @@ impl SendWindow {
         self.next += 1;
     }
 
-    /// Returns the next packet to retransmit, if the quota allows. It is a PUBLISH or, without a delivery, a
-    /// PUBREL, which needs no quota.
+    /// Returns the next packet to retransmit, if the quota allows. With a delivery, the packet is a PUBLISH.
+    /// Without a delivery, it is a PUBREL, which needs no quota.
     pub(crate) fn resend(&mut self) -> Option<(PacketId, Option<Delivery>)> {
         if self.is_resent() {
             return None;

@@ -113,7 +113,7 @@ impl AuthExchange {
 #[derive(Debug)]
 pub(super) struct EnhancedAuthState {
     method: Text,
-    /// The turn and deadline of a re-authentication in progress.
+    /// For a re-authentication in progress: whose turn it is, and the deadline.
     in_progress: Option<(AuthTurn, Tick)>,
 }
 

@@ -164,7 +164,7 @@ fn will_message(will: &Will, qos_max: QoS, now: Tick) -> Message {
 }
 
 /// Rejects a malformed CONNECT. Clients before MQTT 5.0 get a CONNACK only for an unsupported version
-/// ([MQTT-3.1.2-2] of 3.1.1). A client with another protocol name gets none ([MQTT-3.1.4-1] of 3.1.1).
+/// ([MQTT-3.1.2-2] of 3.1.1). A client with another protocol name gets no CONNACK ([MQTT-3.1.4-1] of 3.1.1).
 fn refuse_malformed(core: &mut SessionCore, version: Option<Version>, error: DecodeError) -> CloseCause {
     let unsupported = matches!(error.fault, Fault::ProtocolVersion { .. });
     if unsupported || version == Some(Version::V5) {
@@ -308,7 +308,7 @@ impl AdmissionCandidate {
     }
 
     /// Returns the keep-alive that overrides the client's, if any. Older clients cannot be notified, so they
-    /// keep their own.
+    /// keep the keep-alive that they requested.
     fn server_keepalive(&self, accept: &AcceptOptions, config: &Config) -> Option<u16> {
         if !self.version.is_v5() {
             return None;

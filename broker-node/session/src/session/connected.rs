@@ -32,7 +32,8 @@ pub(super) struct ConnectedState {
     pub(super) will_delay_s: u32,
     /// The time of the client's last activity.
     pub(super) last_activity: Tick,
-    /// The number of bytes left in the driver's buffer after the last call. Any more are new input.
+    /// The number of bytes left in the driver's buffer after the last call. Any bytes beyond this count are
+    /// new input.
     pub(super) unread: usize,
     pub(super) aliases: InboundAliases,
     pub(super) acks: AckQueue,
@@ -89,7 +90,7 @@ impl ConnectedState {
     }
 
     /// Whether reading must pause until the driver responds. Pending PUBLISH packets pause only older
-    /// clients: an MQTT 5.0 client knows its Receive Maximum, and exceeding it ends the session.
+    /// clients: an MQTT 5.0 client knows its Receive Maximum, and exceeding that limit ends the session.
     #[inline]
     pub(super) fn awaits_driver(&self, config: &Config) -> bool {
         let published = self.acks.len() >= usize::from(config.receive_max) && !self.version.is_v5();

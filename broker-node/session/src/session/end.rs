@@ -77,7 +77,7 @@ pub(super) fn disconnect(
 }
 
 impl SessionCore {
-    /// Closes the connection of a client that was not accepted, or has not been told that it was.
+    /// Closes the connection of a client that was not accepted, or that has not been told of its acceptance.
     pub(super) fn close(&mut self, cause: CloseCause, session: Option<Box<SessionState>>) {
         let session = session.filter(|session| session.expiry_s > 0);
         let (will, will_delay_s, transferable) = (None, 0, Vec::new());

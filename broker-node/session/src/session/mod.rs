@@ -314,7 +314,7 @@ impl Session {
 
     /// Ends the session from the server side, with a reason such as 0x98 (administrative action), 0x87 (not
     /// authorized), 0x8E (taken over) or 0x8B. Pending output to both the client and the router is discarded.
-    /// If CONNACK is still in the write buffer, it is replaced by one that rejects the client
+    /// If CONNACK is still in the write buffer, it is replaced by a CONNACK that rejects the client
     /// ([MQTT-3.2.0-1]), and the will is discarded.
     pub fn handle_cut(&mut self, now: Tick, reason: ReasonCode) {
         self.core.advance(now);
@@ -421,9 +421,9 @@ impl Session {
     }
 
     /// Whether a delivery would be written immediately, or nearly so. Messages that can wait outside the
-    /// session, such as retained messages, should be held until then. Stored messages may be passed earlier,
-    /// as [`has_room_for`](Session::has_room_for) allows, because this returns false while a QoS 2 message is
-    /// waiting for the log.
+    /// session, such as retained messages, should be held until this method returns true. Stored messages may
+    /// be passed earlier, as [`has_room_for`](Session::has_room_for) allows, because `wants_deliveries`
+    /// returns false while a QoS 2 message is waiting for the log.
     #[must_use]
     #[inline]
     pub fn wants_deliveries(&self) -> bool {

@@ -39,8 +39,9 @@ impl Session {
     }
 
     /// Whether [`handle_delivery`](Session::handle_delivery) has room for this QoS 1 or 2 message now.
-    /// Delivering one without room ends the connection. The driver passes a page of stored messages one at a
-    /// time while this returns true, and passes the rest after the client has read or acknowledged something.
+    /// Delivering a message without room ends the connection. The driver passes a page of stored messages one
+    /// at a time while this returns true, and passes the rest after the client has read or acknowledged
+    /// something.
     pub fn has_room_for(&mut self, delivery: &Delivery) -> bool {
         self.select_stream(delivery.stream());
         let is_connected = matches!(self.state, ConnectionState::Connected(_));

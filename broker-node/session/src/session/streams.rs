@@ -77,8 +77,9 @@ impl Session {
     }
 
     /// Reports that a data stream was closed by the client or failed, and returns the responses left in its
-    /// write buffer. Messages for its subscriptions use the control stream from now on, and unacknowledged
-    /// ones are retransmitted there. Exchanges that the client started on the stream are discarded.
+    /// write buffer. Messages for its subscriptions use the control stream from now on, and its
+    /// unacknowledged messages are retransmitted on the control stream. Exchanges that the client started on
+    /// the stream are discarded.
     pub fn close_stream(&mut self, now: Tick, stream: StreamId) -> BytesMut {
         let mut rest = BytesMut::new();
         self.connected(now, |connected, core| {

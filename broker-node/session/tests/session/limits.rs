@@ -121,7 +121,7 @@ fn a_message_too_large_frees_its_identifier() {
         Config { inflight_max: 1, ..Config::default() },
         "connect v=5 id=a packet_size_max=100",
     );
-    // With a subscription identifier the size is known only after it is written.
+    // With a subscription identifier the packet size is known only after the packet is written.
     assert!(driver.run("deliver topic=t qos=1 size=91 subscription_id=200000000").is_empty());
     assert_eq!(driver.run("deliver topic=t qos=1 payload=x"), ["> Publish t qos=1 id=2 payload=x"]);
 }

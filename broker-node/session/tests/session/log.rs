@@ -205,7 +205,8 @@ impl CrashSimulation {
                     .for_each(|command| self.log.apply(&command));
                 let late = std::mem::take(&mut self.commands);
                 self.connect();
-                // After the new connection's claim, the log accepts only progress reports from the old one.
+                // After the new connection's claim, the log accepts only progress reports from the old
+                // connection.
                 for command in late {
                     if let (LogCommand::Progress(progress), true) = (command, breaks) {
                         self.log.apply_late(progress);

@@ -53,7 +53,7 @@ struct ClientSessions {
     kept: Option<Vec<PersistentSession>>,
 }
 
-/// Shows a client's live sessions, and its persistent sessions if it is offline or slow.
+/// Shows a client's live sessions, and its persistent sessions if the client is offline or slow.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::NotFound`].

@@ -181,8 +181,8 @@ impl AuditReplayResult {
             .then(|| format!("an earlier replay failed, and did not complete entries {first} to {last}"))
     }
 
-    /// The warnings of `--finish` without files. The cluster cannot know of a run that failed to read its
-    /// files, so the last warning is unconditional.
+    /// The warnings of `--finish` without files. A run that failed to read its export files leaves no record
+    /// in the cluster, so the last warning is unconditional.
     fn warnings(&self) -> Vec<String> {
         let general = format!(
             "a credential that the lost cluster denied after audit entry {} may be valid again; if there is \

@@ -70,7 +70,7 @@ pub async fn run(
     if target.selector.tenant().is_none() {
         api.expect_scope().await?;
     }
-    // A user who gives this reason probably expects the revocation to be reversible.
+    // A user who gives the reason `certificateHold` probably expects the revocation to be reversible.
     let is_hold = transition == Transition::Revoke(RevocationReason::CertificateHold);
     let asks = is_final(transition)
         && (is_hold || !is_unique_identifier(&target.selector))
@@ -87,8 +87,8 @@ pub async fn run(
     if result.warnings != warned {
         app.warn(&result.warnings);
     }
-    // Repeating a transition is an error. With `--wait`, report it after the fence, so that it also means
-    // "effective everywhere".
+    // Repeating a transition is an error. With `--wait`, report that error after the fence, so that the error
+    // also confirms that the earlier transition is effective everywhere.
     let repeat = match repeat {
         Some(refusal) if !options.wait.wait => return Err(refusal),
         repeat => repeat,

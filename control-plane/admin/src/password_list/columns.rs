@@ -99,7 +99,7 @@ impl ColumnLayout {
     /// Extracts the values of a row.
     pub(super) fn read<'a>(&self, row: &'a str) -> Result<LoginFields<'a>, String> {
         let mut fields = self.dialect.fields(row)?;
-        // An unquoted separator in a password would move the rest of it into an ignored column.
+        // An unquoted separator in a password would move the rest of the password into an ignored column.
         let is_shifted = self.has_ignored() && fields.len() > self.width;
         if is_shifted || fields.iter().skip(self.order.len()).any(|field| !field.is_empty()) {
             return Err(format!(

@@ -53,7 +53,8 @@ impl CsvDialect {
         let count =
             |separator| lines.iter().filter(|line| CsvDialect::new(separator).separates(line.text)).count();
         let counts = SEPARATORS.map(|separator| (CsvDialect::new(separator), count(separator)));
-        // If no separator occurs in every line, assume that lines without the most frequent one are invalid.
+        // If no separator occurs in every line, assume that lines without the most frequent separator are
+        // invalid.
         let most = counts.iter().map(|(_, count)| *count).max().unwrap_or_default().max(1);
         let found: Vec<CsvDialect> =
             counts.into_iter().filter(|(_, count)| *count == most).map(|(found, _)| found).collect();

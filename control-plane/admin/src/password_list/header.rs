@@ -62,7 +62,7 @@ fn is_table(header: &HeaderRow<'_>) -> bool {
 /// Recognises a header that begins with `#`, as in `#,username,password` and `# device,username,password`.
 fn commented<'a>(comment: NumberedLine<'a>, first: NumberedLine<'_>) -> Option<HeaderRow<'a>> {
     let mut header = recognise(comment).filter(is_table)?;
-    // The spacing of a comment says nothing about the rows.
+    // Spaces after the separators in a comment do not imply that the rows have such padding.
     header.row.dialect.is_padded = false;
     let width = header.row.dialect.fields(first.text).ok()?.len();
     (width == header.row.titles.len()).then_some(header)

@@ -50,7 +50,7 @@ pub struct PasswordList {
     pub header: Option<usize>,
     /// The content of each column.
     pub columns: Vec<ColumnRole>,
-    /// The numbers of the lines that were skipped: those above the header, and repetitions of it.
+    /// The numbers of the lines that were skipped: the lines above the header, and repetitions of the header.
     pub skipped: Vec<usize>,
 }
 

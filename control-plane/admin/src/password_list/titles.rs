@@ -44,13 +44,13 @@ const OWNERS: [&str; 6] = ["device", "user", "client", "login", "access", "api"]
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ColumnTitle {
     Username,
-    /// The username, unless another column has that title.
+    /// The username, unless another column is titled as the username.
     Name,
     Device,
     /// The username, if no other column qualifies.
     Identifier,
     Password,
-    /// A title for a password that is also a plausible password.
+    /// A word that can be the title of a password column, but could also be a password itself.
     Secret,
     Hash,
     Salt,

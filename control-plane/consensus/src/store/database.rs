@@ -17,8 +17,8 @@ use crate::error::is_out_of_files;
 
 /// The key of the sequence number of the last durable write.
 const LAST: &[u8] = b"last";
-/// The key of a counter that every durable write increments. It is below the last sequence number if earlier
-/// writes are missing.
+/// The key of a counter that every durable write increments. The counter is lower than the last sequence
+/// number if earlier writes are missing.
 const COUNT: &[u8] = b"count";
 const ONE: [u8; 8] = 1_u64.to_be_bytes();
 
@@ -116,8 +116,8 @@ impl Database {
         }
     }
 
-    /// Records the manifest from the previous check in the watermark. Anything added since may not be on disk
-    /// yet.
+    /// Updates the watermark with the manifest as the previous check saw it. Anything added to the manifest
+    /// since then may not be on disk yet.
     fn watch_manifest(&self) -> io::Result<()> {
         let now = Manifest::in_use(&self.dir.join(DB_DIR))?;
         let before = std::mem::replace(&mut *self.manifest.lock(), now);

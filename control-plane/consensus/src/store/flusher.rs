@@ -1,5 +1,5 @@
 //! Group commit: one thread syncs the write-ahead log for all groups. Requests that arrive during one
-//! fdatasync share the next.
+//! fdatasync share the next fdatasync.
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};

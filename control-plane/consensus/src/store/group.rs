@@ -161,8 +161,8 @@ impl GroupStore {
     }
 
     fn drop_other_generations(&self, keep: u64) -> Result<(), Error> {
-        // A crash during a snapshot installation can leave the next generation behind, or the previous one if
-        // it happens at the end.
+        // A crash during a snapshot installation can leave the column family of the next generation behind. A
+        // crash at the end of the installation can leave the family of the previous generation instead.
         for generation in [keep.wrapping_sub(1), keep + 1] {
             let name = self.family_name(generation);
             if self.db().cf_handle(&name).is_some() {

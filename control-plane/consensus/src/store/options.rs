@@ -35,8 +35,8 @@ impl Default for Budget {
 /// The sizes derived from the budget and the disk size, and the block cache that all column families share.
 pub(crate) struct StoreTuning {
     pub(crate) budget: Budget,
-    /// Bytes of disk for everything but live rows: the Raft log takes up to a quarter, the write-ahead log a
-    /// sixth, and deleted rows and a running compaction a quarter each.
+    /// Bytes of disk for everything but live rows: the Raft log takes up to a quarter of this space, and the
+    /// write-ahead log up to a sixth. Deleted rows and a running compaction take up to a quarter each.
     workspace: usize,
     cache: Cache,
 }
@@ -78,7 +78,8 @@ impl StoreTuning {
         options.create_if_missing(true);
         // A torn tail is normal after a crash. Corruption before the tail means that acknowledged entries are
         // lost, and the replica must refuse to start. A truncated log looks like a torn tail, so `recovery`
-        // checks for it. A torn tail that is more than one incomplete record is removed beforehand by `tail`.
+        // checks for it. A torn tail that consists of more than one incomplete record is removed beforehand
+        // by `tail`.
         options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
         // A missing or truncated closed log also means that acknowledged entries are lost.
         options.set_track_and_verify_wals_in_manifest(true);

@@ -19,7 +19,7 @@ pub(super) fn open(
     let recorded = DurabilityWatermark::read(&watermark).map_err(|error| unreadable(dir, &error))?;
     let present = db_dir.join("CURRENT").exists();
     if recorded.is_none() && !present {
-        // Create the watermark first, so that a database without one must be from an earlier release.
+        // Create the watermark first, so that a database without a watermark must be from an earlier release.
         create(dir, DurablePoint::default())?;
     }
     let required = recorded.unwrap_or_default();

@@ -1,10 +1,10 @@
 //! Repairs the torn tail that a power loss leaves in the write-ahead log.
 //!
 //! Some pages of the unsynced writes reach the disk, in any order, and the others read as zeros. None of
-//! those writes was acknowledged. RocksDB rejects most such logs, but in some it continues past a hole as if
-//! nothing were missing. The logs are therefore truncated after their last intact record before RocksDB opens
-//! them, provided that every acknowledged write survives the truncation. Any other log is left unchanged, for
-//! RocksDB and the write counter to check.
+//! those writes was acknowledged. RocksDB rejects most such logs, but in some logs it continues past a hole
+//! as if nothing were missing. The logs are therefore truncated after their last intact record before RocksDB
+//! opens them, provided that every acknowledged write survives the truncation. Any other log is left
+//! unchanged, for RocksDB and the write counter to check.
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};

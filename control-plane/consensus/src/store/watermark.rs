@@ -3,8 +3,8 @@
 //! A truncated write-ahead log looks the same as one whose last writes never reached the disk, which is
 //! normal after a crash. Only a record outside the log can tell them apart. The watermark is written after
 //! each fdatasync of the log and is synced later, so it never claims more than the log holds: killing the
-//! process leaves it intact, and a power loss can only make it older. The same applies to the manifest, which
-//! lists all other files.
+//! process leaves the watermark intact, and a power loss can only revert it to an older value. The watermark
+//! also records the manifest, which lists all other files, so that a truncated manifest is detected too.
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::FileExt as _;

@@ -177,7 +177,7 @@ async fn a_snapshot_that_would_use_the_reserve_is_refused() -> Result<()> {
     let compacting = |node| Config { log_bytes_max: Some(1_000_000), ..without_changes(node) };
     let mut replicas = cluster_with(root.path(), 1, compacting).await?;
     write_rows(&replicas[0], 60, 200_000).await?;
-    // This leaves 56 MiB, of which a snapshot must leave 48.
+    // This leaves 56 MiB free, of which 48 MiB must stay free when a snapshot is received.
     std::fs::write(disk.at.join("filler"), vec![7; 24 << 20])?;
     let budget = Budget { may_use_reserve: false, ..Budget::default() };
     let replica = TestReplica::start_with(compacting(2), &disk.at, None, budget).await?;

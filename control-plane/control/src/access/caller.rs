@@ -52,8 +52,8 @@ impl Caller {
         self
     }
 
-    /// Returns the tenant that the call is limited to: the caller's own, or else the requested one. `None`
-    /// means the whole cluster.
+    /// Returns the tenant that the call is limited to: the caller's own tenant, or else the requested tenant.
+    /// `None` means the whole cluster.
     pub(crate) fn scope(&self) -> Option<&TenantName> {
         self.bound_to().or(self.requested())
     }

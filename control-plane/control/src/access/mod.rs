@@ -39,8 +39,8 @@ use requirement::{CallerRequirement, requirement};
 pub(crate) use scope::{AccessTarget, check_tenant_active};
 pub(crate) use secrets::BrowserSession;
 
-/// An unknown replica is presumed to have just joined, unless the newest applied entry is more than this many
-/// milliseconds newer than its certificate.
+/// An unknown replica is presumed to have just joined, unless the newest applied audit entry was written more
+/// than this many milliseconds after the replica's certificate was issued.
 const RECENT_JOIN_MS: u64 = 60_000;
 /// The audit action of a join.
 const JOIN_ACTION: &str = "node.join";
@@ -170,8 +170,8 @@ impl AccessControl {
     }
 }
 
-/// Rejects a caller that cannot prove knowledge of the shared secret. `sharers` names its holders in the
-/// error.
+/// Rejects a caller that cannot prove knowledge of the shared secret. `sharers` names the nodes that share
+/// the secret, for the error message.
 pub(crate) fn check_proof(secret: Option<&Secret>, proof: &[u8], sharers: &str) -> Result<(), Status> {
     if secret.is_some_and(|secret| secret.is_proven_by(proof)) {
         return Ok(());
@@ -205,8 +205,9 @@ fn remedy(role: Option<ClusterRole>) -> &'static str {
     }
 }
 
-/// Rejects administrators of a restored cluster until the replay has finished, because some may have been
-/// removed after the backup. Until then, only a caller with a replica's data directory can make changes.
+/// Rejects administrators of a restored cluster until the replay has finished, because some administrators
+/// may have been removed after the backup. Until then, only a caller with a replica's data directory can make
+/// changes.
 fn check_restored(
     reader: &dyn Reader,
     caller: &Caller,
@@ -234,8 +235,8 @@ fn node(reader: &dyn Reader, peer: &PeerCertificate, kind: NodeKind) -> Result<O
     }))
 }
 
-/// Identifies a replica. Replicas update each other, so an unknown one may have newer state than this one. It
-/// is rejected only if the local state is newer than its certificate.
+/// Identifies a replica. Replicas update each other, so an unknown caller may have newer state than this
+/// replica. The caller is rejected only if the local state is newer than the caller's certificate.
 fn replica(reader: &dyn Reader, peer: &PeerCertificate) -> Result<Option<Caller>, ReadError> {
     if let Some(caller) = node(reader, peer, NodeKind::Replica)? {
         return Ok(Some(caller));
@@ -252,8 +253,9 @@ fn newest_entry(reader: &dyn Reader) -> Result<Millis, ReadError> {
     Ok(query::audit(reader, head.number - 1, 1)?.first().map_or(Millis(0), |entry| entry.time))
 }
 
-/// Whether the replica's join has been applied here, in which case an unknown replica has since been removed.
-/// Searches the entries since its certificate was issued, allowing for clock skew.
+/// Whether the replica's join has been applied here. If it has and the replica is unknown, the replica has
+/// since been removed. Searches the audit entries written since its certificate was issued, allowing for
+/// clock skew.
 fn has_joined(reader: &dyn Reader, peer: &PeerCertificate, issued: Millis) -> Result<bool, ReadError> {
     let Some(head) = query::audit_head(reader)? else { return Ok(false) };
     let (fingerprint, founder) = (peer.fingerprint.to_string(), format!("({})", peer.name));

@@ -187,8 +187,8 @@ impl AccessControl {
     }
 }
 
-/// Whether a caller has the role `needed` or a higher one. The process itself has every role. So does anyone
-/// with a replica's data directory, which contains all data anyway.
+/// Whether a caller has the role `needed` or a higher one. The process itself has every role. Anyone with a
+/// replica's data directory also has every role, because that directory contains all data anyway.
 pub(crate) fn has_role(caller: &Caller, needed: Role) -> bool {
     match caller {
         Caller::Administrator { role, .. } => rank(*role) >= rank(needed),

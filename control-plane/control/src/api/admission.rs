@@ -1,5 +1,5 @@
-//! Operations for holders of the replicas' secret: joining, including under the name of a replica that lost
-//! its data, and changing the set of replicas.
+//! Operations for callers that authenticate with the replicas' secret: joining, including under the name of a
+//! replica that lost its data, and changing the set of replicas.
 
 use revoq_credentials::{NodeKind, NodeName, Operation, Revision, Seat, query};
 use revoq_proto::convert::parse;

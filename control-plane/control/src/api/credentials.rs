@@ -116,7 +116,7 @@ mod tests {
             until_ms: 4,
             exited: true,
         };
-        // A leader of a later release may know more states.
+        // A leader of a later release may support more states.
         let update = v1::FenceUpdate { revision: 5, nodes: (0..9).map(node).collect(), complete: true };
         assert_eq!(fence_update(FenceUpdate::from(update.clone())), update);
     }

@@ -2,8 +2,8 @@
 //!
 //! A node whose response is lost must be able to repeat its request, although the token is used up by then.
 //! So it first requests an *offer*: its certificate, sealed with a key that depends on the whole request. Any
-//! replica can open the offer, and recognizes a repeated request by the node that already has this
-//! certificate.
+//! replica can open the offer, and recognizes a request as repeated if a node with this certificate already
+//! exists.
 
 use prost::Message as _;
 use prost::bytes::Bytes;
@@ -138,7 +138,8 @@ impl Api {
         let mut response = v1::JoinResponse { certificates, ..Default::default() };
         response.offer = self.offer_key(request)?.seal(&response.encode_to_vec())?.into();
         // Replicas accept a recent replica certificate before they have applied its join. A broker node's
-        // certificate is useless until then, and the node needs it now for its exit proof.
+        // certificate is useless until the join is applied, and the node needs the certificate now for its
+        // exit proof.
         if kind == NodeKind::Replica {
             response.certificates.clear();
         }

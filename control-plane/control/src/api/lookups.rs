@@ -103,8 +103,8 @@ impl Api {
         })
     }
 
-    /// Looks up a username that has a password, or else a token. The broker node takes its state from its
-    /// view.
+    /// Looks up a username that has a password, or else a token. The broker node takes the credential's state
+    /// from its own view.
     pub(super) async fn look_up_login(
         &self,
         request: &v1::LookUpUserRequest,

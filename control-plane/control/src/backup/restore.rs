@@ -31,7 +31,8 @@ use crate::tickets::fresh_ticket_keys;
 pub(crate) const AWAITS_REPLAY: &str = "the cluster was restored from a backup, and accepts no device until the later changes are \
      replayed: run `revoqctl audit replay` with a replica's data directory as the context";
 
-/// The restored credential log skips this many revisions, so that it starts above the lost one.
+/// The restored credential log skips this many revisions, so that it starts above the last revision of the
+/// lost cluster.
 const REVISIONS_SKIPPED: u64 = 1_000_000_000;
 
 /// Fills the data directory of the first replica. Returns `member` with its node number and cluster name.
@@ -60,7 +61,8 @@ pub(crate) async fn restore(
 
     if let Some(applied) = summary.messages {
         // Sessions still name their broker processes, which the leader declares lost, as after any crash.
-        // Like a recovered log, this one starts above the lost one however old the backup is.
+        // Like a recovered log, the restored message log starts above the last index of the lost log, however
+        // old the backup is.
         let index = (now.max(summary.header.time).0 * INDEXES_PER_MS).max(applied + 1);
         let beginning =
             Beginning { index, node: member.node, address: member.address.clone(), writes: Vec::new() };
@@ -118,7 +120,7 @@ struct RestoreBootstrapper<'a> {
 }
 
 impl RestoreBootstrapper<'_> {
-    /// Issues this replica's certificate, and replaces the lost replicas with it.
+    /// Issues this replica's certificate, and replaces the lost replicas with this replica.
     fn begin(
         self,
         reader: &StateReader,

@@ -1,8 +1,8 @@
 //! Authenticated encryption in chunks, which detects a truncated, reordered or modified file.
 //!
-//! Each file has its own key, derived from its salt. A chunk's nonce is its number and whether it is the
-//! last, so no nonce is reused and a chunk decrypts only at its own position. The first line of the file is
-//! authenticated with every chunk.
+//! Each file has its own key, derived from its salt. A chunk's nonce consists of the chunk's number and a
+//! flag that marks the last chunk, so no nonce is reused and a chunk decrypts only at its own position. The
+//! first line of the file is authenticated with every chunk.
 
 use std::io::{BufRead, Read as _};
 

@@ -68,7 +68,7 @@ fn write(
     writer.send(start.into(), false)?;
     writer.chunk(key.bytes().to_vec(), false)?;
     writer.rows(&credentials, messages.is_none())?;
-    // The message log can take minutes, and a reader pins its state.
+    // Writing the message log can take minutes, and an open reader would pin the credential state meanwhile.
     drop(credentials);
     let Some(messages) = messages else { return Ok(()) };
     writer.chunk(Vec::new(), false)?;

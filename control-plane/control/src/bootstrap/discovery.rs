@@ -47,7 +47,7 @@ struct DiscoveryClient<'a> {
     applicant: &'a JoiningReplica,
 }
 
-/// Serves and queries the other replicas until this one joins a cluster or may bootstrap one.
+/// Serves and queries the other replicas until this replica joins a cluster or may bootstrap a new cluster.
 ///
 /// There is no timeout, because a missing replica may start much later.
 pub(crate) async fn discover(

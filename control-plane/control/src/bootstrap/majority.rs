@@ -21,7 +21,8 @@ impl InitialMajority {
         InitialMajority { needed, is_awaited: AtomicBool::new(data.is_awaiting_majority()), data }
     }
 
-    /// Returns why the cluster cannot serve yet. Once this returns `None`, it always does.
+    /// Returns why the cluster cannot serve yet. Once this has returned `None`, every later call returns
+    /// `None` too.
     pub(crate) fn missing(&self, status: impl FnOnce() -> Status) -> Option<String> {
         if !self.is_awaited.load(Ordering::Relaxed) {
             return None;

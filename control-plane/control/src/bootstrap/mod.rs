@@ -1,7 +1,7 @@
 //! How a replica without data joins or bootstraps a cluster.
 //!
 //! Replicas with a roster discover each other. Any member admits the others. If there is no member, the first
-//! replica by name bootstraps the cluster, once all of them report the same roster.
+//! replica by name bootstraps the cluster, once all replicas report the same roster.
 //!
 //! - [`Roster`] is the configured list of replicas.
 //! - The shared [secret](revoq_proto::secret) authenticates replicas before a cluster exists, and when they

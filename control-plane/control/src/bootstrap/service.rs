@@ -66,8 +66,8 @@ impl DiscoveryService {
         Ok(data.member()?.map(|member| member.cluster).unwrap_or_default())
     }
 
-    /// Checks that the replica at the address listed for the applicant's name has that name and no cluster.
-    /// Admission removes any existing member of the same name.
+    /// Queries the address that is listed for the applicant's name, and checks that the replica there has
+    /// that name and belongs to no cluster. Admission removes any existing member of the same name.
     async fn check_applicant(&self, api: &Api, request: &v1::JoinRequest) -> Result<(), Error> {
         let mut seats = api.desired_replicas()?;
         if seats.is_empty() {
