@@ -11,7 +11,7 @@ use crate::v1::TransitionResponse;
 const REVISION: &str = "revoq-revision";
 const UNCHANGED: &str = "revoq-unchanged-bin";
 
-/// Adds a revision whose fence covers the earlier change.
+/// Adds a revision whose fence also guarantees that the earlier change is effective.
 #[must_use]
 pub fn with_revision(mut status: Status, revision: u64) -> Status {
     status.metadata_mut().insert(REVISION, revision.into());
@@ -24,7 +24,7 @@ pub fn revision(status: &Status) -> Option<u64> {
     status.metadata().get(REVISION)?.to_str().ok()?.parse().ok()
 }
 
-/// Marks the error as "already in the requested state", and adds the response that describes this.
+/// Marks the error as "already in the requested state", and adds the response that describes that state.
 #[must_use]
 pub fn with_unchanged(mut status: Status, response: &TransitionResponse) -> Status {
     status.metadata_mut().insert_bin(UNCHANGED, MetadataValue::from_bytes(&response.encode_to_vec()));

@@ -53,7 +53,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The TLS certificate and key that a replica presents to holders of the secret.
+/// The TLS certificate and key that a replica presents to clients that know the secret.
 pub struct ServerKey {
     /// The self-signed certificate in DER.
     pub certificate: Vec<u8>,

@@ -217,7 +217,8 @@ async fn a_change_at_a_replica_that_freezes_is_unknown() {
     let tls = Tls::from(pki.identity("administrator"));
     let channel = ControlChannel::new(&[&first.address, &second.address], &tls, options);
     let channel = channel.expect("good addresses");
-    // The transport reports UNAVAILABLE, which from a replica would mean that nothing was changed.
+    // The transport reports UNAVAILABLE. If a replica returned that code, it would mean that nothing was
+    // changed.
     let status = channel.call(Persistence::CHANGE, create).await.expect_err("unknown");
     assert_eq!(status.code(), Code::Unknown, "{status:?}");
     assert!(status.message().contains(&first.address), "{status:?}");

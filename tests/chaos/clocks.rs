@@ -12,7 +12,8 @@ use revoq_tests::{Client, Device, FleetConfig, Host, ProcessFleet, UnpackedRelea
 const TIMEOUT: Duration = Duration::from_secs(60);
 const HOUR_S: u32 = 3_600;
 const DAY_S: i64 = 86_400;
-/// Longer than a 7-day certificate and the 30 days for which its denial outlives it.
+/// Longer than a certificate's lifetime of 7 days plus the 30 days for which its denial is kept after it
+/// expires.
 const JUMP_S: i64 = 40 * DAY_S;
 
 /// Uses the default lease, which is long enough not to expire on a busy machine.
@@ -176,7 +177,7 @@ async fn a_leader_40_days_ahead_or_behind_destroys_nothing() -> Result<()> {
     }
     let of_messages =
         until("the log has a leader", TIMEOUT, || async { Ok(fleet.messages_leader().await) }).await?;
-    // Deadlines that are set while a clock is behind must not pass when it is corrected.
+    // Deadlines that are set while a clock is behind must not expire when the clock is corrected.
     clocks[of_messages].set(-JUMP_S)?;
     wait_for_skew(&fleet, of_messages, -JUMP_S).await?;
     let expirable = ExpirableState::create(&fleet).await?;
@@ -231,7 +232,8 @@ async fn messages_of_a_broker_node_whose_clock_is_behind_do_not_expire_early() -
     let (fleet, clock) = single_replica().await?;
     let (device, revoked) = (fleet.issue("device").await?, fleet.issue("revoked").await?);
     fleet.change(0, Transition::Revoke, revoked.selector()).await?;
-    // Broker nodes read their clock without libc, so libfaketime moves the rest of the cluster instead.
+    // Broker nodes read their clock without libc, so libfaketime moves the clocks of the rest of the cluster
+    // instead.
     move_cluster_time(&fleet, &clock, (0, DAY_S)).await?;
     let expirable = ExpirableState { revoked, device };
     expirable.store_messages(&fleet).await?;

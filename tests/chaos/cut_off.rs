@@ -178,7 +178,8 @@ async fn a_broker_that_cannot_receive_is_fenced_and_recovers() -> Result<()> {
     cut_off(to_broker).await
 }
 
-/// Forces the broker to watch replica `n`, and returns the directions between that pair and all other hosts.
+/// Forces the broker to watch replica `n`, and returns the traffic directions that connect the broker and
+/// that replica to the other hosts.
 async fn pin_to_replica(fleet: &ProcessFleet, n: usize) -> Result<Vec<TrafficDirection>> {
     let (broker, replica) = (Host::Broker(PARTITIONED), Host::Replica(n));
     let others: Vec<_> = (0..fleet.replicas()).filter(|other| *other != n).map(Host::Replica).collect();
@@ -220,7 +221,7 @@ async fn a_leader_partitioned_with_its_broker_does_not_extend_the_lease() -> Res
     ensure!(unready - cut <= LEASE + SLACK && ended - cut <= LEASE + GRACE + SLACK);
     fixture.expect_lapsed().await?;
     // The majority elects a new leader, which cannot know when the broker last renewed its lease, or with
-    // which settings. It therefore waits at least as long as the broker may serve.
+    // which settings. The new leader therefore waits at least as long as the broker may serve.
     let other = (leader + 1) % fleet.replicas();
     let revision = until("the majority commits", RECONNECT_TIMEOUT, || async {
         let answer = fleet.transition(other, Transition::Suspend, fixture.denied.selector(), false).await;

@@ -277,7 +277,8 @@ async fn a_replica_with_a_torn_log_is_replaced_as_its_error_instructs() -> Resul
         // Every third round tears the leader's log.
         let torn = if round % 3 == 2 { leader } else { (leader + 1 + round) % 3 };
         let acknowledged = suspend(&fleet, leader, 20, &format!("round-{round}")).await?;
-        // Otherwise the replica might lose only entries that it has not acknowledged.
+        // Wait for agreement first, or the truncation might remove only entries that the replica has not
+        // acknowledged.
         fleet.wait_for_agreement(RECOVERY_TIMEOUT).await?;
         fleet.replica_process(torn).kill().await?;
         let log = newest_log(fleet.data(torn))?;

@@ -203,7 +203,7 @@ async fn snapshots_are_exchanged_with_the_previous_release() -> Result<()> {
 
     fleet.replica_process(1).kill().await?;
     write(1).await?;
-    // Of the two replicas that run next, only the new one has a log recent enough to become the leader.
+    // Of the two replicas that run next, only the new replica has a log recent enough to become the leader.
     fleet.replica_process(0).kill().await?;
     fleet.start_replica(1).await?;
     fleet.wait_for_agreement(SETTLE_TIMEOUT).await?;

@@ -19,7 +19,7 @@ const DEBUG_LOGGING: (&str, &str) = ("REVOQ_BROKER_LOG", "revoq_broker=debug,inf
 
 /// The payload that a [`NonstopPublisher`] sends while it is still authorized.
 const EARLY: u32 = 1;
-/// The payload that it sends afterwards, which must never be delivered.
+/// The payload that the publisher sends once it is no longer authorized. It must never be delivered.
 const LATE: u32 = 2;
 /// The payload with which another client marks the end of the test.
 const END: u32 = 3;

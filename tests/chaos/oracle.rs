@@ -171,7 +171,7 @@ impl MeshFaultInjector<'_> {
     }
 
     /// Waits until the other nodes give up on a paused node. Returns the last logical time at which they had
-    /// not yet done so.
+    /// not yet given up.
     async fn wait_until_gone(&self, node: usize) -> Result<u64> {
         let name = Host::Broker(node).to_string();
         let known = Cell::new(self.faults.now());

@@ -9,8 +9,8 @@ use tokio::time::sleep;
 /// Time for startup activity to finish.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 const MEASUREMENT_TIME: Duration = Duration::from_secs(10);
-/// The limit on voluntary context switches. A replica with both Raft groups has 30 to 35 per second.
-/// Heartbeat timers without any peers would add about 70 per group.
+/// The limit on voluntary context switches. A replica with both Raft groups makes 30 to 35 switches per
+/// second. Heartbeat timers without any peers would add about 70 per group.
 const SWITCHES_PER_SECOND_MAX: u64 = 60;
 
 #[tokio::test]

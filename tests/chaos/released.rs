@@ -29,7 +29,8 @@ impl ExternalDevice {
         Ok(ExternalDevice { leaf, authority })
     }
 
-    /// Trusts the authority, which links it to the leaf. The first release does not support such links.
+    /// Trusts the authority, and thereby links the leaf certificate to it. The first release does not support
+    /// such links.
     async fn trust(&self, fleet: &ProcessFleet) -> Result<ProcessOutput> {
         let file = self.authority.to_str().context("the path is not UTF-8")?;
         fleet.revoqctl(&["authority", "trust", "external", "--certificate", file]).await
@@ -185,8 +186,8 @@ async fn replicas_are_upgraded_one_by_one() -> Result<()> {
     let trusted = machine.trust(&fleet).await?;
     ensure!(trusted.code == 0, "{trusted:?}");
 
-    // Downgrade one replica. The release would misread the log, so it receives no entries and the other
-    // replicas continue.
+    // Downgrade one replica. The released binary would misread the log, so that replica receives no entries
+    // and the other replicas continue.
     let stale = fleet.replica_process(2);
     stale.terminate(TIMEOUT).await?;
     stale.replace_binary(old).await;

@@ -232,7 +232,8 @@ async fn a_message_log_without_a_quorum_continues_from_its_last_copy() -> Result
     ensure!(run("cp", [Path::new("-a"), &fleet.data(0).join("messages"), &copy]).await?.code == 0);
     fleet.start_replica(0).await?;
     fleet.wait_ready().await?;
-    // The copy's other voters disappear, and the broker node gets ahead of it.
+    // Replace the other two voters that the copy lists, and publish more, so that the broker node is ahead of
+    // the copy.
     fixture.replace_disk(1).await?;
     fixture.replace_disk(2).await?;
     fixture.publish(5..10, 0).await?;

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{LEASE, SLACK, fence, fence_bound, rounds};
 
-/// The number of messages in one write of a flood. They exceed the size of one read by the broker.
+/// The number of messages in one write of a flood. Together they exceed the size of one read by the broker.
 const FLOOD_BATCH: usize = 400;
 /// The number of messages that each client sends after the fence, half of them at QoS 1.
 const LATE_MESSAGES: u16 = 100;

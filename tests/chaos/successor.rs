@@ -338,8 +338,8 @@ async fn a_paused_or_partitioned_broker_is_waited_for_despite_nodes_of_the_same_
         is_deleted(&copy.path().join(file.file_name())).await?;
         expect_waiting(&fleet, revision, node).await?;
 
-        // Start a node with the same name and directory. Once it deletes this marker, it has examined every
-        // file.
+        // Start a node with the same name and directory. Once the node deletes this marker, it has examined
+        // every file.
         let marker = directory.path().join("marker.proof");
         std::fs::write(&marker, "")?;
         let mut with_original = start_broker(&fleet, "broker-1", fleet.replica(0), directory.path()).await?;

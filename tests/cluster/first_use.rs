@@ -133,7 +133,7 @@ async fn certificates_that_match_no_rule_are_rejected_with_a_cause() -> Result<(
     let refused = lab.revoqctl_ok(&["session", "refused"]).await?;
     ensure!(refused.contains("expired"), "{refused}");
 
-    // The remedy that the cause suggests to the operator.
+    // Apply the remedy that the reported cause of the refusal suggests.
     std::fs::write(lab.directory().join("taken.pem"), revoq_proto::pem::encode_certificates(&taken.chain))?;
     lab.revoqctl_ok(&["certificate", "register", "taken", "taken.pem"]).await?;
     connect_until_accepted(&lab, 0, &taken, "taken").await?;

@@ -179,7 +179,7 @@ async fn reauthentication_needs_the_same_password_and_fails_after_a_revocation()
     raw.disconnected(ReasonCode::NotAuthorized).await?;
 
     let (mut raw, _) = log_in(&fleet, 1, None, "pump", &right()).await?;
-    // Re-authentication must use the session's own password, not another one of the same device.
+    // Re-authentication must use the session's own password, not another password of the same device.
     let other = ScramClient::new("other", "pencil");
     raw.send_packet(&auth(ReasonCode::ReAuthenticate, METHOD, other.first())).await?;
     let challenge = expect_auth(&mut raw, ReasonCode::ContinueAuthentication).await?;

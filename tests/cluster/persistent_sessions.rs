@@ -92,7 +92,7 @@ async fn mosquitto_receives_messages_queued_while_it_was_offline() -> Result<()>
         second.args(&persistent).args(["-C", "2", "-W", "20"]);
         let done = run_with(&mut second).await?;
         ensure!(done.out == "1\n2\n", "{version}: {done:?}");
-        // Connecting with a clean session discards the persistent one.
+        // Connecting with a clean session discards the persistent session.
         let mut clean = Command::new("mosquitto_pub");
         clean.args(common(version)).args(["-i", "lasting", "-t", "x", "-m", "x"]);
         let done = run_with(&mut clean).await?;

@@ -16,8 +16,8 @@ use rustls::ClientConfig;
 /// Two for each kind of credential.
 const WORKERS: u64 = 6;
 const BROKERS: usize = 2;
-/// The suspension's head start grows by this much after an accepted connection, and shrinks after a refused
-/// one. The race therefore stays close on a machine of any speed.
+/// The suspension's head start grows by this much after a connection is accepted, and shrinks after a
+/// connection is refused. The race therefore stays close on a machine of any speed.
 const STEP_MICROS: i64 = 700;
 /// The maximum per-round variation of the head start.
 const JITTER_MICROS: i64 = 1_500;
@@ -82,7 +82,8 @@ impl SuspensionRaceWorker {
         });
         tokio::time::sleep(micros(-head_start)).await;
         self.lab.change(replica, Transition::Suspend, self.credential.selector.clone()).await?;
-        // The fence is complete. Publish to the racing client before signalling that to it.
+        // The fence is complete. Publish to the racing client first, and only then tell it that the fence is
+        // complete.
         self.senders[broker].publish_acknowledged(&format!("to/{}", self.number), "late").await?;
         fenced.store(true, Ordering::SeqCst);
         let is_accepted = racer.await?.with_context(|| format!("worker {} round {round}", self.number))?;

@@ -1,5 +1,5 @@
 //! Clients that disconnect and reconnect immediately. Packets sent on the old connection are processed
-//! however soon the new one arrives.
+//! however soon the new connection arrives.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,8 @@ struct ReconnectFixture {
 }
 
 impl ReconnectFixture {
-    /// Starts a broker node with two threads. With one, the old connection would always be served first.
+    /// Starts a broker node with two threads. With a single thread, the old connection would always be served
+    /// first.
     async fn start() -> Result<ReconnectFixture> {
         let broker_environment = vec![("REVOQ_BROKER_WORKER_THREADS", "2")];
         let also =

@@ -116,7 +116,8 @@ async fn passwords_and_tokens_are_cut_on_every_node_and_never_disclosed() -> Res
         suspend(&fleet, credential, "device", DEVICE).await?;
         revoke_and_delete(&fleet, credential).await?;
     }
-    // The same token now belongs to another device. No node may still associate it with the first.
+    // The same token now belongs to another device. No node may still associate the token with the first
+    // device.
     fleet.create_token("valve", text).await?;
     let live = token.sessions(&fleet).await?;
     let listed = fleet.sessions().await?.sessions;
@@ -137,8 +138,8 @@ async fn passwords_and_tokens_are_cut_on_every_node_and_never_disclosed() -> Res
     Ok(())
 }
 
-/// Checks that no log, metric or command output contains the secret. Each must contain a marker, which proves
-/// that it was read. `id` is a token's identifier.
+/// Checks that no log, metric or command output contains the secret. Each of these texts must contain an
+/// expected marker, which proves that the test really read it. `id` is a token's identifier.
 async fn expect_not_disclosed(fleet: &ProcessFleet, id: &str, secret: &str) -> Result<()> {
     let mut outputs =
         vec![("DEBUG", fleet.replica_process(0).log()), ("revoq_", fleet.replica_metrics(0).await?)];

@@ -28,7 +28,8 @@ async fn state(lab: &InProcessLab, device: &str) -> Result<String> {
     Ok(shown["all_certificates"][0]["state"].as_str().context("a certificate has a state")?.to_owned())
 }
 
-/// An authority was renewed with a new key under the same name. Both number their certificates from 1.
+/// An authority was renewed with a new key under the same name. The old and the new authority both number
+/// their certificates from 1.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn authorities_with_the_same_name_are_distinguished_by_key() -> Result<()> {
     let lab = InProcessLab::start(1, 0).await?;
@@ -46,7 +47,7 @@ async fn authorities_with_the_same_name_are_distinguished_by_key() -> Result<()>
         "{output}"
     );
     ensure!(state(&lab, "old-1").await? == "revoked" && state(&lab, "new-1").await? == "inactive");
-    // The name alone still selects the certificates of both.
+    // The name alone still selects the certificates of both authorities.
     let dry = lab.revoqctl_ok(&[&revoke[..], &["CN=Factory CA", "--dry-run"]].concat()).await?;
     ensure!(dry.contains("1 certificate, 1 unchanged"), "{dry}");
     let audited = lab.revoqctl_ok(&["audit", "list"]).await?;

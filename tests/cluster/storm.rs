@@ -17,7 +17,8 @@ use tokio::runtime::Builder;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-/// The maximum number of concurrent connection attempts. More would only wait in the listen backlog.
+/// The maximum number of concurrent connection attempts. Additional attempts would only wait in the listen
+/// backlog.
 const CONCURRENT_CONNECTS: usize = 2_000;
 /// The number of passwords that are set concurrently.
 const CONCURRENT_COMMANDS: usize = 64;

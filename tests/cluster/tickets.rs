@@ -49,7 +49,8 @@ async fn expect_resumption_refused(
 ) -> Result<()> {
     let what = format!("{kind:?}-{transition:?}-{:?}", version.version);
     let credential = TestCredential::new(lab, kind, &what).await?;
-    // TLS 1.3 tickets are single-use, so get one for each broker node, issued by the other node.
+    // TLS 1.3 tickets are single-use, so get a ticket for each broker node. Each ticket is issued by the
+    // other node.
     let tickets = [credential.tls(lab, &[version])?, credential.tls(lab, &[version])?];
     for (broker, tls) in tickets.iter().enumerate() {
         let (_, attempt) = try_connect(lab, 1 - broker, &credential, tls).await?;
@@ -160,8 +161,8 @@ async fn revoking_an_authority_invalidates_all_tickets() -> Result<()> {
         }
         let selector = Selector::Authority(AuthorityName { tenant: TENANT.into(), name: authority });
         lab.change(0, Transition::Revoke, selector).await?;
-        // The keys are rotated by a separate change at the next revision. The fence of a later change covers
-        // it.
+        // The keys are rotated by a separate change at the next revision. The fence of any later change
+        // guarantees that the rotation is effective too.
         lab.set("will_on_cut", "true").await?;
         for (broker, tls) in valid.iter().enumerate() {
             let again = Client::connect(lab.broker(broker), revoked.clone(), Version::V5, "again").await?;

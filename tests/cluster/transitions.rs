@@ -19,7 +19,7 @@ const TABLE: [(State, [Result<State, Code>; 4]); 5] = {
         (Active, [Ok(Suspended), ILLEGAL, Ok(Revoked), Ok(Deleted)]),
         (Suspended, [ILLEGAL, Ok(Inactive), Ok(Revoked), Ok(Deleted)]),
         (Revoked, [ILLEGAL, ILLEGAL, ILLEGAL, Ok(Deleted)]),
-        // An issued certificate stays denied, and known, until its notAfter.
+        // An issued certificate stays denied, and its record is kept, until its notAfter.
         (Deleted, [ILLEGAL, ILLEGAL, ILLEGAL, ILLEGAL]),
     ]
 };

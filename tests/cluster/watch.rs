@@ -92,7 +92,8 @@ async fn events_are_shown_in_order_and_once_across_a_restart_of_their_replica() 
         "{:?} is not a suffix of {seen:?}",
         printed_events(&idle)?
     );
-    // So does a watcher that reads the stored history from the replica that was down for a while.
+    // A watcher also sees the same events if it reads the stored history from the replica that was down for a
+    // while.
     let mut again = watch(&lab, &["--after", &(before - 1).to_string()])?;
     wait_for_revision(&mut again, last).await?;
     ensure!(printed_events(&again)? == seen, "{:?} is not {seen:?}", printed_events(&again)?);

@@ -96,7 +96,7 @@ async fn the_reserved_flag(context: TestCaseContext) -> Result<()> {
 
 async fn will_flags(context: TestCaseContext) -> Result<()> {
     for version in STANDARD_VERSIONS {
-        // Will QoS 1, 2 and 3, and Will Retain, without a will; Will QoS 3 with one.
+        // Without a will: Will QoS 1, 2 and 3, and Will Retain. With a will: Will QoS 3.
         let fields = [no_properties(version), &text("w"), &text("gone")].concat();
         let wrong: [(u8, &[u8]); 5] = [(0x0A, &[]), (0x12, &[]), (0x1A, &[]), (0x22, &[]), (0x1E, &fields)];
         for (flags, fields) in wrong {
@@ -220,7 +220,8 @@ async fn an_empty_client_identifier(context: TestCaseContext) -> Result<()> {
     }
     let mut one = open_and_send(&context, Version::V311, &connect(Version::V311, 0x02, &[&empty])).await?;
     one.expect([0x20, 2, 0, 0]).await?;
-    // A second client with an empty identifier is distinct, so it does not take over the first.
+    // A second client with an empty identifier is distinct, so it does not take over the first client's
+    // session.
     let mut two = open_and_send(&context, Version::V311, &connect(Version::V311, 0x02, &[&empty])).await?;
     two.expect([0x20, 2, 0, 0]).await?;
     one.expect_quiet().await?;

@@ -90,7 +90,7 @@ impl ConformanceCluster {
         let broker_environment = vec![("REVOQ_BROKER_RESPONSE_INFORMATION", RESPONSE_INFORMATION)];
         let mut plan =
             FleetConfig { brokers, broker_environment, ..FleetConfig::single("optional", EXTRA_LISTENERS) };
-        // Cases that test the encoding of usernames and passwords send ones that do not exist.
+        // Cases that test the encoding of usernames and passwords send credentials that do not exist.
         plan.settings.push(("anonymous", "unchecked"));
         let fleet = ProcessFleet::start(plan).await?;
         fleet.wait_linked().await?;

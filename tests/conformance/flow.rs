@@ -76,7 +76,7 @@ async fn the_brokers_receive_maximum(context: TestCaseContext) -> Result<()> {
         ensure!(quota < 4096, "Receive Maximum {quota} is too large for this test");
         let publish = |id: u16| frame(0x30 | qos << 1, &[&text("nobody"), &id.to_be_bytes(), &[0], b"x"]);
         if qos == 1 {
-            // Each is acknowledged on arrival, so any number can be sent one at a time.
+            // Each message is acknowledged on arrival, so any number can be sent one at a time.
             for id in 1..=quota + 10 {
                 client.send(publish(id)).await?;
                 client.packet().await?;
@@ -185,8 +185,8 @@ async fn aliases_end_with_the_connection(context: TestCaseContext) -> Result<()>
     second.disconnected(ReasonCode::ProtocolError).await
 }
 
-/// The broker uses no alias above the client's maximum, and none without a maximum. Each alias maps to the
-/// topic that it was first sent with.
+/// The broker uses no alias above the client's maximum, and no alias at all if the client sets no maximum.
+/// Each alias maps to the topic that it was first sent with.
 async fn outbound_topic_aliases(context: TestCaseContext) -> Result<()> {
     for maximum in [0, 1, 3, 10] {
         let topic = context.topic("t");

@@ -77,7 +77,7 @@ async fn duplicate_properties(context: TestCaseContext) -> Result<()> {
 }
 
 async fn values_out_of_range(context: TestCaseContext) -> Result<()> {
-    // A payload format of 2; a topic alias of 0, and one above the maximum in CONNACK.
+    // A payload format of 2; a topic alias of 0, and a topic alias above the maximum in CONNACK.
     publish_with(&context, &[&[0x01, 2]], PROTOCOL_ERROR).await?;
     publish_with(&context, &[&[0x23, 0, 0]], ReasonCode::TopicAliasInvalid).await?;
     publish_with(&context, &[&[0x23, 0xFF, 0xFF]], ReasonCode::TopicAliasInvalid).await?;

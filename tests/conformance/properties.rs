@@ -60,7 +60,7 @@ async fn user_properties_keep_their_order(context: TestCaseContext) -> Result<()
         user_property("B", "ü"),
     ];
     unaltered(&context, &list.each_ref().map(Vec::as_slice), b"x").await?;
-    // Other properties between them do not affect their order.
+    // User Properties keep their order even if other properties lie between them.
     let list = [
         user_property("z", "1"),
         vec![0x01, 0],

@@ -183,7 +183,7 @@ async fn with_its_properties(context: TestCaseContext) -> Result<()> {
     watcher.expect(frame(0x30, &[&text(&topic), &list, b"gone"])).await
 }
 
-/// The session ends with the connection, so the will is published regardless of its delay.
+/// The session ends with the connection, so the will is published regardless of the Will Delay Interval.
 async fn the_delay_ends_with_the_session(context: TestCaseContext) -> Result<()> {
     let topic = context.topic("will");
     let mut watcher = context.subscriber(Version::V5, &topic, QoS::AtMostOnce).await?;

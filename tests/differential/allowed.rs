@@ -14,9 +14,9 @@ use crate::transcript::{DeliveryOrigin, ObservedDelivery};
 /// Revoq reads a subscription's retained messages after SUBACK, and handles other packets and messages meanwhile:
 ///
 /// - Live messages can overtake the retained ones.
-/// - The client's own later PUBLISH can change them.
-/// - A repeated SUBSCRIBE receives them only once.
-/// - If the client disconnects at once, they are read when it resumes the session.
+/// - The client's own later PUBLISH can change the retained messages.
+/// - A repeated SUBSCRIBE receives the retained messages only once.
+/// - If the client disconnects at once, the retained messages are read when it resumes the session.
 ///
 /// This is tolerated unless `REVOQ_DIFFERENTIAL_STRICT` is set.
 pub(crate) fn tolerates_late_retained_read() -> bool {
@@ -60,8 +60,8 @@ pub(crate) fn responses(mut responses: Vec<String>) -> Vec<String> {
 
 /// Whether two deliveries that mosquitto made in this order may arrive in the opposite order.
 pub(crate) fn may_reorder(first: &ObservedDelivery, second: &ObservedDelivery) -> bool {
-    // MQTT orders messages only within one QoS (4.6). Revoq orders them across QoS levels too, except at a
-    // persistent subscriber, whose QoS 0 messages bypass the message log.
+    // MQTT orders messages only within one QoS (4.6). Revoq orders messages across QoS levels too. The
+    // exception is a subscriber with a persistent session, whose QoS 0 messages bypass the message log.
     if second.is_persistent && first.content.qos != second.content.qos {
         return true;
     }
@@ -101,7 +101,7 @@ pub(crate) fn must_drop_before_takeover(
 }
 
 /// mosquitto 2.0.11 can postpone a delayed will for as long as other clients' delayed wills keep arriving, so
-/// a script that waits for one runs on its own mosquitto process.
+/// a script that waits for a delayed will runs on its own mosquitto process.
 pub(crate) fn needs_own_mosquitto(script: &Script) -> bool {
     script.0.iter().any(|step| matches!(step.kind, ScriptStepKind::Elapse))
 }

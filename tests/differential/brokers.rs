@@ -31,7 +31,7 @@ pub(crate) enum BrokerUnderTest {
 }
 
 impl BrokerUnderTest {
-    /// The target that `REVOQ_DIFFERENTIAL_TARGET` names, or else this one.
+    /// The target that `REVOQ_DIFFERENTIAL_TARGET` names, or `self` if the variable is not set.
     pub(crate) fn or_from_environment(self) -> Result<BrokerUnderTest> {
         Ok(match std::env::var("REVOQ_DIFFERENTIAL_TARGET").ok().as_deref() {
             None => self,

@@ -35,7 +35,7 @@ pub(crate) struct Connection {
     pub(crate) socket: MqttSocket,
     pub(crate) login: ConnectOptions,
     pub(crate) hold: Option<WithheldAcks>,
-    /// Whether a step has sent a packet after CONNECT that no sentinel has followed yet.
+    /// Whether a step has sent a packet after CONNECT, and no sentinel has been sent since that packet.
     pub(crate) is_active: bool,
     pub(crate) receives_sentinels: bool,
     is_accepted: bool,

@@ -1,7 +1,7 @@
 //! Decides whether a script is valid and has only one correct outcome.
 //!
-//! This is not a model of a broker: mosquitto supplies the outcome. It tracks only which steps may still be in
-//! progress, and rejects a step that would race with one of them.
+//! This is not a model of a broker: mosquitto supplies the outcome. This module tracks only which steps may
+//! still be in progress, and rejects a step that would race with one of them.
 
 use std::collections::BTreeMap;
 
@@ -73,7 +73,8 @@ pub(crate) struct PublishedMessage {
     publisher: String,
     acknowledgement: AckState,
     step: usize,
-    /// Whether a copy may be in flight between nodes, which an acknowledgement does not rule out.
+    /// Whether a copy may be in flight between nodes. That is possible even after the message is
+    /// acknowledged.
     is_forwarded: bool,
 }
 

@@ -146,7 +146,7 @@ impl ScriptRunner<'_> {
             if allowed::must_drop_before_takeover(self.endpoint.is_mosquitto, &previous, login) {
                 self.client(name).close(CloseMethod::Drop).await?;
             } else {
-                // Otherwise the new CONNECT would race with packets on the previous connection.
+                // Without this ping, the new CONNECT would race with packets on the previous connection.
                 self.client(name).ping().await?;
             }
         }
@@ -157,7 +157,7 @@ impl ScriptRunner<'_> {
     }
 
     /// Sends CONNECT, half-closes the socket and waits for the broker to close it. Without that wait, even a
-    /// single broker could read this CONNECT and the next one in either order.
+    /// single broker could read this CONNECT and the next CONNECT in either order.
     async fn abandon(&mut self, name: &str, login: &ConnectOptions) -> Result<()> {
         let mut socket = MqttSocket::open(self.endpoint.address(login.node), login.version).await?;
         socket.queue(&self.namespace.connect(name, login)?)?;

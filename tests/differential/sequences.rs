@@ -14,7 +14,7 @@ const RUNS_LARGE: usize = 4;
 
 struct ScriptTestCase {
     script: String,
-    /// The script for mosquitto, if it needs a different one to produce the required outcome.
+    /// The script for mosquitto, if mosquitto needs a different script to produce the required outcome.
     reference: Option<String>,
     /// A client, and the last message that it must receive. This checks that the script works as intended.
     last: (&'static str, String),
@@ -192,7 +192,7 @@ pub(crate) async fn an_abandoned_connect_does_not_disconnect_its_successor(
     check(target, cases).await
 }
 
-/// MQTT lets a server choose any member (4.8.2), and mosquitto also chooses offline ones. The reference
+/// MQTT lets a server choose any member (4.8.2), and mosquitto also chooses offline members. The reference
 /// script therefore ends the dead member's session.
 pub(crate) async fn a_shared_subscription_prefers_a_live_member(target: BrokerUnderTest) -> Result<()> {
     let jobs = repeat(10, |n| format!("a publish jobs job{n} qos=1"));

@@ -255,8 +255,8 @@ impl ProcessFleet {
         http::page(self.replicas[n].http.reached, "/metrics").await
     }
 
-    /// Starts the stopped replica `n` from its data directory, or joins the cluster if the directory is
-    /// empty.
+    /// Starts the stopped replica `n` from its data directory. If the directory is empty, the replica joins
+    /// the cluster.
     pub async fn start_replica(&self, n: usize) -> Result<()> {
         let replica = &self.replicas[n];
         if self.has_static_peers || replica.data.join("node.toml").exists() {
@@ -514,7 +514,7 @@ fn flag(kind: ListenerKind) -> (&'static str, u16) {
     }
 }
 
-/// Waits for the first administrator's bundle, and writes one that names every replica.
+/// Waits for the first administrator's bundle, and writes a bundle that names every replica.
 async fn wait_for_bootstrap(
     replicas: &[ReplicaProcess],
     brokers: &[BrokerProcess],

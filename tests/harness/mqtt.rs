@@ -73,7 +73,8 @@ pub fn message(topic: &str, payload: &str, packet_id: Option<PacketId>) -> Resul
 
 /// Builds a CONNECT with a username and an optional password.
 ///
-/// The broker node assigns the client identifier, because one derived from a token would appear in logs.
+/// The broker node assigns the client identifier, because an identifier derived from a token would appear in
+/// logs.
 pub fn login(version: Version, username: &str, password: Option<&str>) -> Result<Connect> {
     let mut connect = Connect { keepalive_s: 60, ..Connect::new(version, "".parse()?) };
     connect.username = Some(username.parse()?);
@@ -109,7 +110,8 @@ pub struct Client<S = TlsStream<TcpStream>> {
 }
 
 impl Client {
-    /// Connects and waits for CONNACK. A rejection is the inner error, and any other failure the outer one.
+    /// Connects and waits for CONNACK. A rejection is the inner error, and any other failure is the outer
+    /// error.
     pub async fn connect(
         address: SocketAddr,
         config: Arc<ClientConfig>,

@@ -32,8 +32,8 @@ pub struct RawMqttClient {
     /// Packets that arrived ahead of an awaited one.
     ahead: VecDeque<Bytes>,
     transcript: Vec<String>,
-    /// The next identifier for the helper methods, from the upper half so as not to collide with a test's
-    /// own.
+    /// The next identifier for the helper methods, from the upper half of the range, so that it does not
+    /// collide with a test's own identifiers.
     next_id: PacketId,
     settle: Option<SettleHook>,
 }

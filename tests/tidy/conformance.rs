@@ -1,5 +1,6 @@
 //! Checks `tests/conformance/statements.txt`: each normative statement of both standards has an entry, each
-//! entry names its tests or explains why it has none, each named test exists, and each case is named.
+//! entry names its tests or explains why it has none, each named test exists, and each case is named by some
+//! entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -20,8 +20,8 @@ fn round_trip_of_every_length() {
     }
 }
 
-/// The first certificate of a chain is the device's. If it were skipped, its issuer would be registered
-/// instead.
+/// The first certificate of a chain is the device's. If that certificate were skipped, its issuer would be
+/// registered instead.
 #[test]
 fn the_leaf_comes_first_in_every_supported_text_format() {
     let plain = chain();

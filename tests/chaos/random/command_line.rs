@@ -44,7 +44,8 @@ async fn run_command(
     workload.recorder.respond(number, outcome);
     match outcome {
         OperationOutcome::Done { revision } => {
-            // The command requested the fence earlier, but the guarantee only starts with the response.
+            // The command requested the fence earlier, but the guarantee only starts when the command
+            // returns.
             let fence =
                 workload.recorder.invoke(process, credential.number, OperationRequest::Fence { revision });
             workload.recorder.respond(fence, fenced);

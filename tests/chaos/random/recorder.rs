@@ -29,12 +29,12 @@ impl HistoryRecorder {
         records.len() - 1
     }
 
-    /// Records a response. The first conclusive one counts.
+    /// Records a response. Only the first conclusive response to an operation counts.
     pub(super) fn respond(&self, number: usize, outcome: OperationOutcome) {
         let responded = self.now();
         let mut records = self.records.lock();
         let record = &mut records[number];
-        // A delivery proves service even if the session ended without an acknowledgement.
+        // A delivery proves that the client was served, even if the session ended without an acknowledgement.
         let late_evidence = record.outcome == OperationOutcome::Denied && outcome == OperationOutcome::Served;
         if outcome != OperationOutcome::Unknown
             && (record.outcome == OperationOutcome::Unknown || late_evidence)

@@ -42,7 +42,7 @@ pub(super) struct WorkloadCredential {
     pub(super) seen: Mutex<CredentialState>,
     /// The number of sessions that the devices consider open.
     pub(super) sessions: AtomicU32,
-    /// Notified when a fence should have cut the sessions, so that they test it immediately.
+    /// Notified when a fence should have cut the sessions, so that the devices test the fence immediately.
     pub(super) fenced: Notify,
 }
 

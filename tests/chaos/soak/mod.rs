@@ -44,7 +44,8 @@ impl SoakScale {
     }
 
     fn feeds(&self) -> [MessageFeed; 3] {
-        // The backlog is complete halfway, so that the remaining operations see all of it.
+        // The backlog reaches its full size halfway through the run, so that the remaining operations run
+        // against the full backlog.
         let rate = 2 * self.backlog_bytes / self.duration.as_secs();
         [
             MessageFeed::new("meter", &[100], 5_000, u64::MAX).consumed_every(Duration::ZERO),

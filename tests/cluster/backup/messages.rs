@@ -79,7 +79,7 @@ async fn sessions_and_messages_survive_the_loss_of_the_cluster() -> Result<()> {
     fleet.broker_process(0).kill().await?;
     destroy_all_replicas(&fleet).await?;
     let context = restore(&fleet, &backup).await?;
-    // Their wills fire before the replay, and must wait for it.
+    // The wills of both clients fire before the audit log is replayed, and must not be published until then.
     wait_offline(&fleet, &context, "compromised").await?;
     wait_offline(&fleet, &context, "honest").await?;
     succeed(&fleet, &format!("{context} audit replay backups --finish")).await?;

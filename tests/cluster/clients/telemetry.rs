@@ -114,7 +114,7 @@ async fn device_client(
 }
 
 /// Every device uses the topics under `v1/devices/me`. Each receives its own messages and those that the
-/// service sends to it, and none of another device's.
+/// service sends to it, but no messages of another device.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_topic_map_gives_each_device_its_own_topics() -> Result<()> {
     let lab = InProcessLab::start(1, 1).await?;

@@ -137,7 +137,7 @@ async fn each_tenant_names_its_own_tokens() -> Result<()> {
     let root = api_client(&lab, "", "root").await?;
     let ambiguous = root.send("DELETE", "/api/v1/access/ci", "").await?;
     ensure!(!ambiguous.is_ok && ambiguous.to_string().contains("several tenants"), "{ambiguous}");
-    // A cluster-wide person of the same name must survive the removal of every token.
+    // A cluster-wide administrator with the same name must still exist after every token is removed.
     let person = message!(IssueAdministratorRequest, name: "ci", role: v1::Role::Auditor);
     call::<()>(&lab, "Administrators.Issue", person).await?;
     for (removed, query) in ["?tenant=acme", "?tenant=rival", ""].into_iter().enumerate() {

@@ -52,7 +52,8 @@ impl UniqueCredentials {
 }
 
 pub(super) struct TestTenant {
-    /// Connected as `online`, with a persistent session as `offline`.
+    /// A device that is connected with the client id `online`, and has a persistent session with the client
+    /// id `offline`.
     pub(super) pump: Device,
     /// A registered certificate from [`ISSUER`].
     pub(super) registered: v1::Certificate,
@@ -206,7 +207,8 @@ impl IsolationFixture {
         Ok(format!("{} audit entries\n{others}{acme}", audit.last))
     }
 
-    /// Checks that no message has reached `rival`: messages arrive in order, so a new one must be the first.
+    /// Checks that no message has reached `rival`: messages arrive in order, so a message that is published
+    /// now must be the first to arrive.
     pub(super) async fn expect_no_message_for_rival(&mut self) -> Result<()> {
         let last = message!(PublishRequest, tenant: RIVAL, topic: "commands", payload: "last");
         call::<()>(&self.lab, "Topics.Publish", last).await?;

@@ -19,7 +19,7 @@ use super::{ExpectedOutcome, IsolationCase, check_coverage, check_isolation};
 
 type RpcCase = IsolationCase<Vec<u8>>;
 
-/// For nodes and holders of a cluster secret, never for administrators.
+/// Called only by nodes and by processes that know a cluster secret, never by administrators.
 const INTERNAL: &[&str] = &[
     "Backups.AuditBySecret",
     "Backups.TakeBySecret",

@@ -67,7 +67,8 @@ fn config(lab: &InProcessLab, name: &str) -> Config {
     }
 }
 
-/// The node that joined later opens each link, so every address except the last node's is used.
+/// The node that joined later opens each link, so every node's address is used, except that of the last node
+/// to join.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_on_one_host_link_with_every_kind_of_address_and_identity() -> Result<()> {
     let lab = InProcessLab::start(1, 0).await?;

@@ -1,5 +1,6 @@
-//! Topic filters at the scale of a large fleet: their memory use on a node without those subscribers, and how
-//! soon a joining node learns them all. Uses a million filters if `REVOQ_LONG` is set.
+//! Topic filters at the scale of a large fleet: the memory that the filters use on a node that has none of
+//! their subscribers, and how soon a joining node learns them all. Uses a million filters if `REVOQ_LONG` is
+//! set.
 
 use std::time::{Duration, Instant};
 

@@ -66,8 +66,8 @@ async fn unsubscribe(client: &mut Client, filter: &str) -> Result<()> {
     send_and_await_ack(client, &Packet::Unsubscribe(unsubscribe)).await
 }
 
-/// Subscribes repeatedly while the publisher counts. The first number sent after SUBACK must arrive, and
-/// before any higher number.
+/// Subscribes repeatedly while the publisher counts. The first number sent after SUBACK must arrive, and no
+/// higher number may arrive before it.
 async fn subscribe_repeatedly(
     mut subscriber: Client,
     lane: usize,

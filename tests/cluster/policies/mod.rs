@@ -21,8 +21,8 @@ use revoq_tests::{Device, InProcessLab};
 
 const OPEN: &str = "allow connect\nallow publish,subscribe #";
 
-/// Allows every operation that no more specific policy denies. Without this, the first policy for some
-/// clients would lock out all others.
+/// Allows every operation that no more specific policy denies. Without this, the first policy that applies to
+/// only some clients would lock out all other clients.
 async fn open_to_all(lab: &InProcessLab) -> Result<()> {
     lab.apply_policy("open", OPEN, Clients::All(All {})).await.map(drop)
 }

@@ -70,7 +70,7 @@ async fn a_session_resumes_with_the_certificate_that_supersedes_its_own() -> Res
     ensure!(present, "the session was lost with the superseded certificate");
     ensure!(next(&mut client).await? == "between two certificates");
     expect_no_message(&mut client).await?;
-    // The session now belongs to the new certificate, and ends when that is revoked.
+    // The session now belongs to the new certificate, and ends when that certificate is revoked.
     fixture.lab.change(0, Transition::Revoke, new.selector()).await?;
     client.ended().await?;
     wait_for_new_session(&fixture.lab, &fixture.lab.issue("device").await?).await?;

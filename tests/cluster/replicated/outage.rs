@@ -139,12 +139,13 @@ async fn after_the_lease_acknowledgements_wait_for_the_log() -> Result<()> {
     until("the recovery is logged", LEADER_TIMEOUT, || async { Ok(is_logged("is available again")) }).await
 }
 
-/// Gives the broker node state that the log is about to lose, and returns the clients that hold it.
+/// Creates sessions and retained messages that the broker node will remember after the log has lost them.
+/// Returns the connected clients.
 async fn diverge(fleet: &ProcessFleet, device: &Device) -> Result<[Client; 2]> {
     let (mut persistent, _) = connect_persistent(fleet, 0, device, "persistent").await?;
     persistent.subscribe("lost").await?;
     let mut clean = fleet.connect(0, device, "clean").await?;
-    // The node remembers the position of the last retained message. The log will be far behind it.
+    // The node remembers the position of the last retained message. The log will be far behind that position.
     for number in 0..100 {
         retain(&mut clean, "counter", &number.to_string()).await?;
     }

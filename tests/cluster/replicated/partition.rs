@@ -1,5 +1,5 @@
 //! One device connects with the same client identifier on both sides of a network partition. The older
-//! connection is served no longer than its node may serve without the control plane.
+//! connection is served only for as long as its node may serve clients without reaching the control plane.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! Quotas: only sessions that do not consume lose messages, and messages never fill a replica's disk.
+//! Quotas: a session loses messages only if it does not consume them, and messages never fill a replica's
+//! disk.
 
 use std::sync::LazyLock;
 use std::time::Duration;

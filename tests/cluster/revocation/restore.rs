@@ -24,8 +24,8 @@ async fn start(programs: Vec<(Host, std::path::PathBuf)>) -> Result<ProcessFleet
     .await
 }
 
-/// Takes a backup, then registers a certificate below each of two authorities. Revokes one through its root,
-/// and the other by issue time.
+/// Takes a backup, then registers a certificate below each of two authorities. Revokes one certificate by
+/// revoking its root, and the other certificate by its issue time.
 async fn revoke_after_a_backup(fleet: &ProcessFleet) -> Result<[LeafCertificate; 2]> {
     let (root, other) = (ExternalAuthority::root("Root")?, ExternalAuthority::root("Other")?);
     let line = root.intermediate("Line")?;

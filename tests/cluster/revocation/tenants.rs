@@ -36,7 +36,7 @@ async fn only_a_cluster_administrator_registers_below_another_tenants_first_use_
     expect_forbidden(&lab, "certificate register pump pump.pem").await?;
     // Omitting the intermediate does not help, once a device has presented it.
     drop(session(&lab, &with_issuer(line.leaf("first", 2)?, &line)).await?);
-    // Nor does hiding it among intermediates of the same name.
+    // Hiding the intermediate among other intermediates of the same name does not help either.
     for number in 0..10 {
         let namesake = ExternalAuthority::root("Root of A")?.intermediate("Line of B")?;
         write(&lab, "decoy", &[&namesake.leaf("decoy", 1)?.chain[0], &namesake.chain[0]])?;

@@ -1,4 +1,4 @@
-//! Rolling upgrades from the second release, and the repair of the state that it stored.
+//! Rolling upgrades from the second release, and the repair of the state that this release stored.
 
 use anyhow::{Result, ensure};
 use rcgen::KeyUsagePurpose;
@@ -122,8 +122,8 @@ async fn the_upgrade_restores_denials_that_a_wrong_clock_pruned() -> Result<()> 
     Ok(())
 }
 
-/// Only `--long` exceeds the fixed limit. The model test of `revoq-credentials` covers the case with a limit
-/// of two.
+/// The number of certificates exceeds the fixed limit only with `--long`. The model test of
+/// `revoq-credentials` covers the case with a limit of two.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_root_above_too_many_certificates_waits_for_the_upgrade() -> Result<()> {
     let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };

@@ -1,5 +1,5 @@
 //! Clean-session subscribers that pause. Their queues absorb a burst, and the node's memory limit disconnects
-//! only the largest queue.
+//! only the subscriber with the largest queue.
 
 use std::ops::Range;
 

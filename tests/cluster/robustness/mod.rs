@@ -66,7 +66,7 @@ async fn limit_refusals(fleet: &ProcessFleet, limit: &str) -> Result<f64> {
     fleet.metric(0, "revoq_broker_limit_refusals_total", &format!("limit=\"{limit}\"")).await
 }
 
-/// Returns the number of sessions that a client fault ended with this reason code.
+/// Returns the number of sessions that ended with this reason code because of a client's error.
 async fn faults(fleet: &ProcessFleet, reason: ReasonCode) -> Result<f64> {
     fleet.metric(0, "revoq_broker_session_faults_total", &format!("reason=\"{}\"", reason.name())).await
 }

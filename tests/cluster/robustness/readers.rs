@@ -27,7 +27,8 @@ const GROWTH_KIB_MAX: u64 = 96 * 1024;
 const CONNECTIONS: &str = "revoq_broker_connections";
 const TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Publishes all messages one window at a time. Paced by the reading subscriber, whose queue is bounded too.
+/// Publishes all messages one window at a time. The subscriber that does read sets the pace, because its
+/// queue is bounded too.
 async fn publish_all(mut link: PacketConnection, credit: &Semaphore) -> Result<()> {
     let filling = vec![b'.'; PAYLOAD];
     for first in (0..MESSAGES).step_by(WINDOW as usize) {

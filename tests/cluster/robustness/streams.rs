@@ -26,8 +26,8 @@ const STREAMS: u64 = 20_000;
 const STREAMS_LONG: u64 = 1_000_000;
 /// The number of concurrent streams.
 const WORKERS: u64 = 32;
-/// Sampling intervals: one stream in 40 is sent over TLS, one in 10 as plaintext to the TLS port, and for one
-/// in 10 the test waits until the broker closes the connection.
+/// Sampling intervals. One stream in 40 is sent over TLS. One stream in 10 is sent as plaintext to the TLS
+/// port. For one stream in 10, the test waits until the broker closes the connection.
 const OVER_TLS_EVERY: u64 = 40;
 const TO_TLS_PORT_EVERY: u64 = 10;
 const AWAIT_CLOSE_EVERY: u64 = 10;

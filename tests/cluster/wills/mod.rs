@@ -1,7 +1,7 @@
 //! A will is authorized at the time it fires, whatever triggers it.
 //!
-//! Every will here is retained, and its client id is its topic. Tests wait until the expected number of wills
-//! is counted as dropped, and then check which wills were published.
+//! Every will here is retained, and its topic is the client id of its client. Tests wait until the expected
+//! number of wills is counted as dropped, and then check which wills were published.
 
 mod credentials;
 mod faults;

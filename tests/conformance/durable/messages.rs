@@ -64,7 +64,8 @@ async fn unacknowledged_messages_are_resent(context: TestCaseContext) -> Result<
             publisher.publish(message_at(&topic, &n.to_string(), qos)).await?;
             sent.push(raw.delivery().await?);
         }
-        // Acknowledge one. The others are resent on every reconnect, in order and with their identifiers.
+        // Acknowledge one message. The others are resent on every reconnect, in order and with their
+        // identifiers.
         raw.acknowledge(&sent.remove(3)).await?;
         raw.expect_quiet().await?;
         raw.drop_connection().await;
@@ -80,7 +81,8 @@ async fn unacknowledged_messages_are_resent(context: TestCaseContext) -> Result<
                 }
             }
             let new = raw.delivery().await?;
-            // It may have been in flight when the connection ended, so DUP may be set the first time too.
+            // The queued message may have been in flight when the connection ended, so DUP may be set the
+            // first time too.
             ensure!(new.payload == "new" && (new.dup || !last), raw.failed("expected the queued message"));
             raw.expect_quiet().await?;
             raw.drop_connection().await;

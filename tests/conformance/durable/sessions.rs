@@ -64,7 +64,8 @@ async fn a_clean_start_discards_the_session(context: TestCaseContext) -> Result<
         publisher.publish(message_at(&topic, "not subscribed", QoS::AtLeastOnce)).await?;
         raw.expect_quiet().await?;
         disconnect_normally(raw).await?;
-        // The new session persists in MQTT 5.0 but not in 3.1.1. Neither has any state of the old session.
+        // The new session persists in MQTT 5.0 but not in 3.1.1. In both versions, it has no state from the
+        // old session.
         let mut raw = join(&context, &connect, version.is_v5()).await?;
         publisher.publish(message_at(&topic, "not subscribed", QoS::AtLeastOnce)).await?;
         raw.expect_quiet().await?;

@@ -14,7 +14,7 @@ pub(super) fn run(data: &[u8]) -> Outcome {
     let version = [Version::V31, Version::V311, Version::V5][usize::from(input.below(3).unwrap_or(0))];
     let limit = u32::from(input.byte().unwrap_or(0)) * 16;
     let mut stream = input.rest();
-    // A driver calls `peek` first. Skipping that must cause nothing worse than an error.
+    // A driver calls `peek` first. Skipping that call must cause nothing worse than an error.
     let whole = decode(Bytes::copy_from_slice(stream), version);
     outcome.note(whole.map(|packet| discriminant(&packet)).map_err(|error| error.fault.to_string()));
     loop {

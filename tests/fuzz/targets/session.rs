@@ -22,8 +22,8 @@ use super::input::{Input, Outcome};
 const WRITE_HIGH: usize = 512;
 /// The maximum size of a packet from the client, and of the payloads that are delivered to it.
 const PACKET_MAX: u32 = 256;
-/// `CONNECT` packets for MQTT 5.0, 3.1.1 and 3.1 with client identifier `a` and keep-alive 60, then one for
-/// MQTT 5.0 with the authentication method `S`.
+/// `CONNECT` packets for MQTT 5.0, 3.1.1 and 3.1 with client identifier `a` and keep-alive 60, followed by a
+/// `CONNECT` packet for MQTT 5.0 with the authentication method `S`.
 const CONNECTS: [&[u8]; 4] = [
     b"\x10\x0e\x00\x04MQTT\x05\x02\x00\x3c\x00\x00\x01a",
     b"\x10\x0d\x00\x04MQTT\x04\x02\x00\x3c\x00\x01a",

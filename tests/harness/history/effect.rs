@@ -1,4 +1,5 @@
-//! Checks that every acknowledged change is in the log exactly once, and no rejected or unrequested one is.
+//! Checks that every acknowledged change is in the log exactly once, and that the log contains no rejected or
+//! unrequested change.
 
 use super::log::{AuditEvent, AuditLogEntry, ReplayedLog};
 use super::record::{OperationOutcome, OperationRecord, OperationRequest};

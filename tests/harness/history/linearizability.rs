@@ -7,8 +7,8 @@
 //! linearization). The cost depends on the number of concurrent operations, not on the length of the history.
 //!
 //! Changes with an unknown outcome never respond, so they would be pending forever. Once invoked, however,
-//! those of the same kind are interchangeable. A point therefore only counts how many of each kind it has
-//! consumed, and is dropped in favor of an otherwise equal point that has consumed fewer.
+//! those of the same kind are interchangeable. A point therefore only counts how many changes of each kind it
+//! has consumed. If two points are otherwise equal, the point that has consumed more changes is dropped.
 
 use std::collections::BTreeMap;
 
@@ -154,7 +154,7 @@ fn values(points: &SearchPoints) -> Vec<CredentialRegister> {
     values
 }
 
-/// Advances the points until the operation has taken effect. Returns `None` if there are too many.
+/// Advances the points until the operation has taken effect. Returns `None` if there are too many points.
 fn respond(
     history: &OperationHistory,
     pending: &PendingOperations,
@@ -236,7 +236,8 @@ fn explained(register: CredentialRegister, record: &OperationRecord) -> Option<C
     }
 }
 
-/// Builds a violation that shows the operation, those that overlap it, and the last few before it.
+/// Builds a violation that shows the operation, the operations that overlap it, and the last few operations
+/// before it.
 fn violation(
     history: &OperationHistory,
     of: &[usize],

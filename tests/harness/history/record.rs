@@ -197,9 +197,10 @@ pub enum OperationOutcome {
     },
     /// The fence ended, and some nodes had not confirmed.
     Incomplete,
-    /// The connection was accepted, the message acknowledged or delivered, or the ping answered.
+    /// The connection was accepted, the message was acknowledged or delivered, or the ping was answered.
     Served,
-    /// The connection was rejected, the message neither acknowledged nor delivered, or the session dead.
+    /// The connection was rejected, the message was neither acknowledged nor delivered, or the session had
+    /// ended.
     Denied,
 }
 

@@ -2,8 +2,8 @@
 //!
 //! A completed fence of revision r guarantees that every broker it does not exclude serves from a view at r
 //! or later. An acknowledged change guarantees the same once the lease has expired, plus the grace period for
-//! existing sessions. Any later service needs such a view in which the credential is allowed: either the view
-//! at r, or one produced by a change that was requested before the service ended.
+//! existing sessions. After that, a client may be served only if such a view allows its credential. That view
+//! is either the view at r, or the result of a change that was requested before the client's operation ended.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,8 @@ pub(super) fn check(history: &OperationHistory, replay: &ReplayedLog) -> Vec<Rul
     violations
 }
 
-/// Returns the value at the floor, if it and every later value that a view could hold deny the credential.
+/// Returns the credential's value at the floor, provided that the credential is denied both there and in
+/// every later view that the broker could have had.
 fn denied<'a>(
     history: &OperationHistory,
     replay: &'a ReplayedLog,

@@ -1,8 +1,8 @@
 //! Hosts as network namespaces on one switch, which is a bridge in its own namespace.
 //!
-//! The network number n determines the subnet 10.77.n.0/24, the test's interface `revoq<n>` and, with the
-//! test's PID, the namespace names `revoq-<pid>-<n>-<host>`. The interface is created first, so if two tests
-//! pick the same number, one fails at that step and tries the next.
+//! The network number n determines the subnet 10.77.n.0/24 and the test's interface `revoq<n>`. The
+//! namespaces are named `revoq-<pid>-<n>-<host>`, where `<pid>` is the test's PID. The interface is created
+//! first, so if two tests pick the same number, one test fails at that step and tries the next number.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -138,8 +138,8 @@ impl NetworkNamespaces {
 
 impl Drop for NetworkNamespaces {
     fn drop(&mut self) {
-        // Deleting the switch removes the interface, whose peer is there. Also delete the interface by name,
-        // in case the switch was never created.
+        // Deleting the switch removes the test's interface, because its peer is in the switch's namespace.
+        // Also delete the interface by name, in case the switch was never created.
         let mut names = vec![self.name(SWITCH)];
         names.extend(self.hosts.iter().map(|host| self.name(host)));
         for name in names {

@@ -125,8 +125,9 @@ fn filter_without_group(span: &SubscriptionSpan) -> revoq_mqtt::TopicFilter {
     span.filter.inner().unwrap_or_else(|| span.filter.clone())
 }
 
-/// For each pair of nodes and each message, when it or a later message first reached a client on the
-/// destination node. Links preserve order, so by then every earlier message has arrived or never will.
+/// For each pair of nodes and each message, the time at which that message or a later message first reached a
+/// client on the destination node. Links preserve order, so by then every earlier message has arrived or
+/// never will.
 struct ArrivalTimes(BTreeMap<(usize, usize), Vec<LogicalTime>>);
 
 impl ArrivalTimes {
@@ -235,8 +236,8 @@ impl DeliveryChecker<'_> {
 
     /// How many nodes may have received a message for the group.
     ///
-    /// Only a QoS 1 message moves to another node when one is lost. The message log reassigns it to another
-    /// member whenever a connection ends before the client has acknowledged it.
+    /// Only a QoS 1 message moves to another node when its node is lost. The message log reassigns a message
+    /// to another member whenever a connection ends before the client has acknowledged it.
     fn offers(&self, sent: &PublishedMessage) -> usize {
         if self.ledger.is_replicated && sent.qos == QoS::AtLeastOnce {
             return usize::MAX;
@@ -271,7 +272,8 @@ impl DeliveryChecker<'_> {
         }
     }
 
-    /// When a connection ends, the message log reassigns a message to another group member, after later ones.
+    /// When a connection ends, the message log reassigns its message to another group member, which may
+    /// already have received later messages.
     fn may_be_reassigned(&self, record: &ClientHistory, sent: &PublishedMessage) -> bool {
         let is_shared = |span: &SubscriptionSpan| {
             span.filter.is_shared() && matches(&filter_without_group(span), &sent.topic)
@@ -315,8 +317,9 @@ impl DeliveryChecker<'_> {
         }
     }
 
-    /// A message that was routed more than once may arrive only the second time, after later ones. This can
-    /// happen in a shared group, if the subscription was not active the first time, or at QoS 0.
+    /// A message that was routed more than once may be delivered only by its second routing, and so arrive
+    /// after messages that were published later. This can happen in three cases: in a shared group, at QoS 0,
+    /// or if the subscription was not active at the first routing.
     fn may_come_late(
         &self,
         record: &ClientHistory,
@@ -372,8 +375,8 @@ impl DeliveryChecker<'_> {
             && !self.ledger.outages.iter().any(takes_along)
     }
 
-    /// Checks that messages queued for a node when the others gave up on it are counted as lost in their
-    /// metrics.
+    /// Checks that, when the other nodes give up on a node, their metrics count the messages queued for that
+    /// node as lost.
     fn check_lost_counters(&self, excused: &BTreeSet<(usize, MessageKey)>, violations: &mut Vec<String>) {
         for outage in &self.ledger.outages {
             let (InjectedFault::Stopped(node), Some(given_up)) = (outage.fault, outage.given_up) else {

@@ -159,8 +159,9 @@ impl OracleClient {
 
     /// Whether closed and refused connections are tolerated.
     ///
-    /// They are if the node is failing or has failed since the connection was opened. With replicated
-    /// sessions they always are, because leases can expire on a busy machine without an injected fault.
+    /// They are tolerated if the node is failing or has failed since the connection was opened. With
+    /// replicated sessions they are always tolerated, because leases can expire on a busy machine without an
+    /// injected fault.
     fn is_excused(&self) -> bool {
         let node = self.node();
         node.is_failing() || node != self.node_at_connect || self.ledger.lock().is_replicated

@@ -91,8 +91,8 @@ impl Outage {
         self.loses_a_node() && self.forgotten.is_none_or(|forgotten| forgotten >= sent.first)
     }
 
-    /// Whether node `from` may be unaware, when it receives a message, of a subscription that has been active
-    /// on node `to` since `known`.
+    /// Whether node `from` may receive a message before it has learned of a subscription on node `to`. The
+    /// subscription has been active since `known`.
     pub(super) fn may_hide_subscription(
         &self,
         (from, to): (usize, usize),

@@ -75,7 +75,7 @@ pub(super) struct ClientHistory {
 pub(super) struct ConnectionSpan {
     /// When CONNACK arrived.
     pub(super) since: LogicalTime,
-    /// Just before the connection began to close, or could have.
+    /// The time just before the connection began to close, or could have begun to close.
     pub(super) until: Option<LogicalTime>,
 }
 
@@ -213,7 +213,7 @@ impl DeliveryLedger {
         }
     }
 
-    /// Records a new session, which confirms that the previous one is gone.
+    /// Records a new session, which confirms that the previous session is gone.
     pub(super) fn session_begins(&mut self, client: usize) {
         let now = self.tick();
         let record = &mut self.records[client];

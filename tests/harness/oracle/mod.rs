@@ -220,7 +220,7 @@ fn routes(
 pub struct RoundSummary {
     /// Messages that were published.
     pub sent: usize,
-    /// How many of those are wills of connections that ended without DISCONNECT.
+    /// How many of the published messages are wills of connections that ended without DISCONNECT.
     pub wills: usize,
     /// Topics with a retained message.
     pub retained: usize,

@@ -236,7 +236,8 @@ impl SimulatedBroker {
         Some(AdmissionStage::Decide(self.registry.register(device, attempt, principal)))
     }
 
-    /// Registers a connection that was already authorized, and so misses any change in between.
+    /// Registers a connection that was already authorized. The connection misses any change between its
+    /// authorization and its registration.
     fn enter(
         &mut self,
         engine: &mut SimulationEngine,

@@ -22,8 +22,8 @@ const RENEWALS_PER_LEASE: SimulatedTime = 3;
 #[derive(Debug)]
 pub(super) struct WatchStream {
     name: u64,
-    /// Unanswered renewals, each with the time just before it was sent, by the broker's clocks and in true
-    /// time.
+    /// Unanswered renewals, each with the time just before it was sent. That time is recorded both by the
+    /// broker's clocks and in true time.
     renewals: VecDeque<(u64, ClockReading, SimulatedTime)>,
     /// The parts of an incomplete snapshot.
     snapshot: Option<Vec<Change>>,

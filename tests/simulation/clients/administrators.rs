@@ -1,6 +1,6 @@
-//! Simulated administrators. Each requests one change at a time and waits for the fences of some. Models
-//! `revoqctl`: an unknown outcome is reported as unknown, and a change is retried only if it certainly had no
-//! effect.
+//! Simulated administrators. Each requests one change at a time and waits for the fences of some of its
+//! changes. Models `revoqctl`: an unknown outcome is reported as unknown, and a change is retried only if it
+//! certainly had no effect.
 
 use std::rc::Rc;
 

@@ -17,7 +17,7 @@ pub(crate) struct AdminInventory {
     pub(crate) tenants: Vec<TenantName>,
     /// The tenant and name of each authority.
     pub(crate) authorities: Vec<(TenantName, String)>,
-    /// `nodes` are running or may restart. The nodes in `gone` never will.
+    /// `nodes` are running or may restart. The nodes in `gone` never restart.
     pub(crate) nodes: Vec<u64>,
     pub(crate) gone: Vec<u64>,
     numbers: u32,

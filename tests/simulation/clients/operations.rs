@@ -94,7 +94,7 @@ impl OperationGenerator<'_> {
         let new = if again {
             let mut id = of.id;
             id.0[..4].copy_from_slice(&self.inventory.number().to_be_bytes());
-            // Sometimes assign it to another device, possibly in another tenant.
+            // Sometimes assign the certificate to another device, possibly in another tenant.
             let other = self.rng.index(self.inventory.certificates.len());
             let other = self.inventory.certificates[other].1.clone();
             let moved = self.rng.percent(30);

@@ -1,5 +1,5 @@
-//! An acknowledged change is in every later state. A change that was reported as not applied is in none. A
-//! change with an unknown outcome is applied either once and completely, or not at all.
+//! An acknowledged change is in every later state. A change that was reported as not applied is in no state.
+//! A change with an unknown outcome is applied either once and completely, or not at all.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,11 @@
 //! While the leader has a quorum, a fence completes within the lease duration plus the grace period plus the
 //! drift margin, no matter which brokers are unreachable.
 //!
-//! The time is measured from the latest of the change, the leader's election and the last leadership proof
-//! that failed or was slow. After the lease settings change, brokers may still use the old ones until those
-//! expire, measured from when the leader learned of the change. During that time, the bound uses the longest
-//! lease and grace period that were ever in effect.
+//! The time is measured from the latest of three events: the change, the leader's election, and the last
+//! leadership proof that failed or was slow. After the lease settings change, brokers may still use the old
+//! settings until the old lease and grace period have expired, counted from when the leader learned of the
+//! new settings. During that time, the bound uses the longest lease and grace period that were ever in
+//! effect.
 
 use std::time::Duration;
 

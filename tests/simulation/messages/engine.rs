@@ -180,7 +180,8 @@ impl SimulationEngine {
                 is_lost: [false; 2],
             },
         );
-        // Occasionally delay the open, so that the caller may exit before it completes.
+        // Occasionally delay opening the connection, so that the caller may exit before the connection is
+        // open.
         let late = if self.rng.one_in(50) { self.rng.between(0, SECOND) } else { 0 };
         let delay = self.delay() + late;
         if self.down.contains(&to) {

@@ -78,7 +78,8 @@ impl ScenarioPlan {
         if rng.percent(25) {
             disruptions.truncate(2);
         }
-        // In some runs, both the lease and some outages last longer than it takes to declare a node lost.
+        // In some runs, the lease and some outages each last longer than the time that it takes to declare a
+        // node lost.
         let is_long = rng.one_in(10);
         let disruption_phase = if is_long { rng.between(20, 24) } else { rng.between(4, 14) };
         ScenarioPlan {

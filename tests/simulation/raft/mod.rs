@@ -20,7 +20,7 @@ use crate::replica::StateSnapshot;
 use crate::rng::SeededRng;
 
 const HEARTBEAT_INTERVAL: SimulatedTime = 250 * MILLISECOND;
-/// The minimum election timeout. A member also refuses votes for this long after it hears from a leader.
+/// The minimum election timeout. A member also refuses votes for this long after hearing from a leader.
 const ELECTION_TIMEOUT_MIN: SimulatedTime = 1_000 * MILLISECOND;
 const ELECTION_TIMEOUT_MAX: SimulatedTime = 2_000 * MILLISECOND;
 /// A read fails if no quorum confirms it within this time.

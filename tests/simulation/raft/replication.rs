@@ -59,7 +59,8 @@ impl RaftMember {
         let RaftRole::Leader(leading) = &mut self.role else { return Err(NotLeader) };
         leading.round += 1;
         let confirmed = BTreeSet::from([self.id]);
-        // Until the term's first entry is committed, it is the read index, so the reader waits for it.
+        // Until the term's first entry is committed, that entry's index is the read index, so the reader
+        // waits for the entry.
         let index = commit.max(leading.first);
         leading.reads.push(PendingRead {
             read,
@@ -127,7 +128,7 @@ impl RaftMember {
             peer.snapshot_sent = Some(now);
             self.outputs.push(RaftAction::CreateSnapshot { to });
         }
-        // While a snapshot is in flight, send only heartbeats. The entries after it follow later.
+        // While a snapshot is in flight, send only heartbeats. The entries after the snapshot follow later.
         let next = peer.next.max(base.index + 1);
         let entries = if peer.next > base.index { self.log.from(next, ENTRIES_MAX) } else { Vec::new() };
         peer.next += entries.len() as u64;

@@ -17,7 +17,8 @@ pub(crate) struct PendingFence {
     pub(crate) revision: u64,
     /// The term, and the last revision up to `revision` that has an event. `None` until leadership is proven.
     pub(crate) settled: Option<(u64, u64)>,
-    /// When leadership was proven for this fence or, until then, when it was requested. In true time.
+    /// The true time at which leadership was proven for this fence. Until it is proven, this is the time at
+    /// which the fence was requested.
     pub(crate) begun: SimulatedTime,
     wake: Option<SimulatedTime>,
 }

@@ -68,8 +68,8 @@ struct UnappliedProof {
 }
 
 impl LeaseKeeper {
-    /// Creates a keeper for a follower. In production it starts with the default settings, which are in
-    /// effect when a cluster is bootstrapped. Here the plan's settings have that role.
+    /// Creates a keeper for a follower. In production a keeper starts with the default settings, which are in
+    /// effect when a cluster is bootstrapped. Here it starts with the plan's settings instead.
     pub(super) fn new(plan: &ScenarioPlan) -> LeaseKeeper {
         let mut settings = Settings::default();
         for (key, value) in [("lease", plan.lease), ("stale_grace", plan.grace)] {
@@ -98,7 +98,7 @@ impl LeaseKeeper {
             return;
         }
         if self.restored != Some(machine.markers.restored) {
-            // Brokers may still use any past setting whose replacement they have not received.
+            // A broker may still use any earlier value of a setting, if it has not received the change.
             let after = self.settings_at.max(machine.changes_floor());
             let past: Vec<_> = machine.changes(after).into_iter().flatten().collect();
             past.iter().for_each(|event| machine.markers.note(event));

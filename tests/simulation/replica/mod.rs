@@ -62,7 +62,7 @@ pub(crate) struct SimulatedReplica {
     raft_timer: SimulatedTime,
     noticed: LeadershipStatus,
     /// The address that each member last sent from. A replica that has just joined has no other way to reach
-    /// them.
+    /// the members.
     sender_addresses: BTreeMap<u64, SimAddress>,
 }
 
@@ -118,7 +118,7 @@ impl SimulatedReplica {
         SimAddress::Replica(self.slot)
     }
 
-    /// Returns whether the replica has state. One that has just joined must receive it first.
+    /// Returns whether the replica has state. A replica that has just joined must receive the state first.
     pub(super) fn has_state(&self) -> bool {
         self.machine.at.index > 0
     }

@@ -85,7 +85,7 @@ impl SimulatedReplica {
     pub(super) fn send_to_leader(&mut self, engine: &mut SimulationEngine, message: PeerMessage) {
         match self.relay.mode {
             RelayMode::Disconnected => {}
-            // If this replica is no longer the leader, the message is resent to the next one.
+            // If this replica is no longer the leader, the message is resent to the next leader.
             RelayMode::Own => _ = self.handle_relayed(engine, message, GrantRoute::Own),
             RelayMode::Remote(stream) => {
                 engine.send_on_stream(self.address(), stream, StreamMessage::Peer(message))

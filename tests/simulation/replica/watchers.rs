@@ -177,8 +177,8 @@ impl SimulatedReplica {
         self.pump(engine, stream);
     }
 
-    /// Starts a stream whose resume revision was ahead of this replica. If it is also ahead of the read index
-    /// `barrier`, the broker gets a snapshot. Without a read index, the revision is trusted.
+    /// Starts a stream whose resume revision was ahead of this replica. If that revision is also ahead of the
+    /// read index `barrier`, the broker gets a snapshot. Without a read index, the revision is trusted.
     pub(super) fn begin(&mut self, engine: &mut SimulationEngine, stream: u64, barrier: Option<u64>) {
         let Some(watcher) = self.watchers.get_mut(&stream) else { return };
         watcher.opening = false;

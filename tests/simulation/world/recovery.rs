@@ -62,7 +62,7 @@ impl SimulatedCluster {
         self.check_invariants()?;
         self.wait_for_recovery()?;
         // Check only established members: a broker that joins meanwhile has no lease yet, and a change with
-        // an unknown outcome may still remove one.
+        // an unknown outcome may still remove a broker.
         let members: Vec<_> = self.brokers.iter().map(|broker| (broker.slot, broker.node)).collect();
         let end = self.engine.now + 2 * SECOND;
         while self.engine.now < end {
@@ -102,7 +102,8 @@ impl SimulatedCluster {
             if self.engine.now >= end {
                 return Err(InvariantViolation { invariant: "recovered", description: problem });
             }
-            // A change with an unknown outcome may have removed a broker that has no stream to notify it.
+            // A change with an unknown outcome may have removed a broker that has no stream on which it could
+            // be notified.
             if self.engine.now + RECOVERY_TIMEOUT / 2 >= end {
                 self.stop_removed();
             }

@@ -1,4 +1,4 @@
-//! Compares the search with a naive one that tries every order of every subset of the unknown changes.
+//! Compares the search with a naive search that tries every order of every subset of the unknown changes.
 
 use proptest::collection::vec;
 use proptest::prelude::*;

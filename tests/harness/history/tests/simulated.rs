@@ -172,7 +172,8 @@ impl ClusterSimulation {
             return self.schedule(0..20, SimulationEvent::Effect(number));
         }
         self.responses.push(None);
-        // If the response is lost, the operation may still take effect much later. A lost request never does.
+        // If the response is lost, the operation may still take effect much later. If the request is lost,
+        // the operation never takes effect.
         if self.random.random_bool(0.7) {
             let latest = if self.random.random_bool(0.5) { 500 } else { 20 };
             self.schedule(0..latest, SimulationEvent::Effect(number));

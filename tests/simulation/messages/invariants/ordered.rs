@@ -1,7 +1,8 @@
 //! First deliveries preserve the publishing order for each publisher, topic and QoS.
 //!
-//! A publisher may resend a QoS 1 message. A client that subscribed between the two copies, or lost the first
-//! to a full queue, receives it after later messages. That is not a violation.
+//! A publisher may resend a QoS 1 message. A client misses the first copy if it subscribed between the two
+//! copies, or if its queue was full. It then receives the second copy after messages that were published
+//! later. That is not a violation.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,6 @@
 //! A will fires once for each connection that ends without DISCONNECT, and never while a node with a fresh
-//! lease serves its client. It is then published once, unless it is denied and the log authorizes wills.
+//! lease serves its client. A will that has fired is published once. The exception is a denied will, which is
+//! dropped if the log authorizes wills.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -289,8 +289,8 @@ impl SimulatedBroker {
     }
 
     fn detach(&mut self, client: usize, connect: &ConnectPacket, claim: Position, is_will_void: bool) {
-        // The node never learns that a will is denied, so it defers those. It authorizes the others, some
-        // with an authorization that has already expired.
+        // The node never learns that a will is denied, so for such a will it defers the decision. It
+        // authorizes all other wills, but some of these authorizations have already expired.
         let check = |(message_id, _): (u64, u32)| match message_id % 2 {
             _ if identities::is_will_denied(message_id) => WillAuthorization::Deferred,
             0 => WillAuthorization::AuthorizedUntil(u64::MAX),

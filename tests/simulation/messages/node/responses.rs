@@ -166,8 +166,8 @@ impl SimulatedBroker {
                 self.refuse(engine, link);
             }
             (Some(_), _) => self.refuse(engine, link),
-            // The client has disconnected meanwhile. It must not find a session that it never knew about when
-            // it reconnects.
+            // The client has disconnected meanwhile. When it reconnects, it must not find a session that it
+            // never knew about.
             (None, Outcome::Claimed { claim, is_present, .. }) => {
                 let expiry_s = if is_present { connect.expiry_s } else { 0 };
                 self.detach(client, &ConnectPacket { expiry_s, ..connect }, claim, true);

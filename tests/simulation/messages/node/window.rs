@@ -71,7 +71,8 @@ impl SendWindow {
     /// Returns the lowest free packet ID, so that IDs are reused quickly.
     pub(super) fn free_packet_id(&self) -> u16 {
         let is_used = |id: &u16| {
-            // An ID whose completion is unreported is still in use: the report would end a new exchange too.
+            // An ID is still in use until the completion of its exchange is reported. Otherwise that report
+            // would also end a new exchange with the same ID.
             self.in_flight.contains_key(id)
                 || self.completed.contains(id)
                 || self.exchanges.iter().any(|exchange| exchange.packet_id == *id)
