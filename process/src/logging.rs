@@ -10,7 +10,7 @@ pub const DEFAULT_FILTER: &str = "info";
 
 /// Prepended to every filter. It silences openraft, which logs routine events (such as a request during
 /// shutdown) as errors; `revoq-consensus` logs the faults that need attention. A filter that names the
-/// `openraft` target overrides it.
+/// `openraft` target overrides this default.
 const BASE_FILTER: &str = "openraft=off";
 
 /// The log filter is not valid.

@@ -67,8 +67,8 @@ pub const NO_LINK_TO_MAX: usize = 64;
 pub const WATCH_REVISION: &str = "revoq-revision";
 
 /// Request metadata that limits a call to one tenant. The response carries the same key with the tenant that
-/// the call was limited to, whether requested or because the caller is bound to it. Replicas without the
-/// feature `tenant-scope` ignore the key and do not return it.
+/// the call was limited to, either because the request named that tenant or because the caller is bound to
+/// it. Replicas without the feature `tenant-scope` ignore the key and do not return it.
 pub const TENANT_SCOPE: &str = "revoq-tenant";
 
 /// The DNS name in every replica's certificate. Clients connect by address and verify this name.

@@ -24,7 +24,7 @@ pub fn present(address: SocketAddr) -> SocketAddr {
     address
 }
 
-/// Duplicates a listener, so that a temporary server can use it until the real one is ready.
+/// Duplicates a listener, so that a temporary server can use it until the real server is ready.
 ///
 /// # Errors
 /// Fails if there are too many open files.

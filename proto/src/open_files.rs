@@ -13,7 +13,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Descriptors reserved for the process itself: outgoing connections, files and event sources.
 const PROCESS_RESERVE: u64 = 32;
-/// Descriptors that each kind of peer leaves for the kinds with higher priority.
+/// The number of descriptors that each kind of peer must leave free for peers with a higher priority.
 const PRIORITY_RESERVE: u64 = 32;
 
 /// The total of all [`Kept`] reservations.

@@ -103,9 +103,9 @@ pub struct Authority {
     /// An external authority's rule for unregistered certificates. `None` rejects them.
     #[n(9)]
     pub first_use: Option<FirstUse>,
-    /// The revision that added the authority or last changed its state, if
-    /// [`Feature::DurableRevocation`](crate::Feature) was in use then. A deleted authority denies only the
-    /// certificates that were registered before this revision.
+    /// The revision that added the authority or last changed its state. It is recorded only if
+    /// [`Feature::DurableRevocation`](crate::Feature) was in use at that time. A deleted authority denies
+    /// only the certificates that were registered before this revision.
     #[n(10)]
     pub changed: Option<Revision>,
 }
@@ -180,18 +180,19 @@ pub struct Certificate {
 }
 
 /// Additional data of a registered certificate, stored in its own row. Certificates registered by the first
-/// release have none until they are linked.
+/// release have no such row until they are linked.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Registration {
     /// The intermediates that were registered with the certificate and are on its path, nearest first.
     #[n(0)]
     pub companions: Vec<Companion>,
-    /// The authorities that the certificate is linked to. [`Certificate::authority`] is included only if it
-    /// was trusted after the registration.
+    /// The authorities that the certificate is linked to. [`Certificate::authority`] is included only if that
+    /// authority became trusted after the certificate was registered.
     #[n(1)]
     pub authorities: Vec<AuthorityName>,
-    /// The revision at which a first-use rule registered the certificate as suspended. It has no effect once
-    /// the state changes; see [`query::awaits_approval`](crate::query::awaits_approval).
+    /// The revision at which a first-use rule registered the certificate as suspended. This field has no
+    /// effect once the certificate's state changes; see
+    /// [`query::awaits_approval`](crate::query::awaits_approval).
     #[n(2)]
     pub suspended_at: Option<Revision>,
     /// The revision that registered the certificate, if [`Feature::DurableRevocation`](crate::Feature) was in
@@ -259,7 +260,7 @@ pub struct Node {
     /// The kind of node.
     #[n(2)]
     pub kind: NodeKind,
-    /// The `host:port` at which nodes of the same kind reach this one. A broker node has none until it
+    /// The `host:port` at which nodes of the same kind reach this one. A broker node has no address until it
     /// announces one.
     #[n(3)]
     pub address: Option<String>,
@@ -440,7 +441,7 @@ pub struct AuditEntry {
     /// The subject of the action.
     #[n(5)]
     pub subject: String,
-    /// The previous state or value. Empty if there is none, or more than one.
+    /// The previous state or value. Empty if there was no previous state or value, or if there were several.
     #[n(6)]
     pub before: String,
     /// The new state or value.

@@ -8,9 +8,9 @@ use crate::ids::{CertificateId, Fingerprint, Millis, Serial, TokenId, to_hex};
 use crate::limits::count;
 use crate::names::{AuthorityName, DeviceName, LabelKey, LabelValue, TenantName, Username};
 
-/// The maximum number of credentials that one command can select. At about 60 bytes each, their event must
-/// fit into one 4 MiB message on the watch stream. Tenants and authorities are not expanded into credentials,
-/// so the limit does not apply to them.
+/// The maximum number of credentials that one command can select. Each credential adds about 60 bytes to the
+/// command's event, which must fit into one 4 MiB message on the watch stream. Tenants and authorities are
+/// not expanded into credentials, so the limit does not apply to them.
 pub const SELECTOR_MATCH_MAX: usize = count!(50_000, model: 3);
 
 /// An issuer name in a selector.
@@ -131,7 +131,7 @@ pub enum Selector {
 }
 
 impl Selector {
-    /// The tenant that the selector names. Ids, fingerprints and serial numbers name none.
+    /// The tenant that the selector names. Ids, fingerprints and serial numbers do not name a tenant.
     pub fn tenant(&self) -> Option<&TenantName> {
         match self {
             Selector::Tenant(tenant)

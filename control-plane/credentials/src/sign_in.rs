@@ -18,7 +18,8 @@ pub struct ConsoleSignIn {
     /// The fingerprint of the current secret: first the link's, then the cookie's.
     #[n(0)]
     pub fingerprint: Fingerprint,
-    /// The fingerprint of the administrator's certificate. The session ends with that certificate.
+    /// The fingerprint of the administrator's certificate. The session ends when that certificate is no
+    /// longer valid.
     #[n(1)]
     pub certificate: Fingerprint,
     /// When the link or session expires, regardless of activity.

@@ -56,8 +56,8 @@ impl State {
         self >= State::Suspended
     }
 
-    /// Whether this state ends persistent sessions. Revocation as superseded does not: the device resumes its
-    /// session with the new credential.
+    /// Whether this state ends persistent sessions. A revocation with the reason `superseded` does not end
+    /// them: the device resumes its session with the new credential.
     pub fn ends_sessions(self, reason: Option<RevocationReason>) -> bool {
         match self {
             State::Inactive | State::Active | State::Suspended => false,
@@ -249,7 +249,7 @@ impl Status {
     }
 
     /// The status after an already revoked object is revoked again for key or CA compromise. No other reason
-    /// replaces the original one.
+    /// replaces the original reason.
     #[must_use]
     pub fn escalate(self, transition: Transition) -> Option<Status> {
         use RevocationReason::{CaCompromise, KeyCompromise};

@@ -62,7 +62,7 @@ impl AffectedPrincipals {
 pub struct View {
     revision: Revision,
     tenants: OrdMap<TenantName, State>,
-    /// Only for tenants that have had an authority or a revoked serial number.
+    /// Has entries only for tenants that have had an authority or a revoked serial number.
     hierarchies: OrdMap<TenantName, Arc<AuthorityHierarchy>>,
     denied: OrdMap<Fingerprint, Denial>,
     /// Credentials that expired before this time may be missing from `denied`.
@@ -72,7 +72,7 @@ pub struct View {
     peers: OrdMap<NodeId, Peer>,
     /// Keyed by broker node name.
     drained: OrdMap<NodeName, Drained>,
-    /// Only for tenants that have policies or topic maps.
+    /// Has entries only for tenants that have policies or topic maps.
     policies: OrdMap<TenantName, Arc<TenantPolicies>>,
 }
 
@@ -197,7 +197,7 @@ impl View {
         None
     }
 
-    /// Ignores changes for deleted tenants, whose rows a snapshot also contains.
+    /// Ignores changes for deleted tenants, because a snapshot also contains the rows of such tenants.
     fn change_hierarchy(
         &mut self,
         tenant: &TenantName,

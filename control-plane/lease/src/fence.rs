@@ -16,7 +16,7 @@ pub enum FenceStatus {
     Confirmed,
     /// The node's lease and grace period have expired, so it serves no client that the revision denies.
     Fenced {
-        /// When they expired, or `None` if the node had no lease.
+        /// When the lease and grace period expired, or `None` if the node had no lease.
         since: Option<MonotonicTime>,
     },
     /// The node did not acknowledge the revision, but a successor proved that its process has exited.
@@ -48,7 +48,7 @@ pub struct NodeFenceStatus {
 pub struct PendingNodes {
     /// The number of such nodes.
     pub nodes: usize,
-    /// The earliest time at which the wait for one of them ends without an acknowledgement.
+    /// The earliest time at which the wait for one of these nodes ends without an acknowledgement.
     pub next: Option<MonotonicTime>,
 }
 

@@ -41,10 +41,10 @@ pub enum LeaseState {
 /// A broker's lease expiry, stored in atomics so that the packet path can read it.
 ///
 /// A grant keeps the view fresh for the lease duration, measured from *just before the renewal was sent*. The
-/// expiry is tracked on both clocks, and the lease ends as soon as either one reaches it. After a pause, the
-/// wall clock is ahead of the boot clock. Even a small difference must count as elapsed time, because the
-/// leader's margin covers only clock drift. NTP slews both clocks equally, and a wall clock that jumps
-/// forward only shortens the current lease.
+/// expiry is tracked on both clocks, and the lease ends as soon as either clock reaches the expiry. After a
+/// pause, the wall clock is ahead of the boot clock. Even a small difference must count as elapsed time,
+/// because the leader's margin covers only clock drift. NTP slews both clocks equally, and a wall clock that
+/// jumps forward only shortens the current lease.
 ///
 /// This type cannot detect a pause after which both clocks continue from where they stopped. The view then
 /// remains usable for the rest of the lease and grace period, or until a control plane message reveals the
@@ -54,8 +54,8 @@ pub enum LeaseState {
 pub struct LeaseFreshness {
     /// Expiry on the boot clock in milliseconds, or zero before the first grant.
     until: AtomicU64,
-    /// Expiry on the wall clock in milliseconds. It is stored after `until` and loaded before it, so a reader
-    /// never sees it from a later grant than `until`.
+    /// Expiry on the wall clock in milliseconds. This field is stored after `until` and loaded before
+    /// `until`, so the value that a reader sees never comes from a later grant than its value of `until`.
     until_wall: AtomicU64,
     /// The grace period in milliseconds. `u64::MAX` means that sessions continue however stale the view is.
     grace: AtomicU64,

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::{MonotonicTime, with_margin};
 
-/// Maximum number of grants at distinct unacknowledged revisions per process. A process that reaches it is
-/// lagging, and its renewals are rejected until it acknowledges.
+/// Maximum number of grants at distinct unacknowledged revisions per process. A process that reaches this
+/// limit is lagging, and its renewals are rejected until it acknowledges.
 const LEASES_MAX: usize = 16;
 
 /// Maximum number of renewals per process that await a leadership proof. A broker has at most two
@@ -81,9 +81,9 @@ pub(crate) struct Incarnation {
     pub(crate) id: IncarnationId,
     /// The process has applied and enforced all revisions up to this one.
     pub(crate) acknowledged: u64,
-    /// The commit index of the first grant to this process, which was therefore alive before any later
-    /// revision was committed. If another process of the node acknowledges a later revision, this one has
-    /// exited.
+    /// The commit index of the first grant to this process, which shows that the process was alive before any
+    /// later revision was committed. If another process of the node acknowledges a later revision, this
+    /// process has exited.
     pub(crate) registered: Option<u64>,
     /// The process has announced its shutdown and will never serve again.
     pub(crate) ended: bool,
@@ -91,7 +91,7 @@ pub(crate) struct Incarnation {
     leases: VecDeque<TrackedLease>,
     pending: VecDeque<PendingRenewal>,
     acks: VecDeque<AckRecord>,
-    /// The cuts of each recent acknowledgement that had any.
+    /// The cuts of each recent acknowledgement that cut any sessions.
     cuts: VecDeque<Vec<SessionCutReport>>,
 }
 
@@ -112,8 +112,8 @@ impl Incarnation {
 
     /// Records a `Renew`. It counts as a lease immediately, because a grant may be in flight from now on.
     ///
-    /// The leadership proof later decides whether it is granted, and at which commit index (`floor` or
-    /// later).
+    /// The leadership proof later decides whether the renewal is granted, and at which commit index (`floor`
+    /// or later).
     pub(crate) fn renew(
         &mut self,
         now: MonotonicTime,
@@ -206,7 +206,7 @@ impl Incarnation {
             .chain(pending.map(|renewal| renewal.received + with_margin(renewal.lease)))
     }
 
-    /// Returns when the first acknowledgement that covers `target` arrived.
+    /// Returns when the first acknowledgement of `target` or a later revision arrived.
     pub(crate) fn received(&self, target: u64) -> Option<MonotonicTime> {
         self.acks.iter().find(|record| record.revision >= target).map(|record| record.received)
     }

@@ -12,7 +12,7 @@ use crate::{FenceStatus, IncarnationId, LeaseTerms, MonotonicTime, with_margin};
 /// serving.
 const INCARNATIONS_MAX: usize = 8;
 
-/// Number of exited nodes that are remembered for fence reports. Reports omit any older ones.
+/// Number of exited nodes that are remembered for fence reports. Reports omit nodes that exited earlier.
 const EXITED_MAX: usize = 64;
 
 /// The renewals that one leadership proof covers.
@@ -106,9 +106,9 @@ struct LeaderState {
 ///   hold a lease from the election onwards. An acknowledgement of a revision from this term identifies a
 ///   process that was alive after the election, and the presumption then applies only to that process.
 /// - **A node runs one process at a time**: the next starts only after the previous one has exited. If a
-///   process acknowledges a revision that was committed after another process was seen alive, the other's
-///   leases end. Messages may arrive in any order; a late message from a dead process only adds a lease that
-///   will expire.
+///   process acknowledges a revision that was committed after another process was seen alive, the leases of
+///   that other process end. Messages may arrive in any order; a late message from a dead process only adds a
+///   lease that will expire.
 #[derive(Debug)]
 pub struct LeaseTracker {
     pub(crate) terms: LeaseTermsHistory,
@@ -211,8 +211,8 @@ impl LeaseTracker {
     }
 
     /// Like [`end`](LeaseTracker::end), for a node that was removed at `revision` because a successor proved
-    /// that its process has exited. The fences of earlier revisions still list it, to show why they stopped
-    /// waiting.
+    /// that its process has exited. The fences of earlier revisions still list the node, to show why they
+    /// stopped waiting.
     pub fn exit(&mut self, id: u64, revision: u64) {
         self.removed.remove(&id);
         let Some(node) = self.nodes.remove(&id) else { return };
@@ -275,8 +275,8 @@ impl LeaseTracker {
         match process.renew(now, renewal.sequence, lease, floor) {
             RenewOutcome::Refused => return Err(RenewalError::TooMany(renewal.node)),
             // A renewal must be in at most one batch. Otherwise it would remain in the second batch after the
-            // first proof failed. If it then arrived again, a proof that started before its arrival could
-            // grant it.
+            // first proof failed. If the same renewal then arrived again, it could be granted by a proof that
+            // started before that second arrival.
             RenewOutcome::Repeated => {}
             RenewOutcome::New => self.leading.iter_mut().for_each(|leading| leading.batch.push(renewal)),
         }

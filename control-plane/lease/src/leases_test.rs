@@ -254,8 +254,8 @@ fn a_new_leader_presumes_old_leases() {
         [waiting, waiting, FenceStatus::Fenced { since: None }],
         "node 9 joined under this leader"
     );
-    // An ack of a revision from this term lifts the presumption. An ack of an earlier one could be
-    // arbitrarily old.
+    // An ack of a revision from this term lifts the presumption that the node holds a lease. An ack of a
+    // revision from an earlier term could be arbitrarily old.
     leases.acknowledge(s(103), ack(1, 19));
     assert_eq!(statuses(&leases, s(103))[0], waiting);
     leases.acknowledge(s(104), ack(1, 20));

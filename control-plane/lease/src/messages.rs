@@ -12,8 +12,8 @@ pub struct BrokerNodeRow {
     pub name: String,
     /// The revision at which the node joined, or 0 if unknown.
     ///
-    /// No process of the node serves with an older view: each waits for its first grant, which is delivered
-    /// after all events up to a commit index that includes this row.
+    /// No process of the node serves with an older view: each process waits for its first grant, which is
+    /// delivered after all events up to a commit index that includes this row.
     pub joined: u64,
 }
 

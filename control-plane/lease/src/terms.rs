@@ -5,8 +5,8 @@ use revoq_credentials::{LeaseGracePeriod, Settings};
 
 use crate::{MonotonicTime, with_margin};
 
-/// Maximum number of past settings kept individually. Older ones are merged by taking the longest lease and
-/// grace.
+/// Maximum number of past settings kept individually. Older settings are merged by taking the longest lease
+/// and the longest grace period.
 const PAST_MAX: usize = 32;
 
 /// The settings that bound a lease. Not related to Raft terms.
@@ -93,8 +93,8 @@ impl LeaseTermsHistory {
         known.map(|past| past.terms.lease).fold(self.current.lease, Duration::max)
     }
 
-    /// Returns a cutoff time: any lease granted under terms superseded before it has expired, along with any
-    /// bounded grace period.
+    /// Returns a cutoff time. If terms were superseded before the cutoff, every lease granted under them has
+    /// expired, and so has any bounded grace period.
     ///
     /// Such a lease was requested before [`PastLeaseTerms::at`], but the broker may have learned a different
     /// grace period since. The cutoff therefore combines the longest lease with the longest grace period.

@@ -2,7 +2,7 @@
 //!
 //! Removing a message does not update its queue's row. Instead, each queue entry records how many messages
 //! and bytes were enqueued before it, so reading the oldest entry gives the size of the queue. Messages that
-//! were finished out of order count until all older ones are gone.
+//! were finished out of order count toward the size until all older messages are gone.
 
 use revoq_rows::{ReadError, Reader, decode, decode_row, prefix};
 
@@ -12,7 +12,7 @@ use crate::{Position, keys, quota};
 /// A connected client is stalled if a message has been queued for this many milliseconds, and the client has
 /// finished no message in that time.
 pub const STALLED_AFTER_MS: u64 = 10_000;
-/// The number of messages sampled to estimate the size of those without a byte count.
+/// The number of messages sampled to estimate the size of the queued messages that have no byte count.
 const SAMPLES: usize = 8;
 
 /// How the subscribers of a queue keep up with it, from best to worst.

@@ -32,7 +32,8 @@ pub struct Client<'b> {
     pub id: &'b str,
 }
 
-/// A session, as identified by its current holder. Commands from an earlier holder are rejected.
+/// A session, as identified by the connection that currently owns it. Commands from an earlier connection are
+/// rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Session<'b> {
     /// The name of the tenant.
@@ -137,7 +138,8 @@ pub enum LogCommand<'b> {
     /// Deletes stored state, at an administrator's request or because its tenant was deleted.
     #[n(14)]
     Discard(#[b(0)] DiscardTarget<'b>),
-    /// Queues a message that no other member accepted for the persistent members of shared subscriptions.
+    /// Queues a message for the persistent members of shared subscriptions, because no other member accepted
+    /// it.
     #[n(15)]
     PublishShared(#[b(0)] SharedPublishCommand<'b>),
     /// Queues the retained messages that a persistent session has read for a subscription.
@@ -291,7 +293,7 @@ pub struct DetachCommand<'b> {
     #[n(2)]
     pub expiry_s: u32,
     /// Whether to discard the will, because the client disconnected cleanly or may no longer publish. After a
-    /// takeover, this must arrive within one second, or the will is published.
+    /// takeover, this command must arrive within one second, or the will is published.
     #[n(3)]
     pub is_will_void: bool,
     /// The total number of data streams that the session has opened, as known to this connection. Stream
@@ -417,7 +419,8 @@ pub struct PurgeCredentialCommand {
     /// The credential that is no longer valid.
     #[n(0)]
     pub fingerprint: Fingerprint,
-    /// The revision that invalidated it. Clients accepted at an earlier revision must be evaluated again.
+    /// The revision that invalidated the credential. Clients accepted at an earlier revision must be
+    /// evaluated again.
     #[n(1)]
     pub revision: u64,
     /// Whether the wills of those sessions are published.

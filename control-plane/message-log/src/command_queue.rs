@@ -62,7 +62,7 @@ impl CommandQueue {
     /// number.
     pub fn push(&mut self, command: Vec<u8>) -> u64 {
         // A replica could not read a frame this large. The command would be resent forever, and would block
-        // all later ones.
+        // all later commands.
         let command = if command.len() > COMMAND_BYTES_MAX { PLACEHOLDER_COMMAND.to_vec() } else { command };
         self.bytes += command.len();
         self.last += 1;
@@ -95,8 +95,8 @@ impl CommandQueue {
         FirstOrDuplicate::First
     }
 
-    /// The highest sequence number that was answered, or 0. A log that expects this number or a lower one has
-    /// lost commands that it had applied.
+    /// The highest sequence number that was answered, or 0. If the log expects this sequence number or a
+    /// lower number next, it has lost commands that it had already applied.
     #[must_use]
     pub fn last_answered(&self) -> u64 {
         self.last_answered

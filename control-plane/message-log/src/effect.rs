@@ -37,7 +37,7 @@ pub enum Effect {
         /// The message, in the `revoq-message` wire format.
         message: Bytes,
     },
-    /// A filter gained its first persistent subscriber, or lost its last.
+    /// A filter gained its first persistent subscriber, or lost its last persistent subscriber.
     Interest {
         /// The name of the tenant.
         tenant: String,
@@ -67,8 +67,8 @@ pub enum Effect {
     /// The node of a connection that was taken over has sent its final report. Holds the position of that
     /// connection's claim.
     Parted(Position),
-    /// The will at this position awaits [`crate::LogCommand::DecideWills`]. Until then,
-    /// this effect precedes the response to each claim of the same client ID.
+    /// The will at this position awaits [`crate::LogCommand::DecideWills`]. Until the will is decided, this
+    /// effect is emitted before the response to each claim of the same client ID.
     WillPending(Position),
     /// These wills are no longer pending.
     WillsDecided(Vec<Position>),
@@ -123,8 +123,8 @@ pub enum Outcome {
         /// Whether the client was not already subscribed to the filter.
         #[n(1)]
         is_new: bool,
-        /// Messages published after this position are delivered. The response may be sent once every node
-        /// knows the filter.
+        /// Messages published after this position are delivered. The response may be sent once the filter has
+        /// been announced to every node.
         #[n(2)]
         since: Position,
     },

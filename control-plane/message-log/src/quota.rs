@@ -91,8 +91,8 @@ impl TenantQuota {
     /// [threshold](TenantQuota::threshold).
     ///
     /// Offline and stalled queues cannot use up the allowance of a queue that is being consumed. With
-    /// `reject`, they share one margin, of which each may take half of the remainder, so small queues are the
-    /// last to fill.
+    /// `reject`, offline and stalled queues share one margin. Each of them may hold up to half of what
+    /// remains of that margin, so small queues are the last to become full.
     pub(crate) fn allowance(&self, usage: u64, is_consumed: bool) -> u64 {
         let (margin, excess) = (self.margin(), usage.saturating_sub(self.queue_bytes));
         match (self.overflow, is_consumed) {
@@ -206,7 +206,7 @@ impl ClusterQuotas {
     }
 }
 
-/// Returns an automatic limit. It is never lowered below 125% of `usage`, so that neither an upgrade
+/// Returns an automatic limit. The limit is never lowered below 125% of `usage`, so that neither an upgrade
 /// nor a smaller disk evicts anything.
 fn automatic(derived: u64, previous: Option<u64>, usage: u64) -> u64 {
     let floor = previous.unwrap_or(u64::MAX).min(usage + usage / 4);

@@ -162,7 +162,8 @@ pub(crate) struct SubscriptionRow {
     /// The queue of the retained messages that were read, if there were any.
     #[n(5)]
     pub(crate) fetched: Option<Position>,
-    /// The queue's counts of evicted and rejected messages when the session subscribed, unless both were 0.
+    /// The queue's counts of evicted and rejected messages at the time when the session subscribed. Absent if
+    /// both counts were 0.
     #[n(6)]
     pub(crate) drops_before: Option<(u64, u64)>,
 }
@@ -187,8 +188,8 @@ pub(crate) struct SharedSubscriptionRow {
     pub(crate) redistribute_after: Option<Position>,
 }
 
-/// A queue: of a filter with persistent subscribers, of one member of a shared subscription, or of the
-/// retained messages read for a subscription.
+/// A queue. It belongs to a filter with persistent subscribers or to one member of a shared subscription, or
+/// it holds the retained messages that were read for a subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct QueueRow {
     /// The number of the queue. A filter gets a new number if it is subscribed to again after its last
@@ -299,7 +300,8 @@ pub(crate) struct RetainedRow<'b> {
 /// A credential that is no longer valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct PurgedCredentialRow {
-    /// The revision that invalidated it. Clients accepted at an earlier revision must be evaluated again.
+    /// The revision that invalidated the credential. Clients accepted at an earlier revision must be
+    /// evaluated again.
     #[n(0)]
     pub(crate) revision: u64,
     /// When this row may be deleted, in ms.

@@ -25,7 +25,7 @@ pub(crate) struct Transaction<'a> {
     next_offset: u64,
     pub(crate) time: u64,
     pub(crate) limits: TenantLimits,
-    /// The limits that replace `limits`, as stored and as changed by this entry.
+    /// The limits that replace `limits`, both as they are stored and as this entry has changed them.
     stored_quotas: Option<ClusterQuotas>,
     quotas: Option<ClusterQuotas>,
     pub(crate) eviction_budget: EvictionBudget,

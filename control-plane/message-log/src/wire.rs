@@ -26,14 +26,15 @@ pub enum NodeToLeader<'b> {
     /// Requests the new messages of these filters' queues, for sessions connected to this node.
     #[n(1)]
     StartDelivery(#[n(0)] Vec<Position>),
-    /// Stops delivery for these filters. No session on this node uses them any more, and none has an
-    /// unanswered subscription to them, which would also make the leader deliver their messages.
+    /// Stops delivery for these filters. No session on this node uses these filters any more. Nor does any
+    /// session have an unanswered subscription to them: such a subscription would also make the leader
+    /// deliver their messages.
     #[n(2)]
     StopDelivery(#[n(0)] Vec<Position>),
-    /// Acknowledges that this node knows the subscriptions of persistent sessions up to this index.
+    /// Acknowledges that this node has received the subscriptions of persistent sessions up to this index.
     #[n(3)]
     AckInterest(#[n(0)] u64),
-    /// Requests a lease, which bounds how long the node may rely on the subscriptions that it knows.
+    /// Requests a lease, which bounds how long the node may rely on the subscriptions that it has received.
     #[n(4)]
     Renew(#[n(0)] u64),
 }
@@ -76,7 +77,7 @@ pub enum LeaderToNode<'b> {
         message: &'b [u8],
     },
     /// The response to [`NodeToLeader::StartDelivery`]. The node must read the messages up to this position;
-    /// later ones are pushed.
+    /// later messages are pushed.
     #[n(3)]
     DeliveryStarted(#[n(0)] Position),
     /// Whether persistent sessions subscribe to a filter.
@@ -96,8 +97,8 @@ pub enum LeaderToNode<'b> {
         is_wanted: bool,
     },
     /// The interest of persistent sessions has been sent in full up to this index. The node responds with
-    /// [`NodeToLeader::AckInterest`]. Before the first such item on a stream, it must assume interest in
-    /// every topic.
+    /// [`NodeToLeader::AckInterest`]. Before the first such item on a stream, the node must assume interest
+    /// in every topic.
     #[n(5)]
     Announced(#[n(0)] u64),
     /// Another connection has taken over the client ID that was claimed at this position.
@@ -129,7 +130,8 @@ pub enum LeaderToNode<'b> {
         #[n(2)]
         time: u64,
     },
-    /// Messages were skipped because this node was too slow. It must read those up to this position.
+    /// Messages were skipped because this node was too slow. The node must read the messages up to this
+    /// position.
     #[n(9)]
     Missed(#[n(0)] Position),
     /// The counts of a shared subscription's persistent members. Sent as part of the interest of persistent

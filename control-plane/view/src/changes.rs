@@ -36,7 +36,8 @@ pub struct TransitionResult {
     /// The noun for the counts: `certificate`, `password`, `token`, or `credential` for any of them.
     #[serde(skip)]
     pub noun: &'static str,
-    /// The revision whose fence to wait for, also if an earlier request made the change. Null for a dry run.
+    /// The revision whose fence to wait for. It is set even if an earlier request made the change. Null for a
+    /// dry run.
     pub revision: Option<u64>,
     /// Credentials whose state changes.
     pub credentials: u64,

@@ -231,7 +231,7 @@ impl Tabular for Node {
         &["node", "name", "kind", "status", "revision", "sessions", "address", "joined", "no_link_to"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        // A replica cannot have sessions, so 0 would mislead.
+        // A replica cannot have sessions, so a count of 0 would be misleading.
         let sessions = if self.kind == "replica" { String::new() } else { self.sessions.to_string() };
         let drain = match (self.drained.0, self.sessions) {
             (None, _) => "",
@@ -269,7 +269,7 @@ fn abbreviate_names(peers: &[Peer]) -> String {
 pub struct Administrator {
     pub name: String,
     pub role: String,
-    /// The only tenant that it can access. Absent for cluster-wide access.
+    /// The only tenant that the administrator can access. Absent for cluster-wide access.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
     /// How it authenticates: `certificate` or `token`.

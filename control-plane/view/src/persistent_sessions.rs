@@ -20,7 +20,7 @@ pub struct PersistentSession {
     pub node_name: Option<String>,
     /// When the client went offline. Null while it is connected.
     pub away_since: Timestamp,
-    /// When the session expires. Null if it never does, or while the client is connected.
+    /// When the session expires. Null if it never expires, or while the client is connected.
     pub ends: Timestamp,
     /// The subscriptions, truncated if there are many.
     pub subscriptions: Vec<Subscription>,
@@ -36,9 +36,9 @@ pub struct PersistentSession {
     pub oldest: Timestamp,
     /// Why the messages are still queued.
     pub why: String,
-    /// Messages evicted from its queues since it subscribed.
+    /// Messages evicted from the session's queues since the session subscribed.
     pub messages_evicted: u64,
-    /// Messages that its queues have rejected since it subscribed.
+    /// Messages that the session's queues have rejected since the session subscribed.
     pub messages_rejected: u64,
     /// The age of the oldest queued message when the session was read.
     #[serde(skip)]

@@ -94,7 +94,8 @@ pub struct Policy {
     pub name: String,
     /// The statements, one per line. May be empty in a long list.
     pub text: String,
-    /// The clients that the policy is attached to. A list includes only the first attachments.
+    /// The clients that the policy is attached to. In a list of policies, only the first attachments are
+    /// included.
     pub clients: Vec<Clients>,
     /// The total number of attachments.
     pub clients_count: usize,
@@ -148,7 +149,8 @@ pub struct PolicyStatement {
     pub clients: Clients,
     /// The statement as written in the policy.
     pub text: String,
-    /// The topic filter, expanded for this client. Null if there is none, or a variable has no value.
+    /// The topic filter, expanded for this client. Null if the statement has no filter, or if a variable has
+    /// no value.
     pub filter: Option<String>,
 }
 
@@ -164,7 +166,7 @@ impl From<v1::PolicyStatement> for PolicyStatement {
 }
 
 impl PolicyStatement {
-    /// Describes the topics that the statement covers for this client.
+    /// Describes the topics that the statement matches for this client.
     fn topics(&self) -> String {
         let mut words = self.text.split(' ');
         let (effect, filter) = (words.next(), words.nth(1));

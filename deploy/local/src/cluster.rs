@@ -110,7 +110,8 @@ impl Cluster {
         self.wait_ready().await
     }
 
-    /// Whether the cluster was restored, and `revoqctl audit replay` has yet to open it.
+    /// Whether the cluster was restored, and `revoqctl audit replay` has yet to finish, so that devices are
+    /// still rejected.
     #[must_use]
     pub fn awaits_replay(&self) -> bool {
         self.replicas.iter().flatten().any(Replica::awaits_replay)
@@ -120,7 +121,7 @@ impl Cluster {
     fn write_bundle(&self) -> Result<()> {
         let path = self.options.data.join(BUNDLE);
         // A backup contains no administrator key, so a restored cluster has a bundle only if the operator
-        // kept one.
+        // kept a bundle of the original cluster.
         let sources = [self.replica_folder(0).join(BUNDLE), path.clone()];
         let Some(first) = sources.iter().find(|source| source.exists()) else { return Ok(()) };
         let text = std::fs::read_to_string(first).with_context(|| format!("reading {}", first.display()))?;

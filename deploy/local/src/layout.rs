@@ -59,8 +59,8 @@ const FILE: &str = "local.toml";
 impl Layout {
     /// Loads the layout stored in `data`, or creates and stores a new one.
     ///
-    /// The number of replicas must match a stored layout, because they form a Raft group. The number of
-    /// brokers may change.
+    /// The number of replicas must match a stored layout, because the replicas form a Raft group. The number
+    /// of brokers may change.
     pub fn load_or_draw(
         data: &Path,
         ports: Ports,
@@ -159,7 +159,8 @@ impl PortAllocator {
     }
 }
 
-/// Reserves a block of ports until this process exits. Returns `false` if another layout has it.
+/// Reserves a block of ports until this process exits. Returns `false` if another layout has reserved the
+/// block.
 ///
 /// Ports are bound some time after they are chosen, and are free while their node restarts, so probing alone
 /// could give two clusters the same port.

@@ -19,16 +19,16 @@ use tokio::time::{Instant, sleep, timeout};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// `revoq-local`, once clients are let in. It is killed when this is dropped.
+/// A `revoq-local` process that is ready for clients. The process is killed on drop.
 struct Program {
     child: Child,
     folder: TempDir,
-    /// The lines of the ready file: what, and where.
+    /// The lines of the ready file, each as a name and an address or path.
     ready: Vec<(String, String)>,
 }
 
 impl Program {
-    /// Starts it with these arguments, within what `ulimit` of the shell makes of `limit`.
+    /// Starts `revoq-local` with these arguments, after passing `limit` to the shell's `ulimit`.
     async fn start(folder: TempDir, limit: &str, arguments: &[&str]) -> Result<Program> {
         let at = |name: &str| folder.path().join(name);
         let log = File::create(at("log"))?;
@@ -147,7 +147,7 @@ async fn no_fence_waits_for_the_broker_nodes_of_a_crashed_process() -> Result<()
     Ok(())
 }
 
-/// The return code of CONNACK for a client of MQTT 3.1.1 without any credentials, over TCP.
+/// Connects over TCP as an MQTT 3.1.1 client without credentials, and returns the CONNACK return code.
 async fn connect(address: &str) -> Result<u8> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(b"\x10\x0d\0\x04MQTT\x04\x02\0\x3c\0\x01a").await?;
@@ -184,7 +184,7 @@ async fn the_files_of_both_programs_say_what_is_served() -> Result<()> {
     let bundle = std::fs::read_to_string(program.at("context")?)?;
     ensure!(bundle.contains("attic"), "the cluster has the name of the file");
 
-    // As it says when it starts.
+    // The startup message explains how to accept clients without a certificate.
     ensure!(program.log().contains("revoqctl setting set client_certificate optional"), "{}", program.log());
     ensure!(connect(program.at("tcp")?).await? == 5, "without a certificate");
     program.set("client_certificate", "optional").await?;
@@ -198,7 +198,8 @@ async fn the_files_of_both_programs_say_what_is_served() -> Result<()> {
         let mut client = TcpStream::connect(program.at("tcp")?).await?;
         held.spawn(async move { client.read(&mut [0]).await });
     }
-    // Before the time for CONNECT is over. Not always the last: several threads accept.
+    // One connection is closed before the CONNECT timeout. It is not always the last connection, because
+    // several threads accept connections.
     let ended = timeout(Duration::from_secs(5), held.join_next()).await.context("the file permits nine")?;
     ensure!(!matches!(ended, Some(Ok(Ok(1)))), "nothing is said");
     Ok(())

@@ -41,7 +41,7 @@ pub struct Persistence {
     /// How long to keep starting new rounds over all replicas. Zero means a single round.
     pub patience: Duration,
     /// How long to wait for one replica's response, or zero for no limit. On timeout, a repeatable request
-    /// moves to the next replica, and any other fails with `DEADLINE_EXCEEDED`.
+    /// moves to the next replica, and any other request fails with `DEADLINE_EXCEEDED`.
     pub answer_timeout: Duration,
 }
 
@@ -124,7 +124,7 @@ impl ControlChannel {
     /// Reorders the replicas according to `seed`, such as a node ID.
     ///
     /// Clients with consecutive seeds spread evenly over the replicas. When a replica fails, its clients
-    /// spread over all the others instead of moving to the same one.
+    /// spread over all the other replicas instead of all moving to the same replica.
     #[must_use]
     pub fn in_order_of(self, seed: u64) -> ControlChannel {
         let order = permutation(self.replicas.len(), seed);
@@ -190,7 +190,8 @@ impl ControlChannel {
 }
 
 /// Builds the status for a connection that broke during a request. The transport's own code would mislead: it
-/// reports an unresponsive peer as `UNAVAILABLE`, which from a replica means that nothing was changed.
+/// reports an unresponsive peer as `UNAVAILABLE`, but callers take that code to be a replica's statement that
+/// nothing was changed.
 fn outcome_unknown(address: &str, status: &Status) -> Status {
     let reason = root_cause(status);
     Status::unknown(format!("{address}: {reason}; the change may have happened: read before you try again"))

@@ -189,8 +189,8 @@ impl TryFrom<v1::change::Denied> for Denial {
             return Err(ConvertError::new("denied.state", state.to_string(), remedy));
         }
         let reason = revocation_reason("denied.reason", wire.reason)?;
-        // A revoked credential keeps its reason after deletion. For a deleted one, `Unspecified` means no
-        // reason.
+        // A revoked credential keeps its reason after deletion. For a deleted credential, `Unspecified` means
+        // no reason.
         let given =
             state == State::Revoked || (state == State::Deleted && reason != RevocationReason::Unspecified);
         Ok(Denial {

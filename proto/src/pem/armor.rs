@@ -45,8 +45,8 @@ pub(super) fn blocks(text: &str) -> Vec<RawPemBlock<'_>> {
             let body = end.map(|end| between(first.end, end.start));
             blocks.push(RawPemBlock { label: first.label, start: first.start, body });
         } else {
-            // Report a block that lost its BEGIN line. If it were skipped, the next block would be mistaken
-            // for it.
+            // Report a block that lost its BEGIN line. If it were skipped, the caller would use the next
+            // block in its place.
             if !first.begins && is_content(between(last, first.start)) {
                 blocks.push(RawPemBlock { label: first.label, start: last, body: None });
             }

@@ -19,8 +19,8 @@
 //! - Then a [topic filter](Pattern), unless `connect` is the only action. Enclose the filter in `"` if it
 //!   contains white space or begins with `"`, and double any `"` inside it.
 //! - Then the conditions `qos 0`, `1` or `2` and `retain yes` or `no`, in any order; see [`Statement`].
-//! - `#` begins a comment at the start of a line, and at the start of any word after it except the topic
-//!   filter: there `#` is the filter that matches every topic.
+//! - `#` begins a comment at the start of a line, and at the start of any later word except the topic filter:
+//!   there `#` is the filter that matches every topic.
 //!
 //! # Evaluation
 //!
@@ -119,8 +119,8 @@ pub struct Statement {
 
 impl Statement {
     /// Builds a statement, or returns `None` if the parts are inconsistent. It needs at least one action, and
-    /// a filter exactly if PUBLISH or SUBSCRIBE is among them. A QoS needs a filter, and a RETAIN flag needs
-    /// PUBLISH.
+    /// has a filter if and only if the actions include PUBLISH or SUBSCRIBE. A QoS needs a filter, and a
+    /// RETAIN flag needs PUBLISH.
     pub fn from_parts(
         effect: Effect,
         actions: BTreeSet<Action>,

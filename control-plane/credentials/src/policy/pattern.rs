@@ -95,7 +95,8 @@ fn literal(text: &str) -> Option<PatternPart> {
     (!text.is_empty()).then(|| PatternPart::Text(text.to_owned()))
 }
 
-/// No-break and zero-width characters. Pasted into a filter, they keep it from matching the intended topics.
+/// No-break and zero-width characters. A filter into which they were pasted does not match the intended
+/// topics.
 const LOOKALIKES: [char; 8] =
     ['\u{a0}', '\u{2007}', '\u{202f}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{2060}', '\u{feff}'];
 

@@ -69,10 +69,11 @@ impl TenantPolicies {
         !self.attached.is_empty()
     }
 
-    /// The policies of a device with these labels, in evaluation order: those attached to the device, then to
-    /// its labels by key (exact value first), then to the tenant. Policies with the same attachment are
-    /// ordered by name. A policy attached several times appears only at its first position, since it could
-    /// decide nothing later. Clients without a device get the tenant's policies.
+    /// The policies of a device with these labels, in evaluation order: first those attached to the device,
+    /// then those attached to its labels, then those attached to the tenant. Label attachments are ordered by
+    /// key, with an exact value before a match on any value. Policies with the same attachment are ordered by
+    /// name. A policy attached several times appears only at its first position, since a later occurrence
+    /// could never be the first match. Clients without a device get the tenant's policies.
     pub fn of<'a>(&'a self, device: Option<&DeviceName>, labels: &Labels) -> Vec<(Attachment, &'a Policy)> {
         let labels = labels.iter().flat_map(|(key, value)| {
             [Attachment::Label(key.clone(), Some(value.clone())), Attachment::Label(key.clone(), None)]

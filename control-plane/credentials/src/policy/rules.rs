@@ -99,9 +99,9 @@ impl CompiledPolicyRules {
         })
     }
 
-    /// Whether the client may subscribe to a valid topic filter, given as text or bytes. An allow must match
-    /// all of the filter's topics, a deny only one. For a shared subscription, the filter after the share
-    /// name is evaluated.
+    /// Whether the client may subscribe to a valid topic filter, given as text or bytes. An allow statement
+    /// applies if it matches every topic of the filter. A deny statement applies if it matches at least one
+    /// of those topics. For a shared subscription, the filter after the share name is evaluated.
     pub fn subscribe(&self, filter: impl AsRef<[u8]>, qos: QoS) -> AuthorizationDecision {
         let (wanted, kind) =
             (SplitTopicFilter::of_subscription(filter.as_ref()), kind(Action::Subscribe, qos, false));

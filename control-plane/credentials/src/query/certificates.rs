@@ -75,7 +75,7 @@ pub fn certificates_by_serial(
     rows.into_iter().map(|certificate| with_der(reader, certificate)).collect()
 }
 
-/// The certificates of a device, in the order of their ids; a limit bounds their number.
+/// The certificates of a device, in the order of their ids. The number of certificates per device is limited.
 pub fn certificates_of_device(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -145,8 +145,8 @@ pub fn awaits_approval(reader: &dyn Reader, certificate: &Certificate) -> Result
     Ok(registration.and_then(|registration| registration.suspended_at) == Some(certificate.revision))
 }
 
-/// Whether a replay must not reactivate a credential: an incomplete certificate may have been suspended as a
-/// [precaution](crate::plan::precautions), in place of a revocation.
+/// Whether a replay must not reactivate a credential: a certificate that is known only from the audit log may
+/// have been suspended as a [precaution](crate::plan::precautions), in place of a revocation.
 pub(crate) fn stays_suspended(reader: &dyn Reader, credential: &DeviceCredential) -> Result<bool, ReadError> {
     let DeviceCredential::Certificate(certificate) = credential else { return Ok(false) };
     let incomplete = keys::with_id(keys::incomplete(&certificate.tenant), &certificate.id);
@@ -235,8 +235,8 @@ pub(super) fn rows_of_device(
     tenant: &TenantName,
     device: &DeviceName,
 ) -> Result<Vec<Certificate>, ReadError> {
-    // A replay that skips missing entries can leave a device with more than the limit. Earlier releases stop
-    // at the limit.
+    // A replay that skips missing entries can leave a device with more certificates than the limit. Earlier
+    // releases read no more than the limit.
     let reads_all = is_in_use(reader, Feature::DurableRevocation)?;
     let most = if reads_all { usize::MAX } else { CERTIFICATES_PER_DEVICE_MAX as usize };
     rows_of_index(reader, revoq_rows::prefix(keys::of_device(tenant, device)), most)

@@ -238,7 +238,8 @@ pub fn authority_by_fingerprint(
     name.map_or(Ok(None), |(tenant, name)| authority(reader, &tenant, &name))
 }
 
-/// All authorities of a tenant that are not deleted, by name; a limit bounds their number.
+/// All authorities of a tenant that are not deleted, ordered by name. The number of authorities per tenant is
+/// limited.
 pub fn list_authorities(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<Authority>, ReadError> {
     let mut authorities = Vec::new();
     let mut token = None;
@@ -394,8 +395,8 @@ pub fn administrators(reader: &dyn Reader) -> Result<Vec<Administrator>, ReadErr
     rows(reader, keys::table(keys::ADMINISTRATORS), usize::try_from(ADMINISTRATORS_MAX).unwrap_or(usize::MAX))
 }
 
-/// A certificate's registration. `None` for a certificate issued here, and for one registered by the first
-/// release until it is linked.
+/// A certificate's registration. `None` for a certificate issued here, and for a certificate that the first
+/// release registered and that has not been linked yet.
 pub fn registration(
     reader: &dyn Reader,
     certificate: &CertificateId,

@@ -9,7 +9,7 @@ use crate::names::NameError;
 use revoq_rows::{ReadError, Reader};
 
 /// The maximum number of page-sized batches that are scanned to fill one page. A filter that matches few rows
-/// then causes many short calls rather than one long one.
+/// then causes many short calls rather than a single long call.
 const SCAN_BATCHES_MAX: usize = count!(20, model: 2);
 
 /// One page of a list.

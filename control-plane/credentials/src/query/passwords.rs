@@ -38,7 +38,7 @@ pub fn password_by_fingerprint(
     name.map_or(Ok(None), |(tenant, username)| password(reader, &tenant, &username))
 }
 
-/// The passwords of a device, by username; a limit bounds their number.
+/// The passwords of a device, ordered by username. The number of passwords per device is limited.
 pub fn passwords_of_device(
     reader: &dyn Reader,
     tenant: &TenantName,

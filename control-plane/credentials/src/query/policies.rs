@@ -18,7 +18,7 @@ pub fn policy(
     row(reader, &keys::policy(tenant, name))
 }
 
-/// The policies of a tenant, by name; a limit bounds their number.
+/// The policies of a tenant, ordered by name. The number of policies per tenant is limited.
 pub fn policies(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<Policy>, ReadError> {
     rows(reader, keys::policies(tenant), POLICIES_PER_TENANT_MAX)
 }

@@ -14,7 +14,7 @@ pub fn quota_settings(reader: &dyn Reader, tenant: Option<&TenantName>) -> Resul
     Ok(row(reader, &keys::quota(tenant))?.unwrap_or_default())
 }
 
-/// Returns the values of each existing tenant that has its own.
+/// Returns the quota settings of each existing tenant that overrides the cluster's settings.
 pub fn tenant_quota_settings(reader: &dyn Reader) -> Result<BTreeMap<String, QuotaSettings>, ReadError> {
     let (from, to) = prefix(keys::table(keys::QUOTAS));
     let mut all = BTreeMap::new();

@@ -44,8 +44,8 @@ impl SelectorMatches {
     }
 }
 
-/// Resolves a selector. Refuses one that matches nothing or more than [`SELECTOR_MATCH_MAX`] credentials. A
-/// selected device may have no credentials.
+/// Resolves a selector. Refuses a selector that matches nothing or more than [`SELECTOR_MATCH_MAX`]
+/// credentials. A selected device may have no credentials.
 pub fn select(reader: &dyn Reader, selector: &Selector) -> Result<SelectorMatches, Error> {
     match selector {
         Selector::Tenant(name) => {

@@ -124,8 +124,8 @@ fn unpaged(reader: &dyn Reader) -> Result<Vec<Change>, ReadError> {
     let peers = nodes.iter().filter_map(Peer::of).map(Change::Peer);
     let drained = drained(reader)?.into_iter().map(Change::Drained);
     let ticket_keys = ticket_keys(reader)?.map(Change::TicketKeys);
-    // Broker nodes that do not support this change never receive it: the horizon moves only once its feature
-    // is in use.
+    // Broker nodes that do not support this change never receive it: the horizon moves only after the feature
+    // that introduced it is in use.
     let horizon = Some(horizon(reader)?).filter(|time| *time > Millis(0)).map(Change::Horizon);
     Ok(settings.chain(horizon).chain(ticket_keys).chain(peers).chain(drained).collect())
 }

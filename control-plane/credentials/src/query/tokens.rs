@@ -30,7 +30,7 @@ pub fn token_by_id(reader: &dyn Reader, id: &TokenId) -> Result<Option<Token>, R
     Ok(rows(reader, keys::token_by_id(id), 1)?.pop())
 }
 
-/// The tokens of a device; a limit bounds their number.
+/// The tokens of a device. The number of tokens per device is limited.
 pub fn tokens_of_device(
     reader: &dyn Reader,
     tenant: &TenantName,

@@ -1,7 +1,7 @@
 //! Reads the text of audit entries that have no record.
 //!
-//! Releases before format 3 wrote this text, so it never changes. It lacks a certificate's DER and often its
-//! authority; [`plan::precautions`](crate::plan::precautions) compensates for that.
+//! Releases before format 3 wrote this text, so it never changes. The text lacks a certificate's DER and
+//! often its authority; [`plan::precautions`](crate::plan::precautions) compensates for that.
 
 use crate::command::Operation;
 use crate::ids::{Fingerprint, Millis, NodeId};

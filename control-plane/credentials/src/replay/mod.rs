@@ -1,9 +1,9 @@
 //! Replays the audit log of a lost cluster in a cluster that was restored from an earlier backup.
 //!
-//! An entry's *record* is the operation that repeats it. Records cover every denial and the objects that
-//! denials select: tenants, devices, certificates and external authorities. They contain no secrets and no
-//! policies, so such entries are reported to the operator instead. Entries from earlier releases have no
-//! record, and [`entry_text`] parses their text.
+//! An entry's *record* is the operation that repeats it. Records exist for every denial and for the objects
+//! that denials select: tenants, devices, certificates and external authorities. Records contain no secrets
+//! and no policies, so entries that involve either are reported to the operator instead. Entries from earlier
+//! releases have no record, and [`entry_text`] parses their text.
 
 mod entry_text;
 

@@ -17,9 +17,9 @@ use values::{boolean, range};
 pub enum ClientCertificateMode {
     /// Not requested.
     Off,
-    /// Requested, but clients without one are accepted.
+    /// Requested, but clients without a certificate are accepted.
     Optional,
-    /// Clients without one are rejected. Changing to this value cuts their sessions.
+    /// Clients without a certificate are rejected. Changing to this value cuts their sessions.
     Required,
 }
 
@@ -391,8 +391,8 @@ impl fmt::Display for ExpiredLeaseConnectPolicy {
 }
 
 /// Converts a value to the form that `apply` accepts in every release. A duration becomes one number with one
-/// unit, so `1m 30s` becomes `90s`. A value that `apply` already accepts, or refuses in any form, is
-/// unchanged.
+/// unit, so `1m 30s` becomes `90s`. A value is left unchanged if `apply` already accepts it, or if `apply`
+/// would refuse it in every form.
 pub fn to_replicated_form(key: &str, value: String) -> String {
     let is_accepted = |value: &str| Settings::default().set(key, Some(value)).is_ok();
     if is_accepted(&value) {

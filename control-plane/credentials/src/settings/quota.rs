@@ -53,8 +53,8 @@ impl fmt::Display for QueueOverflowPolicy {
     }
 }
 
-/// The quota settings of the cluster or of one tenant. For `None`, a tenant inherits the cluster's value, and
-/// the cluster uses the default. `u64::MAX` means unlimited.
+/// The quota settings of the cluster or of one tenant. If a field is `None`, a tenant inherits the cluster's
+/// value, and the cluster uses the default. `u64::MAX` means unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct QuotaSettings {
     /// The policy for full queues.

@@ -6,7 +6,8 @@ use x509_parser::prelude::FromDer;
 
 use super::CertificateSummary;
 
-/// Signature algorithms, common ones first. Weak ones are included: this identifies the signer, not trust.
+/// Signature algorithms, common ones first. Weak algorithms are included, because the list is used to
+/// identify the signer, not to establish trust.
 static ALGORITHMS: [&dyn VerificationAlgorithm; 23] = [
     &signature::ECDSA_P256_SHA256_ASN1,
     &signature::RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY,
@@ -33,8 +34,8 @@ static ALGORITHMS: [&dyn VerificationAlgorithm; 23] = [
     &signature::ML_DSA_87,
 ];
 
-/// Whether a DER certificate names `signer` as its issuer and was signed with its key. The name alone is not
-/// enough: an authority that is renewed with a new key keeps its name.
+/// Whether a DER certificate names `signer` as its issuer and was signed with the key of `signer`. The name
+/// alone is not enough: an authority that is renewed with a new key keeps its name.
 pub fn is_signed_by(certificate: &[u8], signer: &[u8]) -> bool {
     let (Some(signed), Some(signer)) = (CertificateSummary::of(certificate), CertificateSummary::of(signer))
     else {

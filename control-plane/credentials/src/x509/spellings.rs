@@ -2,8 +2,8 @@
 //!
 //! Certificates are indexed by the normal form of their issuer name. Users paste names as OpenSSL, Windows
 //! and browsers display them, and the first release stored `T61String` and `BMPString` values in hexadecimal.
-//! A lookup therefore tries each of these spellings. `apply` does not, because it must match exactly the rows
-//! that the first release matches.
+//! A lookup therefore tries each of these spellings. `apply` does not try them, because it must match exactly
+//! the rows that the first release matches.
 
 use x509_parser::asn1_rs::{Any, FromDer, Tag};
 
@@ -15,8 +15,8 @@ use crate::limits::DISTINGUISHED_NAME_BYTES_MAX;
 /// attributes are tried only as plain text.
 const SPELLINGS_MAX: usize = 1_000;
 
-/// Lower-case attribute names as OpenSSL and Windows print them, for attributes that have a different name or
-/// none in [`TYPES`].
+/// Lower-case attribute names as OpenSSL and Windows print them, for attributes that [`TYPES`] names
+/// differently or does not list.
 const ALIASES: [(&str, &str); 24] = [
     ("e", "emailAddress"),
     ("s", "ST"),

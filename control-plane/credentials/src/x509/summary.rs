@@ -45,9 +45,9 @@ impl CertificateSummary {
 
 /// Identifies the private key behind a DER certificate.
 ///
-/// All public keys that one private key can sign for have the same id. An elliptic curve point and its
-/// negation share their x coordinate, whether compressed or not, and RSA keys with different exponents share
-/// their modulus.
+/// Public keys have the same id if the same private key can produce valid signatures for them. An elliptic
+/// curve point and its negation share their x coordinate, whether compressed or not, and RSA keys with
+/// different exponents share their modulus.
 pub fn key_id(der: &[u8]) -> Option<Fingerprint> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     let key = certificate.public_key();

@@ -289,7 +289,7 @@ proptest! {
                 ClockSimulationStep::Reboot(n, downtime) => world.reboot(n % voters, downtime),
                 ClockSimulationStep::LoseCheckpoint(n) => world.replicas[n % voters].stored = None,
             }
-            // A peer's stamp may be off by the tolerance, and so may the clock that is compared with it.
+            // A peer's timestamp may be off by the tolerance, and so may the clock that is compared with it.
             prop_assert!(world.errors().iter().all(|error| *error <= 2 * tolerance), "{:?}", world.errors());
         }
         if voters > 2 {

@@ -94,8 +94,8 @@ fn damaged_commands_are_errors() {
 
 #[test]
 fn unknown_variants_are_errors() {
-    // The status [3, 2, null] is suspended and previously active. The next two have an unknown state, first
-    // in the required field and then in the optional one.
+    // The status [3, 2, null] is suspended and previously active. The next two statuses have an unknown
+    // state, first in the required field and then in the optional field.
     assert!(minicbor::decode::<Status>(&[0x83, 3, 2, 0xf6]).is_ok());
     assert!(minicbor::decode::<Status>(&[0x83, 9, 0xf6, 0xf6]).is_err());
     assert!(minicbor::decode::<Status>(&[0x83, 3, 9, 0xf6]).is_err());

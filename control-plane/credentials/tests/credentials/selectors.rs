@@ -5,8 +5,8 @@ use revoq_credentials::*;
 
 use crate::support::*;
 
-/// Creates two devices labelled `north` with two certificates each, one labelled `south` with one, and an
-/// unlabelled device with a registered certificate.
+/// Creates two devices labelled `north` with two certificates each, one device labelled `south` with one
+/// certificate, and an unlabelled device with a registered certificate.
 fn plant() -> (TestControlPlane, Vec<NewCertificate>) {
     let mut plane = TestControlPlane::new();
     plane.run(create_authority("default", "cb")).expect("creates");

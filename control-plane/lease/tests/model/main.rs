@@ -9,9 +9,9 @@
 //! The invariant: once the fence of a revision is complete, no broker serves a client that the revision
 //! denies.
 //!
-//! The model has 3 replicas and 2 brokers. Some features are checked with 1 broker, since a second can only
-//! delay fences. It includes crashes, unlimited leader changes, messages that are lost, delayed, duplicated
-//! or reordered, and paused processes, which take no step while time passes.
+//! The model has 3 replicas and 2 brokers. Some features are checked with 1 broker, since a second broker can
+//! only delay fences. It includes crashes, unlimited leader changes, messages that are lost, delayed,
+//! duplicated or reordered, and paused processes, which take no step while time passes.
 //!
 //! These reductions keep the state space finite without hiding a violation:
 //!

@@ -8,7 +8,7 @@ use crate::world::{ModelState, REPLICAS, SentRenewal};
 pub(crate) enum ExitEvidence {
     /// Both have the same name.
     Name,
-    /// It has a copy of the older node's runtime directory, in which nothing is locked.
+    /// The new node has a copy of the older node's runtime directory, in which nothing is locked.
     Copy,
     /// It has the older node's runtime directory.
     Original,

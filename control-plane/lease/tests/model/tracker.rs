@@ -54,7 +54,7 @@ impl TrackedProcess {
     }
 
     /// `Incarnation::merge_acknowledged`: leases up to `revision` block the same fences. Also drops any lease
-    /// that blocks no more than an earlier one.
+    /// that blocks no more fences than an earlier lease.
     pub(crate) fn merge(&mut self, revision: SmallInt) {
         let at = usize::from(revision);
         let upto = self.leases[..=at].iter().copied().max().unwrap_or(0);

@@ -11,7 +11,8 @@ pub(crate) const REPLICAS: usize = 3;
 pub(crate) struct SentRenewal {
     /// Remaining ticks of the lease and grace period, measured from when the renewal was sent.
     pub(crate) left: SmallInt,
-    /// The commit index of the grant, `LeaseGrant::commit`. If there are several grants, the lowest.
+    /// The commit index of the grant, `LeaseGrant::commit`. If there are several grants, this is the lowest
+    /// of their indexes.
     pub(crate) grant: Option<SmallInt>,
 }
 

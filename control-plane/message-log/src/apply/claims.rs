@@ -73,8 +73,8 @@ pub(super) fn claim(
     Ok(Outcome::Claimed { session: number, claim: position, is_present })
 }
 
-/// Returns the will to store. A will that is denied now may be allowed by the time it fires, so it is stored
-/// too if wills are authorized when they fire.
+/// Returns the will to store. A will that is denied now may be allowed by the time it fires, so such a will
+/// is also stored if [`UpgradeRule::AuthorizeWills`] is enabled.
 fn stored_will(
     transaction: &Transaction<'_>,
     claim: &ClaimCommand<'_>,
@@ -179,7 +179,8 @@ pub(super) fn handle_timer(transaction: &mut Transaction<'_>, key: &[u8]) -> Res
     wills::fire_as(transaction, keys::tenant(key)?, will.author, &will.message)
 }
 
-/// Returns the outcome of a resent claim, if the claim that this same command made is still current.
+/// Returns the outcome of a resent claim, if the claim that the command made when it was first applied is
+/// still current.
 pub(super) fn recover_outcome(
     transaction: &mut Transaction<'_>,
     CommandOrigin { process, number, .. }: CommandOrigin,
@@ -196,8 +197,9 @@ pub(super) fn recover_outcome(
     })
 }
 
-/// Restores the client ID of a connection, unless another has claimed it since the process was lost. The will
-/// was published at the time of the loss. A session that ends with its connection no longer exists.
+/// Restores the client ID of a connection, unless another connection has claimed the ID since the process was
+/// lost. The will was published at the time of the loss. If the session was one that ends with its
+/// connection, it no longer exists and cannot be restored.
 pub(super) fn reattach(
     transaction: &mut Transaction<'_>,
     process: Process,

@@ -28,7 +28,7 @@ pub(super) fn perform(
 }
 
 /// Removes the state of a deleted tenant, one step at a time. If a session or retained message is newer than
-/// `until`, a new tenant has taken the name and owns the remaining rows.
+/// `until`, a new tenant has reused the tenant name and owns the remaining rows.
 fn delete_tenant(
     transaction: &mut Transaction<'_>,
     tenant: &str,

@@ -104,7 +104,7 @@ fn mark_disconnected(
     Ok(())
 }
 
-/// Removes a member. Its queued messages go to the other members, or are discarded if it was the last.
+/// Removes a member. Its queued messages go to the other members, or are discarded if it was the last member.
 pub(super) fn leave(
     transaction: &mut Transaction<'_>,
     (tenant, session): (&str, Position),
@@ -321,8 +321,8 @@ fn drain_member(
     Ok(true)
 }
 
-/// Moves a message to the queue of the next member in turn. It gets a new position, because that session may
-/// already be past the old one.
+/// Moves a message to the queue of the next member in turn. The message gets a new position, because that
+/// member's session may already have read past the old position.
 fn move_message(
     transaction: &mut Transaction<'_>,
     tenant: &str,

@@ -11,8 +11,8 @@ use crate::keys;
 use crate::records::{NodeRow, PurgedCredentialRow, SessionRow};
 use crate::transaction::Transaction;
 
-/// How long a claim that was evaluated before its credential became invalid may remain in flight, in
-/// milliseconds.
+/// How long a claim may remain in flight, in milliseconds, if it was evaluated before its credential became
+/// invalid.
 const PURGE_RETENTION_MS: u64 = 24 * 3_600 * 1000;
 
 pub(super) fn perform(
@@ -39,8 +39,8 @@ pub(super) fn perform(
 }
 
 /// Makes `process` the current process of its node. A process numbers its commands from 1. In-flight commands
-/// of the previous process are ignored unless it is registered again. That happens when the stream of an
-/// exited process opens late and briefly displaces the live one.
+/// of the previous process are ignored unless the previous process is registered again. It is registered
+/// again when the stream of an exited process opens late and briefly displaces the live process.
 fn register_process(transaction: &mut Transaction<'_>, process: Process) -> Result<Outcome, ReadError> {
     let key = keys::node(process.node);
     let known = transaction.row::<NodeRow>(&key)?;

@@ -44,8 +44,8 @@ const STEP_ROWS: usize = 1000;
 /// The positions that a leader command may need: its own, and one for each will that it fires.
 const POSITIONS_PER_STEP: u64 = STEP_ROWS as u64 + 1;
 const _: () = assert!(WILLS_MAX <= STEP_ROWS, "each published will needs a position");
-/// The positions that a broker node's command may need. It ends at most one session, queues a message for
-/// shared subscriptions, or fetches retained messages.
+/// The positions that a broker node's command may need. Such a command either ends at most one session, or
+/// queues a message for shared subscriptions, or fetches retained messages.
 const POSITIONS_PER_COMMAND: u64 = 2 + if GROUPS_MAX > FETCHED_MAX { GROUPS_MAX } else { FETCHED_MAX } as u64;
 
 /// The sender and position of a command.
@@ -99,7 +99,8 @@ fn apply_node_batch(
             break;
         }
         let Some(command) = next_command(&mut decoder) else { break };
-        // A command that was already applied copies nothing, and would not be resent after a gap.
+        // The copy limit applies only to new commands. A command that was already applied copies nothing, and
+        // the node would not resend it in response to a gap.
         if number > node.last && !transaction.may_copy() && command.as_ref().is_some_and(copies_messages) {
             transaction.effects.push(Effect::Gap { to, expected: number });
             break;

@@ -192,7 +192,8 @@ pub(super) fn enqueue_message(
     Ok(Outcome::Published(true))
 }
 
-/// Before quotas are in force, checks a message against the entry's limit, and counts it if it does not fit.
+/// Before quotas are in force, checks a message against the entry's limit, and counts the message as dropped
+/// if it does not fit.
 fn fits_limit(transaction: &mut Transaction<'_>, tenant: &str, len: usize) -> Result<bool, ReadError> {
     let limit = transaction.limits.queue_bytes;
     let usage = transaction.usage(tenant)?;
@@ -318,8 +319,8 @@ fn lacks_disk_to_retain(
     Ok(true)
 }
 
-/// Replaces the retained message of a topic. An empty payload only deletes the previous message. So does a
-/// message that exceeds the quota, so that an outdated message is never retained.
+/// Replaces the retained message of a topic. An empty payload only deletes the previous message. A message
+/// that exceeds the quota also deletes the previous message, so that an outdated message is never retained.
 fn retain(
     transaction: &mut Transaction<'_>,
     tenant: &str,
@@ -343,9 +344,9 @@ fn retain(
     Ok(())
 }
 
-/// Checks a retained message against the limits, and counts it if it does not fit. `replaced` is the length
-/// of the topic's previous message. A tenant above a lowered quota may still replace messages with ones that
-/// are no larger.
+/// Checks a retained message against the limits, and counts the message as dropped if it does not fit.
+/// `replaced` is the length of the topic's previous message. A tenant above a lowered quota may still replace
+/// a retained message with a message that is no larger.
 fn may_retain(
     transaction: &mut Transaction<'_>,
     tenant: &str,

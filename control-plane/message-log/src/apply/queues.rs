@@ -8,12 +8,12 @@ use crate::records::{MessageRow, QueueMembership, QueueRow};
 use crate::transaction::Transaction;
 use crate::{Outcome, Position, keys, quota};
 
-/// A full queue drops `limit / EVICTION_DIVISOR` extra messages at a time, because finding the oldest costs
-/// more than handling a message.
+/// A full queue drops `limit / EVICTION_DIVISOR` extra messages at a time, because finding the oldest message
+/// costs more than handling a message.
 const EVICTION_DIVISOR: u64 = 8;
 
-/// Removes a message from the queues that `is_selected` selects. Returns `true` if no other queue holds it,
-/// so that it is deleted.
+/// Removes a message from the queues that `is_selected` selects. Returns `true` if no other queue holds the
+/// message, in which case the message is deleted.
 pub(super) fn release(
     transaction: &mut Transaction<'_>,
     tenant: &str,
@@ -70,7 +70,7 @@ pub(super) fn expire(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<()
 }
 
 /// Cancels the expiry of a message that was sent to a client, because it may have to be resent (MQTT 5.0
-/// section 4.3.3). Broker nodes do not send it to other clients after its expiry time.
+/// section 4.3.3). Broker nodes do not send the message to other clients after its expiry time.
 pub(super) fn cancel_expiry(
     transaction: &mut Transaction<'_>,
     tenant: &str,

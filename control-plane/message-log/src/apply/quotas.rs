@@ -12,21 +12,22 @@ use crate::{ClusterQuotas, Outcome, Position, TenantQuota, UpgradeRule, keys};
 
 /// The maximum number of subscribers examined to decide whether a queue is being consumed.
 const SUBSCRIBERS_CHECKED: usize = 8;
-/// While disk space is low, a queue that is being consumed accepts messages until it reaches this size. They
-/// are usually deleted before they reach a table file.
+/// While disk space is low, a queue that is being consumed accepts messages until it reaches this size. Such
+/// messages are usually deleted before they reach a table file.
 const LOW_DISK_QUEUE_BYTES: u64 = 1024 * 1024;
 /// The limit for all such queues together.
 const LOW_DISK_OVERDRAFT: i64 = 8 * 1024 * 1024;
 /// A full queue frees a sixteenth of its size at a time, up to this many bytes, because finding its oldest
 /// message costs more than evicting it.
 const BATCH_BYTES_MAX: u64 = 1024 * 1024;
-/// A queue is measured at least once in this many messages, so that scans start after most of its deleted
+/// A queue is measured at least once per this many messages, so that scans start after most of its deleted
 /// entries.
 const MEASURE_EVERY: u64 = 4096;
 /// The number of queue entries read at a time.
 const CHUNK: usize = 64;
 
-/// A bound on the work of evictions: of one [`EvictCommand`] step, or of all publishes in one entry.
+/// A limit on the eviction work that one [`EvictCommand`] step may do, or that all publishes in one entry may
+/// do together.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct EvictionBudget {
     messages: usize,

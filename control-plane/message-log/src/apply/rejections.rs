@@ -1,4 +1,5 @@
-//! Remembers rejected publishes, so that one which is resent after a lost response is not acknowledged.
+//! Remembers rejected publishes, so that a rejected publish that is resent after a lost response is not
+//! acknowledged.
 
 use revoq_rows::ReadError;
 

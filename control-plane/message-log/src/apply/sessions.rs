@@ -90,7 +90,7 @@ pub(super) fn end(
     Ok(())
 }
 
-/// Removes the session from the holder, credential and timer indexes.
+/// Removes the session from the indexes by broker process, by credential and by timer.
 pub(super) fn remove_from_indexes(transaction: &mut Transaction<'_>, key: &[u8], session: &SessionRow) {
     if let Some(holder) = &session.holder {
         transaction.delete([keys::held(holder), key.to_vec()].concat());

@@ -91,8 +91,8 @@ fn create(
     Ok(row.filter.is_some().then_some(row))
 }
 
-/// Whether messages are queued for the subscription. They never are for QoS 0, or for a shared subscription
-/// without a group. Returns `None` if the subscription is invalid.
+/// Whether messages are queued for the subscription. No messages are queued for QoS 0, or for a shared
+/// subscription without a group. Returns `None` if the subscription is invalid.
 fn is_queued(SubscribeCommand { filter, terms, group, .. }: &SubscribeCommand<'_>) -> Option<bool> {
     let filter: TopicFilter = filter.parse().ok()?;
     let terms = SubscriptionTerms::decode(&mut Bytes::copy_from_slice(terms)).ok()?;
@@ -142,7 +142,8 @@ fn join(
     Ok(Some(row))
 }
 
-/// Returns the outcome of a resent subscription. If it is missing, it was rejected or has since been removed.
+/// Returns the outcome of a resent subscription. If the subscription does not exist, it was rejected or has
+/// since been removed.
 pub(super) fn recover_outcome(
     transaction: &Transaction<'_>,
     subscribe: &SubscribeCommand<'_>,
@@ -191,7 +192,7 @@ pub(super) fn remove(
     Ok(())
 }
 
-/// Removes a subscriber. After the last one, the filter is deleted and its queue is emptied later.
+/// Removes a subscriber. If it was the last subscriber, the filter is deleted and its queue is emptied later.
 fn leave(
     transaction: &mut Transaction<'_>,
     (tenant, session): (&str, Position),

@@ -94,8 +94,8 @@ pub(super) fn decide(
     Ok(Outcome::Done)
 }
 
-/// Publishes a will to persistent sessions, and has a broker node publish it to the others. Its expiry
-/// interval begins now (MQTT 5.0 section 3.1.3.2.4).
+/// Publishes a will to persistent sessions, and has a broker node publish it to all other subscribers. Its
+/// expiry interval begins now (MQTT 5.0 section 3.1.3.2.4).
 pub(super) fn publish(transaction: &mut Transaction<'_>, tenant: &str, will: &[u8]) -> Result<(), ReadError> {
     let Some(will) = decode(will) else { return Ok(()) };
     let mut message = BytesMut::new();

@@ -16,8 +16,8 @@ const IN_FLIGHT_BYTES_MAX: usize = 4 * 1024 * 1024;
 const COMMANDS_MAX: u64 = 1000;
 /// The maximum size of an entry in bytes, unless a single frame is larger.
 const ENTRY_BYTES: usize = 512 * 1024;
-/// The minimum interval between entries. An entry also waits for those in flight to complete. Many small
-/// entries cost more than they save.
+/// The minimum interval between entries. An entry also waits until the entries in flight have completed. Many
+/// small entries cost more than they save.
 const ENTRY_INTERVAL_MIN: Duration = Duration::from_millis(5);
 /// An entry with this many commands is submitted without waiting.
 const FLUSH_COMMANDS: u64 = 256;

@@ -1,6 +1,6 @@
 //! Session handover, when a client connects to another node while its old connection is still open. The new
-//! connection resumes where the old one stopped, so the response to its claim is held until the previous node
-//! has reported the client's progress.
+//! connection resumes where the old connection stopped, so the response to its claim is held until the
+//! previous node has reported the client's progress.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -40,8 +40,8 @@ impl PendingHandovers {
         self.waiting.remove(&claim).map(|(_, response)| response)
     }
 
-    /// Handles the end of a process's stream. Drops the responses addressed to it, and returns those that
-    /// waited for its report.
+    /// Handles the end of a process's stream. Drops the responses addressed to that process, and returns the
+    /// responses that were waiting for a report from it.
     pub(super) fn close(&mut self, process: &Process) -> Vec<CommandResponse> {
         self.waiting.retain(|_, (_, response)| response.to != *process);
         self.waiting.extract_if(|_, (from, _)| from == process).map(|(_, (_, response))| response).collect()

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Commands are packed as received, without being decoded. The next entry fills while the previous one is in
-//! flight, and for a few milliseconds after its submission, because an entry costs the replicas as much as
-//! many commands.
+//! flight, and for a few milliseconds after the previous entry was submitted. Batching pays off because the
+//! fixed cost of an entry on the replicas equals the cost of many commands.
 
 mod batcher;
 mod handovers;
@@ -34,8 +34,8 @@ use stream::NodeStream;
 /// A process is lost once it has had no stream for this long and holds no lease. Its clients are then
 /// offline, and their wills are due.
 const LOST_AFTER: Duration = Duration::from_secs(7);
-/// The timeout instead of [`LOST_AFTER`] when another process of the same node has a stream. That stream may
-/// have opened late, in which case the displaced process reopens its own.
+/// The timeout that replaces [`LOST_AFTER`] when another process of the same node has a stream. That stream
+/// may have opened late, in which case the displaced process reopens its own stream.
 const REPLACED_AFTER: Duration = Duration::from_secs(1);
 
 /// An action for the driver.
@@ -106,7 +106,7 @@ fn terms(lease: Duration) -> LeaseTerms {
 }
 
 impl LogLeader {
-    /// Creates the state for the leader of `term`, whose applied index is `applied`. That index must cover
+    /// Creates the state for the leader of `term`, whose applied index is `applied`. That index must include
     /// everything that earlier leaders committed, or nodes would be sent older state than they already have.
     /// `lease` is the same duration as the credential lease.
     #[must_use]
@@ -286,7 +286,7 @@ impl LogLeader {
         for LeaseGrant { renewal, lease, .. } in due {
             let lease_ms = u64::try_from(lease.as_millis()).unwrap_or(u64::MAX);
             // Prompt an acknowledgement: a process that is granted many leases without acknowledging anything
-            // is denied further ones.
+            // is denied further leases.
             self.send(renewal.node, &LeaderToNode::Announced(applied));
             let grant = LeaderToNode::Grant { sequence: renewal.sequence, lease_ms, time: self.time };
             self.send(renewal.node, &grant);
@@ -410,7 +410,7 @@ impl LogLeader {
         }
     }
 
-    /// Asks one node to publish a will. From there, it reaches all other nodes.
+    /// Asks one node to publish a will. That node forwards the will to all other nodes.
     fn dispatch_will(&mut self, tenant: &str, position: Position, message: &[u8]) {
         if let Some(stream) = self.streams.values_mut().next() {
             stream.send(&LeaderToNode::Will { tenant, position, message });
@@ -418,8 +418,8 @@ impl LogLeader {
         }
     }
 
-    /// Handles unconfirmed wills. `wills` must list all of them up to `until`, in order. Those that were due
-    /// before the Unix time `before` are reassigned if the node that was to publish them is gone.
+    /// Handles unconfirmed wills. `wills` must list all of them up to `until`, in order. A will that was due
+    /// before the Unix time `before` is reassigned if the node that was to publish it is gone.
     pub fn handle_unconfirmed_wills(
         &mut self,
         now: MonotonicTime,
@@ -486,7 +486,8 @@ impl LogLeader {
     }
 
     /// Sends the handover responses that have timed out. Also sends each subscription response once every
-    /// node either knows the filter or can no longer rely on its earlier state.
+    /// node has either acknowledged the filter or lost the lease under which it relied on the earlier
+    /// interest.
     fn release(&mut self) {
         while let Some(response) = self.handovers.next_expired(self.now) {
             self.send_response(&response);
@@ -556,8 +557,8 @@ impl LogLeader {
         self.batcher.bytes()
     }
 
-    /// The number of the leader's own commands that are unfinished. Each may take many entries, so run only a
-    /// few at a time to leave room for broker nodes.
+    /// The number of the leader's own commands that are unfinished. Each such command may take many entries,
+    /// so run only a few at a time to leave room for broker nodes.
     #[must_use]
     pub fn own_commands_pending(&self) -> usize {
         self.batcher.own_commands_pending()

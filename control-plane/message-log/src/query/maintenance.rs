@@ -95,9 +95,9 @@ pub fn credentials(
     })
 }
 
-/// Returns a tenant's queues that hold messages that no session needs, as the filter number and the position
-/// up to which to sweep. A session that was the sole subscriber when a message arrived removes that message
-/// itself.
+/// Returns a tenant's queues that hold messages that no session needs. Each queue is given as its filter
+/// number and the position up to which to sweep. A session that was the sole subscriber when a message
+/// arrived removes that message itself.
 ///
 /// # Errors
 /// Fails if a row cannot be read.

@@ -85,7 +85,7 @@ fn each_with_prefix(
     below: Vec<u8>,
     mut each: impl FnMut(&[u8], &[u8]) -> Result<bool, ReadError>,
 ) -> Result<(), ReadError> {
-    // A row may hold a filter of 64 KiB, or a will of twice that.
+    // A row may hold a filter of 64 KiB, or a will of 128 KiB.
     const PAGE: usize = 64;
     let (mut from, to) = prefix(below);
     loop {

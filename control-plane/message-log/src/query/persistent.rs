@@ -37,7 +37,7 @@ pub struct SubscriptionInfo {
     pub filter: String,
     /// The QoS that was granted.
     pub qos: u8,
-    /// Whether the client knows the filter by another name, through a topic map.
+    /// Whether the client subscribed with a different filter, which a topic map translated to this filter.
     pub is_mapped: bool,
 }
 
@@ -48,7 +48,7 @@ pub struct SessionBacklog {
     pub messages: u64,
     /// Their total size, in bytes.
     pub bytes: u64,
-    /// When a broker node received the oldest of them, in ms.
+    /// When a broker node received the oldest queued message, in ms.
     pub oldest: Option<u64>,
     /// Whether there are more messages than were counted.
     pub has_more: bool,
@@ -58,7 +58,8 @@ pub struct SessionBacklog {
 /// Anonymous clients have an empty device name.
 ///
 /// The search starts after the device `after`. It examines `scan_budget` sessions or slightly more, and
-/// subtracts them from `scan_budget`. If it stops early, it also returns the device after which to continue.
+/// subtracts that number from `scan_budget`. If it stops early, it also returns the device after which to
+/// continue.
 ///
 /// # Errors
 /// Fails if a row cannot be read, as do the functions below.

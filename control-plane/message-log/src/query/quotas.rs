@@ -84,7 +84,7 @@ pub fn quota(reader: &dyn Reader, tenant: &str) -> Result<Option<TenantQuota>, R
     Ok(Some(quotas.for_tenant(&own, &tenant_usage(reader, tenant)?)))
 }
 
-/// Returns the committed settings of each tenant that has its own.
+/// Returns the committed settings of each tenant that overrides the cluster's settings.
 pub fn quota_settings(reader: &dyn Reader) -> Result<BTreeMap<String, QuotaSettings>, ReadError> {
     let below = keys::quota_settings("");
     let (skip, mut all) = (below.len(), BTreeMap::new());
@@ -105,9 +105,9 @@ pub fn needs_eviction(reader: &dyn Reader, tenant: &str) -> Result<bool, ReadErr
 
 /// Calls `each` with the commands that bring a tenant back within its quota at log time `time`.
 ///
-/// Offline and stalled queues are trimmed to a common size, so the largest lose the most and small ones lose
-/// nothing. Queues that are being consumed are trimmed in the same way, but only once they leave the others
-/// less than an eighth of the quota.
+/// Offline and stalled queues are trimmed to a common size, so the largest queues lose the most and small
+/// queues lose nothing. Queues that are being consumed are trimmed in the same way, but only once they leave
+/// less than an eighth of the quota for the offline and stalled queues.
 pub fn evictions(
     reader: &dyn Reader,
     tenant: &str,

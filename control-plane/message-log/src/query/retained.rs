@@ -9,7 +9,7 @@ use crate::Position;
 use crate::keys;
 use crate::records::RetainedRow;
 
-/// A page ends early after scanning this many rows for each message that it may hold.
+/// A page ends early once the number of rows scanned reaches this factor times the page's message limit.
 const SCAN_FACTOR: usize = 16;
 /// A page ends with the message that brings it to this size, in bytes.
 const PAGE_BYTES: usize = 512 * 1024;
@@ -109,8 +109,8 @@ fn range(tenant: &str, filter: &TopicFilter) -> (Vec<u8>, Vec<u8>) {
     (names, to)
 }
 
-/// Returns the next key that could match the filter, after a topic that does not. Levels are separated by
-/// zero bytes.
+/// Returns the next key that could match the filter, after a topic that does not match it. Levels are
+/// separated by zero bytes.
 fn next(filter: &TopicFilter, topic: &[u8]) -> Vec<u8> {
     // The first key after all subtopics of `levels`, which has no trailing zero byte.
     let key_after = |levels: &[u8]| [levels, &[1]].concat();

@@ -71,7 +71,7 @@ fn sessions_are_found_by_their_client_id_alone() {
     for number in 0..40 {
         let device = if number == 0 { String::new() } else { format!("d{number:02}") };
         let ids: Vec<String> = match number {
-            // More than one page of sessions, sorted either before or after the one searched for.
+            // More than one page of sessions, sorted either before or after the session that is searched for.
             7 | 8 => {
                 (0..1100).map(|other| format!("{}{other}", if number == 7 { 'a' } else { 'z' })).collect()
             }

@@ -27,7 +27,7 @@ const FILTERS: [&str; 12] =
 const KEYS: [Fingerprint; 3] = [Fingerprint([1; 32]), Fingerprint([2; 32]), Fingerprint([3; 32])];
 const QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
-/// An accepted connection. Most have since lost their session.
+/// An accepted connection. Most of these connections no longer own their session.
 #[derive(Clone, Copy)]
 struct Connection {
     client: Client<'static>,
@@ -390,7 +390,7 @@ impl ModelTest {
         assert!(processes.iter().eq(&holders), "processes that hold connections");
     }
 
-    /// Sweeps all unneeded messages, and checks that each remaining one is above a subscriber's floor.
+    /// Sweeps all unneeded messages, and checks that each remaining message is above a subscriber's floor.
     fn sweep(&mut self) {
         for tenant in TENANTS {
             while let sweepable = query::sweepable_queues(&self.log.store, tenant).expect("the read succeeds")
@@ -421,7 +421,7 @@ impl ModelTest {
             1,
             encoded(&holders.into_iter().map(LogCommand::ProcessLost).collect::<Vec<_>>()),
         )]);
-        // Ending sessions publish wills, which need a second tick to expire.
+        // Sessions that end publish their wills, and those messages need a second tick to expire.
         for _ in 0..2 {
             self.log.time += 1 << 40;
             self.apply(&[(None, 1, encoded(&[LogCommand::Tick]))]);
