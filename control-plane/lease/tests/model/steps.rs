@@ -6,11 +6,11 @@ use crate::world::{ModelState, REPLICAS, SentRenewal};
 /// A new node's evidence about an older one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExitEvidence {
-    /// Both have the same name.
+    /// Both nodes have the same name.
     Name,
     /// The new node has a copy of the older node's runtime directory, in which nothing is locked.
     Copy,
-    /// It has the older node's runtime directory.
+    /// The new node has the older node's runtime directory.
     Original,
 }
 
