@@ -7,6 +7,7 @@ use super::{Certificate, Fence, NodeCount};
 
 /// A committed change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[schema(as = Change)]
 pub struct Change {
     /// The revision of the change.
     pub revision: u64,
@@ -131,6 +132,7 @@ pub fn plural(count: u64, noun: &str) -> String {
 
 /// A certificate that was issued or registered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[schema(as = Issued)]
 pub struct Issued {
     /// The revision of the change.
     pub revision: u64,

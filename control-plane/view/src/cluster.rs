@@ -14,6 +14,7 @@ const NAMES_MAX: usize = 3;
 /// The state of the cluster, as one replica sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(missing_docs, reason = "documented on `v1::ClusterStatusResponse`")]
+#[schema(as = Status)]
 pub struct Status {
     pub cluster: String,
     pub node: u64,
@@ -179,6 +180,7 @@ impl Tabular for Status {
 /// A replica or a broker node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(missing_docs, reason = "documented on `NodeStatus`")]
+#[schema(as = Node)]
 pub struct Node {
     pub node: u64,
     pub name: String,
@@ -200,6 +202,7 @@ pub struct Node {
 /// A peer broker node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(missing_docs, reason = "documented on `Node`")]
+#[schema(as = Peer)]
 pub struct Peer {
     pub node: u64,
     pub name: String,
@@ -309,6 +312,7 @@ impl Tabular for Administrator {
 
 /// A new API token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[schema(as = AccessCreated)]
 pub struct AccessCreated {
     /// The revision of the change.
     pub revision: u64,

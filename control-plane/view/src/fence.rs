@@ -19,6 +19,7 @@ pub struct Fence {
 
 /// One broker node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[schema(as = FenceNode)]
 pub struct FenceNode {
     /// The node number.
     pub node: u64,

@@ -31,6 +31,7 @@ pub struct FollowedMessage {
 
 /// A message payload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[schema(as = Payload)]
 pub enum Payload {
     /// A UTF-8 payload.
     #[serde(rename = "payload")]
@@ -83,6 +84,7 @@ impl FollowedMessage {
 
 /// Messages were dropped by the rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[schema(as = LeftOut)]
 pub struct LeftOut {
     /// The number dropped since the previous report.
     pub messages: u64,
@@ -90,6 +92,7 @@ pub struct LeftOut {
 
 /// The broker nodes that a stream does not cover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[schema(as = FollowedNodes)]
 pub struct FollowedNodes {
     /// The names of the broker nodes whose clients are not followed.
     pub missing: Vec<String>,

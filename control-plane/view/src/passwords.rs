@@ -79,6 +79,7 @@ impl Tabular for Password {
 
 /// The result of setting a password.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[schema(as = PasswordSet)]
 pub struct PasswordSet {
     /// The revision of the change.
     pub revision: u64,

@@ -14,6 +14,7 @@ const CLIENTS_MAX: usize = 3;
 /// The clients that a policy applies to. Give exactly one of `device`, `label` and `all`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schema(as = Clients)]
 pub struct Clients {
     /// The clients of this device.
     #[serde(skip_serializing_if = "Option::is_none")]

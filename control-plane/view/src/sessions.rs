@@ -99,6 +99,7 @@ impl From<v1::ListSessionsResponse> for SessionList {
 /// The number of sessions on a broker node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(missing_docs, reason = "documented on `v1::SessionCount`")]
+#[schema(as = NodeCount)]
 pub struct NodeCount {
     pub node: u64,
     pub node_name: String,

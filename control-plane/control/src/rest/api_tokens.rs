@@ -37,6 +37,7 @@ async fn all(api: &Api, caller: Caller) -> Result<v1::ListAdministratorsResponse
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(as = NewAccess)]
 pub(super) struct NewAccess {
     name: AdministratorText,
     role: Role,

@@ -99,6 +99,7 @@ async fn creation_response(
 /// How an external authority's certificates are registered.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
+#[schema(as = Registration)]
 enum Registration {
     /// Certificates must be registered in advance; others are rejected.
     #[default]
@@ -112,6 +113,7 @@ enum Registration {
 /// How unregistered certificates are handled.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(as = Rule)]
 pub(super) struct Rule {
     registration: Registration,
     /// The name template for devices created at their first connection, such as `pump-${san.dns}`. Defaults

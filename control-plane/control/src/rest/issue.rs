@@ -87,6 +87,7 @@ pub(super) async fn issue_certificate(
 /// An externally issued certificate.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(as = ForeignCertificate)]
 pub(super) struct ForeignCertificate {
     /// The device. Created if it does not exist.
     device: DeviceText,

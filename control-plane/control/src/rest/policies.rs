@@ -55,6 +55,7 @@ pub(super) struct NewPolicy {
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(as = Beside)]
 struct Beside {
     policy: NameText,
     clients: Clients,

@@ -49,6 +49,7 @@ async fn find(rest: &RestState, caller: Caller, key: &str) -> Result<Setting, Pr
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(as = PutSetting)]
 pub(super) struct PutSetting {
     #[schema(min_length = 1, max_length = 256)]
     value: String,

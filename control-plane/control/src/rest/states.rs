@@ -21,6 +21,7 @@ use crate::error::Error;
 /// The desired state.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(as = PutState)]
 pub(super) struct PutState {
     pub(super) state: Wanted,
     /// The revocation reason (RFC 5280).
@@ -33,6 +34,7 @@ pub(super) struct PutState {
 
 #[derive(Clone, Copy, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
+#[schema(as = Wanted)]
 pub(super) enum Wanted {
     /// Reactivates a suspended credential.
     Active,
@@ -45,6 +47,7 @@ pub(super) enum Wanted {
 
 #[derive(Clone, Copy, Default, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
+#[schema(as = Reason)]
 pub(crate) enum Reason {
     #[default]
     Unspecified,

@@ -33,6 +33,7 @@ pub(super) struct NewTransition {
 /// The credentials to change. Specify exactly one selector.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
+#[schema(as = Selected)]
 enum Selected {
     /// A certificate, by its id or its SHA-256 fingerprint.
     Certificate(IdText),
@@ -57,6 +58,7 @@ enum Selected {
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(as = Numbered)]
 struct Numbered {
     /// The serial number as OpenSSL, Windows or browsers print it. Prefix `0x` if the digits could be
     /// decimal.
@@ -67,6 +69,7 @@ struct Numbered {
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(as = IssuedBefore)]
 struct IssuedBefore {
     time: Timestamp,
     /// Only certificates issued by this authority.
