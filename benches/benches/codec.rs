@@ -17,7 +17,8 @@ use revoq_mqtt::{
     Unsubscribe, UserProperties, Version, Will, decode, encode,
 };
 use revoq_session::{
-    AcceptOptions, AdmissionDecision, Config, Delivery, Message, Session, SubscriptionTerms, Tick,
+    AcceptOptions, AdmissionDecision, Config, Delivery, Message, MonotonicMillis, Session,
+    SubscriptionParameters,
 };
 
 const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
@@ -192,12 +193,12 @@ fn encoded(c: &mut Criterion) {
 
 /// Returns a session whose client has been accepted and accepts every message.
 fn session(version: Version) -> Session {
-    let mut session = Session::new(Arc::new(Config::default()), Tick(0));
+    let mut session = Session::new(Arc::new(Config::default()), MonotonicMillis(0));
     let mut input = BytesMut::new();
     encode(&Packet::Connect(Box::new(connect(version))), version, &mut input).expect("the packet fits");
-    session.handle_bytes(Tick(0), &mut input);
+    session.handle_bytes(MonotonicMillis(0), &mut input);
     while session.poll_output().is_some() {}
-    session.handle_admission(Tick(0), AdmissionDecision::Accept(AcceptOptions::default()));
+    session.handle_admission(MonotonicMillis(0), AdmissionDecision::Accept(AcceptOptions::default()));
     session.write_buffer().clear();
     session
 }
@@ -205,13 +206,13 @@ fn session(version: Version) -> Session {
 /// Measures the per-subscriber cost of an already encoded message, from the router to the write buffer.
 fn deliveries(c: &mut Criterion) {
     for version in [Version::V311, Version::V5] {
-        let message = Arc::new(Message::new(publish(version, QoS::AtMostOnce), Tick(0)));
-        let terms = SubscriptionTerms::default();
+        let message = Arc::new(Message::new(publish(version, QoS::AtMostOnce), MonotonicMillis(0)));
+        let terms = SubscriptionParameters::default();
         let mut session = session(version);
         c.bench_function(&format!("fan-out/deliver per session/{version}"), |b| {
             b.iter(|| {
                 let delivery = Delivery::new(black_box(&message), &terms, false).expect("deliverable");
-                session.handle_delivery(Tick(1), &delivery);
+                session.handle_delivery(MonotonicMillis(1), &delivery);
                 let buffer = session.write_buffer();
                 if buffer.len() > 1 << 15 {
                     buffer.clear();
@@ -225,7 +226,7 @@ fn deliveries(c: &mut Criterion) {
 fn wire(c: &mut Criterion) {
     let epoch = ClockEpoch(1_766_000_000_000);
     for version in [Version::V311, Version::V5] {
-        let message = Message::new(publish(version, QoS::AtLeastOnce), Tick(0));
+        let message = Message::new(publish(version, QoS::AtLeastOnce), MonotonicMillis(0));
         let mut out = BytesMut::with_capacity(1 << 16);
         c.bench_function(&format!("wire/encode/{version}"), |b| {
             b.iter(|| {

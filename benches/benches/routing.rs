@@ -14,16 +14,16 @@ use crossbeam_utils::sync::ShardedLock;
 use parking_lot::RwLock;
 use revoq_mqtt::{QoS, Topic, TopicFilter};
 use revoq_routing::{
-    HashKeys, OwnInterest, PeerInterest, QosClasses, SelectionInput, SharedSubscriptions, Strategy,
-    SubscriptionTable, stable_hash,
+    HashSeeds, MemberSelectionInput, OwnInterest, PeerInterest, QosClasses, SharedSubscriptionStrategy,
+    SharedSubscriptions, SubscriptionTable, stable_hash,
 };
-use revoq_session::SubscriptionTerms;
+use revoq_session::SubscriptionParameters;
 
 const SIZES: [u64; 4] = [10, 1_000, 100_000, 1_000_000];
 /// The maximum number of topics to cycle through.
 const TOPICS_MAX: u64 = 65_536;
 
-type BenchTable = SubscriptionTable<usize, SubscriptionTerms>;
+type BenchTable = SubscriptionTable<usize, SubscriptionParameters>;
 
 type FilterKind = (&'static str, fn(u64) -> String);
 
@@ -41,8 +41,8 @@ const FILTER_KINDS: [FilterKind; 4] = [
 ];
 
 /// Fixed keys suffice, because hash flooding is not a concern here.
-fn keys() -> HashKeys {
-    HashKeys::from([1, 2, 3, 4])
+fn keys() -> HashSeeds {
+    HashSeeds::from([1, 2, 3, 4])
 }
 
 fn filter(text: &str) -> TopicFilter {
@@ -53,7 +53,7 @@ fn table(size: u64, text: impl Fn(u64) -> String) -> BenchTable {
     let mut table = BenchTable::new(keys());
     for n in 0..size {
         let target = usize::try_from(n).expect("in range");
-        table.subscribe(&filter(&text(n)), target, SubscriptionTerms::default());
+        table.subscribe(&filter(&text(n)), target, SubscriptionParameters::default());
     }
     table
 }
@@ -139,7 +139,7 @@ fn subscribing(c: &mut Criterion) {
                         filter(&text(n))
                     },
                     |filter| {
-                        table.subscribe(&filter, 1, SubscriptionTerms::default());
+                        table.subscribe(&filter, 1, SubscriptionParameters::default());
                         table.unsubscribe(&filter, 1)
                     },
                     criterion::BatchSize::SmallInput,
@@ -152,17 +152,21 @@ fn subscribing(c: &mut Criterion) {
 /// Measures routing a message to a shared group of 100 members, with each strategy.
 fn strategies(c: &mut Criterion) {
     let mut group = c.benchmark_group("shared");
-    for strategy in Strategy::ALL {
+    for strategy in SharedSubscriptionStrategy::ALL {
         let mut shared = SharedSubscriptions::new(strategy, keys());
         for target in 0..100_usize {
-            shared.subscribe(&filter("$share/g/fleet/+/+/command"), target, SubscriptionTerms::default());
+            shared.subscribe(
+                &filter("$share/g/fleet/+/+/command"),
+                target,
+                SubscriptionParameters::default(),
+            );
         }
         let topics = topics(1_000);
         let mut next = (0..topics.len()).cycle();
         group.bench_function(BenchmarkId::from_parameter(strategy.name()), |b| {
             b.iter(|| {
                 let at = next.next().expect("the iterator cycles");
-                let draw = SelectionInput {
+                let draw = MemberSelectionInput {
                     publisher: at as u64,
                     random: (at as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15),
                 };
@@ -226,7 +230,7 @@ fn contended(table: &impl LockedTable, topics: &[Topic], each: u64, pause: Optio
             for n in (0_u64..).take_while(|_| !done.load(Ordering::Relaxed)) {
                 let filter = filter(&format!("fleet/{}/valve-{n}/command", n % 100));
                 table.change(|table| {
-                    table.subscribe(&filter, 1, SubscriptionTerms::default());
+                    table.subscribe(&filter, 1, SubscriptionParameters::default());
                 });
                 table.change(|table| {
                     table.unsubscribe(&filter, 1);

@@ -8,7 +8,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::machine::MachineInfo;
-use crate::servers::{BrokerCluster, ClusterSize, ControlPlane, Transport, print_json};
+use crate::servers::{BrokerCluster, ClusterSize, ControlPlaneFixture, TcpOrTls, print_json};
 use crate::traffic::{MessageRoute, TrafficOptions, TrafficReport};
 
 /// Options of `revoq-bench mesh`.
@@ -87,9 +87,12 @@ struct MeshFixture {
 impl MeshFixture {
     async fn start(arguments: &MeshArguments) -> Result<MeshFixture> {
         let threads = arguments.traffic.worker_threads;
-        let linked =
-            BrokerCluster::start(&ControlPlane::binary()?, ClusterSize { replicas: 1, nodes: 2 }, threads)
-                .await?;
+        let linked = BrokerCluster::start(
+            &ControlPlaneFixture::binary()?,
+            ClusterSize { replicas: 1, nodes: 2 },
+            threads,
+        )
+        .await?;
         let beside = match &arguments.beside {
             Some(program) => {
                 Some(BrokerCluster::start(program, ClusterSize { replicas: 1, nodes: 1 }, threads).await?)
@@ -109,7 +112,7 @@ impl MeshFixture {
             .collect()
     }
 
-    fn route(&self, place: SubscriberLocation, transport: Transport) -> MessageRoute {
+    fn route(&self, place: SubscriberLocation, transport: TcpOrTls) -> MessageRoute {
         let site =
             self.beside.as_ref().filter(|_| place == SubscriberLocation::Beside).unwrap_or(&self.linked);
         let targets: Vec<_> = site.nodes.iter().map(|node| node.target(transport)).collect();

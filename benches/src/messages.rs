@@ -5,7 +5,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::machine::MachineInfo;
-use crate::servers::{ComparedServers, ServerKind, ServerProcess, Transport};
+use crate::servers::{ComparedServers, ServerKind, ServerProcess, TcpOrTls};
 use crate::traffic::{MessageRoute, TrafficOptions, TrafficReport};
 
 /// Options of `revoq-bench messages`.
@@ -50,7 +50,7 @@ pub(crate) async fn run(arguments: &MessagesArguments) -> Result<()> {
     servers.stop().await
 }
 
-fn route(server: &ServerProcess, transport: Transport) -> MessageRoute {
+fn route(server: &ServerProcess, transport: TcpOrTls) -> MessageRoute {
     let target = server.target(transport);
     MessageRoute { processes: vec![target.process], from: target.clone(), to: target }
 }

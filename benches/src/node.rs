@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use revoq_broker::{Broker, Config};
 use serde::{Deserialize, Serialize};
 
-use crate::process::{RequestReader, WorkerProcess, respond};
+use crate::process::{ParentRequestReader, WorkerProcess, respond};
 use crate::usage::ResourceUsage;
 
 /// The parameters of a broker node.
@@ -58,7 +58,7 @@ impl BrokerProcess {
 
 /// Starts a broker node and serves until standard input closes.
 pub(crate) async fn worker() -> Result<()> {
-    let mut requests = RequestReader::new();
+    let mut requests = ParentRequestReader::new();
     let job: BrokerParameters = requests.next().await?.context("no job on standard input")?;
     let config = Config {
         name: job.name,

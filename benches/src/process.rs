@@ -96,11 +96,11 @@ impl WorkerProcess {
 }
 
 /// The child's reader for messages from its parent, one per line.
-pub(crate) struct RequestReader(Lines<BufReader<Stdin>>);
+pub(crate) struct ParentRequestReader(Lines<BufReader<Stdin>>);
 
-impl RequestReader {
-    pub(crate) fn new() -> RequestReader {
-        RequestReader(BufReader::new(tokio::io::stdin()).lines())
+impl ParentRequestReader {
+    pub(crate) fn new() -> ParentRequestReader {
+        ParentRequestReader(BufReader::new(tokio::io::stdin()).lines())
     }
 
     /// Receives the next message. Returns `None` once standard input is closed.

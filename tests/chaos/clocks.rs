@@ -7,7 +7,10 @@ use revoq_mqtt::{Connect, Packet, PacketId, PublishProperties, QoS, Version, Wil
 use revoq_proto::v1::{self, FenceState, Transition};
 use revoq_tests::faketime::FakeClock;
 use revoq_tests::wait::now_ms;
-use revoq_tests::{Client, Device, FleetConfig, Host, ProcessFleet, UnpackedRelease, access, mqtt, until};
+use revoq_tests::{
+    DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, UnpackedRelease,
+    access, mqtt, until,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const HOUR_S: u32 = 3_600;
@@ -23,16 +26,16 @@ fn fleet_config(replicas: usize) -> FleetConfig {
 
 /// State that a jump of 40 days would destroy: a denial, a persistent session, a queued message and a
 /// retained message.
-struct ExpirableState {
-    revoked: Device,
-    device: Device,
+struct ClockJumpSensitiveState {
+    revoked: DeviceWithCertificate,
+    device: DeviceWithCertificate,
 }
 
-impl ExpirableState {
-    async fn create(fleet: &ProcessFleet) -> Result<ExpirableState> {
+impl ClockJumpSensitiveState {
+    async fn create(fleet: &ProcessFleet) -> Result<ClockJumpSensitiveState> {
         let revoked = fleet.issue_for("revoked", 7 * DAY_S.unsigned_abs() * 1_000).await?;
         fleet.change(0, Transition::Revoke, revoked.selector()).await?;
-        let expirable = ExpirableState { revoked, device: fleet.issue("device").await? };
+        let expirable = ClockJumpSensitiveState { revoked, device: fleet.issue("device").await? };
         expirable.store_messages(fleet).await?;
         Ok(expirable)
     }
@@ -73,16 +76,22 @@ fn persistent(client_id: &str, expiry_s: u32) -> Result<Connect> {
 
 /// Connects with retries. When its replica's clock jumps, a broker node suspects that it was paused, and
 /// accepts no client until its next lease.
-async fn connect(fleet: &ProcessFleet, device: &Device, connect: Connect) -> Result<Client> {
+async fn connect(
+    fleet: &ProcessFleet,
+    device: &DeviceWithCertificate,
+    connect: Connect,
+) -> Result<MqttTestClient> {
     until("the client is accepted", TIMEOUT, || async {
-        Ok(Client::connect_with(fleet.broker(0), fleet.tls(Some(&device.leaf))?, connect.clone()).await?.ok())
+        Ok(MqttTestClient::connect_with(fleet.broker(0), fleet.tls(Some(&device.leaf))?, connect.clone())
+            .await?
+            .ok())
     })
     .await
 }
 
 /// Waits for the will of a session that expires after one second. By then the message log has expired
 /// everything that it considers due.
-async fn expect_expiry_to_run(fleet: &ProcessFleet, device: &Device) -> Result<()> {
+async fn expect_expiry_to_run(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> Result<()> {
     let mut observer = connect(fleet, device, persistent("observer", 0)?).await?;
     observer.subscribe("will").await?;
     let (topic, payload, properties) = ("will".parse()?, "gone".into(), PublishProperties::default());
@@ -146,7 +155,7 @@ async fn single_replica() -> Result<(ProcessFleet, FakeClock)> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_40_days_ahead_destroys_nothing() -> Result<()> {
     let fleet = ProcessFleet::start(fleet_config(3)).await?;
-    let expirable = ExpirableState::create(&fleet).await?;
+    let expirable = ClockJumpSensitiveState::create(&fleet).await?;
     let leader = fleet.leader().await?;
     let follower = (leader + 1) % 3;
     let clock = FakeClock::new(&fleet, follower)?;
@@ -180,7 +189,7 @@ async fn a_leader_40_days_ahead_or_behind_destroys_nothing() -> Result<()> {
     // Deadlines that are set while a clock is behind must not expire when the clock is corrected.
     clocks[of_messages].set(-JUMP_S)?;
     wait_for_skew(&fleet, of_messages, -JUMP_S).await?;
-    let expirable = ExpirableState::create(&fleet).await?;
+    let expirable = ClockJumpSensitiveState::create(&fleet).await?;
     for (round, leader) in [of_messages, fleet.leader().await?].into_iter().enumerate() {
         clocks[leader].set(JUMP_S)?;
         wait_for_skew(&fleet, leader, JUMP_S).await?;
@@ -195,7 +204,7 @@ async fn a_leader_40_days_ahead_or_behind_destroys_nothing() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_replica_that_jumps_destroys_nothing_even_after_a_restart() -> Result<()> {
     let (fleet, clock) = single_replica().await?;
-    let expirable = ExpirableState::create(&fleet).await?;
+    let expirable = ClockJumpSensitiveState::create(&fleet).await?;
     for (name, jump) in [("behind", -JUMP_S), ("ahead", JUMP_S)] {
         clock.set(jump)?;
         wait_for_skew(&fleet, 0, jump).await?;
@@ -215,7 +224,7 @@ async fn a_single_replica_that_jumps_destroys_nothing_even_after_a_restart() -> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_committed_wrong_time_does_not_block_the_log() -> Result<()> {
     let (fleet, clock) = single_replica().await?;
-    let ExpirableState { device, .. } = ExpirableState::create(&fleet).await?;
+    let ClockJumpSensitiveState { device, .. } = ClockJumpSensitiveState::create(&fleet).await?;
     move_cluster_time(&fleet, &clock, (0, JUMP_S)).await?;
     expect_expiry_to_run(&fleet, &device).await?;
     let client = connect(&fleet, &device, persistent("offline", HOUR_S)?).await?;
@@ -235,7 +244,7 @@ async fn messages_of_a_broker_node_whose_clock_is_behind_do_not_expire_early() -
     // Broker nodes read their clock without libc, so libfaketime moves the clocks of the rest of the cluster
     // instead.
     move_cluster_time(&fleet, &clock, (0, DAY_S)).await?;
-    let expirable = ExpirableState { revoked, device };
+    let expirable = ClockJumpSensitiveState { revoked, device };
     expirable.store_messages(&fleet).await?;
     expirable.expect_intact(&fleet).await
 }
@@ -243,10 +252,11 @@ async fn messages_of_a_broker_node_whose_clock_is_behind_do_not_expire_early() -
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_of_the_previous_release_outvote_a_wrong_clock() -> Result<()> {
     let Some(released) = UnpackedRelease::unpack(revoq_tests::released::SECOND)? else { return Ok(()) };
-    let mut programs: Vec<_> = (0..2).map(|n| (Host::Replica(n), released.path("revoq-control"))).collect();
-    programs.push((Host::Broker(0), released.path("revoq-broker")));
+    let mut programs: Vec<_> =
+        (0..2).map(|n| (TestClusterHost::Replica(n), released.path("revoq-control"))).collect();
+    programs.push((TestClusterHost::Broker(0), released.path("revoq-broker")));
     let fleet = ProcessFleet::start(FleetConfig { binaries: programs, ..fleet_config(3) }).await?;
-    let expirable = ExpirableState::create(&fleet).await?;
+    let expirable = ClockJumpSensitiveState::create(&fleet).await?;
     let clock = FakeClock::new(&fleet, 2)?;
     clock.set(JUMP_S)?;
     std::fs::remove_file(fleet.data(2).join("clock.toml")).ok();

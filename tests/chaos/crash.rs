@@ -14,7 +14,7 @@ use revoq_proto::client::is_unsent;
 use revoq_proto::v1::certificates_client::CertificatesClient;
 use revoq_proto::v1::{FenceState, ListCertificatesRequest, State, Transition};
 use revoq_tests::access::{TENANT, change_state};
-use revoq_tests::{Device, FleetConfig, ProcessFleet, until};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, until};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::{Code, Status};
@@ -40,7 +40,7 @@ enum ReportedOutcome {
 }
 
 struct SuspensionAttempt {
-    device: Device,
+    device: DeviceWithCertificate,
     outcome: ReportedOutcome,
     sent: Instant,
     answered: Instant,
@@ -48,13 +48,13 @@ struct SuspensionAttempt {
 
 /// The devices of one round, and the workers' progress through them.
 struct SuspensionRound {
-    devices: Vec<Device>,
+    devices: Vec<DeviceWithCertificate>,
     next: AtomicUsize,
     answered: AtomicUsize,
 }
 
 impl SuspensionRound {
-    fn take(&self) -> Option<Device> {
+    fn take(&self) -> Option<DeviceWithCertificate> {
         self.devices.get(self.next.fetch_add(1, Ordering::SeqCst)).cloned()
     }
 }
@@ -94,7 +94,7 @@ async fn acknowledged_changes_survive_a_leader_crash() -> Result<()> {
 }
 
 /// Issues certificates in concurrent batches.
-async fn issue(fleet: &Arc<ProcessFleet>, round: usize, count: usize) -> Result<Vec<Device>> {
+async fn issue(fleet: &Arc<ProcessFleet>, round: usize, count: usize) -> Result<Vec<DeviceWithCertificate>> {
     let mut devices = Vec::with_capacity(count);
     for first in (0..count).step_by(WORKERS * 4) {
         let mut issuing = JoinSet::new();
@@ -115,7 +115,7 @@ async fn issue(fleet: &Arc<ProcessFleet>, round: usize, count: usize) -> Result<
 /// Returns the attempts, and the times just before and after the kill.
 async fn suspend_and_kill(
     fleet: &Arc<ProcessFleet>,
-    devices: Vec<Device>,
+    devices: Vec<DeviceWithCertificate>,
 ) -> Result<(Vec<SuspensionAttempt>, [Instant; 2])> {
     let kill_at = rand::rng().random_range(devices.len() / 5..devices.len() / 2);
     let round =

@@ -8,7 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use revoq_mqtt::ReasonCode;
 use revoq_proto::v1::{FenceState, Transition};
-use revoq_tests::{Client, ConnectRejection, Device, FleetConfig, Host, ProcessFleet, SessionEnd, until};
+use revoq_tests::{
+    ConnectRejection, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, SessionEnd,
+    TestClusterHost, until,
+};
 use tokio::task::JoinHandle;
 
 use crate::support::{GRACE, LEASE, SLACK, TimedFence, fence, fence_bound};
@@ -24,12 +27,12 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// A cluster with two brokers, a device to suspend, and an unaffected device.
 struct PartitionFixture {
     fleet: ProcessFleet,
-    denied: Device,
-    bystander: Device,
+    denied: DeviceWithCertificate,
+    bystander: DeviceWithCertificate,
 }
 
 /// One direction of traffic: from the first host to the second.
-type TrafficDirection = (Host, Host);
+type TrafficDirection = (TestClusterHost, TestClusterHost);
 /// A task that returns when and how a session ended.
 type SessionEndTask = JoinHandle<Result<(Instant, SessionEnd)>>;
 
@@ -41,7 +44,7 @@ impl PartitionFixture {
     }
 
     /// Connects a device to a broker, and spawns a task that waits for the session to end.
-    async fn session(&self, broker: usize, device: &Device) -> Result<SessionEndTask> {
+    async fn session(&self, broker: usize, device: &DeviceWithCertificate) -> Result<SessionEndTask> {
         let client = self.fleet.connect(broker, device, &format!("{}-{broker}", device.name)).await?;
         Ok(tokio::spawn(async move {
             let end = client.ended().await?;
@@ -52,7 +55,7 @@ impl PartitionFixture {
     /// Waits until the partitioned broker reports that it is not ready, which starts the grace period.
     ///
     /// Returns that time, and a client that is still being served.
-    async fn unready(&self) -> Result<(Instant, Client)> {
+    async fn unready(&self) -> Result<(Instant, MqttTestClient)> {
         let mut survivor = self.fleet.connect(PARTITIONED, &self.bystander, "patient").await?;
         let unready = until("the broker becomes unready", LEASE + GRACE + SLACK, || async {
             let (is_ready, text) = self.fleet.readiness(PARTITIONED).await?;
@@ -108,7 +111,7 @@ impl PartitionFixture {
     ) -> Result<TimedFence> {
         let fleet = &self.fleet;
         // If the broker can still receive, it learns of the change and cuts the device, but cannot confirm.
-        let can_receive = !directions.iter().any(|(_, to)| *to == Host::Broker(PARTITIONED));
+        let can_receive = !directions.iter().any(|(_, to)| *to == TestClusterHost::Broker(PARTITIONED));
         let sessions = [
             self.session(PARTITIONED, &self.denied).await?,
             self.session(PARTITIONED, &self.bystander).await?,
@@ -147,7 +150,9 @@ impl PartitionFixture {
 
 /// The directions from the partitioned broker to the replicas.
 fn to_control(fleet: &ProcessFleet) -> Vec<TrafficDirection> {
-    (0..fleet.replicas()).map(|n| (Host::Broker(PARTITIONED), Host::Replica(n))).collect()
+    (0..fleet.replicas())
+        .map(|n| (TestClusterHost::Broker(PARTITIONED), TestClusterHost::Replica(n)))
+        .collect()
 }
 
 /// The directions from the replicas to the partitioned broker.
@@ -181,15 +186,16 @@ async fn a_broker_that_cannot_receive_is_fenced_and_recovers() -> Result<()> {
 /// Forces the broker to watch replica `n`, and returns the traffic directions that connect the broker and
 /// that replica to the other hosts.
 async fn pin_to_replica(fleet: &ProcessFleet, n: usize) -> Result<Vec<TrafficDirection>> {
-    let (broker, replica) = (Host::Broker(PARTITIONED), Host::Replica(n));
-    let others: Vec<_> = (0..fleet.replicas()).filter(|other| *other != n).map(Host::Replica).collect();
+    let (broker, replica) = (TestClusterHost::Broker(PARTITIONED), TestClusterHost::Replica(n));
+    let others: Vec<_> =
+        (0..fleet.replicas()).filter(|other| *other != n).map(TestClusterHost::Replica).collect();
     fleet.hosts().partition(&[broker], &others).await?;
     until("the replica serves the broker", RECONNECT_TIMEOUT, || async {
         Ok((fleet.replica_metric(n, "revoq_control_watchers").await? >= 1.0).then_some(()))
     })
     .await?;
     fleet.broker_ready(PARTITIONED, RECONNECT_TIMEOUT).await?;
-    let outside = others.into_iter().chain([Host::Broker(CONNECTED)]);
+    let outside = others.into_iter().chain([TestClusterHost::Broker(CONNECTED)]);
     Ok(outside.flat_map(|host| [(replica, host), (host, replica), (broker, host), (host, broker)]).collect())
 }
 
@@ -229,7 +235,8 @@ async fn a_leader_partitioned_with_its_broker_does_not_extend_the_lease() -> Res
     })
     .await?;
     let waiting = fleet.first_fence_update(other, revision).await?;
-    let lost = waiting.nodes.iter().find(|node| node.name == Host::Broker(PARTITIONED).to_string());
+    let lost =
+        waiting.nodes.iter().find(|node| node.name == TestClusterHost::Broker(PARTITIONED).to_string());
     let state = lost.map(revoq_proto::v1::FenceNode::state);
     ensure!(matches!(state, Some(FenceState::Waiting | FenceState::Fenced)), "{waiting:#?}");
     fleet.hosts().heal().await?;
@@ -247,13 +254,13 @@ async fn with_unlimited_grace_the_fence_lists_unconfirmed_brokers() -> Result<()
     let fleet = &fixture.fleet;
     let mut survivor = fleet.connect(PARTITIONED, &fixture.bystander, "patient").await?;
     let session = fixture.session(PARTITIONED, &fixture.denied).await?;
-    fleet.hosts().isolate(Host::Broker(PARTITIONED)).await?;
+    fleet.hosts().isolate(TestClusterHost::Broker(PARTITIONED)).await?;
     let started = Instant::now();
     let done = fleet.revoqctl(&["certificate", "suspend", "--device", "denied", "--wait"]).await?;
     let (took, most) = (started.elapsed(), fence_bound(LEASE, Duration::ZERO));
     ensure!(done.code == 7, "{done:?}");
     for (broker, state) in [(PARTITIONED, "unconfirmed"), (CONNECTED, "confirmed")] {
-        let name = Host::Broker(broker).to_string();
+        let name = TestClusterHost::Broker(broker).to_string();
         let mut words = done.out.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
         ensure!(words.any(|words| words.contains(&&*name) && words.contains(&state)), "{name}: {done:?}");
     }

@@ -11,7 +11,7 @@ use revoq_tests::access::change_state;
 use revoq_tests::daemon::describe_exit;
 use revoq_tests::disk::SmallDisk;
 use revoq_tests::process::run;
-use revoq_tests::{Device, FleetConfig, ProcessFleet, until};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, until};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -25,7 +25,7 @@ const EXIT_REPLACE_REPLICA: i32 = 4;
 const FREQUENT_COMPACTION: (&str, &str) = ("REVOQ_CONTROL_LIMITS_SNAPSHOT_LOGS", "100");
 
 /// A stream of changes at a steady rate through one replica.
-struct ChangeLoad {
+struct CredentialChangeLoad {
     work: JoinHandle<Result<()>>,
     acknowledged: Arc<AtomicUsize>,
     started: Instant,
@@ -34,9 +34,9 @@ struct ChangeLoad {
 /// The maximum number of changes in flight.
 const IN_FLIGHT_MAX: usize = 64;
 
-impl ChangeLoad {
+impl CredentialChangeLoad {
     /// Alternately suspends and reactivates devices, at `per_second` changes per second.
-    async fn start(fleet: &ProcessFleet, through: usize, per_second: u32) -> Result<ChangeLoad> {
+    async fn start(fleet: &ProcessFleet, through: usize, per_second: u32) -> Result<CredentialChangeLoad> {
         let mut devices = Vec::new();
         for n in 0..IN_FLIGHT_MAX {
             devices.push(fleet.issue(&format!("load-{n}")).await?);
@@ -65,7 +65,7 @@ impl ChangeLoad {
             }
             Ok(())
         });
-        Ok(ChangeLoad { work, acknowledged, started: Instant::now() })
+        Ok(CredentialChangeLoad { work, acknowledged, started: Instant::now() })
     }
 
     fn acknowledged(&self) -> usize {
@@ -100,7 +100,7 @@ async fn a_wiped_replica_rejoins_from_a_snapshot_under_load() -> Result<()> {
         FleetConfig { replica_environment: vec![FREQUENT_COMPACTION], brokers: 1, ..FleetConfig::default() };
     let fleet = ProcessFleet::start(config).await?;
     let leader = fleet.leader().await?;
-    let load = ChangeLoad::start(&fleet, leader, 100).await?;
+    let load = CredentialChangeLoad::start(&fleet, leader, 100).await?;
     load.wait_for_more(300).await?;
     for round in 0..rounds(1, 5) {
         let wiped = (leader + 1 + round % 2) % 3;
@@ -148,7 +148,7 @@ async fn a_full_disk_stops_the_replica_and_not_the_cluster() -> Result<()> {
     let Some(disk) = SmallDisk::mount(fleet.data(full), DISK_BYTES)? else { return Ok(()) };
     fleet.start_replica(full).await?;
     fleet.wait_ready().await?;
-    let load = ChangeLoad::start(&fleet, leader, 100).await?;
+    let load = CredentialChangeLoad::start(&fleet, leader, 100).await?;
     load.wait_for_more(50).await?;
     let data = fleet.data(full).display().to_string();
     let expected_texts = [&*format!("disk error at {data}/state"), "No space left on device", "free space"];
@@ -187,7 +187,12 @@ fn truncate(path: &Path, length: u64) -> Result<()> {
 }
 
 /// Issues and suspends `count` devices, and returns them. Every suspension is acknowledged.
-async fn suspend(fleet: &ProcessFleet, through: usize, count: usize, name: &str) -> Result<Vec<Device>> {
+async fn suspend(
+    fleet: &ProcessFleet,
+    through: usize,
+    count: usize,
+    name: &str,
+) -> Result<Vec<DeviceWithCertificate>> {
     let mut devices = Vec::new();
     for n in 0..count {
         let device = fleet.issue(&format!("{name}-{n}")).await?;
@@ -198,7 +203,7 @@ async fn suspend(fleet: &ProcessFleet, through: usize, count: usize, name: &str)
 }
 
 /// Checks that replica `n` considers all `devices` suspended.
-async fn expect_suspended(fleet: &ProcessFleet, n: usize, devices: &[Device]) -> Result<()> {
+async fn expect_suspended(fleet: &ProcessFleet, n: usize, devices: &[DeviceWithCertificate]) -> Result<()> {
     for device in devices {
         // A dry run that suspends a suspended certificate is rejected, and the error names the state.
         let again = fleet.transition(n, Transition::Suspend, device.selector(), true).await;

@@ -10,7 +10,9 @@ use revoq_mqtt::{Connect, Packet, PacketId, Version};
 use revoq_tests::access::{AUTHORITY, issue};
 use revoq_tests::mqtt::message;
 use revoq_tests::released::SECOND;
-use revoq_tests::{Client, Device, FleetConfig, Host, ProcessFleet, UnpackedRelease, until};
+use revoq_tests::{
+    DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, UnpackedRelease, until,
+};
 
 use crate::support::{is_long_run, rounds};
 
@@ -53,7 +55,7 @@ async fn caught_up(fleet: &ProcessFleet) -> Result<usize> {
 }
 
 /// Publishes incompressible data that is determined by `seed`, and waits for the acknowledgement.
-async fn publish(client: &mut Client, seed: usize, bytes: usize, retain: bool) -> Result<()> {
+async fn publish(client: &mut MqttTestClient, seed: usize, bytes: usize, retain: bool) -> Result<()> {
     let mut packet = message("camera/1", "", PacketId::new(1))?;
     if let Packet::Publish(publish) = &mut packet {
         (publish.payload, publish.retain) = (payload(seed, bytes).into(), retain);
@@ -128,10 +130,11 @@ async fn snapshots(fleet: &ProcessFleet, n: usize, group: &str, outcome: &str) -
         .parse()?)
 }
 
-async fn resume(fleet: &ProcessFleet, device: &Device) -> Result<Client> {
+async fn resume(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> Result<MqttTestClient> {
     let mut connect = Connect::new(Version::V5, "backend".parse()?);
     (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(3600));
-    let attempt = Client::connect_with(fleet.broker(0), fleet.tls(Some(&device.leaf))?, connect).await?;
+    let attempt =
+        MqttTestClient::connect_with(fleet.broker(0), fleet.tls(Some(&device.leaf))?, connect).await?;
     attempt.map_err(|refused| anyhow!("{refused:?}"))
 }
 
@@ -177,7 +180,7 @@ async fn a_replica_is_replaced_under_a_backlog_in_bounded_memory() -> Result<()>
 async fn snapshots_are_exchanged_with_the_previous_release() -> Result<()> {
     const NEW: usize = 2;
     let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
-    let programs = [0, 1].map(|n| (Host::Replica(n), released.path("revoq-control"))).to_vec();
+    let programs = [0, 1].map(|n| (TestClusterHost::Replica(n), released.path("revoq-control"))).to_vec();
     let replica_environment = vec![("REVOQ_CONTROL_LIMITS_SNAPSHOT_LOGS", "5")];
     let fleet = ProcessFleet::start(FleetConfig {
         brokers: 0,

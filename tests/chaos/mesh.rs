@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use revoq_proto::v1::{FenceState, Transition};
-use revoq_tests::{Client, Device, FleetConfig, Host, ProcessFleet, mqtt, until};
+use revoq_tests::{
+    DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, mqtt, until,
+};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -25,7 +27,10 @@ const LATE: u32 = 2;
 const END: u32 = 3;
 
 /// Publishes consecutive numbers, one at a time, until `stop` fires. The task returns the count.
-fn count_up(mut publisher: Client, mut stop: tokio::sync::oneshot::Receiver<()>) -> JoinHandle<Result<u32>> {
+fn count_up(
+    mut publisher: MqttTestClient,
+    mut stop: tokio::sync::oneshot::Receiver<()>,
+) -> JoinHandle<Result<u32>> {
     tokio::spawn(async move {
         let mut number = 0;
         while stop.try_recv().is_err() {
@@ -38,11 +43,11 @@ fn count_up(mut publisher: Client, mut stop: tokio::sync::oneshot::Receiver<()>)
 }
 
 /// Receives and acknowledges the next number.
-async fn next(subscriber: &mut Client) -> Result<u32> {
+async fn next(subscriber: &mut MqttTestClient) -> Result<u32> {
     Ok(std::str::from_utf8(&subscriber.next_message().await?.payload)?.parse()?)
 }
 
-async fn start_cluster(config: FleetConfig) -> Result<(ProcessFleet, Device)> {
+async fn start_cluster(config: FleetConfig) -> Result<(ProcessFleet, DeviceWithCertificate)> {
     let fleet = ProcessFleet::start(FleetConfig { replicas: 1, ..config }).await?;
     fleet.wait_linked().await?;
     let device = fleet.issue("counter").await?;
@@ -73,7 +78,7 @@ async fn a_cut_link_resumes_without_loss() -> Result<()> {
             ensure!(next(&mut subscriber).await? == expected, "expected message {expected}");
             expected += 1;
         }
-        fleet.hosts().cut(Host::Broker(0), Host::Broker(1)).await?;
+        fleet.hosts().cut(TestClusterHost::Broker(0), TestClusterHost::Broker(1)).await?;
         tokio::time::sleep(cut).await;
         fleet.hosts().heal().await?;
         let healed = Instant::now();
@@ -102,7 +107,7 @@ async fn a_killed_or_paused_node_blocks_no_other_and_relinks() -> Result<()> {
     lost.subscribe("count/#").await?;
     let mut publisher = fleet.connect(0, &device, "publisher").await?;
     let mut number = 0;
-    let mut exchange = async |publisher: &mut Client, steady: &mut Client| -> Result<()> {
+    let mut exchange = async |publisher: &mut MqttTestClient, steady: &mut MqttTestClient| -> Result<()> {
         let begin = Instant::now();
         for _ in 0..200 {
             publisher.publish_acknowledged("count/up", &number.to_string()).await?;
@@ -159,7 +164,7 @@ async fn a_link_that_is_down_is_listed_and_logged_once() -> Result<()> {
     };
     until("no link is down", LINK_TIMEOUT, || lists(false)).await?;
     let since = [0, 1].map(|n| fleet.broker_process(n).log_length());
-    fleet.hosts().cut(Host::Broker(0), Host::Broker(1)).await?;
+    fleet.hosts().cut(TestClusterHost::Broker(0), TestClusterHost::Broker(1)).await?;
     until("the link is listed as down", LINK_TIMEOUT, || lists(true)).await?;
     until("a second attempt has failed", LINK_TIMEOUT, || async {
         Ok(logs(&fleet, since).contains("still no link").then_some(()))
@@ -182,7 +187,7 @@ struct NonstopPublisher {
 }
 
 impl NonstopPublisher {
-    fn start(mut client: Client) -> NonstopPublisher {
+    fn start(mut client: MqttTestClient) -> NonstopPublisher {
         let (number, numbers) = watch::channel(EARLY);
         let task = tokio::spawn(async move {
             let mut late = 0;
@@ -212,7 +217,7 @@ impl NonstopPublisher {
 }
 
 /// Checks that every message before [`END`] is [`EARLY`].
-async fn expect_no_late_message(subscriber: &mut Client) -> Result<()> {
+async fn expect_no_late_message(subscriber: &mut MqttTestClient) -> Result<()> {
     loop {
         match next(subscriber).await? {
             EARLY => {}
@@ -236,7 +241,7 @@ async fn a_removed_node_forwards_nothing_once_the_removal_is_confirmed() -> Resu
         return Ok(());
     }
     let row = async |n: usize| {
-        let (name, status) = (Host::Broker(n).to_string(), fleet.status(0).await?);
+        let (name, status) = (TestClusterHost::Broker(n).to_string(), fleet.status(0).await?);
         status.nodes.into_iter().find(|node| node.name == name).context(name)
     };
     // Remove the node that initiates the link, so that it tries to reconnect.
@@ -248,7 +253,7 @@ async fn a_removed_node_forwards_nothing_once_the_removal_is_confirmed() -> Resu
     ensure!(next(&mut subscriber).await? == EARLY, "expected an early message");
 
     let log = fleet.broker_process(leaving).log_length();
-    fleet.hosts().cut(Host::Broker(leaving), Host::Replica(0)).await?;
+    fleet.hosts().cut(TestClusterHost::Broker(leaving), TestClusterHost::Replica(0)).await?;
     let removed = ["cluster", "remove", &row(leaving).await?.node.to_string(), "--output", "json"];
     let removed: serde_json::Value = serde_json::from_str(&fleet.revoqctl_ok(&removed).await?)?;
     let revision = removed["revision"].as_u64().context("the output has no revision")?;
@@ -281,7 +286,7 @@ async fn a_fenced_node_forwards_nothing_from_a_denied_device() -> Result<()> {
         if is_stopped {
             fleet.broker_process(1).pause().await?;
         } else {
-            fleet.hosts().cut(Host::Broker(1), Host::Replica(0)).await?;
+            fleet.hosts().cut(TestClusterHost::Broker(1), TestClusterHost::Replica(0)).await?;
         }
         fence(&fleet, 0, Transition::Suspend, &denied).await?.expect(1, FenceState::Fenced)?;
         publisher.send_late();

@@ -14,7 +14,7 @@ use rand::rngs::SmallRng;
 use revoq_broker::ListenerKind;
 use revoq_credentials::SessionStorageMode;
 use revoq_tests::oracle::{DeliveryOracle, FaultReporter, InjectedFault, RunLength, rounds};
-use revoq_tests::{Device, FleetConfig, ProcessFleet, until};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, until};
 use tokio_util::sync::CancellationToken;
 
 use crate::nemesis::{self, CONTROL_PLANE, FaultInjector, FaultRate, REPLICATED_BROKER_NODES};
@@ -49,7 +49,7 @@ async fn no_acknowledged_message_is_lost_under_random_faults() -> Result<()> {
     run_round(&fleet, &device, SEED).await
 }
 
-async fn run_round(fleet: &ProcessFleet, device: &Device, seed: u64) -> Result<()> {
+async fn run_round(fleet: &ProcessFleet, device: &DeviceWithCertificate, seed: u64) -> Result<()> {
     wait_until_serving(fleet, device).await?;
     let mut oracle = DeliveryOracle::begin(fleet, device, SessionStorageMode::Replicated, seed).await?;
     let (faults, over) = (oracle.faults(), CancellationToken::new());
@@ -68,7 +68,7 @@ async fn run_round(fleet: &ProcessFleet, device: &Device, seed: u64) -> Result<(
 /// Injects random faults, and returns once the cluster has recovered.
 async fn storm(
     fleet: &ProcessFleet,
-    device: &Device,
+    device: &DeviceWithCertificate,
     faults: &FaultReporter,
     seed: u64,
 ) -> Result<nemesis::FaultCounts> {
@@ -88,7 +88,7 @@ async fn storm(
     Ok(control_plane.and(broker_nodes))
 }
 
-async fn wait_until_serving(fleet: &ProcessFleet, device: &Device) -> Result<()> {
+async fn wait_until_serving(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> Result<()> {
     fleet.wait_ready().await?;
     ensure!(fleet.running_replicas().await?.len() == fleet.replicas(), "a replica exited unexpectedly");
     for n in 0..fleet.brokers() {

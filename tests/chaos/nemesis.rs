@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use revoq_tests::daemon::describe_exit;
-use revoq_tests::{Host, ProcessFleet};
+use revoq_tests::{ProcessFleet, TestClusterHost};
 use tokio::time::timeout;
 
 use crate::support::{GRACE, LEASE};
@@ -216,11 +216,11 @@ impl<'a> FaultInjector<'a> {
     }
 
     /// Picks a replica's or a broker's host.
-    async fn host(&mut self) -> Host {
+    async fn host(&mut self) -> TestClusterHost {
         if self.random.random_bool(0.5) {
-            Host::Replica(self.replica().await)
+            TestClusterHost::Replica(self.replica().await)
         } else {
-            Host::Broker(self.broker())
+            TestClusterHost::Broker(self.broker())
         }
     }
 
@@ -244,7 +244,7 @@ impl<'a> FaultInjector<'a> {
 
     async fn restart_replica(&mut self, fault: FaultKind) -> Result<()> {
         let n = self.replica().await;
-        self.log(fault, Host::Replica(n));
+        self.log(fault, TestClusterHost::Replica(n));
         let process = self.fleet.replica_process(n);
         if fault == FaultKind::KillReplica {
             process.kill().await?;
@@ -269,7 +269,7 @@ impl<'a> FaultInjector<'a> {
     /// Fills the small disk, waits for its replica to exit, and restarts the replica after freeing the space.
     async fn fill_disk(&mut self, fault: FaultKind) -> Result<()> {
         let Some((n, disk)) = self.fleet.small_disk() else { return Ok(()) };
-        self.log(fault, Host::Replica(n));
+        self.log(fault, TestClusterHost::Replica(n));
         tokio::select! {
             ended = self.fleet.replica_process(n).wait_for_exit(DISK_FULL_TIMEOUT) => {
                 let status = ended?;
@@ -284,7 +284,7 @@ impl<'a> FaultInjector<'a> {
 
     async fn restart_broker(&mut self, fault: FaultKind) -> Result<()> {
         let n = self.broker();
-        self.log(fault, Host::Broker(n));
+        self.log(fault, TestClusterHost::Broker(n));
         self.fleet.broker_process(n).kill().await?;
         self.wait(0..3_000).await;
         self.fleet.start_broker(n).await
@@ -308,12 +308,12 @@ impl<'a> FaultInjector<'a> {
         let (host, process, time) = match fault {
             FaultKind::PauseReplica => {
                 let n = self.replica().await;
-                (Host::Replica(n), self.fleet.replica_process(n), 50..2 * bound)
+                (TestClusterHost::Replica(n), self.fleet.replica_process(n), 50..2 * bound)
             }
             _ => {
                 let n = self.broker();
                 let time = if fault == FaultKind::PauseBroker { 50..bound } else { bound..3 * bound };
-                (Host::Broker(n), self.fleet.broker_process(n), time)
+                (TestClusterHost::Broker(n), self.fleet.broker_process(n), time)
             }
         };
         self.log(fault, host);
@@ -328,18 +328,18 @@ impl<'a> FaultInjector<'a> {
         let host = self.host().await;
         match fault {
             FaultKind::IsolateReplica => {
-                let host = Host::Replica(self.replica().await);
+                let host = TestClusterHost::Replica(self.replica().await);
                 self.log(fault, host);
                 hosts.isolate(host).await?;
             }
             FaultKind::IsolateBroker => {
-                let host = Host::Broker(self.broker());
+                let host = TestClusterHost::Broker(self.broker());
                 self.log(fault, host);
                 hosts.isolate(host).await?;
             }
             FaultKind::IsolateTogether => self.isolate_together(fault).await?,
             FaultKind::CutPair => {
-                let other = Host::Replica((self.replica().await + 1) % self.fleet.replicas());
+                let other = TestClusterHost::Replica((self.replica().await + 1) % self.fleet.replicas());
                 self.log(fault, format!("{host} and {other}"));
                 hosts.cut(host, other).await?;
             }
@@ -359,22 +359,24 @@ impl<'a> FaultInjector<'a> {
             }
             _ => {
                 self.log(fault, host);
-                hosts.cut_oneway(host, Host::Test).await?;
+                hosts.cut_oneway(host, TestClusterHost::Test).await?;
             }
         }
         self.wait(300..8_000).await;
         hosts.heal().await
     }
 
-    fn all(&self) -> impl Iterator<Item = Host> {
-        (0..self.fleet.replicas()).map(Host::Replica).chain((0..self.fleet.brokers()).map(Host::Broker))
+    fn all(&self) -> impl Iterator<Item = TestClusterHost> {
+        (0..self.fleet.replicas())
+            .map(TestClusterHost::Replica)
+            .chain((0..self.fleet.brokers()).map(TestClusterHost::Broker))
     }
 
     /// Partitions one broker and one replica from all other hosts.
     async fn isolate_together(&mut self, fault: FaultKind) -> Result<()> {
-        let pair = [Host::Broker(self.broker()), Host::Replica(self.replica().await)];
+        let pair = [TestClusterHost::Broker(self.broker()), TestClusterHost::Replica(self.replica().await)];
         self.log(fault, format!("{} and {}", pair[0], pair[1]));
-        let others: Vec<Host> = self.all().filter(|host| !pair.contains(host)).collect();
+        let others: Vec<TestClusterHost> = self.all().filter(|host| !pair.contains(host)).collect();
         self.fleet.hosts().partition(&pair, &others).await
     }
 }

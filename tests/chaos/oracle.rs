@@ -13,7 +13,7 @@ use revoq_broker::ListenerKind;
 use revoq_credentials::SessionStorageMode;
 use revoq_mqtt::{Packet, QoS};
 use revoq_tests::oracle::{DeliveryOracle, FaultReporter, InjectedFault, RunLength, rounds};
-use revoq_tests::{Device, FleetConfig, Host, ProcessFleet, until};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, TestClusterHost, until};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -46,7 +46,7 @@ async fn only_faults_excuse_loss_duplication_or_reordering() -> Result<()> {
     rounds(async |seed| run_round(&fleet, &device, seed).await).await
 }
 
-async fn run_round(fleet: &ProcessFleet, device: &Device, seed: u64) -> Result<()> {
+async fn run_round(fleet: &ProcessFleet, device: &DeviceWithCertificate, seed: u64) -> Result<()> {
     wait_for_forwarding(fleet, device).await?;
     let mut oracle = DeliveryOracle::begin(fleet, device, SessionStorageMode::Node, seed).await?;
     let nemesis =
@@ -62,20 +62,25 @@ async fn run_round(fleet: &ProcessFleet, device: &Device, seed: u64) -> Result<(
     // Reaching a limit would permit losses, so no limit may have been reached.
     for n in 0..NODES {
         let refused = fleet.metric(n, "revoq_broker_limit_refusals_total", "").await?;
-        ensure!(refused == 0.0, "{} reached a limit", Host::Broker(n));
+        ensure!(refused == 0.0, "{} reached a limit", TestClusterHost::Broker(n));
     }
     Ok(())
 }
 
 /// Waits until messages are forwarded from every node to every other.
-async fn wait_for_forwarding(fleet: &ProcessFleet, device: &Device) -> Result<()> {
+async fn wait_for_forwarding(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> Result<()> {
     let ways =
         (0..NODES).flat_map(|from| (0..NODES).map(move |to| (from, to))).filter(|(from, to)| from != to);
     try_join_all(ways.map(|(from, to)| probe_link(fleet, device, from, to))).await?;
     Ok(())
 }
 
-async fn probe_link(fleet: &ProcessFleet, device: &Device, from: usize, to: usize) -> Result<()> {
+async fn probe_link(
+    fleet: &ProcessFleet,
+    device: &DeviceWithCertificate,
+    from: usize,
+    to: usize,
+) -> Result<()> {
     // The topic has a single level, so that no filter of the oracle's clients matches it.
     let topic = format!("from {from} to {to}");
     let mut subscriber = fleet.connect(to, device, &format!("{to} hears {from}")).await?;
@@ -89,13 +94,17 @@ async fn probe_link(fleet: &ProcessFleet, device: &Device, from: usize, to: usiz
             return Ok(());
         }
     }
-    anyhow::bail!("no message is forwarded from {} to {}", Host::Broker(from), Host::Broker(to))
+    anyhow::bail!(
+        "no message is forwarded from {} to {}",
+        TestClusterHost::Broker(from),
+        TestClusterHost::Broker(to)
+    )
 }
 
 /// Injects each kind of fault once. The seed determines the order and the nodes.
 struct MeshFaultInjector<'a> {
     fleet: &'a ProcessFleet,
-    device: &'a Device,
+    device: &'a DeviceWithCertificate,
     faults: FaultReporter,
     random: SmallRng,
 }
@@ -133,7 +142,7 @@ impl MeshFaultInjector<'_> {
 
     async fn cut(&mut self, a: usize, b: usize) -> Result<()> {
         self.faults.begin(InjectedFault::Cut(a, b));
-        self.fleet.hosts().cut(Host::Broker(a), Host::Broker(b)).await?;
+        self.fleet.hosts().cut(TestClusterHost::Broker(a), TestClusterHost::Broker(b)).await?;
         let cut = Instant::now();
         self.sleep_between(100, 4_000).await;
         self.fleet.hosts().heal().await?;
@@ -173,7 +182,7 @@ impl MeshFaultInjector<'_> {
     /// Waits until the other nodes give up on a paused node. Returns the last logical time at which they had
     /// not yet given up.
     async fn wait_until_gone(&self, node: usize) -> Result<u64> {
-        let name = Host::Broker(node).to_string();
+        let name = TestClusterHost::Broker(node).to_string();
         let known = Cell::new(self.faults.now());
         until("the paused node is declared gone", NODE_TIMEOUT, || async {
             let now = self.faults.now();
@@ -211,7 +220,7 @@ impl MeshFaultInjector<'_> {
         self.faults.end();
         eprintln!("node {node} was killed; messages arrived {:?} after it was ready again", ready.elapsed());
         // Shared subscriptions may choose the killed node until the others forget it.
-        let name = Host::Broker(node).to_string();
+        let name = TestClusterHost::Broker(node).to_string();
         until("the other nodes forget the killed node", NODE_TIMEOUT, || async {
             let status = self.fleet.status(0).await?;
             let places = status.nodes.iter().filter(|row| row.name == name && !row.address.is_empty());

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use revoq_mqtt::ReasonCode;
 use revoq_proto::v1::{FenceState, Transition};
-use revoq_tests::{ConnectRejection, FleetConfig, Host, ProcessFleet, SessionEnd, until};
+use revoq_tests::{ConnectRejection, FleetConfig, ProcessFleet, SessionEnd, TestClusterHost, until};
 
 use crate::support::{SLACK, fence, fence_bound, rounds};
 
@@ -69,7 +69,7 @@ async fn a_fence_meets_its_bound_despite_packet_loss() -> Result<()> {
     let settings = vec![("lease", "2s"), ("stale_grace", "1s")];
     let fleet = ProcessFleet::start(FleetConfig { settings, ..FleetConfig::default() }).await?;
     let most = fence_bound(Duration::from_secs(2), grace);
-    fleet.hosts().set_host_loss(Host::Broker(0), 20).await?;
+    fleet.hosts().set_host_loss(TestClusterHost::Broker(0), 20).await?;
     let mut took = Vec::new();
     for round in 0..rounds(8, 100) {
         let device = fleet.issue(&format!("device-{round}")).await?;

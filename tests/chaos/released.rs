@@ -9,7 +9,7 @@ use revoq_mqtt::{QoS, Version};
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::{ProcessOutput, binary, run_with};
 use revoq_tests::released::{FIRST, UnpackedRelease};
-use revoq_tests::{Client, FleetConfig, Host, LeafCertificate, ProcessFleet, until};
+use revoq_tests::{FleetConfig, LeafCertificate, MqttTestClient, ProcessFleet, TestClusterHost, until};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -76,8 +76,8 @@ async fn suspend_and_reactivate(
 /// A feature is enabled as soon as every node supports it, so an old broker cannot join a new cluster later.
 async fn with_old_brokers(released: &UnpackedRelease, brokers: usize) -> Result<ProcessFleet> {
     let old = released.path("revoq-broker");
-    let mut binaries: Vec<_> = (0..brokers).map(|n| (Host::Broker(n), old.clone())).collect();
-    binaries.push((Host::Replica(0), released.path("revoq-control")));
+    let mut binaries: Vec<_> = (0..brokers).map(|n| (TestClusterHost::Broker(n), old.clone())).collect();
+    binaries.push((TestClusterHost::Replica(0), released.path("revoq-control")));
     let fleet =
         ProcessFleet::start(FleetConfig { replicas: 1, brokers, binaries, ..FleetConfig::default() }).await?;
     fleet.upgrade_replica(0).await?;
@@ -129,7 +129,7 @@ async fn messages_cross_nodes_once_the_last_broker_is_upgraded() -> Result<()> {
         fleet.upgrade_broker(n).await?;
     }
     let device = fleet.issue("device").await?;
-    let subscriber = async |n: usize| -> Result<Client> {
+    let subscriber = async |n: usize| -> Result<MqttTestClient> {
         let mut subscriber = fleet.connect(n, &device, &format!("subscriber-{n}")).await?;
         subscriber.subscribe_at("news", QoS::AtMostOnce).await?;
         Ok(subscriber)
@@ -161,15 +161,19 @@ async fn messages_cross_nodes_once_the_last_broker_is_upgraded() -> Result<()> {
     Ok(())
 }
 
-async fn connect(fleet: &ProcessFleet, broker: usize, leaf: &LeafCertificate) -> Result<Option<Client>> {
-    Ok(Client::connect(fleet.broker(broker), fleet.tls(Some(leaf))?, Version::V5, "m1").await?.ok())
+async fn connect(
+    fleet: &ProcessFleet,
+    broker: usize,
+    leaf: &LeafCertificate,
+) -> Result<Option<MqttTestClient>> {
+    Ok(MqttTestClient::connect(fleet.broker(broker), fleet.tls(Some(leaf))?, Version::V5, "m1").await?.ok())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_are_upgraded_one_by_one() -> Result<()> {
     let Some(released) = UnpackedRelease::unpack(FIRST)? else { return Ok(()) };
     let old = released.path("revoq-control");
-    let binaries = (0..3).map(|n| (Host::Replica(n), old.clone())).collect();
+    let binaries = (0..3).map(|n| (TestClusterHost::Replica(n), old.clone())).collect();
     let fleet = ProcessFleet::start(FleetConfig { brokers: 1, binaries, ..FleetConfig::default() }).await?;
     // The current broker and `revoqctl` work with the released control plane.
     suspend_and_reactivate(&released, &fleet, "pump-0").await?;
@@ -215,8 +219,8 @@ async fn replicas_are_upgraded_one_by_one() -> Result<()> {
 async fn an_authority_suspension_that_a_release_ignored_applies_after_the_upgrade() -> Result<()> {
     let Some(released) = UnpackedRelease::unpack(FIRST)? else { return Ok(()) };
     let binaries = vec![
-        (Host::Replica(0), released.path("revoq-control")),
-        (Host::Broker(0), released.path("revoq-broker")),
+        (TestClusterHost::Replica(0), released.path("revoq-control")),
+        (TestClusterHost::Broker(0), released.path("revoq-broker")),
     ];
     let fleet =
         ProcessFleet::start(FleetConfig { replicas: 1, brokers: 1, binaries, ..FleetConfig::default() })

@@ -9,7 +9,7 @@ use revoq_mqtt::{Connect, Version};
 use revoq_proto::v1;
 use revoq_tests::process::run;
 use revoq_tests::released::{SECOND, UnpackedRelease};
-use revoq_tests::{Client, Device, FleetConfig, Host, ProcessFleet, until};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, until};
 
 use crate::support::{is_long_run, rounds};
 
@@ -21,11 +21,11 @@ const RECOVER: [&str; 3] = ["cluster", "recover-messages", "--yes"];
 /// Three replicas that rejoin by name, and an offline client with a queue.
 struct ReplacementFixture {
     fleet: ProcessFleet,
-    device: Device,
+    device: DeviceWithCertificate,
 }
 
 impl ReplacementFixture {
-    async fn start(binaries: Vec<(Host, std::path::PathBuf)>) -> Result<ReplacementFixture> {
+    async fn start(binaries: Vec<(TestClusterHost, std::path::PathBuf)>) -> Result<ReplacementFixture> {
         let settings = vec![("sessions", "replicated")];
         // A short Raft log makes new replicas need a snapshot. Earlier releases do not have the setting.
         let is_scaled_down = binaries.is_empty() && !is_long_run();
@@ -46,12 +46,12 @@ impl ReplacementFixture {
     }
 
     /// Connects the client with the persistent session.
-    async fn resume(&self) -> Result<Client> {
+    async fn resume(&self) -> Result<MqttTestClient> {
         until("the persistent client connects", TIMEOUT, || async {
             let mut connect = Connect::new(Version::V5, "backend".parse()?);
             (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(3600));
             let tls = self.fleet.tls(Some(&self.device.leaf))?;
-            let attempt = Client::connect_with(self.fleet.broker(0), tls, connect).await;
+            let attempt = MqttTestClient::connect_with(self.fleet.broker(0), tls, connect).await;
             Ok(attempt.ok().and_then(Result::ok))
         })
         .await
@@ -188,7 +188,7 @@ async fn a_replica_that_is_ready_can_take_the_place_of_another() -> Result<()> {
     // Each acknowledgement needs the new replica. The test fails if one takes much longer than an election.
     fixture.publish(count..2 * count, PAYLOAD_BYTES).await?;
 
-    let name = Host::Replica(1).to_string();
+    let name = TestClusterHost::Replica(1).to_string();
     for n in [0, 2] {
         let is_shown = |status: &v1::ClusterStatusResponse| {
             let is_down = |group: &v1::GroupStatus| {
@@ -203,8 +203,11 @@ async fn a_replica_that_is_ready_can_take_the_place_of_another() -> Result<()> {
         fixture.wait_for_metric(n, "safe_to_stop", 0).await?;
     }
     let status = fixture.wait_for_status(0, "the replica reports its status", |_| true).await?;
-    let third =
-        status.nodes.iter().find(|node| node.name == Host::Replica(2).to_string()).context("not listed")?;
+    let third = status
+        .nodes
+        .iter()
+        .find(|node| node.name == TestClusterHost::Replica(2).to_string())
+        .context("not listed")?;
     fixture.revoqctl(&["cluster", "remove", &third.node.to_string()], false, "would not be a quorum").await?;
 
     // A plain restart has a backlog too.
@@ -316,7 +319,7 @@ async fn forced_recovery_of_a_single_survivor_keeps_its_messages() -> Result<()>
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readiness_and_status_work_beside_replicas_of_the_previous_release() -> Result<()> {
     let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
-    let binaries = (0..3).map(|n| (Host::Replica(n), released.path("revoq-control"))).collect();
+    let binaries = (0..3).map(|n| (TestClusterHost::Replica(n), released.path("revoq-control"))).collect();
     let fixture = ReplacementFixture::start(binaries).await?;
     fixture.publish(0..3, 0).await?;
     fixture.fleet.upgrade_replica(0).await?;

@@ -13,7 +13,10 @@ use rand::RngExt as _;
 use revoq_mqtt::{PacketId, QoS, ReasonCode};
 use revoq_proto::v1::{FenceState, Transition};
 use revoq_tests::mqtt::message;
-use revoq_tests::{Client, ConnectRejection, Device, FleetConfig, Host, ProcessFleet, SessionEnd, until};
+use revoq_tests::{
+    ConnectRejection, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, SessionEnd,
+    TestClusterHost, until,
+};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -48,7 +51,7 @@ struct CountingSubscriber {
 impl CountingSubscriber {
     async fn start(
         fleet: &ProcessFleet,
-        device: &Device,
+        device: &DeviceWithCertificate,
         client_id: &str,
         filter: &str,
     ) -> Result<CountingSubscriber> {
@@ -111,7 +114,7 @@ enum FloodPhase {
 
 /// Publishes at QoS 0 as fast as possible, and sends late messages once the fence is complete.
 async fn flood(
-    mut client: Client,
+    mut client: MqttTestClient,
     topic: &'static str,
     mut phase: watch::Receiver<FloodPhase>,
 ) -> Result<()> {
@@ -126,7 +129,7 @@ async fn flood(
 }
 
 /// Publishes after the fence, in one write that fits in the kernel's buffers.
-async fn send_late(client: &mut Client, topic: &str) -> Result<()> {
+async fn send_late(client: &mut MqttTestClient, topic: &str) -> Result<()> {
     let mut packets = Vec::new();
     let mut packet_id = PacketId::FIRST;
     for n in 0..LATE_MESSAGES {
@@ -138,7 +141,11 @@ async fn send_late(client: &mut Client, topic: &str) -> Result<()> {
 }
 
 /// Pauses the broker at a random moment, suspends a device, and resumes the broker.
-async fn pause_once(fleet: &ProcessFleet, denied: &Device, bystander: &Device) -> Result<()> {
+async fn pause_once(
+    fleet: &ProcessFleet,
+    denied: &DeviceWithCertificate,
+    bystander: &DeviceWithCertificate,
+) -> Result<()> {
     // The topic `up` goes from the denied device to the bystander, and `down` in the opposite direction.
     let bystander_subscriber = CountingSubscriber::start(fleet, bystander, "bystander listens", "up").await?;
     let denied_subscriber = CountingSubscriber::start(fleet, denied, "denied listens", "down").await?;
@@ -198,6 +205,6 @@ async fn a_resumed_broker_passes_no_traffic_for_a_denied_device() -> Result<()> 
         pause_once(&fleet, &denied, &bystander).await?;
     }
     let log = fleet.broker_process(0).log();
-    ensure!(!log.contains("panicked"), "{} panicked:\n{log}", Host::Broker(0));
+    ensure!(!log.contains("panicked"), "{} panicked:\n{log}", TestClusterHost::Broker(0));
     Ok(())
 }

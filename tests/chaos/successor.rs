@@ -16,7 +16,9 @@ use revoq_proto::v1::node_client::NodeClient;
 use revoq_proto::v1::{self, ExitProof, FenceState, NodeKind, Transition};
 use revoq_tests::process::binary;
 use revoq_tests::released::SECOND;
-use revoq_tests::{ClusterAccess, FleetConfig, Host, InProcessLab, ProcessFleet, UnpackedRelease, until};
+use revoq_tests::{
+    ClusterAccess, FleetConfig, InProcessTestCluster, ProcessFleet, TestClusterHost, UnpackedRelease, until,
+};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -151,7 +153,7 @@ fn relay_all(relay: TcpListener, replica: SocketAddr) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_joins_once_although_the_response_is_lost() -> Result<()> {
-    let (lab, directory) = (InProcessLab::start(1, 0).await?, TempDir::new()?);
+    let (lab, directory) = (InProcessTestCluster::start(1, 0).await?, TempDir::new()?);
     let relay = TcpListener::bind("127.0.0.1:0").await?;
     let mut broker = start_broker(&lab, "new", relay.local_addr()?, directory.path()).await?;
     lose_join_response(&relay, &lab, "new", 1).await?;
@@ -165,7 +167,7 @@ async fn a_broker_joins_once_although_the_response_is_lost() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_joins_once_although_the_response_is_lost() -> Result<()> {
-    let (lab, directory) = (InProcessLab::start(1, 0).await?, TempDir::new()?);
+    let (lab, directory) = (InProcessTestCluster::start(1, 0).await?, TempDir::new()?);
     let relay = TcpListener::bind("127.0.0.1:0").await?;
     let mut command = Command::new(binary("revoq-control")?);
     command.args(["--name", "new", "--listen", "127.0.0.1:0", "--data"]).arg(directory.path().join("data"));
@@ -204,7 +206,7 @@ async fn prepare_join(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn offers_do_not_let_a_token_be_used_twice() -> Result<()> {
-    let (lab, key) = (InProcessLab::start(1, 0).await?, KeyPair::generate()?);
+    let (lab, key) = (InProcessTestCluster::start(1, 0).await?, KeyPair::generate()?);
     let (mut client, request) = prepare_join(&lab, NodeKind::Replica, &key).await?;
     let prepared = client.join(v1::JoinRequest { prepare: true, ..request }).await?.into_inner();
     ensure!(
@@ -231,7 +233,7 @@ async fn offers_do_not_let_a_token_be_used_twice() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_key_of_a_node_can_prove_its_exit() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     let join = async |key: &KeyPair| {
         let (mut client, request) = prepare_join(&lab, NodeKind::Broker, key).await?;
         anyhow::Ok(client.join(request).await?.into_inner())
@@ -297,7 +299,7 @@ async fn no_fence_waits_for_a_crashed_broker_that_has_restarted() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_successor_that_crashes_before_it_reports_is_reported_too() -> Result<()> {
-    let (lab, directory) = (InProcessLab::start(1, 0).await?, TempDir::new()?);
+    let (lab, directory) = (InProcessTestCluster::start(1, 0).await?, TempDir::new()?);
     let mut first = start_broker(&lab, "chain", lab.replica(0), directory.path()).await?;
     has_status(&lab, "chain", "fresh").await?;
     first.kill().await?;
@@ -329,7 +331,7 @@ async fn a_paused_or_partitioned_broker_is_waited_for_despite_nodes_of_the_same_
         if is_paused {
             fleet.broker_process(0).pause().await?;
         } else {
-            fleet.hosts().isolate(Host::Broker(0)).await?;
+            fleet.hosts().isolate(TestClusterHost::Broker(0)).await?;
         }
         let revision = suspend(&fleet, &format!("device-{is_paused}")).await?;
 
@@ -365,7 +367,7 @@ async fn a_paused_or_partitioned_broker_is_waited_for_despite_nodes_of_the_same_
 async fn an_exit_proof_is_kept_until_the_control_plane_is_upgraded() -> Result<()> {
     let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
     let directory = TempDir::new()?;
-    let binaries = vec![(Host::Replica(0), released.path("revoq-control"))];
+    let binaries = vec![(TestClusterHost::Replica(0), released.path("revoq-control"))];
     let fleet = ProcessFleet::start(FleetConfig { binaries, ..fleet_config(1, 1, &directory) }).await?;
     let node = only_node(&fleet, "broker-1", 0).await?;
     fleet.broker_process(0).kill().await?;

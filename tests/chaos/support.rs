@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use revoq_proto::v1::{FenceNode, FenceState, FenceUpdate, Transition};
-use revoq_tests::{Device, Host, ProcessFleet};
+use revoq_tests::{DeviceWithCertificate, ProcessFleet, TestClusterHost};
 
 /// The lease of the default cluster configuration in tests.
 pub(crate) const LEASE: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ pub(crate) struct TimedFence {
 impl TimedFence {
     /// The fence state of broker `n`.
     pub(crate) fn node(&self, n: usize) -> Result<&FenceNode> {
-        let name = Host::Broker(n).to_string();
+        let name = TestClusterHost::Broker(n).to_string();
         let node = self.update.nodes.iter().find(|node| node.name == name);
         node.ok_or_else(|| anyhow::anyhow!("{name} is not in {:#?}", self.update))
     }
@@ -56,7 +56,7 @@ pub(crate) async fn fence(
     fleet: &ProcessFleet,
     n: usize,
     transition: Transition,
-    device: &Device,
+    device: &DeviceWithCertificate,
 ) -> Result<TimedFence> {
     let revision = fleet.transition(n, transition, device.selector(), false).await?.revision;
     let committed = Instant::now();

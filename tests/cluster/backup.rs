@@ -9,7 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use revoq_mqtt::{Connect, Packet, PacketId, Publish, Version};
 use revoq_tests::process::ProcessOutput;
-use revoq_tests::{Client, ClusterAccess, Device, FleetConfig, ProcessFleet, fleet, mqtt, until};
+use revoq_tests::{
+    ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, fleet, mqtt, until,
+};
 use tempfile::TempDir;
 
 /// How long the replicas may take to start and form a cluster.
@@ -33,29 +35,36 @@ pub(crate) async fn succeed(cluster: &ClusterAccess, line: &str) -> Result<Proce
     Ok(done)
 }
 
-fn persistent_connect(device: &Device) -> Result<Connect> {
+fn persistent_connect(device: &DeviceWithCertificate) -> Result<Connect> {
     let mut connect = Connect::new(Version::V5, device.name.parse()?);
     (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(24 * 3600));
     Ok(connect)
 }
 
 /// Connects with a persistent session, retrying while the broker node rejects the client.
-pub(crate) async fn resume(cluster: &ClusterAccess, device: &Device) -> Result<Client> {
+pub(crate) async fn resume(
+    cluster: &ClusterAccess,
+    device: &DeviceWithCertificate,
+) -> Result<MqttTestClient> {
     until(&format!("{} is accepted", device.name), RESTORE_TIMEOUT, || async {
         let tls = cluster.tls(Some(&device.leaf))?;
-        Ok(Client::connect_with(cluster.broker(0), tls, persistent_connect(device)?).await?.ok())
+        Ok(MqttTestClient::connect_with(cluster.broker(0), tls, persistent_connect(device)?).await?.ok())
     })
     .await
 }
 
 /// Creates a persistent session with one subscription, and leaves it offline.
-pub(crate) async fn subscribe_offline(cluster: &ClusterAccess, name: &str, filter: &str) -> Result<Device> {
+pub(crate) async fn subscribe_offline(
+    cluster: &ClusterAccess,
+    name: &str,
+    filter: &str,
+) -> Result<DeviceWithCertificate> {
     let device = cluster.issue(name).await?;
     resume(cluster, &device).await?.subscribe(filter).await?;
     Ok(device)
 }
 
-pub(crate) async fn retain(client: &mut Client, topic: &str, payload: &str) -> Result<()> {
+pub(crate) async fn retain(client: &mut MqttTestClient, topic: &str, payload: &str) -> Result<()> {
     let Packet::Publish(publish) = mqtt::message(topic, payload, PacketId::new(60_000))? else {
         return Err(anyhow!("not a PUBLISH"));
     };
@@ -65,7 +74,7 @@ pub(crate) async fn retain(client: &mut Client, topic: &str, payload: &str) -> R
     Ok(())
 }
 
-pub(crate) async fn expect_message(client: &mut Client, payload: &str) -> Result<()> {
+pub(crate) async fn expect_message(client: &mut MqttTestClient, payload: &str) -> Result<()> {
     let received = client.next_message().await?.payload;
     ensure!(
         received == payload,
@@ -120,7 +129,7 @@ fn is_long() -> bool {
     std::env::var_os("REVOQ_LONG").is_some()
 }
 
-async fn is_accepted(fleet: &ProcessFleet, device: &Device) -> bool {
+async fn is_accepted(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> bool {
     fleet.connect(0, device, &device.name).await.is_ok()
 }
 

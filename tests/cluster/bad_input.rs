@@ -10,7 +10,7 @@ use revoq_proto::v1::passwords_client::PasswordsClient;
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::tokens_client::TokensClient;
 use revoq_proto::v1::{self, Transition};
-use revoq_tests::InProcessLab;
+use revoq_tests::InProcessTestCluster;
 use revoq_tests::access::TENANT;
 use revoq_tests::process::run_with;
 use revoq_tests::scram::{set_password, verifier};
@@ -30,13 +30,13 @@ fn expect_error<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, names
     Ok(())
 }
 
-async fn object_counts(lab: &InProcessLab) -> Result<(u64, u64)> {
+async fn object_counts(lab: &InProcessTestCluster) -> Result<(u64, u64)> {
     let mut client = v1::cluster_client::ClusterClient::new(lab.channel(0)?);
     let status = client.status(v1::ClusterStatusRequest {}).await?.into_inner();
     Ok((status.devices, status.certificates))
 }
 
-async fn openssl_csr(lab: &InProcessLab, arguments: &[&str]) -> Result<Vec<u8>> {
+async fn openssl_csr(lab: &InProcessTestCluster, arguments: &[&str]) -> Result<Vec<u8>> {
     let mut command = Command::new("openssl");
     command.args(["req", "-new", "-nodes", "-subj", "/CN=x", "-keyout", "x.key", "-out", "x.csr"]);
     let done = run_with(command.args(arguments).current_dir(lab.directory())).await?;
@@ -55,7 +55,7 @@ fn sign_request(csr: Vec<u8>) -> v1::SignCertificateRequest {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_certificates_and_signing_requests_are_rejected() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     let known = lab.issue("known").await?;
     let der = known.leaf.chain[0].as_ref().to_vec();
     let before = object_counts(&lab).await?;
@@ -94,7 +94,7 @@ async fn invalid_certificates_and_signing_requests_are_rejected() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_names_ids_and_sizes_are_rejected() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     let mut devices = DevicesClient::new(lab.channel(0)?);
     let device =
         |name: &str| v1::CreateDeviceRequest { tenant: TENANT.into(), name: name.into(), labels: vec![] };
@@ -140,7 +140,7 @@ async fn invalid_names_ids_and_sizes_are_rejected() -> Result<()> {
 
 /// Issues an administrator's certificate, and returns the chain and key as PEM.
 async fn administrator(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     name: &str,
     role: v1::Role,
     ttl_ms: u64,
@@ -152,7 +152,7 @@ async fn administrator(
     Ok((chain, revoq_proto::pem::encode(revoq_proto::pem::PRIVATE_KEY, &issued.private_key)))
 }
 
-async fn audit_entries(lab: &InProcessLab, actor: &str) -> Result<Vec<v1::AuditEntry>> {
+async fn audit_entries(lab: &InProcessTestCluster, actor: &str) -> Result<Vec<v1::AuditEntry>> {
     let mut client = v1::audit_client::AuditClient::new(lab.channel(0)?);
     let entries = client
         .list(v1::ListAuditRequest { page_size: 1_000, ..Default::default() })
@@ -164,7 +164,7 @@ async fn audit_entries(lab: &InProcessLab, actor: &str) -> Result<Vec<v1::AuditE
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_without_the_required_role_are_rejected() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     let device = lab.issue("device").await?;
     let by_id = v1::Selector { selector: Some(Selector::CertificateId(device.certificate.id.clone())) };
     let suspend = || v1::TransitionRequest {
@@ -213,7 +213,7 @@ async fn calls_without_the_required_role_are_rejected() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_expired_administrator_gets_an_explanatory_error() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     let (certificate, key) = administrator(&lab, "short", v1::Role::Auditor, 2_000).await?;
     let channel = lab.channel_as(0, &certificate, &key)?;
     let expired = revoq_tests::until("the expiry", std::time::Duration::from_secs(20), || async {
@@ -233,7 +233,7 @@ async fn an_expired_administrator_gets_an_explanatory_error() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_tokens_and_passwords_are_rejected() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     set_password(&lab, "kiosk-4", "kiosk", "pencil").await?;
     lab.create_token("meter", "known-token").await?;
     let before = object_counts(&lab).await?;

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng};
 use revoq_proto::v1;
-use revoq_tests::{FleetConfig, Host, ProcessFleet, until};
+use revoq_tests::{FleetConfig, ProcessFleet, TestClusterHost, until};
 
 const SEED: u64 = 7;
 /// How long a replica may take to reach a stable state, even if it was killed during startup.
@@ -82,10 +82,11 @@ async fn a_removed_broker_node_exits_and_can_rejoin() -> Result<()> {
     let device = fleet.issue("device").await?;
     for is_cut_off in [false, true] {
         if is_cut_off {
-            let replicas: Vec<Host> = (0..fleet.replicas()).map(Host::Replica).collect();
-            fleet.hosts().partition(&[Host::Broker(0)], &replicas).await?;
+            let replicas: Vec<TestClusterHost> =
+                (0..fleet.replicas()).map(TestClusterHost::Replica).collect();
+            fleet.hosts().partition(&[TestClusterHost::Broker(0)], &replicas).await?;
         }
-        let name = Host::Broker(0).to_string();
+        let name = TestClusterHost::Broker(0).to_string();
         let status = fleet.status(0).await?;
         let node = status.nodes.iter().find(|node| node.name == name).context("not a member")?.node;
         let mut client = v1::cluster_client::ClusterClient::new(fleet.channel(0)?);

@@ -1,13 +1,13 @@
 //! `revoqctl`, as operators and scripts use it.
 
 use anyhow::{Context, Result, ensure};
-use revoq_tests::InProcessLab;
+use revoq_tests::InProcessTestCluster;
 use revoq_tests::process::{binary, run};
 use serde_json::Value;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn common_operator_commands_work() -> Result<()> {
-    let lab = InProcessLab::start(3, 2).await?;
+    let lab = InProcessTestCluster::start(3, 2).await?;
     let status: Value =
         serde_json::from_str(&lab.revoqctl_ok(&["cluster", "status", "--output", "json"]).await?)?;
     let nodes = status["nodes"].as_array().context("nodes are a list")?;
@@ -43,7 +43,7 @@ async fn common_operator_commands_work() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failures_have_distinct_exit_codes_and_readable_errors() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     lab.revoqctl_ok(&["certificate", "issue", "pump", "--out", "pump"]).await?;
     let usage = lab.revoqctl(&["certificate", "suspend"]).await?;
     ensure!(usage.code == 2, "{usage:?}");
@@ -60,7 +60,7 @@ async fn failures_have_distinct_exit_codes_and_readable_errors() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_revocation_waits_for_the_fence_and_a_hold_is_warned_about() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.revoqctl_ok(&["certificate", "issue", "pump", "--out", "pump"]).await?;
     let revoke = async |options: &[&str]| {
         let command =
@@ -90,7 +90,7 @@ async fn a_repeated_revocation_waits_for_the_fence_and_a_hold_is_warned_about() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn policy_warnings_name_the_lines_of_the_file() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     std::fs::write(
         lab.directory().join("acl"),
         "# Pumps\r\n\r\ndeny publish ‘secret/a’\r\nallow publish %c/#\r\n",

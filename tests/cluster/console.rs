@@ -6,14 +6,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
 use revoq_tests::process::{node, run_with};
-use revoq_tests::{InProcessLab, wait};
+use revoq_tests::{InProcessTestCluster, wait};
 use serde_json::Value;
 use tokio::process::{Child, Command};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/console.js");
 
 /// Signs in with a new link, runs `scenario` in the browser, and returns its observations.
-async fn browse(lab: &InProcessLab, scenario: &str, arguments: &[&str]) -> Result<Value> {
+async fn browse(lab: &InProcessTestCluster, scenario: &str, arguments: &[&str]) -> Result<Value> {
     let link = lab.revoqctl_ok(&["console"]).await?;
     browse_with_link(link.trim(), scenario, arguments).await
 }
@@ -29,7 +29,7 @@ async fn browse_with_link(link: &str, scenario: &str, arguments: &[&str]) -> Res
 }
 
 /// Issues a certificate with `revoqctl`, and writes the device's files and the cluster's root certificate.
-async fn issue(lab: &InProcessLab, device: &str) -> Result<()> {
+async fn issue(lab: &InProcessTestCluster, device: &str) -> Result<()> {
     lab.revoqctl_ok(&["certificate", "issue", device, "--out", device]).await?;
     let root = lab.revoqctl_ok(&["cluster", "root"]).await?;
     Ok(std::fs::write(lab.directory().join("cluster.pem"), root)?)
@@ -37,7 +37,7 @@ async fn issue(lab: &InProcessLab, device: &str) -> Result<()> {
 
 /// The command line of a mosquitto client that connects to a broker node with `files` in `directory`.
 fn client(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     broker: usize,
     program: &str,
     directory: &Path,
@@ -50,13 +50,18 @@ fn client(
     Ok(arguments.map(str::to_owned).into())
 }
 
-fn with_device(lab: &InProcessLab, broker: usize, program: &str, device: &str) -> Result<Vec<String>> {
+fn with_device(
+    lab: &InProcessTestCluster,
+    broker: usize,
+    program: &str,
+    device: &str,
+) -> Result<Vec<String>> {
     let [chain, key] = ["chain.pem", "key.pem"].map(|file| format!("{device}/{file}"));
     client(lab, broker, program, lab.directory(), ["cluster.pem", &chain, &key])
 }
 
 /// Starts a subscriber on a broker node, and waits until it is connected.
-async fn subscribe(lab: &InProcessLab, broker: usize, device: &str) -> Result<Child> {
+async fn subscribe(lab: &InProcessTestCluster, broker: usize, device: &str) -> Result<Child> {
     let arguments = with_device(lab, broker, "mosquitto_sub", device)?;
     let mut command = Command::new(&arguments[0]);
     command.args(&arguments[1..]).args(["-t", "commands", "-i", &format!("{device}-{broker}")]);
@@ -76,7 +81,7 @@ fn text<'a>(seen: &'a Value, name: &str) -> Result<&'a str> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sign_in_link_works_once_and_api_tokens_can_be_removed() -> Result<()> {
-    let lab = InProcessLab::start(3, 1).await?;
+    let lab = InProcessTestCluster::start(3, 1).await?;
     lab.revoqctl_ok(&["api-token", "create", "ci", "--role", "auditor"]).await?;
     ensure!(browse(&lab, "remove", &["ci"]).await?["stays"] == 1, "Cancel removed the token");
     let seen = browse(&lab, "link", &[]).await?;
@@ -88,7 +93,7 @@ async fn a_sign_in_link_works_once_and_api_tokens_can_be_removed() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_device_is_suspended_by_keyboard_and_its_next_attempt_is_shown() -> Result<()> {
-    let lab = InProcessLab::start(1, 2).await?;
+    let lab = InProcessTestCluster::start(1, 2).await?;
     issue(&lab, "pump-7").await?;
     let mut clients = [subscribe(&lab, 0, "pump-7").await?, subscribe(&lab, 1, "pump-7").await?];
     let mut attempt = with_device(&lab, 0, "mosquitto_pub", "pump-7")?;
@@ -110,7 +115,7 @@ async fn a_device_is_suspended_by_keyboard_and_its_next_attempt_is_shown() -> Re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn downloaded_files_work_unmodified() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let directory = lab.directory().join("downloads");
     std::fs::create_dir(&directory)?;
     let target = directory.display().to_string();
@@ -140,7 +145,7 @@ async fn downloaded_files_work_unmodified() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_published_value_appears_in_the_chart_within_a_second() -> Result<()> {
-    let lab = InProcessLab::start(3, 2).await?;
+    let lab = InProcessTestCluster::start(3, 2).await?;
     lab.set("message_access", "allow").await?;
     issue(&lab, "pump-7").await?;
     let mut publish = with_device(&lab, 1, "mosquitto_pub", "pump-7")?;
@@ -156,7 +161,7 @@ async fn a_published_value_appears_in_the_chart_within_a_second() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requiring_certificates_cuts_the_clients_that_the_preview_listed() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     issue(&lab, "pump-7").await?;
     let mut with_certificate = subscribe(&lab, 0, "pump-7").await?;
@@ -190,7 +195,7 @@ async fn requiring_certificates_cuts_the_clients_that_the_preview_listed() -> Re
 /// The device names would become markup or a spreadsheet formula if they were not escaped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pages_pass_axe_and_escape_names() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     for name in ["<script>alert(1)<⁄script>", "=1+1", "\"><img src=x onerror=alert(1)>"] {
         lab.revoqctl_ok(&["device", "create", name, "--label", "site=north"]).await?;
     }

@@ -4,9 +4,9 @@ use anyhow::{Result, ensure};
 use revoq_mqtt::{ReasonCode, Version};
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::{FenceState, FenceUpdate, Transition};
-use revoq_tests::{Client, ConnectRejection, InProcessLab, SessionEnd};
+use revoq_tests::{ConnectRejection, InProcessTestCluster, MqttTestClient, SessionEnd};
 
-fn by_fingerprint(device: &revoq_tests::Device) -> Selector {
+fn by_fingerprint(device: &revoq_tests::DeviceWithCertificate) -> Selector {
     Selector::Fingerprint(device.certificate.fingerprint.clone())
 }
 
@@ -18,7 +18,10 @@ fn expect_confirmed(fence: &FenceUpdate, sessions: u64) -> Result<()> {
     Ok(())
 }
 
-async fn expect_rejected(lab: &InProcessLab, device: &revoq_tests::Device) -> Result<()> {
+async fn expect_rejected(
+    lab: &InProcessTestCluster,
+    device: &revoq_tests::DeviceWithCertificate,
+) -> Result<()> {
     for broker in 0..2 {
         match lab.try_connect(broker, device, "again").await? {
             Err(ConnectRejection::Tls(alert)) => {
@@ -36,10 +39,10 @@ async fn expect_rejected(lab: &InProcessLab, device: &revoq_tests::Device) -> Re
 /// Connects a victim and a bystander to both broker nodes, changes the victim's state through `replica`, and
 /// checks that only the victim is cut.
 async fn cut_through(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     replica: usize,
     transition: Transition,
-    victim: &revoq_tests::Device,
+    victim: &revoq_tests::DeviceWithCertificate,
 ) -> Result<()> {
     let bystander = lab.issue(&format!("bystander-{replica}-{}", transition as i32)).await?;
     let mut victims = Vec::new();
@@ -62,7 +65,7 @@ async fn cut_through(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn suspend_reactivate_revoke_and_delete_through_every_replica() -> Result<()> {
-    let lab = InProcessLab::start(3, 2).await?;
+    let lab = InProcessTestCluster::start(3, 2).await?;
     for replica in 0..3 {
         let victim = lab.issue(&format!("victim-{replica}")).await?;
         cut_through(&lab, replica, Transition::Suspend, &victim).await?;
@@ -85,15 +88,19 @@ async fn suspend_reactivate_revoke_and_delete_through_every_replica() -> Result<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_before_mqtt_5_are_closed_without_disconnect() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     for (version, id) in [(Version::V31, "v31"), (Version::V311, "v311")] {
         let device = lab.issue(id).await?;
         let config = lab.tls(Some(&device.leaf))?;
-        let client =
-            Client::connect(lab.broker(0), config.clone(), version, id).await?.expect("a valid client");
+        let client = MqttTestClient::connect(lab.broker(0), config.clone(), version, id)
+            .await?
+            .expect("a valid client");
         expect_confirmed(&lab.change(0, Transition::Suspend, by_fingerprint(&device)).await?, 1)?;
         ensure!(client.ended().await? == SessionEnd::Silent);
-        ensure!(Client::connect(lab.broker(0), config, version, id).await?.is_err(), "{id} was accepted");
+        ensure!(
+            MqttTestClient::connect(lab.broker(0), config, version, id).await?.is_err(),
+            "{id} was accepted"
+        );
     }
     lab.cluster.shutdown().await;
     Ok(())
@@ -101,7 +108,7 @@ async fn clients_before_mqtt_5_are_closed_without_disconnect() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_passes_a_shut_gate() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let (sender, listener) = (lab.issue("sender").await?, lab.issue("listener").await?);
     let mut listening = lab.connect(0, &listener, "listener").await?;
     listening.subscribe("news/#").await?;

@@ -4,20 +4,24 @@
 use anyhow::{Result, ensure};
 use revoq_mqtt::Version;
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::{Client, InProcessLab, LeafCertificate};
+use revoq_tests::{InProcessTestCluster, LeafCertificate, MqttTestClient};
 
-async fn connect(lab: &InProcessLab, leaf: &LeafCertificate, client_id: &str) -> Result<Option<Client>> {
-    Ok(Client::connect(lab.broker(0), lab.tls(Some(leaf))?, Version::V5, client_id).await?.ok())
+async fn connect(
+    lab: &InProcessTestCluster,
+    leaf: &LeafCertificate,
+    client_id: &str,
+) -> Result<Option<MqttTestClient>> {
+    Ok(MqttTestClient::connect(lab.broker(0), lab.tls(Some(leaf))?, Version::V5, client_id).await?.ok())
 }
 
 /// Registers a leaf certificate from a file that contains all of `chain`.
-async fn register(lab: &InProcessLab, device: &str, chain: &[&[u8]]) -> Result<()> {
+async fn register(lab: &InProcessTestCluster, device: &str, chain: &[&[u8]]) -> Result<()> {
     let file = format!("{device}.pem");
     std::fs::write(lab.directory().join(&file), revoq_proto::pem::encode_certificates(chain))?;
     lab.revoqctl_ok(&["certificate", "register", device, &file]).await.map(drop)
 }
 
-async fn trust(lab: &InProcessLab, name: &str, authority: &ExternalAuthority) -> Result<String> {
+async fn trust(lab: &InProcessTestCluster, name: &str, authority: &ExternalAuthority) -> Result<String> {
     let file = format!("{name}-ca.pem");
     std::fs::write(lab.directory().join(&file), authority.pem())?;
     lab.revoqctl_ok(&["authority", "trust", name, "--certificate", &file]).await
@@ -25,7 +29,7 @@ async fn trust(lab: &InProcessLab, name: &str, authority: &ExternalAuthority) ->
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn denying_an_external_authority_denies_its_certificates() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let factory = ExternalAuthority::root("Factory CA")?;
     let line = factory.intermediate("Line 7")?;
     let (before, after, below) = (factory.leaf("m1", 1)?, factory.leaf("m2", 2)?, line.leaf("m3", 1)?);
@@ -66,7 +70,7 @@ async fn denying_an_external_authority_denies_its_certificates() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_of_a_deleted_authority_are_rejected() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let factory = ExternalAuthority::root("Factory CA")?;
     let leaf = factory.leaf("m1", 1)?;
     register(&lab, "m1", &[&leaf.chain[0]]).await?;

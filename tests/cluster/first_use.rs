@@ -6,32 +6,32 @@ use anyhow::{Context, Result, ensure};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, date_time_ymd};
 use revoq_mqtt::{ReasonCode, Version};
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::{Client, ConnectRejection, InProcessLab, LeafCertificate, until};
+use revoq_tests::{ConnectRejection, InProcessTestCluster, LeafCertificate, MqttTestClient, until};
 use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn connect(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     broker: usize,
     leaf: &LeafCertificate,
     client_id: &str,
-) -> Result<Result<Client, ConnectRejection>> {
-    Client::connect(lab.broker(broker), lab.tls(Some(leaf))?, Version::V5, client_id).await
+) -> Result<Result<MqttTestClient, ConnectRejection>> {
+    MqttTestClient::connect(lab.broker(broker), lab.tls(Some(leaf))?, Version::V5, client_id).await
 }
 
 /// Retries until the client is accepted, because a broker node may receive a new rule slightly later.
 async fn connect_until_accepted(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     broker: usize,
     leaf: &LeafCertificate,
     client_id: &str,
-) -> Result<Client> {
+) -> Result<MqttTestClient> {
     until("accepted", TIMEOUT, async || Ok(connect(lab, broker, leaf, client_id).await?.ok())).await
 }
 
 async fn trust(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     name: &str,
     authority: &ExternalAuthority,
     options: &[&str],
@@ -43,13 +43,13 @@ async fn trust(
         .map(drop)
 }
 
-async fn json(lab: &InProcessLab, arguments: &[&str]) -> Result<Value> {
+async fn json(lab: &InProcessTestCluster, arguments: &[&str]) -> Result<Value> {
     let shown = lab.revoqctl_ok(&[&["--output", "json"], arguments].concat()).await?;
     serde_json::from_str(&shown).context(shown)
 }
 
 /// Checks that the client is rejected, and returns the cause that `session refused` reports.
-async fn cause(lab: &InProcessLab, leaf: &LeafCertificate, client_id: &str) -> Result<String> {
+async fn cause(lab: &InProcessTestCluster, leaf: &LeafCertificate, client_id: &str) -> Result<String> {
     match connect(lab, 0, leaf, client_id).await? {
         Err(ConnectRejection::ConnAck(ReasonCode::NotAuthorized)) => {}
         Err(other) => anyhow::bail!("{client_id}: {other:?}"),
@@ -63,7 +63,7 @@ async fn cause(lab: &InProcessLab, leaf: &LeafCertificate, client_id: &str) -> R
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn devices_are_registered_on_first_use() -> Result<()> {
-    let mut lab = InProcessLab::start(1, 2).await?;
+    let mut lab = InProcessTestCluster::start(1, 2).await?;
     let factory = ExternalAuthority::root("Pump factory")?;
     let line = factory.intermediate("Line 7")?;
     let options =
@@ -108,7 +108,7 @@ async fn devices_are_registered_on_first_use() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_that_match_no_rule_are_rejected_with_a_cause() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let factory = ExternalAuthority::root("Pump factory")?;
     trust(&lab, "pumps", &factory, &["--registration", "on-first-use"]).await?;
     connect_until_accepted(&lab, 0, &factory.leaf("good", 1)?, "good").await?;
@@ -143,7 +143,7 @@ async fn certificates_that_match_no_rule_are_rejected_with_a_cause() -> Result<(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_device_awaiting_approval_is_accepted_once_approved() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let factory = ExternalAuthority::root("Pump factory")?;
     trust(&lab, "pumps", &factory, &[]).await?;
     let leaf = factory.leaf("Pumpe 7", 1)?;

@@ -8,24 +8,24 @@ use revoq_tests::process::run;
 use revoq_tests::raw::RawMqttClient;
 use revoq_tests::scram::{self, ScramClient};
 use revoq_tests::transports::open;
-use revoq_tests::{Client, ConnectRejection, InProcessLab};
+use revoq_tests::{ConnectRejection, InProcessTestCluster, MqttTestClient};
 
 /// Usernames, each with the hash that `mosquitto_passwd` uses for its password.
 const HASHES: [(&str, &str); 2] = [("old", "sha512"), ("new", "sha512-pbkdf2")];
 
 async fn log_in(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     version: Version,
     username: &str,
     password: &str,
-) -> Result<Result<Client, ConnectRejection>> {
+) -> Result<Result<MqttTestClient, ConnectRejection>> {
     let connect = Connect { client_id: username.parse()?, ..login(version, username, Some(password))? };
-    Client::connect_with(lab.broker(0), lab.tls(None)?, connect).await
+    MqttTestClient::connect_with(lab.broker(0), lab.tls(None)?, connect).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn imported_mosquitto_passwords_keep_working() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     let file = lab.directory().join("mosquitto").display().to_string();
     std::fs::write(&file, "")?;

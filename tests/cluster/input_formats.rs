@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use revoq_credentials::Fingerprint;
-use revoq_tests::InProcessLab;
+use revoq_tests::InProcessTestCluster;
 use serde_json::Value;
 
 /// Encodes text as PowerShell's `>` does: UTF-16LE with a byte order mark and CRLF line endings.
@@ -26,7 +26,7 @@ fn chain(device: &str) -> Result<(Vec<u8>, String)> {
 /// If the parser skipped the first PEM block, the issuer would be registered as the device's certificate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_chain_registers_the_devices_own_certificate() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     let forms: [fn(&str) -> Vec<u8>; 3] = [
         |text| format!("\u{feff}{text}").into_bytes(),
         |text| format!("  {}", text.replace('\n', "\n  ")).into_bytes(),
@@ -50,7 +50,7 @@ async fn a_chain_registers_the_devices_own_certificate() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn windows_csrs_and_compound_durations_are_accepted() -> Result<()> {
-    let lab = InProcessLab::start(3, 0).await?;
+    let lab = InProcessTestCluster::start(3, 0).await?;
     let request = CertificateParams::default().serialize_request(&KeyPair::generate()?)?.pem()?;
     let request = request.replace("CERTIFICATE REQUEST", "NEW CERTIFICATE REQUEST");
     std::fs::write(lab.directory().join("request.csr"), utf16(&request))?;

@@ -1,19 +1,19 @@
 //! Issuing a tenant's first certificates, and how `revoqctl` reports them.
 
 use anyhow::{Context, Result, ensure};
-use revoq_tests::InProcessLab;
+use revoq_tests::InProcessTestCluster;
 use revoq_tests::process::run_with;
 use serde_json::Value;
 use tokio::process::Command;
 
-async fn json(lab: &InProcessLab, arguments: &[&str]) -> Result<Value> {
+async fn json(lab: &InProcessTestCluster, arguments: &[&str]) -> Result<Value> {
     let out = lab.revoqctl_ok(&[arguments, &["--output", "json"]].concat()).await?;
     serde_json::from_str(&out).with_context(|| out)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_certificate_creates_the_authority() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     for tenant in ["acme", "race"] {
         lab.revoqctl_ok(&["tenant", "create", tenant]).await?;
     }
@@ -41,7 +41,7 @@ async fn the_first_certificate_creates_the_authority() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_does_not_outlive_its_authority() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     lab.revoqctl_ok(&["authority", "create", "short", "--ttl", "30d"]).await?;
     let issue = ["certificate", "issue", "pump", "--authority", "short", "--ttl"];
     let issued = lab.revoqctl(&[&issue[..], &["30d"]].concat()).await?;
@@ -55,7 +55,7 @@ async fn a_certificate_does_not_outlive_its_authority() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lists_show_the_effective_state() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     lab.revoqctl_ok(&["certificate", "issue", "pump", "--out", "pump"]).await?;
     std::fs::write(lab.directory().join("password"), "pencil")?;
     lab.revoqctl_ok(&["password", "set", "pump", "--device", "pump", "--password-file", "password"]).await?;
@@ -80,7 +80,7 @@ async fn lists_show_the_effective_state() -> Result<()> {
 /// A CSR as Windows creates it. Names that the administrator overrides need not be parseable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overridden_names_in_a_csr_are_ignored() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     let principal = "subjectAltName=otherName:1.3.6.1.4.1.311.20.2.3;UTF8:pump@example.com";
     let config = "[req]\ndistinguished_name=name\nstring_mask=nombstr\nprompt=no\n[name]\nCN=Pump & Co\n";
     std::fs::write(lab.directory().join("req.cnf"), config)?;

@@ -4,7 +4,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use revoq_tests::InProcessLab;
+use revoq_tests::InProcessTestCluster;
 use revoq_tests::process::run_with;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
@@ -31,7 +31,7 @@ const CONNACK: u8 = 0x20;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the CONNACK reason code, or `None` if the connection was closed before CONNACK.
-async fn connect(lab: &InProcessLab, version: &str) -> Result<Option<u8>> {
+async fn connect(lab: &InProcessTestCluster, version: &str) -> Result<Option<u8>> {
     let address = lab.broker(0).to_string();
     let mut client = Command::new("openssl")
         .args(["s_client", "-quiet", "-connect", &address, "-cert", "x.pem", "-key", "x.key", version])
@@ -55,7 +55,7 @@ async fn connect(lab: &InProcessLab, version: &str) -> Result<Option<u8>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn registration_and_handshake_agree() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     for (number, (name, key, is_supported)) in KEY_TYPES.into_iter().enumerate() {
         let mut openssl = Command::new("openssl");
         openssl.args([

@@ -4,7 +4,7 @@
 use anyhow::{Result, ensure};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 use revoq_mqtt::Version;
-use revoq_tests::{Client, InProcessLab, LeafCertificate};
+use revoq_tests::{InProcessTestCluster, LeafCertificate, MqttTestClient};
 use rustls::pki_types::PrivateKeyDer;
 
 /// Certificate parameters that are valid from January 1 of the first year to January 1 of the second.
@@ -27,13 +27,13 @@ fn device(name: &str, years: [i32; 2]) -> Result<LeafCertificate> {
     Ok(LeafCertificate { chain: vec![leaf.der().clone(), intermediate.der().clone()], key })
 }
 
-async fn is_accepted(lab: &InProcessLab, leaf: &LeafCertificate) -> Result<bool> {
-    Ok(Client::connect(lab.broker(0), lab.tls(Some(leaf))?, Version::V5, "device").await?.is_ok())
+async fn is_accepted(lab: &InProcessTestCluster, leaf: &LeafCertificate) -> Result<bool> {
+    Ok(MqttTestClient::connect(lab.broker(0), lab.tls(Some(leaf))?, Version::V5, "device").await?.is_ok())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn explain_and_the_handshake_always_agree() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let devices = [("good", [2020, 2999], true), ("early", [2999, 3000], false)];
     let mut known = Vec::new();
     for (name, years, is_good) in devices {

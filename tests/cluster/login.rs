@@ -14,7 +14,7 @@ use revoq_tests::raw::RawMqttClient;
 use revoq_tests::scram::set_password;
 use revoq_tests::transports::open;
 use revoq_tests::wait::now_ms;
-use revoq_tests::{FleetConfig, InProcessLab, LeafCertificate, ProcessFleet, until};
+use revoq_tests::{FleetConfig, InProcessTestCluster, LeafCertificate, ProcessFleet, until};
 
 const PUMP_TOKEN: &str = "pump-token-1";
 const VALVE_TOKEN: &str = "valve-token-1";
@@ -133,7 +133,7 @@ async fn wait_until_after(end_ms: u64) -> Result<()> {
     until("the credential expires", EXPIRY_TIMEOUT, async || Ok((now_ms()? > end_ms).then_some(()))).await
 }
 
-async fn certificates(lab: &InProcessLab) -> Result<NamedCertificates> {
+async fn certificates(lab: &InProcessTestCluster) -> Result<NamedCertificates> {
     let (suspended, revoked) = (lab.issue("suspended").await?, lab.issue("revoked").await?);
     lab.transition(0, v1::Transition::Suspend, suspended.selector(), false).await?;
     lab.transition(0, v1::Transition::Revoke, revoked.selector(), false).await?;
@@ -148,7 +148,7 @@ async fn certificates(lab: &InProcessLab) -> Result<NamedCertificates> {
     ])
 }
 
-async fn passwords_and_tokens(lab: &InProcessLab) -> Result<()> {
+async fn passwords_and_tokens(lab: &InProcessTestCluster) -> Result<()> {
     for username in ["pump", "held", "gone"] {
         set_password(lab, username, "pump", "pencil").await?;
     }
@@ -170,7 +170,7 @@ async fn passwords_and_tokens(lab: &InProcessLab) -> Result<()> {
 /// Attempts one connection. `guess` counts the guessed passwords so far, and selects the username for the
 /// next.
 async fn attempt(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     leaves: &NamedCertificates,
     presented: &PresentedCredentials,
     version: Version,
@@ -205,7 +205,7 @@ async fn attempt(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_combination_of_settings_and_credentials_has_the_expected_outcome() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let (leaves, ()) = tokio::try_join!(certificates(&lab), passwords_and_tokens(&lab))?;
     let (mut wrong, mut guesses) = (Vec::new(), 0);
     for (of_certificate, client_certificate) in ["off", "optional", "required"].into_iter().enumerate() {
@@ -253,7 +253,7 @@ async fn allowing_anonymous_clients_causes_a_warning() -> Result<()> {
 /// A client has no session until its first topic. The token in that topic then determines its identity.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_topic_identifies_a_client() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     lab.create_token("pump", PUMP_TOKEN).await?;
     let connect_unidentified = async |version: Version, client_id: &str| {
@@ -305,7 +305,7 @@ async fn the_first_topic_identifies_a_client() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_listener_can_require_the_token_in_addition_to_the_certificate() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let (pump, backend) = (lab.issue("pump").await?, lab.issue("backend").await?);
     lab.create_token("pump", PUMP_TOKEN).await?;
     lab.create_token("valve", VALVE_TOKEN).await?;

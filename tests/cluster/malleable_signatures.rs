@@ -4,16 +4,16 @@
 use anyhow::{Context, Result, ensure};
 use revoq_credentials::x509;
 use revoq_mqtt::{ReasonCode, Version};
-use revoq_tests::{Client, InProcessLab, LeafCertificate, SessionEnd};
+use revoq_tests::{InProcessTestCluster, LeafCertificate, MqttTestClient, SessionEnd};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn denying_a_certificate_also_denies_its_ecdsa_twin() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let device = lab.issue("pump").await?;
     lab.connect(0, &device, "pump").await?.ping().await?;
     let twin = x509::twin(&device.leaf.chain[0]).context("the certificate has no twin")?;
     let twin = LeafCertificate { chain: vec![twin.into()], key: device.leaf.key.clone_key() };
-    let live = Client::connect(lab.broker(0), lab.tls(Some(&twin))?, Version::V5, "twin").await?;
+    let live = MqttTestClient::connect(lab.broker(0), lab.tls(Some(&twin))?, Version::V5, "twin").await?;
     let mut live = Some(live.map_err(|refused| anyhow::anyhow!("the twin was refused: {refused:?}"))?);
     for change in ["suspend", "revoke"] {
         let id = &device.certificate.id;
@@ -22,7 +22,8 @@ async fn denying_a_certificate_also_denies_its_ecdsa_twin() -> Result<()> {
             let end = live.ended().await?;
             ensure!(end == SessionEnd::Disconnect(ReasonCode::AdministrativeAction), "not cut: {end:?}");
         }
-        let answer = Client::connect(lab.broker(0), lab.tls(Some(&twin))?, Version::V5, "pump").await?;
+        let answer =
+            MqttTestClient::connect(lab.broker(0), lab.tls(Some(&twin))?, Version::V5, "pump").await?;
         ensure!(answer.is_err(), "the twin was accepted after {change}");
     }
     lab.cluster.shutdown().await;

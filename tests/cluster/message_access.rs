@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use revoq_proto::v1;
 use revoq_tests::mqtt::message;
 use revoq_tests::process::{OutputFollower, run_with};
-use revoq_tests::{Client, Device, InProcessLab};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, MqttTestClient};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const FOLLOWING: &str = "following the clients of all broker nodes";
 
 /// Starts `revoqctl message follow` against replica `n`, with standard error merged into standard output.
-async fn follow(lab: &InProcessLab, n: usize, arguments: &[&str]) -> Result<OutputFollower> {
+async fn follow(lab: &InProcessTestCluster, n: usize, arguments: &[&str]) -> Result<OutputFollower> {
     let endpoint = lab.replica(n).to_string();
     let common = ["--output", "json", "--endpoint", &endpoint, "message", "follow"];
     let inner = lab.revoqctl_command(&[&common, arguments].concat())?;
@@ -28,7 +28,12 @@ async fn follow(lab: &InProcessLab, n: usize, arguments: &[&str]) -> Result<Outp
 }
 
 /// Publishes to broker node `n` with `mosquitto_pub`.
-async fn publish(lab: &InProcessLab, n: usize, device: &Device, arguments: &[&str]) -> Result<()> {
+async fn publish(
+    lab: &InProcessTestCluster,
+    n: usize,
+    device: &DeviceWithCertificate,
+    arguments: &[&str],
+) -> Result<()> {
     let (pem, port) = (lab.write_pem(device)?, lab.broker(n).port().to_string());
     let mut command = Command::new("mosquitto_pub");
     command.args(["-h", "localhost", "-p", &port, "-V", "mqttv5", "-i", "mosquitto"]).args(arguments);
@@ -40,7 +45,7 @@ async fn publish(lab: &InProcessLab, n: usize, device: &Device, arguments: &[&st
 }
 
 /// Waits until no broker node copies messages, which takes a few seconds after the last follower has left.
-async fn wait_for_no_followers(lab: &InProcessLab) -> Result<()> {
+async fn wait_for_no_followers(lab: &InProcessTestCluster) -> Result<()> {
     for broker in 0..lab.brokers() {
         revoq_tests::until("no followers are left", Duration::from_secs(10), || async {
             Ok((lab.metric(broker, "revoq_broker_followers", "").await? == 0.0).then_some(()))
@@ -51,7 +56,7 @@ async fn wait_for_no_followers(lab: &InProcessLab) -> Result<()> {
 }
 
 /// Creates another tenant with a device called `name`.
-async fn device_in_other_tenant(lab: &InProcessLab, name: &str) -> Result<Device> {
+async fn device_in_other_tenant(lab: &InProcessTestCluster, name: &str) -> Result<DeviceWithCertificate> {
     let tenant = || "acme".to_owned();
     let mut tenants = v1::tenants_client::TenantsClient::new(lab.channel(0)?);
     tenants.create(v1::CreateTenantRequest { name: tenant() }).await?;
@@ -63,7 +68,7 @@ async fn device_in_other_tenant(lab: &InProcessLab, name: &str) -> Result<Device
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_is_shown_within_a_second_through_any_node_and_replica() -> Result<()> {
-    let lab = InProcessLab::start(3, 2).await?;
+    let lab = InProcessTestCluster::start(3, 2).await?;
     let refused = lab.revoqctl(&["message", "follow", "pump"]).await?;
     ensure!(refused.code == 4 && refused.err.contains("message_access allow"), "off by default: {refused:?}");
     lab.set("message_access", "allow").await?;
@@ -105,7 +110,7 @@ async fn a_message_is_shown_within_a_second_through_any_node_and_replica() -> Re
 }
 
 /// Publishes `messages` messages at QoS 0, and returns how long the broker took to process them.
-async fn flood(client: &mut Client, messages: usize) -> Result<Duration> {
+async fn flood(client: &mut MqttTestClient, messages: usize) -> Result<Duration> {
     let packets = vec![message("flood", &"x".repeat(100), None)?; 1_000];
     let begun = Instant::now();
     for _ in 0..messages / packets.len() {
@@ -119,7 +124,7 @@ async fn flood(client: &mut Client, messages: usize) -> Result<Duration> {
 async fn following_a_flood_does_not_slow_the_publisher_and_accounts_for_every_message() -> Result<()> {
     const MESSAGES: usize = 50_000;
     const ROUNDS: usize = 5;
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("message_access", "allow").await?;
     let pump = lab.issue("pump").await?;
     let mut client = lab.connect(0, &pump, "pump").await?;
@@ -159,7 +164,7 @@ async fn following_a_flood_does_not_slow_the_publisher_and_accounts_for_every_me
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_administrators_message_reaches_clients_on_every_node() -> Result<()> {
-    let lab = InProcessLab::start(3, 2).await?;
+    let lab = InProcessTestCluster::start(3, 2).await?;
     lab.set("message_access", "allow").await?;
     lab.set("sessions", "replicated").await?;
     lab.wait_linked().await?;
@@ -199,7 +204,7 @@ async fn an_administrators_message_reaches_clients_on_every_node() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn api_clients_follow_and_publish_over_rest_while_replicas_restart() -> Result<()> {
-    let mut lab = InProcessLab::start(3, 1).await?;
+    let mut lab = InProcessTestCluster::start(3, 1).await?;
     lab.set("message_access", "allow").await?;
     let pump = lab.issue("pump").await?;
     let token =
@@ -242,7 +247,7 @@ async fn api_clients_follow_and_publish_over_rest_while_replicas_restart() -> Re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_ends_with_its_api_token_even_if_the_name_is_reused() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("message_access", "allow").await?;
     lab.issue("pump").await?;
     let create = ["api-token", "create", "chart", "--role", "operator", "--output", "json"];
@@ -260,7 +265,7 @@ async fn a_stream_ends_with_its_api_token_even_if_the_name_is_reused() -> Result
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn withhold_hides_retained_payloads_and_refuse_does_not() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("sessions", "replicated").await?;
     let pump = lab.issue("pump").await?;
     publish(&lab, 0, &pump, &["-t", "state", "-q", "1", "-r", "-m", "secret"]).await?;

@@ -10,7 +10,7 @@ use revoq_mqtt::{Packet, QoS, ReasonCode, Version};
 use revoq_proto::v1::{FenceUpdate, Transition};
 use revoq_tests::mqtt::message;
 use revoq_tests::transports::{QuicMultiStreamClient, TransportStream};
-use revoq_tests::{Client, FleetConfig, ProcessFleet, SessionEnd, until};
+use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, SessionEnd, until};
 use rustls::ClientConfig;
 use tokio::time::{sleep, timeout};
 
@@ -35,7 +35,7 @@ async fn fleet(brokers: usize) -> Result<ProcessFleet> {
 /// A client with its data streams.
 struct MultiStreamSession {
     client: QuicMultiStreamClient,
-    streams: Vec<Client<TransportStream>>,
+    streams: Vec<MqttTestClient<TransportStream>>,
 }
 
 impl MultiStreamSession {
@@ -143,7 +143,7 @@ async fn a_suspension_cuts_every_stream_and_tickets_do_not_bypass_it() -> Result
 }
 
 /// Sends PINGREQ, and returns the number of messages that arrive before PINGRESP.
-async fn count_received(witness: &mut Client) -> Result<usize> {
+async fn count_received(witness: &mut MqttTestClient) -> Result<usize> {
     witness.send(&Packet::PingReq).await?;
     let mut count = 0;
     loop {
@@ -164,7 +164,7 @@ async fn nothing_passes_on_any_stream_after_the_fence() -> Result<()> {
     let tls = fleet.tls(Some(&victim.leaf))?;
     let MultiStreamSession { client, streams } = MultiStreamSession::open(&fleet, 0, &tls, "victim").await?;
     // Each data stream publishes as long as it can.
-    let publish = |(number, mut stream): (usize, Client<TransportStream>)| {
+    let publish = |(number, mut stream): (usize, MqttTestClient<TransportStream>)| {
         tokio::spawn(async move {
             let packet = message(&format!("up/{number}"), "x", None).expect("a message");
             while stream.send(&packet).await.is_ok() {

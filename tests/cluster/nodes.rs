@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::ReasonCode;
-use revoq_tests::{Client, ConnectRejection, Device, FleetConfig, ProcessFleet, SessionEnd, until};
+use revoq_tests::{
+    ConnectRejection, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, SessionEnd, until,
+};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -15,7 +17,7 @@ const DRAIN_SECONDS: usize = 4;
 
 struct DrainFixture {
     fleet: ProcessFleet,
-    device: Device,
+    device: DeviceWithCertificate,
 }
 
 impl DrainFixture {
@@ -26,7 +28,7 @@ impl DrainFixture {
     }
 
     /// Connects `clients` clients to broker node `n`.
-    async fn connect(&self, n: usize, clients: usize) -> Result<Vec<Client>> {
+    async fn connect(&self, n: usize, clients: usize) -> Result<Vec<MqttTestClient>> {
         let mut connected = Vec::new();
         for client in 0..clients {
             connected.push(self.fleet.connect(n, &self.device, &format!("{n}-{client}")).await?);
@@ -54,7 +56,7 @@ impl DrainFixture {
 }
 
 /// Waits until all clients are redirected to another node, and checks that this happened at an even rate.
-async fn expect_redirected(clients: Vec<Client>) -> Result<()> {
+async fn expect_redirected(clients: Vec<MqttTestClient>) -> Result<()> {
     let even = clients.len() / DRAIN_SECONDS;
     let mut ending = JoinSet::new();
     for client in clients {

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use revoq_broker::ListenerKind;
 use revoq_credentials::SessionStorageMode;
 use revoq_tests::oracle::{DeliveryOracle, RunLength, rounds};
-use revoq_tests::{Device, FleetConfig, ProcessFleet};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet};
 
 const STEPS: usize = 200;
 
@@ -17,7 +17,7 @@ async fn ordering_duplicates_and_losses_conform_to_the_standard() -> Result<()> 
     rounds(async |seed| play(&fleet, &device, seed).await).await
 }
 
-async fn play(fleet: &ProcessFleet, device: &Device, seed: u64) -> Result<()> {
+async fn play(fleet: &ProcessFleet, device: &DeviceWithCertificate, seed: u64) -> Result<()> {
     let mut oracle = DeliveryOracle::begin(fleet, device, SessionStorageMode::Node, seed).await?;
     oracle.run(RunLength::Steps(STEPS)).await?;
     eprintln!("{}", oracle.finish().await?);

@@ -7,7 +7,7 @@ use revoq_mqtt::{ConnAck, Connect, Packet, ReasonCode, Version};
 use revoq_tests::raw::RawMqttClient;
 use revoq_tests::scram::{self, METHOD, ScramChallenge, ScramClient, auth, expect_auth, set_password};
 use revoq_tests::transports::open;
-use revoq_tests::{Device, FleetConfig, ProcessFleet};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet};
 
 /// Starts two broker nodes with the given `client_certificate` setting.
 async fn fleet(client_certificate: &'static str) -> Result<ProcessFleet> {
@@ -15,7 +15,11 @@ async fn fleet(client_certificate: &'static str) -> Result<ProcessFleet> {
     ProcessFleet::start(FleetConfig { replicas: 1, brokers: 2, settings, ..FleetConfig::default() }).await
 }
 
-async fn socket(fleet: &ProcessFleet, broker: usize, device: Option<&Device>) -> Result<RawMqttClient> {
+async fn socket(
+    fleet: &ProcessFleet,
+    broker: usize,
+    device: Option<&DeviceWithCertificate>,
+) -> Result<RawMqttClient> {
     let tls = fleet.tls(device.map(|device| &device.leaf))?;
     let stream = open(ListenerKind::Tls, fleet.broker(broker), tls).await?;
     Ok(RawMqttClient::new(stream, Version::V5))
@@ -29,7 +33,7 @@ fn connect_packet(client_id: &str) -> Result<Connect> {
 async fn log_in(
     fleet: &ProcessFleet,
     broker: usize,
-    device: Option<&Device>,
+    device: Option<&DeviceWithCertificate>,
     client_id: &str,
     scram: &ScramClient,
 ) -> Result<(RawMqttClient, ConnAck)> {

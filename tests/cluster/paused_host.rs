@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use revoq_tests::{InProcessLab, until};
+use revoq_tests::{InProcessTestCluster, until};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const TEN_MINUTES_MS: i64 = 600_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pause_is_detected_from_the_control_plane_clock_and_cuts_no_session() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let device = lab.issue("device").await?;
     let mut client = lab.connect(0, &device, "stays").await?;
     let pauses = || lab.metric(0, "revoq_broker_pauses_total", "");

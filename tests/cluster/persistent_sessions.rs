@@ -6,22 +6,25 @@ use anyhow::{Context, Result, ensure};
 use revoq_mqtt::{Connect, Packet, QoS, Version};
 use revoq_proto::v1::Transition;
 use revoq_tests::process::{OutputFollower, run_with};
-use revoq_tests::{Client, Device, InProcessLab};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, MqttTestClient};
 use tokio::process::Command;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Connects with a persistent session. Returns the client and the Session Present flag.
-pub(super) async fn connect_persistent(lab: &InProcessLab, device: &Device) -> Result<(Client, bool)> {
+pub(super) async fn connect_persistent(
+    lab: &InProcessTestCluster,
+    device: &DeviceWithCertificate,
+) -> Result<(MqttTestClient, bool)> {
     let mut connect = Connect::new(Version::V5, "lasting".parse()?);
     (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(3600));
-    let attempt = Client::connect_with(lab.broker(0), lab.tls(Some(&device.leaf))?, connect).await?;
+    let attempt = MqttTestClient::connect_with(lab.broker(0), lab.tls(Some(&device.leaf))?, connect).await?;
     let client = attempt.map_err(|refused| anyhow::anyhow!("{refused:?}"))?;
     let present = client.is_session_present();
     Ok((client, present))
 }
 
-async fn payload(client: &mut Client) -> Result<String> {
+async fn payload(client: &mut MqttTestClient) -> Result<String> {
     match client.receive().await? {
         Packet::Publish(publish) => Ok(String::from_utf8(publish.payload.to_vec())?),
         other => anyhow::bail!("{other:?}"),
@@ -30,7 +33,7 @@ async fn payload(client: &mut Client) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_persistent_session_survives_suspension_but_not_revocation() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
     let (mut client, present) = connect_persistent(&lab, &device).await?;
     ensure!(!present, "Session Present is set on the first connection");
@@ -55,7 +58,7 @@ async fn a_persistent_session_survives_suspension_but_not_revocation() -> Result
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mosquitto_receives_messages_queued_while_it_was_offline() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     // The metric below counts only the sessions that a broker node stores itself.
     lab.set("sessions", "node").await?;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use revoq_mqtt::{Connect, Packet, Publish, PublishProperties, QoS, Version};
 use revoq_proto::v1::Transition;
 use revoq_tests::credential::{CredentialKind, TestCredential};
-use revoq_tests::{Client, InProcessLab};
+use revoq_tests::{InProcessTestCluster, MqttTestClient};
 use rustls::ClientConfig;
 
 /// Two for each kind of credential.
@@ -35,13 +35,13 @@ struct RaceOutcomes {
 
 /// Runs the race for one device, which is repeatedly suspended and reactivated.
 struct SuspensionRaceWorker {
-    lab: Arc<InProcessLab>,
+    lab: Arc<InProcessTestCluster>,
     number: u64,
     credential: TestCredential,
     /// One configuration per TLS version. Each caches session tickets, so most handshakes are resumed.
     tls: Vec<Arc<ClientConfig>>,
     /// Another client on each broker node, which publishes to the device.
-    senders: Vec<Client>,
+    senders: Vec<MqttTestClient>,
     outcomes: Arc<RaceOutcomes>,
     /// How long before the connection attempt the suspension starts. Negative if it starts afterwards.
     head_start_micros: i64,
@@ -49,7 +49,7 @@ struct SuspensionRaceWorker {
 
 impl SuspensionRaceWorker {
     async fn new(
-        lab: Arc<InProcessLab>,
+        lab: Arc<InProcessTestCluster>,
         number: u64,
         outcomes: Arc<RaceOutcomes>,
     ) -> Result<SuspensionRaceWorker> {
@@ -112,7 +112,7 @@ async fn connect_and_publish(
     worker: u64,
     fenced: Arc<AtomicBool>,
 ) -> Result<bool> {
-    let Ok(mut client) = Client::connect_with(address, tls, connect).await? else { return Ok(false) };
+    let Ok(mut client) = MqttTestClient::connect_with(address, tls, connect).await? else { return Ok(false) };
     // Any failure from here on means that the session was cut.
     let mut open = client.subscribe(&format!("to/{worker}")).await.is_ok();
     while open && !fenced.load(Ordering::SeqCst) {
@@ -144,7 +144,7 @@ fn publish(worker: u64, payload: &'static str) -> Packet {
 
 /// Expects the session to end without a response to a packet sent after the fence, and without a message
 /// published after it.
-async fn expect_silent_close(mut client: Client) -> Result<()> {
+async fn expect_silent_close(mut client: MqttTestClient) -> Result<()> {
     loop {
         match client.receive_or_end().await? {
             None => return Ok(()),
@@ -158,7 +158,7 @@ async fn expect_silent_close(mut client: Client) -> Result<()> {
 }
 
 /// Counts the racing clients' messages until the stop message arrives.
-async fn observe(mut observer: Client) -> Result<u64> {
+async fn observe(mut observer: MqttTestClient) -> Result<u64> {
     let mut early = 0;
     loop {
         match observer.receive().await? {
@@ -172,7 +172,7 @@ async fn observe(mut observer: Client) -> Result<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_connect_outlives_the_fence_of_a_suspension_that_it_races() -> Result<()> {
-    let lab = Arc::new(InProcessLab::start(3, BROKERS).await?);
+    let lab = Arc::new(InProcessTestCluster::start(3, BROKERS).await?);
     lab.set("client_certificate", "optional").await?;
     let witness = lab.issue("witness").await?;
     let mut observers = Vec::new();
@@ -181,7 +181,7 @@ async fn no_connect_outlives_the_fence_of_a_suspension_that_it_races() -> Result
         let connect =
             Connect { keepalive_s: 0, ..Connect::new(Version::V5, format!("observer-{broker}").parse()?) };
         let attempt =
-            Client::connect_with(lab.broker(broker), lab.tls(Some(&witness.leaf))?, connect).await?;
+            MqttTestClient::connect_with(lab.broker(broker), lab.tls(Some(&witness.leaf))?, connect).await?;
         let mut observer = attempt.map_err(|refused| anyhow::anyhow!("{refused:?}"))?;
         observer.subscribe("from/+").await?;
         observers.push(tokio::spawn(observe(observer)));

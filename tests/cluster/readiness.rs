@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use revoq_tests::{FleetConfig, Host, ProcessFleet, until};
+use revoq_tests::{FleetConfig, ProcessFleet, TestClusterHost, until};
 
 const READINESS_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -33,8 +33,9 @@ async fn a_leader_without_followers_is_not_ready() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig { brokers: 0, ..FleetConfig::default() }).await?;
     fleet.wait_ready().await?;
     let leader = fleet.leader().await?;
-    let others: Vec<Host> = (0..fleet.replicas()).filter(|n| *n != leader).map(Host::Replica).collect();
-    fleet.hosts().partition(&[Host::Replica(leader)], &others).await?;
+    let others: Vec<TestClusterHost> =
+        (0..fleet.replicas()).filter(|n| *n != leader).map(TestClusterHost::Replica).collect();
+    fleet.hosts().partition(&[TestClusterHost::Replica(leader)], &others).await?;
     let is = |ready: bool| {
         let fleet = &fleet;
         move || async move { Ok((fleet.replica_ready(leader).await == ready).then_some(())) }

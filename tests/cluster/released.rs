@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use revoq_mqtt::{Connect, Packet, Version};
 use revoq_proto::pem;
 use revoq_tests::released::{FIRST, SECOND, UnpackedRelease};
-use revoq_tests::{Client, InProcessLab, LeafCertificate};
+use revoq_tests::{InProcessTestCluster, LeafCertificate, MqttTestClient};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::Value;
 
@@ -47,11 +47,11 @@ fn leaf(directory: &Path) -> Result<LeafCertificate> {
 }
 
 /// Connects with a persistent session. Returns the client and Session Present.
-async fn connect_persistent(lab: &InProcessLab, client_id: &str) -> Result<(Client, bool)> {
+async fn connect_persistent(lab: &InProcessTestCluster, client_id: &str) -> Result<(MqttTestClient, bool)> {
     let tls = lab.tls(Some(&leaf(&lab.directory().join("pump-1"))?))?;
     let mut connect = Connect::new(Version::V5, client_id.parse()?);
     (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(600));
-    let connected = Client::connect_with(lab.broker(0), tls, connect).await?;
+    let connected = MqttTestClient::connect_with(lab.broker(0), tls, connect).await?;
     let client = connected.map_err(|refused| anyhow::anyhow!("{client_id}: {refused:?}"))?;
     let present = client.is_session_present();
     Ok((client, present))
@@ -60,7 +60,7 @@ async fn connect_persistent(lab: &InProcessLab, client_id: &str) -> Result<(Clie
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_the_first_release_can_switch_to_replicated_sessions() -> Result<()> {
     let Some(released) = UnpackedRelease::unpack(FIRST)? else { return Ok(()) };
-    let mut lab = InProcessLab::open(released.into_directory(), 3, 1).await?;
+    let mut lab = InProcessTestCluster::open(released.into_directory(), 3, 1).await?;
     for is_replicated in [false, true] {
         if is_replicated {
             lab.revoqctl_ok(&["setting", "set", "sessions", "replicated", "--wait"]).await?;
@@ -84,7 +84,7 @@ async fn a_cluster_of_the_first_release_can_switch_to_replicated_sessions() -> R
 }
 
 /// Compares every list with the release's output, and checks which devices can connect.
-async fn expect_data_intact(lab: &InProcessLab, devices: &[(&str, bool)]) -> Result<()> {
+async fn expect_data_intact(lab: &InProcessTestCluster, devices: &[(&str, bool)]) -> Result<()> {
     let mut compared = 0;
     for file in std::fs::read_dir(lab.directory().join("expected"))? {
         let path = file?.path();
@@ -100,7 +100,7 @@ async fn expect_data_intact(lab: &InProcessLab, devices: &[(&str, bool)]) -> Res
     lab.revoqctl_ok(&["audit", "verify"]).await?;
     for &(device, is_accepted) in devices {
         let tls = lab.tls(Some(&leaf(&lab.directory().join(device))?))?;
-        let connected = Client::connect(lab.broker(0), tls, Version::V5, device).await?;
+        let connected = MqttTestClient::connect(lab.broker(0), tls, Version::V5, device).await?;
         ensure!(connected.is_ok() == is_accepted, "{device}: {:?}", connected.err());
     }
     Ok(())
@@ -109,7 +109,7 @@ async fn expect_data_intact(lab: &InProcessLab, devices: &[(&str, bool)]) -> Res
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_of_the_first_release_opens_without_loss() -> Result<()> {
     let Some(released) = UnpackedRelease::unpack(FIRST)? else { return Ok(()) };
-    let lab = InProcessLab::open(released.into_directory(), 3, 1).await?;
+    let lab = InProcessTestCluster::open(released.into_directory(), 3, 1).await?;
     expect_data_intact(&lab, &[("pump-1", true), ("pump-2", false), ("pump-3", false), ("lab-7", true)])
         .await?;
     lab.cluster.shutdown().await;
@@ -123,7 +123,7 @@ async fn the_data_of_the_second_release_opens_without_loss_and_is_migrated() -> 
     std::fs::create_dir(&factory)?;
     std::fs::copy(released.path("factory-1.pem"), factory.join("chain.pem"))?;
     std::fs::copy(released.path("factory-1.key"), factory.join("key.pem"))?;
-    let lab = InProcessLab::open(released.into_directory(), 3, 1).await?;
+    let lab = InProcessTestCluster::open(released.into_directory(), 3, 1).await?;
     expect_data_intact(&lab, &[("pump-1", true), ("pump-2", false), ("pump-3", false), ("factory-1", true)])
         .await?;
 
@@ -132,7 +132,7 @@ async fn the_data_of_the_second_release_opens_without_loss_and_is_migrated() -> 
     };
     revoq_tests::until("the feature is in use", std::time::Duration::from_secs(60), is_upgraded).await?;
     let tls = lab.tls(Some(&leaf(&factory)?))?;
-    let client = Client::connect(lab.broker(0), tls, Version::V5, "factory-1")
+    let client = MqttTestClient::connect(lab.broker(0), tls, Version::V5, "factory-1")
         .await?
         .ok()
         .context("the device was refused")?;

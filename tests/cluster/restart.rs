@@ -3,10 +3,10 @@
 use anyhow::{Result, ensure};
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::{self, Transition};
-use revoq_tests::{Device, InProcessLab};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster};
 
 /// Returns the tenants, authorities, devices, certificates and settings as text.
-async fn list_state(lab: &InProcessLab) -> Result<String> {
+async fn list_state(lab: &InProcessTestCluster) -> Result<String> {
     let channel = lab.channel(0)?;
     let tenant = String::from("default");
     let tenants = v1::tenants_client::TenantsClient::new(channel.clone())
@@ -41,19 +41,19 @@ async fn list_state(lab: &InProcessLab) -> Result<String> {
     Ok(format!("{tenants:#?}\n{authorities:#?}\n{devices:#?}\n{certificates:#?}\n{settings:#?}"))
 }
 
-async fn audit(lab: &InProcessLab) -> Result<Vec<v1::AuditEntry>> {
+async fn audit(lab: &InProcessTestCluster) -> Result<Vec<v1::AuditEntry>> {
     let mut client = v1::audit_client::AuditClient::new(lab.channel(0)?);
     let list = client.list(v1::ListAuditRequest { page_size: 1_000, ..Default::default() }).await?;
     Ok(list.into_inner().entries)
 }
 
-fn by_id(device: &Device) -> Selector {
+fn by_id(device: &DeviceWithCertificate) -> Selector {
     Selector::CertificateId(device.certificate.id.clone())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_restart_preserves_all_state() -> Result<()> {
-    let lab = InProcessLab::start(3, 2).await?;
+    let lab = InProcessTestCluster::start(3, 2).await?;
     let (good, suspended, revoked) =
         (lab.issue("good").await?, lab.issue("suspended").await?, lab.issue("revoked").await?);
     lab.change(0, Transition::Suspend, by_id(&suspended)).await?;

@@ -5,27 +5,27 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Packet, QoS, ReasonCode};
 use revoq_proto::v1::Transition;
-use revoq_tests::{Device, InProcessLab, SessionEnd, until};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, SessionEnd, until};
 
 use super::persistent_sessions::connect_persistent;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-async fn wait_for_offline_sessions(lab: &InProcessLab, expected: f64) -> Result<()> {
+async fn wait_for_offline_sessions(lab: &InProcessTestCluster, expected: f64) -> Result<()> {
     until(&format!("{expected} offline sessions"), TIMEOUT, || async {
         Ok((lab.metric(0, "revoq_broker_sessions_away", "").await? == expected).then_some(()))
     })
     .await
 }
 
-async fn revoke(lab: &InProcessLab, device: &Device, more: &[&str]) -> Result<String> {
+async fn revoke(lab: &InProcessTestCluster, device: &DeviceWithCertificate, more: &[&str]) -> Result<String> {
     let arguments = [&["certificate", "revoke", &device.certificate.id], more].concat();
     lab.revoqctl_ok(&arguments).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queued_messages_survive_when_a_certificate_is_superseded() -> Result<()> {
-    let lab = InProcessLab::start(3, 1).await?;
+    let lab = InProcessTestCluster::start(3, 1).await?;
     // The dry run must count sessions that are stored on broker nodes.
     lab.set("sessions", "node").await?;
     let (old, new, newest) = (lab.issue("pump").await?, lab.issue("pump").await?, lab.issue("pump").await?);

@@ -5,15 +5,18 @@ use revoq_proto::v1::devices_client::DevicesClient;
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::{self, Transition};
 use revoq_tests::access::{AUTHORITY, TENANT};
-use revoq_tests::{Client, Device, InProcessLab, SessionEnd};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, MqttTestClient, SessionEnd};
 
 /// The devices that a selector matches, and one that it does not match.
 struct SelectorDevices {
-    selected: Vec<Device>,
-    other: Device,
+    selected: Vec<DeviceWithCertificate>,
+    other: DeviceWithCertificate,
 }
 
-async fn connect_all(lab: &InProcessLab, targets: &SelectorDevices) -> Result<(Vec<Client>, Vec<Client>)> {
+async fn connect_all(
+    lab: &InProcessTestCluster,
+    targets: &SelectorDevices,
+) -> Result<(Vec<MqttTestClient>, Vec<MqttTestClient>)> {
     let (mut selected, mut others) = (Vec::new(), Vec::new());
     for broker in 0..2 {
         for device in &targets.selected {
@@ -25,7 +28,7 @@ async fn connect_all(lab: &InProcessLab, targets: &SelectorDevices) -> Result<(V
 }
 
 /// Performs a dry run and then the suspension. The counts must agree, and only the selected sessions may end.
-async fn check(lab: &InProcessLab, targets: &SelectorDevices, selector: Selector) -> Result<()> {
+async fn check(lab: &InProcessTestCluster, targets: &SelectorDevices, selector: Selector) -> Result<()> {
     let (selected, mut others) = connect_all(lab, targets).await.with_context(|| format!("{selector:?}"))?;
     let dry = lab.transition(1, Transition::Suspend, selector.clone(), true).await?;
     ensure!(dry.revision == 0 && dry.credentials == targets.selected.len() as u64, "{selector:?}: {dry:?}");
@@ -57,7 +60,7 @@ async fn check(lab: &InProcessLab, targets: &SelectorDevices, selector: Selector
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificate_and_device_selectors_cut_what_the_dry_run_counts() -> Result<()> {
-    let lab = InProcessLab::start(3, 2).await?;
+    let lab = InProcessTestCluster::start(3, 2).await?;
     let targets =
         SelectorDevices { selected: vec![lab.issue("one").await?], other: lab.issue("other").await? };
     let certificate = &targets.selected[0].certificate;
@@ -83,7 +86,7 @@ async fn certificate_and_device_selectors_cut_what_the_dry_run_counts() -> Resul
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn label_time_and_authority_selectors_cut_what_the_dry_run_counts() -> Result<()> {
-    let lab = InProcessLab::start(3, 2).await?;
+    let lab = InProcessTestCluster::start(3, 2).await?;
     let label = v1::Label { key: "site".into(), value: "north".into() };
     let mut devices = DevicesClient::new(lab.channel(0)?);
     for name in ["first", "second"] {
@@ -115,7 +118,7 @@ async fn label_time_and_authority_selectors_cut_what_the_dry_run_counts() -> Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tenant_selector_cuts_what_the_dry_run_counts() -> Result<()> {
-    let lab = InProcessLab::start(3, 2).await?;
+    let lab = InProcessTestCluster::start(3, 2).await?;
     let channel = lab.channel(0)?;
     let tenant = "acme";
     v1::tenants_client::TenantsClient::new(channel.clone())

@@ -2,14 +2,14 @@
 
 use anyhow::{Context, Result, ensure};
 use rcgen::{BasicConstraints, CertificateParams, DnType, DnValue, IsCa, Issuer, KeyPair, SerialNumber};
-use revoq_tests::InProcessLab;
+use revoq_tests::InProcessTestCluster;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::run_with;
 use serde_json::Value;
 use tokio::process::Command;
 
 async fn register(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     device: &str,
     authority: &ExternalAuthority,
     serial: u64,
@@ -18,11 +18,11 @@ async fn register(
     Ok(())
 }
 
-fn write(lab: &InProcessLab, file: &str, authority: &ExternalAuthority) -> Result<()> {
+fn write(lab: &InProcessTestCluster, file: &str, authority: &ExternalAuthority) -> Result<()> {
     Ok(std::fs::write(lab.directory().join(file), authority.pem())?)
 }
 
-async fn state(lab: &InProcessLab, device: &str) -> Result<String> {
+async fn state(lab: &InProcessTestCluster, device: &str) -> Result<String> {
     let shown = lab.revoqctl_ok(&["device", "show", device, "--output", "json"]).await?;
     let shown: Value = serde_json::from_str(&shown)?;
     Ok(shown["all_certificates"][0]["state"].as_str().context("a certificate has a state")?.to_owned())
@@ -32,7 +32,7 @@ async fn state(lab: &InProcessLab, device: &str) -> Result<String> {
 /// their certificates from 1.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn authorities_with_the_same_name_are_distinguished_by_key() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     let (old, new) = (ExternalAuthority::root("Factory CA")?, ExternalAuthority::root("Factory CA")?);
     write(&lab, "old.pem", &old)?;
     write(&lab, "other.pem", &ExternalAuthority::root("Factory CA")?)?;
@@ -58,7 +58,7 @@ async fn authorities_with_the_same_name_are_distinguished_by_key() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_serial_number_that_matches_as_both_decimal_and_hex_is_rejected() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     let (both, one) = (ExternalAuthority::root("Both")?, ExternalAuthority::root("One")?);
     for (device, authority, serial) in [("ten", &both, 10), ("sixteen", &both, 16), ("alone", &one, 16)] {
         register(&lab, device, authority, serial).await?;
@@ -85,7 +85,7 @@ async fn a_serial_number_that_matches_as_both_decimal_and_hex_is_rejected() -> R
 /// Older authorities write names in `T61String` and `BMPString`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_issuer_is_found_as_openssl_prints_it() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     let mut above = CertificateParams::default();
     above.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let name = &mut above.distinguished_name;

@@ -5,11 +5,11 @@ use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::sessions_client::SessionsClient;
 use revoq_proto::v1::{self, DisconnectSessionsRequest};
 use revoq_tests::process::run;
-use revoq_tests::{InProcessLab, SessionEnd};
+use revoq_tests::{InProcessTestCluster, SessionEnd};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_are_listed_and_disconnected_on_every_node_without_a_denial() -> Result<()> {
-    let lab = InProcessLab::start(3, 2).await?;
+    let lab = InProcessTestCluster::start(3, 2).await?;
     let (one, other) = (lab.issue("one").await?, lab.issue("other").await?);
     let mut ended = Vec::new();
     for broker in 0..2 {
@@ -49,7 +49,7 @@ async fn http(address: std::net::SocketAddr, path: &str) -> Result<(String, Stri
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_is_ready_only_while_its_view_is_fresh() -> Result<()> {
-    let mut lab = InProcessLab::start(1, 1).await?;
+    let mut lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("lease", "1s").await?;
     lab.set("stale_grace", "1s").await?;
     let device = lab.issue("device").await?;

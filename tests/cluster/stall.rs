@@ -6,13 +6,13 @@ use anyhow::{Context, Result, ensure};
 use revoq_mqtt::Version;
 use revoq_proto::v1::Transition;
 use revoq_proto::v1::selector::Selector;
-use revoq_tests::{Client, InProcessLab};
+use revoq_tests::{InProcessTestCluster, MqttTestClient};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_never_reads_is_reset_within_the_deadline() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let deadline = Duration::from_secs(1);
     lab.set("cut_deadline", "1s").await?;
     let (deaf, loud) = (lab.issue("deaf").await?, lab.issue("loud").await?);
@@ -42,12 +42,15 @@ async fn a_client_that_never_reads_is_reset_within_the_deadline() -> Result<()> 
 }
 
 /// Returns the median time that a valid client takes to connect.
-async fn connect_time(lab: &InProcessLab, device: &revoq_tests::Device) -> Result<Duration> {
+async fn connect_time(
+    lab: &InProcessTestCluster,
+    device: &revoq_tests::DeviceWithCertificate,
+) -> Result<Duration> {
     let mut times = Vec::new();
     for n in 0..15 {
         let tls = lab.tls(Some(&device.leaf))?;
         let started = Instant::now();
-        let client = Client::connect(lab.broker(0), tls, Version::V311, &format!("good-{n}")).await?;
+        let client = MqttTestClient::connect(lab.broker(0), tls, Version::V311, &format!("good-{n}")).await?;
         client.ok().context("a valid client was refused")?;
         times.push(started.elapsed());
     }
@@ -57,7 +60,7 @@ async fn connect_time(lab: &InProcessLab, device: &revoq_tests::Device) -> Resul
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_half_open_handshakes_do_not_delay_a_good_one() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let good = lab.issue("good").await?;
     let alone = connect_time(&lab, &good).await?;
     let mut half_open = Vec::new();
@@ -79,7 +82,7 @@ async fn a_thousand_half_open_handshakes_do_not_delay_a_good_one() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_first_byte_that_is_not_tls_closes_at_once() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let mut stream = TcpStream::connect(lab.broker(0)).await?;
     let started = Instant::now();
     stream.write_all(&[0x10, 0x12, 0x00, 0x04, 0x4d, 0x51]).await?;

@@ -11,14 +11,18 @@ use revoq_proto::v1::{AuthorityName, Transition};
 use revoq_tests::access::TENANT;
 use revoq_tests::credential::{CredentialKind, TestCredential};
 use revoq_tests::process::run;
-use revoq_tests::{Client, ConnectRejection, InProcessLab, mqtt, until};
+use revoq_tests::{ConnectRejection, InProcessTestCluster, MqttTestClient, mqtt, until};
 use rustls::{ClientConfig, HandshakeKind, SupportedProtocolVersion};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Connects to a broker node, and stores a session ticket in `tls`.
-async fn take_ticket(lab: &InProcessLab, broker: usize, tls: &Arc<ClientConfig>) -> Result<Client> {
-    let attempt = Client::connect(lab.broker(broker), tls.clone(), Version::V5, "taker").await?;
+async fn take_ticket(
+    lab: &InProcessTestCluster,
+    broker: usize,
+    tls: &Arc<ClientConfig>,
+) -> Result<MqttTestClient> {
+    let attempt = MqttTestClient::connect(lab.broker(broker), tls.clone(), Version::V5, "taker").await?;
     let mut client = attempt.map_err(|refused| anyhow::anyhow!("refused at broker {broker}: {refused:?}"))?;
     // TLS 1.3 sends tickets after the handshake. They have arrived once a response has been read.
     client.ping().await?;
@@ -27,22 +31,22 @@ async fn take_ticket(lab: &InProcessLab, broker: usize, tls: &Arc<ClientConfig>)
 
 /// Connects, and returns whether the handshake was resumed and the result of the attempt.
 async fn try_connect(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     broker: usize,
     credential: &TestCredential,
     tls: &Arc<ClientConfig>,
-) -> Result<(bool, Result<Client, ConnectRejection>)> {
+) -> Result<(bool, Result<MqttTestClient, ConnectRejection>)> {
     let stream = match mqtt::connect_tls(lab.broker(broker), tls.clone()).await {
         Ok(stream) => stream,
         Err(error) => return Ok((false, Err(ConnectRejection::Tls(error.to_string())))),
     };
     let is_resumed = stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed);
     let connect = credential.connect(Version::V5, "client")?;
-    Ok((is_resumed, Client::connect_over(async { Ok(stream) }, connect).await?))
+    Ok((is_resumed, MqttTestClient::connect_over(async { Ok(stream) }, connect).await?))
 }
 
 async fn expect_resumption_refused(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     kind: CredentialKind,
     transition: Transition,
     version: &'static SupportedProtocolVersion,
@@ -80,7 +84,7 @@ async fn expect_resumption_refused(
 /// A revoked certificate is refused during a full handshake. Every other case is refused in CONNACK.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ticket_does_not_admit_a_suspended_or_revoked_credential() -> Result<()> {
-    let lab = InProcessLab::start(1, 2).await?;
+    let lab = InProcessTestCluster::start(1, 2).await?;
     lab.set("client_certificate", "optional").await?;
     for version in rustls::ALL_VERSIONS {
         for kind in CredentialKind::ALL {
@@ -95,14 +99,15 @@ async fn a_ticket_does_not_admit_a_suspended_or_revoked_credential() -> Result<(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ticket_issued_without_a_certificate_is_refused_once_certificates_are_required() -> Result<()> {
-    let lab = InProcessLab::start(1, 2).await?;
+    let lab = InProcessTestCluster::start(1, 2).await?;
     for version in rustls::ALL_VERSIONS {
         lab.set("client_certificate", "off").await?;
         let tls = mqtt::tls(&lab.root, None, &[version])?;
         take_ticket(&lab, 0, &tls).await?;
         lab.set("client_certificate", "required").await?;
         for broker in 0..2 {
-            let again = Client::connect(lab.broker(broker), tls.clone(), Version::V5, "again").await?;
+            let again =
+                MqttTestClient::connect(lab.broker(broker), tls.clone(), Version::V5, "again").await?;
             ensure!(again.is_err(), "{version:?}: accepted without a certificate by broker {broker}");
         }
     }
@@ -112,7 +117,7 @@ async fn a_ticket_issued_without_a_certificate_is_refused_once_certificates_are_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ticket_keys_are_rotated_and_shared_between_nodes() -> Result<()> {
-    let lab = InProcessLab::start(1, 2).await?;
+    let lab = InProcessTestCluster::start(1, 2).await?;
     let device = lab.issue("device").await?;
     // Each configuration holds a ticket under the initial keys, and is used once.
     let mut old = Vec::new();
@@ -145,7 +150,7 @@ async fn ticket_keys_are_rotated_and_shared_between_nodes() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoking_an_authority_invalidates_all_tickets() -> Result<()> {
-    let lab = InProcessLab::start(1, 2).await?;
+    let lab = InProcessTestCluster::start(1, 2).await?;
     for version in rustls::ALL_VERSIONS {
         let name = format!("{:?}", version.version).to_lowercase().replace('_', "-");
         let authority = format!("doomed-{name}");
@@ -165,7 +170,8 @@ async fn revoking_an_authority_invalidates_all_tickets() -> Result<()> {
         // guarantees that the rotation is effective too.
         lab.set("will_on_cut", "true").await?;
         for (broker, tls) in valid.iter().enumerate() {
-            let again = Client::connect(lab.broker(broker), revoked.clone(), Version::V5, "again").await?;
+            let again =
+                MqttTestClient::connect(lab.broker(broker), revoked.clone(), Version::V5, "again").await?;
             ensure!(again.is_err(), "{version:?}: broker {broker} accepted a revoked authority");
             let full = take_ticket(&lab, broker, tls).await?;
             ensure!(!full.is_resumed(), "{version:?}: an old ticket resumed at broker {broker}");
@@ -180,7 +186,7 @@ const CONNECT: &str = r"\020\015\000\004MQTT\004\002\000\074\000\001a\340\000";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_ticket_lifetime_hint_is_two_rotation_periods() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     for (rotation, seconds) in [("6h", 43_200), ("1h", 7_200)] {
         lab.set("ticket_rotation", rotation).await?;

@@ -6,26 +6,30 @@ use revoq_tests::mqtt::login;
 use revoq_tests::process::ProcessOutput;
 use revoq_tests::scram::set_password;
 use revoq_tests::wait::now_ms;
-use revoq_tests::{Client, ConnectRejection, InProcessLab, SessionEnd};
+use revoq_tests::{ConnectRejection, InProcessTestCluster, MqttTestClient, SessionEnd};
 
-async fn log_in(lab: &InProcessLab, broker: usize, token: &str) -> Result<Result<Client, ConnectRejection>> {
-    Client::connect_with(lab.broker(broker), lab.tls(None)?, login(Version::V5, token, None)?).await
+async fn log_in(
+    lab: &InProcessTestCluster,
+    broker: usize,
+    token: &str,
+) -> Result<Result<MqttTestClient, ConnectRejection>> {
+    MqttTestClient::connect_with(lab.broker(broker), lab.tls(None)?, login(Version::V5, token, None)?).await
 }
 
 /// Logs in, and expects the token to be accepted.
-async fn session(lab: &InProcessLab, broker: usize, token: &str) -> Result<Client> {
+async fn session(lab: &InProcessTestCluster, broker: usize, token: &str) -> Result<MqttTestClient> {
     let attempt = log_in(lab, broker, token).await?;
     attempt.map_err(|refused| anyhow::anyhow!("{token} is refused at broker {broker}: {refused:?}"))
 }
 
 /// Creates the token `text` for a device of `tenant`, using `revoqctl`.
-async fn create(lab: &InProcessLab, tenant: &str, text: &str) -> Result<ProcessOutput> {
+async fn create(lab: &InProcessTestCluster, tenant: &str, text: &str) -> Result<ProcessOutput> {
     std::fs::write(lab.directory().join("token"), format!("{text}\n"))?;
     lab.revoqctl(&["token", "create", "meter", "--token-file", "token", "--tenant", tenant]).await
 }
 
 /// Sets a username and password for a device of `tenant`, using `revoqctl`.
-async fn set_username(lab: &InProcessLab, tenant: &str, username: &str) -> Result<ProcessOutput> {
+async fn set_username(lab: &InProcessTestCluster, tenant: &str, username: &str) -> Result<ProcessOutput> {
     std::fs::write(lab.directory().join("password"), "pencil")?;
     let of = ["password", "set", username, "--device", "kiosk", "--tenant", tenant];
     lab.revoqctl(&[&of[..], &["--password-file", "password"]].concat()).await
@@ -33,7 +37,7 @@ async fn set_username(lab: &InProcessLab, tenant: &str, username: &str) -> Resul
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_end_when_their_token_expires() -> Result<()> {
-    let lab = InProcessLab::start(1, 2).await?;
+    let lab = InProcessTestCluster::start(1, 2).await?;
     lab.set("client_certificate", "off").await?;
     lab.create_token("meter", "lasting-token").await?;
     std::fs::write(lab.directory().join("token"), "short-token\n")?;
@@ -63,7 +67,7 @@ async fn sessions_end_when_their_token_expires() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_invalid_token_is_refused_with_a_remedy() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     for (until, remedy) in [
         ("soon", "a duration from now (90d)"),
         ("2020-01-01", "give a future time"),
@@ -91,7 +95,7 @@ async fn an_invalid_token_is_refused_with_a_remedy() -> Result<()> {
 /// Usernames are scoped to a tenant, but a token must be unique in the whole cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_cannot_equal_a_token_or_username_of_any_tenant() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     lab.revoqctl_ok(&["tenant", "create", "acme"]).await?;
     let refused = |done: ProcessOutput, why: &str| {
@@ -116,7 +120,7 @@ async fn a_token_cannot_equal_a_token_or_username_of_any_tenant() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exactly_one_of_a_racing_token_and_username_is_created() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     for n in 0..50 {
         let text = format!("racing-{n}");
         let (token, password) =

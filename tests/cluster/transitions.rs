@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use revoq_mqtt::Version;
 use revoq_proto::v1::{State, Transition};
 use revoq_tests::credential::{CredentialKind, TestCredential};
-use revoq_tests::{Client, InProcessLab};
+use revoq_tests::{InProcessTestCluster, MqttTestClient};
 use tonic::Code;
 
 const TRANSITIONS: [Transition; 4] =
@@ -32,12 +32,17 @@ fn expected(kind: CredentialKind, from: State, result: Result<State, Code>) -> R
     }
 }
 
-async fn bring_to(lab: &InProcessLab, credential: &TestCredential, name: &str, state: State) -> Result<()> {
+async fn bring_to(
+    lab: &InProcessTestCluster,
+    credential: &TestCredential,
+    name: &str,
+    state: State,
+) -> Result<()> {
     let transition = match state {
         State::Active => {
             let tls = credential.tls(lab, rustls::ALL_VERSIONS)?;
             let connect = credential.connect(Version::V5, name)?;
-            let attempt = Client::connect_with(lab.broker(0), tls, connect).await?;
+            let attempt = MqttTestClient::connect_with(lab.broker(0), tls, connect).await?;
             attempt.map_err(|refused| anyhow::anyhow!("{refused:?}"))?.ping().await?;
             return revoq_tests::until(
                 "the first use is recorded",
@@ -56,7 +61,7 @@ async fn bring_to(lab: &InProcessLab, credential: &TestCredential, name: &str, s
 }
 
 async fn check(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     kind: CredentialKind,
     from: State,
     transition: Transition,
@@ -88,7 +93,7 @@ async fn check(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_state_and_transition_pair_matches_the_table() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     for kind in CredentialKind::ALL {
         for (from, row) in TABLE {

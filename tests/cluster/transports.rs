@@ -6,19 +6,19 @@ use anyhow::{Result, ensure};
 use revoq_broker::ListenerKind;
 use revoq_mqtt::{Packet, ReasonCode, Version};
 use revoq_tests::transports::{self, TransportStream};
-use revoq_tests::{Client, InProcessLab, SessionEnd};
+use revoq_tests::{InProcessTestCluster, MqttTestClient, SessionEnd};
 use rustls::ClientConfig;
 
 /// The transports on which a client can present a certificate.
 const SECURE: [ListenerKind; 3] = [ListenerKind::Tls, ListenerKind::SecureWebSocket, ListenerKind::Quic];
 
 async fn connect(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     broker: usize,
     kind: ListenerKind,
     tls: &Arc<ClientConfig>,
     name: &str,
-) -> Result<Client<TransportStream>> {
+) -> Result<MqttTestClient<TransportStream>> {
     let id = format!("{name}-{kind:?}-{broker}");
     let attempt = transports::connect(kind, lab.address(broker, kind)?, tls, Version::V5, &id).await?;
     attempt.map_err(|refused| anyhow::anyhow!("{id} is refused: {refused:?}"))
@@ -26,7 +26,7 @@ async fn connect(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_pass_between_every_pair_of_transports() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     let device = lab.issue("device").await?;
     let tls = lab.tls(Some(&device.leaf))?;
@@ -63,7 +63,7 @@ async fn messages_pass_between_every_pair_of_transports() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_suspension_cuts_every_transport_and_blocks_resumption() -> Result<()> {
-    let lab = InProcessLab::start(1, 2).await?;
+    let lab = InProcessTestCluster::start(1, 2).await?;
     let (victim, bystander) = (lab.issue("victim").await?, lab.issue("bystander").await?);
     let mut sessions = Vec::new();
     let mut others = Vec::new();
@@ -97,7 +97,7 @@ async fn a_suspension_cuts_every_transport_and_blocks_resumption() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requiring_certificates_cuts_every_transport_without_one() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     let device = lab.issue("device").await?;
     let (with, without) = (lab.tls(Some(&device.leaf))?, lab.tls(None)?);

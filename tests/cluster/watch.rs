@@ -6,14 +6,14 @@ use anyhow::{Context, Result, ensure};
 use revoq_proto::v1::Transition;
 use revoq_proto::v1::selector::Selector;
 use revoq_tests::process::{OutputFollower, binary};
-use revoq_tests::{Device, InProcessLab};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster};
 use serde_json::Value;
 use tokio::process::Command;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts `revoqctl watch` as the first administrator. The command tries replica 0 first.
-fn watch(lab: &InProcessLab, arguments: &[&str]) -> Result<OutputFollower> {
+fn watch(lab: &InProcessTestCluster, arguments: &[&str]) -> Result<OutputFollower> {
     let mut command = Command::new(binary("revoqctl")?);
     command.args(["--output", "json", "watch"]).args(arguments);
     command.env("REVOQ_CONTEXT", lab.cluster.bundle_path()?);
@@ -22,13 +22,18 @@ fn watch(lab: &InProcessLab, arguments: &[&str]) -> Result<OutputFollower> {
 }
 
 /// Suspends or reactivates the device through replica `n`, and returns the revision.
-async fn change(lab: &InProcessLab, n: usize, device: &Device, transition: Transition) -> Result<u64> {
+async fn change(
+    lab: &InProcessTestCluster,
+    n: usize,
+    device: &DeviceWithCertificate,
+    transition: Transition,
+) -> Result<u64> {
     let selector = Selector::Fingerprint(device.certificate.fingerprint.clone());
     Ok(lab.transition(n, transition, selector, false).await?.revision)
 }
 
 /// Suspends and reactivates the device through replica `n`, and returns both revisions.
-async fn changes(lab: &InProcessLab, n: usize, device: &Device) -> Result<[u64; 2]> {
+async fn changes(lab: &InProcessTestCluster, n: usize, device: &DeviceWithCertificate) -> Result<[u64; 2]> {
     Ok([
         change(lab, n, device, Transition::Suspend).await?,
         change(lab, n, device, Transition::Reactivate).await?,
@@ -51,7 +56,7 @@ async fn wait_for_revision(watcher: &mut OutputFollower, revision: u64) -> Resul
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn events_are_shown_in_order_and_once_across_a_restart_of_their_replica() -> Result<()> {
-    let mut lab = InProcessLab::start(3, 1).await?;
+    let mut lab = InProcessTestCluster::start(3, 1).await?;
     let device = lab.issue("pump").await?;
     let before = change(&lab, 0, &device, Transition::Suspend).await?;
     // Start from an explicit revision, because the process may not connect until after the next change.
@@ -103,7 +108,7 @@ async fn events_are_shown_in_order_and_once_across_a_restart_of_their_replica() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_misses_nothing_when_its_replica_stops_before_the_first_event() -> Result<()> {
-    let mut lab = InProcessLab::start(3, 0).await?;
+    let mut lab = InProcessTestCluster::start(3, 0).await?;
     let device = lab.issue("pump").await?;
     // Omit `--count`, because a new leader may rotate the ticket keys, which is an event too.
     let mut watcher = watch(&lab, &[])?;

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use revoq_mqtt::{Publish, ReasonCode};
 
-use crate::script::{ConnectOptions, Script, ScriptStepKind};
+use crate::script::{ConnectOptions, MqttTestScript, ScriptStepKind};
 use crate::transcript::{DeliveryOrigin, ObservedDelivery};
 
 // A known defect of Revoq.
@@ -102,7 +102,7 @@ pub(crate) fn must_drop_before_takeover(
 
 /// mosquitto 2.0.11 can postpone a delayed will for as long as other clients' delayed wills keep arriving, so
 /// a script that waits for a delayed will runs on its own mosquitto process.
-pub(crate) fn needs_own_mosquitto(script: &Script) -> bool {
+pub(crate) fn needs_own_mosquitto(script: &MqttTestScript) -> bool {
     script.0.iter().any(|step| matches!(step.kind, ScriptStepKind::Elapse))
 }
 

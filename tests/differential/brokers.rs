@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use revoq_broker::ListenerKind;
-use revoq_tests::InProcessLab;
+use revoq_tests::InProcessTestCluster;
 use tempfile::NamedTempFile;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
@@ -65,7 +65,7 @@ pub(crate) struct RunningBroker {
 
 enum BrokerHandle {
     Mosquitto(Box<Child>),
-    Revoq(Box<InProcessLab>),
+    Revoq(Box<InProcessTestCluster>),
 }
 
 impl RunningBroker {
@@ -88,7 +88,7 @@ impl RunningBroker {
 }
 
 async fn start_revoq(target: BrokerUnderTest, nodes: usize, sessions: &str) -> Result<RunningBroker> {
-    let lab = Box::pin(InProcessLab::start(1, nodes)).await?;
+    let lab = Box::pin(InProcessTestCluster::start(1, nodes)).await?;
     lab.set("sessions", sessions).await?;
     lab.set("client_certificate", "optional").await?;
     lab.wait_linked().await?;

@@ -11,7 +11,7 @@ use revoq_mqtt::{
 
 use crate::allowed;
 use crate::packets::{SENTINEL_TOPIC, TopicNamespace};
-use crate::script::{CloseMethod, ConnectOptions, ScriptMessage, Subscription, WithheldAcks};
+use crate::script::{CloseMethod, ConnectOptions, ScriptMessage, ScriptSubscription, WithheldAcks};
 use crate::socket::MqttSocket;
 use crate::transcript::{ClientObservations, DeliveryOrigin, ObservedDelivery, PublishContent};
 
@@ -19,19 +19,19 @@ use crate::transcript::{ClientObservations, DeliveryOrigin, ObservedDelivery, Pu
 pub(crate) struct ScriptedClient {
     name: String,
     namespace: TopicNamespace,
-    pub(crate) connection: Option<Connection>,
+    pub(crate) connection: Option<ScriptedConnection>,
     pub(crate) observations: ClientObservations,
     /// The payloads of the sentinels received.
     pub(crate) sentinels: BTreeSet<String>,
     /// Every subscription made, oldest first.
-    subscriptions: Vec<Subscription>,
+    subscriptions: Vec<ScriptSubscription>,
     /// The payloads of deliveries whose acknowledgement is incomplete.
     unacknowledged: BTreeMap<PacketId, String>,
     /// Identifiers are never reused, because an earlier connection may have left a QoS 2 exchange open.
     next_id: PacketId,
 }
 
-pub(crate) struct Connection {
+pub(crate) struct ScriptedConnection {
     pub(crate) socket: MqttSocket,
     pub(crate) login: ConnectOptions,
     pub(crate) hold: Option<WithheldAcks>,
@@ -62,7 +62,7 @@ impl ScriptedClient {
         }
     }
 
-    pub(crate) fn connected(&mut self) -> Result<&mut Connection> {
+    pub(crate) fn connected(&mut self) -> Result<&mut ScriptedConnection> {
         self.connection.as_mut().context("the client is not connected")
     }
 
@@ -74,7 +74,7 @@ impl ScriptedClient {
     ) -> Result<Option<MqttSocket>> {
         let mut socket = MqttSocket::open(address, login.version).await?;
         socket.queue(&self.namespace.connect(&self.name, login)?)?;
-        let previous = self.connection.replace(Connection {
+        let previous = self.connection.replace(ScriptedConnection {
             socket,
             login: login.clone(),
             hold: None,
@@ -98,7 +98,7 @@ impl ScriptedClient {
         self.send(&Packet::Publish(publish))
     }
 
-    pub(crate) fn subscribe(&mut self, subscription: &Subscription) -> Result<()> {
+    pub(crate) fn subscribe(&mut self, subscription: &ScriptSubscription) -> Result<()> {
         let packet_id = self.request(Some(format!("subscribe {}", subscription.filter.as_str())))?;
         self.subscriptions.push(subscription.clone());
         self.send(&self.namespace.subscribe(subscription, packet_id)?)
@@ -108,7 +108,7 @@ impl ScriptedClient {
     pub(crate) fn watch(&mut self, filter: &str) -> Result<()> {
         let options = SubscribeOptions { qos: QoS::ExactlyOnce, ..SubscribeOptions::default() };
         let packet_id = self.request(None)?;
-        let subscription = Subscription { filter: filter.parse()?, options, id: None };
+        let subscription = ScriptSubscription { filter: filter.parse()?, options, id: None };
         self.send(&self.namespace.subscribe(&subscription, packet_id)?)
     }
 
@@ -170,7 +170,7 @@ impl ScriptedClient {
         self.connected()?.socket.flush().await
     }
 
-    async fn until_connection(&mut self, condition: impl Fn(&Connection) -> bool) -> Result<()> {
+    async fn until_connection(&mut self, condition: impl Fn(&ScriptedConnection) -> bool) -> Result<()> {
         self.until(|client| client.connection.as_ref().is_some_and(&condition)).await
     }
 

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 
 use crate::allowed;
-use crate::transcript::{ClientObservations, ObservedDelivery, PublishContent, Transcript};
+use crate::transcript::{ClientObservations, ObservedDelivery, PublishContent, ScriptRunTranscript};
 
 /// The number of messages that a report lists before it abbreviates.
 const LISTED_MAX: usize = 12;
 
 /// Describes the first difference that is not allowed.
-pub(crate) fn difference(expected: &Transcript, actual: &Transcript) -> Option<String> {
+pub(crate) fn difference(expected: &ScriptRunTranscript, actual: &ScriptRunTranscript) -> Option<String> {
     let nothing = ClientObservations::default();
     for (index, (expected, phase)) in expected.phases.iter().zip(&actual.phases).enumerate() {
         let error = actual.error.as_ref().filter(|_| index + 1 == actual.phases.len());

@@ -10,8 +10,8 @@ use revoq_mqtt::{Level, QoS, SubscribeOptions, Topic, TopicFilter};
 
 use crate::allowed;
 use crate::script::{
-    ClientAction, CloseMethod, ConnectOptions, SHORT_S, Script, ScriptMessage, ScriptStep, ScriptStepKind,
-    Subscription, WILL_TOPICS,
+    ClientAction, CloseMethod, ConnectOptions, MqttTestScript, SHORT_S, ScriptMessage, ScriptStep,
+    ScriptStepKind, ScriptSubscription, WILL_TOPICS,
 };
 
 /// The error is the reason for rejecting a step.
@@ -20,7 +20,7 @@ type StepCheckResult<T = ()> = Result<T, &'static str>;
 const NEEDS_V5: &str = "the step needs MQTT 5.0";
 
 /// Fails with the first step that is invalid or has several correct outcomes.
-pub(crate) fn check(script: &Script) -> Result<()> {
+pub(crate) fn check(script: &MqttTestScript) -> Result<()> {
     let mut state = DeterminismChecker::default();
     for (index, step) in script.0.iter().enumerate() {
         state.apply(step).map_err(|reason| anyhow!("step {} ({}): {reason}", index + 1, step.text))?;
@@ -39,7 +39,7 @@ pub(crate) struct DeterminismChecker {
     changing: Vec<SubscriptionChange>,
     /// Subscriptions made since the last `sync`, whose retained messages may not have been read yet.
     reading: Vec<SubscriptionChange>,
-    ever_subscribed: Vec<Subscription>,
+    ever_subscribed: Vec<ScriptSubscription>,
     ever_retained: Vec<Topic>,
     /// The number of the current step.
     step: usize,
@@ -48,7 +48,7 @@ pub(crate) struct DeterminismChecker {
 #[derive(Clone)]
 struct SubscriptionChange {
     client: String,
-    subscription: Subscription,
+    subscription: ScriptSubscription,
     step: usize,
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct TrackedSession {
     pub(crate) login: ConnectOptions,
     pub(crate) is_connected: bool,
     pub(crate) is_holding: bool,
-    pub(crate) subscriptions: Vec<Subscription>,
+    pub(crate) subscriptions: Vec<ScriptSubscription>,
     /// Whether messages may be in flight to the client.
     is_receiving: bool,
     /// Whether messages may be queued for the next connection.
@@ -245,7 +245,7 @@ impl DeterminismChecker {
         Ok(())
     }
 
-    fn subscribe(&mut self, name: &str, new: &Subscription) -> StepCheckResult {
+    fn subscribe(&mut self, name: &str, new: &ScriptSubscription) -> StepCheckResult {
         self.change(name, new, |published| published.is_acknowledged() && !published.is_forwarded)?;
         self.avoid_late_retained_read(|read| read.client == name && read.subscription.filter == new.filter)?;
         let finds_retained = self.ever_retained.iter().any(|topic| new.matches(topic));
@@ -254,7 +254,7 @@ impl DeterminismChecker {
         require(session.login.version.is_v5() || (new.options == plain && new.id.is_none()), NEEDS_V5)?;
         if let Some(index) = session.subscriptions.iter().position(|old| old.filter == new.filter) {
             let old = session.subscriptions.remove(index);
-            let flags = |one: &Subscription| (one.options.no_local, one.options.retain_as_published);
+            let flags = |one: &ScriptSubscription| (one.options.no_local, one.options.retain_as_published);
             require(flags(&old) == flags(new), allowed::REPLACED_OPTIONS)?;
             require(old == *new || !session.is_receiving, allowed::DELIVERY_IN_PROGRESS)?;
         }
@@ -301,7 +301,7 @@ impl DeterminismChecker {
     fn change(
         &mut self,
         name: &str,
-        changed: &Subscription,
+        changed: &ScriptSubscription,
         is_settled: impl Fn(&PublishedMessage) -> bool,
     ) -> StepCheckResult {
         let mut others = self.published.iter().filter(|published| published.publisher != name);

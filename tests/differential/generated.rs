@@ -12,7 +12,7 @@ use crate::brokers::BrokerUnderTest;
 use crate::determinism;
 use crate::generator::generate;
 use crate::pair::{BrokerPair, CONCURRENCY, STEP_TIMEOUT};
-use crate::script::Script;
+use crate::script::MqttTestScript;
 use crate::shrinker::{FailingScript, shrink};
 
 const SCRIPTS: u64 = 300;
@@ -52,18 +52,18 @@ pub(crate) async fn scripts_match_mosquitto(target: BrokerUnderTest) -> Result<(
     Ok(())
 }
 
-async fn check(pair: &BrokerPair, script: Script) -> Result<Option<FailingScript>> {
+async fn check(pair: &BrokerPair, script: MqttTestScript) -> Result<Option<FailingScript>> {
     determinism::check(&script)?;
     let expected = pair.expected(&script).await?;
     let difference = pair.compare(&script, &expected, STEP_TIMEOUT).await;
     Ok(difference.map(|difference| FailingScript { script, difference }))
 }
 
-type NamedScripts = Box<dyn Iterator<Item = Result<(String, Script)>>>;
+type NamedScripts = Box<dyn Iterator<Item = Result<(String, MqttTestScript)>>>;
 
 fn selected_scripts() -> Result<NamedScripts> {
     if let Ok(text) = std::env::var("REVOQ_DIFFERENTIAL_SCRIPT") {
-        let script: Script = text.parse().context("REVOQ_DIFFERENTIAL_SCRIPT")?;
+        let script: MqttTestScript = text.parse().context("REVOQ_DIFFERENTIAL_SCRIPT")?;
         return Ok(Box::new((0..CONCURRENCY).map(move |run| Ok((format!("Run {run}"), script.clone())))));
     }
     let seeds = match std::env::var("REVOQ_DIFFERENTIAL_SEED") {

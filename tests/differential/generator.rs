@@ -5,7 +5,7 @@ use rand::rngs::ChaCha8Rng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::determinism::{DeterminismChecker, TrackedSession};
-use crate::script::{LONG_S, SHORT_S, Script};
+use crate::script::{LONG_S, MqttTestScript, SHORT_S};
 
 const CLIENTS: [&str; 4] = ["a", "b", "c", "d"];
 const TOPICS: [&str; 5] = ["status/1", "data/1", "status/2", "data/2", "data/1/x"];
@@ -14,7 +14,7 @@ const FILTERS: [&str; 9] =
 const PROPOSALS_MAX: usize = 45;
 
 /// Proposes random steps, and keeps those whose outcome is determined.
-pub(crate) fn generate(seed: u64) -> Result<Script> {
+pub(crate) fn generate(seed: u64) -> Result<MqttTestScript> {
     let mut generator = ScriptGenerator::new(seed);
     let mut client = CLIENTS[0];
     for _ in 0..generator.random.random_range(10..=PROPOSALS_MAX) {
@@ -36,7 +36,7 @@ pub(crate) fn generate(seed: u64) -> Result<Script> {
 
 struct ScriptGenerator {
     random: ChaCha8Rng,
-    script: Script,
+    script: MqttTestScript,
     state: DeterminismChecker,
     clients: usize,
     /// The number of topics in use. With few topics, more steps interact.
@@ -55,14 +55,14 @@ impl ScriptGenerator {
             await_probability: [0.0, 0.3, 1.0][random.random_range(0..3_usize)],
             timers: usize::from(random.random_bool(0.2)),
             random,
-            script: Script::default(),
+            script: MqttTestScript::default(),
             state: DeterminismChecker::default(),
         }
     }
 
     /// Appends the steps if all of them are valid, followed by `elapse` if they start a timer.
     fn push(&mut self, steps: &str) -> Result<bool> {
-        let Script(steps) = steps.parse()?;
+        let MqttTestScript(steps) = steps.parse()?;
         let mut state = self.state.clone();
         if steps.iter().any(|step| state.apply(step).is_err()) || (state.is_timer_running && self.timers == 0)
         {

@@ -9,7 +9,7 @@ use revoq_mqtt::{
     SubscriptionId, Topic, TopicFilter, Unsubscribe, UserProperties, Will,
 };
 
-use crate::script::{ConnectOptions, ScriptMessage, Subscription};
+use crate::script::{ConnectOptions, ScriptMessage, ScriptSubscription};
 
 /// The topic of the runner's own messages. No filter of a script matches it.
 pub(crate) const SENTINEL_TOPIC: &str = "$sentinel";
@@ -89,7 +89,7 @@ impl TopicNamespace {
         })
     }
 
-    pub(crate) fn subscribe(self, subscription: &Subscription, packet_id: PacketId) -> Result<Packet> {
+    pub(crate) fn subscribe(self, subscription: &ScriptSubscription, packet_id: PacketId) -> Result<Packet> {
         let (filter, options) = (self.filter(&subscription.filter)?, subscription.options);
         Ok(Packet::Subscribe(Subscribe {
             packet_id,

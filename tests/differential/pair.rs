@@ -8,8 +8,8 @@ use crate::allowed;
 use crate::brokers::{BrokerUnderTest, RunningBroker};
 use crate::comparison::difference;
 use crate::runner::run;
-use crate::script::Script;
-use crate::transcript::Transcript;
+use crate::script::MqttTestScript;
+use crate::transcript::ScriptRunTranscript;
 
 /// A step that takes longer than this has failed, even on an overloaded machine.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,7 +35,7 @@ impl BrokerPair {
     }
 
     /// Runs the script against mosquitto.
-    pub(crate) async fn expected(&self, script: &Script) -> Result<Transcript> {
+    pub(crate) async fn expected(&self, script: &MqttTestScript) -> Result<ScriptRunTranscript> {
         let transcript = run_on(&self.reference, script, None, STEP_TIMEOUT).await?;
         if let Some(error) = &transcript.error {
             bail!("mosquitto failed at {error}\n{script}");
@@ -46,8 +46,8 @@ impl BrokerPair {
     /// Runs the script against the target, and describes the first difference.
     pub(crate) async fn compare(
         &self,
-        script: &Script,
-        expected: &Transcript,
+        script: &MqttTestScript,
+        expected: &ScriptRunTranscript,
         step_timeout: Duration,
     ) -> Option<String> {
         match run_on(&self.target, script, Some(expected), step_timeout).await {
@@ -59,10 +59,10 @@ impl BrokerPair {
 
 async fn run_on(
     broker: &RunningBroker,
-    script: &Script,
-    expected: Option<&Transcript>,
+    script: &MqttTestScript,
+    expected: Option<&ScriptRunTranscript>,
     step_timeout: Duration,
-) -> Result<Transcript> {
+) -> Result<ScriptRunTranscript> {
     if !(broker.endpoint.is_mosquitto && allowed::needs_own_mosquitto(script)) {
         return Ok(run(script, &broker.endpoint, expected, step_timeout).await);
     }

@@ -26,11 +26,11 @@ use crate::brokers::BrokerEndpoints;
 use crate::client::ScriptedClient;
 use crate::packets::{SENTINEL_TOPIC, TopicNamespace};
 use crate::script::{
-    ClientAction, CloseMethod, ConnectOptions, LONG_S, SHORT_S, Script, ScriptMessage, ScriptStepKind,
-    WILL_TOPICS,
+    ClientAction, CloseMethod, ConnectOptions, LONG_S, MqttTestScript, SHORT_S, ScriptMessage,
+    ScriptStepKind, WILL_TOPICS,
 };
 use crate::socket::MqttSocket;
-use crate::transcript::{ClientObservations, PhaseObservations, Transcript};
+use crate::transcript::{ClientObservations, PhaseObservations, ScriptRunTranscript};
 
 const OBSERVER: &str = "observer";
 /// The will delay that `elapse` waits for. The margin covers timers with a resolution of one second.
@@ -38,11 +38,11 @@ const ELAPSE_S: u32 = SHORT_S + 2;
 
 /// Runs the script, followed by `sync`. `expected` is mosquitto's transcript, unless this run produces it.
 pub(crate) async fn run(
-    script: &Script,
+    script: &MqttTestScript,
     endpoint: &BrokerEndpoints,
-    expected: Option<&Transcript>,
+    expected: Option<&ScriptRunTranscript>,
     step_timeout: Duration,
-) -> Transcript {
+) -> ScriptRunTranscript {
     let mut runner = ScriptRunner {
         endpoint,
         expected,
@@ -57,12 +57,12 @@ pub(crate) async fn run(
     if error.is_some() {
         runner.record_phase();
     }
-    Transcript { phases: runner.phases, error }
+    ScriptRunTranscript { phases: runner.phases, error }
 }
 
 struct ScriptRunner<'a> {
     endpoint: &'a BrokerEndpoints,
-    expected: Option<&'a Transcript>,
+    expected: Option<&'a ScriptRunTranscript>,
     namespace: TopicNamespace,
     clients: BTreeMap<String, ScriptedClient>,
     /// Connections that were taken over, which the broker must close.
@@ -74,7 +74,7 @@ struct ScriptRunner<'a> {
 }
 
 impl ScriptRunner<'_> {
-    async fn run(&mut self, script: &Script, limit: Duration) -> Result<()> {
+    async fn run(&mut self, script: &MqttTestScript, limit: Duration) -> Result<()> {
         within(limit, self.start_observer()).await.context("connecting the observer")?;
         for (index, step) in script.0.iter().enumerate() {
             let result = match &step.kind {

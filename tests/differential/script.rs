@@ -33,7 +33,7 @@ pub(crate) const LONG_S: u32 = 3600;
 pub(crate) const WILL_TOPICS: &str = "status/";
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Script(pub(crate) Vec<ScriptStep>);
+pub(crate) struct MqttTestScript(pub(crate) Vec<ScriptStep>);
 
 #[derive(Clone, Debug)]
 pub(crate) struct ScriptStep {
@@ -52,7 +52,7 @@ pub(crate) enum ScriptStepKind {
 pub(crate) enum ClientAction {
     Connect(ConnectOptions),
     Publish(ScriptMessage),
-    Subscribe(Subscription),
+    Subscribe(ScriptSubscription),
     Unsubscribe(TopicFilter),
     Await,
     Receive(String),
@@ -97,7 +97,7 @@ pub(crate) struct ScriptMessage {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Subscription {
+pub(crate) struct ScriptSubscription {
     pub(crate) filter: TopicFilter,
     pub(crate) options: SubscribeOptions,
     pub(crate) id: Option<u32>,
@@ -129,7 +129,7 @@ impl ScriptMessage {
     }
 }
 
-impl Subscription {
+impl ScriptSubscription {
     pub(crate) fn matches(&self, topic: &Topic) -> bool {
         match self.filter.share() {
             Some((_, filter)) => revoq_mqtt::matches(&filter, topic),
@@ -138,21 +138,21 @@ impl Subscription {
     }
 }
 
-impl fmt::Display for Script {
+impl fmt::Display for MqttTestScript {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|step| writeln!(f, "    {}", step.text))
     }
 }
 
-impl FromStr for Script {
+impl FromStr for MqttTestScript {
     type Err = Error;
 
-    fn from_str(text: &str) -> Result<Script> {
+    fn from_str(text: &str) -> Result<MqttTestScript> {
         let lines = text.split(['\n', ';']).filter(|line| !line.trim().is_empty());
         lines
             .map(|line| line.parse::<ScriptStep>().with_context(|| format!("in {line:?}")))
             .collect::<Result<_>>()
-            .map(Script)
+            .map(MqttTestScript)
     }
 }
 
@@ -219,7 +219,7 @@ impl<'a> StepParser<'a> {
         Ok(ScriptMessage { retain, has_properties, expiry_s: self.number("expiry")?, ..message })
     }
 
-    fn subscription(&mut self) -> Result<Subscription> {
+    fn subscription(&mut self) -> Result<ScriptSubscription> {
         let filter = self.positional()?.parse()?;
         let retain_handling = match self.number("handling")? {
             None | Some(0) => RetainHandling::Send,
@@ -230,7 +230,7 @@ impl<'a> StepParser<'a> {
         let (no_local, retain_as_published) = (self.flag("no-local"), self.flag("as-published"));
         let options =
             SubscribeOptions { qos: self.qos("qos")?, no_local, retain_as_published, retain_handling };
-        Ok(Subscription { filter, options, id: self.number("id")? })
+        Ok(ScriptSubscription { filter, options, id: self.number("id")? })
     }
 
     fn positional(&mut self) -> Result<&'a str> {

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use crate::brokers::BrokerUnderTest;
 use crate::determinism;
 use crate::pair::{BrokerPair, STEP_TIMEOUT};
-use crate::script::Script;
+use crate::script::MqttTestScript;
 
 /// The number of runs of each short script. Ordering bugs are races, so a single run can miss them.
 const RUNS: usize = 20;
@@ -27,7 +27,7 @@ impl ScriptTestCase {
     }
 
     async fn check(&self, pair: &BrokerPair) -> Result<()> {
-        let script: Script = self.script.parse()?;
+        let script: MqttTestScript = self.script.parse()?;
         determinism::check(&script)?;
         let expected = pair.expected(&self.reference.as_ref().unwrap_or(&self.script).parse()?).await?;
         let (client, last) = &self.last;

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 
 use crate::determinism;
 use crate::pair::{BrokerPair, STEP_TIMEOUT};
-use crate::script::{Script, ScriptStep};
+use crate::script::{MqttTestScript, ScriptStep};
 
 /// The step timeout during the search. It is short because each missing message costs a whole timeout. The
 /// result is confirmed with [`STEP_TIMEOUT`].
@@ -18,7 +18,7 @@ const CONFIRMATION_ATTEMPTS: usize = 12;
 const BATCH: usize = 4;
 
 pub(crate) struct FailingScript {
-    pub(crate) script: Script,
+    pub(crate) script: MqttTestScript,
     pub(crate) difference: String,
 }
 
@@ -48,7 +48,7 @@ pub(crate) async fn shrink(pair: &BrokerPair, original: FailingScript, deadline:
 
 async fn fails(
     pair: &BrokerPair,
-    script: &Script,
+    script: &MqttTestScript,
     attempts: usize,
     step_timeout: Duration,
 ) -> Option<String> {
@@ -62,7 +62,7 @@ async fn fails(
 
 /// Returns the deterministic scripts that result from removing a client, a range of steps, or one option of
 /// a step, shortest first.
-fn candidates(script: &Script) -> Vec<Script> {
+fn candidates(script: &MqttTestScript) -> Vec<MqttTestScript> {
     let steps = &script.0;
     let mut candidates: Vec<Vec<ScriptStep>> = Vec::new();
     let mut subjects: Vec<_> = steps.iter().map(|step| step.text.split(' ').next()).collect();
@@ -94,5 +94,9 @@ fn candidates(script: &Script) -> Vec<Script> {
         }
     }
     candidates.sort_by_key(Vec::len);
-    candidates.into_iter().map(Script).filter(|candidate| determinism::check(candidate).is_ok()).collect()
+    candidates
+        .into_iter()
+        .map(MqttTestScript)
+        .filter(|candidate| determinism::check(candidate).is_ok())
+        .collect()
 }

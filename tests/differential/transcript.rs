@@ -6,7 +6,7 @@ use std::fmt;
 use revoq_mqtt::QoS;
 
 #[derive(Debug, Default)]
-pub(crate) struct Transcript {
+pub(crate) struct ScriptRunTranscript {
     pub(crate) phases: Vec<PhaseObservations>,
     /// The reason why the run ended early, during its last phase.
     pub(crate) error: Option<String>,
@@ -58,7 +58,7 @@ impl ObservedDelivery {
     }
 }
 
-impl Transcript {
+impl ScriptRunTranscript {
     /// All messages that a client received, in order.
     pub(crate) fn received(&self, client: &str) -> Vec<String> {
         let observations = self.phases.iter().filter_map(|phase| phase.get(client));

@@ -14,8 +14,8 @@ use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use mutate::Mutator;
-use targets::Target;
+use mutate::FuzzInputMutator;
+use targets::FuzzTarget;
 
 /// The maximum size of an input in bytes.
 const INPUT_MAX: usize = 1024;
@@ -45,7 +45,7 @@ impl Drop for SaveInputOnPanic<'_> {
     }
 }
 
-fn corpus(target: &Target) -> PathBuf {
+fn corpus(target: &FuzzTarget) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target.name)
 }
 
@@ -58,7 +58,7 @@ fn read_corpus(directory: &Path) -> Vec<Vec<u8>> {
 }
 
 /// Runs the input and returns `true` if it produced a pair of events that is not in `seen`.
-fn is_new(target: &Target, input: &[u8], seen: &mut HashSet<u64>) -> bool {
+fn is_new(target: &FuzzTarget, input: &[u8], seen: &mut HashSet<u64>) -> bool {
     let guard = SaveInputOnPanic { target: target.name, input };
     let outcome = (target.run)(input);
     drop(guard);
@@ -71,7 +71,7 @@ fn number(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|error| panic!("{variable}={text}: {error}")))
 }
 
-fn fuzz(target: &Target) {
+fn fuzz(target: &FuzzTarget) {
     let is_long = std::env::var_os("REVOQ_LONG").is_some();
     let seed = number("REVOQ_FUZZ_SEED").unwrap_or_else(|| if is_long { rand::random() } else { 1 });
     let given = number("REVOQ_FUZZ_SECONDS").map(Duration::from_secs);
@@ -83,7 +83,7 @@ fn fuzz(target: &Target) {
     let replayed = population.iter().filter(|input| is_new(target, input, &mut seen)).count();
     let (mut kept, known) = (population.len(), seen.len());
     assert!(replayed > 10 && known > 20, "the corpus in {} covers too little", directory.display());
-    let mut mutator = Mutator::new(seed);
+    let mut mutator = FuzzInputMutator::new(seed);
     let (start, mut runs) = (Instant::now(), 0_u64);
     while start.elapsed() < time {
         let input = mutator.mutate(&population, INPUT_MAX);

@@ -29,11 +29,11 @@ const WORDS: &[&[u8]] = &[
 ];
 
 /// Generates inputs deterministically from a seed and a population.
-pub(crate) struct Mutator(ChaCha8Rng);
+pub(crate) struct FuzzInputMutator(ChaCha8Rng);
 
-impl Mutator {
-    pub(crate) fn new(seed: u64) -> Mutator {
-        Mutator(ChaCha8Rng::seed_from_u64(seed))
+impl FuzzInputMutator {
+    pub(crate) fn new(seed: u64) -> FuzzInputMutator {
+        FuzzInputMutator(ChaCha8Rng::seed_from_u64(seed))
     }
 
     /// Returns a mutated member of the population, truncated to `max` bytes.

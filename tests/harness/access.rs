@@ -19,7 +19,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::http;
-use crate::mqtt::{self, Client, ConnectRejection, LeafCertificate};
+use crate::mqtt::{self, ConnectRejection, LeafCertificate, MqttTestClient};
 use crate::process::{ProcessOutput, binary, run_with};
 use crate::wait::until;
 
@@ -49,7 +49,12 @@ pub async fn change_state(
 }
 
 /// Issues a certificate with a generated key over `channel`.
-pub async fn issue(channel: Channel, tenant: &str, authority: &str, device: &str) -> Result<Device> {
+pub async fn issue(
+    channel: Channel,
+    tenant: &str,
+    authority: &str,
+    device: &str,
+) -> Result<DeviceWithCertificate> {
     let request = v1::IssueCertificateRequest {
         tenant: tenant.into(),
         device: device.into(),
@@ -59,18 +64,21 @@ pub async fn issue(channel: Channel, tenant: &str, authority: &str, device: &str
     request_certificate(channel, request).await
 }
 
-async fn request_certificate(channel: Channel, request: v1::IssueCertificateRequest) -> Result<Device> {
+async fn request_certificate(
+    channel: Channel,
+    request: v1::IssueCertificateRequest,
+) -> Result<DeviceWithCertificate> {
     let name = request.device.clone();
     let issued = v1::certificates_client::CertificatesClient::new(channel).issue(request).await?.into_inner();
     let chain = issued.chain.iter().map(|der| CertificateDer::from(der.to_vec())).collect();
     let key = PrivateKeyDer::try_from(issued.private_key.to_vec()).map_err(anyhow::Error::msg)?;
     let certificate = issued.certificate.context("the response has no certificate")?;
-    Ok(Device { name, leaf: LeafCertificate { chain, key }, certificate })
+    Ok(DeviceWithCertificate { name, leaf: LeafCertificate { chain, key }, certificate })
 }
 
 /// A device with a certificate issued by the cluster.
 #[derive(Clone)]
-pub struct Device {
+pub struct DeviceWithCertificate {
     /// The device's name.
     pub name: String,
     /// The certificate chain and key that the device presents.
@@ -79,7 +87,7 @@ pub struct Device {
     pub certificate: v1::Certificate,
 }
 
-impl Device {
+impl DeviceWithCertificate {
     /// Returns a selector for the device's certificate.
     pub fn selector(&self) -> v1::selector::Selector {
         v1::selector::Selector::Fingerprint(self.certificate.fingerprint.clone())
@@ -178,22 +186,27 @@ impl ClusterAccess {
     }
 
     /// Issues a certificate with a generated key from the authority `factory`.
-    pub async fn issue(&self, device: &str) -> Result<Device> {
+    pub async fn issue(&self, device: &str) -> Result<DeviceWithCertificate> {
         self.issue_by(AUTHORITY, device).await
     }
 
     /// Issues a certificate with a generated key from `authority`.
-    pub async fn issue_by(&self, authority: &str, device: &str) -> Result<Device> {
+    pub async fn issue_by(&self, authority: &str, device: &str) -> Result<DeviceWithCertificate> {
         self.issue_in(TENANT, authority, device).await
     }
 
     /// Issues a certificate with a generated key in `tenant`.
-    pub async fn issue_in(&self, tenant: &str, authority: &str, device: &str) -> Result<Device> {
+    pub async fn issue_in(
+        &self,
+        tenant: &str,
+        authority: &str,
+        device: &str,
+    ) -> Result<DeviceWithCertificate> {
         issue(self.channel(0)?, tenant, authority, device).await
     }
 
     /// Like [`Self::issue`], but the certificate is valid for `ttl_ms` milliseconds.
-    pub async fn issue_for(&self, device: &str, ttl_ms: u64) -> Result<Device> {
+    pub async fn issue_for(&self, device: &str, ttl_ms: u64) -> Result<DeviceWithCertificate> {
         let request = v1::IssueCertificateRequest {
             tenant: TENANT.into(),
             device: device.into(),
@@ -354,7 +367,12 @@ impl ClusterAccess {
     }
 
     /// Connects a device to broker `n` with MQTT 5.0.
-    pub async fn connect(&self, n: usize, device: &Device, client_id: &str) -> Result<Client> {
+    pub async fn connect(
+        &self,
+        n: usize,
+        device: &DeviceWithCertificate,
+        client_id: &str,
+    ) -> Result<MqttTestClient> {
         let attempt = self.try_connect(n, device, client_id).await?;
         attempt.map_err(|refused| anyhow::anyhow!("broker {n} rejected {client_id}: {refused:?}"))
     }
@@ -363,14 +381,14 @@ impl ClusterAccess {
     pub async fn try_connect(
         &self,
         n: usize,
-        device: &Device,
+        device: &DeviceWithCertificate,
         client_id: &str,
-    ) -> Result<Result<Client, ConnectRejection>> {
-        Client::connect(self.broker(n), self.tls(Some(&device.leaf))?, Version::V5, client_id).await
+    ) -> Result<Result<MqttTestClient, ConnectRejection>> {
+        MqttTestClient::connect(self.broker(n), self.tls(Some(&device.leaf))?, Version::V5, client_id).await
     }
 
     /// Writes a device's `chain.pem` and `key.pem` and the cluster's `root.pem`, and returns their directory.
-    pub fn write_pem(&self, device: &Device) -> Result<PathBuf> {
+    pub fn write_pem(&self, device: &DeviceWithCertificate) -> Result<PathBuf> {
         let directory = self.directory().join(&device.name);
         std::fs::create_dir_all(&directory)?;
         let chain: Vec<&[u8]> = device.leaf.chain.iter().map(AsRef::as_ref).collect();

@@ -10,7 +10,7 @@ use revoq_proto::v1::selector::Selector;
 use rustls::{ClientConfig, SupportedProtocolVersion};
 use tonic::Code;
 
-use crate::access::{ClusterAccess, Device, TENANT};
+use crate::access::{ClusterAccess, DeviceWithCertificate, TENANT};
 use crate::mqtt;
 use crate::scram::set_password;
 
@@ -39,7 +39,7 @@ pub struct TestCredential {
     pub kind: CredentialKind,
     /// Selects the credential in state transitions.
     pub selector: Selector,
-    certificate: Option<Device>,
+    certificate: Option<DeviceWithCertificate>,
     username: Option<String>,
 }
 

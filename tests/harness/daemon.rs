@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Child;
 use tokio::sync::Mutex;
 
-use crate::hosts::{Host, TestHosts};
+use crate::hosts::{TestClusterHost, TestHosts};
 use crate::wait::until;
 
 /// Time limit for an uncatchable signal to take effect.
@@ -22,7 +22,7 @@ const LINES_SHOWN: usize = 60;
 
 /// A binary with its arguments. Dropping it kills the process and prints the tail of its log.
 pub struct NodeProcess {
-    host: Host,
+    host: TestClusterHost,
     binary: Mutex<PathBuf>,
     arguments: Vec<OsString>,
     environment: Vec<(String, String)>,
@@ -32,7 +32,7 @@ pub struct NodeProcess {
 
 impl NodeProcess {
     /// Creates a daemon without starting it. Every run appends to `log`.
-    pub(crate) fn new(host: Host, binary: PathBuf, log: PathBuf) -> NodeProcess {
+    pub(crate) fn new(host: TestClusterHost, binary: PathBuf, log: PathBuf) -> NodeProcess {
         let (arguments, environment) = (Vec::new(), Vec::new());
         let binary = Mutex::new(binary);
         NodeProcess { host, binary, arguments, environment, log, running: Mutex::default() }

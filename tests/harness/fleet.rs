@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use crate::access::{AUTHORITY, BrokerAddresses, ClusterAccess};
 use crate::daemon::NodeProcess;
 use crate::disk::SmallDisk;
-use crate::hosts::{Host, ListenerAddresses, TestHosts};
+use crate::hosts::{ListenerAddresses, TestClusterHost, TestHosts};
 use crate::http;
 use crate::process::binary;
 use crate::wait::until;
@@ -53,7 +53,7 @@ pub struct FleetConfig {
     /// Broker listeners in addition to MQTT over TLS.
     pub other_listeners: Vec<ListenerKind>,
     /// Hosts that run a different binary from the one built with the tests.
-    pub binaries: Vec<(Host, PathBuf)>,
+    pub binaries: Vec<(TestClusterHost, PathBuf)>,
     /// The index of a replica that gets its own small disk, if the test has permission to mount one.
     pub small_disk: Option<usize>,
 }
@@ -77,7 +77,7 @@ impl Default for FleetConfig {
 }
 
 impl FleetConfig {
-    fn binary_for(&self, host: Host, built: &str) -> Result<PathBuf> {
+    fn binary_for(&self, host: TestClusterHost, built: &str) -> Result<PathBuf> {
         let other = self.binaries.iter().find(|(of, _)| *of == host);
         other.map_or_else(|| binary(built), |(_, program)| Ok(program.clone()))
     }
@@ -141,8 +141,10 @@ impl ProcessFleet {
     pub async fn start(config: FleetConfig) -> Result<ProcessFleet> {
         ensure!(config.replicas > 0, "a cluster needs at least one replica");
         let directory = TempDir::with_prefix("revoq-")?;
-        let members: Vec<Host> =
-            (0..config.replicas).map(Host::Replica).chain((0..config.brokers).map(Host::Broker)).collect();
+        let members: Vec<TestClusterHost> = (0..config.replicas)
+            .map(TestClusterHost::Replica)
+            .chain((0..config.brokers).map(TestClusterHost::Broker))
+            .collect();
         let hosts = TestHosts::start(&members).await?;
         let mut replicas = Vec::new();
         for n in 0..config.replicas {
@@ -279,7 +281,7 @@ impl ProcessFleet {
     pub async fn wipe_replica(&self, n: usize) -> Result<()> {
         ensure!(!self.replicas[n].daemon.is_running().await?, "replica {n} is still running");
         let leader = self.leader().await?;
-        let name = Host::Replica(n).to_string();
+        let name = TestClusterHost::Replica(n).to_string();
         let status = self.status(leader).await?;
         let row =
             status.nodes.iter().find(|node| node.name == name).context("the replica is not a member")?;
@@ -359,8 +361,9 @@ impl ProcessFleet {
             }
         }
         let chosen = followers.into_iter().find(|(_, count)| *count > members / 2);
-        Ok(chosen
-            .and_then(|(name, _)| (0..self.replicas.len()).find(|n| Host::Replica(*n).to_string() == name)))
+        Ok(chosen.and_then(|(name, _)| {
+            (0..self.replicas.len()).find(|n| TestClusterHost::Replica(*n).to_string() == name)
+        }))
     }
 
     /// Waits until every running replica is a voter or the leader, and every running node is ready.
@@ -370,7 +373,7 @@ impl ProcessFleet {
             let Some(leader) = self.known_leader().await? else { return Ok(None) };
             let Ok(status) = self.status(leader).await else { return Ok(None) };
             let votes = |n: &usize| {
-                let name = Host::Replica(*n).to_string();
+                let name = TestClusterHost::Replica(*n).to_string();
                 let mut named = status.nodes.iter().filter(|node| node.name == name);
                 named.any(|node| ["leader", "follower"].contains(&&*node.status))
             };
@@ -379,7 +382,7 @@ impl ProcessFleet {
         .await?;
         for n in running {
             let ready = || async { Ok(self.replica_ready(n).await.then_some(())) };
-            until(&format!("{} is ready", Host::Replica(n)), START_TIMEOUT, ready).await?;
+            until(&format!("{} is ready", TestClusterHost::Replica(n)), START_TIMEOUT, ready).await?;
         }
         for n in 0..self.brokers.len() {
             if self.brokers[n].daemon.is_running().await? {
@@ -402,7 +405,7 @@ impl ProcessFleet {
     /// Waits until broker `n` is ready.
     pub async fn broker_ready(&self, n: usize, limit: Duration) -> Result<()> {
         let ready = || async { Ok(returns_ok(self.brokers[n].http, "/readyz").await.then_some(())) };
-        until(&format!("{} is ready", Host::Broker(n)), limit, ready).await
+        until(&format!("{} is ready", TestClusterHost::Broker(n)), limit, ready).await
     }
 
     /// Waits until all running replicas are at the same revision, and returns it with the digest.
@@ -425,8 +428,9 @@ impl ProcessFleet {
 
 /// Configures every replica with the full peer list and the secrets.
 fn configure_static_peers(replicas: &mut [ReplicaProcess]) {
-    let address =
-        |(n, replica): (usize, &ReplicaProcess)| format!("{}={}", Host::Replica(n), replica.grpc.reached);
+    let address = |(n, replica): (usize, &ReplicaProcess)| {
+        format!("{}={}", TestClusterHost::Replica(n), replica.grpc.reached)
+    };
     let all = replicas.iter().enumerate().map(address).collect::<Vec<_>>().join(",");
     for replica in replicas {
         replica.daemon.add_variable("REVOQ_CONTROL_REPLICAS", &all);
@@ -446,7 +450,7 @@ impl ReplicaProcess {
         directory: &Path,
         config: &FleetConfig,
     ) -> Result<ReplicaProcess> {
-        let host = Host::Replica(n);
+        let host = TestClusterHost::Replica(n);
         let (grpc, http) = (hosts.listener(host, GRPC_PORT).await?, hosts.listener(host, HTTP_PORT).await?);
         let data = directory.join(host.to_string());
         let mut daemon = NodeProcess::new(
@@ -472,7 +476,7 @@ impl BrokerProcess {
         config: &FleetConfig,
         replicas: &[ReplicaProcess],
     ) -> Result<BrokerProcess> {
-        let host = Host::Broker(n);
+        let host = TestClusterHost::Broker(n);
         let (tls, http) = (hosts.listener(host, MQTT_PORT).await?, hosts.listener(host, HTTP_PORT).await?);
         let control: Vec<_> = replicas.iter().map(|replica| replica.grpc.reached.to_string()).collect();
         let mut daemon = NodeProcess::new(

@@ -18,14 +18,14 @@ const LISTENERS: [ListenerKind; 4] =
 const TOPIC_TOKEN: &str = "kp1/+/+/{token}/#";
 
 /// A cluster with one authority, `factory`, in the tenant `default`. Dereferences to [`ClusterAccess`].
-pub struct InProcessLab {
+pub struct InProcessTestCluster {
     /// The replicas and brokers.
     pub cluster: Cluster,
     access: ClusterAccess,
     directory: TempDir,
 }
 
-impl Deref for InProcessLab {
+impl Deref for InProcessTestCluster {
     type Target = ClusterAccess;
 
     fn deref(&self) -> &ClusterAccess {
@@ -33,11 +33,11 @@ impl Deref for InProcessLab {
     }
 }
 
-impl InProcessLab {
+impl InProcessTestCluster {
     /// Starts a new cluster and waits until it is ready.
-    pub async fn start(replicas: usize, brokers: usize) -> Result<InProcessLab> {
+    pub async fn start(replicas: usize, brokers: usize) -> Result<InProcessTestCluster> {
         let directory = TempDir::new()?;
-        let lab = InProcessLab::open(directory, replicas, brokers).await?;
+        let lab = InProcessTestCluster::open(directory, replicas, brokers).await?;
         lab.create_authority(AUTHORITY).await?;
         lab.set_sessions().await?;
         lab.wait_for_voters(replicas).await?;
@@ -64,7 +64,7 @@ impl InProcessLab {
     }
 
     /// Starts the cluster stored in the subdirectory `data` of `directory`, or a new one.
-    pub async fn open(directory: TempDir, replicas: usize, brokers: usize) -> Result<InProcessLab> {
+    pub async fn open(directory: TempDir, replicas: usize, brokers: usize) -> Result<InProcessTestCluster> {
         let data = directory.path().join("data");
         let free = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let mut listeners: Vec<_> = LISTENERS.map(|kind| Listener::new(kind, free)).into();
@@ -84,7 +84,7 @@ impl InProcessLab {
             .map(|broker| BrokerAddresses { tls: broker.tls, other_listeners: Vec::new(), http: broker.http })
             .collect();
         let access = ClusterAccess::new(cluster.bundle_path()?, replicas, brokers, directory.path())?;
-        Ok(InProcessLab { cluster, access, directory })
+        Ok(InProcessTestCluster { cluster, access, directory })
     }
 
     /// The address of broker `n`'s listener of `kind`. A restart changes the port, except for MQTT over TLS.
@@ -114,9 +114,9 @@ impl InProcessLab {
     }
 
     /// Stops all replicas and brokers, and restarts them from their directories.
-    pub async fn restart(self) -> Result<InProcessLab> {
+    pub async fn restart(self) -> Result<InProcessTestCluster> {
         let (replicas, brokers) = (self.cluster.layout().replicas.len(), self.cluster.layout().brokers.len());
         self.cluster.shutdown().await;
-        InProcessLab::open(self.directory, replicas, brokers).await
+        InProcessTestCluster::open(self.directory, replicas, brokers).await
     }
 }

@@ -24,11 +24,11 @@ pub mod scram;
 pub mod transports;
 pub mod wait;
 
-pub use access::{ClusterAccess, Device};
+pub use access::{ClusterAccess, DeviceWithCertificate};
 pub use daemon::NodeProcess;
 pub use fleet::{FleetConfig, ProcessFleet};
-pub use hosts::{Host, TestHosts};
-pub use lab::InProcessLab;
-pub use mqtt::{Client, ConnectRejection, LeafCertificate, SessionEnd};
+pub use hosts::{TestClusterHost, TestHosts};
+pub use lab::InProcessTestCluster;
+pub use mqtt::{ConnectRejection, LeafCertificate, MqttTestClient, SessionEnd};
 pub use released::UnpackedRelease;
 pub use wait::until;

@@ -101,7 +101,7 @@ pub enum SessionEnd {
 }
 
 /// A connected MQTT client, over TLS or any other byte stream.
-pub struct Client<S = TlsStream<TcpStream>> {
+pub struct MqttTestClient<S = TlsStream<TcpStream>> {
     stream: S,
     version: Version,
     buffer: BytesMut,
@@ -109,7 +109,7 @@ pub struct Client<S = TlsStream<TcpStream>> {
     session_present: bool,
 }
 
-impl Client {
+impl MqttTestClient {
     /// Connects and waits for CONNACK. A rejection is the inner error, and any other failure is the outer
     /// error.
     pub async fn connect(
@@ -117,9 +117,9 @@ impl Client {
         config: Arc<ClientConfig>,
         version: Version,
         client_id: &str,
-    ) -> Result<Result<Client, ConnectRejection>> {
+    ) -> Result<Result<MqttTestClient, ConnectRejection>> {
         let connect = Connect { keepalive_s: 60, ..Connect::new(version, client_id.parse::<ClientId>()?) };
-        Client::connect_with(address, config, connect).await
+        MqttTestClient::connect_with(address, config, connect).await
     }
 
     /// Connects with a custom CONNECT.
@@ -127,8 +127,8 @@ impl Client {
         address: SocketAddr,
         config: Arc<ClientConfig>,
         connect: Connect,
-    ) -> Result<Result<Client, ConnectRejection>> {
-        Client::connect_over(connect_tls(address, config), connect).await
+    ) -> Result<Result<MqttTestClient, ConnectRejection>> {
+        MqttTestClient::connect_over(connect_tls(address, config), connect).await
     }
 
     /// Whether the TLS session was resumed.
@@ -153,15 +153,15 @@ pub async fn connect_tls(
     TlsConnector::from(config).connect(name, tcp).await
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> MqttTestClient<S> {
     /// Connects over the stream that `open` yields.
     pub async fn connect_over(
         open: impl Future<Output = std::io::Result<S>>,
         connect: Connect,
-    ) -> Result<Result<Client<S>, ConnectRejection>> {
+    ) -> Result<Result<MqttTestClient<S>, ConnectRejection>> {
         let version = connect.version;
         let attempt = async {
-            let mut client = Client::over(open.await?, version);
+            let mut client = MqttTestClient::over(open.await?, version);
             client.send(&Packet::Connect(Box::new(connect))).await?;
             let packet = client.read().await?;
             Ok::<_, std::io::Error>((client, packet))
@@ -173,7 +173,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             Err(error) => Ok(Err(ConnectRejection::Tls(error.to_string()))),
             Ok((_, None)) => Ok(Err(ConnectRejection::Tls("end of stream before CONNACK".to_owned()))),
             Ok((client, Some(Packet::ConnAck(ack)))) => Ok(match ack.reason {
-                ReasonCode::Success => Ok(Client { session_present: ack.session_present, ..client }),
+                ReasonCode::Success => Ok(MqttTestClient { session_present: ack.session_present, ..client }),
                 reason => Err(ConnectRejection::ConnAck(reason)),
             }),
             Ok((_, Some(other))) => bail!("CONNACK expected, not {other:?}"),
@@ -181,9 +181,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 
     /// Wraps a stream that needs no CONNECT of its own.
-    pub fn over(stream: S, version: Version) -> Client<S> {
+    pub fn over(stream: S, version: Version) -> MqttTestClient<S> {
         let (buffer, next_id) = (BytesMut::new(), PacketId::FIRST);
-        Client { stream, version, buffer, next_id, session_present: false }
+        MqttTestClient { stream, version, buffer, next_id, session_present: false }
     }
 
     /// Whether CONNACK had the Session Present flag set.

@@ -22,7 +22,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_tungstenite::{WebSocketStream, client_async};
 
-use crate::mqtt::{Client, ConnectRejection, connect_tls};
+use crate::mqtt::{ConnectRejection, MqttTestClient, connect_tls};
 
 /// The size of the buffer between a client and its framing task.
 const PIPE_BYTES: usize = 64 * 1024;
@@ -42,9 +42,9 @@ pub async fn connect(
     tls: &Arc<ClientConfig>,
     version: Version,
     client_id: &str,
-) -> Result<Result<Client<TransportStream>, ConnectRejection>> {
+) -> Result<Result<MqttTestClient<TransportStream>, ConnectRejection>> {
     let connect = Connect { keepalive_s: 60, ..Connect::new(version, client_id.parse::<ClientId>()?) };
-    Client::connect_over(open(kind, address, tls.clone()), connect).await
+    MqttTestClient::connect_over(open(kind, address, tls.clone()), connect).await
 }
 
 /// Opens a connection over `kind`.
@@ -88,7 +88,7 @@ pub async fn open_fragments(address: SocketAddr) -> io::Result<TransportStream> 
 /// A client over QUIC with several streams.
 pub struct QuicMultiStreamClient {
     /// The control stream, which carried CONNECT.
-    pub control: Client<TransportStream>,
+    pub control: MqttTestClient<TransportStream>,
     version: Version,
     connection: Connection,
 }
@@ -116,13 +116,13 @@ impl QuicMultiStreamClient {
             Ok(connection) => connection,
             Err(error) => return Ok(Err(ConnectRejection::Tls(error.to_string()))),
         };
-        let control = Client::connect_over(stream(&connection), connect).await?;
+        let control = MqttTestClient::connect_over(stream(&connection), connect).await?;
         Ok(control.map(|control| QuicMultiStreamClient { control, version, connection }))
     }
 
     /// Opens a data stream.
-    pub async fn open(&self) -> io::Result<Client<TransportStream>> {
-        Ok(Client::over(self.open_wire().await?, self.version))
+    pub async fn open(&self) -> io::Result<MqttTestClient<TransportStream>> {
+        Ok(MqttTestClient::over(self.open_wire().await?, self.version))
     }
 
     /// Opens a data stream without wrapping it in a client.

@@ -13,16 +13,16 @@ const LINE_LENGTH_MAX: usize = 320;
 
 /// Two runs with the same hash took the same steps.
 #[derive(Debug)]
-pub(crate) struct Trace {
+pub(crate) struct RunTraceHash {
     hash: u64,
     steps: u64,
     /// `None` unless the trace is verbose.
     lines: Option<VecDeque<String>>,
 }
 
-impl Trace {
-    pub(crate) fn new(verbose: bool) -> Trace {
-        Trace { hash: 0x9e37_79b9_7f4a_7c15, steps: 0, lines: verbose.then(VecDeque::new) }
+impl RunTraceHash {
+    pub(crate) fn new(verbose: bool) -> RunTraceHash {
+        RunTraceHash { hash: 0x9e37_79b9_7f4a_7c15, steps: 0, lines: verbose.then(VecDeque::new) }
     }
 
     pub(crate) fn hash(&self) -> u64 {

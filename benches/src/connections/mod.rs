@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::load::{HandshakesJob, IdleConnectionsJob, LoadProcess};
 use crate::machine::MachineInfo;
-use crate::servers::{ComparedServers, LOGIN, ServerKind, ServerProcess, Transport};
+use crate::servers::{ComparedServers, LOGIN, ServerKind, ServerProcess, TcpOrTls};
 use crate::statistics::MedianAndRange;
 
 /// Idle time before memory usage is read.
@@ -106,7 +106,7 @@ async fn measure(
     let (mut floor_full, mut floor_resumed) = (None, None);
     if arguments.handshakes > 0 {
         let job = |resume| HandshakesJob {
-            target: server.target(Transport::Tls),
+            target: server.target(TcpOrTls::Tls),
             name: format!("shake-{round}-{resume}"),
             resume,
             count: arguments.handshakes,
@@ -151,7 +151,7 @@ async fn idle(arguments: &ConnectionsArguments, server: &ServerProcess) -> Resul
     tokio::time::sleep(SETTLE_TIME).await;
     let before = server.memory_kib()?;
     let job = IdleConnectionsJob {
-        target: server.target(Transport::Tls),
+        target: server.target(TcpOrTls::Tls),
         name: "idle".to_owned(),
         count: arguments.connections,
         threads: arguments.threads,

@@ -14,7 +14,7 @@ use serde::Serialize;
 use crate::machine::MachineInfo;
 use crate::statistics::MedianAndRange;
 use messages::MESSAGE_BYTES;
-use run::{ConsensusRun, MESSAGES_MAX, ProposalRate};
+use run::{ConsensusRun, MESSAGES_MAX, ProposalLoadMode};
 
 /// Options of `revoq-bench consensus`.
 #[derive(Args, Clone, Debug, Serialize)]
@@ -87,9 +87,9 @@ pub(crate) async fn run(arguments: &ConsensusArguments) -> Result<()> {
         arguments.sessions, arguments.in_flight, arguments.runs, arguments.seconds
     );
     println!("medians of the runs [lowest – highest]");
-    let paces: Vec<ProposalRate> = match arguments.rate {
-        Some(rate) => vec![ProposalRate::Steady(rate)],
-        None => arguments.messages.iter().copied().map(ProposalRate::Full).collect(),
+    let paces: Vec<ProposalLoadMode> = match arguments.rate {
+        Some(rate) => vec![ProposalLoadMode::Steady(rate)],
+        None => arguments.messages.iter().copied().map(ProposalLoadMode::Full).collect(),
     };
     let folder = arguments.folder.clone().unwrap_or_else(std::env::temp_dir);
     let mut runs = Vec::new();
@@ -107,10 +107,10 @@ pub(crate) async fn run(arguments: &ConsensusArguments) -> Result<()> {
     Ok(())
 }
 
-fn print(pace: ProposalRate, runs: &[ConsensusRun]) {
+fn print(pace: ProposalLoadMode, runs: &[ConsensusRun]) {
     match pace {
-        ProposalRate::Full(messages) => println!("{messages} message(s) per entry"),
-        ProposalRate::Steady(rate) => println!("{rate} messages per second"),
+        ProposalLoadMode::Full(messages) => println!("{messages} message(s) per entry"),
+        ProposalLoadMode::Steady(rate) => println!("{rate} messages per second"),
     }
     let row = |name, figure: fn(&ConsensusRun) -> f64| {
         println!("  {name:<44} {}", MedianAndRange::of(runs.iter().map(figure)));

@@ -21,7 +21,7 @@ pub(super) const MESSAGES_MAX: usize = 3_500;
 
 /// How entries are filled.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(super) enum ProposalRate {
+pub(super) enum ProposalLoadMode {
     /// This many messages per entry, as fast as the replicas accept them.
     Full(usize),
     /// Messages arrive at this rate per second, and each entry takes those that are pending.
@@ -31,7 +31,7 @@ pub(super) enum ProposalRate {
 /// The results of one measurement.
 #[derive(Debug, Serialize)]
 pub(super) struct ConsensusRun {
-    pub(super) pace: ProposalRate,
+    pub(super) pace: ProposalLoadMode,
     pub(super) messages_per_s: f64,
     pub(super) entries_per_s: f64,
     /// CPU time per message of all replicas and the proposer, in microseconds.
@@ -43,7 +43,7 @@ pub(super) struct ConsensusRun {
 /// Starts replicas with empty stores in `folder`, runs one measurement, and stops them.
 pub(super) async fn run(
     arguments: &ConsensusArguments,
-    pace: ProposalRate,
+    pace: ProposalLoadMode,
     directory: &Path,
 ) -> Result<ConsensusRun> {
     let replicas = InProcessReplicas::start(directory, arguments.threads, arguments.reads).await?;
@@ -64,7 +64,7 @@ pub(super) async fn run(
 
 struct EntryProposer<'a> {
     arguments: &'a ConsensusArguments,
-    pace: ProposalRate,
+    pace: ProposalLoadMode,
     replicas: &'a InProcessReplicas,
     load: ConsensusWorkload,
     /// Index of the last entry.
@@ -117,7 +117,7 @@ impl EntryProposer<'_> {
     /// Waits for the next outcome. Returns `None` if no entry is in flight or it is time to poll for
     /// messages.
     async fn next<F: Future>(&self, in_flight: &mut FuturesOrdered<F>, over: bool) -> Option<F::Output> {
-        if over || (matches!(self.pace, ProposalRate::Full(_)) && !in_flight.is_empty()) {
+        if over || (matches!(self.pace, ProposalLoadMode::Full(_)) && !in_flight.is_empty()) {
             return in_flight.next().await;
         }
         let moment = pin!(tokio::time::sleep(Duration::from_millis(1)));
@@ -134,8 +134,8 @@ impl EntryProposer<'_> {
     /// Returns the number of messages for the next entry.
     fn due(&self, begun: Instant, sent: usize) -> usize {
         match self.pace {
-            ProposalRate::Full(messages) => messages,
-            ProposalRate::Steady(rate) => {
+            ProposalLoadMode::Full(messages) => messages,
+            ProposalLoadMode::Steady(rate) => {
                 let come = begun.elapsed().as_micros() * rate as u128 / 1_000_000;
                 usize::try_from(come).unwrap_or(usize::MAX).saturating_sub(sent).min(MESSAGES_MAX)
             }
@@ -145,8 +145,10 @@ impl EntryProposer<'_> {
     /// Returns the arrival time of the oldest message in the next entry.
     fn since(&self, begun: Instant, sent: usize) -> Instant {
         match self.pace {
-            ProposalRate::Full(_) => Instant::now(),
-            ProposalRate::Steady(rate) => begun + Duration::from_secs_f64((sent + 1) as f64 / rate as f64),
+            ProposalLoadMode::Full(_) => Instant::now(),
+            ProposalLoadMode::Steady(rate) => {
+                begun + Duration::from_secs_f64((sent + 1) as f64 / rate as f64)
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Clients in separate processes, so that their file descriptors and memory are not attributed to brokers.
 //!
-//! The parent writes one [`FleetJob`] as a line of JSON. The worker opens its sessions and writes one line
-//! per [`FleetReport`]. When its standard input closes, the worker reports its flows and exits.
+//! The parent writes one [`ClientFleetJob`] as a line of JSON. The worker opens its sessions and writes one line
+//! per [`ClientFleetReport`]. When its standard input closes, the worker reports its flows and exits.
 
 mod flow;
 mod process;
@@ -23,7 +23,7 @@ pub(crate) struct ClientCertificate {
 
 /// The parameters of a worker.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct FleetJob {
+pub(crate) struct ClientFleetJob {
     /// The prefix of client identifiers.
     pub(crate) name: String,
     /// The trusted root certificate, in DER.
@@ -41,7 +41,7 @@ pub(crate) struct FleetJob {
 
 /// A message from a worker to its parent.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum FleetReport {
+pub(crate) enum ClientFleetReport {
     /// All sessions are open.
     Open,
     /// The worker failed, so the run is invalid.

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::flow::{self, FlowCounters};
-use super::{ClientCertificate, FleetJob, FleetReport};
+use super::{ClientCertificate, ClientFleetJob, ClientFleetReport};
 use crate::client::MqttClient;
 use crate::clock::now_ns;
 
@@ -24,20 +24,20 @@ pub(crate) async fn worker() -> Result<()> {
     let mut input = BufReader::new(tokio::io::stdin());
     let mut line = String::new();
     input.read_line(&mut line).await?;
-    let job: FleetJob = serde_json::from_str(&line).context("reading the job")?;
+    let job: ClientFleetJob = serde_json::from_str(&line).context("reading the job")?;
     let (reports, queue) = mpsc::unbounded_channel();
     let printer = tokio::spawn(print(queue));
     let stop = CancellationToken::new();
     match open(&job, &reports, &stop).await {
         Ok((flows, _sessions)) => {
-            reports.send(FleetReport::Open)?;
+            reports.send(ClientFleetReport::Open)?;
             // The parent closes standard input to stop the worker.
             input.read_to_end(&mut Vec::new()).await?;
             stop.cancel();
             let tallies = flows.join_all().await;
             reports.send(total(&tallies))?;
         }
-        Err(error) => reports.send(FleetReport::Failed(format!("{error:#}")))?,
+        Err(error) => reports.send(ClientFleetReport::Failed(format!("{error:#}")))?,
     }
     drop(reports);
     // Live sessions still hold a sender, so the printer may never finish. They have nothing to report.
@@ -45,7 +45,7 @@ pub(crate) async fn worker() -> Result<()> {
     std::process::exit(0)
 }
 
-async fn print(mut queue: mpsc::UnboundedReceiver<FleetReport>) -> Result<()> {
+async fn print(mut queue: mpsc::UnboundedReceiver<ClientFleetReport>) -> Result<()> {
     let mut out = tokio::io::stdout();
     let mut reports = Vec::new();
     while queue.recv_many(&mut reports, 1_024).await > 0 {
@@ -60,17 +60,17 @@ async fn print(mut queue: mpsc::UnboundedReceiver<FleetReport>) -> Result<()> {
     Ok(())
 }
 
-fn total(tallies: &[FlowCounters]) -> FleetReport {
+fn total(tallies: &[FlowCounters]) -> ClientFleetReport {
     let acknowledged = tallies.iter().map(|tally| tally.acknowledged).sum();
     let lost = tallies.iter().map(|tally| tally.acknowledged.saturating_sub(tally.delivered)).sum();
     let broken = tallies.iter().map(|tally| u64::from(tally.broken)).sum();
-    FleetReport::Flows { acknowledged, lost, broken }
+    ClientFleetReport::Flows { acknowledged, lost, broken }
 }
 
 /// Opens all sessions; each reports its own end.
 async fn open(
-    job: &FleetJob,
-    reports: &mpsc::UnboundedSender<FleetReport>,
+    job: &ClientFleetJob,
+    reports: &mpsc::UnboundedSender<ClientFleetReport>,
     stop: &CancellationToken,
 ) -> Result<(JoinSet<FlowCounters>, JoinSet<()>)> {
     let configurations = job.leaves.iter().map(|leaf| tls(&job.root, leaf)).collect::<Result<Vec<_>>>()?;
@@ -94,7 +94,7 @@ async fn open(
         sessions.spawn(async move {
             let reason = client.wait_for_disconnect().await;
             // The parent may have exited.
-            let _ = reports.send(FleetReport::Closed { leaf, broker, at_ns: now_ns(), reason });
+            let _ = reports.send(ClientFleetReport::Closed { leaf, broker, at_ns: now_ns(), reason });
         });
     }
     let mut flows = JoinSet::new();

@@ -6,7 +6,7 @@ use revoq_mqtt::{PacketType, QoS};
 use super::order::SequenceTracker;
 use super::wire::{ParsedPacket, PayloadStamp, PublishTemplate, put_ack};
 
-pub(super) struct Publisher {
+pub(super) struct LoadPublisher {
     template: PublishTemplate,
     qos: QoS,
     pub(super) sent: u64,
@@ -15,10 +15,10 @@ pub(super) struct Publisher {
     written_off: u64,
 }
 
-impl Publisher {
-    pub(super) fn new(topic: &str, qos: QoS, payload: usize) -> Result<Publisher> {
+impl LoadPublisher {
+    pub(super) fn new(topic: &str, qos: QoS, payload: usize) -> Result<LoadPublisher> {
         let template = PublishTemplate::new(topic.parse()?, qos, payload)?;
-        Ok(Publisher { template, qos, sent: 0, acknowledged: 0, written_off: 0 })
+        Ok(LoadPublisher { template, qos, sent: 0, acknowledged: 0, written_off: 0 })
     }
 
     /// Appends the next message.
@@ -58,15 +58,15 @@ impl Publisher {
     }
 }
 
-pub(super) struct Subscriber {
+pub(super) struct LoadSubscriber {
     /// The publisher of the first stream. The other streams belong to consecutive publishers.
     first: usize,
     streams: Vec<SequenceTracker>,
 }
 
-impl Subscriber {
-    pub(super) fn new(first: usize, publishers: usize) -> Subscriber {
-        Subscriber { first, streams: (0..publishers).map(|_| SequenceTracker::default()).collect() }
+impl LoadSubscriber {
+    pub(super) fn new(first: usize, publishers: usize) -> LoadSubscriber {
+        LoadSubscriber { first, streams: (0..publishers).map(|_| SequenceTracker::default()).collect() }
     }
 
     /// Returns the stream of messages from `publisher`.

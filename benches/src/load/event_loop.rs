@@ -10,7 +10,7 @@ use rustix::event::epoll;
 use rustix::fd::OwnedFd;
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
 
-use super::clients::{Publisher, Subscriber, read_stamp};
+use super::clients::{LoadPublisher, LoadSubscriber, read_stamp};
 use super::connection::{LoadConnection, tls};
 use super::order::SequenceTracker;
 use super::wire::frame;
@@ -40,17 +40,17 @@ struct LoadEventLoop<'a> {
     links: Vec<LoadConnection>,
     /// For each link, whether the socket's send buffer is full.
     blocked: Vec<bool>,
-    publishers: Vec<Publisher>,
-    subscribers: Vec<Subscriber>,
+    publishers: Vec<LoadPublisher>,
+    subscribers: Vec<LoadSubscriber>,
     latency: Histogram<u64>,
     deliveries: u64,
     /// When the last message or acknowledgement arrived.
     last_input_ns: u64,
-    pace: Option<RateLimiter>,
+    pace: Option<PublishPacer>,
 }
 
 /// Sends one message every `every_ns`, from each publisher in turn.
-struct RateLimiter {
+struct PublishPacer {
     begun: u64,
     every_ns: u64,
     done: u64,
@@ -109,12 +109,12 @@ impl<'a> LoadEventLoop<'a> {
             links.push(link);
         }
         let subscribers = (0..subscribers).map(|n| match job.shape {
-            TrafficShape::FanOut => Subscriber::new(0, 1),
-            TrafficShape::FanIn => Subscriber::new(0, job.clients),
-            TrafficShape::Pairs => Subscriber::new(n, 1),
+            TrafficShape::FanOut => LoadSubscriber::new(0, 1),
+            TrafficShape::FanIn => LoadSubscriber::new(0, job.clients),
+            TrafficShape::Pairs => LoadSubscriber::new(n, 1),
         });
         let subscribers = subscribers.collect();
-        let publishers = (0..publishers).map(|n| Publisher::new(&topic(n), qos, job.payload));
+        let publishers = (0..publishers).map(|n| LoadPublisher::new(&topic(n), qos, job.payload));
         let publishers = publishers.collect::<Result<_>>()?;
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         for (n, link) in links.iter().enumerate() {
@@ -154,7 +154,7 @@ impl<'a> LoadEventLoop<'a> {
         rustix::time::timerfd_settime(&timer, TimerfdTimerFlags::empty(), &each)?;
         epoll::add(&self.epoll, &timer, epoll::EventData::new_u64(TIMER_TOKEN), epoll::EventFlags::IN)?;
         self.timer = Some(timer);
-        self.pace = Some(RateLimiter { begun: now_ns(), every_ns, done: 0 });
+        self.pace = Some(PublishPacer { begun: now_ns(), every_ns, done: 0 });
         Ok(())
     }
 
@@ -243,7 +243,7 @@ impl<'a> LoadEventLoop<'a> {
                         self.deliveries += 1;
                         self.latency.record(self.last_input_ns.saturating_sub(stamp.sent_ns).max(1))?;
                     }
-                    Subscriber::acknowledge(&frame, link.output());
+                    LoadSubscriber::acknowledge(&frame, link.output());
                 }
             }
         }

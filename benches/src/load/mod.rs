@@ -20,7 +20,7 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::ClientCertificate;
-use crate::process::{RequestReader, WorkerProcess, respond};
+use crate::process::{ParentRequestReader, WorkerProcess, respond};
 use crate::statistics::LatencySummary;
 
 pub(crate) use connection::tls;
@@ -193,7 +193,7 @@ impl LoadProcess {
 
 /// Runs one job, then exits the process when standard input closes.
 pub(crate) async fn worker() -> Result<()> {
-    let mut requests = RequestReader::new();
+    let mut requests = ParentRequestReader::new();
     let job: LoadJob = requests.next().await?.context("no job on standard input")?;
     // The connections stay open until the process exits.
     let (done, _open) = match tokio::task::spawn_blocking(move || execute(job)).await? {

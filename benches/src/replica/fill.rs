@@ -10,7 +10,7 @@ use revoq_credentials::{
     TenantName, Transition,
 };
 
-use super::{AUTHORITY, FillRequest, FillTimings};
+use super::{AUTHORITY, StateGenerationRequest, StateGenerationTimings};
 
 /// Commands in flight: enough that several commands share one commit.
 const IN_FLIGHT: usize = 256;
@@ -23,7 +23,10 @@ const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 /// Adds certificates under the existing authority [`AUTHORITY`], then suspends some of them individually.
 ///
 /// Their DER is filler of a realistic size, because the state stores and hashes it but does not parse it.
-pub(super) async fn fill(replica: &Replica, request: FillRequest) -> Result<FillTimings> {
+pub(super) async fn fill(
+    replica: &Replica,
+    request: StateGenerationRequest,
+) -> Result<StateGenerationTimings> {
     let authority: AuthorityName = AUTHORITY.parse()?;
     let not_after = revoq_control::Clock::system().now().plus(YEAR_MS);
     let begun = Instant::now();
@@ -57,7 +60,7 @@ pub(super) async fn fill(replica: &Replica, request: FillRequest) -> Result<Fill
         .await
         .context("suspending certificates")?;
     let revision = revisions.into_iter().max().unwrap_or_default();
-    Ok(FillTimings { added_s, denied_s: begun.elapsed().as_secs_f64(), revision })
+    Ok(StateGenerationTimings { added_s, denied_s: begun.elapsed().as_secs_f64(), revision })
 }
 
 fn certificate(n: usize, authority: &AuthorityName, not_after: Millis) -> NewCertificate {

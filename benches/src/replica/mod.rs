@@ -17,7 +17,7 @@ pub(crate) use cluster::{ChangeRetention, ReplicaCluster};
 pub(crate) use fill::fingerprint;
 pub(crate) use work::worker;
 
-/// The authority of the certificates that [`FillRequest`] creates, in the tenant `default`.
+/// The authority of the certificates that [`StateGenerationRequest`] creates, in the tenant `default`.
 pub(crate) const AUTHORITY: &str = "factory";
 pub(crate) const TENANT: &str = "default";
 
@@ -48,14 +48,14 @@ enum ReplicaRequest {
     /// Report when the replica began to apply each of these revisions.
     AppliedAt(Vec<u64>),
     /// Add certificates and deny some of them.
-    Fill(FillRequest),
+    Fill(StateGenerationRequest),
     /// Shut down gracefully.
     Stop,
 }
 
 /// The size of the state to generate.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct FillRequest {
+pub(crate) struct StateGenerationRequest {
     pub(crate) certificates: usize,
     /// How many of the certificates to deny.
     pub(crate) denied: usize,
@@ -63,7 +63,7 @@ pub(crate) struct FillRequest {
 
 /// How long it took to generate the state.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct FillTimings {
+pub(crate) struct StateGenerationTimings {
     pub(crate) added_s: f64,
     pub(crate) denied_s: f64,
     /// The revision of the last suspension.
@@ -79,7 +79,7 @@ enum ReplicaResponse {
     Leads(bool),
     /// `CLOCK_BOOTTIME` in nanoseconds, or `None` if the time is no longer recorded.
     AppliedAt(Vec<Option<u64>>),
-    Filled(FillTimings),
+    Filled(StateGenerationTimings),
     Failed(String),
 }
 
@@ -138,7 +138,7 @@ impl ReplicaProcess {
         }
     }
 
-    pub(crate) async fn fill(&mut self, fill: FillRequest) -> Result<FillTimings> {
+    pub(crate) async fn fill(&mut self, fill: StateGenerationRequest) -> Result<StateGenerationTimings> {
         match self.process.request(&ReplicaRequest::Fill(fill)).await? {
             ReplicaResponse::Filled(filled) => Ok(filled),
             other => bail!("generating the certificates failed: {other:?}"),

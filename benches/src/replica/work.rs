@@ -7,14 +7,14 @@ use revoq_control::{Config, Join, NodeKind};
 
 use super::fill::fill;
 use super::{ReplicaParameters, ReplicaRequest, ReplicaResponse};
-use crate::process::{RequestReader, respond};
+use crate::process::{ParentRequestReader, respond};
 
 /// Much longer than any run.
 const TOKEN_TTL: Duration = Duration::from_secs(6 * 3_600);
 
 /// Starts a replica and handles requests until it is stopped.
 pub(crate) async fn worker() -> Result<()> {
-    let mut requests = RequestReader::new();
+    let mut requests = ParentRequestReader::new();
     let job: ReplicaParameters = requests.next().await?.context("no job on standard input")?;
     let replica = match Box::pin(revoq_control::Replica::start(config(job))).await {
         Ok(replica) => replica,

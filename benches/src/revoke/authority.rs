@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::baseline::{BaselineSamples, LatencyBaseline};
 use super::fixture::{IssuedCertificate, RevokeFixture, SuspensionTimestamps, authority};
 use super::{RevokeArguments, SessionCutCounts, node_rows, row};
-use crate::fleet::{FleetJob, FleetProcess, FleetReport};
+use crate::fleet::{ClientFleetJob, ClientFleetReport, FleetProcess};
 use crate::statistics::LatencySummary;
 
 /// Certificates of the authority that is not suspended.
@@ -36,8 +36,8 @@ pub(crate) struct AuthorityCutRun {
     broken_flows: u64,
 }
 
-fn job(fixture: &RevokeFixture, name: &str, issued: &[IssuedCertificate]) -> FleetJob {
-    FleetJob {
+fn job(fixture: &RevokeFixture, name: &str, issued: &[IssuedCertificate]) -> ClientFleetJob {
+    ClientFleetJob {
         name: name.to_owned(),
         root: fixture.root.clone(),
         brokers: fixture.brokers(),
@@ -52,11 +52,14 @@ pub(crate) async fn run(arguments: &RevokeArguments) -> Result<AuthorityCutRun> 
     let fixture = RevokeFixture::start(arguments).await?;
     let doomed = fixture.issue("doomed", arguments.certificates).await?;
     let others = fixture.issue("others", UNAFFECTED_CERTIFICATES).await?;
-    let mut idle =
-        FleetProcess::open(&FleetJob { sessions: arguments.sessions, ..job(&fixture, "doomed", &doomed) })
-            .await?;
+    let mut idle = FleetProcess::open(&ClientFleetJob {
+        sessions: arguments.sessions,
+        ..job(&fixture, "doomed", &doomed)
+    })
+    .await?;
     let flows =
-        FleetProcess::open(&FleetJob { flows: arguments.flows, ..job(&fixture, "others", &others) }).await?;
+        FleetProcess::open(&ClientFleetJob { flows: arguments.flows, ..job(&fixture, "others", &others) })
+            .await?;
     let mut floor = BaselineSamples::default();
     for _ in 0..BASELINE_SAMPLES {
         floor.take(&fixture).await?;
@@ -68,7 +71,7 @@ pub(crate) async fn run(arguments: &RevokeArguments) -> Result<AuthorityCutRun> 
     let mut sockets = vec![Vec::new(); arguments.brokers];
     while verdict.cut < arguments.sessions {
         match tokio::time::timeout(CLOSE_TIMEOUT, idle.next()).await {
-            Ok(Ok(Some(FleetReport::Closed { broker, at_ns, reason, .. }))) => {
+            Ok(Ok(Some(ClientFleetReport::Closed { broker, at_ns, reason, .. }))) => {
                 verdict.count_cut(reason);
                 sockets[broker].push(at_ns.saturating_sub(committed));
             }
@@ -78,7 +81,7 @@ pub(crate) async fn run(arguments: &RevokeArguments) -> Result<AuthorityCutRun> 
     }
     verdict.wrongly_left = arguments.sessions - verdict.cut;
     tokio::time::sleep(STEADY_TIME).await;
-    let Some(FleetReport::Flows { acknowledged, lost, broken }) = flows.stop().await?.pop() else {
+    let Some(ClientFleetReport::Flows { acknowledged, lost, broken }) = flows.stop().await?.pop() else {
         bail!("the flows did not report");
     };
     verdict.wrongly_cut = usize::try_from(broken)?;

@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use super::fixture::{RevokeFixture, authority};
 use super::{RevokeArguments, row};
-use crate::fleet::{ClientCertificate, FleetJob, FleetProcess, FleetReport};
+use crate::fleet::{ClientCertificate, ClientFleetJob, ClientFleetReport, FleetProcess};
 use crate::statistics::MedianAndRange;
 
 /// Registrations in flight: enough that several registrations share one commit.
@@ -47,8 +47,15 @@ async fn measure(arguments: &RevokeArguments, registered: usize) -> Result<RootF
     let issuer = trust_hierarchy(&fixture).await?;
     let leaves = register(&fixture, &issuer, registered, arguments.certificates).await?;
     let (name, root, brokers) = ("root".to_owned(), fixture.root.clone(), fixture.brokers());
-    let job =
-        FleetJob { name, root, brokers, leaves, sessions: arguments.sessions, flows: 0, flow_every_ms: 0 };
+    let job = ClientFleetJob {
+        name,
+        root,
+        brokers,
+        leaves,
+        sessions: arguments.sessions,
+        flows: 0,
+        flow_every_ms: 0,
+    };
     let mut suspensions_us = Vec::new();
     for _ in 0..arguments.runs {
         suspensions_us.push(cut(&fixture, &job, v1::Transition::Suspend, registered).await?);
@@ -134,7 +141,7 @@ fn certificate(number: usize, der: Vec<u8>) -> Result<NewCertificate> {
 /// fence, in microseconds.
 async fn cut(
     fixture: &RevokeFixture,
-    job: &FleetJob,
+    job: &ClientFleetJob,
     transition: v1::Transition,
     registered: usize,
 ) -> Result<f64> {
@@ -150,7 +157,7 @@ async fn cut(
     );
     for closed in 0..job.sessions {
         match tokio::time::timeout(CLOSE_TIMEOUT, fleet.next()).await {
-            Ok(Ok(Some(FleetReport::Closed { .. }))) => {}
+            Ok(Ok(Some(ClientFleetReport::Closed { .. }))) => {}
             other => bail!("only {closed} of {} sessions ended: {other:?}", job.sessions),
         }
     }

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::baseline::{BaselineSamples, LatencyBaseline};
 use super::fixture::{RevokeFixture, SuspensionTimestamps};
 use super::{RevokeArguments, SessionCutCounts, node_rows, row};
-use crate::fleet::{FleetJob, FleetProcess, FleetReport};
+use crate::fleet::{ClientFleetJob, ClientFleetReport, FleetProcess};
 use crate::statistics::LatencySummary;
 
 /// The number of suspensions between two baseline samples.
@@ -35,7 +35,7 @@ pub(crate) struct SingleSuspensionRun {
 pub(crate) async fn run(arguments: &RevokeArguments) -> Result<SingleSuspensionRun> {
     let fixture = RevokeFixture::start(arguments).await?;
     let issued = fixture.issue("bench", arguments.certificates).await?;
-    let mut fleet = FleetProcess::open(&FleetJob {
+    let mut fleet = FleetProcess::open(&ClientFleetJob {
         name: "idle".to_owned(),
         root: fixture.root.clone(),
         brokers: fixture.brokers(),
@@ -68,7 +68,7 @@ pub(crate) async fn run(arguments: &RevokeArguments) -> Result<SingleSuspensionR
         }
     }
     for report in fleet.stop().await? {
-        if let FleetReport::Closed { .. } = report {
+        if let ClientFleetReport::Closed { .. } = report {
             verdict.wrongly_cut += 1;
         }
     }
@@ -100,13 +100,13 @@ async fn closed(
     let mut ends = Vec::new();
     while ends.len() < expected {
         match tokio::time::timeout(CLOSE_TIMEOUT, fleet.next()).await {
-            Ok(Ok(Some(FleetReport::Closed { leaf, broker, at_ns, reason })))
+            Ok(Ok(Some(ClientFleetReport::Closed { leaf, broker, at_ns, reason })))
                 if suspended.contains(&leaf) =>
             {
                 verdict.count_cut(reason);
                 ends.push((broker, at_ns));
             }
-            Ok(Ok(Some(FleetReport::Closed { .. }))) => verdict.wrongly_cut += 1,
+            Ok(Ok(Some(ClientFleetReport::Closed { .. }))) => verdict.wrongly_cut += 1,
             Ok(other) => bail!("the worker failed: {other:?}"),
             Err(_) => {
                 verdict.wrongly_left += expected - ends.len();

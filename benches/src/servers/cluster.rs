@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use super::{ControlPlane, ServerProcess};
+use super::{ControlPlaneFixture, ServerProcess};
 use crate::http::until_metric;
 
 /// How many processes a cluster has.
@@ -18,7 +18,7 @@ pub(crate) struct ClusterSize {
 
 /// A cluster whose broker nodes all run the same binary.
 pub(crate) struct BrokerCluster {
-    pub(crate) control_plane: ControlPlane,
+    pub(crate) control_plane: ControlPlaneFixture,
     pub(crate) nodes: Vec<ServerProcess>,
 }
 
@@ -29,8 +29,10 @@ impl BrokerCluster {
         size: ClusterSize,
         worker_threads: Option<usize>,
     ) -> Result<BrokerCluster> {
-        let mut cluster =
-            BrokerCluster { control_plane: ControlPlane::start(size.replicas).await?, nodes: Vec::new() };
+        let mut cluster = BrokerCluster {
+            control_plane: ControlPlaneFixture::start(size.replicas).await?,
+            nodes: Vec::new(),
+        };
         let mut metrics = Vec::new();
         for n in 1..=size.nodes {
             let name = format!("broker-{n}");

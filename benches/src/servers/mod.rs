@@ -25,7 +25,7 @@ use crate::machine::MachineInfo;
 use crate::usage::ResourceUsage;
 pub(crate) use certificates::BenchAuthority;
 pub(crate) use cluster::{BrokerCluster, ClusterSize};
-pub(crate) use revoq::{ControlPlane, LOGIN};
+pub(crate) use revoq::{ControlPlaneFixture, LOGIN};
 
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -73,7 +73,7 @@ pub(crate) enum ServerKind {
 /// Plain TCP or TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Transport {
+pub(crate) enum TcpOrTls {
     Tcp,
     /// Mutual TLS 1.3.
     Tls,
@@ -93,10 +93,10 @@ pub(crate) struct ServerProcess {
 
 impl ServerProcess {
     /// Returns the connection parameters for `transport`.
-    pub(crate) fn target(&self, transport: Transport) -> ServerTarget {
+    pub(crate) fn target(&self, transport: TcpOrTls) -> ServerTarget {
         let (address, tls) = match transport {
-            Transport::Tcp => (self.tcp, None),
-            Transport::Tls => (self.tls, Some(self.credentials.clone())),
+            TcpOrTls::Tcp => (self.tcp, None),
+            TcpOrTls::Tls => (self.tls, Some(self.credentials.clone())),
         };
         ServerTarget { address, tls, login: None, is_kept: false, process: self.id }
     }
@@ -141,7 +141,7 @@ pub(crate) struct ComparedServers {
     pub(crate) running: Vec<ServerProcess>,
     /// Servers that are not installed, with installation instructions.
     pub(crate) missing: Vec<(ServerKind, String)>,
-    control_planes: Vec<ControlPlane>,
+    control_planes: Vec<ControlPlaneFixture>,
     _directory: TempDir,
 }
 
@@ -164,11 +164,11 @@ impl ComparedServers {
         for kind in kinds {
             let started = match kind {
                 ServerKind::Revoq | ServerKind::RevoqPolicies => {
-                    let mut control_plane = ControlPlane::start(1).await?;
+                    let mut control_plane = ControlPlaneFixture::start(1).await?;
                     if *kind == ServerKind::RevoqPolicies {
                         control_plane.apply_policy().await?;
                     }
-                    let binary = ControlPlane::binary()?;
+                    let binary = ControlPlaneFixture::binary()?;
                     let (server, _) = control_plane.node(&binary, "broker", worker_threads).await?;
                     servers.control_planes.push(control_plane);
                     Ok(ServerProcess { kind: *kind, ..server })
@@ -233,11 +233,11 @@ impl std::fmt::Display for ServerKind {
     }
 }
 
-impl std::fmt::Display for Transport {
+impl std::fmt::Display for TcpOrTls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.pad(match self {
-            Transport::Tcp => "TCP",
-            Transport::Tls => "TLS",
+            TcpOrTls::Tcp => "TCP",
+            TcpOrTls::Tls => "TLS",
         })
     }
 }

@@ -21,17 +21,17 @@ pub(crate) const LOGIN: (&str, &str) = ("device", "pencil");
 const ITERATIONS: u32 = 4_096;
 
 /// The control plane of the broker nodes, and credentials for their clients.
-pub(crate) struct ControlPlane {
+pub(crate) struct ControlPlaneFixture {
     pub(crate) cluster: ReplicaCluster,
     credentials: ClientTlsCredentials,
 }
 
-impl ControlPlane {
+impl ControlPlaneFixture {
     /// Starts 1, 3 or 5 replicas.
-    pub(crate) async fn start(replicas: usize) -> Result<ControlPlane> {
+    pub(crate) async fn start(replicas: usize) -> Result<ControlPlaneFixture> {
         let mut cluster = ReplicaCluster::start(replicas, ChangeRetention::default()).await?;
         let credentials = credentials(&mut cluster).await?;
-        Ok(ControlPlane { cluster, credentials })
+        Ok(ControlPlaneFixture { cluster, credentials })
     }
 
     /// Applies a policy to all clients. Only its last statement allows the benchmark's topics.

@@ -13,7 +13,7 @@ const SESSIONS: usize = 20_000;
 
 /// The results of one round.
 #[derive(Debug, Serialize)]
-struct ClaimsRun {
+struct ClientIdClaimResults {
     /// Claims of new sessions.
     new: ClaimThroughput,
     /// Claims of resumed sessions.
@@ -51,7 +51,7 @@ pub(super) async fn run(arguments: &SessionsArguments, machine: &MachineInfo) ->
             claims.push(ClaimThroughput { per_s: count / time.as_secs_f64(), cpu_us: cpu_us / count });
         }
         if let (Some(again), Some(new)) = (claims.pop(), claims.pop()) {
-            all.push(ClaimsRun { new, again });
+            all.push(ClientIdClaimResults { new, again });
         }
     }
     println!("medians of the runs [lowest – highest]");

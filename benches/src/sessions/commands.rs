@@ -1,7 +1,7 @@
 //! Message log commands for a client that connects, subscribes and disconnects.
 
 use bytes::Bytes;
-use revoq_message::SubscriptionTerms;
+use revoq_message::SubscriptionParameters;
 use revoq_message_log::{
     ClaimCommand, Client, DetachCommand, LogCommand, Position, Session, SubscribeCommand,
 };
@@ -44,7 +44,7 @@ pub(super) fn subscribe<'a>(
 pub(super) fn terms() -> Bytes {
     let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
     let mut terms = Vec::new();
-    SubscriptionTerms { options, ..SubscriptionTerms::default() }.encode(&mut terms);
+    SubscriptionParameters { options, ..SubscriptionParameters::default() }.encode(&mut terms);
     terms.into()
 }
 

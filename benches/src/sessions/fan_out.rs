@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use revoq_message::{ClockEpoch, Message, Tick};
+use revoq_message::{ClockEpoch, Message, MonotonicMillis};
 use revoq_message_log::{
     AppliedEntry, CommandBatch, Effect, LogCommand, MessageLogEntry, Outcome, Position, Process,
     PublishCommand, TenantLimits, apply,
@@ -126,6 +126,6 @@ fn message(payload: usize) -> Result<Vec<u8>> {
         payload: Bytes::from(vec![b'x'; payload]),
     };
     let mut bytes = Vec::new();
-    Message::new(packet, Tick(0)).encode(ClockEpoch(0), &mut bytes);
+    Message::new(packet, MonotonicMillis(0)).encode(ClockEpoch(0), &mut bytes);
     Ok(bytes)
 }

@@ -8,7 +8,7 @@ use revoq_proto::client::{Options, Tls, endpoint};
 use super::SessionsArguments;
 use super::log_client::LogClient;
 use crate::load::{IdleConnectionsJob, LoadProcess, ServerTarget};
-use crate::servers::{BrokerCluster, ClusterSize, ControlPlane, Transport};
+use crate::servers::{BrokerCluster, ClusterSize, ControlPlaneFixture, TcpOrTls};
 use crate::watchers::JoinClient;
 
 /// Allows time to bootstrap the message log, which must happen before any client is served.
@@ -23,7 +23,8 @@ pub(super) struct SessionsFixture {
 impl SessionsFixture {
     pub(super) async fn start(arguments: &SessionsArguments) -> Result<SessionsFixture> {
         let size = ClusterSize { replicas: arguments.replicas, nodes: NODES };
-        let mut site = BrokerCluster::start(&ControlPlane::binary()?, size, arguments.worker_threads).await?;
+        let mut site =
+            BrokerCluster::start(&ControlPlaneFixture::binary()?, size, arguments.worker_threads).await?;
         site.control_plane.set("sessions", "replicated").await?;
         let fixture = SessionsFixture { cluster: site };
         for node in 0..NODES {
@@ -34,7 +35,7 @@ impl SessionsFixture {
 
     /// Returns a broker node as a target for plain TCP clients with persistent sessions.
     pub(super) fn persistent_target(&self, node: usize) -> ServerTarget {
-        ServerTarget { is_kept: true, ..self.cluster.nodes[node].target(Transport::Tcp) }
+        ServerTarget { is_kept: true, ..self.cluster.nodes[node].target(TcpOrTls::Tcp) }
     }
 
     /// Returns the process IDs of the replicas.

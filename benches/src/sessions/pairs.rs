@@ -12,14 +12,14 @@ use super::fixture::SessionsFixture;
 use super::{SessionsArguments, print_json, row};
 use crate::load::{DeliveryCounts, DeliveryResults, LoadProcess, MessagesJob, ServerTarget, TrafficShape};
 use crate::machine::MachineInfo;
-use crate::servers::{ComparedServers, ServerKind, Transport};
+use crate::servers::{ComparedServers, ServerKind, TcpOrTls};
 
 /// Rates are integers and must not be 0.
 const RATE_MIN: f64 = 1.0;
 
 /// The results for one server in one round.
 #[derive(Debug, Serialize)]
-struct PairsRun {
+struct PubSubPairResults {
     server: ServerKind,
     round: usize,
     /// Messages per second of CPU time, at saturation.
@@ -31,7 +31,7 @@ struct PairsRun {
 }
 
 /// A server's endpoints and the IDs of all its processes.
-struct ServerRoute {
+struct ServerEndpointsAndPids {
     server: ServerKind,
     from: ServerTarget,
     to: ServerTarget,
@@ -66,23 +66,27 @@ pub(super) async fn run(arguments: &SessionsArguments, machine: &MachineInfo) ->
     fixture.cluster.stop().await
 }
 
-fn routes(fixture: &SessionsFixture, others: &ComparedServers) -> Vec<ServerRoute> {
+fn routes(fixture: &SessionsFixture, others: &ComparedServers) -> Vec<ServerEndpointsAndPids> {
     let from = ServerTarget { is_kept: false, ..fixture.persistent_target(0) };
-    let ours = ServerRoute {
+    let ours = ServerEndpointsAndPids {
         server: ServerKind::Revoq,
         from,
         to: fixture.persistent_target(1),
         processes: fixture.processes(),
     };
     let theirs = others.running.iter().map(|server| {
-        let from = server.target(Transport::Tcp);
+        let from = server.target(TcpOrTls::Tcp);
         let to = ServerTarget { is_kept: true, ..from.clone() };
-        ServerRoute { server: server.kind, processes: vec![from.process], from, to }
+        ServerEndpointsAndPids { server: server.kind, processes: vec![from.process], from, to }
     });
     std::iter::once(ours).chain(theirs).collect()
 }
 
-async fn measure(arguments: &SessionsArguments, route: &ServerRoute, round: usize) -> Result<PairsRun> {
+async fn measure(
+    arguments: &SessionsArguments,
+    route: &ServerEndpointsAndPids,
+    round: usize,
+) -> Result<PubSubPairResults> {
     let job = |name: &str, rate| MessagesJob {
         from: route.from.clone(),
         to: route.to.clone(),
@@ -107,10 +111,10 @@ async fn measure(arguments: &SessionsArguments, route: &ServerRoute, round: usiz
     let half = (messages_per_s / 2.0).max(RATE_MIN) as u32;
     let halved = LoadProcess::messages(job("halved", Some(half))).await?;
     let per_core = saturated.deliveries as f64 / (saturated.server_cpu_us / 1e6);
-    Ok(PairsRun { server: route.server, round, per_core, messages_per_s, saturated, halved })
+    Ok(PubSubPairResults { server: route.server, round, per_core, messages_per_s, saturated, halved })
 }
 
-fn print(server: ServerKind, all: &[PairsRun]) {
+fn print(server: ServerKind, all: &[PubSubPairResults]) {
     let of_this = || all.iter().filter(|run| run.server == server);
     println!("{server}");
     row("messages per second of CPU time", of_this(), |run| run.per_core);

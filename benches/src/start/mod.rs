@@ -7,7 +7,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::machine::MachineInfo;
-use crate::replica::{ChangeRetention, FillRequest, FillTimings, ReplicaCluster};
+use crate::replica::{ChangeRetention, ReplicaCluster, StateGenerationRequest, StateGenerationTimings};
 use crate::statistics::MedianAndRange;
 
 /// Options of `revoq-bench start`.
@@ -36,7 +36,7 @@ struct StartJsonOutput<'a> {
     bench: &'static str,
     machine: &'a MachineInfo,
     parameters: &'a StartArguments,
-    filled: FillTimings,
+    filled: StateGenerationTimings,
     runs: &'a [run::BrokerStartRun],
 }
 
@@ -52,7 +52,7 @@ pub(crate) async fn run(arguments: &StartArguments) -> Result<()> {
         arguments.replicas, arguments.certificates, arguments.denied, arguments.runs
     );
     let mut cluster = ReplicaCluster::start(arguments.replicas, ChangeRetention::default()).await?;
-    let fill = FillRequest { certificates: arguments.certificates, denied: arguments.denied };
+    let fill = StateGenerationRequest { certificates: arguments.certificates, denied: arguments.denied };
     let filled = cluster.leader_process().await?.fill(fill).await?;
     println!("added in {:.1} s, suspended in {:.1} s", filled.added_s, filled.denied_s);
     let mut runs = Vec::new();

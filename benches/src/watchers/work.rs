@@ -10,11 +10,11 @@ use super::broker::SimulatedBroker;
 use super::counters::{AtomicWatcherStatus, SharedWatcherCounters};
 use super::join::{JoinedNode, join_all};
 use super::{WatchersJob, WatchersRequest, WatchersResponse};
-use crate::process::{RequestReader, respond};
+use crate::process::{ParentRequestReader, respond};
 
 /// Joins the brokers, then handles requests until standard input closes.
 pub(crate) async fn worker() -> Result<()> {
-    let mut requests = RequestReader::new();
+    let mut requests = ParentRequestReader::new();
     let job: WatchersJob = requests.next().await?.context("no job on standard input")?;
     let members = match join_all(&job).await {
         Ok(members) => members,

@@ -22,7 +22,7 @@ use crate::identity::{self, ClusterMembership};
 use crate::listeners::{ListenerSockets, quic};
 use crate::messages::mesh::{self, MeshGateway};
 use crate::messages::sys_stats;
-use crate::node::{Node, NodeDependencies};
+use crate::node::{NodeComponents, NodeDependencies};
 use crate::transport::tls::{ServerCertificateSource, provider};
 use crate::watch::{Sweep, WatchContext, WatchDriver};
 
@@ -38,7 +38,7 @@ const READY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A running broker node. Dropping it stops it abruptly: sessions are cut, and the lease is left to expire.
 pub struct Broker {
-    node: Arc<Node>,
+    node: Arc<NodeComponents>,
     drain: Drain,
     addresses: Vec<(ListenerKind, SocketAddr)>,
     http_address: Option<SocketAddr>,
@@ -78,7 +78,7 @@ impl Broker {
         let tls = Tls::from(Identity::clone(&member.identity));
         let channel = ControlChannel::new(&config.control_plane, &tls, Options::default())?;
         let channel = channel.in_order_of(member.node.0);
-        let node = Arc::new(Node::new(NodeDependencies {
+        let node = Arc::new(NodeComponents::new(NodeDependencies {
             id: member.node,
             name: member.name.clone(),
             limits: config.limits.clone(),

@@ -10,7 +10,7 @@ const SHARDS: usize = 16;
 
 /// A sharded cache with two generations per shard. When the young generation is full, it replaces the old
 /// one. A hit moves the entry into the young generation.
-pub(crate) struct Cache<V, K = Fingerprint> {
+pub(crate) struct GenerationalCache<V, K = Fingerprint> {
     hasher: RandomState,
     shards: [Mutex<CacheShard<V, K>>; SHARDS],
     generation_max: usize,
@@ -21,12 +21,16 @@ struct CacheShard<V, K> {
     old: HashMap<K, V>,
 }
 
-impl<V, K: Copy + Eq + Hash> Cache<V, K> {
+impl<V, K: Copy + Eq + Hash> GenerationalCache<V, K> {
     /// Creates a cache for `entries_max` entries, rounded up to a multiple of twice the number of shards.
-    pub(crate) fn new(entries_max: usize) -> Cache<V, K> {
+    pub(crate) fn new(entries_max: usize) -> GenerationalCache<V, K> {
         let empty = || Mutex::new(CacheShard { young: HashMap::new(), old: HashMap::new() });
         let generation_max = entries_max.div_ceil(2 * SHARDS);
-        Cache { hasher: RandomState::new(), shards: std::array::from_fn(|_| empty()), generation_max }
+        GenerationalCache {
+            hasher: RandomState::new(),
+            shards: std::array::from_fn(|_| empty()),
+            generation_max,
+        }
     }
 
     pub(crate) fn find(&self, key: &K) -> Option<V>
@@ -108,7 +112,7 @@ mod tests {
 
     #[test]
     fn the_size_is_bounded() {
-        let cache = Cache::new(320);
+        let cache = GenerationalCache::new(320);
         for number in 0..10_000 {
             cache.insert(fingerprint(number), number);
         }
@@ -121,7 +125,7 @@ mod tests {
 
     #[test]
     fn recently_used_entries_are_not_evicted() {
-        let cache = Cache::new(320);
+        let cache = GenerationalCache::new(320);
         cache.insert(fingerprint(0), 0);
         for number in 1..10_000 {
             cache.insert(fingerprint(number), number);
@@ -131,7 +135,7 @@ mod tests {
 
     #[test]
     fn update_finds_entries_in_either_generation() {
-        let cache = Cache::new(32);
+        let cache = GenerationalCache::new(32);
         for number in 0..10_000 {
             cache.update(fingerprint(number), |count| *count += 1);
             cache.update(fingerprint(0), |count| *count += 1);
@@ -142,7 +146,7 @@ mod tests {
 
     #[test]
     fn remove_deletes_from_both_generations() {
-        let cache = Cache::new(32);
+        let cache = GenerationalCache::new(32);
         cache.insert(fingerprint(1), 1);
         cache.insert(fingerprint(1), 2);
         cache.remove(&fingerprint(1));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 pub(crate) use revoq_lease::ClockReading;
-use revoq_message::Tick;
+use revoq_message::MonotonicMillis;
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
 /// Reads both clocks.
@@ -17,8 +17,8 @@ pub(crate) fn now() -> ClockReading {
 
 /// Converts to the time type of the protocol state machine.
 #[inline]
-pub(crate) fn tick(now: ClockReading) -> Tick {
-    Tick(now.boot)
+pub(crate) fn tick(now: ClockReading) -> MonotonicMillis {
+    MonotonicMillis(now.boot)
 }
 
 /// Returns `CLOCK_BOOTTIME` at full resolution, for measurements.

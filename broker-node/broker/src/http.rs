@@ -12,12 +12,12 @@ use revoq_proto::open_files::{self, Peer};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::node::Node;
+use crate::node::NodeComponents;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Serves requests until `stop` is cancelled.
-pub(crate) async fn serve(listener: TcpListener, node: Arc<Node>, stop: CancellationToken) {
+pub(crate) async fn serve(listener: TcpListener, node: Arc<NodeComponents>, stop: CancellationToken) {
     let refused = node.metrics.limits.descriptors.clone();
     let router = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
@@ -51,7 +51,7 @@ pub(crate) async fn serve_joining(listener: TcpListener, stop: CancellationToken
 /// Responds with 200 while new sessions are served, and otherwise with 503 and the reason. An outage of the
 /// message log is reported on a second line. It affects all nodes alike, so it does not change the status
 /// code.
-async fn ready(State(node): State<Arc<Node>>) -> impl IntoResponse {
+async fn ready(State(node): State<Arc<NodeComponents>>) -> impl IntoResponse {
     let outage = node.log_client.outage().map(|outage| outage + "\n").unwrap_or_default();
     match node.not_ready_reason() {
         None => (StatusCode::OK, format!("ready\n{outage}")),
@@ -59,7 +59,7 @@ async fn ready(State(node): State<Arc<Node>>) -> impl IntoResponse {
     }
 }
 
-async fn metrics(State(node): State<Arc<Node>>) -> impl IntoResponse {
+async fn metrics(State(node): State<Arc<NodeComponents>>) -> impl IntoResponse {
     node.update_gauges();
     ([(header::CONTENT_TYPE, OPEN_METRICS)], node.metrics.encode())
 }

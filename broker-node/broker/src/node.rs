@@ -5,34 +5,36 @@ use std::sync::{Arc, Weak};
 
 use revoq_credentials::NodeId;
 use revoq_proto::client::ControlChannel;
-use revoq_routing::Strategy;
+use revoq_routing::SharedSubscriptionStrategy;
 use tokio_util::task::TaskTracker;
 
-use crate::access::{AccessControl, CredentialLookups, DRAINED, PasswordVerifier, UsageTracker};
+use crate::access::{
+    AccessControl, CredentialLookupClient, CredentialUsageTracker, DRAINED, PasswordVerifier,
+};
 use crate::clock::{self, duration_millis};
 use crate::config::{Config, Limits};
 use crate::connection::MqttServer;
 use crate::error::Error;
-use crate::listeners::{Listeners, quic};
+use crate::listeners::{ListenerStarter, quic};
 use crate::messages::log_client::{self, LogClient};
 use crate::messages::mesh::Mesh;
 use crate::messages::retained::{self, RetainedStoreFactory};
-use crate::messages::{ClusterEpoch, Router, Sessions, sessions};
+use crate::messages::{ClusterEpoch, NodeMessageRouter, SessionManager, sessions};
 use crate::metrics::Metrics;
 use crate::transport::tls::{
     ClientCertificateVerifier, ClientTrustStore, ServerCertificate, SessionTicketKeys, TlsSetup, provider,
 };
-use crate::transport::{ConnectionLimiter, Handshaker};
+use crate::transport::{ClientHandshakeContext, ConnectionLimiter};
 
 /// The components of a broker node. All their state is in memory, and may be lost.
-pub(crate) struct Node {
+pub(crate) struct NodeComponents {
     pub(crate) id: NodeId,
     pub(crate) name: String,
     pub(crate) access: Arc<AccessControl>,
-    pub(crate) router: Arc<Router>,
+    pub(crate) router: Arc<NodeMessageRouter>,
     pub(crate) epoch: ClusterEpoch,
     pub(crate) mesh: Arc<Mesh>,
-    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) sessions: Arc<SessionManager>,
     pub(crate) log_client: Arc<LogClient>,
     pub(crate) server: Arc<MqttServer>,
     pub(crate) trust: Arc<ClientTrustStore>,
@@ -49,24 +51,24 @@ pub(crate) struct NodeDependencies {
     pub(crate) id: NodeId,
     pub(crate) name: String,
     pub(crate) limits: Limits,
-    pub(crate) shared_strategy: Strategy,
+    pub(crate) shared_strategy: SharedSubscriptionStrategy,
     /// The channel for lookups and the message log.
     pub(crate) channel: ControlChannel,
     pub(crate) certificate: Option<Arc<ServerCertificate>>,
 }
 
-impl Node {
-    pub(crate) fn new(dependencies: NodeDependencies) -> Node {
+impl NodeComponents {
+    pub(crate) fn new(dependencies: NodeDependencies) -> NodeComponents {
         let NodeDependencies { id, name, limits, shared_strategy, channel, certificate } = dependencies;
         let metrics = Arc::new(Metrics::new());
         let session_config = Arc::new(session_config(&limits));
-        let lookups = CredentialLookups::new(channel.clone(), &limits, metrics.limits.lookups.clone());
-        let usage = UsageTracker::new(metrics.limits.usage.clone());
+        let lookups = CredentialLookupClient::new(channel.clone(), &limits, metrics.limits.lookups.clone());
+        let usage = CredentialUsageTracker::new(metrics.limits.usage.clone());
         let passwords = PasswordVerifier::new(limits.lookups_cached_max, verifier_threads());
         let access = Arc::new(AccessControl::new(lookups, usage, passwords, metrics.cuts.clone()));
         let (epoch, queue_bytes_max) = (ClusterEpoch::default(), limits.mesh_queue_bytes_max);
         let mesh = Arc::new(Mesh::new(id, shared_strategy, queue_bytes_max, epoch.clone(), metrics.clone()));
-        let router = Router::new(
+        let router = NodeMessageRouter::new(
             &limits,
             session_config.clone(),
             shared_strategy,
@@ -88,13 +90,13 @@ impl Node {
         let keeper: Weak<LogClient> = Arc::downgrade(&log_client);
         mesh.set_group_store(keeper);
         let sessions =
-            Sessions::new(offline, router.clone(), access.clone(), metrics.clone(), log_client.clone());
+            SessionManager::new(offline, router.clone(), access.clone(), metrics.clone(), log_client.clone());
         let sessions = Arc::new(sessions);
         let algorithms = provider().signature_verification_algorithms;
         let trust = Arc::new(ClientTrustStore::new(algorithms, limits.identities_cached_max));
         let server = MqttServer {
             limiter: ConnectionLimiter::new(&limits, metrics.clone()),
-            handshaker: Handshaker {
+            handshaker: ClientHandshakeContext {
                 timeout: limits.handshake_timeout,
                 packet_size_max: limits.packet_size_max,
                 trust: trust.clone(),
@@ -109,7 +111,7 @@ impl Node {
             tasks: TaskTracker::new(),
         };
         let (server, tickets, unopened) = (Arc::new(server), Arc::default(), Arc::default());
-        Node {
+        NodeComponents {
             id,
             name,
             access,
@@ -141,9 +143,9 @@ impl Node {
         &self,
         config: &Config,
         quic_secret: quic::StatelessResetSecret,
-    ) -> Result<Listeners, Error> {
+    ) -> Result<ListenerStarter, Error> {
         let tls = self.tls(config.tls_record_size_max);
-        Listeners::new(config, self.server.clone(), tls, self.unopened.clone(), quic_secret)
+        ListenerStarter::new(config, self.server.clone(), tls, self.unopened.clone(), quic_secret)
     }
 
     /// Returns the reason that `/readyz` reports, or `None` if the node is ready.
@@ -199,7 +201,7 @@ fn session_config(limits: &Limits) -> revoq_session::Config {
     revoq_session::Config {
         packet_size_max: limits.packet_size_max,
         connect_timeout_ms: duration_millis(limits.connect_timeout),
-        backlog: revoq_session::Backlog::new(limits.outbound_bytes_max),
+        backlog: revoq_session::QueuedMemoryTracker::new(limits.outbound_bytes_max),
         ..limits.session.clone()
     }
 }
@@ -231,9 +233,9 @@ pub(crate) mod tests {
     /// Creates a node without a view, whose lookups fail.
     pub(crate) fn isolated_node(
         limits: Limits,
-        shared_strategy: Strategy,
+        shared_strategy: SharedSubscriptionStrategy,
         certificate: Arc<ServerCertificate>,
-    ) -> Arc<Node> {
+    ) -> Arc<NodeComponents> {
         let address = CONTROL_PLANE.local_addr().ok().and_then(|address| address.as_socket());
         let address = address.expect("a bound socket").to_string();
         let channel =
@@ -245,10 +247,10 @@ pub(crate) mod tests {
     pub(crate) fn served_by(
         channel: ControlChannel,
         limits: Limits,
-        shared_strategy: Strategy,
+        shared_strategy: SharedSubscriptionStrategy,
         certificate: Arc<ServerCertificate>,
-    ) -> Arc<Node> {
-        Arc::new(Node::new(NodeDependencies {
+    ) -> Arc<NodeComponents> {
+        Arc::new(NodeComponents::new(NodeDependencies {
             id: NodeId(7),
             name: "node".to_owned(),
             limits,

@@ -10,7 +10,7 @@ use crate::{Message, StreamId};
 
 /// The parameters of a subscription, which the router stores with its topic filter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SubscriptionTerms {
+pub struct SubscriptionParameters {
     /// The Subscription Options, with the QoS already lowered to the granted QoS.
     pub options: SubscribeOptions,
     /// The Subscription Identifier, which is sent with each message.
@@ -21,7 +21,7 @@ pub struct SubscriptionTerms {
     pub is_mapped: bool,
 }
 
-impl SubscriptionTerms {
+impl SubscriptionParameters {
     /// Returns the SUBACK reason code for a subscription that the router has accepted.
     #[must_use]
     pub fn granted(&self) -> ReasonCode {
@@ -91,7 +91,7 @@ impl Delivery {
     /// if Retain As Published is set ([MQTT-3.3.1-12], [MQTT-3.3.1-13]).
     #[must_use]
     #[inline]
-    pub fn new(message: &Arc<Message>, terms: &SubscriptionTerms, own: bool) -> Option<Delivery> {
+    pub fn new(message: &Arc<Message>, terms: &SubscriptionParameters, own: bool) -> Option<Delivery> {
         if own && terms.options.no_local {
             return None;
         }
@@ -107,7 +107,7 @@ impl Delivery {
 
     /// Creates the delivery of a retained message to a new subscription, with RETAIN set ([MQTT-3.3.1-8]).
     #[must_use]
-    pub fn retained(message: &Arc<Message>, terms: &SubscriptionTerms) -> Delivery {
+    pub fn retained(message: &Arc<Message>, terms: &SubscriptionParameters) -> Delivery {
         Delivery {
             message: Arc::clone(message),
             qos: message.qos().min(terms.options.qos),
@@ -121,7 +121,7 @@ impl Delivery {
     /// Creates the delivery for one member of a shared subscription.
     #[must_use]
     #[inline]
-    pub fn shared(message: &Arc<Message>, terms: &SubscriptionTerms, group: u64) -> Option<Delivery> {
+    pub fn shared(message: &Arc<Message>, terms: &SubscriptionParameters, group: u64) -> Option<Delivery> {
         let mut delivery = Delivery::new(message, terms, false)?;
         delivery.extras.get_or_insert_default().group = Some(group);
         Some(delivery)
@@ -156,7 +156,7 @@ impl Delivery {
     /// Merges another matching subscription of the same client and stream. The client receives one copy, with
     /// the highest QoS ([MQTT-3.3.4-2]) and all subscription identifiers ([MQTT-3.3.4-4]).
     #[inline]
-    pub fn merge(&mut self, terms: &SubscriptionTerms, own: bool) {
+    pub fn merge(&mut self, terms: &SubscriptionParameters, own: bool) {
         if let Some(other) = Delivery::new(&self.message, terms, own) {
             self.qos = self.qos.max(other.qos);
             self.retain |= other.retain;
@@ -243,7 +243,7 @@ impl Delivery {
 }
 
 #[inline]
-fn subscription_id_extras(terms: &SubscriptionTerms) -> Option<Box<DeliveryExtras>> {
+fn subscription_id_extras(terms: &SubscriptionParameters) -> Option<Box<DeliveryExtras>> {
     terms.id.map(|id| Box::new(DeliveryExtras { subscription_ids: vec![id], ..DeliveryExtras::default() }))
 }
 

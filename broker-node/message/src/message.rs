@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use revoq_mqtt::{EncodedPublish, Forwarded, Publish, PublishProperties, QoS, Topic, Version};
 
-use crate::Tick;
+use crate::MonotonicMillis;
 
 /// A message smaller than this many bytes is copied before it is queued. As a slice, it would keep its whole
 /// read buffer alive.
@@ -22,7 +22,7 @@ pub struct Message {
     pub(crate) publish: Publish,
     /// When a broker node received the message from its publisher, or 0 if that was before this machine's
     /// tick 0.
-    pub(crate) received: Tick,
+    pub(crate) received: MonotonicMillis,
     /// How long before tick 0 the message was received, in milliseconds.
     pub(crate) waited_ms: u64,
     /// Whether the message owns its memory and references no read buffer.
@@ -65,7 +65,7 @@ impl Message {
     /// packet identifier, DUP, topic alias and subscription identifiers.
     #[must_use]
     #[inline]
-    pub fn new(publish: Publish, received: Tick) -> Message {
+    pub fn new(publish: Publish, received: MonotonicMillis) -> Message {
         let properties =
             PublishProperties { topic_alias: None, subscription_ids: Vec::new(), ..publish.properties };
         let publish = Publish { dup: false, packet_id: None, properties, ..publish };
@@ -136,7 +136,7 @@ impl Message {
 
     /// Returns a copy whose expiry interval starts at `now`, as if it had been received then.
     #[must_use]
-    pub fn received_at(&self, now: Tick) -> Message {
+    pub fn received_at(&self, now: MonotonicMillis) -> Message {
         Message { is_detached: self.is_detached, ..Message::new(self.publish.clone(), now) }
     }
 
@@ -152,7 +152,7 @@ impl Message {
     /// the future, and would otherwise outlive its expiry interval by the clock skew.
     #[must_use]
     #[inline]
-    pub fn clamp_received(self, now: Tick) -> Message {
+    pub fn clamp_received(self, now: MonotonicMillis) -> Message {
         Message { received: self.received.min(now), ..self }
     }
 
@@ -178,14 +178,14 @@ impl Message {
     /// Whether the expiry interval has elapsed at `now`.
     #[must_use]
     #[inline]
-    pub fn is_expired(&self, now: Tick) -> bool {
+    pub fn is_expired(&self, now: MonotonicMillis) -> bool {
         self.expiry_state(now) == ExpiryState::Expired
     }
 
     /// Returns the state of the expiry interval at `now`.
     #[must_use]
     #[inline]
-    pub fn expiry_state(&self, now: Tick) -> ExpiryState {
+    pub fn expiry_state(&self, now: MonotonicMillis) -> ExpiryState {
         let Some(expiry_s) = self.publish.properties.expiry_s else { return ExpiryState::Fresh };
         let waited_ms = now.since(self.received).saturating_add(self.waited_ms);
         if waited_ms > u64::from(expiry_s) * 1000 {
@@ -235,7 +235,7 @@ mod tests {
         let topic = "t".parse().expect("a topic");
         let (qos, properties) = (QoS::AtMostOnce, PublishProperties { expiry_s, ..Default::default() });
         let publish = Publish { dup: false, qos, retain: false, topic, packet_id: None, properties, payload };
-        Arc::new(Message::new(publish, Tick(5_000)))
+        Arc::new(Message::new(publish, MonotonicMillis(5_000)))
     }
 
     #[test]
@@ -258,10 +258,12 @@ mod tests {
 
     #[test]
     fn a_receive_time_in_the_future_is_clamped_to_now() {
-        let message = message(Bytes::new(), Some(10)).received_at(Tick(60_000)).clamp_received(Tick(1_000));
-        assert_eq!(message.expiry_state(Tick(4_000)), ExpiryState::Remaining { expiry_s: 7 });
+        let message = message(Bytes::new(), Some(10))
+            .received_at(MonotonicMillis(60_000))
+            .clamp_received(MonotonicMillis(1_000));
+        assert_eq!(message.expiry_state(MonotonicMillis(4_000)), ExpiryState::Remaining { expiry_s: 7 });
         assert_eq!(
-            message.clamp_received(Tick(3_000)).expiry_state(Tick(12_000)),
+            message.clamp_received(MonotonicMillis(3_000)).expiry_state(MonotonicMillis(12_000)),
             ExpiryState::Expired,
             "past times are kept"
         );

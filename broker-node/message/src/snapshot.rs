@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_mqtt::{PacketId, TopicFilter};
 
-use crate::{Delivery, SubscriptionTerms};
+use crate::{Delivery, SubscriptionParameters};
 
 /// The Session State of an offline client (MQTT 5.0 section 4.1), as plain data that can be sent, stored and
 /// read on any node.
@@ -18,7 +18,7 @@ pub struct SessionSnapshot {
     pub streams_opened: u32,
     /// The client's subscriptions. The terms are `None` unless they have been filled in: a session knows only
     /// the filters, and the router holds their terms.
-    pub subscriptions: BTreeMap<TopicFilter, Option<SubscriptionTerms>>,
+    pub subscriptions: BTreeMap<TopicFilter, Option<SubscriptionParameters>>,
     /// The packet identifiers of incoming QoS 2 messages that were published and still await PUBREL. A
     /// retransmission of one of them is not published again.
     pub received: BTreeSet<PacketId>,

@@ -30,8 +30,8 @@ use revoq_mqtt::{
 
 use crate::delivery::DeliveryExtras;
 use crate::{
-    ClockEpoch, Delivery, InFlightExchange, InFlightStage, Message, SessionSnapshot, StreamId,
-    SubscriptionTerms, Tick,
+    ClockEpoch, Delivery, InFlightExchange, InFlightStage, Message, MonotonicMillis, SessionSnapshot,
+    StreamId, SubscriptionParameters,
 };
 
 /// The wire format version. A new format gets a new number, and is written only once every node can read it.
@@ -127,7 +127,7 @@ impl Message {
         let payload = take_bytes(from)?;
         let properties = PublishProperties { expiry_s, forwarded, ..PublishProperties::default() };
         let publish = Publish { dup: false, qos, retain, topic, packet_id: None, properties, payload };
-        let mut message = Message::new(publish, Tick(received_ms.saturating_sub(epoch.0)));
+        let mut message = Message::new(publish, MonotonicMillis(received_ms.saturating_sub(epoch.0)));
         message.waited_ms = epoch.0.saturating_sub(received_ms);
         Ok(message)
     }
@@ -176,7 +176,7 @@ impl Delivery {
     }
 }
 
-impl SubscriptionTerms {
+impl SubscriptionParameters {
     /// Appends the terms.
     pub fn encode(&self, out: &mut impl BufMut) {
         out.put_u8(VERSION);
@@ -187,9 +187,9 @@ impl SubscriptionTerms {
     ///
     /// # Errors
     /// Returns the first error found.
-    pub fn decode(from: &mut Bytes) -> Result<SubscriptionTerms, WireError> {
+    pub fn decode(from: &mut Bytes) -> Result<SubscriptionParameters, WireError> {
         check_version(from)?;
-        SubscriptionTerms::take(from)
+        SubscriptionParameters::take(from)
     }
 
     fn put(&self, out: &mut impl BufMut) {
@@ -200,7 +200,7 @@ impl SubscriptionTerms {
         put_number(self.stream.0.into(), out);
     }
 
-    fn take(from: &mut Bytes) -> Result<SubscriptionTerms, WireError> {
+    fn take(from: &mut Bytes) -> Result<SubscriptionParameters, WireError> {
         let bits = from.try_get_u8()?;
         let is_mapped = bits & 0x40 != 0;
         let retain_handling = match (bits & !0x40) >> 4 {
@@ -219,7 +219,7 @@ impl SubscriptionTerms {
             0 => None,
             id => Some(SubscriptionId::new(id).ok_or(Fault::PropertyValue)?),
         };
-        Ok(SubscriptionTerms { options, id, stream: StreamId(take_number(from)?), is_mapped })
+        Ok(SubscriptionParameters { options, id, stream: StreamId(take_number(from)?), is_mapped })
     }
 }
 
@@ -274,11 +274,11 @@ impl SessionSnapshot {
 
 fn take_subscriptions(
     from: &mut Bytes,
-) -> Result<BTreeMap<TopicFilter, Option<SubscriptionTerms>>, WireError> {
+) -> Result<BTreeMap<TopicFilter, Option<SubscriptionParameters>>, WireError> {
     let mut subscriptions = BTreeMap::new();
     for _ in 0..take_number(from)? {
         let filter = TopicFilter::try_from(take_bytes(from)?)?;
-        let terms = if take_bool(from)? { Some(SubscriptionTerms::take(from)?) } else { None };
+        let terms = if take_bool(from)? { Some(SubscriptionParameters::take(from)?) } else { None };
         if subscriptions.last_key_value().is_some_and(|(last, _)| *last >= filter) {
             return Err(WireError::Session);
         }

@@ -1,22 +1,22 @@
 use std::hash::Hash;
 
-use crate::hash::{HashKeys, SeededMap, shrink_if_sparse};
+use crate::hash::{HashSeeds, SeededMap, shrink_if_sparse};
 use crate::targets::FilterTargets;
 
 /// Subscriptions whose filters have no wildcards.
 #[derive(Clone)]
-pub(crate) struct ExactTable<T, O> {
+pub(crate) struct ExactFilterTable<T, O> {
     /// The keys are copied, because a slice of the packet would keep its whole frame in memory.
     filters: SeededMap<Box<[u8]>, FilterTargets<T, O>>,
 }
 
-impl<T, O> ExactTable<T, O> {
-    pub(crate) fn new(keys: HashKeys) -> ExactTable<T, O> {
-        ExactTable { filters: SeededMap::with_hasher(keys.hasher()) }
+impl<T, O> ExactFilterTable<T, O> {
+    pub(crate) fn new(keys: HashSeeds) -> ExactFilterTable<T, O> {
+        ExactFilterTable { filters: SeededMap::with_hasher(keys.hasher()) }
     }
 }
 
-impl<T: Copy + Eq + Hash, O> ExactTable<T, O> {
+impl<T: Copy + Eq + Hash, O> ExactFilterTable<T, O> {
     pub(crate) fn len(&self) -> usize {
         self.filters.len()
     }

@@ -18,15 +18,15 @@ pub(crate) fn shrink_if_sparse<K: Eq + Hash, V>(map: &mut SeededMap<K, V>) {
 /// They prevent hash flooding: a client that does not know the seeds cannot choose colliding names that turn
 /// every lookup into a linear scan.
 #[derive(Clone, Copy)]
-pub struct HashKeys([u64; 4]);
+pub struct HashSeeds([u64; 4]);
 
-impl From<[u64; 4]> for HashKeys {
-    fn from(random: [u64; 4]) -> HashKeys {
-        HashKeys(random)
+impl From<[u64; 4]> for HashSeeds {
+    fn from(random: [u64; 4]) -> HashSeeds {
+        HashSeeds(random)
     }
 }
 
-impl HashKeys {
+impl HashSeeds {
     pub(crate) fn hasher(self) -> RandomState {
         let [one, two, three, four] = self.0;
         RandomState::with_seeds(one, two, three, four)

@@ -20,12 +20,12 @@ mod table;
 mod targets;
 mod trie;
 
-pub use hash::HashKeys;
+pub use hash::HashSeeds;
 pub use interest::{
-    FilterKey, FilterShape, InterestNotice, MemberCounts, OwnInterest, PeerInterest, QosClasses, SHAPES_MAX,
-    SharedGroup, TENANTS_MAX,
+    FilterKey, FilterShape, InterestNotice, OwnInterest, PeerInterest, QosClasses, SHAPES_MAX, SharedGroup,
+    SharedGroupMemberCounts, TENANTS_MAX,
 };
 pub use retained::{RETAINED_LEVELS_MAX, RetainedTrie};
 pub use shared::SharedSubscriptions;
-pub use strategy::{SelectionInput, Strategy, stable_hash};
+pub use strategy::{MemberSelectionInput, SharedSubscriptionStrategy, stable_hash};
 pub use table::SubscriptionTable;

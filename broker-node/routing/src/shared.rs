@@ -6,27 +6,27 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use revoq_mqtt::{Topic, TopicFilter};
 
 use crate::SubscriptionTable;
-use crate::hash::{HashKeys, SeededMap};
-use crate::strategy::{SelectionInput, Strategy, jump_hash, scale, stable_hash};
+use crate::hash::{HashSeeds, SeededMap};
+use crate::strategy::{MemberSelectionInput, SharedSubscriptionStrategy, jump_hash, scale, stable_hash};
 use crate::targets::FilterTargets;
 
 /// The shared subscriptions of one broker node. Each member is a target `T` with options `O`.
 ///
 /// Filters include their prefix: `$share/NAME/FILTER`, or `$queue/FILTER` for the unnamed group. Each
 /// distinct filter is a separate group. A message goes to one member of each matching group, selected by a
-/// [`Strategy`] that applies to all groups.
+/// [`SharedSubscriptionStrategy`] that applies to all groups.
 pub struct SharedSubscriptions<T, O> {
-    strategy: Strategy,
+    strategy: SharedSubscriptionStrategy,
     table: SubscriptionTable<usize, ()>,
     /// Index into `groups`, keyed by the full filter.
     indexes: SeededMap<TopicFilter, usize>,
-    groups: Vec<LocalGroup<T, O>>,
+    groups: Vec<LocalSharedGroup<T, O>>,
     /// Unused indexes in `groups`.
     free: Vec<usize>,
     members: usize,
 }
 
-struct LocalGroup<T, O> {
+struct LocalSharedGroup<T, O> {
     /// [`stable_hash`] of the full filter, which identifies the group across broker nodes.
     id: u64,
     members: FilterTargets<T, O>,
@@ -34,16 +34,16 @@ struct LocalGroup<T, O> {
     turn: AtomicUsize,
 }
 
-impl<T, O> LocalGroup<T, O> {
-    fn new(id: u64) -> LocalGroup<T, O> {
-        LocalGroup { id, members: FilterTargets::default(), turn: AtomicUsize::new(0) }
+impl<T, O> LocalSharedGroup<T, O> {
+    fn new(id: u64) -> LocalSharedGroup<T, O> {
+        LocalSharedGroup { id, members: FilterTargets::default(), turn: AtomicUsize::new(0) }
     }
 }
 
 impl<T, O> SharedSubscriptions<T, O> {
     /// Creates an empty set of groups that selects members with `strategy`.
     #[must_use]
-    pub fn new(strategy: Strategy, keys: HashKeys) -> SharedSubscriptions<T, O> {
+    pub fn new(strategy: SharedSubscriptionStrategy, keys: HashSeeds) -> SharedSubscriptions<T, O> {
         SharedSubscriptions {
             strategy,
             table: SubscriptionTable::new(keys),
@@ -81,7 +81,7 @@ impl<T: Copy + Eq + Hash, O: Clone> SharedSubscriptions<T, O> {
         let index = match self.indexes.get(filter) {
             Some(index) => *index,
             None => {
-                let group = LocalGroup::new(stable_hash(filter.as_bytes()));
+                let group = LocalSharedGroup::new(stable_hash(filter.as_bytes()));
                 let index = match self.free.pop() {
                     Some(index) => {
                         self.groups[index] = group;
@@ -109,7 +109,7 @@ impl<T: Copy + Eq + Hash, O: Clone> SharedSubscriptions<T, O> {
         let removed = group.leave(target);
         self.members -= usize::from(removed);
         if group.members.is_empty() {
-            *group = LocalGroup::new(0);
+            *group = LocalSharedGroup::new(0);
             self.indexes.remove(filter);
             self.free.push(index);
             if let Some(inner) = filter.inner() {
@@ -131,7 +131,7 @@ impl<T: Copy + Eq + Hash, O: Clone> SharedSubscriptions<T, O> {
     pub fn offer(
         &self,
         topic: &Topic,
-        selection: SelectionInput,
+        selection: MemberSelectionInput,
         is_selected: impl Fn(u64) -> bool,
         mut take: impl FnMut(u64, T, &O, bool) -> bool,
     ) -> usize {
@@ -146,7 +146,7 @@ impl<T: Copy + Eq + Hash, O: Clone> SharedSubscriptions<T, O> {
     }
 }
 
-impl<T: Copy + Eq + Hash, O> LocalGroup<T, O> {
+impl<T: Copy + Eq + Hash, O> LocalSharedGroup<T, O> {
     fn join(&mut self, target: T, options: O) -> Option<O> {
         self.normalize_turn();
         self.members.insert(target, options)
@@ -172,15 +172,22 @@ impl<T: Copy + Eq + Hash, O> LocalGroup<T, O> {
     }
 
     /// Returns whether a member accepted the message.
-    fn offer(&self, strategy: Strategy, key: u64, mut take: impl FnMut(T, &O, bool) -> bool) -> bool {
+    fn offer(
+        &self,
+        strategy: SharedSubscriptionStrategy,
+        key: u64,
+        mut take: impl FnMut(T, &O, bool) -> bool,
+    ) -> bool {
         let members = self.members.as_slice();
         let first = match strategy {
-            Strategy::RoundRobin | Strategy::LocalFirst => {
+            SharedSubscriptionStrategy::RoundRobin | SharedSubscriptionStrategy::LocalFirst => {
                 self.turn.fetch_add(1, Ordering::Relaxed) % members.len()
             }
-            Strategy::Sticky => self.turn.load(Ordering::Relaxed) % members.len(),
-            Strategy::Random => scale(key, members.len()),
-            Strategy::HashClientId | Strategy::HashTopic => jump_hash(key, members.len()),
+            SharedSubscriptionStrategy::Sticky => self.turn.load(Ordering::Relaxed) % members.len(),
+            SharedSubscriptionStrategy::Random => scale(key, members.len()),
+            SharedSubscriptionStrategy::HashClientId | SharedSubscriptionStrategy::HashTopic => {
+                jump_hash(key, members.len())
+            }
         };
         let (before, from) = members.split_at(first);
         let mut try_members = |second_pass| {
@@ -191,10 +198,15 @@ impl<T: Copy + Eq + Hash, O> LocalGroup<T, O> {
             (_, None) => return false,
             // Skipped members lose their turns. Otherwise the next member would receive all the messages of
             // the skipped members.
-            (Strategy::RoundRobin | Strategy::LocalFirst, Some(skipped @ 1..)) => {
+            (
+                SharedSubscriptionStrategy::RoundRobin | SharedSubscriptionStrategy::LocalFirst,
+                Some(skipped @ 1..),
+            ) => {
                 self.turn.fetch_add(skipped, Ordering::Relaxed);
             }
-            (Strategy::Sticky, Some(skipped @ 1..)) => self.turn.store(first + skipped, Ordering::Relaxed),
+            (SharedSubscriptionStrategy::Sticky, Some(skipped @ 1..)) => {
+                self.turn.store(first + skipped, Ordering::Relaxed)
+            }
             _ => {}
         }
         true

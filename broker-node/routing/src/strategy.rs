@@ -9,7 +9,7 @@ use siphasher::sip::SipHasher13;
 /// With every strategy, a member that cannot accept the message is skipped and the next member of the group
 /// is tried. That next member therefore receives the skipped member's share, except with round robin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Strategy {
+pub enum SharedSubscriptionStrategy {
     /// Members take turns. Over any sequence of messages, the counts of the available members differ by at
     /// most one.
     #[default]
@@ -30,52 +30,54 @@ pub enum Strategy {
     LocalFirst,
 }
 
-/// The per-message inputs to a [`Strategy`], apart from the topic.
+/// The per-message inputs to a [`SharedSubscriptionStrategy`], apart from the topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SelectionInput {
+pub struct MemberSelectionInput {
     /// [`stable_hash`] of the publisher's client id, computed once per client rather than per message.
     pub publisher: u64,
-    /// A uniformly distributed random number. Used only by [`Strategy::Random`].
+    /// A uniformly distributed random number. Used only by [`SharedSubscriptionStrategy::Random`].
     pub random: u64,
 }
 
-impl Strategy {
+impl SharedSubscriptionStrategy {
     /// All strategies.
-    pub const ALL: [Strategy; 6] = [
-        Strategy::RoundRobin,
-        Strategy::Random,
-        Strategy::Sticky,
-        Strategy::HashClientId,
-        Strategy::HashTopic,
-        Strategy::LocalFirst,
+    pub const ALL: [SharedSubscriptionStrategy; 6] = [
+        SharedSubscriptionStrategy::RoundRobin,
+        SharedSubscriptionStrategy::Random,
+        SharedSubscriptionStrategy::Sticky,
+        SharedSubscriptionStrategy::HashClientId,
+        SharedSubscriptionStrategy::HashTopic,
+        SharedSubscriptionStrategy::LocalFirst,
     ];
 
     /// Returns the name used in configuration.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Strategy::RoundRobin => "round_robin",
-            Strategy::Random => "random",
-            Strategy::Sticky => "sticky",
-            Strategy::HashClientId => "hash_client_id",
-            Strategy::HashTopic => "hash_topic",
-            Strategy::LocalFirst => "local_first",
+            SharedSubscriptionStrategy::RoundRobin => "round_robin",
+            SharedSubscriptionStrategy::Random => "random",
+            SharedSubscriptionStrategy::Sticky => "sticky",
+            SharedSubscriptionStrategy::HashClientId => "hash_client_id",
+            SharedSubscriptionStrategy::HashTopic => "hash_topic",
+            SharedSubscriptionStrategy::LocalFirst => "local_first",
         }
     }
 
     /// Looks up a strategy by its [name](Strategy::name).
     #[must_use]
-    pub fn from_name(name: &str) -> Option<Strategy> {
-        Strategy::ALL.into_iter().find(|strategy| strategy.name() == name)
+    pub fn from_name(name: &str) -> Option<SharedSubscriptionStrategy> {
+        SharedSubscriptionStrategy::ALL.into_iter().find(|strategy| strategy.name() == name)
     }
 
     /// Returns the key that, together with the membership, determines the selected member.
-    pub(crate) fn key(self, topic: &Topic, selection: SelectionInput) -> u64 {
+    pub(crate) fn key(self, topic: &Topic, selection: MemberSelectionInput) -> u64 {
         match self {
-            Strategy::RoundRobin | Strategy::LocalFirst | Strategy::Sticky => 0,
-            Strategy::Random => selection.random,
-            Strategy::HashClientId => selection.publisher,
-            Strategy::HashTopic => stable_hash(topic.as_bytes()),
+            SharedSubscriptionStrategy::RoundRobin
+            | SharedSubscriptionStrategy::LocalFirst
+            | SharedSubscriptionStrategy::Sticky => 0,
+            SharedSubscriptionStrategy::Random => selection.random,
+            SharedSubscriptionStrategy::HashClientId => selection.publisher,
+            SharedSubscriptionStrategy::HashTopic => stable_hash(topic.as_bytes()),
         }
     }
 }
@@ -151,9 +153,9 @@ mod tests {
 
     #[test]
     fn strategy_names_round_trip() {
-        for strategy in Strategy::ALL {
-            assert_eq!(Strategy::from_name(strategy.name()), Some(strategy));
+        for strategy in SharedSubscriptionStrategy::ALL {
+            assert_eq!(SharedSubscriptionStrategy::from_name(strategy.name()), Some(strategy));
         }
-        assert_eq!(Strategy::from_name("roundrobin"), None);
+        assert_eq!(SharedSubscriptionStrategy::from_name("roundrobin"), None);
     }
 }

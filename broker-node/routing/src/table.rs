@@ -2,8 +2,8 @@ use std::hash::Hash;
 
 use revoq_mqtt::{Topic, TopicFilter};
 
-use crate::exact::ExactTable;
-use crate::hash::HashKeys;
+use crate::exact::ExactFilterTable;
+use crate::hash::HashSeeds;
 use crate::trie::FilterTrie;
 
 /// A subscription table that maps topic filters to targets `T` with options `O`.
@@ -13,15 +13,19 @@ use crate::trie::FilterTrie;
 /// tracks the group itself.
 #[derive(Clone)]
 pub struct SubscriptionTable<T, O> {
-    exact: ExactTable<T, O>,
+    exact: ExactFilterTable<T, O>,
     wildcard: FilterTrie<T, O>,
     subscriptions: usize,
 }
 
 impl<T: Copy + Eq + Hash, O: Clone> SubscriptionTable<T, O> {
     /// Creates an empty table.
-    pub fn new(keys: HashKeys) -> SubscriptionTable<T, O> {
-        SubscriptionTable { exact: ExactTable::new(keys), wildcard: FilterTrie::new(keys), subscriptions: 0 }
+    pub fn new(keys: HashSeeds) -> SubscriptionTable<T, O> {
+        SubscriptionTable {
+            exact: ExactFilterTable::new(keys),
+            wildcard: FilterTrie::new(keys),
+            subscriptions: 0,
+        }
     }
 
     /// Subscribes `target` to `filter`, and returns its previous options if it was already subscribed.

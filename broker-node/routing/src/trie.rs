@@ -2,7 +2,7 @@ use std::hash::Hash;
 
 use revoq_mqtt::{Level, Topic, TopicFilter};
 
-use crate::hash::{HashKeys, SeededMap, shrink_if_sparse};
+use crate::hash::{HashSeeds, SeededMap, shrink_if_sparse};
 use crate::level::{LevelName, next_level};
 use crate::targets::FilterTargets;
 
@@ -17,7 +17,7 @@ pub(crate) struct FilterTrie<T, O> {
     /// Indexes of unused slots. Their nodes are empty.
     free: Vec<u32>,
     filters: usize,
-    keys: HashKeys,
+    keys: HashSeeds,
 }
 
 const ROOT: u32 = 0;
@@ -53,7 +53,7 @@ enum TrieEdge<'a> {
 }
 
 impl<T, O> FilterTrie<T, O> {
-    pub(crate) fn new(keys: HashKeys) -> FilterTrie<T, O> {
+    pub(crate) fn new(keys: HashSeeds) -> FilterTrie<T, O> {
         FilterTrie { nodes: vec![TrieNode::default()], free: Vec::new(), filters: 0, keys }
     }
 }
@@ -201,7 +201,7 @@ impl<T: Copy + Eq + Hash, O> TrieNode<T, O> {
         }
     }
 
-    fn link(&mut self, step: TrieEdge<'_>, child: u32, keys: HashKeys) {
+    fn link(&mut self, step: TrieEdge<'_>, child: u32, keys: HashSeeds) {
         let TrieEdge::Name(name) = step else {
             self.single = Some(child);
             return;
@@ -270,7 +270,7 @@ mod tests {
 
     #[test]
     fn removing_filters_releases_memory() {
-        let mut trie = FilterTrie::new(HashKeys::from([1, 2, 3, 4]));
+        let mut trie = FilterTrie::new(HashSeeds::from([1, 2, 3, 4]));
         let filters: Vec<TopicFilter> =
             (0..10_000).map(|n| format!("a/{}/{n}/+", n % 7).parse().expect("a filter")).collect();
         for filter in &filters {
@@ -290,7 +290,7 @@ mod tests {
 
     #[test]
     fn freed_slots_are_reused() {
-        let mut trie = FilterTrie::new(HashKeys::from([1, 2, 3, 4]));
+        let mut trie = FilterTrie::new(HashSeeds::from([1, 2, 3, 4]));
         let filter: TopicFilter = "a/b/+".parse().expect("a filter");
         for _ in 0..100 {
             trie.insert(&filter, 1, ());

@@ -6,7 +6,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use revoq_mqtt::{QoS, Topic, TopicFilter, matches};
 use revoq_routing::{
-    FilterKey, FilterShape, HashKeys, InterestNotice, OwnInterest, PeerInterest, QosClasses, SHAPES_MAX,
+    FilterKey, FilterShape, HashSeeds, InterestNotice, OwnInterest, PeerInterest, QosClasses, SHAPES_MAX,
     TENANTS_MAX,
 };
 
@@ -16,8 +16,8 @@ const TENANTS: u64 = 2;
 const UNLIMITED: usize = 1 << 20;
 
 /// Fixed seeds are fine in tests.
-fn keys() -> HashKeys {
-    HashKeys::from([1, 2, 3, 4])
+fn keys() -> HashSeeds {
+    HashSeeds::from([1, 2, 3, 4])
 }
 
 fn filter(text: &str) -> TopicFilter {

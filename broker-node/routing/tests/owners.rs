@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use revoq_mqtt::{QoS, Topic, TopicFilter};
 use revoq_routing::{
-    HashKeys, InterestNotice, OwnInterest, PeerInterest, QosClasses, SHAPES_MAX, SelectionInput, Strategy,
-    stable_hash,
+    HashSeeds, InterestNotice, MemberSelectionInput, OwnInterest, PeerInterest, QosClasses, SHAPES_MAX,
+    SharedSubscriptionStrategy, stable_hash,
 };
 
 const TENANT: u64 = 1;
 const GROUP: &str = "$share/g/a/#";
 
 /// Fixed seeds are fine in tests.
-fn keys() -> HashKeys {
-    HashKeys::from([1, 2, 3, 4])
+fn keys() -> HashSeeds {
+    HashSeeds::from([1, 2, 3, 4])
 }
 
 fn filter(text: &str) -> TopicFilter {
@@ -49,10 +49,10 @@ impl TestMesh {
     }
 
     /// Returns, for each matching group, the order in which node 1 offers message `number` to the owners.
-    fn orders(&self, strategy: Strategy, topic: &str, number: u32) -> Vec<Vec<u8>> {
+    fn orders(&self, strategy: SharedSubscriptionStrategy, topic: &str, number: u32) -> Vec<Vec<u8>> {
         let topic: Topic = topic.parse().expect("a topic");
         let key = stable_hash(&number.to_be_bytes());
-        let (selection, mut orders) = (SelectionInput { publisher: key, random: key }, Vec::new());
+        let (selection, mut orders) = (MemberSelectionInput { publisher: key, random: key }, Vec::new());
         self.peers.each_group(TENANT, &topic, |group| {
             orders.push(group.order(strategy, 1, (&topic, QoS::AtLeastOnce), selection, u64::from).collect());
         });
@@ -60,7 +60,7 @@ impl TestMesh {
     }
 
     /// Returns the first owner for each of 6,000 messages with distinct publishers and topics.
-    fn chosen(&self, strategy: Strategy) -> Vec<u8> {
+    fn chosen(&self, strategy: SharedSubscriptionStrategy) -> Vec<u8> {
         (0..6_000).map(|number| self.orders(strategy, &format!("a/{number}"), number)[0][0]).collect()
     }
 }
@@ -72,12 +72,14 @@ fn count(chosen: &[u8], node: u8) -> usize {
 #[test]
 fn each_owner_is_tried_once() {
     let mesh = TestMesh::new(&[(3, 2), (1, 1), (200, 3)]);
-    for (strategy, number) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, 0), (strategy, 1)]) {
+    for (strategy, number) in
+        SharedSubscriptionStrategy::ALL.into_iter().flat_map(|strategy| [(strategy, 0), (strategy, 1)])
+    {
         let mut orders = mesh.orders(strategy, "a/b", number);
         orders[0].sort_unstable();
         assert_eq!(orders, [[1, 3, 200]], "{strategy:?}");
     }
-    assert!(mesh.orders(Strategy::Random, "b", 0).is_empty());
+    assert!(mesh.orders(SharedSubscriptionStrategy::Random, "b", 0).is_empty());
 }
 
 #[test]
@@ -85,10 +87,10 @@ fn owners_are_chosen_by_their_share_of_the_members() {
     let mesh = TestMesh::new(&[(1, 1), (2, 2), (3, 3)]);
     // The tolerance is six standard deviations, except for round robin, which is deterministic.
     for (strategy, tolerance) in [
-        (Strategy::RoundRobin, 4),
-        (Strategy::Random, 235),
-        (Strategy::HashClientId, 235),
-        (Strategy::HashTopic, 235),
+        (SharedSubscriptionStrategy::RoundRobin, 4),
+        (SharedSubscriptionStrategy::Random, 235),
+        (SharedSubscriptionStrategy::HashClientId, 235),
+        (SharedSubscriptionStrategy::HashTopic, 235),
     ] {
         let chosen = mesh.chosen(strategy);
         for (node, expected) in [(1, 1_000), (2, 2_000), (3, 3_000)] {
@@ -104,27 +106,27 @@ fn owners_are_chosen_by_their_share_of_the_members() {
 #[test]
 fn local_first_prefers_the_local_node() {
     let mut mesh = TestMesh::new(&[(1, 1), (2, 100)]);
-    assert_eq!(count(&mesh.chosen(Strategy::LocalFirst), 1), 6_000);
+    assert_eq!(count(&mesh.chosen(SharedSubscriptionStrategy::LocalFirst), 1), 6_000);
     mesh.leave(1, GROUP);
-    assert_eq!(count(&mesh.chosen(Strategy::LocalFirst), 2), 6_000);
+    assert_eq!(count(&mesh.chosen(SharedSubscriptionStrategy::LocalFirst), 2), 6_000);
 }
 
 #[test]
 fn a_sticky_group_keeps_its_owner() {
     let mut mesh = TestMesh::new(&[(1, 1), (2, 1), (3, 1)]);
-    let owner = mesh.chosen(Strategy::Sticky)[0];
+    let owner = mesh.chosen(SharedSubscriptionStrategy::Sticky)[0];
     let other = if owner == 1 { 2 } else { 1 };
     (0..10).for_each(|_| assert!(mesh.join(other, GROUP)));
-    assert_eq!(count(&mesh.chosen(Strategy::Sticky), owner), 6_000);
+    assert_eq!(count(&mesh.chosen(SharedSubscriptionStrategy::Sticky), owner), 6_000);
     mesh.peers.remove_node(6 - owner - other);
-    assert_eq!(count(&mesh.chosen(Strategy::Sticky), owner), 6_000);
+    assert_eq!(count(&mesh.chosen(SharedSubscriptionStrategy::Sticky), owner), 6_000);
     mesh.peers.remove_node(owner);
-    assert_eq!(count(&mesh.chosen(Strategy::Sticky), other), 6_000);
+    assert_eq!(count(&mesh.chosen(SharedSubscriptionStrategy::Sticky), other), 6_000);
 }
 
 #[test]
 fn few_keys_change_owner_when_membership_changes() {
-    for strategy in [Strategy::HashClientId, Strategy::HashTopic] {
+    for strategy in [SharedSubscriptionStrategy::HashClientId, SharedSubscriptionStrategy::HashTopic] {
         let mut mesh = TestMesh::new(&[(1, 3), (2, 3), (3, 3)]);
         let before = mesh.chosen(strategy);
         assert_eq!(mesh.chosen(strategy), before);
@@ -146,7 +148,7 @@ fn few_keys_change_owner_when_membership_changes() {
 fn each_group_has_its_own_owners() {
     let mut mesh = TestMesh::new(&[(1, 1)]);
     assert!(mesh.join(2, "$share/h/a/#") && mesh.join(3, "$queue/a/#") && mesh.join(4, "$share/g/+"));
-    let mut orders = mesh.orders(Strategy::Random, "a", 0);
+    let mut orders = mesh.orders(SharedSubscriptionStrategy::Random, "a", 0);
     orders.sort_unstable();
     assert_eq!(orders, [[1], [2], [3], [4]]);
     mesh.peers.each_node(TENANT, &"a".parse().expect("a topic"), QoS::AtMostOnce, |node| {
@@ -160,12 +162,12 @@ fn a_node_remains_an_owner_during_a_resync() {
     assert!(mesh.join(2, "$share/gone/a"));
     let all: Vec<InterestNotice> = mesh.owners[&2].snapshot().collect();
     mesh.peers.begin_resync(2);
-    assert_eq!(mesh.orders(Strategy::LocalFirst, "a", 0).len(), 2);
+    assert_eq!(mesh.orders(SharedSubscriptionStrategy::LocalFirst, "a", 0).len(), 2);
     let (kept, _): (Vec<InterestNotice>, Vec<InterestNotice>) =
         all.iter().partition(|notice| matches!(notice, InterestNotice::Group { members: 2, .. }));
     kept.iter().for_each(|notice| assert!(mesh.peers.apply(2, notice)));
     mesh.peers.complete_resync(2);
-    assert_eq!(mesh.orders(Strategy::LocalFirst, "a", 0), [[1, 2]]);
+    assert_eq!(mesh.orders(SharedSubscriptionStrategy::LocalFirst, "a", 0), [[1, 2]]);
 }
 
 #[test]
@@ -176,14 +178,14 @@ fn groups_over_the_shape_limit_match_the_whole_tenant() {
         let text = levels.collect::<Vec<_>>().join("/");
         assert!(mesh.join(1, &format!("$share/g/{text}")));
     }
-    assert_eq!(mesh.orders(Strategy::Random, "$x", 0), [[1]]);
+    assert_eq!(mesh.orders(SharedSubscriptionStrategy::Random, "$x", 0), [[1]]);
     // The last group's shape would fit now, but the group must not be split across two keys.
     mesh.leave(1, "$share/g/a/a/a/a/a/a/a/a/a/a");
     assert!(mesh.join(2, "$share/g/a/a/a/a/a/a/a/a/+/a"));
-    assert_eq!(mesh.orders(Strategy::LocalFirst, "$x", 0), [[1, 2]]);
+    assert_eq!(mesh.orders(SharedSubscriptionStrategy::LocalFirst, "$x", 0), [[1, 2]]);
     mesh.peers.remove_node(1);
     mesh.peers.remove_node(2);
-    assert!(mesh.orders(Strategy::Random, "$x", 0).is_empty());
+    assert!(mesh.orders(SharedSubscriptionStrategy::Random, "$x", 0).is_empty());
 }
 
 #[test]
@@ -191,10 +193,10 @@ fn groups_over_the_limit_are_ignored() {
     let mut mesh = TestMesh::new(&[(1, 1)]);
     mesh.peers = PeerInterest::new(keys(), 1);
     assert!(mesh.join(1, "$share/g/a") && !mesh.join(1, "$share/g/b") && mesh.join(2, "$share/g/b"));
-    assert_eq!(mesh.orders(Strategy::LocalFirst, "b", 0), [[2]]);
+    assert_eq!(mesh.orders(SharedSubscriptionStrategy::LocalFirst, "b", 0), [[2]]);
     mesh.leave(1, "$share/g/a");
     assert!(mesh.join(1, "$share/g/b"), "there is room again");
-    assert_eq!(mesh.orders(Strategy::LocalFirst, "b", 0), [[1, 2]]);
+    assert_eq!(mesh.orders(SharedSubscriptionStrategy::LocalFirst, "b", 0), [[1, 2]]);
 }
 
 #[test]
@@ -209,9 +211,10 @@ fn qos_0_members_are_offered_only_qos_0() {
     let mut offered = Vec::new();
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
         peers.each_group(TENANT, &topic, |group| {
-            let selection = SelectionInput { publisher: 0, random: 0 };
-            let mut owners: Vec<u8> =
-                group.order(Strategy::Random, 2, (&topic, qos), selection, u64::from).collect();
+            let selection = MemberSelectionInput { publisher: 0, random: 0 };
+            let mut owners: Vec<u8> = group
+                .order(SharedSubscriptionStrategy::Random, 2, (&topic, qos), selection, u64::from)
+                .collect();
             owners.sort_unstable();
             offered.push(owners);
         });

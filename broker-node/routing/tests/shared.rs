@@ -1,23 +1,25 @@
 //! Group membership and member selection for shared subscriptions.
 
 use revoq_mqtt::{Topic, TopicFilter};
-use revoq_routing::{HashKeys, SelectionInput, SharedSubscriptions, Strategy, stable_hash};
+use revoq_routing::{
+    HashSeeds, MemberSelectionInput, SharedSubscriptionStrategy, SharedSubscriptions, stable_hash,
+};
 
 /// Fixed seeds are fine in tests.
-fn keys() -> HashKeys {
-    HashKeys::from([1, 2, 3, 4])
+fn keys() -> HashSeeds {
+    HashSeeds::from([1, 2, 3, 4])
 }
 
 fn filter(text: &str) -> TopicFilter {
     text.parse().expect("a filter")
 }
 
-fn selection_input(random: u64) -> SelectionInput {
-    SelectionInput { publisher: stable_hash(b"device-1"), random }
+fn selection_input(random: u64) -> MemberSelectionInput {
+    MemberSelectionInput { publisher: stable_hash(b"device-1"), random }
 }
 
 /// Creates one group on `a/#` with members 1 to `count`.
-fn group(strategy: Strategy, count: u32) -> SharedSubscriptions<u32, u8> {
+fn group(strategy: SharedSubscriptionStrategy, count: u32) -> SharedSubscriptions<u32, u8> {
     let mut shared = SharedSubscriptions::new(strategy, keys());
     for target in 1..=count {
         assert_eq!(shared.subscribe(&filter("$share/g/a/#"), target, 0), None);
@@ -50,7 +52,7 @@ fn recipients(shared: &SharedSubscriptions<u32, u8>, topic: &str) -> Vec<u32> {
 
 #[test]
 fn members_take_turns() {
-    for strategy in [Strategy::RoundRobin, Strategy::LocalFirst] {
+    for strategy in [SharedSubscriptionStrategy::RoundRobin, SharedSubscriptionStrategy::LocalFirst] {
         let shared = group(strategy, 3);
         let turns: Vec<_> = (0..6).flat_map(|_| recipients(&shared, "a/b")).collect();
         assert_eq!(turns, [1, 2, 3, 1, 2, 3]);
@@ -60,14 +62,14 @@ fn members_take_turns() {
 
 #[test]
 fn round_robin_spreads_a_skipped_members_share_evenly() {
-    let shared = group(Strategy::RoundRobin, 3);
+    let shared = group(SharedSubscriptionStrategy::RoundRobin, 3);
     let turns: Vec<_> = (0..6).flat_map(|_| recipients_except(&shared, "a/b", &[2])).collect();
     assert_eq!(turns, [1, 3, 1, 3, 1, 3]);
 }
 
 #[test]
 fn round_robin_continues_when_membership_changes() {
-    let mut shared = group(Strategy::RoundRobin, 3);
+    let mut shared = group(SharedSubscriptionStrategy::RoundRobin, 3);
     assert_eq!((recipients(&shared, "a"), recipients(&shared, "a")), (vec![1], vec![2]));
     assert!(shared.unsubscribe(&filter("$share/g/a/#"), 1));
     assert_eq!(recipients(&shared, "a"), [3], "member 3 keeps its turn after moving");
@@ -79,7 +81,7 @@ fn round_robin_continues_when_membership_changes() {
 
 #[test]
 fn a_sticky_group_keeps_its_member() {
-    let mut shared = group(Strategy::Sticky, 3);
+    let mut shared = group(SharedSubscriptionStrategy::Sticky, 3);
     assert_eq!((recipients(&shared, "a"), recipients(&shared, "a/b")), (vec![1], vec![1]));
     assert_eq!(recipients_except(&shared, "a", &[1]), [2]);
     assert_eq!(
@@ -96,18 +98,18 @@ fn a_sticky_group_keeps_its_member() {
 
 #[test]
 fn hash_strategies_select_by_publisher_or_topic() {
-    let shared = group(Strategy::HashTopic, 5);
+    let shared = group(SharedSubscriptionStrategy::HashTopic, 5);
     let by_topic: Vec<_> = (0..20).map(|n| recipients(&shared, &format!("a/{n}"))).collect();
     assert!((0..20).all(|n| recipients(&shared, &format!("a/{n}")) == by_topic[n]));
     assert!(by_topic.iter().any(|other| *other != by_topic[0]));
-    let shared = group(Strategy::HashClientId, 5);
+    let shared = group(SharedSubscriptionStrategy::HashClientId, 5);
     let by_publisher = recipients(&shared, "a/0");
     assert!((0..20).all(|n| recipients(&shared, &format!("a/{n}")) == by_publisher));
 }
 
 #[test]
 fn each_group_gets_its_own_copy() {
-    let mut shared = SharedSubscriptions::new(Strategy::RoundRobin, keys());
+    let mut shared = SharedSubscriptions::new(SharedSubscriptionStrategy::RoundRobin, keys());
     for (target, text) in
         [(1, "$share/g/a"), (2, "$share/h/a"), (3, "$share/g/#"), (4, "$queue/a"), (5, "$queue/+")]
     {
@@ -123,7 +125,7 @@ fn each_group_gets_its_own_copy() {
 
 #[test]
 fn members_are_tried_in_two_passes_until_one_accepts() {
-    for strategy in Strategy::ALL {
+    for strategy in SharedSubscriptionStrategy::ALL {
         let shared = group(strategy, 4);
         let mut offered = Vec::new();
         let topic: Topic = "a".parse().expect("a topic");
@@ -144,7 +146,7 @@ fn members_are_tried_in_two_passes_until_one_accepts() {
 
 #[test]
 fn a_group_is_removed_with_its_last_member() {
-    let mut shared = SharedSubscriptions::new(Strategy::RoundRobin, keys());
+    let mut shared = SharedSubscriptions::new(SharedSubscriptionStrategy::RoundRobin, keys());
     let group = filter("$share/g/a");
     assert_eq!(shared.subscribe(&group, 1, 7), None);
     assert_eq!(shared.subscribe(&group, 1, 8), Some(7), "resubscribing replaces the options");

@@ -6,11 +6,13 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::strategy::Strategy as Generate;
 use revoq_mqtt::{Topic, TopicFilter, matches};
-use revoq_routing::{HashKeys, SelectionInput, SharedSubscriptions, Strategy, stable_hash};
+use revoq_routing::{
+    HashSeeds, MemberSelectionInput, SharedSubscriptionStrategy, SharedSubscriptions, stable_hash,
+};
 
 /// Fixed seeds are fine in tests.
-fn keys() -> HashKeys {
-    HashKeys::from([1, 2, 3, 4])
+fn keys() -> HashSeeds {
+    HashSeeds::from([1, 2, 3, 4])
 }
 
 const FILTERS: [&str; 6] =
@@ -93,27 +95,29 @@ impl ModelGroup {
     /// Checks that the strategy allows `target` to receive the message.
     fn check(
         &mut self,
-        strategy: Strategy,
+        strategy: SharedSubscriptionStrategy,
         (topic, publisher, target): (usize, u8, u32),
         available: &BTreeSet<u32>,
     ) -> Result<(), TestCaseError> {
         prop_assert!(available.contains(&target), "{} declines messages or is not a member", target);
         *self.counts.entry(target).or_default() += 1;
         match strategy {
-            Strategy::RoundRobin | Strategy::LocalFirst => {
+            SharedSubscriptionStrategy::RoundRobin | SharedSubscriptionStrategy::LocalFirst => {
                 let counts = available.iter().map(|member| self.counts.get(member).copied().unwrap_or(0));
                 let (least, most) = (counts.clone().min(), counts.max());
                 prop_assert!(most <= least.map(|least| least + 1), "{:?} of {:?}", self.counts, available);
             }
-            Strategy::Sticky => {
+            SharedSubscriptionStrategy::Sticky => {
                 let expected = self.last.filter(|last| available.contains(last));
                 prop_assert_eq!(expected.unwrap_or(target), target);
             }
-            Strategy::HashClientId => {
+            SharedSubscriptionStrategy::HashClientId => {
                 prop_assert_eq!(*self.by_publisher.entry(publisher).or_insert(target), target);
             }
-            Strategy::HashTopic => prop_assert_eq!(*self.by_topic.entry(topic).or_insert(target), target),
-            Strategy::Random => {}
+            SharedSubscriptionStrategy::HashTopic => {
+                prop_assert_eq!(*self.by_topic.entry(topic).or_insert(target), target)
+            }
+            SharedSubscriptionStrategy::Random => {}
         }
         self.last = Some(target);
         Ok(())
@@ -123,11 +127,11 @@ impl ModelGroup {
 fn publish(
     shared: &SharedSubscriptions<u32, usize>,
     model: &mut ReferenceModel,
-    strategy: Strategy,
+    strategy: SharedSubscriptionStrategy,
     (topic, publisher, random): (usize, u8, u64),
 ) -> Result<(), TestCaseError> {
     let name: Topic = TOPICS[topic].parse().expect("a topic");
-    let selection = SelectionInput { publisher: stable_hash(&[publisher]), random };
+    let selection = MemberSelectionInput { publisher: stable_hash(&[publisher]), random };
     let (mut offered, mut taken) = (BTreeSet::new(), BTreeMap::new());
     let mut twice = false;
     let groups = shared.offer(
@@ -158,7 +162,7 @@ fn publish(
     Ok(())
 }
 
-fn run(strategy: Strategy, actions: Vec<GroupAction>) -> Result<(), TestCaseError> {
+fn run(strategy: SharedSubscriptionStrategy, actions: Vec<GroupAction>) -> Result<(), TestCaseError> {
     let (mut shared, mut model) = (SharedSubscriptions::new(strategy, keys()), ReferenceModel::default());
     let filters = FILTERS.map(|text| text.parse::<TopicFilter>().expect("a filter"));
     for action in actions {
@@ -193,7 +197,7 @@ fn run(strategy: Strategy, actions: Vec<GroupAction>) -> Result<(), TestCaseErro
 proptest! {
     #[test]
     fn each_strategy_agrees_with_the_model(
-        strategy in prop::sample::select(Strategy::ALL.to_vec()),
+        strategy in prop::sample::select(SharedSubscriptionStrategy::ALL.to_vec()),
         actions in vec(action(), 0..300),
     ) {
         run(strategy, actions)?;
@@ -206,11 +210,11 @@ fn sticky_does_not_return_to_a_member_that_rejoins() -> Result<(), TestCaseError
     let publish = || Publish { topic: 0, publisher: 0, random: 0 };
     let actions =
         vec![Subscribe(1, 0), Subscribe(1, 1), publish(), Unsubscribe(1, 0), Subscribe(1, 0), publish()];
-    run(Strategy::Sticky, actions)
+    run(SharedSubscriptionStrategy::Sticky, actions)
 }
 
 /// Returns how many of `count` messages each member receives.
-fn spread(strategy: Strategy, members: usize, count: u64) -> Vec<u64> {
+fn spread(strategy: SharedSubscriptionStrategy, members: usize, count: u64) -> Vec<u64> {
     let mut shared = SharedSubscriptions::new(strategy, keys());
     for target in 0..members {
         shared.subscribe(&"$share/g/#".parse().expect("a filter"), target, ());
@@ -222,7 +226,7 @@ fn spread(strategy: Strategy, members: usize, count: u64) -> Vec<u64> {
         let random = stable_hash(&n.to_be_bytes());
         shared.offer(
             &topic,
-            SelectionInput { publisher, random },
+            MemberSelectionInput { publisher, random },
             |_| true,
             |_, target, (), _| {
                 counts[target] += 1;
@@ -239,12 +243,16 @@ fn messages_are_spread_evenly() {
         let mean = count as f64 / f64::from(members);
         // Standard deviation of a member's count under uniform random selection.
         let deviation = (mean * (1.0 - 1.0 / f64::from(members))).sqrt();
-        for strategy in [Strategy::Random, Strategy::HashClientId, Strategy::HashTopic] {
+        for strategy in [
+            SharedSubscriptionStrategy::Random,
+            SharedSubscriptionStrategy::HashClientId,
+            SharedSubscriptionStrategy::HashTopic,
+        ] {
             let counts = spread(strategy, members as usize, count);
             let outlier = counts.iter().find(|count| (**count as f64 - mean).abs() > 5.0 * deviation);
             assert_eq!(outlier, None, "{strategy:?}: {mean} ± {deviation}: {counts:?}");
         }
-        for strategy in [Strategy::RoundRobin, Strategy::LocalFirst] {
+        for strategy in [SharedSubscriptionStrategy::RoundRobin, SharedSubscriptionStrategy::LocalFirst] {
             let counts = spread(strategy, members as usize, count);
             let (least, most) = (counts.iter().min(), counts.iter().max());
             assert!(most <= least.map(|least| least + 1).as_ref(), "{strategy:?}: {counts:?}");
@@ -257,7 +265,7 @@ fn assignment(shared: &SharedSubscriptions<u32, ()>) -> Vec<u32> {
     let topic: Topic = "t".parse().expect("a topic");
     let mut chosen = Vec::new();
     for n in 0..5_000_u32 {
-        let selection = SelectionInput { publisher: stable_hash(&n.to_be_bytes()), random: 0 };
+        let selection = MemberSelectionInput { publisher: stable_hash(&n.to_be_bytes()), random: 0 };
         shared.offer(
             &topic,
             selection,
@@ -274,7 +282,7 @@ fn assignment(shared: &SharedSubscriptions<u32, ()>) -> Vec<u32> {
 #[test]
 fn few_publishers_change_member_when_membership_changes() {
     let filter: TopicFilter = "$share/g/t".parse().expect("a filter");
-    let mut shared = SharedSubscriptions::new(Strategy::HashClientId, keys());
+    let mut shared = SharedSubscriptions::new(SharedSubscriptionStrategy::HashClientId, keys());
     for target in 0..10 {
         shared.subscribe(&filter, target, ());
     }

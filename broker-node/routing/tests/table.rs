@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use revoq_mqtt::{Topic, TopicFilter, matches};
-use revoq_routing::{HashKeys, SubscriptionTable};
+use revoq_routing::{HashSeeds, SubscriptionTable};
 
 /// Fixed seeds are fine in tests.
-fn keys() -> HashKeys {
-    HashKeys::from([1, 2, 3, 4])
+fn keys() -> HashSeeds {
+    HashSeeds::from([1, 2, 3, 4])
 }
 
 fn filter(text: &str) -> TopicFilter {

@@ -9,13 +9,13 @@ use crate::StreamId;
 /// Identifies a QoS 1 or 2 PUBLISH that awaits acknowledgement. The driver passes it back once the router has
 /// the message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct PublishToken {
+pub struct PublishAckToken {
     pub(crate) stream: StreamId,
     packet_id: Option<PacketId>,
     number: u64,
 }
 
-impl PublishToken {
+impl PublishAckToken {
     /// The packet identifier of a QoS 2 message on the control stream. A log that records this identifier
     /// publishes the message exactly once, whatever happens to this connection. Returns `None` on a data
     /// stream, whose identifiers end with the stream.
@@ -84,14 +84,14 @@ impl AckQueue {
     }
 
     /// Registers a PUBLISH that must be acknowledged.
-    pub(crate) fn register(&mut self, kind: AckKind, packet_id: PacketId) -> PublishToken {
+    pub(crate) fn register(&mut self, kind: AckKind, packet_id: PacketId) -> PublishAckToken {
         match kind {
             AckKind::PubAck => self.pubacks += 1,
             AckKind::PubRec => _ = self.received.insert(packet_id),
         }
         let is_known = kind == AckKind::PubRec && self.stream == StreamId::CONTROL;
         let number = self.first + self.waiting.len() as u64;
-        let token = PublishToken { stream: self.stream, packet_id: is_known.then_some(packet_id), number };
+        let token = PublishAckToken { stream: self.stream, packet_id: is_known.then_some(packet_id), number };
         self.waiting.push_back(PendingAck { kind, packet_id, result: None });
         token
     }
@@ -103,7 +103,7 @@ impl AckQueue {
     }
 
     /// Records the result of one PUBLISH. Ignores a token that is no longer pending.
-    pub(crate) fn set_result(&mut self, token: PublishToken, reason: ReasonCode) {
+    pub(crate) fn set_result(&mut self, token: PublishAckToken, reason: ReasonCode) {
         let waiting = token.number.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
         if let Some(waiting) = waiting.and_then(|index| self.waiting.get_mut(index)) {
             waiting.result = Some(reason);

@@ -15,20 +15,20 @@ const SLOT_SIZE: usize = 64;
 ///
 /// Sessions only update the count. The driver decides which clients to disconnect when the limit is exceeded.
 #[derive(Clone, Debug)]
-pub struct Backlog(Arc<BacklogCounter>);
+pub struct QueuedMemoryTracker(Arc<QueuedMemoryCounter>);
 
 #[derive(Debug)]
-struct BacklogCounter {
+struct QueuedMemoryCounter {
     /// Signed, because one thread may release a message before another has finished charging it.
     bytes: AtomicIsize,
     bytes_max: usize,
 }
 
-impl Backlog {
+impl QueuedMemoryTracker {
     /// Creates an empty backlog with a limit in bytes.
     #[must_use]
-    pub fn new(bytes_max: usize) -> Backlog {
-        Backlog(Arc::new(BacklogCounter { bytes: AtomicIsize::new(0), bytes_max }))
+    pub fn new(bytes_max: usize) -> QueuedMemoryTracker {
+        QueuedMemoryTracker(Arc::new(QueuedMemoryCounter { bytes: AtomicIsize::new(0), bytes_max }))
     }
 
     /// The memory in use, in bytes.
@@ -63,13 +63,13 @@ impl Backlog {
 }
 
 /// Backlogs are compared as configuration, by their limits.
-impl PartialEq for Backlog {
-    fn eq(&self, other: &Backlog) -> bool {
+impl PartialEq for QueuedMemoryTracker {
+    fn eq(&self, other: &QueuedMemoryTracker) -> bool {
         self.bytes_max() == other.bytes_max()
     }
 }
 
-impl Eq for Backlog {}
+impl Eq for QueuedMemoryTracker {}
 
 #[inline]
 fn cost(message: &Message, is_only_queue: bool) -> isize {

@@ -2,7 +2,7 @@
 
 use revoq_mqtt::{QoS, ReasonCode, Text};
 
-use crate::Backlog;
+use crate::QueuedMemoryTracker;
 
 /// The limits and capabilities of a session. Every buffer, queue and map that a client can grow is bounded by
 /// one of these fields, and each field documents what happens at its limit.
@@ -63,7 +63,7 @@ pub struct Config {
     /// The maximum total size in bytes of the topics, properties and payloads in that queue.
     pub queue_bytes_max: usize,
     /// Counts the memory of those queues, for all connected clients together.
-    pub backlog: Backlog,
+    pub backlog: QueuedMemoryTracker,
     /// The high-water mark of the write buffer, in bytes. Messages are queued once the buffer reaches this
     /// size, and reading pauses once the unsent responses alone reach this size. The buffer never holds more
     /// than twice this value plus one message.
@@ -121,7 +121,7 @@ impl Default for Config {
             inflight_max: 1024,
             queue_max: 100_000,
             queue_bytes_max: 8 * 1024 * 1024,
-            backlog: Backlog::new(usize::MAX),
+            backlog: QueuedMemoryTracker::new(usize::MAX),
             write_bytes_high: 64 * 1024,
             retain_available: true,
             shared_subscription_available: true,

@@ -17,8 +17,8 @@ mod rate;
 mod session;
 mod state;
 
-pub use acks::PublishToken;
-pub use backlog::Backlog;
+pub use acks::PublishAckToken;
+pub use backlog::QueuedMemoryTracker;
 pub use config::Config;
 pub use error::Error;
 pub use maps::map_will;
@@ -28,7 +28,7 @@ pub use output::{
     ConnectRequest, SessionOutput,
 };
 pub use rate::RateLimiter;
-pub use revoq_message::{Delivery, Message, StreamId, SubscriptionTerms, Tick};
+pub use revoq_message::{Delivery, Message, MonotonicMillis, StreamId, SubscriptionParameters};
 pub use revoq_mqtt::TopicMaps;
 pub use session::{DATA_STREAMS_MAX, Session};
 pub use state::SessionState;

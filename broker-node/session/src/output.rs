@@ -6,7 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use revoq_mqtt::{ClientId, PacketId, ReasonCode, Text, TopicFilter, Version};
 
-use crate::{Delivery, Error, Message, PublishToken, SessionState, StreamId, SubscriptionTerms, TopicMaps};
+use crate::{
+    Delivery, Error, Message, PublishAckToken, SessionState, StreamId, SubscriptionParameters, TopicMaps,
+};
 
 /// An action for the driver. Outputs must be carried out in order.
 #[derive(Debug)]
@@ -29,7 +31,7 @@ pub enum SessionOutput {
         /// The message, ready to be shared.
         message: Arc<Message>,
         /// Present if the client expects an acknowledgement.
-        token: Option<PublishToken>,
+        token: Option<PublishAckToken>,
     },
     /// Add subscriptions, and call [`Session::handle_subscribed`](crate::Session::handle_subscribed) with a
     /// reason code for each filter: the granted QoS or an error. Filters that the session rejects itself are
@@ -41,7 +43,7 @@ pub enum SessionOutput {
         packet_id: PacketId,
         /// The filters, in the order of the SUBSCRIBE. Each replaces any existing subscription to that
         /// filter.
-        filters: Vec<(TopicFilter, SubscriptionTerms)>,
+        filters: Vec<(TopicFilter, SubscriptionParameters)>,
     },
     /// Remove subscriptions and call [`Session::handle_unsubscribed`](crate::Session::handle_unsubscribed)
     /// with a reason code for each filter.

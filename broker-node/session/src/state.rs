@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use revoq_message::{InFlightExchange, InFlightStage, SessionSnapshot};
 use revoq_mqtt::{PacketId, QoS, ReasonCode, TopicFilter};
 
-use crate::acks::{AckQueue, PublishToken};
+use crate::acks::{AckQueue, PublishAckToken};
 use crate::outbound::{EnqueueResult, OutboundQueue};
-use crate::{Config, Delivery, Tick};
+use crate::{Config, Delivery, MonotonicMillis};
 
 /// The Session State (MQTT 5.0 section 4.1) of an offline client. [`CloseReason`](crate::CloseReason) returns
 /// it, and [`AcceptOptions`](crate::AcceptOptions) takes it back when the client reconnects.
@@ -72,7 +72,7 @@ impl SessionState {
     }
 
     /// Records a result from the router that arrived after the connection ended.
-    pub(crate) fn set_result(&mut self, token: PublishToken, reason: ReasonCode) {
+    pub(crate) fn set_result(&mut self, token: PublishAckToken, reason: ReasonCode) {
         let mut all = std::iter::once(&mut self.acks).chain(&mut self.stream_acks);
         if let Some(acks) = all.find(|acks| acks.stream() == token.stream) {
             acks.set_result(token, reason);
@@ -97,7 +97,7 @@ impl SessionState {
     /// Queues a message for the offline client. Returns false if the message is dropped, because it is QoS 0
     /// or the queue is full. Older messages are not evicted. Stored messages must stay in their log instead,
     /// because the log would not learn that a message expired in this queue.
-    pub fn handle_delivery(&mut self, now: Tick, delivery: &Delivery, config: &Config) -> bool {
+    pub fn handle_delivery(&mut self, now: MonotonicMillis, delivery: &Delivery, config: &Config) -> bool {
         if delivery.qos() == QoS::AtMostOnce {
             return false;
         }

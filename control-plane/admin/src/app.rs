@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use revoq_credentials::{NameError, TenantName};
 
 use crate::api::ControlPlaneClient;
-use crate::cli::{Command, GlobalOptions};
+use crate::cli::{GlobalOptions, TopLevelCommand};
 use crate::contexts;
 use crate::error::Error;
 use crate::output::OutputPrinter;
@@ -44,7 +44,7 @@ impl<'a> CommandContext<'a> {
 
     /// Takes the scope from `--tenant` or `REVOQ_TENANT`. Cluster-wide commands reject the flag and ignore
     /// the variable.
-    pub(crate) fn choose_scope(&mut self, command: &Command) -> Result<(), Error> {
+    pub(crate) fn choose_scope(&mut self, command: &TopLevelCommand) -> Result<(), Error> {
         self.scope = match (self.global.tenant.clone(), command.is_cluster_wide()) {
             (Some(_), true) => {
                 return Err(Error::Usage("--tenant does not apply to this command; leave it out".to_owned()));

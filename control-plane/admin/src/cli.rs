@@ -23,7 +23,7 @@ pub struct Cli {
     pub global: GlobalOptions,
     /// The command to run.
     #[command(subcommand)]
-    pub command: Command,
+    pub command: TopLevelCommand,
 }
 
 /// Options that every command accepts.
@@ -63,7 +63,7 @@ pub struct GlobalOptions {
 /// The top-level commands.
 #[derive(Debug, Subcommand)]
 #[expect(missing_docs, reason = "each command's help text is defined on its own type")]
-pub enum Command {
+pub enum TopLevelCommand {
     #[command(subcommand)]
     Context(context::ContextCommand),
     #[command(subcommand)]
@@ -106,21 +106,21 @@ pub enum Command {
     Completion(completion::CompletionArgs),
 }
 
-impl Command {
+impl TopLevelCommand {
     /// Whether the command concerns the cluster or `revoqctl` itself, so that a tenant does not apply.
     #[must_use]
     pub fn is_cluster_wide(&self) -> bool {
         matches!(
             self,
-            Command::Context(_)
-                | Command::Cluster(_)
-                | Command::Node(_)
-                | Command::Console
-                | Command::Tenant(_)
-                | Command::Audit(audit::AuditCommand::Verify(_) | audit::AuditCommand::Replay(_))
-                | Command::Watch(_)
-                | Command::Completion(_)
-        ) || matches!(self, Command::Setting(setting) if !setting.applies_to_tenants())
+            TopLevelCommand::Context(_)
+                | TopLevelCommand::Cluster(_)
+                | TopLevelCommand::Node(_)
+                | TopLevelCommand::Console
+                | TopLevelCommand::Tenant(_)
+                | TopLevelCommand::Audit(audit::AuditCommand::Verify(_) | audit::AuditCommand::Replay(_))
+                | TopLevelCommand::Watch(_)
+                | TopLevelCommand::Completion(_)
+        ) || matches!(self, TopLevelCommand::Setting(setting) if !setting.applies_to_tenants())
     }
 }
 

@@ -5,7 +5,7 @@ use revoq_credentials::{PolicyError, Username};
 use revoq_proto::repeat;
 use tonic::{Code, Status};
 
-use crate::password_list::LineErrors;
+use crate::password_list::PasswordListErrors;
 
 /// Exit codes, as `revoqctl help` lists them.
 pub mod exit {
@@ -86,7 +86,7 @@ pub enum Error {
         /// The file's path.
         path: PathBuf,
         /// The problem with each invalid line.
-        problems: LineErrors,
+        problems: PasswordListErrors,
     },
     /// An import that failed before it was complete.
     #[error("{set} of {wanted} passwords were set; the import failed at {username}: {source}")]

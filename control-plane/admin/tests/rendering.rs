@@ -4,9 +4,9 @@ use std::path::Path;
 
 use revoq_admin::output::{OutputFormat, OutputPrinter};
 use revoq_admin::view::{
-    AuditEntry, Authority, Certificate, CredentialEvent, CredentialExplanation, Device, Fence, List, Node,
-    PersistentSession, Policy, PolicyStatement, PolicyTestResult, RetainedMessage, Session,
-    SessionPurgeResult, Setting, Status, Tabular, TransitionResult,
+    AuditEntry, Authority, Certificate, ClusterNodeView, ClusterStatusView, CredentialEvent,
+    CredentialExplanation, Device, Fence, List, PersistentSession, Policy, PolicyStatement, PolicyTestResult,
+    RetainedMessage, Session, SessionPurgeResult, Setting, Tabular, TransitionResult,
 };
 use revoq_proto::v1;
 
@@ -159,7 +159,7 @@ fn cluster(output: &mut RenderedOutput) {
         no_link_to: if node == 2 { vec![3] } else { Vec::new() },
         drained_ms: if node == 3 { TIME } else { 0 },
     };
-    let status = Status::from(v1::ClusterStatusResponse {
+    let status = ClusterStatusView::from(v1::ClusterStatusResponse {
         cluster: "north".to_owned(),
         leader: 1,
         revision: 17,
@@ -193,7 +193,7 @@ fn cluster(output: &mut RenderedOutput) {
         unsafe_to_stop_because: vec!["the message log has no leader".to_owned()],
     });
     output.one("cluster status", &status);
-    output.list::<Node>("nodes", status.nodes);
+    output.list::<ClusterNodeView>("nodes", status.nodes);
     let setting = v1::Setting {
         key: "lease".to_owned(),
         value: "5s".to_owned(),

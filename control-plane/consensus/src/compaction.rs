@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::config::APPEND_TIMEOUT;
 use crate::group::{Group, GroupInner};
-use crate::log_size::{LogAmount, LogSize};
+use crate::log_size::{LogBytesAndEntries, LogSize};
 use crate::machine::Machine;
 use crate::types::TypeConfig;
 
@@ -27,7 +27,7 @@ const PURGE_RETRY: Duration = Duration::from_secs(1);
 pub(crate) async fn run_compaction<M: Machine>(
     group: Weak<GroupInner<M>>,
     log_size: Arc<LogSize>,
-    interval: LogAmount,
+    interval: LogBytesAndEntries,
 ) {
     let mut is_deferred = false;
     loop {
@@ -54,10 +54,10 @@ pub(crate) async fn run_compaction<M: Machine>(
 
 impl<M: Machine> Group<M> {
     /// Returns how much the log grows between compactions.
-    pub(crate) fn compaction_interval(&self) -> LogAmount {
+    pub(crate) fn compaction_interval(&self) -> LogBytesAndEntries {
         let by_disk = || self.shared_state().store.shared.tuning.log_bytes();
         let bytes = self.config().log_bytes_max.unwrap_or_else(by_disk);
-        LogAmount { bytes: bytes.max(1), entries: self.config().snapshot_logs.max(1) }
+        LogBytesAndEntries { bytes: bytes.max(1), entries: self.config().snapshot_logs.max(1) }
     }
 
     /// Waits until at most one compaction interval of committed entries is unapplied, and returns false if
@@ -82,7 +82,7 @@ impl<M: Machine> Group<M> {
     }
 
     /// Returns the last index that is compacted and older than the `retained` amount.
-    fn last_purgeable(&self, retained: LogAmount) -> Option<u64> {
+    fn last_purgeable(&self, retained: LogBytesAndEntries) -> Option<u64> {
         let compacted = self.raft().metrics().borrow_watched().snapshot?.index;
         let last =
             self.log_size().last_before(retained.bytes).max(compacted.checked_sub(retained.entries))?;

@@ -11,7 +11,7 @@ use crate::Error;
 use crate::config::Config;
 use crate::log::LogStore;
 use crate::machine::Machine;
-use crate::state::{SharedState, StateMachine};
+use crate::state::{SharedMachineState, StateMachine};
 use crate::store::Store;
 use crate::types::{LogEntry, LogId, Vote, single_member};
 
@@ -69,7 +69,7 @@ pub async fn restart_as_single_member<M: Machine>(
     crate::shutdown::check_not_diverged(&rows)?;
     let mut log = LogStore::open(Arc::clone(&rows))?;
     let restart = async {
-        let mut state = StateMachine::open(SharedState::open(rows, config.changes_kept)?, machine)?;
+        let mut state = StateMachine::open(SharedMachineState::open(rows, config.changes_kept)?, machine)?;
         let term = term.max(log.vote().map_or(0, |vote| vote.leader_id.term)) + 1;
         log.save_vote(&Vote::new(term, config.node)).await?;
         let next = apply_log(&mut log, &mut state).await?;

@@ -15,7 +15,7 @@ use crate::channels::{ANY_NODE, CallError, TrafficClass};
 use crate::config::{NO_LEADER_TIMEOUT, PROOF_TIMEOUT, PROPOSE_TIMEOUT};
 use crate::group::{Group, Proof, Proposed};
 use crate::machine::Machine;
-use crate::types::{Blob, TypeConfig, decode};
+use crate::types::{OpaquePayload, TypeConfig, decode};
 
 /// A membership change, as forwarded to the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -74,7 +74,7 @@ impl<M: Machine> Group<M> {
     /// Like [`Group::propose`], but without forwarding.
     pub(crate) async fn propose_local(&self, command: Bytes) -> Result<Proposed, Error> {
         self.running()?;
-        match timeout(PROPOSE_TIMEOUT, self.raft().client_write(Blob(command))).await {
+        match timeout(PROPOSE_TIMEOUT, self.raft().client_write(OpaquePayload(command))).await {
             Ok(Ok(written)) => Ok(proposed(&written)),
             Ok(Err(error)) => Err(write_error(error)),
             Err(_) => Err(proposal_timed_out()),

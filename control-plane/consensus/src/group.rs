@@ -24,7 +24,7 @@ use crate::network::NetworkFactory;
 use crate::reader::StateReader;
 use crate::reclaim::run_reclaim;
 use crate::shutdown::{check_not_diverged, supervise};
-use crate::state::{SharedState, StateMachine};
+use crate::state::{SharedMachineState, StateMachine};
 use crate::store::Store;
 use crate::types::TypeConfig;
 
@@ -46,7 +46,7 @@ impl<M: Machine> Clone for Group<M> {
 pub(crate) struct GroupInner<M: Machine> {
     config: Config,
     raft: Raft<TypeConfig, StateMachine<M>>,
-    shared_state: Arc<SharedState>,
+    shared_state: Arc<SharedMachineState>,
     channels: Arc<ReplicaChannels>,
     log_size: Arc<LogSize>,
     leadership: watch::Receiver<Leadership>,
@@ -180,7 +180,7 @@ impl<M: Machine> Group<M> {
         let rows = Arc::new(store.group(config.group)?);
         check_not_diverged(&rows)?;
         let fault = rows.shared.database.fault();
-        let shared_state = SharedState::open(Arc::clone(&rows), config.changes_kept)?;
+        let shared_state = SharedMachineState::open(Arc::clone(&rows), config.changes_kept)?;
         let channels = Arc::new(ReplicaChannels::new(config.group, dial, Arc::clone(&config.features)));
         let mut log = LogStore::open(Arc::clone(&rows))?;
         let (had_vote, log_size) = (log.read_vote().await?.is_some(), Arc::clone(log.log_size()));
@@ -453,7 +453,7 @@ impl<M: Machine> Group<M> {
         &self.inner.raft
     }
 
-    pub(crate) fn shared_state(&self) -> &SharedState {
+    pub(crate) fn shared_state(&self) -> &SharedMachineState {
         &self.inner.shared_state
     }
 

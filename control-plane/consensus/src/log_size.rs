@@ -22,7 +22,7 @@ pub(crate) struct LogSize {
 /// An amount of log data. When used as a limit, it is reached as soon as either the byte count or the entry
 /// count is reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LogAmount {
+pub(crate) struct LogBytesAndEntries {
     pub(crate) bytes: u64,
     pub(crate) entries: u64,
 }
@@ -34,8 +34,8 @@ struct LogSizeTable {
     /// The offset at which the last segment ends.
     end: u64,
     /// The amount appended since [`LogSize::reset_growth`].
-    growth: LogAmount,
-    awaited: Option<LogAmount>,
+    growth: LogBytesAndEntries,
+    awaited: Option<LogBytesAndEntries>,
 }
 
 /// A run of entries that extends to the next segment.
@@ -47,7 +47,7 @@ struct LogSegment {
     offset: u64,
 }
 
-impl LogAmount {
+impl LogBytesAndEntries {
     fn reaches(self, limit: Self) -> bool {
         self.bytes >= limit.bytes || self.entries >= limit.entries
     }
@@ -71,7 +71,7 @@ impl LogSize {
     }
 
     /// Waits until the log has grown by `amount` since [`LogSize::reset_growth`]. Only one task may wait.
-    pub(crate) async fn wait_for_growth(&self, amount: LogAmount) {
+    pub(crate) async fn wait_for_growth(&self, amount: LogBytesAndEntries) {
         loop {
             {
                 let mut table = self.table.lock();
@@ -85,7 +85,7 @@ impl LogSize {
     }
 
     pub(crate) fn reset_growth(&self) {
-        self.table.lock().growth = LogAmount::default();
+        self.table.lock().growth = LogBytesAndEntries::default();
     }
 
     /// Records that the entries from `index` onwards were deleted.
@@ -173,7 +173,7 @@ mod tests {
     fn growth_is_awaited_in_bytes_and_in_entries() {
         let log_size = LogSize::default();
         for (first, sizes) in [(0, &[99, 1][..]), (2, &[1, 1, 1])] {
-            let mut grown = Box::pin(log_size.wait_for_growth(LogAmount { bytes: 100, entries: 3 }));
+            let mut grown = Box::pin(log_size.wait_for_growth(LogBytesAndEntries { bytes: 100, entries: 3 }));
             for (index, bytes) in (first..).zip(sizes) {
                 assert_eq!(grown.as_mut().now_or_never(), None);
                 log_size.append(index, *bytes);

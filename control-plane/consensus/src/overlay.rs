@@ -13,7 +13,7 @@ const LARGE_VALUE_BYTES: usize = 256;
 /// Overlays pending writes on the stored rows.
 pub(crate) struct OverlayReader<'a> {
     pub(crate) pending: &'a WriteBuffer,
-    pub(crate) stored: StoredRows<'a>,
+    pub(crate) stored: StoredRowReader<'a>,
 }
 
 impl Reader for OverlayReader<'_> {
@@ -27,12 +27,12 @@ impl Reader for OverlayReader<'_> {
 }
 
 /// Reads the stored rows, without pending writes, and records their sizes.
-pub(crate) struct StoredRows<'a> {
+pub(crate) struct StoredRowReader<'a> {
     pub(crate) store: &'a GroupStore,
-    pub(crate) sizes: RefCell<&'a mut ValueSizes>,
+    pub(crate) sizes: RefCell<&'a mut StoredValueSizes>,
 }
 
-impl Reader for StoredRows<'_> {
+impl Reader for StoredRowReader<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
         let value = self.store.with_state(|db, family| get_row(db, family, key)).map_err(read_error)?;
         Ok(value.inspect(|value| self.sizes.borrow_mut().record(key, value)))
@@ -51,9 +51,9 @@ impl Reader for StoredRows<'_> {
 /// The sizes of the large stored values that a batch has read. Machines read a row before they replace or
 /// delete it, so this tells how much space a write frees without another read.
 #[derive(Default)]
-pub(crate) struct ValueSizes(HashMap<Vec<u8>, usize>);
+pub(crate) struct StoredValueSizes(HashMap<Vec<u8>, usize>);
 
-impl ValueSizes {
+impl StoredValueSizes {
     fn record(&mut self, key: &[u8], value: &[u8]) {
         if value.len() >= LARGE_VALUE_BYTES {
             self.0.insert(key.to_vec(), value.len());

@@ -8,7 +8,8 @@ use self_cell::self_cell;
 
 use crate::digest::Digest;
 use crate::store::{
-    ColumnFamilyHandle, Database, Db, GroupStore, ROW, StateMeta, change_key, row_key, state_meta_key,
+    ColumnFamilyHandle, Db, GroupStore, ROW, RocksDbHandle, StateMachineMetadata, change_key, row_key,
+    state_meta_key,
 };
 use crate::types::{decode, io_error};
 
@@ -17,19 +18,19 @@ type Row = (Vec<u8>, Vec<u8>);
 /// A point-in-time snapshot of the state. It pins that data in RocksDB, so do not hold it for longer than a
 /// request.
 pub struct StateReader {
-    snapshot: OwnedSnapshot,
-    state_meta: StateMeta,
+    snapshot: OwnedRocksDbSnapshot,
+    state_meta: StateMachineMetadata,
 }
 
 self_cell!(
-    struct OwnedSnapshot {
-        owner: Arc<Database>,
+    struct OwnedRocksDbSnapshot {
+        owner: Arc<RocksDbHandle>,
         #[not_covariant]
-        dependent: PinnedSnapshot,
+        dependent: BorrowedRocksDbSnapshot,
     }
 );
 
-struct PinnedSnapshot<'a> {
+struct BorrowedRocksDbSnapshot<'a> {
     snapshot: SnapshotWithThreadMode<'a, Db>,
     family: ColumnFamilyHandle<'a>,
 }
@@ -37,13 +38,13 @@ struct PinnedSnapshot<'a> {
 impl StateReader {
     pub(crate) fn new(store: &GroupStore) -> io::Result<Self> {
         let snapshot = store.with_state_name(|name| {
-            OwnedSnapshot::try_new(Arc::clone(&store.shared.database), |database| {
+            OwnedRocksDbSnapshot::try_new(Arc::clone(&store.shared.database), |database| {
                 let missing = || io::Error::other(format!("column family {name} is missing"));
                 let family = database.db.cf_handle(name).ok_or_else(missing)?;
-                Ok::<_, io::Error>(PinnedSnapshot { snapshot: database.db.snapshot(), family })
+                Ok::<_, io::Error>(BorrowedRocksDbSnapshot { snapshot: database.db.snapshot(), family })
             })
         })?;
-        let mut reader = Self { snapshot, state_meta: StateMeta::default() };
+        let mut reader = Self { snapshot, state_meta: StateMachineMetadata::default() };
         if let Some(row) = reader.raw(state_meta_key())? {
             reader.state_meta = decode(&row)?;
         }
@@ -62,7 +63,7 @@ impl StateReader {
         self.state_meta.digest
     }
 
-    pub(crate) fn state_meta(&self) -> &StateMeta {
+    pub(crate) fn state_meta(&self) -> &StateMachineMetadata {
         &self.state_meta
     }
 

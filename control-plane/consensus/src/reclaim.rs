@@ -10,14 +10,14 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::state::SharedState;
+use crate::state::SharedMachineState;
 
 /// The minimum time between two checks.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Checks for reclaimable space at startup and whenever entries have been applied, until the state is
 /// dropped. An idle replica is not woken.
-pub(crate) async fn run_reclaim(state: Weak<SharedState>, mut applied: watch::Receiver<u64>) {
+pub(crate) async fn run_reclaim(state: Weak<SharedMachineState>, mut applied: watch::Receiver<u64>) {
     applied.mark_changed();
     while applied.changed().await.is_ok() {
         sleep(INTERVAL).await;
@@ -33,7 +33,7 @@ pub(crate) async fn run_reclaim(state: Weak<SharedState>, mut applied: watch::Re
 
 /// Compacts once a quarter of the state may be garbage, so the cost is proportional to the deleted data. If
 /// the disk is low, one SST file's worth of garbage is enough to start a compaction.
-fn reclaim_if_due(state: &SharedState) -> io::Result<()> {
+fn reclaim_if_due(state: &SharedMachineState) -> io::Result<()> {
     let (store, tuning) = (&state.store, &state.store.shared.tuning);
     let on_disk = store.state_file_bytes()?;
     let threshold = if store.shared.disk()?.is_low() {

@@ -11,7 +11,9 @@ use crate::config::BATCH_BYTES_MAX;
 use crate::digest;
 use crate::log::LogStore;
 use crate::reader::StateReader;
-use crate::store::{GroupStore, StateMeta, Store, put_membership, put_state_meta, row_key, without_wal};
+use crate::store::{
+    GroupStore, StateMachineMetadata, Store, put_membership, put_state_meta, row_key, without_wal,
+};
 use crate::types::{LogId, Membership, Vote, io_error, single_member};
 
 /// The term of the initial state. The first leader is elected in a later term.
@@ -71,7 +73,7 @@ async fn finish(store: Arc<GroupStore>, beginning: Beginning) -> Result<(), Erro
     let membership = Membership::new(Some(log_id), single_member(node, &address));
     // Other replicas receive this digest in the snapshot.
     let digest = digest::advance(&digest::Digest::default(), index, &writes, None);
-    let state_meta = StateMeta { applied: Some(log_id), digest, changes_floor: index };
+    let state_meta = StateMachineMetadata { applied: Some(log_id), digest, changes_floor: index };
     put(&store, writes, Some((&state_meta, &membership)))?;
     let mut log = LogStore::open(store)?;
     log.save_vote(&Vote::new(TERM, node)).await?;
@@ -82,7 +84,7 @@ async fn finish(store: Arc<GroupStore>, beginning: Beginning) -> Result<(), Erro
 fn put(
     store: &GroupStore,
     writes: Vec<Write>,
-    metadata: Option<(&StateMeta, &Membership)>,
+    metadata: Option<(&StateMachineMetadata, &Membership)>,
 ) -> io::Result<()> {
     store.with_state(|db, family| {
         let mut batch = WriteBatch::default();

@@ -19,14 +19,14 @@ use crate::config::BATCH_BYTES_MAX;
 use crate::digest::{self, Digest, RecentDigests};
 use crate::log::LogStore;
 use crate::machine::Machine;
-use crate::overlay::{OverlayReader, StoredRows, ValueSizes};
+use crate::overlay::{OverlayReader, StoredRowReader, StoredValueSizes};
 use crate::reader::StateReader;
 use crate::snapshot::{Snapshot, SnapshotData, SnapshotTransfers, StateSnapshotBuilder};
 use crate::store::{
-    GroupStore, StateMeta, change_key, membership, put_membership, put_state_meta, row_key, state_meta,
-    without_wal,
+    GroupStore, StateMachineMetadata, change_key, membership, put_membership, put_state_meta, row_key,
+    state_meta, without_wal,
 };
-use crate::types::{Blob, LogEntry, LogId, Membership, SnapshotMeta, TypeConfig, io_error};
+use crate::types::{LogEntry, LogId, Membership, OpaquePayload, SnapshotMeta, TypeConfig, io_error};
 
 /// Up to this many change rows are deleted individually, because range deletions slow down readers.
 const POINT_DELETES_MAX: u64 = 4096;
@@ -37,21 +37,21 @@ const CONGESTION_CHECK_BYTES: usize = 256 * 1024;
 const CONGESTION_POLL: Duration = Duration::from_millis(5);
 
 /// The data that the state machine shares with its group.
-pub(crate) struct SharedState {
+pub(crate) struct SharedMachineState {
     pub(crate) store: Arc<GroupStore>,
     pub(crate) transfers: Arc<SnapshotTransfers>,
     changes_kept: u64,
     applied: watch::Sender<u64>,
-    state_meta: Mutex<StateMeta>,
+    state_meta: Mutex<StateMachineMetadata>,
     recent: Mutex<RecentDigests>,
     /// False while startup replays entries that were applied before. Their effects are reported through
     /// `restored`, not `publish`.
     live: AtomicBool,
-    /// See [`SharedState::freed_bytes`].
+    /// See [`SharedMachineState::freed_bytes`].
     freed: AtomicU64,
 }
 
-impl SharedState {
+impl SharedMachineState {
     pub(crate) fn open(store: Arc<GroupStore>, changes_kept: u64) -> io::Result<Arc<Self>> {
         let at = store.with_state(state_meta)?;
         let (applied, _) = watch::channel(at.index());
@@ -76,7 +76,7 @@ impl SharedState {
         }))
     }
 
-    /// Estimates the bytes of rows that were deleted or replaced since [`SharedState::reset_freed_bytes`].
+    /// Estimates the bytes of rows that were deleted or replaced since [`SharedMachineState::reset_freed_bytes`].
     pub(crate) fn freed_bytes(&self) -> u64 {
         self.freed.load(Ordering::Relaxed)
     }
@@ -89,7 +89,7 @@ impl SharedState {
         self.applied.subscribe()
     }
 
-    pub(crate) fn state_meta(&self) -> StateMeta {
+    pub(crate) fn state_meta(&self) -> StateMachineMetadata {
         self.state_meta.lock().clone()
     }
 
@@ -109,18 +109,18 @@ impl SharedState {
     }
 
     /// Records that entries with these digests were applied.
-    fn advanced(&self, state_meta: StateMeta, digests: Vec<(u64, Digest)>) {
+    fn advanced(&self, state_meta: StateMachineMetadata, digests: Vec<(u64, Digest)>) {
         self.recent.lock().extend(digests);
         self.set_applied(state_meta);
     }
 
     /// Records that a snapshot replaced the state.
-    fn replaced(&self, state_meta: StateMeta) {
+    fn replaced(&self, state_meta: StateMachineMetadata) {
         self.recent.lock().restart(state_meta.index(), state_meta.digest);
         self.set_applied(state_meta);
     }
 
-    fn set_applied(&self, state_meta: StateMeta) {
+    fn set_applied(&self, state_meta: StateMachineMetadata) {
         let index = state_meta.index();
         *self.state_meta.lock() = state_meta;
         self.applied.send_replace(index);
@@ -129,9 +129,9 @@ impl SharedState {
 
 /// Applies entries with a [`Machine`].
 pub(crate) struct StateMachine<M: Machine> {
-    shared_state: Arc<SharedState>,
+    shared_state: Arc<SharedMachineState>,
     machine: Arc<M>,
-    state_meta: StateMeta,
+    state_meta: StateMachineMetadata,
     membership: Membership,
     /// Bytes applied since the last check for congestion.
     unchecked_bytes: usize,
@@ -140,7 +140,7 @@ pub(crate) struct StateMachine<M: Machine> {
 /// The accumulated effects of the entries applied since the last write.
 struct ApplyBatch<E> {
     pending: WriteBuffer,
-    sizes: ValueSizes,
+    sizes: StoredValueSizes,
     changes: Vec<(u64, Vec<u8>)>,
     events: Vec<(u64, E)>,
     responses: Vec<(ApplyResponder<TypeConfig>, Bytes)>,
@@ -153,7 +153,7 @@ impl<E> Default for ApplyBatch<E> {
     fn default() -> Self {
         Self {
             pending: WriteBuffer::default(),
-            sizes: ValueSizes::default(),
+            sizes: StoredValueSizes::default(),
             changes: Vec::new(),
             events: Vec::new(),
             responses: Vec::new(),
@@ -165,7 +165,7 @@ impl<E> Default for ApplyBatch<E> {
 }
 
 impl<M: Machine> StateMachine<M> {
-    pub(crate) fn open(shared_state: Arc<SharedState>, machine: Arc<M>) -> io::Result<Self> {
+    pub(crate) fn open(shared_state: Arc<SharedMachineState>, machine: Arc<M>) -> io::Result<Self> {
         let state_meta = shared_state.store.with_state(state_meta)?;
         let membership = shared_state.store.with_state(membership)?;
         Ok(Self { shared_state, machine, state_meta, membership, unchecked_bytes: 0 })
@@ -210,10 +210,11 @@ impl<M: Machine> StateMachine<M> {
     fn apply_command(
         &mut self,
         index: u64,
-        command: &Blob,
+        command: &OpaquePayload,
         work: &mut ApplyBatch<M::Event>,
     ) -> io::Result<Bytes> {
-        let stored = StoredRows { store: &self.shared_state.store, sizes: RefCell::new(&mut work.sizes) };
+        let stored =
+            StoredRowReader { store: &self.shared_state.store, sizes: RefCell::new(&mut work.sizes) };
         let reader = OverlayReader { pending: &work.pending, stored };
         let applied =
             self.machine.apply(&reader, index, &command.0).map_err(|e| io::Error::other(e.to_string()))?;
@@ -261,7 +262,7 @@ impl<M: Machine> StateMachine<M> {
             self.machine.publish(self.state_meta.index(), work.events);
         }
         for (responder, response) in work.responses {
-            responder.send(Blob(response));
+            responder.send(OpaquePayload(response));
         }
         Ok(())
     }
@@ -269,7 +270,7 @@ impl<M: Machine> StateMachine<M> {
     fn write(
         &self,
         pending: WriteBuffer,
-        sizes: &ValueSizes,
+        sizes: &StoredValueSizes,
         changes: &[(u64, Vec<u8>)],
         pruned: std::ops::Range<u64>,
         membership_changed: bool,

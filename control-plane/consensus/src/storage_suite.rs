@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::log::LogStore;
 use crate::machine::{Applied, Machine};
-use crate::state::{SharedState, StateMachine};
+use crate::state::{SharedMachineState, StateMachine};
 use crate::store::Store;
 use crate::types::TypeConfig;
 
@@ -44,7 +44,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine<NoopMachine>, TempDir> for 
         let dir = temp_dir();
         let store = Store::open(dir.path()).expect("a fresh store opens");
         let rows = Arc::new(store.group(1).expect("a fresh group opens"));
-        let shared_state = SharedState::open(Arc::clone(&rows), 100).expect("an empty state is read");
+        let shared_state = SharedMachineState::open(Arc::clone(&rows), 100).expect("an empty state is read");
         let log = LogStore::open(rows).expect("an empty log is read");
         let states = StateMachine::open(shared_state, Arc::new(NoopMachine)).expect("an empty state is read");
         Ok((dir, log, states))

@@ -9,7 +9,7 @@ use crate::config::PROPOSE_TIMEOUT;
 use crate::forward::{check_size, proposal_timed_out, proposed, write_error};
 use crate::group::{Group, Proposed};
 use crate::machine::Machine;
-use crate::types::Blob;
+use crate::types::OpaquePayload;
 
 impl<M: Machine> Group<M> {
     /// Submits a command to the log of this replica, which must be the leader, without waiting for the
@@ -33,7 +33,7 @@ impl<M: Machine> Group<M> {
         self.check_leader()?;
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         let (responder, outcome) = ProgressResponder::complete_only();
-        let handed = self.raft().client_write_ff(Blob(command), Some(responder)).await;
+        let handed = self.raft().client_write_ff(OpaquePayload(command), Some(responder)).await;
         handed.map_err(|fatal| Error::Stopped(fatal.to_string()))?;
         Ok(async move {
             match timeout_at(deadline, outcome).await {

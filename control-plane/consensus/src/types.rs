@@ -13,8 +13,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 openraft::declare_raft_types!(
     /// Uses standard Raft leader ids, with at most one leader per term, so that an index identifies an entry.
     pub(crate) TypeConfig:
-        D = Blob,
-        R = Blob,
+        D = OpaquePayload,
+        R = OpaquePayload,
         NodeId = u64,
         Node = BasicNode,
         LeaderId = leader_id_std::LeaderId<u64, u64>,
@@ -34,47 +34,47 @@ pub(crate) fn single_member(node: u64, address: &str) -> openraft::Membership<u6
 
 /// A command or response, opaque to this crate.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(crate) struct Blob(pub(crate) Bytes);
+pub(crate) struct OpaquePayload(pub(crate) Bytes);
 
-impl fmt::Debug for Blob {
+impl fmt::Debug for OpaquePayload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-impl fmt::Display for Blob {
+impl fmt::Display for OpaquePayload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())
     }
 }
 
-impl Serialize for Blob {
+impl Serialize for OpaquePayload {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(&self.0)
     }
 }
 
-impl<'de> Deserialize<'de> for Blob {
+impl<'de> Deserialize<'de> for OpaquePayload {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_byte_buf(BlobVisitor)
+        deserializer.deserialize_byte_buf(OpaquePayloadVisitor)
     }
 }
 
-struct BlobVisitor;
+struct OpaquePayloadVisitor;
 
-impl serde::de::Visitor<'_> for BlobVisitor {
-    type Value = Blob;
+impl serde::de::Visitor<'_> for OpaquePayloadVisitor {
+    type Value = OpaquePayload;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("bytes")
     }
 
-    fn visit_bytes<E: serde::de::Error>(self, value: &[u8]) -> Result<Blob, E> {
-        Ok(Blob(Bytes::copy_from_slice(value)))
+    fn visit_bytes<E: serde::de::Error>(self, value: &[u8]) -> Result<OpaquePayload, E> {
+        Ok(OpaquePayload(Bytes::copy_from_slice(value)))
     }
 
-    fn visit_byte_buf<E: serde::de::Error>(self, value: Vec<u8>) -> Result<Blob, E> {
-        Ok(Blob(value.into()))
+    fn visit_byte_buf<E: serde::de::Error>(self, value: Vec<u8>) -> Result<OpaquePayload, E> {
+        Ok(OpaquePayload(value.into()))
     }
 }
 

@@ -27,7 +27,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct FenceUpdate {
     pub(crate) revision: Revision,
     /// The progress on each known broker node.
-    pub(crate) nodes: Vec<FenceNode>,
+    pub(crate) nodes: Vec<NodeFenceProgress>,
     /// No node is waiting: this is the last update.
     pub(crate) complete: bool,
 }
@@ -44,10 +44,10 @@ impl FenceUpdate {
 }
 
 /// The progress of a fence on one broker node.
-pub(crate) struct FenceNode {
+pub(crate) struct NodeFenceProgress {
     pub(crate) node: NodeId,
     pub(crate) name: String,
-    pub(crate) state: FenceState,
+    pub(crate) state: NodeFenceState,
     pub(crate) sessions_cut: u64,
     /// The time from the node's receipt of the event until it shut its last gate.
     pub(crate) gate: Duration,
@@ -59,7 +59,7 @@ pub(crate) struct FenceNode {
     pub(crate) exited: bool,
 }
 
-pub(crate) enum FenceState {
+pub(crate) enum NodeFenceState {
     /// The node has neither acknowledged the revision nor lost its lease yet.
     Waiting,
     /// Its gates for the revision are shut.
@@ -159,22 +159,22 @@ async fn at_leader(plane: &ControlPlane, revision: u64) -> Result<FenceUpdateStr
 
 impl From<v1::FenceUpdate> for FenceUpdate {
     fn from(wire: v1::FenceUpdate) -> FenceUpdate {
-        let nodes = wire.nodes.into_iter().map(FenceNode::from).collect();
+        let nodes = wire.nodes.into_iter().map(NodeFenceProgress::from).collect();
         FenceUpdate { revision: Revision(wire.revision), nodes, complete: wire.complete }
     }
 }
 
-impl From<v1::FenceNode> for FenceNode {
-    fn from(wire: v1::FenceNode) -> FenceNode {
-        FenceNode {
+impl From<v1::FenceNode> for NodeFenceProgress {
+    fn from(wire: v1::FenceNode) -> NodeFenceProgress {
+        NodeFenceProgress {
             node: NodeId(wire.node),
             name: wire.name,
             state: match v1::FenceState::try_from(wire.state) {
-                Ok(v1::FenceState::Waiting) => FenceState::Waiting,
-                Ok(v1::FenceState::Confirmed) => FenceState::Confirmed,
-                Ok(v1::FenceState::Fenced) => FenceState::Fenced,
-                Ok(v1::FenceState::Unconfirmed) => FenceState::Unconfirmed,
-                Ok(v1::FenceState::Unspecified) | Err(_) => FenceState::Other(wire.state),
+                Ok(v1::FenceState::Waiting) => NodeFenceState::Waiting,
+                Ok(v1::FenceState::Confirmed) => NodeFenceState::Confirmed,
+                Ok(v1::FenceState::Fenced) => NodeFenceState::Fenced,
+                Ok(v1::FenceState::Unconfirmed) => NodeFenceState::Unconfirmed,
+                Ok(v1::FenceState::Unspecified) | Err(_) => NodeFenceState::Other(wire.state),
             },
             sessions_cut: wire.sessions_cut,
             gate: Duration::from_micros(wire.gate_micros),

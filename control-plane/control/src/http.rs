@@ -98,17 +98,17 @@ pub(crate) async fn serve_waiting(
 
 #[derive(Deserialize)]
 struct ReadyQuery {
-    ignore: Option<IgnoredCheck>,
+    ignore: Option<IgnoredReadinessCheck>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum IgnoredCheck {
+enum IgnoredReadinessCheck {
     Messages,
 }
 
 async fn ready(State(pages): State<HttpState>, Query(query): Query<ReadyQuery>) -> Response {
-    match pages.health.probe(matches!(query.ignore, Some(IgnoredCheck::Messages))) {
+    match pages.health.probe(matches!(query.ignore, Some(IgnoredReadinessCheck::Messages))) {
         None => "ready\n".into_response(),
         Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")).into_response(),
     }

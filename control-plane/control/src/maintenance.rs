@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of linking.
 #[derive(Default)]
-pub(crate) struct LinkingResult {
+pub(crate) struct AuthorityLinkingResult {
     /// Certificates of the authority's own tenant that are newly linked to it.
     pub(crate) certificates: u64,
     /// The revision of the last link; zero if there was none.
@@ -90,8 +90,8 @@ impl ControlPlane {
         actor: &str,
         authority: &Authority,
         pages_max: usize,
-    ) -> Result<LinkingResult, Error> {
-        let mut linked = LinkingResult::default();
+    ) -> Result<AuthorityLinkingResult, Error> {
+        let mut linked = AuthorityLinkingResult::default();
         let mut scan = self.link_scan(authority).await?;
         for _ in 0..pages_max {
             let reader = self.read().await?;

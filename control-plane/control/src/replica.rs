@@ -17,8 +17,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::access::{AccessControl, Caller};
-use crate::api::{Api, BackupService, JoinTokenService};
+use crate::access::{AccessControl, AuthenticatedCaller};
+use crate::api::{BackupService, GrpcApi, JoinTokenService};
 use crate::backup::restore;
 use crate::bootstrap::{
     self, DiscoveryOutcome, DiscoveryService, InitialMajority, MembershipState, Roster, discover,
@@ -37,7 +37,7 @@ use crate::listener::TlsListener;
 use crate::memory::MemoryBudget;
 use crate::messages::MessageLog;
 use crate::metrics::Metrics;
-use crate::operations::Operations;
+use crate::operations::AdminOperations;
 use crate::plane::{ControlPlane, ControlPlaneDependencies};
 use crate::seal::KeyEncryptionKey;
 use crate::server::{self, GrpcServices};
@@ -60,7 +60,7 @@ pub struct Replica {
     web_address: Option<SocketAddr>,
     data: DataDirectory,
     drain: Duration,
-    operations: Operations,
+    operations: AdminOperations,
     plane: Arc<ControlPlane>,
     health: Arc<ReplicaHealth>,
     store: Store,
@@ -170,11 +170,11 @@ impl Replica {
         let majority = Arc::new(InitialMajority::new(data.clone(), needed));
         let access = AccessControl::new(plane.clone(), majority.clone(), metrics.clone(), key.clone());
         let access = Arc::new(access);
-        let operations = Operations::new(plane.clone(), access.clone(), key, metrics.clone());
+        let operations = AdminOperations::new(plane.clone(), access.clone(), key, metrics.clone());
         let health = ReplicaHealth::new(plane.clone(), majority);
         let (shutdown, cut) = (CancellationToken::new(), CancellationToken::new());
         let limited = |tcp, tls| TlsListener::new(config, (tcp, tls), cut.clone(), metrics.clone());
-        let api = Api::new(operations.clone());
+        let api = GrpcApi::new(operations.clone());
         let web = WebServer::new(config, &api, (&access, &metrics), shutdown.clone());
         let services = GrpcServices {
             discovery: discovery_service(config, &api, &data),
@@ -226,7 +226,7 @@ impl Replica {
     ) -> Result<(), Error> {
         self.plane.group.bootstrap(&member.address).await?;
         self.await_leadership().await?;
-        let local = Caller::Local.to_string();
+        let local = AuthenticatedCaller::Local.to_string();
         self.plane.propose(&local, initialize).await??;
         self.plane.migrate().await?;
         let settings = config.settings.iter().cloned();
@@ -264,7 +264,7 @@ impl Replica {
         others.retain(|node| node.kind == NodeKind::Replica && node.id.0 != own);
         for other in others {
             self.plane
-                .propose(&Caller::Local.to_string(), Operation::RemoveNode { node: other.id })
+                .propose(&AuthenticatedCaller::Local.to_string(), Operation::RemoveNode { node: other.id })
                 .await??;
         }
         self.data.end_forced_recovery()?;
@@ -379,7 +379,7 @@ impl Replica {
     /// # Errors
     /// The state machine rejected the command, or it is not known to be committed.
     pub async fn commit(&self, operation: Operation) -> Result<Outcome, Error> {
-        Ok(self.plane.propose(&Caller::Local.to_string(), operation).await??)
+        Ok(self.plane.propose(&AuthenticatedCaller::Local.to_string(), operation).await??)
     }
 
     /// Creates a join token. If `uses` is `None`, the token has unlimited uses (brokers only).
@@ -389,7 +389,7 @@ impl Replica {
         uses: Option<u32>,
         ttl: Duration,
     ) -> Result<String, Error> {
-        Ok(self.operations.create_join_token(&Caller::Local, kind, uses, millis(ttl)).await?.0)
+        Ok(self.operations.create_join_token(&AuthenticatedCaller::Local, kind, uses, millis(ttl)).await?.0)
     }
 
     /// Shuts the replica down: marks it unready, transfers its leadership, and stops accepting connections.
@@ -547,7 +547,7 @@ fn shared_keys(config: &Config) -> Result<Vec<(Sharers, ServerKey)>, Error> {
 }
 
 /// Creates the service for replicas that are discovering their cluster, if a replica list is configured.
-fn discovery_service(config: &Config, api: &Api, data: &DataDirectory) -> Option<DiscoveryService> {
+fn discovery_service(config: &Config, api: &GrpcApi, data: &DataDirectory) -> Option<DiscoveryService> {
     let (roster, secret) = (config.replicas.clone()?, config.secret.clone()?);
     let membership = MembershipState::Member(Box::new(api.clone()), data.clone());
     Some(DiscoveryService { name: config.name.clone(), roster, secret, membership })

@@ -14,7 +14,7 @@ use tonic::transport::Server;
 use tracing::error;
 
 use crate::access::{AccessControl, AccessLayer};
-use crate::api::{Api, BackupService, JoinTokenService};
+use crate::api::{BackupService, GrpcApi, JoinTokenService};
 use crate::bootstrap::DiscoveryService;
 use crate::error::Error;
 use crate::health::ReplicaHealth;
@@ -33,7 +33,7 @@ const CONNECTION_WINDOW: u32 = 16 * 1_024 * 1_024;
 
 /// The services of the gRPC server.
 pub(crate) struct GrpcServices {
-    pub(crate) api: Api,
+    pub(crate) api: GrpcApi,
     pub(crate) backups: BackupService,
     /// Serves replicas that are discovering their cluster.
     pub(crate) discovery: Option<DiscoveryService>,

@@ -26,9 +26,9 @@ use tokio_util::sync::CancellationToken;
 use tower::{ServiceExt as _, service_fn};
 
 use crate::access::AccessControl;
-use crate::api::Api;
+use crate::api::GrpcApi;
 use crate::config::{Config, ServerFiles};
-use crate::console::{self, Console, LiveStreamSlots};
+use crate::console::{self, LiveStreamSlots, WebConsoleState};
 use crate::error::Error;
 use crate::listener::{TlsConnection, TlsListener};
 use crate::metrics::Metrics;
@@ -47,7 +47,7 @@ fn hosts(config: &Config) -> Arc<[String]> {
 /// The REST API and the console, which share one address.
 pub(crate) struct WebServer {
     rest: RestState,
-    console: Console,
+    console: WebConsoleState,
     /// The scheme and host of login links. A host without a port uses the listener's.
     origin: (&'static str, Option<String>),
 }
@@ -55,7 +55,7 @@ pub(crate) struct WebServer {
 impl WebServer {
     pub(crate) fn new(
         config: &Config,
-        api: &Api,
+        api: &GrpcApi,
         (access, metrics): (&Arc<AccessControl>, &Arc<Metrics>),
         shutdown: CancellationToken,
     ) -> WebServer {
@@ -63,7 +63,7 @@ impl WebServer {
         let scheme = if config.web_files.is_some() { "https" } else { "http" };
         WebServer {
             rest: RestState { api: api.clone(), access: access.clone(), metrics: metrics.clone() },
-            console: Console {
+            console: WebConsoleState {
                 api,
                 access,
                 metrics,

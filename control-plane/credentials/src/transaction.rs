@@ -11,7 +11,7 @@ use crate::query::{self, ClusterRowCounts, TenantRowCounts};
 use revoq_rows::{ReadError, Reader, Rows, Write, WriteBuffer};
 
 /// A command in progress. Dropping it discards its writes.
-pub(crate) struct Transaction<'a> {
+pub(crate) struct CommandTransaction<'a> {
     reader: &'a dyn Reader,
     pending: WriteBuffer,
     pub(crate) revision: Revision,
@@ -32,9 +32,9 @@ pub(crate) struct AuditEntryDraft {
     pub(crate) outcome: String,
 }
 
-impl<'a> Transaction<'a> {
-    pub(crate) fn new(reader: &'a dyn Reader, revision: Revision, time: Millis) -> Transaction<'a> {
-        Transaction {
+impl<'a> CommandTransaction<'a> {
+    pub(crate) fn new(reader: &'a dyn Reader, revision: Revision, time: Millis) -> CommandTransaction<'a> {
+        CommandTransaction {
             reader,
             pending: WriteBuffer::default(),
             revision,
@@ -109,7 +109,7 @@ impl<'a> Transaction<'a> {
     }
 }
 
-impl Reader for Transaction<'_> {
+impl Reader for CommandTransaction<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
         self.pending.get(key, self.reader)
     }

@@ -45,7 +45,7 @@ pub struct NodeFenceStatus {
 
 /// The nodes that a fence is still waiting for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PendingNodes {
+pub struct FencePendingNodes {
     /// The number of such nodes.
     pub nodes: usize,
     /// The earliest time at which the wait for one of these nodes ends without an acknowledgement.
@@ -79,8 +79,8 @@ impl LeaseTracker {
 
     /// Returns the nodes that the fence of `target` is waiting for. There are none once the fence is
     /// complete.
-    pub fn pending_nodes(&self, now: MonotonicTime, target: u64) -> PendingNodes {
-        let mut waiting = PendingNodes::default();
+    pub fn pending_nodes(&self, now: MonotonicTime, target: u64) -> FencePendingNodes {
+        let mut waiting = FencePendingNodes::default();
         for until in self.nodes.values().filter_map(|node| self.wait_deadline(node, now, target)) {
             waiting.nodes += 1;
             waiting.next = Some(waiting.next.map_or(until, |next: MonotonicTime| next.min(until)));

@@ -57,7 +57,7 @@ struct PendingRenewal {
     floor: u64,
 }
 
-/// The result of [`Incarnation::renew`].
+/// The result of [`BrokerIncarnation::renew`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RenewOutcome {
     /// The renewal was accepted and needs a leadership proof.
@@ -70,14 +70,14 @@ pub(crate) enum RenewOutcome {
 
 /// A received acknowledgement. Cuts are stored separately, because few acknowledgements have any.
 #[derive(Clone, Copy, Debug)]
-struct AckRecord {
+struct RevisionAckRecord {
     revision: u64,
     received: MonotonicTime,
 }
 
 /// One process of a broker node.
 #[derive(Clone, Debug)]
-pub(crate) struct Incarnation {
+pub(crate) struct BrokerIncarnation {
     pub(crate) id: IncarnationId,
     /// The process has applied and enforced all revisions up to this one.
     pub(crate) acknowledged: u64,
@@ -90,14 +90,14 @@ pub(crate) struct Incarnation {
     pub(crate) sessions: u64,
     leases: VecDeque<TrackedLease>,
     pending: VecDeque<PendingRenewal>,
-    acks: VecDeque<AckRecord>,
+    acks: VecDeque<RevisionAckRecord>,
     /// The cuts of each recent acknowledgement that cut any sessions.
     cuts: VecDeque<Vec<SessionCutReport>>,
 }
 
-impl Incarnation {
-    pub(crate) fn new(id: IncarnationId) -> Incarnation {
-        Incarnation {
+impl BrokerIncarnation {
+    pub(crate) fn new(id: IncarnationId) -> BrokerIncarnation {
+        BrokerIncarnation {
             id,
             acknowledged: 0,
             registered: None,
@@ -162,7 +162,7 @@ impl Incarnation {
     /// Records that the process has enforced `revision`.
     pub(crate) fn acknowledge(&mut self, now: MonotonicTime, revision: u64, cuts: Vec<SessionCutReport>) {
         if revision > self.acknowledged || !cuts.is_empty() {
-            push_bounded(&mut self.acks, AckRecord { revision, received: now });
+            push_bounded(&mut self.acks, RevisionAckRecord { revision, received: now });
         }
         if !cuts.is_empty() {
             push_bounded(&mut self.cuts, cuts);

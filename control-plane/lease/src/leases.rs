@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use revoq_credentials::LeaseGracePeriod;
 
-use crate::incarnation::{Incarnation, RenewOutcome, TrackedLease};
+use crate::incarnation::{BrokerIncarnation, RenewOutcome, TrackedLease};
 use crate::messages::{BrokerNodeRow, LeadershipProof, LeaseGrant, LeaseRenewal, RevisionAck};
 use crate::terms::LeaseTermsHistory;
 use crate::{FenceStatus, IncarnationId, LeaseTerms, MonotonicTime, with_margin};
@@ -50,7 +50,7 @@ pub(crate) struct TrackedNode {
     removed: Option<NodeRemoval>,
     /// When this leader first learned of the node.
     pub(crate) since: MonotonicTime,
-    pub(crate) incarnations: Vec<Incarnation>,
+    pub(crate) incarnations: Vec<BrokerIncarnation>,
 }
 
 /// A node that was removed because its process provably exited.
@@ -290,8 +290,8 @@ impl LeaseTracker {
         now: MonotonicTime,
         node: u64,
         id: IncarnationId,
-    ) -> Result<&mut Incarnation, RenewalError> {
-        let idle = |process: &Incarnation| {
+    ) -> Result<&mut BrokerIncarnation, RenewalError> {
+        let idle = |process: &BrokerIncarnation| {
             let grace = self.terms.grace(now, process.acknowledged);
             process.lease_ends(u64::MAX).all(|end| match grace {
                 LeaseGracePeriod::Bounded(grace) => end + with_margin(grace) <= now,
@@ -305,7 +305,7 @@ impl LeaseTracker {
                 if known.len() >= INCARNATIONS_MAX {
                     known.remove(known.iter().position(idle).ok_or(RenewalError::TooMany(node))?);
                 }
-                known.push(Incarnation::new(id));
+                known.push(BrokerIncarnation::new(id));
                 known.len() - 1
             }
         };
@@ -325,7 +325,8 @@ impl LeaseTracker {
             process.end();
         }
         if is_new && let Some(node) = self.nodes.get_mut(&ack.node) {
-            let gone = |other: &Incarnation| other.registered.is_some_and(|commit| commit < ack.revision);
+            let gone =
+                |other: &BrokerIncarnation| other.registered.is_some_and(|commit| commit < ack.revision);
             node.incarnations.retain(|other| other.id == ack.incarnation || !gone(other));
             self.lift_presumption(now, ack.node);
             self.forget_removed(now);
@@ -407,7 +408,7 @@ impl LeaseTracker {
         self.leading.as_ref().map(|leading| leading.term)
     }
 
-    fn process(&mut self, renewal: &LeaseRenewal) -> Option<&mut Incarnation> {
+    fn process(&mut self, renewal: &LeaseRenewal) -> Option<&mut BrokerIncarnation> {
         let node = self.nodes.get_mut(&renewal.node)?;
         node.incarnations.iter_mut().find(|process| process.id == renewal.incarnation)
     }

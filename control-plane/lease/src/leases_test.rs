@@ -121,7 +121,7 @@ fn a_lease_blocks_until_its_grace_period_expires() {
     let end = s(1) + GRACE_END;
     assert!(matches!(fence_status(&leases, end - Duration::from_millis(1), 11), FenceStatus::Waiting { .. }));
     assert_eq!(fence_status(&leases, end, 11), FenceStatus::Fenced { since: Some(end) });
-    assert_eq!(leases.pending_nodes(end, 11), PendingNodes::default());
+    assert_eq!(leases.pending_nodes(end, 11), FencePendingNodes::default());
 }
 
 #[test]

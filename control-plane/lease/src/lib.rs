@@ -28,7 +28,7 @@ mod model_test;
 
 use std::time::Duration;
 
-pub use fence::{FenceStatus, NodeFenceStatus, PendingNodes};
+pub use fence::{FencePendingNodes, FenceStatus, NodeFenceStatus};
 pub use freshness::{ClockReading, LeaseFreshness, LeaseState};
 pub use incarnation::{IncarnationId, SessionCutReport};
 pub use leases::{LeaseTracker, RenewalBatch, RenewalError};

@@ -15,7 +15,7 @@ use crate::{ClusterQuotas, Effect, POSITIONS_PER_ENTRY, Position, TenantQuota, U
 /// The message bytes that an entry may copy before further copying is left to later entries.
 const COPIED_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-pub(crate) struct Transaction<'a> {
+pub(crate) struct LogEntryTransaction<'a> {
     reader: &'a dyn Reader,
     pending: WriteBuffer,
     /// A reusable encoding buffer, so that each row needs only one allocation.
@@ -36,7 +36,7 @@ pub(crate) struct Transaction<'a> {
     tenants: BTreeMap<String, CachedTenant>,
 }
 
-/// The cached rows of a tenant. See [`Transaction::tenants`].
+/// The cached rows of a tenant. See [`LogEntryTransaction::tenants`].
 #[derive(Default)]
 pub(crate) struct CachedTenant {
     pub(crate) usage: TenantUsage,
@@ -49,14 +49,14 @@ pub(crate) struct CachedTenant {
     rejected: u64,
 }
 
-impl<'a> Transaction<'a> {
+impl<'a> LogEntryTransaction<'a> {
     pub(crate) fn new(
         reader: &'a dyn Reader,
         index: u64,
         entry: &MessageLogEntry<'_>,
-    ) -> Result<Transaction<'a>, ReadError> {
+    ) -> Result<LogEntryTransaction<'a>, ReadError> {
         let quotas = crate::query::quotas(reader)?;
-        Ok(Transaction {
+        Ok(LogEntryTransaction {
             reader,
             pending: WriteBuffer::default(),
             buffer: Vec::new(),
@@ -152,7 +152,7 @@ impl<'a> Transaction<'a> {
         Ok(&mut self.tenant(tenant)?.usage)
     }
 
-    /// Whether quotas are in force, instead of [`Transaction::limits`].
+    /// Whether quotas are in force, instead of [`LogEntryTransaction::limits`].
     pub(crate) fn has_quotas(&self) -> bool {
         self.quotas.is_some()
     }
@@ -262,7 +262,7 @@ impl<'a> Transaction<'a> {
     }
 }
 
-impl Reader for Transaction<'_> {
+impl Reader for LogEntryTransaction<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
         self.pending.get(key, self.reader)
     }

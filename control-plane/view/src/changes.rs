@@ -3,12 +3,12 @@ use revoq_proto::{pem, v1};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Certificate, Fence, NodeCount};
+use super::{Certificate, Fence, NodeSessionCount};
 
 /// A committed change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = Change)]
-pub struct Change {
+pub struct CommittedChange {
     /// The revision of the change.
     pub revision: u64,
     /// Warnings about the change.
@@ -19,9 +19,9 @@ pub struct Change {
     pub fence: Option<Fence>,
 }
 
-impl From<v1::ChangeResponse> for Change {
-    fn from(wire: v1::ChangeResponse) -> Change {
-        Change { revision: wire.revision, warnings: wire.warnings, fence: None }
+impl From<v1::ChangeResponse> for CommittedChange {
+    fn from(wire: v1::ChangeResponse) -> CommittedChange {
+        CommittedChange { revision: wire.revision, warnings: wire.warnings, fence: None }
     }
 }
 
@@ -46,7 +46,7 @@ pub struct TransitionResult {
     pub unchanged: u64,
     /// Dry run: live sessions that would be cut.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub sessions: Vec<NodeCount>,
+    pub sessions: Vec<NodeSessionCount>,
     /// Dry run: persistent sessions of offline clients that would be discarded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sessions_away: Option<u64>,
@@ -82,7 +82,12 @@ impl TransitionResult {
             sessions_away: dry_run.then(|| wire.sessions.iter().map(|node| node.away).sum()),
             messages_waiting: dry_run.then(|| wire.sessions.iter().map(|node| node.waiting).sum()),
             // The entry for node 0 counts only persistent sessions.
-            sessions: wire.sessions.into_iter().filter(|of| of.node > 0).map(NodeCount::from).collect(),
+            sessions: wire
+                .sessions
+                .into_iter()
+                .filter(|of| of.node > 0)
+                .map(NodeSessionCount::from)
+                .collect(),
             warnings: wire.warnings,
             fence: None,
         }
@@ -133,7 +138,7 @@ pub fn plural(count: u64, noun: &str) -> String {
 /// A certificate that was issued or registered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = Issued)]
-pub struct Issued {
+pub struct IssuedCertificateView {
     /// The revision of the change.
     pub revision: u64,
     /// The certificate.
@@ -155,12 +160,12 @@ pub struct Issued {
     pub created_authority: Option<String>,
 }
 
-impl Issued {
+impl IssuedCertificateView {
     /// Converts a response. Returns `None` if it has no certificate.
     #[must_use]
-    pub fn new(wire: v1::IssueCertificateResponse) -> Option<Issued> {
+    pub fn new(wire: v1::IssueCertificateResponse) -> Option<IssuedCertificateView> {
         let key = &wire.private_key;
-        Some(Issued {
+        Some(IssuedCertificateView {
             revision: wire.revision,
             certificate: wire.certificate?.into(),
             chain_pem: pem::encode_certificates(&wire.chain),
@@ -173,9 +178,13 @@ impl Issued {
 
     /// Converts the response to a registration. Returns `None` if it has no certificate.
     #[must_use]
-    pub fn registered(wire: v1::RegisterCertificateResponse) -> Option<Issued> {
+    pub fn registered(wire: v1::RegisterCertificateResponse) -> Option<IssuedCertificateView> {
         let (certificate, revision) = (wire.certificate, wire.revision);
-        Issued::new(v1::IssueCertificateResponse { certificate, revision, ..Default::default() })
+        IssuedCertificateView::new(v1::IssueCertificateResponse {
+            certificate,
+            revision,
+            ..Default::default()
+        })
     }
 
     /// Returns notes on results that the caller may not expect.

@@ -15,7 +15,7 @@ const NAMES_MAX: usize = 3;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(missing_docs, reason = "documented on `v1::ClusterStatusResponse`")]
 #[schema(as = Status)]
-pub struct Status {
+pub struct ClusterStatusView {
     pub cluster: String,
     pub node: u64,
     pub leader: Option<u64>,
@@ -30,7 +30,7 @@ pub struct Status {
     pub features: Vec<String>,
     /// Warnings, each with the command that resolves it.
     pub warnings: Vec<String>,
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<ClusterNodeView>,
     /// The Raft groups. Replicas before 0.3.0 report none.
     pub groups: Vec<RaftGroup>,
     /// Whether any one replica can stop now without an outage. Replicas before 0.3.0 do not report it.
@@ -102,7 +102,7 @@ impl Tabular for RaftMember {
     }
 }
 
-impl Status {
+impl ClusterStatusView {
     /// Returns every replica of every group.
     #[must_use]
     pub fn members(&self) -> Vec<RaftMember> {
@@ -122,10 +122,10 @@ impl Status {
     }
 }
 
-impl From<v1::ClusterStatusResponse> for Status {
-    fn from(wire: v1::ClusterStatusResponse) -> Status {
+impl From<v1::ClusterStatusResponse> for ClusterStatusView {
+    fn from(wire: v1::ClusterStatusResponse) -> ClusterStatusView {
         let names: BTreeMap<_, _> = wire.nodes.iter().map(|node| (node.node, node.name.clone())).collect();
-        Status {
+        ClusterStatusView {
             cluster: wire.cluster,
             node: wire.node,
             leader: (wire.leader != 0).then_some(wire.leader),
@@ -138,7 +138,7 @@ impl From<v1::ClusterStatusResponse> for Status {
             digest: hex(&wire.digest),
             features: wire.features,
             warnings: wire.warnings,
-            nodes: wire.nodes.into_iter().map(|node| Node::new(node, &names)).collect(),
+            nodes: wire.nodes.into_iter().map(|node| ClusterNodeView::new(node, &names)).collect(),
             safe_to_stop: (!wire.groups.is_empty()).then_some(wire.safe_to_stop),
             groups: wire.groups.into_iter().map(RaftGroup::from).collect(),
             unsafe_to_stop_because: wire.unsafe_to_stop_because,
@@ -146,7 +146,7 @@ impl From<v1::ClusterStatusResponse> for Status {
     }
 }
 
-impl Tabular for Status {
+impl Tabular for ClusterStatusView {
     const COLUMNS: &'static [&'static str] = &["cluster", "leader", "revision"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
@@ -181,7 +181,7 @@ impl Tabular for Status {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(missing_docs, reason = "documented on `NodeStatus`")]
 #[schema(as = Node)]
-pub struct Node {
+pub struct ClusterNodeView {
     pub node: u64,
     pub name: String,
     pub kind: String,
@@ -194,7 +194,7 @@ pub struct Node {
     /// Features that the responding replica supports and this node does not.
     pub lacks: Vec<String>,
     /// Other broker nodes that this one has no link to.
-    pub no_link_to: Vec<Peer>,
+    pub no_link_to: Vec<MeshPeerView>,
     /// When the node began to drain: to reject new clients and disconnect its own.
     pub drained: Timestamp,
 }
@@ -203,16 +203,16 @@ pub struct Node {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(missing_docs, reason = "documented on `Node`")]
 #[schema(as = Peer)]
-pub struct Peer {
+pub struct MeshPeerView {
     pub node: u64,
     pub name: String,
 }
 
-impl Node {
+impl ClusterNodeView {
     /// `names` maps every node number to its name.
-    fn new(wire: v1::NodeStatus, names: &BTreeMap<u64, String>) -> Node {
-        let peer = |node: u64| Some(Peer { node, name: names.get(&node)?.clone() });
-        Node {
+    fn new(wire: v1::NodeStatus, names: &BTreeMap<u64, String>) -> ClusterNodeView {
+        let peer = |node: u64| Some(MeshPeerView { node, name: names.get(&node)?.clone() });
+        ClusterNodeView {
             node: wire.node,
             name: wire.name,
             kind: enum_name(values::node_kind("kind", wire.kind), wire.kind),
@@ -229,7 +229,7 @@ impl Node {
     }
 }
 
-impl Tabular for Node {
+impl Tabular for ClusterNodeView {
     const COLUMNS: &'static [&'static str] =
         &["node", "name", "kind", "status", "revision", "sessions", "address", "joined", "no_link_to"];
 
@@ -257,7 +257,7 @@ impl Tabular for Node {
 }
 
 /// Returns the first names and a count of the rest, because an isolated node lists every peer.
-fn abbreviate_names(peers: &[Peer]) -> String {
+fn abbreviate_names(peers: &[MeshPeerView]) -> String {
     let (named, others) = peers.split_at(peers.len().min(NAMES_MAX));
     let mut names: Vec<_> = named.iter().map(|peer| peer.name.clone()).collect();
     if !others.is_empty() {
@@ -313,7 +313,7 @@ impl Tabular for Administrator {
 /// A new API token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = AccessCreated)]
-pub struct AccessCreated {
+pub struct ApiTokenCreated {
     /// The revision of the change.
     pub revision: u64,
     /// The secret, returned only in the first response.
@@ -323,10 +323,10 @@ pub struct AccessCreated {
     pub not_after: Timestamp,
 }
 
-impl From<v1::CreateAccessResponse> for AccessCreated {
-    fn from(wire: v1::CreateAccessResponse) -> AccessCreated {
+impl From<v1::CreateAccessResponse> for ApiTokenCreated {
+    fn from(wire: v1::CreateAccessResponse) -> ApiTokenCreated {
         let v1::CreateAccessResponse { revision, token, not_after_ms } = wire;
-        AccessCreated { revision, token: Some(token), not_after: not_after_ms.into() }
+        ApiTokenCreated { revision, token: Some(token), not_after: not_after_ms.into() }
     }
 }
 
@@ -365,8 +365,8 @@ mod tests {
 
     #[test]
     fn long_peer_lists_are_abbreviated() {
-        let peers = |numbers: std::ops::Range<u64>| -> Vec<Peer> {
-            numbers.map(|node| Peer { node, name: format!("b{node}") }).collect()
+        let peers = |numbers: std::ops::Range<u64>| -> Vec<MeshPeerView> {
+            numbers.map(|node| MeshPeerView { node, name: format!("b{node}") }).collect()
         };
         assert_eq!(abbreviate_names(&peers(1..1)), "");
         assert_eq!(abbreviate_names(&peers(1..4)), "b1, b2, b3");

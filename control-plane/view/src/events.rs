@@ -10,7 +10,7 @@ use revoq_proto::{convert::ConvertError, v1};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Clients, Tabular, Timestamp, hex, state};
+use super::{PolicyClientSelector, Tabular, Timestamp, hex, state};
 use crate::printable;
 
 /// A committed change to the credential state.
@@ -100,7 +100,7 @@ impl From<WireChange> for EventChange {
             }
             WireChange::PolicyAttached(of) => {
                 let kind = if of.attached { "policy_attached" } else { "policy_detached" };
-                let clients = Clients::from(of.clients.unwrap_or_default());
+                let clients = PolicyClientSelector::from(of.clients.unwrap_or_default());
                 change(kind, format!("{}/{}", of.tenant, of.policy), clients.to_string())
             }
             WireChange::TopicMap(map) => {

@@ -14,13 +14,13 @@ pub struct Fence {
     /// Every broker node has confirmed, or is fenced: the change is effective everywhere.
     pub effective: bool,
     /// Each known broker node.
-    pub nodes: Vec<FenceNode>,
+    pub nodes: Vec<FenceNodeProgress>,
 }
 
 /// One broker node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = FenceNode)]
-pub struct FenceNode {
+pub struct FenceNodeProgress {
     /// The node number.
     pub node: u64,
     /// The node name.
@@ -44,22 +44,22 @@ pub struct FenceNode {
 
 impl From<v1::FenceUpdate> for Fence {
     fn from(wire: v1::FenceUpdate) -> Fence {
-        let node = |node| FenceNode::new(wire.revision, node);
-        let nodes: Vec<FenceNode> = wire.nodes.into_iter().map(node).collect();
-        let effective = wire.complete && nodes.iter().all(FenceNode::is_settled);
+        let node = |node| FenceNodeProgress::new(wire.revision, node);
+        let nodes: Vec<FenceNodeProgress> = wire.nodes.into_iter().map(node).collect();
+        let effective = wire.complete && nodes.iter().all(FenceNodeProgress::is_settled);
         Fence { revision: wire.revision, effective, nodes }
     }
 }
 
-impl FenceNode {
-    fn new(revision: u64, wire: v1::FenceNode) -> FenceNode {
+impl FenceNodeProgress {
+    fn new(revision: u64, wire: v1::FenceNode) -> FenceNodeProgress {
         let state = match wire.state() {
             FenceState::Confirmed => "confirmed",
             FenceState::Fenced => "fenced",
             FenceState::Unconfirmed => "unconfirmed",
             FenceState::Waiting | FenceState::Unspecified => "waiting",
         };
-        FenceNode {
+        FenceNodeProgress {
             node: wire.node,
             name: wire.name,
             revision,
@@ -87,7 +87,7 @@ impl Fence {
     }
 }
 
-impl Tabular for FenceNode {
+impl Tabular for FenceNodeProgress {
     const COLUMNS: &'static [&'static str] =
         &["node", "name", "state", "revision", "sessions_cut", "gate_micros", "confirmed_micros", "until"];
 

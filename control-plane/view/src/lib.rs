@@ -21,22 +21,27 @@ mod times;
 mod tokens;
 mod topic_maps;
 
-pub use changes::{Change, Issued, TransitionResult, plural};
-pub use cluster::{AccessCreated, Administrator, Node, Peer, RaftGroup, RaftMember, Setting, Status};
+pub use changes::{CommittedChange, IssuedCertificateView, TransitionResult, plural};
+pub use cluster::{
+    Administrator, ApiTokenCreated, ClusterNodeView, ClusterStatusView, MeshPeerView, RaftGroup, RaftMember,
+    Setting,
+};
 pub use credentials::{
     Authority, AuthorityCreated, Certificate, CredentialCheck, CredentialExplanation, Device, DeviceCreated,
     DeviceDetails, Tenant,
 };
 pub use events::{AuditEntry, CredentialEvent};
-pub use fence::{Fence, FenceNode};
-pub use messages::{Base64, FollowedMessage, FollowedNodes, LeftOut, Payload, PublishedMessage};
+pub use fence::{Fence, FenceNodeProgress};
+pub use messages::{
+    Base64, FollowedMessage, MessagePayloadView, PublishedMessage, RateLimitedMessages, UnfollowedNodes,
+};
 pub use nodes::{NodeDrainResult, NodeSessionShare, RebalanceResult};
-pub use passwords::{Password, PasswordSet, PasswordsImported};
+pub use passwords::{Password, PasswordsImported, SetPasswordResult};
 pub use persistent_sessions::{PersistentSession, SessionPurgeResult, Subscription};
-pub use policies::{Clients, Policy, PolicyStatement, PolicyTestResult};
+pub use policies::{Policy, PolicyClientSelector, PolicyStatement, PolicyTestResult};
 pub use queues::{MessageQueueStats, QueueList, TenantUsage};
 pub use retained::{PAYLOAD_BYTES_SHOWN, RetainedDeleted, RetainedList, RetainedMessage};
-pub use sessions::{NodeCount, Refusal, Session, SessionList};
+pub use sessions::{NodeSessionCount, Refusal, Session, SessionList};
 pub use target::{CommandTarget, IssuerName};
 pub use times::parse_time;
 pub use tokens::{Token, TokenCreated};

@@ -26,13 +26,13 @@ pub struct FollowedMessage {
     pub size: u64,
     /// The payload, truncated to 16 KiB.
     #[serde(flatten)]
-    pub payload: Payload,
+    pub payload: MessagePayloadView,
 }
 
 /// A message payload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = Payload)]
-pub enum Payload {
+pub enum MessagePayloadView {
     /// A UTF-8 payload.
     #[serde(rename = "payload")]
     Text(String),
@@ -50,7 +50,8 @@ impl From<v1::FollowedMessage> for FollowedMessage {
     fn from(wire: v1::FollowedMessage) -> FollowedMessage {
         let v1::FollowedMessage { time_ms, topic, device, client_id, qos, retain, size, payload } = wire;
         let text = text(&payload, (payload.len() as u64) < size).map(str::to_owned);
-        let payload = text.map_or_else(|| Payload::Bytes(Base64(payload.into())), Payload::Text);
+        let payload =
+            text.map_or_else(|| MessagePayloadView::Bytes(Base64(payload.into())), MessagePayloadView::Text);
         let some = |text: String| Some(text).filter(|text| !text.is_empty());
         FollowedMessage {
             time: time_ms.into(),
@@ -73,9 +74,13 @@ impl FollowedMessage {
         let who = device.as_ref().or(client_id.as_ref()).map_or("-", String::as_str);
         let retained = if self.retain { " retained" } else { "" };
         let payload = match &self.payload {
-            Payload::Text(text) if (text.len() as u64) < *size => format!("{text}… ({size} bytes)"),
-            Payload::Text(text) => text.clone(),
-            Payload::Bytes(Base64(bytes)) => format!("{} ({size} bytes)", first_bytes(bytes, *size)),
+            MessagePayloadView::Text(text) if (text.len() as u64) < *size => {
+                format!("{text}… ({size} bytes)")
+            }
+            MessagePayloadView::Text(text) => text.clone(),
+            MessagePayloadView::Bytes(Base64(bytes)) => {
+                format!("{} ({size} bytes)", first_bytes(bytes, *size))
+            }
         };
         printable(&format!("{time}  {who}  {topic}  qos {qos}{retained}  {payload}")).trim_end().to_owned()
             + "\n"
@@ -85,7 +90,7 @@ impl FollowedMessage {
 /// Messages were dropped by the rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = LeftOut)]
-pub struct LeftOut {
+pub struct RateLimitedMessages {
     /// The number dropped since the previous report.
     pub messages: u64,
 }
@@ -93,7 +98,7 @@ pub struct LeftOut {
 /// The broker nodes that a stream does not cover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = FollowedNodes)]
-pub struct FollowedNodes {
+pub struct UnfollowedNodes {
     /// The names of the broker nodes whose clients are not followed.
     pub missing: Vec<String>,
 }

@@ -80,7 +80,7 @@ impl Tabular for Password {
 /// The result of setting a password.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = PasswordSet)]
-pub struct PasswordSet {
+pub struct SetPasswordResult {
     /// The revision of the change.
     pub revision: u64,
     /// The secret, if it was generated.

@@ -15,7 +15,7 @@ const CLIENTS_MAX: usize = 3;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schema(as = Clients)]
-pub struct Clients {
+pub struct PolicyClientSelector {
     /// The clients of this device.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub device: Option<String>,
@@ -30,32 +30,38 @@ pub struct Clients {
     pub all: bool,
 }
 
-impl From<v1::PolicyClients> for Clients {
-    fn from(wire: v1::PolicyClients) -> Clients {
+impl From<v1::PolicyClients> for PolicyClientSelector {
+    fn from(wire: v1::PolicyClients) -> PolicyClientSelector {
         match wire.clients {
-            Some(WireClients::Device(device)) => Clients { device: Some(device), ..Clients::default() },
-            Some(WireClients::Label(of)) => {
-                Clients { label: Some(of.key), value: of.value, ..Clients::default() }
+            Some(WireClients::Device(device)) => {
+                PolicyClientSelector { device: Some(device), ..PolicyClientSelector::default() }
             }
-            Some(WireClients::All(_)) => Clients { all: true, ..Clients::default() },
-            None => Clients::default(),
+            Some(WireClients::Label(of)) => PolicyClientSelector {
+                label: Some(of.key),
+                value: of.value,
+                ..PolicyClientSelector::default()
+            },
+            Some(WireClients::All(_)) => {
+                PolicyClientSelector { all: true, ..PolicyClientSelector::default() }
+            }
+            None => PolicyClientSelector::default(),
         }
     }
 }
 
-impl TryFrom<Clients> for v1::PolicyClients {
+impl TryFrom<PolicyClientSelector> for v1::PolicyClients {
     /// A message that describes the valid combinations.
     type Error = &'static str;
 
-    fn try_from(clients: Clients) -> Result<v1::PolicyClients, &'static str> {
+    fn try_from(clients: PolicyClientSelector) -> Result<v1::PolicyClients, &'static str> {
         let clients = match clients {
-            Clients { device: Some(device), label: None, value: None, all: false } => {
+            PolicyClientSelector { device: Some(device), label: None, value: None, all: false } => {
                 WireClients::Device(device)
             }
-            Clients { device: None, label: Some(key), value, all: false } => {
+            PolicyClientSelector { device: None, label: Some(key), value, all: false } => {
                 WireClients::Label(v1::policy_clients::WithLabel { key, value })
             }
-            Clients { device: None, label: None, value: None, all: true } => {
+            PolicyClientSelector { device: None, label: None, value: None, all: true } => {
                 WireClients::All(v1::policy_clients::All {})
             }
             _ => return Err("give exactly one of device, label (optionally with a value) and all"),
@@ -64,7 +70,7 @@ impl TryFrom<Clients> for v1::PolicyClients {
     }
 }
 
-impl fmt::Display for Clients {
+impl fmt::Display for PolicyClientSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.device, &self.label, &self.value) {
             (Some(device), ..) => write!(f, "device {device}"),
@@ -77,7 +83,7 @@ impl fmt::Display for Clients {
 }
 
 /// Formats the first attachments and a count of the rest.
-fn abbreviate_attachments(clients: &[Clients], count: usize) -> String {
+fn abbreviate_attachments(clients: &[PolicyClientSelector], count: usize) -> String {
     let names: Vec<String> = clients.iter().take(CLIENTS_MAX).map(ToString::to_string).collect();
     match count - names.len() {
         0 if count == 0 => "no clients".to_owned(),
@@ -97,7 +103,7 @@ pub struct Policy {
     pub text: String,
     /// The clients that the policy is attached to. In a list of policies, only the first attachments are
     /// included.
-    pub clients: Vec<Clients>,
+    pub clients: Vec<PolicyClientSelector>,
     /// The total number of attachments.
     pub clients_count: usize,
 }
@@ -105,7 +111,8 @@ pub struct Policy {
 impl Policy {
     fn new(policy: Option<v1::Policy>, clients: Vec<v1::PolicyClients>, count: usize) -> Policy {
         let v1::Policy { tenant, name, text } = policy.unwrap_or_default();
-        let clients: Vec<Clients> = clients.into_iter().map(Clients::from).collect();
+        let clients: Vec<PolicyClientSelector> =
+            clients.into_iter().map(PolicyClientSelector::from).collect();
         Policy { tenant, name, text, clients_count: count.max(clients.len()), clients }
     }
 
@@ -147,7 +154,7 @@ pub struct PolicyStatement {
     /// The policy.
     pub policy: String,
     /// The attachment through which the policy applies.
-    pub clients: Clients,
+    pub clients: PolicyClientSelector,
     /// The statement as written in the policy.
     pub text: String,
     /// The topic filter, expanded for this client. Null if the statement has no filter, or if a variable has

@@ -100,19 +100,19 @@ impl From<v1::ListSessionsResponse> for SessionList {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(missing_docs, reason = "documented on `v1::SessionCount`")]
 #[schema(as = NodeCount)]
-pub struct NodeCount {
+pub struct NodeSessionCount {
     pub node: u64,
     pub node_name: String,
     pub sessions: u64,
 }
 
-impl From<v1::SessionCount> for NodeCount {
-    fn from(wire: v1::SessionCount) -> NodeCount {
-        NodeCount { node: wire.node, node_name: wire.node_name, sessions: wire.sessions }
+impl From<v1::SessionCount> for NodeSessionCount {
+    fn from(wire: v1::SessionCount) -> NodeSessionCount {
+        NodeSessionCount { node: wire.node, node_name: wire.node_name, sessions: wire.sessions }
     }
 }
 
-impl Tabular for NodeCount {
+impl Tabular for NodeSessionCount {
     const COLUMNS: &'static [&'static str] = &["node", "name", "sessions"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {

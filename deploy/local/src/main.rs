@@ -16,7 +16,7 @@ const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Run a Revoq cluster of replicas and broker nodes in one process, on loopback.
 #[derive(Parser)]
 #[command(name = "revoq-local", version)]
-struct Arguments {
+struct LocalClusterArguments {
     /// The data directory.
     #[arg(long, env = "REVOQ_LOCAL_DATA", default_value = "revoq-data")]
     data: PathBuf,
@@ -50,7 +50,7 @@ struct Arguments {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let arguments = Arguments::try_parse()
+    let arguments = LocalClusterArguments::try_parse()
         .unwrap_or_else(|error| revoq_process::version::exit(&error, revoq_process::commit!()));
     revoq_process::logging::init(&std::env::var("RUST_LOG").unwrap_or_default()).context("RUST_LOG")?;
     let mut interrupt = signal(SignalKind::interrupt())?;

@@ -20,16 +20,16 @@ use tokio::time::{Instant, sleep, timeout};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A `revoq-local` process that is ready for clients. The process is killed on drop.
-struct Program {
+struct LocalClusterProcess {
     child: Child,
     folder: TempDir,
     /// The lines of the ready file, each as a name and an address or path.
     ready: Vec<(String, String)>,
 }
 
-impl Program {
+impl LocalClusterProcess {
     /// Starts `revoq-local` with these arguments, after passing `limit` to the shell's `ulimit`.
-    async fn start(folder: TempDir, limit: &str, arguments: &[&str]) -> Result<Program> {
+    async fn start(folder: TempDir, limit: &str, arguments: &[&str]) -> Result<LocalClusterProcess> {
         let at = |name: &str| folder.path().join(name);
         let log = File::create(at("log"))?;
         let child = Command::new("sh")
@@ -41,7 +41,7 @@ impl Program {
             .stdout(log.try_clone()?)
             .stderr(log)
             .spawn()?;
-        let mut program = Program { child, folder, ready: Vec::new() };
+        let mut program = LocalClusterProcess { child, folder, ready: Vec::new() };
         let deadline = Instant::now() + PATIENCE;
         while program.ready.is_empty() {
             ensure!(program.is_running()? && Instant::now() < deadline, "{}", program.log());
@@ -77,7 +77,7 @@ impl Program {
     }
 }
 
-impl Drop for Program {
+impl Drop for LocalClusterProcess {
     fn drop(&mut self) {
         // It may have ended.
         let _ = self.child.kill();
@@ -97,7 +97,7 @@ async fn get(address: &str, path: &str) -> Result<String> {
 
 #[tokio::test]
 async fn idle_clients_leave_the_store_and_the_administrator_their_files() -> Result<()> {
-    let mut program = Program::start(TempDir::new()?, "-n 256", &[]).await?;
+    let mut program = LocalClusterProcess::start(TempDir::new()?, "-n 256", &[]).await?;
     let mut idle = Vec::new();
     for _ in 0..300 {
         idle.push(TcpStream::connect(program.at("tls")?).await?);
@@ -122,11 +122,11 @@ async fn no_fence_waits_for_the_broker_nodes_of_a_crashed_process() -> Result<()
     use revoq_proto::v1::credentials_client::CredentialsClient;
     use revoq_proto::v1::{FenceNode, FenceRequest, FenceState};
 
-    let mut crashed = Program::start(TempDir::new()?, "-n 1024", &["--brokers", "2"]).await?;
+    let mut crashed = LocalClusterProcess::start(TempDir::new()?, "-n 1024", &["--brokers", "2"]).await?;
     let folder = std::mem::replace(&mut crashed.folder, TempDir::new()?);
     drop(crashed);
     std::fs::remove_file(folder.path().join("ready"))?;
-    let program = Program::start(folder, "-n 1024", &[]).await?;
+    let program = LocalClusterProcess::start(folder, "-n 1024", &[]).await?;
 
     let bundle = Bundle::parse(&std::fs::read_to_string(program.at("context")?)?)?;
     let tls = Tls::Mutual(bundle.identity());
@@ -171,7 +171,7 @@ async fn the_files_of_both_programs_say_what_is_served() -> Result<()> {
     )?;
     let control = write("control.toml", "cluster = 'attic'\n")?;
     let arguments = ["--tcp", "--brokers", "2", "--broker-config", &broker, "--control-config", &control];
-    let program = Program::start(folder, "-n 1024", &arguments).await?;
+    let program = LocalClusterProcess::start(folder, "-n 1024", &arguments).await?;
     let kinds: Vec<&str> = program.ready.iter().map(|(kind, _)| kind.as_str()).collect();
     let each = ["tls", "tcp", "ws", "quic", "http"];
     ensure!(kinds == [&["grpc", "console"][..], &each, &each, &["context"]].concat(), "{kinds:?}");

@@ -11,7 +11,7 @@ use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use revoq_mqtt::{Packet, PacketId, QoS, Version};
 use revoq_tests::history::{OperationOutcome, OperationRequest};
-use revoq_tests::{Client, ConnectRejection, Device};
+use revoq_tests::{ConnectRejection, DeviceWithCertificate, MqttTestClient};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -60,7 +60,7 @@ pub(super) async fn connect(
     process: u32,
     credential: &WorkloadCredential,
     broker: usize,
-) -> Option<Client> {
+) -> Option<MqttTestClient> {
     let address = workload.fleet.broker(broker);
     let operation = workload.recorder.invoke(
         process,
@@ -68,7 +68,7 @@ pub(super) async fn connect(
         OperationRequest::Connect { broker: number(broker) },
     );
     let client_id = format!("device-{process}");
-    let attempt = Client::connect(address, Arc::clone(&credential.tls), Version::V5, &client_id);
+    let attempt = MqttTestClient::connect(address, Arc::clone(&credential.tls), Version::V5, &client_id);
     let (outcome, client) = match timeout(CONNECT_TIMEOUT, attempt).await {
         Ok(Ok(Ok(client))) => (OperationOutcome::Served, Some(client)),
         Ok(Ok(Err(refused))) => (classify_rejection(&refused), None),
@@ -98,7 +98,7 @@ struct SessionIdentity {
 struct DeviceSession<'a> {
     workload: &'a ChaosWorkload,
     identity: SessionIdentity,
-    client: Client,
+    client: MqttTestClient,
     /// The operations that await a response, each with its packet identifier, or `None` for a ping.
     waiting: VecDeque<(Option<PacketId>, usize)>,
 }
@@ -175,7 +175,7 @@ impl DeviceSession<'_> {
 }
 
 /// Records every device message that one broker delivers, until the workload ends.
-pub(super) async fn observe(workload: Arc<ChaosWorkload>, broker: usize, device: Device) {
+pub(super) async fn observe(workload: Arc<ChaosWorkload>, broker: usize, device: DeviceWithCertificate) {
     while workload.is_running() {
         tokio::select! {
             () = workload.stop.cancelled() => return,
@@ -185,11 +185,11 @@ pub(super) async fn observe(workload: Arc<ChaosWorkload>, broker: usize, device:
     }
 }
 
-async fn listen(workload: &ChaosWorkload, broker: usize, device: &Device) {
+async fn listen(workload: &ChaosWorkload, broker: usize, device: &DeviceWithCertificate) {
     let Ok(tls) = workload.fleet.tls(Some(&device.leaf)) else { return };
     let address = workload.fleet.broker(broker);
     let client_id = format!("observer-{broker}");
-    let attempt = Client::connect(address, tls, Version::V5, &client_id);
+    let attempt = MqttTestClient::connect(address, tls, Version::V5, &client_id);
     let Ok(Ok(Ok(mut client))) = timeout(CONNECT_TIMEOUT, attempt).await else { return };
     let subscribed = timeout(CONNECT_TIMEOUT, client.subscribe_at("devices/#", QoS::AtMostOnce)).await;
     if matches!(subscribed, Ok(Ok(()))) {

@@ -11,7 +11,7 @@ use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use revoq_tests::access::{self, AUTHORITY, TENANT};
 use revoq_tests::history::{CredentialState, StalenessBounds};
-use revoq_tests::{Device, FleetConfig, ProcessFleet};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet};
 use rustls::ClientConfig;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -35,7 +35,7 @@ const ISSUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A certificate and its number in the history.
 pub(super) struct WorkloadCredential {
     pub(super) number: u32,
-    pub(super) device: Device,
+    pub(super) device: DeviceWithCertificate,
     /// Shared by all of the credential's connections, which therefore also share session tickets.
     pub(super) tls: Arc<ClientConfig>,
     /// The state that an administrator last saw. It is only a hint, used to make most changes legal.
@@ -47,7 +47,7 @@ pub(super) struct WorkloadCredential {
 }
 
 impl WorkloadCredential {
-    fn new(number: u32, device: Device, tls: Arc<ClientConfig>) -> WorkloadCredential {
+    fn new(number: u32, device: DeviceWithCertificate, tls: Arc<ClientConfig>) -> WorkloadCredential {
         let (seen, sessions, fenced) =
             (Mutex::new(CredentialState::Inactive), AtomicU32::new(0), Notify::new());
         WorkloadCredential { number, device, tls, seen, sessions, fenced }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use revoq_mqtt::{Connect, Packet, PacketId, Publish, PublishProperties, QoS, Version};
-use revoq_tests::{Client, Device, ProcessFleet, until};
+use revoq_tests::{DeviceWithCertificate, MqttTestClient, ProcessFleet, until};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -68,7 +68,7 @@ impl MessageFeed {
         self.published_bytes.load(SeqCst).saturating_sub(self.delivered_bytes.load(SeqCst))
     }
 
-    pub(super) async fn subscribe(&self, fleet: &ProcessFleet, device: &Device) -> Result<()> {
+    pub(super) async fn subscribe(&self, fleet: &ProcessFleet, device: &DeviceWithCertificate) -> Result<()> {
         self.connect(fleet, device, true).await?.subscribe(self.topic).await
     }
 
@@ -76,7 +76,7 @@ impl MessageFeed {
     pub(super) async fn run(
         &self,
         fleet: &ProcessFleet,
-        device: &Device,
+        device: &DeviceWithCertificate,
         stop: &CancellationToken,
     ) -> Result<()> {
         let finished = CancellationToken::new();
@@ -89,7 +89,12 @@ impl MessageFeed {
     }
 
     /// Connects to the broker nodes in turn until one accepts.
-    async fn connect(&self, fleet: &ProcessFleet, device: &Device, is_consumer: bool) -> Result<Client> {
+    async fn connect(
+        &self,
+        fleet: &ProcessFleet,
+        device: &DeviceWithCertificate,
+        is_consumer: bool,
+    ) -> Result<MqttTestClient> {
         let client_id = format!("{}-{}", self.topic, if is_consumer { "consumer" } else { "publisher" });
         let mut connect = Connect::new(Version::V5, client_id.parse()?);
         if is_consumer {
@@ -97,8 +102,11 @@ impl MessageFeed {
         }
         until(&format!("{client_id} connects"), STEP_TIMEOUT, || async {
             let node = usize::try_from(self.connections.fetch_add(1, SeqCst))? % BROKERS;
-            let attempt =
-                Client::connect_with(fleet.broker(node), fleet.tls(Some(&device.leaf))?, connect.clone());
+            let attempt = MqttTestClient::connect_with(
+                fleet.broker(node),
+                fleet.tls(Some(&device.leaf))?,
+                connect.clone(),
+            );
             Ok(attempt.await.ok().and_then(Result::ok))
         })
         .await
@@ -124,7 +132,12 @@ impl MessageFeed {
         }))
     }
 
-    async fn publish(&self, fleet: &ProcessFleet, device: &Device, stop: &CancellationToken) -> Result<()> {
+    async fn publish(
+        &self,
+        fleet: &ProcessFleet,
+        device: &DeviceWithCertificate,
+        stop: &CancellationToken,
+    ) -> Result<()> {
         let (mut client, begun) = (self.connect(fleet, device, false).await?, Instant::now());
         while !stop.is_cancelled() && !self.is_complete() {
             let number = self.acknowledged.load(SeqCst);
@@ -151,7 +164,7 @@ impl MessageFeed {
     async fn consume(
         &self,
         fleet: &ProcessFleet,
-        device: &Device,
+        device: &DeviceWithCertificate,
         operated: &CancellationToken,
         finished: &CancellationToken,
     ) -> Result<()> {

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use revoq_proto::v1::{FenceState, Transition};
 use revoq_tests::mqtt::RESPONSE_TIMEOUT;
-use revoq_tests::{Device, FleetConfig, ProcessFleet, until};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, until};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
@@ -78,7 +78,11 @@ async fn restart_replica(fleet: &ProcessFleet, n: usize, is_replaced: bool) -> R
 }
 
 /// Like [`fence`], but retries during an election, as `revoqctl` does.
-async fn change(fleet: &ProcessFleet, transition: Transition, device: &Device) -> Result<TimedFence> {
+async fn change(
+    fleet: &ProcessFleet,
+    transition: Transition,
+    device: &DeviceWithCertificate,
+) -> Result<TimedFence> {
     let is_unavailable = |error: &anyhow::Error| {
         error.downcast_ref::<Status>().is_some_and(|status| status.code() == Code::Unavailable)
     };
@@ -92,7 +96,7 @@ async fn change(fleet: &ProcessFleet, transition: Transition, device: &Device) -
 }
 
 /// Suspends a connected device. Every broker node must confirm, and the session must end.
-async fn revoke(fleet: &ProcessFleet, device: &Device) -> Result<Duration> {
+async fn revoke(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> Result<Duration> {
     fleet.wait_ready().await?;
     let connect = || async { Ok(fleet.connect(0, device, "revoked").await.ok()) };
     let client = until("the device connects", STEP_TIMEOUT, connect).await?;

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use revoq_mqtt::{QoS, Will};
 use revoq_proto::backup::Summary;
-use revoq_tests::Host;
+use revoq_tests::TestClusterHost;
 use revoq_tests::process::binary;
 use revoq_tests::released::{SECOND, UnpackedRelease};
 use serde_json::Value;
@@ -28,7 +28,7 @@ fn message_index(backup: &Path) -> Result<u64> {
 }
 
 /// Connects a client whose will is its name.
-async fn connect_with_will(fleet: &ProcessFleet, name: &str) -> Result<Client> {
+async fn connect_with_will(fleet: &ProcessFleet, name: &str) -> Result<MqttTestClient> {
     let device = fleet.issue(name).await?;
     let will = Will {
         qos: QoS::AtLeastOnce,
@@ -39,7 +39,8 @@ async fn connect_with_will(fleet: &ProcessFleet, name: &str) -> Result<Client> {
         properties: Default::default(),
     };
     let connect = Connect { will: Some(will), ..persistent_connect(&device)? };
-    let attempt = Client::connect_with(fleet.broker(0), fleet.tls(Some(&device.leaf))?, connect).await?;
+    let attempt =
+        MqttTestClient::connect_with(fleet.broker(0), fleet.tls(Some(&device.leaf))?, connect).await?;
     attempt.map_err(|refused| anyhow!("{refused:?}"))
 }
 
@@ -199,8 +200,9 @@ async fn a_large_backup_streams_in_bounded_memory() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_released_replica_neither_omits_messages_nor_restores_them() -> Result<()> {
     let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
-    let programs = vec![(Host::Replica(0), released.path("revoq-control"))];
-    let fleet = ProcessFleet::start(FleetConfig { brokers: 0, binaries: programs, ..single_replica_plan() }).await?;
+    let programs = vec![(TestClusterHost::Replica(0), released.path("revoq-control"))];
+    let fleet =
+        ProcessFleet::start(FleetConfig { brokers: 0, binaries: programs, ..single_replica_plan() }).await?;
     let backup = fleet.directory().join("all.backup");
     let refused = run(&fleet, "cluster backup --messages all.backup").await?;
     ensure!(refused.code == 4 && refused.err.contains("too old") && !backup.exists(), "{refused:?}");

@@ -9,14 +9,19 @@ use revoq_tests::mqtt::message;
 use revoq_tests::process::{OutputFollower, run_with};
 use revoq_tests::raw::RawMqttClient;
 use revoq_tests::transports::open;
-use revoq_tests::{InProcessLab, until};
+use revoq_tests::{InProcessTestCluster, until};
 use tokio::process::Command;
 
 use super::OUTPUT_TIMEOUT;
 
 const STATE: &str = "$SYS/broker/connection/edge/state";
 
-async fn subscriber(lab: &InProcessLab, node: usize, client_id: &str, filter: &str) -> Result<RawMqttClient> {
+async fn subscriber(
+    lab: &InProcessTestCluster,
+    node: usize,
+    client_id: &str,
+    filter: &str,
+) -> Result<RawMqttClient> {
     let stream = open(ListenerKind::Tcp, lab.address(node, ListenerKind::Tcp)?, lab.tls(None)?).await?;
     let mut raw = RawMqttClient::new(stream, Version::V5);
     raw.send_packet(&Packet::Connect(Box::new(Connect::new(Version::V5, client_id.parse()?)))).await?;
@@ -33,7 +38,7 @@ fn local_client(program: &str, socket: &Path) -> Command {
 }
 
 /// Starts mosquitto, which serves only `socket` and bridges all topics to broker node 0.
-fn start_bridge(lab: &InProcessLab, socket: &Path, protocol: &str) -> Result<OutputFollower> {
+fn start_bridge(lab: &InProcessTestCluster, socket: &Path, protocol: &str) -> Result<OutputFollower> {
     let config = lab.directory().join("mosquitto.conf");
     let (socket, address) = (socket.display(), lab.address(0, ListenerKind::Tcp)?);
     let text = format!(
@@ -45,7 +50,7 @@ fn start_bridge(lab: &InProcessLab, socket: &Path, protocol: &str) -> Result<Out
 }
 
 async fn bridge_behaves_as_with_mosquitto(protocol: &str) -> Result<()> {
-    let lab = InProcessLab::start(1, 2).await?;
+    let lab = InProcessTestCluster::start(1, 2).await?;
     // With `sessions = node`, retained messages do not reach the other node.
     lab.set("sessions", "replicated").await?;
     lab.set("client_certificate", "optional").await?;

@@ -2,13 +2,13 @@
 
 use anyhow::{Context, Result, ensure};
 use revoq_tests::process::{OutputFollower, run_with};
-use revoq_tests::{InProcessLab, until};
+use revoq_tests::{InProcessTestCluster, until};
 use tokio::process::Command;
 
 use super::{OUTPUT_TIMEOUT, mosquitto, paho_client, script, write_root_certificate};
 
 /// Checks that `mosquitto_sub` receives every message from `mosquitto_pub` once, in order and at `qos`.
-async fn check_mosquitto_delivery(lab: &InProcessLab, version: &str, qos: u8) -> Result<()> {
+async fn check_mosquitto_delivery(lab: &InProcessTestCluster, version: &str, qos: u8) -> Result<()> {
     const LAST: u32 = 200;
     let (topic, qos) = (format!("count/{version}/{qos}"), qos.to_string());
     let mut subscriber = Command::new("stdbuf");
@@ -34,7 +34,7 @@ async fn check_mosquitto_delivery(lab: &InProcessLab, version: &str, qos: u8) ->
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_qos_delivers_everything_once_and_in_order() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     for version in ["mqttv31", "mqttv311", "mqttv5"] {
         for qos in 0..=2 {
@@ -69,7 +69,7 @@ async fn each_qos_delivers_everything_once_and_in_order() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_members_of_a_shared_subscription_split_the_messages() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     for filter in ["$share/workers/jobs/+", "$queue/jobs/+"] {
         let mut members = Vec::new();
@@ -99,7 +99,7 @@ async fn the_members_of_a_shared_subscription_split_the_messages() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn later_subscribers_receive_retained_messages() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     let publish = async |arguments: &[&str]| {
         let mut publisher = mosquitto("mosquitto_pub", &lab, None, "mqttv311")?;
@@ -124,7 +124,7 @@ async fn later_subscribers_receive_retained_messages() -> Result<()> {
 /// The members use both versions of paho; the publisher is mosquitto.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paho_clients_share_a_subscription() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     let mut members = Vec::new();
     for (paho, version) in [("1.6.1", "3"), ("1.6.1", "5"), ("2.1.0", "3"), ("2.1.0", "5")] {
@@ -157,7 +157,7 @@ async fn paho_clients_share_a_subscription() -> Result<()> {
 /// The will is published when a client is killed, but not when it disconnects cleanly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_will_of_a_killed_client_is_published() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     let mut listener = Command::new("stdbuf");
     let inner = mosquitto("mosquitto_sub", &lab, None, "mqttv5")?;

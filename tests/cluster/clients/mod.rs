@@ -20,7 +20,7 @@ use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
 use revoq_proto::v1::Transition;
 use revoq_proto::v1::selector::Selector;
-use revoq_tests::InProcessLab;
+use revoq_tests::InProcessTestCluster;
 use revoq_tests::process::{OutputFollower, paho_broker_tests, python, run};
 use tokio::process::Command;
 
@@ -51,7 +51,7 @@ fn url_path(kind: ListenerKind) -> &'static str {
     }
 }
 
-fn write_root_certificate(lab: &InProcessLab) -> Result<PathBuf> {
+fn write_root_certificate(lab: &InProcessTestCluster) -> Result<PathBuf> {
     let path = lab.directory().join("root.pem");
     std::fs::write(&path, &lab.bundle().authority)?;
     Ok(path)
@@ -59,7 +59,7 @@ fn write_root_certificate(lab: &InProcessLab) -> Result<PathBuf> {
 
 fn mosquitto(
     program: &str,
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     files: Option<&DevicePemFiles>,
     version: &str,
 ) -> Result<Command> {
@@ -69,7 +69,7 @@ fn mosquitto(
 fn mosquitto_at(
     node: usize,
     program: &str,
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     files: Option<&DevicePemFiles>,
     version: &str,
 ) -> Result<Command> {
@@ -85,7 +85,11 @@ fn mosquitto_at(
 }
 
 /// Checks that `mosquitto_sub` receives a message from `mosquitto_pub` when both use `files`.
-async fn check_mosquitto(lab: &InProcessLab, files: Option<&DevicePemFiles>, version: &str) -> Result<()> {
+async fn check_mosquitto(
+    lab: &InProcessTestCluster,
+    files: Option<&DevicePemFiles>,
+    version: &str,
+) -> Result<()> {
     let topic = format!("mosquitto/{version}");
     // `stdbuf` makes the debug lines on standard output, including the one for SUBACK, appear immediately.
     let mut subscriber = Command::new("stdbuf");
@@ -104,7 +108,7 @@ async fn check_mosquitto(lab: &InProcessLab, files: Option<&DevicePemFiles>, ver
 
 /// Checks that a paho client receives its own message.
 async fn check_paho(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     files: Option<&DevicePemFiles>,
     paho: &str,
     version: &str,
@@ -118,7 +122,7 @@ async fn check_paho(
 }
 
 fn paho_client(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     files: Option<&DevicePemFiles>,
     paho: &str,
     version: &str,
@@ -127,7 +131,7 @@ fn paho_client(
 }
 
 fn paho_client_at(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     address: SocketAddr,
     files: Option<&DevicePemFiles>,
     paho: &str,
@@ -149,7 +153,7 @@ async fn openssl(arguments: &[&str], directory: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn check_all_clients(lab: &InProcessLab, files: Option<&DevicePemFiles>) -> Result<()> {
+async fn check_all_clients(lab: &InProcessTestCluster, files: Option<&DevicePemFiles>) -> Result<()> {
     for version in ["mqttv311", "mqttv5"] {
         check_mosquitto(lab, files, version).await.with_context(|| version.to_owned())?;
     }
@@ -163,7 +167,7 @@ async fn check_all_clients(lab: &InProcessLab, files: Option<&DevicePemFiles>) -
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_way_tls() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     check_all_clients(&lab, None).await?;
     lab.set("client_certificate", "optional").await?;
@@ -175,7 +179,7 @@ async fn one_way_tls() -> Result<()> {
 /// With and without TLS, sends a message of a few bytes and one that spans many frames.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paho_over_websockets() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     let device = lab.issue("browser").await?;
     let directory = lab.write_pem(&device)?;
@@ -206,7 +210,7 @@ async fn paho_over_websockets() -> Result<()> {
 /// Runs the broker tests that ship with paho.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_paho_broker_test_suite_passes() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     let mut suite = Command::new(python("2.1.0")?);
     suite.arg(script("suite.py")).arg(lab.address(0, ListenerKind::Tcp)?.port().to_string());
@@ -218,7 +222,7 @@ async fn the_paho_broker_test_suite_passes() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_issued_by_revoqctl_is_accepted() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.revoqctl_ok(&["certificate", "issue", "thermometer", "--out", "thermometer"]).await?;
     let directory = lab.directory().join("thermometer");
     let files = DevicePemFiles { chain: directory.join("chain.pem"), key: directory.join("key.pem") };
@@ -229,7 +233,7 @@ async fn a_certificate_issued_by_revoqctl_is_accepted() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_from_an_openssl_csr_is_accepted() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let directory = lab.directory().to_path_buf();
     for (name, key) in [("ec", "ec"), ("rsa", "rsa:2048")] {
         let (key_file, csr) = (format!("{name}.key"), format!("{name}.csr"));
@@ -252,7 +256,7 @@ async fn a_certificate_from_an_openssl_csr_is_accepted() -> Result<()> {
 /// Leaf certificates that WebPKI rejects: self-signed with `CA:TRUE`, and X.509 v1.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn default_openssl_certificates_are_accepted_once_registered() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let directory = lab.directory().to_path_buf();
     let new_key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"];
     let own: Vec<&str> =
@@ -304,7 +308,7 @@ async fn default_openssl_certificates_are_accepted_once_registered() -> Result<(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tutorial_sequence() -> Result<()> {
     for paho in ["1.6.1", "2.1.0"] {
-        let lab = InProcessLab::start(1, 1).await?;
+        let lab = InProcessTestCluster::start(1, 1).await?;
         let device = lab.issue("tutorial").await?;
         let directory = lab.write_pem(&device)?;
         let mut command = Command::new(python(paho)?);

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
 use revoq_tests::process::{OutputFollower, node, run_with};
-use revoq_tests::{Device, FleetConfig, ProcessFleet, until};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, until};
 use tokio::process::Command;
 
 use super::{OUTPUT_TIMEOUT, PACKET_SIZE_MAX, is_secure, script, url_path};
@@ -35,7 +35,7 @@ fn client(
     fleet: &ProcessFleet,
     (scheme, kind): (&str, ListenerKind),
     version: &str,
-    device: &Device,
+    device: &DeviceWithCertificate,
 ) -> Result<Command> {
     let mut command = node()?;
     command.arg(script(name)).arg(format!("{scheme}://{}{}", fleet.broker_at(0, kind), url_path(kind)));
@@ -82,7 +82,12 @@ async fn mqttjs_is_cut_and_rejected_until_reactivated() -> Result<()> {
     Ok(())
 }
 
-async fn check_cut(fleet: &ProcessFleet, mut command: Command, version: &str, device: &Device) -> Result<()> {
+async fn check_cut(
+    fleet: &ProcessFleet,
+    mut command: Command,
+    version: &str,
+    device: &DeviceWithCertificate,
+) -> Result<()> {
     let mut process = OutputFollower::start(&mut command)?;
     process.wait_for_line("\"subscribed\"}", OUTPUT_TIMEOUT).await?;
     let refused = async || fleet.metric(0, "revoq_broker_refused_total", "").await;

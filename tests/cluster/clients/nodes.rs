@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
 use revoq_mqtt::Version;
 use revoq_tests::process::{OutputFollower, node, python, run_with};
-use revoq_tests::{Client, Device, FleetConfig, ProcessFleet, transports};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, transports};
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpListener;
 use tokio::process::Command;
@@ -28,7 +28,7 @@ enum ClientLibrary {
 }
 
 /// The configuration of one client.
-struct Participant {
+struct InteropClientConfig {
     name: &'static str,
     library: ClientLibrary,
     version: Version,
@@ -42,11 +42,11 @@ const fn participant(
     version: Version,
     kind: ListenerKind,
     node: usize,
-) -> Participant {
-    Participant { name, library, version, kind, node }
+) -> InteropClientConfig {
+    InteropClientConfig { name, library, version, kind, node }
 }
 
-const PARTICIPANTS: [Participant; 6] = [
+const PARTICIPANTS: [InteropClientConfig; 6] = [
     participant("mosquitto", ClientLibrary::Mosquitto, Version::V311, ListenerKind::Tls, 0),
     participant("mosquitto-quic", ClientLibrary::Mosquitto, Version::V5, ListenerKind::Quic, 1),
     participant("paho-1", ClientLibrary::Paho("1.6.1"), Version::V5, ListenerKind::SecureWebSocket, 1),
@@ -58,13 +58,13 @@ const PARTICIPANTS: [Participant; 6] = [
 /// The cluster, and a client that tells the others when to publish.
 struct InteropFixture {
     fleet: ProcessFleet,
-    device: Device,
-    coordinator: Client,
+    device: DeviceWithCertificate,
+    coordinator: MqttTestClient,
 }
 
 /// A running subscriber process.
 struct SubscriberProcess {
-    participant: &'static Participant,
+    participant: &'static InteropClientConfig,
     /// The address of the broker node, or of the QUIC proxy in front of it.
     address: SocketAddr,
     process: OutputFollower,
@@ -85,7 +85,7 @@ impl InteropFixture {
 
     /// The certificate options for `participant`, if it needs any. `ca` is the name of its option for the CA
     /// file.
-    fn credentials(&self, participant: &Participant, ca: &str) -> Result<Vec<String>> {
+    fn credentials(&self, participant: &InteropClientConfig, ca: &str) -> Result<Vec<String>> {
         if !is_secure(participant.kind) {
             return Ok(Vec::new());
         }
@@ -96,7 +96,12 @@ impl InteropFixture {
             .concat())
     }
 
-    fn mosquitto(&self, program: &str, participant: &Participant, address: SocketAddr) -> Result<Command> {
+    fn mosquitto(
+        &self,
+        program: &str,
+        participant: &InteropClientConfig,
+        address: SocketAddr,
+    ) -> Result<Command> {
         let version = if participant.version == Version::V5 { "mqttv5" } else { "mqttv311" };
         let mut command = Command::new("stdbuf");
         command.args(["-oL", program, "-V", version]);
@@ -109,7 +114,7 @@ impl InteropFixture {
         Ok(command)
     }
 
-    fn listener(&self, participant: &Participant, address: SocketAddr) -> Result<Command> {
+    fn listener(&self, participant: &InteropClientConfig, address: SocketAddr) -> Result<Command> {
         let (host, port, is_v5) =
             (address.ip().to_string(), address.port().to_string(), participant.version == Version::V5);
         let mut command = match participant.library {
@@ -142,7 +147,7 @@ impl InteropFixture {
         Ok(command)
     }
 
-    async fn listen(&self, participant: &'static Participant) -> Result<SubscriberProcess> {
+    async fn listen(&self, participant: &'static InteropClientConfig) -> Result<SubscriberProcess> {
         let address = match participant.kind {
             ListenerKind::Quic => start_quic_proxy(&self.fleet, &self.device, participant.node).await?,
             kind => self.fleet.broker_at(participant.node, kind),
@@ -202,7 +207,11 @@ impl SubscriberProcess {
 }
 
 /// Starts a TCP-to-QUIC proxy for clients without QUIC support. Their MQTT bytes pass through unchanged.
-async fn start_quic_proxy(fleet: &ProcessFleet, device: &Device, node: usize) -> Result<SocketAddr> {
+async fn start_quic_proxy(
+    fleet: &ProcessFleet,
+    device: &DeviceWithCertificate,
+    node: usize,
+) -> Result<SocketAddr> {
     let (listener, tls) =
         (TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?, fleet.tls(Some(&device.leaf))?);
     let (address, broker) = (listener.local_addr()?, fleet.broker_at(node, ListenerKind::Quic));

@@ -4,7 +4,7 @@
 use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
 use revoq_tests::process::{OutputFollower, run_with};
-use revoq_tests::{Device, InProcessLab};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster};
 use tokio::process::Command;
 
 use super::{OUTPUT_TIMEOUT, is_secure, url_path, write_root_certificate};
@@ -22,10 +22,10 @@ const RETAINED: usize = 20;
 
 fn client(
     program: &str,
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     (scheme, kind): (&str, ListenerKind),
     version: &str,
-    device: &Device,
+    device: &DeviceWithCertificate,
 ) -> Result<Command> {
     let port = lab.address(0, kind)?.port();
     // `stdbuf` makes each line of output appear immediately.
@@ -48,7 +48,7 @@ async fn publish(command: &mut Command, topic: &str, text: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paho_c_receives_a_burst_of_retained_messages() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     let device = lab.issue("gateway").await?;
     for n in 0..RETAINED {

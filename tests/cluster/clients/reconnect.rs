@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use revoq_proto::v1::Transition;
-use revoq_tests::InProcessLab;
+use revoq_tests::InProcessTestCluster;
 use revoq_tests::process::OutputFollower;
 
 use super::{DevicePemFiles, OUTPUT_TIMEOUT, paho_client};
@@ -11,7 +11,7 @@ const CONNECTED_LINE: &str = "\"connected\", \"code\": 0}";
 
 /// Starts a client with paho's network loop in the main thread (`forever`) or in a background thread.
 async fn start(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     files: &DevicePemFiles,
     paho: &str,
     version: &str,
@@ -45,7 +45,7 @@ async fn expect_rejected(process: &mut OutputFollower) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paho_reconnects_automatically_after_a_suspension() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let meter = lab.issue("meter").await?;
     let directory = lab.write_pem(&meter)?;
     let files = DevicePemFiles { chain: directory.join("chain.pem"), key: directory.join("key.pem") };

@@ -9,7 +9,7 @@ use revoq_mqtt::ReasonCode;
 use revoq_proto::v1::Transition;
 use revoq_proto::v1::selector::Selector;
 use revoq_tests::process::{OutputFollower, python};
-use revoq_tests::{InProcessLab, until};
+use revoq_tests::{InProcessTestCluster, until};
 use tokio::process::Command;
 
 use super::{DevicePemFiles, OUTPUT_TIMEOUT, script, write_root_certificate};
@@ -26,7 +26,7 @@ enum ClientCredential {
 }
 
 fn telemetry_client(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     files: Option<&DevicePemFiles>,
     paho: &str,
     version: &str,
@@ -64,7 +64,7 @@ async fn start_and_check(mut command: Command) -> Result<OutputFollower> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn telemetry_clients_of_every_kind_are_served() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let device = lab.issue("meter").await?;
     let directory = lab.write_pem(&device)?;
     let files = DevicePemFiles { chain: directory.join("chain.pem"), key: directory.join("key.pem") };
@@ -95,7 +95,7 @@ async fn telemetry_clients_of_every_kind_are_served() -> Result<()> {
 
 /// The command for a client of `device` that presents only a certificate, or only a token as its username.
 async fn device_client(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     device: &str,
     paho: &str,
     version: &str,
@@ -117,7 +117,7 @@ async fn device_client(
 /// service sends to it, but no messages of another device.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_topic_map_gives_each_device_its_own_topics() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     lab.set("anonymous", "refuse").await?;
     lab.revoqctl_ok(&["device", "create", "service", "--label", "service=yes"]).await?;
@@ -168,7 +168,7 @@ async fn a_topic_map_gives_each_device_its_own_topics() -> Result<()> {
 /// times the keep-alive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_one_second_keep_alive_is_honoured_and_enforced() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     let label = format!("reason=\"{}\"", ReasonCode::KeepAliveTimeout.name());
     let cut = async || lab.metric(0, "revoq_broker_session_faults_total", &label).await;
@@ -194,7 +194,7 @@ async fn a_one_second_keep_alive_is_honoured_and_enforced() -> Result<()> {
 /// The tutorial's client without a certificate: the token in its topic identifies it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_in_the_topic_authenticates_a_client() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     lab.set("anonymous", "refuse").await?;
     let token = lab.create_token("meter", "A1_TEST_TOKEN").await?;

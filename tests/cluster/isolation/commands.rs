@@ -1,14 +1,14 @@
 //! How `revoqctl` chooses the tenant.
 
 use anyhow::{Context, Result, ensure};
-use revoq_tests::InProcessLab;
+use revoq_tests::InProcessTestCluster;
 use revoq_tests::process::{ProcessOutput, run_with};
 use serde_json::Value;
 
 use super::fixture::{ACME, ISSUER, IsolationFixture, RIVAL, start_lab};
 
 /// Runs a command line, with `REVOQ_TENANT` set to `variable` unless that is empty.
-async fn run(lab: &InProcessLab, variable: &str, line: &str) -> Result<ProcessOutput> {
+async fn run(lab: &InProcessTestCluster, variable: &str, line: &str) -> Result<ProcessOutput> {
     let mut command = lab.revoqctl_command(&line.split(' ').collect::<Vec<_>>())?;
     if !variable.is_empty() {
         command.env("REVOQ_TENANT", variable);
@@ -17,7 +17,7 @@ async fn run(lab: &InProcessLab, variable: &str, line: &str) -> Result<ProcessOu
 }
 
 /// The tenants of the items that a command lists.
-async fn tenants(lab: &InProcessLab, variable: &str, line: &str) -> Result<Vec<String>> {
+async fn tenants(lab: &InProcessTestCluster, variable: &str, line: &str) -> Result<Vec<String>> {
     let done = run(lab, variable, &format!("{line} --output json")).await?;
     let list: Value = serde_json::from_str(&done.out).with_context(|| format!("{line}: {done:?}"))?;
     let items = list["items"].as_array().context("a list")?.iter();

@@ -10,7 +10,7 @@ use revoq_mqtt::{Connect, Version};
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::{pem, scram, v1};
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::{Client, Device, InProcessLab, until};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, MqttTestClient, until};
 use tonic::transport::Channel;
 
 use super::transport::{HttpClient, RawResponse, contains, grpc};
@@ -54,14 +54,14 @@ impl UniqueCredentials {
 pub(super) struct TestTenant {
     /// A device that is connected with the client id `online`, and has a persistent session with the client
     /// id `offline`.
-    pub(super) pump: Device,
+    pub(super) pump: DeviceWithCertificate,
     /// A registered certificate from [`ISSUER`].
     pub(super) registered: v1::Certificate,
     pub(super) token_id: String,
     /// The name of an API token that no other tenant has.
     pub(super) api_token: String,
     pub(super) credentials: UniqueCredentials,
-    pub(super) online: Client,
+    pub(super) online: MqttTestClient,
     /// The revision that suspended the device `…-valve` and cut its session.
     pub(super) cut_revision: u64,
 }
@@ -79,7 +79,7 @@ pub(super) struct RequestTarget<'a> {
 }
 
 pub(super) struct IsolationFixture {
-    pub(super) lab: InProcessLab,
+    pub(super) lab: InProcessTestCluster,
     /// The cluster administrator's channel. Reading the state takes many calls, which share it.
     observer: Channel,
     pub(super) acme: TestTenant,
@@ -89,15 +89,15 @@ pub(super) struct IsolationFixture {
 }
 
 /// A cluster whose administrators may publish and follow messages.
-pub(super) async fn start_lab() -> Result<InProcessLab> {
-    let lab = InProcessLab::start(1, 1).await?;
+pub(super) async fn start_lab() -> Result<InProcessTestCluster> {
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("message_access", "allow").await?;
     Ok(lab)
 }
 
 /// Calls an RPC as the cluster administrator.
 pub(super) async fn call<T: Message + Default>(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     name: &str,
     request: impl Message,
 ) -> Result<T> {
@@ -127,7 +127,11 @@ pub(super) fn all_clients() -> v1::PolicyClients {
 }
 
 /// Changes a state as the cluster administrator and waits for the fence.
-pub(super) async fn change(lab: &InProcessLab, transition: v1::Transition, of: Selector) -> Result<u64> {
+pub(super) async fn change(
+    lab: &InProcessTestCluster,
+    transition: v1::Transition,
+    of: Selector,
+) -> Result<u64> {
     let request = message!(TransitionRequest, transition: transition, selector: selector(of));
     let done: v1::TransitionResponse = call(lab, "Credentials.Transition", request).await?;
     lab.fence(0, done.revision).await?;
@@ -135,7 +139,7 @@ pub(super) async fn change(lab: &InProcessLab, transition: v1::Transition, of: S
 }
 
 /// Creates an administrator who is bound to `tenant`, and returns a channel with those credentials.
-pub(super) async fn administrator(lab: &InProcessLab, tenant: &str, name: &str) -> Result<Channel> {
+pub(super) async fn administrator(lab: &InProcessTestCluster, tenant: &str, name: &str) -> Result<Channel> {
     let within = message!(RoleWithin, tenant: tenant, role: v1::Role::Administrator);
     let request = message!(IssueAdministratorRequest, name: name, within: within);
     let issued: v1::IssueAdministratorResponse = call(lab, "Administrators.Issue", request).await?;
@@ -144,13 +148,13 @@ pub(super) async fn administrator(lab: &InProcessLab, tenant: &str, name: &str) 
 }
 
 /// A client with a new API token, bound to `tenant` unless that is empty.
-pub(super) async fn api_client(lab: &InProcessLab, tenant: &str, name: &str) -> Result<HttpClient> {
+pub(super) async fn api_client(lab: &InProcessTestCluster, tenant: &str, name: &str) -> Result<HttpClient> {
     let request = message!(CreateAccessRequest, name: name, tenant: tenant, role: v1::Role::Administrator);
     let created: v1::CreateAccessResponse = call(lab, "Administrators.CreateAccess", request).await?;
     Ok(HttpClient::with_token(lab.rest(0)?, &created.token))
 }
 
-pub(super) async fn browser(lab: &InProcessLab, administrator: Channel) -> Result<HttpClient> {
+pub(super) async fn browser(lab: &InProcessTestCluster, administrator: Channel) -> Result<HttpClient> {
     let offer: v1::SignInResponse = call_on(administrator, "Administrators.SignIn", ()).await?;
     HttpClient::signed_in(lab.rest(0)?, &offer.link).await
 }
@@ -257,7 +261,7 @@ async fn state_of(observer: &Channel, tenant: &str) -> Result<String> {
 }
 
 impl TestTenant {
-    async fn create(lab: &InProcessLab, tenant: &str, mark: &str) -> Result<TestTenant> {
+    async fn create(lab: &InProcessTestCluster, tenant: &str, mark: &str) -> Result<TestTenant> {
         call::<()>(lab, "Tenants.Create", message!(CreateTenantRequest, name: tenant)).await?;
         let credentials =
             UniqueCredentials::new("plant", &format!("token-text-0123456789-{}", &tenant[..1]))?;
@@ -278,7 +282,7 @@ impl TestTenant {
 }
 
 async fn add_credentials(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     tenant: &str,
     mark: &str,
     UniqueCredentials { authority_pem, leaf_pem, token_text }: &UniqueCredentials,
@@ -308,7 +312,7 @@ async fn add_credentials(
     Ok((registered.certificate.context("a certificate")?, token.token.context("a token")?.id))
 }
 
-async fn add_policies(lab: &InProcessLab, tenant: &str, mark: &str) -> Result<()> {
+async fn add_policies(lab: &InProcessTestCluster, tenant: &str, mark: &str) -> Result<()> {
     let text = format!("allow connect\nallow publish,subscribe #\ndeny publish {mark}/never");
     let policy = message!(Policy, tenant: tenant, name: "open", text: text);
     call::<()>(lab, "Policies.Apply", message!(ApplyPolicyRequest, policy: policy, clients: all_clients()))
@@ -318,7 +322,7 @@ async fn add_policies(lab: &InProcessLab, tenant: &str, mark: &str) -> Result<()
 }
 
 /// Creates a fence that cut one session, and a refusal. Returns the revision of the fence.
-async fn cut_and_refuse(lab: &InProcessLab, tenant: &str, mark: &str) -> Result<u64> {
+async fn cut_and_refuse(lab: &InProcessTestCluster, tenant: &str, mark: &str) -> Result<u64> {
     let valve = lab.issue_in(tenant, "factory", &format!("{mark}-valve")).await?;
     lab.fence(0, valve.certificate.revision).await?;
     let _connected = lab.connect(0, &valve, mark).await?;
@@ -329,7 +333,12 @@ async fn cut_and_refuse(lab: &InProcessLab, tenant: &str, mark: &str) -> Result<
 }
 
 /// Publishes a retained message, which is also queued for an offline client.
-async fn leave_messages(lab: &InProcessLab, tenant: &str, mark: &str, pump: &Device) -> Result<()> {
+async fn leave_messages(
+    lab: &InProcessTestCluster,
+    tenant: &str,
+    mark: &str,
+    pump: &DeviceWithCertificate,
+) -> Result<()> {
     let mut persistent = Connect::new(Version::V5, "offline".parse()?);
     (persistent.clean_start, persistent.properties.session_expiry_s) = (false, Some(3_600));
     let mut client = connect(lab, pump, persistent).await?;
@@ -347,13 +356,17 @@ async fn leave_messages(lab: &InProcessLab, tenant: &str, mark: &str, pump: &Dev
     call(lab, "Topics.Publish", retained).await
 }
 
-async fn connect(lab: &InProcessLab, device: &Device, connect: Connect) -> Result<Client> {
-    let attempt = Client::connect_with(lab.broker(0), lab.tls(Some(&device.leaf))?, connect).await?;
+async fn connect(
+    lab: &InProcessTestCluster,
+    device: &DeviceWithCertificate,
+    connect: Connect,
+) -> Result<MqttTestClient> {
+    let attempt = MqttTestClient::connect_with(lab.broker(0), lab.tls(Some(&device.leaf))?, connect).await?;
     attempt.map_err(|refused| anyhow!("{refused:?}"))
 }
 
 /// Broker nodes report first use in the background, which would otherwise change the state during a test.
-async fn wait_until_used(lab: &InProcessLab, device: &Device) -> Result<()> {
+async fn wait_until_used(lab: &InProcessTestCluster, device: &DeviceWithCertificate) -> Result<()> {
     until("the first use is recorded", TIMEOUT, || async {
         let shown: v1::Certificate = call(lab, "Certificates.Show", selector(device.selector())).await?;
         Ok((shown.first_used_ms > 0).then_some(()))

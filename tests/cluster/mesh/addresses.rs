@@ -11,19 +11,19 @@ use revoq_mqtt::{QoS, Version};
 use revoq_proto::client::{Options, Tls, endpoint};
 use revoq_proto::{pem, v1};
 use revoq_tests::process::run;
-use revoq_tests::{Client, InProcessLab, http, until};
+use revoq_tests::{InProcessTestCluster, MqttTestClient, http, until};
 
 use super::{TIMEOUT, message};
 
 const TOKEN_TTL: Duration = Duration::from_secs(600);
 
-async fn token(lab: &InProcessLab) -> Result<String> {
+async fn token(lab: &InProcessTestCluster) -> Result<String> {
     Ok(lab.cluster.replica(0)?.create_join_token(NodeKind::Broker, Some(1), TOKEN_TTL).await?)
 }
 
 /// Creates the files for a node that starts with a certificate instead of a join token. The certificate is
 /// valid only for client authentication.
-async fn identity(lab: &InProcessLab, name: &str) -> Result<IdentityFiles> {
+async fn identity(lab: &InProcessTestCluster, name: &str) -> Result<IdentityFiles> {
     let key = rcgen::KeyPair::generate()?;
     let csr = rcgen::CertificateParams::default().serialize_request(&key)?;
     let request = v1::JoinRequest {
@@ -55,7 +55,7 @@ async fn identity(lab: &InProcessLab, name: &str) -> Result<IdentityFiles> {
 }
 
 /// A configuration that listens on ephemeral loopback ports.
-fn config(lab: &InProcessLab, name: &str) -> Config {
+fn config(lab: &InProcessTestCluster, name: &str) -> Config {
     let free = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     Config {
         name: name.to_owned(),
@@ -71,7 +71,7 @@ fn config(lab: &InProcessLab, name: &str) -> Config {
 /// to join.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_on_one_host_link_with_every_kind_of_address_and_identity() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     let mut brokers = Vec::new();
     for (name, advertise) in [("plain", None), ("ipv6", Some("::1")), ("dns", Some("localhost"))] {
         let advertise = advertise.map(str::to_owned);
@@ -103,7 +103,8 @@ async fn nodes_on_one_host_link_with_every_kind_of_address_and_identity() -> Res
     for broker in &brokers {
         let (_, address) = broker.addresses()[0];
         let client =
-            Client::connect(address, lab.tls(Some(&device.leaf))?, Version::V5, broker.name()).await?;
+            MqttTestClient::connect(address, lab.tls(Some(&device.leaf))?, Version::V5, broker.name())
+                .await?;
         let mut client = client.map_err(|refused| anyhow::anyhow!("{refused:?}"))?;
         client.subscribe("hello").await?;
         clients.push(client);

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::QoS;
 use revoq_tests::mqtt::message;
-use revoq_tests::{Client, until};
+use revoq_tests::{MqttTestClient, until};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -51,7 +51,7 @@ impl ReceivedCounts {
 }
 
 /// Publishes until the broker cuts the session. After the fence, publishes once more on the same connection.
-async fn flood(mut client: Client, node: usize, mut is_fenced: watch::Receiver<bool>) -> Result<()> {
+async fn flood(mut client: MqttTestClient, node: usize, mut is_fenced: watch::Receiver<bool>) -> Result<()> {
     let topic = format!("flood/{node}");
     let batch = |text| Ok::<_, anyhow::Error>(vec![message(&topic, text, None)?; BATCH]);
     let early = batch("sent before the fence")?;

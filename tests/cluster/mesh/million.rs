@@ -9,7 +9,7 @@ use revoq_mqtt::{
     Connect, Packet, PacketId, QoS, ReasonCode, RetainHandling, Subscribe, SubscribeOptions, Subscription,
     Version,
 };
-use revoq_tests::{Client, Device, FleetConfig, ProcessFleet, until};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, until};
 
 use super::{TIMEOUT, message, publish};
 
@@ -30,10 +30,15 @@ fn topic(device: usize) -> String {
 }
 
 /// A client that subscribes to the topics of its devices.
-async fn subscriber(fleet: &ProcessFleet, node: usize, device: &Device, number: usize) -> Result<Client> {
+async fn subscriber(
+    fleet: &ProcessFleet,
+    node: usize,
+    device: &DeviceWithCertificate,
+    number: usize,
+) -> Result<MqttTestClient> {
     let connect = Connect { keepalive_s: 0, ..Connect::new(Version::V5, format!("gate-{number}").parse()?) };
     let tls = fleet.tls(Some(&device.leaf))?;
-    let connected = Client::connect_with(fleet.broker(node), tls, connect).await?;
+    let connected = MqttTestClient::connect_with(fleet.broker(node), tls, connect).await?;
     let mut client = connected.map_err(|refused| anyhow::anyhow!("{refused:?}"))?;
     let retain_handling = RetainHandling::DoNotSend;
     let options = SubscribeOptions { qos: QoS::AtLeastOnce, retain_handling, ..SubscribeOptions::default() };
@@ -54,7 +59,11 @@ async fn subscriber(fleet: &ProcessFleet, node: usize, device: &Device, number: 
 
 /// Waits until `node` is linked to both other nodes and reports no subscribers for an unused topic. A node
 /// forwards every message to a peer until it has received all of that peer's interest.
-async fn wait_for_interest(fleet: &ProcessFleet, node: usize, device: &Device) -> Result<Client> {
+async fn wait_for_interest(
+    fleet: &ProcessFleet,
+    node: usize,
+    device: &DeviceWithCertificate,
+) -> Result<MqttTestClient> {
     fleet.wait_links(node..node + 1, 2).await?;
     let mut client = fleet.connect(node, device, "asks").await?;
     while publish(&mut client, &message("fleet/none", "", QoS::AtLeastOnce)?).await? == ReasonCode::Success {}

@@ -5,12 +5,12 @@ use revoq_broker::{Broker, Config, ListenerKind};
 use revoq_mqtt::{QoS, Version};
 use revoq_proto::v1::cluster_client::ClusterClient;
 use revoq_proto::v1::{CreateJoinTokenRequest, NodeKind};
-use revoq_tests::{Client, InProcessLab};
+use revoq_tests::{InProcessTestCluster, MqttTestClient};
 
 use super::{TIMEOUT, message, publish};
 
 /// Adds a broker node whose configuration differs from the rest of the cluster.
-async fn join(lab: &InProcessLab, config: Config) -> Result<Broker> {
+async fn join(lab: &InProcessTestCluster, config: Config) -> Result<Broker> {
     let request = CreateJoinTokenRequest { kind: NodeKind::Broker.into(), uses: 1, ttl_ms: 600_000 };
     let token = ClusterClient::new(lab.channel(0)?).create_join_token(request).await?.into_inner().token;
     let config = Config {
@@ -32,7 +32,7 @@ async fn join(lab: &InProcessLab, config: Config) -> Result<Broker> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_above_another_nodes_packet_size_limit_still_reaches_it() -> Result<()> {
     const SIZE: u32 = 3 * 1024 * 1024;
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let mut config = Config::default();
     config.limits.packet_size_max = 2 * SIZE;
     let other = join(&lab, config).await?;
@@ -42,7 +42,7 @@ async fn a_message_above_another_nodes_packet_size_limit_still_reaches_it() -> R
     let address = other.addresses().iter().find(|(kind, _)| *kind == ListenerKind::Tls);
     let (_, address) = address.context("the node has a TLS listener")?;
     let tls = lab.tls(Some(&device.leaf))?;
-    let publisher = Client::connect(*address, tls, Version::V5, "publisher").await?;
+    let publisher = MqttTestClient::connect(*address, tls, Version::V5, "publisher").await?;
     let mut publisher = publisher.ok().context("the publisher is refused")?;
     publish(&mut publisher, &message("large/1", vec![7; SIZE as usize], QoS::AtLeastOnce)?).await?;
     ensure!(subscriber.next_message().await?.payload.len() == SIZE as usize);

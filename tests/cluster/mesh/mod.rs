@@ -17,7 +17,7 @@ use futures_util::future::try_join_all;
 use revoq_broker::ListenerKind;
 use revoq_mqtt::{Ack, Connect, Packet, PacketId, Publish, PublishProperties, QoS, ReasonCode, Version};
 use revoq_tests::transports::{self, TransportStream};
-use revoq_tests::{Client, Device, InProcessLab};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, MqttTestClient};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -26,19 +26,19 @@ const NODES: usize = 3;
 
 /// Three linked broker nodes and one device.
 struct MeshFixture {
-    lab: InProcessLab,
-    device: Device,
+    lab: InProcessTestCluster,
+    device: DeviceWithCertificate,
 }
 
 impl MeshFixture {
     async fn start() -> Result<MeshFixture> {
-        let lab = InProcessLab::start(1, NODES).await?;
+        let lab = InProcessTestCluster::start(1, NODES).await?;
         lab.wait_linked().await?;
         let device = lab.issue("device").await?;
         Ok(MeshFixture { lab, device })
     }
 
-    async fn client(&self, node: usize, client_id: &str) -> Result<Client> {
+    async fn client(&self, node: usize, client_id: &str) -> Result<MqttTestClient> {
         self.lab.connect(node, &self.device, client_id).await
     }
 }
@@ -56,7 +56,7 @@ fn message(topic: &str, payload: impl Into<Bytes>, qos: QoS) -> Result<Packet> {
 }
 
 /// Sends PINGREQ, and returns the payloads that arrive before PINGRESP. Does not acknowledge them.
-async fn pending_payloads(client: &mut Client) -> Result<Vec<String>> {
+async fn pending_payloads(client: &mut MqttTestClient) -> Result<Vec<String>> {
     client.send(&Packet::PingReq).await?;
     let mut all = Vec::new();
     loop {
@@ -70,7 +70,7 @@ async fn pending_payloads(client: &mut Client) -> Result<Vec<String>> {
 
 /// Publishes `packet` and completes the acknowledgement flow for its QoS.
 async fn publish<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
-    client: &mut Client<S>,
+    client: &mut MqttTestClient<S>,
     packet: &Packet,
 ) -> Result<ReasonCode> {
     client.send(packet).await?;
@@ -95,10 +95,10 @@ async fn every_qos_size_version_and_transport_crosses_nodes() -> Result<()> {
     let fixture = MeshFixture::start().await?;
     let tls = fixture.lab.tls(Some(&fixture.device.leaf))?;
     let kinds = [ListenerKind::Tls, ListenerKind::SecureWebSocket, ListenerKind::Quic];
-    let connect = async |node: usize, kind, version, id: String| -> Result<Client<TransportStream>> {
+    let connect = async |node: usize, kind, version, id: String| -> Result<MqttTestClient<TransportStream>> {
         let connect = Connect { keepalive_s: 60, ..Connect::new(version, id.parse()?) };
         let opened = transports::open(kind, fixture.lab.address(node, kind)?, tls.clone());
-        Client::connect_over(opened, connect).await?.map_err(|refused| anyhow::anyhow!("{refused:?}"))
+        MqttTestClient::connect_over(opened, connect).await?.map_err(|refused| anyhow::anyhow!("{refused:?}"))
     };
     let versions = [Version::V5, Version::V311, Version::V5];
     let mut subscribers = Vec::new();

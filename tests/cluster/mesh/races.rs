@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use revoq_mqtt::{
     Packet, PacketId, QoS, Subscribe, SubscribeOptions, Subscription, Unsubscribe, UserProperties,
 };
-use revoq_tests::Client;
+use revoq_tests::MqttTestClient;
 use tokio::task::JoinSet;
 
 use super::{MeshFixture, NODES, message, publish};
@@ -29,7 +29,7 @@ fn filter(lane: usize, round: usize) -> String {
 
 /// Publishes increasing numbers forever, each after the previous one is acknowledged. `sent` is the highest
 /// number that may have been sent.
-async fn count_up(mut publisher: Client, topic: &str, sent: &AtomicUsize) -> Result<()> {
+async fn count_up(mut publisher: MqttTestClient, topic: &str, sent: &AtomicUsize) -> Result<()> {
     loop {
         let number = sent.fetch_add(1, Ordering::SeqCst) + 1;
         publish(&mut publisher, &message(topic, number.to_string(), QoS::AtLeastOnce)?).await?;
@@ -37,7 +37,7 @@ async fn count_up(mut publisher: Client, topic: &str, sent: &AtomicUsize) -> Res
 }
 
 /// Sends SUBSCRIBE or UNSUBSCRIBE and waits for the acknowledgement, skipping any PUBLISH packets.
-async fn send_and_await_ack(client: &mut Client, packet: &Packet) -> Result<()> {
+async fn send_and_await_ack(client: &mut MqttTestClient, packet: &Packet) -> Result<()> {
     client.send(packet).await?;
     loop {
         match client.receive().await? {
@@ -48,7 +48,7 @@ async fn send_and_await_ack(client: &mut Client, packet: &Packet) -> Result<()> 
     }
 }
 
-async fn subscribe(client: &mut Client, filter: &str) -> Result<()> {
+async fn subscribe(client: &mut MqttTestClient, filter: &str) -> Result<()> {
     // At QoS 0, so that nothing needs to be acknowledged.
     let options = SubscribeOptions { qos: QoS::AtMostOnce, ..SubscribeOptions::default() };
     let subscribe = Subscribe {
@@ -60,7 +60,7 @@ async fn subscribe(client: &mut Client, filter: &str) -> Result<()> {
     send_and_await_ack(client, &Packet::Subscribe(subscribe)).await
 }
 
-async fn unsubscribe(client: &mut Client, filter: &str) -> Result<()> {
+async fn unsubscribe(client: &mut MqttTestClient, filter: &str) -> Result<()> {
     let (packet_id, user_properties) = (PacketId::FIRST, UserProperties::default());
     let unsubscribe = Unsubscribe { packet_id, user_properties, filters: vec![filter.parse()?] };
     send_and_await_ack(client, &Packet::Unsubscribe(unsubscribe)).await
@@ -69,7 +69,7 @@ async fn unsubscribe(client: &mut Client, filter: &str) -> Result<()> {
 /// Subscribes repeatedly while the publisher counts. The first number sent after SUBACK must arrive, and no
 /// higher number may arrive before it.
 async fn subscribe_repeatedly(
-    mut subscriber: Client,
+    mut subscriber: MqttTestClient,
     lane: usize,
     topic: &str,
     sent: &AtomicUsize,

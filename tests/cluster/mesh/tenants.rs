@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::QoS;
-use revoq_tests::{Client, Device};
+use revoq_tests::{DeviceWithCertificate, MqttTestClient};
 
 use super::{MeshFixture, NODES, message, pending_payloads, publish};
 
@@ -15,15 +15,19 @@ const MESSAGES: usize = 50;
 /// The clients of a tenant, one of each kind on every node.
 struct TenantClients {
     name: &'static str,
-    publishers: Vec<Client>,
+    publishers: Vec<MqttTestClient>,
     /// Subscribers to `#`.
-    listeners: Vec<Client>,
+    listeners: Vec<MqttTestClient>,
     /// The members of one shared subscription to `#`.
-    members: Vec<Client>,
+    members: Vec<MqttTestClient>,
 }
 
 impl TenantClients {
-    async fn connect(fixture: &MeshFixture, name: &'static str, device: &Device) -> Result<TenantClients> {
+    async fn connect(
+        fixture: &MeshFixture,
+        name: &'static str,
+        device: &DeviceWithCertificate,
+    ) -> Result<TenantClients> {
         let mut tenant =
             TenantClients { name, publishers: Vec::new(), listeners: Vec::new(), members: Vec::new() };
         for node in 0..NODES {
@@ -60,7 +64,7 @@ impl TenantClients {
 }
 
 /// Checks that `clients` together receive each message in `expected` once, and nothing else.
-async fn expect_exactly(clients: &mut [Client], expected: &BTreeSet<String>) -> Result<()> {
+async fn expect_exactly(clients: &mut [MqttTestClient], expected: &BTreeSet<String>) -> Result<()> {
     let mut received = BTreeSet::new();
     while received.len() < expected.len() {
         for client in &mut *clients {

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Connect, QoS, ReasonCode, Version};
 use revoq_proto::v1::policy_clients::{Clients, WithLabel};
-use revoq_tests::InProcessLab;
+use revoq_tests::InProcessTestCluster;
 
 use super::{OPEN, client, connect, message, open_to_all, publish, subscribe, try_client};
 
@@ -13,7 +13,7 @@ fn device(name: &str) -> Clients {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn live_sessions_keep_only_the_permissions_that_remain() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let (reader, other) = (lab.issue("reader").await?, lab.issue("other").await?);
     let mut reading = client(&lab, 0, &reader, connect(Version::V5, "reader")?).await?;
     let mut others = client(&lab, 0, &other, connect(Version::V5, "other")?).await?;
@@ -50,7 +50,7 @@ async fn live_sessions_keep_only_the_permissions_that_remain() -> Result<()> {
 /// A resumed session receives only the queued messages that the current policy allows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn persistent_sessions_are_authorized_again_when_resumed() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let (reader, other) = (lab.issue("reader").await?, lab.issue("other").await?);
     let persistent = |clean_start| -> Result<Connect> {
         let mut connect = Connect { clean_start, ..connect(Version::V5, "reader")? };
@@ -82,7 +82,7 @@ async fn persistent_sessions_are_authorized_again_when_resumed() -> Result<()> {
 /// Labels are fetched when a policy first needs them, even for clients that are already connected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn label_policies_apply_to_clients_that_are_already_connected() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.revoqctl_ok(&["device", "create", "reader", "--label", "site=north"]).await?;
     let (reader, other) = (lab.issue("reader").await?, lab.issue("other").await?);
     let mut reading = client(&lab, 0, &reader, connect(Version::V5, "reader")?).await?;

@@ -6,7 +6,7 @@ use revoq_mqtt::{Connect, Version};
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::mqtt::{RESPONSE_TIMEOUT, connect_tls};
 use revoq_tests::scram::set_password;
-use revoq_tests::{Client, InProcessLab, LeafCertificate, until};
+use revoq_tests::{InProcessTestCluster, LeafCertificate, MqttTestClient, until};
 use serde_json::{Value, json};
 
 use super::connect;
@@ -30,7 +30,7 @@ const INVALID_COMMANDS: &[(&[&str], &[&str])] = &[
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn errors_for_invalid_values_name_the_field_and_remedy() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let mut unclear = Vec::new();
     for (arguments, expected) in INVALID_COMMANDS {
         let done = lab.revoqctl(arguments).await?;
@@ -45,20 +45,20 @@ async fn errors_for_invalid_values_name_the_field_and_remedy() -> Result<()> {
 
 /// Expects the connection to be refused, and returns the client's address.
 async fn expect_refused(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     leaf: Option<&LeafCertificate>,
     connect: Connect,
 ) -> Result<String> {
     let stream = connect_tls(lab.broker(0), lab.tls(leaf)?).await?;
     let address = stream.get_ref().0.local_addr()?.to_string();
-    match Client::connect_over(async { Ok(stream) }, connect).await? {
+    match MqttTestClient::connect_over(async { Ok(stream) }, connect).await? {
         Err(_) => Ok(address),
         Ok(_) => bail!("the client was accepted"),
     }
 }
 
 /// Waits for the entry of `session refused` that has this client address.
-async fn wait_for_refusal(lab: &InProcessLab, address: &str) -> Result<Value> {
+async fn wait_for_refusal(lab: &InProcessTestCluster, address: &str) -> Result<Value> {
     until("the refused client is listed", RESPONSE_TIMEOUT, async || {
         let shown = lab.revoqctl_ok(&["--output", "json", "session", "refused"]).await?;
         let mut all: Value = serde_json::from_str(&shown)?;
@@ -70,7 +70,7 @@ async fn wait_for_refusal(lab: &InProcessLab, address: &str) -> Result<Value> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refused_clients_are_listed_with_device_address_and_cause() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     set_password(&lab, "pump", "pump", "pencil").await?;
     let (held, gone) = (lab.issue("held").await?.leaf, lab.issue("gone").await?.leaf);

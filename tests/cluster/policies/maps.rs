@@ -5,14 +5,14 @@ use revoq_mqtt::{
     Connect, Forwarded, ForwardedProperty, PublishProperties, QoS, ReasonCode, Topic, Version, Will,
 };
 use revoq_tests::raw::RawMqttClient;
-use revoq_tests::{Device, InProcessLab};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster};
 
 use super::{client, connect, message, publish, subscribe};
 
 /// Connects with a persistent session. Returns the client and Session Present.
 async fn connect_persistent(
-    lab: &InProcessLab,
-    device: &Device,
+    lab: &InProcessTestCluster,
+    device: &DeviceWithCertificate,
     client_id: &str,
 ) -> Result<(RawMqttClient, bool)> {
     let mut connect = Connect { clean_start: false, ..connect(Version::V5, client_id)? };
@@ -32,7 +32,7 @@ async fn connect_persistent(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changing_a_topic_map_ends_only_the_affected_sessions() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     // The dry run must count sessions that are stored on broker nodes.
     lab.set("sessions", "node").await?;
     let (pump, other) = (lab.issue("pump").await?, lab.issue("other").await?);
@@ -72,15 +72,15 @@ async fn changing_a_topic_map_ends_only_the_affected_sessions() -> Result<()> {
 }
 
 /// Starts a cluster with the `thingsboard` topic map, two devices and a service.
-async fn start_with_map() -> Result<(InProcessLab, [Device; 3])> {
-    let lab = InProcessLab::start(1, 1).await?;
+async fn start_with_map() -> Result<(InProcessTestCluster, [DeviceWithCertificate; 3])> {
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let devices = [lab.issue("pump").await?, lab.issue("valve").await?, lab.issue("service").await?];
     lab.revoqctl_ok(&["topic-map", "set", "thingsboard", "--wait"]).await?;
     Ok((lab, devices))
 }
 
 /// Expects a retained message with the device's name as its payload, and returns its topic.
-async fn expect_retained(raw: &mut RawMqttClient, device: &Device) -> Result<String> {
+async fn expect_retained(raw: &mut RawMqttClient, device: &DeviceWithCertificate) -> Result<String> {
     let publish = raw.take(&device.name).await?;
     ensure!(publish.retain, raw.failed("expected a retained message"));
     Ok(publish.topic.as_str().to_owned())

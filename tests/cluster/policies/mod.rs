@@ -17,18 +17,23 @@ use revoq_mqtt::{
 use revoq_proto::v1::policy_clients::{All, Clients};
 use revoq_tests::raw::RawMqttClient;
 use revoq_tests::transports::open;
-use revoq_tests::{Device, InProcessLab};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster};
 
 const OPEN: &str = "allow connect\nallow publish,subscribe #";
 
 /// Allows every operation that no more specific policy denies. Without this, the first policy that applies to
 /// only some clients would lock out all other clients.
-async fn open_to_all(lab: &InProcessLab) -> Result<()> {
+async fn open_to_all(lab: &InProcessTestCluster) -> Result<()> {
     lab.apply_policy("open", OPEN, Clients::All(All {})).await.map(drop)
 }
 
 /// Connects to broker node `n`, and expects the client to be accepted.
-async fn client(lab: &InProcessLab, n: usize, device: &Device, connect: Connect) -> Result<RawMqttClient> {
+async fn client(
+    lab: &InProcessTestCluster,
+    n: usize,
+    device: &DeviceWithCertificate,
+    connect: Connect,
+) -> Result<RawMqttClient> {
     let (mut raw, ack) = try_client(lab, n, device, connect).await?;
     ensure!(!ack.is_error(), raw.failed("the client was refused"));
     raw.expect_quiet().await?;
@@ -36,9 +41,9 @@ async fn client(lab: &InProcessLab, n: usize, device: &Device, connect: Connect)
 }
 
 async fn try_client(
-    lab: &InProcessLab,
+    lab: &InProcessTestCluster,
     n: usize,
-    device: &Device,
+    device: &DeviceWithCertificate,
     connect: Connect,
 ) -> Result<(RawMqttClient, ReasonCode)> {
     let stream = open(ListenerKind::Tls, lab.broker(n), lab.tls(Some(&device.leaf))?).await?;

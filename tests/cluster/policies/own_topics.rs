@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Connect, PublishProperties, QoS, ReasonCode, Topic, TopicAlias, Version, Will};
 use revoq_tests::raw::RawMqttClient;
-use revoq_tests::{Device, InProcessLab};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster};
 
 use super::{client, connect, message, publish, subscribe};
 
@@ -31,15 +31,15 @@ const FILTERS: &[&str] = &[
 /// A cluster with three devices: a pump, a thief that tries to use the pump's topics, and a service that may
 /// use all topics.
 struct OwnTopicsFixture {
-    lab: InProcessLab,
-    pump: Device,
-    thief: Device,
-    service: Device,
+    lab: InProcessTestCluster,
+    pump: DeviceWithCertificate,
+    thief: DeviceWithCertificate,
+    service: DeviceWithCertificate,
 }
 
 impl OwnTopicsFixture {
     async fn new() -> Result<OwnTopicsFixture> {
-        let lab = InProcessLab::start(1, 2).await?;
+        let lab = InProcessTestCluster::start(1, 2).await?;
         lab.wait_linked().await?;
         lab.revoqctl_ok(&["device", "create", "service", "--label", "service=yes"]).await?;
         let devices = (lab.issue("pump").await?, lab.issue("thief").await?, lab.issue("service").await?);

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Result, bail, ensure};
 use revoq_mqtt::Packet;
 use revoq_proto::v1::policy_clients::Clients;
-use revoq_tests::{Client, InProcessLab};
+use revoq_tests::{InProcessTestCluster, MqttTestClient};
 use tokio::task::JoinSet;
 
 use super::{OPEN, open_to_all};
@@ -22,11 +22,11 @@ fn rounds() -> u64 {
 
 /// Runs the race for one device, whose policy alternates between deny and allow.
 struct PolicyRaceWorker {
-    lab: Arc<InProcessLab>,
+    lab: Arc<InProcessTestCluster>,
     number: u64,
-    device: Client,
+    device: MqttTestClient,
     /// Another client on the same broker node, which publishes to the device.
-    writer: Client,
+    writer: MqttTestClient,
     /// The number of messages sent before a fence, which may or may not be delivered.
     early: u64,
 }
@@ -58,7 +58,7 @@ impl PolicyRaceWorker {
 }
 
 /// Publishes and waits for PUBACK. Fails if the device receives a message in the meantime.
-async fn publish_and_wait(device: &mut Client, topic: &str, payload: &str) -> Result<()> {
+async fn publish_and_wait(device: &mut MqttTestClient, topic: &str, payload: &str) -> Result<()> {
     device.publish(topic, payload).await?;
     loop {
         match device.receive().await? {
@@ -70,7 +70,7 @@ async fn publish_and_wait(device: &mut Client, topic: &str, payload: &str) -> Re
 }
 
 /// Counts the devices' messages until the stop message arrives.
-async fn observe(mut observer: Client) -> Result<u64> {
+async fn observe(mut observer: MqttTestClient) -> Result<u64> {
     let mut early = 0;
     loop {
         match &*observer.next_message().await?.payload {
@@ -83,7 +83,7 @@ async fn observe(mut observer: Client) -> Result<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_denied_message_passes_after_the_fence() -> Result<()> {
-    let lab = Arc::new(InProcessLab::start(1, BROKERS).await?);
+    let lab = Arc::new(InProcessTestCluster::start(1, BROKERS).await?);
     lab.wait_linked().await?;
     open_to_all(&lab).await?;
     let witness = lab.issue("witness").await?;

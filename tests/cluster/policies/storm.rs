@@ -11,7 +11,9 @@ use futures_util::future::try_join_all;
 use revoq_mqtt::QoS;
 use revoq_proto::v1::Transition;
 use revoq_proto::v1::policy_clients::{All, Clients};
-use revoq_tests::{Client, ClusterAccess, Device, FleetConfig, ProcessFleet, SessionEnd};
+use revoq_tests::{
+    ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, SessionEnd,
+};
 use tokio::task::JoinSet;
 
 /// The number of sessions that each policy change re-authorizes.
@@ -47,7 +49,7 @@ async fn connect_subscribers(
 /// before it receives the message.
 async fn change_policies(
     access: &ClusterAccess,
-    writer: &mut Client,
+    writer: &mut MqttTestClient,
     changes: &AtomicU64,
 ) -> Result<Infallible> {
     loop {
@@ -63,7 +65,7 @@ async fn change_policies(
 }
 
 /// Returns the median time from a suspension request to the end of the last session.
-async fn median_suspension_time(access: &ClusterAccess, victim: &Device) -> Result<Duration> {
+async fn median_suspension_time(access: &ClusterAccess, victim: &DeviceWithCertificate) -> Result<Duration> {
     let mut took = Vec::new();
     for _ in 0..ROUNDS {
         let mut sessions = Vec::new();
@@ -72,7 +74,7 @@ async fn median_suspension_time(access: &ClusterAccess, victim: &Device) -> Resu
         }
         let begun = Instant::now();
         let order = access.transition(0, Transition::Suspend, victim.selector(), false);
-        let ends = try_join_all(sessions.into_iter().map(Client::ended));
+        let ends = try_join_all(sessions.into_iter().map(MqttTestClient::ended));
         let (answer, _) = tokio::join!(order, ends);
         took.push(begun.elapsed());
         access.fence(0, answer?.revision).await?;

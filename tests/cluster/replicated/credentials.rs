@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::{self, Transition};
 use revoq_tests::access::AUTHORITY;
-use revoq_tests::{Client, Device, InProcessLab, until};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, MqttTestClient, until};
 
 use super::{connect_persistent, expect_no_message, lab, next, retain};
 
@@ -16,10 +16,10 @@ const PURGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A device with a persistent session subscribed to `news` and a retained message on `state`, and a separate
 /// publisher.
 struct PersistentSessionFixture {
-    lab: InProcessLab,
-    device: Device,
-    client: Client,
-    publisher: Client,
+    lab: InProcessTestCluster,
+    device: DeviceWithCertificate,
+    client: MqttTestClient,
+    publisher: MqttTestClient,
 }
 
 impl PersistentSessionFixture {
@@ -35,7 +35,7 @@ impl PersistentSessionFixture {
 }
 
 /// Checks that a new subscriber receives the retained message on `state`.
-async fn expect_state_retained(client: &mut Client) -> Result<()> {
+async fn expect_state_retained(client: &mut MqttTestClient) -> Result<()> {
     client.subscribe("state").await?;
     let value = next(client).await?;
     ensure!(value == "on", "{value:?} is retained");
@@ -78,7 +78,7 @@ async fn a_session_resumes_with_the_certificate_that_supersedes_its_own() -> Res
     Ok(())
 }
 
-async fn supersede(lab: &InProcessLab, device: &Device) -> Result<()> {
+async fn supersede(lab: &InProcessTestCluster, device: &DeviceWithCertificate) -> Result<()> {
     let selector = v1::Selector { selector: Some(Selector::CertificateId(device.certificate.id.clone())) };
     let request = v1::TransitionRequest {
         transition: Transition::Revoke.into(),
@@ -93,7 +93,10 @@ async fn supersede(lab: &InProcessLab, device: &Device) -> Result<()> {
 }
 
 /// Waits until the session of the revoked certificate is discarded, and connects with a new session.
-async fn wait_for_new_session(lab: &InProcessLab, device: &Device) -> Result<Client> {
+async fn wait_for_new_session(
+    lab: &InProcessTestCluster,
+    device: &DeviceWithCertificate,
+) -> Result<MqttTestClient> {
     until("a session of a revoked certificate is discarded", PURGE_TIMEOUT, || async {
         let (client, present) = connect_persistent(lab, 1, device, "lasting").await?;
         Ok((!present).then_some(client))

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use revoq_broker::ListenerKind;
 use revoq_mqtt::{Packet, ReasonCode};
-use revoq_tests::{Client, ConnectRejection, FleetConfig, ProcessFleet, until};
+use revoq_tests::{ConnectRejection, FleetConfig, MqttTestClient, ProcessFleet, until};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
@@ -36,10 +36,10 @@ struct SubscriberPool {
 
 /// Connects and subscribes. Retries on Server unavailable, because a node that is busy with the other clients
 /// may briefly lose its lease.
-async fn connect_subscriber(address: SocketAddr, n: usize) -> Result<Client<TcpStream>> {
+async fn connect_subscriber(address: SocketAddr, n: usize) -> Result<MqttTestClient<TcpStream>> {
     let connect = persistent_connect_packet(&format!("client-{n}"))?;
     let mut client = until("the client is accepted", TIMEOUT, || async {
-        match Client::connect_over(TcpStream::connect(address), connect.clone()).await? {
+        match MqttTestClient::connect_over(TcpStream::connect(address), connect.clone()).await? {
             Ok(client) => Ok(Some(client)),
             Err(ConnectRejection::ConnAck(ReasonCode::ServerUnavailable)) => Ok(None),
             Err(refused) => bail!("{refused:?}"),
@@ -51,7 +51,10 @@ async fn connect_subscriber(address: SocketAddr, n: usize) -> Result<Client<TcpS
 }
 
 /// Forwards every payload to the channel until the session ends.
-async fn listen(mut client: Client<TcpStream>, sender: &mpsc::UnboundedSender<Result<String>>) -> Result<()> {
+async fn listen(
+    mut client: MqttTestClient<TcpStream>,
+    sender: &mpsc::UnboundedSender<Result<String>>,
+) -> Result<()> {
     loop {
         match timeout(PING_INTERVAL, client.next_message()).await {
             Ok(message) => sender.send(Ok(text(&message?)))?,

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use revoq_control::Replica;
 use revoq_mqtt::{Packet, PacketId};
 use revoq_proto::v1::Transition;
-use revoq_tests::{Client, Device, InProcessLab, mqtt};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, MqttTestClient, mqtt};
 use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -32,7 +32,11 @@ struct MessageFlood {
 
 impl MessageFlood {
     /// Each publisher sends one batch per `period`, but never before the previous batch is acknowledged.
-    async fn start(lab: &InProcessLab, devices: &[Device], period: Duration) -> Result<MessageFlood> {
+    async fn start(
+        lab: &InProcessTestCluster,
+        devices: &[DeviceWithCertificate],
+        period: Duration,
+    ) -> Result<MessageFlood> {
         let (mut publishers, mut subscribers) = (Vec::new(), Vec::new());
         for (n, device) in devices.iter().enumerate() {
             let (mut client, _) = connect_persistent(lab, n % 2, device, "flood").await?;
@@ -68,13 +72,13 @@ impl MessageFlood {
     }
 }
 
-async fn receive(mut client: Client) -> Result<()> {
+async fn receive(mut client: MqttTestClient) -> Result<()> {
     loop {
         client.next_message().await?;
     }
 }
 
-async fn publish(mut client: Client, period: Duration, end: watch::Receiver<bool>) -> Result<u64> {
+async fn publish(mut client: MqttTestClient, period: Duration, end: watch::Receiver<bool>) -> Result<u64> {
     let ids = (1..=BATCH).filter_map(PacketId::new);
     let batch =
         ids.map(|id| mqtt::message("flood", &"x".repeat(100), Some(id))).collect::<Result<Vec<_>>>()?;
@@ -94,7 +98,11 @@ async fn publish(mut client: Client, period: Duration, end: watch::Receiver<bool
 }
 
 /// Suspends a device with a session on each node. Returns the time from the commit until the last gate shuts.
-async fn suspend(lab: &InProcessLab, leader: &Replica, device: &Device) -> Result<Duration> {
+async fn suspend(
+    lab: &InProcessTestCluster,
+    leader: &Replica,
+    device: &DeviceWithCertificate,
+) -> Result<Duration> {
     let sessions = (lab.connect(0, device, "first").await?, lab.connect(1, device, "second").await?);
     let sweeps = (0..lab.brokers()).map(|n| Ok(lab.cluster.broker(n)?.sweeps()));
     let sweeps = sweeps.collect::<Result<Vec<_>>>()?;

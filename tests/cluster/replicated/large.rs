@@ -6,7 +6,10 @@ use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use revoq_mqtt::{Packet, PacketId, Publish, QoS, ReasonCode, Version};
 use revoq_proto::{GRPC_PAGE_MAX, v1};
-use revoq_tests::{Client, Device, FleetConfig, Host, ProcessFleet, UnpackedRelease, released, until};
+use revoq_tests::{
+    DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, UnpackedRelease,
+    released, until,
+};
 
 use super::{LEADER_TIMEOUT, connect_persistent, is_long, next, retain, retained};
 
@@ -22,7 +25,7 @@ fn plan(replicas: usize, brokers: usize) -> FleetConfig {
 }
 
 /// Publishes with RETAIN, and returns the reason code.
-async fn publish_retained(client: &mut Client, topic: &str, size: usize) -> Result<ReasonCode> {
+async fn publish_retained(client: &mut MqttTestClient, topic: &str, size: usize) -> Result<ReasonCode> {
     client.send(&retained(topic, &"x".repeat(size))?).await?;
     match client.receive().await? {
         Packet::PubAck(ack) => Ok(ack.reason),
@@ -30,14 +33,18 @@ async fn publish_retained(client: &mut Client, topic: &str, size: usize) -> Resu
     }
 }
 
-async fn connect_v3(fleet: &ProcessFleet, device: &Device, client_id: &str) -> Result<Client> {
+async fn connect_v3(
+    fleet: &ProcessFleet,
+    device: &DeviceWithCertificate,
+    client_id: &str,
+) -> Result<MqttTestClient> {
     let tls = fleet.tls(Some(&device.leaf))?;
-    let attempt = Client::connect(fleet.broker(0), tls, Version::V311, client_id).await?;
+    let attempt = MqttTestClient::connect(fleet.broker(0), tls, Version::V311, client_id).await?;
     attempt.map_err(|refused| anyhow::anyhow!("{refused:?}"))
 }
 
 /// Waits until the cluster has enabled messages above 1 MiB, which happens shortly after startup.
-async fn until_enabled(fleet: &ProcessFleet, device: &Device) -> Result<()> {
+async fn until_enabled(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> Result<()> {
     until("large messages are stored", LEADER_TIMEOUT, || async {
         let mut probe = fleet.connect(0, device, "probe").await?;
         Ok((!publish_retained(&mut probe, "probe", 2 * MIB).await?.is_error()).then_some(()))
@@ -127,7 +134,7 @@ async fn delivery_continues_after_a_full_socket_without_any_acknowledgement() ->
 }
 
 /// Receives a PUBLISH without acknowledging it.
-async fn receive_unacknowledged(client: &mut Client) -> Result<Publish> {
+async fn receive_unacknowledged(client: &mut MqttTestClient) -> Result<Publish> {
     match client.receive().await? {
         Packet::Publish(publish) => Ok(publish),
         other => bail!("expected PUBLISH, received {other:?}"),
@@ -258,8 +265,8 @@ async fn reads_of_retained_pictures_share_one_budget() -> Result<()> {
 async fn nodes_of_the_previous_release_work_with_current_ones() -> Result<()> {
     let Some(release) = UnpackedRelease::unpack(released::SECOND)? else { return Ok(()) };
     let programs = vec![
-        (Host::Replica(0), release.path("revoq-control")),
-        (Host::Broker(1), release.path("revoq-broker")),
+        (TestClusterHost::Replica(0), release.path("revoq-control")),
+        (TestClusterHost::Broker(1), release.path("revoq-broker")),
     ];
     let fleet = ProcessFleet::start(FleetConfig { binaries: programs, ..plan(1, 2) }).await?;
     let device = fleet.issue("device").await?;
@@ -270,7 +277,11 @@ async fn nodes_of_the_previous_release_work_with_current_ones() -> Result<()> {
 }
 
 /// Checks that the limit is still 1 MiB, and that a session moves from broker node 0 to 1 and back.
-async fn expect_session_moves(fleet: &ProcessFleet, device: &Device, name: &str) -> Result<()> {
+async fn expect_session_moves(
+    fleet: &ProcessFleet,
+    device: &DeviceWithCertificate,
+    name: &str,
+) -> Result<()> {
     let first = || async { Ok(connect_persistent(fleet, 0, device, name).await.ok()) };
     let (mut client, _) = until("the message log is available", LEADER_TIMEOUT, first).await?;
     client.subscribe(name).await?;

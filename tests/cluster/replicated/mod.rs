@@ -16,7 +16,10 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Connect, Packet, PacketId, Publish, QoS, ReasonCode, Version, Will};
-use revoq_tests::{Client, ClusterAccess, Device, InProcessLab, ProcessFleet, SessionEnd, mqtt, until};
+use revoq_tests::{
+    ClusterAccess, DeviceWithCertificate, InProcessTestCluster, MqttTestClient, ProcessFleet, SessionEnd,
+    mqtt, until,
+};
 use tokio::time::timeout;
 
 /// How long to wait before concluding that no further message will arrive.
@@ -30,8 +33,8 @@ fn is_long() -> bool {
     std::env::var_os("REVOQ_LONG").is_some()
 }
 
-async fn lab(replicas: usize, brokers: usize) -> Result<InProcessLab> {
-    let lab = InProcessLab::start(replicas, brokers).await?;
+async fn lab(replicas: usize, brokers: usize) -> Result<InProcessTestCluster> {
+    let lab = InProcessTestCluster::start(replicas, brokers).await?;
     lab.set("sessions", "replicated").await?;
     lab.wait_linked().await?;
     Ok(lab)
@@ -47,11 +50,12 @@ fn persistent_connect_packet(client_id: &str) -> Result<Connect> {
 async fn connect_persistent(
     cluster: &ClusterAccess,
     n: usize,
-    device: &Device,
+    device: &DeviceWithCertificate,
     client_id: &str,
-) -> Result<(Client, bool)> {
+) -> Result<(MqttTestClient, bool)> {
     let connect = persistent_connect_packet(client_id)?;
-    let attempt = Client::connect_with(cluster.broker(n), cluster.tls(Some(&device.leaf))?, connect).await?;
+    let attempt =
+        MqttTestClient::connect_with(cluster.broker(n), cluster.tls(Some(&device.leaf))?, connect).await?;
     let client = attempt.map_err(|refused| anyhow::anyhow!("{refused:?}"))?;
     let present = client.is_session_present();
     Ok((client, present))
@@ -74,11 +78,11 @@ fn text(publish: &Publish) -> String {
     String::from_utf8_lossy(&publish.payload).into_owned()
 }
 
-async fn next(client: &mut Client) -> Result<String> {
+async fn next(client: &mut MqttTestClient) -> Result<String> {
     Ok(text(&client.next_message().await?))
 }
 
-async fn expect_no_message(client: &mut Client) -> Result<()> {
+async fn expect_no_message(client: &mut MqttTestClient) -> Result<()> {
     match timeout(QUIET_PERIOD, client.next_message()).await {
         Err(_) => Ok(()),
         Ok(message) => anyhow::bail!("unexpected message {:?}", text(&message?)),
@@ -156,7 +160,7 @@ fn retained(topic: &str, payload: &str) -> Result<Packet> {
     }
 }
 
-async fn retain(client: &mut Client, topic: &str, payload: &str) -> Result<()> {
+async fn retain(client: &mut MqttTestClient, topic: &str, payload: &str) -> Result<()> {
     client.send(&retained(topic, payload)?).await?;
     let answer = client.receive().await?;
     ensure!(matches!(answer, Packet::PubAck(_)), "{answer:?}");
@@ -205,7 +209,8 @@ async fn a_will_reaches_every_kind_of_subscriber_once() -> Result<()> {
         properties: Default::default(),
     };
     let connect = Connect { will: Some(will), ..persistent_connect_packet("mortal")? };
-    let will_client = Client::connect_with(lab.broker(0), lab.tls(Some(&device.leaf))?, connect).await?;
+    let will_client =
+        MqttTestClient::connect_with(lab.broker(0), lab.tls(Some(&device.leaf))?, connect).await?;
     drop(will_client.map_err(|refused| anyhow::anyhow!("{refused:?}"))?);
     for client in [&mut persistent, &mut clean] {
         ensure!(next(client).await? == "it went without a word");

@@ -6,7 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use revoq_mqtt::{Ack, Packet, PacketId, Publish, QoS, ReasonCode};
 use revoq_tests::{
-    Client, ConnectRejection, Device, FleetConfig, ProcessFleet, SessionEnd, fleet, mqtt, until,
+    ConnectRejection, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, SessionEnd, fleet,
+    mqtt, until,
 };
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -31,20 +32,20 @@ async fn until_metric(fleet: &ProcessFleet, name: &str, value: f64) -> Result<()
     until(&format!("{name} is {value}"), LEADER_TIMEOUT, has_value).await
 }
 
-async fn publish(client: &mut Client, topic: &str, payload: &str, qos: QoS) -> Result<()> {
+async fn publish(client: &mut MqttTestClient, topic: &str, payload: &str, qos: QoS) -> Result<()> {
     let packet_id = PacketId::new(u16::from(qos as u8));
     let Packet::Publish(publish) = mqtt::message(topic, payload, packet_id)? else { bail!("no PUBLISH") };
     Ok(client.send(&Packet::Publish(Publish { qos, ..publish })).await?)
 }
 
-async fn acknowledgement(client: &mut Client) -> Result<Ack> {
+async fn acknowledgement(client: &mut MqttTestClient) -> Result<Ack> {
     match client.receive().await? {
         Packet::PubAck(ack) | Packet::PubRec(ack) if !ack.reason.is_error() => Ok(ack),
         other => bail!("expected an acknowledgement, received {other:?}"),
     }
 }
 
-async fn expect_silence(client: &mut Client) -> Result<()> {
+async fn expect_silence(client: &mut MqttTestClient) -> Result<()> {
     let packet = timeout(QUIET_PERIOD, client.receive()).await;
     ensure!(packet.is_err(), "received {packet:?}");
     Ok(())
@@ -52,10 +53,10 @@ async fn expect_silence(client: &mut Client) -> Result<()> {
 
 /// The clients that are connected when the replica stops.
 struct OutageClients {
-    device: Device,
-    publisher: Client,
-    clean: Client,
-    persistent: Client,
+    device: DeviceWithCertificate,
+    publisher: MqttTestClient,
+    clean: MqttTestClient,
+    persistent: MqttTestClient,
 }
 
 async fn stop_replica(fleet: &ProcessFleet) -> Result<OutageClients> {
@@ -116,7 +117,7 @@ async fn after_the_lease_acknowledgements_wait_for_the_log() -> Result<()> {
     for client in [&mut publisher, &mut clean, &mut persistent, &mut new] {
         expect_silence(client).await?;
     }
-    let attempt = Client::connect_with(
+    let attempt = MqttTestClient::connect_with(
         fleet.broker(0),
         fleet.tls(Some(&device.leaf))?,
         persistent_connect_packet("other")?,
@@ -141,7 +142,7 @@ async fn after_the_lease_acknowledgements_wait_for_the_log() -> Result<()> {
 
 /// Creates sessions and retained messages that the broker node will remember after the log has lost them.
 /// Returns the connected clients.
-async fn diverge(fleet: &ProcessFleet, device: &Device) -> Result<[Client; 2]> {
+async fn diverge(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> Result<[MqttTestClient; 2]> {
     let (mut persistent, _) = connect_persistent(fleet, 0, device, "persistent").await?;
     persistent.subscribe("lost").await?;
     let mut clean = fleet.connect(0, device, "clean").await?;
@@ -155,8 +156,8 @@ async fn diverge(fleet: &ProcessFleet, device: &Device) -> Result<[Client; 2]> {
 /// Checks that the node, without a restart, disconnects these idle clients and serves new ones.
 async fn expect_recovery(
     fleet: &ProcessFleet,
-    device: &Device,
-    stale: [Client; 2],
+    device: &DeviceWithCertificate,
+    stale: [MqttTestClient; 2],
     is_restored: bool,
 ) -> Result<()> {
     let cut = || async {

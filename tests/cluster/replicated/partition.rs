@@ -5,7 +5,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::ReasonCode;
-use revoq_tests::{Client, ConnectRejection, Device, FleetConfig, Host, ProcessFleet, until};
+use revoq_tests::{
+    ConnectRejection, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost,
+    until,
+};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -28,7 +31,7 @@ struct PingingClient {
 }
 
 impl PingingClient {
-    fn start(mut client: Client) -> PingingClient {
+    fn start(mut client: MqttTestClient) -> PingingClient {
         let task = tokio::spawn(async move {
             let mut answered = Instant::now();
             loop {
@@ -56,7 +59,7 @@ impl PingingClient {
     }
 }
 
-async fn fleet() -> Result<(ProcessFleet, Device, Device)> {
+async fn fleet() -> Result<(ProcessFleet, DeviceWithCertificate, DeviceWithCertificate)> {
     let settings = vec![("sessions", "replicated"), ("lease", "3s"), ("stale_grace", "3s")];
     let fleet = ProcessFleet::start(FleetConfig { settings, ..FleetConfig::default() }).await?;
     let (device, other) = (fleet.issue("device").await?, fleet.issue("other").await?);
@@ -65,10 +68,11 @@ async fn fleet() -> Result<(ProcessFleet, Device, Device)> {
 
 /// Partitions broker node 0 and the given replicas from the rest of the cluster.
 async fn partition_node(fleet: &ProcessFleet, together_with: &[usize]) -> Result<()> {
-    let replicas = (0..fleet.replicas()).map(|n| (together_with.contains(&n), Host::Replica(n)));
-    let brokers = (0..fleet.brokers()).map(|n| (n == 0, Host::Broker(n)));
+    let replicas = (0..fleet.replicas()).map(|n| (together_with.contains(&n), TestClusterHost::Replica(n)));
+    let brokers = (0..fleet.brokers()).map(|n| (n == 0, TestClusterHost::Broker(n)));
     let (small, large): (Vec<_>, Vec<_>) = replicas.chain(brokers).partition(|(is_with, _)| *is_with);
-    let hosts = |side: Vec<(bool, Host)>| side.into_iter().map(|(_, host)| host).collect::<Vec<_>>();
+    let hosts =
+        |side: Vec<(bool, TestClusterHost)>| side.into_iter().map(|(_, host)| host).collect::<Vec<_>>();
     fleet.hosts().partition(&hosts(small), &hosts(large)).await
 }
 
@@ -76,9 +80,9 @@ async fn partition_node(fleet: &ProcessFleet, together_with: &[usize]) -> Result
 async fn connect_with_retry(
     fleet: &ProcessFleet,
     n: usize,
-    device: &Device,
+    device: &DeviceWithCertificate,
     client_id: &str,
-) -> Result<Client> {
+) -> Result<MqttTestClient> {
     until("the node accepts the client", RECOVERY_TIMEOUT, || async {
         Ok(connect_persistent(fleet, n, device, client_id).await.ok().map(|(client, _)| client))
     })
@@ -88,7 +92,7 @@ async fn connect_with_retry(
 async fn expect_one_served(
     fleet: &ProcessFleet,
     together_with: &[usize],
-    devices: [&Device; 2],
+    devices: [&DeviceWithCertificate; 2],
 ) -> Result<()> {
     let [device, other] = devices;
     let first = PingingClient::start(connect_with_retry(fleet, 0, device, "same").await?);
@@ -128,15 +132,20 @@ async fn only_one_connection_per_client_id_is_served_after_the_grace_period() ->
 
 /// While `device` is connected to one node, `visitor` requests a persistent session with the same client
 /// identifier on a partitioned node.
-async fn expect_no_takeover(fleet: &ProcessFleet, device: &Device, visitor: &Device) -> Result<()> {
+async fn expect_no_takeover(
+    fleet: &ProcessFleet,
+    device: &DeviceWithCertificate,
+    visitor: &DeviceWithCertificate,
+) -> Result<()> {
     let holder = PingingClient::start(connect_with_retry(fleet, 1, device, "same").await?);
     let leader = message_log_leader(fleet).await?;
     partition_node(fleet, &[(leader + 1) % fleet.replicas()]).await?;
     // The first attempt may use a stream to the leader whose failure has not been detected yet.
     for _ in 0..2 {
         let tls = fleet.tls(Some(&visitor.leaf))?;
-        let refused =
-            Client::connect_with(fleet.broker(0), tls, persistent_connect_packet("same")?).await?.err();
+        let refused = MqttTestClient::connect_with(fleet.broker(0), tls, persistent_connect_packet("same")?)
+            .await?
+            .err();
         ensure!(
             matches!(refused, Some(ConnectRejection::ConnAck(ReasonCode::ServerUnavailable))),
             "{refused:?}"

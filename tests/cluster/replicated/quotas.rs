@@ -10,7 +10,10 @@ use rand::Rng as _;
 use revoq_mqtt::{Packet, PacketId, ReasonCode};
 use revoq_proto::v1::Transition;
 use revoq_tests::released::{SECOND, UnpackedRelease};
-use revoq_tests::{Client, ClusterAccess, Device, FleetConfig, Host, ProcessFleet, mqtt, until};
+use revoq_tests::{
+    ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, mqtt,
+    until,
+};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -21,7 +24,7 @@ const MIB: u64 = 1024 * 1024;
 const PICTURE_BYTES: usize = 64 * 1024;
 
 /// Starts one broker node and a device, and waits until quotas are in force.
-async fn start(replicas: usize, small_disk: Option<usize>) -> Result<(ProcessFleet, Device)> {
+async fn start(replicas: usize, small_disk: Option<usize>) -> Result<(ProcessFleet, DeviceWithCertificate)> {
     let settings = vec![("sessions", "replicated")];
     let fleet = ProcessFleet::start(FleetConfig {
         replicas,
@@ -55,7 +58,12 @@ async fn set_for_tenant(cluster: &ClusterAccess, key: &str, value: &str) -> Resu
 }
 
 /// Creates a persistent session, and waits until the message log knows that its client is offline.
-async fn go_offline(cluster: &ClusterAccess, device: &Device, client_id: &str, filter: &str) -> Result<()> {
+async fn go_offline(
+    cluster: &ClusterAccess,
+    device: &DeviceWithCertificate,
+    client_id: &str,
+    filter: &str,
+) -> Result<()> {
     let connect = || async { Ok(connect_persistent(cluster, 0, device, client_id).await.ok()) };
     until("the message log accepts sessions", TIMEOUT, connect).await?.0.subscribe(filter).await?;
     until("the client is offline", TIMEOUT, || async {
@@ -66,7 +74,7 @@ async fn go_offline(cluster: &ClusterAccess, device: &Device, client_id: &str, f
 }
 
 /// Publishes with QoS 1, and returns whether the message was accepted.
-async fn publish(client: &mut Client, topic: &str, payload: &str) -> Result<bool> {
+async fn publish(client: &mut MqttTestClient, topic: &str, payload: &str) -> Result<bool> {
     client.publish(topic, payload).await?;
     match client.receive().await? {
         Packet::PubAck(ack) if ack.reason == ReasonCode::QuotaExceeded => Ok(false),
@@ -85,12 +93,16 @@ fn picture(number: u64) -> String {
     format!("{number} {}", *NOISE)
 }
 
-async fn next_picture(client: &mut Client) -> Result<u64> {
+async fn next_picture(client: &mut MqttTestClient) -> Result<u64> {
     Ok(next(client).await?.split_once(' ').context("the picture has no number")?.0.parse()?)
 }
 
 /// Checks that a connected subscriber of `meter/#` is served.
-async fn expect_reading(publisher: &mut Client, meter: &mut Client, number: u64) -> Result<()> {
+async fn expect_reading(
+    publisher: &mut MqttTestClient,
+    meter: &mut MqttTestClient,
+    number: u64,
+) -> Result<()> {
     ensure!(publish(publisher, "meter/1", &number.to_string()).await?, "reading {number} was rejected");
     ensure!(next(meter).await? == number.to_string(), "reading {number} was lost");
     Ok(())
@@ -250,8 +262,8 @@ async fn a_disk_filled_by_messages_does_not_stop_a_revocation() -> Result<()> {
 async fn an_upgrade_evicts_nothing() -> Result<()> {
     let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
     let programs = vec![
-        (Host::Replica(0), released.path("revoq-control")),
-        (Host::Broker(0), released.path("revoq-broker")),
+        (TestClusterHost::Replica(0), released.path("revoq-control")),
+        (TestClusterHost::Broker(0), released.path("revoq-broker")),
     ];
     let settings = vec![("sessions", "replicated")];
     let fleet = ProcessFleet::start(FleetConfig {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use revoq_mqtt::{Packet, Publish};
-use revoq_tests::{Client, Device, FleetConfig, ProcessFleet, until};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, until};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -25,7 +25,11 @@ const SUBSCRIBERS: usize = 3;
 const BATCH: u64 = 16;
 
 /// Connects to the next node that accepts the device.
-async fn connect_to_any_node(fleet: &ProcessFleet, node: &mut usize, device: &Device) -> Result<Client> {
+async fn connect_to_any_node(
+    fleet: &ProcessFleet,
+    node: &mut usize,
+    device: &DeviceWithCertificate,
+) -> Result<MqttTestClient> {
     until("a node accepts the client", RESTART_TIMEOUT, || {
         *node = (*node + 1) % fleet.brokers();
         let node = *node;
@@ -39,7 +43,7 @@ async fn connect_to_any_node(fleet: &ProcessFleet, node: &mut usize, device: &De
 async fn publish(
     fleet: Arc<ProcessFleet>,
     n: usize,
-    device: Device,
+    device: DeviceWithCertificate,
     end: watch::Receiver<bool>,
 ) -> Result<u64> {
     let (mut node, mut acknowledged, topic) = (n, 0, format!("count/{n}"));
@@ -50,7 +54,7 @@ async fn publish(
     Ok(acknowledged)
 }
 
-async fn publish_batch(client: &mut Client, topic: &str, acknowledged: &mut u64) -> Result<()> {
+async fn publish_batch(client: &mut MqttTestClient, topic: &str, acknowledged: &mut u64) -> Result<()> {
     for number in *acknowledged..*acknowledged + BATCH {
         client.publish(topic, &number.to_string()).await?;
     }
@@ -85,7 +89,7 @@ fn is_complete(counts: &TopicCounts, published: &TopicCounts) -> bool {
 async fn receive(
     fleet: Arc<ProcessFleet>,
     n: usize,
-    device: Device,
+    device: DeviceWithCertificate,
     mut published: watch::Receiver<Option<TopicCounts>>,
 ) -> Result<()> {
     let (mut node, mut counts) = (n, TopicCounts::new());

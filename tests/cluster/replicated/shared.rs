@@ -8,7 +8,7 @@ use super::*;
 const GROUP: &str = "$share/workers/jobs/+";
 
 /// Collects payloads until none arrives for `within`.
-async fn receive_all(client: &mut Client, within: Duration) -> Result<Vec<String>> {
+async fn receive_all(client: &mut MqttTestClient, within: Duration) -> Result<Vec<String>> {
     let mut found = Vec::new();
     while let Ok(message) = timeout(within, client.next_message()).await {
         found.push(text(&message?));

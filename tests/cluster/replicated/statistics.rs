@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::QoS;
-use revoq_tests::{Device, FleetConfig, ProcessFleet};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet};
 use tokio::time::timeout;
 
 use super::{LEADER_TIMEOUT, connect_persistent, next, retain, text};
@@ -11,7 +11,11 @@ use super::{LEADER_TIMEOUT, connect_persistent, next, retain, text};
 const TOPICS: usize = 11;
 
 /// Waits until each statistic has been published with its expected value.
-async fn expect(fleet: &ProcessFleet, device: &Device, mut expected: Vec<(&str, usize)>) -> Result<()> {
+async fn expect(
+    fleet: &ProcessFleet,
+    device: &DeviceWithCertificate,
+    mut expected: Vec<(&str, usize)>,
+) -> Result<()> {
     let mut observer = fleet.connect(0, device, "observer").await?;
     observer.subscribe_at("$SYS/broker/#", QoS::AtMostOnce).await?;
     let observe = async {

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use revoq_proto::pem;
 use revoq_tests::process::run_with;
-use revoq_tests::{ClusterAccess, InProcessLab, LeafCertificate};
+use revoq_tests::{ClusterAccess, InProcessTestCluster, LeafCertificate};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::*;
@@ -51,8 +51,8 @@ fn leaf(cluster: &ClusterAccess, chain: &[&str]) -> Result<LeafCertificate> {
     })
 }
 
-async fn with_root() -> Result<InProcessLab> {
-    let lab = InProcessLab::start(1, 1).await?;
+async fn with_root() -> Result<InProcessTestCluster> {
+    let lab = InProcessTestCluster::start(1, 1).await?;
     sign(&lab, "root", "root", CA, "sha256").await?;
     succeed(&lab, "authority trust root --certificate root.pem --registration on-first-use").await?;
     Ok(lab)

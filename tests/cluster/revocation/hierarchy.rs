@@ -3,14 +3,14 @@
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Connect, Version};
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::{Client, InProcessLab, until};
+use revoq_tests::{InProcessTestCluster, MqttTestClient, until};
 
 use super::*;
 
 /// With `--long`, this exceeds the limit of 50,000 certificates that can be denied individually.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoking_a_root_cuts_every_certificate_below_its_intermediate() -> Result<()> {
-    let (lab, count) = (InProcessLab::start(1, 1).await?, if is_long() { 55_000 } else { 60 });
+    let (lab, count) = (InProcessTestCluster::start(1, 1).await?, if is_long() { 55_000 } else { 60 });
     let root = ExternalAuthority::root("Root")?;
     let line = root.intermediate("Line")?;
     trust(&lab, "root", &root, "").await?;
@@ -44,7 +44,7 @@ async fn revoking_a_root_cuts_every_certificate_below_its_intermediate() -> Resu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn denying_an_authority_that_was_trusted_later_cuts_existing_sessions() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let (root, namesake) = (ExternalAuthority::root("Root")?, ExternalAuthority::root("Root")?);
     let (sent, trusted) = (root.intermediate("Sent")?, root.intermediate("Trusted")?);
     let leaves = [root.leaf("a", 1)?, sent.leaf("b", 1)?, trusted.leaf("c", 1)?];
@@ -82,7 +82,7 @@ async fn denying_an_authority_that_was_trusted_later_cuts_existing_sessions() ->
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deleted_root_keeps_denying_and_ends_persistent_sessions() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let root = ExternalAuthority::root("Root")?;
     let line = root.intermediate("Line")?;
     let leaf = line.leaf("pump", 1)?;
@@ -91,7 +91,7 @@ async fn a_deleted_root_keeps_denying_and_ends_persistent_sessions() -> Result<(
     register(&lab, "pump", &[&leaf.chain[0]]).await?;
     let mut persistent = Connect::new(Version::V5, "persistent".parse()?);
     (persistent.clean_start, persistent.properties.session_expiry_s) = (false, Some(600));
-    let client = Client::connect_with(lab.broker(0), lab.tls(Some(&leaf))?, persistent).await?;
+    let client = MqttTestClient::connect_with(lab.broker(0), lab.tls(Some(&leaf))?, persistent).await?;
     ensure!(client.is_ok(), "{:?}", client.err());
     drop(client);
     let is_stored = async || Ok::<_, anyhow::Error>(run(&lab, "session show persistent").await?.code == 0);
@@ -109,7 +109,7 @@ async fn a_deleted_root_keeps_denying_and_ends_persistent_sessions() -> Result<(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleting_a_revoked_authority_does_not_admit_new_certificates() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let root = ExternalAuthority::root("Root")?;
     let line = root.intermediate("Line")?;
     trust(&lab, "root", &root, " --registration on-first-use").await?;
@@ -132,7 +132,7 @@ async fn deleting_a_revoked_authority_does_not_admit_new_certificates() -> Resul
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_missing_intermediate_is_taken_from_other_registrations_or_reported() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let root = ExternalAuthority::root("Root")?;
     let line = root.intermediate("Line")?;
     let [before, whole, after] = [line.leaf("before", 1)?, line.leaf("whole", 2)?, line.leaf("after", 3)?];
@@ -153,7 +153,7 @@ async fn a_missing_intermediate_is_taken_from_other_registrations_or_reported() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewed_authority_does_not_undo_the_revocation_of_its_predecessor() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     let key = rcgen::KeyPair::generate()?;
     for (name, serial) in [("old", 1), ("new", 2)] {
         let mut params = rcgen::CertificateParams::default();

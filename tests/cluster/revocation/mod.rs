@@ -15,17 +15,19 @@ use revoq_mqtt::Version;
 use revoq_proto::{pem, v1};
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::ProcessOutput;
-use revoq_tests::{Client, ClusterAccess, LeafCertificate};
+use revoq_tests::{ClusterAccess, LeafCertificate, MqttTestClient};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// `None` if the handshake or CONNECT is rejected.
-async fn connect(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<Option<Client>> {
+async fn connect(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<Option<MqttTestClient>> {
     let client_id = revoq_credentials::Fingerprint::of(&leaf.chain[0]).to_string();
-    Ok(Client::connect(cluster.broker(0), cluster.tls(Some(leaf))?, Version::V5, &client_id).await?.ok())
+    Ok(MqttTestClient::connect(cluster.broker(0), cluster.tls(Some(leaf))?, Version::V5, &client_id)
+        .await?
+        .ok())
 }
 
-async fn session(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<Client> {
+async fn session(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<MqttTestClient> {
     connect(cluster, leaf).await?.context("the certificate is rejected")
 }
 

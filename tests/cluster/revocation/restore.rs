@@ -6,14 +6,14 @@ use revoq_credentials::Fingerprint;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::{ProcessOutput, binary};
 use revoq_tests::released::{SECOND, UnpackedRelease};
-use revoq_tests::{FleetConfig, Host, LeafCertificate, ProcessFleet, fleet, until};
+use revoq_tests::{FleetConfig, LeafCertificate, ProcessFleet, TestClusterHost, fleet, until};
 
 use super::*;
 
 const SECRET: (&str, &str) = ("REVOQ_CONTROL_SECRET", fleet::SECRET);
 
 /// Starts a cluster of one replica that was never resized, using the given binaries.
-async fn start(programs: Vec<(Host, std::path::PathBuf)>) -> Result<ProcessFleet> {
+async fn start(programs: Vec<(TestClusterHost, std::path::PathBuf)>) -> Result<ProcessFleet> {
     ProcessFleet::start(FleetConfig {
         replicas: 1,
         brokers: 1,
@@ -97,7 +97,7 @@ async fn replay_repeats_revocations_of_external_authorities() -> Result<()> {
 }
 
 pub(super) async fn start_released(released: &UnpackedRelease) -> Result<ProcessFleet> {
-    start(vec![(Host::Replica(0), released.path("revoq-control"))]).await
+    start(vec![(TestClusterHost::Replica(0), released.path("revoq-control"))]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,14 +2,14 @@
 
 use anyhow::{Result, ensure};
 use rcgen::{CertificateParams, KeyPair};
-use revoq_tests::InProcessLab;
+use revoq_tests::InProcessTestCluster;
 use revoq_tests::external::ExternalAuthority;
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_serial_number_is_revoked_before_its_device_first_connects() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let root = ExternalAuthority::root("Root")?;
     trust(&lab, "root", &root, " --registration on-first-use").await?;
     let (stolen, good) = (root.leaf("stolen", 0x1f)?, root.leaf("good", 0x20)?);
@@ -32,7 +32,7 @@ async fn a_serial_number_is_revoked_before_its_device_first_connects() -> Result
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoking_the_serial_number_of_an_intermediate_cuts_everything_below_it() -> Result<()> {
-    let lab = InProcessLab::start(1, 1).await?;
+    let lab = InProcessTestCluster::start(1, 1).await?;
     let root = ExternalAuthority::root("Root")?;
     let (bad, good) = (root.intermediate("Bad")?, root.intermediate("Good")?);
     trust(&lab, "root", &root, " --registration on-first-use").await?;
@@ -58,7 +58,7 @@ async fn revoking_the_serial_number_of_an_intermediate_cuts_everything_below_it(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_compromised_key_is_not_signed_or_registered_again_in_its_tenant() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     let key = KeyPair::generate()?;
     std::fs::write(
         lab.directory().join("pump.csr"),
@@ -80,7 +80,7 @@ async fn a_compromised_key_is_not_signed_or_registered_again_in_its_tenant() -> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_reason_of_a_revocation_can_be_raised_to_compromise() -> Result<()> {
-    let lab = InProcessLab::start(1, 0).await?;
+    let lab = InProcessTestCluster::start(1, 0).await?;
     let request = CertificateParams::default().serialize_request(&KeyPair::generate()?)?;
     std::fs::write(lab.directory().join("pump.csr"), request.pem()?)?;
     succeed(&lab, "certificate sign pump --csr pump.csr").await?;

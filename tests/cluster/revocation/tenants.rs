@@ -1,21 +1,21 @@
 //! Certificates of one tenant below an authority of another.
 
 use anyhow::{Result, ensure};
-use revoq_tests::InProcessLab;
+use revoq_tests::InProcessTestCluster;
 use revoq_tests::external::ExternalAuthority;
 
 use super::*;
 
 /// Tenants `a` and `b`. The context `a.toml` is an administrator of `a`.
-async fn two_tenants() -> Result<InProcessLab> {
-    let lab = InProcessLab::start(1, 1).await?;
+async fn two_tenants() -> Result<InProcessTestCluster> {
+    let lab = InProcessTestCluster::start(1, 1).await?;
     succeed(&lab, "tenant create a").await?;
     succeed(&lab, "tenant create b").await?;
     succeed(&lab, "administrator issue ann --role administrator --tenant a --out a.toml").await?;
     Ok(lab)
 }
 
-async fn expect_forbidden(lab: &InProcessLab, line: &str) -> Result<()> {
+async fn expect_forbidden(lab: &InProcessTestCluster, line: &str) -> Result<()> {
     let refused = run(lab, &format!("--context a.toml {line}")).await?;
     ensure!(refused.code != 0 && refused.err.contains("whole cluster"), "{line}: {refused:?}");
     ensure!(

@@ -6,7 +6,7 @@ use revoq_tests::external::ExternalAuthority;
 use revoq_tests::faketime::FakeClock;
 use revoq_tests::process::run_with;
 use revoq_tests::released::{SECOND, UnpackedRelease};
-use revoq_tests::{FleetConfig, Host, ProcessFleet, until};
+use revoq_tests::{FleetConfig, ProcessFleet, TestClusterHost, until};
 
 use super::*;
 
@@ -20,8 +20,8 @@ pub(super) async fn until_upgraded(fleet: &ProcessFleet) -> Result<()> {
 
 async fn start(released: &UnpackedRelease, replicas: usize) -> Result<ProcessFleet> {
     let mut programs: Vec<_> =
-        (0..replicas).map(|n| (Host::Replica(n), released.path("revoq-control"))).collect();
-    programs.push((Host::Broker(0), released.path("revoq-broker")));
+        (0..replicas).map(|n| (TestClusterHost::Replica(n), released.path("revoq-control"))).collect();
+    programs.push((TestClusterHost::Broker(0), released.path("revoq-broker")));
     ProcessFleet::start(FleetConfig { replicas, brokers: 1, binaries: programs, ..FleetConfig::default() })
         .await
 }

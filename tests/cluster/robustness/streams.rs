@@ -37,9 +37,9 @@ const ABANDON_AFTER: Duration = Duration::from_millis(3);
 const GROWTH_KIB_MAX: u64 = 48 * 1024;
 const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
 
-struct StreamGenerator(ChaCha8Rng);
+struct RandomByteStreamGenerator(ChaCha8Rng);
 
-impl StreamGenerator {
+impl RandomByteStreamGenerator {
     fn below(&mut self, end: usize) -> usize {
         self.0.random_range(0..end)
     }
@@ -176,8 +176,9 @@ async fn work(fleet: Arc<ProcessFleet>, next: Arc<AtomicU64>, end: u64, seed: u6
         if number >= end {
             return Ok(());
         }
-        let mut streams =
-            StreamGenerator(ChaCha8Rng::seed_from_u64(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ number));
+        let mut streams = RandomByteStreamGenerator(ChaCha8Rng::seed_from_u64(
+            seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ number,
+        ));
         let bytes = streams.stream();
         let sent = match number {
             number if number.is_multiple_of(OVER_TLS_EVERY) => send_over_tls(&secure, &bytes).await,

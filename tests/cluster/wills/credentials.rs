@@ -9,15 +9,15 @@ use revoq_tests::ProcessFleet;
 use revoq_tests::access::TENANT;
 
 use super::{
-    NEVER, WillTimer, connect, expect, expect_retained, start, wait_connected, wait_dropped, with_timers,
-    with_will, without_will,
+    NEVER, WillDelayWindow, connect, expect, expect_retained, start, wait_connected, wait_dropped,
+    with_timers, with_will, without_will,
 };
 
 /// Connects a client for each change, with its will on `wills/NAME`.
 async fn changes(
     fleet: &ProcessFleet,
     seconds: u32,
-) -> Result<Vec<(String, revoq_tests::Client, Transition, Selector)>> {
+) -> Result<Vec<(String, revoq_tests::MqttTestClient, Transition, Selector)>> {
     let mut changes = Vec::new();
     for (verb, transition) in [("suspended", Transition::Suspend), ("revoked", Transition::Revoke)] {
         for what in ["certificate", "device", "authority"] {
@@ -49,7 +49,7 @@ async fn denied_while_offline(
     let changes = changes(&fleet, seconds).await?;
     let mut published = vec!["wills/bystander".to_owned()];
     connect(&fleet, 0, &bystander, with_will(&published[0], seconds, NEVER)?).await?;
-    let timer = WillTimer { seconds, started: Instant::now() };
+    let timer = WillDelayWindow { seconds, started: Instant::now() };
     let offline = |(topic, _client, transition, selector)| (topic, transition, selector);
     let changes: Vec<_> = changes.into_iter().map(offline).collect();
     wait_connected(&fleet, 1).await?;
@@ -84,7 +84,7 @@ async fn tenant_suspended(sessions: &'static str, seconds: u32) -> Result<bool> 
     let device = fleet.issue("device").await?;
     let _connected = connect(&fleet, 0, &device, with_will("wills/connected", 0, NEVER)?).await?;
     let offline = connect(&fleet, 0, &device, with_will("wills/offline", seconds, NEVER)?).await?;
-    let timer = WillTimer { seconds, started: Instant::now() };
+    let timer = WillDelayWindow { seconds, started: Instant::now() };
     drop(offline);
     wait_connected(&fleet, 1).await?;
     fleet.change(0, Transition::Suspend, Selector::Tenant(TENANT.into())).await?;

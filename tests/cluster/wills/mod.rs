@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow, bail, ensure};
 use revoq_mqtt::{Connect, PublishProperties, QoS, Version, Will};
 use revoq_proto::v1::policy_clients::{All, Clients};
-use revoq_tests::{Client, Device, FleetConfig, ProcessFleet, until};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, until};
 use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -73,10 +73,15 @@ fn with_will(topic: &str, delay_s: u32, expiry_s: u32) -> Result<Connect> {
 }
 
 /// Retries while the broker node is not serving.
-async fn connect(fleet: &ProcessFleet, n: usize, device: &Device, connect: Connect) -> Result<Client> {
+async fn connect(
+    fleet: &ProcessFleet,
+    n: usize,
+    device: &DeviceWithCertificate,
+    connect: Connect,
+) -> Result<MqttTestClient> {
     until("a client connects", TIMEOUT, || async {
         let tls = fleet.tls(Some(&device.leaf))?;
-        Ok(Client::connect_with(fleet.broker(n), tls, connect.clone()).await?.ok())
+        Ok(MqttTestClient::connect_with(fleet.broker(n), tls, connect.clone()).await?.ok())
     })
     .await
 }
@@ -113,7 +118,7 @@ async fn wait_dropped(fleet: &ProcessFleet, cause: &str, expected: usize) -> Res
 }
 
 /// Expects exactly one message on each of these topics, and no others.
-async fn expect(subscriber: &mut Client, topics: &[String]) -> Result<()> {
+async fn expect(subscriber: &mut MqttTestClient, topics: &[String]) -> Result<()> {
     let mut missing: BTreeSet<&String> = topics.iter().collect();
     while !missing.is_empty() {
         let message = subscriber.next_message().await.map_err(|error| anyhow!("{missing:?}: {error}"))?;
@@ -134,12 +139,12 @@ async fn expect_retained(fleet: &ProcessFleet, n: usize, topics: &[String]) -> R
 
 /// A will delay or session expiry during which a test has to complete a change.
 #[derive(Clone, Copy)]
-struct WillTimer {
+struct WillDelayWindow {
     seconds: u32,
     started: Instant,
 }
 
-impl WillTimer {
+impl WillDelayWindow {
     fn is_running(self) -> bool {
         self.started.elapsed() < Duration::from_secs(self.seconds.into())
     }

@@ -4,11 +4,11 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Connect, Packet, PacketId, Publish, Version};
-use revoq_tests::{Client, Device, ProcessFleet, mqtt};
+use revoq_tests::{DeviceWithCertificate, MqttTestClient, ProcessFleet, mqtt};
 
 use super::{
-    NEVER, WillTimer, connect, expect, expect_retained, set_policy, start, wait_connected, wait_dropped,
-    with_timers, with_will, without_will,
+    NEVER, WillDelayWindow, connect, expect, expect_retained, set_policy, start, wait_connected,
+    wait_dropped, with_timers, with_will, without_will,
 };
 
 /// An event that fires a will.
@@ -72,9 +72,9 @@ impl WillTrigger {
     async fn fire(
         self,
         fleet: &ProcessFleet,
-        device: &Device,
+        device: &DeviceWithCertificate,
         topic: &str,
-        client: Option<Client>,
+        client: Option<MqttTestClient>,
     ) -> Result<()> {
         match self {
             WillTrigger::Takeover | WillTrigger::TakeoverOnOtherNode | WillTrigger::CleanStart => {
@@ -108,7 +108,7 @@ async fn every_trigger(sessions: &'static str, seconds: u32) -> Result<bool> {
             clients.push((*trigger, topic, Some(client)));
         }
     }
-    let timer = WillTimer { seconds, started: Instant::now() };
+    let timer = WillDelayWindow { seconds, started: Instant::now() };
     clients.iter_mut().filter(|(trigger, ..)| trigger.is_offline()).for_each(|(.., client)| *client = None);
     wait_connected(&fleet, 2 + clients.iter().filter(|(.., client)| client.is_some()).count()).await?;
     set_policy(&fleet, "deny publish wills/removed/#").await?;

@@ -6,11 +6,11 @@ use std::mem::discriminant;
 use bytes::{Bytes, BytesMut};
 use revoq_mqtt::{Packet, Peek, Version, decode, encode, peek};
 
-use super::input::{Input, Outcome};
+use super::input::{EventPairCoverage, FuzzInputReader};
 
 /// The first byte selects the version and the second the packet size limit. The rest is the byte stream.
-pub(super) fn run(data: &[u8]) -> Outcome {
-    let (mut input, mut outcome) = (Input::new(data), Outcome::default());
+pub(super) fn run(data: &[u8]) -> EventPairCoverage {
+    let (mut input, mut outcome) = (FuzzInputReader::new(data), EventPairCoverage::default());
     let version = [Version::V31, Version::V311, Version::V5][usize::from(input.below(3).unwrap_or(0))];
     let limit = u32::from(input.byte().unwrap_or(0)) * 16;
     let mut stream = input.rest();
@@ -39,7 +39,7 @@ pub(super) fn run(data: &[u8]) -> Outcome {
     outcome
 }
 
-fn read(frame: &[u8], version: Version, outcome: &mut Outcome) {
+fn read(frame: &[u8], version: Version, outcome: &mut EventPairCoverage) {
     let frame = Bytes::copy_from_slice(frame);
     let packet = match decode(frame.clone(), version) {
         Ok(packet) => packet,

@@ -4,11 +4,11 @@ use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// The unread part of an input.
-pub(super) struct Input<'a>(&'a [u8]);
+pub(super) struct FuzzInputReader<'a>(&'a [u8]);
 
-impl<'a> Input<'a> {
-    pub(super) fn new(data: &'a [u8]) -> Input<'a> {
-        Input(data)
+impl<'a> FuzzInputReader<'a> {
+    pub(super) fn new(data: &'a [u8]) -> FuzzInputReader<'a> {
+        FuzzInputReader(data)
     }
 
     /// Reads a byte. Returns `None` at the end of the input.
@@ -38,12 +38,12 @@ impl<'a> Input<'a> {
 
 /// The pairs of consecutive events that an input produced. An input with a new pair is worth keeping.
 #[derive(Default)]
-pub(crate) struct Outcome {
+pub(crate) struct EventPairCoverage {
     pairs: HashSet<u64>,
     last: u64,
 }
 
-impl Outcome {
+impl EventPairCoverage {
     pub(super) fn note(&mut self, event: impl Hash) {
         let mut hasher = DefaultHasher::new();
         event.hash(&mut hasher);

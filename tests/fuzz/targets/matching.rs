@@ -5,43 +5,43 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use revoq_mqtt::{Topic, TopicFilter, matches};
 use revoq_routing::{
-    HashKeys, RETAINED_LEVELS_MAX, RetainedTrie, SelectionInput, SharedSubscriptions, Strategy,
-    SubscriptionTable,
+    HashSeeds, MemberSelectionInput, RETAINED_LEVELS_MAX, RetainedTrie, SharedSubscriptionStrategy,
+    SharedSubscriptions, SubscriptionTable,
 };
 
-use super::input::{Input, Outcome};
+use super::input::{EventPairCoverage, FuzzInputReader};
 
 /// Fixed keys suffice, because hash flooding is not a concern here.
-fn keys() -> HashKeys {
-    HashKeys::from([1, 2, 3, 4])
+fn keys() -> HashSeeds {
+    HashSeeds::from([1, 2, 3, 4])
 }
 
 #[derive(Default)]
-struct Naive {
+struct NaiveRoutingModel {
     subscriptions: BTreeMap<(TopicFilter, u8), u8>,
     members: BTreeMap<TopicFilter, BTreeSet<u8>>,
     retained: BTreeMap<Topic, u8>,
 }
 
-struct Side {
+struct RoutingTablesUnderTest {
     table: SubscriptionTable<u8, u8>,
     shared: SharedSubscriptions<u8, TopicFilter>,
     retained: RetainedTrie<u8>,
-    naive: Naive,
-    outcome: Outcome,
+    naive: NaiveRoutingModel,
+    outcome: EventPairCoverage,
 }
 
 /// The first byte selects the shared subscription strategy, and the rest encodes actions. Any name that
 /// parses as a filter can be used as one.
-pub(super) fn run(data: &[u8]) -> Outcome {
-    let mut input = Input::new(data);
-    let strategy = Strategy::ALL[usize::from(input.below(6).unwrap_or(0))];
-    let mut side = Side {
+pub(super) fn run(data: &[u8]) -> EventPairCoverage {
+    let mut input = FuzzInputReader::new(data);
+    let strategy = SharedSubscriptionStrategy::ALL[usize::from(input.below(6).unwrap_or(0))];
+    let mut side = RoutingTablesUnderTest {
         table: SubscriptionTable::new(keys()),
         shared: SharedSubscriptions::new(strategy, keys()),
         retained: RetainedTrie::default(),
-        naive: Naive::default(),
-        outcome: Outcome::default(),
+        naive: NaiveRoutingModel::default(),
+        outcome: EventPairCoverage::default(),
     };
     while let Some(action) = input.below(8) {
         side.outcome.note(action);
@@ -51,8 +51,8 @@ pub(super) fn run(data: &[u8]) -> Outcome {
     side.outcome
 }
 
-impl Side {
-    fn act(&mut self, action: u8, input: &mut Input<'_>) {
+impl RoutingTablesUnderTest {
+    fn act(&mut self, action: u8, input: &mut FuzzInputReader<'_>) {
         let target = input.below(20).unwrap_or(0);
         let name = Bytes::from(name(input));
         match (action, TopicFilter::try_from(name.clone()), Topic::try_from(name)) {
@@ -137,7 +137,8 @@ impl Side {
 
     /// Offers a message to the shared groups. Targets below 5 reject it.
     fn offer(&mut self, topic: &Topic, publisher: u8) -> usize {
-        let draw = SelectionInput { publisher: u64::from(publisher), random: u64::from(publisher) << 56 };
+        let draw =
+            MemberSelectionInput { publisher: u64::from(publisher), random: u64::from(publisher) << 56 };
         let mut taken: BTreeSet<TopicFilter> = BTreeSet::new();
         let members = &self.naive.members;
         let groups = self.shared.offer(
@@ -169,7 +170,7 @@ impl Side {
 
 /// Builds a name mostly from a small alphabet of levels, so that filters and topics often match. Some levels
 /// are arbitrary bytes from the input.
-fn name(input: &mut Input<'_>) -> Vec<u8> {
+fn name(input: &mut FuzzInputReader<'_>) -> Vec<u8> {
     let mut levels: Vec<&[u8]> = Vec::new();
     while let Some(byte) = input.byte() {
         levels.push(match byte % 12 {

@@ -10,23 +10,23 @@ mod round_trip;
 mod session;
 mod wire;
 
-pub(crate) use input::Outcome;
+pub(crate) use input::EventPairCoverage;
 
 /// A named fuzz target.
-pub(crate) struct Target {
+pub(crate) struct FuzzTarget {
     /// The name of the target and of its corpus, `corpus/NAME`.
     pub(crate) name: &'static str,
     /// Runs the target on one input.
-    pub(crate) run: fn(&[u8]) -> Outcome,
+    pub(crate) run: fn(&[u8]) -> EventPairCoverage,
 }
 
 /// Decodes arbitrary bytes as packets.
-pub(crate) const DECODE: Target = Target { name: "decode", run: decode::run };
+pub(crate) const DECODE: FuzzTarget = FuzzTarget { name: "decode", run: decode::run };
 /// Encodes and decodes packets of every type.
-pub(crate) const ROUND_TRIP: Target = Target { name: "round_trip", run: round_trip::run };
+pub(crate) const ROUND_TRIP: FuzzTarget = FuzzTarget { name: "round_trip", run: round_trip::run };
 /// Compares topic matching with a naive matcher.
-pub(crate) const MATCHING: Target = Target { name: "matching", run: matching::run };
+pub(crate) const MATCHING: FuzzTarget = FuzzTarget { name: "matching", run: matching::run };
 /// Decodes arbitrary bytes as messages and sessions from another node.
-pub(crate) const WIRE: Target = Target { name: "wire", run: wire::run };
+pub(crate) const WIRE: FuzzTarget = FuzzTarget { name: "wire", run: wire::run };
 /// Runs a session with an arbitrary client and an arbitrary driver.
-pub(crate) const SESSION: Target = Target { name: "session", run: session::run };
+pub(crate) const SESSION: FuzzTarget = FuzzTarget { name: "session", run: session::run };

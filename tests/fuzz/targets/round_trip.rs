@@ -9,7 +9,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use revoq_mqtt::{Packet, Peek, Version, decode, encode, peek};
 use revoq_routing::stable_hash;
 
-use super::input::{Input, Outcome};
+use super::input::{EventPairCoverage, FuzzInputReader};
 
 #[path = "../../../broker-node/mqtt/tests/codec/generate.rs"]
 #[expect(dead_code, reason = "only the codec's own tests use every generator")]
@@ -17,8 +17,8 @@ mod generate;
 
 /// The first byte selects the version, and the rest seeds the generator's RNG. The bytes cannot be used as
 /// the random stream directly, because the generator does not terminate on some inputs.
-pub(super) fn run(data: &[u8]) -> Outcome {
-    let (mut input, mut outcome) = (Input::new(data), Outcome::default());
+pub(super) fn run(data: &[u8]) -> EventPairCoverage {
+    let (mut input, mut outcome) = (FuzzInputReader::new(data), EventPairCoverage::default());
     let version = [Version::V31, Version::V311, Version::V5][usize::from(input.below(3).unwrap_or(0))];
     let config = Config { failure_persistence: None, ..Config::default() };
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &seed(input.rest()));

@@ -13,10 +13,10 @@ use revoq_mqtt::{
 };
 use revoq_session::{
     AcceptOptions, AdmissionDecision, AuthenticationRequest, AuthenticationResponse, Config, Delivery,
-    Message, PublishToken, Session, SessionOutput, StreamId, SubscriptionTerms, Tick,
+    Message, MonotonicMillis, PublishAckToken, Session, SessionOutput, StreamId, SubscriptionParameters,
 };
 
-use super::input::{Input, Outcome};
+use super::input::{EventPairCoverage, FuzzInputReader};
 
 /// The high-water mark of unsent bytes, at which message delivery pauses.
 const WRITE_HIGH: usize = 512;
@@ -31,26 +31,26 @@ const CONNECTS: [&[u8]; 4] = [
     b"\x10\x12\x00\x04MQTT\x05\x02\x00\x3c\x04\x15\x00\x01S\x00\x01a",
 ];
 
-struct Side {
+struct SessionUnderTest {
     session: Session,
-    now: Tick,
+    now: MonotonicMillis,
     input: BytesMut,
     /// Known once the session outputs the client's connect request.
     version: Option<Version>,
     /// Whether a CONNECT awaits the driver's response.
     asked: bool,
-    tokens: Vec<PublishToken>,
+    tokens: Vec<PublishAckToken>,
     subscribes: Vec<(StreamId, PacketId, usize)>,
     unsubscribes: Vec<(StreamId, PacketId, usize)>,
     /// Data streams and their pending input.
     streams: Vec<(StreamId, BytesMut)>,
     closed: usize,
-    outcome: Outcome,
+    outcome: EventPairCoverage,
 }
 
-pub(super) fn run(data: &[u8]) -> Outcome {
-    let mut input = Input::new(data);
-    let mut side = Side::new();
+pub(super) fn run(data: &[u8]) -> EventPairCoverage {
+    let mut input = FuzzInputReader::new(data);
+    let mut side = SessionUnderTest::new();
     while let Some(step) = input.below(16) {
         side.step(step, &mut input);
         side.drain();
@@ -78,11 +78,11 @@ fn config() -> Config {
     }
 }
 
-impl Side {
-    fn new() -> Side {
-        Side {
-            session: Session::new(Arc::new(config()), Tick(0)),
-            now: Tick(0),
+impl SessionUnderTest {
+    fn new() -> SessionUnderTest {
+        SessionUnderTest {
+            session: Session::new(Arc::new(config()), MonotonicMillis(0)),
+            now: MonotonicMillis(0),
             input: BytesMut::new(),
             version: None,
             asked: false,
@@ -91,11 +91,11 @@ impl Side {
             unsubscribes: Vec::new(),
             streams: Vec::new(),
             closed: 0,
-            outcome: Outcome::default(),
+            outcome: EventPairCoverage::default(),
         }
     }
 
-    fn step(&mut self, step: u8, input: &mut Input<'_>) {
+    fn step(&mut self, step: u8, input: &mut FuzzInputReader<'_>) {
         let now = self.now;
         match step {
             0..=3 => self.input.extend_from_slice(input.bytes()),
@@ -193,7 +193,7 @@ impl Side {
         let publish = Publish { dup: false, qos, retain, topic, packet_id: None, properties, payload };
         let stream = self.streams.last().filter(|_| kind & 8 != 0).map_or(StreamId::CONTROL, |(id, _)| *id);
         let options = SubscribeOptions { qos, ..SubscribeOptions::default() };
-        let terms = SubscriptionTerms {
+        let terms = SubscriptionParameters {
             options,
             id: SubscriptionId::new(u32::from(kind & 0x40)),
             stream,

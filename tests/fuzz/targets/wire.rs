@@ -5,16 +5,16 @@ use std::mem::discriminant;
 
 use bytes::{Bytes, BytesMut};
 use revoq_message::{
-    ClockEpoch, Delivery, InFlightStage, Message, SessionSnapshot, SubscriptionTerms, WireError,
+    ClockEpoch, Delivery, InFlightStage, Message, SessionSnapshot, SubscriptionParameters, WireError,
 };
 
-use super::input::{Input, Outcome};
+use super::input::{EventPairCoverage, FuzzInputReader};
 
 const EPOCH: ClockEpoch = ClockEpoch(1 << 40);
 
 /// The first byte selects the type to decode the rest as.
-pub(super) fn run(data: &[u8]) -> Outcome {
-    let (mut input, mut outcome) = (Input::new(data), Outcome::default());
+pub(super) fn run(data: &[u8]) -> EventPairCoverage {
+    let (mut input, mut outcome) = (FuzzInputReader::new(data), EventPairCoverage::default());
     let kind = input.below(4).unwrap_or(0);
     outcome.note(kind);
     let bytes = Bytes::copy_from_slice(input.rest());
@@ -33,7 +33,7 @@ pub(super) fn run(data: &[u8]) -> Outcome {
     outcome
 }
 
-fn message(bytes: &Bytes, outcome: &mut Outcome) -> Result<(), WireError> {
+fn message(bytes: &Bytes, outcome: &mut EventPairCoverage) -> Result<(), WireError> {
     let mut rest = bytes.clone();
     let message = Message::decode(&mut rest, EPOCH)?;
     note(&message, outcome);
@@ -42,7 +42,7 @@ fn message(bytes: &Bytes, outcome: &mut Outcome) -> Result<(), WireError> {
     Ok(())
 }
 
-fn delivery(bytes: &Bytes, outcome: &mut Outcome) -> Result<(), WireError> {
+fn delivery(bytes: &Bytes, outcome: &mut EventPairCoverage) -> Result<(), WireError> {
     let mut rest = bytes.clone();
     let delivery = Delivery::decode(&mut rest, EPOCH)?;
     note(delivery.message(), outcome);
@@ -51,15 +51,15 @@ fn delivery(bytes: &Bytes, outcome: &mut Outcome) -> Result<(), WireError> {
     Ok(())
 }
 
-fn terms(bytes: &Bytes, outcome: &mut Outcome) -> Result<(), WireError> {
+fn terms(bytes: &Bytes, outcome: &mut EventPairCoverage) -> Result<(), WireError> {
     let mut rest = bytes.clone();
-    let terms = SubscriptionTerms::decode(&mut rest)?;
+    let terms = SubscriptionParameters::decode(&mut rest)?;
     outcome.note((terms.options, terms.id.is_some()));
     check_form(bytes, &rest, |out| terms.encode(out));
     Ok(())
 }
 
-fn session(bytes: &Bytes, outcome: &mut Outcome) -> Result<(), WireError> {
+fn session(bytes: &Bytes, outcome: &mut EventPairCoverage) -> Result<(), WireError> {
     let mut rest = bytes.clone();
     let session = SessionSnapshot::decode(&mut rest, EPOCH)?;
     outcome.note((session.subscriptions.len(), session.received.len(), session.queued.len()));
@@ -82,7 +82,7 @@ fn session(bytes: &Bytes, outcome: &mut Outcome) -> Result<(), WireError> {
     Ok(())
 }
 
-fn note(message: &Message, outcome: &mut Outcome) {
+fn note(message: &Message, outcome: &mut EventPairCoverage) {
     let properties = message.properties();
     outcome.note((message.qos() as u8, message.retain(), properties.expiry_s.is_some()));
     outcome.note(properties.forwarded.iter().count());

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use super::record::{HistoryTime, OperationOutcome, OperationRecord, OperationRequest, StateChange};
-use super::register::CredentialRegister;
+use super::register::LinearizableCredentialState;
 use super::{HistoryRule, OperationHistory, RuleViolation};
 
 /// The limit on points explored for one response. Beyond it, the history is reported as undecided.
@@ -26,16 +26,16 @@ const PRECEDING_SHOWN: usize = 4;
 type UnknownChangeCounts = [u32; StateChange::ALL.len()];
 
 /// The register's value, and the sorted numbers of the pending operations that have taken effect.
-type LinearizationState = (CredentialRegister, Vec<usize>);
+type LinearizationState = (LinearizableCredentialState, Vec<usize>);
 
 /// Points grouped by `LinearizationState`. Within a group, no set of consumed counts dominates another.
 #[derive(Default)]
-struct SearchPoints {
+struct LinearizationSearchPoints {
     by_state: BTreeMap<LinearizationState, Vec<UnknownChangeCounts>>,
     count: usize,
 }
 
-impl SearchPoints {
+impl LinearizationSearchPoints {
     /// Returns `false` if an equal or dominating point is already present.
     fn insert(&mut self, state: &LinearizationState, used: UnknownChangeCounts) -> bool {
         let there = match self.by_state.get_mut(state) {
@@ -77,13 +77,13 @@ struct PendingOperations {
 /// Checks the operations numbered in `of`, which all belong to one credential.
 pub(super) fn check(history: &OperationHistory, of: &[usize]) -> Option<RuleViolation> {
     let mut pending = PendingOperations::default();
-    let mut points = SearchPoints::default();
-    points.insert(&(CredentialRegister::Inactive, Vec::new()), UnknownChangeCounts::default());
+    let mut points = LinearizationSearchPoints::default();
+    points.insert(&(LinearizableCredentialState::Inactive, Vec::new()), UnknownChangeCounts::default());
     for (_, step) in steps(history, of) {
         match step {
             OperationEvent::Invoked(number) => pending.invoke(number, &history.records[number]),
             OperationEvent::Responded(number) => {
-                let values: Vec<CredentialRegister> = values(&points);
+                let values: Vec<LinearizableCredentialState> = values(&points);
                 let Some(next) = respond(history, &pending, points, number) else {
                     return Some(violation(history, of, number, "too many concurrent operations to decide"));
                 };
@@ -148,8 +148,9 @@ impl PendingOperations {
     }
 }
 
-fn values(points: &SearchPoints) -> Vec<CredentialRegister> {
-    let mut values: Vec<CredentialRegister> = points.by_state.keys().map(|(register, _)| *register).collect();
+fn values(points: &LinearizationSearchPoints) -> Vec<LinearizableCredentialState> {
+    let mut values: Vec<LinearizableCredentialState> =
+        points.by_state.keys().map(|(register, _)| *register).collect();
     values.dedup();
     values
 }
@@ -158,11 +159,11 @@ fn values(points: &SearchPoints) -> Vec<CredentialRegister> {
 fn respond(
     history: &OperationHistory,
     pending: &PendingOperations,
-    points: SearchPoints,
+    points: LinearizationSearchPoints,
     number: usize,
-) -> Option<SearchPoints> {
-    let mut seen = SearchPoints::default();
-    let mut reached = SearchPoints::default();
+) -> Option<LinearizationSearchPoints> {
+    let mut seen = LinearizationSearchPoints::default();
+    let mut reached = LinearizationSearchPoints::default();
     let mut waiting = Vec::new();
     for (state, used) in points.into_iter() {
         seen.insert(&state, used);
@@ -223,7 +224,10 @@ fn next(
 }
 
 /// Returns the value after an operation, if the value before it explains the response.
-fn explained(register: CredentialRegister, record: &OperationRecord) -> Option<CredentialRegister> {
+fn explained(
+    register: LinearizableCredentialState,
+    record: &OperationRecord,
+) -> Option<LinearizableCredentialState> {
     match (record.action, record.outcome) {
         (OperationRequest::StateChange(change), OperationOutcome::Done { .. }) => register.after(change),
         (OperationRequest::StateChange(change), OperationOutcome::Refused { state }) => {

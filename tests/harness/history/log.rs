@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::record::{CredentialState, StateChange};
-use super::register::CredentialRegister;
+use super::register::LinearizableCredentialState;
 use super::{HistoryRule, RuleViolation};
 
 /// The event that an entry records.
@@ -38,7 +38,7 @@ pub struct AuditLogEntry {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RegisterVersion {
     pub(super) entry: AuditLogEntry,
-    pub(super) register: CredentialRegister,
+    pub(super) register: LinearizableCredentialState,
 }
 
 /// The log, replayed.
@@ -88,21 +88,21 @@ impl ReplayedLog {
         let values = self.values.entry(entry.credential).or_default();
         let before = values.last().map(|value| value.register);
         let followed = match (entry.event, before) {
-            (AuditEvent::Issued, None) => Some(CredentialRegister::Inactive),
+            (AuditEvent::Issued, None) => Some(LinearizableCredentialState::Inactive),
             (AuditEvent::Used, Some(before)) => before.used(),
             (AuditEvent::Changed(change), Some(before)) => before.after(change),
             _ => None,
         };
         let said = |state: CredentialState| {
-            CredentialRegister::ALL.into_iter().find(|register| register.state() == state)
+            LinearizableCredentialState::ALL.into_iter().find(|register| register.state() == state)
         };
-        let register = followed.or(said(entry.after)).unwrap_or(CredentialRegister::Gone);
+        let register = followed.or(said(entry.after)).unwrap_or(LinearizableCredentialState::Gone);
         values.push(RegisterVersion { entry: *entry, register });
         let AuditLogEntry { revision, event, .. } = entry;
         if followed.is_none() {
             return Err(format!("{event:?} at revision {revision} is not valid in state {before:?}"));
         }
-        if entry.before != before.map(CredentialRegister::state) || entry.after != register.state() {
+        if entry.before != before.map(LinearizableCredentialState::state) || entry.after != register.state() {
             let (said, was) = (entry.before, entry.after);
             return Err(format!(
                 "{event:?} at revision {revision}: logged {said:?} to {was:?}, not {before:?} to {register:?}"

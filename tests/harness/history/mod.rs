@@ -36,7 +36,7 @@ pub use log::{AuditEvent, AuditLogEntry};
 pub use record::{
     BrokerSet, CredentialState, HistoryTime, OperationOutcome, OperationRecord, OperationRequest, StateChange,
 };
-pub use register::CredentialRegister;
+pub use register::LinearizableCredentialState;
 pub use summary::HistorySummary;
 
 use log::ReplayedLog;

@@ -12,7 +12,7 @@ use super::record::{CredentialState, StateChange};
 
 /// The register's value. It holds more than a reader sees, because reactivation restores the earlier state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum CredentialRegister {
+pub enum LinearizableCredentialState {
     /// Never used.
     Inactive,
     /// In use.
@@ -27,56 +27,65 @@ pub enum CredentialRegister {
     Gone,
 }
 
-impl CredentialRegister {
+impl LinearizableCredentialState {
     /// All values.
-    pub const ALL: [CredentialRegister; 6] = [
-        CredentialRegister::Inactive,
-        CredentialRegister::Active,
-        CredentialRegister::SuspendedUnused,
-        CredentialRegister::SuspendedUsed,
-        CredentialRegister::Revoked,
-        CredentialRegister::Gone,
+    pub const ALL: [LinearizableCredentialState; 6] = [
+        LinearizableCredentialState::Inactive,
+        LinearizableCredentialState::Active,
+        LinearizableCredentialState::SuspendedUnused,
+        LinearizableCredentialState::SuspendedUsed,
+        LinearizableCredentialState::Revoked,
+        LinearizableCredentialState::Gone,
     ];
 
     /// The state that a reader sees.
     #[must_use]
     pub fn state(self) -> CredentialState {
         match self {
-            CredentialRegister::Inactive => CredentialState::Inactive,
-            CredentialRegister::Active => CredentialState::Active,
-            CredentialRegister::SuspendedUnused | CredentialRegister::SuspendedUsed => {
+            LinearizableCredentialState::Inactive => CredentialState::Inactive,
+            LinearizableCredentialState::Active => CredentialState::Active,
+            LinearizableCredentialState::SuspendedUnused | LinearizableCredentialState::SuspendedUsed => {
                 CredentialState::Suspended
             }
-            CredentialRegister::Revoked => CredentialState::Revoked,
-            CredentialRegister::Gone => CredentialState::Gone,
+            LinearizableCredentialState::Revoked => CredentialState::Revoked,
+            LinearizableCredentialState::Gone => CredentialState::Gone,
         }
     }
 
     /// Returns the value after a change, or `None` if the state does not allow it.
     #[must_use]
-    pub fn after(self, change: StateChange) -> Option<CredentialRegister> {
+    pub fn after(self, change: StateChange) -> Option<LinearizableCredentialState> {
         match (change, self) {
-            (StateChange::Suspend, CredentialRegister::Inactive) => Some(CredentialRegister::SuspendedUnused),
-            (StateChange::Suspend, CredentialRegister::Active) => Some(CredentialRegister::SuspendedUsed),
-            (StateChange::Reactivate, CredentialRegister::SuspendedUnused) => {
-                Some(CredentialRegister::Inactive)
+            (StateChange::Suspend, LinearizableCredentialState::Inactive) => {
+                Some(LinearizableCredentialState::SuspendedUnused)
             }
-            (StateChange::Reactivate, CredentialRegister::SuspendedUsed) => Some(CredentialRegister::Active),
+            (StateChange::Suspend, LinearizableCredentialState::Active) => {
+                Some(LinearizableCredentialState::SuspendedUsed)
+            }
+            (StateChange::Reactivate, LinearizableCredentialState::SuspendedUnused) => {
+                Some(LinearizableCredentialState::Inactive)
+            }
+            (StateChange::Reactivate, LinearizableCredentialState::SuspendedUsed) => {
+                Some(LinearizableCredentialState::Active)
+            }
             (StateChange::Suspend | StateChange::Reactivate, _) => None,
-            (StateChange::Revoke, CredentialRegister::Revoked | CredentialRegister::Gone) => None,
-            (StateChange::Revoke, _) => Some(CredentialRegister::Revoked),
-            (StateChange::Delete, CredentialRegister::Gone) => None,
-            (StateChange::Delete, _) => Some(CredentialRegister::Gone),
+            (
+                StateChange::Revoke,
+                LinearizableCredentialState::Revoked | LinearizableCredentialState::Gone,
+            ) => None,
+            (StateChange::Revoke, _) => Some(LinearizableCredentialState::Revoked),
+            (StateChange::Delete, LinearizableCredentialState::Gone) => None,
+            (StateChange::Delete, _) => Some(LinearizableCredentialState::Gone),
         }
     }
 
     /// Returns the value after the first use is reported, or `None` if it is unchanged. The report may arrive
     /// after a suspension.
     #[must_use]
-    pub fn used(self) -> Option<CredentialRegister> {
+    pub fn used(self) -> Option<LinearizableCredentialState> {
         match self {
-            CredentialRegister::Inactive => Some(CredentialRegister::Active),
-            CredentialRegister::SuspendedUnused => Some(CredentialRegister::SuspendedUsed),
+            LinearizableCredentialState::Inactive => Some(LinearizableCredentialState::Active),
+            LinearizableCredentialState::SuspendedUnused => Some(LinearizableCredentialState::SuspendedUsed),
             _ => None,
         }
     }

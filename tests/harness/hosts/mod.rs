@@ -22,7 +22,7 @@ use proxies::LoopbackProxies;
 
 /// One host of a test cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Host {
+pub enum TestClusterHost {
     /// The host of the test itself, with its devices and administrators.
     Test,
     /// The host of replica `n`, from 0.
@@ -31,18 +31,18 @@ pub enum Host {
     Broker(usize),
 }
 
-impl fmt::Display for Host {
+impl fmt::Display for TestClusterHost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Host::Test => f.write_str("test"),
-            Host::Replica(n) => write!(f, "replica-{}", n + 1),
-            Host::Broker(n) => write!(f, "broker-{}", n + 1),
+            TestClusterHost::Test => f.write_str("test"),
+            TestClusterHost::Replica(n) => write!(f, "replica-{}", n + 1),
+            TestClusterHost::Broker(n) => write!(f, "broker-{}", n + 1),
         }
     }
 }
 
 /// The packet loss from the first host to the second, in percent. At 100 the direction is blocked.
-pub(crate) type PacketLossMap = BTreeMap<(Host, Host), u8>;
+pub(crate) type PacketLossMap = BTreeMap<(TestClusterHost, TestClusterHost), u8>;
 
 /// Total packet loss, in percent.
 pub(crate) const TOTAL_LOSS: u8 = 100;
@@ -63,14 +63,14 @@ enum NetworkBackend {
 
 /// The hosts of one test cluster, removed on drop.
 pub struct TestHosts {
-    members: Vec<Host>,
+    members: Vec<TestClusterHost>,
     network: NetworkBackend,
     faults: Mutex<PacketLossMap>,
 }
 
 impl TestHosts {
-    /// Creates the given hosts. [`Host::Test`] always exists.
-    pub async fn start(members: &[Host]) -> Result<TestHosts> {
+    /// Creates the given hosts. [`TestClusterHost::Test`] always exists.
+    pub async fn start(members: &[TestClusterHost]) -> Result<TestHosts> {
         let wanted = std::env::var("REVOQ_TEST_NETWORK").ok();
         let network = match wanted.as_deref() {
             Some("namespaces") => NetworkBackend::Namespaces(NetworkNamespaces::start(members).await?),
@@ -98,7 +98,7 @@ impl TestHosts {
     }
 
     /// Builds a command that runs `program` on `host`.
-    pub fn command(&self, host: Host, program: impl AsRef<OsStr>) -> Command {
+    pub fn command(&self, host: TestClusterHost, program: impl AsRef<OsStr>) -> Command {
         match &self.network {
             NetworkBackend::Namespaces(namespaces) => namespaces.command(host, program.as_ref()),
             NetworkBackend::Proxies(_) => Command::new(program),
@@ -106,7 +106,7 @@ impl TestHosts {
     }
 
     /// Allocates a listener on `host`. `port` is used only if the host has its own address.
-    pub async fn listener(&self, host: Host, port: u16) -> Result<ListenerAddresses> {
+    pub async fn listener(&self, host: TestClusterHost, port: u16) -> Result<ListenerAddresses> {
         match &self.network {
             NetworkBackend::Namespaces(namespaces) => {
                 let address = SocketAddr::new(namespaces.address(host).into(), port);
@@ -117,34 +117,34 @@ impl TestHosts {
     }
 
     /// Records that process `pid` runs on `host`. Call this before the process opens any connection.
-    pub(crate) fn started(&self, host: Host, pid: u32) {
+    pub(crate) fn started(&self, host: TestClusterHost, pid: u32) {
         if let NetworkBackend::Proxies(proxies) = &self.network {
             proxies.started(host, pid);
         }
     }
 
     /// Drops all packets between two hosts, in both directions.
-    pub async fn cut(&self, a: Host, b: Host) -> Result<()> {
+    pub async fn cut(&self, a: TestClusterHost, b: TestClusterHost) -> Result<()> {
         self.change(|faults| faults.extend([((a, b), TOTAL_LOSS), ((b, a), TOTAL_LOSS)])).await
     }
 
     /// Drops all packets from `from` to `to`. The reverse direction is unaffected.
-    pub async fn cut_oneway(&self, from: Host, to: Host) -> Result<()> {
+    pub async fn cut_oneway(&self, from: TestClusterHost, to: TestClusterHost) -> Result<()> {
         self.set_loss(from, to, TOTAL_LOSS).await
     }
 
     /// Drops all packets from the first host of each pair to the second.
-    pub async fn cut_directions(&self, ways: &[(Host, Host)]) -> Result<()> {
+    pub async fn cut_directions(&self, ways: &[(TestClusterHost, TestClusterHost)]) -> Result<()> {
         self.change(|faults| faults.extend(ways.iter().map(|way| (*way, TOTAL_LOSS)))).await
     }
 
     /// Drops `percent` percent of the packets from `from` to `to`. 0 clears the fault.
-    pub async fn set_loss(&self, from: Host, to: Host, percent: u8) -> Result<()> {
+    pub async fn set_loss(&self, from: TestClusterHost, to: TestClusterHost, percent: u8) -> Result<()> {
         self.change(|faults| set(faults, (from, to), percent)).await
     }
 
     /// Drops `percent` percent of the packets between `host` and the other cluster hosts, in both directions.
-    pub async fn set_host_loss(&self, host: Host, percent: u8) -> Result<()> {
+    pub async fn set_host_loss(&self, host: TestClusterHost, percent: u8) -> Result<()> {
         self.change(|faults| {
             for other in self.others(host) {
                 set(faults, (host, other), percent);
@@ -155,12 +155,12 @@ impl TestHosts {
     }
 
     /// Isolates `host` from the other cluster hosts. The test can still reach it.
-    pub async fn isolate(&self, host: Host) -> Result<()> {
+    pub async fn isolate(&self, host: TestClusterHost) -> Result<()> {
         self.set_host_loss(host, TOTAL_LOSS).await
     }
 
     /// Partitions the hosts in `one` from those in `other`.
-    pub async fn partition(&self, one: &[Host], other: &[Host]) -> Result<()> {
+    pub async fn partition(&self, one: &[TestClusterHost], other: &[TestClusterHost]) -> Result<()> {
         self.change(|faults| {
             for (a, b) in one.iter().flat_map(|a| other.iter().map(|b| (*a, *b))) {
                 faults.extend([((a, b), TOTAL_LOSS), ((b, a), TOTAL_LOSS)]);
@@ -174,7 +174,7 @@ impl TestHosts {
         self.change(PacketLossMap::clear).await
     }
 
-    fn others(&self, host: Host) -> impl Iterator<Item = Host> + '_ {
+    fn others(&self, host: TestClusterHost) -> impl Iterator<Item = TestClusterHost> + '_ {
         self.members.iter().copied().filter(move |other| *other != host)
     }
 
@@ -193,7 +193,7 @@ impl TestHosts {
     }
 }
 
-fn set(faults: &mut PacketLossMap, way: (Host, Host), percent: u8) {
+fn set(faults: &mut PacketLossMap, way: (TestClusterHost, TestClusterHost), percent: u8) {
     if percent == 0 {
         faults.remove(&way);
     } else {

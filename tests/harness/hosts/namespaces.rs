@@ -16,7 +16,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::sync::Mutex;
 
-use super::{Host, PacketLossMap, TOTAL_LOSS};
+use super::{PacketLossMap, TOTAL_LOSS, TestClusterHost};
 
 const PREFIX: &str = "revoq-";
 const SWITCH: &str = "switch";
@@ -34,14 +34,14 @@ const CHAINS: &str = "table inet faults {
 /// The namespaces of one test cluster, removed on drop.
 pub(super) struct NetworkNamespaces {
     network: u8,
-    hosts: Vec<Host>,
+    hosts: Vec<TestClusterHost>,
     /// The rules in force on each host.
-    rules: Mutex<BTreeMap<Host, String>>,
+    rules: Mutex<BTreeMap<TestClusterHost, String>>,
 }
 
 impl NetworkNamespaces {
     /// Creates the namespaces. Fails if the privileges or tools are missing.
-    pub(super) async fn start(hosts: &[Host]) -> Result<NetworkNamespaces> {
+    pub(super) async fn start(hosts: &[TestClusterHost]) -> Result<NetworkNamespaces> {
         ensure!(hosts.len() <= HOSTS_MAX, "{} hosts exceed the limit of {HOSTS_MAX}", hosts.len());
         ensure!(rustix::process::geteuid().is_root(), "creating namespaces requires root");
         remove_leftovers().await?;
@@ -61,7 +61,7 @@ impl NetworkNamespaces {
             writeln!(add, "netns add {}", self.name(host))?;
         }
         writeln!(add, "link set {own}p netns {switch} name uplink")?;
-        writeln!(add, "addr add {}/24 dev {own}\nlink set {own} up", self.address(Host::Test))?;
+        writeln!(add, "addr add {}/24 dev {own}\nlink set {own} up", self.address(TestClusterHost::Test))?;
         run_with_input("ip", &["-batch", "-"], &add).await?;
         let mut ports = String::from("link add name br0 type bridge\nlink set br0 up\n");
         ports.push_str("link set uplink master br0 up\n");
@@ -84,14 +84,14 @@ impl NetworkNamespaces {
         format!("{PREFIX}{}-{}-{of}", std::process::id(), self.network)
     }
 
-    pub(super) fn address(&self, host: Host) -> Ipv4Addr {
+    pub(super) fn address(&self, host: TestClusterHost) -> Ipv4Addr {
         let place = self.hosts.iter().position(|other| *other == host);
         let last = place.and_then(|place| u8::try_from(place + 1).ok()).unwrap_or(TEST_HOST_OCTET);
         Ipv4Addr::new(10, 77, self.network, last)
     }
 
-    pub(super) fn command(&self, host: Host, program: &OsStr) -> Command {
-        if host == Host::Test {
+    pub(super) fn command(&self, host: TestClusterHost, program: &OsStr) -> Command {
+        if host == TestClusterHost::Test {
             return Command::new(program);
         }
         let mut command = Command::new("ip");
@@ -117,12 +117,14 @@ impl NetworkNamespaces {
 
     /// Packets are dropped at the receiver. The test's host has no rules, so packets to it are dropped at the
     /// sender.
-    fn rules(&self, host: Host, faults: &PacketLossMap) -> String {
+    fn rules(&self, host: TestClusterHost, faults: &PacketLossMap) -> String {
         let mut rules = String::new();
         for ((from, to), percent) in faults {
             let way = match (*from, *to) {
                 (from, to) if to == host => format!("in ip saddr {}", self.address(from)),
-                (from, Host::Test) if from == host => format!("out ip daddr {}", self.address(Host::Test)),
+                (from, TestClusterHost::Test) if from == host => {
+                    format!("out ip daddr {}", self.address(TestClusterHost::Test))
+                }
                 _ => continue,
             };
             // nft rejects a comparison that is always true.

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
-use super::{Host, ListenerAddresses, PacketLossMap, TOTAL_LOSS};
+use super::{ListenerAddresses, PacketLossMap, TOTAL_LOSS, TestClusterHost};
 
 /// The minimum TCP retransmission timeout.
 const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
@@ -53,7 +53,7 @@ pub(super) struct LoopbackProxies {
 struct ProxyState {
     faults: watch::Sender<PacketLossMap>,
     /// The host of every process started so far.
-    processes: std::sync::Mutex<Vec<(u32, Host)>>,
+    processes: std::sync::Mutex<Vec<(u32, TestClusterHost)>>,
 }
 
 impl Drop for LoopbackProxies {
@@ -64,7 +64,7 @@ impl Drop for LoopbackProxies {
 
 impl LoopbackProxies {
     /// Allocates a free port for a process on `host`, and starts a relay in front of it.
-    pub(super) async fn listener(&self, host: Host) -> Result<ListenerAddresses> {
+    pub(super) async fn listener(&self, host: TestClusterHost) -> Result<ListenerAddresses> {
         let listen = free_port().await?;
         let relay = TcpListener::bind("127.0.0.1:0").await?;
         let reached = relay.local_addr()?;
@@ -83,7 +83,7 @@ impl LoopbackProxies {
         Ok(ListenerAddresses { listen, reached })
     }
 
-    pub(super) fn started(&self, host: Host, pid: u32) {
+    pub(super) fn started(&self, host: TestClusterHost, pid: u32) {
         self.shared.processes.lock().expect("not poisoned").push((pid, host));
     }
 
@@ -94,8 +94,14 @@ impl LoopbackProxies {
 
 impl ProxyState {
     /// Relays one connection until it closes.
-    async fn relay(&self, client: TcpStream, ends: (SocketAddr, SocketAddr), server: SocketAddr, host: Host) {
-        let from = self.owner(ends).unwrap_or(Host::Test);
+    async fn relay(
+        &self,
+        client: TcpStream,
+        ends: (SocketAddr, SocketAddr),
+        server: SocketAddr,
+        host: TestClusterHost,
+    ) {
+        let from = self.owner(ends).unwrap_or(TestClusterHost::Test);
         for way in [(from, host), (host, from)] {
             self.open(way).await;
         }
@@ -113,7 +119,12 @@ impl ProxyState {
     }
 
     /// Relays one direction of a connection until end of stream.
-    async fn pump(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, way: (Host, Host)) {
+    async fn pump(
+        &self,
+        mut from: OwnedReadHalf,
+        mut to: OwnedWriteHalf,
+        way: (TestClusterHost, TestClusterHost),
+    ) {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             let count = from.read(&mut chunk).await.unwrap_or(0);
@@ -127,7 +138,7 @@ impl ProxyState {
     }
 
     /// Waits until the direction is unblocked, plus any delay due to packet loss.
-    async fn pass(&self, way: (Host, Host)) {
+    async fn pass(&self, way: (TestClusterHost, TestClusterHost)) {
         self.open(way).await;
         while rand::rng().random_range(0..TOTAL_LOSS) < self.lost(way) {
             sleep(RETRANSMISSION_TIMEOUT).await;
@@ -135,11 +146,11 @@ impl ProxyState {
         }
     }
 
-    fn lost(&self, way: (Host, Host)) -> u8 {
+    fn lost(&self, way: (TestClusterHost, TestClusterHost)) -> u8 {
         self.faults.borrow().get(&way).copied().unwrap_or(0)
     }
 
-    async fn open(&self, way: (Host, Host)) {
+    async fn open(&self, way: (TestClusterHost, TestClusterHost)) {
         let mut faults = self.faults.subscribe();
         let open = faults.wait_for(|faults| faults.get(&way).is_none_or(|percent| *percent < TOTAL_LOSS));
         // This cannot fail, because `self` owns the sender.
@@ -148,7 +159,7 @@ impl ProxyState {
 
     /// Finds the host whose process owns the socket from the first address to the second. Returns `None` for
     /// the test's own sockets.
-    fn owner(&self, ends: (SocketAddr, SocketAddr)) -> Option<Host> {
+    fn owner(&self, ends: (SocketAddr, SocketAddr)) -> Option<TestClusterHost> {
         let inode = inode(ends).ok()?;
         let link = format!("socket:[{inode}]");
         let processes = self.processes.lock().expect("not poisoned").clone();

@@ -4,14 +4,14 @@
 //! ordered per topic and QoS, and only subscribers receive them.
 //!
 //! A message from another node is due only if the client was connected throughout, because nodes forward
-//! messages only for connected clients. [`Outage`]s excuse some losses.
+//! messages only for connected clients. [`FaultOutagePeriod`]s excuse some losses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use revoq_mqtt::{QoS, matches};
 
-use super::faults::{InjectedFault, Outage};
+use super::faults::{FaultOutagePeriod, InjectedFault};
 use super::ledger::{
     ClientHistory, ConnectionSpan, DeliveryLedger, LogicalTime, MessageKey, PublishedMessage,
     ReceivedMessage, SubscriptionSpan,
@@ -367,7 +367,7 @@ impl DeliveryChecker<'_> {
     /// reassigned, so it is not due.
     fn is_due_to_group(&self, members: &[&ClientHistory], sent: &PublishedMessage) -> bool {
         let publisher = self.ledger.records[sent.by].node;
-        let takes_along = |outage: &Outage| {
+        let takes_along = |outage: &FaultOutagePeriod| {
             let is_lost = sent.qos == QoS::ExactlyOnce || outage.fault == InjectedFault::Killed(publisher);
             is_lost && outage.loses_a_node() && !outage.is_over_before(sent.first)
         };
@@ -630,8 +630,8 @@ mod tests {
         assert!(verdict(false, 2).iter().any(|line| line.contains("2 times with QoS 2")));
     }
 
-    fn outage(fault: InjectedFault, from: LogicalTime, until: LogicalTime) -> Outage {
-        Outage { fault, from, until: Some(until), given_up: None, forgotten: Some(until) }
+    fn outage(fault: InjectedFault, from: LogicalTime, until: LogicalTime) -> FaultOutagePeriod {
+        FaultOutagePeriod { fault, from, until: Some(until), given_up: None, forgotten: Some(until) }
     }
 
     #[test]

@@ -58,7 +58,7 @@ impl NodeHealth {
 
 /// A fault, from before it begins until messages cross every link again.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Outage {
+pub(super) struct FaultOutagePeriod {
     pub(super) fault: InjectedFault,
     pub(super) from: LogicalTime,
     pub(super) until: Option<LogicalTime>,
@@ -76,7 +76,7 @@ pub(super) struct NodeAbandonment {
     pub(super) counted: [f64; 3],
 }
 
-impl Outage {
+impl FaultOutagePeriod {
     /// Whether the other nodes gave up on a node.
     pub(super) fn loses_a_node(&self) -> bool {
         matches!(self.fault, InjectedFault::Killed(_)) || self.given_up.is_some()
@@ -129,7 +129,7 @@ impl FaultReporter {
     pub fn begin(&self, fault: InjectedFault) {
         let mut ledger = self.0.lock();
         let from = ledger.tick();
-        ledger.outages.push(Outage { fault, from, until: None, given_up: None, forgotten: None });
+        ledger.outages.push(FaultOutagePeriod { fault, from, until: None, given_up: None, forgotten: None });
         if let Some(node) = fault.node() {
             ledger.nodes[node].transitions += 1;
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use revoq_mqtt::{Publish, QoS, Topic, TopicFilter};
 
-use super::faults::{NodeHealth, Outage};
+use super::faults::{FaultOutagePeriod, NodeHealth};
 
 /// A logical clock that every entry advances. Events of different clients are ordered only to the extent that
 /// they are causally related through the broker.
@@ -23,7 +23,7 @@ pub(super) struct DeliveryLedger {
     pub(super) is_replicated: bool,
     pub(super) nodes: Vec<NodeHealth>,
     /// In chronological order, without overlap.
-    pub(super) outages: Vec<Outage>,
+    pub(super) outages: Vec<FaultOutagePeriod>,
     /// The retained messages that a new subscriber received from each node after traffic had stopped.
     pub(super) retained: Vec<BTreeMap<Topic, MessageKey>>,
     /// Protocol violations that clients observed.

@@ -33,7 +33,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::link::BrokerRoute;
-use crate::{ClusterAccess, Device};
+use crate::{ClusterAccess, DeviceWithCertificate};
 use checker::{find_violations, missing};
 use client::OracleClient;
 use faults::NodeHealth;
@@ -109,7 +109,7 @@ impl DeliveryOracle {
     /// value of the setting `sessions`.
     pub async fn begin(
         access: &ClusterAccess,
-        device: &Device,
+        device: &DeviceWithCertificate,
         storage: SessionStorageMode,
         seed: u64,
     ) -> Result<DeliveryOracle> {
@@ -200,7 +200,7 @@ impl DeliveryOracle {
 /// Returns a client's routes to `nodes`.
 fn routes(
     access: &ClusterAccess,
-    device: &Device,
+    device: &DeviceWithCertificate,
     is_certified: bool,
     nodes: Range<usize>,
 ) -> Result<Vec<BrokerRoute>> {

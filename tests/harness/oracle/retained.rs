@@ -13,8 +13,8 @@ use rustls::ClientConfig;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::ledger::{DeliveryLedger, MessageKey, PublishedMessage};
-use crate::mqtt::{Client, message};
-use crate::{ClusterAccess, Device};
+use crate::mqtt::{MqttTestClient, message};
+use crate::{ClusterAccess, DeviceWithCertificate};
 
 /// Time limit for the expected retained messages to arrive.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,7 +27,10 @@ const ALL_TOPICS: &str = "o/#";
 pub(super) type BrokerEndpoint = (SocketAddr, Arc<ClientConfig>);
 
 /// Returns one endpoint per node.
-pub(super) fn endpoints(access: &ClusterAccess, device: &Device) -> Result<Vec<BrokerEndpoint>> {
+pub(super) fn endpoints(
+    access: &ClusterAccess,
+    device: &DeviceWithCertificate,
+) -> Result<Vec<BrokerEndpoint>> {
     (0..access.brokers()).map(|node| Ok((access.broker(node), access.tls(Some(&device.leaf))?))).collect()
 }
 
@@ -39,7 +42,7 @@ pub(super) async fn collect_retained(
     let expected = retained_by_topic(&ledger.lock()).values().filter(|of_topic| of_topic.is_due()).count();
     for (node, (address, config)) in endpoints.iter().enumerate() {
         let client =
-            Client::connect(*address, config.clone(), Version::V5, &format!("new at {node}")).await?;
+            MqttTestClient::connect(*address, config.clone(), Version::V5, &format!("new at {node}")).await?;
         let mut client = client.map_err(|refused| anyhow::anyhow!("node {node}: {refused:?}"))?;
         client.subscribe(ALL_TOPICS).await?;
         let found = find(&mut client, expected).await?;
@@ -60,7 +63,7 @@ pub(super) async fn collect_retained(
     Ok(())
 }
 
-async fn find(client: &mut Client, expected: usize) -> Result<BTreeMap<Topic, bytes::Bytes>> {
+async fn find(client: &mut MqttTestClient, expected: usize) -> Result<BTreeMap<Topic, bytes::Bytes>> {
     let mut found = BTreeMap::new();
     let deadline = Instant::now() + DELIVERY_TIMEOUT;
     while found.len() < expected
@@ -76,7 +79,7 @@ async fn find(client: &mut Client, expected: usize) -> Result<BTreeMap<Topic, by
     Ok(found)
 }
 
-async fn remove(client: &mut Client, topic: &Topic) -> Result<()> {
+async fn remove(client: &mut MqttTestClient, topic: &Topic) -> Result<()> {
     let Packet::Publish(publish) = message(topic.as_str(), "", Some(PacketId::FIRST))? else { return Ok(()) };
     client.send(&Packet::Publish(Publish { retain: true, ..publish })).await?;
     loop {

@@ -10,7 +10,7 @@ use super::registry::denial_cause;
 use crate::clock::{SECOND, SimulatedTime};
 use crate::engine::SimulationEngine;
 use crate::fault::InjectedFault;
-use crate::oracle::Observation;
+use crate::oracle::ObservedClusterEvent;
 use crate::packet::{
     CertificateLookup, DeviceNotification, NetworkPacket, RpcRequest, SimAddress, TimerEvent,
 };
@@ -251,7 +251,7 @@ impl SimulatedBroker {
         let device = self.attempts[&attempt].arrival.device;
         let number = self.registry.register(device, attempt, principal.clone());
         self.registry.get_mut(number)?.admitted = true;
-        engine.observe(Observation::Admitted { broker: self.slot, number });
+        engine.observe(ObservedClusterEvent::Admitted { broker: self.slot, number });
         Some(AdmissionStage::Claim(number))
     }
 
@@ -271,7 +271,7 @@ impl SimulatedBroker {
         if session.shut.is_some() {
             return None;
         }
-        engine.observe(Observation::Admitted { broker: self.slot, number });
+        engine.observe(ObservedClusterEvent::Admitted { broker: self.slot, number });
         Some(AdmissionStage::Claim(number))
     }
 

@@ -10,7 +10,7 @@ use revoq_lease::ClockReading;
 use super::SimulatedBroker;
 use crate::engine::SimulationEngine;
 use crate::fault::InjectedFault;
-use crate::oracle::{Observation, PacketDirection};
+use crate::oracle::{ObservedClusterEvent, PacketDirection};
 use crate::packet::{DeviceNotification, TimerEvent};
 
 /// Why a gate was shut.
@@ -27,7 +27,7 @@ pub(crate) enum DisconnectCause {
 
 /// A connection that has sent CONNECT.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct SimulatedSession {
     pub(crate) device: usize,
     pub(crate) attempt: u64,
     pub(crate) principal: Principal,
@@ -39,7 +39,7 @@ pub(crate) struct Session {
     mailbox: u32,
 }
 
-impl Session {
+impl SimulatedSession {
     /// Returns whether the session was accepted and has not been cut.
     pub(crate) fn is_live(&self) -> bool {
         self.admitted && self.shut.is_none()
@@ -57,23 +57,24 @@ impl Session {
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionRegistry {
     last: u64,
-    sessions: BTreeMap<u64, Session>,
+    sessions: BTreeMap<u64, SimulatedSession>,
 }
 
 impl ConnectionRegistry {
     /// Registers a connection. It must not be authorized before this.
     pub(super) fn register(&mut self, device: usize, attempt: u64, principal: Principal) -> u64 {
         self.last += 1;
-        let session = Session { device, attempt, principal, shut: None, admitted: false, mailbox: 0 };
+        let session =
+            SimulatedSession { device, attempt, principal, shut: None, admitted: false, mailbox: 0 };
         self.sessions.insert(self.last, session);
         self.last
     }
 
-    pub(super) fn remove(&mut self, number: u64) -> Option<Session> {
+    pub(super) fn remove(&mut self, number: u64) -> Option<SimulatedSession> {
         self.sessions.remove(&number)
     }
 
-    pub(super) fn get_mut(&mut self, number: u64) -> Option<&mut Session> {
+    pub(super) fn get_mut(&mut self, number: u64) -> Option<&mut SimulatedSession> {
         self.sessions.get_mut(&number)
     }
 
@@ -85,7 +86,7 @@ impl ConnectionRegistry {
         self.sessions.len() as u64
     }
 
-    pub(crate) fn live(&self) -> impl Iterator<Item = (u64, &Session)> {
+    pub(crate) fn live(&self) -> impl Iterator<Item = (u64, &SimulatedSession)> {
         self.sessions
             .iter()
             .filter(|(_, session)| session.is_live())
@@ -158,7 +159,7 @@ impl SimulatedBroker {
         }
         let session = self.registry.get_mut(number).expect("checked above");
         let principal = session.principal.clone();
-        engine.observe(Observation::Passed {
+        engine.observe(ObservedClusterEvent::Passed {
             broker: self.slot,
             number,
             principal: principal.clone(),
@@ -191,7 +192,7 @@ impl SimulatedBroker {
         let session = self.registry.get_mut(number).expect("checked above");
         for _ in 0..std::mem::take(&mut session.mailbox) {
             let (principal, direction) = (session.principal.clone(), PacketDirection::Out);
-            engine.observe(Observation::Passed { broker: self.slot, number, principal, direction });
+            engine.observe(ObservedClusterEvent::Passed { broker: self.slot, number, principal, direction });
         }
     }
 

@@ -10,7 +10,7 @@ use super::{BACKOFF_MAX, BACKOFF_MIN, SimulatedBroker};
 use crate::clock::{MILLISECOND, SECOND, SimulatedTime};
 use crate::engine::SimulationEngine;
 use crate::fault::InjectedFault;
-use crate::oracle::Observation;
+use crate::oracle::ObservedClusterEvent;
 use crate::packet::{BrokerMessage, RenewalRequest, SimAddress, StreamHeader, StreamMessage, TimerEvent};
 
 /// The broker gives up on a replica that does not accept the stream within this time.
@@ -148,7 +148,7 @@ impl SimulatedBroker {
                 self.freshness.grant(sent, lease_ms);
                 stream.served = true;
                 let (name, renewed) = (stream.name, stream.renewed);
-                engine.observe(Observation::Granted { broker: self.slot, asked: at, lease_ms });
+                engine.observe(ObservedClusterEvent::Granted { broker: self.slot, asked: at, lease_ms });
                 if !engine.has_fault(InjectedFault::LateSecondRenewal) {
                     // The granted lease may be shorter than the broker expected when it sent the request.
                     let next = renewed + lease_ms * MILLISECOND / RENEWALS_PER_LEASE;

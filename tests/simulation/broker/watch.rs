@@ -11,7 +11,7 @@ use super::registry::DisconnectCause;
 use super::{LEASE_CHECK_INTERVAL, SimulatedBroker};
 use crate::engine::SimulationEngine;
 use crate::fault::InjectedFault;
-use crate::oracle::{Observation, ViewUpdate};
+use crate::oracle::{ObservedClusterEvent, ViewUpdate};
 use crate::packet::{BrokerMessage, ControlMessage, TimerEvent};
 
 /// A unit of work for the watch thread, which runs one job at a time.
@@ -102,7 +102,7 @@ impl SimulatedBroker {
             ControlMessage::Progress { revision } => {
                 self.view.advance(Revision(revision));
                 let (view, seen) = (self.view.clone(), ViewUpdate::Progress);
-                engine.observe(Observation::ViewUpdated { broker: self.slot, view, seen });
+                engine.observe(ObservedClusterEvent::ViewUpdated { broker: self.slot, view, seen });
             }
             ControlMessage::Grant { sequence, lease_ms } => self.handle_grant(engine, sequence, lease_ms),
         }
@@ -156,7 +156,7 @@ impl SimulatedBroker {
             WatchStep::Publish(view, seen) => {
                 self.freshness.set_grace(view.settings().stale_grace);
                 self.view = View::clone(&view);
-                engine.observe(Observation::ViewUpdated { broker: self.slot, view: *view, seen });
+                engine.observe(ObservedClusterEvent::ViewUpdated { broker: self.slot, view: *view, seen });
             }
             WatchStep::Sweep(revision, affected) => {
                 let now = self.now(engine).millis();
@@ -198,7 +198,7 @@ impl SimulatedBroker {
             self.shut_all(engine, DisconnectCause::Lapsed);
         }
         self.lease_state = permitted;
-        engine.observe(Observation::LeaseChecked { broker: self.slot });
+        engine.observe(ObservedClusterEvent::LeaseChecked { broker: self.slot });
         engine.after(LEASE_CHECK_INTERVAL, self.address(), TimerEvent::LeaseTick);
     }
 

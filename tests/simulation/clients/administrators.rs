@@ -12,7 +12,7 @@ use super::inventory::{AdminInventory, handshake_identity};
 use super::operations::OperationGenerator;
 use crate::clock::{MILLISECOND, SECOND, SimulatedTime};
 use crate::engine::{SimulationEngine, SimulationEvent};
-use crate::oracle::{Observation, ObservedOutcome, actor};
+use crate::oracle::{ObservedClusterEvent, ObservedOutcome, actor};
 use crate::packet::{NetworkPacket, RpcRequest, RpcResponse, SimAddress, TimerEvent};
 
 /// The delay before a failed fence request is retried.
@@ -122,7 +122,7 @@ impl AdminClient {
         inventory.certificates.extend(certificate.clone());
         let (operation, what) = (engine.next_id(), Rc::new(what));
         engine.totals.operations += 1;
-        engine.observe(Observation::Invoked { operation, what: Rc::clone(&what) });
+        engine.observe(ObservedClusterEvent::Invoked { operation, what: Rc::clone(&what) });
         self.send(engine, operation, Rc::clone(&what));
         self.state =
             AdminClientState::Changing { operation, asked: 0, what, certificate: certificate.map(Box::new) };
@@ -190,7 +190,7 @@ impl AdminClient {
             RpcResponse::NotDone | RpcResponse::NotLeader => ObservedOutcome::NotDone,
             _ => ObservedOutcome::Unknown,
         };
-        engine.observe(Observation::Answered { operation, outcome: known });
+        engine.observe(ObservedClusterEvent::Answered { operation, outcome: known });
         let AdminClientState::Changing { certificate, .. } =
             std::mem::replace(&mut self.state, AdminClientState::Idle)
         else {

@@ -12,7 +12,7 @@ use revoq_rows::MemoryStore;
 use super::devices::SimulatedDevice;
 use super::inventory::{AdminInventory, DAY_MS, authority, handshake_identity, name};
 use crate::engine::SimulationEngine;
-use crate::raft::{LogPosition, Membership};
+use crate::raft::{LogPosition, RaftMembership};
 use crate::replica::StateSnapshot;
 
 /// The time of the first command: 2026-01-01.
@@ -121,7 +121,7 @@ pub(crate) fn build_cluster(engine: &mut SimulationEngine) -> InitialCluster {
     let (devices, leaves) = make_devices(&mut builder, &mut inventory, engine);
     let voters: BTreeSet<u64> = (1..=u64::from(engine.plan.replicas)).collect();
     let slots = voters.iter().zip(0_u8..).map(|(id, slot)| (*id, slot)).collect();
-    let members = Rc::new(Membership { voters, learners: BTreeSet::new(), slots });
+    let members = Rc::new(RaftMembership { voters, learners: BTreeSet::new(), slots });
     let at = LogPosition { index: builder.revision, term: 1 };
     let snapshot = Rc::new(StateSnapshot::new(at, members, builder.store));
     InitialCluster { snapshot, inventory, devices, nodes, leaves }

@@ -9,12 +9,12 @@ use network::SimulatedNetwork;
 
 use crate::clock::SimulatedTime;
 use crate::fault::InjectedFault;
-use crate::oracle::Observation;
+use crate::oracle::ObservedClusterEvent;
 use crate::packet::{NetworkPacket, SimAddress, StreamMessage, TimerEvent};
 use crate::plan::ScenarioPlan;
 use crate::rng::SeededRng;
 use crate::totals::Totals;
-use crate::trace::Trace;
+use crate::trace::RunTraceHash;
 
 /// The state that all processes share. A process may observe other processes only through the network.
 #[derive(Debug)]
@@ -23,10 +23,10 @@ pub(crate) struct SimulationEngine {
     pub(crate) plan: ScenarioPlan,
     pub(crate) fault: Option<InjectedFault>,
     pub(crate) rng: SeededRng,
-    pub(crate) trace: Trace,
+    pub(crate) trace: RunTraceHash,
     pub(crate) totals: Totals,
     /// Observations that the invariants have not checked yet.
-    pub(crate) observations: Vec<Observation>,
+    pub(crate) observations: Vec<ObservedClusterEvent>,
     queue: BinaryHeap<ScheduledEvent>,
     sequence: u64,
     last_id: u64,
@@ -88,7 +88,7 @@ impl SimulationEngine {
         fault: Option<InjectedFault>,
         verbose: bool,
     ) -> SimulationEngine {
-        let mut trace = Trace::new(verbose);
+        let mut trace = RunTraceHash::new(verbose);
         trace.mix(rng.below(u64::MAX));
         SimulationEngine {
             now: 0,
@@ -117,7 +117,7 @@ impl SimulationEngine {
         self.last_id
     }
 
-    pub(crate) fn observe(&mut self, observation: Observation) {
+    pub(crate) fn observe(&mut self, observation: ObservedClusterEvent) {
         self.observations.push(observation);
     }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::Invariant;
-use crate::oracle::{InvariantContext, Observation, ObservedOutcome, ReferenceModel};
+use crate::oracle::{InvariantContext, ObservedClusterEvent, ObservedOutcome, ReferenceModel};
 
 #[derive(Debug, Default)]
 pub(super) struct AcknowledgedChangesInvariant {
@@ -60,10 +60,14 @@ impl Invariant for AcknowledgedChangesInvariant {
         "acknowledged"
     }
 
-    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
+    fn check(
+        &mut self,
+        observation: &ObservedClusterEvent,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), String> {
         match observation {
-            Observation::Committed { .. } => self.read(context.reference),
-            Observation::Answered { operation, outcome: known } => {
+            ObservedClusterEvent::Committed { .. } => self.read(context.reference),
+            ObservedClusterEvent::Answered { operation, outcome: known } => {
                 self.check_outcome(*operation, *known, context.reference)
             }
             _ => Ok(()),

@@ -8,7 +8,7 @@ use revoq_credentials::{AuditEntry, query};
 use revoq_rows::MemoryStore;
 
 use super::Invariant;
-use crate::oracle::{InvariantContext, Observation, ObservedOutcome};
+use crate::oracle::{InvariantContext, ObservedClusterEvent, ObservedOutcome};
 
 /// The number of entries to read at a time.
 const PAGE_SIZE: usize = 500;
@@ -33,7 +33,7 @@ impl Invariant for AuditChainInvariant {
         "audit_chain"
     }
 
-    fn check(&mut self, _: &Observation, _: &InvariantContext<'_>) -> Result<(), String> {
+    fn check(&mut self, _: &ObservedClusterEvent, _: &InvariantContext<'_>) -> Result<(), String> {
         Ok(())
     }
 

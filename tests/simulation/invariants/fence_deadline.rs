@@ -14,7 +14,7 @@ use revoq_lease::{FenceStatus, NodeFenceStatus, with_margin};
 
 use super::Invariant;
 use crate::clock::{MILLISECOND, SimulatedTime};
-use crate::oracle::{InvariantContext, Observation, ReferenceModel};
+use crate::oracle::{InvariantContext, ObservedClusterEvent, ReferenceModel};
 use crate::replica::{PendingFence, SimulatedReplica};
 
 /// Allows for scheduling delays on the leader.
@@ -90,8 +90,12 @@ impl Invariant for FenceDeadlineInvariant {
         "fence_deadline"
     }
 
-    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
-        if matches!(observation, Observation::Committed { .. }) {
+    fn check(
+        &mut self,
+        observation: &ObservedClusterEvent,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), String> {
+        if matches!(observation, ObservedClusterEvent::Committed { .. }) {
             self.read(context.reference);
         }
         Ok(())

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use revoq_lease::FenceStatus;
 
 use super::Invariant;
-use crate::oracle::{InvariantContext, Observation};
+use crate::oracle::{InvariantContext, ObservedClusterEvent};
 
 #[derive(Debug, Default)]
 pub(super) struct FenceEnforcedInvariant {
@@ -29,9 +29,13 @@ impl Invariant for FenceEnforcedInvariant {
         "fence_enforced"
     }
 
-    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
+    fn check(
+        &mut self,
+        observation: &ObservedClusterEvent,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), String> {
         match observation {
-            Observation::Fence { revision, statuses: lines, .. } => {
+            ObservedClusterEvent::Fence { revision, statuses: lines, .. } => {
                 let unconfirmed = |node| {
                     let standing = lines.iter().find(|line| line.node == node).map(|line| line.status);
                     matches!(standing, Some(FenceStatus::Unconfirmed { .. }))
@@ -45,7 +49,7 @@ impl Invariant for FenceEnforcedInvariant {
                 self.floor = self.floor.max(*revision);
                 Ok(())
             }
-            Observation::Passed { broker, principal, direction, .. } => {
+            ObservedClusterEvent::Passed { broker, principal, direction, .. } => {
                 let broker = context.broker(*broker);
                 let floor = self.floor(broker.node);
                 if context.reference.allows_since(floor, principal) {

@@ -7,7 +7,7 @@ use revoq_lease::{FenceStatus, NodeFenceStatus};
 
 use super::Invariant;
 use crate::broker::SimulatedBroker;
-use crate::oracle::{InvariantContext, Observation};
+use crate::oracle::{InvariantContext, ObservedClusterEvent};
 
 #[derive(Debug, Default)]
 pub(super) struct FenceReportInvariant;
@@ -71,8 +71,14 @@ impl Invariant for FenceReportInvariant {
         "fence_report"
     }
 
-    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
-        let Observation::Fence { revision, statuses: lines, .. } = observation else { return Ok(()) };
+    fn check(
+        &mut self,
+        observation: &ObservedClusterEvent,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), String> {
+        let ObservedClusterEvent::Fence { revision, statuses: lines, .. } = observation else {
+            return Ok(());
+        };
         let Some(at) = context.reference.at(*revision) else {
             return Err(format!("a fence completed for uncommitted revision {revision}"));
         };

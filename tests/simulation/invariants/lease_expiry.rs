@@ -13,7 +13,7 @@ use revoq_lease::with_margin;
 use super::Invariant;
 use crate::broker::SimulatedBroker;
 use crate::clock::{MILLISECOND, SimulatedTime};
-use crate::oracle::{InvariantContext, Observation};
+use crate::oracle::{InvariantContext, ObservedClusterEvent};
 
 /// The time within which idle sessions are checked, including scheduling delays.
 const IDLE_CHECK_DELAY_MAX: SimulatedTime = 200 * MILLISECOND;
@@ -55,13 +55,17 @@ impl Invariant for LeaseExpiryInvariant {
         "lease_expiry"
     }
 
-    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
+    fn check(
+        &mut self,
+        observation: &ObservedClusterEvent,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), String> {
         match observation {
-            Observation::BrokerStarted { broker } => {
+            ObservedClusterEvent::BrokerStarted { broker } => {
                 self.asked.remove(broker);
                 Ok(())
             }
-            Observation::Granted { broker, asked, lease_ms } => {
+            ObservedClusterEvent::Granted { broker, asked, lease_ms } => {
                 let new = (*asked, Duration::from_millis(*lease_ms));
                 let end = |(asked, lease): (SimulatedTime, Duration)| Duration::from_micros(asked) + lease;
                 let old = self.asked.entry(*broker).or_insert(new);
@@ -70,10 +74,10 @@ impl Invariant for LeaseExpiryInvariant {
                 }
                 Ok(())
             }
-            Observation::Admitted { broker, .. } => {
+            ObservedClusterEvent::Admitted { broker, .. } => {
                 self.check_admission(context.broker(*broker), context.now)
             }
-            Observation::Passed { broker, .. } => {
+            ObservedClusterEvent::Passed { broker, .. } => {
                 let broker = context.broker(*broker);
                 match self.lapsed(broker, context.now) {
                     Some(late) => Err(format!(
@@ -83,7 +87,7 @@ impl Invariant for LeaseExpiryInvariant {
                     None => Ok(()),
                 }
             }
-            Observation::LeaseChecked { broker } => {
+            ObservedClusterEvent::LeaseChecked { broker } => {
                 let broker = context.broker(*broker);
                 let late = self.lapsed(broker, context.now).filter(|late| *late > IDLE_CHECK_DELAY_MAX);
                 match (late, broker.registry.live().next()) {

@@ -15,7 +15,7 @@ use std::fmt;
 
 pub(crate) use recovered::unrecovered;
 
-use crate::oracle::{InvariantContext, Observation};
+use crate::oracle::{InvariantContext, ObservedClusterEvent};
 
 /// A property that must hold throughout every run.
 pub(crate) trait Invariant: fmt::Debug {
@@ -23,7 +23,11 @@ pub(crate) trait Invariant: fmt::Debug {
     fn name(&self) -> &'static str;
 
     /// Checks an observation. The reference model and the operation history already include it.
-    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String>;
+    fn check(
+        &mut self,
+        observation: &ObservedClusterEvent,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), String>;
 
     /// Checks the whole cluster periodically.
     fn check_periodically(&mut self, _context: &InvariantContext<'_>) -> Result<(), String> {
@@ -75,7 +79,7 @@ impl InvariantSet {
 
     pub(crate) fn check(
         &mut self,
-        observation: &Observation,
+        observation: &ObservedClusterEvent,
         context: &InvariantContext<'_>,
     ) -> Result<(), InvariantViolation> {
         self.each(|invariant| invariant.check(observation, context))

@@ -10,7 +10,7 @@ use revoq_lease::{FenceStatus, LeaseState};
 
 use super::Invariant;
 use crate::broker::SimulatedBroker;
-use crate::oracle::{InvariantContext, Observation};
+use crate::oracle::{InvariantContext, ObservedClusterEvent};
 
 #[derive(Debug, Default)]
 pub(super) struct NoStaleViewInvariant {
@@ -41,9 +41,13 @@ impl Invariant for NoStaleViewInvariant {
         "no_stale_view"
     }
 
-    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
+    fn check(
+        &mut self,
+        observation: &ObservedClusterEvent,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), String> {
         match observation {
-            Observation::Fence { revision, statuses: lines, .. } => {
+            ObservedClusterEvent::Fence { revision, statuses: lines, .. } => {
                 let target = context.reference.last_event(*revision);
                 for broker in context.brokers {
                     let line = lines.iter().find(|line| line.node == broker.node);
@@ -55,7 +59,9 @@ impl Invariant for NoStaleViewInvariant {
                 self.floor = self.floor.max(target);
                 context.brokers.iter().try_for_each(|broker| self.check_broker(broker, context))
             }
-            Observation::Granted { broker, .. } => self.check_broker(context.broker(*broker), context),
+            ObservedClusterEvent::Granted { broker, .. } => {
+                self.check_broker(context.broker(*broker), context)
+            }
             _ => Ok(()),
         }
     }

@@ -1,7 +1,7 @@
 //! Replicas at the same log index have the same state.
 
 use super::Invariant;
-use crate::oracle::{InvariantContext, Observation, StoreDigest};
+use crate::oracle::{InvariantContext, ObservedClusterEvent, StoreDigest};
 
 #[derive(Debug, Default)]
 pub(super) struct SameStateInvariant;
@@ -11,8 +11,12 @@ impl Invariant for SameStateInvariant {
         "same_state"
     }
 
-    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
-        let Observation::Applied { replica, at, digest } = observation else { return Ok(()) };
+    fn check(
+        &mut self,
+        observation: &ObservedClusterEvent,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), String> {
+        let ObservedClusterEvent::Applied { replica, at, digest } = observation else { return Ok(()) };
         let Some(change) = context.reference.at(at.index) else {
             return Err(format!("replica {replica} applied {at:?}, which was never committed"));
         };

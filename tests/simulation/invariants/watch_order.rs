@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::Invariant;
-use crate::oracle::{InvariantContext, Observation, ReferenceModel, ViewUpdate};
+use crate::oracle::{InvariantContext, ObservedClusterEvent, ReferenceModel, ViewUpdate};
 
 #[derive(Debug, Default)]
 pub(super) struct WatchOrderInvariant {
@@ -51,13 +51,17 @@ impl Invariant for WatchOrderInvariant {
         "watch_order"
     }
 
-    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
+    fn check(
+        &mut self,
+        observation: &ObservedClusterEvent,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), String> {
         match observation {
-            Observation::BrokerStarted { broker } => {
+            ObservedClusterEvent::BrokerStarted { broker } => {
                 self.seen.insert(*broker, 0);
                 Ok(())
             }
-            Observation::ViewUpdated { broker, view, seen: how } => {
+            ObservedClusterEvent::ViewUpdated { broker, view, seen: how } => {
                 let revision = view.revision().0;
                 let Some(change) = context.reference.at(revision) else {
                     return Err(format!("broker {broker} received uncommitted revision {revision}"));

@@ -6,7 +6,7 @@ use revoq_message_log::Position;
 
 use super::engine::SimulationEngine;
 use super::identities;
-use super::observation::Observation;
+use super::observation::ObservedMessagingEvent;
 use super::packet::{ConnectPacket, ConnectionPayload, MqttPacket, SimAddress, SimulationEvent};
 use super::test_message::{TOPICS, TestMessage};
 use crate::clock::{MILLISECOND, SECOND, SimulatedTime};
@@ -227,7 +227,7 @@ impl SimulatedClient {
                     self.outbox.iter_mut().find(|out| out.packet_id == packet_id && out.qos == 2)
                 {
                     out.has_pubrec = true;
-                    engine.observe(Observation::Acknowledged { message_id: out.message_id });
+                    engine.observe(ObservedMessagingEvent::Acknowledged { message_id: out.message_id });
                 }
                 self.send_packet(engine, MqttPacket::Pubrel(packet_id));
             }
@@ -250,7 +250,7 @@ impl SimulatedClient {
     fn handle_puback(&mut self, engine: &mut SimulationEngine, packet_id: u16) {
         if let Some(at) = self.outbox.iter().position(|out| out.packet_id == packet_id && out.qos == 1) {
             let message_id = self.outbox.remove(at).expect("the index was just found").message_id;
-            engine.observe(Observation::Acknowledged { message_id });
+            engine.observe(ObservedMessagingEvent::Acknowledged { message_id });
         }
     }
 
@@ -270,11 +270,11 @@ impl SimulatedClient {
 
     fn handle_publish(&mut self, engine: &mut SimulationEngine, packet_id: u16, message_id: u64, qos: u8) {
         if qos == 1 {
-            engine.observe(Observation::Delivered { client: self.index, message_id, qos });
+            engine.observe(ObservedMessagingEvent::Delivered { client: self.index, message_id, qos });
             return self.send_packet(engine, MqttPacket::Puback(packet_id));
         }
         if self.received.insert(packet_id) {
-            engine.observe(Observation::Delivered { client: self.index, message_id, qos });
+            engine.observe(ObservedMessagingEvent::Delivered { client: self.index, message_id, qos });
         }
         self.send_packet(engine, MqttPacket::Pubrec(packet_id));
     }

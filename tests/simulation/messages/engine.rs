@@ -6,14 +6,14 @@ use revoq_message_log::Process;
 
 use super::fault::InjectedFault;
 use super::identities::RevokedCertificates;
-use super::observation::Observation;
+use super::observation::ObservedMessagingEvent;
 use super::packet::{ConnectionPayload, ReadRequest, SimAddress, SimulationEvent};
 use super::plan::ScenarioPlan;
 use super::test_message::TestMessage;
 use super::totals::Totals;
 use crate::clock::{MILLISECOND, SECOND, SimulatedTime};
 use crate::rng::SeededRng;
-use crate::trace::Trace;
+use crate::trace::RunTraceHash;
 
 /// The state that all processes share. Processes communicate only through it.
 #[derive(Debug)]
@@ -21,9 +21,9 @@ pub(super) struct SimulationEngine {
     pub(super) now: SimulatedTime,
     pub(super) plan: ScenarioPlan,
     pub(super) rng: SeededRng,
-    pub(super) trace: Trace,
+    pub(super) trace: RunTraceHash,
     pub(super) totals: Totals,
-    pub(super) observations: Vec<Observation>,
+    pub(super) observations: Vec<ObservedMessagingEvent>,
     messages: Vec<TestMessage>,
     pub(super) credentials: RevokedCertificates,
     fault: Option<InjectedFault>,
@@ -55,7 +55,7 @@ impl SimulationEngine {
             now: 0,
             plan,
             rng,
-            trace: Trace::new(is_verbose),
+            trace: RunTraceHash::new(is_verbose),
             totals: Totals::default(),
             observations: Vec::new(),
             messages: Vec::new(),
@@ -74,7 +74,7 @@ impl SimulationEngine {
         self.fault == Some(fault)
     }
 
-    pub(super) fn observe(&mut self, observation: Observation) {
+    pub(super) fn observe(&mut self, observation: ObservedMessagingEvent) {
         self.trace.line(self.now, &observation);
         self.observations.push(observation);
     }

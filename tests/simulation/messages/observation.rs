@@ -7,7 +7,7 @@ use revoq_message_log::{AppliedEntry, Position};
 
 #[derive(Clone, Debug)]
 #[expect(dead_code, reason = "some fields are only printed in traces")]
-pub(super) enum Observation {
+pub(super) enum ObservedMessagingEvent {
     /// An entry was committed.
     Committed { index: u64, entry: Bytes, applied: Rc<AppliedEntry> },
     /// A node gave a client its session and sent CONNACK.

@@ -1,7 +1,7 @@
 //! The messages that clients publish: their metadata, identified by a message ID, and their encoding.
 
 use bytes::Bytes;
-use revoq_message::{ClockEpoch, Message, Tick};
+use revoq_message::{ClockEpoch, Message, MonotonicMillis};
 use revoq_mqtt::{Publish, PublishProperties, QoS};
 
 /// The tenants. They use the same client IDs.
@@ -43,7 +43,7 @@ impl TestMessage {
             payload: Bytes::copy_from_slice(&number.to_be_bytes()),
         };
         let mut bytes = Vec::new();
-        Message::new(packet, Tick(unix_ms)).encode(ClockEpoch(0), &mut bytes);
+        Message::new(packet, MonotonicMillis(unix_ms)).encode(ClockEpoch(0), &mut bytes);
         bytes
     }
 }

@@ -6,7 +6,7 @@ use super::fault::InjectedFault;
 use super::invariants::{InvariantContext, InvariantSet};
 use super::log::SimulatedLog;
 use super::node::SimulatedBroker;
-use super::observation::Observation;
+use super::observation::ObservedMessagingEvent;
 use super::packet::{ConnectionPayload, SimAddress, SimulationEvent};
 use super::replica::SimulatedReplica;
 use super::totals::Totals;
@@ -251,7 +251,11 @@ impl SimulatedCluster {
             let committed = &self.log.entries[self.checked_index];
             self.checked_index += 1;
             let (entry, applied) = (committed.entry.clone(), committed.applied.clone());
-            observations.push(Observation::Committed { index: self.checked_index as u64, entry, applied });
+            observations.push(ObservedMessagingEvent::Committed {
+                index: self.checked_index as u64,
+                entry,
+                applied,
+            });
         }
         observations.append(&mut self.engine.observations);
         for observation in observations {
@@ -267,10 +271,10 @@ impl SimulatedCluster {
         Ok(())
     }
 
-    fn count(&mut self, observation: &Observation) {
+    fn count(&mut self, observation: &ObservedMessagingEvent) {
         let totals = &mut self.engine.totals;
         match observation {
-            Observation::Committed { applied, .. } => {
+            ObservedMessagingEvent::Committed { applied, .. } => {
                 for effect in &applied.effects {
                     totals.wills += u64::from(matches!(effect, revoq_message_log::Effect::Will { .. }));
                     totals.taken_over +=
@@ -278,10 +282,10 @@ impl SimulatedCluster {
                 }
                 self.engine.trace.line(self.engine.now, observation);
             }
-            Observation::Connected { .. } => totals.connected += 1,
-            Observation::AcknowledgedWithoutLog { .. } => totals.trusted += 1,
-            Observation::Subscribed { .. } => totals.subscribed += 1,
-            Observation::Delivered { message_id, .. } => {
+            ObservedMessagingEvent::Connected { .. } => totals.connected += 1,
+            ObservedMessagingEvent::AcknowledgedWithoutLog { .. } => totals.trusted += 1,
+            ObservedMessagingEvent::Subscribed { .. } => totals.subscribed += 1,
+            ObservedMessagingEvent::Delivered { message_id, .. } => {
                 totals.delivered += 1;
                 self.engine.trace.mix(*message_id);
             }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use revoq_credentials::{Operation, Outcome};
 
-use super::Observation;
+use super::ObservedClusterEvent;
 
 /// The outcome of an operation, as observed by the administrator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,12 +35,12 @@ pub(crate) struct OperationHistory {
 }
 
 impl OperationHistory {
-    pub(crate) fn record(&mut self, observation: &Observation) {
+    pub(crate) fn record(&mut self, observation: &ObservedClusterEvent) {
         match observation {
-            Observation::Invoked { operation, what } => {
+            ObservedClusterEvent::Invoked { operation, what } => {
                 self.requested.insert(*operation, RequestedOperation { what: Rc::clone(what), known: None });
             }
-            Observation::Answered { operation, outcome: known } => {
+            ObservedClusterEvent::Answered { operation, outcome: known } => {
                 if let Some(requested) = self.requested.get_mut(operation) {
                     requested.known.get_or_insert(*known);
                 }

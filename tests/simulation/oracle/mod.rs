@@ -22,7 +22,7 @@ use crate::replica::SimulatedReplica;
 
 /// An event that is reported to the oracle and the invariants.
 #[derive(Clone, Debug)]
-pub(crate) enum Observation {
+pub(crate) enum ObservedClusterEvent {
     /// A leader considers an entry committed.
     Committed { index: u64, entry: LogEntry },
     /// A replica's state machine has reached this position.

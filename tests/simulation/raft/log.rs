@@ -11,7 +11,7 @@ pub(crate) enum EntryPayload {
     /// An encoded [`Command`](revoq_credentials::Command).
     Command(Rc<[u8]>),
     /// The membership from this entry onward.
-    Membership(Rc<Membership>),
+    RaftMembership(Rc<RaftMembership>),
 }
 
 impl fmt::Debug for EntryPayload {
@@ -19,7 +19,7 @@ impl fmt::Debug for EntryPayload {
         match self {
             EntryPayload::Blank => f.write_str("blank"),
             EntryPayload::Command(bytes) => write!(f, "{} bytes", bytes.len()),
-            EntryPayload::Membership(members) => write!(f, "{:?}", members.voters),
+            EntryPayload::RaftMembership(members) => write!(f, "{:?}", members.voters),
         }
     }
 }
@@ -29,7 +29,7 @@ impl PartialEq for EntryPayload {
         match (self, other) {
             (EntryPayload::Blank, EntryPayload::Blank) => true,
             (EntryPayload::Command(one), EntryPayload::Command(other)) => one == other,
-            (EntryPayload::Membership(one), EntryPayload::Membership(other)) => one == other,
+            (EntryPayload::RaftMembership(one), EntryPayload::RaftMembership(other)) => one == other,
             _ => false,
         }
     }
@@ -44,7 +44,7 @@ pub(crate) struct LogEntry {
 
 /// The members of the Raft group. A change adds or removes one voter at a time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Membership {
+pub(crate) struct RaftMembership {
     pub(crate) voters: BTreeSet<u64>,
     /// Members that receive all entries but do not count toward a quorum.
     pub(crate) learners: BTreeSet<u64>,
@@ -52,7 +52,7 @@ pub(crate) struct Membership {
     pub(crate) slots: BTreeMap<u64, u8>,
 }
 
-impl Membership {
+impl RaftMembership {
     /// Returns whether `of` contains a majority of the voters.
     pub(crate) fn is_quorum(&self, of: &BTreeSet<u64>) -> bool {
         of.intersection(&self.voters).count() * 2 > self.voters.len()
@@ -88,11 +88,11 @@ pub(crate) struct RaftLog {
     /// Incremented by each truncation, so that an earlier flush does not mark newer entries as durable.
     generation: u64,
     /// Each membership in the log with its index, starting with the one in effect at `base`.
-    members: Vec<(u64, Rc<Membership>)>,
+    members: Vec<(u64, Rc<RaftMembership>)>,
 }
 
 impl RaftLog {
-    pub(crate) fn new(base: LogPosition, members: Rc<Membership>) -> RaftLog {
+    pub(crate) fn new(base: LogPosition, members: Rc<RaftMembership>) -> RaftLog {
         let members = vec![(base.index, members)];
         RaftLog { base, entries: VecDeque::new(), durable: base.index, generation: 0, members }
     }
@@ -114,7 +114,7 @@ impl RaftLog {
         self.generation
     }
 
-    pub(crate) fn members(&self) -> &Rc<Membership> {
+    pub(crate) fn members(&self) -> &Rc<RaftMembership> {
         &self.members.last().expect("the base has a membership").1
     }
 
@@ -124,7 +124,7 @@ impl RaftLog {
     }
 
     /// Returns the membership in effect at `index`.
-    pub(crate) fn members_of(&self, index: u64) -> Rc<Membership> {
+    pub(crate) fn members_of(&self, index: u64) -> Rc<RaftMembership> {
         let mut known = self.members.iter().rev();
         let known = known.find(|(at, _)| *at <= index).unwrap_or(&self.members[0]);
         Rc::clone(&known.1)
@@ -148,7 +148,7 @@ impl RaftLog {
 
     pub(crate) fn append(&mut self, entry: LogEntry) -> u64 {
         let index = self.last().index + 1;
-        if let EntryPayload::Membership(members) = &entry.payload {
+        if let EntryPayload::RaftMembership(members) = &entry.payload {
             self.members.push((index, Rc::clone(members)));
         }
         self.entries.push_back(entry);
@@ -188,7 +188,7 @@ impl RaftLog {
     }
 
     /// Installs a snapshot. Later entries are retained if the log matches the snapshot's position.
-    pub(crate) fn install(&mut self, at: LogPosition, members: &Rc<Membership>) {
+    pub(crate) fn install(&mut self, at: LogPosition, members: &Rc<RaftMembership>) {
         if self.term(at.index) == Some(at.term) {
             self.compact(at.index);
             return;

@@ -11,7 +11,7 @@ mod replication;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-pub(crate) use log::{EntryPayload, LogEntry, LogPosition, Membership, RaftLog};
+pub(crate) use log::{EntryPayload, LogEntry, LogPosition, RaftLog, RaftMembership};
 pub(crate) use message::{NoQuorum, RaftAction, RaftMessage, RaftMessageBody};
 
 use crate::clock::{MILLISECOND, SimulatedTime};

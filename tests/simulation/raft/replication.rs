@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use revoq_lease::LeadershipProof;
 
-use super::log::{EntryPayload, LogEntry, LogPosition, Membership};
+use super::log::{EntryPayload, LogEntry, LogPosition, RaftMembership};
 use super::message::{RaftAction, RaftMessage, RaftMessageBody};
 use super::{
     LeaderState, NotLeader, PeerProgress, PendingRead, READ_TIMEOUT, RaftMember, RaftRole, SNAPSHOT_TIMEOUT,
@@ -36,15 +36,15 @@ impl RaftMember {
     pub(crate) fn change_members(
         &mut self,
         now: SimulatedTime,
-        change: impl FnOnce(&mut Membership),
+        change: impl FnOnce(&mut RaftMembership),
     ) -> bool {
         let RaftRole::Leader(leading) = &self.role else { return false };
         if self.commit < leading.first.max(self.log.members_at()) {
             return false;
         }
-        let mut members = Membership::clone(self.log.members());
+        let mut members = RaftMembership::clone(self.log.members());
         change(&mut members);
-        self.propose(now, EntryPayload::Membership(Rc::new(members))).is_ok()
+        self.propose(now, EntryPayload::RaftMembership(Rc::new(members))).is_ok()
     }
 
     /// Returns a member's match index, or `None` if this member is not the leader.
@@ -85,7 +85,7 @@ impl RaftMember {
     }
 
     pub(super) fn append_own(&mut self, now: SimulatedTime, entry: LogEntry) -> u64 {
-        let members_changed = matches!(entry.payload, EntryPayload::Membership(_));
+        let members_changed = matches!(entry.payload, EntryPayload::RaftMembership(_));
         let index = self.log.append(entry);
         self.flush();
         if members_changed {

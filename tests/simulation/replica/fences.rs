@@ -7,7 +7,7 @@ use super::{ReplyTarget, SimulatedReplica};
 use crate::clock::{MILLISECOND, SimulatedTime};
 use crate::engine::SimulationEngine;
 use crate::fault::InjectedFault;
-use crate::oracle::Observation;
+use crate::oracle::ObservedClusterEvent;
 use crate::packet::{RpcResponse, TimerEvent};
 
 /// A fence that has not completed yet.
@@ -71,7 +71,7 @@ impl SimulatedReplica {
             return self.schedule_evaluation(engine, fence, next + MILLISECOND);
         }
         let lines = falsify(engine, self.keeper.leases.fence(now, target, revision));
-        engine.observe(Observation::Fence { revision, statuses: lines.clone().into() });
+        engine.observe(ObservedClusterEvent::Fence { revision, statuses: lines.clone().into() });
         if let Some(pending) = self.keeper.fences.remove(&fence) {
             self.reply(engine, pending.reply, RpcResponse::Fenced(lines.into()));
         }

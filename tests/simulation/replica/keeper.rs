@@ -11,7 +11,7 @@ use revoq_lease::{
 };
 
 use super::fences::PendingFence;
-use super::{ProofPurpose, SimulatedReplica, StateMachine};
+use super::{LeadershipProofPurpose, SimulatedReplica, StateMachine};
 use crate::clock::{MILLISECOND, SECOND, SimulatedTime};
 use crate::engine::SimulationEngine;
 use crate::fault::InjectedFault;
@@ -47,7 +47,7 @@ pub(crate) struct LeaseKeeper {
     routes: BTreeMap<u64, GrantRoute>,
     /// Whether a leadership proof is in flight, either for grants or after an election.
     busy: bool,
-    settling: Vec<UnappliedProof>,
+    settling: Vec<UnappliedLeadershipProof>,
     pub(crate) fences: BTreeMap<u64, PendingFence>,
     /// In true time: when this leadership began, when a proof was last slow or failed, and when the keeper
     /// last learned of new lease terms.
@@ -60,7 +60,7 @@ pub(crate) struct LeaseKeeper {
 
 /// A leadership proof that is waiting for the local state to reach its commit index.
 #[derive(Debug)]
-struct UnappliedProof {
+struct UnappliedLeadershipProof {
     proof: LeadershipProof,
     revision: u64,
     until: SimulatedTime,
@@ -206,7 +206,7 @@ impl SimulatedReplica {
             return self.granted(engine, &batch, Ok(LeadershipProof { term, commit }));
         }
         self.keeper.proving = Some(engine.now);
-        self.prove(engine, ProofPurpose::Grants(batch));
+        self.prove(engine, LeadershipProofPurpose::Grants(batch));
     }
 
     pub(super) fn granted(
@@ -324,7 +324,7 @@ impl SimulatedReplica {
         if covered && revision <= self.machine.feed.revision() {
             return self.settled(engine, fence);
         }
-        self.prove(engine, ProofPurpose::Settle { revision, fence });
+        self.prove(engine, LeadershipProofPurpose::Settle { revision, fence });
     }
 
     pub(super) fn settle_proven(
@@ -337,7 +337,7 @@ impl SimulatedReplica {
         match outcome {
             Ok(proof) if revision <= proof.commit => {
                 let until = engine.now + SETTLE_TIMEOUT;
-                self.keeper.settling.push(UnappliedProof { proof, revision, until, fence });
+                self.keeper.settling.push(UnappliedLeadershipProof { proof, revision, until, fence });
                 engine.at(until, self.address(), TimerEvent::Serve);
                 self.check_settling(engine);
             }
@@ -348,7 +348,7 @@ impl SimulatedReplica {
     /// Completes the proofs whose commit index the local state has reached.
     pub(super) fn check_settling(&mut self, engine: &mut SimulationEngine) {
         let applied = self.machine.at.index;
-        let reached = |settling: &UnappliedProof| settling.proof.commit <= applied;
+        let reached = |settling: &UnappliedLeadershipProof| settling.proof.commit <= applied;
         while let Some(place) = self.keeper.settling.iter().position(reached) {
             let settling = self.keeper.settling.remove(place);
             self.leases(engine.now).record_proof(settling.proof);
@@ -365,7 +365,7 @@ impl SimulatedReplica {
 
     fn expire_unapplied_proofs(&mut self, engine: &mut SimulationEngine) {
         let now = engine.now;
-        let late = |settling: &UnappliedProof| settling.until <= now;
+        let late = |settling: &UnappliedLeadershipProof| settling.until <= now;
         while let Some(place) = self.keeper.settling.iter().position(late) {
             let settling = self.keeper.settling.remove(place);
             self.not_settled(engine, settling.fence);

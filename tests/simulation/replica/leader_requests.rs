@@ -6,7 +6,7 @@ use std::rc::Rc;
 use revoq_credentials::{Fingerprint, Millis, Outcome, Principal, Revision, TransportCredential, query};
 
 use super::machine::CommandResult;
-use super::{ProofPurpose, SimulatedReplica};
+use super::{LeadershipProofPurpose, SimulatedReplica};
 use crate::clock::{MILLISECOND, SECOND, SimulatedTime};
 use crate::engine::SimulationEngine;
 use crate::fault::InjectedFault;
@@ -33,7 +33,7 @@ const APPLIED_TIMEOUT: SimulatedTime = 5 * SECOND;
 pub(super) struct LeaderRequest {
     kind: LeaderRequestKind,
     deadline: SimulatedTime,
-    requester: Requester,
+    requester: LeaderRequestOrigin,
 }
 
 #[derive(Clone, Debug)]
@@ -45,7 +45,7 @@ enum LeaderRequestKind {
 
 /// The party on whose behalf a request is made.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Requester {
+pub(super) enum LeaderRequestOrigin {
     Nobody,
     Caller {
         to: SimAddress,
@@ -85,7 +85,7 @@ pub(super) struct PendingProposal {
 pub(super) struct ReadBarrier {
     barrier: u64,
     index: u64,
-    requester: Requester,
+    requester: LeaderRequestOrigin,
 }
 
 impl SimulatedReplica {
@@ -95,7 +95,8 @@ impl SimulatedReplica {
         command: Rc<[u8]>,
         caller: Option<(SimAddress, u64)>,
     ) {
-        let requester = caller.map_or(Requester::Nobody, |(to, call)| Requester::Caller { to, call });
+        let requester =
+            caller.map_or(LeaderRequestOrigin::Nobody, |(to, call)| LeaderRequestOrigin::Caller { to, call });
         self.request_from_leader(engine, LeaderRequestKind::Propose(command), requester);
     }
 
@@ -106,7 +107,11 @@ impl SimulatedReplica {
         to: SimAddress,
         call: u64,
     ) {
-        self.request_from_leader(engine, LeaderRequestKind::Fence(revision), Requester::Caller { to, call });
+        self.request_from_leader(
+            engine,
+            LeaderRequestKind::Fence(revision),
+            LeaderRequestOrigin::Caller { to, call },
+        );
     }
 
     pub(super) fn request_lookup(
@@ -119,19 +124,23 @@ impl SimulatedReplica {
         self.request_from_leader(
             engine,
             LeaderRequestKind::ReadIndex,
-            Requester::LookUp { to, call, fingerprint },
+            LeaderRequestOrigin::LookUp { to, call, fingerprint },
         );
     }
 
     pub(super) fn request_resume_check(&mut self, engine: &mut SimulationEngine, stream: u64) {
-        self.request_from_leader(engine, LeaderRequestKind::ReadIndex, Requester::Opening { stream });
+        self.request_from_leader(
+            engine,
+            LeaderRequestKind::ReadIndex,
+            LeaderRequestOrigin::Opening { stream },
+        );
     }
 
     fn request_from_leader(
         &mut self,
         engine: &mut SimulationEngine,
         kind: LeaderRequestKind,
-        requester: Requester,
+        requester: LeaderRequestOrigin,
     ) {
         let retry_timeout =
             if matches!(kind, LeaderRequestKind::Fence(_)) { FENCE_RETRY_TIMEOUT } else { RETRY_TIMEOUT };
@@ -151,7 +160,7 @@ impl SimulatedReplica {
                     self.propose_here(engine, command, ReplyTarget::Own(ask));
                 }
                 LeaderRequestKind::ReadIndex => {
-                    self.prove(engine, ProofPurpose::Index(ReplyTarget::Own(ask)));
+                    self.prove(engine, LeadershipProofPurpose::Index(ReplyTarget::Own(ask)));
                 }
                 LeaderRequestKind::Fence(revision) => {
                     self.fence_here(engine, revision, ReplyTarget::Own(ask));
@@ -210,24 +219,27 @@ impl SimulatedReplica {
         &mut self,
         engine: &mut SimulationEngine,
         ask: u64,
-        requester: Requester,
+        requester: LeaderRequestOrigin,
         response: RpcResponse,
     ) {
         match (requester, response) {
-            (Requester::Nobody, _) => {}
-            (Requester::Caller { to, call }, response) => {
+            (LeaderRequestOrigin::Nobody, _) => {}
+            (LeaderRequestOrigin::Caller { to, call }, response) => {
                 engine.send(self.address(), to, NetworkPacket::Reply { call, response });
             }
-            (Requester::LookUp { .. } | Requester::Opening { .. }, RpcResponse::Index(index)) => {
+            (
+                LeaderRequestOrigin::LookUp { .. } | LeaderRequestOrigin::Opening { .. },
+                RpcResponse::Index(index),
+            ) => {
                 self.read_barriers.push(ReadBarrier { barrier: ask, index, requester });
                 engine.after(APPLIED_TIMEOUT, self.address(), TimerEvent::Barrier { barrier: ask });
                 self.check_read_barriers(engine);
             }
             // Without a quorum, fall back to this replica's own state.
-            (Requester::LookUp { to, call, fingerprint }, _) => {
+            (LeaderRequestOrigin::LookUp { to, call, fingerprint }, _) => {
                 self.serve_lookup(engine, to, call, fingerprint);
             }
-            (Requester::Opening { stream }, _) => self.begin(engine, stream, None),
+            (LeaderRequestOrigin::Opening { stream }, _) => self.begin(engine, stream, None),
         }
     }
 
@@ -241,11 +253,11 @@ impl SimulatedReplica {
         let ready: Vec<ReadBarrier> = ready;
         for read in ready {
             match read.requester {
-                Requester::LookUp { to, call, fingerprint } => {
+                LeaderRequestOrigin::LookUp { to, call, fingerprint } => {
                     self.serve_lookup(engine, to, call, fingerprint);
                 }
-                Requester::Opening { stream } => self.begin(engine, stream, Some(read.index)),
-                Requester::Nobody | Requester::Caller { .. } => {}
+                LeaderRequestOrigin::Opening { stream } => self.begin(engine, stream, Some(read.index)),
+                LeaderRequestOrigin::Nobody | LeaderRequestOrigin::Caller { .. } => {}
             }
         }
     }

@@ -11,7 +11,7 @@ use super::feed::{EventFeed, FeedEvent};
 use crate::clock::SimulatedTime;
 use crate::fault::InjectedFault;
 use crate::oracle::StoreDigest;
-use crate::raft::{EntryPayload, LogEntry, LogPosition, Membership};
+use crate::raft::{EntryPayload, LogEntry, LogPosition, RaftMembership};
 
 /// The actor of a removal with an exit proof.
 pub(crate) const SUCCESSOR_ACTOR: &str = "broker (successor)";
@@ -28,7 +28,7 @@ pub(crate) struct SettingChange {
 
 /// The state changes since the lease keeper last caught up.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ChangeMarkers {
+pub(crate) struct ChangesSinceLeaseSync {
     /// The revision at which the node rows last changed.
     pub(crate) nodes: u64,
     /// The number of times that the whole state was replaced.
@@ -38,7 +38,7 @@ pub(crate) struct ChangeMarkers {
     pub(crate) exited: Vec<(u64, u64)>,
 }
 
-impl ChangeMarkers {
+impl ChangesSinceLeaseSync {
     pub(crate) fn note(&mut self, event: &Event) {
         for change in &event.changes {
             if let Change::Setting { key, value } = change {
@@ -58,7 +58,7 @@ impl ChangeMarkers {
 #[derive(Clone, Debug)]
 pub(crate) struct StateSnapshot {
     pub(crate) at: LogPosition,
-    pub(crate) members: Rc<Membership>,
+    pub(crate) members: Rc<RaftMembership>,
     store: MemoryStore,
     digest: StoreDigest,
     changes: BTreeMap<u64, Rc<[u8]>>,
@@ -67,7 +67,7 @@ pub(crate) struct StateSnapshot {
 
 impl StateSnapshot {
     /// Creates a snapshot without any history, such as the initial state of a run.
-    pub(crate) fn new(at: LogPosition, members: Rc<Membership>, store: MemoryStore) -> StateSnapshot {
+    pub(crate) fn new(at: LogPosition, members: Rc<RaftMembership>, store: MemoryStore) -> StateSnapshot {
         let digest = StoreDigest::of(&store);
         StateSnapshot { at, members, store, digest, changes: BTreeMap::new(), changes_floor: at.index }
     }
@@ -79,7 +79,7 @@ pub(crate) struct StateMachine {
     pub(crate) store: MemoryStore,
     pub(crate) at: LogPosition,
     pub(crate) digest: StoreDigest,
-    pub(crate) markers: ChangeMarkers,
+    pub(crate) markers: ChangesSinceLeaseSync,
     pub(crate) feed: EventFeed,
     /// Encoded events, as in the change rows. Contains every event after `changes_floor`.
     changes: BTreeMap<u64, Rc<[u8]>>,
@@ -101,7 +101,7 @@ impl StateMachine {
             store: MemoryStore::new(),
             at: LogPosition::default(),
             digest: StoreDigest::default(),
-            markers: ChangeMarkers::default(),
+            markers: ChangesSinceLeaseSync::default(),
             feed: EventFeed::new(ring),
             changes: BTreeMap::new(),
             changes_floor: 0,
@@ -134,7 +134,7 @@ impl StateMachine {
     }
 
     /// Takes a snapshot of the current state.
-    pub(crate) fn snapshot(&self, members: Rc<Membership>) -> Rc<StateSnapshot> {
+    pub(crate) fn snapshot(&self, members: Rc<RaftMembership>) -> Rc<StateSnapshot> {
         Rc::new(StateSnapshot {
             at: self.at,
             members,
@@ -146,7 +146,7 @@ impl StateMachine {
     }
 
     /// Saves the current state as the checkpoint.
-    pub(crate) fn save_checkpoint(&mut self, members: Rc<Membership>) {
+    pub(crate) fn save_checkpoint(&mut self, members: Rc<RaftMembership>) {
         self.checkpoint = self.snapshot(members);
     }
 
@@ -161,7 +161,7 @@ impl StateMachine {
         self.restore(&checkpoint);
         let (ring, restored) = (self.feed.events_max(), self.markers.restored);
         (self.markers, self.feed) =
-            (ChangeMarkers { restored, ..ChangeMarkers::default() }, EventFeed::new(ring));
+            (ChangesSinceLeaseSync { restored, ..ChangesSinceLeaseSync::default() }, EventFeed::new(ring));
         for entry in entries {
             self.apply_entry(&entry);
         }

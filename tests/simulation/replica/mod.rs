@@ -53,7 +53,7 @@ pub(crate) struct SimulatedReplica {
     proposals: BTreeMap<u64, PendingProposal>,
     read_barriers: Vec<ReadBarrier>,
     /// Leadership proofs in flight.
-    reads: BTreeMap<u64, ProofPurpose>,
+    reads: BTreeMap<u64, LeadershipProofPurpose>,
     /// Certificates whose use brokers have reported, but which is not in the log yet.
     used: BTreeSet<Fingerprint>,
     /// The last index that was reported to the oracle as committed.
@@ -68,7 +68,7 @@ pub(crate) struct SimulatedReplica {
 
 /// The reason for a leadership proof.
 #[derive(Debug)]
-enum ProofPurpose {
+enum LeadershipProofPurpose {
     Grants(RenewalBatch),
     /// Lets the keeper serve `revision`, either for a fence or after an election.
     Settle {
@@ -185,7 +185,7 @@ impl SimulatedReplica {
             RpcRequest::Fence { revision } => self.request_fence(engine, revision, from, call),
             RpcRequest::LookUp { fingerprint } => self.request_lookup(engine, fingerprint, from, call),
             RpcRequest::Forward { command } => self.propose_here(engine, command, reply),
-            RpcRequest::ReadIndex => self.prove(engine, ProofPurpose::Index(reply)),
+            RpcRequest::ReadIndex => self.prove(engine, LeadershipProofPurpose::Index(reply)),
             RpcRequest::PeerFence { revision } => self.fence_here(engine, revision, reply),
         }
     }

@@ -6,10 +6,10 @@ use std::rc::Rc;
 use revoq_credentials::{Command, Operation};
 use revoq_lease::LeadershipProof;
 
-use super::{ProofPurpose, SimulatedReplica};
+use super::{LeadershipProofPurpose, SimulatedReplica};
 use crate::clock::{SECOND, SimulatedTime};
 use crate::engine::SimulationEngine;
-use crate::oracle::Observation;
+use crate::oracle::ObservedClusterEvent;
 use crate::packet::{NetworkPacket, RpcResponse, SimAddress, TimerEvent};
 use crate::raft::{NoQuorum, RaftAction};
 
@@ -108,7 +108,11 @@ impl SimulatedReplica {
                 self.machine.install(&image);
                 engine.totals.installed += 1;
                 let (index, digest) = (self.machine.at.index, self.machine.digest);
-                engine.observe(Observation::Applied { replica: self.slot, at: self.machine.at, digest });
+                engine.observe(ObservedClusterEvent::Applied {
+                    replica: self.slot,
+                    at: self.machine.at,
+                    digest,
+                });
                 self.reported_committed = self.reported_committed.max(index);
                 self.abandon_proposals(engine, index);
                 self.state_advanced(engine);
@@ -124,7 +128,7 @@ impl SimulatedReplica {
         for index in self.reported_committed.max(self.machine.at.index) + 1..=upto {
             let entry = self.raft.log().get(index).expect("not applied, hence not compacted").clone();
             engine.totals.committed += 1;
-            engine.observe(Observation::Committed { index, entry });
+            engine.observe(ObservedClusterEvent::Committed { index, entry });
         }
         self.reported_committed = upto.max(self.reported_committed);
     }
@@ -139,7 +143,7 @@ impl SimulatedReplica {
             let entry =
                 self.raft.log().get(index).expect("committed and not applied, hence in the log").clone();
             let answer = self.machine.apply(engine.now, &entry);
-            engine.observe(Observation::Applied {
+            engine.observe(ObservedClusterEvent::Applied {
                 replica: self.slot,
                 at: self.machine.at,
                 digest: self.machine.digest,
@@ -167,7 +171,7 @@ impl SimulatedReplica {
     }
 
     /// Asks a quorum to confirm this replica's leadership.
-    pub(super) fn prove(&mut self, engine: &mut SimulationEngine, purpose: ProofPurpose) {
+    pub(super) fn prove(&mut self, engine: &mut SimulationEngine, purpose: LeadershipProofPurpose) {
         let read = engine.next_id();
         if self.raft.read(engine.now, read).is_err() {
             return self.proven(engine, purpose, Err(NoQuorum));
@@ -178,13 +182,15 @@ impl SimulatedReplica {
     fn proven(
         &mut self,
         engine: &mut SimulationEngine,
-        purpose: ProofPurpose,
+        purpose: LeadershipProofPurpose,
         outcome: Result<LeadershipProof, NoQuorum>,
     ) {
         match purpose {
-            ProofPurpose::Grants(batch) => self.granted(engine, &batch, outcome),
-            ProofPurpose::Settle { revision, fence } => self.settle_proven(engine, revision, fence, outcome),
-            ProofPurpose::Index(reply) => {
+            LeadershipProofPurpose::Grants(batch) => self.granted(engine, &batch, outcome),
+            LeadershipProofPurpose::Settle { revision, fence } => {
+                self.settle_proven(engine, revision, fence, outcome)
+            }
+            LeadershipProofPurpose::Index(reply) => {
                 let response =
                     outcome.map_or(RpcResponse::NotLeader, |proof| RpcResponse::Index(proof.commit));
                 self.reply(engine, reply, response);
@@ -218,7 +224,7 @@ impl SimulatedReplica {
     pub(crate) fn change_members(
         &mut self,
         engine: &mut SimulationEngine,
-        change: impl FnOnce(&mut crate::raft::Membership),
+        change: impl FnOnce(&mut crate::raft::RaftMembership),
     ) -> bool {
         let changed = self.raft.change_members(engine.now, change);
         self.drain(engine);

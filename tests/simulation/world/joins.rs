@@ -8,7 +8,7 @@ use super::{SimulatedCluster, clock};
 use crate::broker::SimulatedBroker;
 use crate::clients::join;
 use crate::clock::{MILLISECOND, SECOND, SimulatedTime};
-use crate::oracle::{Observation, ObservedOutcome, actor};
+use crate::oracle::{ObservedClusterEvent, ObservedOutcome, actor};
 use crate::packet::{NetworkPacket, RpcRequest, RpcResponse, SimAddress, TimerEvent};
 
 /// The delay between join attempts.
@@ -37,7 +37,7 @@ impl SimulatedCluster {
         let call = self.engine.next_id();
         self.joins.calls.insert(call, slot);
         self.engine.totals.operations += 1;
-        self.engine.observe(Observation::Invoked { operation: call, what: Rc::clone(&what) });
+        self.engine.observe(ObservedClusterEvent::Invoked { operation: call, what: Rc::clone(&what) });
         let request = RpcRequest::Propose { actor: actor("joining", call), operation: what };
         let replica = u8::try_from(self.engine.rng.index(self.replicas.len())).expect("few replicas");
         self.engine.send(
@@ -63,7 +63,7 @@ impl SimulatedCluster {
             Some(RpcResponse::NotDone | RpcResponse::NotLeader) => ObservedOutcome::NotDone,
             _ => ObservedOutcome::Unknown,
         };
-        self.engine.observe(Observation::Answered { operation: call, outcome: known });
+        self.engine.observe(ObservedClusterEvent::Answered { operation: call, outcome: known });
         let totals = &mut self.engine.totals;
         match known {
             ObservedOutcome::Done(outcome) => {
@@ -96,7 +96,7 @@ impl SimulatedCluster {
     }
 
     fn start_broker(&mut self, slot: u8) {
-        self.engine.observe(Observation::BrokerStarted { broker: slot });
+        self.engine.observe(ObservedClusterEvent::BrokerStarted { broker: slot });
         self.brokers[usize::from(slot)].start(&mut self.engine);
     }
 

@@ -18,7 +18,7 @@ use crate::clock::{MILLISECOND, SECOND, SimulatedClock, SimulatedTime};
 use crate::engine::{ScheduledEvent, SimulationEngine, SimulationEvent};
 use crate::fault::InjectedFault;
 use crate::invariants::{InvariantSet, InvariantViolation};
-use crate::oracle::{InvariantContext, Observation, OperationHistory, ReferenceModel};
+use crate::oracle::{InvariantContext, ObservedClusterEvent, OperationHistory, ReferenceModel};
 use crate::packet::{NetworkPacket, SimAddress, TimerEvent};
 use crate::plan::ScenarioPlan;
 use crate::replica::SimulatedReplica;
@@ -125,7 +125,7 @@ impl SimulatedCluster {
         self.replicas.iter_mut().for_each(|replica| replica.start(engine));
         for broker in &mut self.brokers {
             broker.start(engine);
-            engine.observe(Observation::BrokerStarted { broker: broker.slot });
+            engine.observe(ObservedClusterEvent::BrokerStarted { broker: broker.slot });
         }
         self.administrators.iter_mut().for_each(|administrator| administrator.start(engine));
         for device in 0..self.devices.len() {
@@ -197,7 +197,7 @@ impl SimulatedCluster {
         let mut observations = std::mem::take(&mut self.engine.observations);
         for observation in observations.drain(..) {
             self.engine.trace.line(self.engine.now, &observation);
-            if let Observation::Committed { index, entry, .. } = &observation {
+            if let ObservedClusterEvent::Committed { index, entry, .. } = &observation {
                 let violation = |how| InvariantViolation { invariant: "acknowledged", description: how };
                 self.reference.commit(*index, entry).map_err(violation)?;
             }
@@ -217,19 +217,19 @@ impl SimulatedCluster {
         Ok(())
     }
 
-    fn count(&mut self, observation: &Observation) {
+    fn count(&mut self, observation: &ObservedClusterEvent) {
         let mixed = match observation {
-            Observation::Applied { at, digest, .. } => at.index ^ digest.short(),
-            Observation::Admitted { number, .. } => {
+            ObservedClusterEvent::Applied { at, digest, .. } => at.index ^ digest.short(),
+            ObservedClusterEvent::Admitted { number, .. } => {
                 self.engine.totals.admitted += 1;
                 *number
             }
-            Observation::Passed { number, .. } => {
+            ObservedClusterEvent::Passed { number, .. } => {
                 self.engine.totals.passed += 1;
                 *number
             }
-            Observation::Fence { revision, statuses: lines, .. } => revision + lines.len() as u64,
-            Observation::ViewUpdated { view, .. } => view.revision().0,
+            ObservedClusterEvent::Fence { revision, statuses: lines, .. } => revision + lines.len() as u64,
+            ObservedClusterEvent::ViewUpdated { view, .. } => view.revision().0,
             _ => 0,
         };
         self.engine.trace.mix(mixed);

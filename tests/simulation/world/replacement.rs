@@ -8,7 +8,7 @@ use revoq_rows::MemoryStore;
 
 use super::{SimulatedCluster, clock};
 use crate::packet::SimAddress;
-use crate::raft::{LogPosition, Membership};
+use crate::raft::{LogPosition, RaftMembership};
 use crate::replica::{SimulatedReplica, StateSnapshot};
 
 /// A replacement in progress, with the Raft IDs of the old and the new replica.
@@ -28,7 +28,7 @@ impl SimulatedCluster {
         self.last_replica += 1;
         let new = self.last_replica;
         let nothing =
-            StateSnapshot::new(LogPosition::default(), Rc::<Membership>::default(), MemoryStore::new());
+            StateSnapshot::new(LogPosition::default(), Rc::<RaftMembership>::default(), MemoryStore::new());
         let clock = clock(&mut self.engine);
         let mut replica = SimulatedReplica::new(slot, new, clock, &Rc::new(nothing), &self.engine);
         replica.start(&mut self.engine);

@@ -129,13 +129,13 @@ impl DisconnectCounters {
 
 /// An atomic state that never returns from shut to open, and the waker of the connection's task.
 #[derive(Debug, Default)]
-pub(crate) struct Gate {
+pub(crate) struct ConnectionGate {
     /// Zero while open, and otherwise a [`DisconnectCause`].
     state: AtomicU8,
     waker: AtomicWaker,
 }
 
-impl Gate {
+impl ConnectionGate {
     /// Shuts the gate, and returns whether it was open. The task is not woken, because a sweep shuts all
     /// gates before it wakes any task.
     ///
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn the_first_cause_is_preserved() {
-        let gate = Gate::default();
+        let gate = ConnectionGate::default();
         assert!(gate.is_open() && gate.shut_by().is_none());
         assert!(gate.shut(DisconnectCause::Denied));
         assert!(!gate.shut(DisconnectCause::Draining));
@@ -213,7 +213,7 @@ mod tests {
             (DisconnectCause::Denied, DisconnectCause::Denied),
             (DisconnectCause::TooSlow, DisconnectCause::TakenOver),
         ] {
-            let gate = Gate::default();
+            let gate = ConnectionGate::default();
             assert!(gate.shut(DisconnectCause::TakenOver));
             assert!(!gate.shut(why), "the gate was already shut");
             assert_eq!(gate.shut_by(), Some(expected));
@@ -223,7 +223,7 @@ mod tests {
     #[test]
     fn every_cause_round_trips() {
         for why in DisconnectCause::ALL {
-            let gate = Gate::default();
+            let gate = ConnectionGate::default();
             assert!(gate.shut(why));
             assert_eq!(gate.shut_by(), Some(why));
         }
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn shutting_does_not_wake_the_task() {
-        let (gate, count) = (Gate::default(), Arc::new(WakeCounter::default()));
+        let (gate, count) = (ConnectionGate::default(), Arc::new(WakeCounter::default()));
         gate.register(&count.clone().into());
         gate.shut(DisconnectCause::AdminDisconnect);
         assert_eq!(count.0.load(Ordering::SeqCst), 0);
@@ -241,7 +241,7 @@ mod tests {
 
     #[test]
     fn exactly_one_thread_shuts_the_gate() {
-        let gate = Gate::default();
+        let gate = ConnectionGate::default();
         let won = AtomicUsize::new(0);
         std::thread::scope(|scope| {
             for _ in 0..8 {

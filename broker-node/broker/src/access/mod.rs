@@ -24,17 +24,17 @@ use crate::clock::{self, ClockReading};
 pub(crate) use command::{DRAINED, NodeCommand, NodeCommandChannel};
 pub(crate) use gate::{DisconnectCause, DisconnectCounters};
 pub(crate) use lookup::{
-    CertificateLookup, ClientDetails, CredentialLookups, LookupError, PasswordLookup, StoredPassword,
-    StoredToken, UsernameLookup,
+    CertificateLookupResult, ClientDetails, CredentialLookupClient, LookupError, PasswordLookupResult,
+    StoredPassword, StoredToken, UsernameLookupResult,
 };
 pub(crate) use password_verifier::{PasswordVerdict, PasswordVerifier};
 pub(crate) use refusals::{RefusalLog, RefusedClient};
 pub(crate) use registry::{
-    ConnectionEntry, ConnectionRegistry, EnqueueResult, NewConnection, RegistrationGuard, SweepResult,
-    Transport,
+    ClientTransportKind, ConnectionEntry, ConnectionRegistry, ConnectionSweepResult, EnqueueResult,
+    NewConnection, RegistrationGuard,
 };
 pub(crate) use rights::{ClientRights, RightsUpdate};
-pub(crate) use usage::UsageTracker;
+pub(crate) use usage::CredentialUsageTracker;
 
 /// The view and its lease, by which clients are authorized, and the registry of their connections.
 pub(crate) struct AccessControl {
@@ -43,8 +43,8 @@ pub(crate) struct AccessControl {
     /// How long the view may still be used.
     pub(crate) freshness: LeaseFreshness,
     pub(crate) registry: Arc<ConnectionRegistry>,
-    pub(crate) lookups: CredentialLookups,
-    pub(crate) usage: UsageTracker,
+    pub(crate) lookups: CredentialLookupClient,
+    pub(crate) usage: CredentialUsageTracker,
     pub(crate) passwords: PasswordVerifier,
     pub(crate) refusals: Arc<RefusalLog>,
     /// The current drain or rebalance command.
@@ -63,8 +63,8 @@ pub(crate) struct AccessControl {
 impl AccessControl {
     /// Starts without a view, so all clients are rejected.
     pub(crate) fn new(
-        lookups: CredentialLookups,
-        usage: UsageTracker,
+        lookups: CredentialLookupClient,
+        usage: CredentialUsageTracker,
         passwords: PasswordVerifier,
         cuts: DisconnectCounters,
     ) -> AccessControl {
@@ -164,13 +164,13 @@ impl AccessControl {
 
     /// Shuts the gates of the affected connections that the current view denies. The caller acknowledges the
     /// change, then calls [`AccessControl::finish`].
-    pub(crate) fn sweep(&self, affected: &[AffectedPrincipals]) -> SweepResult {
+    pub(crate) fn sweep(&self, affected: &[AffectedPrincipals]) -> ConnectionSweepResult {
         let (view, now) = (self.view.load(), clock::now().millis());
         self.registry.sweep(affected, |principal| evaluate(&view, principal, now))
     }
 
     /// Counts the swept sessions, and wakes their tasks to close the connections.
-    pub(crate) fn finish(&self, swept: SweepResult) {
+    pub(crate) fn finish(&self, swept: ConnectionSweepResult) {
         for why in DisconnectCause::ALL {
             self.cuts.of(why).inc_by(swept.sessions_by(why));
         }

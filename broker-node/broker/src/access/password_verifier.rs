@@ -21,7 +21,7 @@ use parking_lot::{Condvar, Mutex};
 use revoq_credentials::{Fingerprint, MosquittoAlgorithm, MosquittoHash, ScramVerifier, Verifier};
 use tokio::sync::oneshot;
 
-use crate::cache::Cache;
+use crate::cache::GenerationalCache;
 use crate::clock;
 
 /// The number of wrong passwords that one address may send for one username without a penalty. After that,
@@ -51,17 +51,17 @@ pub(crate) enum PasswordVerdict {
 
 /// Verifies passwords, and throttles clients that guess them.
 pub(crate) struct PasswordVerifier {
-    shared: Arc<VerifierState>,
+    shared: Arc<PasswordVerifierState>,
 }
 
-struct VerifierState {
+struct PasswordVerifierState {
     queue: Mutex<VerificationQueue>,
     arrived: Condvar,
     /// The HMAC of each verified password, by the password's fingerprint. `None` if it was verified by SCRAM,
     /// which does not reveal the password.
-    proven: Cache<Option<[u8; 32]>>,
+    proven: GenerationalCache<Option<[u8; 32]>>,
     key: hmac::Key,
-    guesses: Cache<FailedAttempts, (IpAddr, Fingerprint)>,
+    guesses: GenerationalCache<FailedPasswordAttempts, (IpAddr, Fingerprint)>,
 }
 
 /// The requests that are waiting for a verifier thread.
@@ -82,7 +82,7 @@ struct VerificationRequest {
 
 /// Wrong passwords from one address for one username.
 #[derive(Clone, Copy, Default)]
-struct FailedAttempts {
+struct FailedPasswordAttempts {
     count: u32,
     /// The time of the last wrong password, in milliseconds since boot.
     last: u64,
@@ -97,12 +97,12 @@ impl PasswordVerifier {
     /// Starts `threads` threads, at least one. Up to `proven_max` verified passwords are cached.
     pub(crate) fn new(proven_max: usize, threads: usize) -> PasswordVerifier {
         let key = hmac::Key::new(HMAC_SHA256, &rand::random::<[u8; 32]>());
-        let shared = Arc::new(VerifierState {
+        let shared = Arc::new(PasswordVerifierState {
             queue: Mutex::default(),
             arrived: Condvar::new(),
-            proven: Cache::new(proven_max),
+            proven: GenerationalCache::new(proven_max),
             key,
-            guesses: Cache::new(GUESSERS_MAX),
+            guesses: GenerationalCache::new(GUESSERS_MAX),
         });
         for number in 0..threads.max(1) {
             let shared = shared.clone();
@@ -148,7 +148,7 @@ impl PasswordVerifier {
         network: IpAddr,
         now: u64,
     ) -> PasswordVerdict {
-        let VerifierState { proven, .. } = &*self.shared;
+        let PasswordVerifierState { proven, .. } = &*self.shared;
         if is_proved && proven.find(&fingerprint).is_some() {
             return PasswordVerdict::Correct;
         }
@@ -167,7 +167,7 @@ impl Drop for PasswordVerifier {
     }
 }
 
-impl VerifierState {
+impl PasswordVerifierState {
     fn work(&self) {
         lower_priority();
         while let Some(request) = self.next() {
@@ -244,10 +244,10 @@ impl VerifierState {
     }
 }
 
-impl FailedAttempts {
+impl FailedPasswordAttempts {
     fn add(&mut self, now: u64, tag: Option<u64>) {
         if now.saturating_sub(self.last) > RESET_AFTER_MS {
-            *self = FailedAttempts::default();
+            *self = FailedPasswordAttempts::default();
         }
         if let Some(tag) = tag {
             // Another thread may have checked the same password at the same time.
@@ -392,8 +392,8 @@ mod tests {
 
     #[test]
     fn the_penalty_doubles_until_the_count_is_reset() {
-        let mut guesses = FailedAttempts::default();
-        let costs = |guesses: &mut FailedAttempts, now| {
+        let mut guesses = FailedPasswordAttempts::default();
+        let costs = |guesses: &mut FailedPasswordAttempts, now| {
             guesses.add(now, None);
             guesses.blocked_until.saturating_sub(now)
         };

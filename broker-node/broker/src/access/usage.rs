@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use revoq_credentials::{Fingerprint, Principal};
 
-use crate::cache::Cache;
+use crate::cache::GenerationalCache;
 
 /// A credential is reported at most once in this interval, in milliseconds, so `last_used` is approximate.
 const REPORT_INTERVAL_MS: u64 = 3_600_000;
@@ -16,17 +16,21 @@ const REPORTED_MAX: usize = 262_144;
 const PENDING_MAX: usize = 65_536;
 
 /// Collects the usage reports that the watch driver sends.
-pub(crate) struct UsageTracker {
-    reported: Cache<u64>,
+pub(crate) struct CredentialUsageTracker {
+    reported: GenerationalCache<u64>,
     pending: Mutex<HashSet<Fingerprint>>,
     /// Counts the reports that were deferred to the next connect.
     refused: Counter,
 }
 
-impl UsageTracker {
+impl CredentialUsageTracker {
     /// Creates the tracker. `refused` counts the reports that it has no room for.
-    pub(crate) fn new(refused: Counter) -> UsageTracker {
-        UsageTracker { reported: Cache::new(REPORTED_MAX), pending: Mutex::default(), refused }
+    pub(crate) fn new(refused: Counter) -> CredentialUsageTracker {
+        CredentialUsageTracker {
+            reported: GenerationalCache::new(REPORTED_MAX),
+            pending: Mutex::default(),
+            refused,
+        }
     }
 
     /// Records that a client authenticated at `now`, in boot time.
@@ -80,7 +84,7 @@ mod tests {
 
     #[test]
     fn a_certificate_is_reported_once_per_interval() {
-        let (usage, one) = (UsageTracker::new(Counter::default()), Fingerprint([1; 32]));
+        let (usage, one) = (CredentialUsageTracker::new(Counter::default()), Fingerprint([1; 32]));
         usage.record_one(one, 0);
         usage.record_one(one, 1);
         assert_eq!(usage.take(10), [one]);
@@ -95,7 +99,7 @@ mod tests {
 
     #[test]
     fn a_report_is_deferred_when_too_many_are_pending() {
-        let usage = UsageTracker::new(Counter::default());
+        let usage = CredentialUsageTracker::new(Counter::default());
         let numbered = |number: usize| Fingerprint::of(&number.to_be_bytes());
         assert!((0..PENDING_MAX).all(|number| usage.record_one(numbered(number), 0)));
         assert!(!usage.record_one(numbered(PENDING_MAX), 0));
@@ -105,7 +109,7 @@ mod tests {
 
     #[test]
     fn a_batch_is_bounded_and_can_be_requeued() {
-        let usage = UsageTracker::new(Counter::default());
+        let usage = CredentialUsageTracker::new(Counter::default());
         for number in 0..10 {
             usage.record_one(Fingerprint([number; 32]), 0);
         }

@@ -8,7 +8,7 @@ use revoq_credentials::NodeName;
 use revoq_proto::input;
 use revoq_proto::secret::Secret;
 use revoq_proto::token::JoinToken;
-use revoq_routing::Strategy;
+use revoq_routing::SharedSubscriptionStrategy;
 
 use super::limits::LIMITS;
 use super::values::{
@@ -230,9 +230,9 @@ fn interval(text: &str) -> Result<Option<Duration>, String> {
     if matches!(text.trim(), "0" | "off") { Ok(None) } else { duration(text).map(Some) }
 }
 
-fn strategy(text: &str) -> Result<Strategy, String> {
-    let names = || Strategy::ALL.map(Strategy::name).join(", ");
-    Strategy::from_name(text.trim()).ok_or_else(|| format!("expected one of {}", names()))
+fn strategy(text: &str) -> Result<SharedSubscriptionStrategy, String> {
+    let names = || SharedSubscriptionStrategy::ALL.map(SharedSubscriptionStrategy::name).join(", ");
+    SharedSubscriptionStrategy::from_name(text.trim()).ok_or_else(|| format!("expected one of {}", names()))
 }
 
 fn node_name(text: &str) -> Result<String, String> {

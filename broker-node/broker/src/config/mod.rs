@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use revoq_proto::listen::everywhere;
 use revoq_proto::secret::Secret;
-use revoq_routing::Strategy;
+use revoq_routing::SharedSubscriptionStrategy;
 
 use crate::error::Error;
 pub use listeners::{Listener, ListenerKind};
@@ -92,7 +92,7 @@ pub struct Config {
     /// How often the `$SYS` topics are published. Default: every 10 seconds.
     pub sys_interval: Option<Duration>,
     /// How shared subscriptions choose the member that gets a message.
-    pub shared_strategy: Strategy,
+    pub shared_strategy: SharedSubscriptionStrategy,
     /// Threads that serve connections, 1 to 1024. Default: the CPU count minus one, and at least one. Only
     /// the `revoq-broker` binary uses this. As a library, the node runs on the caller's runtime.
     pub worker_threads: Option<usize>,
@@ -244,7 +244,7 @@ impl Default for Config {
             mesh_listen: Some(everywhere(0)),
             advertise: None,
             sys_interval: Some(Duration::from_secs(10)),
-            shared_strategy: Strategy::default(),
+            shared_strategy: SharedSubscriptionStrategy::default(),
             worker_threads: None,
             drain: Drain::default(),
             limits: Limits::default(),

@@ -12,14 +12,14 @@ const KEYS: &str =
     "kind, listen, path, origins, proxy_protocol, multi_stream, topic_token, topic_token_required";
 
 /// The location of a table, for error messages.
-struct TableLocation<'a> {
+struct ConfigTableLocation<'a> {
     /// The file.
     origin: &'a str,
     /// The position of the table, starting at 1.
     number: usize,
 }
 
-impl TableLocation<'_> {
+impl ConfigTableLocation<'_> {
     fn error(&self, key: &str, value: &str, problem: String) -> Error {
         let value = super::load::truncated(value);
         let key = format!("[[listener]] number {}: {key}", self.number);
@@ -38,13 +38,13 @@ pub(super) fn read(value: &Value, origin: &str) -> Result<Vec<Listener>, Error> 
     };
     let mut listeners = Vec::new();
     for (index, table) in tables.into_iter().enumerate() {
-        listeners.extend(read_table(table, &TableLocation { origin, number: index + 1 })?);
+        listeners.extend(read_table(table, &ConfigTableLocation { origin, number: index + 1 })?);
     }
     Ok(listeners)
 }
 
 /// Parses one table, and returns a listener for each of its addresses.
-fn read_table(table: &toml::Table, location: &TableLocation<'_>) -> Result<Vec<Listener>, Error> {
+fn read_table(table: &toml::Table, location: &ConfigTableLocation<'_>) -> Result<Vec<Listener>, Error> {
     let mut kind: Option<ListenerKind> = None;
     let mut addresses: Vec<SocketAddr> = Vec::new();
     let (mut path, mut allowed, mut proxy_protocol, mut multi_stream) = (None, None, None, None);

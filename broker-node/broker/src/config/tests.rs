@@ -33,7 +33,7 @@ fn flags_override_the_file() {
     assert_eq!(config.tls_listen, [everywhere(8883)]);
     assert_eq!(config.tcp_listen, ["127.0.0.1:1883".parse().expect("an address")]);
     assert_eq!(config.http_listen, None);
-    assert_eq!(config.shared_strategy, Strategy::Sticky);
+    assert_eq!(config.shared_strategy, SharedSubscriptionStrategy::Sticky);
     assert_eq!(config.worker_threads, Some(3));
     assert_eq!(config.sys_interval, Some(Duration::from_secs(10)));
     assert_eq!(config.limits.handshakes_max, 9);

@@ -17,10 +17,10 @@ use tokio::time::Instant;
 use super::login::AuthMethod;
 use super::{MqttServer, login};
 use crate::access::{
-    AccessControl, CertificateLookup, ClientRights, DRAINED, NewConnection, RegistrationGuard,
+    AccessControl, CertificateLookupResult, ClientRights, DRAINED, NewConnection, RegistrationGuard,
 };
 use crate::clock::{self, ClockReading};
-use crate::messages::Subscriptions;
+use crate::messages::ClientSubscriptions;
 use crate::messages::log_client::{ClaimError, ClaimRequest};
 use crate::messages::sessions::ClientIdBusy;
 use crate::transport::{HandshakeIdentity, PeerInfo, TopicToken, TopicTokenRestriction};
@@ -68,7 +68,7 @@ impl From<ConnectRejection> for AdmissionDecision {
 /// An accepted client.
 pub(super) struct AdmittedClient {
     pub(super) registered: RegistrationGuard,
-    pub(super) subscriptions: Subscriptions,
+    pub(super) subscriptions: ClientSubscriptions,
     /// The policy change count at which the client's rights were evaluated.
     pub(super) policy_version: u64,
     pub(super) accept: AcceptOptions,
@@ -210,7 +210,7 @@ async fn claim_logged(
     request: &ConnectRequest,
     revision: u64,
     rights: ClientRights,
-) -> Result<(Subscriptions, Option<Box<SessionState>>), ConnectRejection> {
+) -> Result<(ClientSubscriptions, Option<Box<SessionState>>), ConnectRejection> {
     let (clean_start, expiry_s) = (request.clean_start, request.session_expiry_s);
     let will = request.will.clone().and_then(|will| map_will(rights.topic_maps(), will));
     let client_id = registered.entry().client_id.as_bytes();
@@ -301,23 +301,23 @@ pub(super) async fn principal(
         return Err(ConnectRejection::denied(RejectionCause::Expired));
     }
     let mut found = access.lookups.find(fingerprint, now.boot).await;
-    if let (Ok(CertificateLookup::Unknown), Some(candidate)) = (&found, candidate) {
+    if let (Ok(CertificateLookupResult::Unknown), Some(candidate)) = (&found, candidate) {
         found = access
             .lookups
             .register_on_first_use(fingerprint, candidate.evaluate(now.millis()), now.boot)
             .await;
     }
     match found.map_err(login::lookup_failure)? {
-        CertificateLookup::Registered(principal) => Ok(principal),
-        CertificateLookup::Denied(state) => Err(denied(state)),
-        CertificateLookup::AwaitsApproval { tenant, device, id } => {
+        CertificateLookupResult::Registered(principal) => Ok(principal),
+        CertificateLookupResult::Denied(state) => Err(denied(state)),
+        CertificateLookupResult::AwaitsApproval { tenant, device, id } => {
             let text = format!("awaiting approval; `revoqctl certificate reactivate {id}` approves it");
             Err(ConnectRejection { device: Some((tenant, device)), ..ConnectRejection::with_remedy(text) })
         }
-        CertificateLookup::Rejected { why, device } => {
+        CertificateLookupResult::Rejected { why, device } => {
             Err(ConnectRejection { device, ..ConnectRejection::with_remedy(why) })
         }
-        CertificateLookup::Unknown => {
+        CertificateLookupResult::Unknown => {
             Err(ConnectRejection::new(ReasonCode::NotAuthorized, "certificate not registered"))
         }
     }

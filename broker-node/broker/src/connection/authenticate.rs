@@ -18,8 +18,8 @@ use revoq_mqtt::{ClientId, ReasonCode};
 use revoq_session::{AuthenticationRequest, AuthenticationResponse, CloseCause, Error};
 
 use super::admission::{ConnectRejection, principal};
-use super::{Connection, login};
-use crate::access::{AccessControl, PasswordLookup, StoredPassword};
+use super::{MqttConnection, login};
+use crate::access::{AccessControl, PasswordLookupResult, StoredPassword};
 use crate::clock::{self, ClockReading};
 use crate::scram::{self, ClientFirstMessage};
 use crate::transport::{PeerInfo, network};
@@ -47,7 +47,7 @@ enum ScramStage {
 struct ScramChallenge {
     scram: scram::ScramExchange,
     challenge: Bytes,
-    password: Arc<PasswordLookup>,
+    password: Arc<PasswordLookupResult>,
 }
 
 /// The default tenant for a username that does not specify one.
@@ -67,7 +67,7 @@ impl EnhancedAuthentication {
     }
 }
 
-impl Connection {
+impl MqttConnection {
     pub(super) fn authenticate(&mut self, now: ClockReading, request: AuthenticationRequest) {
         let stage = match self.authentication.take().map(|before| before.stage) {
             _ if request.begins => self.begin(request.data),
@@ -251,7 +251,7 @@ async fn look_up(
             let found = access.lookups.find_password(&tenant, &username, clock::now().boot).await;
             found.map_err(login::lookup_failure)?
         }
-        None => Arc::new(PasswordLookup::for_invalid_username(&first.username)),
+        None => Arc::new(PasswordLookupResult::for_invalid_username(&first.username)),
     };
     let mut nonce = [0; NONCE_BYTES];
     let no_nonce = |_| ConnectRejection::new(ReasonCode::UnspecifiedError, "cannot generate a nonce");

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
 
-use super::{Connection, MqttServer};
+use super::{MqttConnection, MqttServer};
 use crate::access::DisconnectCause;
 use crate::clock;
 
@@ -14,7 +14,7 @@ const SHED_INTERVAL_MS: u64 = 20;
 /// immediately. The headroom is the limit divided by this value.
 const HEADROOM_DIVISOR: usize = 8;
 
-impl Connection {
+impl MqttConnection {
     /// Publishes the size of this client's queue. If it has grown, checks the node's limit.
     #[inline]
     pub(super) fn report_backlog(&self) {

@@ -9,11 +9,11 @@ use revoq_credentials::will::WillDenial;
 use revoq_mqtt::ReasonCode;
 use revoq_session::{CloseCause, CloseReason, SessionOutput};
 
-use super::{AcceptedClient, Connection, ConnectionEvent};
+use super::{AcceptedClient, ConnectionEvent, MqttConnection};
 use crate::access::DisconnectCause;
 use crate::clock;
 
-impl Connection {
+impl MqttConnection {
     /// Closes the connection within the deadline. Afterwards, the socket only needs to be dropped.
     pub(super) async fn close(&mut self, event: ConnectionEvent) {
         let event = self.process_final_input(event).await;

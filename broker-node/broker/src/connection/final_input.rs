@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::{Connection, ConnectionEvent};
+use super::{ConnectionEvent, MqttConnection};
 use crate::access::DisconnectCause;
 use crate::clock;
 
@@ -20,7 +20,7 @@ const TIME_MAX: Duration = Duration::from_millis(250);
 /// The maximum number of bytes to drain.
 const BYTES_MAX: u32 = 1024 * 1024;
 
-impl Connection {
+impl MqttConnection {
     /// Processes what the client sent before a takeover or a write failure, and returns the event that then
     /// ends the connection. Nothing more is processed if the client's credential is no longer valid.
     pub(super) async fn process_final_input(&mut self, event: ConnectionEvent) -> ConnectionEvent {

@@ -8,7 +8,7 @@ use revoq_session::ConnectRequest;
 
 use super::MqttServer;
 use super::admission::ConnectRejection;
-use crate::access::{LookupError, PasswordVerdict, StoredPassword, StoredToken, UsernameLookup};
+use crate::access::{LookupError, PasswordVerdict, StoredPassword, StoredToken, UsernameLookupResult};
 use crate::clock;
 use crate::transport::{PeerInfo, network};
 
@@ -104,14 +104,14 @@ pub(super) async fn verify_connect_fields(
     let user = user.map_err(lookup_failure)?;
     *owner = owner.take().or_else(|| user.device());
     match &*user {
-        UsernameLookup::Password(known) => {
+        UsernameLookupResult::Password(known) => {
             verify_password(server, peer_info, known, request).await?;
             Ok(Some(known.clone().into()))
         }
-        UsernameLookup::Token(known) => Ok(Some(known.clone().into())),
+        UsernameLookupResult::Token(known) => Ok(Some(known.clone().into())),
         // Many clients put an arbitrary value in the username field.
-        UsernameLookup::Unknown if presented.device.is_some() => Ok(None),
-        UsernameLookup::Unknown => {
+        UsernameLookupResult::Unknown if presented.device.is_some() => Ok(None),
+        UsernameLookupResult::Unknown => {
             server.metrics.authentications.unknown.inc();
             Err(bad_credentials("unknown username or token"))
         }
@@ -128,11 +128,11 @@ pub(super) async fn verify_topic_token(
     let token = token.ok_or_else(|| unknown("the first topic contains no token"))?;
     let user = server.access.lookups.find_user(&TenantName::default(), token, clock::now().boot).await;
     match &*user.map_err(lookup_failure)? {
-        UsernameLookup::Token(known) => {
+        UsernameLookupResult::Token(known) => {
             *owner = Some((known.tenant.clone(), known.device.clone()));
             Ok(known.clone().into())
         }
-        UsernameLookup::Password(_) | UsernameLookup::Unknown => {
+        UsernameLookupResult::Password(_) | UsernameLookupResult::Unknown => {
             server.metrics.authentications.unknown.inc();
             Err(unknown("the token in the first topic is unknown"))
         }

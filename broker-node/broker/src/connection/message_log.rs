@@ -10,18 +10,19 @@ use futures_util::future::{BoxFuture, ready};
 use revoq_message_log::{Outcome, Position};
 use revoq_mqtt::{PacketId, ReasonCode, TopicFilter};
 use revoq_routing::stable_hash;
-use revoq_session::{Delivery, DeliveryProgress, Message, PublishToken, SessionOutput, StreamId};
+use revoq_session::{Delivery, DeliveryProgress, Message, PublishAckToken, SessionOutput, StreamId};
 use tokio::sync::oneshot;
 
-use super::responses::{ClientResponse, DeferredResponse};
-use super::{AcceptedClient, Connection};
+use super::responses::{DeferredResponse, ResultForSession};
+use super::{AcceptedClient, MqttConnection};
 use crate::access::DisconnectCause;
 use crate::clock::{self, ClockReading};
 use crate::messages::log_client::{
-    Acknowledgement, CommandResult, PendingAcknowledgement, PublishQueue, RetainedPage, SessionClaim,
+    LogCommandResult, PendingAcknowledgement, PublishAcknowledgement, PublishQueue, RetainedPage,
+    SessionClaim,
 };
 use crate::messages::sys_stats::TenantStats;
-use crate::messages::{Publisher, Subscriptions, retained_position};
+use crate::messages::{ClientSubscriptions, PublisherIdentity, retained_position};
 
 /// How often delivery progress is reported to the log, in milliseconds. Unreported messages are redelivered
 /// if this node crashes.
@@ -84,9 +85,9 @@ impl MessageLogState {
     pub(super) fn publish(
         &mut self,
         claim: &SessionClaim,
-        subscriptions: &Subscriptions,
+        subscriptions: &ClientSubscriptions,
         message: Arc<Message>,
-        token: Option<PublishToken>,
+        token: Option<PublishAckToken>,
     ) {
         self.outflow.push((claim, subscriptions.tenant_router()), subscriptions.publisher(), message, token);
     }
@@ -97,7 +98,7 @@ impl MessageLogState {
     }
 
     /// Publishes the remaining messages in the background after the connection has ended.
-    pub(super) fn finish(self, subscriptions: &Subscriptions) {
+    pub(super) fn finish(self, subscriptions: &ClientSubscriptions) {
         if !self.outflow.is_empty() {
             let (router, from) = (subscriptions.tenant_router().clone(), subscriptions.publisher());
             tokio::spawn(self.outflow.finish(router, from));
@@ -105,7 +106,7 @@ impl MessageLogState {
     }
 }
 
-impl Connection {
+impl MqttConnection {
     fn claim(&self) -> Option<&SessionClaim> {
         self.accepted.as_ref()?.subscriptions.claim.as_deref()
     }
@@ -161,7 +162,7 @@ impl Connection {
             else {
                 return any;
             };
-            let from: Publisher = subscriptions.publisher();
+            let from: PublisherIdentity = subscriptions.publisher();
             let Poll::Ready(Some((token, verdict))) =
                 log.outflow.poll_next(cx, subscriptions.tenant_router(), from)
             else {
@@ -169,18 +170,18 @@ impl Connection {
             };
             any = true;
             match verdict {
-                PendingAcknowledgement::Now(accepted @ Acknowledgement::Accepted(_)) => {
+                PendingAcknowledgement::Now(accepted @ PublishAcknowledgement::Accepted(_)) => {
                     self.acknowledge(now, token, accepted);
                 }
                 // This outcome may end the connection, so earlier messages are acknowledged first.
                 PendingAcknowledgement::Now(other) => {
                     self.responses.push(DeferredResponse::logged(
-                        ready(Some(ClientResponse::Logged(token, other))).boxed(),
+                        ready(Some(ResultForSession::Logged(token, other))).boxed(),
                     ));
                 }
                 PendingAcknowledgement::Later(later) => {
                     let response = later
-                        .map(move |acknowledgement| Some(ClientResponse::Logged(token, acknowledgement)));
+                        .map(move |acknowledgement| Some(ResultForSession::Logged(token, acknowledgement)));
                     self.responses.push(DeferredResponse::logged(response.boxed()));
                 }
             }
@@ -191,15 +192,17 @@ impl Connection {
     pub(super) fn acknowledge(
         &mut self,
         now: ClockReading,
-        token: Option<PublishToken>,
-        acknowledgement: Acknowledgement,
+        token: Option<PublishAckToken>,
+        acknowledgement: PublishAcknowledgement,
     ) {
         let Some(entry) = self.accepted.as_ref().map(|accepted| accepted.registered.entry()) else { return };
         let reason = match acknowledgement {
-            Acknowledgement::Accepted(reason) => reason,
-            Acknowledgement::TakenOver => return,
-            Acknowledgement::LogReplaced => return self.server.shut(entry, DisconnectCause::LogReplaced),
-            Acknowledgement::Refused(reason, cause) => {
+            PublishAcknowledgement::Accepted(reason) => reason,
+            PublishAcknowledgement::TakenOver => return,
+            PublishAcknowledgement::LogReplaced => {
+                return self.server.shut(entry, DisconnectCause::LogReplaced);
+            }
+            PublishAcknowledgement::Refused(reason, cause) => {
                 let limits = &self.server.metrics.limits;
                 let is_full = reason == ReasonCode::QuotaExceeded;
                 let refusals = if is_full { &limits.log_quota } else { &limits.log_message_size };
@@ -408,7 +411,7 @@ impl Connection {
         let packet_ids = exchanges.iter().map(|(packet_id, _)| *packet_id).collect();
         self.responses.push(DeferredResponse::logged(respond_when_applied(
             logged,
-            ClientResponse::Sending(packet_ids),
+            ResultForSession::Sending(packet_ids),
         )));
     }
 
@@ -417,7 +420,7 @@ impl Connection {
         let Some(logged) = self.claim().map(|claim| claim.record_received(&packet_ids)) else { return };
         self.responses.push(DeferredResponse::logged(respond_when_applied(
             logged,
-            ClientResponse::Received(packet_ids),
+            ResultForSession::Received(packet_ids),
         )));
     }
 
@@ -428,7 +431,7 @@ impl Connection {
         };
         self.responses.push(DeferredResponse::logged(respond_when_applied(
             logged,
-            ClientResponse::Released(packet_ids),
+            ResultForSession::Released(packet_ids),
         )));
     }
 
@@ -438,9 +441,9 @@ impl Connection {
         now: ClockReading,
         (stream, packet_id): (StreamId, PacketId),
         reasons: Vec<ReasonCode>,
-        logged: Vec<oneshot::Receiver<CommandResult>>,
+        logged: Vec<oneshot::Receiver<LogCommandResult>>,
     ) {
-        let response = ClientResponse::Unsubscribed(stream, packet_id, reasons);
+        let response = ResultForSession::Unsubscribed(stream, packet_id, reasons);
         if logged.is_empty() {
             return self.respond(now, response, None);
         }
@@ -457,9 +460,9 @@ impl Connection {
 /// Yields `response` once the log has applied a request, or `None` if the request was not applied because
 /// another connection owns the session.
 fn respond_when_applied(
-    logged: oneshot::Receiver<CommandResult>,
-    response: ClientResponse,
-) -> BoxFuture<'static, Option<ClientResponse>> {
+    logged: oneshot::Receiver<LogCommandResult>,
+    response: ResultForSession,
+) -> BoxFuture<'static, Option<ResultForSession>> {
     logged.map(|logged| (logged.ok()?.outcome == Outcome::Done).then_some(response)).boxed()
 }
 
@@ -468,8 +471,8 @@ pub(super) async fn suback_when_logged(
     (stream, packet_id): (StreamId, PacketId),
     mut reasons: Vec<ReasonCode>,
     announced: Option<BoxFuture<'static, ()>>,
-    logged: Vec<(usize, TopicFilter, oneshot::Receiver<CommandResult>)>,
-) -> Option<ClientResponse> {
+    logged: Vec<(usize, TopicFilter, oneshot::Receiver<LogCommandResult>)>,
+) -> Option<ResultForSession> {
     let mut rejected = Vec::new();
     for (index, filter, response) in logged {
         let reason = match response.await.ok()?.outcome {
@@ -484,14 +487,14 @@ pub(super) async fn suback_when_logged(
     if let Some(announced) = announced {
         announced.await;
     }
-    Some(ClientResponse::Subscribed(stream, packet_id, reasons, rejected))
+    Some(ResultForSession::Subscribed(stream, packet_id, reasons, rejected))
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
     use revoq_mqtt::{Publish, PublishProperties, QoS};
-    use revoq_session::Tick;
+    use revoq_session::MonotonicMillis;
 
     use super::*;
 
@@ -503,7 +506,7 @@ mod tests {
             let (qos, payload) = (QoS::AtMostOnce, Bytes::new());
             Message::new(
                 Publish { dup: false, qos, retain: true, topic, packet_id: None, properties, payload },
-                Tick(0),
+                MonotonicMillis(0),
             )
         };
         let passed = [("a", 2), ("a", 1), ("b", 1), ("a", 2), ("a", 3), ("b", 2)]

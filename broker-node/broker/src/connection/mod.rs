@@ -33,10 +33,10 @@ use crate::access::{
     AccessControl, ClientDetails, ConnectionEntry, DisconnectCause, RefusedClient, RegistrationGuard,
 };
 use crate::clock;
-use crate::messages::{Sessions, Subscriptions};
+use crate::messages::{ClientSubscriptions, SessionManager};
 use crate::metrics::Metrics;
 use crate::transport::{
-    ConnectionLimiter, ConnectionPermit, Handshaker, IncomingConnection, PeerInfo, TopicToken,
+    ClientHandshakeContext, ConnectionLimiter, ConnectionPermit, IncomingConnection, PeerInfo, TopicToken,
     TransportStream, network,
 };
 use admission::{AdmittedClient, admit};
@@ -48,9 +48,9 @@ use responses::DeferredResponse;
 /// The state shared by all client connections of a node.
 pub(crate) struct MqttServer {
     pub(crate) limiter: Arc<ConnectionLimiter>,
-    pub(crate) handshaker: Handshaker,
+    pub(crate) handshaker: ClientHandshakeContext,
     pub(crate) access: Arc<AccessControl>,
-    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) sessions: Arc<SessionManager>,
     pub(crate) session_config: Arc<revoq_session::Config>,
     pub(crate) metrics: Arc<Metrics>,
     /// When the node last looked for slow clients to disconnect, in milliseconds on the boot clock.
@@ -89,7 +89,7 @@ impl MqttServer {
 ///
 /// An idle connection is deliberately small: buffers exist only while they hold data, and the handshake
 /// future is boxed and has been dropped.
-struct Connection {
+struct MqttConnection {
     server: Arc<MqttServer>,
     stream: TransportStream,
     session: Session,
@@ -130,7 +130,7 @@ struct ConnectionTimer {
 /// The state of an accepted client.
 struct AcceptedClient {
     registered: RegistrationGuard,
-    subscriptions: Subscriptions,
+    subscriptions: ClientSubscriptions,
     /// The policy change count at which the client's rights were evaluated.
     policy_version: u64,
     /// A pending lookup of client details that new policies need.
@@ -170,11 +170,11 @@ async fn start(
     server: Arc<MqttServer>,
     incoming: IncomingConnection,
     permit: &ConnectionPermit,
-) -> Option<(Box<Connection>, Option<ConnectionEvent>)> {
+) -> Option<(Box<MqttConnection>, Option<ConnectionEvent>)> {
     let topic_token = incoming.topic_token();
     let (stream, peer_info) = server.handshaker.perform(permit, incoming).await?;
     let peer_info = Arc::new(peer_info);
-    let mut connection = Box::new(Connection::new(server, stream, peer_info.clone()));
+    let mut connection = Box::new(MqttConnection::new(server, stream, peer_info.clone()));
     let event = poll_fn(|cx| connection.poll(cx)).await;
     let ConnectionEvent::Connect(mut request) = event else { return Some((connection, Some(event))) };
     connection.peer_info = None;
@@ -196,10 +196,10 @@ async fn start(
     Some((connection, None))
 }
 
-impl Connection {
-    fn new(server: Arc<MqttServer>, stream: TransportStream, peer_info: Arc<PeerInfo>) -> Connection {
+impl MqttConnection {
+    fn new(server: Arc<MqttServer>, stream: TransportStream, peer_info: Arc<PeerInfo>) -> MqttConnection {
         let session = Session::new(server.session_config.clone(), clock::tick(clock::now()));
-        Connection {
+        MqttConnection {
             server,
             stream,
             session,

@@ -6,18 +6,18 @@ use std::task::{Context, Poll};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use revoq_mqtt::{PacketId, ReasonCode, TopicFilter};
-use revoq_session::{PublishToken, StreamId};
+use revoq_session::{PublishAckToken, StreamId};
 
-use super::Connection;
+use super::MqttConnection;
 use super::run::MadeProgress;
 use crate::clock::{self, ClockReading};
-use crate::messages::log_client::Acknowledgement;
+use crate::messages::log_client::PublishAcknowledgement;
 
 /// A result to pass to the session.
-pub(super) enum ClientResponse {
-    Published(PublishToken, ReasonCode),
+pub(super) enum ResultForSession {
+    Published(PublishAckToken, ReasonCode),
     /// The outcome of a PUBLISH that went to the message log.
-    Logged(Option<PublishToken>, Acknowledgement),
+    Logged(Option<PublishAckToken>, PublishAcknowledgement),
     /// A SUBACK, and the filters to roll back because the message log rejected them.
     Subscribed(StreamId, PacketId, Vec<ReasonCode>, Vec<TopicFilter>),
     Unsubscribed(StreamId, PacketId, Vec<ReasonCode>),
@@ -32,25 +32,27 @@ pub(super) enum ClientResponse {
 /// A deferred response.
 pub(super) enum DeferredResponse {
     /// Waits until other nodes have been notified. The response is taken out on delivery.
-    After(BoxFuture<'static, ()>, Option<ClientResponse>),
+    After(BoxFuture<'static, ()>, Option<ResultForSession>),
     /// Waits for the message log's result. The future yields `None` if the connection has ended.
-    Logged { response: BoxFuture<'static, Option<ClientResponse>>, is_suback: bool },
+    Logged { response: BoxFuture<'static, Option<ResultForSession>>, is_suback: bool },
 }
 
 impl DeferredResponse {
     /// Creates a response, other than SUBACK, that depends on the message log.
-    pub(super) fn logged(response: BoxFuture<'static, Option<ClientResponse>>) -> DeferredResponse {
+    pub(super) fn logged(response: BoxFuture<'static, Option<ResultForSession>>) -> DeferredResponse {
         DeferredResponse::Logged { response, is_suback: false }
     }
 
     fn is_suback(&self) -> bool {
         match self {
-            DeferredResponse::After(_, response) => matches!(response, Some(ClientResponse::Subscribed(..))),
+            DeferredResponse::After(_, response) => {
+                matches!(response, Some(ResultForSession::Subscribed(..)))
+            }
             DeferredResponse::Logged { is_suback, .. } => *is_suback,
         }
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<ClientResponse>> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<ResultForSession>> {
         match self {
             DeferredResponse::After(until, response) => until.poll_unpin(cx).map(|()| response.take()),
             DeferredResponse::Logged { response, .. } => response.poll_unpin(cx),
@@ -58,12 +60,12 @@ impl DeferredResponse {
     }
 }
 
-impl Connection {
+impl MqttConnection {
     /// Delivers a response immediately, or once `until` completes.
     pub(super) fn respond(
         &mut self,
         now: ClockReading,
-        response: ClientResponse,
+        response: ResultForSession,
         until: Option<BoxFuture<'static, ()>>,
     ) {
         match until {
@@ -72,27 +74,27 @@ impl Connection {
         }
     }
 
-    fn deliver_response(&mut self, now: ClockReading, response: ClientResponse) {
+    fn deliver_response(&mut self, now: ClockReading, response: ResultForSession) {
         let tick = clock::tick(now);
         match response {
-            ClientResponse::Published(token, reason) => self.session.handle_published(tick, token, reason),
-            ClientResponse::Logged(token, acknowledgement) => self.acknowledge(now, token, acknowledgement),
-            ClientResponse::Subscribed(stream, packet_id, reasons, rejected) => {
+            ResultForSession::Published(token, reason) => self.session.handle_published(tick, token, reason),
+            ResultForSession::Logged(token, acknowledgement) => self.acknowledge(now, token, acknowledgement),
+            ResultForSession::Subscribed(stream, packet_id, reasons, rejected) => {
                 if let Some(accepted) = self.accepted.as_mut().filter(|_| !rejected.is_empty()) {
                     accepted.subscriptions.remove(&rejected);
                 }
                 self.session.handle_subscribed(tick, stream, packet_id, reasons);
             }
-            ClientResponse::Unsubscribed(stream, packet_id, reasons) => {
+            ResultForSession::Unsubscribed(stream, packet_id, reasons) => {
                 self.session.handle_unsubscribed(tick, stream, packet_id, reasons);
             }
-            ClientResponse::Sending(packet_ids) => {
+            ResultForSession::Sending(packet_ids) => {
                 packet_ids.into_iter().for_each(|packet_id| self.session.handle_sending(tick, packet_id));
             }
-            ClientResponse::Received(packet_ids) => {
+            ResultForSession::Received(packet_ids) => {
                 packet_ids.into_iter().for_each(|packet_id| self.session.handle_received(tick, packet_id));
             }
-            ClientResponse::Released(packet_ids) => {
+            ResultForSession::Released(packet_ids) => {
                 packet_ids.into_iter().for_each(|packet_id| self.session.handle_released(tick, packet_id));
             }
         }

@@ -9,7 +9,7 @@ use futures_util::FutureExt;
 use revoq_credentials::Principal;
 use revoq_session::Delivery;
 
-use super::{AcceptedClient, Connection, MqttServer};
+use super::{AcceptedClient, MqttConnection, MqttServer};
 use crate::access::{ClientDetails, DisconnectCause, RightsUpdate};
 use crate::clock::{self, ClockReading};
 
@@ -27,7 +27,7 @@ async fn look_up_details(server: Arc<MqttServer>, principal: Principal) -> Arc<C
     }
 }
 
-impl Connection {
+impl MqttConnection {
     /// Returns whether the client's rights reflect the current policies.
     #[inline]
     fn is_current(&self) -> bool {

@@ -17,8 +17,8 @@ use tokio::task::coop::has_budget_remaining;
 use tokio::time::Instant;
 
 use super::message_log::suback_when_logged;
-use super::responses::{ClientResponse, DeferredResponse};
-use super::{AcceptedClient, Connection, ConnectionEvent, ConnectionTimer};
+use super::responses::{DeferredResponse, ResultForSession};
+use super::{AcceptedClient, ConnectionEvent, ConnectionTimer, MqttConnection};
 use crate::access::DisconnectCause;
 use crate::clock::{self, ClockReading};
 use crate::messages::SubscribeOutcome;
@@ -39,7 +39,7 @@ thread_local! {
 /// Whether a step made progress, so that another round is worthwhile.
 pub(super) type MadeProgress = bool;
 
-impl Connection {
+impl MqttConnection {
     /// Drives the connection until it needs a decision or ends.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionEvent> {
         let polled = self.poll_rounds(cx);
@@ -309,7 +309,7 @@ impl Connection {
                     // Do not delay QoS 2 responses: if the connection ended first, the client would publish
                     // the message a second time.
                     let until = room.filter(|_| message.qos() == QoS::AtLeastOnce);
-                    self.respond(now, ClientResponse::Published(token, reason), until);
+                    self.respond(now, ResultForSession::Published(token, reason), until);
                 }
             }
             (
@@ -319,7 +319,7 @@ impl Connection {
                 let SubscribeOutcome { reasons, peers_acked: announced, log_results: logged } =
                     subscriptions.add(registered.entry(), filters);
                 if logged.is_empty() {
-                    let response = ClientResponse::Subscribed(stream, packet_id, reasons, Vec::new());
+                    let response = ResultForSession::Subscribed(stream, packet_id, reasons, Vec::new());
                     self.respond(now, response, announced);
                 } else {
                     let response =

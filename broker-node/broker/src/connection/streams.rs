@@ -6,11 +6,11 @@ use std::task::{Context, Poll};
 use revoq_session::StreamId;
 
 use super::run::{MadeProgress, read_once};
-use super::{Connection, ConnectionEvent};
+use super::{ConnectionEvent, MqttConnection};
 use crate::clock::{self, ClockReading};
 use crate::transport::quic::{DataStream, DataStreams};
 
-impl Connection {
+impl MqttConnection {
     /// Accepts, reads, writes and closes data streams. They are not read until the client has been accepted.
     pub(super) fn poll_streams(
         &mut self,
@@ -98,7 +98,7 @@ impl Connection {
         read
     }
 
-    /// Like [`Connection::poll_write`], but for a data stream.
+    /// Like [`MqttConnection::poll_write`], but for a data stream.
     fn write_stream(&mut self, cx: &mut Context<'_>, stream: &mut DataStream) -> io::Result<MadeProgress> {
         if self.final_input_left > 0 {
             return Ok(false);

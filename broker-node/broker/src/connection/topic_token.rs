@@ -5,11 +5,11 @@ use std::future::poll_fn;
 use revoq_session::{AdmissionDecision, ConnectRequest};
 
 use super::login::AuthMethod;
-use super::{Connection, ConnectionEvent, admission};
+use super::{ConnectionEvent, MqttConnection, admission};
 use crate::clock;
 use crate::transport::{HandshakeIdentity, PeerInfo, TopicToken};
 
-impl Connection {
+impl MqttConnection {
     /// Returns whether the client must send a token in its first topic. This applies if it sent no login, and
     /// either has no certificate or `is_required` is set. Returns `false` while the node accepts no new
     /// clients, so that the client gets the usual rejection in CONNACK.

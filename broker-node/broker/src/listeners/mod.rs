@@ -33,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts listening on bound sockets, and builds their transport layers.
-pub(crate) struct Listeners {
+pub(crate) struct ListenerStarter {
     server: Arc<MqttServer>,
     /// The number of sockets that do not yet accept clients.
     unopened: Arc<AtomicUsize>,
@@ -55,7 +55,7 @@ struct TlsAcceptors {
     certificate: Arc<ServerCertificate>,
 }
 
-impl Listeners {
+impl ListenerStarter {
     /// Creates the listeners. `unopened` counts the sockets that do not yet accept clients. `tls` is `None`
     /// if no listener uses TLS.
     pub(crate) fn new(
@@ -64,8 +64,8 @@ impl Listeners {
         tls: Option<TlsSetup>,
         unopened: Arc<AtomicUsize>,
         quic_secret: quic::StatelessResetSecret,
-    ) -> Result<Listeners, Error> {
-        Ok(Listeners {
+    ) -> Result<ListenerStarter, Error> {
+        Ok(ListenerStarter {
             server,
             unopened,
             tls: tls.map(TlsAcceptors::new).transpose()?,

@@ -1,7 +1,7 @@
 use std::net::TcpStream;
 
 use revoq_credentials::LeaseGracePeriod;
-use revoq_routing::Strategy;
+use revoq_routing::SharedSubscriptionStrategy;
 use rustls::sign::CertifiedKey;
 
 use super::sockets::bind;
@@ -81,7 +81,7 @@ async fn listeners_open_when_the_node_is_ready_and_stay_open() {
         ..Config::default()
     };
     let certificate = Arc::<ServerCertificate>::default();
-    let node = isolated_node(Limits::default(), Strategy::default(), certificate.clone());
+    let node = isolated_node(Limits::default(), SharedSubscriptionStrategy::default(), certificate.clone());
     let sockets = ListenerSockets::bind(&config).expect("free ports");
     let address = |kind| {
         let addresses = sockets.addresses();

@@ -13,7 +13,7 @@ pub(crate) mod taps;
 mod tenant_router;
 
 pub(crate) use cluster_epoch::ClusterEpoch;
-pub(crate) use router::Router;
-pub(crate) use sessions::Sessions;
-pub(crate) use subscriptions::{SubscribeOutcome, Subscriptions};
-pub(crate) use tenant_router::{Publisher, TenantRouter, retained_position};
+pub(crate) use router::NodeMessageRouter;
+pub(crate) use sessions::SessionManager;
+pub(crate) use subscriptions::{ClientSubscriptions, SubscribeOutcome};
+pub(crate) use tenant_router::{PublisherIdentity, TenantRouter, retained_position};

@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::RwLock;
 use revoq_credentials::TenantName;
-use revoq_routing::Strategy;
+use revoq_routing::SharedSubscriptionStrategy;
 
-use super::mesh::{ForwardedMessage, InboundHandler, Mesh, MeshPeer, OfferedMessage, TenantKey};
+use super::mesh::{ForwardedMessage, HashedTenantName, Mesh, MeshInboundHandler, MeshPeer, OfferedMessage};
 use super::retained::RetainedStoreFactory;
 use super::taps::TapRegistry;
 use super::tenant_router::{DeliveryContext, TenantRouter};
@@ -17,26 +17,26 @@ use crate::metrics::Metrics;
 
 /// The routers of all tenants. Every publish and every subscription change on this node goes through one of
 /// them.
-pub(crate) struct Router {
+pub(crate) struct NodeMessageRouter {
     tenants: RwLock<HashMap<TenantName, Arc<TenantRouter>>>,
     /// The strategy for all shared subscriptions.
-    strategy: Strategy,
+    strategy: SharedSubscriptionStrategy,
     new_retained: RetainedStoreFactory,
     context: Arc<DeliveryContext>,
 }
 
-impl Router {
+impl NodeMessageRouter {
     /// Creates a router with no tenants.
     pub(crate) fn new(
         limits: &Limits,
         session_config: Arc<revoq_session::Config>,
-        strategy: Strategy,
+        strategy: SharedSubscriptionStrategy,
         new_retained: RetainedStoreFactory,
         mesh: Arc<Mesh>,
         metrics: Arc<Metrics>,
-    ) -> Router {
+    ) -> NodeMessageRouter {
         let context = Arc::new(DeliveryContext::new(limits, session_config, mesh, metrics));
-        Router { tenants: RwLock::default(), strategy, new_retained, context }
+        NodeMessageRouter { tenants: RwLock::default(), strategy, new_retained, context }
     }
 
     /// Returns a tenant's router, creating it if needed. Every tenant that has had a client has one.
@@ -45,7 +45,7 @@ impl Router {
             return tenant_router.clone();
         }
         let retained = || (self.new_retained)(tenant);
-        let name = || TenantKey::new(tenant.clone());
+        let name = || HashedTenantName::new(tenant.clone());
         let new = || Arc::new(TenantRouter::new(name(), self.strategy, retained(), self.context.clone()));
         self.tenants.write().entry(tenant.clone()).or_insert_with(new).clone()
     }
@@ -75,7 +75,7 @@ impl Router {
     }
 }
 
-impl InboundHandler for Router {
+impl MeshInboundHandler for NodeMessageRouter {
     fn receive(&self, publish: ForwardedMessage, from: &Arc<MeshPeer>) {
         // A tenant that has never had a client here has no subscribers.
         let tenant_router = self.tenants.read().get(&publish.tenant).cloned();

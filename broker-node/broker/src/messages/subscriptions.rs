@@ -9,21 +9,23 @@ use revoq_credentials::{Principal, View};
 use revoq_message_log::Position;
 use revoq_mqtt::{ClientId, Meant, QoS, ReasonCode, TopicFilter};
 use revoq_routing::{QosClasses, stable_hash};
-use revoq_session::{Delivery, Message, SessionState, StreamId, SubscriptionTerms, Tick, TopicMaps};
+use revoq_session::{
+    Delivery, Message, MonotonicMillis, SessionState, StreamId, SubscriptionParameters, TopicMaps,
+};
 use tokio::sync::oneshot;
 
-use super::log_client::{CommandResult, RestoredSubscription, RetainedPage, SessionClaim};
+use super::log_client::{LogCommandResult, RestoredSubscription, RetainedPage, SessionClaim};
 use super::mesh::PeerAckFuture;
 use super::retained::RetainedCursor;
 use super::sys_stats::{SYS, TenantStats};
-use super::{Publisher, TenantRouter};
+use super::{PublisherIdentity, TenantRouter};
 use crate::access::{ClientRights, ConnectionEntry, RightsUpdate};
 
 /// The maximum number of retained messages per read.
 const RETAINED_PAGE: usize = 32;
 
 /// A client's subscriptions. Dropping this removes them all.
-pub(crate) struct Subscriptions {
+pub(crate) struct ClientSubscriptions {
     tenant_router: Arc<TenantRouter>,
     /// The client's slot. Allocated on the first subscription, because most devices only publish.
     target: Option<usize>,
@@ -32,7 +34,7 @@ pub(crate) struct Subscriptions {
     is_counted: bool,
     /// The client's permissions.
     pub(crate) rights: ClientRights,
-    filters: Vec<(TopicFilter, SubscriptionTerms)>,
+    filters: Vec<(TopicFilter, SubscriptionParameters)>,
     /// Subscriptions with retained messages still to read. At most one cursor per filter and store.
     cursors: VecDeque<RetainedCursor>,
     /// The client's claim in the message log. `None` if this node stores the session.
@@ -46,17 +48,17 @@ pub(crate) struct SubscribeOutcome {
     /// Resolves when other nodes know of the subscriptions. The SUBACK waits for it.
     pub(crate) peers_acked: Option<PeerAckFuture>,
     /// The log's responses, each with its filter's index in `reasons`. The SUBACK waits for these too.
-    pub(crate) log_results: Vec<(usize, TopicFilter, oneshot::Receiver<CommandResult>)>,
+    pub(crate) log_results: Vec<(usize, TopicFilter, oneshot::Receiver<LogCommandResult>)>,
 }
 
-impl Subscriptions {
+impl ClientSubscriptions {
     /// Creates an empty set of subscriptions for a client with these rights.
     pub(crate) fn new(
         tenant_router: Arc<TenantRouter>,
         client_id: &ClientId,
         rights: ClientRights,
-    ) -> Subscriptions {
-        let mut new = Subscriptions {
+    ) -> ClientSubscriptions {
+        let mut new = ClientSubscriptions {
             tenant_router,
             target: None,
             publisher: stable_hash(client_id.as_bytes()),
@@ -182,7 +184,7 @@ impl Subscriptions {
     pub(crate) fn add(
         &mut self,
         entry: &Arc<ConnectionEntry>,
-        filters: Vec<(TopicFilter, SubscriptionTerms)>,
+        filters: Vec<(TopicFilter, SubscriptionParameters)>,
     ) -> SubscribeOutcome {
         let target = self.ensure_slot(entry);
         let mut reasons = Vec::with_capacity(filters.len());
@@ -229,7 +231,7 @@ impl Subscriptions {
     pub(crate) fn remove(
         &mut self,
         filters: &[TopicFilter],
-    ) -> (Vec<ReasonCode>, Vec<oneshot::Receiver<CommandResult>>) {
+    ) -> (Vec<ReasonCode>, Vec<oneshot::Receiver<LogCommandResult>>) {
         let mut log_results = Vec::new();
         let Some(target) = self.target else {
             return (vec![ReasonCode::NoSubscriptionExisted; filters.len()], log_results);
@@ -252,7 +254,8 @@ impl Subscriptions {
 
     /// Removes the subscriptions that are no longer authorized, and returns their filters.
     pub(crate) fn remove_unauthorized(&mut self) -> Vec<TopicFilter> {
-        let may = |filter, terms: &SubscriptionTerms| self.rights.may_subscribe(filter, terms.options.qos);
+        let may =
+            |filter, terms: &SubscriptionParameters| self.rights.may_subscribe(filter, terms.options.qos);
         let denied = self.filters.iter().filter(|(filter, terms)| !may(filter, terms));
         let denied: Vec<_> = denied.map(|(filter, _)| filter.clone()).collect();
         self.remove(&denied);
@@ -296,7 +299,7 @@ impl Subscriptions {
     /// Starts reading retained messages for a subscription, according to Retain Handling ([MQTT-3.3.1-9] to
     /// [MQTT-3.3.1-11]). A repeated subscription restarts from the beginning. Shared subscriptions get no
     /// retained messages (section 4.8.2).
-    fn begin_retained(&mut self, filter: TopicFilter, terms: SubscriptionTerms, is_new: bool) {
+    fn begin_retained(&mut self, filter: TopicFilter, terms: SubscriptionParameters, is_new: bool) {
         if terms.options.retain_handling.sends(is_new) && !filter.is_shared() {
             self.cursors.retain(|cursor| cursor.filter != filter);
             // Under `$SYS`, the node's statistics are local and the states of bridges are in the log.
@@ -318,7 +321,7 @@ impl Subscriptions {
     /// none.
     pub(crate) fn read_retained(
         &mut self,
-        now: Tick,
+        now: MonotonicMillis,
         mut is_ready: impl FnMut(StreamId) -> bool,
         out: &mut Vec<Delivery>,
     ) -> bool {
@@ -382,8 +385,8 @@ impl Subscriptions {
     }
 
     /// The client's identity as a publisher.
-    pub(crate) fn publisher(&self) -> Publisher {
-        Publisher { target: self.target, key: self.publisher }
+    pub(crate) fn publisher(&self) -> PublisherIdentity {
+        PublisherIdentity { target: self.target, key: self.publisher }
     }
 
     /// Counts messages that were dropped because the client's session was full.
@@ -426,7 +429,7 @@ impl Subscriptions {
 
 /// Whether a subscription made under the topic maps `before` has a different meaning under `after`.
 pub(super) fn is_remapped(
-    (filter, terms): (&TopicFilter, &SubscriptionTerms),
+    (filter, terms): (&TopicFilter, &SubscriptionParameters),
     before: &TopicMaps,
     after: &TopicMaps,
 ) -> bool {
@@ -440,12 +443,12 @@ pub(super) fn is_remapped(
 
 /// The messages that other nodes should forward for a subscription. Stored messages come from the log
 /// instead.
-fn wants(terms: SubscriptionTerms, is_replicated: bool) -> QosClasses {
+fn wants(terms: SubscriptionParameters, is_replicated: bool) -> QosClasses {
     let is_stored = is_replicated && terms.options.qos > QoS::AtMostOnce;
     if is_stored { QosClasses { qos_0: true, qos_1_2: false } } else { QosClasses::EVERYTHING }
 }
 
-impl Drop for Subscriptions {
+impl Drop for ClientSubscriptions {
     fn drop(&mut self) {
         self.remove_from_router();
     }

@@ -16,7 +16,7 @@ use revoq_session::Message;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::log_client::LogClient;
-use super::{Router, TenantRouter};
+use super::{NodeMessageRouter, TenantRouter};
 use crate::clock;
 
 /// The topic prefix for statistics.
@@ -44,7 +44,7 @@ impl TenantStats {
 }
 
 /// Publishes statistics every `interval`, for each tenant that has had a client on this node.
-pub(crate) async fn run(router: Arc<Router>, log_client: Arc<LogClient>, interval: Duration) {
+pub(crate) async fn run(router: Arc<NodeMessageRouter>, log_client: Arc<LogClient>, interval: Duration) {
     let start = Instant::now();
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

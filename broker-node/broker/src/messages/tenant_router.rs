@@ -5,15 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use revoq_message::{Delivery, DeliveryGuard, Message, SubscriptionTerms};
+use revoq_message::{Delivery, DeliveryGuard, Message, SubscriptionParameters};
 use revoq_message_log::Position;
 use revoq_mqtt::{QoS, TopicFilter};
-use revoq_routing::{HashKeys, QosClasses, SelectionInput, SharedSubscriptions, Strategy, SubscriptionTable};
+use revoq_routing::{
+    HashSeeds, MemberSelectionInput, QosClasses, SharedSubscriptionStrategy, SharedSubscriptions,
+    SubscriptionTable,
+};
 use revoq_session::{SessionState, StreamId};
 use slab::Slab;
 
 use super::mesh::{
-    ForwardedMessage, GroupOffer, Mesh, MeshPeer, OfferReceipt, OfferedMessage, PeerAckFuture, TenantKey,
+    ForwardedMessage, HashedTenantName, Mesh, MeshPeer, OfferReceipt, OfferedMessage, PeerAckFuture,
+    SharedSubscriptionOffer,
 };
 use super::retained::RetainedStore;
 use super::sys_stats::TenantStats;
@@ -25,12 +29,12 @@ use crate::metrics::Metrics;
 
 thread_local! {
     /// A scratch buffer, reused between messages.
-    static MATCHES: RefCell<Vec<(usize, SubscriptionTerms)>> = const { RefCell::new(Vec::new()) };
+    static MATCHES: RefCell<Vec<(usize, SubscriptionParameters)>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Holds one tenant's subscriptions and routes its messages.
 pub(crate) struct TenantRouter {
-    name: TenantKey,
+    name: HashedTenantName,
     inner: RwLock<RoutingTables>,
     pub(crate) retained: Box<dyn RetainedStore>,
     pub(crate) stats: TenantStats,
@@ -48,16 +52,16 @@ pub(crate) struct PublishOutcome {
 
 /// Identifies the publisher of a message.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Publisher {
+pub(crate) struct PublisherIdentity {
     /// The publisher's slot, if it has any subscriptions.
     pub(crate) target: Option<usize>,
-    /// [`SelectionInput::publisher`].
+    /// [`MemberSelectionInput::publisher`].
     pub(crate) key: u64,
 }
 
 struct RoutingTables {
-    table: SubscriptionTable<usize, SubscriptionTerms>,
-    shared: SharedSubscriptions<usize, SubscriptionTerms>,
+    table: SubscriptionTable<usize, SubscriptionParameters>,
+    shared: SharedSubscriptions<usize, SubscriptionParameters>,
     /// The targets in the tables are slots in this slab.
     targets: Slab<DeliveryTarget>,
 }
@@ -112,12 +116,12 @@ impl DeliveryContext {
 
 impl TenantRouter {
     pub(super) fn new(
-        name: TenantKey,
-        strategy: Strategy,
+        name: HashedTenantName,
+        strategy: SharedSubscriptionStrategy,
         retained: Box<dyn RetainedStore>,
         context: Arc<DeliveryContext>,
     ) -> TenantRouter {
-        let keys = HashKeys::from(rand::random::<[u64; 4]>());
+        let keys = HashSeeds::from(rand::random::<[u64; 4]>());
         let (table, shared) = (SubscriptionTable::new(keys), SharedSubscriptions::new(strategy, keys));
         let inner = RwLock::new(RoutingTables { table, shared, targets: Slab::new() });
         TenantRouter { name, inner, retained, stats: TenantStats::default(), context }
@@ -176,7 +180,12 @@ impl TenantRouter {
     }
 
     /// Returns `true` if the filter is new for this target.
-    pub(crate) fn subscribe(&self, filter: &TopicFilter, target: usize, terms: SubscriptionTerms) -> bool {
+    pub(crate) fn subscribe(
+        &self,
+        filter: &TopicFilter,
+        target: usize,
+        terms: SubscriptionParameters,
+    ) -> bool {
         self.inner.write().subscribe(filter, target, terms)
     }
 
@@ -217,7 +226,7 @@ impl TenantRouter {
 
     /// Delivers one copy of a message to each subscriber. On return, it is in the local queues and in the
     /// queues to other nodes.
-    pub(crate) fn publish(&self, message: &Arc<Message>, from: Publisher) -> PublishOutcome {
+    pub(crate) fn publish(&self, message: &Arc<Message>, from: PublisherIdentity) -> PublishOutcome {
         self.retain(message);
         self.route((message, Position::START), &[], from)
     }
@@ -227,7 +236,7 @@ impl TenantRouter {
         self.context.mesh.groups_for_log(
             &self.name,
             message,
-            SelectionInput { publisher, random: rand::random() },
+            MemberSelectionInput { publisher, random: rand::random() },
         )
     }
 
@@ -239,12 +248,12 @@ impl TenantRouter {
         &self,
         (message, position): (&Arc<Message>, Position),
         log_groups: &[u64],
-        from: Publisher,
+        from: PublisherIdentity,
     ) -> PublishOutcome {
         let DeliveryContext { metrics, mesh, .. } = &*self.context;
         metrics.published.inc();
         TenantStats::add(&self.stats.received, 1);
-        let draw = SelectionInput { publisher: from.key, random: rand::random() };
+        let draw = MemberSelectionInput { publisher: from.key, random: rand::random() };
         mesh.record_retained(position);
         let inner = self.inner.read();
         let mut delivered = self.deliver(&inner, (message, position), from.target);
@@ -282,7 +291,7 @@ impl TenantRouter {
         self.deliver_to_groups(
             &inner,
             message,
-            SelectionInput { publisher: 0, random: rand::random() },
+            MemberSelectionInput { publisher: 0, random: rand::random() },
             |_| true,
         );
     }
@@ -294,8 +303,8 @@ impl TenantRouter {
         let inner = self.inner.read();
         let mut delivered =
             if publish.is_for_non_shared { self.deliver(&inner, (message, position), None) } else { 0 };
-        for GroupOffer { group, publisher, id } in &publish.offers {
-            let draw = SelectionInput { publisher: *publisher, random: rand::random() };
+        for SharedSubscriptionOffer { group, publisher, id } in &publish.offers {
+            let draw = MemberSelectionInput { publisher: *publisher, random: rand::random() };
             let receipt = OfferReceipt::new(from, *id);
             if self.deliver_to_group(&inner, *group, message, draw, receipt.clone()) {
                 delivered += 1;
@@ -355,7 +364,7 @@ impl TenantRouter {
                 let Some(target) = inner.targets.get(same_copy[0].0) else { continue };
                 let delivery = match target {
                     DeliveryTarget::Replicated(_) if message.qos() > QoS::AtMostOnce => {
-                        let is_stored = |terms: &SubscriptionTerms| terms.options.qos > QoS::AtMostOnce;
+                        let is_stored = |terms: &SubscriptionParameters| terms.options.qos > QoS::AtMostOnce;
                         merge(message, same_copy.iter().filter(|(_, terms)| !is_stored(terms)), own)
                     }
                     _ => merge(message, same_copy, own),
@@ -384,7 +393,7 @@ impl TenantRouter {
         &self,
         inner: &RoutingTables,
         message: &Arc<Message>,
-        draw: SelectionInput,
+        draw: MemberSelectionInput,
         is_selected: impl Fn(u64) -> bool,
     ) -> u64 {
         if inner.shared.is_empty() {
@@ -400,7 +409,7 @@ impl TenantRouter {
         inner: &RoutingTables,
         group: u64,
         message: &Arc<Message>,
-        draw: SelectionInput,
+        draw: MemberSelectionInput,
         receipt: Option<OfferReceipt>,
     ) -> bool {
         inner.shared.offer(
@@ -414,7 +423,7 @@ impl TenantRouter {
     /// Passes an undelivered message to another member of its group, on this node or another.
     pub(crate) fn transfer(&self, delivery: &Delivery) {
         let (Some(group), message) = (delivery.group(), delivery.message()) else { return };
-        let draw = SelectionInput { publisher: 0, random: rand::random() };
+        let draw = MemberSelectionInput { publisher: 0, random: rand::random() };
         let receipt = OfferReceipt::of(delivery);
         if self.deliver_to_group(&self.inner.read(), group, message, draw, receipt.clone()) {
             return;
@@ -433,7 +442,7 @@ impl TenantRouter {
     /// Offers a message to the group's members on another node, falling back to a local offline member.
     pub(super) fn offer_again(&self, offered: OfferedMessage) {
         let (message, group) = (offered.message.clone(), offered.group);
-        let draw = SelectionInput { publisher: offered.publisher, random: rand::random() };
+        let draw = MemberSelectionInput { publisher: offered.publisher, random: rand::random() };
         let offer_locally = |group| self.deliver_to_group(&self.inner.read(), group, &message, draw, None);
         if !self.context.mesh.offer_again(offered, offer_locally) && !offer_locally(group) {
             self.context.metrics.dropped.inc();
@@ -448,7 +457,7 @@ impl TenantRouter {
         inner: &'a RoutingTables,
         message: &'a Arc<Message>,
         receipt: Option<OfferReceipt>,
-    ) -> impl FnMut(u64, usize, &SubscriptionTerms, bool) -> bool + 'a {
+    ) -> impl FnMut(u64, usize, &SubscriptionParameters, bool) -> bool + 'a {
         move |group, target, terms, again| {
             let is_stored = message.qos().min(terms.options.qos) > QoS::AtMostOnce;
             let target = inner.targets.get(target).filter(|target| {
@@ -531,7 +540,7 @@ impl TenantRouter {
 }
 
 impl RoutingTables {
-    fn subscribe(&mut self, filter: &TopicFilter, target: usize, terms: SubscriptionTerms) -> bool {
+    fn subscribe(&mut self, filter: &TopicFilter, target: usize, terms: SubscriptionParameters) -> bool {
         if filter.is_shared() {
             self.shared.subscribe(filter, target, terms).is_none()
         } else {
@@ -565,13 +574,13 @@ pub(crate) fn retained_position(delivery: &Delivery) -> Option<Position> {
 }
 
 /// The key that groups subscriptions that share one copy of a message.
-fn delivery_key((target, terms): &(usize, SubscriptionTerms)) -> (usize, StreamId, bool) {
+fn delivery_key((target, terms): &(usize, SubscriptionParameters)) -> (usize, StreamId, bool) {
     (*target, terms.stream, terms.is_mapped)
 }
 
 fn merge<'a>(
     message: &Arc<Message>,
-    terms: impl IntoIterator<Item = &'a (usize, SubscriptionTerms)>,
+    terms: impl IntoIterator<Item = &'a (usize, SubscriptionParameters)>,
     own: bool,
 ) -> Option<Delivery> {
     let mut merged: Option<Delivery> = None;

@@ -22,7 +22,7 @@ use super::{
     ConnectionPermit, HandshakeIdentity, IncomingConnection, PeerInfo, TransportLayers, TransportStream,
     proxy,
 };
-use crate::access::{RefusalLog, RefusedClient, Transport};
+use crate::access::{ClientTransportKind, RefusalLog, RefusedClient};
 use crate::clock;
 use crate::metrics::Metrics;
 
@@ -32,7 +32,7 @@ const REJECTION_LINGER: Duration = Duration::from_secs(1);
 const REJECTION_LINGER_BYTES: u64 = 64 * 1024;
 
 /// The node's configuration and shared state for client handshakes.
-pub(crate) struct Handshaker {
+pub(crate) struct ClientHandshakeContext {
     /// The time limit for all handshakes of one connection.
     pub(crate) timeout: Duration,
     /// The maximum MQTT packet size in bytes, which a WebSocket message must be able to hold.
@@ -44,7 +44,7 @@ pub(crate) struct Handshaker {
     pub(crate) metrics: Arc<Metrics>,
 }
 
-impl Handshaker {
+impl ClientHandshakeContext {
     /// Performs all handshakes. On failure, counts the cause and returns `None`.
     pub(crate) async fn perform(
         &self,
@@ -53,8 +53,11 @@ impl Handshaker {
     ) -> Option<(TransportStream, PeerInfo)> {
         let incoming_connection = match incoming_connection {
             IncomingConnection::Socket(socket, address, layers) if layers.is_plain_tcp() => {
-                let peer_info =
-                    PeerInfo { identity: HandshakeIdentity::Anonymous, address, transport: Transport::Tcp };
+                let peer_info = PeerInfo {
+                    identity: HandshakeIdentity::Anonymous,
+                    address,
+                    transport: ClientTransportKind::Tcp,
+                };
                 return Some((TransportStream::Plain(socket), peer_info));
             }
             incoming_connection => incoming_connection,
@@ -131,7 +134,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> AsyncStream for S {}
 
 /// The handshakes of one connection.
 struct HandshakeAttempt<'a> {
-    handshake: &'a Handshaker,
+    handshake: &'a ClientHandshakeContext,
     connection_permit: &'a ConnectionPermit,
     /// The client's address, set once it has sent a `ClientHello`.
     hello_address: OnceLock<SocketAddr>,
@@ -149,14 +152,15 @@ impl HandshakeAttempt<'_> {
         let address = if layers.proxy { self.client_address(&mut socket, peer).await? } else { peer };
         let peer_info = |identity, transport| PeerInfo { identity, address, transport };
         let Some(tls) = &layers.tls else {
-            let peer_info = peer_info(HandshakeIdentity::Anonymous, Transport::WebSocket);
+            let peer_info = peer_info(HandshakeIdentity::Anonymous, ClientTransportKind::WebSocket);
             return match &layers.websocket {
                 Some(options) => {
                     Ok((TransportStream::WebSocket(self.upgrade(socket, options).await?), peer_info))
                 }
-                None => {
-                    Ok((TransportStream::Plain(socket), PeerInfo { transport: Transport::Tcp, ..peer_info }))
-                }
+                None => Ok((
+                    TransportStream::Plain(socket),
+                    PeerInfo { transport: ClientTransportKind::Tcp, ..peer_info },
+                )),
             };
         };
         let stream = self.accept_tls(socket, address, tls).await?;
@@ -262,7 +266,7 @@ impl HandshakeAttempt<'_> {
         let peer_info = PeerInfo {
             identity: self.handshake.identify(chain.as_ref().map(|chain| &chain[..])),
             address: canonical(connection.remote_address()),
-            transport: Transport::Quic,
+            transport: ClientTransportKind::Quic,
         };
         Ok((
             TransportStream::Quic(Box::new(QuicConnection::new(connection, streams, multi_stream))),
@@ -302,11 +306,11 @@ async fn linger(mut stream: Box<dyn AsyncStream>) {
     }
 }
 
-fn transport(connection: &ServerConnection, is_websocket: bool) -> Transport {
+fn transport(connection: &ServerConnection, is_websocket: bool) -> ClientTransportKind {
     match (connection.protocol_version(), is_websocket) {
-        (Some(ProtocolVersion::TLSv1_2), false) => Transport::Tls12,
-        (Some(ProtocolVersion::TLSv1_2), true) => Transport::SecureWebSocket12,
-        (_, false) => Transport::Tls13,
-        (_, true) => Transport::SecureWebSocket13,
+        (Some(ProtocolVersion::TLSv1_2), false) => ClientTransportKind::Tls12,
+        (Some(ProtocolVersion::TLSv1_2), true) => ClientTransportKind::SecureWebSocket12,
+        (_, false) => ClientTransportKind::Tls13,
+        (_, true) => ClientTransportKind::SecureWebSocket13,
     }
 }

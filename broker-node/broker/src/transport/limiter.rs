@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use revoq_session::RateLimiter;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::cache::Cache;
+use crate::cache::GenerationalCache;
 use crate::clock;
 use crate::config::Limits;
 use crate::metrics::Metrics;
@@ -26,7 +26,7 @@ pub(crate) struct ConnectionLimiter {
     per_address_max: usize,
     addresses: Mutex<HashMap<IpAddr, usize>>,
     /// The connection rate per address. IPv6 addresses are grouped by /64.
-    rates: Cache<RateLimiter, IpAddr>,
+    rates: GenerationalCache<RateLimiter, IpAddr>,
     rate_per_address_max: Option<u32>,
     rate_max: Option<u32>,
     rate: Mutex<RateLimiter>,
@@ -48,7 +48,7 @@ impl ConnectionLimiter {
             handshakes: Arc::new(Semaphore::new(limits.handshakes_max.min(Semaphore::MAX_PERMITS))),
             per_address_max: limits.connections_per_address_max,
             addresses: Mutex::default(),
-            rates: Cache::new(TRACKED_ADDRESSES_MAX),
+            rates: GenerationalCache::new(TRACKED_ADDRESSES_MAX),
             rate_per_address_max: limits.connect_rate_per_address_max,
             rate_max: limits.connect_rate_max,
             rate: Mutex::default(),

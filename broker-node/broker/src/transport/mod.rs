@@ -15,11 +15,11 @@ use revoq_credentials::{Fingerprint, Millis, Principal};
 use rustls::CertificateError;
 use tokio::net::TcpStream;
 
-pub(crate) use handshake::Handshaker;
+pub(crate) use handshake::ClientHandshakeContext;
 pub(crate) use limiter::{ConnectionLimiter, ConnectionPermit, canonical, network};
 pub(crate) use stream::TransportStream;
 
-use crate::access::Transport;
+use crate::access::ClientTransportKind;
 pub(crate) use crate::config::{TopicToken, TopicTokenRestriction};
 use tls::{ClientTlsAcceptor, FirstUseCandidate};
 use websocket::WebSocketOptions;
@@ -86,5 +86,5 @@ pub(crate) enum HandshakeIdentity {
 pub(crate) struct PeerInfo {
     pub(crate) identity: HandshakeIdentity,
     pub(crate) address: SocketAddr,
-    pub(crate) transport: Transport,
+    pub(crate) transport: ClientTransportKind,
 }

@@ -9,7 +9,7 @@ use revoq_proto::{NO_LINK_TO_MAX, v1};
 use v1::broker_message::Cut;
 
 use super::{Sweep, WatchContext};
-use crate::access::SweepResult;
+use crate::access::ConnectionSweepResult;
 use crate::clock::since_boot;
 
 /// The result of applying a batch of events or a snapshot. The gates are shut, but the connections are not
@@ -20,7 +20,7 @@ pub(super) struct AppliedChanges {
     pub(super) cuts: Vec<Cut>,
     /// Whether this node was removed from the cluster.
     pub(super) is_removed: bool,
-    sweeps: Vec<SweepResult>,
+    sweeps: Vec<ConnectionSweepResult>,
     /// The credentials affected by the changes.
     credentials: Vec<AffectedPrincipals>,
 }

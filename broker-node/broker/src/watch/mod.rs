@@ -23,10 +23,10 @@ use crate::access::AccessControl;
 use crate::error::Error;
 use crate::messages::log_client::LogClient;
 use crate::messages::mesh::MeshGateway;
-use crate::messages::{ClusterEpoch, Router, Sessions};
+use crate::messages::{ClusterEpoch, NodeMessageRouter, SessionManager};
 use crate::metrics::Metrics;
 use crate::transport::tls::{ClientTrustStore, SessionTicketKeys};
-use stream::WatchEnd;
+use stream::WatchEndReason;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -50,8 +50,8 @@ pub(crate) struct WatchContext {
     pub(crate) node: NodeId,
     pub(crate) name: String,
     pub(crate) access: Arc<AccessControl>,
-    pub(crate) sessions: Arc<Sessions>,
-    pub(crate) router: Arc<Router>,
+    pub(crate) sessions: Arc<SessionManager>,
+    pub(crate) router: Arc<NodeMessageRouter>,
     pub(crate) log_client: Arc<LogClient>,
     pub(crate) epoch: ClusterEpoch,
     pub(crate) trust: Arc<ClientTrustStore>,
@@ -136,9 +136,9 @@ impl WatchDriver {
                 () = self.give_up() => return,
             };
             match ended {
-                WatchEnd::Farewell => return,
-                WatchEnd::Removed => return self.removed.cancel(),
-                WatchEnd::Lost { reason, served, is_unknown } => {
+                WatchEndReason::Farewell => return,
+                WatchEndReason::Removed => return self.removed.cancel(),
+                WatchEndReason::Lost { reason, served, is_unknown } => {
                     tracing::warn!(replica = address, %reason, "lost the watch stream to the control plane");
                     pause = if served { BACKOFF_MIN } else { (pause * 2).min(BACKOFF_MAX) };
                     unknown_since = is_unknown.then(|| unknown_since.unwrap_or_else(Instant::now));

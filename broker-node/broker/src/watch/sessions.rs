@@ -13,7 +13,7 @@ use v1::session_filter::{Filter, Fingerprints};
 
 use super::WatchContext;
 use crate::access::{ConnectionEntry, DisconnectCause};
-use crate::messages::sessions::{OfflineCounts, OfflineSession};
+use crate::messages::sessions::{OfflineSession, OfflineSessionTotals};
 
 /// The maximum number of sessions per reply. At about 150 bytes each, this is far below the message size
 /// limit.
@@ -36,7 +36,7 @@ pub(super) async fn respond(
     let found = find(&context, filter);
     let offline = match query.action() {
         Action::Count => count_offline(&context, filter),
-        _ => OfflineCounts::default(),
+        _ => OfflineSessionTotals::default(),
     };
     let count = match query.action() {
         Action::Disconnect => found.iter().filter(|entry| disconnect(&context, entry)).count(),
@@ -127,7 +127,7 @@ fn find(context: &WatchContext, filter: Option<&Filter>) -> Vec<Arc<ConnectionEn
 }
 
 /// Counts the sessions of offline clients, and their queued messages.
-fn count_offline(context: &WatchContext, filter: Option<&Filter>) -> OfflineCounts {
+fn count_offline(context: &WatchContext, filter: Option<&Filter>) -> OfflineSessionTotals {
     let Some(Filter::Fingerprints(wanted)) = filter else {
         let view = context.access.view.load_full();
         let is_match = |session: &OfflineSession| match filter {
@@ -141,7 +141,7 @@ fn count_offline(context: &WatchContext, filter: Option<&Filter>) -> OfflineCoun
         return context.sessions.count(None, &is_match);
     };
     let wanted = fingerprints(wanted);
-    let mut all = OfflineCounts::default();
+    let mut all = OfflineSessionTotals::default();
     for fingerprint in &wanted {
         // Count a session once, even if both its certificate and its password match.
         let is_match = |session: &OfflineSession| {

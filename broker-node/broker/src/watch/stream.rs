@@ -32,7 +32,7 @@ const USAGE_MAX: usize = 4096;
 const RENEWALS: u32 = 3;
 
 /// Why a stream ended.
-pub(super) enum WatchEnd {
+pub(super) enum WatchEndReason {
     /// The node is shutting down.
     Farewell,
     /// An event reported that this node was removed from the cluster. A replica that does not recognize the
@@ -72,7 +72,7 @@ pub(super) async fn watch(
     replica: Channel,
     sequence: &mut u64,
     pauses: &mut PauseDetector,
-) -> WatchEnd {
+) -> WatchEndReason {
     let (out, outbound) = mpsc::channel(OUTBOUND_MAX);
     let mut stream = WatchStream {
         driver,
@@ -89,9 +89,9 @@ pub(super) async fn watch(
         is_removed: false,
     };
     match stream.run(replica, outbound).await {
-        Ok(()) => WatchEnd::Farewell,
-        Err(_) if stream.is_removed => WatchEnd::Removed,
-        Err(status) => WatchEnd::Lost {
+        Ok(()) => WatchEndReason::Farewell,
+        Err(_) if stream.is_removed => WatchEndReason::Removed,
+        Err(status) => WatchEndReason::Lost {
             reason: status.message().to_owned(),
             served: stream.served,
             is_unknown: status.code() == Code::Unauthenticated,

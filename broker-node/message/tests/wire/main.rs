@@ -12,8 +12,8 @@ use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use revoq_message::{
-    ClockEpoch, Delivery, ExpiryState, InFlightExchange, InFlightStage, Message, SessionSnapshot, StreamId,
-    SubscriptionTerms, Tick, WireError,
+    ClockEpoch, Delivery, ExpiryState, InFlightExchange, InFlightStage, Message, MonotonicMillis,
+    SessionSnapshot, StreamId, SubscriptionParameters, WireError,
 };
 use revoq_mqtt::{
     Fault, Forwarded, ForwardedProperty, PacketId, Publish, PublishProperties, QoS, RetainHandling,
@@ -48,17 +48,17 @@ fn message(expiry_s: Option<u32>) -> Message {
         properties: PublishProperties { expiry_s, forwarded, ..PublishProperties::default() },
         payload: Bytes::from_static(b"hello"),
     };
-    Message::new(publish, Tick(0x1234))
+    Message::new(publish, MonotonicMillis(0x1234))
 }
 
-fn terms() -> SubscriptionTerms {
+fn terms() -> SubscriptionParameters {
     let options = SubscribeOptions {
         qos: QoS::AtLeastOnce,
         no_local: true,
         retain_as_published: true,
         retain_handling: RetainHandling::SendIfNew,
     };
-    SubscriptionTerms { options, id: SubscriptionId::new(200), stream: StreamId(2), is_mapped: false }
+    SubscriptionParameters { options, id: SubscriptionId::new(200), stream: StreamId(2), is_mapped: false }
 }
 
 fn session() -> SessionSnapshot {
@@ -127,10 +127,10 @@ fn a_message_keeps_its_age_on_another_machine() {
     let received_ms = EPOCH.0 + 0x1234;
     // Machines that started long before, just before and long after the message was received.
     for began_ms in [received_ms - 5_000_000, received_ms - 1, received_ms + 40_000] {
-        let here = ClockEpoch::at(Tick(7), began_ms + 7);
+        let here = ClockEpoch::at(MonotonicMillis(7), began_ms + 7);
         assert_eq!(here, ClockEpoch(began_ms));
         let message = decoded(bytes.clone(), |from| Message::decode(from, here));
-        let now = |waited_ms: u64| Tick(received_ms + waited_ms - began_ms);
+        let now = |waited_ms: u64| MonotonicMillis(received_ms + waited_ms - began_ms);
         assert_eq!(message.expiry_state(now(60_000)), ExpiryState::Remaining { expiry_s: 40 });
         assert!(!message.is_expired(now(100_000)) && message.is_expired(now(100_001)));
         bytes = encoded(|out| message.detached().encode(here, out));
@@ -169,7 +169,7 @@ fn each_invalid_encoding_returns_its_error() {
         (b"\x01\0\x80\x80\x80\x80\x01\0", WireError::Field(Fault::PropertyValue)),
     ];
     for (bytes, error) in table {
-        let found = SubscriptionTerms::decode(&mut Bytes::from_static(bytes));
+        let found = SubscriptionParameters::decode(&mut Bytes::from_static(bytes));
         assert_eq!(found, Err(*error), "{bytes:02x?}");
     }
 }

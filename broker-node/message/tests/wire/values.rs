@@ -7,7 +7,8 @@ use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option::of;
 use proptest::prelude::*;
 use revoq_message::{
-    Delivery, InFlightExchange, InFlightStage, Message, SessionSnapshot, StreamId, SubscriptionTerms, Tick,
+    Delivery, InFlightExchange, InFlightStage, Message, MonotonicMillis, SessionSnapshot, StreamId,
+    SubscriptionParameters,
 };
 use revoq_mqtt::{PacketId, Publish, QoS, RetainHandling, SubscribeOptions, SubscriptionId, Version};
 
@@ -15,19 +16,23 @@ use crate::generate;
 
 pub(crate) fn message() -> impl Strategy<Value = Arc<Message>> {
     let parts = (generate::publish(Version::V5), generate::topic(), 0..1_u64 << 40);
-    parts.prop_map(|(publish, topic, tick)| Arc::new(Message::new(Publish { topic, ..publish }, Tick(tick))))
+    parts.prop_map(|(publish, topic, tick)| {
+        Arc::new(Message::new(Publish { topic, ..publish }, MonotonicMillis(tick)))
+    })
 }
 
-fn terms() -> impl Strategy<Value = SubscriptionTerms> {
+fn terms() -> impl Strategy<Value = SubscriptionParameters> {
     let qos = prop::sample::select(vec![QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce]);
     let handling = [RetainHandling::Send, RetainHandling::SendIfNew, RetainHandling::DoNotSend];
     let options = (qos, any::<bool>(), any::<bool>(), prop::sample::select(handling.to_vec()));
     (options, 0..=268_435_455_u32, prop_oneof![Just(0), any::<u32>()], any::<bool>()).prop_map(
-        |((qos, no_local, retain_as_published, retain_handling), id, stream, is_mapped)| SubscriptionTerms {
-            options: SubscribeOptions { qos, no_local, retain_as_published, retain_handling },
-            id: SubscriptionId::new(id),
-            stream: StreamId(stream),
-            is_mapped,
+        |((qos, no_local, retain_as_published, retain_handling), id, stream, is_mapped)| {
+            SubscriptionParameters {
+                options: SubscribeOptions { qos, no_local, retain_as_published, retain_handling },
+                id: SubscriptionId::new(id),
+                stream: StreamId(stream),
+                is_mapped,
+            }
         },
     )
 }

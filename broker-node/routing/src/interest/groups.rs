@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use revoq_mqtt::{QoS, Topic};
 use siphasher::sip::SipHasher13;
 
-use crate::strategy::{SelectionInput, Strategy, scale};
+use crate::strategy::{MemberSelectionInput, SharedSubscriptionStrategy, scale};
 
 /// The groups that share one topic filter, keyed by [`SharedGroup::id`].
 pub(crate) type GroupsById = BTreeMap<u64, SharedGroup>;
@@ -15,15 +15,15 @@ pub(crate) type GroupsById = BTreeMap<u64, SharedGroup>;
 pub struct SharedGroup {
     id: u64,
     /// Sorted by node, so that every publisher's node sees the same order.
-    owners: Vec<GroupOwner>,
+    owners: Vec<SharedGroupOwnerNode>,
     /// Round-robin counter: the number of messages assigned so far.
     turn: AtomicU64,
 }
 
-struct GroupOwner {
+struct SharedGroupOwnerNode {
     node: u8,
-    /// Never [`MemberCounts::NONE`].
-    members: MemberCounts,
+    /// Never [`SharedGroupMemberCounts::NONE`].
+    members: SharedGroupMemberCounts,
     /// Set when the node starts a resync, and cleared when it announces the group again.
     is_stale: bool,
 }
@@ -31,15 +31,15 @@ struct GroupOwner {
 /// The number of members of a shared subscription on one node, as announced to peers. Counts saturate at
 /// 65,535.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MemberCounts {
+pub struct SharedGroupMemberCounts {
     /// Members that accept every QoS.
     pub all: u16,
     /// Members that accept only QoS 0 from peers. Their QoS 1 and 2 messages are queued in the message log.
     pub qos_0: u16,
 }
 
-impl MemberCounts {
-    pub(crate) const NONE: MemberCounts = MemberCounts { all: 0, qos_0: 0 };
+impl SharedGroupMemberCounts {
+    pub(crate) const NONE: SharedGroupMemberCounts = SharedGroupMemberCounts { all: 0, qos_0: 0 };
 
     fn accepting(self, qos: QoS) -> u32 {
         let qos_0 = if qos == QoS::AtMostOnce { self.qos_0 } else { 0 };
@@ -48,16 +48,16 @@ impl MemberCounts {
 }
 
 /// The wire format, which must be the same on every node, like that of [`QosClasses`](super::QosClasses).
-impl From<MemberCounts> for u32 {
-    fn from(members: MemberCounts) -> u32 {
+impl From<SharedGroupMemberCounts> for u32 {
+    fn from(members: SharedGroupMemberCounts) -> u32 {
         u32::from(members.all) | u32::from(members.qos_0) << 16
     }
 }
 
-impl From<u32> for MemberCounts {
-    fn from(bits: u32) -> MemberCounts {
+impl From<u32> for SharedGroupMemberCounts {
+    fn from(bits: u32) -> SharedGroupMemberCounts {
         let [a, b, c, d] = bits.to_le_bytes();
-        MemberCounts { all: u16::from_le_bytes([a, b]), qos_0: u16::from_le_bytes([c, d]) }
+        SharedGroupMemberCounts { all: u16::from_le_bytes([a, b]), qos_0: u16::from_le_bytes([c, d]) }
     }
 }
 
@@ -83,25 +83,27 @@ impl SharedGroup {
     ///
     /// - Round robin and random select each owner in proportion to its member count. Each node has its own
     ///   round-robin counter, so with several publishing nodes the distribution is even only on average.
-    /// - [`Strategy::LocalFirst`] selects the local node if it is an owner, and otherwise uses round robin.
-    /// - [`Strategy::Sticky`] selects the same owner on every node, as long as the set of owners does not
+    /// - [`SharedSubscriptionStrategy::LocalFirst`] selects the local node if it is an owner, and otherwise uses round robin.
+    /// - [`SharedSubscriptionStrategy::Sticky`] selects the same owner on every node, as long as the set of owners does not
     ///   change.
     /// - The hash strategies select the same owner for the same key on every node. When members join or
     ///   leave, keys move only in proportion to the change in the owners' shares.
     pub fn order<'a, N: Fn(u8) -> u64>(
         &'a self,
-        strategy: Strategy,
+        strategy: SharedSubscriptionStrategy,
         local_node: u8,
         (topic, qos): (&Topic, QoS),
-        selection: SelectionInput,
+        selection: MemberSelectionInput,
         number: N,
     ) -> impl Iterator<Item = u8> + Clone + use<'a, N> {
         let first = match strategy {
-            Strategy::RoundRobin => self.round_robin(qos),
-            Strategy::LocalFirst => self.position(local_node).unwrap_or_else(|_| self.round_robin(qos)),
-            Strategy::Random => self.weighted(selection.random, qos),
-            Strategy::Sticky => self.nearest(self.id, number, |_| 1),
-            Strategy::HashClientId | Strategy::HashTopic => {
+            SharedSubscriptionStrategy::RoundRobin => self.round_robin(qos),
+            SharedSubscriptionStrategy::LocalFirst => {
+                self.position(local_node).unwrap_or_else(|_| self.round_robin(qos))
+            }
+            SharedSubscriptionStrategy::Random => self.weighted(selection.random, qos),
+            SharedSubscriptionStrategy::Sticky => self.nearest(self.id, number, |_| 1),
+            SharedSubscriptionStrategy::HashClientId | SharedSubscriptionStrategy::HashTopic => {
                 self.nearest(strategy.key(topic, selection), number, |owner| owner.members.accepting(qos))
             }
         };
@@ -118,9 +120,9 @@ impl SharedGroup {
 
     /// Maps `key` to one member of the group, on any node, and returns the index of that member's owner.
     fn weighted(&self, key: u64, qos: QoS) -> usize {
-        let members = |owner: &GroupOwner| owner.members.accepting(qos) as usize;
+        let members = |owner: &SharedGroupOwnerNode| owner.members.accepting(qos) as usize;
         let mut member = scale(key, self.owners.iter().map(members).sum());
-        let precedes_member = |owner: &&GroupOwner| match member.checked_sub(members(owner)) {
+        let precedes_member = |owner: &&SharedGroupOwnerNode| match member.checked_sub(members(owner)) {
             Some(rest) => {
                 member = rest;
                 true
@@ -134,8 +136,13 @@ impl SharedGroup {
     ///
     /// A distance depends only on the key, the owner and its weight. Adding or removing an owner therefore
     /// affects only the keys for which that owner is the nearest.
-    fn nearest(&self, key: u64, number: impl Fn(u8) -> u64, weight: impl Fn(&GroupOwner) -> u32) -> usize {
-        let distance = |owner: &GroupOwner| {
+    fn nearest(
+        &self,
+        key: u64,
+        number: impl Fn(u8) -> u64,
+        weight: impl Fn(&SharedGroupOwnerNode) -> u32,
+    ) -> usize {
+        let distance = |owner: &SharedGroupOwnerNode| {
             let hash = SipHasher13::new_with_keys(key, number(owner.node)).hash(&[]);
             // Uniformly distributed in (0, 1].
             let uniform = ((hash >> 11) + 1) as f64 / (1_u64 << 53) as f64;
@@ -161,12 +168,12 @@ impl SharedGroup {
     }
 
     /// Sets the member count of `node`. With no members, the node is removed from the owners.
-    pub(crate) fn set(&mut self, node: u8, members: MemberCounts) {
-        let owner = GroupOwner { node, members, is_stale: false };
+    pub(crate) fn set(&mut self, node: u8, members: SharedGroupMemberCounts) {
+        let owner = SharedGroupOwnerNode { node, members, is_stale: false };
         match self.position(node) {
-            Ok(index) if members == MemberCounts::NONE => _ = self.owners.remove(index),
+            Ok(index) if members == SharedGroupMemberCounts::NONE => _ = self.owners.remove(index),
             Ok(index) => self.owners[index] = owner,
-            Err(_) if members == MemberCounts::NONE => {}
+            Err(_) if members == SharedGroupMemberCounts::NONE => {}
             Err(index) => self.owners.insert(index, owner),
         }
     }

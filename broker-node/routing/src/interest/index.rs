@@ -4,8 +4,8 @@ use ahash::RandomState;
 use revoq_mqtt::Topic;
 
 use super::shape::{FilterKey, FilterShape, HashedTopic};
-use super::split_map::SplitMap;
-use crate::hash::{HashKeys, shrink_if_sparse};
+use super::split_map::ShardedHashMap;
+use crate::hash::{HashSeeds, shrink_if_sparse};
 
 /// Maximum number of filter shapes per tenant, across all nodes. Each message needs one lookup per shape.
 pub const SHAPES_MAX: usize = 256;
@@ -17,17 +17,17 @@ pub const TENANTS_MAX: usize = 16_384;
 /// A map from filter keys to values that can be queried by topic.
 pub(crate) struct FilterIndex<V> {
     tenants: HashMap<u64, Vec<ShapeBucket<V>>, RandomState>,
-    keys: HashKeys,
+    keys: HashSeeds,
 }
 
 /// The filters of one tenant that have the same shape. Never empty.
 struct ShapeBucket<V> {
     shape: FilterShape,
-    filters: SplitMap<V>,
+    filters: ShardedHashMap<V>,
 }
 
 impl<V> FilterIndex<V> {
-    pub(crate) fn new(keys: HashKeys) -> FilterIndex<V> {
+    pub(crate) fn new(keys: HashSeeds) -> FilterIndex<V> {
         FilterIndex { tenants: HashMap::with_hasher(keys.hasher()), keys }
     }
 
@@ -54,7 +54,7 @@ impl<V> FilterIndex<V> {
             if counted >= SHAPES_MAX && key.shape != FilterShape::ANY {
                 return None;
             }
-            shapes.push(ShapeBucket { shape: key.shape, filters: SplitMap::new(self.keys) });
+            shapes.push(ShapeBucket { shape: key.shape, filters: ShardedHashMap::new(self.keys) });
         }
         let index = index.unwrap_or(shapes.len() - 1);
         Some(shapes[index].filters.entry(key.hash))

@@ -23,7 +23,7 @@ mod sets;
 mod shape;
 mod split_map;
 
-pub use groups::{MemberCounts, SharedGroup};
+pub use groups::{SharedGroup, SharedGroupMemberCounts};
 pub use index::{SHAPES_MAX, TENANTS_MAX};
 pub use notice::{InterestNotice, QosClasses};
 pub use own::OwnInterest;

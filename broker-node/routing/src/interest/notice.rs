@@ -33,7 +33,7 @@ pub enum InterestNotice {
         key: FilterKey,
         /// [`SharedGroup::id`](super::SharedGroup::id).
         group: u64,
-        /// The node's encoded [`MemberCounts`](super::MemberCounts) before the change.
+        /// The node's encoded [`SharedGroupMemberCounts`](super::SharedGroupMemberCounts) before the change.
         was: u32,
         /// The node's encoded members now. Zero means that the node is no longer an owner.
         members: u32,

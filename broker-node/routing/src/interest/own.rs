@@ -3,10 +3,10 @@ use std::collections::HashMap;
 use ahash::RandomState;
 use revoq_mqtt::TopicFilter;
 
-use super::groups::MemberCounts;
+use super::groups::SharedGroupMemberCounts;
 use super::notice::{InterestNotice, QosClasses};
 use super::shape::FilterKey;
-use crate::hash::{HashKeys, shrink_if_sparse};
+use crate::hash::{HashSeeds, shrink_if_sparse};
 use crate::strategy::stable_hash;
 
 /// The subscriptions of this broker node's clients.
@@ -42,7 +42,7 @@ impl QosCounts {
 impl OwnInterest {
     /// Creates an empty interest.
     #[must_use]
-    pub fn new(keys: HashKeys) -> OwnInterest {
+    pub fn new(keys: HashSeeds) -> OwnInterest {
         let (filters, groups) = (HashMap::with_hasher(keys.hasher()), HashMap::with_hasher(keys.hasher()));
         OwnInterest { filters, groups, checksum: 0 }
     }
@@ -140,5 +140,5 @@ impl OwnInterest {
 
 fn encode_members([all, qos_0]: [u32; 2]) -> u32 {
     let saturate = |count: u32| u16::try_from(count).unwrap_or(u16::MAX);
-    MemberCounts { all: saturate(all), qos_0: saturate(qos_0) }.into()
+    SharedGroupMemberCounts { all: saturate(all), qos_0: saturate(qos_0) }.into()
 }

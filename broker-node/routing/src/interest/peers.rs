@@ -3,13 +3,13 @@ use std::collections::HashMap;
 use ahash::RandomState;
 use revoq_mqtt::{QoS, Topic};
 
-use super::groups::{GroupsById, MemberCounts, SharedGroup};
+use super::groups::{GroupsById, SharedGroup, SharedGroupMemberCounts};
 use super::index::FilterIndex;
 use super::notice::{InterestNotice, QosClasses, qos_class};
 use super::own::QosCounts;
 use super::sets::{EMPTY, NodeSet, NodeSetPool};
 use super::shape::{FilterKey, FilterShape};
-use crate::hash::{HashKeys, shrink_if_sparse};
+use crate::hash::{HashSeeds, shrink_if_sparse};
 
 /// The interest that the other broker nodes have announced.
 ///
@@ -33,7 +33,7 @@ pub struct PeerInterest {
     /// Nodes that receive every message of every tenant.
     receive_all: NodeSet,
     /// Indexed by node.
-    peers: Vec<PeerState>,
+    peers: Vec<PeerInterestState>,
     /// Counts of the filters that exceed a limit, by tenant and node. `filters` holds their union under
     /// [`FilterShape::ANY`].
     overflow: HashMap<(u64, u8), QosCounts, RandomState>,
@@ -41,7 +41,7 @@ pub struct PeerInterest {
 }
 
 #[derive(Clone, Default)]
-struct PeerState {
+struct PeerInterestState {
     checksum: u64,
     filters: usize,
     groups: usize,
@@ -54,13 +54,13 @@ impl PeerInterest {
     /// Creates an empty interest. At most `announced_max` filters and `announced_max` groups are stored per
     /// node. Further filters are only counted.
     #[must_use]
-    pub fn new(keys: HashKeys, announced_max: usize) -> PeerInterest {
+    pub fn new(keys: HashSeeds, announced_max: usize) -> PeerInterest {
         PeerInterest {
             filters: FilterIndex::new(keys),
             sets: NodeSetPool::new(keys),
             groups: FilterIndex::new(keys),
             receive_all: NodeSet::default(),
-            peers: vec![PeerState::default(); usize::from(u8::MAX) + 1],
+            peers: vec![PeerInterestState::default(); usize::from(u8::MAX) + 1],
             overflow: HashMap::with_hasher(keys.hasher()),
             announced_max,
         }
@@ -103,7 +103,7 @@ impl PeerInterest {
             true
         });
         let peer = &mut self.peers[usize::from(node)];
-        *peer = PeerState { groups: peer.groups, ..PeerState::default() };
+        *peer = PeerInterestState { groups: peer.groups, ..PeerInterestState::default() };
         self.receive_all.set(node, true);
     }
 
@@ -118,7 +118,7 @@ impl PeerInterest {
         self.remove_filters(node);
         self.leave_groups(node, |_| true);
         self.receive_all.set(node, false);
-        self.peers[usize::from(node)] = PeerState::default();
+        self.peers[usize::from(node)] = PeerInterestState::default();
     }
 
     /// Applies a notice from `node`. Returns false if the notice exceeds a limit or withdraws a filter that
@@ -220,7 +220,7 @@ impl PeerInterest {
         self.groups.retain(|groups| {
             groups.retain(|_, group| {
                 if group.has(node) && leaves(group) {
-                    group.set(node, MemberCounts::NONE);
+                    group.set(node, SharedGroupMemberCounts::NONE);
                     *count -= 1;
                 }
                 !group.is_empty()
@@ -249,7 +249,7 @@ mod tests {
     /// Most devices subscribe to a unique filter.
     #[test]
     fn a_peer_filter_uses_less_than_32_bytes() {
-        let keys = HashKeys::from([1, 2, 3, 4]);
+        let keys = HashSeeds::from([1, 2, 3, 4]);
         let mut peers = PeerInterest::new(keys, usize::MAX);
         for node in 0..3_u8 {
             let mut own = OwnInterest::new(keys);

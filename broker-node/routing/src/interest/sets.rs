@@ -4,7 +4,7 @@ use std::ops::BitOrAssign;
 use ahash::RandomState;
 
 use super::notice::QosClasses;
-use crate::hash::HashKeys;
+use crate::hash::HashSeeds;
 
 /// A bit set of broker nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -19,13 +19,13 @@ pub(crate) type NodesByClass = [NodeSet; 2];
 /// by a 4-byte id, regardless of the number of nodes.
 pub(crate) struct NodeSetPool {
     /// Indexed by id. The first entry is the empty set, which is never freed.
-    sets: Vec<InternedSet>,
+    sets: Vec<InternedNodeSet>,
     ids: HashMap<NodesByClass, u32, RandomState>,
     /// Unused ids.
     free: Vec<u32>,
 }
 
-struct InternedSet {
+struct InternedNodeSet {
     nodes: NodesByClass,
     filters: usize,
 }
@@ -66,11 +66,11 @@ impl BitOrAssign for NodeSet {
 }
 
 impl NodeSetPool {
-    pub(crate) fn new(keys: HashKeys) -> NodeSetPool {
+    pub(crate) fn new(keys: HashSeeds) -> NodeSetPool {
         let nodes = NodesByClass::default();
         let mut ids = HashMap::with_hasher(keys.hasher());
         ids.insert(nodes, EMPTY);
-        NodeSetPool { sets: vec![InternedSet { nodes, filters: 0 }], ids, free: Vec::new() }
+        NodeSetPool { sets: vec![InternedNodeSet { nodes, filters: 0 }], ids, free: Vec::new() }
     }
 
     pub(crate) fn nodes(&self, set: u32) -> &NodesByClass {
@@ -115,7 +115,7 @@ impl NodeSetPool {
         if let Some(id) = self.ids.get(&nodes) {
             return *id;
         }
-        let new = InternedSet { nodes, filters: 0 };
+        let new = InternedNodeSet { nodes, filters: 0 };
         let id = match self.free.pop() {
             Some(id) => {
                 self.sets[id as usize] = new;
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn sets_are_interned_and_freed() {
-        let mut sets = NodeSetPool::new(HashKeys::from([1, 2, 3, 4]));
+        let mut sets = NodeSetPool::new(HashSeeds::from([1, 2, 3, 4]));
         let mut filters = [EMPTY; 100];
         for node in [0, 63, 64, 255] {
             filters.iter_mut().for_each(|set| sets.change(set, node, QosClasses::EVERYTHING));

@@ -5,7 +5,7 @@ use std::hash::{Hash, Hasher};
 
 use ahash::RandomState;
 
-use crate::hash::{HashKeys, shrink_if_sparse};
+use crate::hash::{HashSeeds, shrink_if_sparse};
 
 /// Maximum number of filters in a single table. A larger map is split into [`TABLE_COUNT`] tables that grow
 /// at different times. No single rehash then delays messages for long, and each rehash can reuse the memory
@@ -13,10 +13,10 @@ use crate::hash::{HashKeys, shrink_if_sparse};
 const SINGLE_TABLE_MAX: usize = 4_096;
 const TABLE_COUNT: usize = 64;
 
-pub(super) struct SplitMap<V> {
+pub(super) struct ShardedHashMap<V> {
     /// Either one table or [`TABLE_COUNT`] tables.
     tables: Vec<HashMap<PackedHash, V, RandomState>>,
-    keys: HashKeys,
+    keys: HashSeeds,
 }
 
 /// A hash with an alignment of 1. A 4-byte value paired with it needs no padding; paired with a `u64` it
@@ -36,9 +36,9 @@ impl Hash for PackedHash {
     }
 }
 
-impl<V> SplitMap<V> {
-    pub(super) fn new(keys: HashKeys) -> SplitMap<V> {
-        SplitMap { tables: vec![HashMap::with_hasher(keys.hasher())], keys }
+impl<V> ShardedHashMap<V> {
+    pub(super) fn new(keys: HashSeeds) -> ShardedHashMap<V> {
+        ShardedHashMap { tables: vec![HashMap::with_hasher(keys.hasher())], keys }
     }
 
     fn table_index(&self, hash: u64) -> usize {

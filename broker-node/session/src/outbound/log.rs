@@ -3,7 +3,7 @@
 use revoq_mqtt::{Ack, Packet, PacketId, ReasonCode};
 
 use super::OutboundState;
-use super::window::AwaitedEvent;
+use super::window::PacketIdWaitState;
 use crate::{Config, Delivery, Error, StreamId};
 
 /// The progress since the last call to [`Session::take_progress`](crate::Session::take_progress), for the log
@@ -133,7 +133,7 @@ impl OutboundState {
 
     /// Sends PUBREL after the log has recorded the PUBREC.
     pub(crate) fn release(&mut self, packet_id: PacketId) -> Result<(), Error> {
-        if self.window.awaited(packet_id) != Some(AwaitedEvent::PubRecLogged) {
+        if self.window.awaited(packet_id) != Some(PacketIdWaitState::PubRecLogged) {
             return Ok(());
         }
         let position = self.window.position(packet_id);
@@ -143,14 +143,15 @@ impl OutboundState {
     }
 
     /// Ends an in-flight exchange. Returns false if no packet with this identifier is waiting for `awaited`.
-    pub(super) fn end_exchange(&mut self, packet_id: PacketId, awaited: AwaitedEvent) -> bool {
+    pub(super) fn end_exchange(&mut self, packet_id: PacketId, awaited: PacketIdWaitState) -> bool {
         let position = self.window.position(packet_id);
         let is_over = self.window.acknowledge(packet_id, awaited);
-        let is_reported = position.is_some() || (awaited == AwaitedEvent::ReportedPubComp && self.has_log());
+        let is_reported =
+            position.is_some() || (awaited == PacketIdWaitState::ReportedPubComp && self.has_log());
         if is_over && is_reported {
             let progress = &mut self.log().progress;
             progress.finished.extend(position);
-            progress.completed.extend(Some(packet_id).filter(|_| awaited != AwaitedEvent::PubAck));
+            progress.completed.extend(Some(packet_id).filter(|_| awaited != PacketIdWaitState::PubAck));
         }
         is_over
     }

@@ -14,13 +14,13 @@ use revoq_mqtt::{
 };
 
 use crate::maps::map_outbound;
-use crate::{Config, Delivery, Error, StreamId, Tick, TopicMaps};
+use crate::{Config, Delivery, Error, MonotonicMillis, StreamId, TopicMaps};
 use aliases::OutboundAliases;
 pub use log::DeliveryProgress;
 use log::PendingLogUpdates;
 pub(crate) use queue::{EnqueueResult, OutboundQueue};
 pub(crate) use stream::OutboundStream;
-use window::{AwaitedEvent, SendWindow};
+use window::{PacketIdWaitState, SendWindow};
 
 /// Counts of drops, pauses and rejections caused by a limit or a slow client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -228,7 +228,12 @@ impl OutboundState {
 
     /// Writes a message immediately if possible, and otherwise queues it.
     #[inline]
-    pub(crate) fn deliver(&mut self, now: Tick, delivery: &Delivery, config: &Config) -> Result<(), Error> {
+    pub(crate) fn deliver(
+        &mut self,
+        now: MonotonicMillis,
+        delivery: &Delivery,
+        config: &Config,
+    ) -> Result<(), Error> {
         if delivery.qos() == QoS::AtMostOnce {
             // The log can discard a QoS 0 message, whether or not it is sent.
             self.finish(delivery);
@@ -261,7 +266,7 @@ impl OutboundState {
 
     /// Fills the write buffer while it has room, first with retransmissions and then with queued messages.
     #[inline]
-    pub(crate) fn fill(&mut self, now: Tick, config: &Config) {
+    pub(crate) fn fill(&mut self, now: MonotonicMillis, config: &Config) {
         while self.current.buffer.len() < config.write_bytes_high {
             if let Some((packet_id, delivery)) = self.window.resend() {
                 self.retransmit(now, packet_id, delivery);
@@ -281,7 +286,7 @@ impl OutboundState {
 
     /// Handles PUBACK, which frees a slot in the window.
     pub(crate) fn acknowledge(&mut self, packet_id: PacketId) -> Result<(), Error> {
-        self.handle_final_ack(packet_id, AwaitedEvent::PubAck, PacketType::PubAck)
+        self.handle_final_ack(packet_id, PacketIdWaitState::PubAck, PacketType::PubAck)
     }
 
     /// Handles PUBREC, and sends PUBREL ([MQTT-4.3.3-4]) unless the client rejected the message. For a stored
@@ -289,24 +294,24 @@ impl OutboundState {
     pub(crate) fn received(&mut self, ack: &Ack) -> Result<(), Error> {
         let packet_id = ack.packet_id;
         let awaited = self.window.awaited(packet_id);
-        if awaited == Some(AwaitedEvent::PubAck) {
+        if awaited == Some(PacketIdWaitState::PubAck) {
             return Err(Error::Unexpected(PacketType::PubRec));
         }
         if ack.reason.is_error() {
-            self.end_exchange(packet_id, AwaitedEvent::PubRec);
+            self.end_exchange(packet_id, PacketIdWaitState::PubRec);
             return Ok(());
         }
         let is_stored = || self.window.position(packet_id).is_some();
         match awaited {
-            Some(AwaitedEvent::PubRec) if is_stored() => {
+            Some(PacketIdWaitState::PubRec) if is_stored() => {
                 self.await_pubrec_logged(packet_id);
                 return Ok(());
             }
-            Some(AwaitedEvent::PubRecLogged) => return Ok(()),
+            Some(PacketIdWaitState::PubRecLogged) => return Ok(()),
             _ => {}
         }
         let known = self.window.received(packet_id)
-            || matches!(awaited, Some(AwaitedEvent::PubComp | AwaitedEvent::ReportedPubComp));
+            || matches!(awaited, Some(PacketIdWaitState::PubComp | PacketIdWaitState::ReportedPubComp));
         let reason = if known || !self.version.is_v5() {
             ReasonCode::Success
         } else {
@@ -318,8 +323,8 @@ impl OutboundState {
     /// Handles PUBCOMP, which frees a slot in the window.
     pub(crate) fn complete(&mut self, packet_id: PacketId) -> Result<(), Error> {
         let awaited =
-            self.window.awaited(packet_id).filter(|awaited| *awaited == AwaitedEvent::ReportedPubComp);
-        self.handle_final_ack(packet_id, awaited.unwrap_or(AwaitedEvent::PubComp), PacketType::PubComp)
+            self.window.awaited(packet_id).filter(|awaited| *awaited == PacketIdWaitState::ReportedPubComp);
+        self.handle_final_ack(packet_id, awaited.unwrap_or(PacketIdWaitState::PubComp), PacketType::PubComp)
     }
 
     /// Ends an in-flight exchange. An acknowledgement for an identifier that is not in flight may be a
@@ -328,7 +333,7 @@ impl OutboundState {
     fn handle_final_ack(
         &mut self,
         packet_id: PacketId,
-        awaited: AwaitedEvent,
+        awaited: PacketIdWaitState,
         packet_type: PacketType,
     ) -> Result<(), Error> {
         if !self.end_exchange(packet_id, awaited) && self.window.awaited(packet_id).is_some() {
@@ -344,7 +349,7 @@ impl OutboundState {
 
     /// Appends one PUBLISH, using its reserved identifier if it has one. The caller has checked that the
     /// window is open.
-    fn send(&mut self, now: Tick, delivery: &Delivery, reserved: Option<PacketId>) {
+    fn send(&mut self, now: MonotonicMillis, delivery: &Delivery, reserved: Option<PacketId>) {
         if !self.try_send(now, delivery, reserved) && delivery.qos() > QoS::AtMostOnce {
             self.finish(delivery);
             if let Some(packet_id) = reserved {
@@ -354,7 +359,7 @@ impl OutboundState {
     }
 
     /// Returns false if the message has expired or is too large for this client.
-    fn try_send(&mut self, now: Tick, delivery: &Delivery, reserved: Option<PacketId>) -> bool {
+    fn try_send(&mut self, now: MonotonicMillis, delivery: &Delivery, reserved: Option<PacketId>) -> bool {
         let expiry_s = match delivery.message().expiry_state(now) {
             ExpiryState::Fresh => None,
             ExpiryState::Remaining { expiry_s } => Some(expiry_s),
@@ -370,7 +375,7 @@ impl OutboundState {
             self.counters.dropped_too_large += 1;
             return false;
         };
-        let awaited = AwaitedEvent::after(delivery.qos()).filter(|_| reserved.is_none());
+        let awaited = PacketIdWaitState::after(delivery.qos()).filter(|_| reserved.is_none());
         let packet_id = awaited.and_then(|awaited| self.window.send(awaited)).or(reserved);
         if !self.write(&packet, packet_id, expiry_s, mapped) {
             self.counters.dropped_too_large += 1;
@@ -399,7 +404,7 @@ impl OutboundState {
 
     /// Retransmits a PUBLISH (with DUP) or a PUBREL from an earlier connection. An expired message is also
     /// sent, because its delivery has already started.
-    fn retransmit(&mut self, now: Tick, packet_id: PacketId, delivery: Option<Delivery>) {
+    fn retransmit(&mut self, now: MonotonicMillis, packet_id: PacketId, delivery: Option<Delivery>) {
         let Some(delivery) = delivery else {
             // If even PUBREL exceeds the client's Maximum Packet Size, nothing more can be done.
             let _ = self.write_response(&Packet::PubRel(Ack::new(packet_id, ReasonCode::Success)));

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use revoq_mqtt::{PacketId, QoS};
 
 use crate::backlog::unshared_cost;
-use crate::{Backlog, Config, Delivery, Tick};
+use crate::{Config, Delivery, MonotonicMillis, QueuedMemoryTracker};
 
 /// The capacity to which a queue shrinks when it is empty.
 const IDLE_CAPACITY: usize = 32;
@@ -33,7 +33,7 @@ pub(crate) struct OutboundQueue {
 struct QueueUsage {
     bytes: usize,
     /// The backlog to which the messages are charged. `None` while the client is offline.
-    backlog: Option<Backlog>,
+    backlog: Option<QueuedMemoryTracker>,
 }
 
 impl QueueUsage {
@@ -108,7 +108,7 @@ impl OutboundQueue {
 
     /// Charges the current and all future messages to `backlog`, unless that was already done.
     #[inline]
-    pub(crate) fn charge_to(&mut self, backlog: &Backlog) {
+    pub(crate) fn charge_to(&mut self, backlog: &QueuedMemoryTracker) {
         if self.usage.backlog.is_none() {
             self.deliveries().for_each(|delivery| backlog.charge(delivery.message()));
             self.usage.backlog = Some(backlog.clone());
@@ -133,7 +133,7 @@ impl OutboundQueue {
     }
 
     /// Drops expired messages ([MQTT-3.3.2-5]), and returns their number.
-    pub(crate) fn drop_expired(&mut self, now: Tick) -> usize {
+    pub(crate) fn drop_expired(&mut self, now: MonotonicMillis) -> usize {
         if !std::mem::take(&mut self.may_expire) {
             return 0;
         }

@@ -23,7 +23,7 @@ const RESERVED_MAX: u16 = 64;
 /// A stored QoS 2 message passes through `IdLogged`, `QueueTurn`, `PubRec`, `PubRecLogged` and
 /// `ReportedPubComp`. Any other QoS 2 message passes through `PubRec` and `PubComp`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AwaitedEvent {
+pub(crate) enum PacketIdWaitState {
     /// A QoS 1 PUBLISH was sent.
     PubAck,
     /// A QoS 2 PUBLISH was sent.
@@ -43,20 +43,23 @@ pub(crate) enum AwaitedEvent {
     CancelledIdLogged,
 }
 
-impl AwaitedEvent {
+impl PacketIdWaitState {
     /// Whether the client knows the identifier.
     #[inline]
     fn is_sent(self) -> bool {
-        !matches!(self, AwaitedEvent::IdLogged | AwaitedEvent::QueueTurn | AwaitedEvent::CancelledIdLogged)
+        !matches!(
+            self,
+            PacketIdWaitState::IdLogged | PacketIdWaitState::QueueTurn | PacketIdWaitState::CancelledIdLogged
+        )
     }
 
     /// Returns the acknowledgement that a PUBLISH at this QoS requires.
     #[inline]
-    pub(super) fn after(qos: QoS) -> Option<AwaitedEvent> {
+    pub(super) fn after(qos: QoS) -> Option<PacketIdWaitState> {
         match qos {
             QoS::AtMostOnce => None,
-            QoS::AtLeastOnce => Some(AwaitedEvent::PubAck),
-            QoS::ExactlyOnce => Some(AwaitedEvent::PubRec),
+            QoS::AtLeastOnce => Some(PacketIdWaitState::PubAck),
+            QoS::ExactlyOnce => Some(PacketIdWaitState::PubRec),
         }
     }
 }
@@ -73,7 +76,7 @@ impl AwaitedEvent {
 /// operate on the current stream, which [`SendWindow::swap`] selects.
 #[derive(Debug, Default)]
 pub(crate) struct SendWindow {
-    slots: Vec<Option<AwaitedEvent>>,
+    slots: Vec<Option<PacketIdWaitState>>,
     free: VecDeque<PacketId>,
     size_max: u16,
     /// Indexed like `slots`. Empty if nothing is kept.
@@ -117,10 +120,12 @@ impl SendWindow {
         window.slots.resize(used, None);
         for InFlightExchange { packet_id, stage } in in_flight {
             let (awaited, delivery) = match stage {
-                InFlightStage::Published(delivery) => (AwaitedEvent::after(delivery.qos()), Some(delivery)),
+                InFlightStage::Published(delivery) => {
+                    (PacketIdWaitState::after(delivery.qos()), Some(delivery))
+                }
                 // The stage does not say whether a log tracks this exchange. Without a log, PUBCOMP is not
                 // reported.
-                InFlightStage::Released => (Some(AwaitedEvent::ReportedPubComp), None),
+                InFlightStage::Released => (Some(PacketIdWaitState::ReportedPubComp), None),
             };
             // Ignore duplicate identifiers, and QoS 0 messages, which have no exchange.
             if awaited.is_some() && window.slots[slot(packet_id)].is_none() {
@@ -166,7 +171,7 @@ impl SendWindow {
         let mut unsent: Vec<(u64, PacketId)> = Vec::new();
         for (at, stream) in self.streams.iter_mut().enumerate().filter(|(_, stream)| **stream == closed) {
             *stream = StreamId::CONTROL;
-            if self.slots[at] == Some(AwaitedEvent::PubRecLogged) {
+            if self.slots[at] == Some(PacketIdWaitState::PubRecLogged) {
                 // The next packet is PUBREL, which is sent on the control stream.
                 self.in_flight.packets += 1;
             } else if let Some(Some(retransmit)) = self.retransmit.get(at) {
@@ -218,7 +223,7 @@ impl SendWindow {
     /// Allocates an identifier for a packet that will wait for `awaited`. Returns `None` while the window is
     /// closed.
     #[inline]
-    pub(crate) fn send(&mut self, awaited: AwaitedEvent) -> Option<PacketId> {
+    pub(crate) fn send(&mut self, awaited: PacketIdWaitState) -> Option<PacketId> {
         if !self.is_open() {
             return None;
         }
@@ -230,11 +235,11 @@ impl SendWindow {
     /// Reserves an identifier for a message that is sent later, and uses no quota until then. Returns `None`
     /// if all identifiers are in use.
     pub(crate) fn reserve(&mut self) -> Option<PacketId> {
-        self.take(AwaitedEvent::IdLogged)
+        self.take(PacketIdWaitState::IdLogged)
     }
 
     #[inline]
-    fn take(&mut self, awaited: AwaitedEvent) -> Option<PacketId> {
+    fn take(&mut self, awaited: PacketIdWaitState) -> Option<PacketId> {
         if let Some(fresh) = identifier(self.slots.len()).filter(|_| self.free.len() < FREE_BEFORE_REUSE) {
             self.slots.push(Some(awaited));
             return Some(fresh);
@@ -248,8 +253,10 @@ impl SendWindow {
     /// been freed.
     pub(crate) fn confirm_reservation(&mut self, packet_id: PacketId) -> bool {
         match self.slots.get_mut(slot(packet_id)) {
-            Some(awaited @ Some(AwaitedEvent::IdLogged)) => *awaited = Some(AwaitedEvent::QueueTurn),
-            Some(Some(AwaitedEvent::CancelledIdLogged)) => {
+            Some(awaited @ Some(PacketIdWaitState::IdLogged)) => {
+                *awaited = Some(PacketIdWaitState::QueueTurn)
+            }
+            Some(Some(PacketIdWaitState::CancelledIdLogged)) => {
                 self.free(packet_id);
                 return true;
             }
@@ -260,7 +267,7 @@ impl SendWindow {
 
     /// Whether the log has recorded a reserved identifier.
     pub(crate) fn is_confirmed(&self, packet_id: PacketId) -> bool {
-        self.slots[slot(packet_id)] == Some(AwaitedEvent::QueueTurn)
+        self.slots[slot(packet_id)] == Some(PacketIdWaitState::QueueTurn)
     }
 
     /// Cancels the reservation of an identifier. Returns true if it was freed immediately.
@@ -269,14 +276,14 @@ impl SendWindow {
         if is_confirmed {
             self.free(packet_id);
         } else {
-            self.slots[slot(packet_id)] = Some(AwaitedEvent::CancelledIdLogged);
+            self.slots[slot(packet_id)] = Some(PacketIdWaitState::CancelledIdLogged);
         }
         is_confirmed
     }
 
     /// Marks a QoS 2 PUBLISH as sent with its reserved identifier.
     pub(crate) fn send_reserved(&mut self, packet_id: PacketId) {
-        self.slots[slot(packet_id)] = Some(AwaitedEvent::PubRec);
+        self.slots[slot(packet_id)] = Some(PacketIdWaitState::PubRec);
         self.mark_sent(packet_id);
     }
 
@@ -322,7 +329,7 @@ impl SendWindow {
 
     /// Returns the event that a packet sent on the current stream is waiting for.
     #[inline]
-    pub(crate) fn awaited(&self, packet_id: PacketId) -> Option<AwaitedEvent> {
+    pub(crate) fn awaited(&self, packet_id: PacketId) -> Option<PacketIdWaitState> {
         let slot = slot(packet_id);
         let awaited = self.slots.get(slot).copied().flatten();
         awaited.filter(|awaited| awaited.is_sent() && self.is_on_current_stream(slot))
@@ -341,7 +348,7 @@ impl SendWindow {
 
     /// Records PUBREC for a stored message.
     pub(crate) fn await_pubrec_logged(&mut self, packet_id: PacketId) {
-        self.slots[slot(packet_id)] = Some(AwaitedEvent::PubRecLogged);
+        self.slots[slot(packet_id)] = Some(PacketIdWaitState::PubRecLogged);
         self.in_flight.packets += usize::from(self.cancel_retransmission(packet_id));
     }
 
@@ -350,8 +357,8 @@ impl SendWindow {
     pub(crate) fn received(&mut self, packet_id: PacketId) -> bool {
         let slot_of = slot(packet_id);
         let next = match self.awaited(packet_id) {
-            Some(AwaitedEvent::PubRec) => AwaitedEvent::PubComp,
-            Some(AwaitedEvent::PubRecLogged) => AwaitedEvent::ReportedPubComp,
+            Some(PacketIdWaitState::PubRec) => PacketIdWaitState::PubComp,
+            Some(PacketIdWaitState::PubRecLogged) => PacketIdWaitState::ReportedPubComp,
             _ => return false,
         };
         self.slots[slot_of] = Some(next);
@@ -365,7 +372,7 @@ impl SendWindow {
 
     /// Ends the exchange for `packet_id`. Returns false if it is not waiting for `awaited`.
     #[inline]
-    pub(crate) fn acknowledge(&mut self, packet_id: PacketId, awaited: AwaitedEvent) -> bool {
+    pub(crate) fn acknowledge(&mut self, packet_id: PacketId, awaited: PacketIdWaitState) -> bool {
         let slot_of = slot(packet_id);
         if self.awaited(packet_id) != Some(awaited) {
             return false;
@@ -408,18 +415,18 @@ mod tests {
     #[test]
     fn identifiers_are_allocated_up_to_the_window_size() {
         let mut window = window(2);
-        let one = window.send(AwaitedEvent::PubAck).expect("open");
-        let two = window.send(AwaitedEvent::PubAck).expect("open");
+        let one = window.send(PacketIdWaitState::PubAck).expect("open");
+        let two = window.send(PacketIdWaitState::PubAck).expect("open");
         assert_eq!((one.get(), two.get(), window.in_flight()), (1, 2, 2));
-        assert_eq!(window.send(AwaitedEvent::PubAck), None);
-        assert!(window.acknowledge(two, AwaitedEvent::PubAck));
-        assert!(!window.acknowledge(two, AwaitedEvent::PubAck), "only once");
-        assert!(window.acknowledge(one, AwaitedEvent::PubAck));
+        assert_eq!(window.send(PacketIdWaitState::PubAck), None);
+        assert!(window.acknowledge(two, PacketIdWaitState::PubAck));
+        assert!(!window.acknowledge(two, PacketIdWaitState::PubAck), "only once");
+        assert!(window.acknowledge(one, PacketIdWaitState::PubAck));
         for _ in 2..FREE_BEFORE_REUSE {
-            let fresh = window.send(AwaitedEvent::PubAck).expect("open");
-            assert!(fresh.get() > 2 && window.acknowledge(fresh, AwaitedEvent::PubAck));
+            let fresh = window.send(PacketIdWaitState::PubAck).expect("open");
+            assert!(fresh.get() > 2 && window.acknowledge(fresh, PacketIdWaitState::PubAck));
         }
-        assert_eq!(window.send(AwaitedEvent::PubAck), Some(two), "the oldest free identifier is reused");
+        assert_eq!(window.send(PacketIdWaitState::PubAck), Some(two), "the oldest free identifier is reused");
     }
 
     #[test]
@@ -427,8 +434,8 @@ mod tests {
         let mut window = window(1);
         let mut used = Vec::new();
         for _ in 0..20 {
-            let packet_id = window.send(AwaitedEvent::PubAck).expect("open");
-            assert!(window.acknowledge(packet_id, AwaitedEvent::PubAck));
+            let packet_id = window.send(PacketIdWaitState::PubAck).expect("open");
+            assert!(window.acknowledge(packet_id, PacketIdWaitState::PubAck));
             used.push(packet_id.get());
         }
         assert_eq!(used, [1, 2, 3, 4, 5, 6, 7, 8, 1, 2, 3, 4, 5, 6, 7, 8, 1, 2, 3, 4]);
@@ -438,31 +445,31 @@ mod tests {
     fn uses_every_identifier_and_never_zero() {
         let mut window = window(u16::MAX);
         for expected in 1..=u16::MAX {
-            assert_eq!(window.send(AwaitedEvent::PubAck).map(PacketId::get), Some(expected));
+            assert_eq!(window.send(PacketIdWaitState::PubAck).map(PacketId::get), Some(expected));
         }
         assert!(!window.is_open());
-        assert_eq!(window.send(AwaitedEvent::PubAck), None);
+        assert_eq!(window.send(PacketIdWaitState::PubAck), None);
         let last = PacketId::new(u16::MAX).expect("not zero");
-        assert!(window.acknowledge(last, AwaitedEvent::PubAck));
-        assert_eq!(window.send(AwaitedEvent::PubAck), Some(last), "no other identifier is free");
+        assert!(window.acknowledge(last, PacketIdWaitState::PubAck));
+        assert_eq!(window.send(PacketIdWaitState::PubAck), Some(last), "no other identifier is free");
     }
 
     #[test]
     fn a_qos_2_identifier_is_freed_by_pubcomp() {
         let mut window = window(1);
-        let one = window.send(AwaitedEvent::PubRec).expect("open");
-        assert!(!window.acknowledge(one, AwaitedEvent::PubComp), "PUBREC must come first");
+        let one = window.send(PacketIdWaitState::PubRec).expect("open");
+        assert!(!window.acknowledge(one, PacketIdWaitState::PubComp), "PUBREC must come first");
         assert!(window.received(one));
         assert!(!window.received(one), "only once");
-        assert_eq!((window.awaited(one), window.is_open()), (Some(AwaitedEvent::PubComp), false));
-        assert!(window.acknowledge(one, AwaitedEvent::PubComp));
+        assert_eq!((window.awaited(one), window.is_open()), (Some(PacketIdWaitState::PubComp), false));
+        assert!(window.acknowledge(one, PacketIdWaitState::PubComp));
         assert_eq!((window.awaited(one), window.is_open()), (None, true));
     }
 
     #[test]
     fn ignores_identifiers_that_were_never_sent() {
         let mut window = window(4);
-        assert!(!window.acknowledge(PacketId::new(9).expect("not zero"), AwaitedEvent::PubAck));
+        assert!(!window.acknowledge(PacketId::new(9).expect("not zero"), PacketIdWaitState::PubAck));
         assert_eq!(window.in_flight(), 0);
     }
 
@@ -470,19 +477,19 @@ mod tests {
     fn quotas_and_acknowledgements_are_per_stream() {
         let (mut window, mut other) = (window(2), InFlightCount::for_stream(StreamId(1)));
         window.share();
-        let one = window.send(AwaitedEvent::PubAck).expect("open");
+        let one = window.send(PacketIdWaitState::PubAck).expect("open");
         window.swap(&mut other);
-        let two = window.send(AwaitedEvent::PubAck).expect("open");
-        let three = window.send(AwaitedEvent::PubRec).expect("open");
+        let two = window.send(PacketIdWaitState::PubAck).expect("open");
+        let three = window.send(PacketIdWaitState::PubRec).expect("open");
         assert_eq!((one.get(), two.get(), three.get()), (1, 2, 3), "identifiers are unique across streams");
         assert!(!window.is_open(), "two packets are in flight on this stream");
-        assert!(!window.acknowledge(one, AwaitedEvent::PubAck), "the packet was sent on another stream");
+        assert!(!window.acknowledge(one, PacketIdWaitState::PubAck), "the packet was sent on another stream");
         window.swap(&mut other);
         assert!(window.is_open() && !window.received(three));
-        assert!(window.acknowledge(one, AwaitedEvent::PubAck));
+        assert!(window.acknowledge(one, PacketIdWaitState::PubAck));
         assert_eq!(window.in_flight(), 0);
         window.swap(&mut other);
-        assert!(window.acknowledge(two, AwaitedEvent::PubAck) && window.received(three));
-        assert_eq!((window.in_flight(), window.awaited(three)), (1, Some(AwaitedEvent::PubComp)));
+        assert!(window.acknowledge(two, PacketIdWaitState::PubAck) && window.received(three));
+        assert_eq!((window.in_flight(), window.awaited(three)), (1, Some(PacketIdWaitState::PubComp)));
     }
 }

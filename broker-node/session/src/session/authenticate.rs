@@ -8,7 +8,8 @@ use super::connect::AdmissionCandidate;
 use super::connected::ConnectedState;
 use super::{ConnectionState, Session, SessionCore};
 use crate::{
-    AuthenticationRequest, AuthenticationResponse, CloseCause, ConnectRequest, Error, SessionOutput, Tick,
+    AuthenticationRequest, AuthenticationResponse, CloseCause, ConnectRequest, Error, MonotonicMillis,
+    SessionOutput,
 };
 
 /// The side that takes the next step.
@@ -26,7 +27,7 @@ pub(super) struct AuthExchange {
     method: Text,
     turn: AuthTurn,
     /// The same deadline as for CONNECT.
-    deadline: Tick,
+    deadline: MonotonicMillis,
 }
 
 impl AuthExchange {
@@ -36,7 +37,7 @@ impl AuthExchange {
         candidate: AdmissionCandidate,
         request: Box<ConnectRequest>,
         first: &Authentication,
-        deadline: Tick,
+        deadline: MonotonicMillis,
     ) -> AuthExchange {
         candidate.open(core);
         let method = first.method.detached();
@@ -44,7 +45,7 @@ impl AuthExchange {
         AuthExchange { candidate, request, method, turn: AuthTurn::Driver, deadline }
     }
 
-    pub(super) fn deadline(&self) -> Tick {
+    pub(super) fn deadline(&self) -> MonotonicMillis {
         self.deadline
     }
 
@@ -114,7 +115,7 @@ impl AuthExchange {
 pub(super) struct EnhancedAuthState {
     method: Text,
     /// For a re-authentication in progress: whose turn it is, and the deadline.
-    in_progress: Option<(AuthTurn, Tick)>,
+    in_progress: Option<(AuthTurn, MonotonicMillis)>,
 }
 
 impl EnhancedAuthState {
@@ -125,7 +126,7 @@ impl EnhancedAuthState {
 
 impl ConnectedState {
     /// The deadline of a re-authentication in progress.
-    pub(super) fn authentication_deadline(&self) -> Option<Tick> {
+    pub(super) fn authentication_deadline(&self) -> Option<MonotonicMillis> {
         let (_, deadline) = self.authenticated.as_ref()?.in_progress?;
         Some(deadline)
     }
@@ -179,7 +180,7 @@ impl ConnectedState {
 
 impl Session {
     /// Handles the driver's response to [`SessionOutput::Authenticate`].
-    pub fn handle_authentication(&mut self, now: Tick, response: AuthenticationResponse) {
+    pub fn handle_authentication(&mut self, now: MonotonicMillis, response: AuthenticationResponse) {
         if !matches!(self.state, ConnectionState::Authenticating(_)) {
             return self.connected(now, |connected, core| connected.authenticate(core, response));
         }

@@ -13,8 +13,8 @@ use super::authenticate::{AuthExchange, EnhancedAuthState};
 use super::connected::ConnectedState;
 use super::{ConnectionState, SessionCore};
 use crate::{
-    AcceptOptions, CloseCause, Config, ConnectRequest, Error, Message, SessionOutput, SessionState, Tick,
-    map_will,
+    AcceptOptions, CloseCause, Config, ConnectRequest, Error, Message, MonotonicMillis, SessionOutput,
+    SessionState, map_will,
 };
 
 /// A client that has sent a well-formed CONNECT and awaits the driver's decision.
@@ -58,7 +58,7 @@ impl SessionExpiry {
 pub(super) fn receive(
     core: &mut SessionCore,
     frame: Bytes,
-    deadline: Tick,
+    deadline: MonotonicMillis,
 ) -> Result<ConnectionState, CloseCause> {
     let (version, is_bridge) = (Version::of_connect(&frame), Connect::is_bridge(&frame));
     let connect = match decode(frame, Version::V311) {
@@ -150,7 +150,7 @@ fn packet_size_max(connect: &Connect) -> u32 {
     connect.properties.packet_size_max.map_or(u32::MAX, NonZeroU32::get)
 }
 
-fn will_message(will: &Will, qos_max: QoS, now: Tick) -> Message {
+fn will_message(will: &Will, qos_max: QoS, now: MonotonicMillis) -> Message {
     let publish = Publish {
         dup: false,
         qos: will.qos.min(qos_max),

@@ -8,10 +8,10 @@ use revoq_mqtt::{Ack, ClientId, Disconnect, Packet, PacketType, ReasonCode, Topi
 use super::SessionCore;
 use super::authenticate::EnhancedAuthState;
 use super::streams::DataStreams;
-use super::subscribe::PendingRequests;
+use super::subscribe::PendingSubscriptionRequests;
 use crate::acks::AckQueue;
 use crate::aliases::InboundAliases;
-use crate::{CloseCause, Config, Error, Message, RateLimiter, Tick};
+use crate::{CloseCause, Config, Error, Message, MonotonicMillis, RateLimiter};
 
 #[derive(Debug)]
 pub(super) struct ConnectedState {
@@ -31,7 +31,7 @@ pub(super) struct ConnectedState {
     pub(super) will: Option<Arc<Message>>,
     pub(super) will_delay_s: u32,
     /// The time of the client's last activity.
-    pub(super) last_activity: Tick,
+    pub(super) last_activity: MonotonicMillis,
     /// The number of bytes left in the driver's buffer after the last call. Any bytes beyond this count are
     /// new input.
     pub(super) unread: usize,
@@ -39,7 +39,7 @@ pub(super) struct ConnectedState {
     pub(super) acks: AckQueue,
     /// The rate limiters for PUBLISH packets and for their bytes.
     pub(super) published: [RateLimiter; 2],
-    pub(super) requests: PendingRequests,
+    pub(super) requests: PendingSubscriptionRequests,
     pub(super) subscriptions: BTreeSet<TopicFilter>,
     /// Allocated when the first data stream opens.
     pub(super) streams: Option<Box<DataStreams>>,
@@ -48,7 +48,7 @@ pub(super) struct ConnectedState {
 }
 
 impl ConnectedState {
-    pub(super) fn new(version: Version, client_id: ClientId, now: Tick) -> ConnectedState {
+    pub(super) fn new(version: Version, client_id: ClientId, now: MonotonicMillis) -> ConnectedState {
         ConnectedState {
             version,
             is_bridge: false,
@@ -65,7 +65,7 @@ impl ConnectedState {
             aliases: InboundAliases::default(),
             acks: AckQueue::default(),
             published: Default::default(),
-            requests: PendingRequests::default(),
+            requests: PendingSubscriptionRequests::default(),
             subscriptions: BTreeSet::new(),
             streams: None,
             streams_opened: 0,
@@ -85,7 +85,7 @@ impl ConnectedState {
     }
 
     /// Returns when reading resumes, if the client has exceeded its publish rate.
-    pub(super) fn paused_until(&self, now: Tick) -> Option<Tick> {
+    pub(super) fn paused_until(&self, now: MonotonicMillis) -> Option<MonotonicMillis> {
         self.published.iter().filter_map(|rate| rate.paused_until(now)).max()
     }
 
@@ -100,14 +100,14 @@ impl ConnectedState {
     /// Counts a partial packet as activity. Otherwise, a large packet on a slow link could outlast a short
     /// keep-alive.
     #[inline]
-    pub(super) fn note_arrival(&mut self, now: Tick, buffered: usize) {
+    pub(super) fn note_arrival(&mut self, now: MonotonicMillis, buffered: usize) {
         if buffered > self.unread {
             self.last_activity = now;
         }
     }
 
     #[inline]
-    pub(super) fn keepalive_deadline(&self) -> Option<Tick> {
+    pub(super) fn keepalive_deadline(&self) -> Option<MonotonicMillis> {
         (self.keepalive_ms > 0).then(|| self.last_activity + self.keepalive_ms)
     }
 

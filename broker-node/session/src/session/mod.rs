@@ -20,8 +20,8 @@ use revoq_mqtt::{
 
 use crate::outbound::OutboundState;
 use crate::{
-    AdmissionDecision, CloseCause, CloseReason, Config, Delivery, Error, LimitCounters, PublishToken,
-    SessionOutput, StreamId, Tick, TopicMaps,
+    AdmissionDecision, CloseCause, CloseReason, Config, Delivery, Error, LimitCounters, MonotonicMillis,
+    PublishAckToken, SessionOutput, StreamId, TopicMaps,
 };
 use connected::ConnectedState;
 pub use streams::DATA_STREAMS_MAX;
@@ -119,14 +119,14 @@ pub struct Session {
 #[derive(Debug)]
 struct SessionCore {
     config: Arc<Config>,
-    now: Tick,
+    now: MonotonicMillis,
     outputs: VecDeque<SessionOutput>,
     outbound: OutboundState,
 }
 
 #[derive(Debug)]
 enum ConnectionState {
-    AwaitingConnect { since: Tick },
+    AwaitingConnect { since: MonotonicMillis },
     Authenticating(Box<authenticate::AuthExchange>),
     AwaitingAdmission(Box<connect::AdmissionCandidate>),
     AwaitingFirstTopic(Box<UnidentifiedClient>),
@@ -137,14 +137,14 @@ enum ConnectionState {
 impl Session {
     /// Creates a session for a connection that was opened at `now`.
     #[must_use]
-    pub fn new(config: Arc<Config>, now: Tick) -> Session {
+    pub fn new(config: Arc<Config>, now: MonotonicMillis) -> Session {
         let core = SessionCore { config, now, outputs: VecDeque::new(), outbound: OutboundState::default() };
         Session { core, state: ConnectionState::AwaitingConnect { since: now } }
     }
 
     /// Consumes complete packets from the front of `buf` and leaves the rest. Stops when
     /// [`wants_bytes`](Session::wants_bytes) returns false, or after a bounded number of outputs.
-    pub fn handle_bytes(&mut self, now: Tick, buf: &mut BytesMut) {
+    pub fn handle_bytes(&mut self, now: MonotonicMillis, buf: &mut BytesMut) {
         self.core.advance(now);
         if let ConnectionState::Connected(connected) = &mut self.state {
             connected.note_arrival(now, buf.len());
@@ -176,7 +176,7 @@ impl Session {
     }
 
     /// Handles the driver's decision on [`SessionOutput::Connect`] or [`SessionOutput::FirstTopic`].
-    pub fn handle_admission(&mut self, now: Tick, admission: AdmissionDecision) {
+    pub fn handle_admission(&mut self, now: MonotonicMillis, admission: AdmissionDecision) {
         self.core.advance(now);
         if let AdmissionDecision::Accept(accept) = &admission {
             self.core.outbound.topic_maps = accept.topic_maps.clone();
@@ -213,7 +213,7 @@ impl Session {
     /// acknowledged by PUBACK or PUBREC, with a code from MQTT 5.0 section 3.4.2.1: success, no matching
     /// subscribers, or an error that ends the exchange. An MQTT 3.1.1 client cannot be sent the code
     /// ([MQTT-3.3.5-2] of 3.1.1).
-    pub fn handle_published(&mut self, now: Tick, token: PublishToken, reason: ReasonCode) {
+    pub fn handle_published(&mut self, now: MonotonicMillis, token: PublishAckToken, reason: ReasonCode) {
         // Packets received before the connection ended are still processed, but no longer acknowledged.
         // Record the result, so that the client's retransmission is not published a second time.
         if let Some(SessionOutput::Closed(CloseReason { session: Some(session), .. })) =
@@ -227,7 +227,7 @@ impl Session {
     /// Handles the router's response to [`SessionOutput::Subscribe`], with one reason code per filter.
     pub fn handle_subscribed(
         &mut self,
-        now: Tick,
+        now: MonotonicMillis,
         stream: StreamId,
         packet_id: PacketId,
         reasons: Vec<ReasonCode>,
@@ -238,7 +238,7 @@ impl Session {
     /// Handles the router's response to [`SessionOutput::Unsubscribe`], with one reason code per filter.
     pub fn handle_unsubscribed(
         &mut self,
-        now: Tick,
+        now: MonotonicMillis,
         stream: StreamId,
         packet_id: PacketId,
         reasons: Vec<ReasonCode>,
@@ -250,7 +250,7 @@ impl Session {
     /// subscription's stream is closed, the control stream is used. For a stored message, check
     /// [`has_room_for`](Session::has_room_for) first.
     #[inline]
-    pub fn handle_delivery(&mut self, now: Tick, delivery: &Delivery) {
+    pub fn handle_delivery(&mut self, now: MonotonicMillis, delivery: &Delivery) {
         let is_data = delivery.stream() != StreamId::CONTROL && self.select_stream(delivery.stream());
         self.connected(now, |_, core| core.outbound.deliver(now, delivery, &core.config));
         if is_data {
@@ -270,7 +270,7 @@ impl Session {
     /// packet for that.
     pub fn handle_withdrawn(
         &mut self,
-        now: Tick,
+        now: MonotonicMillis,
         filters: &[TopicFilter],
         is_allowed: &dyn Fn(&Delivery) -> bool,
     ) -> Vec<Delivery> {
@@ -286,7 +286,7 @@ impl Session {
     }
 
     /// Handles any timeout that is due. May be called before [`next_timeout`](Session::next_timeout).
-    pub fn handle_timeout(&mut self, now: Tick) {
+    pub fn handle_timeout(&mut self, now: MonotonicMillis) {
         self.core.advance(now);
         let result = match &mut self.state {
             ConnectionState::AwaitingConnect { since }
@@ -316,7 +316,7 @@ impl Session {
     /// authorized), 0x8E (taken over) or 0x8B. Pending output to both the client and the router is discarded.
     /// If CONNACK is still in the write buffer, it is replaced by a CONNACK that rejects the client
     /// ([MQTT-3.2.0-1]), and the will is discarded.
-    pub fn handle_cut(&mut self, now: Tick, reason: ReasonCode) {
+    pub fn handle_cut(&mut self, now: MonotonicMillis, reason: ReasonCode) {
         self.core.advance(now);
         let is_connack_pending = self.core.outbound.begins_with(PacketType::ConnAck);
         if matches!(self.state, ConnectionState::Closed) {
@@ -342,7 +342,7 @@ impl Session {
     }
 
     /// Reports that the client closed the connection, or that the connection failed.
-    pub fn handle_eof(&mut self, now: Tick) {
+    pub fn handle_eof(&mut self, now: MonotonicMillis) {
         self.core.advance(now);
         self.end(CloseCause::ConnectionLost);
     }
@@ -367,7 +367,7 @@ impl Session {
     /// When [`handle_timeout`](Session::handle_timeout) is due, if ever.
     #[must_use]
     #[inline]
-    pub fn next_timeout(&self) -> Option<Tick> {
+    pub fn next_timeout(&self) -> Option<MonotonicMillis> {
         match &self.state {
             ConnectionState::AwaitingConnect { since } => Some(*since + self.core.config.connect_timeout_ms),
             ConnectionState::Connected(connected) => {
@@ -478,7 +478,7 @@ impl Session {
     fn with_stream(
         &mut self,
         stream: StreamId,
-        now: Tick,
+        now: MonotonicMillis,
         step: impl FnOnce(&mut ConnectedState, &mut SessionCore) -> Result<(), Error>,
     ) {
         if self.select_stream(stream) {
@@ -490,7 +490,7 @@ impl Session {
     #[inline]
     fn connected(
         &mut self,
-        now: Tick,
+        now: MonotonicMillis,
         step: impl FnOnce(&mut ConnectedState, &mut SessionCore) -> Result<(), Error>,
     ) {
         self.core.advance(now);
@@ -581,7 +581,7 @@ impl Session {
 impl SessionCore {
     /// Advances the time. It never moves backwards, even if the caller's does.
     #[inline]
-    fn advance(&mut self, now: Tick) {
+    fn advance(&mut self, now: MonotonicMillis) {
         self.now = self.now.max(now);
     }
 }

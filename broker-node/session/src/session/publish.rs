@@ -8,7 +8,7 @@ use super::SessionCore;
 use super::connected::ConnectedState;
 use crate::acks::AckKind;
 use crate::maps::map_inbound;
-use crate::{Config, Error, Message, PublishToken, SessionOutput};
+use crate::{Config, Error, Message, PublishAckToken, SessionOutput};
 
 impl ConnectedState {
     pub(super) fn handle_publish(
@@ -62,7 +62,7 @@ impl ConnectedState {
     pub(super) fn published(
         &mut self,
         core: &mut SessionCore,
-        token: PublishToken,
+        token: PublishAckToken,
         reason: ReasonCode,
     ) -> Result<(), Error> {
         self.acks.set_result(token, reason);

@@ -4,12 +4,12 @@ use revoq_mqtt::{Ack, Packet, PacketId, ReasonCode};
 
 use super::connected::ConnectedState;
 use super::{ConnectionState, Session, SessionCore};
-use crate::{Delivery, DeliveryProgress, SessionOutput, Tick};
+use crate::{Delivery, DeliveryProgress, MonotonicMillis, SessionOutput};
 
 impl Session {
     /// Reports that the log has recorded a packet identifier from [`SessionOutput::Sending`]. The PUBLISH is
     /// then sent in queue order.
-    pub fn handle_sending(&mut self, now: Tick, packet_id: PacketId) {
+    pub fn handle_sending(&mut self, now: MonotonicMillis, packet_id: PacketId) {
         self.connected(now, |_, core| {
             core.outbound.confirm_reservation(packet_id);
             Ok(())
@@ -17,13 +17,13 @@ impl Session {
     }
 
     /// Reports that the log has recorded a PUBREC from [`SessionOutput::Received`], and sends PUBREL.
-    pub fn handle_received(&mut self, now: Tick, packet_id: PacketId) {
+    pub fn handle_received(&mut self, now: MonotonicMillis, packet_id: PacketId) {
         let stream = self.core.outbound.stream_of(packet_id);
         self.with_stream(stream, now, |_, core| core.outbound.release(packet_id));
     }
 
     /// Reports that the log has recorded a PUBREL from [`SessionOutput::Released`], and sends PUBCOMP.
-    pub fn handle_released(&mut self, now: Tick, packet_id: PacketId) {
+    pub fn handle_released(&mut self, now: MonotonicMillis, packet_id: PacketId) {
         let complete = Packet::PubComp(Ack::new(packet_id, ReasonCode::Success));
         self.connected(now, |_, core| core.outbound.write_response(&complete));
     }

@@ -10,7 +10,7 @@ use super::{ConnectionState, Session, SessionCore};
 use crate::acks::AckQueue;
 use crate::aliases::InboundAliases;
 use crate::outbound::OutboundStream;
-use crate::{CloseCause, Delivery, Error, StreamId, Tick};
+use crate::{CloseCause, Delivery, Error, MonotonicMillis, StreamId};
 
 /// The maximum number of concurrent data streams per connection. The driver may allow fewer.
 pub const DATA_STREAMS_MAX: usize = 32;
@@ -43,7 +43,7 @@ impl Session {
 
     /// Like [`handle_bytes`](Session::handle_bytes), for a data stream. A packet that is allowed only on the
     /// control stream ends the session with 0x82, which is sent on the control stream.
-    pub fn handle_stream_bytes(&mut self, now: Tick, stream: StreamId, buf: &mut BytesMut) {
+    pub fn handle_stream_bytes(&mut self, now: MonotonicMillis, stream: StreamId, buf: &mut BytesMut) {
         if self.select_stream(stream) {
             self.handle_bytes(now, buf);
             self.select_control_stream();
@@ -80,7 +80,7 @@ impl Session {
     /// write buffer. Messages for its subscriptions use the control stream from now on, and its
     /// unacknowledged messages are retransmitted on the control stream. Exchanges that the client started on
     /// the stream are discarded.
-    pub fn close_stream(&mut self, now: Tick, stream: StreamId) -> BytesMut {
+    pub fn close_stream(&mut self, now: MonotonicMillis, stream: StreamId) -> BytesMut {
         let mut rest = BytesMut::new();
         self.connected(now, |connected, core| {
             if let Some(bytes) = connected.close(core, stream) {

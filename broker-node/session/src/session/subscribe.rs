@@ -9,38 +9,38 @@ use revoq_mqtt::{
 
 use super::SessionCore;
 use super::connected::ConnectedState;
-use crate::{Config, Error, SessionOutput, StreamId, SubscriptionTerms};
+use crate::{Config, Error, SessionOutput, StreamId, SubscriptionParameters};
 
 /// Requests that await the driver's response, in order of arrival.
 #[derive(Debug, Default)]
-pub(super) struct PendingRequests {
-    waiting: VecDeque<PendingRequest>,
+pub(super) struct PendingSubscriptionRequests {
+    waiting: VecDeque<PendingSubscriptionRequest>,
 }
 
 #[derive(Debug)]
-struct PendingRequest {
+struct PendingSubscriptionRequest {
     stream: StreamId,
     packet_id: PacketId,
-    kind: RequestKind,
+    kind: SubscriptionRequestKind,
 }
 
 #[derive(Debug)]
-enum RequestKind {
-    Subscribe(Vec<FilterOutcome>),
+enum SubscriptionRequestKind {
+    Subscribe(Vec<SubscribeFilterOutcome>),
     /// The number of filters.
     Unsubscribe(usize),
 }
 
 /// The outcome for one filter of a SUBSCRIBE.
 #[derive(Debug)]
-enum FilterOutcome {
+enum SubscribeFilterOutcome {
     /// The session rejects the filter.
     Refused(ReasonCode),
     /// The driver decides. `fresh` is the filter if the client was not subscribed to it before.
     Delegated { fresh: Option<TopicFilter> },
 }
 
-impl PendingRequests {
+impl PendingSubscriptionRequests {
     #[inline]
     pub(super) fn len(&self) -> usize {
         self.waiting.len()
@@ -57,9 +57,9 @@ impl PendingRequests {
         &mut self,
         stream: StreamId,
         packet_id: PacketId,
-        of_kind: impl Fn(&RequestKind) -> bool,
-    ) -> Option<RequestKind> {
-        let found = |request: &PendingRequest| {
+        of_kind: impl Fn(&SubscriptionRequestKind) -> bool,
+    ) -> Option<SubscriptionRequestKind> {
+        let found = |request: &PendingSubscriptionRequest| {
             request.stream == stream && request.packet_id == packet_id && of_kind(&request.kind)
         };
         let index = self.waiting.iter().position(found)?;
@@ -82,32 +82,33 @@ impl ConnectedState {
                 if matches!(reason, ReasonCode::QuotaExceeded | ReasonCode::TopicFilterInvalid) {
                     core.outbound.count_refused_filter();
                 }
-                outcomes.push(FilterOutcome::Refused(reason));
+                outcomes.push(SubscribeFilterOutcome::Refused(reason));
                 continue;
             }
             let (filter, is_mapped) = match core.outbound.topic_maps.meant_filter(&filter) {
                 Meant::Same => (filter.detached(), false),
                 Meant::Other(ours) => (ours, true),
                 Meant::Nothing => {
-                    outcomes.push(FilterOutcome::Refused(ReasonCode::NotAuthorized));
+                    outcomes.push(SubscribeFilterOutcome::Refused(ReasonCode::NotAuthorized));
                     continue;
                 }
             };
             let fresh = self.subscriptions.insert(filter.clone()).then(|| filter.clone());
-            outcomes.push(FilterOutcome::Delegated { fresh });
+            outcomes.push(SubscribeFilterOutcome::Delegated { fresh });
             options.qos = options.qos.min(core.config.qos_max);
             options.retain_as_published |= self.is_bridge;
             // No Local is undefined for shared subscriptions ([MQTT-3.8.3-4]).
             options.no_local |= self.is_bridge && !filter.is_shared();
-            filters.push((filter, SubscriptionTerms { options, id: subscription_id, stream, is_mapped }));
+            filters
+                .push((filter, SubscriptionParameters { options, id: subscription_id, stream, is_mapped }));
         }
         if filters.is_empty() {
             return self.send_suback(core, packet_id, outcomes, Vec::new());
         }
-        self.requests.waiting.push_back(PendingRequest {
+        self.requests.waiting.push_back(PendingSubscriptionRequest {
             stream,
             packet_id,
-            kind: RequestKind::Subscribe(outcomes),
+            kind: SubscriptionRequestKind::Subscribe(outcomes),
         });
         core.outputs.push_back(SessionOutput::Subscribe { stream, packet_id, filters });
         Ok(())
@@ -125,8 +126,8 @@ impl ConnectedState {
             }
             self.subscriptions.remove(filter);
         }
-        let (stream, kind) = (core.outbound.stream(), RequestKind::Unsubscribe(filters.len()));
-        self.requests.waiting.push_back(PendingRequest { stream, packet_id, kind });
+        let (stream, kind) = (core.outbound.stream(), SubscriptionRequestKind::Unsubscribe(filters.len()));
+        self.requests.waiting.push_back(PendingSubscriptionRequest { stream, packet_id, kind });
         core.outputs.push_back(SessionOutput::Unsubscribe { stream, packet_id, filters });
         Ok(())
     }
@@ -138,11 +139,12 @@ impl ConnectedState {
         packet_id: PacketId,
         reasons: Vec<ReasonCode>,
     ) -> Result<(), Error> {
-        match self
-            .requests
-            .take(core.outbound.stream(), packet_id, |kind| matches!(kind, RequestKind::Subscribe(_)))
-        {
-            Some(RequestKind::Subscribe(outcomes)) => self.send_suback(core, packet_id, outcomes, reasons),
+        match self.requests.take(core.outbound.stream(), packet_id, |kind| {
+            matches!(kind, SubscriptionRequestKind::Subscribe(_))
+        }) {
+            Some(SubscriptionRequestKind::Subscribe(outcomes)) => {
+                self.send_suback(core, packet_id, outcomes, reasons)
+            }
             _ => Ok(()),
         }
     }
@@ -154,11 +156,10 @@ impl ConnectedState {
         packet_id: PacketId,
         reasons: Vec<ReasonCode>,
     ) -> Result<(), Error> {
-        match self
-            .requests
-            .take(core.outbound.stream(), packet_id, |kind| matches!(kind, RequestKind::Unsubscribe(_)))
-        {
-            Some(RequestKind::Unsubscribe(filters)) if filters == reasons.len() => {
+        match self.requests.take(core.outbound.stream(), packet_id, |kind| {
+            matches!(kind, SubscriptionRequestKind::Unsubscribe(_))
+        }) {
+            Some(SubscriptionRequestKind::Unsubscribe(filters)) if filters == reasons.len() => {
                 let properties = AckProperties::default();
                 core.outbound.write_response(&Packet::UnsubAck(UnsubAck { packet_id, reasons, properties }))
             }
@@ -190,15 +191,15 @@ impl ConnectedState {
         &mut self,
         core: &mut SessionCore,
         packet_id: PacketId,
-        outcomes: Vec<FilterOutcome>,
+        outcomes: Vec<SubscribeFilterOutcome>,
         results: Vec<ReasonCode>,
     ) -> Result<(), Error> {
         let mut results = results.into_iter();
         let mut reasons = Vec::with_capacity(outcomes.len());
         for outcome in outcomes {
             reasons.push(match outcome {
-                FilterOutcome::Refused(reason) => reason,
-                FilterOutcome::Delegated { fresh } => {
+                SubscribeFilterOutcome::Refused(reason) => reason,
+                SubscribeFilterOutcome::Delegated { fresh } => {
                     let wrong = Error::Driver("returned too few reason codes");
                     let reason = results.next().ok_or(wrong)?;
                     if let Some(filter) = fresh.filter(|_| reason.is_error()) {

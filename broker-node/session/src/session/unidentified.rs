@@ -8,13 +8,13 @@ use super::SessionCore;
 use super::connect::AdmissionCandidate;
 use super::connected::ConnectedState;
 use super::end::{disconnect, disconnect_for_cause};
-use crate::{AdmissionDecision, CloseCause, Error, SessionOutput, Tick};
+use crate::{AdmissionDecision, CloseCause, Error, MonotonicMillis, SessionOutput};
 
 /// A client that has received CONNACK, but has no session, will or subscriptions yet.
 #[derive(Debug)]
 pub(super) struct UnidentifiedClient {
     candidate: AdmissionCandidate,
-    deadline: Tick,
+    deadline: MonotonicMillis,
     /// The packet that identified the client. It is processed once the client is accepted.
     first: Option<Bytes>,
 }
@@ -42,7 +42,7 @@ impl UnidentifiedClient {
     }
 
     /// The deadline for the identifying packet, or `None` once it has arrived.
-    pub(super) fn deadline(&self) -> Option<Tick> {
+    pub(super) fn deadline(&self) -> Option<MonotonicMillis> {
         self.first.is_none().then_some(self.deadline)
     }
 

@@ -2,7 +2,9 @@
 
 use bytes::BytesMut;
 use revoq_mqtt::ReasonCode;
-use revoq_session::{AcceptOptions, AdmissionDecision, CloseCause, Config, Session, SessionOutput, Tick};
+use revoq_session::{
+    AcceptOptions, AdmissionDecision, CloseCause, Config, MonotonicMillis, Session, SessionOutput,
+};
 
 /// A CONNECT at protocol level `level` from client `a`, with a will.
 fn connect(level: u8) -> BytesMut {
@@ -17,10 +19,10 @@ fn connect(level: u8) -> BytesMut {
 
 /// Returns an accepted session whose CONNACK is still in the write buffer.
 fn accepted_session(level: u8) -> Session {
-    let mut session = Session::new(Config::default().into(), Tick(0));
-    session.handle_bytes(Tick(0), &mut connect(level));
+    let mut session = Session::new(Config::default().into(), MonotonicMillis(0));
+    session.handle_bytes(MonotonicMillis(0), &mut connect(level));
     assert!(matches!(session.poll_output(), Some(SessionOutput::Connect(_))));
-    session.handle_admission(Tick(1), AdmissionDecision::Accept(AcceptOptions::default()));
+    session.handle_admission(MonotonicMillis(1), AdmissionDecision::Accept(AcceptOptions::default()));
     session
 }
 
@@ -33,7 +35,7 @@ fn bytes_after_cut(level: u8, taken: bool) -> Vec<u8> {
         assert_eq!(bytes[0], 0x20);
         session.put_back(bytes);
     }
-    session.handle_cut(Tick(2), ReasonCode::AdministrativeAction);
+    session.handle_cut(MonotonicMillis(2), ReasonCode::AdministrativeAction);
     match session.poll_output() {
         Some(SessionOutput::Closed(reason)) => {
             assert_eq!(reason.cause, CloseCause::Cut(ReasonCode::AdministrativeAction));
@@ -57,7 +59,7 @@ fn a_cut_before_connack_rejects_the_client() {
 fn a_cut_after_connack_sends_disconnect() {
     let mut session = accepted_session(5);
     drop(std::mem::take(session.write_buffer()));
-    session.handle_cut(Tick(2), ReasonCode::AdministrativeAction);
+    session.handle_cut(MonotonicMillis(2), ReasonCode::AdministrativeAction);
     let expected = [&[0xe0, 26, 0x98, 24, 0x1f, 0, 21][..], b"Administrative action"].concat();
     assert_eq!(session.write_buffer().to_vec(), expected);
 }

@@ -8,8 +8,8 @@ use revoq_message::InFlightStage::{Published, Released};
 use revoq_message::{ClockEpoch, SessionSnapshot};
 use revoq_mqtt::{Packet, Peek, ReasonCode, Version, decode, encode, peek};
 use revoq_session::{
-    AcceptOptions, AdmissionDecision, AuthenticationResponse, Config, Delivery, Message, PublishToken,
-    Session, SessionOutput, SessionState, StreamId, Tick,
+    AcceptOptions, AdmissionDecision, AuthenticationResponse, Config, Delivery, Message, MonotonicMillis,
+    PublishAckToken, Session, SessionOutput, SessionState, StreamId,
 };
 
 use crate::line::{ScenarioLine, code};
@@ -17,11 +17,11 @@ use crate::render;
 
 pub(crate) struct ScriptedDriver {
     pub(crate) session: Session,
-    pub(crate) now: Tick,
+    pub(crate) now: MonotonicMillis,
     /// The protocol version with which the client decodes packets.
     pub(crate) version: Version,
     input: BytesMut,
-    tokens: Vec<PublishToken>,
+    tokens: Vec<PublishAckToken>,
     transcript: Vec<String>,
     /// Whether the client has stopped reading, so that output stays in the write buffer.
     stalled: bool,
@@ -46,8 +46,8 @@ impl ScriptedDriver {
     pub(crate) fn new(config: Config) -> ScriptedDriver {
         let config = Arc::new(config);
         ScriptedDriver {
-            session: Session::new(config.clone(), Tick(0)),
-            now: Tick(0),
+            session: Session::new(config.clone(), MonotonicMillis(0)),
+            now: MonotonicMillis(0),
             version: Version::V311,
             input: BytesMut::new(),
             tokens: Vec::new(),
@@ -163,7 +163,9 @@ impl ScriptedDriver {
             "cut" => session.handle_cut(now, code(line.bare().next().expect("a reason code"))),
             "eof" => session.handle_eof(now),
             "at" => {
-                self.now = Tick(line.bare().next().and_then(|word| word.parse().ok()).expect("milliseconds"));
+                self.now = MonotonicMillis(
+                    line.bare().next().and_then(|word| word.parse().ok()).expect("milliseconds"),
+                );
                 session.handle_timeout(self.now);
             }
             "timeout" => {
@@ -199,7 +201,7 @@ impl ScriptedDriver {
     /// Delivers a message from another client, published `age=` milliseconds ago.
     fn deliver(&mut self, line: &ScenarioLine<'_>) {
         let stream = self.stream(line);
-        let received = Tick(self.now.0 - line.value::<u64>("age").unwrap_or(0));
+        let received = MonotonicMillis(self.now.0 - line.value::<u64>("age").unwrap_or(0));
         let message = Arc::new(Message::new(line.publish(), received));
         if let Some(mut delivery) = Delivery::new(&message, &line.terms(stream), line.has("own")) {
             if line.has("again") {

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use revoq_mqtt::{Packet, PacketId, Publish, PublishProperties, QoS, Version, encode};
-use revoq_session::{Config, Delivery, LimitCounters, Message, StreamId, SubscriptionTerms, Tick};
+use revoq_session::{
+    Config, Delivery, LimitCounters, Message, MonotonicMillis, StreamId, SubscriptionParameters,
+};
 
 use crate::driver::ScriptedDriver;
 use crate::line::ScenarioLine;
@@ -23,7 +25,7 @@ fn publish(qos: QoS, size: usize) -> Publish {
     }
 }
 
-fn terms() -> SubscriptionTerms {
+fn terms() -> SubscriptionParameters {
     ScenarioLine::parse("deliver granted=2").terms(StreamId::CONTROL)
 }
 
@@ -41,7 +43,7 @@ fn outputs_of_one_call_are_bounded() {
     let mut rounds = 0;
     let mut published = 0;
     loop {
-        driver.session.handle_bytes(Tick(1), &mut input);
+        driver.session.handle_bytes(MonotonicMillis(1), &mut input);
         let taken = std::iter::from_fn(|| driver.session.poll_output()).count();
         if taken == 0 {
             break;
@@ -59,12 +61,12 @@ fn unread_responses_pause_reading() {
     let config = Config { write_bytes_high: 100, ..Config::default() };
     let mut driver = ScriptedDriver::connected(config, V5);
     let mut input = BytesMut::from(encoded(&Packet::PingReq).repeat(1000).as_slice());
-    driver.session.handle_bytes(Tick(1), &mut input);
+    driver.session.handle_bytes(MonotonicMillis(1), &mut input);
     assert!(!driver.session.wants_bytes());
     assert_eq!(driver.session.write_buffer().len(), 100, "50 responses of two bytes");
     driver.session.write_buffer().clear();
     assert!(driver.session.wants_bytes());
-    driver.session.handle_bytes(Tick(1), &mut input);
+    driver.session.handle_bytes(MonotonicMillis(1), &mut input);
     assert_eq!(driver.session.write_buffer().len(), 100);
 }
 
@@ -139,12 +141,12 @@ fn the_buffer_stays_within_its_limit() {
 
 #[test]
 fn subscribers_with_the_same_version_and_qos_get_the_same_bytes() {
-    let message = Arc::new(Message::new(publish(QoS::AtLeastOnce, 10), Tick(0)));
-    let delivery = Delivery::new(&message, &SubscriptionTerms::default(), false).expect("a delivery");
+    let message = Arc::new(Message::new(publish(QoS::AtLeastOnce, 10), MonotonicMillis(0)));
+    let delivery = Delivery::new(&message, &SubscriptionParameters::default(), false).expect("a delivery");
     let expected = encoded(&Packet::Publish(publish(QoS::AtMostOnce, 10)));
     for _ in 0..3 {
         let mut driver = ScriptedDriver::connected(Config::default(), V5);
-        driver.session.handle_delivery(Tick(5), &delivery);
+        driver.session.handle_delivery(MonotonicMillis(5), &delivery);
         assert_eq!(driver.session.write_buffer(), &expected);
     }
 }
@@ -158,7 +160,7 @@ fn withdrawn_messages_are_not_sent() {
     driver.run("deliver topic=b qos=1");
     let is_allowed = |delivery: &Delivery| delivery.message().topic().as_bytes() == b"b";
     let filters = ["a".parse().expect("a filter")];
-    assert_eq!(driver.session.handle_withdrawn(Tick(1), &filters, &is_allowed).len(), 2);
+    assert_eq!(driver.session.handle_withdrawn(MonotonicMillis(1), &filters, &is_allowed).len(), 2);
     let left: Vec<_> = driver.session.subscriptions().map(ToString::to_string).collect();
     assert_eq!(left, ["b"]);
     let next = driver.run("puback id=1");
@@ -170,19 +172,19 @@ fn stored_messages_are_accepted_up_to_the_queue_limits() {
     let config = Config { inflight_max: 1, queue_max: 4, queue_bytes_max: 100, ..Config::default() };
     let mut driver = ScriptedDriver::connected(config, V5);
     let of = |size| {
-        let message = Arc::new(Message::new(publish(QoS::ExactlyOnce, size), Tick(0)));
+        let message = Arc::new(Message::new(publish(QoS::ExactlyOnce, size), MonotonicMillis(0)));
         Delivery::retained(&message, &terms()).with_position(size as u64)
     };
     let mut taken = 0;
     while driver.session.has_room_for(&of(19)) {
-        driver.session.handle_delivery(Tick(0), &of(19));
+        driver.session.handle_delivery(MonotonicMillis(0), &of(19));
         taken += 1;
     }
     assert_eq!(taken, 4, "the message count limit");
-    driver.session.handle_withdrawn(Tick(0), &[], &|_| false);
-    driver.session.handle_delivery(Tick(0), &of(59));
+    driver.session.handle_withdrawn(MonotonicMillis(0), &[], &|_| false);
+    driver.session.handle_delivery(MonotonicMillis(0), &of(59));
     assert!(driver.session.has_room_for(&of(39)) && !driver.session.has_room_for(&of(40)), "the byte limit");
-    driver.session.handle_eof(Tick(0));
+    driver.session.handle_eof(MonotonicMillis(0));
     assert!(!driver.session.has_room_for(&of(1)), "the session has ended");
 }
 
@@ -192,12 +194,12 @@ fn stored_messages_evict_qos_0_messages() {
     let mut driver = ScriptedDriver::connected(config, V5);
     driver.run("stall");
     driver.run("deliver topic=t times=3");
-    let message = Arc::new(Message::new(publish(QoS::AtLeastOnce, 1), Tick(0)));
+    let message = Arc::new(Message::new(publish(QoS::AtLeastOnce, 1), MonotonicMillis(0)));
     let delivery = Delivery::retained(&message, &terms()).with_position(1);
     for has_room in [true, true, false] {
         assert_eq!(driver.session.has_room_for(&delivery), has_room);
         if has_room {
-            driver.session.handle_delivery(Tick(0), &delivery);
+            driver.session.handle_delivery(MonotonicMillis(0), &delivery);
         }
     }
     assert_eq!(driver.session.take_counters().dropped_queue_full, 2);

@@ -8,7 +8,7 @@ use revoq_mqtt::{
     PacketId, PayloadFormat, Publish, PublishProperties, QoS, ReasonCode, Subscribe, SubscribeOptions,
     Subscription, SubscriptionId, Topic, TopicAlias, Unsubscribe, UserProperties, Version, Will,
 };
-use revoq_session::{StreamId, SubscriptionTerms, TopicMaps};
+use revoq_session::{StreamId, SubscriptionParameters, TopicMaps};
 
 pub(crate) struct ScenarioLine<'a> {
     pub(crate) command: &'a str,
@@ -190,10 +190,15 @@ impl<'a> ScenarioLine<'a> {
     }
 
     /// The subscription by which a message reaches the client.
-    pub(crate) fn terms(&self, stream: StreamId) -> SubscriptionTerms {
+    pub(crate) fn terms(&self, stream: StreamId) -> SubscriptionParameters {
         let granted = QoS::try_from(self.value::<u8>("granted").unwrap_or(1)).expect("0, 1 or 2");
         let is_mapped = self.has("mapped");
-        SubscriptionTerms { options: self.options(granted), id: self.subscription_id(), stream, is_mapped }
+        SubscriptionParameters {
+            options: self.options(granted),
+            id: self.subscription_id(),
+            stream,
+            is_mapped,
+        }
     }
 
     /// Parses `map=v1/me:devices/pump`. The second part is empty if the topics have no translation for the

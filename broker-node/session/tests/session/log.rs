@@ -9,14 +9,14 @@ use proptest::prelude::*;
 use revoq_message::{InFlightExchange, InFlightStage, SessionSnapshot};
 use revoq_mqtt::{Ack, Packet, PacketId, Peek, QoS, ReasonCode, Version, decode, encode, peek};
 use revoq_session::{
-    AcceptOptions, AdmissionDecision, Config, Delivery, DeliveryProgress, Message, Session, SessionOutput,
-    StreamId, Tick,
+    AcceptOptions, AdmissionDecision, Config, Delivery, DeliveryProgress, Message, MonotonicMillis, Session,
+    SessionOutput, StreamId,
 };
 
 use crate::line::ScenarioLine;
 
 /// The clock never advances.
-const NOW: Tick = Tick(0);
+const NOW: MonotonicMillis = MonotonicMillis(0);
 
 #[derive(Clone, Copy, Debug)]
 enum SimulationStep {

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use revoq_mqtt::{ReasonCode, encode};
 use revoq_session::{
     AcceptOptions, AdmissionDecision, AuthenticationResponse, Config, DATA_STREAMS_MAX, Delivery, Message,
-    Session, SessionOutput, StreamId, Tick,
+    MonotonicMillis, Session, SessionOutput, StreamId,
 };
 
 use crate::driver::ScriptedDriver;
@@ -89,7 +89,7 @@ fn stream_step() -> impl Strategy<Value = StreamStep> {
 fn delivery(stream: StreamId, qos: u8, size: u16) -> Delivery {
     let line = format!("deliver topic=t qos={qos} granted={qos} size={size}");
     let line = ScenarioLine::parse(&line);
-    let message = Arc::new(Message::new(line.publish(), Tick(0)));
+    let message = Arc::new(Message::new(line.publish(), MonotonicMillis(0)));
     Delivery::new(&message, &line.terms(stream), false).expect("No Local does not apply")
 }
 
@@ -118,7 +118,7 @@ fn bytes_of(line: &str) -> BytesMut {
 /// A driver that responds late, and tracks its pending tokens and requests.
 #[derive(Default)]
 struct DeferringDriver {
-    tokens: Vec<revoq_session::PublishToken>,
+    tokens: Vec<revoq_session::PublishAckToken>,
     requests: Vec<(StreamId, revoq_mqtt::PacketId, usize)>,
     /// Pending log updates for stored messages, in order.
     sending: VecDeque<revoq_mqtt::PacketId>,
@@ -128,7 +128,7 @@ struct DeferringDriver {
 }
 
 impl DeferringDriver {
-    fn drain(&mut self, session: &mut Session, now: Tick, stream: StreamId, input: &mut BytesMut) {
+    fn drain(&mut self, session: &mut Session, now: MonotonicMillis, stream: StreamId, input: &mut BytesMut) {
         loop {
             if stream == StreamId::CONTROL {
                 session.handle_bytes(now, input);
@@ -172,7 +172,7 @@ impl DeferringDriver {
         }
     }
 
-    fn respond_to_request(&mut self, session: &mut Session, now: Tick) {
+    fn respond_to_request(&mut self, session: &mut Session, now: MonotonicMillis) {
         if let Some((stream, packet_id, filters)) = self.requests.pop() {
             session.handle_subscribed(now, stream, packet_id, vec![ReasonCode::Success; filters]);
             session.handle_unsubscribed(now, stream, packet_id, vec![ReasonCode::Success; filters]);
@@ -207,7 +207,7 @@ proptest! {
         let mut stage = ScriptedDriver::connected(config(), "connect v=5 id=a keepalive=60 auth=SCRAM");
         let mut input = BytesMut::new();
         let mut owed = DeferringDriver::default();
-        let mut now = Tick(0);
+        let mut now = MonotonicMillis(0);
         for step in steps {
             match step {
                 SessionStep::Packet(n) => input.extend_from_slice(&bytes_of(PACKETS[n])),
@@ -256,7 +256,7 @@ proptest! {
         // The control stream comes first, and is never closed.
         let mut streams = vec![(StreamId::CONTROL, BytesMut::new())];
         let mut owed = DeferringDriver::default();
-        let now = Tick(0);
+        let now = MonotonicMillis(0);
         let mut finished = BTreeSet::new();
         for (position, (at, step)) in (1..).zip(steps) {
             let at = at % streams.len();

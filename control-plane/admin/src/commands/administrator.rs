@@ -15,7 +15,7 @@ use crate::commands::arguments::ttl_ms;
 use crate::error::Error;
 use crate::files;
 use crate::parse;
-use crate::view::{Administrator, Change, List};
+use crate::view::{Administrator, CommittedChange, List};
 
 /// Manage administrators
 #[derive(Debug, Subcommand)]
@@ -40,7 +40,7 @@ pub struct IssueAdministratorArgs {
     pub name: AdministratorName,
     /// The role to grant
     #[arg(long, value_enum)]
-    pub role: Role,
+    pub role: AdministratorRoleArg,
     /// How long the certificate is valid [default: chosen by the control plane]
     #[arg(long, value_parser = parse::duration, value_name = "DURATION")]
     pub ttl: Option<Duration>,
@@ -54,7 +54,7 @@ pub struct IssueAdministratorArgs {
 
 /// The role of an administrator or API token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Role {
+pub enum AdministratorRoleArg {
     /// Full access.
     Administrator,
     /// Manage credentials and sessions, but not nodes, administrators, authorities, tenants, policies or
@@ -64,12 +64,12 @@ pub enum Role {
     Auditor,
 }
 
-impl From<Role> for v1::Role {
-    fn from(role: Role) -> v1::Role {
+impl From<AdministratorRoleArg> for v1::Role {
+    fn from(role: AdministratorRoleArg) -> v1::Role {
         match role {
-            Role::Administrator => v1::Role::Administrator,
-            Role::Operator => v1::Role::Operator,
-            Role::Auditor => v1::Role::Auditor,
+            AdministratorRoleArg::Administrator => v1::Role::Administrator,
+            AdministratorRoleArg::Operator => v1::Role::Operator,
+            AdministratorRoleArg::Auditor => v1::Role::Auditor,
         }
     }
 }
@@ -120,7 +120,7 @@ pub(super) async fn remove(
     api.expect_scope().await?;
     let response = api.change(request, call).await?;
     let text = format!("{noun} {name} removed; revision {}\n", response.revision);
-    app.output.document_or_text(&Change::from(response), || text)
+    app.output.document_or_text(&CommittedChange::from(response), || text)
 }
 
 async fn issue(app: &mut CommandContext<'_>, arguments: &IssueAdministratorArgs) -> Result<(), Error> {

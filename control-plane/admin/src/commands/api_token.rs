@@ -6,12 +6,12 @@ use revoq_credentials::AdministratorName;
 use revoq_proto::v1;
 use revoq_proto::v1::administrators_client::AdministratorsClient;
 
-use super::administrator::{self, Role};
+use super::administrator::{self, AdministratorRoleArg};
 use crate::app::CommandContext;
 use crate::commands::arguments::ttl_ms;
 use crate::error::Error;
 use crate::parse;
-use crate::view::{AccessCreated, Administrator, List};
+use crate::view::{Administrator, ApiTokenCreated, List};
 
 /// Manage API tokens for the REST API
 #[derive(Debug, Subcommand)]
@@ -36,7 +36,7 @@ pub struct CreateApiTokenArgs {
     name: AdministratorName,
     /// The role to grant
     #[arg(long, value_enum)]
-    role: Role,
+    role: AdministratorRoleArg,
     /// How long the token is valid, at most one year [default: 90d]
     #[arg(long, value_parser = parse::duration, value_name = "DURATION")]
     ttl: Option<Duration>,
@@ -87,7 +87,7 @@ async fn create(app: &mut CommandContext<'_>, arguments: CreateApiTokenArgs) -> 
     };
     let call =
         |channel, request| async move { AdministratorsClient::new(channel).create_access(request).await };
-    let created = AccessCreated::from(app.api()?.change(request, call).await?);
+    let created = ApiTokenCreated::from(app.api()?.change(request, call).await?);
     app.note(&format!(
         "This token is a secret, and is not shown again. It is valid until {}.",
         created.not_after

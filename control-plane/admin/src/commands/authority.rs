@@ -18,7 +18,7 @@ use crate::fence::WaitArgs;
 use crate::files;
 use crate::output::details;
 use crate::parse;
-use crate::view::{Authority, AuthorityCreated, Change, List, plural};
+use crate::view::{Authority, AuthorityCreated, CommittedChange, List, plural};
 
 /// Manage the authorities that sign device certificates, including external ones
 #[derive(Debug, Subcommand)]
@@ -220,7 +220,7 @@ async fn registration(app: &mut CommandContext<'_>, arguments: RegistrationArgs)
     };
     let call = |channel, request| async move { AuthoritiesClient::new(channel).set_first_use(request).await };
     let api = app.api()?;
-    let change = Change::from(api.change(request, call).await?);
+    let change = CommittedChange::from(api.change(request, call).await?);
     changed::show(app, &api, change, wait, format!("{}\n", acceptance_note(registration))).await
 }
 

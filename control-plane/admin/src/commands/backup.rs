@@ -92,28 +92,28 @@ struct BackupSource {
 }
 
 /// Why a transfer failed.
-enum TransferError {
+enum BackupTransferError {
     Write(io::Error),
     Status(Status),
 }
 
-impl From<io::Error> for TransferError {
-    fn from(error: io::Error) -> TransferError {
-        TransferError::Write(error)
+impl From<io::Error> for BackupTransferError {
+    fn from(error: io::Error) -> BackupTransferError {
+        BackupTransferError::Write(error)
     }
 }
 
-impl From<Status> for TransferError {
-    fn from(status: Status) -> TransferError {
-        TransferError::Status(status)
+impl From<Status> for BackupTransferError {
+    fn from(status: Status) -> BackupTransferError {
+        BackupTransferError::Status(status)
     }
 }
 
-impl TransferError {
+impl BackupTransferError {
     fn at(self, path: &Path) -> Error {
         match self {
-            TransferError::Write(error) => Error::file("write", path)(error),
-            TransferError::Status(status) => status.into(),
+            BackupTransferError::Write(error) => Error::file("write", path)(error),
+            BackupTransferError::Status(status) => status.into(),
         }
     }
 }
@@ -149,7 +149,7 @@ impl BackupSource {
 
     /// Writes asynchronously: if a slow disk or pipe blocked this thread, the connection would miss its
     /// keep-alive pings and be closed.
-    async fn write(&self, out: &mut tokio::fs::File) -> Result<(), TransferError> {
+    async fn write(&self, out: &mut tokio::fs::File) -> Result<(), BackupTransferError> {
         let mut parts = self.parts().await?;
         let mut next = parts.message().await?;
         let lacks_messages = |first: &v1::BackupPart| {
@@ -181,7 +181,7 @@ impl BackupSource {
             options.write(true).create(true).truncate(true).mode(files::PRIVATE).open(&temporary)
         };
         let mut file = tokio::fs::File::from(open().map_err(Error::file("write", &temporary))?);
-        let written: Result<(), TransferError> = async {
+        let written: Result<(), BackupTransferError> = async {
             self.write(&mut file).await?;
             file.sync_all().await?;
             Ok(fs::rename(&temporary, path)?)

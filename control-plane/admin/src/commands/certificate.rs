@@ -11,7 +11,7 @@ use crate::api::ControlPlaneClient;
 use crate::app::CommandContext;
 use crate::commands::arguments::{CertificateSelectorArgs, LimitArg, SelectorArgs};
 use crate::commands::issue::{self, IssueCertificateArgs, SignCertificateArgs};
-use crate::commands::pages::{self, Page};
+use crate::commands::pages::{self, FetchedPage};
 use crate::commands::transition::{self, RevocationArgs, TransitionArgs};
 use crate::error::Error;
 use crate::output::rows;
@@ -153,7 +153,7 @@ async fn list(app: &mut CommandContext<'_>, arguments: &ListCertificatesArgs) ->
         async {
             let answer = answer.await?;
             let items = answer.certificates.into_iter().map(|c| Certificate::from(c).without_pem()).collect();
-            Ok(Page { items, next_page_token: answer.next_page_token, revision: answer.revision })
+            Ok(FetchedPage { items, next_page_token: answer.next_page_token, revision: answer.revision })
         }
     };
     let list: List<Certificate> = pages::collect("certificates", arguments.limit.limit, fetch).await?;

@@ -4,7 +4,7 @@ use crate::app::CommandContext;
 use crate::error::Error;
 use crate::fence::{WaitArgs, require_effective};
 use crate::output::rows;
-use crate::view::Change;
+use crate::view::CommittedChange;
 
 /// Waits for the fence if requested, and prints the change. The table format uses `text`.
 ///
@@ -13,7 +13,7 @@ use crate::view::Change;
 pub(super) async fn show(
     app: &mut CommandContext<'_>,
     api: &ControlPlaneClient,
-    mut change: Change,
+    mut change: CommittedChange,
     wait: WaitArgs,
     text: String,
 ) -> Result<(), Error> {

@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::fence;
 use crate::output::{details, rows};
 use crate::parse;
-use crate::view::{Change, List, Status, Timestamp};
+use crate::view::{ClusterStatusView, CommittedChange, List, Timestamp};
 
 /// Inspect the cluster, manage its membership, and back it up or recover it
 #[derive(Debug, Subcommand)]
@@ -178,7 +178,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: ClusterCommand) -> Resul
                 |channel, request| async move { ClusterClient::new(channel).remove_node(request).await };
             let response = app.api()?.change(v1::RemoveNodeRequest { node }, call).await?;
             let text = format!("node {node} removed; revision {}\n", response.revision);
-            app.output.document_or_text(&Change::from(response), || text)
+            app.output.document_or_text(&CommittedChange::from(response), || text)
         }
         ClusterCommand::Resize(resize) => resize::run(app, resize).await,
         ClusterCommand::Restore { .. } => restore(app).await,
@@ -199,9 +199,9 @@ pub async fn run(app: &mut CommandContext<'_>, command: ClusterCommand) -> Resul
     }
 }
 
-async fn status(app: &CommandContext<'_>) -> Result<Status, Error> {
+async fn status(app: &CommandContext<'_>) -> Result<ClusterStatusView, Error> {
     let call = |channel, request| async move { ClusterClient::new(channel).status(request).await };
-    app.api()?.read(v1::ClusterStatusRequest {}, call).await.map(Status::from)
+    app.api()?.read(v1::ClusterStatusRequest {}, call).await.map(ClusterStatusView::from)
 }
 
 async fn restore(app: &mut CommandContext<'_>) -> Result<(), Error> {

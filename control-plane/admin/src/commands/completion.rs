@@ -11,24 +11,24 @@ use crate::error::Error;
 pub struct CompletionArgs {
     /// The shell to generate the script for
     #[arg(value_enum)]
-    pub shell: Shell,
+    pub shell: CompletionShell,
 }
 
 /// The supported shells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 #[expect(missing_docs, reason = "the names are self-explanatory")]
-pub enum Shell {
+pub enum CompletionShell {
     Bash,
     Zsh,
     Fish,
 }
 
-impl From<Shell> for Generator {
-    fn from(shell: Shell) -> Generator {
+impl From<CompletionShell> for Generator {
+    fn from(shell: CompletionShell) -> Generator {
         match shell {
-            Shell::Bash => Generator::Bash,
-            Shell::Zsh => Generator::Zsh,
-            Shell::Fish => Generator::Fish,
+            CompletionShell::Bash => Generator::Bash,
+            CompletionShell::Zsh => Generator::Zsh,
+            CompletionShell::Fish => Generator::Fish,
         }
     }
 }

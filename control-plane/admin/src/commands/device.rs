@@ -7,7 +7,7 @@ use revoq_proto::v1::devices_client::DevicesClient;
 
 use crate::app::CommandContext;
 use crate::commands::arguments::LimitArg;
-use crate::commands::pages::{self, Page};
+use crate::commands::pages::{self, FetchedPage};
 use crate::commands::transition::{self, NamedTransitionArgs, RevocationArgs, TransitionArgs};
 use crate::error::Error;
 use crate::output::{details, rows};
@@ -103,7 +103,7 @@ async fn list(
         async {
             let answer = answer.await?;
             let items = answer.devices.into_iter().map(Device::from).collect();
-            Ok(Page { items, next_page_token: answer.next_page_token, revision: answer.revision })
+            Ok(FetchedPage { items, next_page_token: answer.next_page_token, revision: answer.revision })
         }
     };
     let list: List<Device> = pages::collect("devices", limit.limit, fetch).await?;

@@ -23,7 +23,7 @@ use crate::app::CommandContext;
 use crate::commands::password;
 use crate::error::Error;
 use crate::password_list::{
-    ColumnRole, LineErrors, PasswordList, PasswordListEntry, PasswordListOptions, PasswordOrHash,
+    ColumnRole, PasswordList, PasswordListEntry, PasswordListErrors, PasswordListOptions, PasswordOrHash,
 };
 use crate::progress::ProgressIndicator;
 use crate::view::{List, PasswordsImported, plural};
@@ -170,8 +170,8 @@ impl ExistingPasswords {
         &self,
         entries: Vec<PasswordListEntry>,
         replace: bool,
-    ) -> Result<Vec<PasswordListEntry>, LineErrors> {
-        let mut problems = LineErrors::default();
+    ) -> Result<Vec<PasswordListEntry>, PasswordListErrors> {
+        let mut problems = PasswordListErrors::default();
         let mut of_device: HashMap<&str, usize> = HashMap::new();
         for present in self.0.values() {
             *of_device.entry(&present.device).or_default() += 1;

@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::files;
 use crate::output::{OutputFormat, details};
 use crate::parse;
-use crate::view::Issued;
+use crate::view::IssuedCertificateView;
 
 const CERTIFICATE_FILE: &str = "cert.pem";
 const KEY_FILE: &str = "key.pem";
@@ -124,7 +124,8 @@ pub(super) async fn register(
     };
     let call = |channel, request| async move { CertificatesClient::new(channel).register(request).await };
     let response = app.api()?.change(request, call).await?;
-    let issued = Issued::registered(response).ok_or(Error::IncompleteResponse("the certificate"))?;
+    let issued =
+        IssuedCertificateView::registered(response).ok_or(Error::IncompleteResponse("the certificate"))?;
     app.output.document_or_text(&issued, || details(&issued.certificate))
 }
 
@@ -185,7 +186,8 @@ fn deliver(
 ) -> Result<(), Error> {
     let leaf = response.chain.first().ok_or(Error::IncompleteResponse("the chain"))?;
     let leaf = pem::encode(pem::CERTIFICATE, leaf);
-    let mut issued = Issued::new(response).ok_or(Error::IncompleteResponse("the certificate"))?;
+    let mut issued =
+        IssuedCertificateView::new(response).ok_or(Error::IncompleteResponse("the certificate"))?;
     issued.notes().iter().for_each(|remark| app.note(remark));
     let Some(destination) = destination else {
         return print(app, &issued);
@@ -203,7 +205,7 @@ fn deliver(
 }
 
 /// Prints PEM to standard output, so that it can be redirected, and the details to standard error.
-fn print(app: &mut CommandContext<'_>, issued: &Issued) -> Result<(), Error> {
+fn print(app: &mut CommandContext<'_>, issued: &IssuedCertificateView) -> Result<(), Error> {
     if app.output.format() == OutputFormat::Table {
         app.note(details(&issued.certificate).trim_end());
     }

@@ -35,36 +35,36 @@ pub mod transition;
 pub mod watch;
 
 use crate::app::CommandContext;
-use crate::cli::Command;
+use crate::cli::TopLevelCommand;
 use crate::error::Error;
 
 /// Runs `command`.
 ///
 /// # Errors
 /// Returns the command's error, which [`Error::exit_code`] maps to an exit code.
-pub async fn run(app: &mut CommandContext<'_>, command: Command) -> Result<(), Error> {
+pub async fn run(app: &mut CommandContext<'_>, command: TopLevelCommand) -> Result<(), Error> {
     app.choose_scope(&command)?;
     match command {
-        Command::Context(command) => context::run(app, command),
-        Command::Cluster(command) => cluster::run(app, command).await,
-        Command::Node(command) => node::run(app, command).await,
-        Command::Administrator(command) => administrator::run(app, command).await,
-        Command::ApiToken(command) => api_token::run(app, command).await,
-        Command::Console => console::run(app).await,
-        Command::Tenant(command) => tenant::run(app, command).await,
-        Command::Authority(command) => authority::run(app, command).await,
-        Command::Device(command) => device::run(app, command).await,
-        Command::Certificate(command) => certificate::run(app, *command).await,
-        Command::Password(command) => password::run(app, *command).await,
-        Command::Token(command) => token::run(app, *command).await,
-        Command::Policy(command) => policy::run(app, *command).await,
-        Command::TopicMap(command) => topic_map::run(app, command).await,
-        Command::Message(command) => message::run(app, command).await,
-        Command::Retained(command) => retained::run(app, command).await,
-        Command::Session(command) => session::run(app, *command).await,
-        Command::Setting(command) => setting::run(app, command).await,
-        Command::Audit(command) => audit::run(app, command).await,
-        Command::Watch(arguments) => watch::run(app, &arguments).await,
-        Command::Completion(arguments) => completion::run(app, &arguments),
+        TopLevelCommand::Context(command) => context::run(app, command),
+        TopLevelCommand::Cluster(command) => cluster::run(app, command).await,
+        TopLevelCommand::Node(command) => node::run(app, command).await,
+        TopLevelCommand::Administrator(command) => administrator::run(app, command).await,
+        TopLevelCommand::ApiToken(command) => api_token::run(app, command).await,
+        TopLevelCommand::Console => console::run(app).await,
+        TopLevelCommand::Tenant(command) => tenant::run(app, command).await,
+        TopLevelCommand::Authority(command) => authority::run(app, command).await,
+        TopLevelCommand::Device(command) => device::run(app, command).await,
+        TopLevelCommand::Certificate(command) => certificate::run(app, *command).await,
+        TopLevelCommand::Password(command) => password::run(app, *command).await,
+        TopLevelCommand::Token(command) => token::run(app, *command).await,
+        TopLevelCommand::Policy(command) => policy::run(app, *command).await,
+        TopLevelCommand::TopicMap(command) => topic_map::run(app, command).await,
+        TopLevelCommand::Message(command) => message::run(app, command).await,
+        TopLevelCommand::Retained(command) => retained::run(app, command).await,
+        TopLevelCommand::Session(command) => session::run(app, *command).await,
+        TopLevelCommand::Setting(command) => setting::run(app, command).await,
+        TopLevelCommand::Audit(command) => audit::run(app, command).await,
+        TopLevelCommand::Watch(arguments) => watch::run(app, &arguments).await,
+        TopLevelCommand::Completion(arguments) => completion::run(app, &arguments),
     }
 }

@@ -6,7 +6,7 @@ use crate::view::List;
 /// The largest page that the control plane returns.
 pub(super) const PAGE_SIZE_MAX: usize = 1_000;
 
-pub(super) struct Page<T> {
+pub(super) struct FetchedPage<T> {
     pub(super) items: Vec<T>,
     pub(super) next_page_token: String,
     pub(super) revision: u64,
@@ -16,7 +16,7 @@ pub(super) struct Page<T> {
 pub(super) async fn collect<T, F, R>(what: &str, limit: Option<usize>, fetch: F) -> Result<List<T>, Error>
 where
     F: Fn(u32, String) -> R,
-    R: Future<Output = Result<Page<T>, Error>>,
+    R: Future<Output = Result<FetchedPage<T>, Error>>,
 {
     let limit = limit.unwrap_or(usize::MAX);
     let progress = ProgressIndicator::spinner(what);
@@ -46,7 +46,7 @@ mod tests {
             let start = token.parse::<usize>().unwrap_or(0);
             let end = (start + (size as usize).min(400)).min(total);
             let next_page_token = if end < total { end.to_string() } else { String::new() };
-            Ok(Page { items: (start..end).collect(), next_page_token, revision: 7 + start as u64 })
+            Ok(FetchedPage { items: (start..end).collect(), next_page_token, revision: 7 + start as u64 })
         };
         let list = collect("numbers", limit, fetch).await.expect("no failure");
         assert!(limit == Some(0) || list.revision == Some(7));

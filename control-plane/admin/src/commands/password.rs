@@ -14,12 +14,12 @@ use crate::app::CommandContext;
 use crate::commands::arguments::LimitArg;
 use crate::commands::certificate::CredentialStateArg;
 use crate::commands::import::{self, ImportPasswordsArgs};
-use crate::commands::pages::{self, Page};
+use crate::commands::pages::{self, FetchedPage};
 use crate::commands::transition::{self, NamedTransitionArgs, RevocationArgs, TransitionArgs};
 use crate::error::Error;
 use crate::fence::{WaitArgs, require_effective};
 use crate::output::{details, rows};
-use crate::view::{List, Password, PasswordSet};
+use crate::view::{List, Password, SetPasswordResult};
 use crate::{files, scram};
 
 /// Manage passwords, which devices send in CONNECT or prove with SCRAM-SHA-256
@@ -135,7 +135,7 @@ async fn set(app: &mut CommandContext<'_>, arguments: &SetPasswordArgs) -> Resul
     let call = |channel, request| async move { PasswordsClient::new(channel).set(request).await };
     let answer = api.change(request, call).await?;
     let password = answer.password.ok_or(Error::IncompleteResponse("the password"))?.into();
-    let mut set = PasswordSet { revision: answer.revision, text: None, password, fence: None };
+    let mut set = SetPasswordResult { revision: answer.revision, text: None, password, fence: None };
     let waited = arguments.wait.run(&api, set.revision).await;
     // The change is committed even if waiting fails, so print it before the error.
     let failed = waited.map(|fence| set.fence = fence).err();
@@ -200,7 +200,7 @@ pub(super) async fn collect<T: From<v1::Password>>(
         async {
             let answer = answer.await?;
             let items = answer.passwords.into_iter().map(T::from).collect();
-            Ok(Page { items, next_page_token: answer.next_page_token, revision: answer.revision })
+            Ok(FetchedPage { items, next_page_token: answer.next_page_token, revision: answer.revision })
         }
     };
     pages::collect("passwords", limit, fetch).await

@@ -12,7 +12,7 @@ use revoq_proto::v1::founding_client::FoundingClient;
 use crate::api::channel_with_secret;
 use crate::app::CommandContext;
 use crate::error::Error;
-use crate::view::Change;
+use crate::view::CommittedChange;
 
 /// How long to retry while the removed replicas are still voters.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -50,7 +50,7 @@ pub(super) async fn run(app: &mut CommandContext<'_>, resize: ResizeClusterArgs)
         }
     };
     let text = format!("the cluster is resizing to {count} replicas; revision {}\n", response.revision);
-    app.output.document_or_text(&Change::from(response), || text)
+    app.output.document_or_text(&CommittedChange::from(response), || text)
 }
 
 async fn resize_by_secret(replicas: Vec<v1::Seat>, secret: &Secret) -> Result<v1::ChangeResponse, Error> {

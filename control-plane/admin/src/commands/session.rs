@@ -10,7 +10,7 @@ use crate::commands::persistent_session::{self, PurgeSessionArgs};
 use crate::error::Error;
 use crate::output::rows;
 use crate::parse::{self, CommandTarget};
-use crate::view::{List, NodeCount, QueueList, Refusal, SessionList};
+use crate::view::{List, NodeSessionCount, QueueList, Refusal, SessionList};
 
 /// Inspect and end live and persistent sessions
 #[derive(Debug, Subcommand)]
@@ -78,7 +78,7 @@ pub struct DisconnectArgs {
 
 #[derive(Serialize)]
 struct DisconnectResult {
-    nodes: Vec<NodeCount>,
+    nodes: Vec<NodeSessionCount>,
     missing: Vec<String>,
 }
 
@@ -160,7 +160,7 @@ async fn disconnect(app: &mut CommandContext<'_>, arguments: DisconnectArgs) -> 
     }
     let response = api.change(request, call).await?;
     note_missing(app, &response.missing);
-    let nodes = response.sessions.into_iter().map(NodeCount::from).collect();
+    let nodes = response.sessions.into_iter().map(NodeSessionCount::from).collect();
     let disconnected = DisconnectResult { nodes, missing: response.missing };
     app.output.document_or_text(&disconnected, || rows(&disconnected.nodes))
 }

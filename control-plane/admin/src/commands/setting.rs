@@ -8,7 +8,7 @@ use crate::app::CommandContext;
 use crate::commands::{changed, session};
 use crate::error::Error;
 use crate::fence::WaitArgs;
-use crate::view::{Change, List, SessionList, Setting, plural};
+use crate::view::{CommittedChange, List, SessionList, Setting, plural};
 
 /// Show and change settings, which take effect on every node at run time
 #[derive(Debug, Subcommand)]
@@ -99,7 +99,7 @@ async fn set(app: &mut CommandContext<'_>, arguments: SetSettingArgs) -> Result<
     let within = tenant.map_or_else(String::new, |tenant| format!(" for tenant {tenant}"));
     let request = v1::SetSettingRequest { key: arguments.key.clone(), value: value.clone(), before: None };
     let call = |channel, request| async move { SettingsClient::new(channel).set(request).await };
-    let change = Change::from(api.change(request, call).await?);
+    let change = CommittedChange::from(api.change(request, call).await?);
     let value = if arguments.default { "its default" } else { value.as_str() };
     let text = format!("{} is set to {value}{within}; revision {}\n", arguments.key, change.revision);
     changed::show(app, &api, change, arguments.wait, text).await

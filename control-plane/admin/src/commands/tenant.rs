@@ -7,7 +7,7 @@ use revoq_proto::v1::tenants_client::TenantsClient;
 use crate::app::CommandContext;
 use crate::commands::transition::{self, RevocationArgs, TransitionArgs};
 use crate::error::Error;
-use crate::view::{Change, List, Tenant};
+use crate::view::{CommittedChange, List, Tenant};
 
 /// Manage tenants: isolated namespaces of devices, authorities and topics
 #[derive(Debug, Subcommand)]
@@ -50,7 +50,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: TenantCommand) -> Result
             let call = |channel, request| async move { TenantsClient::new(channel).create(request).await };
             let response = app.api()?.change(request, call).await?;
             let text = format!("tenant {name} created; revision {}\n", response.revision);
-            app.output.document_or_text(&Change::from(response), || text)
+            app.output.document_or_text(&CommittedChange::from(response), || text)
         }
         TenantCommand::List => {
             let call = |channel, request| async move { TenantsClient::new(channel).list(request).await };

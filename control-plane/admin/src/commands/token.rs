@@ -9,7 +9,7 @@ use revoq_proto::v1::tokens_client::TokensClient;
 use crate::app::CommandContext;
 use crate::commands::arguments::LimitArg;
 use crate::commands::certificate::CredentialStateArg;
-use crate::commands::pages::{self, Page};
+use crate::commands::pages::{self, FetchedPage};
 use crate::commands::transition::{self, NamedTransitionArgs, RevocationArgs, TransitionArgs};
 use crate::error::Error;
 use crate::view::{List, Token, TokenCreated};
@@ -142,7 +142,7 @@ async fn list(app: &mut CommandContext<'_>, arguments: &ListTokensArgs) -> Resul
         async {
             let answer = answer.await?;
             let items = answer.tokens.into_iter().map(Token::from).collect();
-            Ok(Page { items, next_page_token: answer.next_page_token, revision: answer.revision })
+            Ok(FetchedPage { items, next_page_token: answer.next_page_token, revision: answer.revision })
         }
     };
     let list: List<Token> = pages::collect("tokens", arguments.limit.limit, fetch).await?;

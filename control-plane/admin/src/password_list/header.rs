@@ -1,7 +1,7 @@
 //! Finds the header row of a list.
 use revoq_credentials::Username;
 
-use super::LineErrors;
+use super::PasswordListErrors;
 use super::fields::{CsvDialect, NumberedLine, SEPARATORS};
 use super::titles::{HeaderCandidate, RowClassification};
 
@@ -24,7 +24,7 @@ pub(super) fn find<'a>(
     rows: &[NumberedLine<'a>],
     comment: Option<NumberedLine<'a>>,
     has_header: Option<bool>,
-) -> Result<Option<HeaderRow<'a>>, LineErrors> {
+) -> Result<Option<HeaderRow<'a>>, PasswordListErrors> {
     if has_header == Some(false) {
         return Ok(None);
     }
@@ -34,19 +34,20 @@ pub(super) fn find<'a>(
     if let Some(header) = headers.find(|header| header.line.number == first.number || is_table(header)) {
         let mut above = rows.iter().take_while(|line| line.number < header.line.number);
         if has_header.is_none() && above.any(|line| could_be_login(line.text)) {
-            return Err(LineErrors::one(header.line.number, ROWS_ABOVE));
+            return Err(PasswordListErrors::one(header.line.number, ROWS_ABOVE));
         }
         return Ok(Some(header));
     }
     if let Some(header) = comment.and_then(|comment| commented(comment, first)) {
         return Ok(Some(header));
     }
-    let dialect = CsvDialect::detect(rows).map_err(|problem| LineErrors::one(first.number, problem))?;
+    let dialect =
+        CsvDialect::detect(rows).map_err(|problem| PasswordListErrors::one(first.number, problem))?;
     let row = HeaderCandidate::new(first.text, dialect.separator);
     match (has_header, row.classification) {
         (Some(true), _) => Ok(Some(HeaderRow { line: first, row })),
         (_, RowClassification::Login) => Ok(None),
-        _ => Err(LineErrors::one(first.number, AMBIGUOUS)),
+        _ => Err(PasswordListErrors::one(first.number, AMBIGUOUS)),
     }
 }
 

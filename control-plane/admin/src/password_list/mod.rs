@@ -22,7 +22,7 @@ use revoq_proto::scram;
 use columns::ColumnLayout;
 pub use columns::ColumnRole;
 use fields::NumberedLine;
-pub use problems::LineErrors;
+pub use problems::PasswordListErrors;
 
 /// The maximum number of lines in a list.
 pub const LINES_MAX: usize = 1_000_000;
@@ -90,24 +90,24 @@ impl PasswordList {
     ///
     /// # Errors
     /// Lists the invalid lines.
-    pub fn parse(text: &str, options: &PasswordListOptions<'_>) -> Result<PasswordList, LineErrors> {
+    pub fn parse(text: &str, options: &PasswordListOptions<'_>) -> Result<PasswordList, PasswordListErrors> {
         if text.lines().nth(LINES_MAX).is_some() {
             let problem = format!("a list has at most {LINES_MAX} lines: split the file");
-            return Err(LineErrors::one(LINES_MAX + 1, problem));
+            return Err(PasswordListErrors::one(LINES_MAX + 1, problem));
         }
         let (comments, mut rows): (Vec<_>, Vec<_>) =
             fields::lines(text).partition(|line| line.text.starts_with('#'));
-        let first = rows.first().ok_or_else(|| LineErrors::one(1, NO_USERNAMES))?.number;
+        let first = rows.first().ok_or_else(|| PasswordListErrors::one(1, NO_USERNAMES))?.number;
         let comment = comments.into_iter().take_while(|comment| comment.number < first).last();
         let header = header::find(&rows, comment, options.has_header)?;
         let (line, columns) = match &header {
             Some(header) => (header.line.number, ColumnLayout::with_header(&header.row, options.columns)),
             None => (first, ColumnLayout::without_header(&rows, options.columns)),
         };
-        let columns = columns.map_err(|problem| LineErrors::one(line, problem))?;
+        let columns = columns.map_err(|problem| PasswordListErrors::one(line, problem))?;
         let skipped = header.as_ref().map(|header| remove_header(&mut rows, header.line)).unwrap_or_default();
         if rows.is_empty() {
-            return Err(LineErrors::one(1, NO_USERNAMES));
+            return Err(PasswordListErrors::one(1, NO_USERNAMES));
         }
         let entries = entries(&rows, &columns, options.device_prefix)?;
         Ok(PasswordList { entries, header: header.map(|_| line), columns: columns.order, skipped })
@@ -128,8 +128,8 @@ fn entries(
     lines: &[NumberedLine<'_>],
     columns: &ColumnLayout,
     device_prefix: Option<&DeviceName>,
-) -> Result<Vec<PasswordListEntry>, LineErrors> {
-    let mut problems = LineErrors::default();
+) -> Result<Vec<PasswordListEntry>, PasswordListErrors> {
+    let mut problems = PasswordListErrors::default();
     let mut entries = Vec::with_capacity(lines.len());
     let mut seen = HashMap::with_capacity(lines.len());
     let mut lines = lines.iter();

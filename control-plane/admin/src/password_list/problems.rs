@@ -6,15 +6,15 @@ const SHOWN_MAX: usize = 20;
 
 /// The problems in a list, displayed one per line.
 #[derive(Debug, Default)]
-pub struct LineErrors {
+pub struct PasswordListErrors {
     shown: Vec<String>,
     count: usize,
 }
 
-impl LineErrors {
+impl PasswordListErrors {
     /// Creates a collection with a single problem.
-    pub fn one(line: usize, problem: impl fmt::Display) -> LineErrors {
-        let mut problems = LineErrors::default();
+    pub fn one(line: usize, problem: impl fmt::Display) -> PasswordListErrors {
+        let mut problems = PasswordListErrors::default();
         problems.add(line, problem);
         problems
     }
@@ -31,12 +31,12 @@ impl LineErrors {
     ///
     /// # Errors
     /// The problems, if there are any.
-    pub fn into_result<T>(self, read: T) -> Result<T, LineErrors> {
+    pub fn into_result<T>(self, read: T) -> Result<T, PasswordListErrors> {
         if self.count == 0 { Ok(read) } else { Err(self) }
     }
 }
 
-impl fmt::Display for LineErrors {
+impl fmt::Display for PasswordListErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.shown.join("\n"))?;
         match self.count - self.shown.len() {

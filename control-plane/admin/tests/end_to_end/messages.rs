@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use revoq_control::{Config, Join, NodeKind, Replica};
 use revoq_credentials::{NodeId, Operation};
-use revoq_message::{ClockEpoch, Message, StreamId, SubscriptionTerms, Tick};
+use revoq_message::{ClockEpoch, Message, MonotonicMillis, StreamId, SubscriptionParameters};
 use revoq_message_log::{
     ClaimCommand, Client, CommandBatch, DetachCommand, LogCommand, MessageLogEntry, Process, PublishCommand,
     Session, SubscribeCommand, TenantLimits, query,
@@ -62,7 +62,7 @@ fn message(topic: &str, retain: bool, payload: &[u8]) -> Vec<u8> {
     let (qos, properties) = (QoS::AtLeastOnce, PublishProperties::default());
     let packet = Packet { dup: false, qos, retain, topic, packet_id: None, properties, payload };
     let mut bytes = Vec::new();
-    Message::new(packet, Tick(now())).encode(ClockEpoch(0), &mut bytes);
+    Message::new(packet, MonotonicMillis(now())).encode(ClockEpoch(0), &mut bytes);
     bytes
 }
 
@@ -143,7 +143,8 @@ impl MessageLogCluster {
     async fn subscribe(&mut self, session: Session<'_>, filter: &str) {
         let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
         let mut terms = Vec::new();
-        SubscriptionTerms { options, id: None, stream: StreamId(0), is_mapped: false }.encode(&mut terms);
+        SubscriptionParameters { options, id: None, stream: StreamId(0), is_mapped: false }
+            .encode(&mut terms);
         self.propose(&[LogCommand::Subscribe(SubscribeCommand {
             session,
             filter,

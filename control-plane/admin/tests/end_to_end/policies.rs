@@ -22,7 +22,8 @@ impl MockPolicies {
     /// Returns a policy's text and its attachments, formatted as `revoqctl` prints them.
     fn of(&self, name: &str) -> Option<(String, Vec<String>)> {
         let shown = self.0.lock().expect("the lock is not poisoned").get(name)?.clone();
-        let clients = shown.clients.into_iter().map(|of| revoq_admin::view::Clients::from(of).to_string());
+        let clients =
+            shown.clients.into_iter().map(|of| revoq_admin::view::PolicyClientSelector::from(of).to_string());
         Some((shown.policy?.text, clients.collect()))
     }
 

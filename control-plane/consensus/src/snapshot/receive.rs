@@ -11,7 +11,7 @@ use super::SnapshotFiles;
 use crate::store::StoreResources;
 
 /// A file that is being received.
-struct PartialFile {
+struct PartialSnapshotFile {
     name: String,
     file: File,
     hash: Sha256,
@@ -28,7 +28,7 @@ where
     let dir = shared.scratch()?;
     let mut paths = Vec::new();
     let mut overall = Sha256::new();
-    let mut open: Option<PartialFile> = None;
+    let mut open: Option<PartialSnapshotFile> = None;
     while let Some(chunk) = chunks.next().await {
         let chunk = chunk?;
         if chunk.file.is_empty() {
@@ -46,7 +46,7 @@ where
                 let path = dir.path().join(format!("{:06}.sst", paths.len()));
                 let file = File::create_new(&path).await?;
                 paths.push(path);
-                PartialFile { name: chunk.file, file, hash: Sha256::new() }
+                PartialSnapshotFile { name: chunk.file, file, hash: Sha256::new() }
             }
         };
         check_space(shared, chunk.data.len())?;

@@ -17,7 +17,7 @@ use super::{Budget, DB_DIR, DiskUsage, Store, StoreTuning, WATERMARK_FILE};
 use crate::Error;
 use crate::log::LogStore;
 use crate::storage_suite::temp_dir;
-use crate::types::{Blob, LogEntry, LogId, Vote};
+use crate::types::{LogEntry, LogId, OpaquePayload, Vote};
 
 const GROUP: u32 = 1;
 
@@ -26,7 +26,7 @@ fn entry(index: u64) -> LogEntry {
         LogId::new(openraft::impls::leader_id_std::LeaderId::<u64, u64>::new(1, 1).to_committed(), index);
     // Some entries span several blocks of the write-ahead log, but most do not.
     let size = if index % 9 == 4 { 40_000 } else { 40 + usize::try_from(index).expect("it fits in usize") };
-    LogEntry::new(id, EntryPayload::Normal(Blob(vec![7; size].into())))
+    LogEntry::new(id, EntryPayload::Normal(OpaquePayload(vec![7; size].into())))
 }
 
 /// An open store, with the entries and the term that it has acknowledged.

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use rocksdb::{DEFAULT_COLUMN_FAMILY_NAME, MergeOperands, Options, WriteBatch, properties};
 use tokio::sync::watch;
 
-use super::watermark::{DurabilityWatermark, Manifest};
+use super::watermark::{DurabilityWatermark, RocksDbManifestPosition};
 use super::{ColumnFamilyHandle, DB_DIR, Db, DiskUsage};
 use crate::Error;
 use crate::error::is_out_of_files;
@@ -28,7 +28,7 @@ const REPEATED_ERROR: &str = "Seen error";
 const FIRST_ERROR_WAIT: Duration = Duration::from_millis(200);
 
 /// The open database. Fields are dropped in order, so dropping `_closed` signals that the files are closed.
-pub(crate) struct Database {
+pub(crate) struct RocksDbHandle {
     pub(crate) db: Db,
     /// The store's directory.
     dir: PathBuf,
@@ -38,14 +38,14 @@ pub(crate) struct Database {
     written: AtomicU64,
     watermark: DurabilityWatermark,
     /// The manifest at the previous check.
-    manifest: Mutex<Manifest>,
+    manifest: Mutex<RocksDbManifestPosition>,
     /// The fault that stopped all writes, if any.
     fault: watch::Sender<Option<Error>>,
     _lock: File,
     _closed: watch::Sender<()>,
 }
 
-impl Database {
+impl RocksDbHandle {
     pub(super) fn new(
         db: Db,
         dir: &Path,
@@ -119,15 +119,19 @@ impl Database {
     /// Updates the watermark with the manifest as the previous check saw it. Anything added to the manifest
     /// since then may not be on disk yet.
     fn watch_manifest(&self) -> io::Result<()> {
-        let now = Manifest::in_use(&self.dir.join(DB_DIR))?;
+        let now = RocksDbManifestPosition::in_use(&self.dir.join(DB_DIR))?;
         let before = std::mem::replace(&mut *self.manifest.lock(), now);
-        if before == Manifest::default() { Ok(()) } else { self.watermark.record_manifest(before) }
+        if before == RocksDbManifestPosition::default() {
+            Ok(())
+        } else {
+            self.watermark.record_manifest(before)
+        }
     }
 
     /// Records the current manifest in the watermark. Call it only after a manifest change that is known to
     /// be on disk.
     pub(super) fn record_manifest(&self) -> io::Result<()> {
-        self.watermark.record_manifest(Manifest::in_use(&self.dir.join(DB_DIR))?)
+        self.watermark.record_manifest(RocksDbManifestPosition::in_use(&self.dir.join(DB_DIR))?)
     }
 
     /// Records a disk fault, which stops the store's groups. Only the first fault is kept.
@@ -141,7 +145,7 @@ impl Database {
         });
     }
 
-    /// Like [`Database::fail`], for work that will be retried. Running out of file descriptors is only
+    /// Like [`RocksDbHandle::fail`], for work that will be retried. Running out of file descriptors is only
     /// logged.
     pub(crate) fn report(&self, text: String) {
         if is_out_of_files(&text) {
@@ -151,7 +155,7 @@ impl Database {
         }
     }
 
-    /// Like [`Database::fail`], for a RocksDB error.
+    /// Like [`RocksDbHandle::fail`], for a RocksDB error.
     pub(crate) fn failed(&self, error: rocksdb::Error) -> io::Error {
         let text = error.into_string();
         if text.contains(REPEATED_ERROR) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{Builder, JoinHandle};
 
-use super::Database;
+use super::RocksDbHandle;
 
 /// Called once all writes made before the request are on disk, or with the error that prevented it.
 type FlushCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
@@ -18,7 +18,7 @@ pub(crate) struct WalFlusher {
 }
 
 impl WalFlusher {
-    pub(super) fn spawn(database: Arc<Database>) -> io::Result<Self> {
+    pub(super) fn spawn(database: Arc<RocksDbHandle>) -> io::Result<Self> {
         let (queue, waiting) = channel();
         let thread = Builder::new().name("raft-flush".to_owned()).spawn(move || run(&database, &waiting))?;
         Ok(Self { queue: Some(queue), thread: Some(thread) })
@@ -59,7 +59,7 @@ impl Drop for WalFlusher {
     }
 }
 
-fn run(database: &Database, waiting: &Receiver<FlushCallback>) {
+fn run(database: &RocksDbHandle, waiting: &Receiver<FlushCallback>) {
     let mut batch = Vec::new();
     while let Ok(first) = waiting.recv() {
         batch.push(first);

@@ -28,14 +28,14 @@ const GENERATION: &[u8] = b"generation";
 
 /// The metadata of a state, written with every batch.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct StateMeta {
+pub(crate) struct StateMachineMetadata {
     pub(crate) applied: Option<LogId>,
     pub(crate) digest: Digest,
     /// Change rows up to this index have been compacted.
     pub(crate) changes_floor: u64,
 }
 
-impl StateMeta {
+impl StateMachineMetadata {
     pub(crate) fn index(&self) -> u64 {
         self.applied.map_or(0, |id| id.index)
     }
@@ -127,7 +127,11 @@ impl GroupStore {
     }
 
     /// Replaces the state with the rows in `files`. A crash leaves either the old state or the new one.
-    pub(crate) fn replace_state(&self, expected: &SnapshotMeta, files: &[PathBuf]) -> io::Result<StateMeta> {
+    pub(crate) fn replace_state(
+        &self,
+        expected: &SnapshotMeta,
+        files: &[PathBuf],
+    ) -> io::Result<StateMachineMetadata> {
         let old = *self.generation.read();
         let (new, name) = (old + 1, self.family_name(old + 1));
         self.drop_other_generations(old).map_err(io::Error::other)?;
@@ -182,9 +186,9 @@ impl GroupStore {
 }
 
 /// Reads the metadata of the state in `family`.
-pub(crate) fn state_meta(db: &Db, family: &ColumnFamilyHandle<'_>) -> io::Result<StateMeta> {
+pub(crate) fn state_meta(db: &Db, family: &ColumnFamilyHandle<'_>) -> io::Result<StateMachineMetadata> {
     let value = db.get_pinned_cf(family, APPLIED).map_err(io_error)?;
-    value.map_or_else(|| Ok(StateMeta::default()), |bytes| decode(&bytes))
+    value.map_or_else(|| Ok(StateMachineMetadata::default()), |bytes| decode(&bytes))
 }
 
 /// Reads the last membership applied to the state in `family`.
@@ -201,7 +205,7 @@ pub(crate) fn state_meta_key() -> &'static [u8] {
 pub(crate) fn put_state_meta(
     batch: &mut WriteBatch,
     family: &ColumnFamilyHandle<'_>,
-    state_meta: &StateMeta,
+    state_meta: &StateMachineMetadata,
 ) -> io::Result<()> {
     batch.put_cf(family, APPLIED, encode(state_meta)?);
     Ok(())

@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-use super::Database;
+use super::RocksDbHandle;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -17,7 +17,7 @@ pub(super) struct MaintenanceThread {
 }
 
 impl MaintenanceThread {
-    pub(super) fn spawn(database: Arc<Database>) -> io::Result<Self> {
+    pub(super) fn spawn(database: Arc<RocksDbHandle>) -> io::Result<Self> {
         let (running, ended) = channel();
         let thread = Builder::new().name("raft-keep".to_owned()).spawn(move || run(&database, &ended))?;
         Ok(Self { running: Some(running), thread: Some(thread) })
@@ -35,7 +35,7 @@ impl Drop for MaintenanceThread {
     }
 }
 
-fn run(database: &Database, ended: &Receiver<()>) {
+fn run(database: &RocksDbHandle, ended: &Receiver<()>) {
     while ended.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
         database.maintain();
     }

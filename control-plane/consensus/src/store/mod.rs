@@ -24,12 +24,12 @@ use rustix::io::Errno;
 use tokio::sync::watch;
 
 use crate::Error;
-pub(crate) use database::Database;
+pub(crate) use database::RocksDbHandle;
 pub use disk::DiskUsage;
 use flusher::WalFlusher;
 pub(crate) use group::{
-    GroupStore, ROW, StateMeta, change_key, membership, put_membership, put_state_meta, row_key, state_meta,
-    state_meta_key,
+    GroupStore, ROW, StateMachineMetadata, change_key, membership, put_membership, put_state_meta, row_key,
+    state_meta, state_meta_key,
 };
 use maintenance::MaintenanceThread;
 pub use options::Budget;
@@ -47,7 +47,7 @@ pub struct Store {
 
 /// The resources that the groups of a store share.
 pub(crate) struct StoreResources {
-    pub(crate) database: Arc<Database>,
+    pub(crate) database: Arc<RocksDbHandle>,
     pub(crate) flusher: WalFlusher,
     pub(crate) tuning: StoreTuning,
     _maintenance: MaintenanceThread,
@@ -100,7 +100,7 @@ impl Store {
         let tuning = StoreTuning::new(budget, DiskUsage::of(path).map_err(disk)?);
         let (db, written, watermark) = recovery::open(path, &scratch, &tuning)?;
         let (sender, closed) = watch::channel(());
-        let database = Arc::new(Database::new(db, path, written, watermark, lock, sender));
+        let database = Arc::new(RocksDbHandle::new(db, path, written, watermark, lock, sender));
         let flusher = WalFlusher::spawn(Arc::clone(&database))?;
         let maintenance = MaintenanceThread::spawn(Arc::clone(&database))?;
         let scratch_next = AtomicU64::new(0);

@@ -4,7 +4,7 @@ use std::path::Path;
 use rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
 
 use super::database::write_counters;
-use super::watermark::{DurabilityWatermark, DurablePoint, Manifest};
+use super::watermark::{DurabilityWatermark, DurablePoint, RocksDbManifestPosition};
 use super::{DB_DIR, Db, StoreTuning, WATERMARK_FILE, tail};
 use crate::Error;
 
@@ -55,14 +55,14 @@ pub(super) fn open(
         );
     }
     // By now the recovered writes are in SST files, and the manifest has been rewritten.
-    let manifest = Manifest::in_use(&db_dir).map_err(|error| unreadable(dir, &error))?;
+    let manifest = RocksDbManifestPosition::in_use(&db_dir).map_err(|error| unreadable(dir, &error))?;
     let watermark = create(dir, DurablePoint { writes: last, manifest })?;
     Ok((db, last, watermark))
 }
 
 /// Checks that the manifest has not regressed: it may only grow or be replaced by a later one.
-fn check_manifest(dir: &Path, db_dir: &Path, required: Manifest) -> Result<(), Error> {
-    let manifest = Manifest::in_use(db_dir).map_err(|error| unreadable(dir, &error))?;
+fn check_manifest(dir: &Path, db_dir: &Path, required: RocksDbManifestPosition) -> Result<(), Error> {
+    let manifest = RocksDbManifestPosition::in_use(db_dir).map_err(|error| unreadable(dir, &error))?;
     if manifest < required {
         let reason = format!("its manifest is out of date: found {manifest:?}, expected {required:?}");
         return Err(damaged(dir, reason));

@@ -26,18 +26,18 @@ const RECORD_BYTES: usize = 40;
 pub(super) struct DurablePoint {
     /// The number of durable writes.
     pub(super) writes: u64,
-    pub(super) manifest: Manifest,
+    pub(super) manifest: RocksDbManifestPosition,
 }
 
 /// The number and size in bytes of a RocksDB manifest. A manifest only grows, until one with a higher number
 /// replaces it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Manifest {
+pub(super) struct RocksDbManifestPosition {
     number: u64,
     size: u64,
 }
 
-impl Manifest {
+impl RocksDbManifestPosition {
     /// Returns the manifest that the database in `db_dir` currently uses.
     pub(super) fn in_use(db_dir: &Path) -> io::Result<Self> {
         // RocksDB may replace the manifest between reading its name and reading its size.
@@ -96,7 +96,7 @@ impl DurabilityWatermark {
     }
 
     /// Records `manifest`, which must be on disk.
-    pub(super) fn record_manifest(&self, manifest: Manifest) -> io::Result<()> {
+    pub(super) fn record_manifest(&self, manifest: RocksDbManifestPosition) -> io::Result<()> {
         self.update(|point| point.manifest = manifest)
     }
 
@@ -134,7 +134,7 @@ fn read_slot(file: &File, slot: u64) -> Option<DurablePoint> {
     let mut found = [0; RECORD_BYTES];
     file.read_exact_at(&mut found, slot * SLOT_BYTES).ok()?;
     let number = |at: usize| found[at..at + 8].try_into().ok().map(u64::from_be_bytes);
-    let manifest = Manifest { number: number(16)?, size: number(24)? };
+    let manifest = RocksDbManifestPosition { number: number(16)?, size: number(24)? };
     let point = DurablePoint { writes: number(8)?, manifest };
     (found == record(point)).then_some(point)
 }
@@ -148,7 +148,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("durable");
         assert_eq!(DurabilityWatermark::read(&path).expect("absent"), None);
-        let manifest = Manifest { number: 4, size: 100 };
+        let manifest = RocksDbManifestPosition { number: 4, size: 100 };
         let point = |writes| DurablePoint { writes, manifest };
         let watermark = DurabilityWatermark::create(&path, point(7)).expect("created");
         let read = || DurabilityWatermark::read(&path).expect("a record is valid");
@@ -156,7 +156,7 @@ mod tests {
         watermark.record_writes(8).expect("written");
         assert_eq!(read(), Some(point(8)));
         watermark.record_writes(9).expect("written");
-        let manifest = Manifest { size: 120, ..manifest };
+        let manifest = RocksDbManifestPosition { size: 120, ..manifest };
         watermark.record_manifest(manifest).expect("written");
         watermark.sync().expect("synced");
         assert_eq!(read(), Some(DurablePoint { writes: 9, manifest }));

@@ -12,7 +12,7 @@ const BROKER: &str = "broker ";
 
 /// A caller that the access layer has accepted. Stored in the extensions of each request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Caller {
+pub(crate) enum AuthenticatedCaller {
     /// A caller without a client certificate.
     Anonymous,
     Administrator {
@@ -22,7 +22,7 @@ pub(crate) enum Caller {
         role: Role,
         /// The tenant that the administrator is restricted to; `None` for the whole cluster.
         tenant: Option<TenantName>,
-        /// The tenant scope requested for this call; see [`Caller::scope`].
+        /// The tenant scope requested for this call; see [`AuthenticatedCaller::scope`].
         requested: Option<TenantName>,
     },
     Broker {
@@ -43,10 +43,12 @@ pub(crate) enum Caller {
     Local,
 }
 
-impl Caller {
+impl AuthenticatedCaller {
     /// Sets the tenant scope that the call requested.
-    pub(crate) fn limited_to(mut self, tenant: Option<TenantName>) -> Caller {
-        if let Caller::Administrator { requested, .. } | Caller::Replica { requested, .. } = &mut self {
+    pub(crate) fn limited_to(mut self, tenant: Option<TenantName>) -> AuthenticatedCaller {
+        if let AuthenticatedCaller::Administrator { requested, .. }
+        | AuthenticatedCaller::Replica { requested, .. } = &mut self
+        {
             *requested = tenant;
         }
         self
@@ -66,14 +68,15 @@ impl Caller {
     /// The tenant that the caller's credential is restricted to.
     pub(crate) fn bound_to(&self) -> Option<&TenantName> {
         match self {
-            Caller::Administrator { tenant, .. } => tenant.as_ref(),
+            AuthenticatedCaller::Administrator { tenant, .. } => tenant.as_ref(),
             _ => None,
         }
     }
 
     pub(super) fn requested(&self) -> Option<&TenantName> {
         match self {
-            Caller::Administrator { requested, .. } | Caller::Replica { requested, .. } => requested.as_ref(),
+            AuthenticatedCaller::Administrator { requested, .. }
+            | AuthenticatedCaller::Replica { requested, .. } => requested.as_ref(),
             _ => None,
         }
     }
@@ -81,38 +84,40 @@ impl Caller {
     /// Describes the kind of caller, for error messages.
     pub(crate) fn kind(&self) -> String {
         match self {
-            Caller::Anonymous => "anonymous".to_owned(),
-            Caller::Administrator { role, tenant: None, .. } => {
+            AuthenticatedCaller::Anonymous => "anonymous".to_owned(),
+            AuthenticatedCaller::Administrator { role, tenant: None, .. } => {
                 format!("an administrator with the role {role}")
             }
-            Caller::Administrator { role, tenant: Some(tenant), .. } => {
+            AuthenticatedCaller::Administrator { role, tenant: Some(tenant), .. } => {
                 format!("an administrator of tenant {tenant} alone, with the role {role}")
             }
-            Caller::Broker { .. } => "a broker node".to_owned(),
-            Caller::Replica { .. } => "a replica".to_owned(),
-            Caller::Joining { .. } => "a node that joins".to_owned(),
-            Caller::Local => "this replica".to_owned(),
+            AuthenticatedCaller::Broker { .. } => "a broker node".to_owned(),
+            AuthenticatedCaller::Replica { .. } => "a replica".to_owned(),
+            AuthenticatedCaller::Joining { .. } => "a node that joins".to_owned(),
+            AuthenticatedCaller::Local => "this replica".to_owned(),
         }
     }
 }
 
-impl From<Administrator> for Caller {
-    fn from(Administrator { name, fingerprint, role, tenant, .. }: Administrator) -> Caller {
-        Caller::Administrator { name, fingerprint, role, tenant, requested: None }
+impl From<Administrator> for AuthenticatedCaller {
+    fn from(Administrator { name, fingerprint, role, tenant, .. }: Administrator) -> AuthenticatedCaller {
+        AuthenticatedCaller::Administrator { name, fingerprint, role, tenant, requested: None }
     }
 }
 
 /// Formats the caller as it appears in the audit log.
-impl fmt::Display for Caller {
+impl fmt::Display for AuthenticatedCaller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Caller::Anonymous => f.write_str("anonymous"),
-            Caller::Administrator { name, tenant: None, .. } => write!(f, "{name}"),
-            Caller::Administrator { name, tenant: Some(tenant), .. } => write!(f, "{tenant}/{name}"),
-            Caller::Broker { name, .. } => write!(f, "{BROKER}{name}"),
-            Caller::Replica { name, .. } => write!(f, "replica {name}"),
-            Caller::Joining { kind, name } => write!(f, "joining {kind} {name}"),
-            Caller::Local => f.write_str("control-plane"),
+            AuthenticatedCaller::Anonymous => f.write_str("anonymous"),
+            AuthenticatedCaller::Administrator { name, tenant: None, .. } => write!(f, "{name}"),
+            AuthenticatedCaller::Administrator { name, tenant: Some(tenant), .. } => {
+                write!(f, "{tenant}/{name}")
+            }
+            AuthenticatedCaller::Broker { name, .. } => write!(f, "{BROKER}{name}"),
+            AuthenticatedCaller::Replica { name, .. } => write!(f, "replica {name}"),
+            AuthenticatedCaller::Joining { kind, name } => write!(f, "joining {kind} {name}"),
+            AuthenticatedCaller::Local => f.write_str("control-plane"),
         }
     }
 }
@@ -123,6 +128,6 @@ pub(crate) fn is_broker_node(actor: &str) -> bool {
 }
 
 /// Returns the caller of a request.
-pub(crate) fn caller<T>(request: &Request<T>) -> Caller {
-    request.extensions().get::<Caller>().cloned().unwrap_or(Caller::Anonymous)
+pub(crate) fn caller<T>(request: &Request<T>) -> AuthenticatedCaller {
+    request.extensions().get::<AuthenticatedCaller>().cloned().unwrap_or(AuthenticatedCaller::Anonymous)
 }

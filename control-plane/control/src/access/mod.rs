@@ -31,9 +31,9 @@ use crate::seal::KeyEncryptionKey;
 use crate::signer::ClusterRole;
 use crate::tls::PeerCertificate;
 
-pub(crate) use caller::{Caller, caller, is_broker_node};
+pub(crate) use caller::{AuthenticatedCaller, caller, is_broker_node};
 use permission::lacks;
-pub(crate) use permission::{Action, Permit, has_role};
+pub(crate) use permission::{AdminAction, AuthorizationProof, has_role};
 use refusals::RejectionAuditor;
 use requirement::{CallerRequirement, requirement};
 pub(crate) use scope::{AccessTarget, check_tenant_active};
@@ -73,9 +73,13 @@ impl AccessControl {
     }
 
     /// Identifies the caller and checks that it may call `path`.
-    pub(crate) fn authorize(&self, path: &str, peer: Option<&PeerCertificate>) -> Result<Caller, Status> {
+    pub(crate) fn authorize(
+        &self,
+        path: &str,
+        peer: Option<&PeerCertificate>,
+    ) -> Result<AuthenticatedCaller, Status> {
         // The server itself responds to calls of unknown methods.
-        let Some(requirement) = requirement(path) else { return Ok(Caller::Anonymous) };
+        let Some(requirement) = requirement(path) else { return Ok(AuthenticatedCaller::Anonymous) };
         if needs_initial_majority(path, requirement)
             && let Some(missing) = self.majority.missing(|| self.plane.group.status())
         {
@@ -93,8 +97,8 @@ impl AccessControl {
         &self,
         requirement: CallerRequirement,
         peer: Option<&PeerCertificate>,
-    ) -> Result<Caller, Status> {
-        let Some(peer) = peer else { return Ok(Caller::Anonymous) };
+    ) -> Result<AuthenticatedCaller, Status> {
+        let Some(peer) = peer else { return Ok(AuthenticatedCaller::Anonymous) };
         let now = self.plane.clock.now();
         if peer.not_after < now {
             return Err(Status::unauthenticated(format!(
@@ -149,8 +153,8 @@ impl AccessControl {
     }
 
     /// Checks that an administrator is still authorized to read a stream that it opened.
-    pub(crate) fn recheck(&self, caller: &Caller) -> Result<(), Status> {
-        let Caller::Administrator { name, fingerprint, .. } = caller else { return Ok(()) };
+    pub(crate) fn recheck(&self, caller: &AuthenticatedCaller) -> Result<(), Status> {
+        let AuthenticatedCaller::Administrator { name, fingerprint, .. } = caller else { return Ok(()) };
         let reader = self.plane.stale_read()?;
         check_tenant_active(&reader, caller)?;
         match query::administrator_by_fingerprint(&reader, fingerprint).map_err(Error::from)? {
@@ -163,7 +167,7 @@ impl AccessControl {
     }
 
     /// Audits a call that an operation rejected for lack of permission.
-    fn denied(&self, caller: &Caller, action: Action, text: &str) {
+    fn denied(&self, caller: &AuthenticatedCaller, action: AdminAction, text: &str) {
         self.metrics.refusal("permission_denied");
         let action = action.name().replace('.', "/");
         self.refusals.record(&self.plane, caller.to_string(), &action, "permission_denied", text);
@@ -210,41 +214,51 @@ fn remedy(role: Option<ClusterRole>) -> &'static str {
 /// changes.
 fn check_restored(
     reader: &dyn Reader,
-    caller: &Caller,
+    caller: &AuthenticatedCaller,
     requirement: CallerRequirement,
 ) -> Result<(), Status> {
-    let is_checked = matches!(caller, Caller::Administrator { .. })
-        && !matches!(requirement, CallerRequirement::Anyone | CallerRequirement::May(Action::ShowCluster));
+    let is_checked = matches!(caller, AuthenticatedCaller::Administrator { .. })
+        && !matches!(
+            requirement,
+            CallerRequirement::Anyone | CallerRequirement::May(AdminAction::ShowCluster)
+        );
     if is_checked && query::restored(reader).map_err(Error::from)?.is_some() {
         return Err(Status::failed_precondition(AWAITS_REPLAY));
     }
     Ok(())
 }
 
-fn administrator(reader: &dyn Reader, peer: &PeerCertificate) -> Result<Option<Caller>, ReadError> {
+fn administrator(
+    reader: &dyn Reader,
+    peer: &PeerCertificate,
+) -> Result<Option<AuthenticatedCaller>, ReadError> {
     let row = query::administrator_by_fingerprint(reader, &peer.fingerprint)?;
     let row = row.filter(|row| row.shows.is_none());
-    Ok(row.map(Caller::from))
+    Ok(row.map(AuthenticatedCaller::from))
 }
 
-fn node(reader: &dyn Reader, peer: &PeerCertificate, kind: NodeKind) -> Result<Option<Caller>, ReadError> {
+fn node(
+    reader: &dyn Reader,
+    peer: &PeerCertificate,
+    kind: NodeKind,
+) -> Result<Option<AuthenticatedCaller>, ReadError> {
     let row = query::node_by_fingerprint(reader, &peer.fingerprint)?.filter(|row| row.kind == kind);
     Ok(row.map(|row| match kind {
-        NodeKind::Broker => Caller::Broker { node: row.id, name: row.name },
-        NodeKind::Replica => Caller::Replica { name: row.name.to_string(), requested: None },
+        NodeKind::Broker => AuthenticatedCaller::Broker { node: row.id, name: row.name },
+        NodeKind::Replica => AuthenticatedCaller::Replica { name: row.name.to_string(), requested: None },
     }))
 }
 
 /// Identifies a replica. Replicas update each other, so an unknown caller may have newer state than this
 /// replica. The caller is rejected only if the local state is newer than the caller's certificate.
-fn replica(reader: &dyn Reader, peer: &PeerCertificate) -> Result<Option<Caller>, ReadError> {
+fn replica(reader: &dyn Reader, peer: &PeerCertificate) -> Result<Option<AuthenticatedCaller>, ReadError> {
     if let Some(caller) = node(reader, peer, NodeKind::Replica)? {
         return Ok(Some(caller));
     }
     let issued = peer.not_before.plus(crate::signer::BACKDATED_MS);
     let may_be_new =
         newest_entry(reader)? <= issued.plus(RECENT_JOIN_MS) && !has_joined(reader, peer, issued)?;
-    Ok(may_be_new.then(|| Caller::Replica { name: peer.name.clone(), requested: None }))
+    Ok(may_be_new.then(|| AuthenticatedCaller::Replica { name: peer.name.clone(), requested: None }))
 }
 
 /// Returns the time of the newest applied audit entry.
@@ -281,11 +295,15 @@ fn has_joined(reader: &dyn Reader, peer: &PeerCertificate, issued: Millis) -> Re
     Ok(true)
 }
 
-fn permit(path: &str, requirement: CallerRequirement, caller: Caller) -> Result<Caller, Status> {
+fn permit(
+    path: &str,
+    requirement: CallerRequirement,
+    caller: AuthenticatedCaller,
+) -> Result<AuthenticatedCaller, Status> {
     let permitted = match (requirement, &caller) {
         (CallerRequirement::Anyone, _)
-        | (CallerRequirement::Replica, Caller::Replica { .. })
-        | (CallerRequirement::Broker, Caller::Broker { .. }) => true,
+        | (CallerRequirement::Replica, AuthenticatedCaller::Replica { .. })
+        | (CallerRequirement::Broker, AuthenticatedCaller::Broker { .. }) => true,
         (CallerRequirement::May(action), caller) => has_role(caller, action.role()),
         _ => false,
     };
@@ -300,7 +318,7 @@ fn permit(path: &str, requirement: CallerRequirement, caller: Caller) -> Result<
         CallerRequirement::May(action) => format!("the role {}", action.role()),
     };
     Err(match caller {
-        Caller::Anonymous => Status::unauthenticated(format!(
+        AuthenticatedCaller::Anonymous => Status::unauthenticated(format!(
             "{method} needs {needed} and the call came without a client certificate; \
              give one, for example with `revoqctl context`"
         )),

@@ -1,38 +1,38 @@
 //! The single table of administrative actions and the role that each requires.
 //!
 //! The access layer checks it before a request message is read. Each operation checks it again, and cannot
-//! read or change anything without a [`Permit`], whichever transport the call used.
+//! read or change anything without a [`AuthorizationProof`], whichever transport the call used.
 
 use std::fmt;
 
 use revoq_credentials::{Role, Selector, TenantName};
 
 use super::scope::{check_requested, required_administrator};
-use super::{AccessControl, AccessTarget, Caller};
+use super::{AccessControl, AccessTarget, AuthenticatedCaller};
 use crate::error::Error;
 
 macro_rules! actions {
     ($($Action:ident: $name:literal, $role:ident;)*) => {
         /// An administrative action.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(crate) enum Action {
+        pub(crate) enum AdminAction {
             $($Action,)*
         }
 
-        impl Action {
-            pub(crate) const ALL: &[Action] = &[$(Action::$Action,)*];
+        impl AdminAction {
+            pub(crate) const ALL: &[AdminAction] = &[$(AdminAction::$Action,)*];
 
             /// Service and method, as in the `.proto` files.
             pub(crate) fn name(self) -> &'static str {
                 match self {
-                    $(Action::$Action => $name,)*
+                    $(AdminAction::$Action => $name,)*
                 }
             }
 
             /// The lowest role that may perform the action.
             pub(crate) fn role(self) -> Role {
                 match self {
-                    $(Action::$Action => Role::$role,)*
+                    $(AdminAction::$Action => Role::$role,)*
                 }
             }
         }
@@ -108,7 +108,7 @@ actions! {
     Replay: "Backups.Replay", Administrator;
 }
 
-impl fmt::Display for Action {
+impl fmt::Display for AdminAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
@@ -116,22 +116,22 @@ impl fmt::Display for Action {
 
 /// Proof that a caller is authorized for its request.
 #[derive(Clone, Copy)]
-pub(crate) struct Permit<'a>(&'a Caller);
+pub(crate) struct AuthorizationProof<'a>(&'a AuthenticatedCaller);
 
-impl<'a> Permit<'a> {
-    pub(crate) fn caller(self) -> &'a Caller {
+impl<'a> AuthorizationProof<'a> {
+    pub(crate) fn caller(self) -> &'a AuthenticatedCaller {
         self.0
     }
 
-    /// The tenant that the call is limited to, or `None` for all tenants. See [`Caller::scope`].
+    /// The tenant that the call is limited to, or `None` for all tenants. See [`AuthenticatedCaller::scope`].
     pub(crate) fn tenant(self) -> Option<&'a TenantName> {
         self.0.scope()
     }
 
     /// Returns a permit for a node that acts on itself. The node's identity and its right to make the call
     /// must already have been checked.
-    pub(crate) fn node(caller: &'a Caller) -> Permit<'a> {
-        Permit(caller)
+    pub(crate) fn node(caller: &'a AuthenticatedCaller) -> AuthorizationProof<'a> {
+        AuthorizationProof(caller)
     }
 }
 
@@ -139,10 +139,10 @@ impl AccessControl {
     /// Authorizes an action. Rejects and audits a caller whose role or tenant does not allow it.
     pub(crate) fn permit<'a>(
         &self,
-        caller: &'a Caller,
-        action: Action,
+        caller: &'a AuthenticatedCaller,
+        action: AdminAction,
         reach: AccessTarget<'_>,
-    ) -> Result<Permit<'a>, Error> {
+    ) -> Result<AuthorizationProof<'a>, Error> {
         self.require(caller, action, action.role(), reach, action)
     }
 
@@ -150,9 +150,9 @@ impl AccessControl {
     /// requires a higher role. Callers that are bound to a tenant cannot change that tenant's state.
     pub(crate) fn permit_transition<'a>(
         &self,
-        caller: &'a Caller,
+        caller: &'a AuthenticatedCaller,
         selector: &Selector,
-    ) -> Result<Permit<'a>, Error> {
+    ) -> Result<AuthorizationProof<'a>, Error> {
         let what = format_args!("a transition of {selector}");
         let (role, reach) = match selector {
             Selector::Tenant(tenant) => (Role::Administrator, AccessTarget::TenantItself(tenant)),
@@ -160,27 +160,29 @@ impl AccessControl {
             Selector::Device { tenant, .. }
             | Selector::Label { tenant, .. }
             | Selector::IssuedBefore { tenant, .. }
-            | Selector::Password { tenant, .. } => (Action::Transition.role(), AccessTarget::Tenant(tenant)),
-            _ => (Action::Transition.role(), AccessTarget::Visible),
+            | Selector::Password { tenant, .. } => {
+                (AdminAction::Transition.role(), AccessTarget::Tenant(tenant))
+            }
+            _ => (AdminAction::Transition.role(), AccessTarget::Visible),
         };
-        self.require(caller, Action::Transition, role, reach, what)
+        self.require(caller, AdminAction::Transition, role, reach, what)
     }
 
     fn require<'a>(
         &self,
-        caller: &'a Caller,
-        action: Action,
+        caller: &'a AuthenticatedCaller,
+        action: AdminAction,
         needed: Role,
         reach: AccessTarget<'_>,
         what: impl fmt::Display,
-    ) -> Result<Permit<'a>, Error> {
+    ) -> Result<AuthorizationProof<'a>, Error> {
         let text = if !has_role(caller, needed) {
             lacks(caller, &format!("the role {needed}"), what)
         } else if let Some(required) = required_administrator(caller, reach) {
             lacks(caller, &required, what)
         } else {
             check_requested(caller, reach)?;
-            return Ok(Permit(caller));
+            return Ok(AuthorizationProof(caller));
         };
         self.denied(caller, action, &text);
         Err(Error::Forbidden(text))
@@ -189,16 +191,16 @@ impl AccessControl {
 
 /// Whether a caller has the role `needed` or a higher one. The process itself has every role. Anyone with a
 /// replica's data directory also has every role, because that directory contains all data anyway.
-pub(crate) fn has_role(caller: &Caller, needed: Role) -> bool {
+pub(crate) fn has_role(caller: &AuthenticatedCaller, needed: Role) -> bool {
     match caller {
-        Caller::Administrator { role, .. } => rank(*role) >= rank(needed),
-        Caller::Local | Caller::Replica { .. } => true,
+        AuthenticatedCaller::Administrator { role, .. } => rank(*role) >= rank(needed),
+        AuthenticatedCaller::Local | AuthenticatedCaller::Replica { .. } => true,
         _ => false,
     }
 }
 
 /// Formats the error for a caller that lacks a required permission.
-pub(super) fn lacks(caller: &Caller, needed: &str, what: impl fmt::Display) -> String {
+pub(super) fn lacks(caller: &AuthenticatedCaller, needed: &str, what: impl fmt::Display) -> String {
     format!("{what} needs {needed} and {caller} is {}; ask somebody who may", caller.kind())
 }
 
@@ -216,10 +218,10 @@ mod tests {
 
     use super::*;
 
-    fn somebody(role: Role) -> Caller {
+    fn somebody(role: Role) -> AuthenticatedCaller {
         let (name, fingerprint) =
             ("otto".parse().expect("a name"), revoq_credentials::Fingerprint::of(b"otto"));
-        Caller::Administrator { name, fingerprint, role, tenant: None, requested: None }
+        AuthenticatedCaller::Administrator { name, fingerprint, role, tenant: None, requested: None }
     }
 
     #[test]
@@ -229,17 +231,17 @@ mod tests {
             for (needed, other) in roles.iter().enumerate() {
                 assert_eq!(has_role(&somebody(*role), *other), held >= needed, "{role} for {other}");
             }
-            assert!(has_role(&Caller::Local, *role));
-            assert!(has_role(&Caller::Replica { name: "r".to_owned(), requested: None }, *role));
-            assert!(!has_role(&Caller::Anonymous, *role));
+            assert!(has_role(&AuthenticatedCaller::Local, *role));
+            assert!(has_role(&AuthenticatedCaller::Replica { name: "r".to_owned(), requested: None }, *role));
+            assert!(!has_role(&AuthenticatedCaller::Anonymous, *role));
             let name = "b".parse().expect("a name");
-            assert!(!has_role(&Caller::Broker { node: NodeId(1), name }, *role));
+            assert!(!has_role(&AuthenticatedCaller::Broker { node: NodeId(1), name }, *role));
         }
     }
 
     #[test]
     fn auditors_only_read() {
-        for action in Action::ALL {
+        for action in AdminAction::ALL {
             let (_, method) = action.name().split_once('.').expect("service and method");
             let reads = [
                 "List", "Show", "Explain", "Test", "Status", "Fence", "Watch", "Refused", "SignIn",

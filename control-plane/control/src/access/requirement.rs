@@ -1,6 +1,6 @@
 //! The authorization requirement of each method. A test checks the table against the `.proto` files.
 
-use super::permission::Action;
+use super::permission::AdminAction;
 
 /// The kind of caller that a method requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,7 +10,7 @@ pub(super) enum CallerRequirement {
     Replica,
     Broker,
     /// An administrator who may perform this action.
-    May(Action),
+    May(AdminAction),
 }
 
 use CallerRequirement::{Anyone, Broker, Replica};
@@ -77,8 +77,8 @@ pub(super) fn requirement(path: &str) -> Option<CallerRequirement> {
     let listed = methods.filter(|(name, _)| *name == method).map(|(_, requirement)| *requirement).next();
     listed.or_else(|| {
         let service = service.strip_prefix("revoq.v1.")?;
-        let is_named = |action: &&Action| action.name().split_once('.') == Some((service, method));
-        Action::ALL.iter().find(is_named).copied().map(CallerRequirement::May)
+        let is_named = |action: &&AdminAction| action.name().split_once('.') == Some((service, method));
+        AdminAction::ALL.iter().find(is_named).copied().map(CallerRequirement::May)
     })
 }
 
@@ -109,7 +109,7 @@ mod tests {
             let service = service.strip_prefix("revoq.v1.")?;
             Some(methods.iter().map(move |(method, _)| format!("{service}.{method}")))
         });
-        let actions = Action::ALL.iter().map(|action| action.name().to_owned());
+        let actions = AdminAction::ALL.iter().map(|action| action.name().to_owned());
         let known: Vec<String> = listed.flatten().chain(actions).collect();
         assert_eq!(known.len(), wire.len(), "each method is listed once");
         assert_eq!(known.into_iter().collect::<BTreeSet<_>>(), wire);
@@ -121,7 +121,7 @@ mod tests {
         assert_eq!(requirement("/revoq.v1.Cluster/Root"), Some(Anyone));
         assert_eq!(
             requirement("/revoq.v1.Cluster/Status"),
-            Some(CallerRequirement::May(Action::ShowCluster))
+            Some(CallerRequirement::May(AdminAction::ShowCluster))
         );
         assert_eq!(requirement("/revoq.v1.Cluster/Nothing"), None);
         assert_eq!(requirement("revoq.v1.Cluster/Root"), None);

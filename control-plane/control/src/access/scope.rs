@@ -1,13 +1,13 @@
 //! Tenant scope: restricts a call to the resources of one tenant.
 //!
-//! Each transport passes the requested tenant to [`Caller::limited_to`], and [`Caller::scope`] resolves it.
-//! Operations get the result from their [`Permit`](super::Permit), which is granted only for an
+//! Each transport passes the requested tenant to [`AuthenticatedCaller::limited_to`], and [`AuthenticatedCaller::scope`] resolves it.
+//! Operations get the result from their [`AuthorizationProof`](super::AuthorizationProof), which is granted only for an
 //! [`AccessTarget`] within the scope.
 
 use revoq_credentials::{State, TenantName, query};
 use revoq_rows::Reader;
 
-use super::Caller;
+use super::AuthenticatedCaller;
 use crate::error::Error;
 
 /// The part of the cluster that an operation reads or changes.
@@ -19,14 +19,17 @@ pub(crate) enum AccessTarget<'a> {
     Tenant(&'a TenantName),
     /// The existence or state of a tenant, which its own administrators cannot change.
     TenantItself(&'a TenantName),
-    /// Anything within the scope. The operation filters by [`Permit::tenant`](super::Permit::tenant).
+    /// Anything within the scope. The operation filters by [`AuthorizationProof::tenant`](super::AuthorizationProof::tenant).
     Visible,
     /// Like `Visible`, but only for cluster-wide callers.
     Infrastructure,
 }
 
 /// The kind of administrator that `reach` requires, if the caller's binding to a tenant rules it out.
-pub(super) fn required_administrator(caller: &Caller, reach: AccessTarget<'_>) -> Option<String> {
+pub(super) fn required_administrator(
+    caller: &AuthenticatedCaller,
+    reach: AccessTarget<'_>,
+) -> Option<String> {
     let own = caller.bound_to()?;
     let named = match reach {
         AccessTarget::Cluster | AccessTarget::TenantItself(_) | AccessTarget::Infrastructure => {
@@ -40,7 +43,7 @@ pub(super) fn required_administrator(caller: &Caller, reach: AccessTarget<'_>) -
 }
 
 /// Rejects a request that reaches beyond its requested tenant scope.
-pub(super) fn check_requested(caller: &Caller, reach: AccessTarget<'_>) -> Result<(), Error> {
+pub(super) fn check_requested(caller: &AuthenticatedCaller, reach: AccessTarget<'_>) -> Result<(), Error> {
     let Some(requested) = caller.requested() else { return Ok(()) };
     let remedy = match reach {
         AccessTarget::Cluster => {
@@ -55,7 +58,7 @@ pub(super) fn check_requested(caller: &Caller, reach: AccessTarget<'_>) -> Resul
 }
 
 /// Rejects the administrators and API tokens of a tenant that is suspended, revoked or deleted.
-pub(crate) fn check_tenant_active(reader: &dyn Reader, caller: &Caller) -> Result<(), Error> {
+pub(crate) fn check_tenant_active(reader: &dyn Reader, caller: &AuthenticatedCaller) -> Result<(), Error> {
     let Some(own) = caller.bound_to() else { return Ok(()) };
     let state = query::tenant(reader, own)?.map_or(State::Deleted, |tenant| tenant.status.state);
     if !state.is_denied() {
@@ -91,7 +94,7 @@ mod tests {
             (Some(&a), Some(&a), [true, true, false, false, false, false, false]),
             (Some(&a), Some(&b), [false; 7]),
         ] {
-            let caller = Caller::Administrator {
+            let caller = AuthenticatedCaller::Administrator {
                 name: "olga".parse().expect("a name"),
                 fingerprint: revoq_credentials::Fingerprint::of(b"olga"),
                 role: Role::Administrator,

@@ -7,7 +7,7 @@ use revoq_credentials::sign_in::USE_RESOLUTION_MS;
 use revoq_credentials::{Administrator, ConsoleSignIn, Fingerprint, Operation, Shown, SignInStep, query};
 use revoq_rows::Reader;
 
-use super::{AccessControl, Caller, check_tenant_active};
+use super::{AccessControl, AuthenticatedCaller, check_tenant_active};
 use crate::backup::AWAITS_REPLAY;
 use crate::error::Error;
 use crate::operations::{api_token_fingerprint, browser_fingerprint};
@@ -19,13 +19,13 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A browser that is signed in as an administrator.
 pub(crate) struct BrowserSession {
-    pub(crate) caller: Caller,
+    pub(crate) caller: AuthenticatedCaller,
     pub(crate) sign_in: ConsoleSignIn,
 }
 
 impl AccessControl {
     /// Authenticates an API client by its token.
-    pub(crate) async fn by_token(&self, token: &str) -> Result<Caller, Error> {
+    pub(crate) async fn by_token(&self, token: &str) -> Result<AuthenticatedCaller, Error> {
         let unknown = || self.unknown("the token is unknown, has expired or was removed");
         let fingerprint = self.fingerprint(token, api_token_fingerprint).await.ok_or_else(unknown)?;
         let reader = self.plane.stale_read()?;
@@ -79,11 +79,15 @@ impl AccessControl {
         Some(of(&self.key, secret))
     }
 
-    fn accept_administrator(&self, reader: &dyn Reader, row: Administrator) -> Result<Caller, Error> {
+    fn accept_administrator(
+        &self,
+        reader: &dyn Reader,
+        row: Administrator,
+    ) -> Result<AuthenticatedCaller, Error> {
         if query::restored(reader)?.is_some() {
             return Err(Error::Precondition(AWAITS_REPLAY.to_owned()));
         }
-        let caller = Caller::from(row);
+        let caller = AuthenticatedCaller::from(row);
         check_tenant_active(reader, &caller).inspect_err(|_| self.metrics.refusal("permission_denied"))?;
         Ok(caller)
     }

@@ -5,12 +5,12 @@ use revoq_proto::v1;
 use revoq_proto::v1::administrators_server::Administrators;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, chain, changed, private_key, respond, unpack_request};
+use super::{GrpcApi, chain, changed, private_key, respond, unpack_request};
 use crate::error::Error;
 use crate::operations::{NewAdministrator, NewApiToken};
 
 #[async_trait]
-impl Administrators for Api {
+impl Administrators for GrpcApi {
     async fn issue(
         &self,
         request: Request<v1::IssueAdministratorRequest>,

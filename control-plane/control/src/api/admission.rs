@@ -5,13 +5,17 @@ use revoq_credentials::{NodeKind, NodeName, Operation, Revision, Seat, query};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 
-use super::Api;
-use crate::access::{Caller, Permit};
+use super::GrpcApi;
+use crate::access::{AuthenticatedCaller, AuthorizationProof};
 use crate::error::Error;
 
-impl Api {
+impl GrpcApi {
     /// Sets the desired replicas of the cluster.
-    pub(crate) async fn resize(&self, caller: &Caller, replicas: Vec<v1::Seat>) -> Result<Revision, Error> {
+    pub(crate) async fn resize(
+        &self,
+        caller: &AuthenticatedCaller,
+        replicas: Vec<v1::Seat>,
+    ) -> Result<Revision, Error> {
         let seat = |seat: v1::Seat| Ok(Seat { name: parse("name", &seat.name)?, address: seat.address });
         let replicas = replicas.into_iter().map(seat).collect::<Result<_, Error>>()?;
         self.operations.resize(caller, replicas).await
@@ -30,8 +34,8 @@ impl Api {
         if !operations.plane.group.leadership().borrow().is_leader {
             return Err(Error::Unavailable("this replica is not the leader".to_owned()));
         }
-        let joining = Caller::Joining { kind: NodeKind::Replica, name: name.clone() };
-        let permit = Permit::node(&joining);
+        let joining = AuthenticatedCaller::Joining { kind: NodeKind::Replica, name: name.clone() };
+        let permit = AuthorizationProof::node(&joining);
         let existing = {
             let nodes = query::nodes(&operations.read(permit).await?)?;
             nodes.into_iter().find(|node| node.kind == NodeKind::Replica && node.name == name)

@@ -5,12 +5,12 @@ use revoq_proto::v1;
 use revoq_proto::v1::audit_server::Audit;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, respond, unpack_request};
-use crate::access::Caller;
+use super::{GrpcApi, respond, unpack_request};
+use crate::access::AuthenticatedCaller;
 use crate::error::Error;
 
 #[async_trait]
-impl Audit for Api {
+impl Audit for GrpcApi {
     async fn list(
         &self,
         request: Request<v1::ListAuditRequest>,
@@ -20,10 +20,10 @@ impl Audit for Api {
     }
 }
 
-impl Api {
+impl GrpcApi {
     pub(super) async fn list_audit(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         request: v1::ListAuditRequest,
     ) -> Result<v1::ListAuditResponse, Error> {
         let v1::ListAuditRequest { after, page_size, tenant } = request;

@@ -5,11 +5,11 @@ use revoq_proto::v1;
 use revoq_proto::v1::authorities_server::Authorities;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, changed, respond, unpack_request};
+use super::{GrpcApi, changed, respond, unpack_request};
 use crate::operations::{AddedAuthority, NewAuthority};
 
 #[async_trait]
-impl Authorities for Api {
+impl Authorities for GrpcApi {
     async fn create(
         &self,
         request: Request<v1::CreateAuthorityRequest>,

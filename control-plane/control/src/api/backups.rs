@@ -5,23 +5,23 @@ use revoq_proto::v1;
 use revoq_proto::v1::backups_server::Backups as Service;
 use tonic::{Request, Response, Status};
 
-use super::{Api, respond, unpack_request};
-use crate::access::{Caller, check_proof};
+use super::{GrpcApi, respond, unpack_request};
+use crate::access::{AuthenticatedCaller, check_proof};
 use crate::backup::BackupStream;
 use crate::error::Error;
-use crate::operations::{ReplayOptions, UnfinishedReplayEntry};
+use crate::operations::{AuditReplayOptions, UnfinishedReplayEntry};
 
 /// The maximum number of audit entries in one response.
 const AUDIT_PAGE_SIZE: u32 = 1_000;
 
 /// The `Backups` service. Without the replicas' secret, only `Replay` is available.
 pub(crate) struct BackupService {
-    api: Api,
+    api: GrpcApi,
     secret: Option<Secret>,
 }
 
 impl BackupService {
-    pub(crate) fn new(api: Api, secret: Option<Secret>) -> BackupService {
+    pub(crate) fn new(api: GrpcApi, secret: Option<Secret>) -> BackupService {
         BackupService { api, secret }
     }
 
@@ -46,8 +46,12 @@ impl Service for BackupService {
     ) -> Result<Response<BackupStream>, Status> {
         let v1::TakeBackupRequest { proof, includes_messages } = request.into_inner();
         self.check(&proof)?;
-        respond(self.api.operations.take_backup(&Caller::Local, self.secret.as_ref(), includes_messages))
-            .await
+        respond(self.api.operations.take_backup(
+            &AuthenticatedCaller::Local,
+            self.secret.as_ref(),
+            includes_messages,
+        ))
+        .await
     }
 
     async fn audit_by_secret(
@@ -57,7 +61,7 @@ impl Service for BackupService {
         let v1::AuditBySecretRequest { proof, after } = request.into_inner();
         self.check(&proof)?;
         let request = v1::ListAuditRequest { after, page_size: AUDIT_PAGE_SIZE, tenant: String::new() };
-        respond(self.api.list_audit(&Caller::Local, request)).await
+        respond(self.api.list_audit(&AuthenticatedCaller::Local, request)).await
     }
 
     async fn replay(
@@ -67,7 +71,7 @@ impl Service for BackupService {
         let (caller, v1::ReplayRequest { entries, skips_missing, is_complete }) = unpack_request(request);
         respond(async {
             let entries = entries.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
-            let options = ReplayOptions { skips_missing, is_complete };
+            let options = AuditReplayOptions { skips_missing, is_complete };
             let replayed = self.api.operations.replay(&caller, entries, options).await?;
             let unfinished = replayed.unfinished.into_iter().map(|left| {
                 let UnfinishedReplayEntry { number, action, subject, reason } = left;

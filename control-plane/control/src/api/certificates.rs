@@ -10,13 +10,13 @@ use tonic::{Request, Response, Status, async_trait};
 
 use super::selector::parse_selector;
 use super::{
-    Api, chain, denied_by, next_page_token, optional_state, page_request, private_key, respond,
+    GrpcApi, chain, denied_by, next_page_token, optional_state, page_request, private_key, respond,
     unpack_request,
 };
 use crate::operations::{DeviceCertificateRequest, IssuedCertificate, WithInheritedDenial};
 
 #[async_trait]
-impl Certificates for Api {
+impl Certificates for GrpcApi {
     async fn issue(
         &self,
         request: Request<v1::IssueCertificateRequest>,

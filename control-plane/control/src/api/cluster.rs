@@ -6,13 +6,13 @@ use revoq_proto::v1;
 use revoq_proto::v1::cluster_server::Cluster;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, changed, respond, unpack_request};
+use super::{GrpcApi, changed, respond, unpack_request};
 use crate::lease::millis;
 use crate::plane::NodeStatus;
 use crate::survey::{RaftGroupSurvey, SurveyedReplica};
 
 #[async_trait]
-impl Cluster for Api {
+impl Cluster for GrpcApi {
     async fn status(
         &self,
         request: Request<v1::ClusterStatusRequest>,
@@ -70,7 +70,7 @@ impl Cluster for Api {
         request: Request<v1::ResizeRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
         let (caller, v1::ResizeRequest { replicas }) = unpack_request(request);
-        respond(async { Ok(changed(Api::resize(self, &caller, replicas).await?)) }).await
+        respond(async { Ok(changed(GrpcApi::resize(self, &caller, replicas).await?)) }).await
     }
 
     async fn restore(

@@ -12,14 +12,14 @@ use tonic::{Request, Response, Status, async_trait};
 
 use super::selector::parse_selector;
 use super::sessions::counts;
-use super::{Api, unpack_request};
+use super::{GrpcApi, unpack_request};
 use crate::error::Error;
-use crate::fences::{FenceNode, FenceState, FenceUpdate};
+use crate::fences::{FenceUpdate, NodeFenceProgress, NodeFenceState};
 use crate::lease::micros;
 
 type BoxedResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-impl Api {
+impl GrpcApi {
     /// `Credentials.Transition` for REST and the console, where repeating a state change succeeds.
     pub(crate) async fn ensure_state(
         &self,
@@ -31,7 +31,7 @@ impl Api {
 }
 
 #[async_trait]
-impl Credentials for Api {
+impl Credentials for GrpcApi {
     async fn transition(
         &self,
         request: Request<v1::TransitionRequest>,
@@ -81,16 +81,16 @@ fn fence_update(update: FenceUpdate) -> v1::FenceUpdate {
     v1::FenceUpdate { revision: revision.0, nodes: nodes.into_iter().map(fence_node).collect(), complete }
 }
 
-fn fence_node(node: FenceNode) -> v1::FenceNode {
+fn fence_node(node: NodeFenceProgress) -> v1::FenceNode {
     v1::FenceNode {
         node: node.node.0,
         name: node.name,
         state: match node.state {
-            FenceState::Waiting => v1::FenceState::Waiting.into(),
-            FenceState::Confirmed => v1::FenceState::Confirmed.into(),
-            FenceState::Fenced => v1::FenceState::Fenced.into(),
-            FenceState::Unconfirmed => v1::FenceState::Unconfirmed.into(),
-            FenceState::Other(number) => number,
+            NodeFenceState::Waiting => v1::FenceState::Waiting.into(),
+            NodeFenceState::Confirmed => v1::FenceState::Confirmed.into(),
+            NodeFenceState::Fenced => v1::FenceState::Fenced.into(),
+            NodeFenceState::Unconfirmed => v1::FenceState::Unconfirmed.into(),
+            NodeFenceState::Other(number) => number,
         },
         sessions_cut: node.sessions_cut,
         gate_micros: micros(node.gate),

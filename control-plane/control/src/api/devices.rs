@@ -6,10 +6,12 @@ use revoq_proto::v1;
 use revoq_proto::v1::devices_server::Devices;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, certificates, next_page_token, page_request, passwords, respond, tokens, unpack_request};
+use super::{
+    GrpcApi, certificates, next_page_token, page_request, passwords, respond, tokens, unpack_request,
+};
 
 #[async_trait]
-impl Devices for Api {
+impl Devices for GrpcApi {
     async fn create(
         &self,
         request: Request<v1::CreateDeviceRequest>,

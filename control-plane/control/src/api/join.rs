@@ -14,11 +14,11 @@ use revoq_proto::convert::{parse, values};
 use revoq_proto::token::JoinToken;
 use revoq_proto::v1;
 
-use super::Api;
-use crate::access::{Caller, Permit};
+use super::GrpcApi;
+use crate::access::{AuthenticatedCaller, AuthorizationProof};
 use crate::error::Error;
 use crate::seal::{KeyEncryptionKey, Seal as _};
-use crate::signer::{ClusterCertificateRequest, Csr, PublicKey};
+use crate::signer::{ClusterCertificateRequest, PublicKey, VerifiedCsr};
 
 /// A parsed join request.
 struct ParsedJoinRequest {
@@ -27,7 +27,7 @@ struct ParsedJoinRequest {
     name: NodeName,
     address: Option<String>,
     public_key: PublicKey,
-    caller: Caller,
+    caller: AuthenticatedCaller,
 }
 
 impl ParsedJoinRequest {
@@ -39,8 +39,8 @@ impl ParsedJoinRequest {
         let kind = values::node_kind("kind", request.kind)?;
         let name: NodeName = parse("name", &request.name)?;
         let address = address(kind, &request.address)?;
-        let public_key = Csr::parse(&request.csr)?.public_key;
-        let caller = Caller::Joining { kind, name: name.clone() };
+        let public_key = VerifiedCsr::parse(&request.csr)?.public_key;
+        let caller = AuthenticatedCaller::Joining { kind, name: name.clone() };
         Ok(ParsedJoinRequest { token, kind, name, address, public_key, caller })
     }
 
@@ -51,7 +51,7 @@ impl ParsedJoinRequest {
     }
 }
 
-impl Api {
+impl GrpcApi {
     pub(super) async fn join_node(&self, request: &v1::JoinRequest) -> Result<v1::JoinResponse, Error> {
         let parsed = ParsedJoinRequest::parse(request)?;
         let (kind, name, operations) = (parsed.kind, &parsed.name, &self.operations);
@@ -95,7 +95,9 @@ impl Api {
         parsed: &ParsedJoinRequest,
     ) -> Result<Vec<Bytes>, Error> {
         let operation = parsed.operation(Fingerprint([0; 32]));
-        self.operations.dry_run_operation(reader, Permit::node(&parsed.caller), operation)?.result?;
+        self.operations
+            .dry_run_operation(reader, AuthorizationProof::node(&parsed.caller), operation)?
+            .result?;
         let chain = self.operations.cluster_authority(reader)?.issue(ClusterCertificateRequest {
             role: parsed.kind.into(),
             name: parsed.name.as_str(),
@@ -108,7 +110,7 @@ impl Api {
 
     /// Commits the join, unless an earlier attempt with the same certificate already did.
     async fn add_node(&self, parsed: &ParsedJoinRequest, fingerprint: Fingerprint) -> Result<NodeId, Error> {
-        let (permit, operation) = (Permit::node(&parsed.caller), parsed.operation(fingerprint));
+        let (permit, operation) = (AuthorizationProof::node(&parsed.caller), parsed.operation(fingerprint));
         // A dry run comes first, so that requests with a spent token cannot fill the audit log.
         let reader = self.operations.plane.read().await?;
         let dry_run_result = self.operations.dry_run_operation(&reader, permit, operation.clone())?.result;

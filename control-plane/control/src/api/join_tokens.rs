@@ -6,17 +6,17 @@ use revoq_proto::v1;
 use revoq_proto::v1::joining_server::Joining;
 use tonic::{Request, Response, Status};
 
-use super::{Api, respond};
+use super::{GrpcApi, respond};
 use crate::access::check_proof;
 
 /// The `Joining` service of a replica that is configured with the broker nodes' secret.
 pub(crate) struct JoinTokenService {
-    api: Api,
+    api: GrpcApi,
     secret: Secret,
 }
 
 impl JoinTokenService {
-    pub(crate) fn new(api: Api, secret: Secret) -> JoinTokenService {
+    pub(crate) fn new(api: GrpcApi, secret: Secret) -> JoinTokenService {
         JoinTokenService { api, secret }
     }
 }

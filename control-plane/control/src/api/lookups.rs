@@ -9,13 +9,13 @@ use revoq_credentials::{
 use revoq_proto::convert::{parse, values};
 use revoq_proto::v1;
 
-use super::Api;
-use crate::access::Caller;
+use super::GrpcApi;
+use crate::access::AuthenticatedCaller;
 use crate::error::Error;
 use crate::operations::{ClientAttributes, RejectedFirstUseCertificate, token_fingerprint};
 use crate::seal::KeyEncryptionKey;
 
-impl Api {
+impl GrpcApi {
     /// Performs a linearizable read, so that any replica finds a credential that was just registered. Without
     /// a quorum, falls back to the local state. The revision in the response shows which state was read.
     async fn read_allowing_stale(&self) -> Result<StateReader, Error> {
@@ -61,7 +61,7 @@ impl Api {
     /// registration.
     pub(super) async fn register_at_first_use(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         request: v1::FirstUseRequest,
     ) -> Result<v1::LookUpResponse, Error> {
         let newcomer = UnregisteredCertificate::from_chain(request.chain.into_iter().map(Into::into))

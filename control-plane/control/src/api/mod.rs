@@ -39,28 +39,33 @@ use revoq_proto::{GRPC_MESSAGE_MAX, GRPC_PAGE_MAX, v1};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
-use crate::access::{Caller, caller};
+use crate::access::{AuthenticatedCaller, caller};
 use crate::error::Error;
-use crate::operations::{Operations, PageRequest};
+use crate::operations::{AdminOperations, PageRequest};
 use scope::TenantField;
 
 /// Serves the operations over gRPC. Clones share their state.
 #[derive(Clone)]
-pub(crate) struct Api {
-    pub(crate) operations: Operations,
+pub(crate) struct GrpcApi {
+    pub(crate) operations: AdminOperations,
     /// The address of this replica's console, once it is being served.
     pub(crate) console: Arc<OnceLock<String>>,
 }
 
-impl Api {
-    pub(crate) fn new(operations: Operations) -> Api {
-        Api { operations, console: Arc::default() }
+impl GrpcApi {
+    pub(crate) fn new(operations: AdminOperations) -> GrpcApi {
+        GrpcApi { operations, console: Arc::default() }
     }
 
     /// Returns the API for one request, which is executed once even if it is retried. See
-    /// [`Operations::with_idempotency_key`].
-    pub(crate) fn with_idempotency_key(&self, caller: &Caller, key: &str, request: &[u8]) -> Api {
-        Api { operations: self.operations.with_idempotency_key(caller, key, request), ..self.clone() }
+    /// [`AdminOperations::with_idempotency_key`].
+    pub(crate) fn with_idempotency_key(
+        &self,
+        caller: &AuthenticatedCaller,
+        key: &str,
+        request: &[u8],
+    ) -> GrpcApi {
+        GrpcApi { operations: self.operations.with_idempotency_key(caller, key, request), ..self.clone() }
     }
 
     /// Returns the outcome of the request, if it has already been executed.
@@ -68,7 +73,7 @@ impl Api {
         self.operations.previous_outcome().await
     }
 
-    /// Returns the routes of the services that `Api` implements.
+    /// Returns the routes of the services that `GrpcApi` implements.
     pub(crate) fn routes(&self) -> Routes {
         macro_rules! routes {
             ($($module:ident :: $Server:ident),* $(,)?) => {{
@@ -107,7 +112,7 @@ impl Api {
 }
 
 /// Splits a request into its caller and its message. An empty tenant field defaults to the scope of the call.
-fn unpack_request<T: TenantField>(request: Request<T>) -> (Caller, T) {
+fn unpack_request<T: TenantField>(request: Request<T>) -> (AuthenticatedCaller, T) {
     let (caller, mut message) = (caller(&request), request.into_inner());
     if let (Some(scope), Some(field)) = (caller.scope(), message.tenant_mut())
         && field.is_empty()
@@ -159,7 +164,7 @@ fn denied_by(denial: Option<(String, State)>) -> (String, i32) {
 }
 
 /// Builds a request on behalf of a caller.
-pub(crate) fn request<M>(caller: Caller, message: M) -> Request<M> {
+pub(crate) fn request<M>(caller: AuthenticatedCaller, message: M) -> Request<M> {
     let mut request = Request::new(message);
     request.extensions_mut().insert(caller);
     request
@@ -167,7 +172,7 @@ pub(crate) fn request<M>(caller: Caller, message: M) -> Request<M> {
 
 /// Calls a service on behalf of a caller.
 pub(crate) async fn call_as<M, T, F>(
-    caller: Caller,
+    caller: AuthenticatedCaller,
     message: M,
     service: impl FnOnce(Request<M>) -> F,
 ) -> Result<T, Status>

@@ -8,14 +8,14 @@ use revoq_proto::{SERVER_NAME, v1};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-use super::{Api, respond};
-use crate::access::{Caller, Permit, caller};
+use super::{GrpcApi, respond};
+use crate::access::{AuthenticatedCaller, AuthorizationProof, caller};
 use crate::error::Error;
 use crate::machine::SUCCESSOR_SUFFIX;
-use crate::signer::{Csr, NAMES_MAX, SubjectAltName};
+use crate::signer::{NAMES_MAX, SubjectAltName, VerifiedCsr};
 
 #[async_trait]
-impl Node for Api {
+impl Node for GrpcApi {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         respond(self.join_node(request.get_ref())).await
     }
@@ -26,7 +26,8 @@ impl Node for Api {
         &self,
         request: Request<Streaming<v1::BrokerMessage>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let (Caller::Broker { node, .. }, messages) = (caller(&request), request.into_inner()) else {
+        let (AuthenticatedCaller::Broker { node, .. }, messages) = (caller(&request), request.into_inner())
+        else {
             return Err(Status::permission_denied("only broker nodes may call Node.Watch"));
         };
         Ok(Response::new(Box::pin(self.operations.plane.clone().watch(node, messages))))
@@ -90,20 +91,24 @@ impl Node for Api {
     }
 }
 
-impl Api {
-    async fn leave_cluster(&self, caller: &Caller) -> Result<v1::LeaveResponse, Error> {
-        let Caller::Broker { node, .. } = caller else {
+impl GrpcApi {
+    async fn leave_cluster(&self, caller: &AuthenticatedCaller) -> Result<v1::LeaveResponse, Error> {
+        let AuthenticatedCaller::Broker { node, .. } = caller else {
             return Err(Error::Precondition("only broker nodes may remove themselves".to_owned()));
         };
         let operation = Operation::RemoveNode { node: *node };
-        let outcome = self.operations.change(Permit::node(caller), operation).await?;
+        let outcome = self.operations.change(AuthorizationProof::node(caller), operation).await?;
         Ok(v1::LeaveResponse { revision: outcome.revision.0 })
     }
 
     /// Removes the broker node that signed `proof`, and returns its id if it was a member. Only the
     /// certificate identifies that node, never a name or an address.
-    async fn remove_exited(&self, caller: &Caller, proof: &v1::ExitProof) -> Result<Option<u64>, Error> {
-        let Caller::Broker { node: successor, .. } = caller else {
+    async fn remove_exited(
+        &self,
+        caller: &AuthenticatedCaller,
+        proof: &v1::ExitProof,
+    ) -> Result<Option<u64>, Error> {
+        let AuthenticatedCaller::Broker { node: successor, .. } = caller else {
             return Err(Error::Precondition("only broker nodes may report exits".to_owned()));
         };
         let is_signed =
@@ -137,13 +142,13 @@ impl Api {
 
     async fn issue_server(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         request: &v1::IssueServerCertificateRequest,
     ) -> Result<v1::IssueServerCertificateResponse, Error> {
-        let Caller::Broker { name, .. } = caller else {
+        let AuthenticatedCaller::Broker { name, .. } = caller else {
             return Err(Error::Precondition("only broker nodes may request server certificates".to_owned()));
         };
-        let public_key = Csr::parse(&request.csr)?.public_key;
+        let public_key = VerifiedCsr::parse(&request.csr)?.public_key;
         let names = server_names(&request.names)?;
         let operations = &self.operations;
         let authority = operations.cluster_authority(&operations.plane.read().await?)?;

@@ -5,11 +5,11 @@ use revoq_proto::v1;
 use revoq_proto::v1::nodes_server::Nodes;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, respond, unpack_request};
+use super::{GrpcApi, respond, unpack_request};
 use crate::operations::{NodeRebalancePlan, RebalancePlan};
 
 #[async_trait]
-impl Nodes for Api {
+impl Nodes for GrpcApi {
     async fn drain(
         &self,
         request: Request<v1::DrainNodeRequest>,

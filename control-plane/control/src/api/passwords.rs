@@ -7,11 +7,11 @@ use revoq_proto::v1;
 use revoq_proto::v1::passwords_server::Passwords;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, denied_by, next_page_token, optional_state, page_request, respond, unpack_request};
+use super::{GrpcApi, denied_by, next_page_token, optional_state, page_request, respond, unpack_request};
 use crate::operations::WithInheritedDenial;
 
 #[async_trait]
-impl Passwords for Api {
+impl Passwords for GrpcApi {
     async fn set(
         &self,
         request: Request<v1::SetPasswordRequest>,

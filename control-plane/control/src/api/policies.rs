@@ -8,14 +8,14 @@ use revoq_proto::v1;
 use revoq_proto::v1::policies_server::Policies;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, respond, unpack_request};
+use super::{GrpcApi, respond, unpack_request};
 use crate::error::Error;
 use crate::operations::{
     ClientIdentity, PolicyChangeResult, PolicySummary, PolicyTestRequest, ResolvedPolicyStatement,
 };
 
 #[async_trait]
-impl Policies for Api {
+impl Policies for GrpcApi {
     async fn apply(
         &self,
         request: Request<v1::ApplyPolicyRequest>,

@@ -5,11 +5,11 @@ use revoq_proto::v1;
 use revoq_proto::v1::retained_server::Retained;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, respond, unpack_request};
+use super::{GrpcApi, respond, unpack_request};
 use crate::operations::{RetainedMessage, RetainedPageRequest};
 
 #[async_trait]
-impl Retained for Api {
+impl Retained for GrpcApi {
     async fn list(
         &self,
         request: Request<v1::ListRetainedRequest>,

@@ -9,7 +9,7 @@ use revoq_proto::v1::sessions_server::Sessions;
 use tonic::{Request, Response, Status, async_trait};
 
 use super::selector::parse_selector;
-use super::{Api, respond, unpack_request};
+use super::{GrpcApi, respond, unpack_request};
 use crate::error::Error;
 use crate::operations::{
     PersistentSessionDetails, PersistentSessionQuery, PersistentSessionRef, SessionSearchCursor,
@@ -18,7 +18,7 @@ use crate::operations::{
 use crate::sessions::{LiveSession, RefusedClient, SessionCount};
 
 #[async_trait]
-impl Sessions for Api {
+impl Sessions for GrpcApi {
     async fn list(
         &self,
         request: Request<v1::ListSessionsRequest>,

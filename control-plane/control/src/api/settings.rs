@@ -5,10 +5,10 @@ use revoq_proto::v1::settings_server::Settings;
 use tonic::{Request, Response, Status, async_trait};
 
 use super::sessions::{live_session, truncate_to_fit};
-use super::{Api, respond, unpack_request};
+use super::{GrpcApi, respond, unpack_request};
 
 #[async_trait]
-impl Settings for Api {
+impl Settings for GrpcApi {
     async fn list(
         &self,
         request: Request<v1::ListSettingsRequest>,

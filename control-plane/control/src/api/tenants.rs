@@ -4,10 +4,10 @@ use revoq_proto::v1;
 use revoq_proto::v1::tenants_server::Tenants;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, changed, respond, unpack_request};
+use super::{GrpcApi, changed, respond, unpack_request};
 
 #[async_trait]
-impl Tenants for Api {
+impl Tenants for GrpcApi {
     async fn create(
         &self,
         request: Request<v1::CreateTenantRequest>,

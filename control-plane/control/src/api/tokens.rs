@@ -8,11 +8,11 @@ use revoq_proto::v1;
 use revoq_proto::v1::tokens_server::Tokens;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, denied_by, next_page_token, optional_state, page_request, respond, unpack_request};
+use super::{GrpcApi, denied_by, next_page_token, optional_state, page_request, respond, unpack_request};
 use crate::operations::WithInheritedDenial;
 
 #[async_trait]
-impl Tokens for Api {
+impl Tokens for GrpcApi {
     async fn create(
         &self,
         request: Request<v1::CreateTokenRequest>,

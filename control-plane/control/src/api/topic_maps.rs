@@ -7,11 +7,11 @@ use revoq_proto::v1::topic_maps_server::TopicMaps;
 use tonic::{Request, Response, Status, async_trait};
 
 use super::sessions::counts;
-use super::{Api, respond, unpack_request};
+use super::{GrpcApi, respond, unpack_request};
 use crate::operations::TopicMapChangeResult;
 
 #[async_trait]
-impl TopicMaps for Api {
+impl TopicMaps for GrpcApi {
     async fn set(
         &self,
         request: Request<v1::SetTopicMapRequest>,

@@ -11,12 +11,12 @@ use revoq_proto::v1::topics_server::Topics;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, unpack_request};
+use super::{GrpcApi, unpack_request};
 use crate::error::Error;
 use crate::topics::{ClientMessage, FollowSelector, FollowTarget, FollowerUpdate, NewMessage};
 
 #[async_trait]
-impl Topics for Api {
+impl Topics for GrpcApi {
     type FollowStream = Pin<Box<dyn Stream<Item = Result<v1::FollowUpdate, Status>> + Send>>;
 
     async fn follow(

@@ -11,7 +11,7 @@
 //!
 //! A [restored](restore) cluster has the same authorities and keys, so all certificates stay valid. The
 //! restored cluster's logs start far above the indexes in the backup, and thus above anything that a broker
-//! node has seen of the lost cluster. No device can connect until `Operations::replay` has repeated the
+//! node has seen of the lost cluster. No device can connect until `AdminOperations::replay` has repeated the
 //! changes made after the backup.
 
 mod restore;

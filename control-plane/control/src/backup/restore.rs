@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 
 use super::BackupRow;
 use super::seal::BackupDecryptor;
-use crate::access::Caller;
+use crate::access::AuthenticatedCaller;
 use crate::bootstrap::{IssuedIdentity, Roster};
 use crate::config::Config;
 use crate::data::{DataDirectory, ReplicaMetadata};
@@ -168,7 +168,7 @@ struct RestoredState<'a> {
 
 impl RestoredState<'_> {
     fn apply(&mut self, operation: Operation) -> Result<Outcome, Error> {
-        let command = Command::new(Caller::Local.to_string(), self.now, operation);
+        let command = Command::new(AuthenticatedCaller::Local.to_string(), self.now, operation);
         let applied = apply(&*self, Revision(self.index), &command)?;
         self.changes.extend(applied.writes);
         Ok(applied.result?)

@@ -19,16 +19,16 @@ const LAST: u32 = 1 << 31;
 /// The maximum size of a sealed chunk. The largest row is a message, of at most 17 MiB.
 const SEALED_BYTES_MAX: u32 = 32 * 1024 * 1024;
 
-struct ChunkCipher {
+struct BackupChunkCipher {
     key: LessSafeKey,
     line: Vec<u8>,
     number: u64,
 }
 
-impl ChunkCipher {
-    fn new(secret: &Secret, salt: &[u8], line: Vec<u8>) -> Result<ChunkCipher, Error> {
+impl BackupChunkCipher {
+    fn new(secret: &Secret, salt: &[u8], line: Vec<u8>) -> Result<BackupChunkCipher, Error> {
         let key = UnboundKey::new(&AES_256_GCM, &secret.backup_key(salt)).map_err(|_| Error::Sealed)?;
-        Ok(ChunkCipher { key: LessSafeKey::new(key), line, number: 0 })
+        Ok(BackupChunkCipher { key: LessSafeKey::new(key), line, number: 0 })
     }
 
     fn next_nonce(&mut self, is_last: bool) -> Nonce {
@@ -41,7 +41,7 @@ impl ChunkCipher {
 }
 
 /// Writes a backup.
-pub(super) struct BackupEncryptor(ChunkCipher);
+pub(super) struct BackupEncryptor(BackupChunkCipher);
 
 impl BackupEncryptor {
     /// Also returns the start of the file, which precedes the first chunk.
@@ -50,7 +50,7 @@ impl BackupEncryptor {
         rand::fill(&mut salt).map_err(|_| Error::Randomness)?;
         let line = format!("{summary}\n").into_bytes();
         let beginning = [line.as_slice(), &salt].concat();
-        Ok((BackupEncryptor(ChunkCipher::new(secret, &salt, line)?), beginning))
+        Ok((BackupEncryptor(BackupChunkCipher::new(secret, &salt, line)?), beginning))
     }
 
     pub(super) fn seal(&mut self, mut chunk: Vec<u8>, is_last: bool) -> Result<Vec<u8>, Error> {
@@ -65,7 +65,7 @@ impl BackupEncryptor {
 
 /// Reads a backup.
 pub(super) struct BackupDecryptor<R> {
-    chunks: ChunkCipher,
+    chunks: BackupChunkCipher,
     source: R,
     is_finished: bool,
 }
@@ -79,7 +79,7 @@ impl<R: BufRead> BackupDecryptor<R> {
         let summary = Summary::parse(&line).ok_or("this is not a backup, or a later release wrote it")?;
         let mut salt = [0; SALT_BYTES];
         source.read_exact(&mut salt).map_err(describe_read_error)?;
-        let chunks = ChunkCipher::new(secret, &salt, line).map_err(|error| error.to_string())?;
+        let chunks = BackupChunkCipher::new(secret, &salt, line).map_err(|error| error.to_string())?;
         Ok((summary, BackupDecryptor { chunks, source, is_finished: false }))
     }
 

@@ -11,8 +11,8 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::Roster;
-use crate::access::{Caller, check_proof};
-use crate::api::Api;
+use crate::access::{AuthenticatedCaller, check_proof};
+use crate::api::GrpcApi;
 use crate::data::DataDirectory;
 use crate::error::Error;
 
@@ -24,7 +24,7 @@ pub(crate) enum MembershipState {
     /// The replica has no cluster yet.
     Empty,
     /// The replica is a member as soon as its data directory records a cluster.
-    Member(Box<Api>, DataDirectory),
+    Member(Box<GrpcApi>, DataDirectory),
 }
 
 /// One replica's discovery service.
@@ -68,7 +68,7 @@ impl DiscoveryService {
 
     /// Queries the address that is listed for the applicant's name, and checks that the replica there has
     /// that name and belongs to no cluster. Admission removes any existing member of the same name.
-    async fn check_applicant(&self, api: &Api, request: &v1::JoinRequest) -> Result<(), Error> {
+    async fn check_applicant(&self, api: &GrpcApi, request: &v1::JoinRequest) -> Result<(), Error> {
         let mut seats = api.desired_replicas()?;
         if seats.is_empty() {
             seats = self.roster.seats();
@@ -131,7 +131,7 @@ impl Founding for DiscoveryService {
         let MembershipState::Member(api, _) = &self.membership else {
             return Err(Status::unavailable(format!("replica {} has no cluster yet", self.name)));
         };
-        let revision = api.resize(&Caller::Local, request.replicas).await?.0;
+        let revision = api.resize(&AuthenticatedCaller::Local, request.replicas).await?.0;
         Ok(Response::new(v1::ResizeBySecretResponse { revision }))
     }
 }

@@ -12,7 +12,7 @@ use crate::error::Error;
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 #[derive(Serialize, Deserialize)]
-struct StoredCheckpoint {
+struct StoredClockCheckpoint {
     time_ms: u64,
     monotonic_ms: Option<u64>,
     boot_id: Option<String>,
@@ -20,7 +20,7 @@ struct StoredCheckpoint {
 
 /// An unreadable checkpoint is ignored, because refusing to start would block revocations.
 pub(super) fn load(data: &DataDirectory) -> Option<ClusterTimeCheckpoint> {
-    let stored = data.clock::<StoredCheckpoint>();
+    let stored = data.clock::<StoredClockCheckpoint>();
     let stored = stored.inspect_err(|error| warn!(%error, "ignoring the stored cluster time")).ok()??;
     let is_same_boot = stored.boot_id.is_some() && stored.boot_id == boot_id();
     Some(ClusterTimeCheckpoint {
@@ -33,7 +33,7 @@ pub(super) fn store(
     data: &DataDirectory,
     ClusterTimeCheckpoint { time, monotonic }: ClusterTimeCheckpoint,
 ) -> Result<(), Error> {
-    data.write_clock(&StoredCheckpoint { time_ms: time.0, monotonic_ms: monotonic, boot_id: boot_id() })
+    data.write_clock(&StoredClockCheckpoint { time_ms: time.0, monotonic_ms: monotonic, boot_id: boot_id() })
 }
 
 fn boot_id() -> Option<String> {

@@ -11,13 +11,15 @@ use serde::Deserialize;
 
 use super::issue::ttl;
 use super::layout::{MenuItem, page as render_page};
-use super::response::{Form, HtmlResult, Path, Query, html_response};
+use super::response::{
+    ConsoleFormExtractor, ConsolePathExtractor, ConsoleQueryExtractor, HtmlResult, html_response,
+};
 use super::signed_in::ConsoleSession;
-use super::{Console, Problem, link, parts};
+use super::{Problem, WebConsoleState, link, parts};
 use crate::api::call_as;
 use crate::rest::{Role, remove_api_token};
 
-pub(super) async fn page(State(console): State<Console>, browser: ConsoleSession) -> HtmlResult {
+pub(super) async fn page(State(console): State<WebConsoleState>, browser: ConsoleSession) -> HtmlResult {
     let all =
         call_as(browser.caller(), v1::ListAdministratorsRequest {}, |request| console.api.list(request));
     let all = all.await?.administrators.into_iter().map(Administrator::from);
@@ -103,10 +105,10 @@ pub(super) struct ApiTokenForm {
 }
 
 pub(super) async fn create(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
     headers: HeaderMap,
-    Form(ApiTokenForm { name, role, tenant, valid_for }): Form<ApiTokenForm>,
+    ConsoleFormExtractor(ApiTokenForm { name, role, tenant, valid_for }): ConsoleFormExtractor<ApiTokenForm>,
 ) -> HtmlResult {
     let message = v1::CreateAccessRequest {
         name: name.trim().to_owned(),
@@ -133,10 +135,10 @@ pub(super) struct TenantQuery {
 }
 
 pub(super) async fn remove(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
-    Path(name): Path<String>,
-    Query(TenantQuery { tenant }): Query<TenantQuery>,
+    ConsolePathExtractor(name): ConsolePathExtractor<String>,
+    ConsoleQueryExtractor(TenantQuery { tenant }): ConsoleQueryExtractor<TenantQuery>,
 ) -> Result<Redirect, Problem> {
     remove_api_token(&console.api, browser.caller_in(&tenant)?, name).await?;
     Ok(Redirect::to("/access"))

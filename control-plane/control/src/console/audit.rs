@@ -8,10 +8,10 @@ use revoq_view::AuditEntry;
 use serde::Deserialize;
 
 use super::layout::{MenuItem, page as render_page};
-use super::response::{HtmlResult, Query, html_response};
+use super::response::{ConsoleQueryExtractor, HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
-use super::{Console, Problem, link, parts};
-use crate::access::Caller;
+use super::{Problem, WebConsoleState, link, parts};
+use crate::access::AuthenticatedCaller;
 
 const ROWS: usize = 50;
 /// The maximum number of entries that the console verifies. `revoqctl audit verify` covers the whole log.
@@ -28,9 +28,9 @@ pub(super) struct AuditPageQuery {
 }
 
 pub(super) async fn page(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
-    Query(AuditPageQuery { text, before }): Query<AuditPageQuery>,
+    ConsoleQueryExtractor(AuditPageQuery { text, before }): ConsoleQueryExtractor<AuditPageQuery>,
 ) -> HtmlResult {
     let found = console.api.operations.latest_audit(&browser.caller(), before, ROWS, text.trim()).await?;
     let older = found.until.to_string();
@@ -83,8 +83,8 @@ pub(super) fn subject(subject: &str) -> Markup {
 }
 
 /// Verifies the hash chain of the newest entries.
-pub(super) async fn verify(State(console): State<Console>, browser: ConsoleSession) -> HtmlResult {
-    if matches!(browser.caller(), Caller::Administrator { tenant: Some(_), .. }) {
+pub(super) async fn verify(State(console): State<WebConsoleState>, browser: ConsoleSession) -> HtmlResult {
+    if matches!(browser.caller(), AuthenticatedCaller::Administrator { tenant: Some(_), .. }) {
         let text = "Verification requires cluster-wide access, because the hash chain spans all tenants.";
         return Err(Problem::new(axum::http::StatusCode::FORBIDDEN, text));
     }

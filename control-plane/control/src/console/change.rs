@@ -11,18 +11,18 @@ use revoq_view::{TransitionResult, plural};
 use serde::Deserialize;
 
 use super::layout::{MenuItem, page as render_page};
-use super::response::{Form, HtmlResult, Query, html_response};
+use super::response::{ConsoleFormExtractor, ConsoleQueryExtractor, HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
-use super::{Console, Problem, fence, link, parts};
-use crate::access::Caller;
+use super::{Problem, WebConsoleState, fence, link, parts};
+use crate::access::AuthenticatedCaller;
 use crate::api::call_as;
-use crate::rest::Reason;
+use crate::rest::RevocationReasonParameter;
 
 /// A proposed change, from the query string.
 #[derive(Deserialize)]
 pub(super) struct ChangeQuery {
-    transition: Transition,
-    kind: TargetKind,
+    transition: CredentialTransitionKind,
+    kind: TransitionTargetKind,
     #[serde(default)]
     tenant: String,
     name: String,
@@ -32,14 +32,14 @@ pub(super) struct ChangeQuery {
 #[derive(Default, Deserialize)]
 pub(super) struct ConfirmationForm {
     #[serde(default)]
-    reason: Reason,
+    reason: RevocationReasonParameter,
     #[serde(default)]
     comment: String,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Transition {
+enum CredentialTransitionKind {
     Suspend,
     Reactivate,
     Revoke,
@@ -48,7 +48,7 @@ enum Transition {
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum TargetKind {
+enum TransitionTargetKind {
     Device,
     Certificate,
     Password,
@@ -63,48 +63,50 @@ pub(super) fn preview_url(transition: &str, kind: &str, tenant: &str, name: &str
     link::with("/change", &[("transition", transition), ("kind", kind), ("tenant", tenant), ("name", name)])
 }
 
-impl TargetKind {
+impl TransitionTargetKind {
     /// Returns the value of the `kind` query parameter.
     fn name(self) -> &'static str {
         match self {
-            TargetKind::Device => "device",
-            TargetKind::Certificate => "certificate",
-            TargetKind::Password => "password",
-            TargetKind::Token => "token",
-            TargetKind::Authority => "authority",
-            TargetKind::Tenant => "tenant",
-            TargetKind::Label => "label",
+            TransitionTargetKind::Device => "device",
+            TransitionTargetKind::Certificate => "certificate",
+            TransitionTargetKind::Password => "password",
+            TransitionTargetKind::Token => "token",
+            TransitionTargetKind::Authority => "authority",
+            TransitionTargetKind::Tenant => "tenant",
+            TransitionTargetKind::Label => "label",
         }
     }
 }
 
-impl Transition {
+impl CredentialTransitionKind {
     fn wire(self) -> v1::Transition {
         match self {
-            Transition::Suspend => v1::Transition::Suspend,
-            Transition::Reactivate => v1::Transition::Reactivate,
-            Transition::Revoke => v1::Transition::Revoke,
-            Transition::Delete => v1::Transition::Delete,
+            CredentialTransitionKind::Suspend => v1::Transition::Suspend,
+            CredentialTransitionKind::Reactivate => v1::Transition::Reactivate,
+            CredentialTransitionKind::Revoke => v1::Transition::Revoke,
+            CredentialTransitionKind::Delete => v1::Transition::Delete,
         }
     }
 
     /// The button label.
     fn verb(self) -> &'static str {
         match self {
-            Transition::Suspend => "Suspend",
-            Transition::Reactivate => "Reactivate",
-            Transition::Revoke => "Revoke",
-            Transition::Delete => "Delete",
+            CredentialTransitionKind::Suspend => "Suspend",
+            CredentialTransitionKind::Reactivate => "Reactivate",
+            CredentialTransitionKind::Revoke => "Revoke",
+            CredentialTransitionKind::Delete => "Delete",
         }
     }
 
     /// Explains the consequence, for the preview page.
     fn consequence(self) -> &'static str {
         match self {
-            Transition::Suspend => "Affected clients are refused until you undo the suspension.",
-            Transition::Reactivate => "Affected clients can connect again.",
-            Transition::Revoke => "Revocation is permanent and cannot be undone.",
-            Transition::Delete => {
+            CredentialTransitionKind::Suspend => {
+                "Affected clients are refused until you undo the suspension."
+            }
+            CredentialTransitionKind::Reactivate => "Affected clients can connect again.",
+            CredentialTransitionKind::Revoke => "Revocation is permanent and cannot be undone.",
+            CredentialTransitionKind::Delete => {
                 "Deletion is permanent and cannot be undone. Deleted items no longer appear in lists."
             }
         }
@@ -115,13 +117,13 @@ impl ChangeQuery {
     fn selector(&self) -> Result<Selector, Problem> {
         let (tenant, name) = (self.tenant.trim().to_owned(), self.name.clone());
         Ok(match self.kind {
-            TargetKind::Device => Selector::Device(v1::DeviceName { tenant, name }),
-            TargetKind::Certificate => Selector::CertificateId(name),
-            TargetKind::Password => Selector::Password(v1::PasswordName { tenant, username: name }),
-            TargetKind::Token => Selector::TokenId(name),
-            TargetKind::Authority => Selector::Authority(v1::AuthorityName { tenant, name }),
-            TargetKind::Tenant => Selector::Tenant(name),
-            TargetKind::Label => {
+            TransitionTargetKind::Device => Selector::Device(v1::DeviceName { tenant, name }),
+            TransitionTargetKind::Certificate => Selector::CertificateId(name),
+            TransitionTargetKind::Password => Selector::Password(v1::PasswordName { tenant, username: name }),
+            TransitionTargetKind::Token => Selector::TokenId(name),
+            TransitionTargetKind::Authority => Selector::Authority(v1::AuthorityName { tenant, name }),
+            TransitionTargetKind::Tenant => Selector::Tenant(name),
+            TransitionTargetKind::Label => {
                 let (key, value) = name.split_once('=').ok_or_else(|| {
                     Problem::new(StatusCode::BAD_REQUEST, "A label must have the form key=value.")
                 })?;
@@ -133,20 +135,20 @@ impl ChangeQuery {
 
     fn subject(&self) -> String {
         match self.kind {
-            TargetKind::Device => self.name.clone(),
-            TargetKind::Certificate => format!("certificate {}", self.name),
-            TargetKind::Password => format!("the password of {}", self.name),
-            TargetKind::Token => format!("token {}", self.name),
-            TargetKind::Authority => format!("authority {}", self.name),
-            TargetKind::Tenant => format!("tenant {}", self.name),
-            TargetKind::Label => format!("all devices with label {}", self.name),
+            TransitionTargetKind::Device => self.name.clone(),
+            TransitionTargetKind::Certificate => format!("certificate {}", self.name),
+            TransitionTargetKind::Password => format!("the password of {}", self.name),
+            TransitionTargetKind::Token => format!("token {}", self.name),
+            TransitionTargetKind::Authority => format!("authority {}", self.name),
+            TransitionTargetKind::Tenant => format!("tenant {}", self.name),
+            TransitionTargetKind::Label => format!("all devices with label {}", self.name),
         }
     }
 
     /// Requests the change, or a dry run if there is no `decision`.
     async fn request(
         &self,
-        console: &Console,
+        console: &WebConsoleState,
         browser: &ConsoleSession,
         decision: Option<ConfirmationForm>,
     ) -> Result<v1::TransitionResponse, Problem> {
@@ -166,10 +168,10 @@ impl ChangeQuery {
 
 /// Previews the effect of a change.
 pub(super) async fn page(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
     headers: HeaderMap,
-    Query(change): Query<ChangeQuery>,
+    ConsoleQueryExtractor(change): ConsoleQueryExtractor<ChangeQuery>,
 ) -> HtmlResult {
     let preview = change.request(&console, &browser, None).await;
     let can_continue = match &preview {
@@ -178,7 +180,7 @@ pub(super) async fn page(
         Err(problem) => problem.status == StatusCode::SERVICE_UNAVAILABLE,
     };
     let (verb, subject) = (change.transition.verb(), change.subject());
-    let cuts = change.transition != Transition::Reactivate;
+    let cuts = change.transition != CredentialTransitionKind::Reactivate;
     let suspension = preview_url("suspend", change.kind.name(), &change.tenant, &change.name);
     let content = html! {
         @match preview {
@@ -187,7 +189,7 @@ pub(super) async fn page(
         }
         @if can_continue {
             p { (change.transition.consequence()) }
-            @if change.transition == Transition::Revoke {
+            @if change.transition == CredentialTransitionKind::Revoke {
                 p { "For a temporary hold, " a href=(suspension) { "suspend it" } " instead." }
             }
             @if cuts { (render_delay_notice(&console, browser.caller()).await?) }
@@ -201,12 +203,15 @@ fn effect(change: &ChangeQuery, preview: v1::TransitionResponse) -> Markup {
     let done = TransitionResult::new(String::new(), String::new(), "credential", true, preview);
     let total = done.sessions.iter().map(|node| node.sessions).sum::<u64>();
     let rows = done.sessions.iter().map(|node| [parts::cell(&node.node_name), parts::cell(node.sessions)]);
-    let verb =
-        if change.transition == Transition::Reactivate { "will work again" } else { "will stop working" };
+    let verb = if change.transition == CredentialTransitionKind::Reactivate {
+        "will work again"
+    } else {
+        "will stop working"
+    };
     html! {
         p #effect .lead {
             (plural(done.credentials, "credential")) " " (verb)
-            @if change.transition != Transition::Reactivate { " and " (plural(total, "session")) " will be cut" }
+            @if change.transition != CredentialTransitionKind::Reactivate { " and " (plural(total, "session")) " will be cut" }
             "."
         }
         @if done.credentials == 0 && done.unchanged > 0 {
@@ -222,7 +227,10 @@ fn effect(change: &ChangeQuery, preview: v1::TransitionResponse) -> Markup {
 }
 
 /// Explains how long the change can take to become effective everywhere.
-async fn render_delay_notice(console: &Console, caller: Caller) -> Result<Markup, Problem> {
+async fn render_delay_notice(
+    console: &WebConsoleState,
+    caller: AuthenticatedCaller,
+) -> Result<Markup, Problem> {
     let settings =
         call_as(caller, v1::ListSettingsRequest {}, |request| console.api.list(request)).await?.settings;
     let value = |key: &str| settings.iter().find(|one| one.key == key).map_or("", |one| one.value.as_str());
@@ -237,10 +245,10 @@ async fn render_delay_notice(console: &Console, caller: Caller) -> Result<Markup
 }
 
 /// Renders the confirmation form, which posts to the page's own URL.
-fn form(transition: Transition, back: &str) -> Markup {
+fn form(transition: CredentialTransitionKind, back: &str) -> Markup {
     html! {
         form .decide method="post" {
-            @if transition == Transition::Revoke {
+            @if transition == CredentialTransitionKind::Revoke {
                 label {
                     "Reason"
                     select name="reason" {
@@ -254,7 +262,7 @@ fn form(transition: Transition, back: &str) -> Markup {
             }
             label { "Comment for the audit log" input name="comment" maxlength="200"; }
             div .actions {
-                button .danger[transition != Transition::Reactivate] autofocus { (transition.verb()) }
+                button .danger[transition != CredentialTransitionKind::Reactivate] autofocus { (transition.verb()) }
                 a .button href=(back) { "Cancel" }
             }
         }
@@ -271,10 +279,10 @@ fn back(headers: &HeaderMap) -> String {
 
 /// Makes the change and shows its fence.
 pub(super) async fn apply(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
-    Query(change): Query<ChangeQuery>,
-    Form(decision): Form<ConfirmationForm>,
+    ConsoleQueryExtractor(change): ConsoleQueryExtractor<ChangeQuery>,
+    ConsoleFormExtractor(decision): ConsoleFormExtractor<ConfirmationForm>,
 ) -> Result<Response, Problem> {
     let done = change.request(&console, &browser, Some(decision)).await?;
     if done.warnings.is_empty() {

@@ -16,9 +16,9 @@ use serde_json::Value;
 use tonic::Status;
 
 use super::layout::{MenuItem, page as render_page};
-use super::response::{HtmlResult, Path, html_response};
+use super::response::{ConsolePathExtractor, HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
-use super::{Console, Problem, link, live, parts};
+use super::{Problem, WebConsoleState, link, live, parts};
 use crate::api::call_as;
 
 /// The maximum number of values per message. Further ones are ignored.
@@ -27,9 +27,9 @@ const VALUES_MAX: usize = 50;
 const DEPTH_MAX: usize = 5;
 
 pub(super) async fn page(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
-    Path((tenant, name)): Path<(String, String)>,
+    ConsolePathExtractor((tenant, name)): ConsolePathExtractor<(String, String)>,
 ) -> HtmlResult {
     let settings = |request| v1::settings_server::Settings::list(&console.api, request);
     let settings = call_as(browser.caller(), v1::ListSettingsRequest {}, settings).await?.settings;
@@ -65,9 +65,9 @@ fn chart(tenant: &str, name: &str, source: &str) -> Markup {
 
 /// Streams an event with the numbers of each JSON message.
 pub(super) async fn live(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
-    Path((tenant, name)): Path<(String, String)>,
+    ConsolePathExtractor((tenant, name)): ConsolePathExtractor<(String, String)>,
 ) -> Result<Response, Problem> {
     let wanted = v1::FollowRequest { tenant, of: Some(Of::Device(name)) };
     let updates = call_as(browser.caller(), wanted, |request| console.api.follow(request)).await?;

@@ -9,9 +9,9 @@ use revoq_view::{Authority, Certificate, Setting};
 use serde::Deserialize;
 
 use super::layout::{MenuItem, page as render_page};
-use super::response::{HtmlResult, Path, Query, html_response};
+use super::response::{ConsolePathExtractor, ConsoleQueryExtractor, HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
-use super::{Console, Problem, change, link, parts};
+use super::{Problem, WebConsoleState, change, link, parts};
 use crate::api::call_as;
 
 const ROWS: u32 = 50;
@@ -27,9 +27,9 @@ pub(super) struct CredentialsPageQuery {
 }
 
 pub(super) async fn page(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
-    Query(wanted): Query<CredentialsPageQuery>,
+    ConsoleQueryExtractor(wanted): ConsoleQueryExtractor<CredentialsPageQuery>,
 ) -> HtmlResult {
     let tenants = console.tenants(&browser, &wanted.tenant).await?;
     let list = |request| v1::authorities_server::Authorities::list(&console.api, request);
@@ -85,7 +85,7 @@ const STATES: [(&str, v1::State); 5] = [
 
 /// Renders a page of certificates, newest first.
 async fn certificates(
-    console: &Console,
+    console: &WebConsoleState,
     browser: &ConsoleSession,
     tenant: &str,
     wanted: &CredentialsPageQuery,
@@ -175,9 +175,9 @@ fn render_authorities(authorities: &[Authority]) -> Markup {
 /// Serves an authority's root certificate. `-/-` is the cluster authority, which signs the certificates of
 /// broker nodes.
 pub(super) async fn root(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
-    Path((tenant, name)): Path<(String, String)>,
+    ConsolePathExtractor((tenant, name)): ConsolePathExtractor<(String, String)>,
 ) -> Result<impl IntoResponse, Problem> {
     let der = if (tenant.as_str(), name.as_str()) == ("-", "-") {
         let root = |request| v1::cluster_server::Cluster::root(&console.api, request);

@@ -12,10 +12,10 @@ use revoq_view::{CredentialExplanation, Device, DeviceDetails, Refusal, SessionL
 
 use super::connection_status::explain_status;
 use super::layout::{MenuItem, page as render_page};
-use super::response::{HtmlResult, Path, html_response};
+use super::response::{ConsolePathExtractor, HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
-use super::{Console, Problem, change, link, live, parts};
-use crate::access::{Caller, has_role};
+use super::{Problem, WebConsoleState, change, link, live, parts};
+use crate::access::{AuthenticatedCaller, has_role};
 use crate::api::call_as;
 use crate::error::Error;
 
@@ -25,9 +25,9 @@ const REFUSALS_FETCHED: u32 = 500;
 const REFUSALS_SHOWN: usize = 5;
 
 pub(super) async fn page(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
-    Path((tenant, name)): Path<(String, String)>,
+    ConsolePathExtractor((tenant, name)): ConsolePathExtractor<(String, String)>,
 ) -> HtmlResult {
     let now = device(&console, &browser.caller(), (&tenant, &name), live::INITIAL_RENDER_TIMEOUT).await?;
     let follow = format!("/live{}", link::device(&tenant, &name));
@@ -35,9 +35,9 @@ pub(super) async fn page(
 }
 
 pub(super) async fn live(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
-    Path((tenant, name)): Path<(String, String)>,
+    ConsolePathExtractor((tenant, name)): ConsolePathExtractor<(String, String)>,
 ) -> Response {
     let (caller, of) = (browser.caller(), console.clone());
     live::stream_fragment(console, browser, move || {
@@ -47,8 +47,8 @@ pub(super) async fn live(
 }
 
 async fn device(
-    console: &Console,
-    caller: &Caller,
+    console: &WebConsoleState,
+    caller: &AuthenticatedCaller,
     (tenant, name): (&str, &str),
     timeout: Duration,
 ) -> Result<Markup, Problem> {
@@ -163,7 +163,11 @@ fn credentials(device: &DeviceDetails) -> Markup {
 }
 
 /// Renders a broker node's checks for the most recently used certificate.
-async fn checks(console: &Console, caller: &Caller, device: &DeviceDetails) -> Result<Markup, Problem> {
+async fn checks(
+    console: &WebConsoleState,
+    caller: &AuthenticatedCaller,
+    device: &DeviceDetails,
+) -> Result<Markup, Problem> {
     let Some(latest) = device.all_certificates.iter().max_by_key(|one| (one.last_used, one.issued)) else {
         return Ok(html! {});
     };

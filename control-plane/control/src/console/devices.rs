@@ -8,9 +8,9 @@ use revoq_view::Device;
 use serde::Deserialize;
 
 use super::layout::{MenuItem, page as render_page};
-use super::response::{HtmlResult, Query, html_response};
+use super::response::{ConsoleQueryExtractor, HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
-use super::{Console, link, parts};
+use super::{WebConsoleState, link, parts};
 use crate::api::call_as;
 
 const ROWS: u32 = 100;
@@ -26,9 +26,11 @@ pub(super) struct DevicesPageQuery {
 }
 
 pub(super) async fn page(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
-    Query(DevicesPageQuery { tenant, label, cursor }): Query<DevicesPageQuery>,
+    ConsoleQueryExtractor(DevicesPageQuery { tenant, label, cursor }): ConsoleQueryExtractor<
+        DevicesPageQuery,
+    >,
 ) -> HtmlResult {
     let tenants = console.tenants(&browser, &tenant).await?;
     let wanted = label.trim();

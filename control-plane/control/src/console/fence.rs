@@ -8,26 +8,26 @@ use maud::{Markup, html};
 use revoq_credentials::Revision;
 use revoq_proto::v1;
 use revoq_proto::v1::credentials_server::Credentials as _;
-use revoq_view::{AuditEntry, Fence, FenceNode, plural};
+use revoq_view::{AuditEntry, Fence, FenceNodeProgress, plural};
 
 use super::layout::{MenuItem, page as render_page};
-use super::response::{HtmlResult, Path, html_response};
+use super::response::{ConsolePathExtractor, HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
-use super::{Console, Problem, audit, live, parts};
-use crate::access::Caller;
+use super::{Problem, WebConsoleState, audit, live, parts};
+use crate::access::AuthenticatedCaller;
 use crate::api::call_as;
 
 pub(super) async fn page(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
-    Path(revision): Path<u64>,
+    ConsolePathExtractor(revision): ConsolePathExtractor<u64>,
 ) -> HtmlResult {
     with_warnings(&console, &browser, revision, &[]).await
 }
 
 /// Renders the fence page, with the warnings of the change that was just made at the top.
 pub(super) async fn with_warnings(
-    console: &Console,
+    console: &WebConsoleState,
     browser: &ConsoleSession,
     revision: u64,
     warnings: &[String],
@@ -57,9 +57,9 @@ fn render_change(change: &AuditEntry) -> Markup {
 }
 
 pub(super) async fn live(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
-    Path(revision): Path<u64>,
+    ConsolePathExtractor(revision): ConsolePathExtractor<u64>,
 ) -> Response {
     let (caller, of) = (browser.caller(), console.clone());
     live::stream_fragment(console, browser, move || {
@@ -69,7 +69,11 @@ pub(super) async fn live(
 }
 
 /// Renders the current state of a fence. Also returns whether it is still in progress.
-async fn fence(console: &Console, caller: &Caller, revision: u64) -> Result<(Markup, bool), Problem> {
+async fn fence(
+    console: &WebConsoleState,
+    caller: &AuthenticatedCaller,
+    revision: u64,
+) -> Result<(Markup, bool), Problem> {
     let asked = v1::FenceRequest { revision };
     let mut updates = call_as(caller.clone(), asked, |request| console.api.fence(request)).await?;
     let update = updates.next().await.transpose()?;
@@ -104,7 +108,7 @@ fn sentence(fence: &Fence, is_in_progress: bool) -> String {
     }
 }
 
-fn row(node: &FenceNode) -> [Markup; 5] {
+fn row(node: &FenceNodeProgress) -> [Markup; 5] {
     let confirmed = (node.state == "confirmed").then_some(node);
     [
         parts::cell(&node.name),

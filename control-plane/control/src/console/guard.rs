@@ -1,4 +1,4 @@
-//! Checks `Host` on every request and `Origin` on mutating ones, and adds security headers.
+//! Checks `TestClusterHost` on every request and `Origin` on mutating ones, and adds security headers.
 
 use std::net::IpAddr;
 
@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header}
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-use super::{Console, Problem};
+use super::{Problem, WebConsoleState};
 
 /// The content security policy: same-origin resources only, nothing inline, and no framing.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self' data:; \
@@ -21,7 +21,7 @@ const HEADERS: [(HeaderName, &str); 4] = [
     (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
 ];
 
-pub(super) async fn guard(State(console): State<Console>, request: Request, next: Next) -> Response {
+pub(super) async fn guard(State(console): State<WebConsoleState>, request: Request, next: Next) -> Response {
     let mut response = match check(&console.hosts, request.method(), request.headers()) {
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
@@ -37,7 +37,7 @@ pub(super) async fn guard(State(console): State<Console>, request: Request, next
 /// Rejects DNS rebinding and cross-site request forgery.
 ///
 /// Another site can make a browser send a request to any address, also by resolving its own name to ours, but
-/// it cannot forge `Origin` or `Host`.
+/// it cannot forge `Origin` or `TestClusterHost`.
 fn check(hosts: &[String], method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let host = text(header::HOST).and_then(|host| host.parse::<Authority>().ok());

@@ -9,13 +9,13 @@ use revoq_proto::pem;
 use revoq_proto::v1;
 use revoq_proto::v1::certificates_server::Certificates as _;
 use revoq_proto::v1::cluster_server::Cluster as _;
-use revoq_view::Issued;
+use revoq_view::IssuedCertificateView;
 use serde::Deserialize;
 
 use super::layout::{MenuItem, page as render_page};
-use super::response::{Form, HtmlResult, Query, html_response};
+use super::response::{ConsoleFormExtractor, ConsoleQueryExtractor, HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
-use super::{Console, Problem, link, parts};
+use super::{Problem, WebConsoleState, link, parts};
 use crate::api::call_as;
 
 /// The minimum length of a PKCS#12 password. A shorter one offers no protection.
@@ -44,9 +44,9 @@ pub(super) struct IssueForm {
 }
 
 pub(super) async fn page(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
-    Query(IssueQuery { tenant, device }): Query<IssueQuery>,
+    ConsoleQueryExtractor(IssueQuery { tenant, device }): ConsoleQueryExtractor<IssueQuery>,
 ) -> HtmlResult {
     let tenants = console.tenants(&browser, &tenant).await?;
     html_response(render_page(
@@ -74,10 +74,10 @@ pub(super) async fn page(
 }
 
 pub(super) async fn issue(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
     headers: HeaderMap,
-    Form(form): Form<IssueForm>,
+    ConsoleFormExtractor(form): ConsoleFormExtractor<IssueForm>,
 ) -> HtmlResult {
     let issued = files(&console, &browser, form).await?;
     // The script inserts this fragment into the form's page, so a reload does not issue another certificate.
@@ -87,7 +87,11 @@ pub(super) async fn issue(
     html_response(render_page(MenuItem::Devices, "Certificate issued", &browser, issued))
 }
 
-async fn files(console: &Console, browser: &ConsoleSession, form: IssueForm) -> Result<Markup, Problem> {
+async fn files(
+    console: &WebConsoleState,
+    browser: &ConsoleSession,
+    form: IssueForm,
+) -> Result<Markup, Problem> {
     let IssueForm { tenant, device, valid_for, csr, password } = form;
     let device = device.trim().to_owned();
     check(&csr, &password)?;
@@ -107,12 +111,12 @@ async fn files(console: &Console, browser: &ConsoleSession, form: IssueForm) -> 
         true => None,
         false => Some(pkcs12(&response, &password)?),
     };
-    let issued = Issued::new(response)
+    let issued = IssuedCertificateView::new(response)
         .ok_or_else(|| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "The response has no certificate."))?;
     Ok(result(&issued, &root, bundle.as_deref()))
 }
 
-fn result(issued: &Issued, root: &str, bundle: Option<&[u8]>) -> Markup {
+fn result(issued: &IssuedCertificateView, root: &str, bundle: Option<&[u8]>) -> Markup {
     let certificate = &issued.certificate;
     html! {
         section .issued {

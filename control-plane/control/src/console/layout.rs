@@ -3,7 +3,7 @@
 use maud::{DOCTYPE, Markup, html};
 
 use super::signed_in::ConsoleSession;
-use crate::access::Caller;
+use crate::access::AuthenticatedCaller;
 
 /// The pages in the menu.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,7 @@ const MENU: [(MenuItem, &str, &str); 8] = [
 /// Renders a page with the header and the menu.
 pub(super) fn page(place: MenuItem, title: &str, browser: &ConsoleSession, content: Markup) -> Markup {
     let caller = browser.caller();
-    let is_bound = matches!(&caller, Caller::Administrator { tenant: Some(_), .. });
+    let is_bound = matches!(&caller, AuthenticatedCaller::Administrator { tenant: Some(_), .. });
     let has = |place: MenuItem| !is_bound || !matches!(place, MenuItem::Nodes);
     let top = html! {
         header {

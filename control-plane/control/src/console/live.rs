@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{interval, sleep, timeout};
 
 use super::signed_in::ConsoleSession;
-use super::{Console, Problem};
+use super::{Problem, WebConsoleState};
 use crate::counts::LimitKind;
 
 /// The interval between renders.
@@ -33,7 +33,7 @@ impl Default for LiveStreamSlots {
     }
 }
 
-impl Console {
+impl WebConsoleState {
     fn acquire_slot(&self) -> Option<OwnedSemaphorePermit> {
         let slot = Arc::clone(&self.live_slots.0).try_acquire_owned().ok();
         self.metrics.counts.limit(LimitKind::Pages, usize::from(slot.is_none()));
@@ -42,7 +42,7 @@ impl Console {
 }
 
 struct LiveFragment<F> {
-    console: Console,
+    console: WebConsoleState,
     browser: ConsoleSession,
     render: F,
     sent: Option<String>,
@@ -52,7 +52,7 @@ struct LiveFragment<F> {
 
 /// Sends a fragment whenever it changes, while the browser is signed in. `render` also returns whether the
 /// fragment may change again.
-pub(super) fn stream_fragment<F, R>(console: Console, browser: ConsoleSession, render: F) -> Response
+pub(super) fn stream_fragment<F, R>(console: WebConsoleState, browser: ConsoleSession, render: F) -> Response
 where
     F: Fn() -> R + Send + 'static,
     R: Future<Output = Result<(Markup, bool), Problem>> + Send,
@@ -87,7 +87,7 @@ where
 
 /// Forwards events while the browser is signed in.
 pub(super) fn forward_events(
-    console: Console,
+    console: WebConsoleState,
     browser: ConsoleSession,
     events: impl Stream<Item = Event> + Send + Unpin + 'static,
 ) -> Response {

@@ -38,7 +38,7 @@ use axum::routing::{get, post};
 use tokio_util::sync::CancellationToken;
 
 use crate::access::AccessControl;
-use crate::api::Api;
+use crate::api::GrpcApi;
 use crate::metrics::Metrics;
 pub(crate) use live::LiveStreamSlots;
 use response::Problem;
@@ -48,8 +48,8 @@ const BODY_BYTES_MAX: usize = 256 * 1024;
 
 /// The handlers' shared state.
 #[derive(Clone)]
-pub(crate) struct Console {
-    pub(crate) api: Api,
+pub(crate) struct WebConsoleState {
+    pub(crate) api: GrpcApi,
     pub(crate) access: Arc<AccessControl>,
     pub(crate) metrics: Arc<Metrics>,
     /// The accepted host names besides loopback ones. See [`guard`].
@@ -60,7 +60,7 @@ pub(crate) struct Console {
     pub(crate) shutdown: CancellationToken,
 }
 
-pub(crate) fn router(console: Console) -> Router {
+pub(crate) fn router(console: WebConsoleState) -> Router {
     Router::new()
         .route("/", get(overview::page))
         .route("/live/now", get(overview::live))

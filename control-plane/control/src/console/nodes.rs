@@ -4,21 +4,21 @@ use axum::extract::State;
 use maud::html;
 use revoq_proto::v1;
 use revoq_proto::v1::cluster_server::Cluster as _;
-use revoq_view::{Node, Status};
+use revoq_view::{ClusterNodeView, ClusterStatusView};
 
 use super::layout::{MenuItem, page as render_page};
 use super::response::{HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
-use super::{Console, parts};
+use super::{WebConsoleState, parts};
 use crate::api::call_as;
 
-pub(super) async fn page(State(console): State<Console>, browser: ConsoleSession) -> HtmlResult {
+pub(super) async fn page(State(console): State<WebConsoleState>, browser: ConsoleSession) -> HtmlResult {
     let status =
         call_as(browser.caller(), v1::ClusterStatusRequest {}, |request| console.api.status(request));
-    let status = Status::from(status.await?);
+    let status = ClusterStatusView::from(status.await?);
     let of_kind = |kind: &str| status.nodes.iter().filter(|node| node.kind == kind).collect::<Vec<_>>();
     let (brokers, replicas) = (of_kind("broker"), of_kind("replica"));
-    let state = |node: &Node| {
+    let state = |node: &ClusterNodeView| {
         let is_drained = node.drained.0.is_some();
         html! {
             (parts::state(&node.status))

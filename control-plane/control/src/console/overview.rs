@@ -11,13 +11,13 @@ use revoq_credentials::{Event, Millis};
 use revoq_proto::v1;
 use revoq_proto::v1::cluster_server::Cluster as _;
 use revoq_proto::v1::sessions_server::Sessions as _;
-use revoq_view::{AuditEntry, Refusal, Status, plural};
+use revoq_view::{AuditEntry, ClusterStatusView, Refusal, plural};
 
 use super::layout::{MenuItem, page as render_page};
 use super::response::{HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
-use super::{Console, Problem, audit, live, parts};
-use crate::access::Caller;
+use super::{Problem, WebConsoleState, audit, live, parts};
+use crate::access::AuthenticatedCaller;
 use crate::api::call_as;
 use crate::stored_fences;
 
@@ -26,7 +26,7 @@ const REFUSALS_FETCHED: u32 = 100;
 const CHANGES_SHOWN: usize = 8;
 const FENCES_MAX: usize = 20;
 
-pub(super) async fn page(State(console): State<Console>, browser: ConsoleSession) -> HtmlResult {
+pub(super) async fn page(State(console): State<WebConsoleState>, browser: ConsoleSession) -> HtmlResult {
     let now = render_overview(&console, &browser.caller(), live::INITIAL_RENDER_TIMEOUT).await?;
     html_response(render_page(
         MenuItem::Overview,
@@ -36,7 +36,7 @@ pub(super) async fn page(State(console): State<Console>, browser: ConsoleSession
     ))
 }
 
-pub(super) async fn live(State(console): State<Console>, browser: ConsoleSession) -> Response {
+pub(super) async fn live(State(console): State<WebConsoleState>, browser: ConsoleSession) -> Response {
     let (caller, of) = (browser.caller(), console.clone());
     live::stream_fragment(console, browser, move || {
         let (caller, console) = (caller.clone(), of.clone());
@@ -44,8 +44,12 @@ pub(super) async fn live(State(console): State<Console>, browser: ConsoleSession
     })
 }
 
-async fn render_overview(console: &Console, caller: &Caller, timeout: Duration) -> Result<Markup, Problem> {
-    let is_bound = matches!(caller, Caller::Administrator { tenant: Some(_), .. });
+async fn render_overview(
+    console: &WebConsoleState,
+    caller: &AuthenticatedCaller,
+    timeout: Duration,
+) -> Result<Markup, Problem> {
+    let is_bound = matches!(caller, AuthenticatedCaller::Administrator { tenant: Some(_), .. });
     let figures =
         async { if is_bound { own_sessions(console, caller).await } else { cluster(console, caller).await } };
     let refused = v1::ListRefusalsRequest { limit: REFUSALS_FETCHED };
@@ -79,15 +83,15 @@ async fn render_overview(console: &Console, caller: &Caller, timeout: Duration) 
 }
 
 /// Renders the session count for a caller that is limited to one tenant.
-async fn own_sessions(console: &Console, caller: &Caller) -> Result<Markup, Problem> {
+async fn own_sessions(console: &WebConsoleState, caller: &AuthenticatedCaller) -> Result<Markup, Problem> {
     let one = v1::ListSessionsRequest { limit: 1, ..Default::default() };
     let sessions = call_as(caller.clone(), one, |request| console.api.list(request)).await?;
     Ok(html! { ul .figures { (figure("/devices", sessions.total, "session")) } })
 }
 
-async fn cluster(console: &Console, caller: &Caller) -> Result<Markup, Problem> {
+async fn cluster(console: &WebConsoleState, caller: &AuthenticatedCaller) -> Result<Markup, Problem> {
     let status = call_as(caller.clone(), v1::ClusterStatusRequest {}, |request| console.api.status(request));
-    let status = Status::from(status.await?);
+    let status = ClusterStatusView::from(status.await?);
     let brokers = status.nodes.iter().filter(|node| node.kind == "broker");
     let serving = brokers.clone().filter(|node| node.status == "fresh").count();
     let sessions = brokers.clone().map(|node| node.sessions).sum();

@@ -125,7 +125,7 @@ pub(super) fn download(name: &str, content: &[u8]) -> Markup {
 }
 
 /// Renders an alert for each Raft group that has no leader.
-pub(super) fn outages(status: &revoq_view::Status) -> Markup {
+pub(super) fn outages(status: &revoq_view::ClusterStatusView) -> Markup {
     html! {
         @for outage in status.outages() { p .problem role="alert" { (prose(&super::response::sentence(outage))) } }
     }

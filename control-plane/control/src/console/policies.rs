@@ -8,9 +8,9 @@ use revoq_view::Policy;
 use serde::Deserialize;
 
 use super::layout::{MenuItem, page as render_page};
-use super::response::{HtmlResult, Query, html_response};
+use super::response::{ConsoleQueryExtractor, HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
-use super::{Console, parts};
+use super::{WebConsoleState, parts};
 use crate::api::call_as;
 
 #[derive(Deserialize)]
@@ -20,9 +20,9 @@ pub(super) struct PoliciesQuery {
 }
 
 pub(super) async fn page(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
-    Query(PoliciesQuery { tenant }): Query<PoliciesQuery>,
+    ConsoleQueryExtractor(PoliciesQuery { tenant }): ConsoleQueryExtractor<PoliciesQuery>,
 ) -> HtmlResult {
     let tenants = console.tenants(&browser, &tenant).await?;
     let message = v1::ListPoliciesRequest { tenant: tenants.current.clone() };

@@ -21,17 +21,17 @@ pub(super) fn html_response(markup: Markup) -> HtmlResult {
 /// The path parameters.
 #[derive(FromRequestParts)]
 #[from_request(via(axum::extract::Path), rejection(Problem))]
-pub(super) struct Path<T>(pub(super) T);
+pub(super) struct ConsolePathExtractor<T>(pub(super) T);
 
 /// The query parameters.
 #[derive(FromRequestParts)]
 #[from_request(via(axum::extract::Query), rejection(Problem))]
-pub(super) struct Query<T>(pub(super) T);
+pub(super) struct ConsoleQueryExtractor<T>(pub(super) T);
 
 /// The form body.
 #[derive(FromRequest)]
 #[from_request(via(axum::extract::Form), rejection(Problem))]
-pub(super) struct Form<T>(pub(super) T);
+pub(super) struct ConsoleFormExtractor<T>(pub(super) T);
 
 /// An error page with an optional remedy.
 #[derive(Debug)]

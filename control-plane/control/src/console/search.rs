@@ -9,10 +9,10 @@ use revoq_view::{Device, SessionList};
 use serde::Deserialize;
 
 use super::layout::{MenuItem, page as render_page};
-use super::response::{HtmlResult, Query, html_response};
+use super::response::{ConsoleQueryExtractor, HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
-use super::{Console, Problem, link, parts};
-use crate::access::Caller;
+use super::{Problem, WebConsoleState, link, parts};
+use crate::access::AuthenticatedCaller;
 use crate::api::call_as;
 
 const DEVICES_SHOWN: usize = 50;
@@ -32,9 +32,9 @@ struct CredentialOwner {
 }
 
 pub(super) async fn page(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
-    Query(SearchQuery { q }): Query<SearchQuery>,
+    ConsoleQueryExtractor(SearchQuery { q }): ConsoleQueryExtractor<SearchQuery>,
 ) -> Result<Response, Problem> {
     let query = q.trim();
     let (tenant, name) = query.split_once('/').unwrap_or(("", query));
@@ -52,8 +52,8 @@ pub(super) async fn page(
 }
 
 async fn devices(
-    console: &Console,
-    caller: &Caller,
+    console: &WebConsoleState,
+    caller: &AuthenticatedCaller,
     tenant: &str,
     name: &str,
 ) -> Result<Vec<Device>, Problem> {
@@ -63,7 +63,12 @@ async fn devices(
 }
 
 /// Looks up `text` as a username, a certificate id or fingerprint, and a token id. Misses are ignored.
-async fn owners(console: &Console, caller: &Caller, tenant: &str, text: &str) -> Vec<CredentialOwner> {
+async fn owners(
+    console: &WebConsoleState,
+    caller: &AuthenticatedCaller,
+    tenant: &str,
+    text: &str,
+) -> Vec<CredentialOwner> {
     let mut owners = Vec::new();
     let name = v1::PasswordName { tenant: tenant.to_owned(), username: text.to_owned() };
     let show = |request| v1::passwords_server::Passwords::show(&console.api, request);
@@ -105,7 +110,11 @@ async fn owners(console: &Console, caller: &Caller, tenant: &str, text: &str) ->
 }
 
 /// Returns the sessions with a client identifier.
-async fn sessions(console: &Console, caller: &Caller, client_id: &str) -> Result<SessionList, Problem> {
+async fn sessions(
+    console: &WebConsoleState,
+    caller: &AuthenticatedCaller,
+    client_id: &str,
+) -> Result<SessionList, Problem> {
     if client_id.is_empty() {
         return Ok(SessionList { total: 0, missing: Vec::new(), items: Vec::new() });
     }

@@ -9,15 +9,17 @@ use revoq_view::{Session, SessionList, Setting};
 use serde::Deserialize;
 
 use super::layout::{MenuItem, page as render_page};
-use super::response::{Form, HtmlResult, Path, Query, html_response};
+use super::response::{
+    ConsoleFormExtractor, ConsolePathExtractor, ConsoleQueryExtractor, HtmlResult, html_response,
+};
 use super::signed_in::ConsoleSession;
-use super::{Console, Problem, link, parts};
+use super::{Problem, WebConsoleState, link, parts};
 use crate::api::call_as;
 
 /// The maximum number of clients listed in a preview.
 const CLIENTS_SHOWN: u32 = 100;
 
-pub(super) async fn page(State(console): State<Console>, browser: ConsoleSession) -> HtmlResult {
+pub(super) async fn page(State(console): State<WebConsoleState>, browser: ConsoleSession) -> HtmlResult {
     let settings = call_as(browser.caller(), v1::ListSettingsRequest {}, |request| console.api.list(request));
     let settings: Vec<_> = settings.await?.settings.into_iter().map(Setting::from).collect();
     let rows = settings.iter().map(|setting| {
@@ -46,10 +48,10 @@ pub(super) struct SettingPreviewQuery {
 
 /// Previews the effect of a value.
 pub(super) async fn preview(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
-    Path(key): Path<String>,
-    Query(SettingPreviewQuery { value }): Query<SettingPreviewQuery>,
+    ConsolePathExtractor(key): ConsolePathExtractor<String>,
+    ConsoleQueryExtractor(SettingPreviewQuery { value }): ConsoleQueryExtractor<SettingPreviewQuery>,
 ) -> HtmlResult {
     let message =
         v1::RehearseSettingRequest { key: key.clone(), value: value.trim().to_owned(), limit: CLIENTS_SHOWN };
@@ -106,9 +108,9 @@ pub(super) struct SettingForm {
 }
 
 pub(super) async fn set(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
-    Form(SettingForm { key, value }): Form<SettingForm>,
+    ConsoleFormExtractor(SettingForm { key, value }): ConsoleFormExtractor<SettingForm>,
 ) -> Result<Redirect, Problem> {
     let message = v1::SetSettingRequest { key, value: value.trim().to_owned(), before: None };
     let done = call_as(browser.caller(), message, |request| console.api.set(request)).await?;

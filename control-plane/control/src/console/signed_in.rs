@@ -8,9 +8,9 @@ use maud::html;
 use revoq_proto::convert::parse_optional;
 use serde::Deserialize;
 
-use super::response::{Form, HtmlResult, html_response};
-use super::{Console, Problem, layout};
-use crate::access::{BrowserSession, Caller};
+use super::response::{ConsoleFormExtractor, HtmlResult, html_response};
+use super::{Problem, WebConsoleState, layout};
+use crate::access::{AuthenticatedCaller, BrowserSession};
 use crate::error::Error;
 
 /// The session cookie: host-only, sent only over TLS or to loopback, and hidden from scripts.
@@ -24,25 +24,28 @@ pub(super) struct ConsoleSession {
 }
 
 impl ConsoleSession {
-    pub(super) fn caller(&self) -> Caller {
+    pub(super) fn caller(&self) -> AuthenticatedCaller {
         self.browser.caller.clone()
     }
 
     /// The caller, limited to the tenant that a page names, if any.
-    pub(super) fn caller_in(&self, tenant: &str) -> Result<Caller, Error> {
+    pub(super) fn caller_in(&self, tenant: &str) -> Result<AuthenticatedCaller, Error> {
         Ok(self.caller().limited_to(parse_optional("tenant", tenant.trim())?))
     }
 
     /// Whether the sign-in is still valid.
-    pub(super) async fn is_still_valid(&self, console: &Console) -> bool {
+    pub(super) async fn is_still_valid(&self, console: &WebConsoleState) -> bool {
         console.access.by_browser(&self.secret, false).await.is_ok()
     }
 }
 
-impl FromRequestParts<Console> for ConsoleSession {
+impl FromRequestParts<WebConsoleState> for ConsoleSession {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<ConsoleSession, Problem> {
+    async fn from_request_parts(
+        parts: &mut Parts,
+        console: &WebConsoleState,
+    ) -> Result<ConsoleSession, Problem> {
         let secret = cookie(&parts.headers)
             .ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "You must sign in to use the console."))?;
         let browser = console.access.by_browser(secret, false).await?;
@@ -84,8 +87,8 @@ pub(super) struct SignInForm {
 }
 
 pub(super) async fn sign_in(
-    State(console): State<Console>,
-    Form(SignInForm { link }): Form<SignInForm>,
+    State(console): State<WebConsoleState>,
+    ConsoleFormExtractor(SignInForm { link }): ConsoleFormExtractor<SignInForm>,
 ) -> Result<Response, Problem> {
     let offered = console.access.by_browser(&link, true).await?;
     let secret = console.api.operations.redeem_sign_in(&offered.sign_in, &offered.caller).await?;
@@ -97,7 +100,7 @@ pub(super) async fn sign_in(
 }
 
 pub(super) async fn sign_out(
-    State(console): State<Console>,
+    State(console): State<WebConsoleState>,
     signed_in: ConsoleSession,
 ) -> Result<Response, Problem> {
     console.api.operations.end_sign_in(&signed_in.browser.sign_in, &signed_in.browser.caller).await?;

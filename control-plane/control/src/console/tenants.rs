@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use revoq_proto::v1;
 
 use super::signed_in::ConsoleSession;
-use super::{Console, Problem};
+use super::{Problem, WebConsoleState};
 use crate::api::call_as;
 
 /// The maximum number of tenants in a drop-down list. With more, the name is typed.
@@ -16,7 +16,7 @@ pub(super) struct TenantSelector {
     all: Vec<String>,
 }
 
-impl Console {
+impl WebConsoleState {
     /// Selects the tenant `given`. If that is empty, selects the caller's own tenant or `default`.
     pub(super) async fn tenants(
         &self,

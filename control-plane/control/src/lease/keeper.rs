@@ -19,7 +19,7 @@ use tonic::Status;
 use tracing::{debug, warn};
 
 use super::backend::LeaseBackend;
-use super::served::{BrokerRenewalInfo, GrantSink};
+use super::served::{BrokerRenewalInfo, LeaseGrantSink};
 use super::{millis, moment};
 use crate::cluster_clock::ClusterClock;
 use crate::counts::{LimitKind, ReplicaCounters};
@@ -207,7 +207,7 @@ impl LeaseKeeper {
     pub(crate) fn receive(
         &self,
         messages: impl IntoIterator<Item = Result<v1::PeerMessage, Status>>,
-        outlet: &Arc<dyn GrantSink>,
+        outlet: &Arc<dyn LeaseGrantSink>,
     ) -> Result<(), Status> {
         let mut effects = MessageBatchEffects::default();
         let taken = self.with(|table| {
@@ -234,7 +234,7 @@ impl LeaseKeeper {
         &self,
         table: &mut LeaseTable,
         renewal: peer_message::Renewal,
-        outlet: &Arc<dyn GrantSink>,
+        outlet: &Arc<dyn LeaseGrantSink>,
         effects: &mut MessageBatchEffects,
     ) -> Result<(), Status> {
         let incarnation = incarnation(&renewal.incarnation)?;

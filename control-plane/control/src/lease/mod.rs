@@ -14,7 +14,7 @@ pub(crate) use backend::LeaseBackend;
 pub(crate) use fences::wall_at;
 pub(crate) use keeper::LeaseKeeper;
 pub(crate) use leader_tasks::{DueLeaderTasks, run_leader_tasks};
-pub(crate) use served::GrantSink;
+pub(crate) use served::LeaseGrantSink;
 
 /// Converts to whole milliseconds, for the wire.
 pub(crate) fn millis(time: Duration) -> u64 {

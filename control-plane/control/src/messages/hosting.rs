@@ -15,7 +15,7 @@ use tracing::{Instrument as _, debug, error, info, info_span, warn};
 
 use super::leader::{self, LeaderContext, StreamAcceptor, StreamEventReceiver};
 use super::workers::MessageLogRuntime;
-use super::{HostingState, MessageLog, MessageLogHost, RunningMessageLog};
+use super::{MessageLog, MessageLogHost, MessageLogHostingState, RunningMessageLog};
 use crate::error::Error;
 use crate::membership;
 use crate::plane::{ACTOR, ControlPlane};
@@ -63,7 +63,7 @@ async fn host(
         Ok(opened) => opened,
         Err(error) => {
             error!("stopping this replica: cannot start the message log: {error}");
-            plane.messages.hosting.send_replace(HostingState::Failed(fault(error)));
+            plane.messages.hosting.send_replace(MessageLogHostingState::Failed(fault(error)));
             return;
         }
     };
@@ -194,7 +194,7 @@ impl MessageLogHost {
             workers,
             is_bootstrapped,
         });
-        self.hosting.send_replace(HostingState::Running(Arc::clone(&hosted)));
+        self.hosting.send_replace(MessageLogHostingState::Running(Arc::clone(&hosted)));
         Ok((hosted, stream_events))
     }
 }

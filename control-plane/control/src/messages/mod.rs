@@ -51,14 +51,14 @@ pub(crate) struct MessageLogHost {
     data: DataDirectory,
     dial: Arc<dyn Dial>,
     credentials: Group<CredentialStateMachine>,
-    hosting: watch::Sender<HostingState>,
+    hosting: watch::Sender<MessageLogHostingState>,
     /// Sending a Raft term on this channel requests a forced recovery, which restarts the log in a later
     /// term. Also set at startup after `cluster force-recover`.
     recovery: watch::Sender<Option<u64>>,
 }
 
 #[derive(Clone)]
-enum HostingState {
+enum MessageLogHostingState {
     /// The cluster has no message log, this replica does not know of it yet, or it was shut down.
     Absent,
     Running(Arc<RunningMessageLog>),
@@ -97,14 +97,14 @@ impl MessageLogHost {
             dial,
             credentials,
             recovery,
-            hosting: watch::channel(HostingState::Absent).0,
+            hosting: watch::channel(MessageLogHostingState::Absent).0,
         }
     }
 
     fn hosted(&self) -> Option<Arc<RunningMessageLog>> {
         match &*self.hosting.borrow() {
-            HostingState::Running(hosted) => Some(Arc::clone(hosted)),
-            HostingState::Absent | HostingState::Failed(_) => None,
+            MessageLogHostingState::Running(hosted) => Some(Arc::clone(hosted)),
+            MessageLogHostingState::Absent | MessageLogHostingState::Failed(_) => None,
         }
     }
 
@@ -156,9 +156,9 @@ impl MessageLogHost {
     /// Returns the fault that stopped the group or prevented its start.
     pub(crate) fn fault(&self) -> Option<Fault> {
         match &*self.hosting.borrow() {
-            HostingState::Running(hosted) => hosted.group.fault(),
-            HostingState::Failed(fault) => Some(fault.clone()),
-            HostingState::Absent => None,
+            MessageLogHostingState::Running(hosted) => hosted.group.fault(),
+            MessageLogHostingState::Failed(fault) => Some(fault.clone()),
+            MessageLogHostingState::Absent => None,
         }
     }
 
@@ -167,12 +167,14 @@ impl MessageLogHost {
     pub(crate) async fn stopped(&self) -> Fault {
         let mut hosting = self.hosting.subscribe();
         loop {
-            let begun =
-                hosting.wait_for(|now| !matches!(now, HostingState::Absent)).await.map(|now| now.clone());
+            let begun = hosting
+                .wait_for(|now| !matches!(now, MessageLogHostingState::Absent))
+                .await
+                .map(|now| now.clone());
             let group = match begun {
-                Ok(HostingState::Running(hosted)) => hosted.group.clone(),
-                Ok(HostingState::Failed(fault)) => return fault,
-                Ok(HostingState::Absent) | Err(_) => return pending().await,
+                Ok(MessageLogHostingState::Running(hosted)) => hosted.group.clone(),
+                Ok(MessageLogHostingState::Failed(fault)) => return fault,
+                Ok(MessageLogHostingState::Absent) | Err(_) => return pending().await,
             };
             let fault = group.stopped().await;
             if !hosting.has_changed().unwrap_or_default() {
@@ -192,10 +194,10 @@ impl MessageLogHost {
         let mut hosting = self.hosting.subscribe();
         let before = Arc::downgrade(&self.hosted().ok_or_else(absent)?);
         self.recovery.send_replace(Some(term));
-        let is_over = |now: &HostingState| match now {
-            HostingState::Running(hosted) => !std::ptr::eq(Arc::as_ptr(hosted), before.as_ptr()),
-            HostingState::Failed(_) => true,
-            HostingState::Absent => false,
+        let is_over = |now: &MessageLogHostingState| match now {
+            MessageLogHostingState::Running(hosted) => !std::ptr::eq(Arc::as_ptr(hosted), before.as_ptr()),
+            MessageLogHostingState::Failed(_) => true,
+            MessageLogHostingState::Absent => false,
         };
         hosting.wait_for(is_over).await.map(drop).map_err(|_| absent())?;
         Ok(self.fault().map_or(Ok(()), Err)?)
@@ -211,7 +213,11 @@ impl MessageLogHost {
     /// Closes the store, once [`run`] no longer uses it. That task may have started the group after
     /// [`MessageLogHost::shutdown`].
     pub(crate) async fn release(&self) {
-        let HostingState::Running(hosted) = self.hosting.send_replace(HostingState::Absent) else { return };
+        let MessageLogHostingState::Running(hosted) =
+            self.hosting.send_replace(MessageLogHostingState::Absent)
+        else {
+            return;
+        };
         hosted.group.shutdown().await;
         // This also cancels the calls in flight.
         hosted.workers.shutdown();

@@ -9,11 +9,11 @@ use revoq_credentials::{
 };
 use zeroize::Zeroizing;
 
-use super::{DAY_MS, Operations, RevisionedList, YEAR_MS, ttl};
-use crate::access::{AccessTarget, Action, Caller, Permit};
+use super::{AdminOperations, DAY_MS, RevisionedList, YEAR_MS, ttl};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller, AuthorizationProof};
 use crate::error::Error;
 use crate::seal::KeyEncryptionKey;
-use crate::signer::{ClusterCertificateRequest, ClusterRole, Csr, GeneratedKey};
+use crate::signer::{ClusterCertificateRequest, ClusterRole, GeneratedKey, VerifiedCsr};
 
 /// The default lifetime of an API token.
 const API_TOKEN_TTL_MS: u64 = 90 * DAY_MS;
@@ -63,17 +63,17 @@ pub(crate) struct IssuedAdministrator {
     pub(crate) cluster_authority: Vec<u8>,
 }
 
-impl Operations {
+impl AdminOperations {
     pub(crate) async fn issue_administrator(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         new: NewAdministrator,
     ) -> Result<IssuedAdministrator, Error> {
         let NewAdministrator { name, role, tenant, ttl_ms, csr } = new;
-        let permit = self.access.permit(caller, Action::IssueAdministrator, reach(tenant.as_ref()))?;
+        let permit = self.access.permit(caller, AdminAction::IssueAdministrator, reach(tenant.as_ref()))?;
         let ttl_ms = ttl(ttl_ms, YEAR_MS, TTL_MAX_MS)?;
         let (public_key, generated) = match csr {
-            Some(csr) => (Csr::parse(&csr)?.public_key, None),
+            Some(csr) => (VerifiedCsr::parse(&csr)?.public_key, None),
             None => {
                 let key = GeneratedKey::new()?;
                 (key.public(), Some(key))
@@ -103,10 +103,10 @@ impl Operations {
     /// Creates an API token.
     pub(crate) async fn create_api_token(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         new: NewApiToken,
     ) -> Result<CreatedApiToken, Error> {
-        let permit = self.access.permit(caller, Action::CreateAccess, reach(new.tenant.as_ref()))?;
+        let permit = self.access.permit(caller, AdminAction::CreateAccess, reach(new.tenant.as_ref()))?;
         let NewApiToken { name, role, tenant, ttl_ms } = new;
         let not_after = self.now().plus(ttl(ttl_ms, API_TOKEN_TTL_MS, YEAR_MS)?);
         let token = Zeroizing::new(generate_api_token()?);
@@ -122,7 +122,7 @@ impl Operations {
     /// Uses the command that every release supports, unless the name is taken in another tenant.
     async fn add_administrator(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         administrator: Administrator,
     ) -> Result<Outcome, Error> {
         let same_name = query::administrators_named(&self.read(permit).await?, &administrator.name)?;
@@ -135,9 +135,9 @@ impl Operations {
 
     pub(crate) async fn list_administrators(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
     ) -> Result<RevisionedList<Administrator>, Error> {
-        let permit = self.access.permit(caller, Action::ListAdministrators, AccessTarget::Visible)?;
+        let permit = self.access.permit(caller, AdminAction::ListAdministrators, AccessTarget::Visible)?;
         let reader = self.read(permit).await?;
         let mut items = query::administrators(&reader)?;
         items.retain(|one| permit.tenant().is_none_or(|tenant| one.tenant.as_ref() == Some(tenant)));
@@ -146,10 +146,10 @@ impl Operations {
 
     pub(crate) async fn remove_administrator(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         name: AdministratorName,
     ) -> Result<Revision, Error> {
-        let permit = self.access.permit(caller, Action::RemoveAdministrator, AccessTarget::Visible)?;
+        let permit = self.access.permit(caller, AdminAction::RemoveAdministrator, AccessTarget::Visible)?;
         let reader = self.read(permit).await?;
         let same_name = query::administrators_named(&reader, &name)?;
         let is_shared = same_name.len() > 1 || self.plane.is_in_use(Feature::TenantScope);

@@ -5,8 +5,8 @@ use revoq_credentials::{AuditEntry, Revision, TenantName, audit};
 use revoq_rows::{ReadError, Reader};
 
 use super::pages::{self, PageItem};
-use super::{Operations, conflicts};
-use crate::access::{AccessTarget, Action, Caller};
+use super::{AdminOperations, conflicts};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller};
 use crate::error::Error;
 
 /// The number of entries per read in a filtered search.
@@ -29,17 +29,17 @@ pub(crate) struct AuditLogPage {
     pub(crate) tenant: Option<TenantName>,
 }
 
-impl Operations {
+impl AdminOperations {
     /// Returns the entries whose actor, action or subject contains `text`, newest first. Unless `before` is
     /// 0, only entries with a lower number are returned.
     pub(crate) async fn latest_audit(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         before: u64,
         rows: usize,
         text: &str,
     ) -> Result<AuditLogPage, Error> {
-        let permit = self.access.permit(caller, Action::ListAudit, AccessTarget::Visible)?;
+        let permit = self.access.permit(caller, AdminAction::ListAudit, AccessTarget::Visible)?;
         let reader = self.read(permit).await?;
         let last = query::audit_head(&reader)?.map_or(0, |head| head.number);
         let before = if before == 0 { last + 1 } else { before.min(last + 1) };
@@ -55,10 +55,10 @@ impl Operations {
     /// Returns the entries of the command at `revision`.
     pub(crate) async fn audit_at(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         revision: Revision,
     ) -> Result<Vec<AuditEntry>, Error> {
-        let permit = self.access.permit(caller, Action::ListAudit, AccessTarget::Visible)?;
+        let permit = self.access.permit(caller, AdminAction::ListAudit, AccessTarget::Visible)?;
         let entries = entries_at(&self.read(permit).await?, revision)?;
         Ok(entries.into_iter().filter_map(|entry| visible(entry, permit.tenant())).collect())
     }
@@ -67,13 +67,13 @@ impl Operations {
     /// size applies.
     pub(crate) async fn list_audit(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         after: u64,
         rows: u32,
         tenant: Option<&TenantName>,
     ) -> Result<AuditLogPage, Error> {
         let reach = tenant.map_or(AccessTarget::Visible, AccessTarget::Tenant);
-        let permit = self.access.permit(caller, Action::ListAudit, reach)?;
+        let permit = self.access.permit(caller, AdminAction::ListAudit, reach)?;
         let reader = self.read(permit).await?;
         let last = query::audit_head(&reader)?.map_or(0, |head| head.number);
         let tenant = tenant.or(permit.tenant());

@@ -7,14 +7,14 @@ use revoq_credentials::{
 use revoq_proto::pem;
 
 use super::{
-    Operations, RevisionedList, TTL_MAX_MS, YEAR_MS, common_name, ensure_tenant_exists, overlaps, ttl,
+    AdminOperations, RevisionedList, TTL_MAX_MS, YEAR_MS, common_name, ensure_tenant_exists, overlaps, ttl,
     warnings,
 };
-use crate::access::{AccessTarget, Action, Caller, Permit, has_role};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller, AuthorizationProof, has_role};
 use crate::blocking::run_blocking;
 use crate::error::Error;
 use crate::signer::device::{self, DeviceSigningRequest};
-use crate::signer::{AuthorityProfile, SUBJECT_CHARACTERS_MAX, Signer, not_before, seconds};
+use crate::signer::{AuthorityProfile, AuthoritySigner, SUBJECT_CHARACTERS_MAX, not_before, seconds};
 
 const AUTHORITY_TTL_MS: u64 = 10 * YEAR_MS;
 /// The name of the authority that is created automatically for a tenant that has none.
@@ -41,14 +41,14 @@ pub(crate) struct AddedAuthority {
     pub(crate) warnings: Vec<String>,
 }
 
-impl Operations {
+impl AdminOperations {
     pub(crate) async fn create_authority(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         new: NewAuthority,
     ) -> Result<AddedAuthority, Error> {
         let permit =
-            self.access.permit(caller, Action::CreateAuthority, AccessTarget::Tenant(&new.tenant))?;
+            self.access.permit(caller, AdminAction::CreateAuthority, AccessTarget::Tenant(&new.tenant))?;
         let common_name = match common_name(&new.common_name)? {
             "" => new.name.to_string(),
             given => given.to_owned(),
@@ -69,7 +69,7 @@ impl Operations {
     /// exists or the caller may not create authorities.
     pub(super) async fn create_first_authority(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         request: &DeviceSigningRequest,
     ) -> Result<Option<AuthorityName>, Error> {
         if !has_role(caller, Role::Administrator) {
@@ -96,13 +96,14 @@ impl Operations {
     /// Trusts an external authority, given its certificate as DER or PEM. See [`Authority`] for `first_use`.
     pub(crate) async fn trust_authority(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: TenantName,
         name: AuthorityName,
         certificate: &[u8],
         first_use: Option<FirstUse>,
     ) -> Result<AddedAuthority, Error> {
-        let permit = self.access.permit(caller, Action::TrustAuthority, AccessTarget::Tenant(&tenant))?;
+        let permit =
+            self.access.permit(caller, AdminAction::TrustAuthority, AccessTarget::Tenant(&tenant))?;
         let authority = row(tenant, name, one_certificate(certificate)?, None, self.now())?;
         let authority = Authority { first_use, ..authority };
         let parsed = device::parse(&authority.der)?;
@@ -142,7 +143,11 @@ impl Operations {
         Ok(AddedAuthority { linked: count, revision: added.revision.max(linked.revision), warnings, ..added })
     }
 
-    async fn check_overlap(&self, permit: Permit<'_>, authority: &Authority) -> Result<(), Error> {
+    async fn check_overlap(
+        &self,
+        permit: AuthorizationProof<'_>,
+        authority: &Authority,
+    ) -> Result<(), Error> {
         if overlaps::may_cross_tenants(permit) {
             return Ok(());
         }
@@ -155,7 +160,11 @@ impl Operations {
         if crosses.await? { Err(overlaps::forbidden("this authority's hierarchy")) } else { Ok(()) }
     }
 
-    async fn add_authority(&self, permit: Permit<'_>, authority: Authority) -> Result<AddedAuthority, Error> {
+    async fn add_authority(
+        &self,
+        permit: AuthorizationProof<'_>,
+        authority: Authority,
+    ) -> Result<AddedAuthority, Error> {
         let operation = Operation::CreateAuthority { authority: authority.clone() };
         let revision = self.change_idempotently(permit, operation).await?.revision;
         Ok(AddedAuthority { authority, revision, linked: 0, warnings: Vec::new() })
@@ -163,11 +172,11 @@ impl Operations {
 
     pub(crate) async fn list_authorities(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: &TenantName,
     ) -> Result<RevisionedList<Authority>, Error> {
         let reader = self
-            .read(self.access.permit(caller, Action::ListAuthorities, AccessTarget::Tenant(tenant))?)
+            .read(self.access.permit(caller, AdminAction::ListAuthorities, AccessTarget::Tenant(tenant))?)
             .await?;
         ensure_tenant_exists(&reader, tenant)?;
         let items = query::list_authorities(&reader, tenant)?;
@@ -180,7 +189,7 @@ impl Operations {
     /// read suffices.
     pub(crate) fn authority_root(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: &TenantName,
         name: &AuthorityName,
     ) -> Result<Vec<u8>, Error> {

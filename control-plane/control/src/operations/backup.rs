@@ -6,8 +6,8 @@ use revoq_credentials::replay::action_for;
 use revoq_credentials::{AuditEntry, Certificate, Operation, Refusal, ReplayProgress};
 use revoq_proto::secret::Secret;
 
-use super::{Operations, RequestedSelector, precautions};
-use crate::access::{AccessTarget, Action, Caller, Permit};
+use super::{AdminOperations, RequestedSelector, precautions};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller, AuthorizationProof};
 use crate::backup::{BackupContents, BackupStream, take};
 use crate::error::Error;
 
@@ -24,7 +24,7 @@ pub(crate) struct UnfinishedReplayEntry {
 
 /// The options of a replay request.
 #[derive(Clone, Copy)]
-pub(crate) struct ReplayOptions {
+pub(crate) struct AuditReplayOptions {
     /// Continue if entries are missing.
     pub(crate) skips_missing: bool,
     /// No more entries follow.
@@ -41,15 +41,15 @@ pub(crate) struct ReplayResult {
     pub(crate) progress: ReplayProgress,
 }
 
-impl Operations {
+impl AdminOperations {
     /// Streams an encrypted backup of the credential state, and optionally of the message log.
     pub(crate) async fn take_backup(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         secret: Option<&Secret>,
         includes_messages: bool,
     ) -> Result<BackupStream, Error> {
-        let permit = self.access.permit(caller, Action::TakeBackup, AccessTarget::Cluster)?;
+        let permit = self.access.permit(caller, AdminAction::TakeBackup, AccessTarget::Cluster)?;
         let secret = secret.ok_or_else(|| {
             let text = "a backup is encrypted with a key derived from the replicas' `secret`, and this replica has none: \
                         configure the same secret on all replicas";
@@ -67,11 +67,11 @@ impl Operations {
     /// Replays entries of a lost cluster's audit log.
     pub(crate) async fn replay(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         mut entries: Vec<AuditEntry>,
-        options: ReplayOptions,
+        options: AuditReplayOptions,
     ) -> Result<ReplayResult, Error> {
-        let permit = self.access.permit(caller, Action::Replay, AccessTarget::Cluster)?;
+        let permit = self.access.permit(caller, AdminAction::Replay, AccessTarget::Cluster)?;
         let restored = query::restored(&self.read(permit).await?)?;
         let restored = restored.ok_or_else(|| {
             let text = "there is nothing to replay: the cluster was not restored, or its replay has finished";
@@ -113,7 +113,11 @@ impl Operations {
         Ok(ReplayResult { until: until.number, unfinished, progress })
     }
 
-    async fn redo(&self, permit: Permit<'_>, entry: AuditEntry) -> Result<Vec<UnfinishedReplayEntry>, Error> {
+    async fn redo(
+        &self,
+        permit: AuthorizationProof<'_>,
+        entry: AuditEntry,
+    ) -> Result<Vec<UnfinishedReplayEntry>, Error> {
         let redo = action_for(&entry).map_err(|damaged| Error::Precondition(damaged.to_string()))?;
         let unfinished = |subject, reason| UnfinishedReplayEntry {
             number: entry.number,
@@ -149,7 +153,11 @@ impl Operations {
         Ok(left)
     }
 
-    async fn replay_operation(&self, permit: Permit<'_>, operation: Operation) -> Result<(), Error> {
+    async fn replay_operation(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: Operation,
+    ) -> Result<(), Error> {
         match operation {
             Operation::Transition { selector, transition, comment } => {
                 let requested =

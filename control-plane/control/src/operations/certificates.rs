@@ -11,14 +11,14 @@ use zeroize::Zeroizing;
 
 use super::authorities::parse_certificates;
 use super::{
-    Operations, PageRequest, RequestedSelector, ResultPage, TTL_MAX_MS, WithInheritedDenial, common_name,
-    effective_state, ensure_tenant_exists, overlaps, pages, serials, ttl,
+    AdminOperations, PageRequest, RequestedSelector, ResultPage, TTL_MAX_MS, WithInheritedDenial,
+    common_name, effective_state, ensure_tenant_exists, overlaps, pages, serials, ttl,
 };
-use crate::access::{AccessTarget, Action, Caller, Permit};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller, AuthorizationProof};
 use crate::blocking::run_blocking;
 use crate::error::Error;
 use crate::signer::device::{self, DeviceSigningRequest};
-use crate::signer::{Csr, GeneratedKey, NAMES_MAX, PublicKey, SubjectAltName};
+use crate::signer::{GeneratedKey, NAMES_MAX, PublicKey, SubjectAltName, VerifiedCsr};
 
 /// A request for a device certificate.
 pub(crate) struct DeviceCertificateRequest {
@@ -63,15 +63,18 @@ pub(crate) struct IssuedCertificate {
     pub(crate) created_authority: Option<AuthorityName>,
 }
 
-impl Operations {
+impl AdminOperations {
     /// Issues a certificate for a generated key, which is returned once and never stored.
     pub(crate) async fn issue_certificate(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         requested: DeviceCertificateRequest,
     ) -> Result<IssuedCertificate, Error> {
-        let permit =
-            self.access.permit(caller, Action::IssueCertificate, AccessTarget::Tenant(&requested.tenant))?;
+        let permit = self.access.permit(
+            caller,
+            AdminAction::IssueCertificate,
+            AccessTarget::Tenant(&requested.tenant),
+        )?;
         let key = GeneratedKey::new()?;
         let (subject, names) = (non_empty(common_name(&requested.common_name)?), names(&requested.names)?);
         let request = requested.request(subject, names, key.public())?;
@@ -82,13 +85,16 @@ impl Operations {
     /// Issues a certificate for a PKCS#10 signing request, given as DER or PEM.
     pub(crate) async fn sign_certificate(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         csr: &[u8],
         requested: DeviceCertificateRequest,
     ) -> Result<IssuedCertificate, Error> {
-        let permit =
-            self.access.permit(caller, Action::SignCertificate, AccessTarget::Tenant(&requested.tenant))?;
-        let csr = Csr::parse(csr)?;
+        let permit = self.access.permit(
+            caller,
+            AdminAction::SignCertificate,
+            AccessTarget::Tenant(&requested.tenant),
+        )?;
+        let csr = VerifiedCsr::parse(csr)?;
         let names = match requested.names.as_slice() {
             [] => csr.names?,
             given => names(given)?,
@@ -102,7 +108,7 @@ impl Operations {
 
     async fn sign_and_add(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         request: DeviceSigningRequest,
     ) -> Result<IssuedCertificate, Error> {
         let mut reader = self.read(permit).await?;
@@ -130,13 +136,13 @@ impl Operations {
     /// intermediates.
     pub(crate) async fn register_certificate(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: TenantName,
         device: DeviceName,
         certificate: &[u8],
     ) -> Result<(Certificate, Revision), Error> {
         let permit =
-            self.access.permit(caller, Action::RegisterCertificate, AccessTarget::Tenant(&tenant))?;
+            self.access.permit(caller, AdminAction::RegisterCertificate, AccessTarget::Tenant(&tenant))?;
         let mut given = parse_certificates(certificate)?;
         let der = given.remove(0);
         device::ensure_key_supported(&der)?;
@@ -166,7 +172,7 @@ impl Operations {
     /// Finds the authorities of `tenant` above a certificate, on a blocking thread.
     pub(super) async fn place_certificate(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         tenant: &TenantName,
         der: &[u8],
         given: Vec<Vec<u8>>,
@@ -177,7 +183,7 @@ impl Operations {
 
     async fn add_certificate(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         new: NewCertificate,
     ) -> Result<(Certificate, Revision), Error> {
         let certificate = Box::new(new.clone());
@@ -187,13 +193,13 @@ impl Operations {
 
     pub(crate) async fn list_certificates(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: &TenantName,
         filter: &CertificateFilter,
         paging: &PageRequest,
     ) -> Result<ResultPage<WithInheritedDenial<Certificate>>, Error> {
         let reader = self
-            .read(self.access.permit(caller, Action::ListCertificates, AccessTarget::Tenant(tenant))?)
+            .read(self.access.permit(caller, AdminAction::ListCertificates, AccessTarget::Tenant(tenant))?)
             .await?;
         ensure_tenant_exists(&reader, tenant)?;
         let read = |rows| {
@@ -206,10 +212,10 @@ impl Operations {
 
     pub(crate) async fn show_certificate(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         requested: RequestedSelector,
     ) -> Result<WithInheritedDenial<Certificate>, Error> {
-        let permit = self.access.permit(caller, Action::ShowCertificate, AccessTarget::Visible)?;
+        let permit = self.access.permit(caller, AdminAction::ShowCertificate, AccessTarget::Visible)?;
         let selector = self.resolve_selector(permit, requested).await?.selector;
         let reader = self.read(permit).await?;
         Ok(effective_state::certificate(

@@ -2,18 +2,18 @@
 
 use revoq_credentials::Millis;
 
-use super::Operations;
-use crate::access::{AccessTarget, Action, Caller};
+use super::AdminOperations;
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller};
 use crate::error::Error;
 
-impl Operations {
+impl AdminOperations {
     /// Sets cluster time to this replica's wall clock. Returns the time before and after.
     pub(crate) async fn accept_clock(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         dry_run: bool,
     ) -> Result<(Millis, Millis), Error> {
-        let permit = self.access.permit(caller, Action::AcceptClock, AccessTarget::Cluster)?;
+        let permit = self.access.permit(caller, AdminAction::AcceptClock, AccessTarget::Cluster)?;
         if !self.plane.is_only_voter() {
             return Err(Error::Precondition(
                 "this cluster has several replicas, and the majority of their clocks decides the time; \

@@ -8,8 +8,8 @@ use revoq_credentials::{
     Feature, Fingerprint, JoinToken, Millis, Node, NodeId, NodeKind, Operation, Revision, query,
 };
 
-use super::{DAY_MS, Operations, ttl, warnings};
-use crate::access::{AccessTarget, Action, Caller};
+use super::{AdminOperations, DAY_MS, ttl, warnings};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller};
 use crate::backup::AWAITS_REPLAY;
 use crate::error::Error;
 use crate::plane::NodeStatus;
@@ -38,10 +38,10 @@ pub(crate) struct ClusterStatus {
     pub(crate) warnings: Vec<String>,
 }
 
-impl Operations {
+impl AdminOperations {
     /// Uses this replica's own state and the reports of the others, so it works without a quorum.
-    pub(crate) async fn cluster_status(&self, caller: &Caller) -> Result<ClusterStatus, Error> {
-        let permit = self.access.permit(caller, Action::ShowCluster, AccessTarget::Infrastructure)?;
+    pub(crate) async fn cluster_status(&self, caller: &AuthenticatedCaller) -> Result<ClusterStatus, Error> {
+        let permit = self.access.permit(caller, AdminAction::ShowCluster, AccessTarget::Infrastructure)?;
         let (survey, brokers, known) =
             tokio::join!(self.plane.survey(), self.plane.broker_status(), self.plane.node_features());
         let (survey, group) = (survey?, self.plane.group.status());
@@ -81,12 +81,12 @@ impl Operations {
     /// `ttl_ms` of 0 means one hour.
     pub(crate) async fn create_join_token(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         kind: NodeKind,
         uses: Option<u32>,
         ttl_ms: u64,
     ) -> Result<(String, Millis), Error> {
-        let permit = self.access.permit(caller, Action::CreateJoinToken, AccessTarget::Cluster)?;
+        let permit = self.access.permit(caller, AdminAction::CreateJoinToken, AccessTarget::Cluster)?;
         let ttl_ms = ttl(ttl_ms, TOKEN_TTL_MS, TOKEN_TTL_MAX_MS)?;
         if kind == NodeKind::Replica && uses.is_none() {
             return Err(Error::invalid(
@@ -110,11 +110,15 @@ impl Operations {
         &self,
         kind: NodeKind,
     ) -> impl Future<Output = Result<(String, Millis), Error>> {
-        self.create_join_token(&Caller::Local, kind, Some(1), SINGLE_USE_TOKEN_TTL_MS)
+        self.create_join_token(&AuthenticatedCaller::Local, kind, Some(1), SINGLE_USE_TOKEN_TTL_MS)
     }
 
-    pub(crate) async fn remove_node(&self, caller: &Caller, node: NodeId) -> Result<Revision, Error> {
-        let permit = self.access.permit(caller, Action::RemoveNode, AccessTarget::Cluster)?;
+    pub(crate) async fn remove_node(
+        &self,
+        caller: &AuthenticatedCaller,
+        node: NodeId,
+    ) -> Result<Revision, Error> {
+        let permit = self.access.permit(caller, AdminAction::RemoveNode, AccessTarget::Cluster)?;
         let reader = self.read(permit).await?;
         let replicas = query::nodes(&reader)?.iter().filter(|node| node.kind == NodeKind::Replica).count();
         let (row, mut seats) = (query::node(&reader, node)?, query::desired_replicas(&reader)?);

@@ -6,7 +6,7 @@
 use revoq_credentials::{AuditEntry, Fingerprint, Refusal, TenantName, query};
 use revoq_rows::{ReadError, Reader};
 
-use crate::access::Permit;
+use crate::access::AuthorizationProof;
 use crate::error::Error;
 
 /// All that a scoped call learns about a conflict with another tenant.
@@ -46,7 +46,7 @@ pub(super) fn redact_entry(entry: &mut AuditEntry) {
 
 /// Returns the error for a token that equals a username, or the reverse. The existing credential may belong
 /// to any tenant, so only cluster-wide callers are given the `reason`.
-pub(super) fn secret_in_use(permit: Permit<'_>, field: &'static str, reason: &str) -> Error {
+pub(super) fn secret_in_use(permit: AuthorizationProof<'_>, field: &'static str, reason: &str) -> Error {
     let reason = if permit.caller().bound_to().is_some() { IN_USE } else { reason };
     Error::invalid(field, "…", format!("{reason}; choose another"))
 }

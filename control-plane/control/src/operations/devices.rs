@@ -6,9 +6,10 @@ use revoq_credentials::{
 };
 
 use super::{
-    Operations, PageRequest, ResultPage, WithInheritedDenial, effective_state, ensure_tenant_exists, pages,
+    AdminOperations, PageRequest, ResultPage, WithInheritedDenial, effective_state, ensure_tenant_exists,
+    pages,
 };
-use crate::access::{AccessTarget, Action, Caller};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller};
 use crate::error::Error;
 
 /// A device with its credentials.
@@ -20,15 +21,15 @@ pub(crate) struct DeviceWithCredentials {
     pub(crate) revision: Revision,
 }
 
-impl Operations {
+impl AdminOperations {
     pub(crate) async fn create_device(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: TenantName,
         name: DeviceName,
         labels: Labels,
     ) -> Result<(Device, Revision), Error> {
-        let permit = self.access.permit(caller, Action::CreateDevice, AccessTarget::Tenant(&tenant))?;
+        let permit = self.access.permit(caller, AdminAction::CreateDevice, AccessTarget::Tenant(&tenant))?;
         let created: Millis = self.now();
         let device =
             Device { tenant, name, labels, status: Status::ACTIVE, created, certificates: 0, made_by: None };
@@ -40,13 +41,14 @@ impl Operations {
 
     pub(crate) async fn list_devices(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: &TenantName,
         label: Option<&(LabelKey, LabelValue)>,
         paging: &PageRequest,
     ) -> Result<ResultPage<Device>, Error> {
-        let reader =
-            self.read(self.access.permit(caller, Action::ListDevices, AccessTarget::Tenant(tenant))?).await?;
+        let reader = self
+            .read(self.access.permit(caller, AdminAction::ListDevices, AccessTarget::Tenant(tenant))?)
+            .await?;
         ensure_tenant_exists(&reader, tenant)?;
         let label = label.map(|(key, value)| (key, value));
         let read = |rows| query::list_devices(&reader, tenant, label, rows, paging.token.as_ref());
@@ -56,13 +58,14 @@ impl Operations {
     /// Returns up to `limit` devices whose names start with `prefix`.
     pub(crate) async fn find_devices(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: &TenantName,
         prefix: &str,
         limit: usize,
     ) -> Result<Vec<Device>, Error> {
-        let reader =
-            self.read(self.access.permit(caller, Action::ListDevices, AccessTarget::Tenant(tenant))?).await?;
+        let reader = self
+            .read(self.access.permit(caller, AdminAction::ListDevices, AccessTarget::Tenant(tenant))?)
+            .await?;
         Ok(query::devices_named(&reader, tenant, prefix, limit)?)
     }
 
@@ -70,12 +73,13 @@ impl Operations {
     /// without their DER.
     pub(crate) async fn show_device(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: &TenantName,
         name: &DeviceName,
     ) -> Result<DeviceWithCredentials, Error> {
-        let reader =
-            self.read(self.access.permit(caller, Action::ShowDevice, AccessTarget::Tenant(tenant))?).await?;
+        let reader = self
+            .read(self.access.permit(caller, AdminAction::ShowDevice, AccessTarget::Tenant(tenant))?)
+            .await?;
         let device = query::device(&reader, tenant, name)?
             .ok_or_else(|| Error::NotFound { what: "device", value: format!("{tenant}/{name}") })?;
         let mut certificates = query::certificates_of_device(&reader, tenant, name)?;

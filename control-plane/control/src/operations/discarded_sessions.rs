@@ -14,10 +14,10 @@ use revoq_mqtt::{TopicFilter, TopicMaps};
 use revoq_rows::ReadError;
 use tokio::time::timeout;
 
-use super::Operations;
+use super::AdminOperations;
 use super::persistent_sessions::CredentialAndMessageState;
 use super::policy_evaluation::{self, ClientIdentity};
-use crate::access::Permit;
+use crate::access::AuthorizationProof;
 use crate::blocking::run_blocking;
 use crate::error::Error;
 use crate::sessions::{SessionCount, SessionFilter};
@@ -31,12 +31,12 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(3);
 /// Sessions, identified by tenant and session number.
 type SessionKeySet = BTreeSet<(String, Position)>;
 
-impl Operations {
+impl AdminOperations {
     /// Counts the offline sessions that match the filters marked as discarding. `None` if there is nothing to
     /// count.
     pub(super) async fn count_discarded(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         filters: &[(SessionFilter, bool)],
     ) -> Result<Option<SessionCount>, Error> {
         let discarding = filters.iter().filter(|(_, discards)| *discards);

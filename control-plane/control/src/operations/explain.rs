@@ -9,8 +9,8 @@ use revoq_credentials::{
 use revoq_rows::{ReadError, Reader};
 
 use super::certificates::single_certificate;
-use super::{Operations, RequestedSelector};
-use crate::access::{AccessTarget, Action, Caller};
+use super::{AdminOperations, RequestedSelector};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller};
 use crate::error::Error;
 
 /// Why a certificate would be accepted or rejected.
@@ -27,13 +27,13 @@ pub(crate) struct AdmissionCheck {
     pub(crate) passed: bool,
 }
 
-impl Operations {
+impl AdminOperations {
     pub(crate) async fn explain_certificate(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         requested: RequestedSelector,
     ) -> Result<CertificateExplanation, Error> {
-        let permit = self.access.permit(caller, Action::ExplainCertificate, AccessTarget::Visible)?;
+        let permit = self.access.permit(caller, AdminAction::ExplainCertificate, AccessTarget::Visible)?;
         let selector = self.resolve_selector(permit, requested).await?.selector;
         let reader = self.read(permit).await?;
         let certificate = single_certificate(&reader, &selector)?;
@@ -44,12 +44,13 @@ impl Operations {
     /// Returns the verdict on each credential of a device, as if it were the only one presented.
     pub(crate) async fn device_verdicts(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: TenantName,
         name: DeviceName,
     ) -> Result<Vec<(DeviceCredential, AdmissionVerdict)>, Error> {
-        let reader =
-            self.read(self.access.permit(caller, Action::ShowDevice, AccessTarget::Tenant(&tenant))?).await?;
+        let reader = self
+            .read(self.access.permit(caller, AdminAction::ShowDevice, AccessTarget::Tenant(&tenant))?)
+            .await?;
         let query::SelectorMatches::Credentials { credentials, .. } =
             query::select(&reader, &Selector::Device { tenant, name })?
         else {

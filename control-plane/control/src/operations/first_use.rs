@@ -8,8 +8,8 @@ use revoq_credentials::{
 use revoq_rows::{ReadError, Reader};
 use tracing::info;
 
-use super::Operations;
-use crate::access::{AccessTarget, Action, Caller, Permit};
+use super::AdminOperations;
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller, AuthorizationProof};
 use crate::blocking::run_blocking;
 use crate::error::Error;
 use crate::signer::device;
@@ -29,17 +29,17 @@ struct FirstUseRuleMatch {
     taken: Taken,
 }
 
-impl Operations {
+impl AdminOperations {
     /// Sets the first-use rule of an external authority. With `None`, its certificates must be registered
     /// explicitly.
     pub(crate) async fn set_first_use(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: TenantName,
         authority: AuthorityName,
         first_use: Option<FirstUse>,
     ) -> Result<Revision, Error> {
-        let permit = self.access.permit(caller, Action::SetFirstUse, AccessTarget::Tenant(&tenant))?;
+        let permit = self.access.permit(caller, AdminAction::SetFirstUse, AccessTarget::Tenant(&tenant))?;
         let reader = self.read(permit).await?;
         let before = query::authority(&reader, &tenant, &authority)?;
         let before = before
@@ -60,10 +60,10 @@ impl Operations {
     /// or another.
     pub(crate) async fn register_on_first_use(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         newcomer: UnregisteredCertificate,
     ) -> Result<Option<RejectedFirstUseCertificate>, Error> {
-        let permit = Permit::node(caller);
+        let permit = AuthorizationProof::node(caller);
         let reader = self.read(permit).await?;
         if query::certificate_by_fingerprint(&reader, &Fingerprint::of(&newcomer.leaf))?.is_some() {
             return Ok(None);
@@ -85,7 +85,7 @@ impl Operations {
 
     async fn register_matched(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         matched: FirstUseRuleMatch,
         newcomer: UnregisteredCertificate,
     ) -> Result<Option<Refusal>, Error> {

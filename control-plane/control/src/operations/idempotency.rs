@@ -2,25 +2,30 @@
 
 use revoq_credentials::{IdempotentRequest, Operation, Outcome, query};
 
-use super::Operations;
-use crate::access::{Caller, Permit};
+use super::AdminOperations;
+use crate::access::{AuthenticatedCaller, AuthorizationProof};
 use crate::error::Error;
 
-impl Operations {
+impl AdminOperations {
     /// Returns the operations for one request with the idempotency key `key`. `request` is its entire
     /// content.
-    pub(crate) fn with_idempotency_key(&self, caller: &Caller, key: &str, request: &[u8]) -> Operations {
+    pub(crate) fn with_idempotency_key(
+        &self,
+        caller: &AuthenticatedCaller,
+        key: &str,
+        request: &[u8],
+    ) -> AdminOperations {
         // The request may contain a password, so a keyed hash prevents guessing it from the log.
         let hash = |purpose: &[u8], message: &[u8]| self.key_encryption_key.keyed_hash(purpose, message);
         // No caller's name has a space.
         let key = hash(b"revoq: keys of requests", format!("{caller} {key}").as_bytes());
         let once = IdempotentRequest { key, request: hash(b"revoq: requests", request) };
-        Operations { once: Some(once), ..self.clone() }
+        AdminOperations { once: Some(once), ..self.clone() }
     }
 
     /// Drops the idempotency key, for a change that is separate from the requested one.
-    pub(super) fn without_idempotency_key(&self) -> Operations {
-        Operations { once: None, ..self.clone() }
+    pub(super) fn without_idempotency_key(&self) -> AdminOperations {
+        AdminOperations { once: None, ..self.clone() }
     }
 
     /// Returns the outcome of the request, if it has already been executed.
@@ -35,7 +40,7 @@ impl Operations {
     /// [`Error::Repeated`] if the request has already been executed, even concurrently at another replica.
     pub(super) async fn change_idempotently(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         operation: Operation,
     ) -> Result<Outcome, Error> {
         let (revision, outcome) = Box::pin(self.propose(permit, operation, self.once)).await?;

@@ -8,21 +8,21 @@ use revoq_credentials::limits::LINKED_PER_AUTHORITY_MAX;
 use revoq_credentials::plan::{self, MissingAuthorityLink};
 use revoq_credentials::{Authority, CertificateId, Feature, query};
 
-use super::Operations;
-use crate::access::Permit;
+use super::AdminOperations;
+use crate::access::AuthorizationProof;
 use crate::blocking::run_blocking;
 use crate::error::Error;
-use crate::maintenance::LinkingResult;
+use crate::maintenance::AuthorityLinkingResult;
 
 /// The number of pages of certificates linked during a request. The leader links the rest in the background.
 const PAGES_PER_REQUEST: usize = 50;
 
-impl Operations {
+impl AdminOperations {
     /// Returns the links that older broker nodes still need, before an authority is trusted or changes state.
     /// Fails without changing anything if those nodes could not be told about every certificate.
     pub(super) async fn needed_links(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         authority: &Authority,
         dry_run: bool,
     ) -> Result<Vec<MissingAuthorityLink>, Error> {
@@ -58,11 +58,11 @@ impl Operations {
     /// certificate to a denied authority denies it in the same command.
     pub(super) async fn link_for_older_nodes(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         authority: &Authority,
-    ) -> Result<LinkingResult, Error> {
+    ) -> Result<AuthorityLinkingResult, Error> {
         if self.has_durable_revocation(permit).await? {
-            return Ok(LinkingResult::default());
+            return Ok(AuthorityLinkingResult::default());
         }
         let linked = self.link(permit, authority).await?;
         // Certificates may have been registered since `needed_links` counted them.
@@ -81,9 +81,9 @@ impl Operations {
     /// links, and otherwise at most [`PAGES_PER_REQUEST`] pages.
     pub(super) async fn link(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         authority: &Authority,
-    ) -> Result<LinkingResult, Error> {
+    ) -> Result<AuthorityLinkingResult, Error> {
         let pages_max =
             if self.has_durable_revocation(permit).await? { PAGES_PER_REQUEST } else { usize::MAX };
         self.plane.link(&permit.caller().to_string(), authority, pages_max).await
@@ -92,7 +92,7 @@ impl Operations {
     /// Completes the index that is read to select certificates by authority and time of issue.
     pub(super) async fn complete_index(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         authority: &Authority,
         dry_run: bool,
     ) -> Result<(), Error> {
@@ -120,7 +120,7 @@ impl Operations {
     /// restored may have certificates without their contents, and only the migration finds them.
     pub(super) async fn find_incomplete_certificates(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         authority: &Authority,
         dry_run: bool,
     ) -> Result<(), Error> {
@@ -133,13 +133,17 @@ impl Operations {
 
     /// Links a certificate that was just registered. An authority may have been trusted concurrently, and
     /// authorities of other tenants record the overlap.
-    pub(super) async fn link_certificate(&self, permit: Permit<'_>, id: CertificateId) -> Result<(), Error> {
+    pub(super) async fn link_certificate(
+        &self,
+        permit: AuthorizationProof<'_>,
+        id: CertificateId,
+    ) -> Result<(), Error> {
         let reader = self.read(permit).await?;
         let links = run_blocking(move || Ok(plan::missing_links(&reader, &id)?)).await?;
         self.plane.write_links(&permit.caller().to_string(), links).await.map(drop)
     }
 
-    async fn has_durable_revocation(&self, permit: Permit<'_>) -> Result<bool, Error> {
+    async fn has_durable_revocation(&self, permit: AuthorizationProof<'_>) -> Result<bool, Error> {
         let feature = Feature::DurableRevocation;
         Ok(self.plane.is_in_use(feature) || query::is_in_use(&self.read(permit).await?, feature)?)
     }

@@ -7,8 +7,8 @@ use revoq_rows::Reader;
 use tokio_stream::Stream;
 use tonic::Status;
 
-use super::{Operations, ensure_tenant_exists};
-use crate::access::{AccessTarget, Action, Caller};
+use super::{AdminOperations, ensure_tenant_exists};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller};
 use crate::counts::LimitKind;
 use crate::error::Error;
 use crate::topics::{FOLLOWERS_MAX, FollowSelector, FollowTarget, FollowerUpdate, NewMessage};
@@ -18,15 +18,16 @@ const PAYLOAD_BYTES_MAX: usize = 256 * 1024;
 /// The topic prefix under which only broker nodes may publish.
 const RESERVED_TOPIC_PREFIX: &str = "$SYS/";
 
-impl Operations {
+impl AdminOperations {
     /// Streams the messages that clients publish from now on. The stream ends when the caller loses access or
     /// `message_access` no longer allows it.
     pub(crate) async fn follow(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         followed: FollowSelector,
     ) -> Result<impl Stream<Item = Result<FollowerUpdate, Status>> + use<>, Error> {
-        let permit = self.access.permit(caller, Action::Follow, AccessTarget::Tenant(&followed.tenant))?;
+        let permit =
+            self.access.permit(caller, AdminAction::Follow, AccessTarget::Tenant(&followed.tenant))?;
         let reader = self.read(permit).await?;
         check_allowed(&reader)?;
         ensure_tenant_exists(&reader, &followed.tenant)?;
@@ -46,9 +47,13 @@ impl Operations {
     }
 
     /// Publishes a message as a client of the tenant would. Returns whether it has subscribers.
-    pub(crate) async fn publish(&self, caller: &Caller, message: NewMessage) -> Result<bool, Status> {
+    pub(crate) async fn publish(
+        &self,
+        caller: &AuthenticatedCaller,
+        message: NewMessage,
+    ) -> Result<bool, Status> {
         let NewMessage { tenant, topic, payload, qos, .. } = &message;
-        let permit = self.access.permit(caller, Action::Publish, AccessTarget::Tenant(tenant))?;
+        let permit = self.access.permit(caller, AdminAction::Publish, AccessTarget::Tenant(tenant))?;
         let reader = self.read(permit).await?;
         check_allowed(&reader)?;
         ensure_tenant_exists(&reader, tenant)?;

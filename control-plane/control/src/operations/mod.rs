@@ -55,7 +55,7 @@ use revoq_credentials::{
 };
 use revoq_rows::Reader;
 
-use crate::access::{AccessControl, Permit, check_tenant_active};
+use crate::access::{AccessControl, AuthorizationProof, check_tenant_active};
 use crate::error::Error;
 use crate::metrics::Metrics;
 use crate::plane::ControlPlane;
@@ -64,7 +64,7 @@ use crate::signer::{ClusterAuthority, SealedKeySigner};
 
 pub(crate) use administrators::{NewAdministrator, NewApiToken, api_token_fingerprint};
 pub(crate) use authorities::{AddedAuthority, NewAuthority};
-pub(crate) use backup::{ReplayOptions, UnfinishedReplayEntry};
+pub(crate) use backup::{AuditReplayOptions, UnfinishedReplayEntry};
 pub(crate) use certificates::{DeviceCertificateRequest, IssuedCertificate};
 pub(crate) use client_attributes::ClientAttributes;
 pub(crate) use client_request::PolicyTestRequest;
@@ -92,7 +92,7 @@ const TTL_MAX_MS: u64 = 100 * YEAR_MS;
 
 /// The entry point for all operations. Clones share their state.
 #[derive(Clone)]
-pub(crate) struct Operations {
+pub(crate) struct AdminOperations {
     pub(crate) plane: Arc<ControlPlane>,
     access: Arc<AccessControl>,
     signer: SealedKeySigner,
@@ -108,15 +108,15 @@ pub(crate) struct RevisionedList<T> {
     pub(crate) revision: Revision,
 }
 
-impl Operations {
+impl AdminOperations {
     pub(crate) fn new(
         plane: Arc<ControlPlane>,
         access: Arc<AccessControl>,
         key_encryption_key: Arc<KeyEncryptionKey>,
         metrics: Arc<Metrics>,
-    ) -> Operations {
+    ) -> AdminOperations {
         let signer = SealedKeySigner::new(key_encryption_key.clone());
-        Operations { plane, access, signer, key_encryption_key, metrics, once: None }
+        AdminOperations { plane, access, signer, key_encryption_key, metrics, once: None }
     }
 
     pub(crate) fn now(&self) -> Millis {
@@ -125,7 +125,11 @@ impl Operations {
 
     /// Proposes a change on behalf of the caller. The main change of an idempotent request uses
     /// [`change_idempotently`](Operations::change_idempotently) instead.
-    pub(crate) async fn change(&self, permit: Permit<'_>, operation: Operation) -> Result<Outcome, Error> {
+    pub(crate) async fn change(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: Operation,
+    ) -> Result<Outcome, Error> {
         Box::pin(self.propose(permit, operation, None)).await.map(|(_, outcome)| outcome)
     }
 
@@ -133,7 +137,7 @@ impl Operations {
     /// future, which would otherwise nest too deeply for the compiler.
     async fn propose(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         operation: Operation,
         once: Option<IdempotentRequest>,
     ) -> Result<(Revision, Outcome), Error> {
@@ -158,7 +162,7 @@ impl Operations {
     /// this first, so that an action that cannot be audited is not performed.
     async fn audit(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         action: &str,
         subject: String,
         detail: String,
@@ -171,7 +175,7 @@ impl Operations {
     pub(crate) fn dry_run_operation(
         &self,
         reader: &StateReader,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         operation: Operation,
     ) -> Result<AppliedCommand, Error> {
         let command = Command::new(permit.caller().to_string(), self.plane.clock.stamp(), operation);
@@ -179,7 +183,7 @@ impl Operations {
     }
 
     /// Performs a linearizable read for an authorized caller.
-    pub(crate) async fn read(&self, permit: Permit<'_>) -> Result<StateReader, Error> {
+    pub(crate) async fn read(&self, permit: AuthorizationProof<'_>) -> Result<StateReader, Error> {
         let reader = self.plane.read().await?;
         check_tenant_active(&reader, permit.caller())?;
         Ok(reader)

@@ -2,8 +2,8 @@
 
 use revoq_credentials::{NodeId, NodeName, Operation, Revision, query};
 
-use super::Operations;
-use crate::access::{AccessTarget, Action, Caller, Permit};
+use super::AdminOperations;
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller, AuthorizationProof};
 use crate::error::Error;
 use crate::sessions::{SessionCount, SessionFilter};
 
@@ -26,32 +26,32 @@ pub(crate) struct NodeRebalancePlan {
     pub(crate) is_drained: bool,
 }
 
-impl Operations {
+impl AdminOperations {
     /// Drains the broker nodes with a given name: they accept no new clients, and disconnect their clients
     /// within `duration_ms`. `node` is the name, or the id of one of these nodes.
     pub(crate) async fn drain_node(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         node: &str,
         duration_ms: u64,
     ) -> Result<(NodeName, Revision), Error> {
-        let permit = self.access.permit(caller, Action::DrainNode, AccessTarget::Cluster)?;
+        let permit = self.access.permit(caller, AdminAction::DrainNode, AccessTarget::Cluster)?;
         self.set_drain(permit, node, Some(duration_ms)).await
     }
 
     /// Returns drained broker nodes to service.
     pub(crate) async fn undrain_node(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         node: &str,
     ) -> Result<(NodeName, Revision), Error> {
-        let permit = self.access.permit(caller, Action::UndrainNode, AccessTarget::Cluster)?;
+        let permit = self.access.permit(caller, AdminAction::UndrainNode, AccessTarget::Cluster)?;
         self.set_drain(permit, node, None).await
     }
 
     async fn set_drain(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         node: &str,
         duration_ms: Option<u64>,
     ) -> Result<(NodeName, Revision), Error> {
@@ -67,11 +67,11 @@ impl Operations {
     /// Makes each broker node disconnect the sessions that exceed an equal share, within `duration_ms`.
     pub(crate) async fn rebalance(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         duration_ms: u64,
         dry_run: bool,
     ) -> Result<RebalancePlan, Error> {
-        let permit = self.access.permit(caller, Action::Rebalance, AccessTarget::Cluster)?;
+        let permit = self.access.permit(caller, AdminAction::Rebalance, AccessTarget::Cluster)?;
         let counted = self.plane.count_sessions(SessionFilter::All).await;
         if !counted.missing.is_empty() {
             let silent = counted.missing.join(", ");

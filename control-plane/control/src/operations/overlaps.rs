@@ -5,11 +5,11 @@ use revoq_credentials::{Authority, Role, query};
 use revoq_rows::{ReadError, Reader};
 
 use super::warnings::format_truncated_list;
-use crate::access::{Permit, has_role};
+use crate::access::{AuthorizationProof, has_role};
 use crate::error::Error;
 
 /// Whether the caller may create an overlap between tenants.
-pub(super) fn may_cross_tenants(permit: Permit<'_>) -> bool {
+pub(super) fn may_cross_tenants(permit: AuthorizationProof<'_>) -> bool {
     permit.caller().bound_to().is_none() && has_role(permit.caller(), Role::Administrator)
 }
 
@@ -25,7 +25,7 @@ pub(super) fn forbidden(what: &str) -> Error {
 /// authority.
 pub(super) fn warnings(
     reader: &dyn Reader,
-    permit: Permit<'_>,
+    permit: AuthorizationProof<'_>,
     authority: &Authority,
 ) -> Result<Vec<String>, ReadError> {
     let path = format!("{}/{}", authority.tenant, authority.name);

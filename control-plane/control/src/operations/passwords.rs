@@ -9,10 +9,10 @@ use zeroize::Zeroizing;
 
 use super::tokens::random_text;
 use super::{
-    Operations, PageRequest, ResultPage, WithInheritedDenial, conflicts, effective_state,
+    AdminOperations, PageRequest, ResultPage, WithInheritedDenial, conflicts, effective_state,
     ensure_tenant_exists, pages,
 };
-use crate::access::{AccessTarget, Action, Caller};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller};
 use crate::blocking::run_blocking;
 use crate::error::Error;
 
@@ -29,14 +29,15 @@ pub(crate) async fn new_verifier(
     Ok((verifier, generated))
 }
 
-impl Operations {
+impl AdminOperations {
     /// Sets a password and returns its record, or `None` if a concurrent call has already deleted it.
     pub(crate) async fn set_password(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         new: NewPassword,
     ) -> Result<(Option<Password>, Revision), Error> {
-        let permit = self.access.permit(caller, Action::SetPassword, AccessTarget::Tenant(&new.tenant))?;
+        let permit =
+            self.access.permit(caller, AdminAction::SetPassword, AccessTarget::Tenant(&new.tenant))?;
         let new = NewPassword { as_token: self.as_token(&new.username), ..new };
         // Checked here as well as in `apply`, whose refusal would put the username in the audit log.
         if let Some(fingerprint) = &new.as_token
@@ -53,13 +54,13 @@ impl Operations {
 
     pub(crate) async fn list_passwords(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: &TenantName,
         filter: &PasswordFilter,
         paging: &PageRequest,
     ) -> Result<ResultPage<WithInheritedDenial<Password>>, Error> {
         let reader = self
-            .read(self.access.permit(caller, Action::ListPasswords, AccessTarget::Tenant(tenant))?)
+            .read(self.access.permit(caller, AdminAction::ListPasswords, AccessTarget::Tenant(tenant))?)
             .await?;
         ensure_tenant_exists(&reader, tenant)?;
         let read = |rows| {
@@ -71,12 +72,12 @@ impl Operations {
 
     pub(crate) async fn show_password(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: &TenantName,
         username: &Username,
     ) -> Result<WithInheritedDenial<Password>, Error> {
         let reader = self
-            .read(self.access.permit(caller, Action::ShowPassword, AccessTarget::Tenant(tenant))?)
+            .read(self.access.permit(caller, AdminAction::ShowPassword, AccessTarget::Tenant(tenant))?)
             .await?;
         let password = query::password(&reader, tenant, username)?
             .ok_or_else(|| Error::NotFound { what: "password", value: format!("{tenant}/{username}") })?;

@@ -13,8 +13,8 @@ use revoq_message_log::{
 };
 use revoq_rows::{ReadError, Reader};
 
-use super::{Operations, effective_state, pages};
-use crate::access::{AccessTarget, Action, Caller, Permit};
+use super::{AdminOperations, effective_state, pages};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller, AuthorizationProof};
 use crate::blocking::run_blocking;
 use crate::error::Error;
 
@@ -131,16 +131,16 @@ pub(super) struct CredentialAndMessageState {
     pub(super) messages: StateReader,
 }
 
-impl Operations {
+impl AdminOperations {
     /// Searches for the persistent sessions of a client identifier. Each page is read from a separate
     /// snapshot.
     pub(crate) async fn find_persistent_sessions(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         criteria: PersistentSessionQuery,
     ) -> Result<PersistentSessionPage, Error> {
         let reach = criteria.tenant.as_ref().map_or(AccessTarget::Visible, AccessTarget::Tenant);
-        let permit = self.access.permit(caller, Action::ShowSessions, reach)?;
+        let permit = self.access.permit(caller, AdminAction::ShowSessions, reach)?;
         let tenant = criteria.tenant.clone().or_else(|| permit.tenant().cloned());
         let (states, now) = (self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?, self.now());
         run_blocking(move || states.search(&PersistentSessionQuery { tenant, ..criteria }, now)).await
@@ -151,13 +151,13 @@ impl Operations {
     /// Fails if the client is connected, unless `disconnects` is set. With `dry_run`, nothing changes.
     pub(crate) async fn purge_session(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         target: PersistentSessionRef,
         disconnects: bool,
         dry_run: bool,
     ) -> Result<PersistentSessionDetails, Error> {
         let permit =
-            self.access.permit(caller, Action::PurgeSession, AccessTarget::Tenant(&target.tenant))?;
+            self.access.permit(caller, AdminAction::PurgeSession, AccessTarget::Tenant(&target.tenant))?;
         let session = self.persistent_session(permit, &target).await?;
         let missing =
             || Error::NotFound { what: "persistent session of client", value: target.client_id.clone() };
@@ -187,7 +187,7 @@ impl Operations {
 
     async fn persistent_session(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         target: &PersistentSessionRef,
     ) -> Result<Option<PersistentSessionDetails>, Error> {
         let (states, now) = (self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?, self.now());
@@ -202,7 +202,7 @@ impl Operations {
 
     async fn audit_purge(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         target: &PersistentSessionRef,
         session: &PersistentSessionDetails,
     ) -> Result<(), Error> {
@@ -221,7 +221,7 @@ impl Operations {
     /// message log.
     pub(super) async fn read_messages(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         no_log_error: &str,
     ) -> Result<CredentialAndMessageState, Error> {
         let credentials = self.read(permit).await?;

@@ -6,8 +6,8 @@ use revoq_credentials::{Attachment, Operation, Policy, PolicyName, Revision, Ten
 use tracing::warn;
 
 use super::pages::{PageItem, shorten};
-use super::{Operations, RevisionedList, ensure_tenant_exists, warnings};
-use crate::access::{AccessTarget, Action, Caller, Permit};
+use super::{AdminOperations, RevisionedList, ensure_tenant_exists, warnings};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller, AuthorizationProof};
 use crate::error::Error;
 
 /// The maximum number of attachments listed per policy.
@@ -37,28 +37,28 @@ impl PageItem for PolicySummary {
     }
 }
 
-impl Operations {
+impl AdminOperations {
     /// Creates or replaces a policy, and optionally attaches it.
     pub(crate) async fn apply_policy(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: TenantName,
         policy: Policy,
         attachment: Option<Attachment>,
         beside: Option<(PolicyName, Attachment)>,
     ) -> Result<PolicyChangeResult, Error> {
-        let permit = self.access.permit(caller, Action::ApplyPolicy, AccessTarget::Tenant(&tenant))?;
+        let permit = self.access.permit(caller, AdminAction::ApplyPolicy, AccessTarget::Tenant(&tenant))?;
         let operation = Operation::ApplyPolicy { tenant: tenant.clone(), policy, attachment, beside };
         self.change_policies(permit, &tenant, operation).await
     }
 
     pub(crate) async fn list_policies(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: &TenantName,
     ) -> Result<RevisionedList<PolicySummary>, Error> {
         let reader = self
-            .read(self.access.permit(caller, Action::ListPolicies, AccessTarget::Tenant(tenant))?)
+            .read(self.access.permit(caller, AdminAction::ListPolicies, AccessTarget::Tenant(tenant))?)
             .await?;
         ensure_tenant_exists(&reader, tenant)?;
         let mut clients: BTreeMap<PolicyName, Vec<Attachment>> = BTreeMap::new();
@@ -79,12 +79,13 @@ impl Operations {
     /// Returns a policy with all its attachments.
     pub(crate) async fn show_policy(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: &TenantName,
         name: &PolicyName,
     ) -> Result<(Policy, Vec<Attachment>, Revision), Error> {
-        let reader =
-            self.read(self.access.permit(caller, Action::ShowPolicy, AccessTarget::Tenant(tenant))?).await?;
+        let reader = self
+            .read(self.access.permit(caller, AdminAction::ShowPolicy, AccessTarget::Tenant(tenant))?)
+            .await?;
         let policy = query::policy(&reader, tenant, name)?
             .ok_or_else(|| Error::NotFound { what: "policy", value: format!("{tenant}/{name}") })?;
         let clients = query::attachments(&reader, tenant, Some(name))?;
@@ -95,31 +96,31 @@ impl Operations {
     /// Attaches a policy to clients, or detaches it if `attached` is `false`.
     pub(crate) async fn attach_policy(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: TenantName,
         policy: PolicyName,
         attachment: Attachment,
         attached: bool,
     ) -> Result<PolicyChangeResult, Error> {
-        let permit = self.access.permit(caller, Action::AttachPolicy, AccessTarget::Tenant(&tenant))?;
+        let permit = self.access.permit(caller, AdminAction::AttachPolicy, AccessTarget::Tenant(&tenant))?;
         let operation = Operation::SetAttachment { tenant: tenant.clone(), policy, attachment, attached };
         self.change_policies(permit, &tenant, operation).await
     }
 
     pub(crate) async fn delete_policy(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: TenantName,
         policy: PolicyName,
     ) -> Result<PolicyChangeResult, Error> {
-        let permit = self.access.permit(caller, Action::DeletePolicy, AccessTarget::Tenant(&tenant))?;
+        let permit = self.access.permit(caller, AdminAction::DeletePolicy, AccessTarget::Tenant(&tenant))?;
         self.change_policies(permit, &tenant, Operation::DeletePolicy { tenant: tenant.clone(), policy })
             .await
     }
 
     async fn change_policies(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         tenant: &TenantName,
         operation: Operation,
     ) -> Result<PolicyChangeResult, Error> {

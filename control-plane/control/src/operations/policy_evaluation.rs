@@ -9,8 +9,8 @@ use revoq_credentials::{
 use revoq_mqtt::TopicMaps;
 use revoq_rows::Reader;
 
-use super::{ClientAttributes, Operations, PolicyTestRequest, ensure_tenant_exists};
-use crate::access::{AccessTarget, Action, Caller};
+use super::{AdminOperations, ClientAttributes, PolicyTestRequest, ensure_tenant_exists};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller};
 use crate::error::Error;
 
 /// The client to evaluate. Its other attributes are taken from its device.
@@ -52,15 +52,15 @@ pub(crate) struct PolicyExplanation {
     pub(crate) revision: Revision,
 }
 
-impl Operations {
+impl AdminOperations {
     pub(crate) async fn test_policies(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         client: &ClientIdentity,
         request: &PolicyTestRequest,
     ) -> Result<PolicyTestResult, Error> {
         let permit =
-            self.access.permit(caller, Action::TestPolicies, AccessTarget::Tenant(&client.tenant))?;
+            self.access.permit(caller, AdminAction::TestPolicies, AccessTarget::Tenant(&client.tenant))?;
         let reader = self.read(permit).await?;
         let ClientPermissions { statements, rules, maps, is_open } =
             resolve_permissions(&reader, client, self.now())?;
@@ -88,11 +88,11 @@ impl Operations {
 
     pub(crate) async fn explain_policies(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         client: &ClientIdentity,
     ) -> Result<PolicyExplanation, Error> {
         let permit =
-            self.access.permit(caller, Action::ExplainPolicies, AccessTarget::Tenant(&client.tenant))?;
+            self.access.permit(caller, AdminAction::ExplainPolicies, AccessTarget::Tenant(&client.tenant))?;
         let reader = self.read(permit).await?;
         let ClientPermissions { statements, is_open, .. } = resolve_permissions(&reader, client, self.now())?;
         Ok(PolicyExplanation { statements, is_open, revision: Revision(reader.applied()) })

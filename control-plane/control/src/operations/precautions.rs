@@ -4,9 +4,9 @@
 use futures_util::future::try_join_all;
 use revoq_credentials::{Certificate, Operation, Refusal, Selector, Transition, plan};
 
-use super::Operations;
+use super::AdminOperations;
 use super::warnings::format_truncated_list;
-use crate::access::Permit;
+use crate::access::AuthorizationProof;
 use crate::error::Error;
 
 /// The number of suspensions proposed concurrently, so that they share a commit.
@@ -16,12 +16,12 @@ const SUSPENSION_BATCH_SIZE: usize = 64;
 pub(super) const REMEDY: &str = "restored from an audit entry that does not name its issuer, so it may be affected and is \
                                  suspended: register it again, then reactivate or revoke it";
 
-impl Operations {
+impl AdminOperations {
     /// Suspends the possibly affected certificates, unless this is a dry run, and returns a warning that
     /// names their devices.
     pub(super) async fn precautions_warning(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         operation: &Operation,
         dry_run: bool,
     ) -> Result<Option<String>, Error> {
@@ -46,7 +46,7 @@ impl Operations {
     /// Suspends and returns the certificates that `operation` may affect.
     pub(super) async fn suspend_possibly_affected(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         operation: &Operation,
     ) -> Result<Vec<Certificate>, Error> {
         let certificates = plan::precautions(&self.read(permit).await?, operation)?;
@@ -59,7 +59,7 @@ impl Operations {
 
     async fn suspend_as_precaution(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         certificate: &Certificate,
     ) -> Result<(), Error> {
         let (selector, comment) =

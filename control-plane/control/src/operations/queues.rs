@@ -6,9 +6,9 @@ use revoq_credentials::TenantName;
 use revoq_message_log::TenantQuota;
 use revoq_message_log::query::{self as log, QueueInfo, TenantUsage};
 
-use super::Operations;
+use super::AdminOperations;
 use super::persistent_sessions::SESSIONS_NOT_IN_LOG;
-use crate::access::{AccessTarget, Action, Caller};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller};
 use crate::blocking::run_blocking;
 use crate::error::Error;
 
@@ -24,16 +24,16 @@ pub(crate) struct QueueUsageReport {
     pub(crate) tenants: Vec<(String, TenantUsage, Option<TenantQuota>)>,
 }
 
-impl Operations {
+impl AdminOperations {
     /// Lists up to `limit` queues and tenants, within one tenant or all that the caller may see.
     pub(crate) async fn list_queues(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: Option<TenantName>,
         limit: u32,
     ) -> Result<QueueUsageReport, Error> {
         let reach = tenant.as_ref().map_or(AccessTarget::Visible, AccessTarget::Tenant);
-        let permit = self.access.permit(caller, Action::ListQueues, reach)?;
+        let permit = self.access.permit(caller, AdminAction::ListQueues, reach)?;
         let tenant = tenant.or_else(|| permit.tenant().cloned());
         let limit = if limit == 0 { LIMIT_DEFAULT } else { LIMIT_MAX.min(limit as usize) };
         let (state, now) = (self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?.messages, self.now());

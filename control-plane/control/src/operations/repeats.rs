@@ -5,17 +5,17 @@
 
 use revoq_credentials::{Refusal, Revision, State, Transition};
 
-use super::Operations;
+use super::AdminOperations;
 use super::transitions::TransitionOutcome;
-use crate::access::Permit;
+use crate::access::AuthorizationProof;
 use crate::error::Error;
 
-impl Operations {
+impl AdminOperations {
     /// Passes on the result of a transition, with the current revision if the transition was refused as a
     /// repeat.
     pub(super) async fn or_repeat(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         dry_run: bool,
         result: Result<TransitionOutcome, Error>,
     ) -> Result<TransitionOutcome, Error> {
@@ -33,7 +33,7 @@ impl Operations {
     /// leave no record, so a repeat is indistinguishable from a wrong name and remains an error.
     pub(super) async fn or_nothing_to_delete(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         transition: Transition,
         dry_run: bool,
         result: Result<TransitionOutcome, Error>,

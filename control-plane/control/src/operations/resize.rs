@@ -5,8 +5,8 @@ use std::time::Duration;
 use revoq_credentials::{Node, NodeKind, Operation, Revision, Seat, query};
 use tokio::time::{Instant, sleep};
 
-use super::Operations;
-use crate::access::{AccessTarget, Action, Caller};
+use super::AdminOperations;
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller};
 use crate::error::Error;
 
 /// How long removed replicas may take to leave the groups.
@@ -15,11 +15,15 @@ const REMOVAL_COMPLETION_TIMEOUT: Duration = Duration::from_secs(8);
 const REMOVAL_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Operations {
+impl AdminOperations {
     /// Removes the replicas that are not listed, and lets listed ones join with the replicas' secret. When
     /// this returns, the removed replicas can be stopped and their data deleted.
-    pub(crate) async fn resize(&self, caller: &Caller, replicas: Vec<Seat>) -> Result<Revision, Error> {
-        let permit = self.access.permit(caller, Action::Resize, AccessTarget::Cluster)?;
+    pub(crate) async fn resize(
+        &self,
+        caller: &AuthenticatedCaller,
+        replicas: Vec<Seat>,
+    ) -> Result<Revision, Error> {
+        let permit = self.access.permit(caller, AdminAction::Resize, AccessTarget::Cluster)?;
         let mut rows = query::nodes(&self.plane.stale_read()?)?;
         rows.retain(|row| row.kind == NodeKind::Replica);
         let is_removed = |row: &&Node| replicas.iter().all(|seat| seat.name != row.name);

@@ -5,10 +5,10 @@ use std::time::Duration;
 use revoq_credentials::{NodeId, Operation, Revision, query};
 use tokio::time::timeout;
 
-use super::Operations;
-use crate::access::{AccessTarget, Action, Caller};
+use super::AdminOperations;
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller};
 use crate::error::Error;
-use crate::survey::{ClusterSurvey, ProgressReport, RaftGroupSurvey, SurveyedReplica};
+use crate::survey::{ClusterSurvey, RaftGroupSurvey, RaftProgressReport, SurveyedReplica};
 
 /// How long to wait for a quorum before it is considered lost.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,11 +21,11 @@ pub(crate) struct MessageLogRecovery {
     pub(crate) removed: Vec<SurveyedReplica>,
 }
 
-impl Operations {
+impl AdminOperations {
     /// Makes this replica exit, and restart as the only member of both groups. Returns its name and its last
     /// revision.
-    pub(crate) async fn restore(&self, caller: &Caller) -> Result<(String, Revision), Error> {
-        self.access.permit(caller, Action::Restore, AccessTarget::Cluster)?;
+    pub(crate) async fn restore(&self, caller: &AuthenticatedCaller) -> Result<(String, Revision), Error> {
+        self.access.permit(caller, AdminAction::Restore, AccessTarget::Cluster)?;
         if matches!(timeout(QUORUM_TIMEOUT, self.plane.read()).await, Ok(Ok(_))) {
             return Err(Error::Precondition(
                 "nothing changed: a majority of the replicas is reachable; remove the lost replicas with \
@@ -53,11 +53,11 @@ impl Operations {
     /// second quorum.
     pub(crate) async fn recover_messages(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         others_are_lost: bool,
         dry_run: bool,
     ) -> Result<MessageLogRecovery, Error> {
-        let permit = self.access.permit(caller, Action::RecoverMessages, AccessTarget::Cluster)?;
+        let permit = self.access.permit(caller, AdminAction::RecoverMessages, AccessTarget::Cluster)?;
         let rows = query::nodes(&self.read(permit).await?)?;
         let log = self.plane.survey().await?.messages;
         let log = log.ok_or_else(|| Error::Precondition("this cluster has no message log".to_owned()))?;
@@ -97,12 +97,14 @@ fn plan(log: &RaftGroupSurvey, others_are_lost: bool) -> Result<MessageLogRecove
     }
     for SurveyedReplica { name, report, .. } in &log.replicas {
         let problem = match report {
-            ProgressReport::Unreachable if !others_are_lost => {
+            RaftProgressReport::Unreachable if !others_are_lost => {
                 "is unreachable and may have the most complete copy; start it or, if its data is lost, add --others-are-lost"
             }
-            ProgressReport::OldRelease => "runs a release that cannot take part in a recovery; upgrade it",
-            ProgressReport::Starting => "is opening the message log; try again",
-            ProgressReport::Unreachable | ProgressReport::Progress(_) => continue,
+            RaftProgressReport::OldRelease => {
+                "runs a release that cannot take part in a recovery; upgrade it"
+            }
+            RaftProgressReport::Starting => "is opening the message log; try again",
+            RaftProgressReport::Unreachable | RaftProgressReport::Progress(_) => continue,
         };
         return Err(format!("{name} {problem}"));
     }

@@ -6,8 +6,8 @@ use revoq_message_log::DiscardTarget;
 use revoq_message_log::query::{self as log, MessageContent, StoredRetainedMessage};
 use revoq_rows::Reader;
 
-use super::{Operations, ensure_tenant_exists, pages};
-use crate::access::{AccessTarget, Action, Caller, Permit};
+use super::{AdminOperations, ensure_tenant_exists, pages};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller, AuthorizationProof};
 use crate::blocking::run_blocking;
 use crate::error::Error;
 
@@ -68,15 +68,16 @@ pub(crate) struct RetainedDeletionResult {
     pub(crate) next: String,
 }
 
-impl Operations {
+impl AdminOperations {
     /// Lists up to `rows` retained messages. 0 selects the default page size.
     pub(crate) async fn list_retained(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         page: RetainedPageRequest,
         rows: u32,
     ) -> Result<RetainedMessagePage, Error> {
-        let permit = self.access.permit(caller, Action::ListRetained, AccessTarget::Tenant(&page.tenant))?;
+        let permit =
+            self.access.permit(caller, AdminAction::ListRetained, AccessTarget::Tenant(&page.tenant))?;
         let (states, rows) = (self.read_messages(permit, RETAINED_NOT_IN_LOG).await?, pages::rows(rows));
         ensure_tenant_exists(&states.credentials, &page.tenant)?;
         let is_readable = query::settings(&states.credentials)?.message_access != MessageAccess::Withhold;
@@ -104,12 +105,12 @@ impl Operations {
     /// published concurrently are kept.
     pub(crate) async fn delete_retained(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         page: RetainedPageRequest,
         dry_run: bool,
     ) -> Result<RetainedDeletionResult, Error> {
         let permit =
-            self.access.permit(caller, Action::DeleteRetained, AccessTarget::Tenant(&page.tenant))?;
+            self.access.permit(caller, AdminAction::DeleteRetained, AccessTarget::Tenant(&page.tenant))?;
         let states = self.read_messages(permit, RETAINED_NOT_IN_LOG).await?;
         ensure_tenant_exists(&states.credentials, &page.tenant)?;
         let until = states.end_position();
@@ -131,7 +132,7 @@ impl Operations {
 
     async fn audit_deletion(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         page: &RetainedPageRequest,
         messages: usize,
     ) -> Result<(), Error> {

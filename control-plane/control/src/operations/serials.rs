@@ -17,8 +17,8 @@ use revoq_credentials::{
 use revoq_rows::{ReadError, Reader};
 use tracing::warn;
 
-use super::Operations;
-use crate::access::Permit;
+use super::AdminOperations;
+use crate::access::AuthorizationProof;
 use crate::blocking::run_blocking;
 use crate::error::Error;
 use crate::signer::device;
@@ -43,11 +43,11 @@ pub(super) struct ResolvedSelector {
     pub(super) serial: Option<Serial>,
 }
 
-impl Operations {
+impl AdminOperations {
     /// Resolves a selector within the caller's scope.
     pub(super) async fn resolve_selector(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         requested: RequestedSelector,
     ) -> Result<ResolvedSelector, Error> {
         let resolved = self.search(permit, requested).await?;
@@ -59,7 +59,7 @@ impl Operations {
 
     async fn search(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         requested: RequestedSelector,
     ) -> Result<ResolvedSelector, Error> {
         let RequestedSelector { selector, in_hexadecimal, issuer_certificate: signer } = requested;
@@ -78,7 +78,7 @@ impl Operations {
     /// external authority or directly below one. Returns `None` for any other selector.
     pub(super) async fn unregistered_serial_revocation(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         requested: &RequestedSelector,
         reason: RevocationReason,
     ) -> Result<Option<RevokedSerial>, Error> {
@@ -101,11 +101,11 @@ impl Operations {
         run_blocking(move || search.unregistered(&reader, reason)).await
     }
 
-    /// Like [`Operations::resolve_selector`], for a change. A refusal here never reaches `apply`, so it is
+    /// Like [`AdminOperations::resolve_selector`], for a change. A refusal here never reaches `apply`, so it is
     /// audited explicitly, with the error's text as its detail.
     pub(super) async fn resolve_selector_for_change(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         action: &str,
         requested: RequestedSelector,
     ) -> Result<ResolvedSelector, Error> {

@@ -6,8 +6,8 @@ use revoq_credentials::query::{self, SelectorMatches};
 use revoq_credentials::{Feature, Selector, TenantName};
 use revoq_rows::Reader;
 
-use super::{Operations, RequestedSelector, ensure_tenant_exists};
-use crate::access::{AccessTarget, Action, Caller, Permit};
+use super::{AdminOperations, RequestedSelector, ensure_tenant_exists};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller, AuthorizationProof};
 use crate::error::Error;
 use crate::sessions::{BrokerResponses, LiveSession, RefusedClient, SessionCount, SessionFilter};
 
@@ -26,15 +26,15 @@ pub(crate) enum SessionSelection {
     ClientId(String),
 }
 
-impl Operations {
+impl AdminOperations {
     /// Returns up to `limit` sessions and the total count. 0 selects the default limit.
     pub(crate) async fn list_sessions(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         selection: SessionSelection,
         limit: u32,
     ) -> Result<(BrokerResponses<LiveSession>, u64), Error> {
-        let permit = self.access.permit(caller, Action::ListSessions, AccessTarget::Visible)?;
+        let permit = self.access.permit(caller, AdminAction::ListSessions, AccessTarget::Visible)?;
         let filter = self.session_filter(permit, selection).await?;
         let limit = self::limit(limit);
         Ok(self.plane.list_sessions(filter, limit).await)
@@ -44,10 +44,10 @@ impl Operations {
     /// scoped call sees only clients that were identified as devices of its tenant.
     pub(crate) async fn list_refusals(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         limit: u32,
     ) -> Result<BrokerResponses<RefusedClient>, Error> {
-        let permit = self.access.permit(caller, Action::ListRefusals, AccessTarget::Visible)?;
+        let permit = self.access.permit(caller, AdminAction::ListRefusals, AccessTarget::Visible)?;
         let limit = if limit == 0 { REFUSALS_DEFAULT } else { limit.min(REFUSALS_MAX) };
         let mut refused = self.plane.refused_clients(self.existing_scope(permit).await?, limit).await;
         refused.items.sort_by_key(|client| Reverse(client.time));
@@ -57,10 +57,10 @@ impl Operations {
     /// Ends sessions without denying their credentials.
     pub(crate) async fn disconnect_sessions(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         selection: SessionSelection,
     ) -> Result<BrokerResponses<SessionCount>, Error> {
-        let permit = self.access.permit(caller, Action::DisconnectSessions, AccessTarget::Visible)?;
+        let permit = self.access.permit(caller, AdminAction::DisconnectSessions, AccessTarget::Visible)?;
         let selected = match &selection {
             SessionSelection::All => {
                 return Err(Error::invalid("selector", "", "give a selector or a client_id"));
@@ -84,7 +84,7 @@ impl Operations {
     /// Converts the caller's selection to a filter that a broker node can evaluate locally.
     async fn session_filter(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         selection: SessionSelection,
     ) -> Result<SessionFilter, Error> {
         match (selection, self.existing_scope(permit).await?) {
@@ -103,7 +103,10 @@ impl Operations {
     }
 
     /// Returns the scope of the call. An unknown tenant is an error: an empty result would hide a typo.
-    async fn existing_scope<'a>(&self, permit: Permit<'a>) -> Result<Option<&'a TenantName>, Error> {
+    async fn existing_scope<'a>(
+        &self,
+        permit: AuthorizationProof<'a>,
+    ) -> Result<Option<&'a TenantName>, Error> {
         // A caller's own tenant was checked at authentication, so its queries keep working without a quorum.
         if let (Some(requested), None) = (permit.tenant(), permit.caller().bound_to()) {
             ensure_tenant_exists(&self.read(permit).await?, requested)?;

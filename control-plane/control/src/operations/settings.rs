@@ -6,8 +6,8 @@ use revoq_credentials::{
     Settings, query,
 };
 
-use super::{Operations, RevisionedList, sessions, warnings};
-use crate::access::{AccessTarget, Action, Caller};
+use super::{AdminOperations, RevisionedList, sessions, warnings};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller};
 use crate::error::Error;
 use crate::sessions::{BrokerResponses, LiveSession, SessionFilter};
 
@@ -48,7 +48,7 @@ fn with_all_valid_values(error: Error, key: &str, value: Option<&str>) -> Error 
 /// Returns the required scope of access and the operation for a change. A call that is limited to a tenant
 /// changes that tenant's quota.
 fn change_of<'a>(
-    caller: &'a Caller,
+    caller: &'a AuthenticatedCaller,
     key: &str,
     value: Option<String>,
     before: Option<String>,
@@ -74,13 +74,13 @@ pub(crate) struct EffectiveSetting {
     pub(crate) description: &'static str,
 }
 
-impl Operations {
+impl AdminOperations {
     /// Returns every setting, sorted by key. A call that is limited to a tenant gets that tenant's quotas.
     pub(crate) async fn list_settings(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
     ) -> Result<RevisionedList<EffectiveSetting>, Error> {
-        let permit = self.access.permit(caller, Action::ListSettings, AccessTarget::Visible)?;
+        let permit = self.access.permit(caller, AdminAction::ListSettings, AccessTarget::Visible)?;
         let (reader, mut items) = (self.read(permit).await?, Vec::new());
         for definition in definitions() {
             let (key, default, description) = (definition.key, definition.default, definition.description);
@@ -105,14 +105,14 @@ impl Operations {
     /// nothing.
     pub(crate) async fn dry_run_setting(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         key: &str,
         value: Option<String>,
         limit: u32,
     ) -> Result<(BrokerResponses<LiveSession>, u64), Error> {
         let value = value.map(|value| to_replicated_form(key, value));
         let (reach, operation) = change_of(caller, key, value.clone(), None);
-        let permit = self.access.permit(caller, Action::RehearseSetting, reach)?;
+        let permit = self.access.permit(caller, AdminAction::RehearseSetting, reach)?;
         let limit = sessions::limit(limit);
         let reader = self.read(permit).await?;
         let current = query::settings(&reader)?;
@@ -141,14 +141,14 @@ impl Operations {
     /// about the resulting settings.
     pub(crate) async fn set_setting(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         key: String,
         value: Option<String>,
         before: Option<String>,
     ) -> Result<(Revision, Vec<String>), Error> {
         let value = value.map(|value| to_replicated_form(&key, value));
         let (reach, operation) = change_of(caller, &key, value.clone(), before);
-        let permit = self.access.permit(caller, Action::SetSetting, reach)?;
+        let permit = self.access.permit(caller, AdminAction::SetSetting, reach)?;
         let changed = self.change(permit, operation).await;
         let revision =
             changed.map_err(|error| with_all_valid_values(error, &key, value.as_deref()))?.revision;

@@ -5,8 +5,8 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use revoq_credentials::{ConsoleSignIn, Fingerprint, Millis, Operation, Shown, SignInStep, query};
 use zeroize::Zeroizing;
 
-use super::Operations;
-use crate::access::{AccessTarget, Action, Caller};
+use super::AdminOperations;
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller};
 use crate::error::Error;
 use crate::seal::KeyEncryptionKey;
 
@@ -23,12 +23,15 @@ pub(crate) struct ConsoleSignInSecret {
     pub(crate) not_after: Millis,
 }
 
-impl Operations {
+impl AdminOperations {
     /// Creates a single-use link that signs a browser in as the caller. The sign-in is valid only as long as
     /// the caller's certificate, so API tokens cannot use this.
-    pub(crate) async fn create_sign_in_link(&self, caller: &Caller) -> Result<ConsoleSignInSecret, Error> {
-        let permit = self.access.permit(caller, Action::SignIn, AccessTarget::Visible)?;
-        let Caller::Administrator { name, fingerprint, .. } = caller else {
+    pub(crate) async fn create_sign_in_link(
+        &self,
+        caller: &AuthenticatedCaller,
+    ) -> Result<ConsoleSignInSecret, Error> {
+        let permit = self.access.permit(caller, AdminAction::SignIn, AccessTarget::Visible)?;
+        let AuthenticatedCaller::Administrator { name, fingerprint, .. } = caller else {
             return Err(Error::Precondition(format!(
                 "{caller} is not an administrator; create one with `revoqctl administrator issue`"
             )));
@@ -49,7 +52,7 @@ impl Operations {
     pub(crate) async fn redeem_sign_in(
         &self,
         link: &ConsoleSignIn,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
     ) -> Result<ConsoleSignInSecret, Error> {
         let (secret, cookie) = self.new_secret()?;
         let not_after = self.now().plus(SIGN_IN_TTL_MS);
@@ -60,7 +63,11 @@ impl Operations {
     }
 
     /// Signs a browser out.
-    pub(crate) async fn end_sign_in(&self, sign_in: &ConsoleSignIn, caller: &Caller) -> Result<(), Error> {
+    pub(crate) async fn end_sign_in(
+        &self,
+        sign_in: &ConsoleSignIn,
+        caller: &AuthenticatedCaller,
+    ) -> Result<(), Error> {
         let step = SignInStep::End { cookie: sign_in.fingerprint };
         self.plane.propose(&caller.to_string(), Operation::SignIn { step }).await??;
         Ok(())

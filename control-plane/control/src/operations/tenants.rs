@@ -4,18 +4,26 @@ use revoq_credentials::limits::PAGE_SIZE_MAX;
 use revoq_credentials::{Operation, Revision, Tenant, TenantName, query};
 use revoq_rows::{ReadError, Reader};
 
-use super::{Operations, RevisionedList};
-use crate::access::{AccessTarget, Action, Caller};
+use super::{AdminOperations, RevisionedList};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller};
 use crate::error::Error;
 
-impl Operations {
-    pub(crate) async fn create_tenant(&self, caller: &Caller, name: TenantName) -> Result<Revision, Error> {
-        let permit = self.access.permit(caller, Action::CreateTenant, AccessTarget::TenantItself(&name))?;
+impl AdminOperations {
+    pub(crate) async fn create_tenant(
+        &self,
+        caller: &AuthenticatedCaller,
+        name: TenantName,
+    ) -> Result<Revision, Error> {
+        let permit =
+            self.access.permit(caller, AdminAction::CreateTenant, AccessTarget::TenantItself(&name))?;
         Ok(self.change_idempotently(permit, Operation::CreateTenant { name }).await?.revision)
     }
 
-    pub(crate) async fn list_tenants(&self, caller: &Caller) -> Result<RevisionedList<Tenant>, Error> {
-        let permit = self.access.permit(caller, Action::ListTenants, AccessTarget::Visible)?;
+    pub(crate) async fn list_tenants(
+        &self,
+        caller: &AuthenticatedCaller,
+    ) -> Result<RevisionedList<Tenant>, Error> {
+        let permit = self.access.permit(caller, AdminAction::ListTenants, AccessTarget::Visible)?;
         let reader = self.read(permit).await?;
         let items = match permit.tenant() {
             Some(own) => query::tenant(&reader, own)?.into_iter().collect(),

@@ -13,10 +13,10 @@ use revoq_credentials::{
 };
 
 use super::{
-    Operations, PageRequest, ResultPage, WithInheritedDenial, conflicts, effective_state,
+    AdminOperations, PageRequest, ResultPage, WithInheritedDenial, conflicts, effective_state,
     ensure_tenant_exists, pages, tenants,
 };
-use crate::access::{AccessTarget, Action, Caller, Permit};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller, AuthorizationProof};
 use crate::error::Error;
 use crate::seal::KeyEncryptionKey;
 
@@ -37,17 +37,17 @@ pub(crate) fn fingerprint(key: &KeyEncryptionKey, text: &str) -> Fingerprint {
     Fingerprint(key.keyed_hash(b"revoq: tokens", text.as_bytes()))
 }
 
-impl Operations {
+impl AdminOperations {
     /// Adds the `given` token to a device, or generates one.
     pub(crate) async fn create_token(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: TenantName,
         device: DeviceName,
         not_after: Option<Millis>,
         given: Option<TokenText>,
     ) -> Result<AddedToken, Error> {
-        let permit = self.access.permit(caller, Action::CreateToken, AccessTarget::Tenant(&tenant))?;
+        let permit = self.access.permit(caller, AdminAction::CreateToken, AccessTarget::Tenant(&tenant))?;
         let generated = if given.is_none() { Some(new_token()?) } else { None };
         if let Some(given) = &given {
             self.ensure_not_a_username(permit, given).await?;
@@ -70,7 +70,7 @@ impl Operations {
     /// precedence.
     async fn withdraw_if_username(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         text: &TokenText,
         id: TokenId,
     ) -> Result<(), Error> {
@@ -82,7 +82,11 @@ impl Operations {
     }
 
     /// Rejects a token that equals a username in any tenant, because a login with it would be ambiguous.
-    async fn ensure_not_a_username(&self, permit: Permit<'_>, text: &TokenText) -> Result<(), Error> {
+    async fn ensure_not_a_username(
+        &self,
+        permit: AuthorizationProof<'_>,
+        text: &TokenText,
+    ) -> Result<(), Error> {
         let Ok(username) = text.as_str().parse::<Username>() else { return Ok(()) };
         let reader = self.read(permit).await?;
         for tenant in tenants::all(&reader)? {
@@ -105,13 +109,14 @@ impl Operations {
 
     pub(crate) async fn list_tokens(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: &TenantName,
         filter: &TokenFilter,
         paging: &PageRequest,
     ) -> Result<ResultPage<WithInheritedDenial<Token>>, Error> {
-        let reader =
-            self.read(self.access.permit(caller, Action::ListTokens, AccessTarget::Tenant(tenant))?).await?;
+        let reader = self
+            .read(self.access.permit(caller, AdminAction::ListTokens, AccessTarget::Tenant(tenant))?)
+            .await?;
         ensure_tenant_exists(&reader, tenant)?;
         let read = |rows| {
             let page = query::list_tokens(&reader, tenant, filter, rows, paging.token.as_ref())?;
@@ -122,10 +127,10 @@ impl Operations {
 
     pub(crate) async fn show_token(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         id: &TokenId,
     ) -> Result<WithInheritedDenial<Token>, Error> {
-        let permit = self.access.permit(caller, Action::ShowToken, AccessTarget::Visible)?;
+        let permit = self.access.permit(caller, AdminAction::ShowToken, AccessTarget::Visible)?;
         let reader = self.read(permit).await?;
         let is_visible = |token: &Token| permit.tenant().is_none_or(|tenant| *tenant == token.tenant);
         let token = query::token_by_id(&reader, id)?.filter(is_visible);

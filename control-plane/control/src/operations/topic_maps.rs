@@ -2,8 +2,8 @@
 
 use revoq_credentials::{Operation, Revision, TenantName, TopicMap, query};
 
-use super::{Operations, RevisionedList, ensure_tenant_exists};
-use crate::access::{AccessTarget, Action, Caller, Permit};
+use super::{AdminOperations, RevisionedList, ensure_tenant_exists};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller, AuthorizationProof};
 use crate::error::Error;
 use crate::sessions::{SessionCount, SessionFilter};
 
@@ -15,28 +15,29 @@ pub(crate) struct TopicMapChangeResult {
     pub(crate) sessions: Vec<SessionCount>,
 }
 
-impl Operations {
+impl AdminOperations {
     /// Sets a topic map. With `dry_run`, only counts the sessions that the change would end.
     pub(crate) async fn set_topic_map(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: TenantName,
         map: TopicMap,
         dry_run: bool,
     ) -> Result<TopicMapChangeResult, Error> {
-        let permit = self.access.permit(caller, Action::SetTopicMap, AccessTarget::Tenant(&tenant))?;
+        let permit = self.access.permit(caller, AdminAction::SetTopicMap, AccessTarget::Tenant(&tenant))?;
         self.change_topic_map(permit, tenant, map, true, dry_run).await
     }
 
     /// Deletes a topic map. `theirs` is the topic as clients name it.
     pub(crate) async fn delete_topic_map(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: TenantName,
         theirs: &str,
         dry_run: bool,
     ) -> Result<TopicMapChangeResult, Error> {
-        let permit = self.access.permit(caller, Action::DeleteTopicMap, AccessTarget::Tenant(&tenant))?;
+        let permit =
+            self.access.permit(caller, AdminAction::DeleteTopicMap, AccessTarget::Tenant(&tenant))?;
         let maps = query::topic_maps(&self.read(permit).await?, &tenant)?;
         let map = maps.into_iter().find(|map| map.theirs() == theirs);
         let map =
@@ -46,7 +47,7 @@ impl Operations {
 
     async fn change_topic_map(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         tenant: TenantName,
         map: TopicMap,
         set: bool,
@@ -69,10 +70,10 @@ impl Operations {
 
     pub(crate) async fn list_topic_maps(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         tenant: &TenantName,
     ) -> Result<RevisionedList<TopicMap>, Error> {
-        let permit = self.access.permit(caller, Action::ListTopicMaps, AccessTarget::Tenant(tenant))?;
+        let permit = self.access.permit(caller, AdminAction::ListTopicMaps, AccessTarget::Tenant(tenant))?;
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, tenant)?;
         Ok(RevisionedList {

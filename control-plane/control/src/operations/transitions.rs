@@ -14,12 +14,12 @@ use tokio_stream::Stream;
 use tonic::Status;
 use tracing::warn;
 
-use super::{Operations, RequestedSelector, audit, overlaps, warnings};
-use crate::access::{AccessTarget, Action, Caller, Permit};
+use super::{AdminOperations, RequestedSelector, audit, overlaps, warnings};
+use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller, AuthorizationProof};
 use crate::blocking::run_blocking;
 use crate::error::Error;
 use crate::fences::FenceUpdate;
-use crate::maintenance::LinkingResult;
+use crate::maintenance::AuthorityLinkingResult;
 use crate::sessions::{BrokerResponses, SessionCount, SessionFilter};
 use crate::tickets::fresh_ticket_keys;
 
@@ -50,16 +50,16 @@ pub(crate) struct TransitionOutcome {
 /// An external authority that changes its state.
 struct ExternalAuthorityChange {
     authority: Authority,
-    /// See [`Operations::needed_links`].
+    /// See [`AdminOperations::needed_links`].
     links: Vec<MissingAuthorityLink>,
 }
 
-impl Operations {
+impl AdminOperations {
     /// Changes the state of whatever a selector names; `comment` is for the audit log. With `dry_run` nothing
     /// changes.
     pub(crate) async fn transition(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         requested: RequestedSelector,
         transition: Transition,
         comment: String,
@@ -81,7 +81,7 @@ impl Operations {
     /// Builds the operation for a request. Also returns the interpretation of an ambiguous serial number.
     async fn operation(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         requested: RequestedSelector,
         transition: Transition,
         comment: String,
@@ -104,10 +104,10 @@ impl Operations {
     /// revision, but sees session counts only for changes to its own tenant.
     pub(crate) async fn fence(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         revision: Revision,
     ) -> Result<impl Stream<Item = Result<FenceUpdate, Status>> + use<>, Status> {
-        let permit = self.access.permit(caller, Action::Fence, AccessTarget::Visible)?;
+        let permit = self.access.permit(caller, AdminAction::Fence, AccessTarget::Visible)?;
         let updates = self.plane.fence(revision).await?;
         let shows_counts = match permit.tenant() {
             Some(scope) => {
@@ -123,10 +123,10 @@ impl Operations {
     /// stream ends when the caller's certificate expires or is removed.
     pub(crate) fn watch_events(
         &self,
-        caller: &Caller,
+        caller: &AuthenticatedCaller,
         after: Option<Revision>,
     ) -> Result<(Revision, impl Stream<Item = Result<Arc<Event>, Status>> + use<>), Error> {
-        self.access.permit(caller, Action::WatchEvents, AccessTarget::Cluster)?;
+        self.access.permit(caller, AdminAction::WatchEvents, AccessTarget::Cluster)?;
         let after = match after {
             Some(revision) => revision.0,
             None => self.plane.stale_read()?.applied(),
@@ -141,7 +141,7 @@ impl Operations {
 
     async fn change_state(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         operation: Operation,
         dry_run: bool,
     ) -> Result<TransitionOutcome, Error> {
@@ -190,7 +190,7 @@ impl Operations {
     /// Returns the authority if its own state changes.
     async fn prepare(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         operation: &Operation,
         dry_run: bool,
     ) -> Result<Option<ExternalAuthorityChange>, Error> {
@@ -218,7 +218,7 @@ impl Operations {
 
     async fn commit_transition(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         operation: Operation,
         external: Option<ExternalAuthorityChange>,
         is_denial: bool,
@@ -236,7 +236,7 @@ impl Operations {
         // Done afterwards, so that it does not delay the change.
         let linked = match &external {
             Some(external) => self.link_for_older_nodes(permit, &external.authority).await?,
-            None => LinkingResult::default(),
+            None => AuthorityLinkingResult::default(),
         };
         Ok(TransitionOutcome {
             revision: outcome.revision.max(linked.revision),
@@ -248,7 +248,7 @@ impl Operations {
 
     /// Rotates the ticket keys, so that TLS session tickets issued under a now denied authority cannot be
     /// decrypted. If this fails, the verdict after each resumed handshake still rejects them.
-    async fn invalidate_tls_tickets(&self, permit: Permit<'_>) {
+    async fn invalidate_tls_tickets(&self, permit: AuthorizationProof<'_>) {
         let rotated = async {
             let keys = fresh_ticket_keys(self.key_encryption_key.as_ref(), None)?;
             self.change(permit, Operation::RotateTicketKeys { keys }).await
@@ -260,7 +260,7 @@ impl Operations {
 
     async fn dry_run_transition(
         &self,
-        permit: Permit<'_>,
+        permit: AuthorizationProof<'_>,
         operation: Operation,
         unlinked: Vec<MissingAuthorityLink>,
         warnings: &mut Vec<String>,

@@ -5,16 +5,16 @@ use parking_lot::Mutex;
 use revoq_proto::v1::leader_message::Grant;
 use tokio::sync::Notify;
 
-use crate::lease::GrantSink;
+use crate::lease::LeaseGrantSink;
 
 /// The latest grant of each node, which supersedes earlier ones.
 #[derive(Debug, Default)]
-pub(crate) struct GrantQueue {
+pub(crate) struct LeaseGrantQueue {
     waiting: Mutex<HashMap<u64, Grant>>,
     wake: Notify,
 }
 
-impl GrantQueue {
+impl LeaseGrantQueue {
     pub(crate) async fn next(&self) -> Grant {
         loop {
             {
@@ -29,7 +29,7 @@ impl GrantQueue {
     }
 }
 
-impl GrantSink for GrantQueue {
+impl LeaseGrantSink for LeaseGrantQueue {
     fn grant(&self, grant: Grant) {
         self.waiting.lock().insert(grant.node, grant);
         self.wake.notify_one();

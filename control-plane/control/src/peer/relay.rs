@@ -17,7 +17,7 @@ use tracing::{debug, info};
 use super::outbox::LeaderOutbox;
 use super::peers::PeerClients;
 use crate::counts::{LimitKind, ReplicaCounters};
-use crate::lease::{GrantSink, LeaseKeeper};
+use crate::lease::{LeaseGrantSink, LeaseKeeper};
 use crate::watch::WatcherRegistry;
 
 /// The delay between attempts to reach the leader doubles from the minimum to the maximum.
@@ -40,7 +40,7 @@ enum RelayMode {
 pub(crate) struct LeaderRelay {
     keeper: Arc<LeaseKeeper>,
     watchers: Arc<WatcherRegistry>,
-    outlet: Arc<dyn GrantSink>,
+    outlet: Arc<dyn LeaseGrantSink>,
     counts: ReplicaCounters,
     mode: RwLock<RelayMode>,
 }
@@ -51,7 +51,7 @@ impl LeaderRelay {
         watchers: Arc<WatcherRegistry>,
         counts: ReplicaCounters,
     ) -> LeaderRelay {
-        let outlet: Arc<dyn GrantSink> = Arc::<WatcherRegistry>::clone(&watchers);
+        let outlet: Arc<dyn LeaseGrantSink> = Arc::<WatcherRegistry>::clone(&watchers);
         LeaderRelay { keeper, watchers, outlet, counts, mode: RwLock::new(RelayMode::Remote(Arc::default())) }
     }
 

@@ -11,8 +11,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::grants::GrantQueue;
-use crate::lease::{GrantSink, LeaseKeeper};
+use super::grants::LeaseGrantQueue;
+use crate::lease::{LeaseGrantSink, LeaseKeeper};
 use crate::plane::ControlPlane;
 
 /// The maximum batch of messages from another replica. Its brokers acknowledge an event almost
@@ -48,12 +48,12 @@ impl Peer for PeerService {
         if !leadership.borrow().is_leader {
             return Err(not_leader());
         }
-        let grants = Arc::new(GrantQueue::default());
-        let outlet: Arc<dyn GrantSink> = Arc::<GrantQueue>::clone(&grants);
+        let grants = Arc::new(LeaseGrantQueue::default());
+        let outlet: Arc<dyn LeaseGrantSink> = Arc::<LeaseGrantQueue>::clone(&grants);
         let ended = CancellationToken::new();
         let keeper = Arc::clone(&self.plane.leases);
         tokio::spawn(receive_messages(keeper, request.into_inner(), outlet, ended.clone()));
-        let replies = GrantStream { grants, leadership, _guard: ended.clone().drop_guard(), ended };
+        let replies = LeaseGrantStream { grants, leadership, _guard: ended.clone().drop_guard(), ended };
         Ok(Response::new(Box::pin(unfold(replies, |mut replies| async {
             replies.next().await.map(|reply| (reply, replies))
         }))))
@@ -138,7 +138,7 @@ impl Peer for PeerService {
 async fn receive_messages(
     keeper: Arc<LeaseKeeper>,
     messages: Streaming<v1::PeerMessage>,
-    outlet: Arc<dyn GrantSink>,
+    outlet: Arc<dyn LeaseGrantSink>,
     ended: CancellationToken,
 ) {
     let mut messages = messages.ready_chunks(RECEIVE_BATCH_MAX);
@@ -159,14 +159,14 @@ async fn receive_messages(
     }
 }
 
-struct GrantStream {
-    grants: Arc<GrantQueue>,
+struct LeaseGrantStream {
+    grants: Arc<LeaseGrantQueue>,
     leadership: watch::Receiver<revoq_consensus::Leadership>,
     ended: CancellationToken,
     _guard: DropGuard,
 }
 
-impl GrantStream {
+impl LeaseGrantStream {
     /// Returns the next grant, or a final error when this replica loses the leadership.
     async fn next(&mut self) -> Option<Result<v1::LeaderMessage, Status>> {
         if self.ended.is_cancelled() {

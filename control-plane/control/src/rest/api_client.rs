@@ -7,14 +7,14 @@ use revoq_credentials::TenantName;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::response::Query;
+use super::response::RestQueryExtractor;
 use super::{Problem, RestState};
-use crate::access::Caller;
+use crate::access::AuthenticatedCaller;
 use crate::error::Error;
 
 /// The caller, limited to the tenant that `?tenant=` names. Every route authenticates through this.
 #[derive(Clone)]
-pub(super) struct ApiClient(pub(super) Caller);
+pub(super) struct ApiClient(pub(super) AuthenticatedCaller);
 
 impl FromRequestParts<RestState> for ApiClient {
     type Rejection = Problem;
@@ -48,7 +48,8 @@ struct TenantQuery {
 }
 
 async fn requested_tenant(parts: &mut Parts, rest: &RestState) -> Result<Option<TenantName>, Problem> {
-    let Query(TenantQuery { tenant }) = Query::from_request_parts(parts, rest).await?;
+    let RestQueryExtractor(TenantQuery { tenant }) =
+        RestQueryExtractor::from_request_parts(parts, rest).await?;
     // An empty value is often an unset variable, which must not widen a change to the whole cluster.
     let tenant = tenant.filter(|name| !name.is_empty() || parts.method != Method::GET);
     Ok(tenant.map(|name| name.parse()).transpose().map_err(Error::from)?)
@@ -68,7 +69,8 @@ impl FromRequestParts<RestState> for TenantParameter {
 
     async fn from_request_parts(parts: &mut Parts, rest: &RestState) -> Result<TenantParameter, Problem> {
         let ApiClient(caller) = ApiClient::from_request_parts(parts, rest).await?;
-        let Query(TenantQuery { tenant }) = Query::from_request_parts(parts, rest).await?;
+        let RestQueryExtractor(TenantQuery { tenant }) =
+            RestQueryExtractor::from_request_parts(parts, rest).await?;
         Ok(TenantParameter { tenant: tenant.unwrap_or_else(|| caller.default_tenant().to_string()) })
     }
 }

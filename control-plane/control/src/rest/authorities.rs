@@ -7,13 +7,13 @@ use axum::extract::State;
 use revoq_credentials::Outcome;
 use revoq_proto::v1;
 use revoq_proto::v1::authorities_server::Authorities;
-use revoq_view::{AuthorityCreated, Change};
+use revoq_view::{AuthorityCreated, CommittedChange};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::api_client::{ApiClient, TenantParameter};
-use super::post::{IdempotentCaller, IdempotentPost, Made, RequestOutcome};
-use super::response::{Body, Path, Ttl};
+use super::post::{IdempotentCaller, IdempotentPost, IdempotentRequestOutcome, Made};
+use super::response::{JsonBodyExtractor, RestPathExtractor, Ttl};
 use super::texts::{CommonNameText, NameText, PemText};
 use super::{JsonResult, Problem, RestState};
 use crate::api::call_as;
@@ -52,7 +52,7 @@ pub(super) struct TrustedAuthority {
     /// The authority's certificate in PEM, without a chain.
     certificate: PemText,
     #[serde(default)]
-    registration: Registration,
+    registration: CertificateRegistrationSettings,
     /// The name template for devices created at their first connection. Defaults to `${cn}`.
     #[serde(default)]
     device_name: String,
@@ -70,7 +70,7 @@ pub(super) async fn trust_authority(
     let TrustedAuthority { name: NameText(name), certificate, registration, device_name, device_labels } =
         new;
     let of = v1::AuthorityName { tenant: tenant.clone(), name: name.clone() };
-    let first_use = Rule { registration, device_name, device_labels }.wire()?;
+    let first_use = UnregisteredCertificateRule { registration, device_name, device_labels }.wire()?;
     let message = v1::TrustAuthorityRequest { tenant, name, certificate: certificate.0.into(), first_use };
     let done = client.call(message, |request| Authorities::trust(&client.api, request)).await?;
     creation_response(&client, of, done).await
@@ -79,11 +79,11 @@ pub(super) async fn trust_authority(
 async fn creation_response(
     client: &IdempotentCaller,
     of: v1::AuthorityName,
-    done: RequestOutcome<v1::CreateAuthorityResponse>,
+    done: IdempotentRequestOutcome<v1::CreateAuthorityResponse>,
 ) -> Result<Made<AuthorityCreated>, Problem> {
     let created = match done {
-        RequestOutcome::Applied(answer) => AuthorityCreated::new(answer).map(Made::applied),
-        RequestOutcome::Repeated(Outcome { revision, .. }) => {
+        IdempotentRequestOutcome::Applied(answer) => AuthorityCreated::new(answer).map(Made::applied),
+        IdempotentRequestOutcome::Repeated(Outcome { revision, .. }) => {
             let message = v1::ListAuthoritiesRequest { tenant: of.tenant };
             let all = client.look_up(message, |request| Authorities::list(&client.api, request)).await?;
             let authority = all.authorities.into_iter().find(|authority| authority.name == of.name);
@@ -100,7 +100,7 @@ async fn creation_response(
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 #[schema(as = Registration)]
-enum Registration {
+enum CertificateRegistrationSettings {
     /// Certificates must be registered in advance; others are rejected.
     #[default]
     Required,
@@ -114,8 +114,8 @@ enum Registration {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Rule)]
-pub(super) struct Rule {
-    registration: Registration,
+pub(super) struct UnregisteredCertificateRule {
+    registration: CertificateRegistrationSettings,
     /// The name template for devices created at their first connection, such as `pump-${san.dns}`. Defaults
     /// to `${cn}`.
     #[serde(default)]
@@ -125,10 +125,10 @@ pub(super) struct Rule {
     device_labels: BTreeMap<String, String>,
 }
 
-impl Rule {
+impl UnregisteredCertificateRule {
     fn wire(self) -> Result<Option<v1::FirstUse>, Problem> {
-        let Rule { registration, device_name: device, device_labels } = self;
-        if registration == Registration::Required {
+        let UnregisteredCertificateRule { registration, device_name: device, device_labels } = self;
+        if registration == CertificateRegistrationSettings::Required {
             if device.is_empty() && device_labels.is_empty() {
                 return Ok(None);
             }
@@ -136,20 +136,20 @@ impl Rule {
             return Err(Problem::invalid_field("registration", remedy));
         }
         let labels = device_labels.into_iter().map(|(key, value)| v1::Label { key, value }).collect();
-        let needs_approval = registration == Registration::OnApproval;
+        let needs_approval = registration == CertificateRegistrationSettings::OnApproval;
         Ok(Some(v1::FirstUse { needs_approval, device, labels }))
     }
 }
 
 /// Change how an external authority's certificates are registered.
-#[utoipa::path(put, path = "/api/v1/authorities/{name}/registration", params(("name" = inline(NameText), Path), TenantParameter), request_body = Rule, responses((status = 200, body = Change)))]
+#[utoipa::path(put, path = "/api/v1/authorities/{name}/registration", params(("name" = inline(NameText), Path), TenantParameter), request_body = UnregisteredCertificateRule, responses((status = 200, body = CommittedChange)))]
 pub(super) async fn put_registration(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
-    Path(name): Path<String>,
+    RestPathExtractor(name): RestPathExtractor<String>,
     TenantParameter { tenant }: TenantParameter,
-    Body(rule): Body<Rule>,
-) -> JsonResult<Change> {
+    JsonBodyExtractor(rule): JsonBodyExtractor<UnregisteredCertificateRule>,
+) -> JsonResult<CommittedChange> {
     let message = v1::SetFirstUseRequest { tenant, name, first_use: rule.wire()? };
     let answer = call_as(caller, message, |request| Authorities::set_first_use(&rest.api, request)).await?;
     Ok(Json(answer.into()))

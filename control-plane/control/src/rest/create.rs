@@ -9,13 +9,13 @@ use revoq_proto::v1::devices_server::Devices;
 use revoq_proto::v1::passwords_server::Passwords;
 use revoq_proto::v1::tenants_server::Tenants;
 use revoq_proto::v1::tokens_server::Tokens;
-use revoq_view::{Change, DeviceCreated, PasswordSet, Timestamp, TokenCreated};
+use revoq_view::{CommittedChange, DeviceCreated, SetPasswordResult, Timestamp, TokenCreated};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::Problem;
 use super::api_client::TenantParameter;
-use super::post::{IdempotentPost, Made, RequestOutcome};
+use super::post::{IdempotentPost, IdempotentRequestOutcome, Made};
 use super::texts::{DeviceText, LabelText, NameText, TokenText, UsernameText};
 use crate::operations::new_verifier;
 
@@ -26,10 +26,10 @@ pub(super) struct NewTenant {
 }
 
 /// Create a tenant.
-#[utoipa::path(post, path = "/api/v1/tenants", request_body = NewTenant, responses((status = 201, body = Made<Change>)))]
+#[utoipa::path(post, path = "/api/v1/tenants", request_body = NewTenant, responses((status = 201, body = Made<CommittedChange>)))]
 pub(super) async fn create_tenant(
     IdempotentPost(client, NewTenant { name: NameText(name) }): IdempotentPost<NewTenant>,
-) -> Result<Made<Change>, Problem> {
+) -> Result<Made<CommittedChange>, Problem> {
     client.change(v1::CreateTenantRequest { name }, |request| Tenants::create(&client.api, request)).await
 }
 
@@ -51,8 +51,8 @@ pub(super) async fn create_device(
     let labels = labels.into_iter().map(|(key, LabelText(value))| v1::Label { key, value }).collect();
     let message = v1::CreateDeviceRequest { tenant, name, labels };
     let created = match client.call(message, |request| Devices::create(&client.api, request)).await? {
-        RequestOutcome::Applied(answer) => DeviceCreated::new(answer).map(Made::applied),
-        RequestOutcome::Repeated(Outcome { revision, .. }) => {
+        IdempotentRequestOutcome::Applied(answer) => DeviceCreated::new(answer).map(Made::applied),
+        IdempotentRequestOutcome::Repeated(Outcome { revision, .. }) => {
             let shown = client.look_up(of, |request| Devices::show(&client.api, request)).await?;
             let answer = v1::CreateDeviceResponse { device: shown.device, revision: revision.0 };
             DeviceCreated::new(answer).map(Made::repeated)
@@ -86,11 +86,11 @@ fn iterations_default() -> u32 {
 }
 
 /// Set or replace the password of a username.
-#[utoipa::path(post, path = "/api/v1/passwords", params(TenantParameter), request_body = NewPassword, responses((status = 201, body = Made<PasswordSet>)))]
+#[utoipa::path(post, path = "/api/v1/passwords", params(TenantParameter), request_body = NewPassword, responses((status = 201, body = Made<SetPasswordResult>)))]
 pub(super) async fn set_password(
     TenantParameter { tenant }: TenantParameter,
     IdempotentPost(client, new): IdempotentPost<NewPassword>,
-) -> Result<Made<PasswordSet>, Problem> {
+) -> Result<Made<SetPasswordResult>, Problem> {
     let NewPassword { username, device, password, client_id, iterations } = new;
     let (UsernameText(username), DeviceText(device)) = (username, device);
     let of = v1::PasswordName { tenant: tenant.clone(), username: username.clone() };
@@ -98,13 +98,13 @@ pub(super) async fn set_password(
     let verifier = Some(v1::Verifier::from(&verifier));
     let message = v1::SetPasswordRequest { tenant, username, device, verifier, client_id };
     match client.call(message, |request| Passwords::set(&client.api, request)).await? {
-        RequestOutcome::Applied(v1::SetPasswordResponse { password, revision }) => {
+        IdempotentRequestOutcome::Applied(v1::SetPasswordResponse { password, revision }) => {
             let password = password.ok_or_else(Problem::gone)?.into();
-            Ok(Made::applied(PasswordSet { revision, text, password, fence: None }))
+            Ok(Made::applied(SetPasswordResult { revision, text, password, fence: None }))
         }
-        RequestOutcome::Repeated(Outcome { revision, .. }) => {
+        IdempotentRequestOutcome::Repeated(Outcome { revision, .. }) => {
             let password = client.look_up(of, |request| Passwords::show(&client.api, request)).await?.into();
-            Ok(Made::repeated(PasswordSet { revision: revision.0, text: None, password, fence: None }))
+            Ok(Made::repeated(SetPasswordResult { revision: revision.0, text: None, password, fence: None }))
         }
     }
 }
@@ -133,8 +133,8 @@ pub(super) async fn create_token(
     let (not_after_ms, text) = (not_after.0.unwrap_or_default().0, text.unwrap_or_default().0);
     let message = v1::CreateTokenRequest { tenant, device, not_after_ms, text };
     let created = match client.call(message, |request| Tokens::create(&client.api, request)).await? {
-        RequestOutcome::Applied(answer) => TokenCreated::new(answer).map(Made::applied),
-        RequestOutcome::Repeated(Outcome { revision, token, .. }) => {
+        IdempotentRequestOutcome::Applied(answer) => TokenCreated::new(answer).map(Made::applied),
+        IdempotentRequestOutcome::Repeated(Outcome { revision, token, .. }) => {
             let id = token.ok_or_else(Problem::gone)?.to_string();
             let found =
                 client.look_up(v1::ShowTokenRequest { id }, |request| Tokens::show(&client.api, request));

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
 use super::api_client::{ApiClient, TenantParameter};
-use super::response::{BoundedU32, Page, PageCursor, Path, Query};
+use super::response::{BoundedU32, Page, PageCursor, RestPathExtractor, RestQueryExtractor};
 use super::texts::{DeviceText, LabelledText, NameText, given};
 use super::{JsonResult, Problem, RestState};
 use crate::api::call_as;
@@ -59,7 +59,9 @@ pub(super) async fn devices(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
     TenantParameter { tenant }: TenantParameter,
-    Query(DevicesQuery { label, limit, cursor: PageCursor(cursor) }): Query<DevicesQuery>,
+    RestQueryExtractor(DevicesQuery { label, limit, cursor: PageCursor(cursor) }): RestQueryExtractor<
+        DevicesQuery,
+    >,
 ) -> JsonResult<Page<Device>> {
     let label = match label {
         None => None,
@@ -80,7 +82,7 @@ pub(super) async fn devices(
 pub(super) async fn device(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
-    Path(name): Path<String>,
+    RestPathExtractor(name): RestPathExtractor<String>,
     TenantParameter { tenant }: TenantParameter,
 ) -> JsonResult<DeviceDetails> {
     let show = |request| v1::devices_server::Devices::show(&rest.api, request);
@@ -123,8 +125,8 @@ pub(super) async fn certificates(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
     TenantParameter { tenant }: TenantParameter,
-    Query(CredentialsQuery { device, state, limit, cursor: PageCursor(cursor) }): Query<CredentialsQuery>,
-    Query(AuthorityFilter { authority }): Query<AuthorityFilter>,
+    RestQueryExtractor(CredentialsQuery { device, state, limit, cursor: PageCursor(cursor) }): RestQueryExtractor<CredentialsQuery>,
+    RestQueryExtractor(AuthorityFilter { authority }): RestQueryExtractor<AuthorityFilter>,
 ) -> JsonResult<Page<Certificate>> {
     let message = v1::ListCertificatesRequest {
         tenant,
@@ -144,7 +146,7 @@ pub(super) async fn certificates(
 pub(super) async fn certificate(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
-    Path(id): Path<String>,
+    RestPathExtractor(id): RestPathExtractor<String>,
 ) -> JsonResult<Certificate> {
     let show = |request| v1::certificates_server::Certificates::show(&rest.api, request);
     let selector = v1::Selector { selector: Some(Selector::CertificateId(id)) };
@@ -157,7 +159,7 @@ pub(super) async fn passwords(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
     TenantParameter { tenant }: TenantParameter,
-    Query(CredentialsQuery { device, state, limit, cursor: PageCursor(cursor) }): Query<CredentialsQuery>,
+    RestQueryExtractor(CredentialsQuery { device, state, limit, cursor: PageCursor(cursor) }): RestQueryExtractor<CredentialsQuery>,
 ) -> JsonResult<Page<Password>> {
     let (state, device) = (number(state), device.unwrap_or_default().0);
     let message = v1::ListPasswordsRequest { tenant, device, state, page_size: limit.0, page_token: cursor };
@@ -172,7 +174,7 @@ pub(super) async fn tokens(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
     TenantParameter { tenant }: TenantParameter,
-    Query(CredentialsQuery { device, state, limit, cursor: PageCursor(cursor) }): Query<CredentialsQuery>,
+    RestQueryExtractor(CredentialsQuery { device, state, limit, cursor: PageCursor(cursor) }): RestQueryExtractor<CredentialsQuery>,
 ) -> JsonResult<Page<Token>> {
     let (state, device) = (number(state), device.unwrap_or_default().0);
     let message = v1::ListTokensRequest { tenant, device, state, page_size: limit.0, page_token: cursor };

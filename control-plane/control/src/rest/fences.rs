@@ -18,7 +18,7 @@ use tonic::Status;
 use utoipa::IntoParams;
 
 use super::api_client::ApiClient;
-use super::response::{BoundedU32, Path, Query};
+use super::response::{BoundedU32, RestPathExtractor, RestQueryExtractor};
 use super::{Problem, RestState};
 use crate::api::call_as;
 
@@ -38,8 +38,8 @@ pub(super) struct FenceWaitQuery {
 pub(super) async fn fence(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
-    Path(revision): Path<u64>,
-    Query(FenceWaitQuery { wait }): Query<FenceWaitQuery>,
+    RestPathExtractor(revision): RestPathExtractor<u64>,
+    RestQueryExtractor(FenceWaitQuery { wait }): RestQueryExtractor<FenceWaitQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let updates = call_as(caller, v1::FenceRequest { revision }, |request| rest.api.fence(request)).await?;

@@ -5,13 +5,13 @@ use revoq_proto::v1;
 use revoq_proto::v1::authorities_server::Authorities;
 use revoq_proto::v1::certificates_server::Certificates;
 use revoq_proto::v1::selector::Selector;
-use revoq_view::Issued;
+use revoq_view::IssuedCertificateView;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::Problem;
 use super::api_client::TenantParameter;
-use super::post::{IdempotentCaller, IdempotentPost, Made, RequestOutcome};
+use super::post::{IdempotentCaller, IdempotentPost, IdempotentRequestOutcome, Made};
 use super::response::Ttl;
 use super::texts::{CommonNameText, DeviceText, NameText, PemText};
 
@@ -39,11 +39,11 @@ pub(super) struct NewCertificate {
 }
 
 /// Issue a certificate.
-#[utoipa::path(post, path = "/api/v1/certificates", params(TenantParameter), request_body = NewCertificate, responses((status = 201, body = Made<Issued>)))]
+#[utoipa::path(post, path = "/api/v1/certificates", params(TenantParameter), request_body = NewCertificate, responses((status = 201, body = Made<IssuedCertificateView>)))]
 pub(super) async fn issue_certificate(
     TenantParameter { tenant }: TenantParameter,
     IdempotentPost(client, new): IdempotentPost<NewCertificate>,
-) -> Result<Made<Issued>, Problem> {
+) -> Result<Made<IssuedCertificateView>, Problem> {
     let NewCertificate {
         device: DeviceText(device),
         authority,
@@ -79,8 +79,10 @@ pub(super) async fn issue_certificate(
         }
     };
     match done {
-        RequestOutcome::Applied(answer) => Issued::new(answer).map(Made::applied).ok_or_else(Problem::gone),
-        RequestOutcome::Repeated(outcome) => issued_before(&client, outcome).await,
+        IdempotentRequestOutcome::Applied(answer) => {
+            IssuedCertificateView::new(answer).map(Made::applied).ok_or_else(Problem::gone)
+        }
+        IdempotentRequestOutcome::Repeated(outcome) => issued_before(&client, outcome).await,
     }
 }
 
@@ -88,7 +90,7 @@ pub(super) async fn issue_certificate(
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = ForeignCertificate)]
-pub(super) struct ForeignCertificate {
+pub(super) struct ExternalCertificateBody {
     /// The device. Created if it does not exist.
     device: DeviceText,
     /// The certificate in PEM, followed by any intermediates.
@@ -96,19 +98,21 @@ pub(super) struct ForeignCertificate {
 }
 
 /// Register an existing certificate, which may be self-signed.
-#[utoipa::path(post, path = "/api/v1/certificates/register", params(TenantParameter), request_body = ForeignCertificate, responses((status = 201, body = Made<Issued>)))]
+#[utoipa::path(post, path = "/api/v1/certificates/register", params(TenantParameter), request_body = ExternalCertificateBody, responses((status = 201, body = Made<IssuedCertificateView>)))]
 pub(super) async fn register_certificate(
     TenantParameter { tenant }: TenantParameter,
-    IdempotentPost(client, new): IdempotentPost<ForeignCertificate>,
-) -> Result<Made<Issued>, Problem> {
-    let ForeignCertificate { device: DeviceText(device), certificate: PemText(certificate) } = new;
+    IdempotentPost(client, new): IdempotentPost<ExternalCertificateBody>,
+) -> Result<Made<IssuedCertificateView>, Problem> {
+    let ExternalCertificateBody { device: DeviceText(device), certificate: PemText(certificate) } = new;
     let message = v1::RegisterCertificateRequest { tenant, device, certificate: certificate.into() };
     match client.call(message, |request| Certificates::register(&client.api, request)).await? {
-        RequestOutcome::Applied(answer) => Issued::registered(answer).map(Made::applied),
-        RequestOutcome::Repeated(outcome) => {
+        IdempotentRequestOutcome::Applied(answer) => {
+            IssuedCertificateView::registered(answer).map(Made::applied)
+        }
+        IdempotentRequestOutcome::Repeated(outcome) => {
             let certificate = Some(certificate_before(&client, outcome).await?);
             let answer = v1::RegisterCertificateResponse { certificate, revision: outcome.revision.0 };
-            Issued::registered(answer).map(Made::repeated)
+            IssuedCertificateView::registered(answer).map(Made::repeated)
         }
     }
     .ok_or_else(Problem::gone)
@@ -122,7 +126,10 @@ async fn certificate_before(client: &IdempotentCaller, outcome: Outcome) -> Resu
 }
 
 /// Returns the certificate of an earlier request with its authority's certificate, but without its key.
-async fn issued_before(client: &IdempotentCaller, outcome: Outcome) -> Result<Made<Issued>, Problem> {
+async fn issued_before(
+    client: &IdempotentCaller,
+    outcome: Outcome,
+) -> Result<Made<IssuedCertificateView>, Problem> {
     let certificate = certificate_before(client, outcome).await?;
     let (tenant, name) = (certificate.tenant.clone(), certificate.authority.clone());
     let root =
@@ -133,5 +140,5 @@ async fn issued_before(client: &IdempotentCaller, outcome: Outcome) -> Result<Ma
         revision: outcome.revision.0,
         ..Default::default()
     };
-    Issued::new(answer).map(Made::repeated).ok_or_else(Problem::gone)
+    IssuedCertificateView::new(answer).map(Made::repeated).ok_or_else(Problem::gone)
 }

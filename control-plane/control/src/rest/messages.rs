@@ -13,14 +13,14 @@ use revoq_proto::v1;
 use revoq_proto::v1::follow_request::Of;
 use revoq_proto::v1::follow_update::Update;
 use revoq_proto::v1::topics_server::Topics as _;
-use revoq_view::{FollowedMessage, FollowedNodes, LeftOut, PublishedMessage};
+use revoq_view::{FollowedMessage, PublishedMessage, RateLimitedMessages, UnfollowedNodes};
 use serde::Deserialize;
 use tonic::Status;
 use utoipa::{IntoParams, ToSchema};
 
 use super::api_client::{ApiClient, TenantParameter};
 use super::post::IDEMPOTENCY_KEY;
-use super::response::{Body, Query};
+use super::response::{JsonBodyExtractor, RestQueryExtractor};
 use super::{JsonResult, Problem, RestState};
 use crate::api::call_as;
 use crate::error::Error;
@@ -61,7 +61,7 @@ pub(super) async fn follow(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
     TenantParameter { tenant }: TenantParameter,
-    Query(followed): Query<FollowQuery>,
+    RestQueryExtractor(followed): RestQueryExtractor<FollowQuery>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
     let updates = call_as(caller, followed.into_request(tenant)?, |request| rest.api.follow(request)).await?;
     Ok(Sse::new(updates.map(event)).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL)))
@@ -73,10 +73,10 @@ fn event(update: Result<v1::FollowUpdate, Status>) -> Result<Event, Infallible> 
             Event::default().event("message").json_data(FollowedMessage::from(message))
         }
         Ok(Some(Update::LeftOut(messages))) => {
-            Event::default().event("left_out").json_data(LeftOut { messages })
+            Event::default().event("left_out").json_data(RateLimitedMessages { messages })
         }
         Ok(Some(Update::Nodes(nodes))) => {
-            Event::default().event("nodes").json_data(FollowedNodes { missing: nodes.missing })
+            Event::default().event("nodes").json_data(UnfollowedNodes { missing: nodes.missing })
         }
         Ok(None) => Ok(Event::default().comment("")),
         Err(status) => Event::default().event("problem").json_data(Problem::from(status)),
@@ -125,7 +125,7 @@ pub(super) async fn publish(
     ApiClient(caller): ApiClient,
     TenantParameter { tenant }: TenantParameter,
     headers: HeaderMap,
-    Body(mut message): Body<NewMessage>,
+    JsonBodyExtractor(mut message): JsonBodyExtractor<NewMessage>,
 ) -> JsonResult<PublishedMessage> {
     if headers.contains_key(IDEMPOTENCY_KEY) {
         return Err(Problem::invalid_field(IDEMPOTENCY_KEY, "omit it, because publishing is not idempotent"));

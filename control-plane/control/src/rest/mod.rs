@@ -28,7 +28,7 @@ mod texts;
 mod transitions;
 
 pub(crate) use api_tokens::{Role, remove_api_token};
-pub(crate) use states::Reason;
+pub(crate) use states::RevocationReasonParameter;
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use crate::access::AccessControl;
-use crate::api::Api;
+use crate::api::GrpcApi;
 use crate::metrics::Metrics;
 use problem::Problem;
 use response::JsonResult;
@@ -53,7 +53,7 @@ const BODY_BYTES_MAX: usize = 256 * 1024;
 /// The handlers' shared state.
 #[derive(Clone)]
 pub(crate) struct RestState {
-    pub(crate) api: Api,
+    pub(crate) api: GrpcApi,
     pub(crate) access: Arc<AccessControl>,
     pub(crate) metrics: Arc<Metrics>,
 }

@@ -5,21 +5,21 @@ use axum::extract::State;
 use revoq_proto::v1;
 use revoq_proto::v1::cluster_server::Cluster as _;
 use revoq_proto::v1::sessions_server::Sessions as _;
-use revoq_view::{Administrator, AuditEntry, List, Refusal, SessionList, Status};
+use revoq_view::{Administrator, AuditEntry, ClusterStatusView, List, Refusal, SessionList};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::api_client::ApiClient;
-use super::response::{BoundedU32, LogPosition, Page, Query};
+use super::response::{BoundedU32, LogPosition, Page, RestQueryExtractor};
 use super::{JsonResult, RestState};
 use crate::api::call_as;
 
 /// Get the status of the cluster and its nodes.
-#[utoipa::path(get, path = "/api/v1/status", responses((status = 200, body = Status)))]
+#[utoipa::path(get, path = "/api/v1/status", responses((status = 200, body = ClusterStatusView)))]
 pub(super) async fn status(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
-) -> JsonResult<Status> {
+) -> JsonResult<ClusterStatusView> {
     let answer = call_as(caller, v1::ClusterStatusRequest {}, |request| rest.api.status(request)).await?;
     Ok(Json(answer.into()))
 }
@@ -41,7 +41,7 @@ pub(super) struct SessionsQuery {
 pub(super) async fn sessions(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
-    Query(SessionsQuery { client_id, limit }): Query<SessionsQuery>,
+    RestQueryExtractor(SessionsQuery { client_id, limit }): RestQueryExtractor<SessionsQuery>,
 ) -> JsonResult<SessionList> {
     let message = v1::ListSessionsRequest { selector: None, client_id, limit: limit.0 };
     let answer = call_as(caller, message, |request| v1::sessions_server::Sessions::list(&rest.api, request));
@@ -62,7 +62,7 @@ pub(super) struct RefusalsQuery {
 pub(super) async fn refusals(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
-    Query(RefusalsQuery { limit }): Query<RefusalsQuery>,
+    RestQueryExtractor(RefusalsQuery { limit }): RestQueryExtractor<RefusalsQuery>,
 ) -> JsonResult<List<Refusal>> {
     let answer =
         call_as(caller, v1::ListRefusalsRequest { limit: limit.0 }, |request| rest.api.refused(request))
@@ -93,7 +93,9 @@ pub(super) struct AuditQuery {
 pub(super) async fn audit(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
-    Query(AuditQuery { tenant, limit, cursor: LogPosition(cursor) }): Query<AuditQuery>,
+    RestQueryExtractor(AuditQuery { tenant, limit, cursor: LogPosition(cursor) }): RestQueryExtractor<
+        AuditQuery,
+    >,
 ) -> JsonResult<Page<AuditEntry>> {
     let message = v1::ListAuditRequest { after: cursor, page_size: limit.0, tenant };
     let answer =

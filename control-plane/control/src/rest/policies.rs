@@ -4,13 +4,13 @@ use axum::Json;
 use axum::extract::State;
 use revoq_proto::v1;
 use revoq_proto::v1::policies_server::Policies;
-use revoq_view::{Change, Clients, List, Policy};
+use revoq_view::{CommittedChange, List, Policy, PolicyClientSelector};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::api_client::{ApiClient, TenantParameter};
 use super::post::{IdempotentPost, Made};
-use super::response::Path;
+use super::response::RestPathExtractor;
 use super::texts::NameText;
 use super::{JsonResult, Problem, RestState};
 use crate::api::call_as;
@@ -32,7 +32,7 @@ pub(super) async fn policies(
 pub(super) async fn policy(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
-    Path(name): Path<String>,
+    RestPathExtractor(name): RestPathExtractor<String>,
     TenantParameter { tenant }: TenantParameter,
 ) -> JsonResult<Policy> {
     let message = v1::PolicyName { tenant, name };
@@ -47,30 +47,30 @@ pub(super) struct NewPolicy {
     text: String,
     /// Clients to attach the policy to, in addition to its current ones.
     #[serde(default)]
-    clients: Option<Clients>,
+    clients: Option<PolicyClientSelector>,
     /// Another policy to attach atomically, so that no client is locked out in between.
     #[serde(default)]
-    beside: Option<Beside>,
+    beside: Option<AdditionalPolicyAttachment>,
 }
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Beside)]
-struct Beside {
+struct AdditionalPolicyAttachment {
     policy: NameText,
-    clients: Clients,
+    clients: PolicyClientSelector,
 }
 
 /// Create a policy, or replace the statements of an existing one.
-#[utoipa::path(post, path = "/api/v1/policies", params(TenantParameter), request_body = NewPolicy, responses((status = 201, body = Made<Change>)))]
+#[utoipa::path(post, path = "/api/v1/policies", params(TenantParameter), request_body = NewPolicy, responses((status = 201, body = Made<CommittedChange>)))]
 pub(super) async fn apply_policy(
     TenantParameter { tenant }: TenantParameter,
     IdempotentPost(client, NewPolicy { name: NameText(name), text, clients, beside }): IdempotentPost<
         NewPolicy,
     >,
-) -> Result<Made<Change>, Problem> {
+) -> Result<Made<CommittedChange>, Problem> {
     let clients = clients.map(wire).transpose()?;
-    let beside = beside.map(|Beside { policy: NameText(policy), clients }| {
+    let beside = beside.map(|AdditionalPolicyAttachment { policy: NameText(policy), clients }| {
         Ok::<_, Problem>(v1::apply_policy_request::Beside { policy, clients: Some(wire(clients)?) })
     });
     let policy = Some(v1::Policy { tenant, name, text });
@@ -78,40 +78,40 @@ pub(super) async fn apply_policy(
     client.change(message, |request| Policies::apply(&client.api, request)).await
 }
 
-fn wire(clients: Clients) -> Result<v1::PolicyClients, Problem> {
+fn wire(clients: PolicyClientSelector) -> Result<v1::PolicyClients, Problem> {
     clients.try_into().map_err(|remedy: &str| Problem::invalid_field("clients", remedy))
 }
 
 /// Attach a policy to clients.
-#[utoipa::path(post, path = "/api/v1/policies/{name}/attach", params(("name" = inline(NameText), Path), TenantParameter), request_body = Clients, responses((status = 200, body = Made<Change>)))]
+#[utoipa::path(post, path = "/api/v1/policies/{name}/attach", params(("name" = inline(NameText), Path), TenantParameter), request_body = PolicyClientSelector, responses((status = 200, body = Made<CommittedChange>)))]
 pub(super) async fn attach_policy(
-    Path(policy): Path<String>,
+    RestPathExtractor(policy): RestPathExtractor<String>,
     TenantParameter { tenant }: TenantParameter,
-    IdempotentPost(client, clients): IdempotentPost<Clients>,
-) -> JsonResult<Made<Change>> {
+    IdempotentPost(client, clients): IdempotentPost<PolicyClientSelector>,
+) -> JsonResult<Made<CommittedChange>> {
     let message = v1::AttachPolicyRequest { tenant, policy, clients: Some(wire(clients)?), detach: false };
     client.change(message, |request| Policies::attach(&client.api, request)).await.map(Json)
 }
 
 /// Detach a policy from clients. If no policy remains attached in the tenant, its clients are unrestricted.
-#[utoipa::path(post, path = "/api/v1/policies/{name}/detach", params(("name" = inline(NameText), Path), TenantParameter), request_body = Clients, responses((status = 200, body = Made<Change>)))]
+#[utoipa::path(post, path = "/api/v1/policies/{name}/detach", params(("name" = inline(NameText), Path), TenantParameter), request_body = PolicyClientSelector, responses((status = 200, body = Made<CommittedChange>)))]
 pub(super) async fn detach_policy(
-    Path(policy): Path<String>,
+    RestPathExtractor(policy): RestPathExtractor<String>,
     TenantParameter { tenant }: TenantParameter,
-    IdempotentPost(client, clients): IdempotentPost<Clients>,
-) -> JsonResult<Made<Change>> {
+    IdempotentPost(client, clients): IdempotentPost<PolicyClientSelector>,
+) -> JsonResult<Made<CommittedChange>> {
     let message = v1::AttachPolicyRequest { tenant, policy, clients: Some(wire(clients)?), detach: true };
     client.change(message, |request| Policies::attach(&client.api, request)).await.map(Json)
 }
 
 /// Delete a policy. If no policy remains attached in the tenant, its clients are unrestricted.
-#[utoipa::path(delete, path = "/api/v1/policies/{name}", params(("name" = inline(NameText), Path), TenantParameter), responses((status = 200, body = Change)))]
+#[utoipa::path(delete, path = "/api/v1/policies/{name}", params(("name" = inline(NameText), Path), TenantParameter), responses((status = 200, body = CommittedChange)))]
 pub(super) async fn delete_policy(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
-    Path(name): Path<String>,
+    RestPathExtractor(name): RestPathExtractor<String>,
     TenantParameter { tenant }: TenantParameter,
-) -> JsonResult<Change> {
+) -> JsonResult<CommittedChange> {
     let message = v1::PolicyName { tenant, name };
     Ok(Json(call_as(caller, message, |request| Policies::delete(&rest.api, request)).await?.into()))
 }

@@ -7,17 +7,17 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use revoq_credentials::Outcome;
 use revoq_proto::v1;
-use revoq_view::Change;
+use revoq_view::CommittedChange;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::{Request, Status};
 use utoipa::ToSchema;
 
 use super::api_client::ApiClient;
-use super::response::Body;
+use super::response::JsonBodyExtractor;
 use super::{Problem, RestState};
-use crate::access::Caller;
-use crate::api::{Api, call_as, request};
+use crate::access::AuthenticatedCaller;
+use crate::api::{GrpcApi, call_as, request};
 use crate::status::repeated;
 
 /// The header that identifies retries of the same request.
@@ -30,8 +30,8 @@ pub(super) struct IdempotentPost<T>(pub(super) IdempotentCaller, pub(super) T);
 
 /// A caller, and the services for its request.
 pub(super) struct IdempotentCaller {
-    pub(super) api: Api,
-    caller: Caller,
+    pub(super) api: GrpcApi,
+    caller: AuthenticatedCaller,
 }
 
 impl<T: DeserializeOwned> FromRequest<RestState> for IdempotentPost<T> {
@@ -49,7 +49,8 @@ impl<T: DeserializeOwned> FromRequest<RestState> for IdempotentPost<T> {
                 rest.api.with_idempotency_key(&caller, &key, &request_bytes)
             }
         };
-        let Body(body) = Body::from_request(HttpRequest::from_parts(parts, bytes.into()), rest).await?;
+        let JsonBodyExtractor(body) =
+            JsonBodyExtractor::from_request(HttpRequest::from_parts(parts, bytes.into()), rest).await?;
         Ok(IdempotentPost(IdempotentCaller { api, caller }, body))
     }
 }
@@ -67,7 +68,7 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
 }
 
 /// The result of a request that may be a retry.
-pub(super) enum RequestOutcome<T> {
+pub(super) enum IdempotentRequestOutcome<T> {
     Applied(T),
     /// An earlier request with the same key made the change.
     Repeated(Outcome),
@@ -79,16 +80,18 @@ impl IdempotentCaller {
         &self,
         message: M,
         service: impl FnOnce(Request<M>) -> F,
-    ) -> Result<RequestOutcome<T>, Problem>
+    ) -> Result<IdempotentRequestOutcome<T>, Problem>
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
         if let Some(outcome) = self.api.previous_outcome().await? {
-            return Ok(RequestOutcome::Repeated(outcome));
+            return Ok(IdempotentRequestOutcome::Repeated(outcome));
         }
         match service(request(self.caller.clone(), message)).await {
-            Ok(answer) => Ok(RequestOutcome::Applied(answer.into_inner())),
-            Err(status) => repeated(&status).map(RequestOutcome::Repeated).ok_or_else(|| status.into()),
+            Ok(answer) => Ok(IdempotentRequestOutcome::Applied(answer.into_inner())),
+            Err(status) => {
+                repeated(&status).map(IdempotentRequestOutcome::Repeated).ok_or_else(|| status.into())
+            }
         }
     }
 
@@ -97,13 +100,13 @@ impl IdempotentCaller {
         &self,
         message: M,
         service: impl FnOnce(Request<M>) -> F,
-    ) -> Result<Made<Change>, Problem>
+    ) -> Result<Made<CommittedChange>, Problem>
     where
         F: Future<Output = Result<tonic::Response<v1::ChangeResponse>, Status>>,
     {
         Ok(match self.call(message, service).await? {
-            RequestOutcome::Applied(answer) => Made::applied(answer.into()),
-            RequestOutcome::Repeated(Outcome { revision, .. }) => {
+            IdempotentRequestOutcome::Applied(answer) => Made::applied(answer.into()),
+            IdempotentRequestOutcome::Repeated(Outcome { revision, .. }) => {
                 let answer = v1::ChangeResponse { revision: revision.0, ..Default::default() };
                 Made::repeated(answer.into())
             }

@@ -19,17 +19,17 @@ pub(super) type JsonResult<T> = Result<Json<T>, Problem>;
 /// The query parameters.
 #[derive(FromRequestParts)]
 #[from_request(via(axum::extract::Query), rejection(Problem))]
-pub(super) struct Query<T>(pub(super) T);
+pub(super) struct RestQueryExtractor<T>(pub(super) T);
 
 /// The path parameters.
 #[derive(FromRequestParts)]
 #[from_request(via(axum::extract::Path), rejection(Problem))]
-pub(super) struct Path<T>(pub(super) T);
+pub(super) struct RestPathExtractor<T>(pub(super) T);
 
 /// The JSON request body.
 #[derive(FromRequest)]
 #[from_request(via(Json), rejection(Problem))]
-pub(super) struct Body<T>(pub(super) T);
+pub(super) struct JsonBodyExtractor<T>(pub(super) T);
 
 macro_rules! rejections {
     ($($Rejection:ty),*) => {

@@ -5,16 +5,16 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use revoq_proto::v1;
 use revoq_proto::v1::settings_server::Settings;
-use revoq_view::{Change, List, SessionList, Setting};
+use revoq_view::{CommittedChange, List, SessionList, Setting};
 use serde::{Deserialize, Serialize};
 use tonic::Code;
 use utoipa::ToSchema;
 
 use super::api_client::ApiClient;
 use super::guard::DryRun;
-use super::response::{Body, Path};
+use super::response::{JsonBodyExtractor, RestPathExtractor};
 use super::{JsonResult, Problem, RestState, etags};
-use crate::access::Caller;
+use crate::access::AuthenticatedCaller;
 use crate::api::call_as;
 
 /// List the cluster's settings.
@@ -33,12 +33,12 @@ pub(super) async fn settings(
 pub(super) async fn setting(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
-    Path(key): Path<String>,
+    RestPathExtractor(key): RestPathExtractor<String>,
 ) -> JsonResult<Setting> {
     find(&rest, caller, &key).await.map(Json)
 }
 
-async fn find(rest: &RestState, caller: Caller, key: &str) -> Result<Setting, Problem> {
+async fn find(rest: &RestState, caller: AuthenticatedCaller, key: &str) -> Result<Setting, Problem> {
     let answer =
         call_as(caller, v1::ListSettingsRequest {}, |request| Settings::list(&rest.api, request)).await?;
     let found = answer.settings.into_iter().find(|setting| setting.key == key);
@@ -50,7 +50,7 @@ async fn find(rest: &RestState, caller: Caller, key: &str) -> Result<Setting, Pr
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = PutSetting)]
-pub(super) struct PutSetting {
+pub(super) struct SettingValueBody {
     #[schema(min_length = 1, max_length = 256)]
     value: String,
 }
@@ -59,7 +59,7 @@ pub(super) struct PutSetting {
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
 pub(super) enum SettingResult {
-    Changed(Change),
+    Changed(CommittedChange),
     DryRun(SettingDryRun),
 }
 
@@ -73,14 +73,14 @@ pub(super) struct SettingDryRun {
 }
 
 /// Change a setting.
-#[utoipa::path(put, path = "/api/v1/settings/{key}", params(("key" = String, Path), DryRun, ("If-Match" = Option<String>, Header, description = "The `ETag` from an earlier read. If the setting has changed since, the response is 412")), request_body = PutSetting, responses((status = 200, body = SettingResult)))]
+#[utoipa::path(put, path = "/api/v1/settings/{key}", params(("key" = String, Path), DryRun, ("If-Match" = Option<String>, Header, description = "The `ETag` from an earlier read. If the setting has changed since, the response is 412")), request_body = SettingValueBody, responses((status = 200, body = SettingResult)))]
 pub(super) async fn put_setting(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
-    Path(key): Path<String>,
+    RestPathExtractor(key): RestPathExtractor<String>,
     DryRun { dry_run }: DryRun,
     headers: HeaderMap,
-    Body(PutSetting { value }): Body<PutSetting>,
+    JsonBodyExtractor(SettingValueBody { value }): JsonBodyExtractor<SettingValueBody>,
 ) -> JsonResult<SettingResult> {
     if value.is_empty() {
         return Err(Problem::invalid_field("value", "it is empty; to restore the default, use DELETE"));
@@ -93,7 +93,7 @@ pub(super) async fn put_setting(
 pub(super) async fn delete_setting(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
-    Path(key): Path<String>,
+    RestPathExtractor(key): RestPathExtractor<String>,
     DryRun { dry_run }: DryRun,
     headers: HeaderMap,
 ) -> JsonResult<SettingResult> {
@@ -102,7 +102,7 @@ pub(super) async fn delete_setting(
 
 async fn set(
     rest: &RestState,
-    caller: Caller,
+    caller: AuthenticatedCaller,
     headers: &HeaderMap,
     key: String,
     value: String,

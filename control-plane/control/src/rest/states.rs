@@ -12,9 +12,9 @@ use utoipa::ToSchema;
 
 use super::api_client::{ApiClient, TenantParameter};
 use super::guard::DryRun;
-use super::response::{Body, Path};
+use super::response::{JsonBodyExtractor, RestPathExtractor};
 use super::{JsonResult, RestState};
-use crate::access::Caller;
+use crate::access::AuthenticatedCaller;
 use crate::api::call_as;
 use crate::error::Error;
 
@@ -22,11 +22,11 @@ use crate::error::Error;
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = PutState)]
-pub(super) struct PutState {
-    pub(super) state: Wanted,
+pub(super) struct DesiredStateBody {
+    pub(super) state: DesiredCredentialState,
     /// The revocation reason (RFC 5280).
     #[serde(default)]
-    pub(super) reason: Reason,
+    pub(super) reason: RevocationReasonParameter,
     /// A comment for the audit log, at most 256 bytes.
     #[serde(default)]
     pub(super) comment: String,
@@ -35,7 +35,7 @@ pub(super) struct PutState {
 #[derive(Clone, Copy, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[schema(as = Wanted)]
-pub(super) enum Wanted {
+pub(super) enum DesiredCredentialState {
     /// Reactivates a suspended credential.
     Active,
     /// Rejected until reactivated. Its sessions are cut.
@@ -48,7 +48,7 @@ pub(super) enum Wanted {
 #[derive(Clone, Copy, Default, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 #[schema(as = Reason)]
-pub(crate) enum Reason {
+pub(crate) enum RevocationReasonParameter {
     #[default]
     Unspecified,
     KeyCompromise,
@@ -63,79 +63,79 @@ pub(crate) enum Reason {
     AaCompromise,
 }
 
-impl From<Reason> for v1::RevocationReason {
-    fn from(reason: Reason) -> v1::RevocationReason {
+impl From<RevocationReasonParameter> for v1::RevocationReason {
+    fn from(reason: RevocationReasonParameter) -> v1::RevocationReason {
         match reason {
-            Reason::Unspecified => v1::RevocationReason::Unspecified,
-            Reason::KeyCompromise => v1::RevocationReason::KeyCompromise,
-            Reason::CaCompromise => v1::RevocationReason::CaCompromise,
-            Reason::AffiliationChanged => v1::RevocationReason::AffiliationChanged,
-            Reason::Superseded => v1::RevocationReason::Superseded,
-            Reason::CessationOfOperation => v1::RevocationReason::CessationOfOperation,
-            Reason::CertificateHold => v1::RevocationReason::CertificateHold,
-            Reason::PrivilegeWithdrawn => v1::RevocationReason::PrivilegeWithdrawn,
-            Reason::AaCompromise => v1::RevocationReason::AaCompromise,
+            RevocationReasonParameter::Unspecified => v1::RevocationReason::Unspecified,
+            RevocationReasonParameter::KeyCompromise => v1::RevocationReason::KeyCompromise,
+            RevocationReasonParameter::CaCompromise => v1::RevocationReason::CaCompromise,
+            RevocationReasonParameter::AffiliationChanged => v1::RevocationReason::AffiliationChanged,
+            RevocationReasonParameter::Superseded => v1::RevocationReason::Superseded,
+            RevocationReasonParameter::CessationOfOperation => v1::RevocationReason::CessationOfOperation,
+            RevocationReasonParameter::CertificateHold => v1::RevocationReason::CertificateHold,
+            RevocationReasonParameter::PrivilegeWithdrawn => v1::RevocationReason::PrivilegeWithdrawn,
+            RevocationReasonParameter::AaCompromise => v1::RevocationReason::AaCompromise,
         }
     }
 }
 
 /// Change the state of all credentials of a device.
-#[utoipa::path(put, path = "/api/v1/devices/{name}/state", params(("name" = String, Path), TenantParameter, DryRun), request_body = PutState, responses((status = 200, body = TransitionResult)))]
+#[utoipa::path(put, path = "/api/v1/devices/{name}/state", params(("name" = String, Path), TenantParameter, DryRun), request_body = DesiredStateBody, responses((status = 200, body = TransitionResult)))]
 pub(super) async fn put_device_state(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
-    Path(name): Path<String>,
+    RestPathExtractor(name): RestPathExtractor<String>,
     TenantParameter { tenant }: TenantParameter,
     DryRun { dry_run }: DryRun,
-    Body(wanted): Body<PutState>,
+    JsonBodyExtractor(wanted): JsonBodyExtractor<DesiredStateBody>,
 ) -> JsonResult<TransitionResult> {
     let selector = Selector::Device(v1::DeviceName { tenant, name });
     put_state(&rest, caller, selector, wanted, dry_run).await
 }
 
 /// Change the state of a certificate.
-#[utoipa::path(put, path = "/api/v1/certificates/{id}/state", params(("id" = String, Path, pattern = "^[0-9a-f]{32}$"), DryRun), request_body = PutState, responses((status = 200, body = TransitionResult)))]
+#[utoipa::path(put, path = "/api/v1/certificates/{id}/state", params(("id" = String, Path, pattern = "^[0-9a-f]{32}$"), DryRun), request_body = DesiredStateBody, responses((status = 200, body = TransitionResult)))]
 pub(super) async fn put_certificate_state(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
-    Path(id): Path<String>,
+    RestPathExtractor(id): RestPathExtractor<String>,
     DryRun { dry_run }: DryRun,
-    Body(wanted): Body<PutState>,
+    JsonBodyExtractor(wanted): JsonBodyExtractor<DesiredStateBody>,
 ) -> JsonResult<TransitionResult> {
     put_state(&rest, caller, Selector::CertificateId(id), wanted, dry_run).await
 }
 
 /// Change the state of a username's password.
-#[utoipa::path(put, path = "/api/v1/passwords/{username}/state", params(("username" = String, Path), TenantParameter, DryRun), request_body = PutState, responses((status = 200, body = TransitionResult)))]
+#[utoipa::path(put, path = "/api/v1/passwords/{username}/state", params(("username" = String, Path), TenantParameter, DryRun), request_body = DesiredStateBody, responses((status = 200, body = TransitionResult)))]
 pub(super) async fn put_password_state(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
-    Path(username): Path<String>,
+    RestPathExtractor(username): RestPathExtractor<String>,
     TenantParameter { tenant }: TenantParameter,
     DryRun { dry_run }: DryRun,
-    Body(wanted): Body<PutState>,
+    JsonBodyExtractor(wanted): JsonBodyExtractor<DesiredStateBody>,
 ) -> JsonResult<TransitionResult> {
     let selector = Selector::Password(v1::PasswordName { tenant, username });
     put_state(&rest, caller, selector, wanted, dry_run).await
 }
 
 /// Change the state of a device token.
-#[utoipa::path(put, path = "/api/v1/tokens/{id}/state", params(("id" = String, Path, pattern = "^[0-9a-f]{32}$"), DryRun), request_body = PutState, responses((status = 200, body = TransitionResult)))]
+#[utoipa::path(put, path = "/api/v1/tokens/{id}/state", params(("id" = String, Path, pattern = "^[0-9a-f]{32}$"), DryRun), request_body = DesiredStateBody, responses((status = 200, body = TransitionResult)))]
 pub(super) async fn put_token_state(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
-    Path(id): Path<String>,
+    RestPathExtractor(id): RestPathExtractor<String>,
     DryRun { dry_run }: DryRun,
-    Body(wanted): Body<PutState>,
+    JsonBodyExtractor(wanted): JsonBodyExtractor<DesiredStateBody>,
 ) -> JsonResult<TransitionResult> {
     put_state(&rest, caller, Selector::TokenId(id), wanted, dry_run).await
 }
 
 async fn put_state(
     rest: &RestState,
-    caller: Caller,
+    caller: AuthenticatedCaller,
     selector: Selector,
-    wanted: PutState,
+    wanted: DesiredStateBody,
     dry_run: bool,
 ) -> JsonResult<TransitionResult> {
     let selector = v1::Selector { selector: Some(selector) };
@@ -148,14 +148,14 @@ async fn put_state(
 /// Builds the gRPC request for a desired state.
 pub(super) fn wire(
     selector: v1::Selector,
-    PutState { state, reason, comment }: PutState,
+    DesiredStateBody { state, reason, comment }: DesiredStateBody,
     dry_run: bool,
 ) -> (Transition, v1::TransitionRequest) {
     let transition = match state {
-        Wanted::Active => Transition::Reactivate,
-        Wanted::Suspended => Transition::Suspend,
-        Wanted::Revoked => Transition::Revoke(RevocationReason::Unspecified),
-        Wanted::Deleted => Transition::Delete,
+        DesiredCredentialState::Active => Transition::Reactivate,
+        DesiredCredentialState::Suspended => Transition::Suspend,
+        DesiredCredentialState::Revoked => Transition::Revoke(RevocationReason::Unspecified),
+        DesiredCredentialState::Deleted => Transition::Delete,
     };
     let message = v1::TransitionRequest {
         transition: values::to_transition(transition).0.into(),

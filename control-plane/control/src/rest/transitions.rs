@@ -10,8 +10,8 @@ use utoipa::ToSchema;
 use super::JsonResult;
 use super::api_client::TenantParameter;
 use super::guard::DryRun;
-use super::post::{IdempotentPost, Made, RequestOutcome};
-use super::states::{PutState, Reason, Wanted, result, wire};
+use super::post::{IdempotentPost, IdempotentRequestOutcome, Made};
+use super::states::{DesiredCredentialState, DesiredStateBody, RevocationReasonParameter, result, wire};
 use super::texts::{DeviceText, IdText, LabelledText, NameText, UsernameText};
 use crate::error::Error;
 
@@ -19,11 +19,11 @@ use crate::error::Error;
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewTransition {
-    selector: Selected,
-    state: Wanted,
+    selector: CredentialSelectorBody,
+    state: DesiredCredentialState,
     /// The revocation reason (RFC 5280).
     #[serde(default)]
-    reason: Reason,
+    reason: RevocationReasonParameter,
     /// A comment for the audit log, at most 256 bytes.
     #[serde(default)]
     #[schema(max_length = 256)]
@@ -34,12 +34,12 @@ pub(super) struct NewTransition {
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 #[schema(as = Selected)]
-enum Selected {
+enum CredentialSelectorBody {
     /// A certificate, by its id or its SHA-256 fingerprint.
     Certificate(IdText),
     /// A certificate, by its issuer and serial number.
     #[serde(rename = "serial")]
-    Numbered(Numbered),
+    SerialNumberSelector(SerialNumberSelector),
     /// A device with all its credentials.
     Device(DeviceText),
     /// The credentials of all devices with this label, `key=value`.
@@ -49,7 +49,7 @@ enum Selected {
     /// A tenant with everything in it.
     Tenant(NameText),
     /// Certificates that were issued or registered before a time.
-    IssuedBefore(IssuedBefore),
+    IssuedBeforeSelector(IssuedBeforeSelector),
     /// A password, by its username.
     Password(UsernameText),
     /// A token, by its id.
@@ -59,7 +59,7 @@ enum Selected {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Numbered)]
-struct Numbered {
+struct SerialNumberSelector {
     /// The serial number as OpenSSL, Windows or browsers print it. Prefix `0x` if the digits could be
     /// decimal.
     number: String,
@@ -70,39 +70,43 @@ struct Numbered {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = IssuedBefore)]
-struct IssuedBefore {
+struct IssuedBeforeSelector {
     time: Timestamp,
     /// Only certificates issued by this authority.
     #[serde(default)]
     authority: Option<NameText>,
 }
 
-impl Selected {
+impl CredentialSelectorBody {
     fn target(self, tenant: &str) -> Result<CommandTarget, Error> {
         let tenant: TenantName = tenant.parse()?;
         let selector = match self {
-            Selected::Certificate(IdText(text)) => match text.parse() {
+            CredentialSelectorBody::Certificate(IdText(text)) => match text.parse() {
                 Ok(id) => Selector::Id(id),
                 Err(_) => Selector::Fingerprint(text.parse()?),
             },
-            Selected::Numbered(Numbered { number, issuer: name }) => {
+            CredentialSelectorBody::SerialNumberSelector(SerialNumberSelector { number, issuer: name }) => {
                 return Ok(CommandTarget::serial(issuer(&name)?, &number.parse()?));
             }
-            Selected::Device(DeviceText(name)) => Selector::Device { tenant, name: name.parse()? },
-            Selected::Label(LabelledText(label)) => {
+            CredentialSelectorBody::Device(DeviceText(name)) => {
+                Selector::Device { tenant, name: name.parse()? }
+            }
+            CredentialSelectorBody::Label(LabelledText(label)) => {
                 let (key, value) = label.split_once('=').unwrap_or((&label, ""));
                 Selector::Label { tenant, key: key.parse()?, value: value.parse()? }
             }
-            Selected::Authority(NameText(name)) => Selector::Authority { tenant, name: name.parse()? },
-            Selected::Tenant(NameText(name)) => Selector::Tenant(name.parse()?),
-            Selected::IssuedBefore(IssuedBefore { time, authority }) => {
+            CredentialSelectorBody::Authority(NameText(name)) => {
+                Selector::Authority { tenant, name: name.parse()? }
+            }
+            CredentialSelectorBody::Tenant(NameText(name)) => Selector::Tenant(name.parse()?),
+            CredentialSelectorBody::IssuedBeforeSelector(IssuedBeforeSelector { time, authority }) => {
                 let authority = authority.map(|NameText(name)| name.parse()).transpose()?;
                 Selector::IssuedBefore { tenant, authority, time: time.0.unwrap_or_default() }
             }
-            Selected::Password(UsernameText(username)) => {
+            CredentialSelectorBody::Password(UsernameText(username)) => {
                 Selector::Password { tenant, username: username.parse()? }
             }
-            Selected::Token(IdText(id)) => Selector::Token(id.parse()?),
+            CredentialSelectorBody::Token(IdText(id)) => Selector::Token(id.parse()?),
         };
         Ok(selector.into())
     }
@@ -130,11 +134,12 @@ pub(super) async fn transition(
 ) -> JsonResult<Made<TransitionResult>> {
     let NewTransition { selector, state, reason, comment } = new;
     let target = selector.target(&tenant)?;
-    let (transition, message) = wire(target.wire.clone(), PutState { state, reason, comment }, dry_run);
+    let (transition, message) =
+        wire(target.wire.clone(), DesiredStateBody { state, reason, comment }, dry_run);
     let result = |answer| result(transition, &target, dry_run, answer);
     Ok(Json(match client.call(message, |request| client.api.ensure_state(request)).await? {
-        RequestOutcome::Applied(answer) => Made::applied(result(answer)),
-        RequestOutcome::Repeated(Outcome { revision, changed: credentials, unchanged, .. }) => {
+        IdempotentRequestOutcome::Applied(answer) => Made::applied(result(answer)),
+        IdempotentRequestOutcome::Repeated(Outcome { revision, changed: credentials, unchanged, .. }) => {
             let revision = revision.0;
             Made::repeated(result(v1::TransitionResponse {
                 revision,

@@ -10,8 +10,8 @@ use zeroize::Zeroizing;
 
 use super::profile::{not_before, seconds};
 use super::{
-    AuthorityProfile, CertificateSubject, GeneratedKey, IssuingAuthority, LeafKeyUsage, LeafProfile,
-    PublicKey, SealedKeySigner, Signer, SubjectAltName, random_serial, signing_error,
+    AuthorityProfile, AuthoritySigner, CertificateSubject, GeneratedKey, IssuingAuthority, LeafKeyUsage,
+    LeafProfile, PublicKey, SealedKeySigner, SubjectAltName, random_serial, signing_error,
 };
 use crate::error::Error;
 

@@ -21,15 +21,15 @@ const OIDS_SHA1: [&str; 3] = ["1.2.840.113549.1.1.5", "1.3.14.3.2.29", "1.2.840.
 ///
 /// Names that cannot be issued are an error only if the caller uses them.
 #[derive(Debug)]
-pub(crate) struct Csr {
+pub(crate) struct VerifiedCsr {
     pub(crate) public_key: PublicKey,
     pub(crate) common_name: Result<Option<String>, Error>,
     pub(crate) names: Result<Vec<SubjectAltName>, Error>,
 }
 
-impl Csr {
+impl VerifiedCsr {
     /// Parses and verifies a request in DER or PEM.
-    pub(crate) fn parse(bytes: &[u8]) -> Result<Csr, Error> {
+    pub(crate) fn parse(bytes: &[u8]) -> Result<VerifiedCsr, Error> {
         if bytes.is_empty() {
             return Err(Error::invalid(
                 FIELD,
@@ -51,10 +51,10 @@ impl Csr {
             let found = format!("{} bytes after the request", rest.len());
             return Err(Error::invalid(FIELD, found, "remove the trailing data"));
         }
-        Csr::read(&csr)
+        VerifiedCsr::read(&csr)
     }
 
-    fn read(csr: &X509CertificationRequest<'_>) -> Result<Csr, Error> {
+    fn read(csr: &X509CertificationRequest<'_>) -> Result<VerifiedCsr, Error> {
         let info = &csr.certification_request_info;
         // Check the key first, because the verifier would report a weak key as a bad signature.
         let public_key = PublicKey::accept(FIELD, &info.subject_pki)?;
@@ -69,7 +69,7 @@ impl Csr {
             let remedy = "it is not a text string; specify the common name with --common-name";
             value_text(name).ok_or_else(|| Error::invalid(FIELD, "the subject's common name", remedy))
         });
-        Ok(Csr { public_key, common_name: common_name.transpose(), names: names(csr) })
+        Ok(VerifiedCsr { public_key, common_name: common_name.transpose(), names: names(csr) })
     }
 }
 

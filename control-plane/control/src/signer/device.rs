@@ -10,8 +10,8 @@ use revoq_credentials::{
 use revoq_rows::Reader;
 
 use super::{
-    CertificateSubject, IssuingAuthority, LeafKeyUsage, LeafProfile, NAMES_MAX, PublicKey,
-    SUBJECT_CHARACTERS_MAX, Signer, SubjectAltName, not_before, random_id, random_serial, seconds,
+    AuthoritySigner, CertificateSubject, IssuingAuthority, LeafKeyUsage, LeafProfile, NAMES_MAX, PublicKey,
+    SUBJECT_CHARACTERS_MAX, SubjectAltName, not_before, random_id, random_serial, seconds,
 };
 use crate::error::Error;
 
@@ -49,7 +49,7 @@ const TTL_TOLERANCE_MS: u64 = 5 * 60 * 1_000;
 /// Signs a device certificate.
 pub(crate) fn sign(
     reader: &dyn Reader,
-    signer: &dyn Signer,
+    signer: &dyn AuthoritySigner,
     request: DeviceSigningRequest,
     now: Millis,
 ) -> Result<SignedCertificate, Error> {

@@ -1,6 +1,6 @@
 //! Certificate issuance and the keys of authorities.
 //!
-//! An authority's key exists in plaintext only inside a [`Signer`], for the duration of one signature. Every
+//! An authority's key exists in plaintext only inside a [`AuthoritySigner`], for the duration of one signature. Every
 //! leaf certificate is parsed again and compared with its profile before it is returned ([`lint`]).
 
 mod cluster;
@@ -19,7 +19,7 @@ use crate::error::Error;
 use crate::seal::Seal;
 
 pub(crate) use cluster::{ClusterAuthority, ClusterCertificateRequest, ClusterRole, new_cluster_authority};
-pub(crate) use csr::Csr;
+pub(crate) use csr::VerifiedCsr;
 pub(crate) use key::{GeneratedKey, PublicKey, random_id, random_serial};
 pub(crate) use profile::{
     AuthorityProfile, BACKDATED_MS, CertificateSubject, LeafKeyUsage, LeafProfile, SUBJECT_CHARACTERS_MAX,
@@ -45,7 +45,7 @@ pub(crate) struct IssuingAuthority<'a> {
 }
 
 /// Holds the keys of authorities and signs with them.
-pub(crate) trait Signer: Send + Sync + 'static {
+pub(crate) trait AuthoritySigner: Send + Sync + 'static {
     /// Generates a key and a CA certificate, which is signed by `parent` or else self-signed.
     fn new_authority(
         &self,
@@ -69,7 +69,7 @@ impl SealedKeySigner {
     }
 }
 
-impl Signer for SealedKeySigner {
+impl AuthoritySigner for SealedKeySigner {
     fn new_authority(
         &self,
         profile: &AuthorityProfile,

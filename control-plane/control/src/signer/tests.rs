@@ -176,7 +176,7 @@ fn request(key: &KeyPair) -> Result<Vec<u8>, rcgen::Error> {
 }
 
 fn refusal(csr: &[u8]) -> String {
-    let error = Csr::parse(csr).expect_err("refused");
+    let error = VerifiedCsr::parse(csr).expect_err("refused");
     assert!(matches!(error, Error::Invalid { field: "csr", .. }), "{error}");
     error.to_string()
 }
@@ -191,13 +191,13 @@ fn requests_with_supported_keys_are_accepted_as_der_and_pem() -> Result<(), Box<
     ];
     for key in &keys {
         let der = request(key)?;
-        let csr = Csr::parse(&der)?;
+        let csr = VerifiedCsr::parse(&der)?;
         assert_eq!(csr.common_name?.as_deref(), Some("asked"));
         assert_eq!(csr.names?, [SubjectAltName::Dns("asked.example".into())]);
         assert_eq!(csr.public_key.der_bytes(), key.der_bytes());
         for label in ["CERTIFICATE REQUEST", "NEW CERTIFICATE REQUEST"] {
             let text = pem::encode(label, &der);
-            assert_eq!(Csr::parse(text.as_bytes())?.public_key, csr.public_key);
+            assert_eq!(VerifiedCsr::parse(text.as_bytes())?.public_key, csr.public_key);
         }
         let signer = signer()?;
         let authority = authority(&signer)?;
@@ -227,7 +227,7 @@ fn bad_requests_are_refused() -> Result<(), Box<dyn std::error::Error>> {
     let mut reserved = CertificateParams::default();
     reserved.subject_alt_names.push(SanType::URI("urn:revoq:default:other".try_into()?));
     let reserved = reserved.serialize_request(&KeyPair::generate()?)?;
-    let names = Csr::parse(reserved.der())?.names.expect_err("refused").to_string();
+    let names = VerifiedCsr::parse(reserved.der())?.names.expect_err("refused").to_string();
     assert!(names.contains("reserved for the control plane"), "{names}");
     Ok(())
 }
@@ -239,7 +239,7 @@ fn unsupported_names_in_a_request_fail_only_when_used() -> Result<(), Box<dyn st
     params.distinguished_name.push(DnType::CommonName, DnValue::TeletexString("Pump 7".try_into()?));
     let principal = (vec![1, 3, 6, 1, 4, 1, 311, 20, 2, 3], "pump@example.com".into());
     params.subject_alt_names.push(SanType::OtherName(principal));
-    let csr = Csr::parse(params.serialize_request(&KeyPair::generate()?)?.der())?;
+    let csr = VerifiedCsr::parse(params.serialize_request(&KeyPair::generate()?)?.der())?;
     assert_eq!(csr.common_name?.as_deref(), Some("Pump 7"));
     let names = csr.names.expect_err("unsupported name type").to_string();
     assert!(names.contains("1.3.6.1.4.1.311.20.2.3") && names.contains("--san"), "{names}");

@@ -41,7 +41,7 @@ impl fmt::Display for RaftGroupKind {
 
 /// A replica's response about one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ProgressReport {
+pub(crate) enum RaftProgressReport {
     Unreachable,
     /// The replica is running, but its release does not report progress.
     OldRelease,
@@ -50,11 +50,13 @@ pub(crate) enum ProgressReport {
     Progress(Progress),
 }
 
-impl ProgressReport {
+impl RaftProgressReport {
     pub(crate) fn progress(&self) -> Option<&Progress> {
         match self {
-            ProgressReport::Progress(progress) => Some(progress),
-            ProgressReport::Unreachable | ProgressReport::OldRelease | ProgressReport::Starting => None,
+            RaftProgressReport::Progress(progress) => Some(progress),
+            RaftProgressReport::Unreachable
+            | RaftProgressReport::OldRelease
+            | RaftProgressReport::Starting => None,
         }
     }
 }
@@ -64,12 +66,12 @@ impl ProgressReport {
 pub(crate) struct SurveyedReplica {
     pub(crate) node: u64,
     pub(crate) name: String,
-    pub(crate) report: ProgressReport,
+    pub(crate) report: RaftProgressReport,
 }
 
 impl SurveyedReplica {
     pub(crate) fn is_reachable(&self) -> bool {
-        self.report != ProgressReport::Unreachable
+        self.report != RaftProgressReport::Unreachable
     }
 
     /// The term and index of the replica's last entry. Zeros if it is empty or did not report.
@@ -241,13 +243,15 @@ impl RaftGroupSurvey {
     fn problems(&self, is_relevant: impl Fn(&SurveyedReplica) -> bool) -> Vec<String> {
         let describe = |replica: &SurveyedReplica| {
             let problem = match &replica.report {
-                ProgressReport::Unreachable => "is unreachable".to_owned(),
-                ProgressReport::OldRelease => "runs a release that does not report its progress".to_owned(),
-                ProgressReport::Starting => "is starting".to_owned(),
-                ProgressReport::Progress(_) if !self.is_voter(replica.node) => {
+                RaftProgressReport::Unreachable => "is unreachable".to_owned(),
+                RaftProgressReport::OldRelease => {
+                    "runs a release that does not report its progress".to_owned()
+                }
+                RaftProgressReport::Starting => "is starting".to_owned(),
+                RaftProgressReport::Progress(_) if !self.is_voter(replica.node) => {
                     "is not a voter yet".to_owned()
                 }
-                ProgressReport::Progress(_) => {
+                RaftProgressReport::Progress(_) => {
                     format!("is {} entries behind", self.lag(replica).unwrap_or_default())
                 }
             };
@@ -264,9 +268,9 @@ impl RaftGroupSurvey {
 mod tests {
     use super::*;
 
-    fn at(index: u64, leader: Option<u64>, voter_sets: &[&[u64]]) -> ProgressReport {
+    fn at(index: u64, leader: Option<u64>, voter_sets: &[&[u64]]) -> RaftProgressReport {
         let voter_sets = voter_sets.iter().map(|voters| voters.to_vec()).collect();
-        ProgressReport::Progress(Progress {
+        RaftProgressReport::Progress(Progress {
             leader,
             term: 1,
             applied: index,
@@ -276,12 +280,12 @@ mod tests {
         })
     }
 
-    fn empty() -> ProgressReport {
-        ProgressReport::Progress(Progress::default())
+    fn empty() -> RaftProgressReport {
+        RaftProgressReport::Progress(Progress::default())
     }
 
     /// Numbers the replicas from 1. The commit index is 9.
-    fn group<const N: usize>(reports: [ProgressReport; N]) -> RaftGroupSurvey {
+    fn group<const N: usize>(reports: [RaftProgressReport; N]) -> RaftGroupSurvey {
         let replica = |(node, report)| SurveyedReplica { node, name: format!("r{node}"), report };
         RaftGroupSurvey::new(RaftGroupKind::Messages, 9, (1..).zip(reports).map(replica).collect())
     }
@@ -298,8 +302,8 @@ mod tests {
         assert_eq!(group([voter(9), voter(9), voter(9)]).risk_of_stopping(), None);
         for (third, reason) in [
             (voter(4), "r3 is 5 entries behind"),
-            (ProgressReport::Unreachable, "r3 is unreachable"),
-            (ProgressReport::OldRelease, "r3 runs a release"),
+            (RaftProgressReport::Unreachable, "r3 is unreachable"),
+            (RaftProgressReport::OldRelease, "r3 runs a release"),
         ] {
             assert_mentions(group([voter(9), voter(9), third]).risk_of_stopping(), reason);
         }
@@ -319,7 +323,7 @@ mod tests {
         assert_eq!(lost.most_complete().map(|replica| replica.node), Some(1));
         assert_mentions(group([empty(), empty()]).outage(), "no responding replica has a copy");
         let voter = || at(9, None, &[&[1, 2, 3]]);
-        assert_mentions(group([voter(), voter(), ProgressReport::Unreachable]).outage(), "electing");
+        assert_mentions(group([voter(), voter(), RaftProgressReport::Unreachable]).outage(), "electing");
     }
 
     #[test]
@@ -328,12 +332,12 @@ mod tests {
         assert_mentions(alone.risk_of_removing(&[1]), "r2 is not a voter yet");
         assert_eq!(alone.risk_of_removing(&[2]), None);
         assert_mentions(
-            group([ProgressReport::Unreachable, empty()]).risk_of_removing(&[1]),
+            group([RaftProgressReport::Unreachable, empty()]).risk_of_removing(&[1]),
             "r1 is unreachable",
         );
         let voter = |index| at(index, Some(1), &[&[1, 2, 3]]);
         assert_mentions(group([voter(9), voter(9), voter(4)]).risk_of_removing(&[1]), "5 entries behind");
-        let degraded = group([voter(9), voter(4), ProgressReport::Unreachable]);
+        let degraded = group([voter(9), voter(4), RaftProgressReport::Unreachable]);
         assert_eq!(degraded.risk_of_removing(&[3]), None);
         assert_mentions(degraded.risk_of_removing(&[2]), "r3 is unreachable");
     }

@@ -19,7 +19,7 @@ use tonic::Code;
 use crate::error::Error;
 use crate::plane::ControlPlane;
 use group::RaftGroupKind;
-pub(crate) use group::{ProgressReport, RaftGroupSurvey, SurveyedReplica};
+pub(crate) use group::{RaftGroupSurvey, RaftProgressReport, SurveyedReplica};
 
 /// A replica that does not respond within this time is unreachable.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ pub(crate) struct ClusterSurvey {
 }
 
 /// One replica's reports on the credentials group and on the message log.
-type ProgressReports = (ProgressReport, ProgressReport);
+type ProgressReports = (RaftProgressReport, RaftProgressReport);
 
 impl ClusterSurvey {
     pub(crate) fn groups(&self) -> impl Iterator<Item = &RaftGroupSurvey> {
@@ -57,7 +57,7 @@ impl ControlPlane {
         rows.retain(|row| row.kind == NodeKind::Replica);
         let first =
             join_all(rows.iter().map(|row| self.reports(row, v1::PeerProgressRequest::default()))).await;
-        let highest = |report: fn(&ProgressReports) -> &ProgressReport| {
+        let highest = |report: fn(&ProgressReports) -> &RaftProgressReport| {
             first.iter().filter_map(|both| Some(report(both).progress()?.committed)).max().unwrap_or_default()
         };
         let target = v1::PeerProgressRequest {
@@ -66,14 +66,14 @@ impl ControlPlane {
         };
         // The responses were taken at different moments, so replicas that seem behind get a second chance.
         let is_behind =
-            |report: &ProgressReport, index| report.progress().is_some_and(|of| of.applied < index);
+            |report: &RaftProgressReport, index| report.progress().is_some_and(|of| of.applied < index);
         let second = rows.iter().zip(first).map(|(row, both)| async move {
             let is_behind = is_behind(&both.0, target.credentials) || is_behind(&both.1, target.messages);
             if is_behind { self.reports(row, target).await } else { both }
         });
         let (credentials, messages): (Vec<_>, Vec<_>) = join_all(second).await.into_iter().unzip();
-        let group = |kind, committed, reports: Vec<ProgressReport>| {
-            let respondent = |(row, report): (&Node, ProgressReport)| SurveyedReplica {
+        let group = |kind, committed, reports: Vec<RaftProgressReport>| {
+            let respondent = |(row, report): (&Node, RaftProgressReport)| SurveyedReplica {
                 node: row.id.0,
                 name: row.name.to_string(),
                 report,
@@ -97,9 +97,9 @@ impl ControlPlane {
         match timeout(RESPONSE_TIMEOUT, query).await {
             Ok(Ok(reply)) if reply.node == row.id.0 => (report(reply.credentials), report(reply.messages)),
             Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                (ProgressReport::OldRelease, ProgressReport::OldRelease)
+                (RaftProgressReport::OldRelease, RaftProgressReport::OldRelease)
             }
-            _ => (ProgressReport::Unreachable, ProgressReport::Unreachable),
+            _ => (RaftProgressReport::Unreachable, RaftProgressReport::Unreachable),
         }
     }
 
@@ -128,9 +128,9 @@ async fn progress<M: Machine>(group: &Group<M>, index: u64) -> v1::GroupProgress
     }
 }
 
-fn report(wire: Option<v1::GroupProgress>) -> ProgressReport {
-    let Some(wire) = wire else { return ProgressReport::Starting };
-    ProgressReport::Progress(Progress {
+fn report(wire: Option<v1::GroupProgress>) -> RaftProgressReport {
+    let Some(wire) = wire else { return RaftProgressReport::Starting };
+    RaftProgressReport::Progress(Progress {
         leader: (wire.leader != 0).then_some(wire.leader),
         term: wire.term,
         applied: wire.applied,

@@ -9,7 +9,7 @@ use tonic::Status;
 
 use super::context::AppliedState;
 use super::feed::{EventFeed, FeedEvent};
-use super::source::{NextEvents, read_next};
+use super::source::{ChangeRowReadResult, read_next};
 use crate::counts::ResyncReason;
 use crate::status::status;
 
@@ -46,17 +46,17 @@ impl EventStreamReader {
             }
             self.applied.mark_unchanged();
             match read_next(&self.feed, self.stored.as_rows(), self.cursor).map_err(status)? {
-                NextEvents::Events { events, cursor } => {
+                ChangeRowReadResult::Events { events, cursor } => {
                     self.ready = events.into();
                     self.cursor = cursor;
                 }
-                NextEvents::Idle { cursor } if cursor > self.cursor => self.cursor = cursor,
-                NextEvents::Idle { .. } => {
+                ChangeRowReadResult::Idle { cursor } if cursor > self.cursor => self.cursor = cursor,
+                ChangeRowReadResult::Idle { .. } => {
                     if self.applied.changed().await.is_err() {
                         return Err(Status::unavailable("this replica is shutting down"));
                     }
                 }
-                NextEvents::Resync(why) => return Err(self.gone(why)),
+                ChangeRowReadResult::Resync(why) => return Err(self.gone(why)),
             }
         }
     }

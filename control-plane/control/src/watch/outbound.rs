@@ -15,7 +15,7 @@ use tonic::Status;
 
 use super::context::WatchContext;
 use super::feed::FeedEvent;
-use super::source::{NextEvents, read_next};
+use super::source::{ChangeRowReadResult, read_next};
 use super::watcher::{BrokerWatcher, SnapshotInProgress};
 use crate::counts::{LimitKind, ResyncReason};
 use crate::status::status;
@@ -43,25 +43,25 @@ pub(crate) fn outbound(
     opening: oneshot::Receiver<Result<WatchStart, Status>>,
     guard: DropGuard,
 ) -> impl Stream<Item = Result<ControlMessage, Status>> {
-    let begin = OutboundStage::Opening { context, opening, guard };
+    let begin = WatchStreamStage::Opening { context, opening, guard };
     unfold(begin, |stage| async move {
         let mut outbound = match stage {
-            OutboundStage::Opening { context, opening, guard } => match opening.await {
+            WatchStreamStage::Opening { context, opening, guard } => match opening.await {
                 Ok(Ok(opening)) => Box::new(OutboundWatchStream::open(context, opening, guard).await),
-                Ok(Err(status)) => return Some((Err(status), OutboundStage::Ended)),
+                Ok(Err(status)) => return Some((Err(status), WatchStreamStage::Ended)),
                 Err(_) => return None,
             },
-            OutboundStage::Running(outbound) => outbound,
-            OutboundStage::Ended => return None,
+            WatchStreamStage::Running(outbound) => outbound,
+            WatchStreamStage::Ended => return None,
         };
         match outbound.next().await {
-            Ok(message) => Some((Ok(message), OutboundStage::Running(outbound))),
-            Err(status) => Some((Err(status), OutboundStage::Ended)),
+            Ok(message) => Some((Ok(message), WatchStreamStage::Running(outbound))),
+            Err(status) => Some((Err(status), WatchStreamStage::Ended)),
         }
     })
 }
 
-enum OutboundStage {
+enum WatchStreamStage {
     Opening {
         context: Arc<WatchContext>,
         opening: oneshot::Receiver<Result<WatchStart, Status>>,
@@ -231,13 +231,13 @@ impl OutboundWatchStream {
             let next =
                 read_next(&self.context.feed, self.context.stored.as_rows(), self.cursor).map_err(status)?;
             match next {
-                NextEvents::Events { events, cursor } => {
+                ChangeRowReadResult::Events { events, cursor } => {
                     self.cursor = cursor;
                     return Ok(Some(self.events(&events)));
                 }
-                NextEvents::Idle { cursor } if cursor > self.cursor => self.cursor = cursor,
-                NextEvents::Idle { .. } => return Ok(None),
-                NextEvents::Resync(why) => {
+                ChangeRowReadResult::Idle { cursor } if cursor > self.cursor => self.cursor = cursor,
+                ChangeRowReadResult::Idle { .. } => return Ok(None),
+                ChangeRowReadResult::Resync(why) => {
                     self.wants_snapshot = Some(why);
                     return Ok(None);
                 }

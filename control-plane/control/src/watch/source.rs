@@ -20,7 +20,7 @@ pub(crate) trait ChangeRowSource: Send + Sync {
 
 /// The result of reading after a cursor.
 #[derive(Debug)]
-pub(crate) enum NextEvents {
+pub(crate) enum ChangeRowReadResult {
     /// Events, and the cursor after them.
     Events { events: Vec<Arc<FeedEvent>>, cursor: u64 },
     /// There are no events up to this cursor.
@@ -34,18 +34,22 @@ pub(crate) fn read_next(
     feed: &EventFeed,
     rows: &dyn ChangeRowSource,
     cursor: u64,
-) -> Result<NextEvents, crate::Error> {
+) -> Result<ChangeRowReadResult, crate::Error> {
     match feed.read(cursor) {
-        FeedReadResult::Events { events, cursor } => Ok(NextEvents::Events { events, cursor }),
-        FeedReadResult::Idle { cursor } => Ok(NextEvents::Idle { cursor }),
-        FeedReadResult::Oversized => Ok(NextEvents::Resync(ResyncReason::Oversized)),
+        FeedReadResult::Events { events, cursor } => Ok(ChangeRowReadResult::Events { events, cursor }),
+        FeedReadResult::Idle { cursor } => Ok(ChangeRowReadResult::Idle { cursor }),
+        FeedReadResult::Oversized => Ok(ChangeRowReadResult::Resync(ResyncReason::Oversized)),
         FeedReadResult::Behind { floor } => read_rows(rows, cursor, floor),
     }
 }
 
-fn read_rows(rows: &dyn ChangeRowSource, cursor: u64, floor: u64) -> Result<NextEvents, crate::Error> {
+fn read_rows(
+    rows: &dyn ChangeRowSource,
+    cursor: u64,
+    floor: u64,
+) -> Result<ChangeRowReadResult, crate::Error> {
     let Some(stored) = rows.changes(cursor, BATCH_EVENTS_MAX)? else {
-        return Ok(NextEvents::Resync(ResyncReason::Compacted));
+        return Ok(ChangeRowReadResult::Resync(ResyncReason::Compacted));
     };
     let all = stored.len() < BATCH_EVENTS_MAX;
     let mut events = Vec::with_capacity(stored.len());
@@ -63,16 +67,24 @@ fn read_rows(rows: &dyn ChangeRowSource, cursor: u64, floor: u64) -> Result<Next
     // The rows were read after the floor, so they include every event up to it.
     let last = events.last().map_or(cursor, |event| event.revision);
     let cursor = if all { last.max(floor) } else { last };
-    Ok(if events.is_empty() { NextEvents::Idle { cursor } } else { NextEvents::Events { events, cursor } })
+    Ok(if events.is_empty() {
+        ChangeRowReadResult::Idle { cursor }
+    } else {
+        ChangeRowReadResult::Events { events, cursor }
+    })
 }
 
-fn before_oversized(events: Vec<Arc<FeedEvent>>) -> NextEvents {
-    if events.is_empty() { NextEvents::Resync(ResyncReason::Oversized) } else { events_up_to_last(events) }
+fn before_oversized(events: Vec<Arc<FeedEvent>>) -> ChangeRowReadResult {
+    if events.is_empty() {
+        ChangeRowReadResult::Resync(ResyncReason::Oversized)
+    } else {
+        events_up_to_last(events)
+    }
 }
 
-fn events_up_to_last(events: Vec<Arc<FeedEvent>>) -> NextEvents {
+fn events_up_to_last(events: Vec<Arc<FeedEvent>>) -> ChangeRowReadResult {
     let cursor = events.last().map_or(0, |event| event.revision);
-    NextEvents::Events { events, cursor }
+    ChangeRowReadResult::Events { events, cursor }
 }
 
 #[cfg(test)]
@@ -126,12 +138,14 @@ mod tests {
         let mut seen = Vec::new();
         loop {
             match read_next(feed, stored, cursor)? {
-                NextEvents::Events { events, cursor: next } => {
+                ChangeRowReadResult::Events { events, cursor: next } => {
                     seen.extend(events.iter().map(|event| event.revision));
                     cursor = next;
                 }
-                NextEvents::Idle { cursor: next } if next > cursor => cursor = next,
-                NextEvents::Idle { .. } | NextEvents::Resync(_) => return Ok((seen, cursor)),
+                ChangeRowReadResult::Idle { cursor: next } if next > cursor => cursor = next,
+                ChangeRowReadResult::Idle { .. } | ChangeRowReadResult::Resync(_) => {
+                    return Ok((seen, cursor));
+                }
             }
         }
     }
@@ -146,7 +160,10 @@ mod tests {
         let (seen, cursor) = walk(&feed, &stored, 100)?;
         assert_eq!(seen, (51..=1_000).map(|revision| revision * 2).collect::<Vec<_>>());
         assert_eq!(cursor, 2_001);
-        assert!(matches!(read_next(&feed, &stored, 99)?, NextEvents::Resync(ResyncReason::Compacted)));
+        assert!(matches!(
+            read_next(&feed, &stored, 99)?,
+            ChangeRowReadResult::Resync(ResyncReason::Compacted)
+        ));
         Ok(())
     }
 
@@ -155,7 +172,7 @@ mod tests {
         let stored = FakeChangeRows { floor: 0, rows: BTreeMap::new() };
         let feed = EventFeed::new(10, 1_000);
         feed.restored(40);
-        assert!(matches!(read_next(&feed, &stored, 5)?, NextEvents::Idle { cursor: 40 }));
+        assert!(matches!(read_next(&feed, &stored, 5)?, ChangeRowReadResult::Idle { cursor: 40 }));
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use tonic::Status;
 
 use super::watcher::BrokerWatcher;
 use crate::counts::{LimitKind, ReplicaCounters, StreamCloseReason};
-use crate::lease::GrantSink;
+use crate::lease::LeaseGrantSink;
 
 /// The maximum number of brokers per replica. More are redirected to other replicas.
 pub(crate) const WATCHERS_MAX: usize = 4_096;
@@ -76,7 +76,7 @@ impl WatcherRegistry {
     }
 }
 
-impl GrantSink for WatcherRegistry {
+impl LeaseGrantSink for WatcherRegistry {
     fn grant(&self, grant: Grant) {
         let watcher = self.streams.read().get(&NodeId(grant.node)).cloned();
         if let Some(watcher) = watcher {

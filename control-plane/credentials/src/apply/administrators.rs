@@ -6,13 +6,13 @@ use crate::names::{AdministratorName, TenantName};
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
 use crate::records::{Administrator, Role, audit_credential_label};
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 
 use super::{OperationResult, check_limit, tenants};
 
 /// Adds an administrator whose name must be unique in the cluster.
 pub(super) fn add(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     administrator: &Administrator,
 ) -> Result<OperationResult, Error> {
     let same_name = query::administrators_named(transaction, &administrator.name)?.pop();
@@ -21,7 +21,7 @@ pub(super) fn add(
 
 /// Adds an administrator whose name must be unique within its tenant.
 pub(super) fn add_within(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     administrator: &Administrator,
 ) -> Result<OperationResult, Error> {
     let same_name =
@@ -30,7 +30,7 @@ pub(super) fn add_within(
 }
 
 fn insert(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     administrator: &Administrator,
     conflict: Option<&Administrator>,
 ) -> Result<OperationResult, Error> {
@@ -67,7 +67,7 @@ fn insert(
 
 /// Removes an administrator by its cluster-wide name.
 pub(super) fn remove(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     name: &AdministratorName,
 ) -> Result<OperationResult, Error> {
     let found = query::row(transaction, &keys::administrator(name))?;
@@ -75,7 +75,7 @@ pub(super) fn remove(
 }
 
 pub(super) fn remove_within(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     tenant: Option<&TenantName>,
     name: &AdministratorName,
 ) -> Result<OperationResult, Error> {
@@ -84,7 +84,7 @@ pub(super) fn remove_within(
 }
 
 fn delete(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     administrator: &Administrator,
 ) -> Result<OperationResult, Error> {
     let name = &administrator.name;

@@ -8,10 +8,10 @@ use crate::limits::{ACTOR_BYTES_MAX, AUDIT_TEXT_BYTES_MAX};
 use crate::query::{self, AuditHead};
 use crate::records::AuditEntry;
 use crate::replay;
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 use revoq_rows::ReadError;
 
-pub(super) fn append(transaction: &mut Transaction<'_>, command: &Command) -> Result<(), ReadError> {
+pub(super) fn append(transaction: &mut CommandTransaction<'_>, command: &Command) -> Result<(), ReadError> {
     let drafts = std::mem::take(&mut transaction.entries);
     if drafts.is_empty() {
         return Ok(());
@@ -30,7 +30,7 @@ pub(super) fn append(transaction: &mut Transaction<'_>, command: &Command) -> Re
 }
 
 fn entry(
-    transaction: &Transaction<'_>,
+    transaction: &CommandTransaction<'_>,
     command: &Command,
     draft: &AuditEntryDraft,
     head: AuditHead,

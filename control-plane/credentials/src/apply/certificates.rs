@@ -13,7 +13,7 @@ use crate::query::{self, expect_found};
 use crate::records::{Certificate, Device, Registration};
 use crate::selector::Issuer;
 use crate::state::{State, Status};
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 use crate::x509::normal_form;
 use revoq_rows::ReadError;
 
@@ -21,7 +21,10 @@ use super::{
     OperationResult, check_length, check_limit, compromised, denials, first_use, incomplete, links, tenants,
 };
 
-pub(super) fn add(transaction: &mut Transaction<'_>, new: &NewCertificate) -> Result<OperationResult, Error> {
+pub(super) fn add(
+    transaction: &mut CommandTransaction<'_>,
+    new: &NewCertificate,
+) -> Result<OperationResult, Error> {
     check_fields(new)?;
     check_validity(transaction, new)?;
     check_owners(transaction, new)?;
@@ -41,7 +44,7 @@ pub(super) fn add(transaction: &mut Transaction<'_>, new: &NewCertificate) -> Re
 
 /// Adds a certificate that the lost cluster had added at the time `issued`. Its DER may be missing.
 pub(super) fn restore(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     new: &NewCertificate,
     status: Status,
     issued: Millis,
@@ -59,7 +62,7 @@ pub(super) fn restore(
 
 /// Replaces an incomplete certificate with the complete one, keeping its id, state and times.
 fn complete(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     new: &NewCertificate,
     known: &Certificate,
 ) -> Result<OperationResult, Error> {
@@ -73,7 +76,7 @@ fn complete(
 
 /// Writes a certificate, its registration, and its device if that is new.
 fn insert(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     new: &NewCertificate,
     certificate: &Certificate,
 ) -> Result<OperationResult, Error> {
@@ -93,7 +96,7 @@ fn insert(
 
 /// The registration row of a new certificate. A certificate issued by this cluster has none.
 fn registration(
-    transaction: &Transaction<'_>,
+    transaction: &CommandTransaction<'_>,
     new: &NewCertificate,
 ) -> Result<Option<Registration>, ReadError> {
     let mut registration = new.registration.clone();
@@ -108,7 +111,7 @@ fn registration(
 
 /// Announces a new certificate to broker nodes and in the audit log.
 fn announce(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
     device: &Device,
 ) -> Result<OperationResult, Error> {
@@ -129,7 +132,7 @@ fn announce(
 }
 
 /// Creates the device for its first certificate.
-fn add_device(transaction: &mut Transaction<'_>, new: &NewCertificate) -> Result<Device, ReadError> {
+fn add_device(transaction: &mut CommandTransaction<'_>, new: &NewCertificate) -> Result<Device, ReadError> {
     let (labels, made_by) = match &new.taken {
         Some(Taken { labels, .. }) => (labels, new.authority.as_ref()),
         None => (&Labels::new(), None),
@@ -152,7 +155,7 @@ pub(super) fn check_fields(new: &NewCertificate) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_validity(transaction: &Transaction<'_>, new: &NewCertificate) -> Result<(), Error> {
+fn check_validity(transaction: &CommandTransaction<'_>, new: &NewCertificate) -> Result<(), Error> {
     if new.not_before > new.not_after {
         let remedy = format!("it must not be later than notAfter, {}", new.not_after);
         return Err(Refusal::invalid("notBefore", &new.not_before, remedy).into());
@@ -166,7 +169,7 @@ fn check_validity(transaction: &Transaction<'_>, new: &NewCertificate) -> Result
 }
 
 /// Checks that the tenant exists and that the authority may issue.
-fn check_owners(transaction: &Transaction<'_>, new: &NewCertificate) -> Result<(), Error> {
+fn check_owners(transaction: &CommandTransaction<'_>, new: &NewCertificate) -> Result<(), Error> {
     tenants::expect_usable(transaction, &new.tenant)?;
     let Some(name) = &new.authority else { return Ok(()) };
     let path = format!("{}/{name}", new.tenant);
@@ -188,7 +191,7 @@ fn check_owners(transaction: &Transaction<'_>, new: &NewCertificate) -> Result<(
     }
 }
 
-fn check_unique(transaction: &Transaction<'_>, new: &NewCertificate) -> Result<(), Error> {
+fn check_unique(transaction: &CommandTransaction<'_>, new: &NewCertificate) -> Result<(), Error> {
     if transaction.exists(&keys::certificate(&new.id))? {
         return Err(Refusal::exists("certificate", &new.id, "propose it again with another id").into());
     }
@@ -235,7 +238,7 @@ pub(super) fn check_not_revoked(device: &Device) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn row(transaction: &Transaction<'_>, new: &NewCertificate, status: Status) -> Certificate {
+fn row(transaction: &CommandTransaction<'_>, new: &NewCertificate, status: Status) -> Certificate {
     Certificate {
         id: new.id,
         tenant: new.tenant.clone(),
@@ -258,7 +261,11 @@ fn row(transaction: &Transaction<'_>, new: &NewCertificate, status: Status) -> C
 }
 
 /// Writes a new certificate and its index entries.
-fn link(transaction: &mut Transaction<'_>, certificate: &Certificate, der: &[u8]) -> Result<(), ReadError> {
+fn link(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+    der: &[u8],
+) -> Result<(), ReadError> {
     transaction.put(keys::certificate(&certificate.id), certificate);
     transaction.put_bytes(keys::certificate_der(&certificate.id), der.to_vec());
     transaction.put(keys::certificate_fingerprint(&certificate.fingerprint), &certificate.id);
@@ -295,7 +302,7 @@ pub(super) fn authority_key(certificate: &Certificate, authority: Option<&Author
 
 /// Updates all counts of non-deleted certificates, except the device's.
 fn count(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
     change: impl Fn(u64) -> u64,
 ) -> Result<(), ReadError> {
@@ -310,7 +317,7 @@ fn count(
 
 /// Sets a certificate's status. `device` is the status of its device.
 pub(super) fn set_status(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     mut certificate: Certificate,
     status: Status,
     device: Status,
@@ -327,7 +334,7 @@ pub(super) fn set_status(
 
 /// Updates the denied set, and the compromised keys, from a certificate and the status of its device.
 pub(super) fn deny(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
     device: Status,
 ) -> Result<bool, ReadError> {
@@ -342,7 +349,7 @@ pub(super) fn deny(
 
 /// Makes `authority` the authority of a registered certificate that it signed.
 pub(super) fn adopt(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     certificate: &mut Certificate,
     authority: &AuthorityName,
 ) {
@@ -356,7 +363,7 @@ pub(super) fn adopt(
 
 /// Removes a deleted certificate from the indexes and counts. An issued certificate keeps its row to explain
 /// its denial. A registered leaf keeps only the denial.
-fn unlink(transaction: &mut Transaction<'_>, certificate: &Certificate) -> Result<(), ReadError> {
+fn unlink(transaction: &mut CommandTransaction<'_>, certificate: &Certificate) -> Result<(), ReadError> {
     for key in live_keys(certificate) {
         transaction.delete(key);
     }
@@ -374,7 +381,7 @@ fn unlink(transaction: &mut Transaction<'_>, certificate: &Certificate) -> Resul
 }
 
 /// Removes the rows of a deleted certificate.
-pub(super) fn remove_rows(transaction: &mut Transaction<'_>, certificate: &Certificate) {
+pub(super) fn remove_rows(transaction: &mut CommandTransaction<'_>, certificate: &Certificate) {
     transaction.delete(keys::certificate(&certificate.id));
     transaction.delete(keys::certificate_der(&certificate.id));
     transaction.delete(keys::certificate_fingerprint(&certificate.fingerprint));

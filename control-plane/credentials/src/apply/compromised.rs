@@ -5,7 +5,7 @@ use crate::keys;
 use crate::names::TenantName;
 use crate::outcome::{Error, Refusal};
 use crate::state::{RevocationReason, Status};
-use crate::transaction::Transaction;
+use crate::transaction::CommandTransaction;
 use crate::x509::key_id;
 use revoq_rows::ReadError;
 
@@ -21,7 +21,7 @@ pub(super) fn is_compromised(status: Status, is_authority: bool) -> bool {
 
 /// Records the key of a DER certificate as compromised.
 pub(super) fn record_key(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     der: &[u8],
 ) -> Result<(), ReadError> {
@@ -34,7 +34,11 @@ pub(super) fn record_key(
 }
 
 /// Refuses a DER certificate whose key is compromised.
-pub(super) fn check(transaction: &Transaction<'_>, tenant: &TenantName, der: &[u8]) -> Result<(), Error> {
+pub(super) fn check(
+    transaction: &CommandTransaction<'_>,
+    tenant: &TenantName,
+    der: &[u8],
+) -> Result<(), Error> {
     match key_id(der) {
         Some(key) if transaction.exists(&keys::compromised_key(tenant, &key))? => {
             let problem = format!("was revoked as compromised in tenant {tenant}");

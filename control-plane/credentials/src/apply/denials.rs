@@ -7,7 +7,7 @@ use crate::keys;
 use crate::limits::{DENIED_AFTER_EXPIRY_MS, REPAIR_MAX};
 use crate::query::{self, effective_state};
 use crate::state::{State, Status};
-use crate::transaction::Transaction;
+use crate::transaction::CommandTransaction;
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::{certificates, transitions};
@@ -30,7 +30,7 @@ pub(super) fn denial(
 /// Adds a credential to the denied set or removes it, and returns whether the set changed. Broker nodes are
 /// notified only of changes.
 pub(super) fn set(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     fingerprint: Fingerprint,
     new: Option<Denial>,
 ) -> Result<bool, ReadError> {
@@ -62,7 +62,7 @@ pub(super) fn set(
 ///
 /// Pruning relies on the command's time, which may be wrong. The horizon therefore rejects pruned credentials
 /// regardless of any clock, and the denials are archived so that [`unprune`] can undo the step.
-pub(super) fn prune(transaction: &mut Transaction<'_>, limit: usize) -> Result<(), ReadError> {
+pub(super) fn prune(transaction: &mut CommandTransaction<'_>, limit: usize) -> Result<(), ReadError> {
     let from = keys::denied_until(Millis(0));
     let to = keys::denied_until(transaction.time.minus(DENIED_AFTER_EXPIRY_MS));
     let mut pruned = Vec::new();
@@ -96,7 +96,7 @@ pub(super) fn prune(transaction: &mut Transaction<'_>, limit: usize) -> Result<(
 /// If the horizon is in the future, restores some of the denials that were pruned too early. After restoring
 /// the last of these denials, moves the horizon back, so that valid credentials that expire before the old
 /// horizon are accepted again.
-pub(super) fn unprune(transaction: &mut Transaction<'_>) -> Result<(), ReadError> {
+pub(super) fn unprune(transaction: &mut CommandTransaction<'_>) -> Result<(), ReadError> {
     if query::horizon(transaction)? <= transaction.time {
         return Ok(());
     }
@@ -123,7 +123,7 @@ pub(super) fn unprune(transaction: &mut Transaction<'_>) -> Result<(), ReadError
     Ok(())
 }
 
-fn set_horizon(transaction: &mut Transaction<'_>, horizon: Millis) {
+fn set_horizon(transaction: &mut CommandTransaction<'_>, horizon: Millis) {
     transaction.put(keys::horizon(), &horizon);
     transaction.changes.push(Change::Horizon(horizon));
 }

@@ -10,13 +10,13 @@ use crate::outcome::{Error, Refusal};
 use crate::query;
 use crate::records::{Drained, Node, NodeKind};
 use crate::settings::format_duration;
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 
 use super::{OperationResult, check_limit};
 
 /// Drains the nodes with a name. Repeating the command sets a new duration.
 pub(super) fn drain(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     name: &NodeName,
     duration_ms: u64,
 ) -> Result<OperationResult, Error> {
@@ -39,7 +39,10 @@ pub(super) fn drain(
 }
 
 /// Ends a drain, even if no node has the name any more.
-pub(super) fn undrain(transaction: &mut Transaction<'_>, name: &NodeName) -> Result<OperationResult, Error> {
+pub(super) fn undrain(
+    transaction: &mut CommandTransaction<'_>,
+    name: &NodeName,
+) -> Result<OperationResult, Error> {
     transaction
         .entries
         .push(AuditEntryDraft { subject: format!("node {name}"), ..AuditEntryDraft::default() });
@@ -53,7 +56,7 @@ pub(super) fn undrain(transaction: &mut Transaction<'_>, name: &NodeName) -> Res
 
 /// Requests a one-time rebalance. No row changes.
 pub(super) fn rebalance(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     share: u64,
     duration_ms: u64,
 ) -> Result<OperationResult, Error> {

@@ -10,13 +10,13 @@ use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
 use crate::records::{Authority, Device};
 use crate::state::{State, Status};
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 
 use super::{OperationResult, tenants};
 
 /// Sets or removes an authority's first-use rule.
 pub(super) fn set(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     name: &AuthorityName,
     first_use: Option<&FirstUse>,
@@ -48,7 +48,7 @@ pub(super) fn check_rule(authority: &Authority) -> Result<(), Refusal> {
 
 /// Validates a first-use registration. `device` is the certificate's device, if it exists.
 pub(super) fn check(
-    transaction: &Transaction<'_>,
+    transaction: &CommandTransaction<'_>,
     new: &NewCertificate,
     taken: &Taken,
     device: Option<&Device>,
@@ -78,7 +78,7 @@ pub(super) fn check(
 
 /// Prevents automatic registration of a deleted certificate, or of the twin of a known or deleted one.
 fn check_not_seen_before(
-    transaction: &Transaction<'_>,
+    transaction: &CommandTransaction<'_>,
     new: &NewCertificate,
     twin: Option<&Fingerprint>,
 ) -> Result<(), Error> {

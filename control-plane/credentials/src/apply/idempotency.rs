@@ -6,13 +6,13 @@ use crate::keys;
 use crate::limits::{PRUNE_MAX, REQUEST_KEPT_MS, REQUESTS_KEPT_MAX};
 use crate::outcome::{Error, Outcome};
 use crate::query;
-use crate::transaction::Transaction;
+use crate::transaction::CommandTransaction;
 use revoq_rows::{ReadError, Reader};
 
 use super::check_limit;
 
 /// Prunes some expired outcomes, and refuses the request if the limit is still reached.
-pub(super) fn make_room(transaction: &mut Transaction<'_>) -> Result<(), Error> {
+pub(super) fn make_room(transaction: &mut CommandTransaction<'_>) -> Result<(), Error> {
     let (from, to) = (keys::requests_until(Millis(0)), keys::requests_until(transaction.time.plus(1)));
     for (key, _) in transaction.scan(&from, &to, PRUNE_MAX)? {
         let request = key
@@ -28,7 +28,7 @@ pub(super) fn make_room(transaction: &mut Transaction<'_>) -> Result<(), Error> 
 }
 
 pub(super) fn store_outcome(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     once: &IdempotentRequest,
     outcome: Outcome,
 ) -> Result<(), ReadError> {
@@ -40,7 +40,7 @@ pub(super) fn store_outcome(
     count(transaction, |count| count + 1)
 }
 
-fn remove_outcome(transaction: &mut Transaction<'_>, key: &[u8; 32]) -> Result<(), ReadError> {
+fn remove_outcome(transaction: &mut CommandTransaction<'_>, key: &[u8; 32]) -> Result<(), ReadError> {
     let Some(StoredOutcome { until, .. }) = query::row(transaction, &keys::request(key))? else {
         return Ok(());
     };
@@ -49,7 +49,7 @@ fn remove_outcome(transaction: &mut Transaction<'_>, key: &[u8; 32]) -> Result<(
     count(transaction, |count| count - 1)
 }
 
-fn count(transaction: &mut Transaction<'_>, change: impl FnOnce(u64) -> u64) -> Result<(), ReadError> {
+fn count(transaction: &mut CommandTransaction<'_>, change: impl FnOnce(u64) -> u64) -> Result<(), ReadError> {
     let count = change(query::stored_outcome_count(transaction)?);
     transaction.put(keys::stored_outcome_count(), &count);
     Ok(())

@@ -10,13 +10,13 @@ use crate::keys;
 use crate::query;
 use crate::records::Certificate;
 use crate::state::State;
-use crate::transaction::Transaction;
+use crate::transaction::CommandTransaction;
 use revoq_rows::ReadError;
 
 /// Indexes a certificate if it is incomplete, and returns whether it is. A certificate issued by this cluster
 /// needs no DER, because its authority is its whole path.
 pub(super) fn index_if_incomplete(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
 ) -> Result<bool, ReadError> {
     // Only restored certificates can lack a subject.
@@ -35,7 +35,10 @@ pub(super) fn index_if_incomplete(
     Ok(is_incomplete)
 }
 
-pub(super) fn unindex(transaction: &mut Transaction<'_>, certificate: &Certificate) -> Result<(), ReadError> {
+pub(super) fn unindex(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+) -> Result<(), ReadError> {
     if transaction.exists(&key(certificate))? {
         transaction.delete(key(certificate));
     }
@@ -44,7 +47,7 @@ pub(super) fn unindex(transaction: &mut Transaction<'_>, certificate: &Certifica
 
 /// The incomplete certificate that a registration completes.
 pub(super) fn completed_by(
-    transaction: &Transaction<'_>,
+    transaction: &CommandTransaction<'_>,
     new: &NewCertificate,
 ) -> Result<Option<Certificate>, ReadError> {
     let Some(known) = query::row_by_fingerprint(transaction, &new.fingerprint)? else { return Ok(None) };

@@ -6,13 +6,13 @@ use crate::keys;
 use crate::limits::{KEPT_FENCE_NODES_MAX, PRUNE_MAX};
 use crate::outcome::Error;
 use crate::query;
-use crate::transaction::Transaction;
+use crate::transaction::CommandTransaction;
 
 use super::OperationResult;
 
 /// Stores fence results up to revision `until`. If two leaders report the same fence, the first report wins.
 pub(super) fn store(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     fences: &[KeptFence],
     until: Revision,
 ) -> Result<OperationResult, Error> {

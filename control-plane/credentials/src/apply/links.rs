@@ -15,7 +15,7 @@ use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found, row, rows_of_index};
 use crate::records::{Authority, Certificate, Registration};
 use crate::state::{State, Status};
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 use revoq_rows::{ReadError, Reader};
 
 use super::{OperationResult, certificates, check_length};
@@ -41,7 +41,7 @@ fn check_at_most(name: &str, existing: usize, most: usize, remedy: &str) -> Resu
 
 /// Writes the registration of a new certificate.
 pub(super) fn add(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
     registration: &Registration,
 ) -> Result<(), ReadError> {
@@ -56,7 +56,7 @@ pub(super) fn add(
 
 /// Removes a certificate's registration, and returns whether it had one.
 pub(super) fn remove(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
 ) -> Result<bool, ReadError> {
     let Some(registration) = query::registration(transaction, &certificate.id)? else { return Ok(false) };
@@ -74,7 +74,7 @@ pub(super) fn remove(
 
 /// Indexes a certificate by time of issue under every authority that it is linked to.
 pub(super) fn index_by_time(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
 ) -> Result<(), ReadError> {
     if transaction.uses(Feature::DurableRevocation)? {
@@ -87,7 +87,7 @@ pub(super) fn index_by_time(
 
 /// Indexes a certificate's intermediates by subject.
 pub(super) fn index_intermediates(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
 ) -> Result<(), ReadError> {
     let registration = query::registration(transaction, &certificate.id)?.unwrap_or_default();
@@ -98,7 +98,7 @@ pub(super) fn index_intermediates(
 }
 
 fn intermediate_keys(
-    transaction: &Transaction<'_>,
+    transaction: &CommandTransaction<'_>,
     certificate: &Certificate,
     registration: &Registration,
 ) -> Result<Vec<Vec<u8>>, ReadError> {
@@ -112,7 +112,7 @@ fn intermediate_keys(
 
 /// Skips the certificate's own authority, whose index entry is removed together with the certificate's row.
 fn unindex_by_time(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
     name: &AuthorityName,
 ) -> Result<(), ReadError> {
@@ -123,7 +123,10 @@ fn unindex_by_time(
 }
 
 /// Queues an external authority for linking.
-pub(super) fn queue(transaction: &mut Transaction<'_>, authority: &Authority) -> Result<(), ReadError> {
+pub(super) fn queue(
+    transaction: &mut CommandTransaction<'_>,
+    authority: &Authority,
+) -> Result<(), ReadError> {
     let Authority { tenant, name, sealed_key, status, .. } = authority;
     if sealed_key.is_none()
         && status.state != State::Deleted
@@ -135,7 +138,7 @@ pub(super) fn queue(transaction: &mut Transaction<'_>, authority: &Authority) ->
 }
 
 pub(super) fn finish(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     name: &AuthorityName,
 ) -> OperationResult {
@@ -146,7 +149,7 @@ pub(super) fn finish(
 /// Updates the counts of the linked authorities, except the one in the certificate's row, which is counted
 /// separately.
 fn count(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
     registration: &Registration,
     change: impl Fn(u64) -> u64,
@@ -188,7 +191,7 @@ pub(super) fn inherited_status(
 /// Links certificates to an authority. Missing and already linked certificates are skipped, because the
 /// proposer's read may be stale.
 pub(super) fn link(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     name: &AuthorityName,
     ids: &[CertificateId],
@@ -218,7 +221,7 @@ pub(super) fn link(
 }
 
 fn link_one(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     authority: &Authority,
     id: &CertificateId,
 ) -> Result<bool, ReadError> {
@@ -262,7 +265,10 @@ fn link_one(
     Ok(true)
 }
 
-fn update_denial(transaction: &mut Transaction<'_>, certificate: &Certificate) -> Result<(), ReadError> {
+fn update_denial(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+) -> Result<(), ReadError> {
     let device = query::device_status(transaction, &certificate.tenant, &certificate.device)?;
     certificates::deny(transaction, certificate, device).map(drop)
 }
@@ -270,7 +276,7 @@ fn update_denial(transaction: &mut Transaction<'_>, certificate: &Certificate) -
 /// Unlinks a certificate from deleted authorities, so that older broker nodes accept the certificate once
 /// such an authority is trusted again.
 fn unlink_deleted_authorities(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
     registration: &mut Registration,
 ) -> Result<(), ReadError> {
@@ -287,7 +293,7 @@ fn unlink_deleted_authorities(
 /// Updates the denials of an authority's linked certificates, while broker nodes may need them. The proposer
 /// has made sure that there are at most [`LINKED_PER_AUTHORITY_MAX`].
 pub(super) fn update_linked_denials(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     authority: &Authority,
 ) -> Result<(), ReadError> {
     if transaction.uses(Feature::DurableRevocation)? {

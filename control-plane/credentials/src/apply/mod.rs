@@ -44,7 +44,7 @@ use crate::keys;
 use crate::limits::{ACTOR_BYTES_MAX, PRUNE_MAX};
 use crate::outcome::{Error, Outcome, Refusal};
 use crate::query;
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 use revoq_rows::{ReadError, Reader, Write};
 
 /// The effects of a command.
@@ -106,12 +106,12 @@ fn attempt(reader: &dyn Reader, revision: Revision, command: &Command) -> Result
     {
         return Ok(AppliedCommand { writes: Vec::new(), result: Ok(outcome), event: None });
     }
-    let mut transaction = Transaction::new(reader, revision, command.time);
+    let mut transaction = CommandTransaction::new(reader, revision, command.time);
     let done = perform(&mut transaction, command)?;
     Ok(finish(transaction, command, &done)?)
 }
 
-fn perform(transaction: &mut Transaction<'_>, command: &Command) -> Result<OperationResult, Error> {
+fn perform(transaction: &mut CommandTransaction<'_>, command: &Command) -> Result<OperationResult, Error> {
     check(transaction, command)?;
     mark_features_in_use(transaction, command)?;
     if command.idempotency.is_some() {
@@ -125,7 +125,7 @@ fn perform(transaction: &mut Transaction<'_>, command: &Command) -> Result<Opera
     Ok(done)
 }
 
-fn dispatch(txn: &mut Transaction<'_>, operation: &Operation) -> Result<OperationResult, Error> {
+fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<OperationResult, Error> {
     use Operation::*;
     match operation {
         Initialize { cluster, node, administrator, ticket_keys } => {
@@ -210,7 +210,7 @@ fn is_about_credentials(operation: &Operation) -> bool {
 }
 
 /// The checks common to all commands.
-fn check(transaction: &Transaction<'_>, command: &Command) -> Result<(), Error> {
+fn check(transaction: &CommandTransaction<'_>, command: &Command) -> Result<(), Error> {
     if command.version == 0 || command.version > COMMAND_VERSION {
         let remedy = format!("this replica knows versions 1 to {COMMAND_VERSION}; upgrade it");
         return Err(Refusal::invalid("command version", &command.version, remedy).into());
@@ -229,7 +229,7 @@ fn check(transaction: &Transaction<'_>, command: &Command) -> Result<(), Error> 
 }
 
 fn finish(
-    mut transaction: Transaction<'_>,
+    mut transaction: CommandTransaction<'_>,
     command: &Command,
     done: &OperationResult,
 ) -> Result<AppliedCommand, ReadError> {
@@ -257,7 +257,7 @@ fn refuse(
     command: &Command,
     refusal: Refusal,
 ) -> Result<AppliedCommand, ReadError> {
-    let mut transaction = Transaction::new(reader, revision, command.time);
+    let mut transaction = CommandTransaction::new(reader, revision, command.time);
     transaction.entries.push(AuditEntryDraft {
         subject: command.operation.subject(),
         detail: refusal.to_string(),
@@ -271,7 +271,10 @@ fn refuse(
 
 /// Records the features that a command needs, even if it is refused: a replica without them would omit its
 /// audit entry.
-fn mark_features_in_use(transaction: &mut Transaction<'_>, command: &Command) -> Result<(), ReadError> {
+fn mark_features_in_use(
+    transaction: &mut CommandTransaction<'_>,
+    command: &Command,
+) -> Result<(), ReadError> {
     for feature in command.features() {
         let key = keys::feature(feature.name());
         if !transaction.exists(&key)? {

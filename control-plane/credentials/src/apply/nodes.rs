@@ -9,7 +9,7 @@ use crate::names::TenantName;
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
 use crate::records::{Administrator, Cluster, JoinToken, Node, NodeKind, SealedTicketKeys, Seat};
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 use revoq_rows::ReadError;
 
 use super::{OperationResult, administrators, check_length, check_limit, settings, tenants};
@@ -17,7 +17,7 @@ use super::{OperationResult, administrators, check_length, check_limit, settings
 const CLUSTER_NAME_BYTES_MAX: usize = 64;
 
 pub(super) fn initialize(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     cluster: &Cluster,
     node: &Node,
     administrator: &Administrator,
@@ -45,7 +45,7 @@ pub(super) fn initialize(
     Ok(OperationResult { node: Some(node.id), ..OperationResult::one() })
 }
 
-pub(super) fn add_node(transaction: &mut Transaction<'_>, node: &Node) -> Result<(), ReadError> {
+pub(super) fn add_node(transaction: &mut CommandTransaction<'_>, node: &Node) -> Result<(), ReadError> {
     transaction.put(keys::node(node.id), node);
     transaction.put(keys::node_fingerprint(&node.fingerprint), &node.id);
     transaction.count(|counts| {
@@ -55,7 +55,7 @@ pub(super) fn add_node(transaction: &mut Transaction<'_>, node: &Node) -> Result
 }
 
 pub(super) fn create_token(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     token: &JoinToken,
 ) -> Result<OperationResult, Error> {
     match (token.kind, token.uses_left) {
@@ -87,7 +87,7 @@ pub(super) fn create_token(
     Ok(OperationResult::one())
 }
 
-fn remove_expired_tokens(transaction: &mut Transaction<'_>) -> Result<(), ReadError> {
+fn remove_expired_tokens(transaction: &mut CommandTransaction<'_>) -> Result<(), ReadError> {
     for token in query::join_tokens(transaction)? {
         if token.expires <= transaction.time {
             remove_token(transaction, &token)?;
@@ -96,13 +96,16 @@ fn remove_expired_tokens(transaction: &mut Transaction<'_>) -> Result<(), ReadEr
     Ok(())
 }
 
-pub(super) fn remove_token(transaction: &mut Transaction<'_>, token: &JoinToken) -> Result<(), ReadError> {
+pub(super) fn remove_token(
+    transaction: &mut CommandTransaction<'_>,
+    token: &JoinToken,
+) -> Result<(), ReadError> {
     transaction.delete(keys::join_token(&token.hash));
     transaction.count(|counts| counts.join_tokens -= 1)
 }
 
 pub(super) fn join(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     hash: &[u8; 32],
     new: &NewNode,
 ) -> Result<OperationResult, Error> {
@@ -132,7 +135,7 @@ pub(super) fn join(
 }
 
 /// Adds a joining replica to the desired membership. Its join token overrides any earlier resize.
-fn add_desired_replica(transaction: &mut Transaction<'_>, node: &Node) -> Result<(), ReadError> {
+fn add_desired_replica(transaction: &mut CommandTransaction<'_>, node: &Node) -> Result<(), ReadError> {
     let mut seats = query::desired_replicas(transaction)?;
     let is_there = seats.iter().any(|seat| seat.name == node.name);
     if node.kind == NodeKind::Replica && !seats.is_empty() && !is_there {
@@ -143,7 +146,11 @@ fn add_desired_replica(transaction: &mut Transaction<'_>, node: &Node) -> Result
     Ok(())
 }
 
-fn check_token(transaction: &Transaction<'_>, token: &JoinToken, new: &NewNode) -> Result<(), Refusal> {
+fn check_token(
+    transaction: &CommandTransaction<'_>,
+    token: &JoinToken,
+    new: &NewNode,
+) -> Result<(), Refusal> {
     if token.expires <= transaction.time {
         return Err(Refusal::token(format!("expired at {}", token.expires)));
     }
@@ -153,7 +160,7 @@ fn check_token(transaction: &Transaction<'_>, token: &JoinToken, new: &NewNode) 
     Ok(())
 }
 
-fn check_node(transaction: &Transaction<'_>, new: &NewNode) -> Result<(), Error> {
+fn check_node(transaction: &CommandTransaction<'_>, new: &NewNode) -> Result<(), Error> {
     check_address(new.kind, new.address.as_deref())?;
     if transaction.exists(&keys::node_fingerprint(&new.fingerprint))? {
         let remedy = "ask for a new certificate";
@@ -179,7 +186,7 @@ fn check_address(kind: NodeKind, address: Option<&str>) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn consume_token(transaction: &mut Transaction<'_>, mut token: JoinToken) -> Result<(), ReadError> {
+fn consume_token(transaction: &mut CommandTransaction<'_>, mut token: JoinToken) -> Result<(), ReadError> {
     match &mut token.uses_left {
         None => Ok(()),
         Some(uses) if *uses > 1 => {
@@ -191,7 +198,7 @@ fn consume_token(transaction: &mut Transaction<'_>, mut token: JoinToken) -> Res
     }
 }
 
-pub(super) fn remove(transaction: &mut Transaction<'_>, id: NodeId) -> Result<OperationResult, Error> {
+pub(super) fn remove(transaction: &mut CommandTransaction<'_>, id: NodeId) -> Result<OperationResult, Error> {
     let node = expect_found(query::node(transaction, id)?, "node", &id.to_string())?;
     if node.kind == NodeKind::Replica {
         let nodes = query::nodes(transaction)?;
@@ -212,7 +219,10 @@ pub(super) fn remove(transaction: &mut Transaction<'_>, id: NodeId) -> Result<Op
     Ok(OperationResult { node: Some(id), ..OperationResult::one() })
 }
 
-pub(super) fn resize(transaction: &mut Transaction<'_>, seats: &[Seat]) -> Result<OperationResult, Error> {
+pub(super) fn resize(
+    transaction: &mut CommandTransaction<'_>,
+    seats: &[Seat],
+) -> Result<OperationResult, Error> {
     check_desired_replicas(seats)?;
     let mut kept = query::nodes(transaction)?;
     kept.retain(|node| node.kind == NodeKind::Replica && seats.iter().any(|seat| seat.name == node.name));
@@ -255,7 +265,7 @@ fn check_desired_replicas(seats: &[Seat]) -> Result<(), Refusal> {
 }
 
 pub(super) fn set_address(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     id: NodeId,
     address: Option<&str>,
 ) -> Result<OperationResult, Error> {
@@ -283,7 +293,7 @@ pub(super) fn set_address(
 }
 
 pub(super) fn bootstrap_message_log(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     replica: NodeId,
 ) -> Result<OperationResult, Error> {
     if let Some(founder) = query::message_log_bootstrap_replica(transaction)? {

@@ -9,12 +9,15 @@ use crate::outcome::{Error, Refusal};
 use crate::password::Password;
 use crate::query;
 use crate::state::{State, Status};
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 use revoq_rows::ReadError;
 
 use super::{OperationResult, certificates, check_length, check_limit, denials, tenants};
 
-pub(super) fn set(transaction: &mut Transaction<'_>, new: &NewPassword) -> Result<OperationResult, Error> {
+pub(super) fn set(
+    transaction: &mut CommandTransaction<'_>,
+    new: &NewPassword,
+) -> Result<OperationResult, Error> {
     check_client_id(new)?;
     check_is_no_token(transaction, new)?;
     tenants::expect_usable(transaction, &new.tenant)?;
@@ -42,7 +45,7 @@ pub(super) fn set(transaction: &mut Transaction<'_>, new: &NewPassword) -> Resul
     Ok(OperationResult::one())
 }
 
-fn check_is_no_token(transaction: &Transaction<'_>, new: &NewPassword) -> Result<(), Error> {
+fn check_is_no_token(transaction: &CommandTransaction<'_>, new: &NewPassword) -> Result<(), Error> {
     let Some(fingerprint) = &new.as_token else { return Ok(()) };
     match query::token(transaction, fingerprint)? {
         None => Ok(()),
@@ -74,7 +77,7 @@ fn detail(new: &NewPassword) -> String {
 }
 
 /// Counts the first password of a username, and returns its initial status.
-fn add(transaction: &mut Transaction<'_>, new: &NewPassword) -> Result<Status, Error> {
+fn add(transaction: &mut CommandTransaction<'_>, new: &NewPassword) -> Result<Status, Error> {
     let existing = query::passwords_of_device(transaction, &new.tenant, &new.device)?.len();
     let remedy = "delete passwords that the device no longer uses";
     check_limit("passwords_per_device_max", existing as u64, PASSWORDS_PER_DEVICE_MAX as u64, remedy)?;
@@ -85,7 +88,11 @@ fn add(transaction: &mut Transaction<'_>, new: &NewPassword) -> Result<Status, E
 /// Cuts the sessions of the previous password, and returns the status of the new one. The previous password
 /// counts as suspended, so that the device can resume its sessions. A new password does not lift a
 /// suspension.
-fn replace(transaction: &mut Transaction<'_>, before: &Password, new: &NewPassword) -> Result<Status, Error> {
+fn replace(
+    transaction: &mut CommandTransaction<'_>,
+    before: &Password,
+    new: &NewPassword,
+) -> Result<Status, Error> {
     let subject = format!("password {}/{}", before.tenant, before.username);
     if before.device != new.device {
         let remedy = "give another username, or delete this one first";
@@ -105,7 +112,7 @@ fn replace(transaction: &mut Transaction<'_>, before: &Password, new: &NewPasswo
     Ok(if before.status.state == State::Suspended { before.status } else { Status::INACTIVE })
 }
 
-fn row(transaction: &Transaction<'_>, new: &NewPassword, status: Status) -> Password {
+fn row(transaction: &CommandTransaction<'_>, new: &NewPassword, status: Status) -> Password {
     Password {
         tenant: new.tenant.clone(),
         username: new.username.clone(),
@@ -121,7 +128,7 @@ fn row(transaction: &Transaction<'_>, new: &NewPassword, status: Status) -> Pass
     }
 }
 
-fn link(transaction: &mut Transaction<'_>, password: &Password) {
+fn link(transaction: &mut CommandTransaction<'_>, password: &Password) {
     let Password { tenant, username, device, fingerprint, .. } = password;
     transaction.put(keys::password(tenant, username), password);
     transaction.put(keys::password_fingerprint(fingerprint), &(tenant, username));
@@ -130,7 +137,7 @@ fn link(transaction: &mut Transaction<'_>, password: &Password) {
 
 /// Updates the denied set from the statuses of a password and its device.
 pub(super) fn deny(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     password: &Password,
     device: Status,
 ) -> Result<bool, ReadError> {
@@ -143,7 +150,7 @@ pub(super) fn deny(
 
 /// Updates the password counts of the cluster and the tenant.
 fn count(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     change: impl Fn(u64) -> u64,
 ) -> Result<(), ReadError> {
@@ -153,7 +160,7 @@ fn count(
 
 /// Sets a password's status. `device` is the status of its device.
 pub(super) fn set_status(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     mut password: Password,
     status: Status,
     device: Status,
@@ -168,7 +175,7 @@ pub(super) fn set_status(
     Ok(())
 }
 
-fn unlink(transaction: &mut Transaction<'_>, password: &Password) -> Result<(), ReadError> {
+fn unlink(transaction: &mut CommandTransaction<'_>, password: &Password) -> Result<(), ReadError> {
     let Password { tenant, username, device, fingerprint, .. } = password;
     transaction.delete(keys::password(tenant, username));
     transaction.delete(keys::password_fingerprint(fingerprint));

@@ -7,13 +7,13 @@ use crate::names::{DeviceName, PolicyName, TenantName};
 use crate::outcome::{Error, Refusal};
 use crate::policy::{Attachment, Policy, TopicMap};
 use crate::query::{self, expect_found};
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 use revoq_rows::ReadError;
 
 use super::{OperationResult, check_limit, tenants};
 
 pub(super) fn apply(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     policy: &Policy,
     attachment: Option<&Attachment>,
@@ -58,7 +58,7 @@ pub(super) fn apply(
 }
 
 pub(super) fn set_attachment(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     policy: &PolicyName,
     attachment: &Attachment,
@@ -80,7 +80,7 @@ pub(super) fn set_attachment(
 }
 
 pub(super) fn delete(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     name: &PolicyName,
 ) -> Result<OperationResult, Error> {
@@ -99,7 +99,7 @@ pub(super) fn delete(
 }
 
 pub(super) fn set_topic_map(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     map: &TopicMap,
     set: bool,
@@ -136,7 +136,7 @@ pub(super) fn set_topic_map(
 
 /// Detaches a deleted device's policies, so that a later device with its name does not inherit them.
 pub(super) fn detach_all_from_device(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     device: &DeviceName,
 ) -> Result<(), ReadError> {
@@ -150,7 +150,7 @@ pub(super) fn detach_all_from_device(
 /// Removes a deleted tenant's policies, attachments and topic maps. Broker nodes infer these removals from
 /// the event that deletes the tenant.
 pub(super) fn remove_all_of_tenant(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
 ) -> Result<(), ReadError> {
     for (attachment, policy) in query::attachments(transaction, tenant, None)? {
@@ -168,7 +168,7 @@ pub(super) fn remove_all_of_tenant(
 
 /// Returns `false` if the policy was already attached.
 fn attach(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     policy: &PolicyName,
     attachment: &Attachment,
@@ -191,7 +191,7 @@ fn attach(
 
 /// Returns `false` if the policy was not attached.
 fn detach(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     policy: &PolicyName,
     attachment: &Attachment,
@@ -207,13 +207,13 @@ fn detach(
     Ok(true)
 }
 
-fn remove(transaction: &mut Transaction<'_>, tenant: &TenantName, name: &PolicyName) {
+fn remove(transaction: &mut CommandTransaction<'_>, tenant: &TenantName, name: &PolicyName) {
     transaction.delete(keys::policy(tenant, name));
     transaction.changes.push(Change::PolicyGone(tenant.clone(), name.clone()));
 }
 
 fn expect_policy(
-    transaction: &Transaction<'_>,
+    transaction: &CommandTransaction<'_>,
     tenant: &TenantName,
     name: &PolicyName,
 ) -> Result<Policy, Error> {
@@ -221,7 +221,7 @@ fn expect_policy(
 }
 
 fn add_audit_entry(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     name: &PolicyName,
     draft: AuditEntryDraft,

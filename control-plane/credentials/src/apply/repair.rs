@@ -15,13 +15,13 @@ use crate::event::Denial;
 use crate::keys;
 use crate::limits::REPAIR_MAX;
 use crate::outcome::Error;
-use crate::query::{self, RepairProgress, successor};
+use crate::query::{self, UpkeepRepairProgress, successor};
 use crate::records::{AuditEntry, Authority, Certificate};
 use crate::replay;
 use crate::selector::Selector;
 use crate::state::{State, Transition};
 use crate::token::Token;
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::{OperationResult, certificates, compromised, denials, incomplete, links, tokens};
@@ -29,7 +29,7 @@ use super::{OperationResult, certificates, compromised, denials, incomplete, lin
 /// In key order.
 const TABLES: [[u8; 2]; 4] = [keys::AUDIT, keys::AUTHORITIES, keys::CERTIFICATES, keys::TOKENS];
 
-pub(super) fn step(transaction: &mut Transaction<'_>) -> Result<OperationResult, Error> {
+pub(super) fn step(transaction: &mut CommandTransaction<'_>) -> Result<OperationResult, Error> {
     denials::unprune(transaction)?;
     let mut repair = query::repair(transaction)?;
     if let Some(from) = repair.next.take() {
@@ -47,8 +47,8 @@ pub(super) fn step(transaction: &mut Transaction<'_>) -> Result<OperationResult,
 
 /// Visits the next batch of rows and returns the key to resume from; `None` after the last row.
 fn visit(
-    transaction: &mut Transaction<'_>,
-    repair: &mut RepairProgress,
+    transaction: &mut CommandTransaction<'_>,
+    repair: &mut UpkeepRepairProgress,
     mut from: Vec<u8>,
 ) -> Result<Option<Vec<u8>>, ReadError> {
     let mut left = REPAIR_MAX;
@@ -75,8 +75,8 @@ fn visit(
 }
 
 fn audit_entry(
-    transaction: &mut Transaction<'_>,
-    repair: &mut RepairProgress,
+    transaction: &mut CommandTransaction<'_>,
+    repair: &mut UpkeepRepairProgress,
     entry: &AuditEntry,
 ) -> Result<(), ReadError> {
     repair.was_restored |= entry.action == "restore";
@@ -102,7 +102,7 @@ fn audit_entry(
     Ok(())
 }
 
-fn authority(transaction: &mut Transaction<'_>, authority: &Authority) -> Result<(), ReadError> {
+fn authority(transaction: &mut CommandTransaction<'_>, authority: &Authority) -> Result<(), ReadError> {
     if compromised::is_compromised(authority.status, true) {
         compromised::record_key(transaction, &authority.tenant, &authority.der)?;
     }
@@ -110,8 +110,8 @@ fn authority(transaction: &mut Transaction<'_>, authority: &Authority) -> Result
 }
 
 fn certificate(
-    transaction: &mut Transaction<'_>,
-    repair: &RepairProgress,
+    transaction: &mut CommandTransaction<'_>,
+    repair: &UpkeepRepairProgress,
     certificate: Certificate,
 ) -> Result<(), ReadError> {
     let device = query::device_status(transaction, &certificate.tenant, &certificate.device)?;
@@ -138,7 +138,7 @@ fn certificate(
     Ok(())
 }
 
-fn token(transaction: &mut Transaction<'_>, token: &Token) -> Result<(), ReadError> {
+fn token(transaction: &mut CommandTransaction<'_>, token: &Token) -> Result<(), ReadError> {
     let device = query::device_status(transaction, &token.tenant, &token.device)?;
     tokens::deny(transaction, token, device).map(drop)
 }

@@ -10,7 +10,7 @@ use crate::query::{self, AuditHead};
 use crate::records::{Node, NodeKind, SealedTicketKeys, Seat};
 use crate::restored::{RecalledCertificate, ReplayProgress, RestoreState};
 use crate::state::Status;
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 use crate::x509;
 
 use super::{OperationResult, certificates, first_use, nodes, settings};
@@ -21,7 +21,7 @@ const NODE_IDS_SKIPPED: u64 = 1_000_000;
 /// Replaces the lost replicas with a single replica. Also deletes the join tokens, which may have been used
 /// up since the backup, and replaces the ticket keys, which may have been retired.
 pub(super) fn restore(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     node: &Node,
     seats: &Vec<Seat>,
     ticket_keys: &SealedTicketKeys,
@@ -52,7 +52,7 @@ pub(super) fn restore(
 
 /// Adds a certificate that was issued or registered after the backup, from the text of its audit entry.
 pub(super) fn recall(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     recalled: &RecalledCertificate,
 ) -> Result<OperationResult, Error> {
     expect_restored(transaction)?;
@@ -87,7 +87,7 @@ pub(super) fn recall(
 
 /// Adds a certificate that was issued or registered after the backup, from the record of its audit entry.
 pub(super) fn certificate(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     new: &NewCertificate,
     issued: Millis,
 ) -> Result<OperationResult, Error> {
@@ -98,7 +98,7 @@ pub(super) fn certificate(
 
 /// Records the progress of the audit log replay. Devices are accepted once it is complete.
 pub(super) fn record_replay_progress(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     until: AuditHead,
     is_complete: bool,
     progress: Option<ReplayProgress>,
@@ -120,7 +120,7 @@ pub(super) fn record_replay_progress(
     Ok(OperationResult::one())
 }
 
-fn expect_restored(transaction: &Transaction<'_>) -> Result<RestoreState, Error> {
+fn expect_restored(transaction: &CommandTransaction<'_>) -> Result<RestoreState, Error> {
     let problem = "does not wait for the audit log of a lost one";
     let refusal = || Refusal::precondition("the cluster", problem, "there is nothing to replay").into();
     query::restored(transaction)?.ok_or_else(refusal)

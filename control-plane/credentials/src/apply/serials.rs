@@ -9,12 +9,12 @@ use crate::limits::{
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found, row};
 use crate::state::{State, Transition};
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 
 use super::{OperationResult, check_length, check_limit, transitions};
 
 pub(super) fn revoke(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     revoked: &RevokedSerial,
     comment: &str,
 ) -> Result<OperationResult, Error> {

@@ -9,12 +9,12 @@ use crate::query;
 use crate::records::SealedTicketKeys;
 use crate::settings::quota::{self, QuotaSettings};
 use crate::settings::{MESSAGE_ACCESS, MessageAccess, SettingError, definitions};
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 
 use super::{OperationResult, check_length};
 
 pub(super) fn set(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     key: &str,
     value: Option<&str>,
     expected: Option<&str>,
@@ -31,14 +31,14 @@ pub(super) fn set(
 }
 
 pub(super) fn withhold_payloads(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     expected: Option<&str>,
 ) -> Result<OperationResult, Error> {
     write(transaction, MESSAGE_ACCESS, Some(&MessageAccess::Withhold.to_string()), expected)
 }
 
 fn write(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     key: &str,
     value: Option<&str>,
     expected: Option<&str>,
@@ -68,7 +68,7 @@ fn write(
 
 /// Changes a quota setting of a tenant or of the cluster. Broker nodes are not notified.
 pub(super) fn set_quota(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     tenant: Option<&TenantName>,
     key: &str,
     value: Option<&str>,
@@ -111,7 +111,7 @@ fn is_default_unset(key: &str) -> bool {
 }
 
 pub(super) fn rotate_ticket_keys(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     keys: &SealedTicketKeys,
 ) -> Result<OperationResult, Error> {
     check_length("ticket keys", keys.0.len(), SEALED_BYTES_MAX)?;

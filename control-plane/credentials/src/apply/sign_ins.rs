@@ -6,12 +6,15 @@ use crate::limits::SIGN_INS_MAX;
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
 use crate::sign_in::{ConsoleSignIn, SignInStep, USE_RESOLUTION_MS};
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 use revoq_rows::ReadError;
 
 use super::{OperationResult, check_limit};
 
-pub(super) fn step(transaction: &mut Transaction<'_>, step: &SignInStep) -> Result<OperationResult, Error> {
+pub(super) fn step(
+    transaction: &mut CommandTransaction<'_>,
+    step: &SignInStep,
+) -> Result<OperationResult, Error> {
     match step {
         SignInStep::Offer { link, certificate, not_after } => {
             offer(transaction, *link, *certificate, *not_after)
@@ -23,7 +26,7 @@ pub(super) fn step(transaction: &mut Transaction<'_>, step: &SignInStep) -> Resu
 }
 
 fn offer(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     link: Fingerprint,
     certificate: Fingerprint,
     not_after: Millis,
@@ -43,7 +46,7 @@ fn offer(
 }
 
 fn redeem(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     link: &Fingerprint,
     cookie: Fingerprint,
     not_after: Millis,
@@ -66,7 +69,10 @@ fn redeem(
 }
 
 /// Records a use of a sign-in, without reviving one that has ended.
-fn record_use(transaction: &mut Transaction<'_>, cookie: &Fingerprint) -> Result<OperationResult, Error> {
+fn record_use(
+    transaction: &mut CommandTransaction<'_>,
+    cookie: &Fingerprint,
+) -> Result<OperationResult, Error> {
     let now = transaction.time;
     let found = query::sign_in(transaction, cookie)?.filter(|one| !one.has_ended(now));
     let stale = found.filter(|one| one.used.is_some_and(|used| now >= used.plus(USE_RESOLUTION_MS)));
@@ -77,7 +83,7 @@ fn record_use(transaction: &mut Transaction<'_>, cookie: &Fingerprint) -> Result
     Ok(OperationResult { changed: 1, ..OperationResult::default() })
 }
 
-fn end(transaction: &mut Transaction<'_>, cookie: &Fingerprint) -> Result<OperationResult, Error> {
+fn end(transaction: &mut CommandTransaction<'_>, cookie: &Fingerprint) -> Result<OperationResult, Error> {
     let found = query::sign_in(transaction, cookie)?;
     let sign_in = expect_found(found, "sign-in", "of this browser")?;
     // The administrator may be gone already.
@@ -88,7 +94,7 @@ fn end(transaction: &mut Transaction<'_>, cookie: &Fingerprint) -> Result<Operat
     Ok(OperationResult { changed: 1, ..OperationResult::default() })
 }
 
-fn administrator(transaction: &Transaction<'_>, certificate: &Fingerprint) -> Result<String, Error> {
+fn administrator(transaction: &CommandTransaction<'_>, certificate: &Fingerprint) -> Result<String, Error> {
     let found: Result<_, ReadError> = query::administrator_by_fingerprint(transaction, certificate);
     let administrator = expect_found(found?, "administrator with fingerprint", &certificate.to_string())?;
     Ok(format!("administrator {}", administrator.full_name()))

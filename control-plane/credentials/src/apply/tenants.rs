@@ -13,7 +13,7 @@ use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found, row};
 use crate::records::{Authority, Device, Tenant};
 use crate::state::{State, Status};
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 use revoq_rows::{ReadError, Reader};
 
 use super::{OperationResult, check_length, check_limit, compromised, first_use, links, policies};
@@ -21,7 +21,7 @@ use super::{OperationResult, check_length, check_limit, compromised, first_use, 
 const NAMES_ARE_NOT_USED_TWICE: &str = "it was deleted, and names are not used twice; give another name";
 
 pub(super) fn create_tenant(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     name: &TenantName,
 ) -> Result<OperationResult, Error> {
     if let Some(tenant) = row::<Tenant>(transaction, &keys::tenant(name))? {
@@ -43,7 +43,7 @@ pub(super) fn create_tenant(
 }
 
 pub(super) fn create_authority(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     authority: &Authority,
 ) -> Result<OperationResult, Error> {
     check_authority(transaction, authority)?;
@@ -61,7 +61,7 @@ pub(super) fn create_authority(
     Ok(OperationResult::one())
 }
 
-fn check_authority(transaction: &Transaction<'_>, authority: &Authority) -> Result<(), Error> {
+fn check_authority(transaction: &CommandTransaction<'_>, authority: &Authority) -> Result<(), Error> {
     let Authority { tenant, name, fingerprint, .. } = authority;
     check_length("authority certificate", authority.der.len(), CERTIFICATE_BYTES_MAX)?;
     check_length("sealed key", authority.sealed_key.as_ref().map_or(0, Vec::len), SEALED_BYTES_MAX)?;
@@ -109,7 +109,7 @@ fn check_authority(transaction: &Transaction<'_>, authority: &Authority) -> Resu
 }
 
 pub(super) fn create_device(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     name: &DeviceName,
     labels: &Labels,
@@ -136,7 +136,7 @@ pub(super) fn check_labels(labels: &Labels) -> Result<(), Refusal> {
 
 /// Writes a new device. For `made_by`, see [`Device`].
 pub(super) fn add_device(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     name: &DeviceName,
     labels: &Labels,
@@ -161,7 +161,10 @@ pub(super) fn add_device(
 }
 
 /// Removes a device whose certificates are deleted.
-pub(super) fn remove_device(transaction: &mut Transaction<'_>, device: &Device) -> Result<(), ReadError> {
+pub(super) fn remove_device(
+    transaction: &mut CommandTransaction<'_>,
+    device: &Device,
+) -> Result<(), ReadError> {
     let Device { tenant, name, labels, .. } = device;
     policies::detach_all_from_device(transaction, tenant, name)?;
     transaction.delete(keys::device(tenant, name));
@@ -173,7 +176,7 @@ pub(super) fn remove_device(transaction: &mut Transaction<'_>, device: &Device) 
 }
 
 /// Refuses a tenant that does not exist or no longer accepts additions.
-pub(super) fn expect_usable(transaction: &Transaction<'_>, name: &TenantName) -> Result<(), Error> {
+pub(super) fn expect_usable(transaction: &CommandTransaction<'_>, name: &TenantName) -> Result<(), Error> {
     let tenant = expect_found(query::tenant(transaction, name)?, "tenant", name.as_str())?;
     if tenant.status.state == State::Revoked {
         return Err(Refusal::precondition(
@@ -186,7 +189,7 @@ pub(super) fn expect_usable(transaction: &Transaction<'_>, name: &TenantName) ->
     Ok(())
 }
 
-fn created(transaction: &mut Transaction<'_>, subject: String, detail: String) {
+fn created(transaction: &mut CommandTransaction<'_>, subject: String, detail: String) {
     let after = State::Active.to_string();
     transaction.entries.push(AuditEntryDraft { subject, after, detail, ..AuditEntryDraft::default() });
 }

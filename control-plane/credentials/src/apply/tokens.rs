@@ -9,12 +9,15 @@ use crate::outcome::{Error, Refusal};
 use crate::query;
 use crate::state::{State, Status};
 use crate::token::Token;
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 use revoq_rows::ReadError;
 
 use super::{OperationResult, certificates, check_limit, denials, tenants};
 
-pub(super) fn add(transaction: &mut Transaction<'_>, new: &NewToken) -> Result<OperationResult, Error> {
+pub(super) fn add(
+    transaction: &mut CommandTransaction<'_>,
+    new: &NewToken,
+) -> Result<OperationResult, Error> {
     let NewToken { fingerprint, tenant, device, not_after } = new;
     tenants::expect_usable(transaction, tenant)?;
     if let Some(not_after) = not_after.filter(|not_after| *not_after < transaction.time) {
@@ -65,7 +68,7 @@ pub(super) fn add(transaction: &mut Transaction<'_>, new: &NewToken) -> Result<O
 
 /// Updates the denied set from the statuses of a token and its device.
 pub(super) fn deny(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     token: &Token,
     device: Status,
 ) -> Result<bool, ReadError> {
@@ -79,7 +82,7 @@ pub(super) fn deny(
 
 /// Sets a token's status. `device` is the status of its device.
 pub(super) fn set_status(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     mut token: Token,
     status: Status,
     device: Status,

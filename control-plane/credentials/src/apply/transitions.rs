@@ -12,7 +12,7 @@ use crate::query::{self, SelectorMatches, select};
 use crate::records::{Authority, Device, Tenant};
 use crate::selector::Selector;
 use crate::state::{IllegalTransition, RevocationReason, State, Status, Transition};
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 use revoq_rows::ReadError;
 
 use super::{
@@ -20,7 +20,7 @@ use super::{
 };
 
 pub(super) fn change(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     selector: &Selector,
     transition: Transition,
     comment: &str,
@@ -55,7 +55,7 @@ pub(super) fn detail(transition: Transition, done: &OperationResult, comment: &s
 /// The status after a transition. A key may turn out to be compromised after it was revoked for another
 /// reason.
 fn next(
-    transaction: &Transaction<'_>,
+    transaction: &CommandTransaction<'_>,
     status: Status,
     transition: Transition,
 ) -> Result<Result<Status, IllegalTransition>, ReadError> {
@@ -79,7 +79,7 @@ fn draft(subject: String, before: State, after: State) -> AuditEntryDraft {
 }
 
 fn change_tenant(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     mut tenant: Tenant,
     transition: Transition,
 ) -> Result<(OperationResult, AuditEntryDraft), Error> {
@@ -114,7 +114,7 @@ fn change_tenant(
 }
 
 fn change_authority(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     mut authority: Authority,
     transition: Transition,
 ) -> Result<(OperationResult, AuditEntryDraft), Error> {
@@ -150,7 +150,7 @@ fn change_authority(
 /// because the revoked authority's certificates would then be accepted again. The deletion is allowed if the
 /// authority was revoked as superseded.
 fn check_stays_denied(
-    transaction: &Transaction<'_>,
+    transaction: &CommandTransaction<'_>,
     subject: &str,
     authority: &Authority,
 ) -> Result<(), Error> {
@@ -176,7 +176,7 @@ fn check_stays_denied(
 /// Applies a transition to a device. Its credentials keep their own states, so that a reactivation restores
 /// them. Only deleting the device deletes them.
 fn change_device(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     mut device: Device,
     credentials: Vec<DeviceCredential>,
     transition: Transition,
@@ -205,7 +205,7 @@ fn change_device(
 
 /// Updates the denied set from the statuses of a credential and its device.
 pub(super) fn deny(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     credential: &DeviceCredential,
     device: Status,
 ) -> Result<bool, ReadError> {
@@ -218,7 +218,7 @@ pub(super) fn deny(
 
 /// Sets a credential's status. `device` is the status of its device.
 fn set_status(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     credential: DeviceCredential,
     status: Status,
     device: Status,
@@ -233,7 +233,7 @@ fn set_status(
 }
 
 fn delete(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     credential: DeviceCredential,
     device: Status,
 ) -> Result<bool, Error> {
@@ -245,7 +245,7 @@ fn delete(
 /// Applies a transition to each credential for which it is legal. An illegal transition is refused if a
 /// single credential is selected, and counted as unchanged otherwise.
 fn change_credentials(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     selector: &Selector,
     found: Vec<DeviceCredential>,
     transition: Transition,

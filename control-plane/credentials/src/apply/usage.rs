@@ -7,14 +7,14 @@ use crate::limits::{LAST_USED_RESOLUTION_MS, USAGE_REPORT_MAX};
 use crate::outcome::{Error, Refusal};
 use crate::query;
 use crate::state::State;
-use crate::transaction::{AuditEntryDraft, Transaction};
+use crate::transaction::{AuditEntryDraft, CommandTransaction};
 
 use super::OperationResult;
 
 /// Records uses of credentials. Unknown and deleted ones are skipped, because the report may predate their
 /// deletion. Broker nodes need no event; an activation gets an audit entry.
 pub(super) fn record(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     used: &[Fingerprint],
     time: Millis,
 ) -> Result<OperationResult, Error> {
@@ -42,7 +42,7 @@ pub(super) fn record(
 }
 
 /// Returns whether the use required a write.
-fn touch(transaction: &mut Transaction<'_>, mut credential: DeviceCredential, time: Millis) -> bool {
+fn touch(transaction: &mut CommandTransaction<'_>, mut credential: DeviceCredential, time: Millis) -> bool {
     let status = credential.status().used();
     let recent = credential.last_used().is_some_and(|last| time < last.plus(LAST_USED_RESOLUTION_MS));
     if status.is_none() && recent {

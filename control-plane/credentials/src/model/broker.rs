@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use revoq_rows::MemoryStore;
 
-use super::RevertedFix;
+use super::DisabledBugFix;
 use super::cluster::READ_SUCCEEDS;
 use super::pki::{PKI, START};
 use super::reference::ModelCredentialId;
@@ -18,7 +18,7 @@ pub(super) struct ModelBroker {
     pub(super) view: View,
     /// The live sessions, each with the principal that it was admitted with.
     pub(super) sessions: BTreeMap<ModelCredentialId, Principal>,
-    pub(super) reverted: Option<RevertedFix>,
+    pub(super) reverted: Option<DisabledBugFix>,
 }
 
 impl ModelBroker {
@@ -34,7 +34,7 @@ impl ModelBroker {
     }
 
     fn knows(&self, change: &Change) -> bool {
-        self.reverted != Some(RevertedFix::Pruning) || !matches!(change, Change::Horizon(_))
+        self.reverted != Some(DisabledBugFix::Pruning) || !matches!(change, Change::Horizon(_))
     }
 
     /// Applies an event, and returns the sessions that it cuts.
@@ -68,8 +68,8 @@ impl ModelBroker {
         let mut principal =
             AdmissionEvaluator::new(store).expect(READ_SUCCEEDS).principal(row?).expect(READ_SUCCEEDS);
         if let TransportCredential::Certificate { chain, .. } = &mut principal.credential
-            && (self.reverted == Some(RevertedFix::AuthorityPaths)
-                || (self.reverted == Some(RevertedFix::Replay)
+            && (self.reverted == Some(DisabledBugFix::AuthorityPaths)
+                || (self.reverted == Some(DisabledBugFix::Replay)
                     && chain.as_ref().is_some_and(|chain| chain.leaf.is_none())))
         {
             *chain = None;

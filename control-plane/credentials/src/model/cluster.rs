@@ -2,7 +2,7 @@
 
 use revoq_rows::MemoryStore;
 
-use super::RevertedFix;
+use super::DisabledBugFix;
 use crate::outcome::{Outcome, Refusal};
 use crate::plan::{self, MissingLinkScan};
 use crate::query::{self, AuditHead};
@@ -21,7 +21,7 @@ pub(super) struct ModelCluster {
     pub(super) time: Millis,
     /// Events that have not been delivered to the broker node yet.
     pub(super) events: Vec<Event>,
-    pub(super) reverted: Option<RevertedFix>,
+    pub(super) reverted: Option<DisabledBugFix>,
 }
 
 pub(super) fn replica(number: u8) -> Node {
@@ -53,7 +53,7 @@ impl ModelCluster {
 
     /// One step of the leader's background work; false if there is none.
     pub(super) fn upkeep(&mut self) -> bool {
-        if self.reverted == Some(RevertedFix::AuthorityPaths) {
+        if self.reverted == Some(DisabledBugFix::AuthorityPaths) {
             return false;
         }
         if query::needs_repair(&self.store, self.time).expect(READ_SUCCEEDS) {
@@ -92,7 +92,7 @@ impl ModelCluster {
         if let Operation::Transition { selector, .. } = &operation {
             self.prepare(selector);
         }
-        if self.reverted != Some(RevertedFix::Replay) {
+        if self.reverted != Some(DisabledBugFix::Replay) {
             for certificate in plan::precautions(&self.store, &operation).expect(READ_SUCCEEDS) {
                 let (selector, transition) = (Selector::Id(certificate.id), Transition::Suspend);
                 // The certificate may already be suspended.
@@ -178,7 +178,7 @@ impl ModelCluster {
     }
 
     fn redo(&mut self, mut entry: AuditEntry) {
-        if self.reverted == Some(RevertedFix::Replay) {
+        if self.reverted == Some(DisabledBugFix::Replay) {
             entry.record = None;
         }
         // A refusal means that the change was already applied, or that its credential is lost. The comparison

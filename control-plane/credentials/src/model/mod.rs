@@ -20,7 +20,7 @@ const STEPS: usize = 120;
 
 /// A fix that a run disables, to show that the model detects the resulting bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum RevertedFix {
+enum DisabledBugFix {
     /// Principals name only their nearest authority, and higher authorities deny each certificate
     /// individually.
     AuthorityPaths,
@@ -54,7 +54,7 @@ impl SeededRng {
 }
 
 /// Runs one seed. The error holds the trace of steps and the first violation.
-fn run(seed: u64, reverted: Option<RevertedFix>) -> Result<(), String> {
+fn run(seed: u64, reverted: Option<DisabledBugFix>) -> Result<(), String> {
     let mut world = ModelTestRun::new(seed, reverted);
     let result = (0..STEPS).try_for_each(|_| world.step());
     result.map_err(|violation| format!("{}\nseed {seed}: {violation}", world.trace().join("\n")))
@@ -77,28 +77,28 @@ fn admission_matches_the_reference() {
     }
 }
 
-fn assert_found(reverted: RevertedFix, violation: &str) {
+fn assert_found(reverted: DisabledBugFix, violation: &str) {
     let ends_in_it = |seed| run(seed, Some(reverted)).is_err_and(|trace| trace.contains(violation));
     assert!((0..1_000).any(ends_in_it), "no run without the fix {reverted:?} ends in `{violation}`");
 }
 
 #[test]
 fn finds_certificates_that_outlive_a_revoked_root() {
-    assert_found(RevertedFix::AuthorityPaths, "is accepted, although an authority above it is denied");
+    assert_found(DisabledBugFix::AuthorityPaths, "is accepted, although an authority above it is denied");
 }
 
 #[test]
 fn finds_revocations_that_a_replay_loses() {
-    assert_found(RevertedFix::Replay, "is accepted, although an authority above it is denied");
-    assert_found(RevertedFix::Replay, "is accepted, although it is denied");
+    assert_found(DisabledBugFix::Replay, "is accepted, although an authority above it is denied");
+    assert_found(DisabledBugFix::Replay, "is accepted, although it is denied");
 }
 
 #[test]
 fn finds_denials_that_a_wrong_clock_prunes() {
-    assert_found(RevertedFix::Pruning, "is accepted, although it is denied");
+    assert_found(DisabledBugFix::Pruning, "is accepted, although it is denied");
 }
 
 #[test]
 fn finds_certificates_taken_from_another_tenant() {
-    assert_found(RevertedFix::Overlaps, "was taken from another tenant");
+    assert_found(DisabledBugFix::Overlaps, "was taken from another tenant");
 }

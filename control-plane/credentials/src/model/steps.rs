@@ -11,7 +11,7 @@ use super::pki::{DAY, FIRST_OWN_CA, PKI, START};
 use super::reference::{
     ModelCredentialId, ReferenceAuthority, ReferenceModel, ReferenceRevokedSerial, TENANTS, TransitionTarget,
 };
-use super::{RevertedFix, SeededRng};
+use super::{DisabledBugFix, SeededRng};
 use crate::query::{self, AdmissionEvaluator};
 use crate::*;
 
@@ -59,7 +59,7 @@ fn labels(device: usize) -> Labels {
 }
 
 impl ModelTestRun {
-    pub(super) fn new(seed: u64, reverted: Option<RevertedFix>) -> ModelTestRun {
+    pub(super) fn new(seed: u64, reverted: Option<DisabledBugFix>) -> ModelTestRun {
         let cluster = ModelCluster {
             store: MemoryStore::new(),
             revision: Revision(0),
@@ -114,7 +114,7 @@ impl ModelTestRun {
         self.reference.step += 1;
         self.clocks.advance(1_000);
         let replica = self.random.below(REPLICAS);
-        let uses_wall = self.cluster.reverted == Some(RevertedFix::Pruning);
+        let uses_wall = self.cluster.reverted == Some(DisabledBugFix::Pruning);
         self.cluster.time = if uses_wall { self.clocks.wall(replica) } else { self.clocks.stamp(replica) };
         // Most certificates go to one tenant, so that they exceed its limits.
         let tenant = usize::from(self.random.one_in(4));
@@ -240,14 +240,14 @@ impl ModelTestRun {
             return Ok(());
         };
         if !self.is_cluster_administrator() {
-            if placed.crosses_tenants && self.cluster.reverted != Some(RevertedFix::Overlaps) {
+            if placed.crosses_tenants && self.cluster.reverted != Some(DisabledBugFix::Overlaps) {
                 return Ok(());
             }
             let path = self.reference.path(leaf, given, None);
             let claims = |one: &ReferenceAuthority| {
                 one.has_first_use && one.status.state != State::Deleted && path.contains(&one.ca)
             };
-            if self.is_exact_or(RevertedFix::Overlaps)
+            if self.is_exact_or(DisabledBugFix::Overlaps)
                 && self.reference.authorities.iter().any(|one| one.tenant != tenant && claims(one))
             {
                 return Err(format!("leaf {leaf} was taken from another tenant"));
@@ -259,7 +259,7 @@ impl ModelTestRun {
         self.commit_certificate(leaf, new, (tenant, device), given)
     }
 
-    fn is_exact_or(&self, reverted: RevertedFix) -> bool {
+    fn is_exact_or(&self, reverted: DisabledBugFix) -> bool {
         self.is_exact || self.cluster.reverted == Some(reverted)
     }
 
@@ -503,7 +503,7 @@ impl ModelTestRun {
     }
 
     fn restore(&mut self) {
-        if self.cluster.reverted == Some(RevertedFix::AuthorityPaths) {
+        if self.cluster.reverted == Some(DisabledBugFix::AuthorityPaths) {
             return;
         }
         self.trace.push(format!("restore the backup of step {}", self.backup.1.step));

@@ -65,7 +65,7 @@ pub use select::{SelectorMatches, select};
 pub use sign_ins::{sign_in, sign_ins};
 pub use snapshot::{SnapshotCursor, snapshot};
 pub use tokens::{TokenFilter, list_tokens, token, token_by_id, tokens_of_device};
-pub(crate) use upkeep::{RepairProgress, horizon, repair};
+pub(crate) use upkeep::{UpkeepRepairProgress, horizon, repair};
 pub use upkeep::{is_linked, is_migrated, needs_repair, next_to_link};
 
 /// The cluster's row counts, excluding deleted objects.

@@ -14,7 +14,7 @@ use super::{row, rows};
 
 /// The progress of the repair.
 #[derive(Debug, Encode, Decode)]
-pub(crate) struct RepairProgress {
+pub(crate) struct UpkeepRepairProgress {
     /// The next key to visit; `None` when the repair is complete.
     #[cbor(n(0), with = "crate::codec::optional_bytes", has_nil)]
     pub(crate) next: Option<Vec<u8>>,
@@ -26,9 +26,12 @@ pub(crate) struct RepairProgress {
     pub(crate) suspect_tenants: BTreeSet<TenantName>,
 }
 
-pub(crate) fn repair(reader: &dyn Reader) -> Result<RepairProgress, ReadError> {
-    let not_begun =
-        || RepairProgress { next: Some(Vec::new()), was_restored: false, suspect_tenants: BTreeSet::new() };
+pub(crate) fn repair(reader: &dyn Reader) -> Result<UpkeepRepairProgress, ReadError> {
+    let not_begun = || UpkeepRepairProgress {
+        next: Some(Vec::new()),
+        was_restored: false,
+        suspect_tenants: BTreeSet::new(),
+    };
     Ok(row(reader, &keys::repair())?.unwrap_or_else(not_begun))
 }
 
@@ -37,7 +40,7 @@ pub fn is_migrated(reader: &dyn Reader) -> Result<bool, ReadError> {
     Ok(repair(reader)?.next.is_none())
 }
 
-/// Whether [`Operation::RepairProgress`](crate::Operation::RepairProgress) has work to do: the migration is unfinished, or
+/// Whether [`Operation::UpkeepRepairProgress`](crate::Operation::UpkeepRepairProgress) has work to do: the migration is unfinished, or
 /// the pruning horizon is in the future.
 pub fn needs_repair(reader: &dyn Reader, now: Millis) -> Result<bool, ReadError> {
     Ok(!is_migrated(reader)? || horizon(reader)? > now)

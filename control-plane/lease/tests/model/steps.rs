@@ -61,7 +61,7 @@ pub(crate) enum ModelStep {
     /// The broker's process is killed, and its node never runs again.
     Exit(usize),
     /// A new node examines its evidence and reports the broker as exited: `RuntimeDirectory::examine`,
-    /// `Api::remove_exited`.
+    /// `GrpcApi::remove_exited`.
     ReportExit { broker: usize, evidence: ExitEvidence },
     /// Fault only: `LeaseKeeper::settle` obtains its proof.
     Settle(usize),

@@ -6,7 +6,7 @@ use super::{CommandOrigin, groups, progress, sessions, wills};
 use crate::command::{ClaimCommand, Client, DetachCommand, Fingerprint, UpgradeRule, WillAuthorization};
 use crate::keys;
 use crate::records::{DeliveryProgressRow, PurgedCredentialRow, SessionRow, WillRow};
-use crate::transaction::Transaction;
+use crate::transaction::LogEntryTransaction;
 use crate::{Effect, Outcome, Position, Process};
 
 /// How long the previous node may take to report a clean DISCONNECT after a takeover, in milliseconds.
@@ -15,7 +15,7 @@ const DISCONNECT_GRACE_MS: u64 = 1000;
 /// Assigns the client ID to a connection. From this position on, the previous connection is fenced, whichever
 /// node it is on.
 pub(super) fn claim(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     CommandOrigin { process, number: command, position }: CommandOrigin,
     claim: &ClaimCommand<'_>,
 ) -> Result<Outcome, ReadError> {
@@ -76,7 +76,7 @@ pub(super) fn claim(
 /// Returns the will to store. A will that is denied now may be allowed by the time it fires, so such a will
 /// is also stored if [`UpgradeRule::AuthorizeWills`] is enabled.
 fn stored_will(
-    transaction: &Transaction<'_>,
+    transaction: &LogEntryTransaction<'_>,
     claim: &ClaimCommand<'_>,
 ) -> Result<Option<WillRow>, ReadError> {
     let will = match claim.denied_will {
@@ -93,7 +93,7 @@ fn stored_will(
 
 /// Indexes a connected session by its process and by its client's credentials.
 fn index_connection(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     key: &[u8],
     process: &Process,
     claim: Position,
@@ -106,7 +106,7 @@ fn index_connection(
 }
 
 /// Whether a credential has become invalid since the client was accepted.
-fn is_outdated(transaction: &Transaction<'_>, claim: &ClaimCommand<'_>) -> Result<bool, ReadError> {
+fn is_outdated(transaction: &LogEntryTransaction<'_>, claim: &ClaimCommand<'_>) -> Result<bool, ReadError> {
     for fingerprint in &claim.fingerprints {
         let purged = transaction.row::<PurgedCredentialRow>(&keys::purged(fingerprint))?;
         if purged.is_some_and(|purged| claim.revision < purged.revision) {
@@ -118,7 +118,7 @@ fn is_outdated(transaction: &Transaction<'_>, claim: &ClaimCommand<'_>) -> Resul
 
 /// Returns the session to resume, removed from all indexes. Ends the session if it cannot be resumed.
 fn take_over(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     key: &[u8],
     clean_start: bool,
 ) -> Result<Option<SessionRow>, ReadError> {
@@ -149,7 +149,7 @@ fn take_over(
 /// Holds back the will of a connection that is taken over. Its client may have just disconnected cleanly, in
 /// which case its node will report that.
 fn hold_takeover_will(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     session_key: &[u8],
     session: &SessionRow,
     will: WillRow,
@@ -164,7 +164,10 @@ fn hold_takeover_will(
 }
 
 /// Removes and returns the will of a connection that was taken over, if it is still held back.
-fn take_takeover_will(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<Option<WillRow>, ReadError> {
+fn take_takeover_will(
+    transaction: &mut LogEntryTransaction<'_>,
+    key: &[u8],
+) -> Result<Option<WillRow>, ReadError> {
     let will = transaction.row::<WillRow>(key)?;
     if let Some(will) = &will {
         transaction.delete(key.to_vec());
@@ -174,7 +177,7 @@ fn take_takeover_will(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<O
 }
 
 /// Fires the will of a connection that was taken over, because its node did not report how it ended.
-pub(super) fn handle_timer(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<(), ReadError> {
+pub(super) fn handle_timer(transaction: &mut LogEntryTransaction<'_>, key: &[u8]) -> Result<(), ReadError> {
     let Some(will) = take_takeover_will(transaction, key)? else { return Ok(()) };
     wills::fire_as(transaction, keys::tenant(key)?, will.author, &will.message)
 }
@@ -182,7 +185,7 @@ pub(super) fn handle_timer(transaction: &mut Transaction<'_>, key: &[u8]) -> Res
 /// Returns the outcome of a resent claim, if the claim that the command made when it was first applied is
 /// still current.
 pub(super) fn recover_outcome(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     CommandOrigin { process, number, .. }: CommandOrigin,
     claim: &ClaimCommand<'_>,
 ) -> Result<Outcome, ReadError> {
@@ -201,7 +204,7 @@ pub(super) fn recover_outcome(
 /// lost. The will was published at the time of the loss. If the session was one that ends with its
 /// connection, it no longer exists and cannot be restored.
 pub(super) fn reattach(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     process: Process,
     client: &Client<'_>,
     claim: Position,
@@ -225,7 +228,7 @@ pub(super) fn reattach(
 
 /// Handles the end of a connection: the session goes offline, or ends too.
 pub(super) fn detach(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     detach: &DetachCommand<'_>,
 ) -> Result<Outcome, ReadError> {
     let (key, tenant) = (keys::session(&detach.client), detach.client.tenant);
@@ -267,7 +270,7 @@ enum WillDisposition {
 }
 
 fn will_disposition(
-    transaction: &Transaction<'_>,
+    transaction: &LogEntryTransaction<'_>,
     detach: &DetachCommand<'_>,
 ) -> Result<WillDisposition, ReadError> {
     Ok(match detach.will_check {

@@ -6,11 +6,11 @@ use super::{STEP_ROWS, publishing, queues, sessions};
 use crate::command::{Client, DiscardTarget, SweepQueueCommand};
 use crate::keys;
 use crate::records::SessionRow;
-use crate::transaction::Transaction;
+use crate::transaction::LogEntryTransaction;
 use crate::{Effect, Outcome, Position};
 
 pub(super) fn perform(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     discard: &DiscardTarget<'_>,
 ) -> Result<Outcome, ReadError> {
     match discard {
@@ -30,7 +30,7 @@ pub(super) fn perform(
 /// Removes the state of a deleted tenant, one step at a time. If a session or retained message is newer than
 /// `until`, a new tenant has reused the tenant name and owns the remaining rows.
 fn delete_tenant(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     until: Position,
 ) -> Result<Outcome, ReadError> {
@@ -75,7 +75,7 @@ fn delete_tenant(
 
 /// Ends a session if it still exists. A connected session is ended only if `disconnects` is set.
 fn end(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     client: &Client<'_>,
     number: Position,
     disconnects: bool,

@@ -8,10 +8,10 @@
 use bytes::Bytes;
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::{AdmissionMode, POSITIONS_PER_STEP, STEP_ROWS, publishing, queues};
+use super::{POSITIONS_PER_STEP, QueueRejectionHandling, STEP_ROWS, publishing, queues};
 use crate::keys;
 use crate::records::{DeliveryProgressRow, MessageRow, QueueRow, SharedSubscriptionRow};
-use crate::transaction::Transaction;
+use crate::transaction::LogEntryTransaction;
 use crate::{Effect, Position, UpgradeRule};
 
 /// The maximum number of messages redistributed in one step. Each needs a position.
@@ -22,7 +22,7 @@ type GroupMember = (u64, Position);
 
 /// Makes a connected session a member of the shared subscription `filter`.
 pub(super) fn join(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     (tenant, session): (&str, Position),
     filter: &str,
     (group, number): GroupMember,
@@ -40,7 +40,7 @@ pub(super) fn join(
 
 /// Marks a session as connected in each of its shared subscriptions.
 pub(super) fn go_online(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     groups: &[GroupMember],
 ) -> Result<(), ReadError> {
@@ -56,7 +56,7 @@ pub(super) fn go_online(
 }
 
 fn mark_connected(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     (group, queue): GroupMember,
     mut row: SharedSubscriptionRow,
@@ -73,7 +73,7 @@ fn mark_connected(
 
 /// Marks a session as offline in each of its shared subscriptions.
 pub(super) fn go_offline(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     groups: &[GroupMember],
 ) -> Result<(), ReadError> {
@@ -91,7 +91,7 @@ pub(super) fn go_offline(
 }
 
 fn mark_disconnected(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     (group, queue): GroupMember,
     row: &mut SharedSubscriptionRow,
@@ -106,7 +106,7 @@ fn mark_disconnected(
 
 /// Removes a member. Its queued messages go to the other members, or are discarded if it was the last member.
 pub(super) fn leave(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     (tenant, session): (&str, Position),
     (group, number): GroupMember,
 ) -> Result<(), ReadError> {
@@ -134,7 +134,7 @@ pub(super) fn leave(
 
 /// Writes the row, and announces its member counts to broker nodes.
 fn store_and_announce(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     group: u64,
     row: &SharedSubscriptionRow,
@@ -154,7 +154,7 @@ fn store_and_announce(
 }
 
 fn change_progress(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     (tenant, session): (&str, Position),
     change: impl FnOnce(&mut Vec<GroupMember>),
 ) -> Result<(), ReadError> {
@@ -168,7 +168,7 @@ fn change_progress(
 
 /// Returns the messages that the client may have received with QoS 2. No other member may receive them.
 fn in_flight_qos2(
-    transaction: &Transaction<'_>,
+    transaction: &LogEntryTransaction<'_>,
     (tenant, session): (&str, Position),
 ) -> Result<Vec<Position>, ReadError> {
     let progress = transaction.row::<DeliveryProgressRow>(&keys::progress(tenant, session))?;
@@ -180,7 +180,7 @@ fn in_flight_qos2(
 /// Chooses the next member in turn, among the connected members if there are any. Returns the key and row of
 /// its queue.
 pub(super) fn choose(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     group: u64,
 ) -> Result<Option<(Vec<u8>, QueueRow)>, ReadError> {
@@ -191,7 +191,7 @@ pub(super) fn choose(
 
 /// Returns a shared subscription and the queue of the member whose turn it is.
 pub(super) fn next_member(
-    transaction: &Transaction<'_>,
+    transaction: &LogEntryTransaction<'_>,
     tenant: &str,
     group: u64,
 ) -> Result<Option<(SharedSubscriptionRow, QueueRow)>, ReadError> {
@@ -209,7 +209,7 @@ pub(super) fn next_member(
 /// Returns the first member in a range of queue numbers. Former members keep their rows until a connected
 /// member has taken their messages.
 fn first_member(
-    transaction: &Transaction<'_>,
+    transaction: &LogEntryTransaction<'_>,
     (tenant, group): (&str, u64),
     is_connected: bool,
     (mut from, to): (u64, u64),
@@ -238,7 +238,7 @@ fn first_member(
 
 /// Schedules [`redistribute`] to run now, starting from the first member.
 fn schedule_redistribution(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     group: u64,
     row: &mut SharedSubscriptionRow,
@@ -248,7 +248,7 @@ fn schedule_redistribution(
 }
 
 /// Runs one step of redistributing messages from offline and former members to connected members.
-pub(super) fn redistribute(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<(), ReadError> {
+pub(super) fn redistribute(transaction: &mut LogEntryTransaction<'_>, key: &[u8]) -> Result<(), ReadError> {
     let (tenant, group) = (keys::tenant(key)?, keys::last_number(key)?.0);
     let row = transaction.row::<SharedSubscriptionRow>(key)?;
     let Some(SharedSubscriptionRow { members, present, redistribute_after: Some(mut done), .. }) = row else {
@@ -289,7 +289,7 @@ pub(super) fn redistribute(transaction: &mut Transaction<'_>, key: &[u8]) -> Res
 
 /// Redistributes one member's messages, unless it is connected. Returns `false` if more may remain.
 fn drain_member(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     group: u64,
     queue: &QueueRow,
@@ -324,7 +324,7 @@ fn drain_member(
 /// Moves a message to the queue of the next member in turn. The message gets a new position, because that
 /// member's session may already have read past the old position.
 fn move_message(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     group: u64,
     from: Position,
@@ -344,7 +344,7 @@ fn move_message(
             (position, publisher),
             vec![member],
             (&message, expires),
-            AdmissionMode::Moved,
+            QueueRejectionHandling::Moved,
         )?;
     }
     Ok(())

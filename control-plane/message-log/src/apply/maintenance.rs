@@ -9,14 +9,14 @@ use crate::command::{LogCommand, PurgeCredentialCommand};
 use crate::entry::Process;
 use crate::keys;
 use crate::records::{NodeRow, PurgedCredentialRow, SessionRow};
-use crate::transaction::Transaction;
+use crate::transaction::LogEntryTransaction;
 
 /// How long a claim may remain in flight, in milliseconds, if it was evaluated before its credential became
 /// invalid.
 const PURGE_RETENTION_MS: u64 = 24 * 3_600 * 1000;
 
 pub(super) fn perform(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     command: &LogCommand<'_>,
 ) -> Result<Outcome, ReadError> {
     match command {
@@ -41,7 +41,10 @@ pub(super) fn perform(
 /// Makes `process` the current process of its node. A process numbers its commands from 1. In-flight commands
 /// of the previous process are ignored unless the previous process is registered again. It is registered
 /// again when the stream of an exited process opens late and briefly displaces the live process.
-fn register_process(transaction: &mut Transaction<'_>, process: Process) -> Result<Outcome, ReadError> {
+fn register_process(
+    transaction: &mut LogEntryTransaction<'_>,
+    process: Process,
+) -> Result<Outcome, ReadError> {
     let key = keys::node(process.node);
     let known = transaction.row::<NodeRow>(&key)?;
     if known.is_none_or(|known| known.process != process) {
@@ -53,7 +56,7 @@ fn register_process(transaction: &mut Transaction<'_>, process: Process) -> Resu
     Ok(Outcome::Done)
 }
 
-fn tick(transaction: &mut Transaction<'_>) -> Result<Outcome, ReadError> {
+fn tick(transaction: &mut LogEntryTransaction<'_>) -> Result<Outcome, ReadError> {
     let (from, to) = keys::timers_before(transaction.time.saturating_add(1));
     let due = transaction.scan(&from, &to, STEP_ROWS)?;
     for (key, _) in &due {
@@ -72,7 +75,10 @@ fn tick(transaction: &mut Transaction<'_>) -> Result<Outcome, ReadError> {
 }
 
 /// Marks the clients of a lost process as offline.
-fn handle_process_lost(transaction: &mut Transaction<'_>, process: &Process) -> Result<Outcome, ReadError> {
+fn handle_process_lost(
+    transaction: &mut LogEntryTransaction<'_>,
+    process: &Process,
+) -> Result<Outcome, ReadError> {
     let prefix = keys::held(process);
     let held = transaction.scan_prefix(prefix.clone(), STEP_ROWS)?;
     for (index, _) in &held {
@@ -87,7 +93,10 @@ fn handle_process_lost(transaction: &mut Transaction<'_>, process: &Process) -> 
 }
 
 /// Ends the sessions that used a credential, and rejects claims that were evaluated before it became invalid.
-fn purge(transaction: &mut Transaction<'_>, purge: &PurgeCredentialCommand) -> Result<Outcome, ReadError> {
+fn purge(
+    transaction: &mut LogEntryTransaction<'_>,
+    purge: &PurgeCredentialCommand,
+) -> Result<Outcome, ReadError> {
     record_purge(transaction, purge)?;
     let prefix = keys::credential_sessions(&purge.fingerprint);
     let used = transaction.scan_prefix(prefix.clone(), STEP_ROWS)?;
@@ -105,7 +114,10 @@ fn purge(transaction: &mut Transaction<'_>, purge: &PurgeCredentialCommand) -> R
 }
 
 /// Records the latest revision that invalidated a credential.
-fn record_purge(transaction: &mut Transaction<'_>, purge: &PurgeCredentialCommand) -> Result<(), ReadError> {
+fn record_purge(
+    transaction: &mut LogEntryTransaction<'_>,
+    purge: &PurgeCredentialCommand,
+) -> Result<(), ReadError> {
     let key = keys::purged(&purge.fingerprint);
     if let Some(before) = transaction.row::<PurgedCredentialRow>(&key)? {
         if before.revision >= purge.revision {

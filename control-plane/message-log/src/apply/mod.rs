@@ -25,10 +25,10 @@ use crate::command::{FETCHED_MAX, GROUPS_MAX, SharedPublishCommand, WILLS_MAX};
 use crate::entry::{CommandBatch, MessageLogEntry, Process};
 use crate::keys;
 use crate::records::NodeRow;
-use crate::transaction::Transaction;
+use crate::transaction::LogEntryTransaction;
 use crate::{Effect, LogCommand, Outcome, Position};
-use quotas::AdmissionMode;
 pub(crate) use quotas::EvictionBudget;
+use quotas::QueueRejectionHandling;
 
 /// The result of applying an entry.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -66,7 +66,7 @@ pub fn apply(reader: &dyn revoq_rows::Reader, index: u64, entry: &Bytes) -> Resu
     let Ok(parsed) = revoq_rows::decode::<MessageLogEntry<'_>>(entry) else {
         return Ok(AppliedEntry::default());
     };
-    let mut transaction = Transaction::new(reader, index, &parsed)?;
+    let mut transaction = LogEntryTransaction::new(reader, index, &parsed)?;
     for batch in &parsed.batches {
         match batch.from {
             Some(process) => apply_node_batch(&mut transaction, entry, batch, process)?,
@@ -79,7 +79,7 @@ pub fn apply(reader: &dyn revoq_rows::Reader, index: u64, entry: &Bytes) -> Resu
 
 /// Applies the commands of a broker node, each once and in order.
 fn apply_node_batch(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     entry: &Bytes,
     batch: &CommandBatch<'_>,
     to: Process,
@@ -145,7 +145,10 @@ fn next_command<'b>(decoder: &mut Decoder<'b>) -> Option<Option<LogCommand<'b>>>
 }
 
 /// Applies commands from the leader and administrators. Any that do not fit in the entry must be resubmitted.
-fn apply_leader_batch(transaction: &mut Transaction<'_>, batch: &CommandBatch<'_>) -> Result<(), ReadError> {
+fn apply_leader_batch(
+    transaction: &mut LogEntryTransaction<'_>,
+    batch: &CommandBatch<'_>,
+) -> Result<(), ReadError> {
     let mut decoder = Decoder::new(batch.commands);
     let mut number = batch.first;
     while decoder.position() < batch.commands.len() {
@@ -164,7 +167,7 @@ fn apply_leader_batch(transaction: &mut Transaction<'_>, batch: &CommandBatch<'_
 }
 
 fn perform(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     entry: &Bytes,
     origin: CommandOrigin,
     command: &LogCommand<'_>,
@@ -197,7 +200,7 @@ fn perform(
                 Position::START,
                 &message,
                 groups,
-                AdmissionMode::BestEffort,
+                QueueRejectionHandling::BestEffort,
             )
         }
         LogCommand::ConfirmWill(will) => {
@@ -221,7 +224,7 @@ fn perform(
 
 /// Reconstructs the outcome of a command that was already applied, but whose response was lost.
 fn recover_outcome(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     entry: &Bytes,
     origin: CommandOrigin,
     command: &LogCommand<'_>,

@@ -6,12 +6,12 @@ use super::queues;
 use crate::command::{InFlightMessage, Session};
 use crate::keys;
 use crate::records::{ConsumerActivity, DeliveryProgressRow, QueueMembership};
-use crate::transaction::Transaction;
+use crate::transaction::LogEntryTransaction;
 use crate::{Outcome, Position};
 
 /// Returns the progress of a session, if the session is persistent and this claim is still current.
 pub(super) fn current(
-    transaction: &Transaction<'_>,
+    transaction: &LogEntryTransaction<'_>,
     session: &Session<'_>,
 ) -> Result<Option<DeliveryProgressRow>, ReadError> {
     let row = transaction.row::<DeliveryProgressRow>(&keys::progress(session.tenant, session.number))?;
@@ -20,7 +20,7 @@ pub(super) fn current(
 
 /// Records that a session's client has connected or gone offline. Returns the session's shared subscriptions.
 pub(super) fn set_connected(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     (tenant, session): (&str, Position),
     is_connected: bool,
 ) -> Result<Vec<(u64, Position)>, ReadError> {
@@ -36,10 +36,10 @@ pub(super) fn set_connected(
 /// Updates the progress of a session. If `is_final_report` is set, a final report from the connection that
 /// was just taken over is also accepted.
 fn change(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     session: &Session<'_>,
     is_final_report: bool,
-    change: impl FnOnce(&mut Transaction<'_>, &mut DeliveryProgressRow) -> Result<(), ReadError>,
+    change: impl FnOnce(&mut LogEntryTransaction<'_>, &mut DeliveryProgressRow) -> Result<(), ReadError>,
 ) -> Result<Outcome, ReadError> {
     let key = keys::progress(session.tenant, session.number);
     let Some(mut row) = transaction.row::<DeliveryProgressRow>(&key)? else { return Ok(Outcome::TakenOver) };
@@ -54,7 +54,7 @@ fn change(
 }
 
 pub(super) fn release_packet_id(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     session: &Session<'_>,
     packet_id: u16,
 ) -> Result<Outcome, ReadError> {
@@ -66,7 +66,7 @@ pub(super) fn release_packet_id(
 }
 
 pub(super) fn sent(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     session: &Session<'_>,
     exchanges: &[InFlightMessage],
 ) -> Result<Outcome, ReadError> {
@@ -87,7 +87,7 @@ pub(super) fn sent(
 
 /// Records that the client has received these messages. Only their packet identifiers remain.
 pub(super) fn received(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     session: &Session<'_>,
     packet_ids: &[u16],
 ) -> Result<Outcome, ReadError> {
@@ -101,7 +101,7 @@ pub(super) fn received(
 }
 
 pub(super) fn advance(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     session: &Session<'_>,
     floor: Position,
     finished: &[Position],
@@ -133,7 +133,7 @@ fn possibly_resent(row: &DeliveryProgressRow) -> Vec<InFlightMessage> {
 
 /// Marks messages as finished for a session, and immediately deletes those that no other session needs.
 fn finish(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     session: &Session<'_>,
     row: &mut DeliveryProgressRow,
     floor: Position,

@@ -2,21 +2,21 @@
 
 use bytes::Bytes;
 use revoq_credentials::settings::quota::QueueOverflowPolicy;
-use revoq_message::{ClockEpoch, ExpiryState, Message, Tick};
+use revoq_message::{ClockEpoch, ExpiryState, Message, MonotonicMillis};
 use revoq_mqtt::{QoS, Topic};
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::{AdmissionMode, groups, progress, queues, quotas};
+use super::{QueueRejectionHandling, groups, progress, queues, quotas};
 use crate::command::{GROUPS_MAX, PublishCommand, Session};
 use crate::keys;
 use crate::quota::cost;
 use crate::records::{MessageRow, QueueMembership, QueueRow, RetainedRow};
 use crate::topics::TopicLevels;
-use crate::transaction::Transaction;
+use crate::transaction::LogEntryTransaction;
 use crate::{Effect, Outcome, Position};
 
 pub(super) fn publish(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     entry: &Bytes,
     position: Position,
     publish: &PublishCommand<'_>,
@@ -48,7 +48,7 @@ pub(super) fn publish(
 }
 
 fn store_and_share(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     (position, publisher): (Position, Position),
     message: &Bytes,
@@ -57,9 +57,10 @@ fn store_and_share(
     if member_rejects(transaction, tenant, groups, message.len())? {
         return Ok(Outcome::Full);
     }
-    match store(transaction, tenant, (position, publisher), message, AdmissionMode::AllOrNone)? {
+    match store(transaction, tenant, (position, publisher), message, QueueRejectionHandling::AllOrNone)? {
         Outcome::Published(is_wanted) if !groups.is_empty() => {
-            let shared = share(transaction, tenant, publisher, message, groups, AdmissionMode::AllOrNone)?;
+            let shared =
+                share(transaction, tenant, publisher, message, groups, QueueRejectionHandling::AllOrNone)?;
             Ok(if is_wanted { Outcome::Published(true) } else { shared })
         }
         outcome => Ok(outcome),
@@ -69,7 +70,7 @@ fn store_and_share(
 /// Whether the next member of one of these shared subscriptions rejects a message. That member loses its
 /// turn, so that it does not block the others.
 fn member_rejects(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     groups: &[u64],
     len: usize,
@@ -95,12 +96,12 @@ fn member_rejects(
 
 /// Stores a message once for each of these shared subscriptions, for one of its members.
 pub(super) fn share(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     publisher: Position,
     message: &Bytes,
     groups: &[u64],
-    admission: AdmissionMode,
+    admission: QueueRejectionHandling,
 ) -> Result<Outcome, ReadError> {
     let parsed = Message::decode(&mut message.clone(), ClockEpoch(0));
     let Some(parsed) = parsed.ok().filter(|parsed| parsed.qos() > QoS::AtMostOnce && keys::is_tenant(tenant))
@@ -125,8 +126,8 @@ pub(super) fn share(
 }
 
 /// Returns when a message expires.
-fn expires(transaction: &Transaction<'_>, message: &Message) -> Option<u64> {
-    let left_s = match message.expiry_state(Tick(transaction.time)) {
+fn expires(transaction: &LogEntryTransaction<'_>, message: &Message) -> Option<u64> {
+    let left_s = match message.expiry_state(MonotonicMillis(transaction.time)) {
         ExpiryState::Fresh => message.properties().expiry_s?,
         ExpiryState::Remaining { expiry_s } => expiry_s,
         ExpiryState::Expired => 0,
@@ -136,11 +137,11 @@ fn expires(transaction: &Transaction<'_>, message: &Message) -> Option<u64> {
 
 /// Queues a message for matching persistent sessions, and retains it if RETAIN is set.
 pub(super) fn store(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     (position, publisher): (Position, Position),
     message: &Bytes,
-    admission: AdmissionMode,
+    admission: QueueRejectionHandling,
 ) -> Result<Outcome, ReadError> {
     let Ok(parsed) = Message::decode(&mut message.clone(), ClockEpoch(0)) else {
         return Ok(Outcome::Unknown);
@@ -149,7 +150,7 @@ pub(super) fn store(
         QoS::AtMostOnce => Vec::new(),
         _ => matching(transaction, tenant, parsed.topic())?,
     };
-    if admission == AdmissionMode::AllOrNone
+    if admission == QueueRejectionHandling::AllOrNone
         && (quotas::rejects(transaction, tenant, &mut wanted, cost(message.len()))?
             || lacks_disk_to_retain(transaction, tenant, &parsed, message.len())?)
     {
@@ -167,12 +168,12 @@ pub(super) fn store(
 
 /// Stores a message and adds it to `queues`.
 pub(super) fn enqueue_message(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     (position, publisher): (Position, Position),
     queues: Vec<(Vec<u8>, QueueRow)>,
     (message, expires): (&Bytes, Option<u64>),
-    admission: AdmissionMode,
+    admission: QueueRejectionHandling,
 ) -> Result<Outcome, ReadError> {
     let filters = if transaction.has_quotas() {
         quotas::enqueue(transaction, (tenant, position), queues, cost(message.len()), admission)?
@@ -194,7 +195,11 @@ pub(super) fn enqueue_message(
 
 /// Before quotas are in force, checks a message against the entry's limit, and counts the message as dropped
 /// if it does not fit.
-fn fits_limit(transaction: &mut Transaction<'_>, tenant: &str, len: usize) -> Result<bool, ReadError> {
+fn fits_limit(
+    transaction: &mut LogEntryTransaction<'_>,
+    tenant: &str,
+    len: usize,
+) -> Result<bool, ReadError> {
     let limit = transaction.limits.queue_bytes;
     let usage = transaction.usage(tenant)?;
     let fits = usage.queued_bytes + len as u64 <= limit;
@@ -204,7 +209,7 @@ fn fits_limit(transaction: &mut Transaction<'_>, tenant: &str, len: usize) -> Re
 
 /// Stores a queued message, and charges it to its tenant.
 fn put(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     position: Position,
     row: &MessageRow<'_>,
@@ -223,7 +228,7 @@ fn put(
 /// Queues a topic's retained message for one session, if it is still the message that was read. The session
 /// subscribes to `filter`, which has this `number`, and reads the message from `queue`.
 pub(super) fn fetch(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     session: &Session<'_>,
     (queue, number, filter): (Position, Position, &str),
     topic: &str,
@@ -242,7 +247,13 @@ pub(super) fn fetch(
         let key = keys::fetched(tenant, session.number, filter);
         let row = transaction.row(&key)?.unwrap_or_else(|| QueueRow::new(queue, session.number));
         let cost = cost(message.len());
-        quotas::enqueue(transaction, (tenant, position), vec![(key, row)], cost, AdmissionMode::BestEffort)?
+        quotas::enqueue(
+            transaction,
+            (tenant, position),
+            vec![(key, row)],
+            cost,
+            QueueRejectionHandling::BestEffort,
+        )?
     } else {
         transaction.put(keys::queued(tenant, queue, position), &0_u64);
         vec![QueueMembership { filter: queue, only: Some(session.number) }]
@@ -257,7 +268,7 @@ pub(super) fn fetch(
 
 /// Before quotas are in force, puts a message into the queues of filters.
 fn enqueue(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     position: Position,
     filters: Vec<(Vec<u8>, QueueRow)>,
@@ -277,7 +288,7 @@ fn enqueue(
 
 /// Returns the filters of persistent sessions that match a topic.
 fn matching(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     topic: &Topic,
 ) -> Result<Vec<(Vec<u8>, QueueRow)>, ReadError> {
@@ -301,7 +312,7 @@ fn matching(
 
 /// Whether retaining a message needs disk space that a replica lacks. If so, counts the rejection.
 fn lacks_disk_to_retain(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     parsed: &Message,
     len: usize,
@@ -322,7 +333,7 @@ fn lacks_disk_to_retain(
 /// Replaces the retained message of a topic. An empty payload only deletes the previous message. A message
 /// that exceeds the quota also deletes the previous message, so that an outdated message is never retained.
 fn retain(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     position: Position,
     parsed: &Message,
@@ -348,7 +359,7 @@ fn retain(
 /// `replaced` is the length of the topic's previous message. A tenant above a lowered quota may still replace
 /// a retained message with a message that is no larger.
 fn may_retain(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     len: usize,
     replaced: usize,
@@ -372,7 +383,7 @@ fn may_retain(
 
 /// Deletes a retained message along with its timer and its share of the counters. Returns its length, or 0 if
 /// there is none.
-fn remove(transaction: &mut Transaction<'_>, tenant: &str, key: &[u8]) -> Result<usize, ReadError> {
+fn remove(transaction: &mut LogEntryTransaction<'_>, tenant: &str, key: &[u8]) -> Result<usize, ReadError> {
     let Some(row) = transaction.get(key)? else { return Ok(0) };
     let RetainedRow { message, expires, .. } = decode_row(key, &row)?;
     let usage = transaction.usage(tenant)?;
@@ -388,7 +399,7 @@ fn remove(transaction: &mut Transaction<'_>, tenant: &str, key: &[u8]) -> Result
 
 /// Deletes the retained message of a topic, unless it was published after `until`.
 pub(super) fn discard(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     topic: &str,
     until: Position,
@@ -398,7 +409,7 @@ pub(super) fn discard(
 
 /// Like [`discard`], but by key. Returns `false` if the message is not deleted.
 pub(super) fn discard_row(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     key: &[u8],
     until: Position,
@@ -412,7 +423,11 @@ pub(super) fn discard_row(
 }
 
 /// Deletes an expired retained message, unless it has been replaced.
-pub(super) fn expire(transaction: &mut Transaction<'_>, key: &[u8], at: u64) -> Result<(), ReadError> {
+pub(super) fn expire(
+    transaction: &mut LogEntryTransaction<'_>,
+    key: &[u8],
+    at: u64,
+) -> Result<(), ReadError> {
     let Some(row) = transaction.get(key)? else { return Ok(()) };
     if decode_row::<RetainedRow<'_>>(key, &row)?.expires == Some(at) {
         remove(transaction, keys::tenant(key)?, key)?;
@@ -423,7 +438,7 @@ pub(super) fn expire(transaction: &mut Transaction<'_>, key: &[u8], at: u64) -> 
 /// Returns the position of a message that was already published. If it is no longer retained, returns
 /// [`Position::START`], which shows only that it was superseded.
 pub(super) fn recover_position(
-    transaction: &Transaction<'_>,
+    transaction: &LogEntryTransaction<'_>,
     entry: &Bytes,
     publish: &PublishCommand<'_>,
 ) -> Result<Position, ReadError> {

@@ -5,7 +5,7 @@ use revoq_rows::{ReadError, Reader as _, decode_row};
 use super::STEP_ROWS;
 use crate::command::SweepQueueCommand;
 use crate::records::{MessageRow, QueueMembership, QueueRow};
-use crate::transaction::Transaction;
+use crate::transaction::LogEntryTransaction;
 use crate::{Outcome, Position, keys, quota};
 
 /// A full queue drops `limit / EVICTION_DIVISOR` extra messages at a time, because finding the oldest message
@@ -15,7 +15,7 @@ const EVICTION_DIVISOR: u64 = 8;
 /// Removes a message from the queues that `is_selected` selects. Returns `true` if no other queue holds the
 /// message, in which case the message is deleted.
 pub(super) fn release(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     position: Position,
     is_selected: impl Fn(&QueueMembership) -> bool,
@@ -25,7 +25,7 @@ pub(super) fn release(
 
 /// Like [`release`], but also returns the length of the message.
 pub(super) fn remove(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     position: Position,
     is_selected: impl Fn(&QueueMembership) -> bool,
@@ -60,7 +60,7 @@ pub(super) fn remove(
 }
 
 /// Deletes a queued message that has expired.
-pub(super) fn expire(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<(), ReadError> {
+pub(super) fn expire(transaction: &mut LogEntryTransaction<'_>, key: &[u8]) -> Result<(), ReadError> {
     if transaction.exists(key)? {
         let tenant = keys::tenant(key)?;
         release(transaction, tenant, keys::last_number(key)?, |_| true)?;
@@ -72,7 +72,7 @@ pub(super) fn expire(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<()
 /// Cancels the expiry of a message that was sent to a client, because it may have to be resent (MQTT 5.0
 /// section 4.3.3). Broker nodes do not send the message to other clients after its expiry time.
 pub(super) fn cancel_expiry(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     position: Position,
 ) -> Result<(), ReadError> {
@@ -88,7 +88,7 @@ pub(super) fn cancel_expiry(
 /// Messages finished out of order still count toward the length, because finding them would cost more than it
 /// saves. Used only before quotas are in force.
 pub(super) fn make_room(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     row: &mut QueueRow,
 ) -> Result<(), ReadError> {
@@ -113,7 +113,7 @@ pub(super) fn make_room(
 
 /// Empties the queue of a filter up to a message, a step at a time.
 pub(super) fn sweep(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     sweep: &SweepQueueCommand<'_>,
 ) -> Result<Outcome, ReadError> {
     let SweepQueueCommand { tenant, filter, until } = *sweep;

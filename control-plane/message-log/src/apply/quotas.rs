@@ -7,7 +7,7 @@ use super::{STEP_ROWS, queues};
 use crate::backlog::{self, ConsumerState};
 use crate::command::{EVICTED_QUEUES_MAX, EvictCommand};
 use crate::records::{QueueMembership, QueueRow};
-use crate::transaction::Transaction;
+use crate::transaction::LogEntryTransaction;
 use crate::{ClusterQuotas, Outcome, Position, TenantQuota, UpgradeRule, keys};
 
 /// The maximum number of subscribers examined to decide whether a queue is being consumed.
@@ -45,7 +45,7 @@ impl EvictionBudget {
 
 /// The handling of a message that a queue rejects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum AdmissionMode {
+pub(super) enum QueueRejectionHandling {
     /// The publisher can be notified, so the message goes to all of its queues or to none: see [`rejects`].
     AllOrNone,
     /// No publisher can be notified, so only the rejecting queue misses the message.
@@ -54,7 +54,7 @@ pub(super) enum AdmissionMode {
     Moved,
 }
 
-enum AdmissionVerdict {
+enum QueueQuotaVerdict {
     Fits,
     /// The message fits once the queue is reduced to this size.
     Evict {
@@ -64,7 +64,10 @@ enum AdmissionVerdict {
     Reject,
 }
 
-pub(super) fn set(transaction: &mut Transaction<'_>, quotas: &ClusterQuotas) -> Result<Outcome, ReadError> {
+pub(super) fn set(
+    transaction: &mut LogEntryTransaction<'_>,
+    quotas: &ClusterQuotas,
+) -> Result<Outcome, ReadError> {
     if !transaction.is_enabled(UpgradeRule::Quotas)? {
         return Ok(Outcome::Unknown);
     }
@@ -73,7 +76,7 @@ pub(super) fn set(transaction: &mut Transaction<'_>, quotas: &ClusterQuotas) -> 
 }
 
 pub(super) fn set_tenant(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     settings: &QuotaSettings,
 ) -> Result<Outcome, ReadError> {
@@ -86,14 +89,14 @@ pub(super) fn set_tenant(
 
 /// Returns whether any of `queues` rejects a message, and if so counts the rejection.
 pub(super) fn rejects(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     queues: &mut [(Vec<u8>, QueueRow)],
     cost: u64,
 ) -> Result<bool, ReadError> {
     let mut is_rejected = false;
     for (key, row) in queues {
-        if matches!(verdict(transaction, tenant, row, cost)?, AdmissionVerdict::Reject) {
+        if matches!(verdict(transaction, tenant, row, cost)?, QueueQuotaVerdict::Reject) {
             row.counters().rejected += 1;
             transaction.put(key.clone(), row);
             is_rejected = true;
@@ -107,24 +110,24 @@ pub(super) fn rejects(
 
 /// Adds a message to those of `queues` that accept it, and returns them.
 pub(super) fn enqueue(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     (tenant, position): (&str, Position),
     queues: Vec<(Vec<u8>, QueueRow)>,
     cost: u64,
-    admission: AdmissionMode,
+    admission: QueueRejectionHandling,
 ) -> Result<Vec<QueueMembership>, ReadError> {
     let mut queued = Vec::with_capacity(queues.len());
     for (key, mut row) in queues {
         match (verdict(transaction, tenant, &mut row, cost)?, admission) {
-            (AdmissionVerdict::Reject, AdmissionMode::BestEffort) => {
+            (QueueQuotaVerdict::Reject, QueueRejectionHandling::BestEffort) => {
                 row.counters().rejected += 1;
                 transaction.put(key, &row);
                 transaction.count_rejected(tenant)?;
                 continue;
             }
             (
-                AdmissionVerdict::Evict { bytes, messages },
-                AdmissionMode::AllOrNone | AdmissionMode::BestEffort,
+                QueueQuotaVerdict::Evict { bytes, messages },
+                QueueRejectionHandling::AllOrNone | QueueRejectionHandling::BestEffort,
             ) => {
                 let mut budget = transaction.eviction_budget;
                 let is_enough = |row: &QueueRow, _| row.bytes() <= bytes && row.messages() <= messages;
@@ -142,18 +145,18 @@ pub(super) fn enqueue(
 }
 
 fn verdict(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     row: &mut QueueRow,
     cost: u64,
-) -> Result<AdmissionVerdict, ReadError> {
-    let Some(quota) = transaction.quota(tenant)? else { return Ok(AdmissionVerdict::Fits) };
+) -> Result<QueueQuotaVerdict, ReadError> {
+    let Some(quota) = transaction.quota(tenant)? else { return Ok(QueueQuotaVerdict::Fits) };
     // The row's own figures are upper bounds, and usually show that the message fits.
     let is_measured = row.counters.is_some() && !row.count.is_multiple_of(MEASURE_EVERY);
     if is_measured
-        && matches!(compare(transaction, (tenant, &quota), row, Some(0), cost)?, AdmissionVerdict::Fits)
+        && matches!(compare(transaction, (tenant, &quota), row, Some(0), cost)?, QueueQuotaVerdict::Fits)
     {
-        return Ok(AdmissionVerdict::Fits);
+        return Ok(QueueQuotaVerdict::Fits);
     }
     let oldest = backlog::measure(transaction, tenant, row)?;
     if oldest.is_none() {
@@ -164,12 +167,12 @@ fn verdict(
 
 /// Compares a queue with the limits. `oldest` is when its oldest message was enqueued.
 fn compare(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     (tenant, quota): (&str, &TenantQuota),
     row: &QueueRow,
     oldest: Option<u64>,
     cost: u64,
-) -> Result<AdmissionVerdict, ReadError> {
+) -> Result<QueueQuotaVerdict, ReadError> {
     let usage = transaction.usage(tenant)?.queue_usage();
     let (is_over_quota, is_disk_low) = (usage + cost > quota.threshold(), !transaction.fits_on_disk(cost, 0));
     let is_consumed = (is_over_quota || is_disk_low)
@@ -179,17 +182,17 @@ fn compare(
     let is_transient =
         is_consumed && size <= LOW_DISK_QUEUE_BYTES && transaction.fits_on_disk(cost, LOW_DISK_OVERDRAFT);
     if cost > quota.queue_bytes || (is_disk_low && !is_transient) {
-        return Ok(AdmissionVerdict::Reject);
+        return Ok(QueueQuotaVerdict::Reject);
     }
     let is_too_large = is_over_quota && size + cost > quota.allowance(usage, is_consumed);
     let limit = quota.queue_messages.max(1);
     let is_too_long = row.messages() >= limit;
     Ok(match quota.overflow {
-        _ if !is_too_large && !is_too_long => AdmissionVerdict::Fits,
-        QueueOverflowPolicy::Reject => AdmissionVerdict::Reject,
+        _ if !is_too_large && !is_too_long => QueueQuotaVerdict::Fits,
+        QueueOverflowPolicy::Reject => QueueQuotaVerdict::Reject,
         QueueOverflowPolicy::DropOldest => {
             let batch = cost.max((size / 16).min(BATCH_BYTES_MAX));
-            AdmissionVerdict::Evict {
+            QueueQuotaVerdict::Evict {
                 bytes: if is_too_large { size.saturating_sub(batch) } else { u64::MAX },
                 messages: if is_too_long { limit - limit / 8 - 1 } else { u64::MAX },
             }
@@ -198,7 +201,10 @@ fn compare(
 }
 
 /// Runs one step of [`crate::LogCommand::Evict`].
-pub(super) fn evict(transaction: &mut Transaction<'_>, evict: &EvictCommand) -> Result<Outcome, ReadError> {
+pub(super) fn evict(
+    transaction: &mut LogEntryTransaction<'_>,
+    evict: &EvictCommand,
+) -> Result<Outcome, ReadError> {
     let EvictCommand { tenant, keep_bytes, queues } = evict;
     let mut budget = EvictionBudget::FULL;
     for queue in queues.iter().take(EVICTED_QUEUES_MAX) {
@@ -225,7 +231,7 @@ pub(super) fn evict(transaction: &mut Transaction<'_>, evict: &EvictCommand) -> 
 /// Evicts the oldest messages of a measured queue until it is empty, the budget is spent, or `is_enough`
 /// holds for the queue and the tenant's usage.
 fn evict_oldest(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     row: &mut QueueRow,
     budget: &mut EvictionBudget,

@@ -4,14 +4,17 @@
 use revoq_rows::ReadError;
 
 use crate::records::RejectedPublishesRow;
-use crate::transaction::Transaction;
+use crate::transaction::LogEntryTransaction;
 use crate::{Process, keys};
 
 /// The number of runs of consecutive rejections that are remembered per broker node.
 const RUNS_MAX: usize = 4096;
 
 /// Returns the rejected publishes of a process.
-pub(super) fn of(transaction: &Transaction<'_>, process: Process) -> Result<RejectedPublishesRow, ReadError> {
+pub(super) fn of(
+    transaction: &LogEntryTransaction<'_>,
+    process: Process,
+) -> Result<RejectedPublishesRow, ReadError> {
     let row = transaction.row::<RejectedPublishesRow>(&keys::rejections(process.node))?;
     let empty = RejectedPublishesRow { process, runs: Vec::new(), forgotten: 0 };
     Ok(row.filter(|row| row.process == process).unwrap_or(empty))
@@ -19,7 +22,7 @@ pub(super) fn of(transaction: &Transaction<'_>, process: Process) -> Result<Reje
 
 /// Records the sequence numbers of rejected publishes, which must be ascending.
 pub(super) fn record(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     process: Process,
     numbers: &[u64],
 ) -> Result<(), ReadError> {

@@ -5,12 +5,12 @@ use revoq_rows::ReadError;
 use super::{groups, progress, subscriptions, wills};
 use crate::keys;
 use crate::records::SessionRow;
-use crate::transaction::Transaction;
+use crate::transaction::LogEntryTransaction;
 
 /// Handles the end of a session's connection. The will fires or is delayed, and the session goes offline or
 /// ends.
 pub(super) fn go_offline(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     key: &[u8],
     mut session: SessionRow,
 ) -> Result<(), ReadError> {
@@ -41,7 +41,7 @@ pub(super) fn go_offline(
 }
 
 /// Stores an offline session, with a timer for its delayed will or its expiry, whichever is first.
-fn store_offline(transaction: &mut Transaction<'_>, key: &[u8], mut session: SessionRow) {
+fn store_offline(transaction: &mut LogEntryTransaction<'_>, key: &[u8], mut session: SessionRow) {
     session.due = session.will.as_ref().and_then(|will| will.due).into_iter().chain(session.expires_at).min();
     if let Some(due) = session.due {
         transaction.mark(keys::timer(due, key));
@@ -50,7 +50,11 @@ fn store_offline(transaction: &mut Transaction<'_>, key: &[u8], mut session: Ses
 }
 
 /// Handles a delayed will or session expiry that is due.
-pub(super) fn handle_timer(transaction: &mut Transaction<'_>, key: &[u8], at: u64) -> Result<(), ReadError> {
+pub(super) fn handle_timer(
+    transaction: &mut LogEntryTransaction<'_>,
+    key: &[u8],
+    at: u64,
+) -> Result<(), ReadError> {
     let session = transaction.row::<SessionRow>(key)?.filter(|session| session.due == Some(at));
     let Some(mut session) = session else { return Ok(()) };
     let has_passed = |time: Option<u64>| time.is_some_and(|time| time <= transaction.time);
@@ -69,7 +73,7 @@ pub(super) fn handle_timer(transaction: &mut Transaction<'_>, key: &[u8], at: u6
 /// Ends a session and fires its will without further delay ([MQTT-3.1.2-8]). Only unneeded queued messages
 /// are left behind.
 pub(super) fn end(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     key: &[u8],
     session: &SessionRow,
 ) -> Result<(), ReadError> {
@@ -91,7 +95,11 @@ pub(super) fn end(
 }
 
 /// Removes the session from the indexes by broker process, by credential and by timer.
-pub(super) fn remove_from_indexes(transaction: &mut Transaction<'_>, key: &[u8], session: &SessionRow) {
+pub(super) fn remove_from_indexes(
+    transaction: &mut LogEntryTransaction<'_>,
+    key: &[u8],
+    session: &SessionRow,
+) {
     if let Some(holder) = &session.holder {
         transaction.delete([keys::held(holder), key.to_vec()].concat());
     }

@@ -1,7 +1,7 @@
 //! The subscriptions of persistent sessions.
 
 use bytes::Bytes;
-use revoq_message::SubscriptionTerms;
+use revoq_message::SubscriptionParameters;
 use revoq_mqtt::{QoS, TopicFilter};
 use revoq_rows::ReadError;
 
@@ -11,14 +11,14 @@ use crate::keys;
 use crate::query::{DropCounts, retained};
 use crate::records::{QueueRow, SubscriptionRow};
 use crate::topics::shape;
-use crate::transaction::Transaction;
+use crate::transaction::LogEntryTransaction;
 use crate::{Effect, Outcome, Position};
 
 /// The maximum number of filter shapes per tenant. Each message is looked up once per shape.
 const SHAPES_MAX: usize = 256;
 
 pub(super) fn subscribe(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     position: Position,
     subscribe: &SubscribeCommand<'_>,
 ) -> Result<Outcome, ReadError> {
@@ -55,7 +55,7 @@ pub(super) fn subscribe(
 /// Creates a subscription, with a queue if `is_queued`. Returns `None` if there are too many shapes, or disk
 /// space is low.
 fn create(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     position: Position,
     subscribe: &SubscribeCommand<'_>,
     is_queued: bool,
@@ -95,17 +95,17 @@ fn create(
 /// subscription without a group. Returns `None` if the subscription is invalid.
 fn is_queued(SubscribeCommand { filter, terms, group, .. }: &SubscribeCommand<'_>) -> Option<bool> {
     let filter: TopicFilter = filter.parse().ok()?;
-    let terms = SubscriptionTerms::decode(&mut Bytes::copy_from_slice(terms)).ok()?;
+    let terms = SubscriptionParameters::decode(&mut Bytes::copy_from_slice(terms)).ok()?;
     Some(filter.is_shared() == group.is_some() && terms.options.qos > QoS::AtMostOnce)
 }
 
 /// Whether there are retained messages to read for the subscription. They are never queued for QoS 0.
 fn has_retained_to_read(
-    transaction: &Transaction<'_>,
+    transaction: &LogEntryTransaction<'_>,
     subscribe: &SubscribeCommand<'_>,
     is_new: bool,
 ) -> Result<bool, ReadError> {
-    let terms = SubscriptionTerms::decode(&mut Bytes::copy_from_slice(subscribe.terms));
+    let terms = SubscriptionParameters::decode(&mut Bytes::copy_from_slice(subscribe.terms));
     let (Ok(terms), Ok(filter)) = (terms, subscribe.filter.parse::<TopicFilter>()) else { return Ok(false) };
     if !terms.options.retain_handling.sends(is_new)
         || filter.is_shared()
@@ -119,7 +119,7 @@ fn has_retained_to_read(
 
 /// Adds a session to a filter's subscribers. Returns `None` if there are too many shapes.
 fn join(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     position: Position,
     session: &Session<'_>,
     filter: &str,
@@ -145,7 +145,7 @@ fn join(
 /// Returns the outcome of a resent subscription. If the subscription does not exist, it was rejected or has
 /// since been removed.
 pub(super) fn recover_outcome(
-    transaction: &Transaction<'_>,
+    transaction: &LogEntryTransaction<'_>,
     subscribe: &SubscribeCommand<'_>,
 ) -> Result<Outcome, ReadError> {
     let SubscribeCommand { session, filter, .. } = subscribe;
@@ -161,7 +161,7 @@ pub(super) fn recover_outcome(
 }
 
 pub(super) fn unsubscribe(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     session: &Session<'_>,
     filter: &str,
 ) -> Result<Outcome, ReadError> {
@@ -178,7 +178,7 @@ pub(super) fn unsubscribe(
 
 /// Removes the subscription with this key.
 pub(super) fn remove(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     session: Position,
     key: Vec<u8>,
@@ -194,7 +194,7 @@ pub(super) fn remove(
 
 /// Removes a subscriber. If it was the last subscriber, the filter is deleted and its queue is emptied later.
 fn leave(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     (tenant, session): (&str, Position),
     filter: &str,
     subscription: &SubscriptionRow,
@@ -232,14 +232,14 @@ fn leave(
     Ok(())
 }
 
-fn announce(transaction: &mut Transaction<'_>, tenant: &str, filter: &str, is_wanted: bool) {
+fn announce(transaction: &mut LogEntryTransaction<'_>, tenant: &str, filter: &str, is_wanted: bool) {
     let (tenant, filter) = (tenant.to_owned(), filter.to_owned());
     transaction.effects.push(Effect::Interest { tenant, filter, is_wanted });
 }
 
 /// Queues retained messages for a subscription.
 pub(super) fn fetch(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     position: Position,
     fetch: &FetchRetainedCommand<'_>,
 ) -> Result<Outcome, ReadError> {

@@ -4,12 +4,12 @@
 //! will that fires therefore becomes *pending*, and the leader commits its decision as a command.
 
 use bytes::{Bytes, BytesMut};
-use revoq_message::{ClockEpoch, Message, Tick};
+use revoq_message::{ClockEpoch, Message, MonotonicMillis};
 use revoq_rows::ReadError;
 
-use super::{AdmissionMode, publishing};
+use super::{QueueRejectionHandling, publishing};
 use crate::records::{PendingWillRow, UnconfirmedWillRow, WillAuthor};
-use crate::transaction::Transaction;
+use crate::transaction::LogEntryTransaction;
 use crate::{Client, Effect, Fingerprint, Outcome, Position, UpgradeRule, WILLS_MAX, WillDecision, keys};
 
 /// Returns the client of the session with this key, as the author of a will.
@@ -24,7 +24,7 @@ pub(super) fn author(session: &[u8], fingerprints: &[Fingerprint]) -> Result<Wil
 
 /// Fires the will of the session with this key.
 pub(super) fn fire(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     session: &[u8],
     fingerprints: &[Fingerprint],
     will: &[u8],
@@ -34,7 +34,7 @@ pub(super) fn fire(
 
 /// Fires a will. It takes one position, whether it is published or becomes pending.
 pub(super) fn fire_as(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     author: Option<WillAuthor>,
     will: &[u8],
@@ -58,7 +58,7 @@ pub(super) fn fire_as(
 /// Notifies the leader if a connecting client has a pending will, which must precede the new connection's
 /// messages.
 pub(super) fn report_pending(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     client: &Client<'_>,
 ) -> Result<(), ReadError> {
     let pending = transaction.row(&keys::latest_pending_will(client))?;
@@ -69,7 +69,7 @@ pub(super) fn report_pending(
 /// Publishes or drops pending wills. Only the first decision on a will counts, because a new leader may
 /// repeat its predecessor's decisions.
 pub(super) fn decide(
-    transaction: &mut Transaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     decisions: &[WillDecision],
 ) -> Result<Outcome, ReadError> {
     if decisions.len() > WILLS_MAX {
@@ -96,12 +96,22 @@ pub(super) fn decide(
 
 /// Publishes a will to persistent sessions, and has a broker node publish it to all other subscribers. Its
 /// expiry interval begins now (MQTT 5.0 section 3.1.3.2.4).
-pub(super) fn publish(transaction: &mut Transaction<'_>, tenant: &str, will: &[u8]) -> Result<(), ReadError> {
+pub(super) fn publish(
+    transaction: &mut LogEntryTransaction<'_>,
+    tenant: &str,
+    will: &[u8],
+) -> Result<(), ReadError> {
     let Some(will) = decode(will) else { return Ok(()) };
     let mut message = BytesMut::new();
-    will.received_at(Tick(transaction.time)).encode(ClockEpoch(0), &mut message);
+    will.received_at(MonotonicMillis(transaction.time)).encode(ClockEpoch(0), &mut message);
     let (position, message) = (transaction.advance(), message.freeze());
-    publishing::store(transaction, tenant, (position, Position::START), &message, AdmissionMode::BestEffort)?;
+    publishing::store(
+        transaction,
+        tenant,
+        (position, Position::START),
+        &message,
+        QueueRejectionHandling::BestEffort,
+    )?;
     let since = transaction.time;
     transaction
         .put(keys::unconfirmed_will(position), &UnconfirmedWillRow { tenant, message: &message, since });

@@ -1,7 +1,7 @@
 //! Administrative queries on persistent sessions.
 
 use bytes::Bytes;
-use revoq_message::SubscriptionTerms;
+use revoq_message::SubscriptionParameters;
 use revoq_rows::{ReadError, Reader, decode_row, prefix};
 
 use super::pages::queue;
@@ -125,7 +125,7 @@ pub fn subscription_infos(
     each_with_prefix(reader, below, |key, bytes| {
         let SubscriptionRow { terms, .. } = decode_row(key, bytes)?;
         // A later release may extend the terms.
-        let terms = SubscriptionTerms::decode(&mut Bytes::from(terms));
+        let terms = SubscriptionParameters::decode(&mut Bytes::from(terms));
         let (qos, is_mapped) = terms.map_or((0, false), |terms| (terms.options.qos as u8, terms.is_mapped));
         let filter = String::from_utf8_lossy(&key[skip..]).into_owned();
         subscribed.push(SubscriptionInfo { filter, qos, is_mapped });

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use revoq_message::{ClockEpoch, Message, StreamId, SubscriptionTerms, Tick};
+use revoq_message::{ClockEpoch, Message, MonotonicMillis, StreamId, SubscriptionParameters};
 use revoq_message_log::{
     ClaimCommand, Client, CommandBatch, DetachCommand, Effect, LogCommand, MessageLogEntry, Outcome,
     Position, Process, PublishCommand, Session, SubscribeCommand, SweepQueueCommand, TenantLimits, Will,
@@ -299,7 +299,7 @@ pub(crate) fn received(
     let (topic, payload) = (topic.parse().expect("a topic"), Bytes::copy_from_slice(payload.as_bytes()));
     let packet = Packet { dup: false, qos, retain, topic, packet_id: None, properties, payload };
     let mut bytes = Vec::new();
-    Message::new(packet, Tick(at)).encode(ClockEpoch(0), &mut bytes);
+    Message::new(packet, MonotonicMillis(at)).encode(ClockEpoch(0), &mut bytes);
     bytes
 }
 
@@ -315,6 +315,6 @@ pub(crate) fn payload(message: &[u8]) -> String {
 pub(crate) fn terms(qos: QoS) -> Vec<u8> {
     let options = SubscribeOptions { qos, ..SubscribeOptions::default() };
     let mut bytes = Vec::new();
-    SubscriptionTerms { options, id: None, stream: StreamId(0), is_mapped: false }.encode(&mut bytes);
+    SubscriptionParameters { options, id: None, stream: StreamId(0), is_mapped: false }.encode(&mut bytes);
     bytes
 }

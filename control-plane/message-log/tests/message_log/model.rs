@@ -29,7 +29,7 @@ const QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
 /// An accepted connection. Most of these connections no longer own their session.
 #[derive(Clone, Copy)]
-struct Connection {
+struct ModelConnection {
     client: Client<'static>,
     session: Session<'static>,
 }
@@ -46,7 +46,7 @@ struct ModelTest {
     random: SeededRng,
     /// All commands that each process has sent. The latest process of each node is the current one.
     sent: BTreeMap<Process, Vec<SentCommand>>,
-    connections: Vec<Connection>,
+    connections: Vec<ModelConnection>,
     /// The interest that a broker learns from effects.
     interest: BTreeSet<(String, String)>,
     entries: Vec<Bytes>,
@@ -118,7 +118,7 @@ impl ModelTest {
         if recent == 0 || self.random.one_in(6) {
             return self.claim();
         }
-        let Connection { client, session } =
+        let ModelConnection { client, session } =
             self.connections[self.connections.len() - 1 - self.random.below(recent)];
         let (terms, filter) = (terms(self.random.pick(&QOS)), self.random.pick(&FILTERS));
         let packet_id = u16::from(self.random.one_in(2)) + 1;
@@ -308,7 +308,7 @@ impl ModelTest {
                     let client = self.sent.get(&to).and_then(|sent| sent[place].client);
                     self.connections.extend(client.map(|client| {
                         let session = Session { tenant: client.tenant, number: session, claim };
-                        Connection { client, session }
+                        ModelConnection { client, session }
                     }));
                 }
                 _ => {}

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use revoq_message::{ClockEpoch, Message, SubscriptionTerms, Tick};
+use revoq_message::{ClockEpoch, Message, MonotonicMillis, SubscriptionParameters};
 use revoq_message_log::{
     ClaimCommand, Client, DetachCommand, Effect, Fingerprint, InFlightMessage, LogCommand, Outcome, Position,
     Process, PublishCommand, Session, SubscribeCommand, UpgradeRule,
@@ -415,7 +415,7 @@ impl ReferenceModel {
     fn publish_will(&mut self, tenant: &str, message: &[u8]) {
         let position = self.advance();
         let mut bytes = Vec::new();
-        decoded(message).received_at(Tick(self.time)).encode(ClockEpoch(0), &mut bytes);
+        decoded(message).received_at(MonotonicMillis(self.time)).encode(ClockEpoch(0), &mut bytes);
         self.store(tenant, position, Position::START, &bytes);
         self.effects.push(Effect::Will { tenant: tenant.to_owned(), position, message: bytes.into() });
     }
@@ -432,7 +432,8 @@ impl ReferenceModel {
         position: Position,
         subscribe: &SubscribeCommand<'_>,
     ) -> Outcome {
-        let terms = SubscriptionTerms::decode(&mut Bytes::copy_from_slice(subscribe.terms)).expect("terms");
+        let terms =
+            SubscriptionParameters::decode(&mut Bytes::copy_from_slice(subscribe.terms)).expect("terms");
         let is_queued = terms.options.qos > QoS::AtMostOnce && !subscribe.filter.starts_with("$share/");
         let before = self.sessions[name].subscriptions.get(subscribe.filter).cloned();
         let is_new = before.is_none();

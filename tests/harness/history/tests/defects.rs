@@ -5,7 +5,7 @@ use super::*;
 /// Builds the log of credential 0: issued at revision 1, then `changes` at 10, 20, …, each with its operation
 /// number.
 fn log(changes: &[(AuditEvent, usize)]) -> Vec<AuditLogEntry> {
-    let mut register = CredentialRegister::Inactive;
+    let mut register = LinearizableCredentialState::Inactive;
     let issued = AuditLogEntry {
         revision: 1,
         credential: 0,

@@ -7,7 +7,7 @@ use proptest::strategy::ValueTree as _;
 use super::*;
 
 /// Whether any order explains the responses, by exhaustive search.
-fn naive(records: &[OperationRecord], taken: &mut Vec<bool>, register: CredentialRegister) -> bool {
+fn naive(records: &[OperationRecord], taken: &mut Vec<bool>, register: LinearizableCredentialState) -> bool {
     let open: Vec<usize> = (0..records.len()).filter(|n| !taken[*n]).collect();
     let must = |n: &&usize| records[**n].outcome != OperationOutcome::Unknown;
     let Some(first_answer) = open.iter().filter(must).map(|n| records[*n].responded).min() else {
@@ -76,7 +76,7 @@ proptest! {
 
     #[test]
     fn the_search_agrees_with_the_naive_one(records in records()) {
-        let expected = naive(&records, &mut vec![false; records.len()], CredentialRegister::Inactive);
+        let expected = naive(&records, &mut vec![false; records.len()], LinearizableCredentialState::Inactive);
         prop_assert_eq!(linearizable(&history(records)).is_empty(), expected);
     }
 }

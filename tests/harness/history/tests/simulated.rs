@@ -45,7 +45,7 @@ struct ClusterSimulation {
     agenda: BinaryHeap<Reverse<(u64, u64, SimulationEvent)>>,
     planned: u64,
     credentials: u32,
-    registers: Vec<CredentialRegister>,
+    registers: Vec<LinearizableCredentialState>,
     head: u64,
     brokers: [SimulatedBroker; BROKERS as usize],
     run: SimulatedRun,
@@ -69,7 +69,7 @@ pub(super) fn run(seed: u64, operations: usize, lossy: bool) -> SimulatedRun {
         agenda: BinaryHeap::new(),
         planned: 0,
         credentials,
-        registers: vec![CredentialRegister::Inactive; credentials as usize],
+        registers: vec![LinearizableCredentialState::Inactive; credentials as usize],
         head: 0,
         brokers: Default::default(),
         run: SimulatedRun { history, log: Vec::new() },
@@ -126,7 +126,7 @@ impl ClusterSimulation {
         &mut self,
         credential: u32,
         event: AuditEvent,
-        before: Option<CredentialRegister>,
+        before: Option<LinearizableCredentialState>,
         operation: Option<usize>,
     ) {
         // The log also contains unrelated entries.
@@ -135,7 +135,7 @@ impl ClusterSimulation {
             revision: self.head,
             credential,
             event,
-            before: before.map(CredentialRegister::state),
+            before: before.map(LinearizableCredentialState::state),
             after: self.registers[credential as usize].state(),
             operation,
         };
@@ -216,7 +216,7 @@ impl ClusterSimulation {
         OperationOutcome::Done { revision: self.head }
     }
 
-    fn read(&mut self, credential: u32, register: CredentialRegister) -> OperationOutcome {
+    fn read(&mut self, credential: u32, register: LinearizableCredentialState) -> OperationOutcome {
         let of = |entry: &&AuditLogEntry| entry.credential == credential;
         let changed = self.run.log.iter().rfind(of).map_or(0, |entry| entry.revision);
         let at = if self.random.random_bool(0.7) { self.head } else { 0 };

@@ -7,7 +7,7 @@ use revoq_message_log::query;
 
 use super::subscriptions::ConfirmedSubscriptions;
 use super::{Invariant, InvariantContext};
-use crate::messages::observation::Observation;
+use crate::messages::observation::ObservedMessagingEvent;
 use crate::messages::test_message::TENANTS;
 
 #[derive(Debug, Default)]
@@ -27,14 +27,18 @@ impl Invariant for AcknowledgedDeliveryInvariant {
         "acknowledged"
     }
 
-    fn check(&mut self, observation: &Observation, _context: &InvariantContext<'_>) -> Result<(), String> {
+    fn check(
+        &mut self,
+        observation: &ObservedMessagingEvent,
+        _context: &InvariantContext<'_>,
+    ) -> Result<(), String> {
         self.time += 1;
         match *observation {
-            Observation::PublishReceived { message_id, .. } => {
+            ObservedMessagingEvent::PublishReceived { message_id, .. } => {
                 _ = self.arrivals.entry(message_id).or_insert(self.time);
             }
-            Observation::Acknowledged { message_id } => _ = self.acknowledged.insert(message_id),
-            Observation::Delivered { client, message_id, .. } => {
+            ObservedMessagingEvent::Acknowledged { message_id } => _ = self.acknowledged.insert(message_id),
+            ObservedMessagingEvent::Delivered { client, message_id, .. } => {
                 _ = self.delivered.insert((client, message_id));
             }
             _ => {}

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use revoq_message_log::{Effect, Process};
 
 use super::{Invariant, InvariantContext};
-use crate::messages::observation::Observation;
+use crate::messages::observation::ObservedMessagingEvent;
 use crate::messages::test_message::id_of_encoded;
 
 #[derive(Debug, Default)]
@@ -20,8 +20,12 @@ impl Invariant for AppliedOnceInvariant {
         "applied_once"
     }
 
-    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
-        let Observation::Committed { applied, .. } = observation else { return Ok(()) };
+    fn check(
+        &mut self,
+        observation: &ObservedMessagingEvent,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), String> {
+        let ObservedMessagingEvent::Committed { applied, .. } = observation else { return Ok(()) };
         for effect in &applied.effects {
             match effect {
                 Effect::Stored { message, .. } => {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Invariant, InvariantContext};
-use crate::messages::observation::Observation;
+use crate::messages::observation::ObservedMessagingEvent;
 
 #[derive(Debug, Default)]
 pub(super) struct ExactlyOnceInvariant {
@@ -16,9 +16,13 @@ impl Invariant for ExactlyOnceInvariant {
         "exactly_once"
     }
 
-    fn check(&mut self, observation: &Observation, _context: &InvariantContext<'_>) -> Result<(), String> {
+    fn check(
+        &mut self,
+        observation: &ObservedMessagingEvent,
+        _context: &InvariantContext<'_>,
+    ) -> Result<(), String> {
         match observation {
-            Observation::Delivered { client, message_id, qos: 2 }
+            ObservedMessagingEvent::Delivered { client, message_id, qos: 2 }
                 if !self.delivered.insert((*client, *message_id)) =>
             {
                 Err(format!("client {client} received message {message_id} twice"))

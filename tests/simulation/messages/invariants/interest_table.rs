@@ -2,7 +2,7 @@
 
 use super::subscriptions::ConfirmedSubscriptions;
 use super::{Invariant, InvariantContext};
-use crate::messages::observation::Observation;
+use crate::messages::observation::ObservedMessagingEvent;
 use crate::messages::test_message::{TENANTS, TOPICS};
 
 #[derive(Debug, Default)]
@@ -15,9 +15,15 @@ impl Invariant for InterestTableInvariant {
         "interest_table"
     }
 
-    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
+    fn check(
+        &mut self,
+        observation: &ObservedMessagingEvent,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), String> {
         self.subscriptions.record(observation, 0);
-        let Observation::AcknowledgedWithoutLog { node, tenant, topic } = *observation else { return Ok(()) };
+        let ObservedMessagingEvent::AcknowledgedWithoutLog { node, tenant, topic } = *observation else {
+            return Ok(());
+        };
         let is_it = |(client, number, _): &(usize, u8, u64)| {
             (TENANTS[client % 2], TOPICS[usize::from(*number)]) == (tenant, topic)
         };

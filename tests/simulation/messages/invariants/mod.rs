@@ -20,7 +20,7 @@ use super::client::SimulatedClient;
 use super::engine::SimulationEngine;
 use super::log::SimulatedLog;
 use super::node::SimulatedBroker;
-use super::observation::Observation;
+use super::observation::ObservedMessagingEvent;
 use super::replica::SimulatedReplica;
 use crate::invariants::InvariantViolation;
 
@@ -40,7 +40,11 @@ pub(super) trait Invariant: fmt::Debug {
     fn name(&self) -> &'static str;
 
     /// Checks an observation.
-    fn check(&mut self, _observation: &Observation, _context: &InvariantContext<'_>) -> Result<(), String> {
+    fn check(
+        &mut self,
+        _observation: &ObservedMessagingEvent,
+        _context: &InvariantContext<'_>,
+    ) -> Result<(), String> {
         Ok(())
     }
 
@@ -83,7 +87,7 @@ impl InvariantSet {
 
     pub(super) fn check(
         &mut self,
-        observation: &Observation,
+        observation: &ObservedMessagingEvent,
         context: &InvariantContext<'_>,
     ) -> Result<(), InvariantViolation> {
         self.each(|invariant| invariant.check(observation, context))

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::subscriptions::ConfirmedSubscriptions;
 use super::{Invariant, InvariantContext};
-use crate::messages::observation::Observation;
+use crate::messages::observation::ObservedMessagingEvent;
 
 #[derive(Debug, Default)]
 pub(super) struct DeliveryOrderInvariant {
@@ -27,13 +27,19 @@ impl Invariant for DeliveryOrderInvariant {
         "ordered"
     }
 
-    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
+    fn check(
+        &mut self,
+        observation: &ObservedMessagingEvent,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), String> {
         self.time += 1;
         self.subscriptions.record(observation, self.time);
-        if let Observation::PublishReceived { message_id, .. } = observation {
+        if let ObservedMessagingEvent::PublishReceived { message_id, .. } = observation {
             self.arrivals.entry(*message_id).or_insert(self.time);
         }
-        let Observation::Delivered { client, message_id, .. } = *observation else { return Ok(()) };
+        let ObservedMessagingEvent::Delivered { client, message_id, .. } = *observation else {
+            return Ok(());
+        };
         let of = context.engine.message(message_id);
         let may_be_dropped = of.qos == 1 && context.engine.plan.has_full_queues();
         if of.is_will || may_be_dropped || !self.delivered.insert((client, message_id)) {

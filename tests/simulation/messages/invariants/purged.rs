@@ -7,7 +7,7 @@ use revoq_rows::{Reader as _, prefix};
 
 use super::{Invariant, InvariantContext};
 use crate::messages::log::commands;
-use crate::messages::observation::Observation;
+use crate::messages::observation::ObservedMessagingEvent;
 
 #[derive(Debug, Default)]
 pub(super) struct CredentialPurgeInvariant {
@@ -19,8 +19,12 @@ impl Invariant for CredentialPurgeInvariant {
         "purged"
     }
 
-    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
-        let Observation::Committed { entry, applied, .. } = observation else { return Ok(()) };
+    fn check(
+        &mut self,
+        observation: &ObservedMessagingEvent,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), String> {
+        let ObservedMessagingEvent::Committed { entry, applied, .. } = observation else { return Ok(()) };
         let is_done = |number: u64| {
             let is_it = |effect: &Effect| matches!(effect, Effect::Answer { to: None, number: of, outcome: Outcome::Done, .. } if *of == number);
             applied.effects.iter().any(is_it)

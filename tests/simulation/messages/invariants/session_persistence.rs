@@ -7,7 +7,7 @@ use revoq_message_log::{LogCommand, Position, query};
 use super::{Invariant, InvariantContext};
 use crate::messages::identities;
 use crate::messages::log::commands;
-use crate::messages::observation::Observation;
+use crate::messages::observation::ObservedMessagingEvent;
 
 #[derive(Debug, Default)]
 pub(super) struct SessionPersistenceInvariant {
@@ -31,8 +31,12 @@ impl Invariant for SessionPersistenceInvariant {
         "session_persistence"
     }
 
-    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
-        let Observation::Committed { entry, .. } = observation else { return Ok(()) };
+    fn check(
+        &mut self,
+        observation: &ObservedMessagingEvent,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), String> {
+        let ObservedMessagingEvent::Committed { entry, .. } = observation else { return Ok(()) };
         for client in (0..context.clients.len()).filter(|client| identities::is_persistent(*client)) {
             let stored = query::session(&context.log.rows, &identities::name(client))
                 .expect("in-memory reads cannot fail");

@@ -6,14 +6,14 @@ use revoq_message_log::{Position, query};
 use revoq_rows::MemoryStore;
 
 use crate::messages::identities;
-use crate::messages::observation::Observation;
+use crate::messages::observation::ObservedMessagingEvent;
 
 /// Subscriptions by session and topic.
 #[derive(Debug, Default)]
-pub(super) struct ConfirmedSubscriptions(BTreeMap<(Position, u8), Subscription>);
+pub(super) struct ConfirmedSubscriptions(BTreeMap<(Position, u8), TrackedSubscription>);
 
 #[derive(Clone, Copy, Debug)]
-struct Subscription {
+struct TrackedSubscription {
     client: usize,
     /// The claim of the last connection that changed the subscription. Observations from an earlier
     /// connection may arrive later.
@@ -23,17 +23,17 @@ struct Subscription {
 }
 
 impl ConfirmedSubscriptions {
-    pub(super) fn record(&mut self, observation: &Observation, time: u64) {
+    pub(super) fn record(&mut self, observation: &ObservedMessagingEvent, time: u64) {
         let (key, claim, client, since) = match *observation {
-            Observation::Subscribed { session, claim, client, topic } => {
+            ObservedMessagingEvent::Subscribed { session, claim, client, topic } => {
                 ((session, topic), claim, client, Some(time))
             }
-            Observation::Unsubscribed { session, claim, client, topic } => {
+            ObservedMessagingEvent::Unsubscribed { session, claim, client, topic } => {
                 ((session, topic), claim, client, None)
             }
             _ => return,
         };
-        let known = self.0.entry(key).or_insert(Subscription { client, claim, since });
+        let known = self.0.entry(key).or_insert(TrackedSubscription { client, claim, since });
         if known.claim <= claim {
             (known.claim, known.since) = (claim, since.map(|since| known.since.unwrap_or(since)));
         }

@@ -1,7 +1,7 @@
 //! No message is delivered to a client of another tenant.
 
 use super::{Invariant, InvariantContext};
-use crate::messages::observation::Observation;
+use crate::messages::observation::ObservedMessagingEvent;
 
 #[derive(Debug, Default)]
 pub(super) struct TenantIsolationInvariant;
@@ -11,9 +11,13 @@ impl Invariant for TenantIsolationInvariant {
         "tenant_isolation"
     }
 
-    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
+    fn check(
+        &mut self,
+        observation: &ObservedMessagingEvent,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), String> {
         match observation {
-            Observation::Delivered { client, message_id, .. }
+            ObservedMessagingEvent::Delivered { client, message_id, .. }
                 if context.engine.message(*message_id).tenant != client % 2 =>
             {
                 Err(format!("client {client} received message {message_id} of another tenant"))

@@ -10,7 +10,7 @@ use revoq_message_log::{Effect, LogCommand, Outcome, Position, Process, UpgradeR
 use super::{Invariant, InvariantContext};
 use crate::messages::identities;
 use crate::messages::log::commands;
-use crate::messages::observation::Observation;
+use crate::messages::observation::ObservedMessagingEvent;
 use crate::messages::test_message::{id_of, id_of_encoded};
 
 /// How long a DISCONNECT may still be in flight after the client has reconnected, in milliseconds.
@@ -145,8 +145,12 @@ impl Invariant for WillInvariant {
         "wills"
     }
 
-    fn check(&mut self, observation: &Observation, context: &InvariantContext<'_>) -> Result<(), String> {
-        let Observation::Committed { entry, applied, .. } = observation else { return Ok(()) };
+    fn check(
+        &mut self,
+        observation: &ObservedMessagingEvent,
+        context: &InvariantContext<'_>,
+    ) -> Result<(), String> {
+        let ObservedMessagingEvent::Committed { entry, applied, .. } = observation else { return Ok(()) };
         let time =
             revoq_rows::decode::<revoq_message_log::MessageLogEntry<'_>>(entry).map_or(0, |entry| entry.time);
         for (by, number, command) in commands(entry) {

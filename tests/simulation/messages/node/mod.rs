@@ -24,7 +24,7 @@ use revoq_message_log::{
 use super::engine::SimulationEngine;
 use super::fault::InjectedFault;
 use super::identities;
-use super::observation::Observation;
+use super::observation::ObservedMessagingEvent;
 use super::packet::{ConnectPacket, ConnectionPayload, MqttPacket, SimAddress, SimulationEvent};
 use crate::clock::{MILLISECOND, SECOND, SimulatedClock, SimulatedTime};
 use responses::PendingCommand;
@@ -264,7 +264,7 @@ impl SimulatedBroker {
     fn end(&mut self, engine: &mut SimulationEngine, link: u64, is_clean_disconnect: bool) {
         self.report(link);
         let Some(ended) = self.links.remove(&link) else { return };
-        engine.observe(Observation::Ended { link, client: ended.client, is_clean_disconnect });
+        engine.observe(ObservedMessagingEvent::Ended { link, client: ended.client, is_clean_disconnect });
         let Some((_, claim)) = ended.session else { return };
         self.detach(ended.client, &ended.connect, claim, is_clean_disconnect);
         self.stop_delivery(engine, &ended);

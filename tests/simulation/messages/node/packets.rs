@@ -1,7 +1,7 @@
 //! Handles the packets that clients send.
 
 use revoq_lease::LeaseState;
-use revoq_message::{StreamId, SubscriptionTerms};
+use revoq_message::{StreamId, SubscriptionParameters};
 use revoq_message_log::{ClaimCommand, LogCommand, PublishCommand, SubscribeCommand, Will};
 use revoq_mqtt::SubscribeOptions;
 
@@ -11,7 +11,7 @@ use super::{ClientConnection, SendWindow, SimulatedBroker};
 use crate::messages::engine::SimulationEngine;
 use crate::messages::fault::InjectedFault;
 use crate::messages::identities;
-use crate::messages::observation::Observation;
+use crate::messages::observation::ObservedMessagingEvent;
 use crate::messages::packet::{ConnectPacket, MqttPacket};
 use crate::messages::test_message::{TOPICS, qos};
 
@@ -99,11 +99,11 @@ impl SimulatedBroker {
         let (client, is_exact) = (known.client, level == 2 && known.connect.expiry_s > 0);
         let (tenant, topic) =
             (identities::name(client).tenant, TOPICS[usize::from(engine.message(message_id).topic)]);
-        engine.observe(Observation::PublishReceived { message_id, client });
+        engine.observe(ObservedMessagingEvent::PublishReceived { message_id, client });
         let trusts = self.lease_state(engine) == LeaseState::Fresh
             || engine.has_fault(InjectedFault::TableWithoutLease);
         if !is_exact && trusts && !self.table.has_subscriber(tenant, topic) {
-            engine.observe(Observation::AcknowledgedWithoutLog { node: self.slot, tenant, topic });
+            engine.observe(ObservedMessagingEvent::AcknowledgedWithoutLog { node: self.slot, tenant, topic });
             let answer =
                 if level == 2 { MqttPacket::Pubrec(packet_id) } else { MqttPacket::Puback(packet_id) };
             return SimulatedBroker::send_packet(engine, link, answer);
@@ -153,7 +153,8 @@ impl SimulatedBroker {
         let Some(session) = self.session(link) else { return };
         let options = SubscribeOptions { qos: qos(1 + topic % 2), ..SubscribeOptions::default() };
         let mut terms = Vec::new();
-        SubscriptionTerms { options, id: None, stream: StreamId(0), is_mapped: false }.encode(&mut terms);
+        SubscriptionParameters { options, id: None, stream: StreamId(0), is_mapped: false }
+            .encode(&mut terms);
         let subscribe =
             SubscribeCommand { session, filter: TOPICS[usize::from(topic)], terms: &terms, group: None };
         self.command(&LogCommand::Subscribe(subscribe), PendingCommand::Subscribe { link, packet_id, topic });
@@ -165,7 +166,7 @@ impl SimulatedBroker {
     fn unsubscribe(&mut self, engine: &mut SimulationEngine, link: u64, packet_id: u16, topic: u8) {
         let Some(session) = self.session(link) else { return };
         let client = self.links[&link].client;
-        engine.observe(Observation::Unsubscribed {
+        engine.observe(ObservedMessagingEvent::Unsubscribed {
             session: session.number,
             claim: session.claim,
             client,

@@ -12,7 +12,7 @@ use crate::clock::MILLISECOND;
 use crate::messages::engine::SimulationEngine;
 use crate::messages::fault::InjectedFault;
 use crate::messages::identities;
-use crate::messages::observation::Observation;
+use crate::messages::observation::ObservedMessagingEvent;
 use crate::messages::packet::{
     ConnectPacket, MqttPacket, ReadQuery, ReadRequest, ReadResponse, SimulationEvent,
 };
@@ -186,7 +186,7 @@ impl SimulatedBroker {
         known.is_up = true;
         let is_present = known.is_present;
         let Some((session, claim)) = known.session else { return };
-        engine.observe(Observation::Connected { link, client, session, claim });
+        engine.observe(ObservedMessagingEvent::Connected { link, client, session, claim });
         SimulatedBroker::send_packet(engine, link, MqttPacket::Connack { is_present, session });
     }
 
@@ -289,7 +289,12 @@ impl SimulatedBroker {
             known.window.cursor.miss(seen);
         }
         if let Some((session, claim)) = known.session {
-            engine.observe(Observation::Subscribed { session, claim, client: known.client, topic });
+            engine.observe(ObservedMessagingEvent::Subscribed {
+                session,
+                claim,
+                client: known.client,
+                topic,
+            });
         }
         SimulatedBroker::send_packet(engine, link, MqttPacket::Suback(packet_id));
         self.read(engine, link);

@@ -6,7 +6,7 @@ use revoq_credentials::{Fingerprint, Labels, Principal};
 use revoq_proto::convert::labels;
 use revoq_proto::v1;
 
-use super::{CACHE_TTL_MS, CredentialLookups, LookupError, NodeApiClient};
+use super::{CACHE_TTL_MS, CredentialLookupClient, LookupError, NodeApiClient};
 
 /// The details of a client, as reported by the control plane.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl ClientDetails {
     }
 }
 
-impl CredentialLookups {
+impl CredentialLookupClient {
     /// Returns the merged details of all credentials that a client presented. `now` is boot time.
     pub(crate) async fn find_details(
         &self,

@@ -19,12 +19,12 @@ use tokio::sync::Semaphore;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::cache::Cache;
+use crate::cache::GenerationalCache;
 use crate::config::Limits;
 pub(crate) use details::ClientDetails;
-pub(crate) use passwords::{PasswordLookup, StoredPassword};
+pub(crate) use passwords::{PasswordLookupResult, StoredPassword};
 use users::CachedUsername;
-pub(crate) use users::{StoredToken, UsernameLookup};
+pub(crate) use users::{StoredToken, UsernameLookupResult};
 
 type NodeApiClient = v1::node_client::NodeClient<Channel>;
 
@@ -43,7 +43,7 @@ const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// The result of looking up a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum CertificateLookup {
+pub(crate) enum CertificateLookupResult {
     /// Registered. The view may still deny it.
     Registered(Principal),
     /// Registered, but suspended, revoked or deleted.
@@ -75,15 +75,15 @@ pub(crate) enum LookupError {
 }
 
 /// Looks up credentials in the control plane, and caches the results.
-pub(crate) struct CredentialLookups {
+pub(crate) struct CredentialLookupClient {
     channel: ControlChannel,
     permits: Semaphore,
     /// Counts the lookups that timed out while waiting for a permit.
     refused: Counter,
-    cache: LookupCache<CertificateLookup>,
+    cache: LookupCache<CertificateLookupResult>,
     intermediates: IntermediateCache,
     /// Keyed by `Password::look_up_key`.
-    passwords: LookupCache<Arc<PasswordLookup>>,
+    passwords: LookupCache<Arc<PasswordLookupResult>>,
     users: LookupCache<CachedUsername>,
     details: LookupCache<Arc<ClientDetails>>,
     /// Incremented by each event about a credential.
@@ -92,25 +92,25 @@ pub(crate) struct CredentialLookups {
 
 /// Intermediate certificates by fingerprint. Sharing one saves memory, and its signature is verified once for
 /// all sessions.
-type IntermediateCache = Cache<Arc<PathCertificate>>;
+type IntermediateCache = GenerationalCache<Arc<PathCertificate>>;
 
 /// Lookup results, each with its expiry in boot time.
 struct LookupCache<T> {
-    entries: Cache<(T, u64)>,
+    entries: GenerationalCache<(T, u64)>,
     /// One counter for each first byte of a fingerprint, incremented when an event invalidates such a
     /// fingerprint. The result of a lookup that started before the increment is not cached.
     generations: [AtomicU64; 256],
 }
 
-impl CredentialLookups {
+impl CredentialLookupClient {
     /// Creates the caches. `refused` counts the lookups that fail because too many are in flight.
-    pub(crate) fn new(channel: ControlChannel, limits: &Limits, refused: Counter) -> CredentialLookups {
-        CredentialLookups {
+    pub(crate) fn new(channel: ControlChannel, limits: &Limits, refused: Counter) -> CredentialLookupClient {
+        CredentialLookupClient {
             channel,
             permits: Semaphore::new(limits.lookups_max.min(Semaphore::MAX_PERMITS)),
             refused,
             cache: LookupCache::new(limits.lookups_cached_max),
-            intermediates: Cache::new(INTERMEDIATES_MAX),
+            intermediates: GenerationalCache::new(INTERMEDIATES_MAX),
             passwords: LookupCache::new(limits.lookups_cached_max),
             users: LookupCache::new(limits.lookups_cached_max),
             details: LookupCache::new(limits.lookups_cached_max),
@@ -123,7 +123,7 @@ impl CredentialLookups {
         &self,
         fingerprint: Fingerprint,
         now: u64,
-    ) -> Result<CertificateLookup, LookupError> {
+    ) -> Result<CertificateLookupResult, LookupError> {
         if let Some(found) = self.cache.find(&fingerprint, now) {
             return Ok(found);
         }
@@ -140,11 +140,11 @@ impl CredentialLookups {
         fingerprint: Fingerprint,
         newcomer: Result<&UnregisteredCertificate, NotTaken>,
         now: u64,
-    ) -> Result<CertificateLookup, LookupError> {
+    ) -> Result<CertificateLookupResult, LookupError> {
         let generation = self.cache.generation(&fingerprint);
         let found = match newcomer {
             Ok(newcomer) => self.limited(self.request_registration(fingerprint, newcomer)).await?,
-            Err(not_taken) => CertificateLookup::Rejected { why: not_taken.to_string(), device: None },
+            Err(not_taken) => CertificateLookupResult::Rejected { why: not_taken.to_string(), device: None },
         };
         self.cache.insert(fingerprint, found.clone(), now.saturating_add(found.ttl_ms()), generation);
         Ok(found)
@@ -163,7 +163,7 @@ impl CredentialLookups {
         tokio::time::timeout(TIMEOUT, query).await.map_err(|_| LookupError::Unavailable)?
     }
 
-    async fn fetch_owner(&self, fingerprint: Fingerprint) -> Result<CertificateLookup, LookupError> {
+    async fn fetch_owner(&self, fingerprint: Fingerprint) -> Result<CertificateLookupResult, LookupError> {
         let request = v1::LookUpRequest { fingerprint: fingerprint.0.to_vec().into() };
         let call = |mut client: NodeApiClient, request| async move { client.look_up(request).await };
         let what = format!("certificate {fingerprint}");
@@ -174,7 +174,7 @@ impl CredentialLookups {
         &self,
         fingerprint: Fingerprint,
         newcomer: &UnregisteredCertificate,
-    ) -> Result<CertificateLookup, LookupError> {
+    ) -> Result<CertificateLookupResult, LookupError> {
         let chain = std::iter::once(&newcomer.leaf).chain(&newcomer.intermediates);
         let request = v1::FirstUseRequest { chain: chain.map(|der| der.clone().into()).collect() };
         let call = |mut client: NodeApiClient, request| async move { client.first_use(request).await };
@@ -230,12 +230,12 @@ impl CredentialLookups {
     }
 }
 
-impl CertificateLookup {
+impl CertificateLookupResult {
     fn ttl_ms(&self) -> u64 {
         match self {
-            CertificateLookup::Unknown | CertificateLookup::Rejected { .. } => NEGATIVE_TTL_MS,
+            CertificateLookupResult::Unknown | CertificateLookupResult::Rejected { .. } => NEGATIVE_TTL_MS,
             // Retry soon: an upgraded replica returns the full chain.
-            CertificateLookup::Registered(Principal {
+            CertificateLookupResult::Registered(Principal {
                 credential: TransportCredential::Certificate { chain: Some(chain), .. },
                 ..
             }) if chain.is_partial => NEGATIVE_TTL_MS,
@@ -247,7 +247,7 @@ impl CertificateLookup {
 impl<T: Clone> LookupCache<T> {
     fn new(entries_max: usize) -> LookupCache<T> {
         LookupCache {
-            entries: Cache::new(entries_max),
+            entries: GenerationalCache::new(entries_max),
             generations: std::array::from_fn(|_| AtomicU64::new(0)),
         }
     }
@@ -287,26 +287,26 @@ fn decode(
     fingerprint: Fingerprint,
     response: v1::LookUpResponse,
     shared: &IntermediateCache,
-) -> Option<CertificateLookup> {
+) -> Option<CertificateLookupResult> {
     let effective = response.effective();
     let Some(certificate) = response.certificate else {
         if response.refusal.is_empty() {
-            return Some(CertificateLookup::Unknown);
+            return Some(CertificateLookupResult::Unknown);
         }
         let device = response.refused_device;
         let device = device.and_then(|of| Some((of.tenant.parse().ok()?, of.name.parse().ok()?)));
-        return Some(CertificateLookup::Rejected { why: response.refusal, device });
+        return Some(CertificateLookupResult::Rejected { why: response.refusal, device });
     };
     match effective {
         v1::State::Unspecified => None,
-        v1::State::Suspended if response.awaits_approval => Some(CertificateLookup::AwaitsApproval {
+        v1::State::Suspended if response.awaits_approval => Some(CertificateLookupResult::AwaitsApproval {
             tenant: certificate.tenant.parse().ok()?,
             device: certificate.device.parse().ok()?,
             id: certificate.id.parse().ok()?,
         }),
-        v1::State::Suspended => Some(CertificateLookup::Denied(State::Suspended)),
-        v1::State::Revoked => Some(CertificateLookup::Denied(State::Revoked)),
-        v1::State::Deleted => Some(CertificateLookup::Denied(State::Deleted)),
+        v1::State::Suspended => Some(CertificateLookupResult::Denied(State::Suspended)),
+        v1::State::Revoked => Some(CertificateLookupResult::Denied(State::Revoked)),
+        v1::State::Deleted => Some(CertificateLookupResult::Denied(State::Deleted)),
         v1::State::Inactive | v1::State::Active => {
             let tenant: TenantName = certificate.tenant.parse().ok()?;
             let device: DeviceName = certificate.device.parse().ok()?;
@@ -326,7 +326,7 @@ fn decode(
                 not_after,
             };
             let device = Some(device);
-            Some(CertificateLookup::Registered(Principal { tenant, device, credential, secret: None }))
+            Some(CertificateLookupResult::Registered(Principal { tenant, device, credential, secret: None }))
         }
     }
 }
@@ -374,8 +374,8 @@ mod tests {
 
     #[test]
     fn responses_are_decoded() {
-        let decode = |fingerprint, response| decode(fingerprint, response, &Cache::new(1));
-        let Some(CertificateLookup::Registered(principal)) = decode(ONE, response(v1::State::Inactive))
+        let decode = |fingerprint, response| decode(fingerprint, response, &GenerationalCache::new(1));
+        let Some(CertificateLookupResult::Registered(principal)) = decode(ONE, response(v1::State::Inactive))
         else {
             panic!("an inactive certificate authenticates");
         };
@@ -395,46 +395,46 @@ mod tests {
         );
         assert_eq!(
             decode(ONE, response(v1::State::Suspended)),
-            Some(CertificateLookup::Denied(State::Suspended))
+            Some(CertificateLookupResult::Denied(State::Suspended))
         );
-        assert_eq!(decode(ONE, v1::LookUpResponse::default()), Some(CertificateLookup::Unknown));
+        assert_eq!(decode(ONE, v1::LookUpResponse::default()), Some(CertificateLookupResult::Unknown));
         let refused = v1::LookUpResponse { refusal: "no".into(), ..Default::default() };
         assert_eq!(
             decode(ONE, refused),
-            Some(CertificateLookup::Rejected { why: "no".into(), device: None })
+            Some(CertificateLookupResult::Rejected { why: "no".into(), device: None })
         );
         let mut waiting = v1::LookUpResponse { awaits_approval: true, ..response(v1::State::Suspended) };
         assert_eq!(decode(ONE, waiting.clone()), None, "the certificate has no id");
         waiting.certificate.as_mut().expect("a certificate").id = "07".repeat(16);
-        assert!(matches!(decode(ONE, waiting.clone()), Some(CertificateLookup::AwaitsApproval { .. })));
+        assert!(matches!(decode(ONE, waiting.clone()), Some(CertificateLookupResult::AwaitsApproval { .. })));
         waiting.effective = v1::State::Revoked.into();
-        assert_eq!(decode(ONE, waiting), Some(CertificateLookup::Denied(State::Revoked)));
+        assert_eq!(decode(ONE, waiting), Some(CertificateLookupResult::Denied(State::Revoked)));
         assert_eq!(decode(ONE, response(v1::State::Unspecified)), None);
     }
 
     #[test]
     fn results_are_cached_until_they_expire() {
         let cached = LookupCache::new(100);
-        cached.insert(ONE, CertificateLookup::Unknown, 7, 0);
-        assert_eq!(cached.find(&ONE, 6), Some(CertificateLookup::Unknown));
+        cached.insert(ONE, CertificateLookupResult::Unknown, 7, 0);
+        assert_eq!(cached.find(&ONE, 6), Some(CertificateLookupResult::Unknown));
         assert_eq!(cached.find(&ONE, 7), None);
-        cached.insert(ONE, CertificateLookup::Denied(State::Revoked), 9, 0);
-        assert_eq!(cached.find(&ONE, 8), Some(CertificateLookup::Denied(State::Revoked)));
+        cached.insert(ONE, CertificateLookupResult::Denied(State::Revoked), 9, 0);
+        assert_eq!(cached.find(&ONE, 8), Some(CertificateLookupResult::Denied(State::Revoked)));
     }
 
     #[test]
     fn an_event_invalidates_cached_and_in_flight_lookups() {
         let cached = LookupCache::new(100);
-        cached.insert(ONE, CertificateLookup::Unknown, 9, cached.generation(&ONE));
+        cached.insert(ONE, CertificateLookupResult::Unknown, 9, cached.generation(&ONE));
         cached.invalidate(&ONE);
         assert_eq!(cached.find(&ONE, 1), None);
         let generation = cached.generation(&ONE);
         cached.invalidate(&ONE);
-        cached.insert(ONE, CertificateLookup::Unknown, 9, generation);
+        cached.insert(ONE, CertificateLookupResult::Unknown, 9, generation);
         assert_eq!(cached.find(&ONE, 1), None);
         let generation = cached.generation(&ONE);
         cached.invalidate_all();
-        cached.insert(ONE, CertificateLookup::Unknown, 9, generation);
+        cached.insert(ONE, CertificateLookupResult::Unknown, 9, generation);
         assert_eq!(cached.find(&ONE, 1), None);
     }
 }

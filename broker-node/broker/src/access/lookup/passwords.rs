@@ -7,11 +7,11 @@ use revoq_credentials::limits::{ITERATIONS_DEFAULT, SALT_BYTES_DEFAULT};
 use revoq_credentials::{DeviceName, Fingerprint, Password, TenantName, Username, Verifier};
 use revoq_proto::v1;
 
-use super::{CACHE_TTL_MS, CredentialLookups, LookupError, NodeApiClient};
+use super::{CACHE_TTL_MS, CredentialLookupClient, LookupError, NodeApiClient};
 
 /// The result of looking up a password. An unknown username gets a challenge too, as if it had a password.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct PasswordLookup {
+pub(crate) struct PasswordLookupResult {
     pub(crate) salt: Vec<u8>,
     pub(crate) iterations: u32,
     /// The password, regardless of its state. The view decides whether it is denied.
@@ -29,12 +29,12 @@ pub(crate) struct StoredPassword {
     pub(crate) client_id: Option<String>,
 }
 
-impl PasswordLookup {
+impl PasswordLookupResult {
     /// Returns the result for a syntactically invalid username. No such password can exist, so there is
     /// nothing to look up or to conceal.
-    pub(crate) fn for_invalid_username(name: &str) -> PasswordLookup {
+    pub(crate) fn for_invalid_username(name: &str) -> PasswordLookupResult {
         let salt = digest(&SHA256, name.as_bytes()).as_ref()[..SALT_BYTES_DEFAULT].to_vec();
-        PasswordLookup { salt, iterations: ITERATIONS_DEFAULT, known: None }
+        PasswordLookupResult { salt, iterations: ITERATIONS_DEFAULT, known: None }
     }
 
     /// Returns the device that owns the password, if there is one.
@@ -43,7 +43,7 @@ impl PasswordLookup {
     }
 }
 
-impl CredentialLookups {
+impl CredentialLookupClient {
     /// Looks up the password of a username. `now` is boot time. Negative results are cached for as long as
     /// positive ones, so that the response time does not reveal whether a username exists.
     pub(crate) async fn find_password(
@@ -51,7 +51,7 @@ impl CredentialLookups {
         tenant: &TenantName,
         username: &Username,
         now: u64,
-    ) -> Result<Arc<PasswordLookup>, LookupError> {
+    ) -> Result<Arc<PasswordLookupResult>, LookupError> {
         let key = Password::look_up_key(tenant, username);
         if let Some(found) = self.passwords.find(&key, now) {
             return Ok(found);
@@ -64,7 +64,12 @@ impl CredentialLookups {
 
     /// Caches a result as if the control plane had returned it.
     #[cfg(test)]
-    pub(crate) fn insert_password(&self, tenant: &TenantName, username: &Username, found: PasswordLookup) {
+    pub(crate) fn insert_password(
+        &self,
+        tenant: &TenantName,
+        username: &Username,
+        found: PasswordLookupResult,
+    ) {
         let key = Password::look_up_key(tenant, username);
         self.passwords.insert(key, Arc::new(found), u64::MAX, self.passwords.generation(&key));
     }
@@ -73,7 +78,7 @@ impl CredentialLookups {
         &self,
         tenant: &TenantName,
         username: &Username,
-    ) -> Result<PasswordLookup, LookupError> {
+    ) -> Result<PasswordLookupResult, LookupError> {
         let request = v1::PasswordName { tenant: tenant.to_string(), username: username.to_string() };
         let call = |mut client: NodeApiClient, request| async move { client.look_up_password(request).await };
         // The username may be a token, so it must not be logged.
@@ -82,14 +87,14 @@ impl CredentialLookups {
 }
 
 /// Returns `None` if the response is malformed.
-fn decode(response: v1::LookUpPasswordResponse) -> Option<PasswordLookup> {
+fn decode(response: v1::LookUpPasswordResponse) -> Option<PasswordLookupResult> {
     let verifier = response.verifier?;
     let (salt, iterations) = (verifier.salt.to_vec(), verifier.iterations);
     let known = match response.password {
         None => None,
         Some(password) => Some(stored_password(password, verifier)?),
     };
-    Some(PasswordLookup { salt, iterations, known })
+    Some(PasswordLookupResult { salt, iterations, known })
 }
 
 /// Returns `None` if the response is malformed.
@@ -143,7 +148,7 @@ mod tests {
 
     #[test]
     fn invalid_usernames_get_a_stable_salt() {
-        let of = PasswordLookup::for_invalid_username;
+        let of = PasswordLookupResult::for_invalid_username;
         assert_eq!(of("ü"), of("ü"));
         assert_ne!(of("ü").salt, of("ö").salt);
     }

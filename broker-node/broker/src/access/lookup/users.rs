@@ -8,14 +8,16 @@ use revoq_proto::convert::values::optional_time;
 use revoq_proto::v1;
 
 use super::passwords::stored_password;
-use super::{CACHE_TTL_MS, CredentialLookups, LookupError, NEGATIVE_TTL_MS, NodeApiClient, StoredPassword};
+use super::{
+    CACHE_TTL_MS, CredentialLookupClient, LookupError, NEGATIVE_TTL_MS, NodeApiClient, StoredPassword,
+};
 
 /// The maximum length of `tenant/username`, in bytes. Tokens are no longer than this.
 const TEXT_MAX: usize = TenantName::LENGTH_MAX + 1 + Username::LENGTH_MAX;
 
 /// The result of looking up the User Name in CONNECT.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum UsernameLookup {
+pub(crate) enum UsernameLookupResult {
     /// The username has a password.
     Password(StoredPassword),
     /// The username is a token.
@@ -24,13 +26,13 @@ pub(crate) enum UsernameLookup {
     Unknown,
 }
 
-impl UsernameLookup {
+impl UsernameLookupResult {
     /// Returns the device that owns the password or token.
     pub(crate) fn device(&self) -> Option<(TenantName, DeviceName)> {
         match self {
-            UsernameLookup::Password(known) => Some((known.tenant.clone(), known.device.clone())),
-            UsernameLookup::Token(known) => Some((known.tenant.clone(), known.device.clone())),
-            UsernameLookup::Unknown => None,
+            UsernameLookupResult::Password(known) => Some((known.tenant.clone(), known.device.clone())),
+            UsernameLookupResult::Token(known) => Some((known.tenant.clone(), known.device.clone())),
+            UsernameLookupResult::Unknown => None,
         }
     }
 }
@@ -39,7 +41,7 @@ impl UsernameLookup {
 /// replicas can compute, so events cannot invalidate an entry by its cache key.
 #[derive(Clone)]
 pub(super) struct CachedUsername {
-    user: Arc<UsernameLookup>,
+    user: Arc<UsernameLookupResult>,
     /// The counter's value when the result was cached. For a token, this is the generation of its
     /// fingerprint. For an unknown username, it is the total number of credential events so far.
     changes: u64,
@@ -55,16 +57,16 @@ pub(crate) struct StoredToken {
     pub(crate) not_after: Option<Millis>,
 }
 
-impl CredentialLookups {
+impl CredentialLookupClient {
     /// Looks up a username. `home` is the tenant to use if the username specifies none. `now` is boot time.
     pub(crate) async fn find_user(
         &self,
         default_tenant: &TenantName,
         username: &str,
         now: u64,
-    ) -> Result<Arc<UsernameLookup>, LookupError> {
+    ) -> Result<Arc<UsernameLookupResult>, LookupError> {
         if username.len() > TEXT_MAX {
-            return Ok(Arc::new(UsernameLookup::Unknown));
+            return Ok(Arc::new(UsernameLookupResult::Unknown));
         }
         let key = key(default_tenant, username);
         if let Some(cached) =
@@ -77,18 +79,18 @@ impl CredentialLookups {
         let cached = CachedUsername { user: user.clone(), changes: self.changes_of(&user) };
         // An event during the lookup may have concerned this username.
         if self.changes.load(Ordering::SeqCst) == changes {
-            let time = if *user == UsernameLookup::Unknown { NEGATIVE_TTL_MS } else { CACHE_TTL_MS };
+            let time = if *user == UsernameLookupResult::Unknown { NEGATIVE_TTL_MS } else { CACHE_TTL_MS };
             self.users.insert(key, cached, now.saturating_add(time), generation);
         }
         Ok(user)
     }
 
-    fn changes_of(&self, user: &UsernameLookup) -> u64 {
+    fn changes_of(&self, user: &UsernameLookupResult) -> u64 {
         match user {
             // Events invalidate a password directly, by its cache key.
-            UsernameLookup::Password(_) => 0,
-            UsernameLookup::Token(token) => self.users.generation(&token.fingerprint),
-            UsernameLookup::Unknown => self.changes.load(Ordering::SeqCst),
+            UsernameLookupResult::Password(_) => 0,
+            UsernameLookupResult::Token(token) => self.users.generation(&token.fingerprint),
+            UsernameLookupResult::Unknown => self.changes.load(Ordering::SeqCst),
         }
     }
 
@@ -96,7 +98,7 @@ impl CredentialLookups {
         &self,
         default_tenant: &TenantName,
         username: &str,
-    ) -> Result<UsernameLookup, LookupError> {
+    ) -> Result<UsernameLookupResult, LookupError> {
         let request =
             v1::LookUpUserRequest { tenant: default_tenant.to_string(), username: username.to_owned() };
         let call = |mut client: NodeApiClient, request| async move { client.look_up_user(request).await };
@@ -114,12 +116,12 @@ fn key(default_tenant: &TenantName, username: &str) -> Fingerprint {
 }
 
 /// Returns `None` if the response is malformed.
-fn decode(response: v1::LookUpUserResponse) -> Option<UsernameLookup> {
+fn decode(response: v1::LookUpUserResponse) -> Option<UsernameLookupResult> {
     if let (Some(password), Some(verifier)) = (response.password, response.verifier) {
-        return Some(UsernameLookup::Password(stored_password(password, verifier)?));
+        return Some(UsernameLookupResult::Password(stored_password(password, verifier)?));
     }
-    let Some(token) = response.token else { return Some(UsernameLookup::Unknown) };
-    Some(UsernameLookup::Token(StoredToken {
+    let Some(token) = response.token else { return Some(UsernameLookupResult::Unknown) };
+    Some(UsernameLookupResult::Token(StoredToken {
         tenant: token.tenant.parse().ok()?,
         device: token.device.parse().ok()?,
         fingerprint: Fingerprint(token.fingerprint[..].try_into().ok()?),
@@ -141,9 +143,9 @@ mod tests {
             ..v1::Token::default()
         };
         let response = v1::LookUpUserResponse { token: Some(token.clone()), ..Default::default() };
-        let Some(UsernameLookup::Token(known)) = decode(response) else { panic!("expected a token") };
+        let Some(UsernameLookupResult::Token(known)) = decode(response) else { panic!("expected a token") };
         assert_eq!((known.fingerprint, known.not_after), (Fingerprint([7; 32]), Some(Millis(9))));
-        assert_eq!(decode(v1::LookUpUserResponse::default()), Some(UsernameLookup::Unknown));
+        assert_eq!(decode(v1::LookUpUserResponse::default()), Some(UsernameLookupResult::Unknown));
         let broken = v1::Token { fingerprint: vec![7; 31].into(), ..token };
         assert_eq!(decode(v1::LookUpUserResponse { token: Some(broken), ..Default::default() }), None);
     }

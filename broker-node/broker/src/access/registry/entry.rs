@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use revoq_credentials::{Millis, Principal, SessionStorageMode};
 use revoq_mqtt::{ClientId, Version};
 
-use super::mailbox::Mailbox;
-use crate::access::gate::{DisconnectCause, Gate};
+use super::mailbox::DeliveryMailbox;
+use crate::access::gate::{ConnectionGate, DisconnectCause};
 
 /// How a client is connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Transport {
+pub(crate) enum ClientTransportKind {
     Tcp,
     Tls12,
     Tls13,
@@ -21,17 +21,17 @@ pub(crate) enum Transport {
     Quic,
 }
 
-impl Transport {
+impl ClientTransportKind {
     /// Returns the name that `revoqctl session list` shows.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Transport::Tcp => "TCP",
-            Transport::Tls12 => "TLS 1.2",
-            Transport::Tls13 => "TLS 1.3",
-            Transport::WebSocket => "WebSocket",
-            Transport::SecureWebSocket12 => "WebSocket TLS 1.2",
-            Transport::SecureWebSocket13 => "WebSocket TLS 1.3",
-            Transport::Quic => "QUIC",
+            ClientTransportKind::Tcp => "TCP",
+            ClientTransportKind::Tls12 => "TLS 1.2",
+            ClientTransportKind::Tls13 => "TLS 1.3",
+            ClientTransportKind::WebSocket => "WebSocket",
+            ClientTransportKind::SecureWebSocket12 => "WebSocket TLS 1.2",
+            ClientTransportKind::SecureWebSocket13 => "WebSocket TLS 1.3",
+            ClientTransportKind::Quic => "QUIC",
         }
     }
 }
@@ -45,7 +45,7 @@ pub(crate) struct ConnectionEntry {
     pub(crate) client_id: ClientId,
     pub(crate) version: Version,
     pub(crate) address: SocketAddr,
-    pub(crate) transport: Transport,
+    pub(crate) transport: ClientTransportKind,
     pub(crate) connected: Millis,
     /// The earliest expiry of the client's credentials, which also ends the session.
     not_after: Option<Millis>,
@@ -53,8 +53,8 @@ pub(crate) struct ConnectionEntry {
     pub(crate) is_persistent: bool,
     /// Where the session is stored. Later changes of the setting do not affect this.
     pub(crate) storage: SessionStorageMode,
-    pub(crate) gate: Gate,
-    pub(crate) mailbox: Mailbox,
+    pub(crate) gate: ConnectionGate,
+    pub(crate) mailbox: DeliveryMailbox,
     /// The memory of its session's queue, in bytes, as last reported by the connection.
     pub(crate) queue_memory: AtomicUsize,
     /// Set once the client is accepted. A connection that was never accepted does not count as cut.
@@ -67,7 +67,7 @@ pub(crate) struct NewConnection {
     pub(crate) client_id: ClientId,
     pub(crate) version: Version,
     pub(crate) address: SocketAddr,
-    pub(crate) transport: Transport,
+    pub(crate) transport: ClientTransportKind,
     pub(crate) connected: Millis,
     pub(crate) is_persistent: bool,
     pub(crate) storage: SessionStorageMode,
@@ -96,8 +96,8 @@ impl ConnectionEntry {
             connected,
             is_persistent,
             storage,
-            gate: Gate::default(),
-            mailbox: Mailbox::default(),
+            gate: ConnectionGate::default(),
+            mailbox: DeliveryMailbox::default(),
             queue_memory: AtomicUsize::new(0),
             admitted: AtomicBool::new(false),
         }

@@ -12,7 +12,7 @@ const IDLE_CAPACITY: usize = 16;
 /// A short, bounded queue. The connection's task empties it whenever it runs, and the session then applies
 /// the client's own limits.
 #[derive(Debug, Default)]
-pub(crate) struct Mailbox {
+pub(crate) struct DeliveryMailbox {
     queue: Mutex<MailboxQueue>,
 }
 
@@ -38,7 +38,7 @@ pub(crate) enum EnqueueResult {
     Shut,
 }
 
-impl Mailbox {
+impl DeliveryMailbox {
     /// Queues a message, and returns the result and the number of dropped messages. If the mailbox is full, a
     /// QoS 0 message is dropped, while a QoS 1 or 2 message evicts the oldest QoS 0 messages.
     pub(crate) fn post(
@@ -125,7 +125,7 @@ mod tests {
     use std::sync::Arc;
 
     use revoq_mqtt::{Publish, PublishProperties, SubscribeOptions};
-    use revoq_session::{Message, SubscriptionTerms, Tick};
+    use revoq_session::{Message, MonotonicMillis, SubscriptionParameters};
 
     use super::*;
 
@@ -140,11 +140,12 @@ mod tests {
             payload: payload.into(),
         };
         let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
-        let terms = SubscriptionTerms { options, ..Default::default() };
-        Delivery::new(&Arc::new(Message::new(publish, Tick(0))), &terms, false).expect("No Local is off")
+        let terms = SubscriptionParameters { options, ..Default::default() };
+        Delivery::new(&Arc::new(Message::new(publish, MonotonicMillis(0))), &terms, false)
+            .expect("No Local is off")
     }
 
-    fn contents(mailbox: &Mailbox) -> Vec<String> {
+    fn contents(mailbox: &DeliveryMailbox) -> Vec<String> {
         let mut out = Vec::new();
         mailbox.take(&mut out);
         let text = |delivery: &Delivery| String::from_utf8_lossy(delivery.message().payload()).into_owned();
@@ -153,7 +154,7 @@ mod tests {
 
     #[test]
     fn only_the_first_message_wakes_the_task() {
-        let mailbox = Mailbox::default();
+        let mailbox = DeliveryMailbox::default();
         assert_eq!(mailbox.post(delivery(QoS::AtMostOnce, "a"), 9, 99), (EnqueueResult::First, 0));
         assert_eq!(mailbox.post(delivery(QoS::AtMostOnce, "b"), 9, 99), (EnqueueResult::Queued, 0));
         assert_eq!(contents(&mailbox), ["a", "b"]);
@@ -162,7 +163,7 @@ mod tests {
 
     #[test]
     fn qos_0_is_lost_first_and_qos_1_never_silently() {
-        let mailbox = Mailbox::default();
+        let mailbox = DeliveryMailbox::default();
         let post = |qos, payload| mailbox.post(delivery(qos, payload), 2, 99);
         assert_eq!(post(QoS::AtLeastOnce, "a").0, EnqueueResult::First);
         assert_eq!(post(QoS::AtMostOnce, "b").0, EnqueueResult::Queued);
@@ -174,14 +175,14 @@ mod tests {
 
     #[test]
     fn bytes_are_bounded_and_one_message_always_fits() {
-        let mailbox = Mailbox::default();
+        let mailbox = DeliveryMailbox::default();
         assert_eq!(mailbox.post(delivery(QoS::AtLeastOnce, "0123456789"), 9, 5).0, EnqueueResult::First);
         assert_eq!(mailbox.post(delivery(QoS::AtLeastOnce, "0"), 9, 5).0, EnqueueResult::Overflow);
     }
 
     #[test]
     fn returned_messages_come_first_and_withdrawn_ones_are_removed() {
-        let (mailbox, mut taken) = (Mailbox::default(), Vec::new());
+        let (mailbox, mut taken) = (DeliveryMailbox::default(), Vec::new());
         for payload in ["a", "b"] {
             mailbox.post(delivery(QoS::AtLeastOnce, payload), 9, 99);
         }
@@ -194,7 +195,7 @@ mod tests {
 
     #[test]
     fn a_closed_mailbox_rejects_messages() {
-        let mailbox = Mailbox::default();
+        let mailbox = DeliveryMailbox::default();
         mailbox.post(delivery(QoS::AtMostOnce, "a"), 9, 99);
         assert_eq!(mailbox.close().len(), 1);
         assert_eq!(mailbox.post(delivery(QoS::AtLeastOnce, "b"), 9, 99).0, EnqueueResult::Shut);

@@ -15,7 +15,7 @@ use revoq_credentials::{AffectedPrincipals, Fingerprint, Principal};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-pub(crate) use entry::{ConnectionEntry, NewConnection, Transport};
+pub(crate) use entry::{ClientTransportKind, ConnectionEntry, NewConnection};
 pub(crate) use mailbox::EnqueueResult;
 
 use super::gate::DisconnectCause;
@@ -65,14 +65,14 @@ impl Drop for RegistrationGuard {
 
 /// The outcome of a sweep. The tasks are not woken yet.
 #[derive(Default)]
-pub(crate) struct SweepResult {
+pub(crate) struct ConnectionSweepResult {
     /// Live sessions whose gate this sweep shut.
     pub(crate) sessions: u64,
     by_cause: [u64; DisconnectCause::ALL.len()],
     shut: Vec<Arc<ConnectionEntry>>,
 }
 
-impl SweepResult {
+impl ConnectionSweepResult {
     /// Wakes the tasks to close their connections. Call this after the acknowledgement. Closing ten thousand
     /// connections takes more CPU time than shutting their gates, so a large sweep is paced to leave time for
     /// the remaining sessions.
@@ -137,8 +137,8 @@ impl ConnectionRegistry {
         &self,
         affected: &[AffectedPrincipals],
         evaluate: impl Fn(&Principal) -> Option<DisconnectCause>,
-    ) -> SweepResult {
-        let mut swept = SweepResult::default();
+    ) -> ConnectionSweepResult {
+        let mut swept = ConnectionSweepResult::default();
         let mut broad = Vec::new();
         for one in affected {
             match one {
@@ -185,15 +185,15 @@ impl ConnectionRegistry {
     }
 
     /// Shuts every gate.
-    pub(crate) fn shut_all(&self, why: DisconnectCause) -> SweepResult {
-        let mut swept = SweepResult::default();
+    pub(crate) fn shut_all(&self, why: DisconnectCause) -> ConnectionSweepResult {
+        let mut swept = ConnectionSweepResult::default();
         self.each(|entry| swept.shut(entry, why));
         swept
     }
 
     /// Shuts up to `most` open gates.
-    pub(crate) fn shut_some(&self, most: usize, why: DisconnectCause) -> SweepResult {
-        let mut swept = SweepResult::default();
+    pub(crate) fn shut_some(&self, most: usize, why: DisconnectCause) -> ConnectionSweepResult {
+        let mut swept = ConnectionSweepResult::default();
         for shard in &self.by_id {
             for entry in shard.lock().values().filter(|entry| entry.gate.is_open()) {
                 if swept.shut.len() == most {
@@ -206,8 +206,8 @@ impl ConnectionRegistry {
     }
 
     /// Shuts the gates of the given connections, if they are still open.
-    pub(crate) fn shut_these(&self, connections: &[u64], why: DisconnectCause) -> SweepResult {
-        let mut swept = SweepResult::default();
+    pub(crate) fn shut_these(&self, connections: &[u64], why: DisconnectCause) -> ConnectionSweepResult {
+        let mut swept = ConnectionSweepResult::default();
         for number in connections {
             let entry = self.id_shard(*number).lock().get(number).cloned();
             if let Some(entry) = entry.filter(|entry| entry.gate.is_open()) {

@@ -44,7 +44,7 @@ fn new(fingerprint: Option<Fingerprint>) -> NewConnection {
         client_id: "c".parse().expect("a client id"),
         version: Version::V5,
         address: "127.0.0.1:1".parse().expect("an address"),
-        transport: Transport::Tcp,
+        transport: ClientTransportKind::Tcp,
         connected: NOW,
         is_persistent: false,
         storage: SessionStorageMode::Node,

@@ -11,7 +11,7 @@ use tracing::Level;
 
 use super::handshakes::CapturedLog;
 use super::harness::{TestBroker, packet};
-use crate::access::{PasswordLookup, StoredPassword};
+use crate::access::{PasswordLookupResult, StoredPassword};
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::setting;
 
@@ -83,7 +83,7 @@ fn broker(limits: Limits) -> TestBroker {
         verifier: Verifier::new(salt.clone(), iterations, stored_key, [2; 32]).expect("in range"),
         client_id: None,
     };
-    let found = PasswordLookup { salt, iterations, known: Some(known) };
+    let found = PasswordLookupResult { salt, iterations, known: Some(known) };
     let username = "pump".parse().expect("a username");
     broker.node.access.lookups.insert_password(&TenantName::default(), &username, found);
     broker

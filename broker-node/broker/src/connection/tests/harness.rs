@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use revoq_credentials::{Change, Event, LeaseGracePeriod, Millis, Revision, View};
 use revoq_proto::client::ControlChannel;
-use revoq_routing::Strategy;
+use revoq_routing::SharedSubscriptionStrategy;
 use rustls::pki_types::ServerName;
 use rustls::sign::CertifiedKey;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -16,7 +16,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use crate::clock;
 use crate::config::Limits;
 use crate::listeners::{bind, bind_udp, quic, tcp};
-use crate::node::Node;
+use crate::node::NodeComponents;
 use crate::node::tests::{isolated_node, served_by};
 use crate::transport::TransportLayers;
 use crate::transport::tls::tests::certificates::{self_signed_ca, view};
@@ -27,7 +27,7 @@ use crate::transport::websocket::WebSocketOptions;
 pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct TestBroker {
-    pub(super) node: Arc<Node>,
+    pub(super) node: Arc<NodeComponents>,
     pub(super) tcp: SocketAddr,
     pub(super) tls: SocketAddr,
     pub(super) ws: SocketAddr,
@@ -42,11 +42,11 @@ pub(super) struct TestBroker {
 impl TestBroker {
     /// Starts a fresh node that accepts clients without a certificate.
     pub(super) fn new(limits: Limits, changes: impl IntoIterator<Item = Change>) -> TestBroker {
-        TestBroker::with_strategy(Strategy::default(), limits, changes)
+        TestBroker::with_strategy(SharedSubscriptionStrategy::default(), limits, changes)
     }
 
     pub(super) fn with_strategy(
-        shared_strategy: Strategy,
+        shared_strategy: SharedSubscriptionStrategy,
         limits: Limits,
         changes: impl IntoIterator<Item = Change>,
     ) -> TestBroker {
@@ -61,7 +61,9 @@ impl TestBroker {
         limits: Limits,
         changes: impl IntoIterator<Item = Change>,
     ) -> TestBroker {
-        let new = |limits, certificate| served_by(channel, limits, Strategy::default(), certificate);
+        let new = |limits, certificate| {
+            served_by(channel, limits, SharedSubscriptionStrategy::default(), certificate)
+        };
         let broker = TestBroker::start_with(limits, changes, new);
         tokio::spawn(broker.node.log_client.clone().run());
         broker
@@ -70,7 +72,7 @@ impl TestBroker {
     fn start_with(
         limits: Limits,
         changes: impl IntoIterator<Item = Change>,
-        new: impl FnOnce(Limits, Arc<ServerCertificate>) -> Arc<Node>,
+        new: impl FnOnce(Limits, Arc<ServerCertificate>) -> Arc<NodeComponents>,
     ) -> TestBroker {
         let quic_streams_max = limits.quic_streams_max;
         let (leaf, certificate) = (self_signed_ca(), Arc::<ServerCertificate>::default());
@@ -171,7 +173,7 @@ impl TestBroker {
         sessions
     }
 
-    pub(super) async fn until(&self, what: &str, mut predicate: impl FnMut(&Node) -> bool) {
+    pub(super) async fn until(&self, what: &str, mut predicate: impl FnMut(&NodeComponents) -> bool) {
         let start = Instant::now();
         while !predicate(&self.node) {
             assert!(start.elapsed() < TEST_TIMEOUT, "timed out waiting for: {what}");

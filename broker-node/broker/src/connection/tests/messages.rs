@@ -1,4 +1,4 @@
-use revoq_routing::Strategy;
+use revoq_routing::SharedSubscriptionStrategy;
 
 use super::harness::{ConnectOptions, TestBroker};
 use crate::access::DisconnectCause;
@@ -32,7 +32,7 @@ async fn rejected_filters_and_dropped_messages_are_counted_during_the_session() 
     broker.until("a counted filter", |node| node.metrics.limits.filters.get() == 1).await;
     assert_eq!(one.subscribe("t").await, 1);
     // The subscriber does not read, so its socket fills, then its queue, and further messages are dropped.
-    let dropped = |node: &crate::node::Node| node.metrics.dropped.get();
+    let dropped = |node: &crate::node::NodeComponents| node.metrics.dropped.get();
     let payload = vec![0; 60_000];
     for _ in 0..2_000 {
         two.publish_qos0("t", &payload).await;
@@ -101,7 +101,7 @@ async fn the_members_of_a_group_share_messages() {
 #[tokio::test]
 async fn a_sticky_group_switches_when_its_member_leaves() {
     let anonymous = [setting("client_certificate", "optional")];
-    let broker = TestBroker::with_strategy(Strategy::Sticky, Limits::default(), anonymous);
+    let broker = TestBroker::with_strategy(SharedSubscriptionStrategy::Sticky, Limits::default(), anonymous);
     let (mut one, mut two, mut other) =
         (broker.tcp("one").await, broker.tcp("two").await, broker.tcp("other").await);
     for member in [&mut one, &mut two] {

@@ -4,7 +4,7 @@ use revoq_credentials::{Change, Fingerprint, State};
 
 use super::harness::{ConnectOptions, TestBroker, TestClient};
 use crate::config::Limits;
-use crate::messages::sessions::OfflineCounts;
+use crate::messages::sessions::OfflineSessionTotals;
 use crate::transport::tls::tests::certificates::setting;
 
 const PERSISTENT: ConnectOptions = ConnectOptions { clean_start: false, expiry_s: 3600, will_delay_s: None };
@@ -207,7 +207,7 @@ async fn a_revocation_discards_the_session_and_a_suspension_does_not() {
     broker.apply(tenant(State::Deleted));
     assert_eq!(broker.node.sessions.len(), (0, 0), "an offline session is discarded too");
     let left = broker.node.sessions.count(Some(&Fingerprint([0; 32])), &|_| true);
-    assert_eq!(left, OfflineCounts::default());
+    assert_eq!(left, OfflineSessionTotals::default());
 }
 
 #[tokio::test]

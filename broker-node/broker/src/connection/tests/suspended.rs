@@ -11,10 +11,10 @@ use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::harness::{TestBroker, TestClient};
-use crate::access::{DisconnectCause, Transport};
+use crate::access::{ClientTransportKind, DisconnectCause};
 use crate::clock::{self, ClockReading};
 use crate::config::Limits;
-use crate::connection::{AuthMethod, Connection, ConnectionEvent};
+use crate::connection::{AuthMethod, ConnectionEvent, MqttConnection};
 use crate::transport::tls::tests::certificates::setting;
 use crate::transport::{HandshakeIdentity, PeerInfo, TransportStream};
 
@@ -24,15 +24,16 @@ const LEASE: u64 = 5_000;
 const SUSPENSION_MS: u64 = 700_000;
 
 /// Returns an accepted connection that only the test polls, and its client.
-async fn connection(broker: &TestBroker) -> (Connection, TestClient<TcpStream>) {
+async fn connection(broker: &TestBroker) -> (MqttConnection, TestClient<TcpStream>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connect failed");
     let (socket, address) = listener.accept().await.expect("accept failed");
     let mut client = TestClient { stream };
-    let peer_info = PeerInfo { identity: HandshakeIdentity::Anonymous, address, transport: Transport::Tcp };
+    let peer_info =
+        PeerInfo { identity: HandshakeIdentity::Anonymous, address, transport: ClientTransportKind::Tcp };
     let peer_info = Arc::new(peer_info);
     let mut connection =
-        Connection::new(broker.node.server.clone(), TransportStream::Plain(socket), peer_info.clone());
+        MqttConnection::new(broker.node.server.clone(), TransportStream::Plain(socket), peer_info.clone());
     let serve = async {
         let ConnectionEvent::Connect(request) = poll_fn(|cx| connection.poll(cx)).await else {
             panic!("expected CONNECT")

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use revoq_credentials::DeviceName;
-use revoq_message::{Message, SubscriptionTerms};
+use revoq_message::{Message, SubscriptionParameters};
 use revoq_message_log::{
     ClaimCommand, Client, DeliveryCursor, DetachCommand, FetchRetainedCommand, Fingerprint, InFlightMessage,
     LogCommand, Outcome, Position, PublishCommand, RetainedRef, Session, SubscribeCommand, Will,
@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::reads::{RestoredSession, RestoredSubscription};
-use super::{CommandResult, CommandWaiter, LogClient, LogGeneration, QueueReader, ResponseAction};
+use super::{CommandWaiter, LogClient, LogCommandResult, LogGeneration, LogResponseAction, QueueReader};
 use crate::access::{ConnectionEntry, DisconnectCause};
 
 /// The claim timeout of a client without a persistent session is the lease duration divided by this value.
@@ -171,7 +171,7 @@ impl LogClient {
         entry: &Arc<ConnectionEntry>,
         request: &ClaimRequest,
         until: Option<Instant>,
-    ) -> (LogGeneration, oneshot::Receiver<CommandResult>) {
+    ) -> (LogGeneration, oneshot::Receiver<LogCommandResult>) {
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         let will = request.will.as_ref().map(|(will, delay_s)| (self.epoch.encode(will), *delay_s));
         let will = will.as_ref().map(|(message, delay_s)| Will { message, delay_s: *delay_s });
@@ -191,7 +191,7 @@ impl LogClient {
             self.submit(
                 None,
                 &command,
-                Some(CommandWaiter { sender, action: ResponseAction::RecordClaim(entry.clone()) }),
+                Some(CommandWaiter { sender, action: LogResponseAction::RecordClaim(entry.clone()) }),
             ),
             receiver,
         )
@@ -215,13 +215,13 @@ impl SessionClaim {
         log_client: Arc<LogClient>,
         entry: Arc<ConnectionEntry>,
         requested_expiry_s: u32,
-        (generation, result): (LogGeneration, CommandResult),
+        (generation, result): (LogGeneration, LogCommandResult),
     ) -> Result<SessionClaim, ClaimError> {
         let (number, claim, is_present) = match result.outcome {
             Outcome::Claimed { session, claim, is_present } => (session, claim, is_present),
             Outcome::JudgeAgain => return Err(ClaimError::CredentialsChanged),
             Outcome::Full => return Err(ClaimError::Full),
-            Outcome::TakenOver if result == CommandResult::LOG_REPLACED => {
+            Outcome::TakenOver if result == LogCommandResult::LOG_REPLACED => {
                 return Err(ClaimError::NoResponse);
             }
             Outcome::TakenOver => return Err(ClaimError::Busy),
@@ -309,7 +309,7 @@ impl SessionClaim {
     }
 
     /// Submits a command, unless the log that granted the claim has been replaced.
-    fn command(&self, command: &LogCommand<'_>) -> oneshot::Receiver<CommandResult> {
+    fn command(&self, command: &LogCommand<'_>) -> oneshot::Receiver<LogCommandResult> {
         self.log_client.command_in_generation(self.generation, command)
     }
 
@@ -349,7 +349,7 @@ impl SessionClaim {
         message: &Message,
         packet_id: Option<PacketId>,
         groups: &[u64],
-    ) -> oneshot::Receiver<CommandResult> {
+    ) -> oneshot::Receiver<LogCommandResult> {
         let message = self.log_client.epoch.encode(message);
         let session = self.is_persistent().then(|| self.session());
         let packet_id = packet_id.filter(|_| session.is_some()).map_or(0, PacketId::get);
@@ -362,8 +362,8 @@ impl SessionClaim {
     pub(crate) fn subscribe(
         &self,
         filter: &TopicFilter,
-        terms: SubscriptionTerms,
-    ) -> Option<oneshot::Receiver<CommandResult>> {
+        terms: SubscriptionParameters,
+    ) -> Option<oneshot::Receiver<LogCommandResult>> {
         let queue_reader = self.queue_reader.as_ref()?;
         self.log_client.begin_subscribe(queue_reader, filter, terms);
         let mut bytes = Vec::new();
@@ -372,7 +372,7 @@ impl SessionClaim {
         let command =
             SubscribeCommand { session: self.session(), filter: filter.as_str(), terms: &bytes, group };
         let (sender, receiver) = oneshot::channel();
-        let then = ResponseAction::AddQueueReader(queue_reader.clone(), filter.clone());
+        let then = LogResponseAction::AddQueueReader(queue_reader.clone(), filter.clone());
         self.log_client.submit(
             self.generation,
             &LogCommand::Subscribe(command),
@@ -382,7 +382,7 @@ impl SessionClaim {
     }
 
     /// Removes a subscription. Returns `None` if the log does not store the session.
-    pub(crate) fn unsubscribe(&self, filter: &TopicFilter) -> Option<oneshot::Receiver<CommandResult>> {
+    pub(crate) fn unsubscribe(&self, filter: &TopicFilter) -> Option<oneshot::Receiver<LogCommandResult>> {
         self.log_client.remove_subscription(self.queue_reader.as_ref()?, filter);
         let (session, filter) = (self.session(), filter.as_str());
         Some(self.command(&LogCommand::Unsubscribe { session, filter }))
@@ -429,7 +429,7 @@ impl SessionClaim {
     }
 
     /// Records the packet identifiers of QoS 2 messages that are about to be sent.
-    pub(crate) fn record_sent(&self, exchanges: &[(PacketId, u64)]) -> oneshot::Receiver<CommandResult> {
+    pub(crate) fn record_sent(&self, exchanges: &[(PacketId, u64)]) -> oneshot::Receiver<LogCommandResult> {
         let exchanges = exchanges.iter().map(|sent| exchange(*sent, false)).collect();
         self.command(&LogCommand::Sent { session: self.session(), exchanges })
     }
@@ -443,7 +443,7 @@ impl SessionClaim {
     }
 
     /// Records that the client has received the messages with these packet identifiers.
-    pub(crate) fn record_received(&self, packet_ids: &[PacketId]) -> oneshot::Receiver<CommandResult> {
+    pub(crate) fn record_received(&self, packet_ids: &[PacketId]) -> oneshot::Receiver<LogCommandResult> {
         let packet_ids = packet_ids.iter().map(|packet_id| packet_id.get()).collect();
         self.command(&LogCommand::Received { session: self.session(), packet_ids })
     }
@@ -453,7 +453,7 @@ impl SessionClaim {
     pub(crate) fn release_packet_ids(
         &self,
         packet_ids: &[PacketId],
-    ) -> Option<oneshot::Receiver<CommandResult>> {
+    ) -> Option<oneshot::Receiver<LogCommandResult>> {
         let mut last = None;
         for packet_id in packet_ids {
             let forget = LogCommand::ReleasePacketId { session: self.session(), packet_id: packet_id.get() };

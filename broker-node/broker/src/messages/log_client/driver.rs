@@ -23,10 +23,10 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::{CommandResult, LogClient};
+use super::{LogClient, LogCommandResult};
 use crate::access::DisconnectCause;
 use crate::clock::{self, ClockReading, duration_millis};
-use crate::messages::Publisher;
+use crate::messages::PublisherIdentity;
 use crate::messages::mesh::{SharedSubscriptionStore, log_filter_notice, log_group_notice};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
@@ -46,12 +46,12 @@ pub(super) fn client(replica: Channel) -> MessagesClient<Channel> {
 }
 
 /// The outgoing half of a stream.
-struct OutgoingFrames {
+struct OutgoingLogFrames {
     log_client: Arc<LogClient>,
     stream: u64,
 }
 
-impl Stream for OutgoingFrames {
+impl Stream for OutgoingLogFrames {
     type Item = MessagesFrame;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<MessagesFrame>> {
@@ -73,7 +73,7 @@ struct LogStreamReader<'a> {
     /// The highest index that the leader has announced.
     announced: u64,
     /// Present until a response proves that the log has not been replaced since the previous stream.
-    unverified: Option<UnverifiedLog>,
+    unverified: Option<PossiblyReplacedLog>,
 }
 
 /// An outstanding request for a lease.
@@ -90,7 +90,7 @@ struct LeaseRenewal {
 /// In a log that was replaced, a queue number may belong to another tenant. Pushed messages are therefore
 /// skipped until the log has applied a new command, which the log does only if it still has all earlier
 /// commands.
-struct UnverifiedLog {
+struct PossiblyReplacedLog {
     /// The highest command number that was acknowledged on earlier streams.
     last_acknowledged: u64,
     /// The position of the last message that was skipped.
@@ -167,7 +167,7 @@ impl LogClient {
         groups.iter().for_each(|group| self.store_for_group(&tenant, &will, *group));
         let will = Arc::new(will);
         tenant_router.copy_to_taps(&will, None);
-        tenant_router.route((&will, retained_position), &groups, Publisher::default());
+        tenant_router.route((&will, retained_position), &groups, PublisherIdentity::default());
         self.submit_no_wait(&LogCommand::ConfirmWill(position));
     }
 }
@@ -185,7 +185,7 @@ impl<'a> LogStreamReader<'a> {
         let (renewals, last_frame_at) = (VecDeque::new(), Instant::now());
         let last_acknowledged = log_client.state.lock().last_acknowledged();
         let unverified =
-            (last_acknowledged > 0).then_some(UnverifiedLog { last_acknowledged, skipped: None });
+            (last_acknowledged > 0).then_some(PossiblyReplacedLog { last_acknowledged, skipped: None });
         let (is_announced, confirmed_claims, announced) = (false, HashSet::new(), 0);
         LogStreamReader {
             log_client,
@@ -208,7 +208,7 @@ impl<'a> LogStreamReader<'a> {
     async fn try_read_stream(&mut self, replica: Channel) -> Result<std::convert::Infallible, Status> {
         let stream = self.log_client.begin_stream();
         let mut client = client(replica);
-        let opening = client.serve(OutgoingFrames { log_client: self.log_client.clone(), stream });
+        let opening = client.serve(OutgoingLogFrames { log_client: self.log_client.clone(), stream });
         let opened = timeout(OPEN_TIMEOUT, opening).await;
         let opened =
             opened.map_err(|_| Status::unavailable("the replica did not open the stream in time"))??;
@@ -282,7 +282,7 @@ impl<'a> LogStreamReader<'a> {
         {
             match item {
                 LeaderToNode::Response { number, position, outcome } => {
-                    self.handle_response(number, CommandResult { position, outcome });
+                    self.handle_response(number, LogCommandResult { position, outcome });
                 }
                 LeaderToNode::Gap(from) => self.resend(from)?,
                 LeaderToNode::Interest { tenant, filter, is_wanted, .. } => {
@@ -322,7 +322,7 @@ impl<'a> LogStreamReader<'a> {
         Ok(())
     }
 
-    fn handle_response(&mut self, number: u64, result: CommandResult) {
+    fn handle_response(&mut self, number: u64, result: LogCommandResult) {
         self.log_client.handle_response(number, result);
         let verified = self.unverified.take_if(|unverified| number > unverified.last_acknowledged);
         if let Some(skipped) = verified.and_then(|verified| verified.skipped) {

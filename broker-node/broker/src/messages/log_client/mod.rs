@@ -42,18 +42,18 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
 
 use super::mesh::Mesh;
-use super::{ClusterEpoch, Router, TenantRouter};
+use super::{ClusterEpoch, NodeMessageRouter, TenantRouter};
 use crate::access::DisconnectCause;
 use crate::clock;
 use crate::metrics::Metrics;
 pub(crate) use claims::{ClaimError, ClaimRequest, ResumedSession, SessionClaim, WillReport};
 use outage::LogOutage;
-use pages::PageBatcher;
-pub(crate) use publish_queue::{Acknowledgement, PendingAcknowledgement, PublishQueue};
+use pages::PageRequestBatcher;
+pub(crate) use publish_queue::{PendingAcknowledgement, PublishAcknowledgement, PublishQueue};
 pub(crate) use queue_reader::QueueReader;
 use queues::QueueReaderIndex;
 pub(crate) use reads::{RestoredSubscription, RetainedPage};
-use state::{CommandWaiter, LogClientState, LogGeneration, ResponseAction};
+use state::{CommandWaiter, LogClientState, LogGeneration, LogResponseAction};
 
 /// The longest that a stopping node waits for the log to record its clients as offline. After that, the log
 /// itself detects that the clients are offline.
@@ -77,7 +77,7 @@ pub(crate) struct LogClient {
     is_full: AtomicBool,
     /// Notified when the log is first needed.
     needed: Notify,
-    pages: PageBatcher,
+    pages: PageRequestBatcher,
     /// Limits the concurrent reads other than those of `pages`.
     reads: Semaphore,
     outage: Mutex<Option<LogOutage>>,
@@ -85,7 +85,7 @@ pub(crate) struct LogClient {
     freshness: LeaseFreshness,
     epoch: ClusterEpoch,
     mesh: Arc<Mesh>,
-    router: Arc<Router>,
+    router: Arc<NodeMessageRouter>,
     view: Arc<ArcSwap<View>>,
     metrics: Arc<Metrics>,
 }
@@ -97,23 +97,23 @@ pub(crate) struct LogClientDependencies {
     pub(crate) node: u64,
     pub(crate) epoch: ClusterEpoch,
     pub(crate) mesh: Arc<Mesh>,
-    pub(crate) router: Arc<Router>,
+    pub(crate) router: Arc<NodeMessageRouter>,
     pub(crate) view: Arc<ArcSwap<View>>,
     pub(crate) metrics: Arc<Metrics>,
 }
 
 /// The result of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct CommandResult {
+pub(crate) struct LogCommandResult {
     /// The command's position in the log.
     pub(crate) position: Position,
     pub(crate) outcome: Outcome,
 }
 
-impl CommandResult {
+impl LogCommandResult {
     /// The result of a command that was meant for a log that has been replaced.
-    const LOG_REPLACED: CommandResult =
-        CommandResult { position: Position::START, outcome: Outcome::TakenOver };
+    const LOG_REPLACED: LogCommandResult =
+        LogCommandResult { position: Position::START, outcome: Outcome::TakenOver };
 }
 
 impl LogClient {
@@ -126,7 +126,7 @@ impl LogClient {
             state: Mutex::default(),
             is_full: AtomicBool::new(false),
             needed: Notify::new(),
-            pages: PageBatcher::new(),
+            pages: PageRequestBatcher::new(),
             reads: Semaphore::new(READS_MAX),
             outage: Mutex::default(),
             freshness: LeaseFreshness::default(),
@@ -150,7 +150,7 @@ impl LogClient {
     }
 
     /// Submits a command. The receiver resolves when the log has stored it, however long there is no leader.
-    pub(crate) fn command(&self, command: &LogCommand<'_>) -> oneshot::Receiver<CommandResult> {
+    pub(crate) fn command(&self, command: &LogCommand<'_>) -> oneshot::Receiver<LogCommandResult> {
         self.command_in_generation(None, command)
     }
 
@@ -159,9 +159,9 @@ impl LogClient {
         &self,
         generation: Option<LogGeneration>,
         command: &LogCommand<'_>,
-    ) -> oneshot::Receiver<CommandResult> {
+    ) -> oneshot::Receiver<LogCommandResult> {
         let (sender, receiver) = oneshot::channel();
-        self.submit(generation, command, Some(CommandWaiter { sender, action: ResponseAction::Nothing }));
+        self.submit(generation, command, Some(CommandWaiter { sender, action: LogResponseAction::Nothing }));
         receiver
     }
 
@@ -183,7 +183,7 @@ impl LogClient {
         let current = state.generation();
         if generation.is_some_and(|generation| generation != current) {
             drop(state);
-            self.complete(waiter, CommandResult::LOG_REPLACED);
+            self.complete(waiter, LogCommandResult::LOG_REPLACED);
             return current;
         }
         state.submit(bytes, waiter);
@@ -193,7 +193,7 @@ impl LogClient {
     }
 
     /// Handles the log's response to a command.
-    fn handle_response(&self, number: u64, result: CommandResult) {
+    fn handle_response(&self, number: u64, result: LogCommandResult) {
         let mut state = self.state.lock();
         let waiter = state.handle_response(number, &result);
         self.is_full.store(!state.has_room(), Ordering::Relaxed);
@@ -213,13 +213,13 @@ impl LogClient {
         self.metrics.cuts.of(DisconnectCause::LogReplaced).inc_by(clients);
         tracing::warn!(clients, "the message log was restored or replaced; clients must reconnect");
         for waiter in waiters {
-            self.complete(Some(waiter), CommandResult::LOG_REPLACED);
+            self.complete(Some(waiter), LogCommandResult::LOG_REPLACED);
         }
     }
 
-    fn complete(&self, waiter: Option<CommandWaiter>, result: CommandResult) {
+    fn complete(&self, waiter: Option<CommandWaiter>, result: LogCommandResult) {
         let Some(CommandWaiter { sender: tell, action: then }) = waiter else { return };
-        if let ResponseAction::AddQueueReader(reader, filter) = then {
+        if let LogResponseAction::AddQueueReader(reader, filter) = then {
             let queue = match result.outcome {
                 Outcome::Subscribed { filter, since, .. } => (filter, since),
                 _ => (None, result.position),

@@ -21,14 +21,14 @@ type PendingPageRead = (PageRequest, oneshot::Sender<PageReply>);
 
 /// The queue of pending page requests.
 #[derive(Clone)]
-pub(super) struct PageBatcher {
+pub(super) struct PageRequestBatcher {
     pending: Arc<Mutex<VecDeque<PendingPageRead>>>,
     calls: Arc<Semaphore>,
 }
 
-impl PageBatcher {
-    pub(super) fn new() -> PageBatcher {
-        PageBatcher { pending: Arc::default(), calls: Arc::new(Semaphore::new(CALLS_MAX)) }
+impl PageRequestBatcher {
+    pub(super) fn new() -> PageRequestBatcher {
+        PageRequestBatcher { pending: Arc::default(), calls: Arc::new(Semaphore::new(CALLS_MAX)) }
     }
 
     /// Reads a page, batched with concurrent requests. Returns `None` if no replica responded.

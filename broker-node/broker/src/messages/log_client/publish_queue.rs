@@ -18,11 +18,11 @@ use futures_util::future::{BoxFuture, poll_fn};
 use revoq_credentials::TenantName;
 use revoq_message_log::{LogCommand, Outcome, Position, PublishCommand};
 use revoq_mqtt::{QoS, ReasonCode};
-use revoq_session::{Message, PublishToken};
+use revoq_session::{Message, PublishAckToken};
 use tokio::time::timeout;
 
-use super::{CommandResult, LogClient, SessionClaim};
-use crate::messages::{Publisher, TenantRouter};
+use super::{LogClient, LogCommandResult, SessionClaim};
+use crate::messages::{PublisherIdentity, TenantRouter};
 use crate::metrics::GaugeGuard;
 
 /// The longest that a QoS 0 message waits for the log. Its publisher is not told the outcome anyway.
@@ -46,9 +46,9 @@ pub(crate) struct PublishQueue {
 
 struct PendingPublish {
     message: Arc<Message>,
-    token: Option<PublishToken>,
+    token: Option<PublishAckToken>,
     /// The log's response. Resolves to `None` if it does not arrive in time.
-    log_result: Option<BoxFuture<'static, Option<CommandResult>>>,
+    log_result: Option<BoxFuture<'static, Option<LogCommandResult>>>,
     /// Whether the message is routed only after the log has stored it.
     is_log_first: bool,
     /// The shared subscriptions for which the log stores the message.
@@ -57,13 +57,13 @@ struct PendingPublish {
 
 /// How to acknowledge a routed message, and when that is known.
 pub(crate) enum PendingAcknowledgement {
-    Now(Acknowledgement),
-    Later(BoxFuture<'static, Acknowledgement>),
+    Now(PublishAcknowledgement),
+    Later(BoxFuture<'static, PublishAcknowledgement>),
 }
 
 /// The response to a PUBLISH.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Acknowledgement {
+pub(crate) enum PublishAcknowledgement {
     /// The message is stored, if it had to be.
     Accepted(ReasonCode),
     /// The log rejected the message permanently. The text is the cause, for the operator.
@@ -74,20 +74,22 @@ pub(crate) enum Acknowledgement {
     LogReplaced,
 }
 
-impl Acknowledgement {
-    fn new(log_result: CommandResult, is_wanted: bool) -> Acknowledgement {
+impl PublishAcknowledgement {
+    fn new(log_result: LogCommandResult, is_wanted: bool) -> PublishAcknowledgement {
         match log_result.outcome {
-            Outcome::Published(is_stored) => Acknowledgement::accepted(is_stored || is_wanted),
-            Outcome::TakenOver if log_result == CommandResult::LOG_REPLACED => Acknowledgement::LogReplaced,
-            Outcome::TakenOver => Acknowledgement::TakenOver,
-            Outcome::Full => Acknowledgement::Refused(ReasonCode::QuotaExceeded, FULL),
+            Outcome::Published(is_stored) => PublishAcknowledgement::accepted(is_stored || is_wanted),
+            Outcome::TakenOver if log_result == LogCommandResult::LOG_REPLACED => {
+                PublishAcknowledgement::LogReplaced
+            }
+            Outcome::TakenOver => PublishAcknowledgement::TakenOver,
+            Outcome::Full => PublishAcknowledgement::Refused(ReasonCode::QuotaExceeded, FULL),
             // This node encodes only valid messages, so the size is the only other cause of a rejection.
-            _ => Acknowledgement::Refused(ReasonCode::ImplementationSpecificError, TOO_LARGE),
+            _ => PublishAcknowledgement::Refused(ReasonCode::ImplementationSpecificError, TOO_LARGE),
         }
     }
 
-    fn accepted(has_subscribers: bool) -> Acknowledgement {
-        Acknowledgement::Accepted(if has_subscribers {
+    fn accepted(has_subscribers: bool) -> PublishAcknowledgement {
+        PublishAcknowledgement::Accepted(if has_subscribers {
             ReasonCode::Success
         } else {
             ReasonCode::NoMatchingSubscribers
@@ -96,8 +98,10 @@ impl Acknowledgement {
 
     fn reason(self) -> Option<ReasonCode> {
         match self {
-            Acknowledgement::Accepted(reason) | Acknowledgement::Refused(reason, _) => Some(reason),
-            Acknowledgement::TakenOver | Acknowledgement::LogReplaced => None,
+            PublishAcknowledgement::Accepted(reason) | PublishAcknowledgement::Refused(reason, _) => {
+                Some(reason)
+            }
+            PublishAcknowledgement::TakenOver | PublishAcknowledgement::LogReplaced => None,
         }
     }
 }
@@ -107,9 +111,9 @@ impl PublishQueue {
     pub(crate) fn push(
         &mut self,
         (claim, tenant_router): (&SessionClaim, &TenantRouter),
-        from: Publisher,
+        from: PublisherIdentity,
         message: Arc<Message>,
-        token: Option<PublishToken>,
+        token: Option<PublishAckToken>,
     ) {
         let is_log_first = message.retain() || (message.qos() == QoS::ExactlyOnce && claim.is_persistent());
         let groups = tenant_router.groups_for_log(&message, from.key);
@@ -119,9 +123,9 @@ impl PublishQueue {
             let log_result = claim.publish(&message, token.and_then(|token| token.packet_id()), &groups);
             if token.is_some() {
                 let withheld = GaugeGuard::new(&claim.log_client().metrics.log.withheld);
-                let on_response = move |log_result: Result<CommandResult, _>| {
+                let on_response = move |log_result: Result<LogCommandResult, _>| {
                     drop(withheld);
-                    Some(log_result.unwrap_or(CommandResult::LOG_REPLACED))
+                    Some(log_result.unwrap_or(LogCommandResult::LOG_REPLACED))
                 };
                 log_result.map(on_response).boxed()
             } else {
@@ -146,8 +150,8 @@ impl PublishQueue {
         &mut self,
         cx: &mut Context<'_>,
         tenant_router: &TenantRouter,
-        from: Publisher,
-    ) -> Poll<Option<(Option<PublishToken>, PendingAcknowledgement)>> {
+        from: PublisherIdentity,
+    ) -> Poll<Option<(Option<PublishAckToken>, PendingAcknowledgement)>> {
         let Some(next) = self.pending.front_mut() else { return Poll::Ready(None) };
         let mut stored = None;
         if next.is_log_first
@@ -164,7 +168,7 @@ impl PublishQueue {
             // The log rejected the message, so it is delivered to no one.
             return Poll::Ready(Some((
                 token,
-                PendingAcknowledgement::Now(Acknowledgement::new(rejected, false)),
+                PendingAcknowledgement::Now(PublishAcknowledgement::new(rejected, false)),
             )));
         }
         let position = stored.filter(|_| message.retain()).map_or(Position::START, |stored| stored.position);
@@ -174,17 +178,17 @@ impl PublishQueue {
         // QoS 2 does not wait for room at other nodes: if the connection ended before the acknowledgement,
         // the client would publish the message again.
         let room = published.room.filter(|_| token.is_some() && message.qos() == QoS::AtLeastOnce);
-        let accepted = Acknowledgement::accepted(is_wanted);
+        let accepted = PublishAcknowledgement::accepted(is_wanted);
         let acknowledgement = match (log_result, room) {
             (None, None) => PendingAcknowledgement::Now(accepted),
             (None, Some(room)) => PendingAcknowledgement::Later(room.map(move |()| accepted).boxed()),
             (Some(log_result), room) => PendingAcknowledgement::Later(
                 async move {
-                    let log_result = log_result.await.unwrap_or(CommandResult::LOG_REPLACED);
+                    let log_result = log_result.await.unwrap_or(LogCommandResult::LOG_REPLACED);
                     if let Some(room) = room {
                         room.await;
                     }
-                    Acknowledgement::new(log_result, is_wanted)
+                    PublishAcknowledgement::new(log_result, is_wanted)
                 }
                 .boxed(),
             ),
@@ -193,9 +197,9 @@ impl PublishQueue {
     }
 
     /// Publishes the remaining messages after the client's connection has ended.
-    pub(crate) async fn finish(mut self, tenant_router: Arc<TenantRouter>, from: Publisher) {
+    pub(crate) async fn finish(mut self, tenant_router: Arc<TenantRouter>, from: PublisherIdentity) {
         // The client's router slot may belong to another client by now.
-        let from = Publisher { target: None, ..from };
+        let from = PublisherIdentity { target: None, ..from };
         while poll_fn(|cx| self.poll_next(cx, &tenant_router, from)).await.is_some() {}
     }
 }
@@ -206,13 +210,15 @@ impl LogClient {
     /// Returns the acknowledgement's reason code once the message is accepted. That may take long if the log
     /// must store the message and has no leader.
     pub(crate) async fn publish(&self, tenant: &TenantName, message: Arc<Message>) -> Option<ReasonCode> {
-        let (tenant_router, from) = (self.router.for_tenant(tenant), Publisher::default());
+        let (tenant_router, from) = (self.router.for_tenant(tenant), PublisherIdentity::default());
         tenant_router.copy_to_taps(&message, None);
         if !self.is_enabled() {
-            return Acknowledgement::accepted(tenant_router.publish(&message, from).is_wanted).reason();
+            return PublishAcknowledgement::accepted(tenant_router.publish(&message, from).is_wanted)
+                .reason();
         }
         let groups = tenant_router.groups_for_log(&message, from.key);
-        let mut log_result = CommandResult { position: Position::START, outcome: Outcome::Published(false) };
+        let mut log_result =
+            LogCommandResult { position: Position::START, outcome: Outcome::Published(false) };
         if message.retain() || !groups.is_empty() || self.is_wanted(&tenant_router, &message) {
             self.ensure_started();
             let stored = self.epoch.encode(&message);
@@ -223,6 +229,6 @@ impl LogClient {
         let position = if message.retain() { log_result.position } else { Position::START };
         let is_accepted = matches!(log_result.outcome, Outcome::Published(_));
         let is_wanted = is_accepted && tenant_router.route((&message, position), &groups, from).is_wanted;
-        Acknowledgement::new(log_result, is_wanted).reason()
+        PublishAcknowledgement::new(log_result, is_wanted).reason()
     }
 }

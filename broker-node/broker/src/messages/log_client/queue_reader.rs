@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use revoq_message::{Delivery, Message, SubscriptionTerms};
+use revoq_message::{Delivery, Message, SubscriptionParameters};
 use revoq_message_log::{DeliveryCursor, Position};
 use revoq_mqtt::TopicFilter;
 use revoq_session::StreamId;
@@ -35,9 +35,9 @@ struct QueueReaderState {
     /// The number of subscriptions awaiting the log's response. Their queues are unknown until then.
     subscribing: usize,
     /// The client's subscriptions, each with its queue number once that is known.
-    filters: HashMap<TopicFilter, (SubscriptionTerms, Option<Position>)>,
+    filters: HashMap<TopicFilter, (SubscriptionParameters, Option<Position>)>,
     /// The same subscriptions, by queue.
-    queues: BTreeMap<Position, SubscriptionTerms>,
+    queues: BTreeMap<Position, SubscriptionParameters>,
     /// Deliveries to pass to the session, in order.
     buffered: VecDeque<Delivery>,
     bytes: usize,
@@ -63,7 +63,7 @@ pub(super) struct StoredMessageRef<'a> {
 
 impl StoredMessageRef<'_> {
     /// Builds the delivery for a subscription to one of its queues.
-    fn delivery(&self, terms: &SubscriptionTerms, is_own: bool) -> Option<Delivery> {
+    fn delivery(&self, terms: &SubscriptionParameters, is_own: bool) -> Option<Delivery> {
         if self.is_retained {
             return Some(Delivery::retained(self.message, terms));
         }
@@ -84,7 +84,7 @@ impl QueueReader {
     }
 
     /// Adds a subscription. Its messages arrive once its queue is known.
-    pub(super) fn subscribe(&self, filter: &TopicFilter, terms: SubscriptionTerms) {
+    pub(super) fn subscribe(&self, filter: &TopicFilter, terms: SubscriptionParameters) {
         let mut state = self.state.lock();
         state.subscribing += 1;
         let queue = state.filters.get(filter).and_then(|(_, queue)| *queue);

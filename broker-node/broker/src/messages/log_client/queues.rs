@@ -5,7 +5,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use revoq_message::SubscriptionTerms;
+use revoq_message::SubscriptionParameters;
 use revoq_message_log::{NodeToLeader, Position};
 use revoq_mqtt::TopicFilter;
 
@@ -23,7 +23,7 @@ pub(super) struct QueueReaderIndex {
     /// Indexed by session number.
     sessions: HashMap<Position, Arc<QueueReader>>,
     /// The outstanding requests for queues. The leader responds in order.
-    requests: VecDeque<QueueRequest>,
+    requests: VecDeque<PendingQueuePushRequest>,
     /// The position of the last message that the leader sent.
     last_seen: Position,
     /// The number of subscriptions in flight. The leader starts pushing a queue's messages when it responds.
@@ -33,7 +33,7 @@ pub(super) struct QueueReaderIndex {
 }
 
 /// The sessions whose queues are pushed once the leader has responded to a request.
-enum QueueRequest {
+enum PendingQueuePushRequest {
     /// The request is continued by the next one.
     Part,
     One(Arc<QueueReader>),
@@ -42,11 +42,16 @@ enum QueueRequest {
 
 impl QueueReaderIndex {
     /// Requests queues from the leader.
-    fn request_queues(&mut self, state: &mut LogClientState, mut wanted: &[Position], request: QueueRequest) {
+    fn request_queues(
+        &mut self,
+        state: &mut LogClientState,
+        mut wanted: &[Position],
+        request: PendingQueuePushRequest,
+    ) {
         while wanted.len() > QUEUES_PER_ITEM_MAX {
             let part;
             (part, wanted) = wanted.split_at(QUEUES_PER_ITEM_MAX);
-            self.requests.push_back(QueueRequest::Part);
+            self.requests.push_back(PendingQueuePushRequest::Part);
             state.send(&NodeToLeader::StartDelivery(part.to_vec()));
         }
         self.requests.push_back(request);
@@ -90,7 +95,7 @@ impl LogClient {
         let mut wanted = reader.queues();
         wanted.retain(|queue| queues.add(*queue, reader));
         reader.pause_pushes();
-        queues.request_queues(&mut self.state.lock(), &wanted, QueueRequest::One(reader.clone()));
+        queues.request_queues(&mut self.state.lock(), &wanted, PendingQueuePushRequest::One(reader.clone()));
     }
 
     /// Unregisters a session that has disconnected.
@@ -111,7 +116,7 @@ impl LogClient {
         &self,
         reader: &QueueReader,
         filter: &TopicFilter,
-        terms: SubscriptionTerms,
+        terms: SubscriptionParameters,
     ) {
         self.queues.lock().pending_subscriptions += 1;
         reader.subscribe(filter, terms);
@@ -171,12 +176,12 @@ impl LogClient {
         let mut queues = self.queues.lock();
         queues.requests.clear();
         // The stream opens with a request of its own, which is left empty.
-        queues.requests.push_back(QueueRequest::Part);
+        queues.requests.push_back(PendingQueuePushRequest::Part);
         queues.sessions.values().for_each(|reader| reader.pause_pushes());
         let wanted: Vec<_> = queues.readers.keys().copied().collect();
         let mut state = self.state.lock();
         let stream = state.begin_stream();
-        queues.request_queues(&mut state, &wanted, QueueRequest::All);
+        queues.request_queues(&mut state, &wanted, PendingQueuePushRequest::All);
         stream
     }
 
@@ -207,9 +212,9 @@ impl LogClient {
     pub(super) fn handle_push_start(&self, from: Position) {
         let mut queues = self.queues.lock();
         match queues.requests.pop_front() {
-            Some(QueueRequest::Part) => {}
-            Some(QueueRequest::One(reader)) => reader.resume_pushes(from),
-            Some(QueueRequest::All) | None => {
+            Some(PendingQueuePushRequest::Part) => {}
+            Some(PendingQueuePushRequest::One(reader)) => reader.resume_pushes(from),
+            Some(PendingQueuePushRequest::All) | None => {
                 queues.sessions.values().for_each(|reader| reader.resume_pushes(from));
             }
         }

@@ -7,7 +7,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use revoq_credentials::TenantName;
-use revoq_message::{Delivery, InFlightExchange, InFlightStage, Message, SessionSnapshot, SubscriptionTerms};
+use revoq_message::{
+    Delivery, InFlightExchange, InFlightStage, Message, SessionSnapshot, SubscriptionParameters,
+};
 use revoq_message_log::{Client, Position};
 use revoq_mqtt::{PacketId, QoS, Topic, TopicFilter};
 use revoq_proto::client::Persistence;
@@ -49,7 +51,7 @@ pub(super) const READ_RETRY_POLICY: Persistence =
 /// A subscription of a resumed session.
 pub(crate) struct RestoredSubscription {
     pub(crate) filter: TopicFilter,
-    pub(crate) terms: SubscriptionTerms,
+    pub(crate) terms: SubscriptionParameters,
     /// The number of its queue, if it has one.
     pub(super) queue: Option<Position>,
     /// Set if retained messages remain to be read: those after the given topic, or all if there is none.
@@ -268,13 +270,13 @@ fn decode_session(mut reply: v1::ResumeReply, expiry_s: u32, epoch: &ClusterEpoc
     let subscribed = |subscription: v1::resume_reply::Subscription| {
         let v1::resume_reply::Subscription { filter, queue, mut terms, reads_after } = subscription;
         let queue = Some(Position(queue)).filter(|queue| *queue != Position::START);
-        let terms = SubscriptionTerms::decode(&mut terms).ok()?;
+        let terms = SubscriptionParameters::decode(&mut terms).ok()?;
         let reads_after = reads_after.map(|after| after.parse().ok());
         Some(RestoredSubscription { filter: filter.parse().ok()?, terms, queue, reads_after })
     };
     let subscriptions: Vec<RestoredSubscription> =
         reply.subscriptions.into_iter().filter_map(subscribed).collect();
-    let by_queue: BTreeMap<u64, SubscriptionTerms> = subscriptions
+    let by_queue: BTreeMap<u64, SubscriptionParameters> = subscriptions
         .iter()
         .filter_map(|subscription| Some((subscription.queue?.0, subscription.terms)))
         .collect();
@@ -312,7 +314,7 @@ fn decode_session(mut reply: v1::ResumeReply, expiry_s: u32, epoch: &ClusterEpoc
 fn restore_in_flight(
     stored: v1::StoredMessage,
     qos: QoS,
-    by_queue: &BTreeMap<u64, SubscriptionTerms>,
+    by_queue: &BTreeMap<u64, SubscriptionParameters>,
     epoch: &ClusterEpoch,
 ) -> Option<InFlightStage> {
     let (message, is_retained) = (Arc::new(epoch.decode(stored.message)?), stored.is_retained);

@@ -14,7 +14,7 @@ use revoq_mqtt::TopicFilter;
 use revoq_proto::v1::MessagesFrame;
 use tokio::sync::oneshot;
 
-use super::CommandResult;
+use super::LogCommandResult;
 use super::queue_reader::QueueReader;
 use crate::access::ConnectionEntry;
 
@@ -51,12 +51,12 @@ pub(super) struct LogGeneration(u32);
 
 /// A caller waiting for a response.
 pub(super) struct CommandWaiter {
-    pub(super) sender: oneshot::Sender<CommandResult>,
-    pub(super) action: ResponseAction,
+    pub(super) sender: oneshot::Sender<LogCommandResult>,
+    pub(super) action: LogResponseAction,
 }
 
 /// An action to run on a response before any further item is read, because the next item may depend on it.
-pub(super) enum ResponseAction {
+pub(super) enum LogResponseAction {
     Nothing,
     /// Records that the connection holds the client id that it claimed.
     RecordClaim(Arc<ConnectionEntry>),
@@ -92,13 +92,17 @@ impl LogClientState {
     }
 
     /// Records a response and returns its waiter. Returns `None` for a duplicate response.
-    pub(super) fn handle_response(&mut self, number: u64, result: &CommandResult) -> Option<CommandWaiter> {
+    pub(super) fn handle_response(
+        &mut self,
+        number: u64,
+        result: &LogCommandResult,
+    ) -> Option<CommandWaiter> {
         if self.commands.handle_response(number) == FirstOrDuplicate::Duplicate {
             return None;
         }
         self.drain_overflow();
         let waiter = self.waiters.remove(&number)?;
-        if let (ResponseAction::RecordClaim(entry), Outcome::Claimed { claim, .. }) =
+        if let (LogResponseAction::RecordClaim(entry), Outcome::Claimed { claim, .. }) =
             (&waiter.action, result.outcome)
         {
             self.claims.insert(claim, entry.clone());

@@ -12,7 +12,7 @@ use tokio::time::{Instant, interval, sleep_until};
 use tonic::{Status, Streaming};
 
 use super::peer::MeshPeer;
-use super::{AckUrgency, InboundHandler, Mesh};
+use super::{AckUrgency, Mesh, MeshInboundHandler};
 
 /// Each node sends a frame at least this often, as a heartbeat.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
@@ -23,14 +23,14 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(1_800);
 const ACK_DELAY: Duration = Duration::from_millis(20);
 
 /// The outgoing half of a stream.
-pub(super) struct OutgoingFrames {
+pub(super) struct OutgoingMeshFrames {
     pub(super) peer: Arc<MeshPeer>,
     pub(super) stream: u64,
     /// Counts sent frames.
     pub(super) frames: Counter,
 }
 
-impl Stream for OutgoingFrames {
+impl Stream for OutgoingMeshFrames {
     type Item = MeshFrame;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<MeshFrame>> {
@@ -43,7 +43,7 @@ impl Stream for OutgoingFrames {
 /// Reads a stream until it ends.
 pub(super) async fn read_stream(
     mesh: &Mesh,
-    inbound: &dyn InboundHandler,
+    inbound: &dyn MeshInboundHandler,
     peer: &Arc<MeshPeer>,
     stream: u64,
     mut frames: Streaming<MeshFrame>,

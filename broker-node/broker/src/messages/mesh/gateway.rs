@@ -27,10 +27,10 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-use super::driver::{OutgoingFrames, read_stream};
+use super::driver::{OutgoingMeshFrames, read_stream};
 use super::peer::MeshPeer;
 use super::tls::MeshCredentials;
-use super::{InboundHandler, Mesh};
+use super::{Mesh, MeshInboundHandler};
 use crate::config::with_port;
 use crate::error::Error;
 
@@ -52,7 +52,7 @@ const WINDOW: u32 = 16 * 1024 * 1024;
 
 /// Opens and accepts links to other nodes.
 pub(crate) struct MeshGateway {
-    links: Arc<LinkContext>,
+    links: Arc<MeshLinkContext>,
     /// The local listening address.
     listener: SocketAddr,
     advertise: Option<String>,
@@ -60,9 +60,9 @@ pub(crate) struct MeshGateway {
 }
 
 /// State shared by all links.
-struct LinkContext {
+struct MeshLinkContext {
     mesh: Arc<Mesh>,
-    inbound: Arc<dyn InboundHandler>,
+    inbound: Arc<dyn MeshInboundHandler>,
     node: NodeId,
     credentials: MeshCredentials,
     stop: CancellationToken,
@@ -71,7 +71,7 @@ struct LinkContext {
 /// The dependencies of a [`MeshGateway`].
 pub(crate) struct MeshGatewayDependencies {
     pub(crate) mesh: Arc<Mesh>,
-    pub(crate) inbound: Arc<dyn InboundHandler>,
+    pub(crate) inbound: Arc<dyn MeshInboundHandler>,
     pub(crate) node: NodeId,
     pub(crate) credentials: MeshCredentials,
     /// Determines which nodes may connect.
@@ -88,7 +88,7 @@ impl MeshGateway {
         let MeshGatewayDependencies { mesh, inbound, node, credentials, view, advertise, stop } = parts;
         let listener = socket.local_addr().unwrap_or(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)));
         let tls = TlsAcceptor::from(Arc::new(credentials.server(view)?));
-        let links = Arc::new(LinkContext { mesh, inbound, node, credentials, stop });
+        let links = Arc::new(MeshLinkContext { mesh, inbound, node, credentials, stop });
         tokio::spawn(links.clone().accept(socket, tls));
         Ok(MeshGateway { links, listener, advertise, workers: Handle::current() })
     }
@@ -116,7 +116,7 @@ impl MeshGateway {
     }
 }
 
-impl LinkContext {
+impl MeshLinkContext {
     /// Connects to a peer, and keeps reconnecting until it leaves the cluster.
     async fn maintain_link(&self, peer: Arc<MeshPeer>) {
         let (mut backoff, mut outage) = (BACKOFF_MIN, LinkOutage::default());
@@ -149,8 +149,8 @@ impl LinkContext {
         Ok((stream, frames))
     }
 
-    fn outgoing_frames(&self, peer: &Arc<MeshPeer>, stream: u64) -> OutgoingFrames {
-        OutgoingFrames { peer: peer.clone(), stream, frames: self.mesh.metrics.mesh.frames.clone() }
+    fn outgoing_frames(&self, peer: &Arc<MeshPeer>, stream: u64) -> OutgoingMeshFrames {
+        OutgoingMeshFrames { peer: peer.clone(), stream, frames: self.mesh.metrics.mesh.frames.clone() }
     }
 
     async fn connect(&self, peer: &MeshPeer) -> Result<Channel, Status> {
@@ -179,7 +179,7 @@ impl LinkContext {
     }
 
     /// Accepts and serves connections from other nodes.
-    async fn accept(self: Arc<LinkContext>, listener: TcpListener, tls: TlsAcceptor) {
+    async fn accept(self: Arc<MeshLinkContext>, listener: TcpListener, tls: TlsAcceptor) {
         let (ready, accepted) = mpsc::channel(HANDSHAKES_MAX);
         let accepting = accept_tls(listener, tls, ready);
         let service = MeshServer::new(MeshService(self.clone())).max_decoding_message_size(FRAME_MAX);
@@ -298,7 +298,7 @@ async fn accept_tls(
     }
 }
 
-struct MeshService(Arc<LinkContext>);
+struct MeshService(Arc<MeshLinkContext>);
 
 #[async_trait]
 impl mesh_server::Mesh for MeshService {

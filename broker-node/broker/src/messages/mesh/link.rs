@@ -13,13 +13,13 @@ use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use revoq_message::Tick;
+use revoq_message::MonotonicMillis;
 use revoq_proto::v1::MeshFrame;
 use revoq_proto::v1::mesh_frame::Hello;
 use revoq_routing::InterestNotice;
 use tokio::sync::oneshot;
 
-use super::outbox::{DiscardedItems, ForwardedMessage, OfferId, Outbox, OutboxFull};
+use super::outbox::{DiscardedMeshItems, ForwardedMessage, MeshOutbox, OfferId, OutboxFull};
 use crate::messages::ClusterEpoch;
 
 /// A peer that has acknowledged nothing for this long is considered stalled.
@@ -27,8 +27,8 @@ const STALL_TIMEOUT_MS: u64 = 250;
 
 /// The send state of a link.
 #[derive(Debug, Default)]
-pub(super) struct SendState {
-    outbox: Outbox,
+pub(super) struct MeshLinkSendState {
+    outbox: MeshOutbox,
     stream: u64,
     phase: LinkPhase,
     /// Sent first.
@@ -50,7 +50,7 @@ pub(super) struct SendState {
     /// Publishers waiting for the backlog to shrink.
     blocked_publishers: Vec<oneshot::Sender<()>>,
     /// When the peer's acknowledgements last advanced.
-    progressed: Tick,
+    progressed: MonotonicMillis,
     waker: Option<Waker>,
 }
 
@@ -70,10 +70,10 @@ pub(super) struct InterestAnnouncement {
     pub(super) sum: u64,
 }
 
-impl SendState {
+impl MeshLinkSendState {
     /// Creates a link that queues at most `bytes_max` bytes.
-    pub(super) fn new(bytes_max: usize) -> SendState {
-        SendState { outbox: Outbox::new(bytes_max), ..SendState::default() }
+    pub(super) fn new(bytes_max: usize) -> MeshLinkSendState {
+        MeshLinkSendState { outbox: MeshOutbox::new(bytes_max), ..MeshLinkSendState::default() }
     }
 
     /// Starts a stream with our `hello`, replacing any previous stream.
@@ -127,7 +127,7 @@ impl SendState {
         &mut self,
         publish: &ForwardedMessage,
         epoch: &ClusterEpoch,
-        now: impl FnOnce() -> Tick,
+        now: impl FnOnce() -> MonotonicMillis,
     ) -> Result<Option<oneshot::Receiver<()>>, OutboxFull> {
         self.outbox.publish(publish, epoch)?;
         self.wake();
@@ -177,13 +177,13 @@ impl SendState {
         Some(receiver)
     }
 
-    /// See [`Outbox::discard`].
-    pub(super) fn discard(&mut self, is_last: bool) -> DiscardedItems {
+    /// See [`MeshOutbox::discard`].
+    pub(super) fn discard(&mut self, is_last: bool) -> DiscardedMeshItems {
         self.outbox.discard(is_last)
     }
 
     /// Handles the peer's acknowledgement of every item up to `number`.
-    pub(super) fn acknowledge(&mut self, stream: u64, number: u64, now: Tick) {
+    pub(super) fn acknowledge(&mut self, stream: u64, number: u64, now: MonotonicMillis) {
         if self.stream != stream || self.phase != LinkPhase::Open {
             return;
         }

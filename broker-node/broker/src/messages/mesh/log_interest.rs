@@ -8,9 +8,11 @@ use revoq_credentials::TenantName;
 use revoq_message::Message;
 use revoq_message_log::{GROUPS_MAX, Position};
 use revoq_mqtt::{QoS, TopicFilter};
-use revoq_routing::{FilterKey, InterestNotice, MemberCounts, QosClasses, SelectionInput, stable_hash};
+use revoq_routing::{
+    FilterKey, InterestNotice, MemberSelectionInput, QosClasses, SharedGroupMemberCounts, stable_hash,
+};
 
-use super::{Mesh, OfferedMessage, TenantKey};
+use super::{HashedTenantName, Mesh, OfferedMessage};
 
 /// The message log's slot in the interest table.
 pub(super) const LOG_SLOT: u8 = u8::MAX;
@@ -43,7 +45,7 @@ pub(crate) fn log_group_notice(
     let key = FilterKey::new(stable_hash(tenant.as_bytes()), &filter.inner()?);
     let all = u16::try_from(present).unwrap_or(u16::MAX);
     // The log is never offered QoS 0 messages, so this count only marks that offline members exist.
-    let members = MemberCounts { all, qos_0: u16::from(members > 0 && present == 0) };
+    let members = SharedGroupMemberCounts { all, qos_0: u16::from(members > 0 && present == 0) };
     Some(InterestNotice::Group {
         key,
         group: stable_hash(filter.as_bytes()),
@@ -78,9 +80,9 @@ impl Mesh {
     /// log's turn or because there is no other owner.
     pub(crate) fn groups_for_log(
         &self,
-        tenant_key: &TenantKey,
+        tenant_key: &HashedTenantName,
         message: &Message,
-        draw: SelectionInput,
+        draw: MemberSelectionInput,
     ) -> Vec<u64> {
         let (mut groups, others) = (Vec::new(), self.others.read());
         if message.qos() == QoS::AtMostOnce || !others.has_groups(LOG_SLOT) {
@@ -149,7 +151,7 @@ impl Mesh {
     }
 
     /// Whether, according to the interest table, a persistent session wants this QoS 1 or 2 message.
-    pub(crate) fn is_wanted_by_log(&self, tenant_key: &TenantKey, message: &Message) -> bool {
+    pub(crate) fn is_wanted_by_log(&self, tenant_key: &HashedTenantName, message: &Message) -> bool {
         let mut is_wanted = false;
         let others = self.others.read();
         others

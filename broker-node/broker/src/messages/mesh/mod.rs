@@ -37,8 +37,8 @@ use revoq_message_log::Position;
 use revoq_mqtt::{QoS, Topic, TopicFilter};
 use revoq_proto::v1::MeshFrame;
 use revoq_routing::{
-    HashKeys, InterestNotice, OwnInterest, PeerInterest, QosClasses, SelectionInput, SharedGroup, Strategy,
-    stable_hash,
+    HashSeeds, InterestNotice, MemberSelectionInput, OwnInterest, PeerInterest, QosClasses, SharedGroup,
+    SharedSubscriptionStrategy, stable_hash,
 };
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -53,12 +53,12 @@ use log_interest::LOG_SLOT;
 pub(crate) use log_interest::{SharedSubscriptionStore, log_filter_notice, log_group_notice};
 pub(crate) use offers::OfferedMessage;
 use offers::OutstandingOffers;
-pub(crate) use outbox::{ForwardedMessage, GroupOffer};
+pub(crate) use outbox::{ForwardedMessage, SharedSubscriptionOffer};
 use outbox::{MeshItem, OFFERS_MAX, OfferId, OutboxFull};
 pub(crate) use peer::MeshPeer;
 pub(crate) use receipt::OfferReceipt;
 pub(crate) use tls::MeshCredentials;
-use wire::ItemDecoder;
+use wire::MeshItemDecoder;
 
 /// This node's slot in the interest table.
 const LOCAL_SLOT: u8 = 0;
@@ -74,7 +74,7 @@ const BACKPRESSURE_TIMEOUT: Duration = Duration::from_millis(250);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Handles messages and refused offers from other nodes.
-pub(crate) trait InboundHandler: Send + Sync {
+pub(crate) trait MeshInboundHandler: Send + Sync {
     /// Delivers a message to local clients.
     fn receive(&self, publish: ForwardedMessage, from: &Arc<MeshPeer>);
     /// Re-offers a message that a shared subscription on another node did not accept.
@@ -84,7 +84,7 @@ pub(crate) trait InboundHandler: Send + Sync {
 /// This node's peers and their interest.
 pub(crate) struct Mesh {
     node: NodeId,
-    strategy: Strategy,
+    strategy: SharedSubscriptionStrategy,
     /// The maximum number of bytes queued for one peer.
     queue_bytes_max: usize,
     /// Locked while peers are notified of a change, so that a link that is opening misses nothing.
@@ -104,16 +104,16 @@ pub(crate) struct Mesh {
 pub(crate) type PeerAckFuture = BoxFuture<'static, ()>;
 
 /// A tenant's name, and the hash that identifies it in the interest table.
-pub(crate) struct TenantKey {
+pub(crate) struct HashedTenantName {
     pub(crate) name: TenantName,
     /// [`stable_hash`] of the name.
     pub(crate) key: u64,
 }
 
-impl TenantKey {
-    pub(crate) fn new(name: TenantName) -> TenantKey {
+impl HashedTenantName {
+    pub(crate) fn new(name: TenantName) -> HashedTenantName {
         let key = stable_hash(name.as_str().as_bytes());
-        TenantKey { name, key }
+        HashedTenantName { name, key }
     }
 }
 
@@ -128,12 +128,12 @@ enum AckUrgency {
 impl Mesh {
     pub(crate) fn new(
         node: NodeId,
-        strategy: Strategy,
+        strategy: SharedSubscriptionStrategy,
         queue_bytes_max: usize,
         epoch: ClusterEpoch,
         metrics: Arc<Metrics>,
     ) -> Mesh {
-        let keys = HashKeys::from(rand::random::<[u64; 4]>());
+        let keys = HashSeeds::from(rand::random::<[u64; 4]>());
         Mesh {
             node,
             strategy,
@@ -239,10 +239,10 @@ impl Mesh {
     /// local members. For the position, see [`ForwardedMessage`].
     pub(crate) fn publish(
         &self,
-        tenant_key: &TenantKey,
+        tenant_key: &HashedTenantName,
         (message, position): (&Arc<Message>, Position),
         log_groups: &[u64],
-        draw: SelectionInput,
+        draw: MemberSelectionInput,
         mut offer_locally: impl FnMut(u64) -> bool,
     ) -> ForwardOutcome {
         let mut nodes: Vec<PeerRoute> = Vec::new();
@@ -296,14 +296,14 @@ impl Mesh {
 
     fn offer(
         &self,
-        tenant_key: &TenantKey,
+        tenant_key: &HashedTenantName,
         message: &Arc<Message>,
         group: u64,
         publisher: u64,
         tried: Vec<u8>,
-    ) -> GroupOffer {
+    ) -> SharedSubscriptionOffer {
         if message.qos() == QoS::AtMostOnce {
-            return GroupOffer { group, publisher, id: OfferId::default() };
+            return SharedSubscriptionOffer { group, publisher, id: OfferId::default() };
         }
         let (tenant, message) = (tenant_key.name.clone(), message.clone());
         self.offers.lock().add(OfferedMessage { tenant, message, group, publisher, tried })
@@ -365,7 +365,7 @@ impl Mesh {
 
     fn next_owner(&self, offered: &OfferedMessage) -> Option<u8> {
         let (topic, key) = (offered.message.topic(), stable_hash(offered.tenant.as_str().as_bytes()));
-        let draw = SelectionInput { publisher: offered.publisher, random: rand::random() };
+        let draw = MemberSelectionInput { publisher: offered.publisher, random: rand::random() };
         let mut next = None;
         self.others.read().each_group(key, topic, |group| {
             if group.id() == offered.group {
@@ -384,7 +384,7 @@ impl Mesh {
         &'a self,
         group: &'a SharedGroup,
         (topic, qos): (&Topic, QoS),
-        draw: SelectionInput,
+        draw: MemberSelectionInput,
     ) -> impl Iterator<Item = u8> + use<'a> {
         let order = group.order(self.strategy, LOCAL_SLOT, (topic, qos), draw, |slot| self.node_at(slot));
         let order = order.filter(move |slot| *slot != LOG_SLOT || qos > QoS::AtMostOnce);
@@ -417,7 +417,7 @@ impl Mesh {
     /// Handles an incoming frame.
     fn receive(
         &self,
-        inbound: &dyn InboundHandler,
+        inbound: &dyn MeshInboundHandler,
         peer: &Arc<MeshPeer>,
         stream: u64,
         frame: MeshFrame,
@@ -463,12 +463,12 @@ impl Mesh {
 
     fn handle_items(
         &self,
-        inbound: &dyn InboundHandler,
+        inbound: &dyn MeshInboundHandler,
         peer: &Arc<MeshPeer>,
         items: Bytes,
     ) -> Result<AckUrgency, Status> {
         let mut ack = AckUrgency::Soon;
-        let mut items = ItemDecoder::new(items, clock::now(), &self.epoch).peekable();
+        let mut items = MeshItemDecoder::new(items, clock::now(), &self.epoch).peekable();
         while let Some(item) = items.next() {
             match item.map_err(|error| Status::invalid_argument(error.to_string()))? {
                 MeshItem::Publish(publish) => inbound.receive(publish, peer),
@@ -528,7 +528,7 @@ impl Mesh {
     /// Updates the set of peers. Returns the new ones, which the caller must serve.
     pub(crate) fn update(
         &self,
-        inbound: &dyn InboundHandler,
+        inbound: &dyn MeshInboundHandler,
         listed: &mut dyn Iterator<Item = &PeerRecord>,
     ) -> Vec<Arc<MeshPeer>> {
         let (mut all, mut new) = (Vec::clone(&self.peers.load()), Vec::new());
@@ -562,7 +562,7 @@ impl Mesh {
     }
 
     /// Removes a peer. Anything that it still sends is ignored.
-    fn remove_peer(&self, inbound: &dyn InboundHandler, peer: &MeshPeer) {
+    fn remove_peer(&self, inbound: &dyn MeshInboundHandler, peer: &MeshPeer) {
         peer.gone.cancel();
         peer.end_stream();
         self.others.write().remove_node(peer.slot);
@@ -605,7 +605,7 @@ pub(crate) struct ForwardOutcome {
 struct PeerRoute {
     slot: u8,
     is_for_non_shared: bool,
-    offers: Vec<GroupOffer>,
+    offers: Vec<SharedSubscriptionOffer>,
 }
 
 impl PeerRoute {

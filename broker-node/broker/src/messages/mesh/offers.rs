@@ -10,7 +10,7 @@ use revoq_credentials::TenantName;
 use revoq_message::Message;
 use revoq_mqtt::QoS;
 
-use super::outbox::{GroupOffer, OfferId};
+use super::outbox::{OfferId, SharedSubscriptionOffer};
 
 /// The maximum number of tracked offers. Further offers are still sent, but are lost if they are refused.
 const OUTSTANDING_MAX: usize = 200_000;
@@ -44,7 +44,7 @@ pub(super) struct OutstandingOffers {
 
 impl OutstandingOffers {
     /// Records an offer to the last node in `offered.tried`.
-    pub(super) fn add(&mut self, offered: OfferedMessage) -> GroupOffer {
+    pub(super) fn add(&mut self, offered: OfferedMessage) -> SharedSubscriptionOffer {
         let (group, publisher) = (offered.group, offered.publisher);
         let mut id = OfferId::default();
         if offered.message.qos() > QoS::AtMostOnce && self.open.len() < OUTSTANDING_MAX {
@@ -52,7 +52,7 @@ impl OutstandingOffers {
             self.open.insert(self.last, offered);
             id = OfferId(self.last);
         }
-        GroupOffer { group, publisher, id }
+        SharedSubscriptionOffer { group, publisher, id }
     }
 
     /// Handles a peer's response. Returns the offer if it was refused and should go to another owner.

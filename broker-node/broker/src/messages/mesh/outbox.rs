@@ -10,7 +10,7 @@ use revoq_message_log::Position;
 use revoq_mqtt::QoS;
 use revoq_routing::InterestNotice;
 
-use super::wire::ItemEncoder;
+use super::wire::MeshItemEncoder;
 use crate::messages::ClusterEpoch;
 
 /// The maximum number of queued items. QoS 0 messages may use only half. The byte limit is not enough,
@@ -41,7 +41,7 @@ pub(crate) struct ForwardedMessage {
     /// Whether the message is for non-shared subscriptions too, and not only for groups.
     pub(crate) is_for_non_shared: bool,
     /// The shared subscriptions that should deliver it to a member on the peer. At most [`OFFERS_MAX`].
-    pub(crate) offers: Vec<GroupOffer>,
+    pub(crate) offers: Vec<SharedSubscriptionOffer>,
     /// The message's position in the message log if it is retained there, and otherwise [`Position::START`].
     pub(crate) position: Position,
 }
@@ -52,7 +52,7 @@ pub(crate) struct OfferId(pub(super) u64);
 
 /// A message that is offered to a shared subscription on another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct GroupOffer {
+pub(crate) struct SharedSubscriptionOffer {
     /// [`Group::id`](revoq_routing::Group::id).
     pub(crate) group: u64,
     /// [`Draw::publisher`](revoq_routing::Draw::publisher).
@@ -63,7 +63,7 @@ pub(crate) struct GroupOffer {
 
 /// A summary of the items that were queued for a peer process that has exited.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct DiscardedItems {
+pub(super) struct DiscardedMeshItems {
     /// The number of discarded messages for non-shared subscriptions, by QoS.
     pub(super) messages: [usize; 3],
     /// Offers that were never sent, so no client of the peer can have received them.
@@ -80,14 +80,14 @@ pub(super) struct OutboxFull;
 /// Items are stored encoded, in batches, because a message would keep alive the whole read buffer that it
 /// arrived in.
 #[derive(Debug, Default)]
-pub(super) struct Outbox {
+pub(super) struct MeshOutbox {
     /// The maximum number of queued bytes. QoS 0 messages may use only half.
     bytes_max: usize,
     batches: VecDeque<FrameBatch>,
     /// The number of batches at the front that were sent on the current stream.
     sent: usize,
     /// The batch that is being filled.
-    open: OpenBatch,
+    open: UnfinishedFrameBatch,
     /// The number of the last item.
     last: u64,
     /// The number of queued items. `bytes` is their size.
@@ -100,19 +100,19 @@ pub(super) struct Outbox {
 struct FrameBatch {
     bytes: Bytes,
     last: u64,
-    content: BatchSummary,
+    content: FrameBatchSummary,
     /// Whether it was sent on any stream, so that the peer may have it.
     was_sent: bool,
 }
 
 #[derive(Debug, Default)]
-struct OpenBatch {
-    writer: ItemEncoder,
-    content: BatchSummary,
+struct UnfinishedFrameBatch {
+    writer: MeshItemEncoder,
+    content: FrameBatchSummary,
 }
 
 #[derive(Debug, Default)]
-struct BatchSummary {
+struct FrameBatchSummary {
     items: usize,
     /// The number of messages for non-shared subscriptions, by QoS.
     messages: [usize; 3],
@@ -122,9 +122,9 @@ struct BatchSummary {
     is_interest: bool,
 }
 
-impl Outbox {
-    pub(super) fn new(bytes_max: usize) -> Outbox {
-        Outbox { bytes_max, ..Outbox::default() }
+impl MeshOutbox {
+    pub(super) fn new(bytes_max: usize) -> MeshOutbox {
+        MeshOutbox { bytes_max, ..MeshOutbox::default() }
     }
 
     /// Enqueues a message, if there is room for its QoS.
@@ -165,8 +165,8 @@ impl Outbox {
         self.add(false, 0, |writer| writer.put_settled(offer, is_taken));
     }
 
-    fn add(&mut self, is_interest: bool, size: usize, write: impl FnOnce(&mut ItemEncoder)) {
-        let OpenBatch { writer, content } = &self.open;
+    fn add(&mut self, is_interest: bool, size: usize, write: impl FnOnce(&mut MeshItemEncoder)) {
+        let UnfinishedFrameBatch { writer, content } = &self.open;
         if content.items > 0 && (content.is_interest != is_interest || writer.len() + size > BATCH_SIZE) {
             self.close();
         }
@@ -181,7 +181,7 @@ impl Outbox {
 
     /// Closes the current batch, so that the next item starts a new one.
     fn close(&mut self) {
-        let OpenBatch { writer, content } = std::mem::take(&mut self.open);
+        let UnfinishedFrameBatch { writer, content } = std::mem::take(&mut self.open);
         if content.items > 0 {
             self.batches.push_back(FrameBatch {
                 bytes: writer.finish(),
@@ -231,9 +231,9 @@ impl Outbox {
 
     /// Discards the sent items after the peer's process has gone. If `is_last`, no process will replace it,
     /// and the unsent items are discarded too.
-    pub(super) fn discard(&mut self, is_last: bool) -> DiscardedItems {
+    pub(super) fn discard(&mut self, is_last: bool) -> DiscardedMeshItems {
         self.close();
-        let mut discarded = DiscardedItems::default();
+        let mut discarded = DiscardedMeshItems::default();
         self.batches.retain(|FrameBatch { content, was_sent, .. }| {
             if !was_sent {
                 discarded.unsent.extend(&content.offers);
@@ -272,7 +272,7 @@ mod tests {
     use revoq_routing::{FilterKey, QosClasses};
 
     use super::super::tests::message;
-    use super::super::wire::ItemDecoder;
+    use super::super::wire::MeshItemDecoder;
     use super::*;
     use crate::clock;
 
@@ -288,21 +288,24 @@ mod tests {
     }
 
     /// Returns the payloads of the next batch, with `None` for a notice, and the number of its last item.
-    fn take(outbox: &mut Outbox) -> Option<(Vec<Option<Bytes>>, u64)> {
+    fn take(outbox: &mut MeshOutbox) -> Option<(Vec<Option<Bytes>>, u64)> {
         let (items, last) = outbox.take()?;
         let payload = |item| match item {
             Ok(MeshItem::Publish(publish)) => Some(publish.message.payload().clone()),
             Ok(MeshItem::Notice(_)) => None,
             other => panic!("{other:?}"),
         };
-        Some((ItemDecoder::new(items, clock::now(), &ClusterEpoch::default()).map(payload).collect(), last))
+        Some((
+            MeshItemDecoder::new(items, clock::now(), &ClusterEpoch::default()).map(payload).collect(),
+            last,
+        ))
     }
 
     #[test]
     fn a_new_stream_resends_unacknowledged_messages_but_not_notices() {
         let key = FilterKey::new(1, &"a/b".parse().expect("a filter"));
         let notice = InterestNotice::Filter { key, was: QosClasses::NOTHING, wants: QosClasses::EVERYTHING };
-        let (mut outbox, one) = (Outbox::new(1_000), |n: u8| Some(Bytes::from(vec![n])));
+        let (mut outbox, one) = (MeshOutbox::new(1_000), |n: u8| Some(Bytes::from(vec![n])));
         for n in 1..=2 {
             outbox
                 .publish(&publish(vec![n], QoS::AtLeastOnce), &ClusterEpoch::default())
@@ -323,7 +326,7 @@ mod tests {
     #[test]
     fn qos_0_may_use_half_of_the_queue_and_discarded_messages_are_counted() {
         let bytes_max = 1024 * 1024;
-        let mut outbox = Outbox::new(bytes_max);
+        let mut outbox = MeshOutbox::new(bytes_max);
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
             let large = publish(vec![0; bytes_max / 8 - 1_000], qos);
             assert_eq!(

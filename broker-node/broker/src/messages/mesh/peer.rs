@@ -7,7 +7,7 @@ use revoq_credentials::Peer as PeerRecord;
 use revoq_proto::v1::mesh_frame::Hello;
 use tokio_util::sync::CancellationToken;
 
-use super::link::SendState;
+use super::link::MeshLinkSendState;
 
 /// The version of the item encoding. See [`super::stream`].
 const VERSION: u32 = 1;
@@ -25,10 +25,10 @@ pub(crate) struct MeshPeer {
     pub(super) slot: u8,
     /// Our incarnation for this peer.
     pub(super) own: Incarnation,
-    pub(super) sending: Mutex<SendState>,
+    pub(super) sending: Mutex<MeshLinkSendState>,
     /// Locked while a frame is handled, so that a frame of an older stream is never handled after a frame of
     /// a newer stream.
-    pub(super) receiving: Mutex<ReceiveState>,
+    pub(super) receiving: Mutex<MeshLinkReceiveState>,
     /// Cancelled when the node is gone.
     pub(super) gone: CancellationToken,
     /// Counts the peer's incarnations.
@@ -37,7 +37,7 @@ pub(crate) struct MeshPeer {
 
 /// The receive state of a link.
 #[derive(Debug, Default)]
-pub(super) struct ReceiveState {
+pub(super) struct MeshLinkReceiveState {
     stream: u64,
     /// The peer's current incarnation, and the number of its last item.
     process: Option<(Incarnation, u64)>,
@@ -49,7 +49,7 @@ impl MeshPeer {
             listed,
             slot,
             own: rand::random(),
-            sending: Mutex::new(SendState::new(queue_bytes_max)),
+            sending: Mutex::new(MeshLinkSendState::new(queue_bytes_max)),
             receiving: Mutex::default(),
             gone: CancellationToken::new(),
             processes: AtomicU64::new(0),
@@ -80,7 +80,7 @@ impl MeshPeer {
     }
 }
 
-impl ReceiveState {
+impl MeshLinkReceiveState {
     /// Whether this stream is the newest.
     pub(super) fn is_current(&self, stream: u64) -> bool {
         self.stream == stream

@@ -14,11 +14,11 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use revoq_credentials::TenantName;
-use revoq_message::{ClockEpoch, Message, Tick};
+use revoq_message::{ClockEpoch, Message, MonotonicMillis};
 use revoq_message_log::Position;
 use revoq_routing::{FilterKey, FilterShape, InterestNotice};
 
-use super::outbox::{ForwardedMessage, GroupOffer, MeshItem, OfferId};
+use super::outbox::{ForwardedMessage, MeshItem, OfferId, SharedSubscriptionOffer};
 use crate::clock::{self, ClockReading};
 use crate::messages::ClusterEpoch;
 
@@ -54,13 +54,13 @@ impl From<TryGetError> for DecodeError {
 
 /// Encodes a sequence of items.
 #[derive(Debug, Default)]
-pub(super) struct ItemEncoder {
+pub(super) struct MeshItemEncoder {
     items: BytesMut,
     /// The tenant of the last message, and the epoch used for all receive times in this batch.
     context: Option<(TenantName, ClockEpoch)>,
 }
 
-impl ItemEncoder {
+impl MeshItemEncoder {
     /// The number of bytes written.
     pub(super) fn len(&self) -> usize {
         self.items.len()
@@ -114,7 +114,7 @@ fn put_short(kind: u8, bytes: &[u8], out: &mut BytesMut) {
     out.put_slice(bytes);
 }
 
-fn count(offers: &[GroupOffer]) -> u8 {
+fn count(offers: &[SharedSubscriptionOffer]) -> u8 {
     u8::try_from(offers.len()).expect("a message has at most OFFERS_MAX offers")
 }
 
@@ -142,18 +142,18 @@ pub(super) fn put_notice(notice: &InterestNotice, out: &mut BytesMut) {
 }
 
 /// Decodes a sequence of items. After an error, the remaining items are meaningless.
-pub(super) struct ItemDecoder {
+pub(super) struct MeshItemDecoder {
     items: Bytes,
     tenant: Option<TenantName>,
     /// The log position of the next message.
     position: Position,
-    now: Tick,
+    now: MonotonicMillis,
     epoch: ClockEpoch,
 }
 
-impl ItemDecoder {
-    pub(super) fn new(items: Bytes, now: ClockReading, cluster: &ClusterEpoch) -> ItemDecoder {
-        ItemDecoder {
+impl MeshItemDecoder {
+    pub(super) fn new(items: Bytes, now: ClockReading, cluster: &ClusterEpoch) -> MeshItemDecoder {
+        MeshItemDecoder {
             items,
             tenant: None,
             position: Position::START,
@@ -214,7 +214,7 @@ impl ItemDecoder {
         let mut offers = Vec::new();
         for _ in 0..self.items.try_get_u8()? {
             let (group, publisher) = (self.items.try_get_u64()?, self.items.try_get_u64()?);
-            offers.push(GroupOffer { group, publisher, id: OfferId(self.items.try_get_u64()?) });
+            offers.push(SharedSubscriptionOffer { group, publisher, id: OfferId(self.items.try_get_u64()?) });
         }
         let length = usize::try_from(self.items.try_get_u32()?).unwrap_or(usize::MAX);
         let mut message = self.split(length)?;
@@ -227,7 +227,7 @@ impl ItemDecoder {
     }
 }
 
-impl Iterator for ItemDecoder {
+impl Iterator for MeshItemDecoder {
     type Item = Result<MeshItem, DecodeError>;
 
     fn next(&mut self) -> Option<Result<MeshItem, DecodeError>> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use revoq_mqtt::Topic;
 use revoq_routing::RetainedTrie;
-use revoq_session::{Delivery, Message, Tick};
+use revoq_session::{Delivery, Message, MonotonicMillis};
 
 use super::{RetainedCursor, RetainedStore};
 use crate::config::Limits;
@@ -35,7 +35,7 @@ impl MemoryRetainedStore {
     }
 
     /// Removes the messages of these topics, if they are still expired.
-    fn remove_expired(&self, topics: &[Topic], now: Tick) {
+    fn remove_expired(&self, topics: &[Topic], now: MonotonicMillis) {
         if topics.is_empty() {
             return;
         }
@@ -63,7 +63,13 @@ impl RetainedStore for MemoryRetainedStore {
         is_stored
     }
 
-    fn read(&self, cursor: &mut RetainedCursor, now: Tick, count: usize, out: &mut Vec<Delivery>) -> bool {
+    fn read(
+        &self,
+        cursor: &mut RetainedCursor,
+        now: MonotonicMillis,
+        count: usize,
+        out: &mut Vec<Delivery>,
+    ) -> bool {
         let mut expired = Vec::new();
         let mut last = None;
         let (mut left, mut more) = (count, false);
@@ -101,7 +107,7 @@ impl RetainedMessages {
 mod tests {
     use bytes::Bytes;
     use revoq_mqtt::{Publish, PublishProperties, QoS, SubscribeOptions};
-    use revoq_session::SubscriptionTerms;
+    use revoq_session::SubscriptionParameters;
 
     use super::*;
 
@@ -111,7 +117,7 @@ mod tests {
         let qos = QoS::ExactlyOnce;
         Message::new(
             Publish { dup: false, qos, retain: true, topic, packet_id: None, properties, payload },
-            Tick(0),
+            MonotonicMillis(0),
         )
     }
 
@@ -119,11 +125,11 @@ mod tests {
         let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
         RetainedCursor::new(
             filter.parse().expect("a filter"),
-            SubscriptionTerms { options, ..Default::default() },
+            SubscriptionParameters { options, ..Default::default() },
         )
     }
 
-    fn all(store: &dyn RetainedStore, filter: &str, now: Tick) -> Vec<String> {
+    fn all(store: &dyn RetainedStore, filter: &str, now: MonotonicMillis) -> Vec<String> {
         let (mut cursor, mut found) = (cursor(filter), Vec::new());
         while store.read(&mut cursor, now, 2, &mut found) {}
         let show = |delivery: &Delivery| {
@@ -141,7 +147,7 @@ mod tests {
         {
             assert!(store.insert(&message(topic, payload, None)));
         }
-        assert_eq!(all(&store, "a/+", Tick(0)), ["a/1 b\"1\"", "a/3 b\"3\"", "a/4 b\"4\""]);
+        assert_eq!(all(&store, "a/+", MonotonicMillis(0)), ["a/1 b\"1\"", "a/3 b\"3\"", "a/4 b\"4\""]);
         assert_eq!(store.len(), (3, 12));
     }
 
@@ -152,7 +158,7 @@ mod tests {
         for (topic, payload) in [("a", "1"), ("b", "1"), ("c", "1"), ("a", "23456789"), ("d", "2345678")] {
             refused += usize::from(!store.insert(&message(topic, payload, None)));
         }
-        assert_eq!(all(&store, "#", Tick(0)), ["b b\"1\"", "d b\"2345678\""]);
+        assert_eq!(all(&store, "#", MonotonicMillis(0)), ["b b\"1\"", "d b\"2345678\""]);
         assert_eq!((store.len(), refused), ((2, 10), 2));
     }
 
@@ -160,8 +166,8 @@ mod tests {
     fn expired_messages_are_removed_when_read() {
         let store = MemoryRetainedStore::new(&Limits::default());
         assert!(store.insert(&message("a", "1", Some(1))) && store.insert(&message("b", "2", None)));
-        assert_eq!(all(&store, "#", Tick(900)).len(), 2);
-        assert_eq!(all(&store, "#", Tick(2_000)), ["b b\"2\""]);
+        assert_eq!(all(&store, "#", MonotonicMillis(900)).len(), 2);
+        assert_eq!(all(&store, "#", MonotonicMillis(2_000)), ["b b\"2\""]);
         assert_eq!(store.len().0, 1);
     }
 }

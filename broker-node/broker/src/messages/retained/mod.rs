@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use revoq_credentials::TenantName;
 use revoq_mqtt::{Topic, TopicFilter};
-use revoq_session::{Delivery, Message, StreamId, SubscriptionTerms, Tick};
+use revoq_session::{Delivery, Message, MonotonicMillis, StreamId, SubscriptionParameters};
 
 pub(crate) use memory::MemoryRetainedStore;
 
@@ -23,7 +23,13 @@ pub(crate) trait RetainedStore: Send + Sync {
 
     /// Appends the cursor's next unexpired deliveries to `out`, in topic order. Reads at most `count`, or one
     /// if `count` is zero. Returns `false` once the end is reached.
-    fn read(&self, cursor: &mut RetainedCursor, now: Tick, count: usize, out: &mut Vec<Delivery>) -> bool;
+    fn read(
+        &self,
+        cursor: &mut RetainedCursor,
+        now: MonotonicMillis,
+        count: usize,
+        out: &mut Vec<Delivery>,
+    ) -> bool;
 
     /// Returns the number of messages, and the total bytes of their topics, properties and payloads.
     fn len(&self) -> (usize, usize);
@@ -36,19 +42,19 @@ pub(crate) type RetainedStoreFactory = Box<dyn Fn(&TenantName) -> Box<dyn Retain
 #[derive(Debug)]
 pub(crate) struct RetainedCursor {
     pub(crate) filter: TopicFilter,
-    terms: SubscriptionTerms,
+    terms: SubscriptionParameters,
     after: Option<Topic>,
     /// Whether it reads from the message log rather than a local store.
     pub(crate) is_from_log: bool,
 }
 
 impl RetainedCursor {
-    pub(crate) fn new(filter: TopicFilter, terms: SubscriptionTerms) -> RetainedCursor {
+    pub(crate) fn new(filter: TopicFilter, terms: SubscriptionParameters) -> RetainedCursor {
         RetainedCursor { filter, terms, after: None, is_from_log: false }
     }
 
     /// Creates a cursor that reads from the message log.
-    pub(crate) fn from_log(filter: TopicFilter, terms: SubscriptionTerms) -> RetainedCursor {
+    pub(crate) fn from_log(filter: TopicFilter, terms: SubscriptionParameters) -> RetainedCursor {
         RetainedCursor { is_from_log: true, ..RetainedCursor::new(filter, terms) }
     }
 

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::store::{
-    ClaimOutcome, ClientIdBusy, DueSessionEvent, OfflineCounts, OfflineSession, PreviousSession,
+    ClaimOutcome, ClientIdBusy, DueSessionEvent, OfflineSession, OfflineSessionTotals, PreviousSession,
     SessionNotStored, SessionStore,
 };
 use crate::access::{ConnectionEntry, DisconnectCause};
@@ -318,8 +318,8 @@ impl SessionStore for MemorySessionStore {
         &self,
         credential: Option<&Fingerprint>,
         is_selected: &dyn Fn(&OfflineSession) -> bool,
-    ) -> OfflineCounts {
-        let mut counts = OfflineCounts::default();
+    ) -> OfflineSessionTotals {
+        let mut counts = OfflineSessionTotals::default();
         for key in self.keys(credential) {
             let partition = self.partition(&key).lock();
             let Some(ClientIdHolder::Offline(offline)) = partition.holders.get(&key) else { continue };

@@ -13,12 +13,12 @@ use revoq_credentials::{Fingerprint, Principal, View};
 use revoq_session::{CloseReason, Delivery, Message, SessionState};
 
 use super::log_client::LogClient;
-use super::{Router, Subscriptions};
+use super::{ClientSubscriptions, NodeMessageRouter};
 use crate::access::{AccessControl, ClientRights, ConnectionEntry, DisconnectCause, RightsUpdate};
 use crate::clock;
 use crate::metrics::Metrics;
 pub(crate) use memory::MemorySessionStore;
-pub(crate) use store::{ClientIdBusy, OfflineCounts, OfflineSession, SessionStore};
+pub(crate) use store::{ClientIdBusy, OfflineSession, OfflineSessionTotals, SessionStore};
 use store::{DelayedWill, DueSessionEvent, PreviousSession};
 use wills::{FiredWill, WillDispatcher};
 
@@ -27,25 +27,25 @@ use wills::{FiredWill, WillDispatcher};
 /// **Store, then check.** A session is stored first, and only then checked against the view for a revoked
 /// credential. An event is applied to the view first, and only then are sessions discarded. So at least one
 /// of the two sees the other.
-pub(crate) struct Sessions {
+pub(crate) struct SessionManager {
     store: Box<dyn SessionStore>,
-    router: Arc<Router>,
+    router: Arc<NodeMessageRouter>,
     view: Arc<ArcSwap<View>>,
     metrics: Arc<Metrics>,
     log_client: Arc<LogClient>,
     wills: WillDispatcher,
 }
 
-impl Sessions {
+impl SessionManager {
     pub(crate) fn new(
         store: Box<dyn SessionStore>,
-        router: Arc<Router>,
+        router: Arc<NodeMessageRouter>,
         access: Arc<AccessControl>,
         metrics: Arc<Metrics>,
         log_client: Arc<LogClient>,
-    ) -> Sessions {
+    ) -> SessionManager {
         let (view, wills) = (access.view.clone(), WillDispatcher::new(access, metrics.clone()));
-        Sessions { store, router, view, metrics, log_client, wills }
+        SessionManager { store, router, view, metrics, log_client, wills }
     }
 
     /// Assigns the client id to a registered connection. The previous connection is cut, and has closed when
@@ -58,7 +58,7 @@ impl Sessions {
         entry: &Arc<ConnectionEntry>,
         clean_start: bool,
         rights: ClientRights,
-    ) -> Result<(Subscriptions, Option<Box<SessionState>>), ClientIdBusy> {
+    ) -> Result<(ClientSubscriptions, Option<Box<SessionState>>), ClientIdBusy> {
         let claimed = self.store.claim(entry, clean_start).await?;
         if claimed.took_over {
             self.metrics.cuts.of(DisconnectCause::TakenOver).inc();
@@ -86,14 +86,14 @@ impl Sessions {
             return Ok((offline.subscriptions, session));
         }
         let space = self.router.for_tenant(&entry.principal.tenant);
-        Ok((Subscriptions::new(space, &entry.client_id, rights), None))
+        Ok((ClientSubscriptions::new(space, &entry.client_id, rights), None))
     }
 
     /// Handles the end of a connection: its session is either stored or ended.
     pub(crate) fn detach(
         &self,
         entry: &Arc<ConnectionEntry>,
-        mut subscriptions: Subscriptions,
+        mut subscriptions: ClientSubscriptions,
         mut reason: CloseReason,
     ) {
         let (view, ConnectionEntry { principal, client_id, .. }) = (self.view.load(), &**entry);
@@ -112,7 +112,7 @@ impl Sessions {
     pub(crate) fn end(
         &self,
         entry: &Arc<ConnectionEntry>,
-        subscriptions: Subscriptions,
+        subscriptions: ClientSubscriptions,
         will: Option<Arc<Message>>,
         transferable: Vec<Delivery>,
     ) {
@@ -129,7 +129,7 @@ impl Sessions {
     fn store_offline(
         &self,
         entry: &Arc<ConnectionEntry>,
-        mut subscriptions: Subscriptions,
+        mut subscriptions: ClientSubscriptions,
         reason: CloseReason,
         state: Box<SessionState>,
     ) {
@@ -198,7 +198,7 @@ impl Sessions {
         &self,
         credential: Option<&Fingerprint>,
         is_selected: &dyn Fn(&OfflineSession) -> bool,
-    ) -> OfflineCounts {
+    ) -> OfflineSessionTotals {
         self.store.count(credential, is_selected)
     }
 

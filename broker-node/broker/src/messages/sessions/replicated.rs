@@ -6,15 +6,15 @@ use std::sync::Arc;
 use revoq_credentials::SessionStorageMode;
 use revoq_session::{CloseReason, Delivery, SessionState};
 
-use super::Sessions;
+use super::SessionManager;
 use super::store::PreviousSession;
 use super::wills::FiredWill;
 use crate::access::{ClientRights, ConnectionEntry, DisconnectCause};
-use crate::messages::Subscriptions;
+use crate::messages::ClientSubscriptions;
 use crate::messages::log_client::{ClaimError, ClaimRequest, ResumedSession, SessionClaim, WillReport};
 use crate::messages::subscriptions::is_remapped;
 
-impl Sessions {
+impl SessionManager {
     /// Called when the settings may have changed. If sessions are replicated, connects to the log before the
     /// first client arrives.
     pub(crate) fn prepare(&self) {
@@ -23,13 +23,13 @@ impl Sessions {
         }
     }
 
-    /// Like [`Sessions::claim`], for replicated sessions. Ends any session that this node stored locally.
+    /// Like [`SessionManager::claim`], for replicated sessions. Ends any session that this node stored locally.
     pub(crate) async fn claim_replicated(
         &self,
         entry: &Arc<ConnectionEntry>,
         request: ClaimRequest,
         rights: ClientRights,
-    ) -> Result<(Subscriptions, Option<Box<SessionState>>), ClaimError> {
+    ) -> Result<(ClientSubscriptions, Option<Box<SessionState>>), ClaimError> {
         let claimed = self.store.claim(entry, true).await.map_err(|_| ClaimError::Busy)?;
         if claimed.took_over {
             self.metrics.cuts.of(DisconnectCause::TakenOver).inc();
@@ -51,7 +51,7 @@ impl Sessions {
         entry: &Arc<ConnectionEntry>,
         mut request: ClaimRequest,
         rights: ClientRights,
-    ) -> Result<(Subscriptions, Option<Box<SessionState>>), ClaimError> {
+    ) -> Result<(ClientSubscriptions, Option<Box<SessionState>>), ClaimError> {
         let mut claim = self.log_client.claim(entry, &request).await?;
         let mut resumed = claim.start_delivery().await?;
         // The client's topic maps may have changed while it was offline.
@@ -68,7 +68,7 @@ impl Sessions {
             resumed = claim.start_delivery().await?;
         }
         let space = self.router.for_tenant(&entry.principal.tenant);
-        let mut subscriptions = Subscriptions::new(space, &entry.client_id, rights);
+        let mut subscriptions = ClientSubscriptions::new(space, &entry.client_id, rights);
         subscriptions.claim = Some(Box::new(claim));
         let Some((subscribed, state)) = resumed else { return Ok((subscriptions, None)) };
         self.metrics.sessions_resumed.inc();
@@ -78,12 +78,12 @@ impl Sessions {
         Ok((subscriptions, Some(state)))
     }
 
-    /// Completes [`Sessions::detach`] for a replicated session. The log decides what happens to the session
+    /// Completes [`SessionManager::detach`] for a replicated session. The log decides what happens to the session
     /// and the will. A session ends if its subscriptions have changed meaning.
     pub(super) fn detach_replicated(
         &self,
         entry: &Arc<ConnectionEntry>,
-        subscriptions: Subscriptions,
+        subscriptions: ClientSubscriptions,
         claim: SessionClaim,
         reason: CloseReason,
         is_remapped: bool,

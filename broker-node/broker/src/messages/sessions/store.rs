@@ -9,7 +9,7 @@ use revoq_session::Message;
 
 use super::wills::{FiredWill, WillDispatcher};
 use crate::access::ConnectionEntry;
-use crate::messages::Subscriptions;
+use crate::messages::ClientSubscriptions;
 
 /// Tracks client id claims and stores offline sessions. For sessions in the message log, see
 /// [`log_client`](crate::messages::log_client).
@@ -46,7 +46,7 @@ pub(crate) trait SessionStore: Send + Sync {
         &self,
         credential: Option<&Fingerprint>,
         is_selected: &dyn Fn(&OfflineSession) -> bool,
-    ) -> OfflineCounts;
+    ) -> OfflineSessionTotals;
 
     /// Waits until a will or an expiry is due, and takes it. Only one task may call this.
     fn due(&self) -> BoxFuture<'_, Vec<DueSessionEvent>>;
@@ -59,7 +59,7 @@ pub(crate) trait SessionStore: Send + Sync {
 pub(crate) struct OfflineSession {
     pub(crate) principal: Principal,
     pub(crate) client_id: ClientId,
-    pub(crate) subscriptions: Subscriptions,
+    pub(crate) subscriptions: ClientSubscriptions,
     pub(crate) will: Option<DelayedWill>,
     /// The expiry time in boot clock milliseconds. `u64::MAX` means never.
     pub(crate) expires: u64,
@@ -101,7 +101,7 @@ pub(crate) struct SessionNotStored {
 
 /// Counts of offline sessions and their queued messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct OfflineCounts {
+pub(crate) struct OfflineSessionTotals {
     pub(crate) sessions: u64,
     pub(crate) messages: u64,
 }

@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use crate::access::{AccessControl, ClientDetails, ClientRights, ConnectionEntry, RightsUpdate};
 use crate::clock;
 use crate::messages::log_client::{LogClient, WillReport};
-use crate::messages::{Publisher, Subscriptions, TenantRouter};
+use crate::messages::{ClientSubscriptions, PublisherIdentity, TenantRouter};
 use crate::metrics::Metrics;
 
 /// The delay between attempts to decide the postponed wills.
@@ -50,12 +50,12 @@ pub(crate) struct FiredWill {
     client_id: ClientId,
     rights: ClientRights,
     tenant_router: Arc<TenantRouter>,
-    publisher: Publisher,
+    publisher: PublisherIdentity,
     message: Arc<Message>,
 }
 
 /// Why a will cannot be decided yet.
-enum PostponeReason {
+enum WillPostponeReason {
     Lease,
     Details,
 }
@@ -63,7 +63,7 @@ enum PostponeReason {
 impl FiredWill {
     pub(super) fn new(
         (principal, client_id): (&Principal, &ClientId),
-        subscriptions: &Subscriptions,
+        subscriptions: &ClientSubscriptions,
         message: Arc<Message>,
     ) -> FiredWill {
         FiredWill {
@@ -171,14 +171,14 @@ impl WillDispatcher {
         }
     }
 
-    fn decide(&self, will: &mut FiredWill) -> Result<(), PostponeReason> {
+    fn decide(&self, will: &mut FiredWill) -> Result<(), WillPostponeReason> {
         // Check the lease before reading the view: the process may be paused in between.
         if self.access.is_lapsed(clock::now()) {
-            return Err(PostponeReason::Lease);
+            return Err(WillPostponeReason::Lease);
         }
         match will.authorize(&self.access.view.load()) {
             Ok(()) => will.publish(),
-            Err(WillDenial::Undecidable) => return Err(PostponeReason::Details),
+            Err(WillDenial::Undecidable) => return Err(WillPostponeReason::Details),
             Err(denial) => _ = self.metrics.dropped_wills(denial).inc(),
         }
         Ok(())
@@ -208,8 +208,8 @@ impl WillDispatcher {
         }
         match self.decide(will) {
             Ok(()) => _ = postponed.remove(key),
-            Err(PostponeReason::Lease) => {}
-            Err(PostponeReason::Details) => return Some(will.principal.clone()),
+            Err(WillPostponeReason::Lease) => {}
+            Err(WillPostponeReason::Details) => return Some(will.principal.clone()),
         }
         None
     }

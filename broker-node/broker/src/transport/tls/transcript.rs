@@ -37,15 +37,15 @@ fn restoring(suite: SupportedCipherSuite) -> SupportedCipherSuite {
 
 fn with_restoring_hash(common: &CipherSuiteCommon) -> CipherSuiteCommon {
     let &CipherSuiteCommon { suite, hash_provider, confidentiality_limit } = common;
-    let hash_provider = Box::leak(Box::new(RestoringHash(hash_provider)));
+    let hash_provider = Box::leak(Box::new(TranscriptRestoringHash(hash_provider)));
     CipherSuiteCommon { suite, hash_provider, confidentiality_limit }
 }
 
-struct RestoringHash(&'static dyn Hash);
+struct TranscriptRestoringHash(&'static dyn Hash);
 
-impl Hash for RestoringHash {
+impl Hash for TranscriptRestoringHash {
     fn start(&self) -> Box<dyn Context> {
-        Box::new(RestoringContext(self.0.start()))
+        Box::new(TranscriptRestoringHashContext(self.0.start()))
     }
 
     fn hash(&self, data: &[u8]) -> Output {
@@ -62,15 +62,15 @@ impl Hash for RestoringHash {
 }
 
 /// A hash context that relies on receiving each handshake message, including `ClientHello`, in a single call.
-struct RestoringContext(Box<dyn Context>);
+struct TranscriptRestoringHashContext(Box<dyn Context>);
 
-impl Context for RestoringContext {
+impl Context for TranscriptRestoringHashContext {
     fn fork_finish(&self) -> Output {
         self.0.fork_finish()
     }
 
     fn fork(&self) -> Box<dyn Context> {
-        Box::new(RestoringContext(self.0.fork()))
+        Box::new(TranscriptRestoringHashContext(self.0.fork()))
     }
 
     fn finish(self: Box<Self>) -> Output {

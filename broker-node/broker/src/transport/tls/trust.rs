@@ -15,7 +15,7 @@ use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
 
-use crate::cache::Cache;
+use crate::cache::GenerationalCache;
 
 /// The identity of a leaf whose key the client has proved it holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl FirstUseCandidate {
 pub(crate) struct ClientTrustStore {
     anchors: ArcSwap<TrustAnchors>,
     external: ArcSwap<ExternalAuthorities>,
-    known: Cache<CachedLeaf>,
+    known: GenerationalCache<CachedLeafCertificate>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -78,7 +78,7 @@ struct SigningAuthority {
 
 /// The time-independent facts about a leaf.
 #[derive(Clone)]
-struct CachedLeaf {
+struct CachedLeafCertificate {
     identity: CertificateIdentity,
     not_before: Millis,
 }
@@ -86,7 +86,7 @@ struct CachedLeaf {
 impl ClientTrustStore {
     pub(crate) fn new(algorithms: WebPkiSupportedAlgorithms, cached_max: usize) -> ClientTrustStore {
         let (anchors, external) = (ArcSwap::default(), ArcSwap::default());
-        ClientTrustStore { anchors, external, known: Cache::new(cached_max), algorithms }
+        ClientTrustStore { anchors, external, known: GenerationalCache::new(cached_max), algorithms }
     }
 
     /// Adopts the view's authorities if they have changed, regardless of their states. An authority that is
@@ -153,7 +153,7 @@ impl ClientTrustStore {
         &self,
         der: &CertificateDer<'_>,
         fingerprint: Fingerprint,
-    ) -> Result<CachedLeaf, CertificateError> {
+    ) -> Result<CachedLeafCertificate, CertificateError> {
         let parsed = x509::parse(der).map_err(|_| CertificateError::BadEncoding)?;
         let anchors = self.anchors.load_full();
         let issued = self.find_signer(&anchors, der, parsed.not_before).and_then(|signer| {
@@ -176,7 +176,8 @@ impl ClientTrustStore {
             }))
         });
         let unknown = CertificateIdentity::Unknown { fingerprint, not_after: parsed.not_after };
-        let leaf = CachedLeaf { identity: issued.unwrap_or(unknown), not_before: parsed.not_before };
+        let leaf =
+            CachedLeafCertificate { identity: issued.unwrap_or(unknown), not_before: parsed.not_before };
         self.known.insert(fingerprint, leaf.clone());
         // Check after inserting, so that if this races with `update`, whichever runs last removes the stale
         // entry.

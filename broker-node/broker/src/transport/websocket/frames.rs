@@ -38,7 +38,7 @@ impl WebSocketFrameError {
 }
 
 /// The frame whose payload is being read.
-struct IncomingFrame {
+struct IncomingWebSocketFrame {
     opcode: OpCode,
     mask: [u8; 4],
     /// The number of payload bytes remaining.
@@ -46,11 +46,11 @@ struct IncomingFrame {
 }
 
 /// Reads a client's frames.
-pub(super) struct FrameReader {
+pub(super) struct WebSocketFrameReader {
     /// An incomplete header.
     head: [u8; HEADER_MAX],
     head_len: usize,
-    frame: Option<IncomingFrame>,
+    frame: Option<IncomingWebSocketFrame>,
     /// The size so far of an incomplete message, in bytes.
     message: Option<u64>,
     message_max: u64,
@@ -61,9 +61,9 @@ pub(super) struct FrameReader {
     close: Option<CloseCode>,
 }
 
-impl FrameReader {
-    pub(super) fn new(message_max: u64) -> FrameReader {
-        FrameReader {
+impl WebSocketFrameReader {
+    pub(super) fn new(message_max: u64) -> WebSocketFrameReader {
+        WebSocketFrameReader {
             head: [0; HEADER_MAX],
             head_len: 0,
             frame: None,
@@ -160,13 +160,13 @@ impl FrameReader {
                 self.message = (!is_final).then_some(message);
             }
         }
-        self.frame = Some(IncomingFrame { opcode, mask, left: length });
+        self.frame = Some(IncomingWebSocketFrame { opcode, mask, left: length });
         Ok(())
     }
 
     /// Completes the current frame if all of its payload has been read.
     fn end_frame(&mut self) -> Result<(), WebSocketFrameError> {
-        let Some(IncomingFrame { opcode, left: 0, .. }) = self.frame else { return Ok(()) };
+        let Some(IncomingWebSocketFrame { opcode, left: 0, .. }) = self.frame else { return Ok(()) };
         self.frame = None;
         let OpCode::Control(control) = opcode else { return Ok(()) };
         let payload = std::mem::take(&mut self.control);

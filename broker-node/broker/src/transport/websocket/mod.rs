@@ -18,7 +18,7 @@ use revoq_mqtt::{PACKET_SIZE_MAX, Peek, peek};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tungstenite::protocol::frame::coding::CloseCode;
 
-use frames::{FrameReader, OutgoingDataFrame, control};
+use frames::{OutgoingDataFrame, WebSocketFrameReader, control};
 pub(crate) use upgrade::{WebSocketOptions, WebSocketUpgradeError, upgrade};
 
 /// The number of bytes by which a frame or message may exceed the maximum packet size, since several packets
@@ -30,7 +30,7 @@ const FRAMES_MAX: usize = 32;
 /// The server side of a WebSocket. One task polls both directions.
 pub(crate) struct WebSocket<S> {
     io: S,
-    reader: FrameReader,
+    reader: WebSocketFrameReader,
     /// The data frame that is being written.
     current_frame: OutgoingDataFrame,
     /// The control frame that is being written.
@@ -50,7 +50,7 @@ impl<S> WebSocket<S> {
     fn new(io: S, packet_size_max: u32) -> WebSocket<S> {
         WebSocket {
             io,
-            reader: FrameReader::new(u64::from(packet_size_max) + MESSAGE_SIZE_ALLOWANCE),
+            reader: WebSocketFrameReader::new(u64::from(packet_size_max) + MESSAGE_SIZE_ALLOWANCE),
             current_frame: OutgoingDataFrame::default(),
             control: Bytes::new(),
             pong: None,

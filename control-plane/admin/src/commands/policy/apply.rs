@@ -13,7 +13,7 @@ use crate::app::CommandContext;
 use crate::commands::changed;
 use crate::error::Error;
 use crate::files;
-use crate::view::{Change, Clients};
+use crate::view::{CommittedChange, PolicyClientSelector};
 
 /// The policy that confines each device to its own topics. Attached to all clients by default.
 const OWN_TOPICS: &str = "own-topics";
@@ -48,7 +48,8 @@ pub(super) async fn run(app: &mut CommandContext<'_>, arguments: &ApplyPolicyArg
     };
     let api = app.api()?;
     confirm_first_attachment(app, &api, clients.as_ref()).await?;
-    let whom = clients.clone().map(|clients| format!(" and attached to {}", Clients::from(clients)));
+    let whom =
+        clients.clone().map(|clients| format!(" and attached to {}", PolicyClientSelector::from(clients)));
     let whom = whom.unwrap_or_default();
     let change = apply(&api, &app.tenant().await?, name.name.as_str(), &source, clients, None).await?;
     let text = format!("policy {} is applied{whom}; revision {}\n", name.name, change.revision);
@@ -70,12 +71,12 @@ async fn apply(
     source: &str,
     clients: Option<v1::PolicyClients>,
     beside: Option<Beside>,
-) -> Result<Change, Error> {
+) -> Result<CommittedChange, Error> {
     let policy =
         Some(v1::Policy { tenant: tenant.to_string(), name: name.to_owned(), text: source.to_owned() });
     let request = v1::ApplyPolicyRequest { policy, clients, beside };
     let call = |channel, request| async move { PoliciesClient::new(channel).apply(request).await };
-    api.change(request, call).await.map(Change::from)
+    api.change(request, call).await.map(CommittedChange::from)
 }
 
 /// Attaches the device and service policies in one change, so that no client is locked out in between.
@@ -99,7 +100,7 @@ async fn own_topics(
          A device may publish and subscribe under devices/ITS-NAME/. Anything not allowed is denied.\n\
          Services may use every topic: `revoqctl device create NAME --label {SERVICE_LABEL}=yes{option}`, or, for \
          an existing device, `revoqctl policy attach {SERVICES} --device NAME{option}`\n",
-        Clients::from(clients),
+        PolicyClientSelector::from(clients),
         change.revision
     );
     changed::show(app, &api, change, arguments.wait, text).await

@@ -15,7 +15,7 @@ use crate::commands::transition::{is_interactive, prompt_yes};
 use crate::error::Error;
 use crate::fence::WaitArgs;
 use crate::parse;
-use crate::view::{Change, Clients, List, Policy, PolicyStatement, PolicyTestResult};
+use crate::view::{CommittedChange, List, Policy, PolicyClientSelector, PolicyStatement, PolicyTestResult};
 
 /// Manage policies, which authorize clients to connect, publish and subscribe
 #[derive(Debug, Subcommand)]
@@ -198,7 +198,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: PolicyCommand) -> Result
         PolicyCommand::Delete(DeletePolicyArgs { name, wait }) => {
             let api = app.api()?;
             let call = |channel, request| async move { PoliciesClient::new(channel).delete(request).await };
-            let change = Change::from(api.change(name.wire(&app.tenant().await?), call).await?);
+            let change = CommittedChange::from(api.change(name.wire(&app.tenant().await?), call).await?);
             let text = format!("policy {} is deleted; revision {}\n", name.name, change.revision);
             changed::show(app, &api, change, wait, text).await
         }
@@ -253,7 +253,7 @@ async fn set(
         confirm_first_attachment(app, &api, Some(&clients)).await?;
     }
     let change = attach(&api, arguments.name.wire(&app.tenant().await?), clients.clone(), attached).await?;
-    let (name, clients) = (&arguments.name.name, Clients::from(clients));
+    let (name, clients) = (&arguments.name.name, PolicyClientSelector::from(clients));
     let verb = if attached { "attached to" } else { "detached from" };
     let text = format!("policy {name} is {verb} {clients}; revision {}\n", change.revision);
     changed::show(app, &api, change, arguments.wait, text).await
@@ -264,10 +264,10 @@ async fn attach(
     v1::PolicyName { tenant, name: policy }: v1::PolicyName,
     clients: v1::PolicyClients,
     attached: bool,
-) -> Result<Change, Error> {
+) -> Result<CommittedChange, Error> {
     let request = v1::AttachPolicyRequest { tenant, policy, clients: Some(clients), detach: !attached };
     let call = |channel, request| async move { PoliciesClient::new(channel).attach(request).await };
-    api.change(request, call).await.map(Change::from)
+    api.change(request, call).await.map(CommittedChange::from)
 }
 
 async fn test(app: &mut CommandContext<'_>, arguments: &TestPolicyArgs) -> Result<(), Error> {

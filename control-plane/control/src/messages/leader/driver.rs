@@ -15,8 +15,8 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
 use tonic::Status;
 use tracing::{debug, warn};
 
-use super::drops::DropLog;
-use super::reads::{self, AnnouncementPart, PeriodicCheck};
+use super::drops::DroppedMessageLogger;
+use super::reads::{self, InitialStreamStatePart, PeriodicCheckResult};
 use super::streams::{BrokerStreamEvent, BrokerStreamHandle, StreamEventReceiver};
 use super::{
     AppliedEffects, LeaderCommand, LeaderContext, PRE_QUOTA_LIMITS, frames, purges, quotas, rules, wills,
@@ -45,7 +45,7 @@ const CONCURRENT_ANNOUNCEMENTS_MAX: usize = 8;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of a background task.
-enum TaskResult {
+enum LeaderTaskResult {
     /// A proposed entry was applied, or its outcome is unknown.
     EntryCompleted(Result<(), Error>),
     LeadershipConfirmed(Option<LeadershipProof>),
@@ -55,7 +55,7 @@ enum TaskResult {
         stream: u64,
         outcome: Result<(), Error>,
     },
-    Checked(Result<PeriodicCheck, Error>),
+    Checked(Result<PeriodicCheckResult, Error>),
     /// The totals of each tenant.
     Swept(Result<Vec<TenantUsage>, Error>),
     /// A task that issues the leader's own commands has ended.
@@ -68,7 +68,7 @@ struct BrokerStreamState {
     /// When the stream's buffer became full.
     full_since: Option<Instant>,
     /// The subscriptions of persistent sessions, in parts that are read as the node consumes them.
-    filters: Option<mpsc::Receiver<AnnouncementPart>>,
+    filters: Option<mpsc::Receiver<InitialStreamStatePart>>,
     /// The node's row has been seen. If it disappears, the node was removed from the cluster.
     is_known: bool,
 }
@@ -87,9 +87,9 @@ pub(super) struct LeaderDriver {
     urgent_commands: mpsc::Receiver<LeaderCommand>,
     /// Notified when a will becomes pending.
     will_fired: Arc<Notify>,
-    tasks: JoinSet<TaskResult>,
+    tasks: JoinSet<LeaderTaskResult>,
     announcing: Arc<Semaphore>,
-    drops: DropLog,
+    drops: DroppedMessageLogger,
     is_checking: bool,
     is_sweeping: bool,
 }
@@ -117,17 +117,21 @@ impl LeaderDriver {
         let leader = LogLeader::new(moment(), term, applied, plane.leases.lease());
         let own_commands = mpsc::channel(OWN_COMMANDS_MAX);
         let mut tasks = JoinSet::new();
-        tasks.spawn(purges::follow(Arc::clone(&context), own_commands.0.clone()).map(TaskResult::TaskEnded));
+        tasks.spawn(
+            purges::follow(Arc::clone(&context), own_commands.0.clone()).map(LeaderTaskResult::TaskEnded),
+        );
         let ((urgent, urgent_commands), will_fired) = (mpsc::channel(1), Arc::new(Notify::new()));
         tasks.spawn(
             quotas::commit_limits(Arc::clone(&context), urgent.clone())
-                .map(|()| TaskResult::TaskEnded(Ok(()))),
+                .map(|()| LeaderTaskResult::TaskEnded(Ok(()))),
         );
-        tasks.spawn(quotas::evict(Arc::clone(&context), own_commands.0.clone()).map(TaskResult::TaskEnded));
-        tasks.spawn(rules::enable(Arc::clone(&context), urgent.clone()).map(TaskResult::TaskEnded));
+        tasks.spawn(
+            quotas::evict(Arc::clone(&context), own_commands.0.clone()).map(LeaderTaskResult::TaskEnded),
+        );
+        tasks.spawn(rules::enable(Arc::clone(&context), urgent.clone()).map(LeaderTaskResult::TaskEnded));
         tasks.spawn(
             wills::authorize(Arc::clone(&context), Arc::clone(&will_fired), urgent)
-                .map(TaskResult::TaskEnded),
+                .map(LeaderTaskResult::TaskEnded),
         );
         Ok(LeaderDriver {
             context,
@@ -141,7 +145,7 @@ impl LeaderDriver {
             will_fired,
             tasks,
             announcing: Arc::new(Semaphore::new(CONCURRENT_ANNOUNCEMENTS_MAX)),
-            drops: DropLog::default(),
+            drops: DroppedMessageLogger::default(),
             is_checking: false,
             is_sweeping: false,
         })
@@ -188,8 +192,9 @@ impl LeaderDriver {
     async fn drain(&mut self, room: &Arc<Notify>) -> Result<(), Error> {
         while let Some(entry) = self.leader.next_entry(self.context.plane.clock.stamp().0, PRE_QUOTA_LIMITS) {
             let completion = self.context.group.submit(entry.into()).await?;
-            self.tasks
-                .spawn(async { TaskResult::EntryCompleted(completion.await.map(drop).map_err(Error::from)) });
+            self.tasks.spawn(async {
+                LeaderTaskResult::EntryCompleted(completion.await.map(drop).map_err(Error::from))
+            });
         }
         while let Some(output) = self.leader.poll() {
             match output {
@@ -207,7 +212,7 @@ impl LeaderDriver {
         let group = self.context.group.clone();
         self.tasks.spawn(async move {
             let proof = group.prove_leadership().await;
-            TaskResult::LeadershipConfirmed(
+            LeaderTaskResult::LeadershipConfirmed(
                 proof.ok().map(|proof| LeadershipProof { term: proof.term, commit: proof.index }),
             )
         });
@@ -224,7 +229,7 @@ impl LeaderDriver {
         self.tasks.spawn(async move {
             let _turn = turn.await;
             let outcome = run_blocking(move || reads::filters(&context.group, &process, &parts, &room)).await;
-            TaskResult::Announced { node, stream, outcome }
+            LeaderTaskResult::Announced { node, stream, outcome }
         });
     }
 
@@ -234,7 +239,8 @@ impl LeaderDriver {
         self.leader.handle_lease(moment(), self.context.plane.leases.lease());
         if !std::mem::replace(&mut self.is_checking, true) {
             let context = Arc::clone(&self.context);
-            self.tasks.spawn(run_blocking(move || reads::periodic_check(&context)).map(TaskResult::Checked));
+            self.tasks
+                .spawn(run_blocking(move || reads::periodic_check(&context)).map(LeaderTaskResult::Checked));
         }
     }
 
@@ -242,7 +248,8 @@ impl LeaderDriver {
         if !std::mem::replace(&mut self.is_sweeping, true) {
             let (context, own_commands) = (Arc::clone(&self.context), self.own_commands.0.clone());
             self.tasks.spawn(
-                run_blocking(move || reads::sweep(&context.group, &own_commands)).map(TaskResult::Swept),
+                run_blocking(move || reads::sweep(&context.group, &own_commands))
+                    .map(LeaderTaskResult::Swept),
             );
         }
     }
@@ -274,34 +281,34 @@ impl LeaderDriver {
         self.applied = self.applied.max(*applied);
     }
 
-    fn handle_task_result(&mut self, result: Result<TaskResult, JoinError>) -> Result<(), Error> {
+    fn handle_task_result(&mut self, result: Result<LeaderTaskResult, JoinError>) -> Result<(), Error> {
         match result.map_err(|error| Error::Unavailable(error.to_string()))? {
-            TaskResult::EntryCompleted(completed) => {
+            LeaderTaskResult::EntryCompleted(completed) => {
                 // Nodes resend lost commands on their new streams.
                 completed?;
                 self.leader.handle_entry_completed();
             }
-            TaskResult::LeadershipConfirmed(proof) => self.leader.handle_proof(moment(), proof),
-            TaskResult::Announced { node, stream, outcome } => {
+            LeaderTaskResult::LeadershipConfirmed(proof) => self.leader.handle_proof(moment(), proof),
+            LeaderTaskResult::Announced { node, stream, outcome } => {
                 if let Err(error) = outcome {
                     warn!(node, %error, "cannot send the persistent subscriptions to a broker node");
                     self.end(node, stream, Status::unavailable("this replica cannot read its state"));
                 }
             }
-            TaskResult::Checked(check) => {
+            LeaderTaskResult::Checked(check) => {
                 self.is_checking = false;
                 self.handle_check(check?);
             }
-            TaskResult::Swept(tenants) => {
+            LeaderTaskResult::Swept(tenants) => {
                 self.is_sweeping = false;
                 self.context.plane.counts().messages.set_stored(&tenants?);
             }
-            TaskResult::TaskEnded(ended) => ended?,
+            LeaderTaskResult::TaskEnded(ended) => ended?,
         }
         Ok(())
     }
 
-    fn handle_check(&mut self, check: PeriodicCheck) {
+    fn handle_check(&mut self, check: PeriodicCheckResult) {
         let now = moment();
         let is_there = |node: u64| check.nodes.iter().any(|row| row.node == node);
         let mut gone = Vec::new();
@@ -393,7 +400,7 @@ impl BrokerStreamState {
                 return;
             };
             self.full_since = None;
-            if let Some(AnnouncementPart { index, filters, shared, claims, is_last }) =
+            if let Some(InitialStreamStatePart { index, filters, shared, claims, is_last }) =
                 self.filters.as_mut().and_then(|filters| filters.try_recv().ok())
             {
                 if !claims.is_empty() {

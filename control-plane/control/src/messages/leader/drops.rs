@@ -12,12 +12,12 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 /// The drops that have not been logged yet, by tenant.
 #[derive(Default)]
-pub(super) struct DropLog {
+pub(super) struct DroppedMessageLogger {
     unlogged: BTreeMap<String, DropCounts>,
     logged_at: Option<Instant>,
 }
 
-impl DropLog {
+impl DroppedMessageLogger {
     pub(super) fn add(&mut self, tenant: &str, drops: DropCounts) {
         let sum = self.unlogged.entry(tenant.to_owned()).or_default();
         *sum = DropCounts { evicted: sum.evicted + drops.evicted, rejected: sum.rejected + drops.rejected };
@@ -43,7 +43,7 @@ impl DropLog {
     }
 }
 
-impl Drop for DropLog {
+impl Drop for DroppedMessageLogger {
     fn drop(&mut self) {
         self.flush();
     }

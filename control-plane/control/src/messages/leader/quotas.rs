@@ -28,7 +28,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The result of one quota check.
 #[derive(Default)]
-struct QuotaCheck {
+struct QuotaCheckResult {
     /// The commands that bring the committed limits up to date.
     changes: Vec<LeaderCommand>,
     queued_bytes: u64,
@@ -75,7 +75,7 @@ pub(super) async fn commit_limits(context: Arc<LeaderContext>, commands: mpsc::S
         }
         let (state, spaces) = (Arc::clone(&context), spaces.into_values().collect::<Vec<_>>());
         match run_blocking(move || review(&state, &spaces)).await {
-            Ok(QuotaCheck { changes, queued_bytes, used_ratio }) => {
+            Ok(QuotaCheckResult { changes, queued_bytes, used_ratio }) => {
                 context.plane.counts().messages.set_usage(queued_bytes, used_ratio);
                 for change in changes {
                     if commands.send(change).await.is_err() {
@@ -89,8 +89,8 @@ pub(super) async fn commit_limits(context: Arc<LeaderContext>, commands: mpsc::S
     }
 }
 
-fn review(context: &LeaderContext, disks: &[DiskSpace]) -> Result<QuotaCheck, Error> {
-    let (log, mut review) = (context.group.reader()?, QuotaCheck::default());
+fn review(context: &LeaderContext, disks: &[DiskSpace]) -> Result<QuotaCheckResult, Error> {
+    let (log, mut review) = (context.group.reader()?, QuotaCheckResult::default());
     let mut tenants = Vec::new();
     for tenant in query::tenants(&log)? {
         let sums = query::tenant_usage(&log, &tenant)?;

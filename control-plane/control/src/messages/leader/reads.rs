@@ -20,7 +20,7 @@ const CLAIMS_PER_PART: usize = 10_000;
 const WILLS_PER_CHECK: usize = 1_000;
 
 /// The result of the check that runs every second.
-pub(super) struct PeriodicCheck {
+pub(super) struct PeriodicCheckResult {
     /// The broker nodes of the cluster.
     pub(super) nodes: Vec<BrokerNodeRow>,
     /// Processes that hold connections.
@@ -33,7 +33,7 @@ pub(super) struct PeriodicCheck {
     pub(super) unconfirmed_until: Position,
 }
 
-pub(super) fn periodic_check(context: &LeaderContext) -> Result<PeriodicCheck, Error> {
+pub(super) fn periodic_check(context: &LeaderContext) -> Result<PeriodicCheckResult, Error> {
     let (_, nodes) = context.plane.group.brokers()?;
     let reader = context.group.reader()?;
     let now = context.plane.clock.stamp().0;
@@ -45,7 +45,7 @@ pub(super) fn periodic_check(context: &LeaderContext) -> Result<PeriodicCheck, E
     }
     let last = unconfirmed_wills.last().map(|will| will.position);
     let unconfirmed_until = last.unwrap_or(Position::end_of(reader.applied()));
-    Ok(PeriodicCheck {
+    Ok(PeriodicCheckResult {
         nodes,
         holders: query::processes(&reader)?,
         is_due,
@@ -57,7 +57,7 @@ pub(super) fn periodic_check(context: &LeaderContext) -> Result<PeriodicCheck, E
 /// The initial state for a broker node's stream, as of an index: the subscriptions of persistent sessions by
 /// tenant, and the node's connections.
 #[derive(Default)]
-pub(super) struct AnnouncementPart {
+pub(super) struct InitialStreamStatePart {
     pub(super) index: u64,
     pub(super) filters: Vec<(String, String)>,
     pub(super) shared: Vec<(String, SharedSubscription)>,
@@ -69,13 +69,13 @@ pub(super) struct AnnouncementPart {
 pub(super) fn filters(
     group: &Group<MessageLog>,
     process: &Process,
-    parts: &mpsc::Sender<AnnouncementPart>,
+    parts: &mpsc::Sender<InitialStreamStatePart>,
     ready: &Notify,
 ) -> Result<(), Error> {
     let reader = group.reader()?;
     let index = reader.applied();
-    let hand_over = |part: AnnouncementPart| {
-        let is_taken = parts.blocking_send(AnnouncementPart { index, ..part }).is_ok();
+    let hand_over = |part: InitialStreamStatePart| {
+        let is_taken = parts.blocking_send(InitialStreamStatePart { index, ..part }).is_ok();
         ready.notify_one();
         is_taken
     };
@@ -83,9 +83,9 @@ pub(super) fn filters(
     query::claims(&reader, process, |claim| {
         claims.push(claim);
         claims.len() < CLAIMS_PER_PART
-            || hand_over(AnnouncementPart {
+            || hand_over(InitialStreamStatePart {
                 claims: std::mem::take(&mut claims),
-                ..AnnouncementPart::default()
+                ..InitialStreamStatePart::default()
             })
     })?;
     let (mut filters, mut shared, mut sizes) = (Vec::new(), Vec::new(), (0, 0));
@@ -97,25 +97,25 @@ pub(super) fn filters(
         query::filters(&reader, &tenant, |filter| {
             filters.push((tenant.clone(), filter.to_string()));
             !is_full(&mut sizes.0, tenant.len() + filter.as_bytes().len())
-                || hand_over(AnnouncementPart {
+                || hand_over(InitialStreamStatePart {
                     filters: std::mem::take(&mut filters),
-                    ..AnnouncementPart::default()
+                    ..InitialStreamStatePart::default()
                 })
         })?;
         query::shared_subscriptions(&reader, &tenant, |subscription| {
             let bytes = tenant.len() + subscription.filter.len();
             shared.push((tenant.clone(), subscription));
             !is_full(&mut sizes.1, bytes)
-                || hand_over(AnnouncementPart {
+                || hand_over(InitialStreamStatePart {
                     shared: std::mem::take(&mut shared),
-                    ..AnnouncementPart::default()
+                    ..InitialStreamStatePart::default()
                 })
         })?;
         if parts.is_closed() {
             return Ok(());
         }
     }
-    hand_over(AnnouncementPart { index, filters, shared, claims, is_last: true });
+    hand_over(InitialStreamStatePart { index, filters, shared, claims, is_last: true });
     Ok(())
 }
 

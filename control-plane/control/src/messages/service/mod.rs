@@ -18,7 +18,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::MessageLogHost;
-use crate::access::{Caller, caller};
+use crate::access::{AuthenticatedCaller, caller};
 use crate::error::Error;
 use crate::plane::ControlPlane;
 use budget::{HoldUntilSent, ResponseBudget};
@@ -110,7 +110,7 @@ impl Service for MessagesService {
 /// Returns the number of the calling broker node.
 fn node<Q>(request: &Request<Q>) -> Result<u64, Status> {
     match caller(request) {
-        Caller::Broker { node, .. } => Ok(node.0),
+        AuthenticatedCaller::Broker { node, .. } => Ok(node.0),
         _ => Err(Status::permission_denied("only broker nodes may call the Messages service")),
     }
 }

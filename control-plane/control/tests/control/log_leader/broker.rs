@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use revoq_message::{ClockEpoch, Message, StreamId, SubscriptionTerms, Tick};
+use revoq_message::{ClockEpoch, Message, MonotonicMillis, StreamId, SubscriptionParameters};
 use revoq_message_log::{
     ClaimCommand, Client, CommandQueue, Fingerprint, FirstOrDuplicate, FrameDecoder, LeaderToNode,
     LogCommand, NodeToLeader, Outcome, Position, PublishCommand, Session, SubscribeCommand, Will,
@@ -191,7 +191,8 @@ impl FakeLogClient {
     pub(crate) async fn subscribe(&mut self, session: Session<'_>, filter: &str) -> Result<Position> {
         let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
         let mut terms = Vec::new();
-        SubscriptionTerms { options, id: None, stream: StreamId(0), is_mapped: false }.encode(&mut terms);
+        SubscriptionParameters { options, id: None, stream: StreamId(0), is_mapped: false }
+            .encode(&mut terms);
         match self
             .execute(&LogCommand::Subscribe(SubscribeCommand { session, filter, terms: &terms, group: None }))
             .await?
@@ -242,7 +243,7 @@ pub(crate) fn message(topic: &str, retain: bool, payload: &str) -> Vec<u8> {
     let packet =
         Packet { dup: false, qos: QoS::AtLeastOnce, retain, topic, packet_id: None, properties, payload };
     let mut bytes = Vec::new();
-    Message::new(packet, Tick(0)).encode(ClockEpoch(0), &mut bytes);
+    Message::new(packet, MonotonicMillis(0)).encode(ClockEpoch(0), &mut bytes);
     bytes
 }
 

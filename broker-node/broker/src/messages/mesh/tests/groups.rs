@@ -8,7 +8,7 @@ use super::*;
 #[derive(Default)]
 struct RefusedOfferCounter(Mutex<usize>);
 
-impl InboundHandler for RefusedOfferCounter {
+impl MeshInboundHandler for RefusedOfferCounter {
     fn receive(&self, _: ForwardedMessage, _: &Arc<MeshPeer>) {}
 
     fn offer_again(&self, _: OfferedMessage) {
@@ -20,13 +20,13 @@ impl InboundHandler for RefusedOfferCounter {
 fn with_members_on(listed: &[PeerRecord]) -> (Mesh, Vec<Arc<MeshPeer>>) {
     let mesh = Mesh::new(
         NodeId(1),
-        Strategy::RoundRobin,
+        SharedSubscriptionStrategy::RoundRobin,
         QUEUE_BYTES_MAX,
         ClusterEpoch::default(),
         Arc::new(Metrics::new()),
     );
     let peers = mesh.update(&RefusedOfferCounter::default(), &mut listed.iter());
-    let mut theirs = OwnInterest::new(HashKeys::from([1, 2, 3, 4]));
+    let mut theirs = OwnInterest::new(HashSeeds::from([1, 2, 3, 4]));
     let filter = "$share/workers/jobs/#".parse().expect("a filter");
     let notice = theirs.add(tenant_key().key, &filter, QosClasses::EVERYTHING).expect("the filter is new");
     peers.iter().for_each(|peer| assert!(mesh.others.write().apply(peer.slot, &notice)));
@@ -35,7 +35,7 @@ fn with_members_on(listed: &[PeerRecord]) -> (Mesh, Vec<Arc<MeshPeer>>) {
 
 /// Publishes ten messages, and checks that each goes to one node.
 fn publish(mesh: &Mesh, qos: QoS) {
-    let draw = SelectionInput { publisher: 0, random: 0 };
+    let draw = MemberSelectionInput { publisher: 0, random: 0 };
     for _ in 0..10 {
         let message = message("jobs/1", qos, Vec::new());
         assert_eq!(mesh.publish(&tenant_key(), (&message, Position::START), &[], draw, |_| false).nodes, 1);

@@ -25,7 +25,7 @@ const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 #[derive(Default)]
 struct MockClients(Mutex<Vec<u32>>);
 
-impl InboundHandler for MockClients {
+impl MeshInboundHandler for MockClients {
     fn receive(&self, publish: ForwardedMessage, _: &Arc<MeshPeer>) {
         let payload = publish.message.payload()[..].try_into().expect("a number");
         self.0.lock().push(u32::from_be_bytes(payload));
@@ -53,7 +53,7 @@ impl TestNode {
     fn new(own: u64, other: u64) -> TestNode {
         let mesh = Mesh::new(
             NodeId(own),
-            Strategy::RoundRobin,
+            SharedSubscriptionStrategy::RoundRobin,
             QUEUE_BYTES_MAX,
             ClusterEpoch::default(),
             Arc::new(Metrics::new()),
@@ -98,7 +98,7 @@ impl TestNode {
     /// Returns [`ForwardOutcome::room`].
     fn publish(&self, topic: &str, number: u32) -> Option<PeerAckFuture> {
         let message = message(topic, QoS::AtLeastOnce, number.to_be_bytes().to_vec());
-        let draw = SelectionInput { publisher: 0, random: 0 };
+        let draw = MemberSelectionInput { publisher: 0, random: 0 };
         self.mesh.publish(&tenant_key(), (&message, Position::START), &[], draw, |_| false).room
     }
 
@@ -132,8 +132,8 @@ fn listed(node: u64) -> PeerRecord {
     }
 }
 
-fn tenant_key() -> TenantKey {
-    TenantKey::new("default".parse().expect("a name"))
+fn tenant_key() -> HashedTenantName {
+    HashedTenantName::new("default".parse().expect("a name"))
 }
 
 #[derive(Clone, Debug)]

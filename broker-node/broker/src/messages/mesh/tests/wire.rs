@@ -3,7 +3,7 @@
 use proptest::sample::Index;
 use revoq_routing::{FilterKey, FilterShape};
 
-use super::super::wire::{DecodeError, ItemDecoder, ItemEncoder};
+use super::super::wire::{DecodeError, MeshItemDecoder, MeshItemEncoder};
 use super::*;
 
 fn wants() -> impl proptest::strategy::Strategy<Value = QosClasses> {
@@ -27,7 +27,7 @@ fn notice() -> impl proptest::strategy::Strategy<Value = InterestNotice> {
 }
 
 fn publish() -> impl proptest::strategy::Strategy<Value = ForwardedMessage> {
-    let offer = any::<(u64, u64, u64)>().prop_map(|(group, publisher, id)| GroupOffer {
+    let offer = any::<(u64, u64, u64)>().prop_map(|(group, publisher, id)| SharedSubscriptionOffer {
         group,
         publisher,
         id: OfferId(id),
@@ -50,7 +50,7 @@ fn item() -> impl proptest::strategy::Strategy<Value = MeshItem> {
 }
 
 fn encode(items: &[MeshItem]) -> Bytes {
-    let mut writer = ItemEncoder::default();
+    let mut writer = MeshItemEncoder::default();
     for item in items {
         match item {
             MeshItem::Publish(publish) => writer.put_message(publish, &ClusterEpoch::default()),
@@ -80,7 +80,7 @@ fn describe(item: &MeshItem) -> String {
 proptest! {
     #[test]
     fn items_round_trip(items in vec(item(), 0..10)) {
-        let read: Result<Vec<MeshItem>, DecodeError> = ItemDecoder::new(encode(&items), clock::now(), &ClusterEpoch::default()).collect();
+        let read: Result<Vec<MeshItem>, DecodeError> = MeshItemDecoder::new(encode(&items), clock::now(), &ClusterEpoch::default()).collect();
         let read = read.expect("the items are valid");
         prop_assert_eq!(Vec::from_iter(read.iter().map(describe)), Vec::from_iter(items.iter().map(describe)));
     }
@@ -98,7 +98,7 @@ proptest! {
             changes.iter().for_each(|(at, byte)| bytes[at.index(length)] = *byte);
             bytes.truncate(end.index(bytes.len()) + 1);
         }
-        let read = ItemDecoder::new(bytes.freeze(), clock::now(), &ClusterEpoch::default()).take_while(Result::is_ok).count();
+        let read = MeshItemDecoder::new(bytes.freeze(), clock::now(), &ClusterEpoch::default()).take_while(Result::is_ok).count();
         prop_assert!(read <= length);
     }
 }

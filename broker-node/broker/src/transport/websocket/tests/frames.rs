@@ -2,7 +2,7 @@ use rand::{RngExt, SeedableRng};
 use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 use tungstenite::protocol::frame::{CloseFrame, Frame};
 
-use super::super::frames::{FrameReader, WebSocketFrameError};
+use super::super::frames::{WebSocketFrameError, WebSocketFrameReader};
 
 const MASK: [u8; 4] = [0x37, 0xfa, 0x21, 0x3d];
 
@@ -23,7 +23,11 @@ fn close(code: u16, reason: &str) -> Vec<u8> {
 }
 
 /// Feeds `bytes` in chunks of `size`, and returns the payload.
-fn read(reader: &mut FrameReader, bytes: &[u8], size: usize) -> Result<Vec<u8>, WebSocketFrameError> {
+fn read(
+    reader: &mut WebSocketFrameReader,
+    bytes: &[u8],
+    size: usize,
+) -> Result<Vec<u8>, WebSocketFrameError> {
     let mut payload = Vec::new();
     for piece in bytes.chunks(size) {
         let mut piece = piece.to_vec();
@@ -51,7 +55,7 @@ fn payload_is_decoded_for_any_chunk_size() {
     stream.extend(bytes(Frame::ping(&b"last"[..])));
     expected.extend(b"MQTT");
     for size in [1, 2, 7, 13, 1000, 16_384, stream.len()] {
-        let mut reader = FrameReader::new(100_000);
+        let mut reader = WebSocketFrameReader::new(100_000);
         assert!(read(&mut reader, &stream, size) == Ok(expected.clone()), "in pieces of {size}");
         assert_eq!(reader.take_ping().as_deref(), Some(&b"last"[..]), "only the latest is answered");
         assert_eq!(reader.take_ping(), None);
@@ -105,7 +109,7 @@ fn each_violation_has_its_close_code() {
     for (number, (bytes, fault, code)) in cases.into_iter().enumerate() {
         for size in [1, bytes.len()] {
             assert_eq!(
-                read(&mut FrameReader::new(100), &bytes, size),
+                read(&mut WebSocketFrameReader::new(100), &bytes, size),
                 Err(fault),
                 "case {number}: {bytes:x?}"
             );
@@ -122,7 +126,7 @@ fn a_close_frame_is_echoed_and_ends_the_input() {
         (close(1001, "bye"), 1001),
         (close(4000, ""), 4000),
     ] {
-        let mut reader = FrameReader::new(100);
+        let mut reader = WebSocketFrameReader::new(100);
         let stream = [data(Data::Binary, true, b"x"), frame, data(Data::Text, true, b"late")].concat();
         assert_eq!(read(&mut reader, &stream, stream.len()).as_deref(), Ok(&b"x"[..]));
         assert!(reader.is_closed());
@@ -134,7 +138,7 @@ fn a_close_frame_is_echoed_and_ends_the_input() {
 fn random_input_does_not_panic_or_expand() {
     let mut random = rand::rngs::SmallRng::seed_from_u64(1);
     for _ in 0..20_000 {
-        let mut reader = FrameReader::new(1000);
+        let mut reader = WebSocketFrameReader::new(1000);
         let mut bytes: Vec<u8> = (0..random.random_range(1..200_usize)).map(|_| random.random()).collect();
         // Mostly plausible: final, known opcode, masked, short.
         if random.random_bool(0.8) {
