@@ -205,7 +205,7 @@ impl<T: Copy + Eq + Hash, O> LocalSharedGroup<T, O> {
                 self.turn.fetch_add(skipped, Ordering::Relaxed);
             }
             (SharedSubscriptionStrategy::Sticky, Some(skipped @ 1..)) => {
-                self.turn.store(first + skipped, Ordering::Relaxed)
+                self.turn.store(first + skipped, Ordering::Relaxed);
             }
             _ => {}
         }

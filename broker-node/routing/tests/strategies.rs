@@ -115,7 +115,7 @@ impl ModelGroup {
                 prop_assert_eq!(*self.by_publisher.entry(publisher).or_insert(target), target);
             }
             SharedSubscriptionStrategy::HashTopic => {
-                prop_assert_eq!(*self.by_topic.entry(topic).or_insert(target), target)
+                prop_assert_eq!(*self.by_topic.entry(topic).or_insert(target), target);
             }
             SharedSubscriptionStrategy::Random => {}
         }

@@ -188,7 +188,7 @@ impl SimulatedReplica {
         match purpose {
             LeadershipProofPurpose::Grants(batch) => self.granted(engine, &batch, outcome),
             LeadershipProofPurpose::Settle { revision, fence } => {
-                self.settle_proven(engine, revision, fence, outcome)
+                self.settle_proven(engine, revision, fence, outcome);
             }
             LeadershipProofPurpose::Index(reply) => {
                 let response =

@@ -254,7 +254,7 @@ impl SendWindow {
     pub(crate) fn confirm_reservation(&mut self, packet_id: PacketId) -> bool {
         match self.slots.get_mut(slot(packet_id)) {
             Some(awaited @ Some(PacketIdWaitState::IdLogged)) => {
-                *awaited = Some(PacketIdWaitState::QueueTurn)
+                *awaited = Some(PacketIdWaitState::QueueTurn);
             }
             Some(Some(PacketIdWaitState::CancelledIdLogged)) => {
                 self.free(packet_id);
