@@ -363,8 +363,8 @@ impl DeliveryChecker<'_> {
         }
     }
 
-    /// Some member must be able to receive the message. A QoS 2 message in flight to a lost node must not be
-    /// reassigned, so it is not due.
+    /// Returns whether the group must receive the message, which requires a member that can receive it.
+    /// A QoS 2 message in flight to a lost node is exempt, because MQTT forbids reassigning it.
     fn is_due_to_group(&self, members: &[&ClientHistory], sent: &PublishedMessage) -> bool {
         let publisher = self.ledger.records[sent.by].node;
         let takes_along = |outage: &FaultOutagePeriod| {

@@ -96,7 +96,7 @@ impl policies_server::Policies for MockPolicies {
         Ok(Response::new(v1::ChangeResponse::default()))
     }
 
-    /// Echoes the request in the text of the deciding statement.
+    /// Returns a deciding statement whose text describes the request.
     async fn test(
         &self,
         request: Request<v1::TestPolicyRequest>,

@@ -36,7 +36,7 @@ impl InitialMajority {
         }
         self.is_awaited.store(false, Ordering::Relaxed);
         if let Err(error) = self.data.end_awaiting_majority() {
-            tracing::warn!(%error, "cannot record the initial majority; the next start waits for it again");
+            tracing::warn!(%error, "cannot save that a majority of the replicas has joined; this replica checks again after a restart");
         }
         None
     }

@@ -157,8 +157,8 @@ impl AdminOperations {
         };
         upgraded.map_err(|error| match error {
             Error::Precondition(text) => Error::Precondition(format!(
-                "{text}. Until then, this would miss certificates below authority {}/{}: apply it to the \
-                 authorities that signed them directly, or to their devices",
+                "{text}. Until then, this would miss certificates below authority {}/{}: select those \
+                 certificates by their direct issuer or by device instead",
                 authority.tenant, authority.name
             )),
             other => other,
