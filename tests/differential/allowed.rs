@@ -1,4 +1,5 @@
-//! Every allowed difference between mosquitto and Revoq, with its reason. Any other difference fails the test.
+//! Every allowed difference between mosquitto and Revoq, with its reason. Any other difference fails the
+//! test.
 //!
 //! Section and statement numbers refer to MQTT 5.0.
 
@@ -11,7 +12,8 @@ use crate::transcript::{DeliveryOrigin, ObservedDelivery};
 
 // A known defect of Revoq.
 
-/// Revoq reads a subscription's retained messages after SUBACK, and handles other packets and messages meanwhile:
+/// Revoq reads a subscription's retained messages after SUBACK, and handles other packets and messages
+/// meanwhile:
 ///
 /// - Live messages can overtake the retained ones.
 /// - The client's own later PUBLISH can change the retained messages.
@@ -34,7 +36,8 @@ pub(crate) fn publish_reason(reason: ReasonCode) -> ReasonCode {
     if reason == ReasonCode::NoMatchingSubscribers { ReasonCode::Success } else { reason }
 }
 
-/// The remaining Message Expiry Interval depends on timing ([MQTT-3.3.2-6]), so only its presence is compared.
+/// The remaining Message Expiry Interval depends on timing ([MQTT-3.3.2-6]), so only its presence is
+/// compared.
 pub(crate) fn expiry(publish: &Publish) -> bool {
     publish.properties.expiry_s.is_some()
 }

@@ -1,7 +1,7 @@
 //! Clients in separate processes, so that their file descriptors and memory are not attributed to brokers.
 //!
-//! The parent writes one [`ClientFleetJob`] as a line of JSON. The worker opens its sessions and writes one line
-//! per [`ClientFleetReport`]. When its standard input closes, the worker reports its flows and exits.
+//! The parent writes one [`ClientFleetJob`] as a line of JSON. The worker opens its sessions and writes one
+//! line per [`ClientFleetReport`]. When its standard input closes, the worker reports its flows and exits.
 
 mod flow;
 mod process;

@@ -1,5 +1,5 @@
-//! A cluster with the tenants `acme` and `rival`. Both use the same names, client ids and serial numbers. Everything that only
-//! `rival` has is marked with the word "covert".
+//! A cluster with the tenants `acme` and `rival`. Both use the same names, client ids and serial numbers.
+//! Everything that only `rival` has is marked with the word "covert".
 
 use std::fmt::Write as _;
 use std::time::Duration;

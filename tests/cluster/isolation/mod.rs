@@ -1,5 +1,6 @@
-//! Tenant isolation. `rpcs`, `routes` and `pages` each hold a table that must cover the whole of their interface, and run it
-//! against two tenants that use the same names. `cases` and `commands` test individual rules.
+//! Tenant isolation. `rpcs`, `routes` and `pages` each hold a table that must cover the whole of their
+//! interface, and run it against two tenants that use the same names. `cases` and `commands` test individual
+//! rules.
 
 mod cases;
 mod commands;

@@ -1,7 +1,8 @@
 //! Runs the tutorials' commands as written, and compares their output with the output shown.
 //!
-//! Only the ports differ from what a reader runs. Tests run in parallel, possibly beside a developer's own cluster, so
-//! `revoq-local` gets `--free-ports`, and each default port in the commands is replaced by the actual one.
+//! Only the ports differ from what a reader runs. Tests run in parallel, possibly beside a developer's own
+//! cluster, so `revoq-local` gets `--free-ports`, and each default port in the commands is replaced by the
+//! actual one.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -70,8 +71,8 @@ fn steps(page: &str) -> Vec<TutorialStep<'_>> {
     steps
 }
 
-/// One shell session that stops at the first error. The final `wait` returns only if the suspension has disconnected the
-/// background client.
+/// One shell session that stops at the first error. The final `wait` returns only if the suspension has
+/// disconnected the background client.
 fn script(steps: &[TutorialStep<'_>]) -> String {
     let steps: Vec<String> =
         steps.iter().map(|step| format!("{}echo '{STEP_END}'\n", step.commands)).collect();
@@ -98,7 +99,8 @@ fn with_actual_ports(mut script: String, cluster: &OutputFollower) -> Result<Str
     Ok(script)
 }
 
-/// A command that runs in `directory`, with our binaries on its `PATH` and without the developer's own configuration.
+/// A command that runs in `directory`, with our binaries on its `PATH` and without the developer's own
+/// configuration.
 fn command(program: &str, directory: &Path) -> Result<Command> {
     let revoqctl = binary("revoqctl")?;
     let mut path = OsString::from(revoqctl.parent().context("a binary is in a directory")?);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use futures_util::FutureExt;
-use revoq_mqtt::{QoS, ReasonCode};
+use revoq_mqtt::{PacketId, QoS, ReasonCode};
 use revoq_session::{Delivery, LimitCounters, SessionOutput, StreamId};
 use tokio::runtime::Handle;
 use tokio::task::coop::has_budget_remaining;
@@ -312,26 +312,12 @@ impl MqttConnection {
                     self.respond(now, ResultForSession::Published(token, reason), until);
                 }
             }
-            (
-                SessionOutput::Subscribe { stream, packet_id, filters },
-                Some(AcceptedClient { registered, subscriptions, .. }),
-            ) => {
-                let SubscribeOutcome { reasons, peers_acked: announced, log_results: logged } =
-                    subscriptions.add(registered.entry(), filters);
-                if logged.is_empty() {
-                    let response = ResultForSession::Subscribed(stream, packet_id, reasons, Vec::new());
-                    self.respond(now, response, announced);
-                } else {
-                    let response =
-                        suback_when_logged((stream, packet_id), reasons, announced, logged).boxed();
-                    self.responses.push(DeferredResponse::Logged { response, is_suback: true });
-                }
+            (SessionOutput::Subscribe { stream, packet_id, filters }, Some(client)) => {
+                let outcome = client.subscriptions.add(client.registered.entry(), filters);
+                self.send_suback(now, (stream, packet_id), outcome);
             }
-            (
-                SessionOutput::Unsubscribe { stream, packet_id, filters },
-                Some(AcceptedClient { subscriptions, .. }),
-            ) => {
-                let (reasons, logged) = subscriptions.remove(&filters);
+            (SessionOutput::Unsubscribe { stream, packet_id, filters }, Some(client)) => {
+                let (reasons, logged) = client.subscriptions.remove(&filters);
                 self.unsuback_when_logged(now, (stream, packet_id), reasons, logged);
             }
             // A session only emits these after admission.
@@ -349,6 +335,23 @@ impl MqttConnection {
             (SessionOutput::Released(packet_ids), _) => self.record_released(packet_ids),
         }
         None
+    }
+
+    /// Sends SUBACK once the other nodes, and the message log if it stores the session, have the subscriptions.
+    fn send_suback(
+        &mut self,
+        now: ClockReading,
+        (stream, packet_id): (StreamId, PacketId),
+        outcome: SubscribeOutcome,
+    ) {
+        let SubscribeOutcome { reasons, peers_acked, log_results } = outcome;
+        if log_results.is_empty() {
+            let response = ResultForSession::Subscribed(stream, packet_id, reasons, Vec::new());
+            self.respond(now, response, peers_acked);
+        } else {
+            let response = suback_when_logged((stream, packet_id), reasons, peers_acked, log_results).boxed();
+            self.responses.push(DeferredResponse::Logged { response, is_suback: true });
+        }
     }
 
     /// Writes everything that can be written now. Returns `true` if another round is needed.

@@ -1,8 +1,9 @@
 //! Tenant scope: restricts a call to the resources of one tenant.
 //!
-//! Each transport passes the requested tenant to [`AuthenticatedCaller::limited_to`], and [`AuthenticatedCaller::scope`] resolves it.
-//! Operations get the result from their [`AuthorizationProof`](super::AuthorizationProof), which is granted only for an
-//! [`AccessTarget`] within the scope.
+//! Each transport passes the requested tenant to [`AuthenticatedCaller::limited_to`], and
+//! [`AuthenticatedCaller::scope`] resolves it. Operations get the result from their
+//! [`AuthorizationProof`](super::AuthorizationProof), which is granted only for an [`AccessTarget`] within
+//! the scope.
 
 use revoq_credentials::{State, TenantName, query};
 use revoq_rows::Reader;
@@ -19,7 +20,8 @@ pub(crate) enum AccessTarget<'a> {
     Tenant(&'a TenantName),
     /// The existence or state of a tenant, which its own administrators cannot change.
     TenantItself(&'a TenantName),
-    /// Anything within the scope. The operation filters by [`AuthorizationProof::tenant`](super::AuthorizationProof::tenant).
+    /// Anything within the scope. The operation filters by
+    /// [`AuthorizationProof::tenant`](super::AuthorizationProof::tenant).
     Visible,
     /// Like `Visible`, but only for cluster-wide callers.
     Infrastructure,

@@ -1,7 +1,8 @@
 //! Certificate issuance and the keys of authorities.
 //!
-//! An authority's key exists in plaintext only inside a [`AuthoritySigner`], for the duration of one signature. Every
-//! leaf certificate is parsed again and compared with its profile before it is returned ([`lint`]).
+//! An authority's key exists in plaintext only inside a [`AuthoritySigner`], for the duration of one
+//! signature. Every leaf certificate is parsed again and compared with its profile before it is returned
+//! ([`lint`]).
 
 mod cluster;
 mod csr;

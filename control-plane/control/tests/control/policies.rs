@@ -223,7 +223,16 @@ async fn invalid_input_is_reported_with_field_value_and_remedy() -> Result<()> {
     expect_error(policies.attach(unknown.clone()).await, Code::NotFound, &["policy", "default/own"])?;
     let nobody = v1::AttachPolicyRequest { clients: None, ..unknown };
     expect_error(policies.attach(nobody).await, Code::InvalidArgument, &["clients"])?;
+    replicas.stop().await;
+    Ok(())
+}
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_invalid_test_request_is_reported_with_field_value_and_remedy() -> Result<()> {
+    let mut replicas = TestCluster::start(1).await?;
+    let channel = replicas.channel(0)?;
+    pump(&channel).await?;
+    let mut policies = PoliciesClient::new(channel);
     let publish = |topic| test_request("pump", PolicyAction::Publish, topic);
     let long =
         Some(v1::PolicySubject { client_id: "x".repeat(1_025), ..publish("a").subject.unwrap_or_default() });

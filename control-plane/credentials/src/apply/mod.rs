@@ -154,11 +154,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
             administrators::remove_within(txn, tenant.as_ref(), name)
         }
         RotateTicketKeys { keys } => settings::rotate_ticket_keys(txn, keys),
-        RecordRefusal { subject, code, detail, .. } => {
-            let (subject, outcome, detail) = (subject.clone(), code.clone(), detail.clone());
-            txn.entries.push(AuditEntryDraft { subject, outcome, detail, ..AuditEntryDraft::default() });
-            Ok(OperationResult::default())
-        }
+        RecordRefusal { subject, code, detail, .. } => Ok(record_refusal(txn, subject, code, detail)),
         SetPassword { password } => passwords::set(txn, password),
         LinkCertificates { tenant, authority, certificates } => {
             links::link(txn, tenant, authority, certificates)
@@ -196,6 +192,17 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         RestoreCertificate { certificate, issued } => restore::certificate(txn, certificate, *issued),
         UseFeature { .. } => Ok(OperationResult::default()),
     }
+}
+
+fn record_refusal(
+    txn: &mut CommandTransaction<'_>,
+    subject: &str,
+    code: &str,
+    detail: &str,
+) -> OperationResult {
+    let (subject, outcome, detail) = (subject.to_owned(), code.to_owned(), detail.to_owned());
+    txn.entries.push(AuditEntryDraft { subject, outcome, detail, ..AuditEntryDraft::default() });
+    OperationResult::default()
 }
 
 /// Whether an operation concerns credentials, and so prunes the denied set.

@@ -40,8 +40,8 @@ pub fn is_migrated(reader: &dyn Reader) -> Result<bool, ReadError> {
     Ok(repair(reader)?.next.is_none())
 }
 
-/// Whether [`Operation::UpkeepRepairProgress`](crate::Operation::UpkeepRepairProgress) has work to do: the migration is unfinished, or
-/// the pruning horizon is in the future.
+/// Whether [`Operation::UpkeepRepairProgress`](crate::Operation::UpkeepRepairProgress) has work to do: the
+/// migration is unfinished, or the pruning horizon is in the future.
 pub fn needs_repair(reader: &dyn Reader, now: Millis) -> Result<bool, ReadError> {
     Ok(!is_migrated(reader)? || horizon(reader)? > now)
 }

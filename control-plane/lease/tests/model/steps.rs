@@ -33,7 +33,8 @@ pub(crate) enum ModelStep {
     Event(usize),
     /// Fault only: the broker shuts its gates after it has sent the ack.
     Sweep(usize),
-    /// An ack reaches a leader: `Stream::acknowledge`, `BrokerWatcher::acknowledge`, or later `BrokerWatcher::standing`.
+    /// An ack reaches a leader: `Stream::acknowledge`, `BrokerWatcher::acknowledge`, or later
+    /// `BrokerWatcher::standing`.
     Ack { broker: usize, replica: usize },
     /// `Stream::renew`, on a clock that will lag by `lag` ticks. Replaces the oldest renewal if there are too
     /// many.
@@ -50,7 +51,8 @@ pub(crate) enum ModelStep {
     Finish(usize),
     /// `LeaseTracker::fail_proof`.
     Fail(usize),
-    /// A grant reaches the broker: `BrokerWatcher::next_grant`, `Stream::handle_grant`, `LeaseFreshness::grant`.
+    /// A grant reaches the broker: `BrokerWatcher::next_grant`, `Stream::handle_grant`,
+    /// `LeaseFreshness::grant`.
     Grant { broker: usize, slot: usize },
     /// Fault only: `lease::watch` notices that the lease and grace period have expired.
     Lapse(usize),

@@ -5,8 +5,8 @@ use crate::tracker::{BROKERS_MAX, ModelLeaseTracker, RENEWALS_MAX, TrackedNode};
 pub(crate) const REPLICAS: usize = 3;
 
 /// A `Renew` that has been sent, and its grant if one is in flight: `Stream::renewals` on the broker, and
-/// `BrokerWatcher` on the relaying replica. It stays in the network, so it may arrive at any replica, at any time,
-/// repeatedly or never.
+/// `BrokerWatcher` on the relaying replica. It stays in the network, so it may arrive at any replica, at any
+/// time, repeatedly or never.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct SentRenewal {
     /// Remaining ticks of the lease and grace period, measured from when the renewal was sent.
