@@ -49,7 +49,7 @@ enum CredentialSelectorBody {
     /// A tenant with everything in it.
     Tenant(NameText),
     /// Certificates that were issued or registered before a time.
-    IssuedBeforeSelector(IssuedBeforeSelector),
+    IssuedBefore(IssuedBeforeSelector),
     /// A password, by its username.
     Password(UsernameText),
     /// A token, by its id.
@@ -99,7 +99,7 @@ impl CredentialSelectorBody {
                 Selector::Authority { tenant, name: name.parse()? }
             }
             CredentialSelectorBody::Tenant(NameText(name)) => Selector::Tenant(name.parse()?),
-            CredentialSelectorBody::IssuedBeforeSelector(IssuedBeforeSelector { time, authority }) => {
+            CredentialSelectorBody::IssuedBefore(IssuedBeforeSelector { time, authority }) => {
                 let authority = authority.map(|NameText(name)| name.parse()).transpose()?;
                 Selector::IssuedBefore { tenant, authority, time: time.0.unwrap_or_default() }
             }
