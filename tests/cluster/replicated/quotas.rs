@@ -120,10 +120,12 @@ async fn a_full_quota_evicts_from_the_offline_session() -> Result<()> {
     meter.subscribe("meter/#").await?;
     let mut publisher = fleet.connect(0, &device, "publisher").await?;
     ensure!(publish(&mut publisher, "valve/1", "close").await?);
-    let pictures = quota * 3 / 2 / PICTURE_BYTES as u64;
+    // Each picture costs two round trips, so the long form uses larger pictures.
+    let copies = if is_long() { 8 } else { 1 };
+    let pictures = quota * 3 / 2 / (copies * PICTURE_BYTES) as u64;
     for number in 0..pictures {
         ensure!(
-            publish(&mut publisher, "camera/1", &picture(number)).await?,
+            publish(&mut publisher, "camera/1", &picture(number).repeat(copies)).await?,
             "picture {number} was rejected"
         );
         expect_reading(&mut publisher, &mut meter, number).await?;
