@@ -42,7 +42,7 @@ pub struct IssueAdministratorArgs {
     #[arg(long, value_enum)]
     pub role: AdministratorRoleArg,
     /// How long the certificate is valid [default: chosen by the control plane]
-    #[arg(long, value_parser = parse::duration, value_name = "DURATION")]
+    #[arg(long, value_parser = parse::lifetime, value_name = "DURATION")]
     pub ttl: Option<Duration>,
     /// Write the bundle to a new file that only you can read, instead of printing it
     #[arg(long, value_name = "FILE")]

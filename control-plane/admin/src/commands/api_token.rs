@@ -37,8 +37,8 @@ pub struct CreateApiTokenArgs {
     /// The role to grant
     #[arg(long, value_enum)]
     role: AdministratorRoleArg,
-    /// How long the token is valid, at most one year [default: 90d]
-    #[arg(long, value_parser = parse::duration, value_name = "DURATION")]
+    /// How long the token is valid, at most 365d [default: 90d]
+    #[arg(long, value_parser = parse::lifetime, value_name = "DURATION")]
     ttl: Option<Duration>,
 }
 

@@ -76,7 +76,7 @@ pub struct CreateAuthorityArgs {
     #[arg(long, default_value = "", hide_default_value = true)]
     pub common_name: String,
     /// How long the authority is valid [default: ten years]
-    #[arg(long, value_parser = parse::duration, value_name = "DURATION")]
+    #[arg(long, value_parser = parse::lifetime, value_name = "DURATION")]
     pub ttl: Option<Duration>,
 }
 

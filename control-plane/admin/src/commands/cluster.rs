@@ -33,7 +33,7 @@ pub enum ClusterCommand {
         #[arg(long, default_value_t = 1)]
         uses: u32,
         /// How long the token is valid
-        #[arg(long, value_parser = parse::duration, default_value = "1h", value_name = "DURATION")]
+        #[arg(long, value_parser = parse::lifetime, default_value = "1h", value_name = "DURATION")]
         ttl: Duration,
     },
     /// Remove a node; it loses its membership, its certificate and, if it is a broker node, its sessions

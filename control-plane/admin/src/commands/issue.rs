@@ -50,7 +50,7 @@ pub struct NewCertificateArgs {
     #[arg(long, default_value = "", hide_default_value = true)]
     pub common_name: String,
     /// How long the certificate is valid, at most as long as its authority [default: one year]
-    #[arg(long, value_parser = parse::duration, value_name = "DURATION")]
+    #[arg(long, value_parser = parse::lifetime, value_name = "DURATION")]
     pub ttl: Option<Duration>,
     /// A subject alternative name: DNS:name, IP:address, URI:uri or email:address; repeatable
     #[arg(long = "san", value_name = "TYPE:VALUE", value_parser = alternative_name)]

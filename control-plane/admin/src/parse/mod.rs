@@ -9,4 +9,4 @@ pub use number::number;
 pub use revoq_credentials::duration::parse as duration;
 pub use revoq_view::{CommandTarget, IssuerName};
 pub use selector::{certificate, issuer, reason};
-pub use time::{clock, future_time, instant};
+pub use time::{clock, future_time, instant, lifetime};

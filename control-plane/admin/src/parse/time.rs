@@ -1,5 +1,5 @@
 //! Parses absolute and relative times.
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use revoq_credentials::{Millis, duration};
 use revoq_view::parse_time;
@@ -45,11 +45,29 @@ pub fn future_time(text: &str, now: Millis) -> Result<Millis, String> {
     if time > now { Ok(time) } else { Err("that time has passed; give a future time".to_owned()) }
 }
 
+/// Parses the value of `--ttl`. Zero is rejected, because the API reads it as "use the default".
+///
+/// # Errors
+/// Returns a message if the text is not a duration of at least one millisecond.
+pub fn lifetime(text: &str) -> Result<Duration, String> {
+    let lifetime = duration::parse(text).map_err(|error| error.to_string())?;
+    if lifetime.as_millis() == 0 {
+        return Err("the lifetime must be greater than zero; omit --ttl for the default".to_owned());
+    }
+    Ok(lifetime)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const NOW: Millis = Millis(1_790_000_000_000);
+
+    #[test]
+    fn a_lifetime_of_zero_is_rejected() {
+        assert_eq!(lifetime("90s"), Ok(Duration::from_secs(90)));
+        assert!(lifetime("0s").is_err_and(|error| error.contains("greater than zero")));
+    }
 
     #[test]
     fn absolute_and_relative_times_parse() {

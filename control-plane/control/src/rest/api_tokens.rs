@@ -45,7 +45,7 @@ pub(super) struct NewApiTokenBody {
     /// own tenant, then to the whole cluster.
     #[serde(default)]
     tenant: Option<NameText>,
-    /// The validity period: at most one year, 90 days by default.
+    /// The validity period: at most 365 days, 90 days by default.
     #[serde(default)]
     ttl: Ttl,
 }
