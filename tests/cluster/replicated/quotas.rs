@@ -109,6 +109,14 @@ async fn expect_reading(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn listing_the_queues_of_an_unknown_tenant_fails() -> Result<()> {
+    let (fleet, _) = start(1, None).await?;
+    let listed = fleet.revoqctl(&["session", "queues", "--tenant", "nowhere"]).await?;
+    ensure!(listed.code == 3 && listed.err.contains("nowhere"), "{listed:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_quota_evicts_from_the_offline_session() -> Result<()> {
     let (fleet, device) = start(1, None).await?;
     let quota = if is_long() { 4096 * MIB } else { 4 * MIB };

@@ -6,8 +6,8 @@ use revoq_credentials::TenantName;
 use revoq_message_log::TenantQuota;
 use revoq_message_log::query::{self as log, QueueInfo, TenantUsage};
 
-use super::AdminOperations;
 use super::persistent_sessions::SESSIONS_NOT_IN_LOG;
+use super::{AdminOperations, ensure_tenant_exists};
 use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller};
 use crate::blocking::run_blocking;
 use crate::error::Error;
@@ -35,6 +35,9 @@ impl AdminOperations {
         let reach = tenant.as_ref().map_or(AccessTarget::Visible, AccessTarget::Tenant);
         let permit = self.access.permit(caller, AdminAction::ListQueues, reach)?;
         let tenant = tenant.or_else(|| permit.tenant().cloned());
+        if let Some(tenant) = &tenant {
+            ensure_tenant_exists(&self.read(permit).await?, tenant)?;
+        }
         let limit = if limit == 0 { LIMIT_DEFAULT } else { LIMIT_MAX.min(limit as usize) };
         let (state, now) = (self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?.messages, self.now());
         run_blocking(move || {
