@@ -50,7 +50,7 @@ pub fn future_time(text: &str, now: Millis) -> Result<Millis, String> {
 /// # Errors
 /// Returns a message if the text is not a duration of at least one millisecond.
 pub fn lifetime(text: &str) -> Result<Duration, String> {
-    let lifetime = duration::parse(text).map_err(|error| error.to_string())?;
+    let lifetime = duration::parse(text)?;
     if lifetime.as_millis() == 0 {
         return Err("the lifetime must be greater than zero; omit --ttl for the default".to_owned());
     }
