@@ -143,8 +143,8 @@ async fn sign_in_is_valid_on_every_replica_until_the_administrator_is_removed() 
     AdministratorsClient::new(replicas.channel(0)?).remove(removed).await?;
     for address in &addresses {
         browser.address = format!("http://{address}");
-        until("she is out", async || {
-            Ok((browser.request("access is denied", &[]).await?.0 == 401).then_some(()))
+        until("access is denied", async || {
+            Ok((browser.request("/devices", &[]).await?.0 == 401).then_some(()))
         })
         .await?;
     }
