@@ -22,7 +22,7 @@ pub(crate) struct OfferedMessage {
     pub(crate) message: Arc<Message>,
     /// [`Group::id`](revoq_routing::Group::id).
     pub(crate) group: u64,
-    /// [`MemberSelectionInput::publisher`](revoq_routing::Draw::publisher).
+    /// [`MemberSelectionInput::publisher`](revoq_routing::MemberSelectionInput::publisher).
     pub(crate) publisher: u64,
     /// The slots of the nodes that have been tried.
     pub(super) tried: Vec<u8>,

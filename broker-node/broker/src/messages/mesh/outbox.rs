@@ -55,7 +55,7 @@ pub(crate) struct OfferId(pub(super) u64);
 pub(crate) struct SharedSubscriptionOffer {
     /// [`Group::id`](revoq_routing::Group::id).
     pub(crate) group: u64,
-    /// [`MemberSelectionInput::publisher`](revoq_routing::Draw::publisher).
+    /// [`MemberSelectionInput::publisher`](revoq_routing::MemberSelectionInput::publisher).
     pub(crate) publisher: u64,
     /// Echoed in the [`MeshItem::Settled`] response.
     pub(crate) id: OfferId,
