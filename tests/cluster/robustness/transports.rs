@@ -69,12 +69,16 @@ async fn initials(fleet: &ProcessFleet, count: usize) -> Result<Vec<Vec<u8>>> {
     let connect = || {
         endpoint.connect_with(config.clone(), hole.local_addr()?, "localhost").map_err(anyhow::Error::from)
     };
-    let _attempts = (0..count).map(|_| connect()).collect::<Result<Vec<_>>>()?;
+    let mut attempts = Vec::new();
     // A connection may send several datagrams and retransmit them, so deduplicate by the random connection ID
     // that the client chose (RFC 9000 section 17.2).
     let mut first = HashMap::new();
     let mut datagram = [0; 2048];
     while first.len() < count {
+        // Start one connection at a time. A burst and its retransmissions overflow the socket.
+        if attempts.len() == first.len() {
+            attempts.push(connect()?);
+        }
         let size = timeout(TIMEOUT, hole.recv(&mut datagram)).await.context("no datagram arrived")??;
         let datagram = &datagram[..size];
         let id = datagram.get(6..6 + usize::from(datagram[5])).context("truncated long header")?;
