@@ -210,5 +210,6 @@ async fn no_connect_outlives_the_fence_of_a_suspension_that_it_races() -> Result
     // Both outcomes must be common, or there was no race.
     ensure!(refused + cut == rounds() && refused > rounds() / 20 && cut > rounds() / 20, "{refused}, {cut}");
     ensure!(early > 0, "nothing was published before the fences");
+    Arc::into_inner(lab).expect("all workers have finished").cluster.shutdown().await;
     Ok(())
 }

@@ -50,6 +50,7 @@ async fn administrators_and_tokens_stop_working_with_their_tenant() -> Result<()
             ensure!(end.code() == Code::PermissionDenied, "an open stream ends: {end}");
         }
     }
+    lab.cluster.shutdown().await;
     Ok(())
 }
 
@@ -85,12 +86,14 @@ async fn a_conflict_with_another_tenant_says_only_in_use() -> Result<()> {
         whole.entries.iter().any(|entry| entry.detail.contains("it is authority rival/plant")),
         "{whole:?}"
     );
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tenant_sees_its_own_fences_refusals_and_topic_maps() -> Result<()> {
-    let IsolationFixture { lab, acme, rival, .. } = &IsolationFixture::start().await?;
+    let fixture = IsolationFixture::start().await?;
+    let IsolationFixture { lab, acme, rival, .. } = &fixture;
     let olga = administrator(lab, ACME, "olga").await?;
     let cut = async |channel, revision: u64| {
         let fence: v1::FenceUpdate =
@@ -120,6 +123,7 @@ async fn a_tenant_sees_its_own_fences_refusals_and_topic_maps() -> Result<()> {
     for subject in ["topic map acme/me/#", "sessions of tenant acme"] {
         ensure!(log.entries.iter().any(|entry| entry.subject == subject), "{subject}: {log:?}");
     }
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }
 
@@ -151,5 +155,6 @@ async fn each_tenant_names_its_own_tokens() -> Result<()> {
     let left: v1::ListAdministratorsResponse = call(&lab, "Administrators.List", ()).await?;
     let left: Vec<_> = left.administrators.iter().filter(|one| one.name == "ci").collect();
     ensure!(matches!(left[..], [person] if !person.by_token), "{left:?}");
+    lab.cluster.shutdown().await;
     Ok(())
 }

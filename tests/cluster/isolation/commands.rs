@@ -59,6 +59,7 @@ async fn the_flag_and_the_variable_limit_commands_that_name_no_tenant() -> Resul
         ensure!(fixture.state_outside_acme().await? == before, "{line} changed another tenant");
     }
     ensure!(tenants(lab, ACME, "certificate list --state revoked").await? == [ACME]);
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }
 
@@ -91,5 +92,6 @@ async fn a_tenants_administrator_need_not_name_the_tenant() -> Result<()> {
         tenants(&lab, "", "device list").await?.is_empty()
             && tenants(&lab, "", "access list").await? == [ACME]
     );
+    lab.cluster.shutdown().await;
     Ok(())
 }

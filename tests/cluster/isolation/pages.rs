@@ -100,7 +100,9 @@ async fn no_page_lets_a_tenants_administrator_change_or_see_another_tenant() -> 
     let mut fixture = IsolationFixture::start().await?;
     check_coverage(&table(&fixture.acme_target()), &routes_in(ROUTER).collect())?;
     let client = browser(&fixture.lab, administrator(&fixture.lab, ACME, "olga").await?).await?;
-    Box::pin(check_isolation(&mut fixture, table, async |case| send(&client, case).await)).await
+    Box::pin(check_isolation(&mut fixture, table, async |case| send(&client, case).await)).await?;
+    fixture.lab.cluster.shutdown().await;
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -118,5 +120,6 @@ async fn previews_change_nothing_and_a_change_stays_in_the_tenant_it_names() -> 
         format!("/change?transition=suspend&kind=token&tenant={ACME}&name={}", fixture.rival.token_id);
     let reply = client.send("POST", &target, "comment=x").await?;
     ensure!(!reply.is_ok && fixture.state_outside_acme().await? == before, "{reply}");
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }

@@ -212,5 +212,6 @@ async fn every_route_honours_or_refuses_a_dry_run() -> Result<()> {
             ensure!(after == before, "{} with {spelling} changed something:\n{before}\n\n{after}", case.name);
         }
     }
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }

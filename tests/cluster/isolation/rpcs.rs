@@ -376,5 +376,6 @@ async fn no_dry_run_of_an_rpc_changes_anything() -> Result<()> {
         let after = fixture.whole_state().await?;
         ensure!(after == before, "{name} changed something:\n{before}\n\n{after}");
     }
+    fixture.lab.cluster.shutdown().await;
     Ok(())
 }

@@ -112,5 +112,6 @@ async fn no_denied_message_passes_after_the_fence() -> Result<()> {
     let delivered = observer.await??;
     println!("{} rounds: {sent} messages before the fences, of which {delivered} were delivered", rounds());
     ensure!(delivered > 0 && delivered < sent, "the changes did not race with the messages");
+    Arc::into_inner(lab).expect("all workers have finished").cluster.shutdown().await;
     Ok(())
 }

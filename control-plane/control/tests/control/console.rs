@@ -87,7 +87,7 @@ async fn start_fake_broker(replicas: &TestCluster, name: &str, sessions: u64) ->
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overview_loads_quickly_with_a_million_sessions() -> Result<()> {
-    let replicas =
+    let mut replicas =
         TestCluster::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
     for number in 0..10 {
         start_fake_broker(&replicas, &format!("b{number}"), 100_000).await?;
@@ -104,12 +104,13 @@ async fn overview_loads_quickly_with_a_million_sessions() -> Result<()> {
         ensure!(code == 200 && page.contains("1,000,000"), "{page}");
         ensure!(taken < Duration::from_millis(500), "{taken:?}");
     }
+    replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_host_foreign_origin_and_missing_cookie_are_rejected() -> Result<()> {
-    let replicas =
+    let mut replicas =
         TestCluster::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
     let browser = CurlBrowser::sign_in(&replicas).await?;
     let (code, _) = browser.request("/", &["-H", "host: evil.example"]).await?;
@@ -124,12 +125,13 @@ async fn wrong_host_foreign_origin_and_missing_cookie_are_rejected() -> Result<(
     ensure!(code == 200, "{code}");
     let (code, _) = browser.request("/", &[]).await?;
     ensure!(code == 401, "signed out: {code}");
+    replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sign_in_is_valid_on_every_replica_until_the_administrator_is_removed() -> Result<()> {
-    let replicas =
+    let mut replicas =
         TestCluster::start_with(3, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
     let olga = administrator(&replicas, "olga", v1::Role::Operator, 0).await?;
     let mut browser = CurlBrowser::sign_in_as(replicas.channel_as(0, &olga)?).await?;
@@ -148,12 +150,13 @@ async fn sign_in_is_valid_on_every_replica_until_the_administrator_is_removed() 
         })
         .await?;
     }
+    replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn device_can_be_found_suspended_reactivated_and_revoked() -> Result<()> {
-    let replicas =
+    let mut replicas =
         TestCluster::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
     let browser = CurlBrowser::sign_in(&replicas).await?;
     let issue = v1::IssueCertificateRequest {
@@ -202,12 +205,13 @@ async fn device_can_be_found_suspended_reactivated_and_revoked() -> Result<()> {
         ensure!(page.contains(&format!("<dt>State</dt><dd><span class=\"state {}", tone(state))), "{page}");
         ensure!(page.contains(&format!(">{state}</span>")), "{page}");
     }
+    replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificate_hold_warns_and_a_repeat_redirects_to_the_fence() -> Result<()> {
-    let replicas =
+    let mut replicas =
         TestCluster::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
     let browser = CurlBrowser::sign_in(&replicas).await?;
     let (code, page) = browser.request("/issue", &["-d", "tenant=default", "-d", "device=pump"]).await?;
@@ -219,6 +223,7 @@ async fn certificate_hold_warns_and_a_repeat_redirects_to_the_fence() -> Result<
     ensure!(code == 200 && page.contains("is permanent") && page.contains("id=\"fence\""), "{page}");
     let (code, page) = browser.request(address, &["-L", "-d", "comment=again"]).await?;
     ensure!(code == 200 && page.contains("id=\"fence\""), "{code}: {page}");
+    replicas.stop().await;
     Ok(())
 }
 
@@ -276,7 +281,7 @@ fn tone(state: &str) -> &str {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn issuing_from_a_csr_offers_no_key_download() -> Result<()> {
-    let replicas =
+    let mut replicas =
         TestCluster::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
     let browser = CurlBrowser::sign_in(&replicas).await?;
     let request =
@@ -286,5 +291,6 @@ async fn issuing_from_a_csr_offers_no_key_download() -> Result<()> {
     let (code, page) = browser.request("/issue", &form).await?;
     ensure!(code == 200 && page.contains("download=\"client.crt\""), "{code}: {page}");
     ensure!(!page.contains("client.key\""), "only the device has the key: {page}");
+    replicas.stop().await;
     Ok(())
 }

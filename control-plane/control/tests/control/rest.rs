@@ -99,7 +99,7 @@ async fn create_device(replicas: &TestCluster, tenant: &str, name: &str) -> Resu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn api_token_works_on_every_replica_immediately_and_until_removed() -> Result<()> {
-    let replicas = TestCluster::start_with(3, on_loopback).await?;
+    let mut replicas = TestCluster::start_with(3, on_loopback).await?;
     for round in 0..5 {
         let name = format!("ci-{round}");
         let client = RestClient::create(&replicas, &name, v1::Role::Auditor, "").await?;
@@ -120,12 +120,13 @@ async fn api_token_works_on_every_replica_immediately_and_until_removed() -> Res
             .await?;
         }
     }
+    replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn suspending_a_device_is_idempotent() -> Result<()> {
-    let replicas = TestCluster::start_with(1, on_loopback).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     for number in 0..3 {
         create_device(&replicas, TENANT, &format!("pump {number}")).await?;
     }
@@ -153,12 +154,13 @@ async fn suspending_a_device_is_idempotent() -> Result<()> {
     ensure!(events.contains("event: fence") && events.contains("\"effective\":true"), "{events}");
     let (_, device) = client.get(0, "/api/v1/devices/pump%202").await?;
     ensure!(device["state"] == "suspended", "{device}");
+    replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forbidden_requests_return_403_and_are_audited() -> Result<()> {
-    let replicas = TestCluster::start_with(1, on_loopback).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     TenantsClient::new(replicas.channel(0)?)
         .create(v1::CreateTenantRequest { name: "acme".to_owned() })
         .await?;
@@ -189,12 +191,13 @@ async fn forbidden_requests_return_403_and_are_audited() -> Result<()> {
         })
         .await?;
     }
+    replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn error_responses_identify_the_invalid_input() -> Result<()> {
-    let replicas = TestCluster::start_with(1, on_loopback).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Operator, "").await?;
     let (code, problem) = client.get(0, "/api/v1/devices?tenant=ACME%20Ltd").await?;
     ensure!(code == 400 && problem["field"] == "tenant" && problem["remedy"].is_string(), "{problem}");
@@ -233,6 +236,7 @@ async fn error_responses_identify_the_invalid_input() -> Result<()> {
         code == 200 && document["paths"]["/api/v1/devices/{name}/state"]["put"].is_object(),
         "{document}"
     );
+    replicas.stop().await;
     Ok(())
 }
 
@@ -243,7 +247,7 @@ fn files(data: &Path) -> ServerFiles {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rest_is_served_over_tls_with_a_configured_certificate() -> Result<()> {
-    let replicas = TestCluster::start_with(1, |config| {
+    let mut replicas = TestCluster::start_with(1, |config| {
         on_loopback(config);
         let own = rcgen::generate_simple_self_signed(["api.example".to_owned()]).expect("a certificate");
         let files = files(&config.data);
@@ -260,5 +264,6 @@ async fn rest_is_served_over_tls_with_a_configured_certificate() -> Result<()> {
     command.arg("--cacert").arg(files(&replicas.data(0)).certificate);
     let (code, tenants) = json_response(&mut command).await?;
     ensure!(code == 200 && tenants["items"][0]["name"] == TENANT, "{tenants}");
+    replicas.stop().await;
     Ok(())
 }

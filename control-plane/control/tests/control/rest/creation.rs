@@ -87,7 +87,7 @@ fn creation_cases() -> Result<Vec<CreationCase>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repeated_create_is_idempotent_and_omits_the_secret() -> Result<()> {
-    let replicas = TestCluster::start_with(1, on_loopback).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
     for (number, (of, body, identity, expected)) in creation_cases()?.into_iter().enumerate() {
         let (path, key) = (format!("/api/v1/{of}"), format!("{of} {number}"));
@@ -113,6 +113,7 @@ async fn repeated_create_is_idempotent_and_omits_the_secret() -> Result<()> {
     let body = json!({"device": "pump 1", "authority": "factory"});
     let (code, made) = other.post(0, "/api/v1/certificates", "certificates 4", &body).await?;
     ensure!(code == 201, "{made}");
+    replicas.stop().await;
     Ok(())
 }
 
@@ -146,6 +147,7 @@ async fn request_sent_to_several_replicas_is_executed_once() -> Result<()> {
     })
     .await?;
     ensure!(code == 200 && made.contains(&again["certificate"]["id"].to_string()), "{code} {again}");
+    replicas.stop().await;
     Ok(())
 }
 
@@ -193,12 +195,13 @@ async fn leader_change_creates_no_duplicates() -> Result<()> {
     let client = RestClient { replicas: &replicas, token };
     let (_, device) = client.get((leader + 1) % 3, "/api/v1/devices/pump").await?;
     ensure!(device["certificates"] == COUNT, "{device}");
+    replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn policies_api_tokens_and_first_use_rules_can_be_changed_and_removed() -> Result<()> {
-    let replicas = TestCluster::start_with(1, on_loopback).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
     let ask = async |method, path: &str, body: Option<Value>| {
         let (code, answer) = client.request(0, method, &format!("/api/v1/{path}"), body).await?;
@@ -249,12 +252,13 @@ async fn policies_api_tokens_and_first_use_rules_can_be_changed_and_removed() ->
     let name = person.and_then(|person| person["name"].as_str()).context("no such administrator")?;
     let (code, answer) = client.request(0, "DELETE", &format!("/api/v1/access/{name}"), None).await?;
     ensure!(code == 404, "{answer}");
+    replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn credentials_can_be_suspended_by_every_selector() -> Result<()> {
-    let replicas = TestCluster::start_with(1, on_loopback).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
     let post = async |path: &str, body: Value| {
         let (code, answer) = client.request(0, "POST", &format!("/api/v1/{path}"), Some(body)).await?;
@@ -294,5 +298,6 @@ async fn credentials_can_be_suspended_by_every_selector() -> Result<()> {
     let (code, again) = client.post(0, "/api/v1/transitions", "key", &revoked).await?;
     ensure!(code == 200 && again["repeated"] == true && again["revision"] == first["revision"], "{again}");
     ensure!(again["credentials"] == first["credentials"], "{first} {again}");
+    replicas.stop().await;
     Ok(())
 }

@@ -11,7 +11,7 @@ const PUMP: &str = "/api/v1/devices/pump";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dry_run_is_honoured_or_refused_and_never_revokes() -> Result<()> {
-    let replicas = TestCluster::start_with(1, on_loopback).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     create_device(&replicas, TENANT, "pump").await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Operator, "").await?;
     let revoke = async |query: &str| {
@@ -38,12 +38,13 @@ async fn a_dry_run_is_honoured_or_refused_and_never_revokes() -> Result<()> {
     let (code, done) = revoke("dry-run=false&trace=abc").await?;
     ensure!(code == 200 && done["revision"].is_u64(), "other parameters are accepted: {done}");
     ensure!(client.get(0, PUMP).await?.1["state"] == "revoked");
+    replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dry_run_of_a_setting_validates_the_value_and_keeps_the_old_one() -> Result<()> {
-    let replicas = TestCluster::start_with(1, on_loopback).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
     let (path, value) = ("/api/v1/settings/lease", |value: &str| Some(json!({"value": value})));
     client.request(0, "PUT", path, value("7s")).await?;
@@ -62,16 +63,18 @@ async fn a_dry_run_of_a_setting_validates_the_value_and_keeps_the_old_one() -> R
         ensure!(code == expected, "{flag}: {problem}");
     }
     ensure!(client.get(0, path).await?.1["value"] == "7s");
+    replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tenant_in_the_body_of_a_message_is_not_ignored() -> Result<()> {
-    let replicas = TestCluster::start_with(1, on_loopback).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Operator, "").await?;
     let message = json!({"topic": "valve", "tenant": "acme"});
     let (code, problem) = client.request(0, "POST", "/api/v1/messages", Some(message)).await?;
     ensure!(code == 400 && problem["field"] == "tenant", "{problem}");
+    replicas.stop().await;
     Ok(())
 }
 
@@ -91,7 +94,7 @@ fn mutating_routes(document: &Value) -> Result<Vec<(String, String, bool)>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_mutating_route_is_guarded() -> Result<()> {
-    let replicas = TestCluster::start_with(1, on_loopback).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
     let routes = mutating_routes(&client.get(0, "/api/v1/openapi.json").await?.1)?;
     ensure!(routes.len() > 20, "{routes:?}");
@@ -110,5 +113,6 @@ async fn every_mutating_route_is_guarded() -> Result<()> {
             ensure!(is_expected, "{method} {path}?{query}: {code} {problem}");
         }
     }
+    replicas.stop().await;
     Ok(())
 }

@@ -31,7 +31,7 @@ impl RestClient<'_> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unchanged_resource_returns_304() -> Result<()> {
-    let replicas = TestCluster::start_with(1, on_loopback).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
     let path = "/api/v1/devices";
     let (tag, code) = client.tag(path, "\"x\"").await?;
@@ -41,12 +41,13 @@ async fn unchanged_resource_returns_304() -> Result<()> {
     client.request(0, "POST", path, Some(json!({"name": "pump"}))).await?;
     let (other, code) = client.tag(path, &tag).await?;
     ensure!(code == "200" && other != tag, "{code}");
+    replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn if_match_prevents_lost_updates_of_a_setting() -> Result<()> {
-    let replicas = TestCluster::start_with(1, on_loopback).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
     let path = "/api/v1/settings/lease";
     let (first, _) = client.tag(path, "\"x\"").await?;
@@ -66,5 +67,6 @@ async fn if_match_prevents_lost_updates_of_a_setting() -> Result<()> {
     ensure!(code == 200, "without a condition: {changed}");
     let (code, problem) = client.request(0, "PUT", path, Some(json!({"value": "soon"}))).await?;
     ensure!(code == 400 && problem["field"] == "setting lease", "{problem}");
+    replicas.stop().await;
     Ok(())
 }

@@ -18,7 +18,7 @@ async fn api_conforms_to_its_openapi_description() -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let schemathesis = root.join(SCHEMATHESIS);
     ensure!(schemathesis.is_file(), "{} is missing: run tests/run", schemathesis.display());
-    let replicas = TestCluster::start_with(1, on_loopback).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
     for number in 0..3 {
         for (path, body) in [
@@ -40,5 +40,6 @@ async fn api_conforms_to_its_openapi_description() -> Result<()> {
         .output()
         .await?;
     ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stdout));
+    replicas.stop().await;
     Ok(())
 }

@@ -9,7 +9,7 @@ use crate::support::TestCluster;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_change_of_policies_reports_its_warnings() -> Result<()> {
-    let replicas = TestCluster::start_with(1, on_loopback).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
     let policy = |name: &str, text: &str| json!({"name": name, "text": text});
     let (all, locked_out) = (json!({"all": true}), "so every client is refused");
@@ -32,5 +32,6 @@ async fn every_change_of_policies_reports_its_warnings() -> Result<()> {
         ensure!(code < 300 && warnings.len() == expected.len(), "{method} {path}: {done}");
         ensure!(warnings.iter().zip(expected).all(|(warning, part)| warning.contains(part)), "{done}");
     }
+    replicas.stop().await;
     Ok(())
 }

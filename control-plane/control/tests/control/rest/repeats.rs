@@ -12,7 +12,7 @@ use crate::support::{TENANT, TestCluster};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_state_change_names_a_revision_that_covers_the_first() -> Result<()> {
-    let replicas = TestCluster::start_with(3, on_loopback).await?;
+    let mut replicas = TestCluster::start_with(3, on_loopback).await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Operator, "").await?;
     let password = json!({"username": "pump", "device": "pump", "iterations": 4096});
     client.request(0, "POST", "/api/v1/passwords", Some(password)).await?;
@@ -30,12 +30,13 @@ async fn a_repeated_state_change_names_a_revision_that_covers_the_first() -> Res
             ensure!(fence["effective"] == true, "{fence}");
         }
     }
+    replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn grpc_rejects_a_repeat_and_reports_the_revision() -> Result<()> {
-    let replicas = TestCluster::start_with(1, on_loopback).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     create_device(&replicas, TENANT, "pump").await?;
     let device = Selector::Device(v1::DeviceName { tenant: TENANT.to_owned(), name: "pump".to_owned() });
     let request = |transition: v1::Transition| v1::TransitionRequest {
@@ -49,12 +50,13 @@ async fn grpc_rejects_a_repeat_and_reports_the_revision() -> Result<()> {
     ensure!(again.code() == Code::FailedPrecondition && repeat::revision(&again) >= Some(first.revision));
     let illegal = client.transition(request(v1::Transition::Reactivate)).await.err().context("must fail")?;
     ensure!(repeat::revision(&illegal).is_none() && repeat::unchanged(&illegal).is_none(), "{illegal:?}");
+    replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificate_hold_produces_a_warning() -> Result<()> {
-    let replicas = TestCluster::start_with(1, on_loopback).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     create_device(&replicas, TENANT, "pump").await?;
     let client = RestClient::create(&replicas, "ci", v1::Role::Operator, "").await?;
     for (query, reason, is_warned) in [
@@ -72,5 +74,6 @@ async fn certificate_hold_produces_a_warning() -> Result<()> {
             "{done}"
         );
     }
+    replicas.stop().await;
     Ok(())
 }
