@@ -163,6 +163,11 @@ pub(super) fn ttl(text: &str) -> Result<u64, Problem> {
     let time = duration::parse(text.trim()).map_err(|error| {
         Problem::new(StatusCode::BAD_REQUEST, format!("“Valid for” must be a duration like 365d: {error}."))
     })?;
+    // The API reads zero as "use the default".
+    if time.as_millis() == 0 {
+        let text = "“Valid for” must be greater than zero, or empty for the default.";
+        return Err(Problem::new(StatusCode::BAD_REQUEST, text.to_owned()));
+    }
     Ok(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
 }
 
@@ -176,4 +181,16 @@ fn pkcs12(response: &v1::IssueCertificateResponse, password: &str) -> Result<Vec
     let mut store = KeyStore::new();
     store.add_entry("client", KeyStoreEntry::PrivateKeyChain(PrivateKeyChain::new("client", key, chain)));
     store.writer(password).write().map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_empty_lifetime_selects_the_default() {
+        assert_eq!(ttl(" ").ok(), Some(0));
+        assert_eq!(ttl("90s").ok(), Some(90_000));
+        assert!(ttl("0s").is_err());
+    }
 }
