@@ -321,9 +321,9 @@ fn messages(output: &mut RenderedOutput) {
     };
     let [away, connected, idle] =
         [wire, connected, idle].map(|wire| PersistentSession::new(wire, TIME + 8_000_000));
-    output.one("kept session", &away);
-    output.one("kept session of a slow client", &connected);
-    output.one("kept session with nothing", &idle);
+    output.one("persistent session", &away);
+    output.one("persistent session of a slow client", &connected);
+    output.one("persistent session with an empty queue", &idle);
     for (title, dry_run, session) in [
         ("purge", false, away),
         ("purge, dry run", true, connected.clone()),
