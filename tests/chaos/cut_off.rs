@@ -190,6 +190,8 @@ async fn pin_to_replica(fleet: &ProcessFleet, n: usize) -> Result<Vec<TrafficDir
     let others: Vec<_> =
         (0..fleet.replicas()).filter(|other| *other != n).map(TestClusterHost::Replica).collect();
     fleet.hosts().partition(&[broker], &others).await?;
+    // Until then, the broker may be ready on a lease from another replica.
+    tokio::time::sleep(LEASE).await;
     until("the replica serves the broker", RECONNECT_TIMEOUT, || async {
         Ok((fleet.replica_metric(n, "revoq_control_watchers").await? >= 1.0).then_some(()))
     })

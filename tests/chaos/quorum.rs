@@ -101,7 +101,7 @@ async fn a_killed_broker_affects_no_other_and_delays_no_fence_beyond_its_bound()
     let (device, other) = (fleet.issue("device").await?, fleet.issue("other").await?);
     let session = fleet.connect(0, &device, "device").await?;
     let mut elsewhere = fleet.connect(1, &other, "other").await?;
-    let suspended = fleet.connect(1, &device, "device").await?;
+    let suspended = fleet.connect(1, &device, "second").await?;
     fleet.broker_process(0).kill().await?;
     ensure!(session.ended().await? == SessionEnd::Silent);
     let fenced = fence(&fleet, 0, Transition::Suspend, &device).await?;

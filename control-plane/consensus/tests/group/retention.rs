@@ -33,6 +33,9 @@ async fn flood(leader: &TestReplica, bytes: usize) -> Result<u64> {
                 outcome.await?;
             }
             peak = peak.max(group.status().log_bytes);
+            // At most 20 MB/s. The log grows for a fixed time before it is purged, so a faster machine would
+            // otherwise reach a higher peak.
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
         Ok::<_, revoq_consensus::Error>(peak)
     });
