@@ -27,6 +27,7 @@ pub(super) fn claim(id: &str) -> LogCommand<'_> {
         will: None,
         until: None,
         denied_will: None,
+        yields_after: None,
     })
 }
 

@@ -60,8 +60,14 @@ pub(super) fn run(arguments: &SessionsArguments, machine: &MachineInfo) -> Resul
         log.create_offline_sessions(first..sessions.min(first + CLIENTS_PER_ENTRY))?;
     }
     let message = message(arguments.payload)?;
-    let publish =
-        PublishCommand { tenant: TENANT, session: None, packet_id: 0, message: &message, groups: Vec::new() };
+    let publish = PublishCommand {
+        tenant: TENANT,
+        session: None,
+        packet_id: 0,
+        message: &message,
+        groups: Vec::new(),
+        claimant: None,
+    };
     let AppliedEntry { writes, effects } = log.apply(Some(PROCESS), &[LogCommand::Publish(publish)])?;
     let is_stored =
         |effect: &Effect| matches!(effect, Effect::Answer { outcome: Outcome::Published(true), .. });

@@ -167,6 +167,8 @@ pub(crate) struct LimitCounters {
     pub(crate) log_quota: Counter,
     /// Messages that are too large for the message log.
     pub(crate) log_message_size: Counter,
+    /// The times that live messages overtook the retained messages of a new subscription.
+    pub(crate) retained_order: Counter,
 }
 
 /// A family of counters with one label.
@@ -391,6 +393,7 @@ impl LimitCounters {
             usage: limits.of("usage"),
             log_quota: limits.of("log_quota"),
             log_message_size: limits.of("log_message_size"),
+            retained_order: limits.of("retained_order"),
         }
     }
 }

@@ -18,7 +18,6 @@ use crate::error::Error;
 use crate::listeners::{ListenerStarter, quic};
 use crate::messages::log_client::{self, LogClient};
 use crate::messages::mesh::Mesh;
-use crate::messages::retained::{self, RetainedStoreFactory};
 use crate::messages::{ClusterEpoch, NodeMessageRouter, SessionManager, sessions};
 use crate::metrics::Metrics;
 use crate::transport::tls::{
@@ -72,12 +71,11 @@ impl NodeComponents {
             &limits,
             session_config.clone(),
             shared_strategy,
-            new_retained(&limits),
             mesh.clone(),
             metrics.clone(),
         );
         let router = Arc::new(router);
-        let offline = Box::new(sessions::MemorySessionStore::new(limits.sessions_away_max));
+        let offline = sessions::MemorySessionStore::new(limits.sessions_away_max);
         let log_client = Arc::new(LogClient::new(log_client::LogClientDependencies {
             channel,
             node: id.0,
@@ -204,12 +202,6 @@ fn session_config(limits: &Limits) -> revoq_session::Config {
         backlog: revoq_session::QueuedMemoryTracker::new(limits.outbound_bytes_max),
         ..limits.session.clone()
     }
-}
-
-/// Returns a factory for each tenant's in-memory store of retained messages.
-fn new_retained(limits: &Limits) -> RetainedStoreFactory {
-    let limits = limits.clone();
-    Box::new(move |_| Box::new(retained::MemoryRetainedStore::new(&limits)))
 }
 
 #[cfg(test)]

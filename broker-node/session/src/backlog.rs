@@ -51,14 +51,23 @@ impl QueuedMemoryTracker {
         self.bytes() < self.bytes_max() / 2
     }
 
+    /// Counts a message that enters a queue.
     #[inline]
-    pub(crate) fn charge(&self, message: &Message) {
+    pub fn charge(&self, message: &Message) {
         self.0.bytes.fetch_add(cost(message, message.enter_queue()), Ordering::Relaxed);
     }
 
+    /// Reverts one [`charge`](QueuedMemoryTracker::charge).
     #[inline]
-    pub(crate) fn release(&self, message: &Message) {
+    pub fn release(&self, message: &Message) {
         self.0.bytes.fetch_sub(cost(message, message.leave_queue()), Ordering::Relaxed);
+    }
+
+    /// The memory of a queue of `messages` with a total size of `bytes`, if no other queue holds them.
+    #[must_use]
+    #[inline]
+    pub fn unshared_cost(messages: usize, bytes: usize) -> usize {
+        bytes + messages * (MESSAGE_OVERHEAD + SLOT_SIZE)
     }
 }
 
@@ -73,12 +82,6 @@ impl Eq for QueuedMemoryTracker {}
 
 #[inline]
 fn cost(message: &Message, is_only_queue: bool) -> isize {
-    let bytes = if is_only_queue { unshared_cost(1, message.size()) } else { SLOT_SIZE };
+    let bytes = if is_only_queue { QueuedMemoryTracker::unshared_cost(1, message.size()) } else { SLOT_SIZE };
     bytes.cast_signed()
-}
-
-/// The memory of a queue of `messages` with a total size of `bytes`, if no other queue holds them.
-#[inline]
-pub(crate) fn unshared_cost(messages: usize, bytes: usize) -> usize {
-    bytes + messages * (MESSAGE_OVERHEAD + SLOT_SIZE)
 }

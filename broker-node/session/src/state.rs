@@ -50,14 +50,12 @@ impl SessionState {
         (self.queue.len(), self.queue.bytes())
     }
 
-    /// Returns the packet identifiers and [positions](Delivery::position) of the in-flight QoS 1 messages
-    /// that are stored in a log. They must be retransmitted with the same identifiers ([MQTT-4.4.0-1]).
-    pub fn unacknowledged(&self) -> impl Iterator<Item = (PacketId, u64)> {
+    /// Returns the in-flight messages in the order sent. They must be retransmitted with the same packet
+    /// identifiers ([MQTT-4.4.0-1]).
+    pub fn unacknowledged(&self) -> impl Iterator<Item = (PacketId, &Delivery)> {
         self.in_flight.iter().filter_map(|exchange| match &exchange.stage {
-            InFlightStage::Published(delivery) if delivery.qos() == QoS::AtLeastOnce => {
-                Some((exchange.packet_id, delivery.position()?))
-            }
-            InFlightStage::Published(_) | InFlightStage::Released => None,
+            InFlightStage::Published(delivery) => Some((exchange.packet_id, delivery)),
+            InFlightStage::Released => None,
         })
     }
 

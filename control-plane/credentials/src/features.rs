@@ -54,11 +54,13 @@ pub enum Feature {
     MemberSearch,
     /// The message log enforces configurable quotas, and evicts from the queues that are not being consumed.
     Quotas,
+    /// The message log orders a client's connections and wills, and stores copies of in-flight messages.
+    SessionOrdering,
 }
 
 impl Feature {
     /// All features that this release supports.
-    pub const ALL: [Feature; 18] = [
+    pub const ALL: [Feature; 19] = [
         Feature::LinkedCertificates,
         Feature::Mesh,
         Feature::TenantAdministrators,
@@ -77,6 +79,7 @@ impl Feature {
         Feature::WillAuthorization,
         Feature::MemberSearch,
         Feature::Quotas,
+        Feature::SessionOrdering,
     ];
 
     /// The feature's name, as stored, sent to other nodes and displayed.
@@ -100,6 +103,7 @@ impl Feature {
             Feature::WillAuthorization => "will-authorization",
             Feature::MemberSearch => "member-search",
             Feature::Quotas => "quotas",
+            Feature::SessionOrdering => "session-ordering",
         }
     }
 }

@@ -16,6 +16,8 @@ pub const WILLS_MAX: usize = 1000;
 
 /// The maximum number of queues in one [`EvictCommand`].
 pub const EVICTED_QUEUES_MAX: usize = 256;
+/// The maximum number of takeovers in one [`LogCommand::EndTakeovers`].
+pub const TAKEOVERS_MAX: usize = 256;
 
 /// The owner of a session. Client IDs are scoped to a device: another device that uses the same ID has a
 /// separate session.
@@ -31,6 +33,11 @@ pub struct Client<'b> {
     #[b(2)]
     pub id: &'b str,
 }
+
+/// An owned, opaque form of a [`Client`].
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(transparent)]
+pub struct ClientKey(#[cbor(n(0), with = "minicbor::bytes")] pub(crate) Vec<u8>);
 
 /// A session, as identified by the connection that currently owns it. Commands from an earlier connection are
 /// rejected.
@@ -142,7 +149,8 @@ pub enum LogCommand<'b> {
     /// it.
     #[n(15)]
     PublishShared(#[b(0)] SharedPublishCommand<'b>),
-    /// Queues the retained messages that a persistent session has read for a subscription.
+    /// Records how far a subscription of a persistent session has received its retained messages. Broker
+    /// nodes of release 0.2.0 also use it to queue those messages.
     #[n(16)]
     FetchRetained(#[b(0)] FetchRetainedCommand<'b>),
     /// Reports that a client is still connected, after its process was silent for so long that its clients
@@ -182,6 +190,81 @@ pub enum LogCommand<'b> {
     /// From the leader: evict the oldest messages of these queues, until their tenant is within its quota.
     #[n(23)]
     Evict(#[n(0)] EvictCommand),
+    /// Stores in-flight messages that no queue of the session holds. Needs [`UpgradeRule::Ordering`].
+    #[n(24)]
+    CopyInFlight(#[b(0)] CopyInFlightCommand<'b>),
+    /// From the leader: the nodes of these connections have not reported in time, so their wills fire. At
+    /// most [`TAKEOVERS_MAX`].
+    #[n(25)]
+    EndTakeovers(#[n(0)] Vec<Takeover>),
+    /// Removes a message from an offline member of a shared subscription, because a member without a
+    /// persistent session receives it. Needs [`UpgradeRule::Ordering`].
+    #[n(26)]
+    RemoveShared(#[b(0)] RemoveSharedCommand<'b>),
+}
+
+/// A connection whose client ID another connection has claimed.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Takeover {
+    /// The owner of the client ID.
+    #[n(0)]
+    pub client: ClientKey,
+    /// The position of the previous connection's claim.
+    #[n(1)]
+    pub claim: Position,
+}
+
+/// See [`LogCommand::CopyInFlight`].
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct CopyInFlightCommand<'b> {
+    /// The receiving session.
+    #[b(0)]
+    pub session: Session<'b>,
+    /// The messages. Those that [`LogCommand::Sent`] has not recorded are ignored.
+    #[b(1)]
+    pub copies: Vec<InFlightCopy<'b>>,
+    /// How far the session has received its retained messages, if the copies count as received.
+    #[b(2)]
+    pub cursors: Vec<RetainedCursor<'b>>,
+}
+
+/// The content of an in-flight message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct InFlightCopy<'b> {
+    /// As in [`InFlightMessage::message`].
+    #[n(0)]
+    pub position: Position,
+    /// The delivery, in the `revoq-message` wire format.
+    #[cbor(b(1), with = "minicbor::bytes")]
+    pub delivery: &'b [u8],
+}
+
+/// How far a subscription has received its retained messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct RetainedCursor<'b> {
+    /// The topic filter.
+    #[b(0)]
+    pub filter: &'b str,
+    /// The topic after which the remaining messages start, or `None` if none remain.
+    #[b(1)]
+    pub next: Option<&'b str>,
+}
+
+/// See [`LogCommand::RemoveShared`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct RemoveSharedCommand<'b> {
+    /// The name of the tenant.
+    #[b(0)]
+    pub tenant: &'b str,
+    /// As in [`SubscribeCommand::group`].
+    #[n(1)]
+    pub group: u64,
+    /// The number of the member's queue.
+    #[n(2)]
+    pub queue: Position,
+    /// The position of the message.
+    #[n(3)]
+    pub message: Position,
 }
 
 /// See [`LogCommand::Evict`].
@@ -219,6 +302,11 @@ pub enum UpgradeRule {
     /// applies.
     #[n(2)]
     Quotas = 2,
+    /// A claim is answered only after the client's previous connection has ended and its will has reached
+    /// every node, and a late claim or retained message does not affect a later connection. In-flight
+    /// messages survive UNSUBSCRIBE.
+    #[n(3)]
+    Ordering = 3,
 }
 
 /// See [`LogCommand::DecideWills`].
@@ -261,6 +349,10 @@ pub struct ClaimCommand<'b> {
     /// [`UpgradeRule::AuthorizeWills`].
     #[b(7)]
     pub denied_will: Option<Will<'b>>,
+    /// Under [`UpgradeRule::Ordering`], the outcome is [`Contested`](crate::Outcome::Contested) if the client
+    /// has a connection whose claim is after this position.
+    #[n(8)]
+    pub yields_after: Option<Position>,
 }
 
 /// Identifies a credential.
@@ -293,7 +385,7 @@ pub struct DetachCommand<'b> {
     #[n(2)]
     pub expiry_s: u32,
     /// Whether to discard the will, because the client disconnected cleanly or may no longer publish. After a
-    /// takeover, this command must arrive within one second, or the will is published.
+    /// takeover, the will is published unless this command arrives before the takeover ends.
     #[n(3)]
     pub is_will_void: bool,
     /// The total number of data streams that the session has opened, as known to this connection. Stream
@@ -354,6 +446,10 @@ pub struct PublishCommand<'b> {
     /// [`GROUPS_MAX`].
     #[n(4)]
     pub groups: Vec<u64>,
+    /// The publisher of a retained message and its claim, if it has no persistent session. Under
+    /// [`UpgradeRule::Ordering`], the message is rejected once that connection has ended.
+    #[b(5)]
+    pub claimant: Option<(Client<'b>, Position)>,
 }
 
 /// See [`LogCommand::PublishShared`].

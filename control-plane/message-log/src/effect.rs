@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use minicbor::{Decode, Encode};
 
-use crate::{Position, Process};
+use crate::{ClientKey, Position, Process};
 
 /// An event that the leader must act on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,14 +64,15 @@ pub enum Effect {
         /// The position of the previous connection's claim.
         claim: Position,
     },
-    /// The node of a connection that was taken over has sent its final report. Holds the position of that
-    /// connection's claim.
+    /// The takeover of a connection has ended, with or without its node's final report. Holds the position of
+    /// that connection's claim.
     Parted(Position),
-    /// The will at this position awaits [`crate::LogCommand::DecideWills`]. Until the will is decided, this
-    /// effect is emitted before the response to each claim of the same client ID.
+    /// The response that follows, to a claim of this client, must wait for [`Effect::HandoverEnded`].
+    HandoverPending(ClientKey),
+    /// Nothing that this client's earlier connections have caused is outstanding.
+    HandoverEnded(ClientKey),
+    /// The will at this position awaits [`crate::LogCommand::DecideWills`].
     WillPending(Position),
-    /// These wills are no longer pending.
-    WillsDecided(Vec<Position>),
     /// The entry dropped messages of a tenant because of a quota or low disk space.
     Dropped {
         /// The name of the tenant.
@@ -83,6 +84,8 @@ pub enum Effect {
     },
     /// A will was published to persistent sessions. A broker node must publish it to all other subscribers.
     Will {
+        /// The client that left the will, if it is known.
+        author: Option<ClientKey>,
         /// The name of the tenant.
         tenant: String,
         /// The position of the will in the log.
@@ -147,4 +150,8 @@ pub enum Outcome {
     /// A leader command has more work to do, and must be submitted again.
     #[n(9)]
     More,
+    /// The claim had no effect, because another connection may be newer. The node repeats it without
+    /// [`yields_after`](crate::ClaimCommand::yields_after) if its own client is still connected.
+    #[n(10)]
+    Contested,
 }

@@ -6,6 +6,8 @@
 //! | `S` | device, client ID | [`crate::records::SessionRow`] |
 //! | `P` | session | [`crate::records::DeliveryProgressRow`], for persistent sessions |
 //! | `W` | claim | [`crate::records::WillRow`] after a takeover, until the old node reports |
+//! | `H` | device, client ID | the positions of the takeovers and wills that a claim must wait for |
+//! | `K` | session, position | the copy of an in-flight message, as a delivery in wire format |
 //! | `I` | session, packet identifier | empty; a QoS 2 publish that awaits PUBREL |
 //! | `U` | session, filter | [`SubscriptionRow`](crate::records::SubscriptionRow) |
 //! | `F` | filter | [`QueueRow`](crate::records::QueueRow) |
@@ -109,6 +111,16 @@ pub(crate) fn takeover_will(tenant: &str, claim: Position) -> Vec<u8> {
     of_tenant(tenant, b'W', &[&number(claim)])
 }
 
+/// The key of the handover of the client with this session key.
+pub(crate) fn handover(session: &[u8]) -> Result<Vec<u8>, ReadError> {
+    let tenant = tenant(session)?;
+    Ok(of_tenant(tenant, b'H', &[session.get(tenant.len() + 2..).unwrap_or_default()]))
+}
+
+pub(crate) fn in_flight_copy(tenant: &str, session: Position, message: Position) -> Vec<u8> {
+    of_tenant(tenant, b'K', &[&number(session), &number(message)])
+}
+
 pub(crate) fn received(tenant: &str, session: Position, packet_id: u16) -> Vec<u8> {
     of_tenant(tenant, b'I', &[&number(session), &packet_id.to_be_bytes()])
 }
@@ -156,6 +168,11 @@ pub(crate) fn groups(tenant: &str) -> Vec<u8> {
 
 pub(crate) fn member(tenant: &str, group: u64, queue: Position) -> Vec<u8> {
     of_tenant(tenant, b'B', &[&group.to_be_bytes(), &number(queue)])
+}
+
+/// The prefix of the members of a shared subscription.
+pub(crate) fn members(tenant: &str, group: u64) -> Vec<u8> {
+    of_tenant(tenant, b'B', &[&group.to_be_bytes()])
 }
 
 /// The key that marks a member of a shared subscription as connected.

@@ -2,7 +2,7 @@
 
 use minicbor::{Decode, Encode};
 
-use crate::command::{Fingerprint, InFlightMessage};
+use crate::command::{ClientKey, Fingerprint, InFlightMessage};
 use crate::{Position, Process};
 
 /// A client ID and its session.
@@ -46,7 +46,7 @@ pub(crate) struct SessionRow {
 /// A will that has not fired yet.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct WillRow {
-    /// The message, in wire format.
+    /// The message, in wire format. Empty if a connection without a will was taken over.
     #[cbor(n(0), with = "minicbor::bytes")]
     pub(crate) message: Vec<u8>,
     /// The will delay, in seconds after the connection ends.
@@ -59,6 +59,9 @@ pub(crate) struct WillRow {
     /// session row then describes the new connection.
     #[n(3)]
     pub(crate) author: Option<WillAuthor>,
+    /// Set if the takeover ended the session: the identifiers of the QoS 2 messages that it had received.
+    #[n(4)]
+    pub(crate) received: Option<Vec<u16>>,
 }
 
 /// The client that left a will.
@@ -100,6 +103,9 @@ pub(crate) struct UnconfirmedWillRow<'b> {
     /// When the will was published, in ms.
     #[n(2)]
     pub(crate) since: u64,
+    /// Recorded under [`UpgradeRule::Ordering`](crate::UpgradeRule::Ordering).
+    #[n(3)]
+    pub(crate) author: Option<ClientKey>,
 }
 
 /// The delivery progress of a persistent session.
@@ -128,6 +134,9 @@ pub(crate) struct DeliveryProgressRow {
     /// Recorded under [`UpgradeRule::Quotas`](crate::UpgradeRule::Quotas).
     #[n(6)]
     pub(crate) activity: Option<ConsumerActivity>,
+    /// The position and length of each in-flight message that has a copy. Absent if there is none.
+    #[n(7)]
+    pub(crate) copies: Option<Vec<(Position, u64)>>,
 }
 
 /// Whether a persistent session consumes its messages.
@@ -215,6 +224,14 @@ pub(crate) struct QueueRow {
     /// Added at the first use of the queue under [`UpgradeRule::Quotas`](crate::UpgradeRule::Quotas).
     #[n(6)]
     pub(crate) counters: Option<QueueCounters>,
+}
+
+impl QueueRow {
+    /// The session of the member that owns this queue. `None` for a former member, whose queue no longer
+    /// holds messages that its client may have received.
+    pub(crate) fn member(&self) -> Option<Position> {
+        self.only.filter(|_| self.subscribers > 0)
+    }
 }
 
 /// The byte counts and drops of a queue. See [`crate::backlog`].

@@ -124,6 +124,11 @@ impl<'a> LogEntryTransaction<'a> {
         self.pending.put(key, self.buffer.clone());
     }
 
+    /// Writes a row that is not encoded as CBOR.
+    pub(crate) fn put_bytes(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        self.pending.put(key, value);
+    }
+
     /// Writes an index entry, which has a key and no value.
     pub(crate) fn mark(&mut self, key: Vec<u8>) {
         self.pending.put(key, Vec::new());

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use revoq_credentials::{
-    AdmissionVerdict, DeviceName, Principal, RejectionCause, SecretKind, SessionStorageMode, State,
-    TenantName, TransportCredential,
+    AdmissionVerdict, DeviceName, Principal, RejectionCause, SecretKind, State, TenantName,
+    TransportCredential,
 };
 use revoq_mqtt::{ClientId, ReasonCode};
-use revoq_session::{AcceptOptions, AdmissionDecision, ConnectRequest, SessionState, map_will};
+use revoq_session::{AcceptOptions, AdmissionDecision, ConnectRequest, map_will};
 use rustls::CertificateError;
 use tokio::time::Instant;
 
@@ -22,7 +22,7 @@ use crate::access::{
 use crate::clock::{self, ClockReading};
 use crate::messages::ClientSubscriptions;
 use crate::messages::log_client::{ClaimError, ClaimRequest};
-use crate::messages::sessions::ClientIdBusy;
+use crate::messages::sessions::{ClaimedSession, IsAbandoned};
 use crate::transport::{HandshakeIdentity, PeerInfo, TopicToken, TopicTokenRestriction};
 
 /// How long to wait for a credential change to reach this node. If the change takes longer to arrive, the
@@ -81,7 +81,7 @@ pub(super) struct AdmittedClient {
 /// `owner` is set to the client's device if that is known, even if the client is rejected.
 pub(super) async fn admit(
     server: &MqttServer,
-    peer_info: &PeerInfo,
+    (peer_info, is_abandoned): (&PeerInfo, IsAbandoned<'_>),
     request: &ConnectRequest,
     auth_method: AuthMethod,
     required: Option<TopicToken>,
@@ -133,21 +133,14 @@ pub(super) async fn admit(
         server.metrics.denials.connect.inc();
         return Err(ConnectRejection::new(ReasonCode::NotAuthorized, "connection denied by policy"));
     }
-    let (subscriptions, session) = match entry.storage {
-        SessionStorageMode::Node => {
-            let claimed = server.sessions.claim(entry, request.clean_start, rights).await;
-            claimed.map_err(|ClientIdBusy| busy())?
-        }
-        SessionStorageMode::Replicated => {
-            claim_logged(server, &registered, request, revision, rights).await?
-        }
-    };
+    let (subscriptions, session) =
+        claim(server, (&registered, is_abandoned), request, revision, rights).await?;
     // A client that was denied while it claimed its client ID is not accepted, so it does not count as usage.
     if registered.entry().gate.is_open() {
         access.usage.record(&registered.entry().principal, now.boot);
     }
     let topic_maps = subscriptions.rights.topic_maps().clone();
-    let is_logged = subscriptions.claim.as_ref().is_some_and(|held| held.is_persistent());
+    let is_logged = subscriptions.has_queue();
     let accept =
         AcceptOptions { client_id: assigned, session, topic_maps, is_logged, ..AcceptOptions::default() };
     Ok(AdmittedClient { registered, subscriptions, policy_version, accept })
@@ -195,22 +188,15 @@ fn check_service(server: &MqttServer, now: ClockReading) -> Result<(), ConnectRe
     ))
 }
 
-fn busy() -> ConnectRejection {
-    ConnectRejection::new(
-        ReasonCode::ServerBusy,
-        "the previous connection with this client ID is still closing",
-    )
-}
-
-/// Claims the client ID in the message log. If the log knows of a credential change that this node has not
-/// yet received, re-evaluates the client and retries once.
-async fn claim_logged(
+/// Claims the client ID. If storage knows of a credential change that this node has not yet received,
+/// re-evaluates the client and retries once.
+async fn claim(
     server: &MqttServer,
-    registered: &RegistrationGuard,
+    (registered, is_abandoned): (&RegistrationGuard, IsAbandoned<'_>),
     request: &ConnectRequest,
     revision: u64,
     rights: ClientRights,
-) -> Result<(ClientSubscriptions, Option<Box<SessionState>>), ConnectRejection> {
+) -> Result<ClaimedSession, ConnectRejection> {
     let (clean_start, expiry_s) = (request.clean_start, request.session_expiry_s);
     let will = request.will.clone().and_then(|will| map_will(rights.topic_maps(), will));
     let client_id = registered.entry().client_id.as_bytes();
@@ -218,9 +204,10 @@ async fn claim_logged(
         .as_ref()
         .is_some_and(|will| !will.topic().is_reserved_for(client_id) && rights.may_publish(will));
     let will = will.map(|will| (will, request.will_delay_s));
-    let mut claim_request = ClaimRequest { clean_start, expiry_s, revision, will, is_will_allowed };
+    let mut claim_request =
+        ClaimRequest { clean_start, expiry_s, revision, will, is_will_allowed, yields_after: None };
     let mut claimed =
-        server.sessions.claim_replicated(registered.entry(), claim_request.clone(), rights.clone()).await;
+        server.sessions.claim(registered.entry(), claim_request.clone(), rights.clone(), is_abandoned).await;
     if matches!(claimed, Err(ClaimError::CredentialsChanged)) {
         let is_later = || server.access.view.load().revision().0 > revision;
         let end = Instant::now() + REVISION_WAIT_TIMEOUT;
@@ -228,10 +215,17 @@ async fn claim_logged(
             tokio::time::sleep(REVISION_POLL_INTERVAL).await;
         }
         claim_request.revision = check_against_view(server, registered)?;
-        claimed = server.sessions.claim_replicated(registered.entry(), claim_request, rights).await;
+        claimed = server.sessions.claim(registered.entry(), claim_request, rights, is_abandoned).await;
     }
     claimed.map_err(|why| match why {
-        ClaimError::Busy => busy(),
+        ClaimError::Busy => ConnectRejection::new(
+            ReasonCode::ServerBusy,
+            "the previous connection with this client ID is still closing",
+        ),
+        ClaimError::Contested => ConnectRejection::new(
+            ReasonCode::ServerBusy,
+            "the client closed this connection before CONNACK, and has another one",
+        ),
         ClaimError::NoResponse => {
             ConnectRejection::new(ReasonCode::ServerUnavailable, "the message log is not responding")
         }

@@ -20,7 +20,10 @@ impl MqttConnection {
     pub(super) fn report_backlog(&self) {
         let Some(accepted) = &self.accepted else { return };
         let reported = &accepted.registered.entry().queue_memory;
-        let (before, now) = (reported.load(Ordering::Relaxed), self.session.queue_memory());
+        let (before, now) = (
+            reported.load(Ordering::Relaxed),
+            self.session.queue_memory() + accepted.subscriptions.held_memory(),
+        );
         if now != before {
             reported.store(now, Ordering::Relaxed);
         }

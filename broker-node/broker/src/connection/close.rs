@@ -9,6 +9,7 @@ use revoq_credentials::will::WillDenial;
 use revoq_mqtt::ReasonCode;
 use revoq_session::{CloseCause, CloseReason, SessionOutput};
 
+use super::effects::unrouted;
 use super::{AcceptedClient, ConnectionEvent, MqttConnection};
 use crate::access::DisconnectCause;
 use crate::clock;
@@ -27,9 +28,8 @@ impl MqttConnection {
         let reason = match event {
             ConnectionEvent::Closed(reason) => Some(reason),
             ConnectionEvent::Shut(why) => self.cut(why),
-            ConnectionEvent::Connect(_) | ConnectionEvent::FirstTopic(_) | ConnectionEvent::WriteFailed => {
-                None
-            }
+            ConnectionEvent::WriteFailed => self.close_reason(),
+            ConnectionEvent::Connect(_) | ConnectionEvent::FirstTopic(_) => None,
         };
         if let Some(reason) = &reason {
             self.record_authentication_failure(&reason.cause);
@@ -63,18 +63,14 @@ impl MqttConnection {
         if is_truncated {
             self.session.write_buffer().clear();
         }
+        self.close_reason()
+    }
+
+    /// Returns the last output of a session that has ended. Earlier requests have no effect.
+    fn close_reason(&mut self) -> Option<CloseReason> {
         loop {
-            match self.session.poll_output()? {
-                SessionOutput::Closed(reason) => return Some(reason),
-                SessionOutput::Authenticate(_)
-                | SessionOutput::Connect(_)
-                | SessionOutput::FirstTopic(_)
-                | SessionOutput::Publish { .. }
-                | SessionOutput::Subscribe { .. }
-                | SessionOutput::Unsubscribe { .. }
-                | SessionOutput::Sending(_)
-                | SessionOutput::Received(_)
-                | SessionOutput::Released(_) => {}
+            if let SessionOutput::Closed(reason) = self.session.poll_output()? {
+                return Some(reason);
             }
         }
     }
@@ -93,9 +89,15 @@ impl MqttConnection {
     /// Removes the client from the registry and router, or leaves its persistent session there. Publishes or
     /// schedules its will.
     fn detach(&mut self, reason: Option<CloseReason>, why: Option<DisconnectCause>) {
-        self.end_log();
-        let Some(AcceptedClient { registered, subscriptions, .. }) = self.accepted.take() else { return };
+        let Some(AcceptedClient { registered, mut subscriptions, effects, .. }) = self.accepted.take() else {
+            return;
+        };
         let entry = registered.entry();
+        subscriptions.close(
+            entry,
+            &mut self.session,
+            reason.as_ref().and_then(|reason| reason.session.as_deref()),
+        );
         // Shut the gate after a clean disconnect too, because nothing would read messages posted from now on.
         entry.gate.shut(DisconnectCause::AdminDisconnect);
         if let Some(mut reason) = reason {
@@ -107,7 +109,7 @@ impl MqttConnection {
             {
                 self.server.metrics.dropped_wills(WillDenial::Credential).inc();
             }
-            self.server.sessions.detach(entry, subscriptions, reason);
+            self.server.sessions.detach(entry, (subscriptions, unrouted(effects)), reason);
         } else {
             self.server.sessions.end(entry, subscriptions, None, Vec::new());
         }

@@ -4,9 +4,10 @@ mod admission;
 mod authenticate;
 mod backlog;
 mod close;
+mod effects;
 mod final_input;
 mod login;
-mod message_log;
+
 mod responses;
 mod rights;
 mod run;
@@ -41,8 +42,8 @@ use crate::transport::{
 };
 use admission::{AdmittedClient, admit};
 use authenticate::EnhancedAuthentication;
+use effects::Effects;
 use login::AuthMethod;
-use message_log::MessageLogState;
 use responses::DeferredResponse;
 
 /// The state shared by all client connections of a node.
@@ -113,10 +114,10 @@ struct MqttConnection {
     peer_info: Option<Arc<PeerInfo>>,
     /// Present during enhanced authentication.
     authentication: Option<Box<EnhancedAuthentication>>,
-    /// Responses that are waiting for other nodes.
+    /// Responses that are waiting for storage or for other nodes.
     responses: Vec<DeferredResponse>,
-    /// Present if the client's session is in the message log.
-    log: Option<Box<MessageLogState>>,
+    /// Whether the last read was skipped because of backpressure.
+    was_backpressured: bool,
 }
 
 /// A timer that fires at `at`, in milliseconds on the boot clock.
@@ -131,6 +132,7 @@ struct ConnectionTimer {
 struct AcceptedClient {
     registered: RegistrationGuard,
     subscriptions: ClientSubscriptions,
+    effects: Effects,
     /// The policy change count at which the client's rights were evaluated.
     policy_version: u64,
     /// A pending lookup of client details that new policies need.
@@ -215,7 +217,7 @@ impl MqttConnection {
             peer_info: Some(peer_info),
             authentication: None,
             responses: Vec::new(),
-            log: None,
+            was_backpressured: false,
         }
     }
 
@@ -254,13 +256,21 @@ impl MqttConnection {
         auth_method: AuthMethod,
         required: Option<TopicToken>,
     ) -> AdmissionDecision {
-        let mut owner = None;
-        match admit(&self.server, peer_info, request, auth_method, required, &mut owner).await {
+        let (mut owner, server) = (None, self.server.clone());
+        // A client that authenticates with its first topic has already sent more than CONNECT.
+        let is_waiting = !matches!(auth_method, AuthMethod::TopicToken(_));
+        let is_abandoned = &mut || is_waiting && self.is_abandoned();
+        match admit(&server, (peer_info, is_abandoned), request, auth_method, required, &mut owner).await {
             Ok(AdmittedClient { registered, subscriptions, policy_version, accept }) => {
                 self.server.metrics.admitted.inc();
-                self.log = subscriptions.claim.as_ref().map(|_| Box::default());
-                self.accepted =
-                    Some(AcceptedClient { registered, subscriptions, policy_version, details_lookup: None });
+                let effects = Effects::default();
+                self.accepted = Some(AcceptedClient {
+                    registered,
+                    subscriptions,
+                    effects,
+                    policy_version,
+                    details_lookup: None,
+                });
                 AdmissionDecision::Accept(accept)
             }
             Err(rejection) => {

@@ -1,109 +1,61 @@
-//! Responses to the client that are deferred until another node has acted. Other processing continues in the
+//! Responses to the client that wait for storage or for other nodes. Other processing continues in the
 //! meantime, and PUBACK packets are still sent in message order.
 
+use std::future::ready;
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use revoq_mqtt::{PacketId, ReasonCode, TopicFilter};
-use revoq_session::{PublishAckToken, StreamId};
+use revoq_mqtt::ReasonCode;
+use revoq_session::PublishAckToken;
 
 use super::MqttConnection;
 use super::run::MadeProgress;
+use crate::access::DisconnectCause;
 use crate::clock::{self, ClockReading};
-use crate::messages::log_client::PublishAcknowledgement;
+use crate::messages::{ExchangeUpdate, PendingAcknowledgement, PublishAcknowledgement};
+
+/// Resolves to the result for the session, or to `None` if another connection has the session.
+pub(super) type DeferredResponse = BoxFuture<'static, Option<ResultForSession>>;
 
 /// A result to pass to the session.
 pub(super) enum ResultForSession {
-    Published(PublishAckToken, ReasonCode),
-    /// The outcome of a PUBLISH that went to the message log.
-    Logged(Option<PublishAckToken>, PublishAcknowledgement),
-    /// A SUBACK, and the filters to roll back because the message log rejected them.
-    Subscribed(StreamId, PacketId, Vec<ReasonCode>, Vec<TopicFilter>),
-    Unsubscribed(StreamId, PacketId, Vec<ReasonCode>),
-    /// The log has recorded the packet identifiers for these outgoing messages.
-    Sending(Vec<PacketId>),
-    /// The log has recorded that the client received these messages.
-    Received(Vec<PacketId>),
-    /// The log has released the packet identifiers of these incoming messages.
-    Released(Vec<PacketId>),
-}
-
-/// A deferred response.
-pub(super) enum DeferredResponse {
-    /// Waits until other nodes have been notified. The response is taken out on delivery.
-    After(BoxFuture<'static, ()>, Option<ResultForSession>),
-    /// Waits for the message log's result. The future yields `None` if the connection has ended.
-    Logged { response: BoxFuture<'static, Option<ResultForSession>>, is_suback: bool },
-}
-
-impl DeferredResponse {
-    /// Creates a response, other than SUBACK, that depends on the message log.
-    pub(super) fn logged(response: BoxFuture<'static, Option<ResultForSession>>) -> DeferredResponse {
-        DeferredResponse::Logged { response, is_suback: false }
-    }
-
-    fn is_suback(&self) -> bool {
-        match self {
-            DeferredResponse::After(_, response) => {
-                matches!(response, Some(ResultForSession::Subscribed(..)))
-            }
-            DeferredResponse::Logged { is_suback, .. } => *is_suback,
-        }
-    }
-
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<ResultForSession>> {
-        match self {
-            DeferredResponse::After(until, response) => until.poll_unpin(cx).map(|()| response.take()),
-            DeferredResponse::Logged { response, .. } => response.poll_unpin(cx),
-        }
-    }
+    /// The outcome of a PUBLISH, which has no token at QoS 0.
+    Published(Option<PublishAckToken>, PublishAcknowledgement),
+    /// Storage has recorded this step.
+    Recorded(ExchangeUpdate),
 }
 
 impl MqttConnection {
-    /// Delivers a response immediately, or once `until` completes.
-    pub(super) fn respond(
+    /// Acknowledges a routed message once its outcome is known.
+    #[inline]
+    pub(super) fn respond_to_publish(
         &mut self,
         now: ClockReading,
-        response: ResultForSession,
-        until: Option<BoxFuture<'static, ()>>,
+        token: Option<PublishAckToken>,
+        acknowledgement: PendingAcknowledgement,
     ) {
-        match until {
-            None => self.deliver_response(now, response),
-            Some(until) => self.responses.push(DeferredResponse::After(until, Some(response))),
-        }
-    }
-
-    fn deliver_response(&mut self, now: ClockReading, response: ResultForSession) {
-        let tick = clock::tick(now);
-        match response {
-            ResultForSession::Published(token, reason) => self.session.handle_published(tick, token, reason),
-            ResultForSession::Logged(token, acknowledgement) => self.acknowledge(now, token, acknowledgement),
-            ResultForSession::Subscribed(stream, packet_id, reasons, rejected) => {
-                if let Some(accepted) = self.accepted.as_mut().filter(|_| !rejected.is_empty()) {
-                    accepted.subscriptions.remove(&rejected);
+        let published = move |acknowledgement| Some(ResultForSession::Published(token, acknowledgement));
+        match acknowledgement {
+            PendingAcknowledgement::Now(PublishAcknowledgement::Accepted(reason)) => {
+                if let Some(token) = token {
+                    self.has_posted |= reason == ReasonCode::Success;
+                    self.session.handle_published(clock::tick(now), token, reason);
                 }
-                self.session.handle_subscribed(tick, stream, packet_id, reasons);
             }
-            ResultForSession::Unsubscribed(stream, packet_id, reasons) => {
-                self.session.handle_unsubscribed(tick, stream, packet_id, reasons);
-            }
-            ResultForSession::Sending(packet_ids) => {
-                packet_ids.into_iter().for_each(|packet_id| self.session.handle_sending(tick, packet_id));
-            }
-            ResultForSession::Received(packet_ids) => {
-                packet_ids.into_iter().for_each(|packet_id| self.session.handle_received(tick, packet_id));
-            }
-            ResultForSession::Released(packet_ids) => {
-                packet_ids.into_iter().for_each(|packet_id| self.session.handle_released(tick, packet_id));
-            }
+            // This outcome may end the connection, so earlier messages are acknowledged first.
+            PendingAcknowledgement::Now(other) => self.responses.push(ready(published(other)).boxed()),
+            PendingAcknowledgement::Later(later) => self.responses.push(later.map(published).boxed()),
         }
     }
 
-    /// Returns whether a SUBACK is pending. Retained messages must follow the SUBACK, because devices expect
-    /// it to be the next packet. The order is then the same as when no other node has to be notified.
-    pub(super) fn has_pending_suback(&self) -> bool {
-        self.responses.iter().any(DeferredResponse::is_suback)
+    /// Continues QoS 2 exchanges once storage has recorded a step.
+    pub(super) fn record(&mut self, now: ClockReading, update: ExchangeUpdate) {
+        let Some(client) = &mut self.accepted else { return };
+        let recorded = client.subscriptions.record(&update, &mut self.session, clock::tick(now));
+        self.responses.push(
+            recorded.map(|is_recorded| is_recorded.then_some(ResultForSession::Recorded(update))).boxed(),
+        );
     }
 
     /// Delivers the responses that are ready.
@@ -113,21 +65,71 @@ impl MqttConnection {
         }
         let mut responses = std::mem::take(&mut self.responses);
         let before = responses.len();
-        responses.retain_mut(|deferred| match deferred.poll(cx) {
-            Poll::Pending => true,
-            Poll::Ready(response) => {
-                if let Some(response) = response {
-                    self.deliver_response(now, response);
-                }
-                false
-            }
+        responses.retain_mut(|deferred| {
+            let Poll::Ready(response) = deferred.poll_unpin(cx) else { return true };
+            response.into_iter().for_each(|response| self.deliver_response(now, response));
+            false
         });
         let is_progress = responses.len() < before;
         if !responses.is_empty() {
-            // Delivering a response may have queued more.
-            responses.append(&mut self.responses);
             self.responses = responses;
         }
         is_progress
+    }
+
+    fn deliver_response(&mut self, now: ClockReading, response: ResultForSession) {
+        let (session, tick) = (&mut self.session, clock::tick(now));
+        match response {
+            ResultForSession::Published(token, acknowledgement) => {
+                self.acknowledge(now, token, acknowledgement);
+            }
+            ResultForSession::Recorded(ExchangeUpdate::Sending(exchanges)) => {
+                exchanges.into_iter().for_each(|(packet_id, _)| session.handle_sending(tick, packet_id));
+            }
+            ResultForSession::Recorded(ExchangeUpdate::Received(packet_ids)) => {
+                packet_ids.into_iter().for_each(|packet_id| session.handle_received(tick, packet_id));
+            }
+            ResultForSession::Recorded(ExchangeUpdate::Released(packet_ids)) => {
+                packet_ids.into_iter().for_each(|packet_id| session.handle_released(tick, packet_id));
+            }
+        }
+    }
+
+    fn acknowledge(
+        &mut self,
+        now: ClockReading,
+        token: Option<PublishAckToken>,
+        acknowledgement: PublishAcknowledgement,
+    ) {
+        let Some(entry) = self.accepted.as_ref().map(|accepted| accepted.registered.entry()) else { return };
+        let reason = match acknowledgement {
+            PublishAcknowledgement::Accepted(reason) => reason,
+            PublishAcknowledgement::TakenOver => return,
+            PublishAcknowledgement::LogReplaced => {
+                return self.server.shut(entry, DisconnectCause::LogReplaced);
+            }
+            PublishAcknowledgement::Refused(reason, cause) => {
+                let limits = &self.server.metrics.limits;
+                let is_full = reason == ReasonCode::QuotaExceeded;
+                let refusals = if is_full { &limits.log_quota } else { &limits.log_message_size };
+                refusals.inc();
+                if token.is_none() || !entry.version.is_v5() {
+                    // The reason cannot be sent to the client, so record it for the operator.
+                    let device =
+                        entry.principal.device.clone().map(|name| (entry.principal.tenant.clone(), name));
+                    self.record_rejection(entry.address, Some(&entry.client_id), cause, device);
+                    if token.is_some() {
+                        // In MQTT 3, any acknowledgement means success. Unlike a cut, closing the connection
+                        // this way still sends the acknowledgements of earlier messages.
+                        self.session.handle_eof(clock::tick(now));
+                    }
+                    return;
+                }
+                reason
+            }
+        };
+        if let Some(token) = token {
+            self.session.handle_published(clock::tick(now), token, reason);
+        }
     }
 }

@@ -47,7 +47,7 @@ impl MqttConnection {
     fn reevaluate_rights(&mut self, now: ClockReading) -> bool {
         let access = &self.server.access;
         let changes = access.policy_changes();
-        let Some(AcceptedClient { registered, subscriptions, policy_version, details_lookup }) =
+        let Some(AcceptedClient { registered, subscriptions, policy_version, details_lookup, .. }) =
             &mut self.accepted
         else {
             return true;
@@ -106,9 +106,7 @@ impl MqttConnection {
         let may_receive = |delivery: &Delivery| subscriptions.rights.may_receive(delivery);
         let mut withdrawn = self.session.handle_withdrawn(clock::tick(now), &filters, &may_receive);
         withdrawn.extend(entry.mailbox.withdraw(may_receive));
-        if let Some(reader) = subscriptions.claim.as_ref().and_then(|held| held.queue_reader()) {
-            reader.retain_authorized(may_receive);
-        }
+        withdrawn.extend(subscriptions.withdraw_unauthorized());
         for delivery in &withdrawn {
             subscriptions.abandon(delivery);
         }
@@ -128,15 +126,9 @@ impl MqttConnection {
             let Some(accepted) = &self.accepted else { return };
             accepted.registered.entry().mailbox.take(deliveries);
         }
+        let Some(client) = &mut self.accepted else { return deliveries.clear() };
         for delivery in deliveries.drain(..) {
-            if !self.is_in_order(&delivery) {
-                continue;
-            }
-            self.session.handle_delivery(clock::tick(now), &delivery);
-            if self.session.is_closed() {
-                // The session's queue is full, so this message and all that follow are dropped.
-                self.server.metrics.dropped.inc();
-            }
+            client.subscriptions.deliver_live(&mut self.session, clock::tick(now), delivery);
         }
     }
 }

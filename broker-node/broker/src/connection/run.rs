@@ -5,23 +5,22 @@ use std::cell::RefCell;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use futures_util::FutureExt;
-use revoq_mqtt::{PacketId, QoS, ReasonCode};
+
+use revoq_mqtt::PacketType;
 use revoq_session::{Delivery, LimitCounters, SessionOutput, StreamId};
 use tokio::runtime::Handle;
 use tokio::task::coop::has_budget_remaining;
 use tokio::time::Instant;
 
-use super::message_log::suback_when_logged;
-use super::responses::{DeferredResponse, ResultForSession};
-use super::{AcceptedClient, ConnectionEvent, ConnectionTimer, MqttConnection};
+use super::effects::ClientRequest;
+use super::{ConnectionEvent, ConnectionTimer, MqttConnection};
 use crate::access::DisconnectCause;
 use crate::clock::{self, ClockReading};
-use crate::messages::SubscribeOutcome;
+use crate::messages::ExchangeUpdate;
 
 const READ_SIZE: usize = 16 * 1024;
 /// The maximum number of rounds before yielding to other tasks.
@@ -95,16 +94,19 @@ impl MqttConnection {
             if let Some(event) = self.drain_outputs(now) {
                 return Poll::Ready(event);
             }
-            let fetched = self.take_retained(now);
-            let responded =
-                self.poll_authentication(cx, now) | self.poll_log(cx, now) | self.poll_responses(cx, now);
+            let applied = match self.poll_effects(cx, now) {
+                Ok(applied) => applied,
+                Err(event) => return Poll::Ready(event),
+            };
+            let fetched = self.poll_storage(cx, now);
+            let responded = applied | self.poll_authentication(cx, now) | self.poll_responses(cx, now);
             is_stalled |= !self.session.wants_bytes();
             if read.is_ok() && self.should_yield() {
                 // Yield to the tasks that are ready.
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            let written = self.poll_write(cx);
+            let written = self.poll_write(cx, now);
             let fired = self.poll_timer(cx, now);
             match (read, written) {
                 (Ok(read), Ok(written)) => {
@@ -163,7 +165,7 @@ impl MqttConnection {
         entry.gate.shut_by()
     }
 
-    fn drain_mailbox(&mut self, now: ClockReading) {
+    pub(super) fn drain_mailbox(&mut self, now: ClockReading) {
         // Once the session is closed, leave messages in the mailbox for the persistent session to collect.
         if self.session.is_closed() {
             return;
@@ -175,34 +177,27 @@ impl MqttConnection {
         });
     }
 
-    /// Delivers retained messages at the client's pace, reading a page once the client has taken the previous
-    /// page.
-    fn take_retained(&mut self, now: ClockReading) -> MadeProgress {
-        if self.has_pending_suback() {
-            return false;
-        }
-        DELIVERIES.with_borrow_mut(|deliveries| {
-            let Some(accepted) = &mut self.accepted else { return false };
-            let flows = |stream| self.session.wants_stream_deliveries(stream);
-            let fetched = accepted.subscriptions.read_retained(clock::tick(now), flows, deliveries);
-            self.deliver_to_session(now, deliveries);
-            fetched
-        })
+    /// Reads retained and queued messages at the client's pace, and passes on the session's progress.
+    fn poll_storage(&mut self, cx: &mut Context<'_>, now: ClockReading) -> MadeProgress {
+        let delivered = self.deliver_stored(now);
+        let Some(client) = &mut self.accepted else { return false };
+        let read = client.subscriptions.poll_storage(cx, &mut self.session);
+        client.subscriptions.collect_progress(&mut self.session, clock::tick(now));
+        delivered || read
     }
 
-    /// Returns whether there is now room for pending retained or stored messages.
-    pub(super) fn wants_retained(&mut self) -> bool {
-        if self.can_deliver_from_log() {
-            return true;
-        }
-        let Some(accepted) = self.accepted.as_ref().filter(|_| !self.has_pending_suback()) else {
-            return false;
-        };
-        accepted.subscriptions.awaits_retained(|stream| self.session.wants_stream_deliveries(stream))
+    /// Passes retained and queued messages to the session while it has room. Writing makes room, and nothing
+    /// else wakes the task if the client sends no acknowledgement.
+    pub(super) fn deliver_stored(&mut self, now: ClockReading) -> MadeProgress {
+        self.ensure_rights_current(now)
+            && self.accepted.as_mut().is_some_and(|client| {
+                client.subscriptions.deliver_stored(&mut self.session, clock::tick(now))
+            })
     }
 
     pub(super) fn poll_read(&mut self, cx: &mut Context<'_>, now: ClockReading) -> io::Result<MadeProgress> {
-        if self.is_backpressured() || !self.session.wants_bytes() {
+        self.was_backpressured = self.is_backpressured();
+        if self.was_backpressured || !self.session.wants_bytes() {
             return Ok(false);
         }
         match self.read_once(cx) {
@@ -216,6 +211,23 @@ impl MqttConnection {
             // EOF or error is seen again after the preceding data has been handled.
             Poll::Ready(Ok(_)) => Ok(self.read_once(cx).is_ready()),
         }
+    }
+
+    /// Whether the client has closed its connection, and sent at most a DISCONNECT after its CONNECT.
+    pub(super) fn is_abandoned(&mut self) -> bool {
+        // The first read may return the DISCONNECT.
+        for _ in 0..2 {
+            if self.unread.first().is_some_and(|first| PacketType::of(*first) != Some(PacketType::Disconnect))
+            {
+                return false;
+            }
+            match self.read_once(&mut Context::from_waker(Waker::noop())) {
+                Poll::Pending => return false,
+                Poll::Ready(Ok(1..)) => {}
+                Poll::Ready(Ok(0) | Err(_)) => return true,
+            }
+        }
+        false
     }
 
     fn read_once(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
@@ -241,7 +253,7 @@ impl MqttConnection {
     ) -> Option<ConnectionEvent> {
         loop {
             // Update the rights before parsing, because a topic map change affects the topics of later input.
-            if !self.ensure_rights_current(now) || self.waits_for_log() {
+            if !self.ensure_rights_current(now) || self.is_backpressured() {
                 return None;
             }
             if !unread.is_empty() {
@@ -253,7 +265,9 @@ impl MqttConnection {
             }
             let mut any = false;
             while self.ensure_rights_current(now)
-                && !self.waits_for_log()
+                && !self.is_backpressured()
+                // The end of the connection follows the packets before it.
+                && !(self.session.is_closing() && self.has_waiting_requests())
                 && let Some(output) = self.session.poll_output()
             {
                 any = true;
@@ -267,95 +281,31 @@ impl MqttConnection {
         }
     }
 
+    #[inline]
     fn handle_output(&mut self, now: ClockReading, output: SessionOutput) -> Option<ConnectionEvent> {
-        // Check before each packet, with a fresh clock reading: one read may yield hundreds of packets, and
-        // between two of them the process may be suspended for longer than the lease and grace period.
-        if matches!(output, SessionOutput::Publish { .. })
-            && let Some(why) = self.shut_by(clock::now())
-            // Packets read before a takeover are still processed.
-            && why != DisconnectCause::TakenOver
-        {
-            return Some(ConnectionEvent::Shut(why));
-        }
-        if self.is_tracked_by_packet_id(&output) {
-            // An identifier that the client reuses must first be freed in the log.
-            self.collect_progress(now);
-        }
-        let tick = clock::tick(now);
-        match (output, &mut self.accepted) {
-            (SessionOutput::Authenticate(request), _) => self.authenticate(now, *request),
-            (SessionOutput::Connect(request), _) => return Some(ConnectionEvent::Connect(request)),
-            (SessionOutput::FirstTopic(topic), _) => return Some(ConnectionEvent::FirstTopic(topic)),
-            (SessionOutput::Closed(reason), _) => return Some(ConnectionEvent::Closed(reason)),
-            (
-                SessionOutput::Publish { message, token },
-                Some(AcceptedClient { registered, subscriptions, .. }),
-            ) => {
-                if let (Some(log), Some(claim)) = (&mut self.log, &subscriptions.claim)
-                    && subscriptions.may_publish(registered.entry(), &message)
-                {
-                    subscriptions.copy_to_taps(registered.entry(), &message);
-                    log.publish(claim, subscriptions, message, token);
-                    return None;
-                }
-                let (reason, room) = subscriptions.publish(registered.entry(), &message);
-                if reason == ReasonCode::NotAuthorized
-                    && self.server.disconnects_for_publish(registered.entry())
-                {
-                    return Some(ConnectionEvent::Shut(DisconnectCause::Policy));
-                }
-                if let Some(token) = token {
-                    self.has_posted |= reason == ReasonCode::Success;
-                    // Do not delay QoS 2 responses: if the connection ended first, the client would publish
-                    // the message a second time.
-                    let until = room.filter(|_| message.qos() == QoS::AtLeastOnce);
-                    self.respond(now, ResultForSession::Published(token, reason), until);
-                }
+        match output {
+            SessionOutput::Authenticate(request) => self.authenticate(now, *request),
+            SessionOutput::Connect(request) => return Some(ConnectionEvent::Connect(request)),
+            SessionOutput::FirstTopic(topic) => return Some(ConnectionEvent::FirstTopic(topic)),
+            SessionOutput::Closed(reason) => return Some(ConnectionEvent::Closed(reason)),
+            SessionOutput::Publish { message, token } => {
+                return self.submit(now, ClientRequest::Publish(message, token));
             }
-            (SessionOutput::Subscribe { stream, packet_id, filters }, Some(client)) => {
-                let outcome = client.subscriptions.add(client.registered.entry(), filters);
-                self.send_suback(now, (stream, packet_id), outcome);
+            SessionOutput::Subscribe { stream, packet_id, filters } => {
+                return self.submit(now, ClientRequest::Subscribe(stream, packet_id, filters));
             }
-            (SessionOutput::Unsubscribe { stream, packet_id, filters }, Some(client)) => {
-                let (reasons, logged) = client.subscriptions.remove(&filters);
-                self.unsuback_when_logged(now, (stream, packet_id), reasons, logged);
+            SessionOutput::Unsubscribe { stream, packet_id, filters } => {
+                return self.submit(now, ClientRequest::Unsubscribe(stream, packet_id, filters));
             }
-            // A session only emits these after admission.
-            (
-                SessionOutput::Publish { .. }
-                | SessionOutput::Subscribe { .. }
-                | SessionOutput::Unsubscribe { .. },
-                None,
-            ) => {
-                tracing::error!("the session emitted a request before the client was accepted");
-                self.session.handle_eof(tick);
-            }
-            (SessionOutput::Sending(exchanges), _) => self.record_sending(now, &exchanges),
-            (SessionOutput::Received(packet_ids), _) => self.record_received(packet_ids),
-            (SessionOutput::Released(packet_ids), _) => self.record_released(packet_ids),
+            SessionOutput::Sending(exchanges) => self.record(now, ExchangeUpdate::Sending(exchanges)),
+            SessionOutput::Received(packet_ids) => self.record(now, ExchangeUpdate::Received(packet_ids)),
+            SessionOutput::Released(packet_ids) => self.record(now, ExchangeUpdate::Released(packet_ids)),
         }
         None
     }
 
-    /// Sends SUBACK once the other nodes, and the message log if it stores the session, have the subscriptions.
-    fn send_suback(
-        &mut self,
-        now: ClockReading,
-        (stream, packet_id): (StreamId, PacketId),
-        outcome: SubscribeOutcome,
-    ) {
-        let SubscribeOutcome { reasons, peers_acked, log_results } = outcome;
-        if log_results.is_empty() {
-            let response = ResultForSession::Subscribed(stream, packet_id, reasons, Vec::new());
-            self.respond(now, response, peers_acked);
-        } else {
-            let response = suback_when_logged((stream, packet_id), reasons, peers_acked, log_results).boxed();
-            self.responses.push(DeferredResponse::Logged { response, is_suback: true });
-        }
-    }
-
     /// Writes everything that can be written now. Returns `true` if another round is needed.
-    pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> io::Result<MadeProgress> {
+    pub(super) fn poll_write(&mut self, cx: &mut Context<'_>, now: ClockReading) -> io::Result<MadeProgress> {
         if self.final_input_left > 0 {
             // Only the final packet may still be sent.
             return Ok(false);
@@ -386,7 +336,7 @@ impl MqttConnection {
         if (self.needs_flush || self.stream.has_pending_control()) && self.stream.poll_flush(cx)?.is_ready() {
             self.needs_flush = false;
         }
-        Ok(self.wants_retained())
+        Ok(self.deliver_stored(now))
     }
 
     /// Returns `true` if the timer fired. The timer is reset only if it would fire after the next deadline.
@@ -413,7 +363,7 @@ impl MqttConnection {
             return false;
         }
         self.timer = None;
-        if !self.was_backpressured() {
+        if !self.was_backpressured {
             self.session.handle_timeout(clock::tick(now));
         }
         true
@@ -421,11 +371,12 @@ impl MqttConnection {
 
     fn due(&self, now: ClockReading) -> Option<u64> {
         // Suspend the session's timeouts during backpressure, because the client's packets are not read.
-        let session = self.session.next_timeout().filter(|_| !self.was_backpressured()).map(|tick| tick.0);
+        let session = self.session.next_timeout().filter(|_| !self.was_backpressured).map(|tick| tick.0);
         let not_after = self.accepted.as_ref().and_then(|accepted| accepted.registered.entry().not_after());
         let expiry = not_after
             .map(|not_after| now.boot.saturating_add(not_after.0.saturating_sub(now.wall)).saturating_add(1));
-        let report = self.log.as_ref().and_then(|log| log.due());
+        let report =
+            self.accepted.as_ref().and_then(|client| client.subscriptions.next_report()).map(|tick| tick.0);
         [session, expiry, report].into_iter().flatten().min()
     }
 }

@@ -74,7 +74,7 @@ impl MqttConnection {
             Poll::Ready(Err(error)) => Err(error),
             Poll::Ready(Ok(_)) | Poll::Pending => Ok(()),
         };
-        match ended.and_then(|()| self.write_stream(cx, stream)) {
+        match ended.and_then(|()| self.write_stream(cx, now, stream)) {
             Ok(written) => progress |= written,
             Err(error) => {
                 tracing::debug!(%error, "data stream lost");
@@ -87,7 +87,7 @@ impl MqttConnection {
 
     /// Returns whether more input from a data stream can be processed now.
     fn can_read_stream(&mut self, stream: StreamId) -> bool {
-        !self.waits_for_log() && self.session.wants_stream_bytes(stream)
+        !self.is_backpressured() && self.session.wants_stream_bytes(stream)
     }
 
     fn read_stream(&mut self, cx: &mut Context<'_>, stream: &mut DataStream) -> Poll<io::Result<usize>> {
@@ -99,7 +99,12 @@ impl MqttConnection {
     }
 
     /// Like [`MqttConnection::poll_write`], but for a data stream.
-    fn write_stream(&mut self, cx: &mut Context<'_>, stream: &mut DataStream) -> io::Result<MadeProgress> {
+    fn write_stream(
+        &mut self,
+        cx: &mut Context<'_>,
+        now: ClockReading,
+        stream: &mut DataStream,
+    ) -> io::Result<MadeProgress> {
         if self.final_input_left > 0 {
             return Ok(false);
         }
@@ -119,6 +124,6 @@ impl MqttConnection {
             }
         }
         stream.finish_if_ending();
-        Ok(self.wants_retained())
+        Ok(self.deliver_stored(now))
     }
 }

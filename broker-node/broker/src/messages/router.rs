@@ -9,7 +9,7 @@ use revoq_credentials::TenantName;
 use revoq_routing::SharedSubscriptionStrategy;
 
 use super::mesh::{ForwardedMessage, HashedTenantName, Mesh, MeshInboundHandler, MeshPeer, OfferedMessage};
-use super::retained::RetainedStoreFactory;
+use super::retained::RetainedStore;
 use super::taps::TapRegistry;
 use super::tenant_router::{DeliveryContext, TenantRouter};
 use crate::config::Limits;
@@ -21,7 +21,7 @@ pub(crate) struct NodeMessageRouter {
     tenants: RwLock<HashMap<TenantName, Arc<TenantRouter>>>,
     /// The strategy for all shared subscriptions.
     strategy: SharedSubscriptionStrategy,
-    new_retained: RetainedStoreFactory,
+    limits: Limits,
     context: Arc<DeliveryContext>,
 }
 
@@ -31,12 +31,12 @@ impl NodeMessageRouter {
         limits: &Limits,
         session_config: Arc<revoq_session::Config>,
         strategy: SharedSubscriptionStrategy,
-        new_retained: RetainedStoreFactory,
+
         mesh: Arc<Mesh>,
         metrics: Arc<Metrics>,
     ) -> NodeMessageRouter {
         let context = Arc::new(DeliveryContext::new(limits, session_config, mesh, metrics));
-        NodeMessageRouter { tenants: RwLock::default(), strategy, new_retained, context }
+        NodeMessageRouter { tenants: RwLock::default(), strategy, limits: limits.clone(), context }
     }
 
     /// Returns a tenant's router, creating it if needed. Every tenant that has had a client has one.
@@ -44,7 +44,7 @@ impl NodeMessageRouter {
         if let Some(tenant_router) = self.tenants.read().get(tenant) {
             return tenant_router.clone();
         }
-        let retained = || (self.new_retained)(tenant);
+        let retained = || RetainedStore::new(&self.limits);
         let name = || HashedTenantName::new(tenant.clone());
         let new = || Arc::new(TenantRouter::new(name(), self.strategy, retained(), self.context.clone()));
         self.tenants.write().entry(tenant.clone()).or_insert_with(new).clone()

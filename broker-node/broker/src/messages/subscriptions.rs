@@ -3,30 +3,30 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use revoq_credentials::{Principal, View};
 use revoq_message_log::Position;
 use revoq_mqtt::{ClientId, Meant, QoS, ReasonCode, TopicFilter};
+use revoq_ordering::{RequestId, RetainedSource, SnapshotMerger, Subscription};
 use revoq_routing::{QosClasses, stable_hash};
 use revoq_session::{
-    Delivery, Message, MonotonicMillis, SessionState, StreamId, SubscriptionParameters, TopicMaps,
+    Delivery, Message, PublishAckToken, Session, SessionState, SubscriptionParameters, TopicMaps,
 };
-use tokio::sync::oneshot;
 
-use super::log_client::{LogCommandResult, RestoredSubscription, RetainedPage, SessionClaim};
+use super::deliveries::PendingRead;
+use super::log_client::{RestoredSubscription, SessionClaim};
 use super::mesh::PeerAckFuture;
-use super::retained::RetainedCursor;
-use super::sys_stats::{SYS, TenantStats};
-use super::{PublisherIdentity, TenantRouter};
+use super::storage::{LocalStorage, SessionStorage, StoredSubscription};
+use super::sys_stats::TenantStats;
+use super::{PendingAcknowledgement, PendingPublish, PublisherIdentity, StorageResponse, TenantRouter};
 use crate::access::{ClientRights, ConnectionEntry, RightsUpdate};
-
-/// The maximum number of retained messages per read.
-const RETAINED_PAGE: usize = 32;
 
 /// A client's subscriptions. Dropping this removes them all.
 pub(crate) struct ClientSubscriptions {
-    tenant_router: Arc<TenantRouter>,
+    pub(super) tenant_router: Arc<TenantRouter>,
     /// The client's slot. Allocated on the first subscription, because most devices only publish.
     target: Option<usize>,
     /// The key by which shared subscriptions may select a member for this client's messages.
@@ -34,29 +34,35 @@ pub(crate) struct ClientSubscriptions {
     is_counted: bool,
     /// The client's permissions.
     pub(crate) rights: ClientRights,
-    filters: Vec<(TopicFilter, SubscriptionParameters)>,
-    /// Subscriptions with retained messages still to read. At most one cursor per filter and store.
-    cursors: VecDeque<RetainedCursor>,
-    /// The client's claim in the message log. `None` if this node stores the session.
-    pub(crate) claim: Option<Box<SessionClaim>>,
+    pub(super) filters: Vec<Subscription>,
+    pub(super) snapshots: SnapshotMerger,
+    /// The read of retained messages that storage has not answered yet.
+    pub(super) read: Option<Box<PendingRead>>,
+    pub(super) storage: Box<dyn SessionStorage>,
+    /// Whether storage queues the client's QoS 1 and 2 messages, so that the router must not deliver them.
+    has_queue: bool,
+    /// Whether a message from this client was sent to another node.
+    pub(super) has_forwarded: bool,
 }
 
-/// The result of a SUBSCRIBE.
-pub(crate) struct SubscribeOutcome {
-    /// The reason code for each filter, normally the granted QoS.
-    pub(crate) reasons: Vec<ReasonCode>,
-    /// Resolves when other nodes know of the subscriptions. The SUBACK waits for it.
-    pub(crate) peers_acked: Option<PeerAckFuture>,
-    /// The log's responses, each with its filter's index in `reasons`. The SUBACK waits for these too.
-    pub(crate) log_results: Vec<(usize, TopicFilter, oneshot::Receiver<LogCommandResult>)>,
+/// A SUBSCRIBE that has not been acknowledged yet.
+pub(crate) struct PendingSubscribe {
+    request: RequestId,
+    /// The reason code for each filter, normally the granted QoS. `None` after a takeover.
+    reasons: Option<Vec<ReasonCode>>,
+    /// The responses of storage, each with its filter's index in `reasons`.
+    stored: VecDeque<(usize, TopicFilter, BoxFuture<'static, StoredSubscription>)>,
+    /// Resolves when other nodes know of the subscriptions.
+    peers_acked: Option<PeerAckFuture>,
 }
 
 impl ClientSubscriptions {
     /// Creates an empty set of subscriptions for a client with these rights.
-    pub(crate) fn new(
+    pub(super) fn new(
         tenant_router: Arc<TenantRouter>,
         client_id: &ClientId,
         rights: ClientRights,
+        storage: Box<dyn SessionStorage>,
     ) -> ClientSubscriptions {
         let mut new = ClientSubscriptions {
             tenant_router,
@@ -65,32 +71,33 @@ impl ClientSubscriptions {
             is_counted: false,
             rights,
             filters: Vec::new(),
-            cursors: VecDeque::new(),
-            claim: None,
+            snapshots: SnapshotMerger::default(),
+            read: None,
+            has_queue: storage.has_queue(),
+            storage,
+            has_forwarded: false,
         };
         new.count(true);
         new
     }
 
     fn filters(&self) -> impl Iterator<Item = &TopicFilter> {
-        self.filters.iter().map(|(filter, _)| filter)
+        self.filters.iter().map(|subscription| &subscription.filter)
     }
 
-    /// Whether the message log stores the session.
-    fn is_replicated(&self) -> bool {
-        self.claim.as_ref().is_some_and(|claim| claim.is_persistent())
+    /// Whether storage keeps the client's QoS 1 and 2 messages until it is told that they are finished.
+    pub(crate) fn has_queue(&self) -> bool {
+        self.has_queue
     }
 
     /// Returns each filter, with the messages that other nodes should forward for it.
     fn wanted(&self) -> impl Iterator<Item = (&TopicFilter, QosClasses)> {
-        let is_replicated = self.is_replicated();
-        self.filters.iter().map(move |(filter, terms)| (filter, wants(*terms, is_replicated)))
+        self.filters.iter().map(|Subscription { filter, terms, .. }| (filter, wants(*terms, self.has_queue)))
     }
 
     fn ensure_slot(&mut self, entry: &Arc<ConnectionEntry>) -> usize {
-        let is_replicated = self.is_replicated();
         *self.target.get_or_insert_with(|| {
-            if is_replicated {
+            if self.has_queue {
                 self.tenant_router.add_replicated_connection(entry)
             } else {
                 self.tenant_router.add_connection(entry)
@@ -131,12 +138,8 @@ impl ClientSubscriptions {
     }
 
     /// Takes the client's claim in the message log after the connection has ended.
-    pub(crate) fn take_claim(&mut self) -> Option<Box<SessionClaim>> {
-        if self.claim.is_some() {
-            // The announced interest depends on the claim, so withdraw it first.
-            self.withdraw();
-        }
-        self.claim.take()
+    pub(super) fn take_claim(&mut self) -> Option<SessionClaim> {
+        std::mem::replace(&mut self.storage, Box::new(LocalStorage)).into_claim()
     }
 
     /// The router of the client's tenant.
@@ -161,103 +164,138 @@ impl ClientSubscriptions {
         (state, self.tenant_router.announce_filters(self.wanted()))
     }
 
-    /// Restores subscriptions from the log when the client reconnects. The CONNACK must wait for the returned
-    /// future.
-    pub(crate) fn restore(
+    /// Restores subscriptions from the log when the client reconnects. Their remaining retained messages follow
+    /// the messages that were queued up to `resumed_at`. The CONNACK must wait for the returned future.
+    pub(super) fn restore(
         &mut self,
         entry: &Arc<ConnectionEntry>,
         subscribed: Vec<RestoredSubscription>,
+        resumed_at: Position,
     ) -> Option<PeerAckFuture> {
         let target = self.ensure_slot(entry);
         for RestoredSubscription { filter, terms, reads_after, .. } in subscribed {
             self.tenant_router.subscribe(&filter, target, terms);
             if let Some(after) = reads_after {
-                let mut cursor = RetainedCursor::from_log(filter.clone(), terms);
-                after.into_iter().for_each(|after| cursor.advance(after));
-                self.cursors.push_back(cursor);
+                self.snapshots.resume((filter.clone(), terms), after, resumed_at);
             }
-            self.filters.push((filter, terms));
+            self.filters.push(Subscription::new(filter, terms, None));
         }
         self.tenant_router.announce_filters(self.wanted())
     }
 
+    /// Starts a SUBSCRIBE. [`ClientSubscriptions::poll_subscribed`] completes it.
     pub(crate) fn add(
         &mut self,
         entry: &Arc<ConnectionEntry>,
         filters: Vec<(TopicFilter, SubscriptionParameters)>,
-    ) -> SubscribeOutcome {
-        let target = self.ensure_slot(entry);
-        let mut reasons = Vec::with_capacity(filters.len());
-        let (mut known, is_replicated) = (self.filters.len(), self.is_replicated());
-        let (mut log_results, mut replaced) = (Vec::new(), Vec::new());
+        session: &Session,
+    ) -> PendingSubscribe {
+        let (target, request) = (self.ensure_slot(entry), self.snapshots.begin_request());
+        let (mut reasons, mut stored) = (Vec::with_capacity(filters.len()), VecDeque::new());
+        let (mut known, mut replaced) = (self.filters.len(), Vec::new());
         for (filter, terms) in filters {
             if !self.rights.may_subscribe(&filter, terms.options.qos) {
-                self.tenant_router.count_denied_subscription();
+                self.tenant_router.metrics().denials.subscribe.inc();
                 reasons.push(ReasonCode::NotAuthorized);
                 continue;
             }
             // Copy the filter: a slice would keep the whole SUBSCRIBE packet in memory.
             let filter = filter.detached();
-            let is_new = self.tenant_router.subscribe(&filter, target, terms);
-            if let Some(claim) = &self.claim
-                && let Some(log_result) = claim.subscribe(&filter, terms)
-            {
-                log_results.push((reasons.len(), filter.clone(), log_result));
-            }
-            let index = self.filters.iter().position(|(other, _)| !is_new && *other == filter);
+            let (is_new, version) = self.tenant_router.subscribe(&filter, target, terms);
+            let index = if is_new { None } else { self.filters().position(|other| *other == filter) };
             if let Some(index) = index {
-                let (_, before) = std::mem::replace(&mut self.filters[index], (filter.clone(), terms));
-                let before = wants(before, is_replicated);
-                if index < known && before != wants(terms, is_replicated) {
-                    // Announce the filter to other nodes as a new subscription, then withdraw the old
-                    // subscription.
-                    known -= 1;
-                    self.filters.swap(index, known);
-                    replaced.push((filter.clone(), before));
+                let before = wants(std::mem::replace(&mut self.filters[index].terms, terms), self.has_queue);
+                if before != wants(terms, self.has_queue) {
+                    self.keep_in_flight(std::slice::from_ref(&filter), session);
+                    if index < known {
+                        // Announce the filter to other nodes as a new subscription, then withdraw the old
+                        // subscription.
+                        known -= 1;
+                        self.filters.swap(index, known);
+                        replaced.push((filter.clone(), before));
+                    }
                 }
-            } else {
-                self.filters.push((filter.clone(), terms));
             }
-            self.begin_retained(filter, terms, is_new);
+            let reads_log = self.begin_retained((&filter, terms), is_new, version);
+            if index.is_none() {
+                self.filters.push(Subscription::new(filter.clone(), terms, reads_log.then_some(request)));
+            }
+            let response = self.storage.subscribe(&filter, terms, is_new);
+            stored.extend(response.map(|response| (reasons.len(), filter, response)));
             reasons.push(terms.granted());
         }
         let peers_acked = self.tenant_router.announce_filters(self.wanted().skip(known));
         self.tenant_router.withdraw_filters(replaced.iter().map(|(filter, wants)| (filter, *wants)));
-        SubscribeOutcome { reasons, peers_acked, log_results }
+        PendingSubscribe { request, reasons: Some(reasons), stored, peers_acked }
     }
 
-    /// Removes subscriptions. Returns a reason code for each filter, and any log responses that the UNSUBACK
-    /// must wait for.
-    pub(crate) fn remove(
+    /// Waits until storage and the other nodes have the subscriptions, and their retained messages are
+    /// determined. Returns the reason codes for the SUBACK, or `None` if another connection has the session.
+    pub(crate) fn poll_subscribed(
         &mut self,
-        filters: &[TopicFilter],
-    ) -> (Vec<ReasonCode>, Vec<oneshot::Receiver<LogCommandResult>>) {
-        let mut log_results = Vec::new();
-        let Some(target) = self.target else {
-            return (vec![ReasonCode::NoSubscriptionExisted; filters.len()], log_results);
-        };
-        let is_replicated = self.is_replicated();
+        cx: &mut Context<'_>,
+        subscribe: &mut PendingSubscribe,
+        session: &mut Session,
+    ) -> Poll<Option<Vec<ReasonCode>>> {
+        while let Some((index, filter, response)) = subscribe.stored.front_mut() {
+            match ready!(response.poll_unpin(cx)) {
+                StoredSubscription::Stored(None) => {}
+                StoredSubscription::Stored(Some(start)) => {
+                    self.snapshots.set_queue_start(subscribe.request, filter, start);
+                }
+                StoredSubscription::Rejected(reason) => {
+                    subscribe.reasons.iter_mut().for_each(|reasons| reasons[*index] = reason);
+                    self.remove(std::slice::from_ref(filter));
+                }
+                StoredSubscription::TakenOver => {
+                    subscribe.reasons = None;
+                    self.snapshots.remove(filter);
+                }
+            }
+            subscribe.stored.pop_front();
+        }
+        if let Some(peers_acked) = &mut subscribe.peers_acked {
+            ready!(peers_acked.poll_unpin(cx));
+            subscribe.peers_acked = None;
+        }
+        self.snapshots.begin_reading(subscribe.request);
+        self.poll_snapshots(cx, session);
+        if self.snapshots.acknowledge(subscribe.request) {
+            Poll::Ready(subscribe.reasons.take())
+        } else {
+            Poll::Pending
+        }
+    }
+
+    /// Keeps the in-flight messages of subscriptions that the client is about to remove or downgrade.
+    pub(crate) fn keep_in_flight(&mut self, filters: &[TopicFilter], session: &Session) {
+        self.storage.keep_in_flight(filters, session, &mut self.snapshots.progress);
+    }
+
+    /// Removes subscriptions. Returns a reason code for each filter, and the response of storage that the
+    /// UNSUBACK must wait for, if any.
+    pub(crate) fn remove(&mut self, filters: &[TopicFilter]) -> (Vec<ReasonCode>, Option<StorageResponse>) {
+        let mut last = None;
         let remove = |filter: &TopicFilter| {
-            if !self.tenant_router.unsubscribe(filter, target) {
+            if !self.target.is_some_and(|target| self.tenant_router.unsubscribe(filter, target)) {
                 return ReasonCode::NoSubscriptionExisted;
             }
-            if let Some(index) = self.filters.iter().position(|(other, _)| other == filter) {
-                let (filter, terms) = self.filters.remove(index);
-                self.tenant_router.withdraw_filters(std::iter::once((&filter, wants(terms, is_replicated))));
+            if let Some(index) = self.filters.iter().position(|other| other.filter == *filter) {
+                let terms = self.filters.remove(index).terms;
+                self.tenant_router.withdraw_filters(std::iter::once((filter, wants(terms, self.has_queue))));
             }
-            log_results.extend(self.claim.as_ref().and_then(|claim| claim.unsubscribe(filter)));
-            self.cursors.retain(|cursor| cursor.filter != *filter);
+            last = self.storage.unsubscribe(filter);
+            self.snapshots.remove(filter);
             ReasonCode::Success
         };
-        (filters.iter().map(remove).collect(), log_results)
+        (filters.iter().map(remove).collect(), last)
     }
 
     /// Removes the subscriptions that are no longer authorized, and returns their filters.
     pub(crate) fn remove_unauthorized(&mut self) -> Vec<TopicFilter> {
-        let may =
-            |filter, terms: &SubscriptionParameters| self.rights.may_subscribe(filter, terms.options.qos);
-        let denied = self.filters.iter().filter(|(filter, terms)| !may(filter, terms));
-        let denied: Vec<_> = denied.map(|(filter, _)| filter.clone()).collect();
+        let denied =
+            self.filters.iter().filter(|old| !self.rights.may_subscribe(&old.filter, old.terms.options.qos));
+        let denied: Vec<_> = denied.map(|old| old.filter.clone()).collect();
         self.remove(&denied);
         denied
     }
@@ -278,14 +316,19 @@ impl ClientSubscriptions {
     pub(crate) fn are_remapped_by(&self, after: &TopicMaps) -> bool {
         let before = self.rights.topic_maps();
         before != after
-            && self.filters.iter().any(|(filter, terms)| is_remapped((filter, terms), before, after))
+            && self
+                .filters
+                .iter()
+                .any(|Subscription { filter, terms, .. }| is_remapped((filter, terms), before, after))
     }
 
     /// Whether the client has a subscription below these topic levels, before topic mapping. An example is
     /// `v1/devices/me/#`.
     pub(crate) fn has_filter_below(&self, levels: &str) -> bool {
         let topic_maps = self.rights.topic_maps();
-        self.filters.iter().any(|(filter, terms)| topic_maps.is_called_below(filter, terms.is_mapped, levels))
+        self.filters.iter().any(|Subscription { filter, terms, .. }| {
+            topic_maps.is_called_below(filter, terms.is_mapped, levels)
+        })
     }
 
     /// Abandons a message that the client may no longer receive. If it came through a shared subscription,
@@ -298,85 +341,22 @@ impl ClientSubscriptions {
 
     /// Starts reading retained messages for a subscription, according to Retain Handling ([MQTT-3.3.1-9] to
     /// [MQTT-3.3.1-11]). A repeated subscription restarts from the beginning. Shared subscriptions get no
-    /// retained messages (section 4.8.2).
-    fn begin_retained(&mut self, filter: TopicFilter, terms: SubscriptionParameters, is_new: bool) {
-        if terms.options.retain_handling.sends(is_new) && !filter.is_shared() {
-            self.cursors.retain(|cursor| cursor.filter != filter);
-            // Under `$SYS`, the node's statistics are local and the states of bridges are in the log.
-            if self.claim.is_none() || filter.as_bytes().starts_with(SYS) {
-                self.cursors.push_back(RetainedCursor::new(filter.clone(), terms));
-            }
-            if self.claim.is_some() {
-                self.cursors.push_back(RetainedCursor::from_log(filter, terms));
-            }
-        }
-    }
-
-    /// Whether locally stored retained messages may remain to be read for a stream that `is_ready`.
-    pub(crate) fn awaits_retained(&self, mut is_ready: impl FnMut(StreamId) -> bool) -> bool {
-        self.cursors.iter().any(|cursor| !cursor.is_from_log && is_ready(cursor.stream()))
-    }
-
-    /// Reads up to a page of retained messages for a stream that `is_ready`. Returns `false` if there are
-    /// none.
-    pub(crate) fn read_retained(
+    /// retained messages (section 4.8.2). Returns whether any are read from the log.
+    fn begin_retained(
         &mut self,
-        now: MonotonicMillis,
-        mut is_ready: impl FnMut(StreamId) -> bool,
-        out: &mut Vec<Delivery>,
+        (filter, terms): (&TopicFilter, SubscriptionParameters),
+        is_new: bool,
+        version: u64,
     ) -> bool {
-        let is_next = |cursor: &RetainedCursor| !cursor.is_from_log && is_ready(cursor.stream());
-        let Some(index) = self.cursors.iter().position(is_next) else { return false };
-        if !self.tenant_router.retained.read(&mut self.cursors[index], now, RETAINED_PAGE, out) {
-            self.cursors.remove(index);
-            if self.cursors.is_empty() {
-                self.cursors = VecDeque::new();
-            }
+        if !terms.options.retain_handling.sends(is_new) || filter.is_shared() {
+            return false;
         }
-        true
-    }
-
-    /// Returns the next cursor into the message log's retained messages, for a stream that `is_ready`.
-    pub(crate) fn next_log_cursor(
-        &self,
-        mut is_ready: impl FnMut(StreamId) -> bool,
-    ) -> Option<&RetainedCursor> {
-        self.cursors.iter().find(|cursor| cursor.is_from_log && is_ready(cursor.stream()))
-    }
-
-    /// Whether retained messages remain to be read from the log.
-    pub(crate) fn reads_log(&self) -> bool {
-        self.cursors.iter().any(|cursor| cursor.is_from_log)
-    }
-
-    /// Handles a page of retained messages from the log, and returns the deliveries to send directly. There
-    /// are none if the client has unsubscribed. Messages that must outlive the connection are queued through
-    /// the log instead, and the returned future resolves once they are.
-    pub(crate) fn handle_retained_page(
-        &mut self,
-        page: RetainedPage,
-    ) -> (Vec<(Position, Delivery)>, Option<BoxFuture<'static, ()>>) {
-        let RetainedPage { filter, messages, next } = page;
-        let is_match = |cursor: &RetainedCursor| cursor.is_from_log && cursor.filter == filter;
-        let Some(index) = self.cursors.iter().position(is_match) else { return (Vec::new(), None) };
-        let cursor = &self.cursors[index];
-        let is_first = cursor.after().is_none();
-        let deliveries = messages.iter().map(|(position, message)| (*position, cursor.delivery(message)));
-        let is_replicated = self.is_replicated();
-        let (via_log, deliveries): (Vec<_>, Vec<_>) =
-            deliveries.partition(|(_, delivery)| is_replicated && delivery.qos() > QoS::AtMostOnce);
-        // If nothing is retained, the log already knows that.
-        let must_report = is_replicated && !(is_first && messages.is_empty());
-        let fetched = self.claim.as_ref().filter(|_| must_report).and_then(|claim| {
-            let references =
-                via_log.iter().map(|(position, delivery)| (*position, delivery.message().topic().clone()));
-            claim.queue_retained(&filter, &references.collect::<Vec<_>>(), next.as_ref())
-        });
-        match next {
-            Some(after) => self.cursors[index].advance(after),
-            None => _ = self.cursors.remove(index),
+        if !is_new {
+            self.snapshots.restart(filter);
         }
-        (deliveries, fetched)
+        let sources = self.storage.retained_sources(filter, version);
+        sources.into_iter().flatten().for_each(|source| self.snapshots.add(source, filter.clone(), terms));
+        sources.contains(&Some(RetainedSource::Log))
     }
 
     /// The number of messages queued while the client is offline.
@@ -394,36 +374,37 @@ impl ClientSubscriptions {
         TenantStats::add(&self.tenant_router.stats.dropped, dropped);
     }
 
-    /// Whether the client may publish a message.
-    pub(crate) fn may_publish(&self, entry: &ConnectionEntry, message: &Message) -> bool {
-        !message.topic().is_reserved_for(entry.client_id.as_bytes()) && self.rights.may_publish(message)
-    }
-
-    /// Copies a message from this client to the administrators who watch its topic.
+    /// Authorizes a message and submits it to storage. Returns `None` if the client may not publish it.
     #[inline]
-    pub(crate) fn copy_to_taps(&self, entry: &ConnectionEntry, message: &Arc<Message>) {
-        self.tenant_router.copy_to_taps(message, Some((&entry.principal, &entry.client_id)));
-    }
-
-    /// Authorizes and publishes a message. Returns the acknowledgement's reason code, which tells whether
-    /// there was a subscriber, and a future that the acknowledgement should wait for. An unauthorized message
-    /// is not delivered.
-    pub(crate) fn publish(
+    pub(crate) fn submit(
         &self,
         entry: &ConnectionEntry,
-        message: &Arc<Message>,
-    ) -> (ReasonCode, Option<PeerAckFuture>) {
+        message: Arc<Message>,
+        token: Option<PublishAckToken>,
+    ) -> Option<PendingPublish> {
         if message.topic().is_reserved_for(entry.client_id.as_bytes()) {
-            return (ReasonCode::NotAuthorized, None);
+            return None;
         }
-        if !self.rights.may_publish(message) {
-            self.tenant_router.count_denied_publish();
-            return (ReasonCode::NotAuthorized, None);
+        if !self.rights.may_publish(&message) {
+            self.tenant_router.metrics().denials.publish.inc();
+            return None;
         }
-        self.copy_to_taps(entry, message);
-        let published = self.tenant_router.publish(message, self.publisher());
-        let is_wanted = published.is_wanted;
-        (if is_wanted { ReasonCode::Success } else { ReasonCode::NoMatchingSubscribers }, published.room)
+        self.tenant_router.copy_to_taps(&message, Some((&entry.principal, &entry.client_id)));
+        Some(self.storage.submit((&self.tenant_router, self.publisher()), message, token))
+    }
+
+    /// Routes a message that is ready.
+    #[inline]
+    pub(crate) fn route(&mut self, publish: PendingPublish) -> PendingAcknowledgement {
+        let (acknowledgement, is_forwarded) = publish.route(&self.tenant_router, self.publisher());
+        self.has_forwarded |= is_forwarded;
+        acknowledgement
+    }
+
+    /// Whether storage accepts more messages from the client.
+    #[inline]
+    pub(crate) fn has_room(&self) -> bool {
+        self.storage.has_room()
     }
 }
 
@@ -443,8 +424,8 @@ pub(super) fn is_remapped(
 
 /// The messages that other nodes should forward for a subscription. Stored messages come from the log
 /// instead.
-fn wants(terms: SubscriptionParameters, is_replicated: bool) -> QosClasses {
-    let is_stored = is_replicated && terms.options.qos > QoS::AtMostOnce;
+fn wants(terms: SubscriptionParameters, has_queue: bool) -> QosClasses {
+    let is_stored = has_queue && terms.options.qos > QoS::AtMostOnce;
     if is_stored { QosClasses { qos_0: true, qos_1_2: false } } else { QosClasses::EVERYTHING }
 }
 

@@ -8,6 +8,7 @@ use parking_lot::{Mutex, RwLock};
 use revoq_message::{Delivery, DeliveryGuard, Message, SubscriptionParameters};
 use revoq_message_log::Position;
 use revoq_mqtt::{QoS, TopicFilter};
+use revoq_ordering::retained_position_guard;
 use revoq_routing::{
     HashSeeds, MemberSelectionInput, QosClasses, SharedSubscriptionStrategy, SharedSubscriptions,
     SubscriptionTable,
@@ -36,7 +37,7 @@ thread_local! {
 pub(crate) struct TenantRouter {
     name: HashedTenantName,
     inner: RwLock<RoutingTables>,
-    pub(crate) retained: Box<dyn RetainedStore>,
+    pub(crate) retained: RetainedStore,
     pub(crate) stats: TenantStats,
     /// Shared by all tenants.
     context: Arc<DeliveryContext>,
@@ -46,8 +47,18 @@ pub(crate) struct TenantRouter {
 pub(crate) struct PublishOutcome {
     /// Whether the message has a subscriber, on this node or another.
     pub(crate) is_wanted: bool,
+    /// Whether the message was sent to another node.
+    pub(crate) is_forwarded: bool,
     /// Resolves when the queues to other nodes have room again. The publisher should wait for it.
     pub(crate) room: Option<PeerAckFuture>,
+}
+
+/// Where a message is stored if it has the RETAIN flag.
+#[derive(Clone, Copy)]
+pub(crate) enum Retention {
+    OnNode,
+    /// At this position, or [`Position::START`] if it is not retained or its position is not known.
+    InLog(Position),
 }
 
 /// Identifies the publisher of a message.
@@ -118,7 +129,7 @@ impl TenantRouter {
     pub(super) fn new(
         name: HashedTenantName,
         strategy: SharedSubscriptionStrategy,
-        retained: Box<dyn RetainedStore>,
+        retained: RetainedStore,
         context: Arc<DeliveryContext>,
     ) -> TenantRouter {
         let keys = HashSeeds::from(rand::random::<[u64; 4]>());
@@ -179,14 +190,16 @@ impl TenantRouter {
         state
     }
 
-    /// Returns `true` if the filter is new for this target.
+    /// Returns whether the filter is new for this target, and the version of the node's retained messages
+    /// after which the subscription receives them as live messages.
     pub(crate) fn subscribe(
         &self,
         filter: &TopicFilter,
         target: usize,
         terms: SubscriptionParameters,
-    ) -> bool {
-        self.inner.write().subscribe(filter, target, terms)
+    ) -> (bool, u64) {
+        let mut inner = self.inner.write();
+        (inner.subscribe(filter, target, terms), self.retained.version())
     }
 
     /// Returns `false` if there was no such subscription.
@@ -224,11 +237,9 @@ impl TenantRouter {
         self.context.mesh.unsubscribe(self.name.key, filters);
     }
 
-    /// Delivers one copy of a message to each subscriber. On return, it is in the local queues and in the
-    /// queues to other nodes.
+    /// Routes a message that is not submitted to the message log.
     pub(crate) fn publish(&self, message: &Arc<Message>, from: PublisherIdentity) -> PublishOutcome {
-        self.retain(message);
-        self.route((message, Position::START), &[], from)
+        self.route((message, Retention::OnNode), &[], from)
     }
 
     /// Returns the shared subscriptions for which the message log should store a message.
@@ -240,13 +251,12 @@ impl TenantRouter {
         )
     }
 
-    /// Like [`TenantRouter::publish`], but does not retain the message on this node. If the message was
-    /// submitted to the message log, the log retains it, and delivers it to persistent sessions and to the
-    /// shared subscriptions in `log_groups`. `position` is its log position if it is retained there, and
-    /// otherwise [`Position::START`].
+    /// Delivers one copy of a message to each subscriber. On return, it is in the local queues and in the
+    /// queues to other nodes. If the message was submitted to the message log, the log delivers it to
+    /// persistent sessions and to the shared subscriptions in `log_groups`.
     pub(crate) fn route(
         &self,
-        (message, position): (&Arc<Message>, Position),
+        (message, retention): (&Arc<Message>, Retention),
         log_groups: &[u64],
         from: PublisherIdentity,
     ) -> PublishOutcome {
@@ -254,14 +264,14 @@ impl TenantRouter {
         metrics.published.inc();
         TenantStats::add(&self.stats.received, 1);
         let draw = MemberSelectionInput { publisher: from.key, random: rand::random() };
-        mesh.record_retained(position);
         let inner = self.inner.read();
+        let position = self.retain(&inner, message, retention);
         let mut delivered = self.deliver(&inner, (message, position), from.target);
         if mesh.is_alone() {
             delivered += self.deliver_to_groups(&inner, message, draw, |group| !log_groups.contains(&group));
             drop(inner);
             self.count_delivered(delivered);
-            return PublishOutcome { is_wanted: delivered > 0, room: None };
+            return PublishOutcome { is_wanted: delivered > 0, is_forwarded: false, room: None };
         }
         let mut sent = mesh.publish(&self.name, (message, position), log_groups, draw, |group| {
             self.deliver_to_group(&inner, group, message, draw, None)
@@ -274,7 +284,8 @@ impl TenantRouter {
         for refused in std::mem::take(&mut sent.refused) {
             self.offer_again(refused);
         }
-        PublishOutcome { is_wanted: delivered > 0 || sent.nodes > 0, room: sent.room }
+        let is_forwarded = sent.nodes > 0;
+        PublishOutcome { is_wanted: delivered > 0 || is_forwarded, is_forwarded, room: sent.room }
     }
 
     /// Copies a locally published message to the administrators who watch it.
@@ -285,8 +296,8 @@ impl TenantRouter {
 
     /// Publishes a message from the node itself to local clients. It is not counted in any statistics.
     pub(crate) fn publish_local(&self, message: &Arc<Message>) {
-        self.retain(message);
         let inner = self.inner.read();
+        self.retain(&inner, message, Retention::OnNode);
         self.deliver(&inner, (message, Position::START), None);
         self.deliver_to_groups(
             &inner,
@@ -306,7 +317,13 @@ impl TenantRouter {
         for SharedSubscriptionOffer { group, publisher, id } in &publish.offers {
             let draw = MemberSelectionInput { publisher: *publisher, random: rand::random() };
             let receipt = OfferReceipt::new(from, *id);
-            if self.deliver_to_group(&inner, *group, message, draw, receipt.clone()) {
+            if self.deliver_to_group(
+                &inner,
+                *group,
+                message,
+                draw,
+                receipt.clone().map(OfferReceipt::into_guard),
+            ) {
                 delivered += 1;
             } else if let Some(receipt) = receipt {
                 receipt.refuse();
@@ -321,27 +338,32 @@ impl TenantRouter {
         self.context.mesh.is_wanted_by_log(&self.name, message)
     }
 
-    /// Counts a SUBSCRIBE filter that a policy denied.
-    pub(crate) fn count_denied_subscription(&self) {
-        self.context.metrics.denials.subscribe.inc();
+    /// The metrics of the node.
+    pub(super) fn metrics(&self) -> &Metrics {
+        &self.context.metrics
     }
 
-    /// Counts a PUBLISH that a policy denied.
-    pub(crate) fn count_denied_publish(&self) {
-        self.context.metrics.denials.publish.inc();
+    /// The limits of the sessions.
+    pub(super) fn session_config(&self) -> &revoq_session::Config {
+        &self.context.session_config
     }
 
-    fn count_delivered(&self, delivered: u64) {
+    pub(super) fn count_delivered(&self, delivered: u64) {
         self.context.metrics.delivered.inc_by(delivered);
         TenantStats::add(&self.stats.sent, delivered);
     }
 
-    /// Must run before delivery, so that a client that subscribes in between gets this message and not the
-    /// previous one.
-    fn retain(&self, message: &Arc<Message>) {
+    /// Records a message that is about to be delivered, and returns its log position. The tables must stay
+    /// locked until then, so that a new subscription gets it either as a retained or as a live message.
+    fn retain(&self, _locked: &RoutingTables, message: &Message, retention: Retention) -> Position {
+        if let Retention::InLog(position) = retention {
+            self.context.mesh.record_retained(position);
+            return position;
+        }
         if message.retain() && !self.retained.insert(message) {
             self.context.metrics.limits.retained.inc();
         }
+        Position::START
     }
 
     /// Delivers one copy to each local client with a non-shared subscription. Returns the number delivered.
@@ -351,7 +373,7 @@ impl TenantRouter {
         (message, position): (&Arc<Message>, Position),
         publisher: Option<usize>,
     ) -> u64 {
-        let position_guard = (position != Position::START).then(|| position_guard(position));
+        let position_guard = (position != Position::START).then(|| retained_position_guard(position));
         MATCHES.with_borrow_mut(|matches| {
             matches.clear();
             inner.table.matches(message.topic(), |target, terms| matches.push((target, *terms)));
@@ -410,25 +432,35 @@ impl TenantRouter {
         group: u64,
         message: &Arc<Message>,
         draw: MemberSelectionInput,
-        receipt: Option<OfferReceipt>,
+        guard: Option<DeliveryGuard>,
     ) -> bool {
         inner.shared.offer(
             message.topic(),
             draw,
             |id| id == group,
-            self.member_callback(inner, message, receipt),
+            self.member_callback(inner, message, guard),
         ) > 0
+    }
+
+    /// Offers a message to the local members of a group. `guard` is dropped once the member has the message.
+    pub(super) fn offer_to_members(
+        &self,
+        group: u64,
+        message: &Arc<Message>,
+        guard: Option<DeliveryGuard>,
+    ) -> bool {
+        let draw = MemberSelectionInput { publisher: 0, random: rand::random() };
+        self.deliver_to_group(&self.inner.read(), group, message, draw, guard)
     }
 
     /// Passes an undelivered message to another member of its group, on this node or another.
     pub(crate) fn transfer(&self, delivery: &Delivery) {
         let (Some(group), message) = (delivery.group(), delivery.message()) else { return };
-        let draw = MemberSelectionInput { publisher: 0, random: rand::random() };
-        let receipt = OfferReceipt::of(delivery);
-        if self.deliver_to_group(&self.inner.read(), group, message, draw, receipt.clone()) {
+
+        if self.offer_to_members(group, message, delivery.guard().cloned()) {
             return;
         }
-        match receipt {
+        match OfferReceipt::of(delivery) {
             // The node where the message was published looks for another owner.
             Some(receipt) => receipt.refuse(),
             None => self.offer_again(OfferedMessage::refused_locally(
@@ -456,7 +488,7 @@ impl TenantRouter {
         &'a self,
         inner: &'a RoutingTables,
         message: &'a Arc<Message>,
-        receipt: Option<OfferReceipt>,
+        guard: Option<DeliveryGuard>,
     ) -> impl FnMut(u64, usize, &SubscriptionParameters, bool) -> bool + 'a {
         move |group, target, terms, again| {
             let is_stored = message.qos().min(terms.options.qos) > QoS::AtMostOnce;
@@ -464,8 +496,8 @@ impl TenantRouter {
                 target.is_offline() == again
                     && !(is_stored && matches!(target, DeliveryTarget::Replicated(_)))
             });
-            let delivery = Delivery::shared(message, terms, group).map(|delivery| match receipt.clone() {
-                Some(receipt) => delivery.with_guard(receipt.into_guard()),
+            let delivery = Delivery::shared(message, terms, group).map(|delivery| match guard.clone() {
+                Some(guard) => delivery.with_guard(guard),
                 None => delivery,
             });
             target.zip(delivery).is_some_and(|(target, delivery)| self.post(target, delivery))
@@ -561,16 +593,6 @@ impl DeliveryTarget {
     fn is_offline(&self) -> bool {
         matches!(self, DeliveryTarget::Offline(_))
     }
-}
-
-/// Wraps the log position of a retained message, to attach it to a delivery.
-fn position_guard(position: Position) -> DeliveryGuard {
-    DeliveryGuard(Arc::new(position))
-}
-
-/// Returns the log position of a retained message, if the delivery came from a live publish.
-pub(crate) fn retained_position(delivery: &Delivery) -> Option<Position> {
-    delivery.guard().and_then(|guard| guard.0.downcast_ref().copied())
 }
 
 /// The key that groups subscriptions that share one copy of a message.

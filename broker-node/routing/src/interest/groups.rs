@@ -157,6 +157,11 @@ impl SharedGroup {
         self.owners.binary_search_by_key(&node, |owner| owner.node)
     }
 
+    /// Returns the owners that have members for this QoS.
+    pub fn owners(&self, qos: QoS) -> impl Iterator<Item = u8> {
+        self.owners.iter().filter(move |owner| owner.members.accepting(qos) > 0).map(|owner| owner.node)
+    }
+
     /// Returns whether `node` is an owner, for any QoS.
     #[must_use]
     pub fn has(&self, node: u8) -> bool {

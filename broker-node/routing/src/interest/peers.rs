@@ -81,6 +81,12 @@ impl PeerInterest {
         self.groups.matches(tenant, topic, |groups| groups.values().for_each(&mut each));
     }
 
+    /// Returns the group with this key and [id](SharedGroup::id).
+    #[must_use]
+    pub fn group(&self, key: FilterKey, id: u64) -> Option<&SharedGroup> {
+        [key, FilterKey::any(key.tenant)].into_iter().find_map(|key| self.groups.get(key)?.get(&id))
+    }
+
     /// Returns whether `node` is an owner of any group.
     #[must_use]
     pub fn has_groups(&self, node: u8) -> bool {

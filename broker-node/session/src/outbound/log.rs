@@ -65,6 +65,10 @@ impl OutboundState {
         self.log.as_mut().map(|log| std::mem::take(&mut log.progress)).unwrap_or_default()
     }
 
+    pub(crate) fn unacknowledged(&self) -> Vec<(PacketId, &Delivery)> {
+        self.window.unacknowledged()
+    }
+
     /// Whether the queue has room for a message that cannot be sent immediately.
     pub(crate) fn has_room_for(&self, delivery: &Delivery, config: &Config) -> bool {
         self.current.queue.would_accept(delivery, config)

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 
 use revoq_mqtt::{PacketId, QoS};
 
-use crate::backlog::unshared_cost;
 use crate::{Config, Delivery, MonotonicMillis, QueuedMemoryTracker};
 
 /// The capacity to which a queue shrinks when it is empty.
@@ -103,7 +102,7 @@ impl OutboundQueue {
     /// The memory of the queued messages, as if no other queue held them.
     #[inline]
     pub(crate) fn memory(&self) -> usize {
-        unshared_cost(self.len(), self.usage.bytes)
+        QueuedMemoryTracker::unshared_cost(self.len(), self.usage.bytes)
     }
 
     /// Charges the current and all future messages to `backlog`, unless that was already done.

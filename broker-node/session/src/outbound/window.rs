@@ -156,6 +156,17 @@ impl SendWindow {
             .collect()
     }
 
+    /// Returns the kept messages that the client has not acknowledged, in the order sent.
+    pub(crate) fn unacknowledged(&self) -> Vec<(PacketId, &Delivery)> {
+        let kept = self.retransmit.iter().enumerate().filter_map(|(at, retransmit)| {
+            let RetransmitEntry { sequence, delivery } = retransmit.as_ref()?;
+            Some((*sequence, identifier(at)?, delivery.as_ref()?))
+        });
+        let mut kept: Vec<_> = kept.collect();
+        kept.sort_unstable_by_key(|(sequence, ..)| *sequence);
+        kept.into_iter().map(|(_, packet_id, delivery)| (packet_id, delivery)).collect()
+    }
+
     /// Limits the window size so that several streams can share the identifiers.
     pub(crate) fn share(&mut self) {
         self.size_max = self.size_max.min(SHARED_SIZE_MAX);

@@ -437,6 +437,14 @@ impl Session {
         matches!(self.state, ConnectionState::Closed)
     }
 
+    /// Whether [`SessionOutput::Closed`] is the next output. The driver must have passed the result of each
+    /// earlier output by then, or the client's retransmission of a QoS 2 message is published again.
+    #[must_use]
+    #[inline]
+    pub fn is_closing(&self) -> bool {
+        matches!(self.core.outputs.front(), Some(SessionOutput::Closed(_)))
+    }
+
     /// The protocol version, once it is known from CONNECT.
     #[must_use]
     pub fn version(&self) -> Option<Version> {

@@ -38,6 +38,12 @@ impl Session {
         self.core.outbound.take_progress()
     }
 
+    /// Returns the in-flight messages that would be resent on the next connection, in the order sent.
+    #[must_use]
+    pub fn unacknowledged(&self) -> Vec<(PacketId, &Delivery)> {
+        self.core.outbound.unacknowledged()
+    }
+
     /// Whether [`handle_delivery`](Session::handle_delivery) has room for this QoS 1 or 2 message now.
     /// Delivering a message without room ends the connection. The driver passes a page of stored messages one
     /// at a time while this returns true, and passes the rest after the client has read or acknowledged

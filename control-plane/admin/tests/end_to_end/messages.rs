@@ -120,6 +120,7 @@ impl MessageLogCluster {
             will: None,
             until: None,
             denied_will: None,
+            yields_after: None,
         };
         self.propose(&[LogCommand::Claim(claim)]).await;
         let state = self.replica.messages().expect("a message log").reader().expect("readable");
@@ -162,6 +163,7 @@ impl MessageLogCluster {
                 packet_id: 0,
                 message,
                 groups: Vec::new(),
+                claimant: None,
             })
         });
         self.propose(&publish.collect::<Vec<_>>()).await;

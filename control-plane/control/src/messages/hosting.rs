@@ -190,6 +190,7 @@ impl MessageLogHost {
             machine,
             service,
             acceptor,
+            snapshots: Arc::default(),
             store,
             workers,
             is_bootstrapped,

@@ -14,6 +14,7 @@ mod hosting;
 mod leader;
 mod machine;
 mod service;
+mod snapshots;
 mod workers;
 
 use std::future::pending;
@@ -38,6 +39,7 @@ pub(crate) use leader::MessageLogMetrics;
 use leader::StreamAcceptor;
 pub use machine::MessageLog;
 pub(crate) use service::MessagesService;
+use snapshots::RetainedSnapshots;
 use workers::MessageLogRuntime;
 
 /// The ID of the message log among the Raft groups of a process.
@@ -72,6 +74,7 @@ struct RunningMessageLog {
     machine: Arc<MessageLog>,
     service: RaftServer<RaftService>,
     acceptor: StreamAcceptor,
+    snapshots: Arc<RetainedSnapshots>,
     store: Store,
     workers: MessageLogRuntime,
     /// Caches that the bootstrap is complete, which is permanent.
@@ -116,6 +119,10 @@ impl MessageLogHost {
     /// Returns the handle that accepts the streams of broker nodes.
     fn acceptor(&self) -> Result<StreamAcceptor, Error> {
         Ok(self.hosted().ok_or_else(absent)?.acceptor.clone())
+    }
+
+    fn snapshots(&self) -> Result<Arc<RetainedSnapshots>, Error> {
+        Ok(Arc::clone(&self.hosted().ok_or_else(absent)?.snapshots))
     }
 
     /// Returns this replica's status in the group.

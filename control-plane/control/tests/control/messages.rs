@@ -37,6 +37,7 @@ fn entry(node: u64, id: &str) -> Vec<u8> {
         will: None,
         until: None,
         denied_will: None,
+        yields_after: None,
     };
     let (mut greet, mut claims) = (Vec::new(), Vec::new());
     LogCommand::RegisterProcess(process).encode(&mut greet);

@@ -2,14 +2,14 @@
 
 use revoq_rows::ReadError;
 
-use super::{CommandOrigin, groups, progress, sessions, wills};
+use super::{CommandOrigin, groups, handovers, progress, sessions, wills};
 use crate::command::{ClaimCommand, Client, DetachCommand, Fingerprint, UpgradeRule, WillAuthorization};
-use crate::keys;
 use crate::records::{DeliveryProgressRow, PurgedCredentialRow, SessionRow, WillRow};
 use crate::transaction::LogEntryTransaction;
-use crate::{Effect, Outcome, Position, Process};
+use crate::{Effect, Outcome, Position, Process, TAKEOVERS_MAX, Takeover};
+use crate::{keys, query};
 
-/// How long the previous node may take to report a clean DISCONNECT after a takeover, in milliseconds.
+/// The longest that a takeover lasts, in milliseconds. The leader normally ends it sooner.
 const DISCONNECT_GRACE_MS: u64 = 1000;
 
 /// Assigns the client ID to a connection. From this position on, the previous connection is fenced, whichever
@@ -30,7 +30,15 @@ pub(super) fn claim(
         return Ok(Outcome::JudgeAgain);
     }
     let (tenant, key) = (claim.client.tenant, keys::session(&claim.client));
-    let before = take_over(transaction, &key, claim.clean_start)?;
+    let stored = transaction.row::<SessionRow>(&key)?;
+    let connected = stored.as_ref().filter(|stored| stored.holder.is_some()).map(|stored| stored.claim);
+    if claim.yields_after.is_some_and(|known| connected > Some(known))
+        && transaction.is_enabled(UpgradeRule::Ordering)?
+    {
+        return Ok(Outcome::Contested);
+    }
+    let before =
+        stored.map(|stored| take_over(transaction, &key, stored, claim.clean_start)).transpose()?.flatten();
     if before.is_none() {
         let limit = transaction.quota(tenant)?.map_or(transaction.limits.sessions, |quota| quota.sessions);
         let lacks_disk = claim.expiry_s > 0 && !transaction.fits_on_disk(1, 0);
@@ -40,7 +48,7 @@ pub(super) fn claim(
         transaction.usage(tenant)?.sessions += 1;
     }
     let is_present = before.is_some();
-    let taken_over = before.as_ref().filter(|before| before.holder.is_some()).map(|before| before.claim);
+    let taken_over = connected.filter(|_| is_present);
     let (number, streams_opened) =
         before.map_or((position, 0), |before| (before.number, before.streams_opened));
     if is_present || claim.expiry_s > 0 {
@@ -69,7 +77,7 @@ pub(super) fn claim(
         offline_since: None,
     };
     transaction.put(key, &session);
-    wills::report_pending(transaction, client)?;
+    handovers::report(transaction, client, connected.is_some())?;
     Ok(Outcome::Claimed { session: number, claim: position, is_present })
 }
 
@@ -84,6 +92,7 @@ fn stored_will(
         _ => claim.will,
     };
     Ok(will.map(|will| WillRow {
+        received: None,
         message: will.message.to_vec(),
         delay_s: will.delay_s,
         due: None,
@@ -120,9 +129,9 @@ fn is_outdated(transaction: &LogEntryTransaction<'_>, claim: &ClaimCommand<'_>) 
 fn take_over(
     transaction: &mut LogEntryTransaction<'_>,
     key: &[u8],
+    mut session: SessionRow,
     clean_start: bool,
 ) -> Result<Option<SessionRow>, ReadError> {
-    let Some(mut session) = transaction.row::<SessionRow>(key)? else { return Ok(None) };
     if let Some(holder) = session.holder {
         transaction.effects.push(Effect::TakenOver { from: holder, claim: session.claim });
     }
@@ -131,7 +140,7 @@ fn take_over(
     let has_ended = clean_start || session.expiry_s == 0 || has_passed(session.expires_at);
     if session.holder.is_some() {
         let will = session.will.take_if(|will| will.delay_s == 0 || has_ended);
-        will.into_iter().try_for_each(|will| hold_takeover_will(transaction, key, &session, will))?;
+        begin_takeover(transaction, (key, &session), will, has_ended)?;
     } else if let Some(will) = session.will.take_if(|will| has_passed(will.due)) {
         // The will is due, but no tick has processed it yet.
         wills::fire(transaction, key, &session.fingerprints, &will.message)?;
@@ -146,40 +155,79 @@ fn take_over(
     Ok(Some(session))
 }
 
-/// Holds back the will of a connection that is taken over. Its client may have just disconnected cleanly, in
-/// which case its node will report that.
-fn hold_takeover_will(
+/// Records a takeover, and holds back the connection's will. Its client may have just disconnected cleanly,
+/// in which case its node will report that.
+fn begin_takeover(
     transaction: &mut LogEntryTransaction<'_>,
-    session_key: &[u8],
-    session: &SessionRow,
-    will: WillRow,
+    (session_key, session): (&[u8], &SessionRow),
+    will: Option<WillRow>,
+    has_ended: bool,
 ) -> Result<(), ReadError> {
+    let (tenant, is_ordered) = (keys::tenant(session_key)?, transaction.is_enabled(UpgradeRule::Ordering)?);
+    if will.is_none() && !is_ordered {
+        return Ok(());
+    }
     let author = wills::author(session_key, &session.fingerprints)?;
     let author = transaction.is_enabled(UpgradeRule::AuthorizeWills)?.then_some(author);
-    let key = keys::takeover_will(keys::tenant(session_key)?, session.claim);
+    let key = keys::takeover_will(tenant, session.claim);
     let due = transaction.time.saturating_add(DISCONNECT_GRACE_MS);
+    let (message, delay_s) = will.map(|will| (will.message, will.delay_s)).unwrap_or_default();
     transaction.mark(keys::timer(due, &key));
-    transaction.put(key, &WillRow { due: Some(due), author, ..will });
-    Ok(())
+    let received = || query::in_flight(transaction, tenant, session.number).map(|state| state.received);
+    let received = (is_ordered && has_ended).then(received).transpose()?;
+    transaction.put(key, &WillRow { message, delay_s, due: Some(due), author, received });
+    handovers::begin_step(transaction, session_key, session.claim)
 }
 
-/// Removes and returns the will of a connection that was taken over, if it is still held back.
-fn take_takeover_will(
+/// Ends the takeover of the connection with this claim, and handles its will.
+fn end_takeover(
     transaction: &mut LogEntryTransaction<'_>,
-    key: &[u8],
-) -> Result<Option<WillRow>, ReadError> {
-    let will = transaction.row::<WillRow>(key)?;
-    if let Some(will) = &will {
-        transaction.delete(key.to_vec());
-        will.due.into_iter().for_each(|due| transaction.delete(keys::timer(due, key)));
+    session_key: &[u8],
+    claim: Position,
+    disposition: WillDisposition,
+) -> Result<(), ReadError> {
+    let tenant = keys::tenant(session_key)?;
+    let key = keys::takeover_will(tenant, claim);
+    transaction.effects.push(Effect::Parted(claim));
+    if !matches!(disposition, WillDisposition::Held)
+        && let Some(WillRow { message, due, author, .. }) = transaction.row(&key)?
+    {
+        due.into_iter().for_each(|due| transaction.delete(keys::timer(due, &key)));
+        transaction.delete(key);
+        match disposition {
+            WillDisposition::Void | WillDisposition::Held => {}
+            WillDisposition::Authorized => wills::publish(transaction, tenant, Some(session_key), &message)?,
+            WillDisposition::Undecided => wills::fire_as(transaction, tenant, author, &message)?,
+        }
     }
-    Ok(will)
+    handovers::end_step(transaction, session_key, claim)
 }
 
-/// Fires the will of a connection that was taken over, because its node did not report how it ended.
+/// Ends the takeovers whose previous nodes have not reported in time.
+pub(super) fn end_takeovers(
+    transaction: &mut LogEntryTransaction<'_>,
+    takeovers: &[Takeover],
+) -> Result<Outcome, ReadError> {
+    let is_ordered = transaction.is_enabled(UpgradeRule::Ordering)?;
+    let disposition = if is_ordered { WillDisposition::Undecided } else { WillDisposition::Held };
+    for Takeover { client, claim } in takeovers.iter().take(TAKEOVERS_MAX) {
+        if keys::client(&client.0).is_ok() {
+            end_takeover(transaction, &client.0, *claim, disposition)?;
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+/// Ends a takeover that has lasted for [`DISCONNECT_GRACE_MS`].
 pub(super) fn handle_timer(transaction: &mut LogEntryTransaction<'_>, key: &[u8]) -> Result<(), ReadError> {
-    let Some(will) = take_takeover_will(transaction, key)? else { return Ok(()) };
-    wills::fire_as(transaction, keys::tenant(key)?, will.author, &will.message)
+    let Some(will) = transaction.row::<WillRow>(key)? else { return Ok(()) };
+    let tenant = keys::tenant(key)?;
+    if let Some(author) = &will.author {
+        let session_key = wills::session_key(tenant, author);
+        return end_takeover(transaction, &session_key, keys::last_number(key)?, WillDisposition::Undecided);
+    }
+    transaction.delete(key.to_vec());
+    wills::fire_as(transaction, tenant, None, &will.message)
 }
 
 /// Returns the outcome of a resent claim, if the claim that the command made when it was first applied is
@@ -193,7 +241,7 @@ pub(super) fn recover_outcome(
     let is_same_claim = |session: &SessionRow| session.holder == Some(process) && session.command == number;
     Ok(match session.filter(is_same_claim) {
         Some(SessionRow { number, claim: position, .. }) => {
-            wills::report_pending(transaction, &claim.client)?;
+            handovers::report(transaction, &claim.client, false)?;
             Outcome::Claimed { session: number, claim: position, is_present: number != position }
         }
         None => Outcome::TakenOver,
@@ -235,14 +283,7 @@ pub(super) fn detach(
     let disposition = will_disposition(transaction, detach)?;
     let session = transaction.row::<SessionRow>(&key)?.filter(|session| session.claim == detach.claim);
     let Some(mut session) = session.filter(|session| session.holder.is_some()) else {
-        transaction.effects.push(Effect::Parted(detach.claim));
-        match (take_takeover_will(transaction, &keys::takeover_will(tenant, detach.claim))?, disposition) {
-            (None, _) | (_, WillDisposition::Void) => {}
-            (Some(will), WillDisposition::Authorized) => wills::publish(transaction, tenant, &will.message)?,
-            (Some(will), WillDisposition::Undecided) => {
-                wills::fire_as(transaction, tenant, will.author, &will.message)?;
-            }
-        }
+        end_takeover(transaction, &key, detach.claim, disposition)?;
         return Ok(Outcome::TakenOver);
     };
     session.expiry_s = detach.expiry_s;
@@ -251,10 +292,10 @@ pub(super) fn detach(
         WillDisposition::Void => session.will = None,
         WillDisposition::Authorized => {
             if let Some(will) = session.will.take_if(|will| will.delay_s == 0 || detach.expiry_s == 0) {
-                wills::publish(transaction, tenant, &will.message)?;
+                wills::publish(transaction, tenant, Some(&key), &will.message)?;
             }
         }
-        WillDisposition::Undecided => {}
+        WillDisposition::Undecided | WillDisposition::Held => {}
     }
     sessions::go_offline(transaction, &key, session)?;
     Ok(Outcome::Done)
@@ -267,6 +308,8 @@ enum WillDisposition {
     /// The will needs no further decision if it fires with this command.
     Authorized,
     Undecided,
+    /// The will stays held back until the connection's node reports, or the takeover's timer fires.
+    Held,
 }
 
 fn will_disposition(

@@ -10,9 +10,10 @@ use revoq_rows::{ReadError, Reader as _, decode_row};
 
 use super::{POSITIONS_PER_STEP, QueueRejectionHandling, STEP_ROWS, publishing, queues};
 use crate::keys;
+use crate::query::in_flight_qos2;
 use crate::records::{DeliveryProgressRow, MessageRow, QueueRow, SharedSubscriptionRow};
 use crate::transaction::LogEntryTransaction;
-use crate::{Effect, Position, UpgradeRule};
+use crate::{Effect, Outcome, Position, RemoveSharedCommand, UpgradeRule};
 
 /// The maximum number of messages redistributed in one step. Each needs a position.
 const REDISTRIBUTED_MAX: usize = 256;
@@ -115,7 +116,7 @@ pub(super) fn leave(
     let Some(mut row) = transaction.row::<SharedSubscriptionRow>(&keys::group(tenant, group))? else {
         return Ok(());
     };
-    for position in in_flight_qos2(transaction, (tenant, session))? {
+    for position in in_flight_qos2(transaction, tenant, Some(session))? {
         queues::release(transaction, tenant, position, |queued| queued.filter == number)?;
     }
     change_progress(transaction, (tenant, session), |groups| groups.retain(|(_, other)| *other != number))?;
@@ -166,15 +167,24 @@ fn change_progress(
     Ok(())
 }
 
-/// Returns the messages that the client may have received with QoS 2. No other member may receive them.
-fn in_flight_qos2(
-    transaction: &LogEntryTransaction<'_>,
-    (tenant, session): (&str, Position),
-) -> Result<Vec<Position>, ReadError> {
-    let progress = transaction.row::<DeliveryProgressRow>(&keys::progress(tenant, session))?;
-    let exchanges = progress.into_iter().flat_map(|progress| progress.exchanges);
-    let begun = exchanges.filter(|exchange| !exchange.is_at_least_once);
-    Ok(begun.filter_map(|exchange| exchange.message).collect())
+/// See [`LogCommand::RemoveShared`](crate::LogCommand::RemoveShared). The outcome is `Done` only if no
+/// persistent member has received the message with QoS 2, or will receive it.
+pub(super) fn remove_message(
+    transaction: &mut LogEntryTransaction<'_>,
+    &RemoveSharedCommand { tenant, group, queue, message }: &RemoveSharedCommand<'_>,
+) -> Result<Outcome, ReadError> {
+    let Some(member) = transaction.row::<QueueRow>(&keys::member(tenant, group, queue))? else {
+        return Ok(Outcome::Unknown);
+    };
+    if !transaction.is_enabled(UpgradeRule::Ordering)?
+        || !transaction.exists(&keys::queued(tenant, queue, message))?
+        || transaction.exists(&keys::connected_member(tenant, group, queue))?
+        || in_flight_qos2(transaction, tenant, member.member())?.contains(&message)
+    {
+        return Ok(Outcome::Unknown);
+    }
+    queues::release(transaction, tenant, message, |queued| queued.filter == queue)?;
+    Ok(Outcome::Done)
 }
 
 /// Chooses the next member in turn, among the connected members if there are any. Returns the key and row of
@@ -298,10 +308,7 @@ fn drain_member(
     if transaction.exists(&keys::connected_member(tenant, group, queue.number))? {
         return Ok(true);
     }
-    // A former member's queue no longer holds messages that its client may have received.
-    let member = queue.only.filter(|_| queue.subscribers > 0);
-    let begun =
-        member.map(|session| in_flight_qos2(transaction, (tenant, session))).transpose()?.unwrap_or_default();
+    let begun = in_flight_qos2(transaction, tenant, queue.member())?;
     let most = *room + begun.len();
     let rows = transaction.scan_prefix(keys::queue(tenant, queue.number), most)?;
     let positions: Result<Vec<_>, _> = rows.iter().map(|(key, _)| keys::last_number(key)).collect();

@@ -34,6 +34,7 @@ pub(super) fn perform(
         LogCommand::SetQuotas(limits) => quotas::set(transaction, limits),
         LogCommand::SetTenantQuota { tenant, settings } => quotas::set_tenant(transaction, tenant, settings),
         LogCommand::Evict(evict) => quotas::evict(transaction, evict),
+        LogCommand::EndTakeovers(takeovers) => claims::end_takeovers(transaction, takeovers),
         _ => Ok(Outcome::Unknown),
     }
 }

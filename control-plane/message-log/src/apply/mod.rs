@@ -5,8 +5,10 @@
 //! an existing command.
 
 mod claims;
+mod copies;
 mod discards;
 mod groups;
+mod handovers;
 mod maintenance;
 mod progress;
 mod publishing;
@@ -203,10 +205,9 @@ fn perform(
                 QueueRejectionHandling::BestEffort,
             )
         }
-        LogCommand::ConfirmWill(will) => {
-            transaction.delete(keys::unconfirmed_will(*will));
-            Ok(Outcome::Done)
-        }
+        LogCommand::ConfirmWill(will) => wills::confirm(transaction, *will),
+        LogCommand::CopyInFlight(copy) => copies::store(transaction, copy),
+        LogCommand::RemoveShared(remove) => groups::remove_message(transaction, remove),
         LogCommand::FetchRetained(fetch) => subscriptions::fetch(transaction, position, fetch),
         LogCommand::RegisterProcess(_)
         | LogCommand::Tick
@@ -218,6 +219,7 @@ fn perform(
         | LogCommand::DecideWills(_)
         | LogCommand::SetQuotas(_)
         | LogCommand::SetTenantQuota { .. }
+        | LogCommand::EndTakeovers(_)
         | LogCommand::Evict(_) => Ok(Outcome::Unknown),
     }
 }
@@ -235,7 +237,7 @@ fn recover_outcome(
         LogCommand::Unsubscribe { .. } => Outcome::Unsubscribed(true),
         LogCommand::PublishShared(_) => Outcome::Published(true),
         LogCommand::Publish(publish) => {
-            let position = publishing::recover_position(transaction, entry, publish)?;
+            let position = publishing::recover_position(transaction, entry, origin.position, publish)?;
             return Ok((position, Outcome::Published(true)));
         }
         _ => Outcome::Done,

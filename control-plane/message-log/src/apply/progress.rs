@@ -2,7 +2,7 @@
 
 use revoq_rows::ReadError;
 
-use super::queues;
+use super::{copies, queues};
 use crate::command::{InFlightMessage, Session};
 use crate::keys;
 use crate::records::{ConsumerActivity, DeliveryProgressRow, QueueMembership};
@@ -16,6 +16,29 @@ pub(super) fn current(
 ) -> Result<Option<DeliveryProgressRow>, ReadError> {
     let row = transaction.row::<DeliveryProgressRow>(&keys::progress(session.tenant, session.number))?;
     Ok(row.filter(|row| row.claim == session.claim))
+}
+
+/// Like [`current`], but also for the final report of the connection that was just taken over.
+pub(super) fn reported_by(
+    transaction: &LogEntryTransaction<'_>,
+    session: &Session<'_>,
+) -> Result<Option<DeliveryProgressRow>, ReadError> {
+    let row = transaction.row::<DeliveryProgressRow>(&keys::progress(session.tenant, session.number))?;
+    Ok(row.filter(|row| row.claim == session.claim || row.previous_claim == Some(session.claim)))
+}
+
+/// Deletes the progress of a session that has ended.
+pub(super) fn delete(
+    transaction: &mut LogEntryTransaction<'_>,
+    (tenant, session): (&str, Position),
+) -> Result<(), ReadError> {
+    let key = keys::progress(tenant, session);
+    if let Some(mut row) = transaction.row::<DeliveryProgressRow>(&key)? {
+        row.exchanges.clear();
+        copies::release(transaction, (tenant, session), &mut row)?;
+    }
+    transaction.delete(key);
+    Ok(())
 }
 
 /// Records that a session's client has connected or gone offline. Returns the session's shared subscriptions.
@@ -49,6 +72,7 @@ fn change(
         return Ok(Outcome::TakenOver);
     }
     change(transaction, &mut row)?;
+    copies::release(transaction, (session.tenant, session.number), &mut row)?;
     transaction.put(key, &row);
     Ok(Outcome::Done)
 }

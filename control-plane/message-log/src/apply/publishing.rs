@@ -6,14 +6,14 @@ use revoq_message::{ClockEpoch, ExpiryState, Message, MonotonicMillis};
 use revoq_mqtt::{QoS, Topic};
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::{QueueRejectionHandling, groups, progress, queues, quotas};
+use super::{QueueRejectionHandling, groups, handovers, progress, queues, quotas};
 use crate::command::{GROUPS_MAX, PublishCommand, Session};
 use crate::keys;
 use crate::quota::cost;
-use crate::records::{MessageRow, QueueMembership, QueueRow, RetainedRow};
+use crate::records::{MessageRow, QueueMembership, QueueRow, RetainedRow, SessionRow, WillRow};
 use crate::topics::TopicLevels;
 use crate::transaction::LogEntryTransaction;
-use crate::{Effect, Outcome, Position};
+use crate::{Client, Effect, Outcome, Position, UpgradeRule};
 
 pub(super) fn publish(
     transaction: &mut LogEntryTransaction<'_>,
@@ -21,16 +21,33 @@ pub(super) fn publish(
     position: Position,
     publish: &PublishCommand<'_>,
 ) -> Result<Outcome, ReadError> {
-    let PublishCommand { tenant, session, packet_id, message, groups } = publish;
+    let PublishCommand { tenant, session, packet_id, message, groups, claimant } = publish;
     if !keys::is_tenant(tenant) || session.is_some_and(|session| session.tenant != *tenant) {
         return Ok(Outcome::Unknown);
     }
     let message = entry.slice_ref(message);
+    if let Some((client, claim)) = claimant
+        && is_superseded(transaction, client, *claim)?
+    {
+        return Ok(Outcome::TakenOver);
+    }
     let Some(session) = session else {
         return store_and_share(transaction, tenant, (position, Position::START), &message, groups);
     };
     if progress::current(transaction, session)?.is_none() {
-        return Ok(Outcome::TakenOver);
+        if !handovers::is_in_progress(transaction, tenant, session.claim)? {
+            return Ok(Outcome::TakenOver);
+        }
+        if !transaction.exists(&keys::progress(tenant, session.number))? {
+            // A later connection has ended the session, so a QoS 2 message must be known to be new.
+            let received = transaction
+                .row::<WillRow>(&keys::takeover_will(tenant, session.claim))?
+                .and_then(|takeover| takeover.received);
+            if *packet_id > 0 && received.is_none_or(|received| received.contains(packet_id)) {
+                return Ok(Outcome::TakenOver);
+            }
+            return store_and_share(transaction, tenant, (position, session.number), &message, groups);
+        }
     }
     let received = (*packet_id > 0).then(|| keys::received(tenant, session.number, *packet_id));
     if let Some(received) = &received
@@ -45,6 +62,18 @@ pub(super) fn publish(
         transaction.mark(received);
     }
     Ok(outcome)
+}
+
+/// Whether the will of the connection with this claim, or a later connection of its client, may already have
+/// published.
+fn is_superseded(
+    transaction: &LogEntryTransaction<'_>,
+    client: &Client<'_>,
+    claim: Position,
+) -> Result<bool, ReadError> {
+    Ok(transaction.row::<SessionRow>(&keys::session(client))?.is_none_or(|session| session.claim > claim)
+        && transaction.is_enabled(UpgradeRule::Ordering)?
+        && !handovers::is_in_progress(transaction, client.tenant, claim)?)
 }
 
 fn store_and_share(
@@ -435,17 +464,18 @@ pub(super) fn expire(
     Ok(())
 }
 
-/// Returns the position of a message that was already published. If it is no longer retained, returns
-/// [`Position::START`], which shows only that it was superseded.
+/// Returns the position of a message that was already published. If it is not retained, the position is no
+/// longer known, and the result is an upper bound: before the topic's current message, or else `resent`.
 pub(super) fn recover_position(
     transaction: &LogEntryTransaction<'_>,
     entry: &Bytes,
+    resent: Position,
     publish: &PublishCommand<'_>,
 ) -> Result<Position, ReadError> {
     let parsed = Message::decode(&mut entry.slice_ref(publish.message), ClockEpoch(0));
-    let Ok(parsed) = parsed else { return Ok(Position::START) };
+    let Ok(parsed) = parsed else { return Ok(resent) };
     let key = keys::retained(publish.tenant, parsed.topic().as_bytes());
-    let Some(bytes) = transaction.get(&key)? else { return Ok(Position::START) };
+    let Some(bytes) = transaction.get(&key)? else { return Ok(resent) };
     let row: RetainedRow<'_> = decode_row(&key, &bytes)?;
-    Ok(if row.message == publish.message { row.position } else { Position::START })
+    Ok(if row.message == publish.message { row.position } else { Position(row.position.0 - 1) })
 }

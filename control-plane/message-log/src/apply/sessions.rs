@@ -88,7 +88,7 @@ pub(super) fn end(
     for (row, _) in transaction.scan_prefix(keys::all_received(tenant, number), usize::MAX)? {
         transaction.delete(row);
     }
-    transaction.delete(keys::progress(tenant, number));
+    progress::delete(transaction, (tenant, number))?;
     transaction.delete(key.to_vec());
     transaction.usage(tenant)?.sessions -= 1;
     Ok(())

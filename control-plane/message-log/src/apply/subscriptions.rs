@@ -12,7 +12,7 @@ use crate::query::{DropCounts, retained};
 use crate::records::{QueueRow, SubscriptionRow};
 use crate::topics::shape;
 use crate::transaction::LogEntryTransaction;
-use crate::{Effect, Outcome, Position};
+use crate::{Effect, Outcome, Position, RetainedCursor, UpgradeRule};
 
 /// The maximum number of filter shapes per tenant. Each message is looked up once per shape.
 const SHAPES_MAX: usize = 256;
@@ -237,13 +237,36 @@ fn announce(transaction: &mut LogEntryTransaction<'_>, tenant: &str, filter: &st
     transaction.effects.push(Effect::Interest { tenant, filter, is_wanted });
 }
 
-/// Queues retained messages for a subscription.
+/// Records how far a subscription has received its retained messages. The cursor never moves back.
+pub(super) fn advance_cursor(
+    transaction: &mut LogEntryTransaction<'_>,
+    session: &Session<'_>,
+    RetainedCursor { filter, next }: &RetainedCursor<'_>,
+) -> Result<(), ReadError> {
+    let key = keys::subscription(session.tenant, session.number, filter);
+    let Some(mut row) = transaction.row::<SubscriptionRow>(&key)? else { return Ok(()) };
+    let order = |topic: &str| keys::retained(session.tenant, topic.as_bytes());
+    if row.reads_after.as_deref().is_some_and(|after| next.is_none_or(|next| order(next) > order(after))) {
+        row.reads_after = next.map(str::to_owned);
+        transaction.put(key, &row);
+    }
+    Ok(())
+}
+
+/// See [`LogCommand::FetchRetained`](crate::LogCommand::FetchRetained).
 pub(super) fn fetch(
     transaction: &mut LogEntryTransaction<'_>,
     position: Position,
     fetch: &FetchRetainedCommand<'_>,
 ) -> Result<Outcome, ReadError> {
     let FetchRetainedCommand { session, filter, messages, next } = fetch;
+    if messages.is_empty() && transaction.is_enabled(UpgradeRule::Ordering)? {
+        if progress::reported_by(transaction, session)?.is_none() {
+            return Ok(Outcome::TakenOver);
+        }
+        advance_cursor(transaction, session, &RetainedCursor { filter, next: *next })?;
+        return Ok(Outcome::Done);
+    }
     if progress::current(transaction, session)?.is_none() {
         return Ok(Outcome::TakenOver);
     }

@@ -5,12 +5,14 @@
 
 use bytes::{Bytes, BytesMut};
 use revoq_message::{ClockEpoch, Message, MonotonicMillis};
-use revoq_rows::ReadError;
+use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::{QueueRejectionHandling, publishing};
+use super::{QueueRejectionHandling, handovers, publishing};
 use crate::records::{PendingWillRow, UnconfirmedWillRow, WillAuthor};
 use crate::transaction::LogEntryTransaction;
-use crate::{Client, Effect, Fingerprint, Outcome, Position, UpgradeRule, WILLS_MAX, WillDecision, keys};
+use crate::{
+    Client, ClientKey, Effect, Fingerprint, Outcome, Position, UpgradeRule, WILLS_MAX, WillDecision, keys,
+};
 
 /// Returns the client of the session with this key, as the author of a will.
 pub(super) fn author(session: &[u8], fingerprints: &[Fingerprint]) -> Result<WillAuthor, ReadError> {
@@ -20,6 +22,11 @@ pub(super) fn author(session: &[u8], fingerprints: &[Fingerprint]) -> Result<Wil
         client_id: id.to_owned(),
         fingerprints: fingerprints.to_vec(),
     })
+}
+
+/// The inverse of [`author`].
+pub(super) fn session_key(tenant: &str, author: &WillAuthor) -> Vec<u8> {
+    keys::session(&Client { tenant, device: &author.device, id: &author.client_id })
 }
 
 /// Fires the will of the session with this key.
@@ -39,30 +46,25 @@ pub(super) fn fire_as(
     author: Option<WillAuthor>,
     will: &[u8],
 ) -> Result<(), ReadError> {
+    let client = author.as_ref().map(|author| session_key(tenant, author));
     if !transaction.is_enabled(UpgradeRule::AuthorizeWills)? {
-        return publish(transaction, tenant, will);
+        return publish(transaction, tenant, client.as_deref(), will);
     }
     if decode(will).is_none() {
         return Ok(());
     }
     let position = transaction.advance();
     let row = PendingWillRow { tenant: tenant.to_owned(), author, message: will.to_vec() };
-    if let Some(latest) = latest_key(&row) {
+    if let Some(client) = &client {
+        handovers::begin_step(transaction, client, position)?;
+    }
+    if let Some(latest) = latest_key(&row)
+        && !transaction.is_enabled(UpgradeRule::Ordering)?
+    {
         transaction.put(latest, &position);
     }
     transaction.put(keys::pending_will(position), &row);
     transaction.effects.push(Effect::WillPending(position));
-    Ok(())
-}
-
-/// Notifies the leader if a connecting client has a pending will, which must precede the new connection's
-/// messages.
-pub(super) fn report_pending(
-    transaction: &mut LogEntryTransaction<'_>,
-    client: &Client<'_>,
-) -> Result<(), ReadError> {
-    let pending = transaction.row(&keys::latest_pending_will(client))?;
-    transaction.effects.extend(pending.map(Effect::WillPending));
     Ok(())
 }
 
@@ -75,7 +77,7 @@ pub(super) fn decide(
     if decisions.len() > WILLS_MAX {
         return Ok(Outcome::Unknown);
     }
-    let mut decided = Vec::new();
+
     for WillDecision { will, is_authorized } in decisions {
         let key = keys::pending_will(*will);
         let Some(row) = transaction.row::<PendingWillRow>(&key)? else { continue };
@@ -85,20 +87,21 @@ pub(super) fn decide(
         {
             transaction.delete(latest);
         }
+        let client = row.author.as_ref().map(|author| session_key(&row.tenant, author));
         if *is_authorized {
-            publish(transaction, &row.tenant, &row.message)?;
+            publish(transaction, &row.tenant, client.as_deref(), &row.message)?;
         }
-        decided.push(*will);
+        client.iter().try_for_each(|client| handovers::end_step(transaction, client, *will))?;
     }
-    transaction.effects.push(Effect::WillsDecided(decided));
     Ok(Outcome::Done)
 }
 
 /// Publishes a will to persistent sessions, and has a broker node publish it to all other subscribers. Its
-/// expiry interval begins now (MQTT 5.0 section 3.1.3.2.4).
+/// expiry interval begins now (MQTT 5.0 section 3.1.3.2.4). `client` is the session key of its author.
 pub(super) fn publish(
     transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
+    client: Option<&[u8]>,
     will: &[u8],
 ) -> Result<(), ReadError> {
     let Some(will) = decode(will) else { return Ok(()) };
@@ -112,11 +115,29 @@ pub(super) fn publish(
         &message,
         QueueRejectionHandling::BestEffort,
     )?;
-    let since = transaction.time;
-    transaction
-        .put(keys::unconfirmed_will(position), &UnconfirmedWillRow { tenant, message: &message, since });
-    transaction.effects.push(Effect::Will { tenant: tenant.to_owned(), position, message });
+    client.into_iter().try_for_each(|client| handovers::begin_step(transaction, client, position))?;
+    let (author, is_ordered) =
+        (client.map(|client| ClientKey(client.to_vec())), transaction.is_enabled(UpgradeRule::Ordering)?);
+    let (since, stored_author) = (transaction.time, author.clone().filter(|_| is_ordered));
+    let row = UnconfirmedWillRow { tenant, message: &message, since, author: stored_author };
+    transaction.put(keys::unconfirmed_will(position), &row);
+    transaction.effects.push(Effect::Will { tenant: tenant.to_owned(), author, position, message });
     Ok(())
+}
+
+/// Records that a will has reached every broker node.
+pub(super) fn confirm(
+    transaction: &mut LogEntryTransaction<'_>,
+    will: Position,
+) -> Result<Outcome, ReadError> {
+    let key = keys::unconfirmed_will(will);
+    if let Some(row) = transaction.get(&key)?
+        && let Some(author) = decode_row::<UnconfirmedWillRow<'_>>(&key, &row)?.author
+    {
+        handovers::end_step(transaction, &author.0, will)?;
+    }
+    transaction.delete(key);
+    Ok(Outcome::Done)
 }
 
 fn decode(will: &[u8]) -> Option<Message> {

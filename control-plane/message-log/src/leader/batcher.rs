@@ -65,10 +65,12 @@ impl EntryBatcher {
         self.add(QueuedBatch { from: Some(from), first, count, commands: commands.to_vec() });
     }
 
-    pub(super) fn push_own(&mut self, command: &LogCommand<'_>) {
+    /// Enqueues one of the leader's own commands, and returns its sequence number.
+    pub(super) fn push_own(&mut self, command: &LogCommand<'_>) -> u64 {
         let mut commands = Vec::new();
         command.encode(&mut commands);
         self.step(commands);
+        self.last_own
     }
 
     fn step(&mut self, commands: Vec<u8>) {
@@ -90,6 +92,11 @@ impl EntryBatcher {
         {
             self.step(command);
         }
+    }
+
+    /// Whether the leader's own command with this sequence number awaits its outcome.
+    pub(super) fn is_pending(&self, number: u64) -> bool {
+        self.own.contains_key(&number)
     }
 
     /// Drops the unsubmitted commands of a process whose stream has ended. The process resends them.

@@ -26,7 +26,9 @@ use revoq_lease::{
 
 use crate::query::{SharedSubscription, UnconfirmedWill};
 use crate::wire::{FrameDecoder, LeaderToNode, NodeToLeader};
-use crate::{COMMAND_BYTES_PORTABLE, Effect, LogCommand, Outcome, Position, Process, TenantLimits};
+use crate::{
+    COMMAND_BYTES_PORTABLE, ClientKey, Effect, LogCommand, Outcome, Position, Process, Takeover, TenantLimits,
+};
 use batcher::EntryBatcher;
 use handovers::PendingHandovers;
 use stream::NodeStream;
@@ -76,11 +78,10 @@ pub struct LogLeader {
     handovers: PendingHandovers,
     /// The connection taken over by the command whose response comes next.
     taken_over: Option<(Process, Position)>,
-    /// The pending will reported by the command whose response comes next.
-    pending_will: Option<Position>,
-    /// Claim responses, keyed by claim. Each is held until the will of the client's previous connection is
-    /// decided, so that the will precedes everything that the new connection publishes.
-    held_for_wills: BTreeMap<Position, (Position, CommandResponse)>,
+    /// Set if the response that comes next must wait for this client's handover.
+    handover: Option<ClientKey>,
+    /// The sequence number of the last [`LogCommand::EndTakeovers`]. Only one is in flight at a time.
+    ending_takeovers: u64,
     /// Grants that are held until the state has reached the index of their leadership proof.
     granted: Vec<LeaseGrant>,
     proving: Option<RenewalBatch>,
@@ -124,8 +125,8 @@ impl LogLeader {
             fenced: VecDeque::new(),
             handovers: PendingHandovers::default(),
             taken_over: None,
-            pending_will: None,
-            held_for_wills: BTreeMap::new(),
+            handover: None,
+            ending_takeovers: 0,
             granted: Vec::new(),
             proving: None,
             silent: BTreeMap::new(),
@@ -153,7 +154,7 @@ impl LogLeader {
         self.advance(now);
         self.close(now, process.node);
         self.batcher.push_own(&LogCommand::RegisterProcess(process));
-        self.streams.insert(process.node, NodeStream::new(process));
+        self.streams.insert(process.node, NodeStream::new(process, self.now));
         self.silent.remove(&process);
         self.outputs.push_back(LeaderAction::Announce(process.node));
     }
@@ -165,8 +166,7 @@ impl LogLeader {
         self.silent.insert(stream.process, now);
         self.batcher.drop_commands_of(&stream.process);
         self.fenced.retain(|(_, response)| response.to != stream.process);
-        self.held_for_wills.retain(|_, (_, response)| response.to != stream.process);
-        self.handovers.close(&stream.process).iter().for_each(|response| self.send_response(response));
+        self.handovers.close(&stream.process);
         self.wanted_by.retain(|_, nodes| {
             nodes.retain(|other| *other != node);
             !nodes.is_empty()
@@ -190,7 +190,9 @@ impl LogLeader {
         frame: &[u8],
     ) -> Result<(), minicbor::decode::Error> {
         self.advance(now);
-        let Some(process) = self.process(node) else { return Ok(()) };
+        let Some(stream) = self.streams.get_mut(&node) else { return Ok(()) };
+        stream.heard = self.now;
+        let process = stream.process;
         let mut items = FrameDecoder::new(frame);
         while let Some(item) = items.take::<NodeToLeader<'_>>()? {
             match item {
@@ -348,7 +350,7 @@ impl LogLeader {
     fn handle_effect(&mut self, index: u64, effect: &Effect) {
         match effect {
             Effect::Answer { to: None, number, outcome, .. } => {
-                (self.taken_over, self.pending_will) = (None, None);
+                self.taken_over = None;
                 self.batcher.handle_own_outcome(*number, *outcome);
             }
             Effect::Answer { to: Some(to), number, position, outcome } => {
@@ -382,37 +384,36 @@ impl LogLeader {
             }
             Effect::TakenOver { from, claim } => {
                 // A node can only cut a connection whose claim it knows.
-                if let Some((_, response)) = self.held_for_wills.remove(claim) {
+                if let Some(response) = self.handovers.release_claim(*claim) {
                     self.send_response(&response);
                 }
                 if self.process(from.node) == Some(*from) {
                     self.send(from.node, &LeaderToNode::TakenOver(*claim));
-                    self.taken_over = Some((*from, *claim));
                 }
+                self.taken_over = Some((*from, *claim));
             }
-            Effect::Parted(claim) => {
-                if let Some(response) = self.handovers.handle_final_report(*claim) {
+            Effect::Parted(claim) => self.handovers.end_takeover(*claim),
+            Effect::HandoverPending(client) => self.handover = Some(client.clone()),
+            Effect::HandoverEnded(client) => {
+                if let Some(response) = self.handovers.release(client) {
+                    // The node must read the session as the previous node has reported it.
                     self.send_response(&CommandResponse { position: Position::end_of(index), ..response });
                 }
             }
-            Effect::Will { tenant, position, message } => self.dispatch_will(tenant, *position, message),
-            Effect::WillPending(will) => self.pending_will = Some(*will),
-            Effect::WillsDecided(wills) => self.release_held_for_wills(wills),
-            Effect::Dropped { .. } => {}
+            Effect::Will { tenant, author, position, message } => {
+                let claimant = author.as_ref().and_then(|author| self.handovers.claimant(author));
+                self.dispatch_will(claimant, tenant, *position, message);
+            }
+            Effect::WillPending(_) | Effect::Dropped { .. } => {}
         }
     }
 
-    /// Sends the responses that were held for these wills.
-    fn release_held_for_wills(&mut self, wills: &[Position]) {
-        let released = self.held_for_wills.extract_if(.., |_, (will, _)| wills.contains(will));
-        for (_, (_, response)) in released.collect::<Vec<_>>() {
-            self.send_response(&response);
-        }
-    }
-
-    /// Asks one node to publish a will. That node forwards the will to all other nodes.
-    fn dispatch_will(&mut self, tenant: &str, position: Position, message: &[u8]) {
-        if let Some(stream) = self.streams.values_mut().next() {
+    /// Asks one node to publish a will, which that node forwards to all others. The node is the one that is
+    /// waiting for the will, or else the one that is most likely to be alive.
+    fn dispatch_will(&mut self, claimant: Option<u64>, tenant: &str, position: Position, message: &[u8]) {
+        let best =
+            self.streams.iter_mut().max_by_key(|(node, stream)| (Some(**node) == claimant, stream.heard));
+        if let Some((_, stream)) = best {
             stream.send(&LeaderToNode::Will { tenant, position, message });
             stream.wills.insert(position);
         }
@@ -435,7 +436,7 @@ impl LogLeader {
             wills.iter().filter(|will| will.since < before)
         {
             if !self.streams.values().any(|stream| stream.wills.contains(position)) {
-                self.dispatch_will(tenant, *position, message);
+                self.dispatch_will(None, tenant, *position, message);
             }
         }
     }
@@ -459,16 +460,19 @@ impl LogLeader {
     }
 
     fn respond(&mut self, response: CommandResponse) {
-        let (taken_over, pending_will) = (self.taken_over.take(), self.pending_will.take());
+        let (taken_over, handover) = (self.taken_over.take(), self.handover.take());
+        if let (Some((from, claim)), Some(client)) = (taken_over, handover.clone()) {
+            // A process that has long been without a stream is not waited for.
+            let since = self.silent.get(&from).copied().filter(|since| *since + REPLACED_AFTER <= self.now);
+            let since = since.unwrap_or(self.now);
+            self.handovers.begin_takeover(Takeover { client, claim }, from, since);
+        }
         if self.process(response.to.node) != Some(response.to) {
             return;
         }
-        if let (Outcome::Claimed { is_present: true, .. }, Some(before)) = (response.outcome, taken_over) {
-            return self.handovers.wait(self.now, before, response);
-        }
-        if let (Outcome::Claimed { claim, .. }, Some(will)) = (response.outcome, pending_will) {
-            self.held_for_wills.insert(claim, (will, response));
-            return;
+        if let (Outcome::Claimed { claim, .. }, Some(client)) = (response.outcome, handover) {
+            let earlier = self.handovers.hold(client, claim, response);
+            return earlier.iter().for_each(|earlier| self.send_response(earlier));
         }
         let Outcome::Subscribed { filter: Some(filter), .. } = response.outcome else {
             return self.send_response(&response);
@@ -485,12 +489,18 @@ impl LogLeader {
         self.send(response.to.node, &LeaderToNode::Response { number, position, outcome });
     }
 
-    /// Sends the handover responses that have timed out. Also sends each subscription response once every
+    /// Ends the takeovers that have timed out. Also sends each subscription response once every
     /// node has either acknowledged the filter or lost the lease under which it relied on the earlier
     /// interest.
     fn release(&mut self) {
-        while let Some(response) = self.handovers.next_expired(self.now) {
-            self.send_response(&response);
+        if !self.batcher.is_pending(self.ending_takeovers) {
+            let streams = &self.streams;
+            let stream =
+                |process: &Process| streams.get(&process.node).filter(|stream| stream.process == *process);
+            let expired = self.handovers.take_expired(self.now, |process| Some(stream(process)?.heard));
+            if !expired.is_empty() {
+                self.ending_takeovers = self.batcher.push_own(&LogCommand::EndTakeovers(expired));
+            }
         }
         while let Some((interest, _)) = self.fenced.front() {
             if self.leases.pending_nodes(self.now, *interest).nodes > 0 {
@@ -585,7 +595,9 @@ impl LogLeader {
     pub fn next_timeout(&self) -> Option<MonotonicTime> {
         let interest = self.fenced.front().map(|(interest, _)| *interest);
         let fence = interest.and_then(|interest| self.leases.pending_nodes(self.now, interest).next);
-        [fence, self.handovers.next_timeout(), self.batcher.next_timeout()].into_iter().flatten().min()
+        let takeover =
+            self.handovers.next_timeout().filter(|_| !self.batcher.is_pending(self.ending_takeovers));
+        [fence, takeover, self.batcher.next_timeout()].into_iter().flatten().min()
     }
 
     /// Advances the time, and sends the responses that are due.

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use revoq_lease::MonotonicTime;
+
 use crate::wire::{self, FRAME_BYTES, LeaderToNode};
 use crate::{Position, Process};
 
@@ -12,6 +14,8 @@ const BACKLOG_BYTES: usize = 8 * 1024 * 1024;
 #[derive(Debug)]
 pub(super) struct NodeStream {
     pub(super) process: Process,
+    /// When the stream opened or last delivered a frame.
+    pub(super) heard: MonotonicTime,
     /// Each frame holds whole items.
     frames: VecDeque<Vec<u8>>,
     bytes: usize,
@@ -24,9 +28,10 @@ pub(super) struct NodeStream {
 }
 
 impl NodeStream {
-    pub(super) fn new(process: Process) -> NodeStream {
+    pub(super) fn new(process: Process, now: MonotonicTime) -> NodeStream {
         NodeStream {
             process,
+            heard: now,
             frames: VecDeque::new(),
             bytes: 0,
             unannounced: Some(Vec::new()),

@@ -54,7 +54,7 @@ pub struct UnconfirmedWill {
 pub fn unconfirmed_wills(reader: &dyn Reader, limit: usize) -> Result<Vec<UnconfirmedWill>, ReadError> {
     let (from, to) = prefix(keys::all_unconfirmed_wills());
     let decode_will = |(key, row): &(Vec<u8>, Vec<u8>)| {
-        let UnconfirmedWillRow { tenant, message, since } = revoq_rows::decode_row(key, row)?;
+        let UnconfirmedWillRow { tenant, message, since, .. } = revoq_rows::decode_row(key, row)?;
         let (tenant, message) = (tenant.to_owned(), message.to_vec());
         Ok(UnconfirmedWill { tenant, position: keys::last_number(key)?, message, since })
     };

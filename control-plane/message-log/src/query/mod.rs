@@ -1,5 +1,6 @@
 //! Read-only queries, which any replica can serve. Each sees the reader's single consistent state.
 
+mod groups;
 mod maintenance;
 mod offline;
 mod pages;
@@ -18,6 +19,8 @@ use crate::keys;
 use crate::records::{QueueRow, SessionRow, SharedSubscriptionRow};
 pub use crate::records::{TenantUsage, WillAuthor};
 use crate::{Position, Process};
+pub(crate) use groups::in_flight_qos2;
+pub use groups::offline_member_messages;
 pub use maintenance::{
     UnconfirmedWill, claims, credentials, is_due, is_enabled, processes, sweepable_queues, unconfirmed_wills,
 };
@@ -30,7 +33,7 @@ pub use persistent::{
 pub use quotas::{
     DropCounts, QueueInfo, drops, evictions, largest_queues, needs_eviction, quota, quota_settings, quotas,
 };
-pub use resume::{in_flight, resume_state, subscriptions};
+pub use resume::{in_flight, in_flight_copy, resume_state, subscriptions};
 pub use retained::{MessageContent, StoredRetainedMessage, retained};
 pub use wills::{PendingWill, pending_wills};
 

@@ -40,6 +40,19 @@ pub fn in_flight(
     Ok(resumed)
 }
 
+/// Returns the copy of an in-flight message, as a delivery in the `revoq-message` wire format. A message
+/// without a copy is still queued, or was evicted.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn in_flight_copy(
+    reader: &dyn Reader,
+    (tenant, session): (&str, Position),
+    message: Position,
+) -> Result<Option<Vec<u8>>, ReadError> {
+    reader.get(&keys::in_flight_copy(tenant, session, message))
+}
+
 /// Returns a session's subscriptions after the filter `after`, stopping once their total size reaches
 /// `bytes_max`. Also returns whether that limit was reached.
 ///

@@ -14,6 +14,11 @@ const SCAN_FACTOR: usize = 16;
 /// A page ends with the message that brings it to this size, in bytes.
 const PAGE_BYTES: usize = 512 * 1024;
 
+/// The number of rows to read at a time while small messages match.
+const ROWS_PER_SCAN: usize = 16;
+/// The size of a small message, in bytes.
+const SMALL_BYTES: usize = 4096;
+
 /// The retained message of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredRetainedMessage {
@@ -78,14 +83,23 @@ pub fn retained(
         from = from.max([&keys::retained(tenant, after.as_bytes())[..], &[0]].concat());
     }
     let (mut found, mut bytes, mut last) = (Vec::new(), 0, None);
+    // At first one row at a time, because each may hold megabytes, and the next match may be far away.
+    let (mut rows, mut rows_per_scan) = (Vec::new().into_iter(), 1);
     for _ in 0..limit.saturating_mul(SCAN_FACTOR) {
-        // One row at a time, because each may hold megabytes.
-        let row = if from < to { reader.scan(&from, &to, 1)?.pop() } else { None };
+        let mut row = rows.find(|(key, _)| *key >= from);
+        if row.is_none() && from < to {
+            rows = reader.scan(&from, &to, rows_per_scan)?.into_iter();
+            row = rows.next();
+        }
         let Some((key, row)) = row else { return Ok((found, None)) };
         let topic = topic(&key[skip..])?;
+        rows_per_scan = 1;
         if matches(filter, &topic) {
             let RetainedRow { position, message, .. } = decode_row(&key, &row)?;
             bytes += message.len();
+            if bytes <= SMALL_BYTES * (found.len() + 1) {
+                rows_per_scan = (found.len() + 1).min(ROWS_PER_SCAN);
+            }
             found.push(StoredRetainedMessage { position, topic: topic.clone(), message: message.to_vec() });
             from = [&key[..], &[0]].concat();
         } else {

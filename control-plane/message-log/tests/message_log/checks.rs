@@ -152,6 +152,7 @@ impl TenantChecker<'_> {
     fn check_usage(&self, store: &MemoryStore) {
         let usage = query::tenant_usage(store, self.name).expect("the read succeeds");
         let queued = self.rows::<MessageRow<'_>>(b'M').map(|(_, row)| row.message.len() as u64);
+        let queued = queued.chain(self.table(b'K').map(|(_, copy)| copy.len() as u64));
         let retained = self.rows::<RetainedRow<'_>>(b'R').map(|(_, row)| row.message.len() as u64);
         let (queued, retained): (Vec<_>, Vec<_>) = (queued.collect(), retained.collect());
         assert_eq!(usage.sessions, self.table(b'S').count() as u64, "sessions");

@@ -92,6 +92,7 @@ fn commands_from_a_previous_holder_change_nothing() {
             packet_id,
             message: &will_bytes,
             groups: Vec::new(),
+            claimant: None,
         })
     };
     let subscribe =

@@ -18,6 +18,7 @@ fn publish(message: &[u8]) -> LogCommand<'_> {
         packet_id: 0,
         message,
         groups: Vec::new(),
+        claimant: None,
     })
 }
 
@@ -46,7 +47,7 @@ fn a_command_is_applied_once() {
         })
         .collect();
     assert_eq!(responses[0], (2, Position::new(log.index, 0), first[0]));
-    assert_eq!(responses[1], (3, Position::START, Outcome::Published(true)), "it has been replaced");
+    assert_eq!(responses[1], (3, Position(last.0 - 1), Outcome::Published(true)), "it has been replaced");
     assert_eq!(responses[2], (4, last, Outcome::Published(true)), "the position of the retained message");
     assert_eq!(responses[3].2, Outcome::Unsubscribed(false));
     assert_eq!(log.read(&session), "1 2");
@@ -151,6 +152,7 @@ fn invalid_commands_change_nothing() {
             packet_id: 0,
             message: &good,
             groups: Vec::new(),
+            claimant: None,
         }),
         LogCommand::Publish(PublishCommand {
             tenant: "t",
@@ -158,6 +160,7 @@ fn invalid_commands_change_nothing() {
             packet_id: 0,
             message: &good,
             groups: Vec::new(),
+            claimant: None,
         }),
     ] {
         for _ in 0..2 {

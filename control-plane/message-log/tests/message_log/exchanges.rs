@@ -13,6 +13,7 @@ fn publish(log: &mut TestLog, session: Session<'_>, packet_id: u16, payload: &st
         packet_id,
         message: &message,
         groups: Vec::new(),
+        claimant: None,
     };
     log.request(A, LogCommand::Publish(publish))
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use revoq_message_log::{
-    ClaimCommand, Effect, InFlightMessage, LogCommand, Outcome, Position, PublishCommand, Session,
-    SharedPublishCommand, SubscribeCommand, UpgradeRule, query,
+    ClaimCommand, Effect, InFlightMessage, LogCommand, Outcome, Position, PublishCommand,
+    RemoveSharedCommand, Session, SharedPublishCommand, SubscribeCommand, UpgradeRule, query,
 };
 use revoq_mqtt::QoS;
 
@@ -32,6 +32,7 @@ fn publish(log: &mut TestLog, payload: &str) -> Outcome {
             packet_id: 0,
             message: &message,
             groups,
+            claimant: None,
         }),
     )
 }
@@ -216,4 +217,28 @@ fn an_offline_member_is_found_after_any_number_of_former_members() {
         assert_eq!(publish(&mut log, payload), Outcome::Published(true));
     }
     assert_eq!(log.read(&last), "a b");
+}
+
+#[test]
+fn a_message_is_removed_from_an_offline_member_once_and_unless_it_was_sent_with_qos_2() {
+    let mut log = TestLog::new();
+    log.apply_as_leader(LogCommand::Enable(UpgradeRule::Ordering));
+    let session = log.claim(A, claim("c"));
+    join(&mut log, session);
+    ["sent", "waiting"].iter().for_each(|payload| _ = publish(&mut log, payload));
+    let queued = log.queued(&session);
+    let exchanges =
+        vec![InFlightMessage { packet_id: 1, message: Some(queued[0].position), is_at_least_once: false }];
+    log.request(A, LogCommand::Sent { session, exchanges });
+    let remove = |index: usize| {
+        let (queue, message) = (queued[index].filters[0], queued[index].position);
+        LogCommand::RemoveShared(RemoveSharedCommand { tenant: "t", group: GROUP, queue, message })
+    };
+    assert_eq!(log.request(B, remove(1)), Outcome::Unknown, "the member is connected");
+    disconnect(&mut log, "c", &session);
+    assert_eq!(
+        log.send(B, &[remove(0), remove(1), remove(1)]),
+        [Outcome::Unknown, Outcome::Done, Outcome::Unknown]
+    );
+    assert_eq!(log.read(&session), "sent");
 }

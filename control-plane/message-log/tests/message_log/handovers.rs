@@ -1,10 +1,11 @@
-//! The leader's response to a claim while the client's old connection is still open on another node.
+//! The order between two connections of one client.
 
 use std::time::Duration;
 
 use revoq_message_log::leader::LogLeader;
 use revoq_message_log::{
-    ClaimCommand, FrameDecoder, LeaderToNode, LogCommand, Outcome, Position, UpgradeRule, WillDecision, query,
+    ClaimCommand, DetachCommand, FrameDecoder, LeaderToNode, LogCommand, Outcome, Position, PublishCommand,
+    UpgradeRule, WillDecision, query,
 };
 use revoq_mqtt::QoS;
 
@@ -37,6 +38,36 @@ impl TestLeader {
         let entry = self.log.entry(&[(None, 1, &encoded(&[command]))]);
         let effects = self.log.apply(&entry);
         self.state.handle_applied(self.now, self.log.index, &effects);
+    }
+
+    /// Advances the time, and applies the leader's own commands.
+    fn run_until(&mut self, end_ms: u64) {
+        while self.now < Duration::from_millis(end_ms) {
+            self.now += Duration::from_millis(1);
+            self.state.handle_timeout(self.now);
+            if let Some(entry) = self.state.next_entry(self.log.time, self.log.limits) {
+                let effects = self.log.apply(&entry.into());
+                self.state.handle_applied(self.now, self.log.index, &effects);
+                self.state.handle_entry_completed();
+            }
+        }
+    }
+
+    /// Enables the rules up to [`UpgradeRule::Ordering`].
+    fn with_ordering() -> TestLeader {
+        let mut leader = TestLeader::new();
+
+        for rule in [UpgradeRule::AuthorizeWills, UpgradeRule::Ordering] {
+            leader.apply_leader_command(LogCommand::Enable(rule));
+        }
+        leader
+    }
+
+    /// Returns the position of the only will that is not confirmed.
+    fn unconfirmed_will(&self) -> Position {
+        let wills = query::unconfirmed_wills(&self.log.store, 10).expect("the read succeeds");
+        assert_eq!(wills.len(), 1);
+        wills[0].position
     }
 
     /// A client whose node is lost reconnects to node B while its will is pending.
@@ -90,28 +121,96 @@ fn a_claim_is_answered_after_the_final_report_of_the_previous_node() {
 
 #[test]
 fn a_handover_times_out_without_a_final_report() {
-    let mut leader = TestLeader::new();
+    for mut leader in [TestLeader::new(), TestLeader::with_ordering()] {
+        leader.move_client();
+        assert!(leader.state.next_timeout().is_some_and(|due| due <= Duration::from_millis(250)));
+        leader.run_until(249);
+        assert_eq!(leader.claim_response(), None);
+        leader.run_until(250);
+        assert!(leader.claim_response().is_some());
+    }
+}
+
+#[test]
+fn a_handover_waits_longer_for_a_node_that_is_responsive() {
+    let mut leader = TestLeader::with_ordering();
     leader.move_client();
-    let timeout = Duration::from_millis(250);
-    assert!(leader.state.next_timeout().is_some_and(|due| due <= timeout));
-    leader.state.handle_timeout(timeout);
+    leader.state.handle_frame(Duration::from_millis(100), A.node, &[]).expect("the frame is valid");
+    leader.run_until(999);
+    assert_eq!(leader.claim_response(), None);
+    leader.run_until(1_000);
     assert!(leader.claim_response().is_some());
 }
 
 #[test]
-fn a_handover_does_not_wait_for_a_node_whose_stream_has_ended() {
-    for is_before in [true, false] {
-        let mut leader = TestLeader::new();
-        if is_before {
-            leader.state.close(Duration::ZERO, A.node);
-        }
-        leader.move_client();
-        if !is_before {
-            assert_eq!(leader.claim_response(), None);
-            leader.state.close(Duration::ZERO, A.node);
-        }
-        assert!(leader.claim_response().is_some(), "the stream ended before the claim: {is_before}");
-    }
+fn a_handover_does_not_wait_for_a_node_whose_stream_ended_long_ago() {
+    let mut leader = TestLeader::with_ordering();
+    leader.state.close(Duration::ZERO, A.node);
+    leader.run_until(1_000);
+    leader.move_client();
+    leader.run_until(1_001);
+    assert!(leader.claim_response().is_some());
+}
+
+#[test]
+fn a_claim_is_answered_after_the_will_of_a_silent_node_has_reached_every_node() {
+    let (mut leader, will_bytes) =
+        (TestLeader::with_ordering(), message("w", QoS::AtLeastOnce, true, "gone"));
+    let first = ClaimCommand { will: will(&will_bytes, 0), expiry_s: 0, ..claim("c") };
+    leader.apply_node_command(A, 1, LogCommand::Claim(first));
+    leader.apply_node_command(B, 1, LogCommand::Claim(claim("c")));
+    leader.run_until(250);
+    assert_eq!(leader.claim_response(), None, "the will is not authorized yet");
+    let will =
+        query::pending_wills(&leader.log.store, Position::START).expect("the read succeeds")[0].position;
+    leader.apply_leader_command(LogCommand::DecideWills(vec![WillDecision { will, is_authorized: true }]));
+    assert_eq!(leader.claim_response(), None, "the will is not confirmed yet");
+    leader.apply_node_command(B, 2, LogCommand::ConfirmWill(leader.unconfirmed_will()));
+    assert!(leader.claim_response().is_some());
+    assert!(!leader.log.tables("t").contains('H'), "no step remains");
+}
+
+fn ordered_log() -> TestLog {
+    let mut log = TestLog::new();
+    log.apply_as_leader(LogCommand::Enable(UpgradeRule::AuthorizeWills));
+    log.apply_as_leader(LogCommand::Enable(UpgradeRule::Ordering));
+    log
+}
+
+#[test]
+fn a_late_claim_yields_to_a_newer_connection() {
+    let mut log = ordered_log();
+    let known = Position::end_of(log.index);
+    let newer = log.claim(B, claim("c"));
+    let late = |known| LogCommand::Claim(ClaimCommand { yields_after: Some(known), ..claim("c") });
+    assert_eq!(log.request(A, late(known)), Outcome::Contested);
+    assert_eq!(log.effects, [], "the newer connection is not taken over");
+    assert!(matches!(log.request(A, late(newer.claim)), Outcome::Claimed { is_present: true, .. }));
+}
+
+#[test]
+fn a_retained_message_is_accepted_until_its_connection_has_ended() {
+    let (mut log, message) = (ordered_log(), message("state", QoS::AtLeastOnce, true, "late"));
+    let clean = || ClaimCommand { expiry_s: 0, ..claim("c") };
+    let end = |session| LogCommand::Detach(DetachCommand { expiry_s: 0, ..detach(client("c"), session) });
+    let first = log.claim(A, clean());
+    let publish = || {
+        let (groups, claimant) = (Vec::new(), Some((client("c"), first.claim)));
+        LogCommand::Publish(PublishCommand {
+            tenant: "t",
+            session: None,
+            packet_id: 0,
+            message: &message,
+            groups,
+            claimant,
+        })
+    };
+    let second = log.claim(B, clean());
+    assert_eq!(log.request(A, publish()), Outcome::Published(false), "the takeover is in progress");
+    log.request(A, end(&first));
+    assert_eq!(log.request(A, publish()), Outcome::TakenOver);
+    log.request(B, end(&second));
+    assert_eq!(log.request(A, publish()), Outcome::TakenOver, "the later connection has ended too");
 }
 
 #[test]
@@ -135,4 +234,27 @@ fn a_claim_that_waits_for_a_will_is_answered_when_it_is_taken_over() {
     leader.reconnect_with_pending_will();
     leader.apply_node_command(A, 2, LogCommand::Claim(claim("c")));
     assert!(leader.claim_response().is_some());
+}
+
+#[test]
+fn a_retransmission_is_not_stored_again_while_a_clean_start_takes_over() {
+    let mut log = ordered_log();
+    let (subscriber, session) = (log.claim(A, claim("subscriber")), log.claim(A, claim("c")));
+    log.subscribe(subscriber, "a", QoS::ExactlyOnce);
+    let messages = ["first", "second"].map(|payload| message("a", QoS::ExactlyOnce, false, payload));
+    let publish = |packet_id: u16| {
+        let (session, message) = (Some(session), &messages[usize::from(packet_id) - 1]);
+        LogCommand::Publish(PublishCommand {
+            tenant: "t",
+            session,
+            packet_id,
+            message,
+            groups: Vec::new(),
+            claimant: None,
+        })
+    };
+    log.request(A, publish(1));
+    log.claim(B, ClaimCommand { clean_start: true, ..claim("c") });
+    log.send(A, &[publish(1), publish(2)]);
+    assert_eq!(log.read(&subscriber), "first second");
 }

@@ -35,7 +35,7 @@ pub(crate) struct TestLog {
     /// The time of the next entry, in ms.
     pub(crate) time: u64,
     pub(crate) limits: TenantLimits,
-    /// The effects of the last entry, other than responses.
+    /// The effects of the last entry, other than responses and those that only delay a response.
     pub(crate) effects: Vec<Effect>,
     /// The number of commands that each process has sent.
     numbers: BTreeMap<Process, u64>,
@@ -104,6 +104,7 @@ impl TestLog {
                     );
                     outcomes.push(outcome);
                 }
+                Effect::HandoverPending(_) | Effect::HandoverEnded(_) => {}
                 other => self.effects.push(other),
             }
         }
@@ -158,6 +159,7 @@ impl TestLog {
                 packet_id: 0,
                 message,
                 groups: Vec::new(),
+                claimant: None,
             }),
         )
     }
@@ -260,6 +262,7 @@ pub(crate) fn claim(id: &str) -> ClaimCommand<'_> {
         will: None,
         until: None,
         denied_will: None,
+        yields_after: None,
     }
 }
 

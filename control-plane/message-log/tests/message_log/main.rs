@@ -10,6 +10,7 @@ mod expiry;
 mod groups;
 mod handovers;
 mod harness;
+mod in_flight;
 mod maintenance;
 mod model;
 mod oracle;

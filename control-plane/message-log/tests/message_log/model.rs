@@ -108,6 +108,7 @@ impl ModelTest {
                 .and_then(|delay_s| will(&message, delay_s)),
             until: None,
             denied_will: None,
+            yields_after: None,
         };
         SentCommand { bytes: encoded(&[LogCommand::Claim(claim)]), client: Some(client) }
     }
@@ -146,6 +147,7 @@ impl ModelTest {
                     packet_id: 0,
                     message: &message,
                     groups: Vec::new(),
+                    claimant: None,
                 })
             }
             9..=10 => {
@@ -156,6 +158,7 @@ impl ModelTest {
                     packet_id,
                     message: &message,
                     groups: Vec::new(),
+                    claimant: None,
                 })
             }
             11 => LogCommand::ReleasePacketId { session, packet_id },
@@ -275,10 +278,13 @@ impl ModelTest {
         self.entries.push(entry.clone());
         let mut effects = self.log.apply(&entry);
         for effect in &mut effects {
-            if let Effect::Stored { filters, .. } = effect {
-                filters.sort();
+            match effect {
+                Effect::Stored { filters, .. } => filters.sort(),
+                Effect::Will { author, .. } => *author = None,
+                _ => {}
             }
         }
+        effects.retain(|effect| !matches!(effect, Effect::HandoverPending(_) | Effect::HandoverEnded(_)));
         effects.retain(|effect| {
             let Effect::Dropped { evicted, .. } = effect else { return true };
             self.reported += evicted;

@@ -417,7 +417,12 @@ impl ReferenceModel {
         let mut bytes = Vec::new();
         decoded(message).received_at(MonotonicMillis(self.time)).encode(ClockEpoch(0), &mut bytes);
         self.store(tenant, position, Position::START, &bytes);
-        self.effects.push(Effect::Will { tenant: tenant.to_owned(), position, message: bytes.into() });
+        self.effects.push(Effect::Will {
+            author: None,
+            tenant: tenant.to_owned(),
+            position,
+            message: bytes.into(),
+        });
     }
 
     /// Returns the queue number of a filter, if it has a subscriber.
@@ -528,8 +533,9 @@ impl ReferenceModel {
             LogCommand::Unsubscribe { .. } => Outcome::Unsubscribed(true),
             LogCommand::Publish(publish) => {
                 let key = (publish.tenant.to_owned(), decoded(publish.message).topic().clone());
-                let retained = self.retained.get(&key).filter(|retained| retained.bytes == publish.message);
-                let position = retained.map_or(Position::START, |retained| retained.position);
+                let position = self.retained.get(&key).map_or(position, |retained| {
+                    Position(retained.position.0 - u64::from(retained.bytes != publish.message))
+                });
                 return (position, Outcome::Published(true));
             }
             _ => Outcome::Done,

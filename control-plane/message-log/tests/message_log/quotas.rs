@@ -4,8 +4,9 @@ use revoq_credentials::settings::quota::{QueueOverflowPolicy, QuotaSettings};
 use revoq_message_log::query::{self, ConsumerState, DropCounts, STALLED_AFTER_MS, TenantUsage};
 use revoq_message_log::quota::{DiskSpace, MESSAGE_OVERHEAD};
 use revoq_message_log::{
-    ClaimCommand, ClusterQuotas, Effect, FetchRetainedCommand, LogCommand, Outcome, Position, PublishCommand,
-    RetainedRef, Session, SubscribeCommand, UpgradeRule,
+    ClaimCommand, ClusterQuotas, CopyInFlightCommand, Effect, FetchRetainedCommand, InFlightCopy,
+    InFlightMessage, LogCommand, Outcome, Position, PublishCommand, RetainedRef, Session, SubscribeCommand,
+    UpgradeRule,
 };
 use revoq_mqtt::QoS;
 
@@ -35,6 +36,7 @@ fn publish_command<'b>(message: &'b [u8], groups: &[u64]) -> LogCommand<'b> {
         packet_id: 0,
         message,
         groups: groups.to_vec(),
+        claimant: None,
     })
 }
 
@@ -395,4 +397,19 @@ fn the_total_limit_restricts_only_tenants_above_their_fair_share() {
         tenants.map(|sums| derived.for_tenant(&QuotaSettings::default(), &sums).queue_bytes),
         [5 * GB; 3]
     );
+}
+
+#[test]
+fn copies_of_in_flight_messages_count_against_the_quota() {
+    let mut log = TestLog::with_quota(QueueOverflowPolicy::Reject, 10);
+    log.apply_as_leader(LogCommand::Enable(UpgradeRule::Ordering));
+    let (session, position) = (log.claim(A, claim("c")), Position(u64::MAX));
+    let exchanges = vec![InFlightMessage { packet_id: 1, message: Some(position), is_at_least_once: true }];
+    log.request(A, LogCommand::Sent { session, exchanges });
+    for (units, outcome, stored) in [(20, Outcome::Full, 0), (5, Outcome::Done, 1)] {
+        let delivery = vec![0; usize::try_from(units * unit()).expect("the value is small")];
+        let copies = vec![InFlightCopy { position, delivery: &delivery }];
+        let copy = CopyInFlightCommand { session, copies, cursors: Vec::new() };
+        assert_eq!((log.request(A, LogCommand::CopyInFlight(copy)), log.usage().queued), (outcome, stored));
+    }
 }

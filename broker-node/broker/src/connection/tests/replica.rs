@@ -269,6 +269,7 @@ fn stored(waiting: query::QueuedMessage) -> StoredMessage {
         queues: waiting.filters.iter().map(|filter| filter.0).collect(),
         message: waiting.message.into(),
         is_retained: waiting.is_retained,
+        is_delivery: false,
     }
 }
 
@@ -312,8 +313,23 @@ impl Messages for InMemoryReplica {
                 reads_after: subscription.reads_after,
             });
         let exchange = |InFlightMessage { packet_id, message, is_at_least_once }: InFlightMessage| {
-            let message = message.map(|position| query::message(&state.rows, &tenant, position)).transpose();
-            let message = message.map_err(read_error_status)?.flatten().map(stored);
+            let read = |position: Position| match query::in_flight_copy(
+                &state.rows,
+                (&tenant, Position(session)),
+                position,
+            )? {
+                Some(copy) => {
+                    let (position, message) = (position.0, copy.into());
+                    Ok(Some(StoredMessage {
+                        position,
+                        message,
+                        is_delivery: true,
+                        ..StoredMessage::default()
+                    }))
+                }
+                None => Ok(query::message(&state.rows, &tenant, position)?.map(stored)),
+            };
+            let message = message.map(read).transpose().map_err(read_error_status)?.flatten();
             Ok(resume_reply::Exchange { packet_id: packet_id.into(), message, is_at_least_once })
         };
         Ok(Response::new(ResumeReply {
@@ -359,6 +375,7 @@ impl Messages for InMemoryReplica {
             messages: messages.collect(),
             next: next.map(|topic| topic.as_str().to_owned()).unwrap_or_default(),
             at: Position::end_of(state.applied).0,
+            further: Vec::new(),
         }))
     }
 }

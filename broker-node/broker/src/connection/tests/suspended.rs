@@ -40,7 +40,7 @@ async fn connection(broker: &TestBroker) -> (MqttConnection, TestClient<TcpStrea
         };
         let admission = connection.admit(&peer_info, &request, AuthMethod::ConnectFields, None).await;
         connection.session.handle_admission(clock::tick(clock::now()), admission);
-        let answered = poll_fn(|cx| Poll::Ready(connection.poll_write(cx))).await;
+        let answered = poll_fn(|cx| Poll::Ready(connection.poll_write(cx, clock::now()))).await;
         answered.expect("write failed");
         assert!(connection.unwritten.is_empty(), "CONNACK should be written");
     };
@@ -92,7 +92,7 @@ async fn buffered_output_is_not_sent_after_the_lease_expires() {
     });
     assert!(read.await.expect("read failed"), "nothing ends the session yet");
     suspend(&broker);
-    let written = poll_fn(|cx| Poll::Ready(connection.poll_write(cx))).await;
+    let written = poll_fn(|cx| Poll::Ready(connection.poll_write(cx, clock::now()))).await;
     assert!(written.expect("write failed"), "the next round should end the session");
     let event = poll_fn(|cx| connection.poll(cx)).await;
     assert!(matches!(event, ConnectionEvent::Shut(DisconnectCause::Lapsed)));

@@ -4,29 +4,20 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
 use revoq_credentials::DeviceName;
-use revoq_message::{Message, SubscriptionParameters};
+use revoq_message::Message;
 use revoq_message_log::{
-    ClaimCommand, Client, DeliveryCursor, DetachCommand, FetchRetainedCommand, Fingerprint, InFlightMessage,
-    LogCommand, Outcome, Position, PublishCommand, RetainedRef, Session, SubscribeCommand, Will,
-    WillAuthorization,
+    ClaimCommand, Client, DeliveryCursor, DetachCommand, Fingerprint, LogCommand, Outcome, Position, Session,
+    Will, WillAuthorization,
 };
-use revoq_mqtt::{PacketId, Topic, TopicFilter};
-use revoq_routing::stable_hash;
-use revoq_session::{DeliveryProgress, SessionState};
+use revoq_session::SessionState;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::outage::OUTAGE_TOLERANCE_DIVISOR;
 use super::reads::{RestoredSession, RestoredSubscription};
 use super::{CommandWaiter, LogClient, LogCommandResult, LogGeneration, LogResponseAction, QueueReader};
 use crate::access::{ConnectionEntry, DisconnectCause};
-
-/// The claim timeout of a client without a persistent session is the lease duration divided by this value.
-const CLEAN_SESSION_TIMEOUT_DIVISOR: u32 = 10;
-/// The maximum total size of the topics in one command, in bytes, unless a single topic is larger.
-const FETCH_TOPIC_BYTES_MAX: usize = 512 * 1024;
 
 /// A client's request to claim its id.
 #[derive(Clone)]
@@ -40,6 +31,8 @@ pub(crate) struct ClaimRequest {
     pub(crate) will: Option<(Arc<Message>, u32)>,
     /// Whether the client may publish its will at present.
     pub(crate) is_will_allowed: bool,
+    /// See [`ClaimCommand::yields_after`].
+    pub(crate) yields_after: Option<Position>,
 }
 
 /// The report on a will that is sent to the log when its connection ends. See [`Detach`].
@@ -61,6 +54,8 @@ impl WillReport {
 pub(crate) enum ClaimError {
     /// The previous connection on this node has not closed yet.
     Busy,
+    /// Another connection with this client id may be newer.
+    Contested,
     /// The log has no leader or does not respond.
     NoResponse,
     /// The client's credentials have changed since it was accepted.
@@ -76,12 +71,12 @@ pub(crate) struct SessionClaim {
     log_client: Arc<LogClient>,
     entry: Arc<ConnectionEntry>,
     /// The generation in which the claim was made. `None` if the client was accepted without a claim.
-    generation: Option<LogGeneration>,
+    pub(super) generation: Option<LogGeneration>,
     /// The session number, which is the log position at which the session started.
     pub(super) number: Position,
-    pub(super) claim: Position,
+    pub(crate) claim: Position,
     /// A replica that is behind this position may still hold messages that an earlier connection completed.
-    pub(super) since: Position,
+    pub(crate) since: Position,
     /// Whether an existing session was resumed.
     pub(crate) is_present: bool,
     /// The session expiry interval that the client requested, in seconds.
@@ -112,10 +107,35 @@ impl LogClient {
     ) -> Result<SessionClaim, ClaimError> {
         self.ensure_started();
         let lease = self.view.load().settings().lease;
-        let claim_timeout = if request.expiry_s > 0 { lease } else { lease / CLEAN_SESSION_TIMEOUT_DIVISOR };
-        let (sender, mut receiver) = oneshot::channel();
-        let (log_client, claimant, is_persistent) = (self.clone(), entry.clone(), request.expiry_s > 0);
-        let (request, until) = (request.clone(), is_persistent.then(|| Instant::now() + claim_timeout));
+        let mut receiver =
+            self.start_claim(entry, request, (request.expiry_s > 0).then(|| Instant::now() + lease));
+        if request.expiry_s > 0 {
+            return timeout(lease, receiver)
+                .await
+                .ok()
+                .and_then(Result::ok)
+                .unwrap_or(Err(ClaimError::NoResponse));
+        }
+        let unavailable = async {
+            sleep(lease / OUTAGE_TOLERANCE_DIVISOR).await;
+            self.clone().until_unavailable().await;
+        };
+        tokio::select! {
+            biased;
+            claimed = &mut receiver => claimed.unwrap_or(Err(ClaimError::NoResponse)),
+            () = unavailable => Ok(SessionClaim::provisional(self.clone(), entry.clone(), request.clone(), receiver)),
+        }
+    }
+
+    /// Submits a claim once a stream is open. The caller does not wait for the response beyond `until`.
+    fn start_claim(
+        self: &Arc<LogClient>,
+        entry: &Arc<ConnectionEntry>,
+        request: &ClaimRequest,
+        until: Option<Instant>,
+    ) -> oneshot::Receiver<Result<SessionClaim, ClaimError>> {
+        let (sender, receiver) = oneshot::channel();
+        let (log_client, claimant, request) = (self.clone(), entry.clone(), request.clone());
         // In a separate task, so that the client id is released immediately if the caller has stopped
         // waiting.
         tokio::spawn(async move {
@@ -138,11 +158,7 @@ impl LogClient {
                 ));
             }
         });
-        match timeout(claim_timeout, &mut receiver).await {
-            Ok(session_claim) => session_claim.unwrap_or(Err(ClaimError::NoResponse)),
-            Err(_) if !is_persistent => Ok(SessionClaim::provisional(self.clone(), entry.clone(), receiver)),
-            Err(_) => Err(ClaimError::NoResponse),
-        }
+        receiver
     }
 
     /// Reclaims client ids on a new stream. `valid_claims` lists the claims up to `until` that the log still
@@ -165,7 +181,6 @@ impl LogClient {
         }
     }
 
-    /// Submits a claim. The caller does not wait for the response beyond `until`.
     fn submit_claim(
         &self,
         entry: &Arc<ConnectionEntry>,
@@ -185,6 +200,7 @@ impl LogClient {
             will: will.filter(|_| request.is_will_allowed),
             denied_will: will.filter(|_| !request.is_will_allowed),
             until: left.and_then(|left| self.state.lock().time_after(left)),
+            yields_after: request.yields_after,
         });
         let (sender, receiver) = oneshot::channel();
         (
@@ -206,10 +222,6 @@ fn client(entry: &ConnectionEntry) -> Client<'_> {
     }
 }
 
-fn exchange((packet_id, position): (PacketId, u64), is_at_least_once: bool) -> InFlightMessage {
-    InFlightMessage { packet_id: packet_id.get(), message: Some(Position(position)), is_at_least_once }
-}
-
 impl SessionClaim {
     fn new(
         log_client: Arc<LogClient>,
@@ -221,6 +233,7 @@ impl SessionClaim {
             Outcome::Claimed { session, claim, is_present } => (session, claim, is_present),
             Outcome::JudgeAgain => return Err(ClaimError::CredentialsChanged),
             Outcome::Full => return Err(ClaimError::Full),
+            Outcome::Contested => return Err(ClaimError::Contested),
             Outcome::TakenOver if result == LogCommandResult::LOG_REPLACED => {
                 return Err(ClaimError::NoResponse);
             }
@@ -253,12 +266,18 @@ impl SessionClaim {
     fn provisional(
         log_client: Arc<LogClient>,
         entry: Arc<ConnectionEntry>,
+        request: ClaimRequest,
         claimed: oneshot::Receiver<Result<SessionClaim, ClaimError>>,
     ) -> SessionClaim {
         let (ended, end) = oneshot::channel();
-        let claimant = entry.clone();
+        let (log, claimant) = (log_client.clone(), entry.clone());
         tokio::spawn(async move {
-            match claimed.await {
+            let mut claimed = claimed.await;
+            if matches!(claimed, Ok(Err(ClaimError::Contested))) && claimant.gate.is_open() {
+                claimed =
+                    log.start_claim(&claimant, &ClaimRequest { yields_after: None, ..request }, None).await;
+            }
+            match claimed {
                 Ok(Ok(session_claim)) => session_claim.release(0, end.await.unwrap_or(WillReport::VOID), 0),
                 Ok(Err(_)) => _ = claimant.cut(DisconnectCause::Lapsed),
                 Err(_) => {}
@@ -304,17 +323,17 @@ impl SessionClaim {
         client(&self.entry)
     }
 
-    fn session(&self) -> Session<'_> {
+    pub(super) fn session(&self) -> Session<'_> {
         Session { tenant: self.tenant(), number: self.number, claim: self.claim }
     }
 
     /// Submits a command, unless the log that granted the claim has been replaced.
-    fn command(&self, command: &LogCommand<'_>) -> oneshot::Receiver<LogCommandResult> {
+    pub(super) fn command(&self, command: &LogCommand<'_>) -> oneshot::Receiver<LogCommandResult> {
         self.log_client.command_in_generation(self.generation, command)
     }
 
     /// Like [`SessionClaim::command`], without waiting for the response.
-    fn submit_no_wait(&self, command: &LogCommand<'_>) {
+    pub(super) fn submit_no_wait(&self, command: &LogCommand<'_>) {
         self.log_client.submit(self.generation, command, None);
     }
 
@@ -341,133 +360,6 @@ impl SessionClaim {
         self.log_client.register_resumed_session(&queue_reader);
         self.queue_reader = Some(queue_reader);
         Ok(Some((subscriptions, state)))
-    }
-
-    /// Submits a client's message to the log, also for members of the shared subscriptions in `groups`.
-    pub(super) fn publish(
-        &self,
-        message: &Message,
-        packet_id: Option<PacketId>,
-        groups: &[u64],
-    ) -> oneshot::Receiver<LogCommandResult> {
-        let message = self.log_client.epoch.encode(message);
-        let session = self.is_persistent().then(|| self.session());
-        let packet_id = packet_id.filter(|_| session.is_some()).map_or(0, PacketId::get);
-        let groups = groups.to_vec();
-        let publish = PublishCommand { tenant: self.tenant(), session, packet_id, message: &message, groups };
-        self.command(&LogCommand::Publish(publish))
-    }
-
-    /// Adds a subscription. Returns `None` if the log does not store the session.
-    pub(crate) fn subscribe(
-        &self,
-        filter: &TopicFilter,
-        terms: SubscriptionParameters,
-    ) -> Option<oneshot::Receiver<LogCommandResult>> {
-        let queue_reader = self.queue_reader.as_ref()?;
-        self.log_client.begin_subscribe(queue_reader, filter, terms);
-        let mut bytes = Vec::new();
-        terms.encode(&mut bytes);
-        let group = filter.is_shared().then(|| stable_hash(filter.as_bytes()));
-        let command =
-            SubscribeCommand { session: self.session(), filter: filter.as_str(), terms: &bytes, group };
-        let (sender, receiver) = oneshot::channel();
-        let then = LogResponseAction::AddQueueReader(queue_reader.clone(), filter.clone());
-        self.log_client.submit(
-            self.generation,
-            &LogCommand::Subscribe(command),
-            Some(CommandWaiter { sender, action: then }),
-        );
-        Some(receiver)
-    }
-
-    /// Removes a subscription. Returns `None` if the log does not store the session.
-    pub(crate) fn unsubscribe(&self, filter: &TopicFilter) -> Option<oneshot::Receiver<LogCommandResult>> {
-        self.log_client.remove_subscription(self.queue_reader.as_ref()?, filter);
-        let (session, filter) = (self.session(), filter.as_str());
-        Some(self.command(&LogCommand::Unsubscribe { session, filter }))
-    }
-
-    /// Adds the retained messages that were read for `filter` to the session's queue, and records that
-    /// reading continues after the topic `next`.
-    pub(crate) fn queue_retained(
-        &self,
-        filter: &TopicFilter,
-        messages: &[(Position, Topic)],
-        next: Option<&Topic>,
-    ) -> Option<BoxFuture<'static, ()>> {
-        let queue_reader = self.queue_reader.clone()?;
-        let (mut rest, mut last) = (messages, None);
-        while last.is_none() || !rest.is_empty() {
-            let mut bytes = 0;
-            let fits = |(_, topic): &&(Position, Topic)| {
-                bytes += topic.len();
-                bytes <= FETCH_TOPIC_BYTES_MAX
-            };
-            let (now, later) = rest.split_at(rest.iter().take_while(fits).count().max(1).min(rest.len()));
-            let next = if later.is_empty() { next } else { now.last().map(|(_, topic)| topic) };
-            let references = now
-                .iter()
-                .map(|(position, topic)| RetainedRef { position: *position, topic: topic.as_str() });
-            let (session, next) = (self.session(), next.map(Topic::as_str));
-            let fetch = FetchRetainedCommand {
-                session,
-                filter: filter.as_str(),
-                messages: references.collect(),
-                next,
-            };
-            last = Some(self.command(&LogCommand::FetchRetained(fetch)));
-            rest = later;
-        }
-        let (last, is_any) = (last?, !messages.is_empty());
-        let waits = last.map(move |result| {
-            if let (Ok(result), true) = (result, is_any) {
-                queue_reader.mark_missed(Position::end_of(result.position.index()));
-            }
-        });
-        Some(waits.boxed())
-    }
-
-    /// Records the packet identifiers of QoS 2 messages that are about to be sent.
-    pub(crate) fn record_sent(&self, exchanges: &[(PacketId, u64)]) -> oneshot::Receiver<LogCommandResult> {
-        let exchanges = exchanges.iter().map(|sent| exchange(*sent, false)).collect();
-        self.command(&LogCommand::Sent { session: self.session(), exchanges })
-    }
-
-    /// Records the QoS 1 messages that are still unacknowledged when the connection ends.
-    pub(crate) fn record_unacknowledged(&self, exchanges: impl Iterator<Item = (PacketId, u64)>) {
-        let exchanges: Vec<_> = exchanges.map(|sent| exchange(sent, true)).collect();
-        if self.queue_reader.is_some() && !exchanges.is_empty() {
-            self.submit_no_wait(&LogCommand::Sent { session: self.session(), exchanges });
-        }
-    }
-
-    /// Records that the client has received the messages with these packet identifiers.
-    pub(crate) fn record_received(&self, packet_ids: &[PacketId]) -> oneshot::Receiver<LogCommandResult> {
-        let packet_ids = packet_ids.iter().map(|packet_id| packet_id.get()).collect();
-        self.command(&LogCommand::Received { session: self.session(), packet_ids })
-    }
-
-    /// Frees these packet identifiers for the client's next QoS 2 messages. Returns the response to the last
-    /// command, which implies that the earlier commands were applied too.
-    pub(crate) fn release_packet_ids(
-        &self,
-        packet_ids: &[PacketId],
-    ) -> Option<oneshot::Receiver<LogCommandResult>> {
-        let mut last = None;
-        for packet_id in packet_ids {
-            let forget = LogCommand::ReleasePacketId { session: self.session(), packet_id: packet_id.get() };
-            last = Some(self.command(&forget));
-        }
-        last
-    }
-
-    /// Reports the session's delivery progress to the log.
-    pub(crate) fn report_progress(&self, progress: DeliveryProgress) {
-        let Some(queue_reader) = &self.queue_reader else { return };
-        let (floor, finished) = queue_reader.finish(progress.finished);
-        let completed = progress.completed.iter().map(|packet_id| packet_id.get()).collect();
-        self.submit_no_wait(&LogCommand::Progress { session: self.session(), floor, finished, completed });
     }
 
     /// Releases the client id after the connection has ended. The session is stored for `expiry_s` seconds.

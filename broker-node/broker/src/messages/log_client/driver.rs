@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::Stream;
 use revoq_credentials::TenantName;
-use revoq_credentials::will::WillDenial;
+
 use revoq_message::Message;
 use revoq_message_log::{
     COMMAND_BYTES_PORTABLE, FrameDecoder, LeaderToNode, LogCommand, NodeToLeader, Position,
@@ -26,7 +26,7 @@ use tonic::transport::Channel;
 use super::{LogClient, LogCommandResult};
 use crate::access::DisconnectCause;
 use crate::clock::{self, ClockReading, duration_millis};
-use crate::messages::PublisherIdentity;
+
 use crate::messages::mesh::{SharedSubscriptionStore, log_filter_notice, log_group_notice};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
@@ -98,13 +98,18 @@ struct PossiblyReplacedLog {
 }
 
 impl LogClient {
-    /// Keeps a stream open to the current leader, starting when the log is first needed. Never returns.
+    /// Serves the log, starting when it is first needed. Never returns.
     pub(crate) async fn run(self: Arc<LogClient>) {
         self.needed.notified().await;
+        tokio::join!(self.follow_leader(), self.serve_offline_groups());
+    }
+
+    /// Keeps a stream open to the current leader. Never returns.
+    async fn follow_leader(self: &Arc<LogClient>) {
         let (mut backoff, mut sequence) = (BACKOFF_MIN, 0);
         loop {
             let (address, replica) = self.leader.current();
-            let mut reader = LogStreamReader::new(&self, &mut sequence);
+            let mut reader = LogStreamReader::new(self, &mut sequence);
             let status = reader.read_stream(replica).await;
             let served = reader.is_announced;
             self.state.lock().end_stream();
@@ -149,26 +154,6 @@ impl LogClient {
         if entry.is_some_and(|entry| entry.cut(reason)) {
             self.metrics.cuts.of(reason).inc();
         }
-    }
-
-    /// Publishes a disconnected client's will to all subscribers that the log does not serve.
-    fn publish_will(&self, tenant: &str, position: Position, will: Bytes) {
-        let (Ok(tenant), Some(will)) = (tenant.parse::<TenantName>(), self.epoch.decode(will)) else {
-            return tracing::error!(tenant, "the log sent a will that cannot be read");
-        };
-        // Until the log authorizes wills, it forwards whatever a node of an earlier release stored.
-        if will.topic().is_system() && will.topic().bridge_id().is_none() {
-            self.metrics.dropped_wills(WillDenial::ReservedTopic).inc();
-            return self.submit_no_wait(&LogCommand::ConfirmWill(position));
-        }
-        let retained_position = if will.retain() { position } else { Position::START };
-        let tenant_router = self.router.for_tenant(&tenant);
-        let groups = tenant_router.groups_for_log(&will, 0);
-        groups.iter().for_each(|group| self.store_for_group(&tenant, &will, *group));
-        let will = Arc::new(will);
-        tenant_router.copy_to_taps(&will, None);
-        tenant_router.route((&will, retained_position), &groups, PublisherIdentity::default());
-        self.submit_no_wait(&LogCommand::ConfirmWill(position));
     }
 }
 
@@ -218,6 +203,7 @@ impl<'a> LogStreamReader<'a> {
         // The leader now announces the interest of persistent sessions from scratch. Until it has finished,
         // they are assumed to want every message.
         self.log_client.mesh.begin_log_interest();
+        self.log_client.offline_groups.lock().clear();
         self.log_client.state.lock().open(advertised_max.unwrap_or(COMMAND_BYTES_PORTABLE));
         self.last_frame_at = Instant::now();
         let mut renew_at = self.last_frame_at;
@@ -276,7 +262,7 @@ impl<'a> LogStreamReader<'a> {
     }
 
     fn handle_frame(&mut self, frame: &Bytes) -> Result<(), Status> {
-        let (mut items, mut interest) = (FrameDecoder::new(frame), Vec::new());
+        let (mut items, mut interest, mut wills) = (FrameDecoder::new(frame), Vec::new(), Vec::new());
         while let Some(item) =
             items.take::<LeaderToNode<'_>>().map_err(|error| Status::data_loss(error.to_string()))?
         {
@@ -292,7 +278,7 @@ impl<'a> LogStreamReader<'a> {
                     self.apply(&mut interest);
                     self.acknowledge(index);
                 }
-                LeaderToNode::TakenOver(claim) => self.log_client.cut(claim, DisconnectCause::TakenOver),
+                LeaderToNode::TakenOver(claim) => self.handle_takeover(claim),
                 LeaderToNode::HeldClaims(claims) => self.confirmed_claims.extend(claims),
                 LeaderToNode::HeldClaimsEnd(until) => {
                     let confirmed_claims = std::mem::take(&mut self.confirmed_claims);
@@ -300,6 +286,7 @@ impl<'a> LogStreamReader<'a> {
                 }
                 LeaderToNode::Will { tenant, position, message } => {
                     self.log_client.publish_will(tenant, position, frame.slice_ref(message));
+                    wills.push(position);
                 }
                 LeaderToNode::Grant { sequence, lease_ms, time } => {
                     self.log_client.state.lock().set_time(time);
@@ -315,11 +302,23 @@ impl<'a> LogStreamReader<'a> {
                 LeaderToNode::Missed(position) => self.log_client.mark_missed(position),
                 LeaderToNode::Members { tenant, filter, members, present } => {
                     interest.extend(log_group_notice(tenant, filter, members, present));
+                    self.log_client.offline_groups.lock().set(tenant, filter, members > 0 && present == 0);
                 }
             }
         }
         self.apply(&mut interest);
+        if !wills.is_empty() {
+            self.log_client.confirm_wills(wills);
+        }
         Ok(())
+    }
+
+    fn handle_takeover(&mut self, claim: Position) {
+        self.log_client.cut(claim, DisconnectCause::TakenOver);
+        if self.is_announced {
+            // Any item shows that this node is alive, so the leader waits longer for its final report.
+            self.acknowledge(self.announced);
+        }
     }
 
     fn handle_response(&mut self, number: u64, result: LogCommandResult) {
@@ -348,7 +347,9 @@ impl<'a> LogStreamReader<'a> {
         if !std::mem::replace(&mut self.is_announced, true) {
             self.log_client.mesh.complete_log_interest();
         }
-        self.log_client.state.lock().send(&NodeToLeader::AckInterest(index));
+        let mut state = self.log_client.state.lock();
+        state.committed = state.committed.max(Position::end_of(index));
+        state.send(&NodeToLeader::AckInterest(index));
     }
 
     fn apply(&self, interest: &mut Vec<InterestNotice>) {

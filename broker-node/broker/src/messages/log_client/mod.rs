@@ -14,17 +14,21 @@
 //!   lease on the interest of persistent sessions, those sessions are assumed to want every message.
 //! - [`SessionClaim`] is a local connection's claim on a client id in the log.
 //! - [`QueueReader`] reads the messages of a locally connected session from the log.
-//! - [`PublishQueue`] holds a client's published messages until they are routed.
+//! - [`ReplicatedStorage`] combines the two into the storage of a connection's session.
 
 mod claims;
 mod driver;
+mod offline_groups;
 mod outage;
 mod pages;
-mod publish_queue;
+mod publishing;
 mod queue_reader;
 mod queues;
 mod reads;
+mod session_commands;
 mod state;
+mod storage;
+mod wills;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,6 +44,7 @@ use revoq_mqtt::QoS;
 use revoq_proto::client::ControlChannel;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
+use tokio_util::task::TaskTracker;
 
 use super::mesh::Mesh;
 use super::{ClusterEpoch, NodeMessageRouter, TenantRouter};
@@ -47,13 +52,15 @@ use crate::access::DisconnectCause;
 use crate::clock;
 use crate::metrics::Metrics;
 pub(crate) use claims::{ClaimError, ClaimRequest, ResumedSession, SessionClaim, WillReport};
+use offline_groups::OfflineGroups;
 use outage::LogOutage;
 use pages::PageRequestBatcher;
-pub(crate) use publish_queue::{PendingAcknowledgement, PublishAcknowledgement, PublishQueue};
+
 pub(crate) use queue_reader::QueueReader;
 use queues::QueueReaderIndex;
-pub(crate) use reads::{RestoredSubscription, RetainedPage};
+pub(crate) use reads::RestoredSubscription;
 use state::{CommandWaiter, LogClientState, LogGeneration, LogResponseAction};
+pub(super) use storage::ReplicatedStorage;
 
 /// The longest that a stopping node waits for the log to record its clients as offline. After that, the log
 /// itself detects that the clients are offline.
@@ -81,10 +88,13 @@ pub(crate) struct LogClient {
     /// Limits the concurrent reads other than those of `pages`.
     reads: Semaphore,
     outage: Mutex<Option<LogOutage>>,
+    offline_groups: Mutex<OfflineGroups>,
+    /// Tasks that submit a command once earlier messages have reached the other nodes.
+    pub(super) deferred: TaskTracker,
     /// How long the interest table remains valid.
     freshness: LeaseFreshness,
     epoch: ClusterEpoch,
-    mesh: Arc<Mesh>,
+    pub(super) mesh: Arc<Mesh>,
     router: Arc<NodeMessageRouter>,
     view: Arc<ArcSwap<View>>,
     metrics: Arc<Metrics>,
@@ -112,7 +122,7 @@ pub(crate) struct LogCommandResult {
 
 impl LogCommandResult {
     /// The result of a command that was meant for a log that has been replaced.
-    const LOG_REPLACED: LogCommandResult =
+    pub(super) const LOG_REPLACED: LogCommandResult =
         LogCommandResult { position: Position::START, outcome: Outcome::TakenOver };
 }
 
@@ -129,6 +139,8 @@ impl LogClient {
             pages: PageRequestBatcher::new(),
             reads: Semaphore::new(READS_MAX),
             outage: Mutex::default(),
+            offline_groups: Mutex::default(),
+            deferred: TaskTracker::new(),
             freshness: LeaseFreshness::default(),
             epoch,
             mesh,
@@ -236,6 +248,11 @@ impl LogClient {
         self.state.lock().time_after(wait)
     }
 
+    /// The highest position that this node knows to be committed.
+    pub(crate) fn committed(&self) -> Position {
+        self.state.lock().committed
+    }
+
     /// Whether clients may continue to publish messages that the log must store.
     #[inline]
     pub(crate) fn has_room(&self) -> bool {
@@ -256,7 +273,7 @@ impl LogClient {
     /// Resolves when the log has responded to every command, or after `SHUTDOWN_TIMEOUT`. Used at shutdown.
     pub(crate) async fn until_idle(&self) {
         let end = Instant::now() + SHUTDOWN_TIMEOUT;
-        while !self.state.lock().is_idle() && Instant::now() < end {
+        while !(self.deferred.is_empty() && self.state.lock().is_idle()) && Instant::now() < end {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

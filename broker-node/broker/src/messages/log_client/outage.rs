@@ -1,11 +1,17 @@
-//! Tells the operator when and why the message log does not serve this node.
+//! Tells clients and the operator when the message log does not serve this node.
+
+use std::sync::Arc;
 
 use revoq_lease::LeaseState;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::LogClient;
 use crate::clock;
 
+/// A client that can do without the log waits for an outage to last for the lease divided by this value.
+pub(super) const OUTAGE_TOLERANCE_DIVISOR: u32 = 10;
+/// It waits for a log that is only slow for the lease divided by this value.
+const DELAY_TOLERANCE_DIVISOR: u32 = 2;
 const EFFECT: &str = "QoS 1 and 2 publishes are not acknowledged, and persistent sessions cannot connect";
 
 /// The time from a failed stream until the next lease.
@@ -26,6 +32,20 @@ impl LogClient {
         let outage = self.outage.lock();
         let cause = outage.as_ref().map_or("its leader has not granted a lease", |outage| &outage.cause);
         Some(format!("the message log is unavailable ({cause}): {EFFECT}"))
+    }
+
+    /// Resolves when a client that can do without the log should stop waiting for it.
+    pub(crate) async fn until_unavailable(self: Arc<LogClient>) {
+        let (lease, start) = (self.view.load().settings().lease, Instant::now());
+        while start.elapsed() < lease / DELAY_TOLERANCE_DIVISOR && !self.is_unavailable() {
+            sleep(lease / OUTAGE_TOLERANCE_DIVISOR / 2).await;
+        }
+    }
+
+    /// Whether an outage has lasted for longer than clients tolerate.
+    pub(super) fn is_unavailable(&self) -> bool {
+        let tolerance = self.view.load().settings().lease / OUTAGE_TOLERANCE_DIVISOR;
+        self.outage.lock().as_ref().is_some_and(|outage| outage.since.elapsed() >= tolerance)
     }
 
     /// Records that a stream has ended or could not be opened. An outage is logged once, after it has lasted

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use revoq_message::{Delivery, Message, SubscriptionParameters};
 use revoq_message_log::{DeliveryCursor, Position};
 use revoq_mqtt::TopicFilter;
-use revoq_session::StreamId;
+use revoq_ordering::SnapshotProgress;
 
 use crate::access::ConnectionEntry;
 
@@ -149,6 +149,8 @@ impl QueueReader {
     pub(super) fn resume_pushes(&self, from: Position) {
         self.state.lock().accepts_pushes = true;
         self.mark_missed(from);
+        // A snapshot may be waiting for `has_delivered`.
+        self.entry.gate.wake();
     }
 
     /// Records that messages up to this position may not have been pushed.
@@ -171,6 +173,10 @@ impl QueueReader {
     /// Adds the messages of a page that is complete up to `until`.
     pub(super) fn add_page<'a>(&self, messages: impl Iterator<Item = StoredMessageRef<'a>>, until: Position) {
         let mut state = self.state.lock();
+        if state.subscribing > 0 {
+            // The page may hold messages of a queue that is not known yet, so it is read again.
+            return;
+        }
         for stored in messages {
             if !state.sent.remove(&stored.position.0) {
                 state.enqueue(&stored, self.session);
@@ -180,9 +186,20 @@ impl QueueReader {
         state.read_until = state.read_until.max(until);
     }
 
-    /// Returns the stream of the next delivery, if there is one.
-    pub(crate) fn next_stream(&self) -> Option<StreamId> {
-        self.state.lock().buffered.front().map(Delivery::stream)
+    /// Whether the session has taken every message up to this position.
+    pub(super) fn has_delivered(&self, until: Position) -> bool {
+        let state = self.state.lock();
+        match state.buffered.front() {
+            Some(next) => next.position() > Some(until.0),
+            None => state.accepts_pushes && state.cursor.next_page().is_none_or(|after| after >= until),
+        }
+    }
+
+    /// The highest position of a queued message that the session may hold.
+    pub(super) fn last_position(&self) -> Position {
+        let state = self.state.lock();
+        let resent = state.unfinished.iter().rfind(|position| !SnapshotProgress::is_synthetic(**position));
+        state.read_until.max(Position(resent.copied().unwrap_or_default()))
     }
 
     /// Removes and returns the next delivery, if `accepts` returns `true` for it.

@@ -7,11 +7,10 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use revoq_credentials::TenantName;
-use revoq_message::{
-    Delivery, InFlightExchange, InFlightStage, Message, SessionSnapshot, SubscriptionParameters,
-};
+use revoq_message::{Delivery, InFlightExchange, InFlightStage, SessionSnapshot, SubscriptionParameters};
 use revoq_message_log::{Client, Position};
 use revoq_mqtt::{PacketId, QoS, Topic, TopicFilter};
+use revoq_ordering::{FilterPage, SnapshotPage, SnapshotProgress, SnapshotRead};
 use revoq_proto::client::Persistence;
 use revoq_proto::v1;
 use revoq_session::SessionState;
@@ -22,6 +21,7 @@ use tonic::Status;
 use super::driver::client;
 use super::queue_reader::StoredMessageRef;
 use super::{ClaimError, LogClient, QueueReader, SessionClaim};
+use crate::clock;
 use crate::messages::ClusterEpoch;
 
 /// The timeout for one replica. The replica may wait until its state is recent enough and it has memory for
@@ -36,8 +36,10 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 const PAGE_MESSAGES: u32 = 100;
 /// The maximum page size in bytes.
 const PAGE_BYTES: u32 = 256 * 1024;
-/// The maximum number of retained messages per read.
-const RETAINED_PAGE: u32 = 32;
+/// The maximum number of retained messages in a subscription's first page.
+const RETAINED_FIRST_PAGE: u32 = 256;
+/// The maximum in each later page, which is read once the client has taken the previous one.
+const RETAINED_PAGE: u32 = 1000;
 /// The maximum number of in-flight messages per read.
 const IN_FLIGHT_PAGE: usize = 1000;
 /// The delay before rereading a page from a replica that has not caught up.
@@ -98,38 +100,26 @@ impl SessionClaim {
             messages_max: PAGE_MESSAGES,
             bytes_max: PAGE_BYTES,
             at_least: self.since.0,
+            group: None,
         };
         self.log_client().clone().read_page(reader.clone(), request).boxed()
     }
-}
-
-/// A page of retained messages for a subscription.
-pub(crate) struct RetainedPage {
-    pub(crate) filter: TopicFilter,
-    pub(crate) messages: Vec<(Position, Arc<Message>)>,
-    /// The topic after which the next page starts, or `None` on the last page.
-    pub(crate) next: Option<Topic>,
-}
-
-impl SessionClaim {
-    /// Reads the next page of retained messages that match `filter`, after the topic `after`. Retries
-    /// indefinitely.
-    pub(crate) fn read_retained(
-        &self,
-        filter: &TopicFilter,
-        after: Option<&Topic>,
-    ) -> BoxFuture<'static, RetainedPage> {
+    /// Reads a page of retained messages. Retries indefinitely.
+    pub(super) fn read_retained(&self, read: &SnapshotRead) -> BoxFuture<'static, SnapshotPage> {
+        let mut filters = read.filters.iter().map(|filter| filter.as_str().to_owned());
         let request = v1::RetainedRequest {
             tenant: self.tenant().to_owned(),
-            filter: filter.as_str().to_owned(),
-            after: after.map(|topic| topic.as_str().to_owned()).unwrap_or_default(),
+            filter: filters.next().unwrap_or_default(),
+            further_filters: filters.collect(),
+            after: read.after.as_ref().map(|topic| topic.as_str().to_owned()).unwrap_or_default(),
             at_least: 0,
-            messages_max: RETAINED_PAGE,
+            is_current: read.at.is_none(),
+            at: read.at.unwrap_or_default().0,
+            messages_max: if read.at.is_none() { RETAINED_FIRST_PAGE } else { RETAINED_PAGE },
         };
         // In a task of its own: a connection that stops polling must not hold a read permit.
-        let read = AbortOnDropHandle::new(tokio::spawn(
-            self.log_client().clone().read_retained(filter.clone(), request),
-        ));
+        let read = self.log_client().clone().read_retained(read.filters.clone(), request);
+        let read = AbortOnDropHandle::new(tokio::spawn(read));
         async move {
             match read.await {
                 Ok(page) => page,
@@ -196,27 +186,23 @@ impl LogClient {
 
     async fn read_retained(
         self: Arc<LogClient>,
-        filter: TopicFilter,
+        filters: Vec<TopicFilter>,
         request: v1::RetainedRequest,
-    ) -> RetainedPage {
+    ) -> SnapshotPage {
         loop {
             let call = |channel| {
                 // A client must not receive a message older than one that it already has.
-                let request =
-                    v1::RetainedRequest { at_least: self.mesh.last_retained().0, ..request.clone() };
+                let at_least = self.mesh.last_retained().0;
+                // Without a leader, the latest state of any replica is better than none.
+                let is_current = request.is_current && !self.is_unavailable();
+                let request = v1::RetainedRequest { at_least, is_current, ..request.clone() };
                 async move { client(channel).retained(request).await }
             };
             let permit = self.reads.acquire().await;
             let reply = self.replicas.call(READ_RETRY_POLICY, call).await;
             drop(permit);
             match reply {
-                Ok(reply) => {
-                    let v1::RetainedReply { messages, next, .. } = reply.into_inner();
-                    let messages = messages.into_iter().filter_map(|retained| {
-                        Some((Position(retained.position), Arc::new(self.epoch.decode(retained.message)?)))
-                    });
-                    return RetainedPage { filter, messages: messages.collect(), next: next.parse().ok() };
-                }
+                Ok(reply) => return decode_retained(filters, reply.into_inner(), &self.epoch),
                 Err(status) => {
                     tracing::debug!(reason = status.message(), "retained messages could not be read");
                     tokio::time::sleep(FAILURE_RETRY_DELAY).await;
@@ -254,6 +240,40 @@ impl LogClient {
     }
 }
 
+fn decode_retained(
+    filters: Vec<TopicFilter>,
+    mut reply: v1::RetainedReply,
+    epoch: &ClusterEpoch,
+) -> SnapshotPage {
+    let (at, further) = (Position(reply.at), std::mem::take(&mut reply.further));
+    let page = |(filter, reply): (TopicFilter, v1::RetainedReply)| {
+        let messages = reply.messages.into_iter();
+        let messages = messages.filter_map(|retained| {
+            Some((Position(retained.position), Arc::new(epoch.decode(retained.message)?)))
+        });
+        FilterPage { filter, messages: messages.collect(), next: reply.next.parse().ok() }
+    };
+    SnapshotPage {
+        at,
+        filters: filters.into_iter().zip(std::iter::once(reply).chain(further)).map(page).collect(),
+    }
+}
+
+/// Sorts exchanges into message order. The log learned of the QoS 1 exchanges last, when the connection ended.
+/// A retained message has no place in the log, and keeps its place among the exchanges of its QoS.
+fn sort_exchanges(exchanges: &mut Vec<v1::resume_reply::Exchange>) {
+    let mut latest = [0; 2];
+    let keyed = exchanges.drain(..).map(|exchange| {
+        let latest = &mut latest[usize::from(exchange.is_at_least_once)];
+        let position = exchange.message.as_ref().map(|message| message.position);
+        *latest = position.filter(|position| !SnapshotProgress::is_synthetic(*position)).unwrap_or(*latest);
+        (position.map(|_| *latest), exchange)
+    });
+    let mut keyed: Vec<_> = keyed.collect();
+    keyed.sort_by_key(|(key, _)| *key);
+    exchanges.extend(keyed.into_iter().map(|(_, exchange)| exchange));
+}
+
 /// Returns the in-flight messages that did not fit in a reply, each with its slot in the reply.
 fn omitted(reply: &mut v1::ResumeReply) -> VecDeque<(u64, &mut Option<v1::StoredMessage>)> {
     let slots = reply.exchanges.iter_mut().filter_map(|exchange| {
@@ -265,8 +285,7 @@ fn omitted(reply: &mut v1::ResumeReply) -> VecDeque<(u64, &mut Option<v1::Stored
 
 /// Decodes a resumed session. Invalid parts are skipped, so that the client keeps the rest.
 fn decode_session(mut reply: v1::ResumeReply, expiry_s: u32, epoch: &ClusterEpoch) -> RestoredSession {
-    // Resend in message order. The log learned of the QoS 1 exchanges last, when the connection ended.
-    reply.exchanges.sort_by_key(|exchange| exchange.message.as_ref().map(|message| message.position));
+    sort_exchanges(&mut reply.exchanges);
     let subscribed = |subscription: v1::resume_reply::Subscription| {
         let v1::resume_reply::Subscription { filter, queue, mut terms, reads_after } = subscription;
         let queue = Some(Position(queue)).filter(|queue| *queue != Position::START);
@@ -317,6 +336,10 @@ fn restore_in_flight(
     by_queue: &BTreeMap<u64, SubscriptionParameters>,
     epoch: &ClusterEpoch,
 ) -> Option<InFlightStage> {
+    if stored.is_delivery {
+        let delivery = Delivery::decode(&mut stored.message.clone(), epoch.at(clock::now())).ok()?;
+        return Some(InFlightStage::Published(delivery.with_position(stored.position)));
+    }
     let (message, is_retained) = (Arc::new(epoch.decode(stored.message)?), stored.is_retained);
     let mut all = stored.queues.iter().filter_map(|queue| by_queue.get(queue).copied());
     let mut terms = all.next().unwrap_or_default();

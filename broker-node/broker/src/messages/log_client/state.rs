@@ -34,6 +34,8 @@ pub(super) struct LogClientState {
     /// The number of the latest stream. An older stream ends when it is next polled.
     stream: u64,
     is_open: bool,
+    /// The highest position that is known to be committed.
+    pub(super) committed: Position,
     /// The log's time in milliseconds as last reported by the replica, and when that report arrived.
     time: Option<(u64, Instant)>,
     /// This process's incarnation, sent in the first frame of a stream.
@@ -85,6 +87,7 @@ impl LogClientState {
         self.end_stream();
         (self.incarnation, self.commands) = (None, CommandQueue::default());
         self.generation.0 += 1;
+        self.committed = Position::START;
         self.until_room.clear();
         let mut waiters: Vec<_> = self.waiters.drain().map(|(_, waiter)| waiter).collect();
         waiters.extend(self.overflow.drain(..).filter_map(|(_, waiter)| waiter));
@@ -100,6 +103,7 @@ impl LogClientState {
         if self.commands.handle_response(number) == FirstOrDuplicate::Duplicate {
             return None;
         }
+        self.committed = self.committed.max(result.position);
         self.drain_overflow();
         let waiter = self.waiters.remove(&number)?;
         if let (LogResponseAction::RecordClaim(entry), Outcome::Claimed { claim, .. }) =

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use revoq_message::MonotonicMillis;
 use revoq_proto::v1::MeshFrame;
 use revoq_proto::v1::mesh_frame::Hello;
-use revoq_routing::InterestNotice;
+use revoq_routing::{FilterKey, FilterShape, InterestNotice};
 use tokio::sync::oneshot;
 
 use super::outbox::{DiscardedMeshItems, ForwardedMessage, MeshOutbox, OfferId, OutboxFull};
@@ -39,6 +39,8 @@ pub(super) struct MeshLinkSendState {
     interest: u64,
     /// The number of the last item that is a subscription notice.
     last_notice: u64,
+    /// The number of the last item that asks for an immediate acknowledgement.
+    last_flush: u64,
     /// The last item that the peer acknowledged on this stream.
     acknowledged: Option<u64>,
     /// The last item received from the peer.
@@ -166,6 +168,19 @@ impl MeshLinkSendState {
     /// has already acknowledged them, or if there is no stream.
     pub(super) fn until_all_acked(&mut self) -> Option<oneshot::Receiver<()>> {
         self.until(self.outbox.last())
+    }
+
+    /// Like `until_all_acked`, but the peer does not delay its acknowledgement.
+    pub(super) fn flush(&mut self) -> Option<oneshot::Receiver<()>> {
+        let acked = self.until_all_acked()?;
+        if self.last_flush < self.outbox.last() {
+            // Every release acknowledges a notice at once. This one changes nothing.
+            let key = FilterKey { tenant: 0, shape: FilterShape::from(0), hash: 0 };
+            self.last_flush =
+                self.outbox.notify(&InterestNotice::Group { key, group: 0, was: 0, members: 0 });
+            self.wake();
+        }
+        Some(acked)
     }
 
     fn until(&mut self, number: u64) -> Option<oneshot::Receiver<()>> {

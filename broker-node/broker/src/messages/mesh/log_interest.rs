@@ -12,7 +12,7 @@ use revoq_routing::{
     FilterKey, InterestNotice, MemberSelectionInput, QosClasses, SharedGroupMemberCounts, stable_hash,
 };
 
-use super::{HashedTenantName, Mesh, OfferedMessage};
+use super::{HashedTenantName, LOCAL_SLOT, Mesh, OfferedMessage};
 
 /// The message log's slot in the interest table.
 pub(super) const LOG_SLOT: u8 = u8::MAX;
@@ -95,6 +95,17 @@ impl Mesh {
             }
         });
         groups
+    }
+
+    /// Whether this node has members of a shared subscription, and no linked node with a lower id has any.
+    pub(crate) fn is_first_owner(&self, tenant: &TenantName, filter: &TopicFilter) -> bool {
+        let Some(inner) = filter.inner() else { return false };
+        let (key, others) =
+            (FilterKey::new(stable_hash(tenant.as_str().as_bytes()), &inner), self.others.read());
+        let Some(group) = others.group(key, stable_hash(filter.as_bytes())) else { return false };
+        let owners =
+            group.owners(QoS::AtLeastOnce).filter(|slot| *slot == LOCAL_SLOT || self.is_linked(*slot));
+        owners.min_by_key(|slot| self.node_at(*slot)) == Some(LOCAL_SLOT)
     }
 
     /// Called before the log announces the interest of persistent sessions. Until the announcement is

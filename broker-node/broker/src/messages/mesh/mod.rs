@@ -66,7 +66,7 @@ const LOCAL_SLOT: u8 = 0;
 const ANNOUNCED_MAX: usize = 10_000_000;
 /// The approximate size of one part of an announcement, in bytes.
 const PART_SIZE: usize = 64 * 1024;
-/// A peer that has not acknowledged a subscription within this time is treated as having no link.
+/// A peer that has not acknowledged a subscription or a flush within this time is treated as having no link.
 const INTEREST_ACK_TIMEOUT: Duration = Duration::from_millis(250);
 /// The longest that a publisher waits for a slow peer.
 const BACKPRESSURE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -161,6 +161,14 @@ impl Mesh {
         if let Some(acks) = wait_all(SHUTDOWN_TIMEOUT, acks) {
             acks.await;
         }
+    }
+
+    /// Resolves when every linked peer has passed the messages sent so far to its clients. Anything that
+    /// any node publishes afterwards follows them.
+    pub(crate) fn flush(&self) -> Option<PeerAckFuture> {
+        let acks =
+            self.peers.load().iter().flatten().filter_map(|peer| peer.sending.lock().flush()).collect();
+        wait_all(INTEREST_ACK_TIMEOUT, acks)
     }
 
     /// Returns the ids of peers that have no link.

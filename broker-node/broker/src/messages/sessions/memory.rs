@@ -6,8 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use revoq_credentials::{DeviceName, Fingerprint, Principal, SessionStorageMode, TenantName};
 use revoq_mqtt::ClientId;
@@ -15,11 +13,11 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::store::{
-    ClaimOutcome, ClientIdBusy, DueSessionEvent, OfflineSession, OfflineSessionTotals, PreviousSession,
-    SessionNotStored, SessionStore,
+    ClaimOutcome, DueSessionEvent, OfflineSession, OfflineSessionTotals, PreviousSession, SessionNotStored,
 };
 use crate::access::{ConnectionEntry, DisconnectCause};
 use crate::clock;
+use crate::messages::log_client::ClaimError;
 
 const PARTITIONS: usize = 64;
 /// How long a claim waits for the previous connection. After a takeover, that connection closes as soon as
@@ -44,7 +42,7 @@ pub(crate) struct MemorySessionStore {
     offline: AtomicUsize,
     offline_max: usize,
     /// The earliest deadline in boot clock milliseconds, or `u64::MAX` if there is none.
-    /// [`SessionStore::due`] is woken when an earlier one is added.
+    /// [`MemorySessionStore::due`] is woken when an earlier one is added.
     next_due: AtomicU64,
     earlier: Notify,
 }
@@ -88,11 +86,21 @@ impl MemorySessionStore {
         }
     }
 
-    async fn claim_with_timeout(
+    /// Whether a connection that has not been cut holds the client id.
+    pub(super) fn is_connected(&self, entry: &ConnectionEntry) -> bool {
+        let key = key(entry);
+        let partition = self.partition(&key).lock();
+        matches!(partition.holders.get(&key), Some(ClientIdHolder::Connected { entry, .. }) if entry.gate.is_open())
+    }
+
+    /// Assigns the client id to a registered connection. The connection that previously held the id is cut,
+    /// and has closed when this returns, so everything that it sent precedes the new connection's packets.
+    /// The existing session ends if `clean_start` is set or the device differs.
+    pub(super) async fn claim(
         &self,
         entry: &Arc<ConnectionEntry>,
         clean_start: bool,
-    ) -> Result<ClaimOutcome, ClientIdBusy> {
+    ) -> Result<ClaimOutcome, ClaimError> {
         let deadline = Instant::now() + CLAIM_TIMEOUT;
         let mut cut = false;
         loop {
@@ -102,7 +110,7 @@ impl MemorySessionStore {
                 ClaimAttempt::Wait { took_over, released } => {
                     cut |= took_over;
                     // A dropped sender means that the connection has left.
-                    let _ = timeout_at(deadline, released).await.map_err(|_| ClientIdBusy)?;
+                    let _ = timeout_at(deadline, released).await.map_err(|_| ClaimError::Busy)?;
                 }
             }
         }
@@ -190,7 +198,8 @@ impl MemorySessionStore {
         }
     }
 
-    async fn wait_for_due(&self) -> Vec<DueSessionEvent> {
+    /// Waits until a will or an expiry is due, and takes it. Only one task may call this.
+    pub(super) async fn due(&self) -> Vec<DueSessionEvent> {
         loop {
             let now = clock::now().boot;
             let due = self.take_due(now);
@@ -249,18 +258,9 @@ impl MemorySessionStore {
     fn fingerprint_partition(&self, fingerprint: &Fingerprint) -> &FingerprintIndex {
         &self.by_fingerprint[usize::from(fingerprint.0[0]) % PARTITIONS]
     }
-}
-
-impl SessionStore for MemorySessionStore {
-    fn claim<'a>(
-        &'a self,
-        entry: &'a Arc<ConnectionEntry>,
-        clean_start: bool,
-    ) -> BoxFuture<'a, Result<ClaimOutcome, ClientIdBusy>> {
-        self.claim_with_timeout(entry, clean_start).boxed()
-    }
-
-    fn insert_offline(
+    /// Stores the session of a client that has gone offline. If another connection holds the client id, or
+    /// there are too many sessions, the session is returned in the error and must end.
+    pub(super) fn insert_offline(
         &self,
         entry: &Arc<ConnectionEntry>,
         offline: Box<OfflineSession>,
@@ -295,7 +295,8 @@ impl SessionStore for MemorySessionStore {
         Ok(())
     }
 
-    fn release(&self, entry: &Arc<ConnectionEntry>) {
+    /// Releases the client id, unless another connection has claimed it since.
+    pub(super) fn release(&self, entry: &Arc<ConnectionEntry>) {
         let key = key(entry);
         let mut partition = self.partition(&key).lock();
         if partition.holders.get(&key).is_some_and(|holder| holder.is(entry)) {
@@ -303,7 +304,8 @@ impl SessionStore for MemorySessionStore {
         }
     }
 
-    fn discard(
+    /// Removes and returns the sessions whose principal matches `should_end`, for one credential or for all.
+    pub(super) fn discard(
         &self,
         credential: Option<&Fingerprint>,
         should_end: &dyn Fn(&Principal) -> bool,
@@ -314,7 +316,8 @@ impl SessionStore for MemorySessionStore {
             .collect()
     }
 
-    fn count(
+    /// Counts the offline sessions that match `is_selected`, for one credential or for all.
+    pub(super) fn count(
         &self,
         credential: Option<&Fingerprint>,
         is_selected: &dyn Fn(&OfflineSession) -> bool,
@@ -331,11 +334,8 @@ impl SessionStore for MemorySessionStore {
         counts
     }
 
-    fn due(&self) -> BoxFuture<'_, Vec<DueSessionEvent>> {
-        self.wait_for_due().boxed()
-    }
-
-    fn len(&self) -> (usize, usize) {
+    /// Returns the number of client ids held by connections, and the number of offline sessions.
+    pub(super) fn len(&self) -> (usize, usize) {
         let holders: usize = self.partitions.iter().map(|partition| partition.lock().holders.len()).sum();
         let offline = self.offline.load(Ordering::Relaxed);
         (holders.saturating_sub(offline), offline)

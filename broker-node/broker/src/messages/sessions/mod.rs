@@ -9,18 +9,25 @@ mod wills;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use revoq_credentials::{Fingerprint, Principal, View};
+use revoq_credentials::{Fingerprint, Principal, SessionStorageMode, View};
 use revoq_session::{CloseReason, Delivery, Message, SessionState};
 
-use super::log_client::LogClient;
-use super::{ClientSubscriptions, NodeMessageRouter};
+use super::log_client::{ClaimError, ClaimRequest, LogClient};
+use super::storage::LocalStorage;
+use super::{ClientSubscriptions, NodeMessageRouter, PendingPublish};
 use crate::access::{AccessControl, ClientRights, ConnectionEntry, DisconnectCause, RightsUpdate};
 use crate::clock;
 use crate::metrics::Metrics;
 pub(crate) use memory::MemorySessionStore;
-pub(crate) use store::{ClientIdBusy, OfflineSession, OfflineSessionTotals, SessionStore};
 use store::{DelayedWill, DueSessionEvent, PreviousSession};
+pub(crate) use store::{OfflineSession, OfflineSessionTotals};
 use wills::{FiredWill, WillDispatcher};
+
+/// A client's subscriptions, and its session state if it was resumed.
+pub(crate) type ClaimedSession = (ClientSubscriptions, Option<Box<SessionState>>);
+
+/// Returns whether a client has closed its connection without sending anything but CONNECT.
+pub(crate) type IsAbandoned<'a> = &'a mut (dyn FnMut() -> bool + Send);
 
 /// Starts, resumes and ends sessions, and stores them while their clients are offline.
 ///
@@ -28,7 +35,7 @@ use wills::{FiredWill, WillDispatcher};
 /// credential. An event is applied to the view first, and only then are sessions discarded. So at least one
 /// of the two sees the other.
 pub(crate) struct SessionManager {
-    store: Box<dyn SessionStore>,
+    store: MemorySessionStore,
     router: Arc<NodeMessageRouter>,
     view: Arc<ArcSwap<View>>,
     metrics: Arc<Metrics>,
@@ -38,7 +45,7 @@ pub(crate) struct SessionManager {
 
 impl SessionManager {
     pub(crate) fn new(
-        store: Box<dyn SessionStore>,
+        store: MemorySessionStore,
         router: Arc<NodeMessageRouter>,
         access: Arc<AccessControl>,
         metrics: Arc<Metrics>,
@@ -53,13 +60,21 @@ impl SessionManager {
     ///
     /// Resumes the stored session or starts a new one. A new one also starts if the stored subscriptions have
     /// changed meaning.
+    ///
+    /// An abandoned connection takes over no other, because its client may already have connected again.
     pub(crate) async fn claim(
         &self,
         entry: &Arc<ConnectionEntry>,
-        clean_start: bool,
+        request: ClaimRequest,
         rights: ClientRights,
-    ) -> Result<(ClientSubscriptions, Option<Box<SessionState>>), ClientIdBusy> {
-        let claimed = self.store.claim(entry, clean_start).await?;
+        is_abandoned: IsAbandoned<'_>,
+    ) -> Result<ClaimedSession, ClaimError> {
+        if self.store.is_connected(entry) && is_abandoned() {
+            return Err(ClaimError::Contested);
+        }
+        // A replicated session replaces any session that this node stored earlier.
+        let is_replicated = entry.storage == SessionStorageMode::Replicated;
+        let claimed = self.store.claim(entry, request.clean_start || is_replicated).await?;
         if claimed.took_over {
             self.metrics.cuts.of(DisconnectCause::TakenOver).inc();
         }
@@ -76,6 +91,10 @@ impl SessionManager {
             PreviousSession::Nothing => None,
         };
         self.wills.resolve_postponed(entry).await;
+        if is_replicated {
+            let claimed = self.claim_in_log(entry, request, rights, is_abandoned).await;
+            return claimed.inspect_err(|_| self.store.release(entry));
+        }
         if let Some(mut offline) = resumed {
             self.metrics.sessions_resumed.inc();
             offline.subscriptions.rights = rights;
@@ -85,21 +104,22 @@ impl SessionManager {
             }
             return Ok((offline.subscriptions, session));
         }
-        let space = self.router.for_tenant(&entry.principal.tenant);
-        Ok((ClientSubscriptions::new(space, &entry.client_id, rights), None))
+        let router = self.router.for_tenant(&entry.principal.tenant);
+        Ok((ClientSubscriptions::new(router, &entry.client_id, rights, Box::new(LocalStorage)), None))
     }
 
-    /// Handles the end of a connection: its session is either stored or ended.
+    /// Handles the end of a connection: its session is either stored or ended. `unrouted` are its messages
+    /// that still wait for storage.
     pub(crate) fn detach(
-        &self,
+        self: &Arc<SessionManager>,
         entry: &Arc<ConnectionEntry>,
-        mut subscriptions: ClientSubscriptions,
+        (mut subscriptions, unrouted): (ClientSubscriptions, Vec<PendingPublish>),
         mut reason: CloseReason,
     ) {
         let (view, ConnectionEntry { principal, client_id, .. }) = (self.view.load(), &**entry);
         let is_remapped = subscriptions.renew(&view, principal, client_id) == RightsUpdate::TopicsRemapped;
         if let Some(claim) = subscriptions.take_claim() {
-            return self.detach_replicated(entry, subscriptions, *claim, reason, is_remapped);
+            return self.detach_replicated(entry, (subscriptions, unrouted), claim, reason, is_remapped);
         }
         let session = reason.session.take();
         match session.filter(|_| !is_remapped && !self.is_revoked(principal)) {

@@ -1,59 +1,14 @@
-//! Storage for the sessions of offline clients.
+//! The sessions of offline clients that this node stores.
 
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
-use revoq_credentials::{Fingerprint, Principal};
+use revoq_credentials::Principal;
 use revoq_mqtt::ClientId;
 use revoq_session::Message;
 
 use super::wills::{FiredWill, WillDispatcher};
-use crate::access::ConnectionEntry;
+
 use crate::messages::ClientSubscriptions;
-
-/// Tracks client id claims and stores offline sessions. For sessions in the message log, see
-/// [`log_client`](crate::messages::log_client).
-pub(crate) trait SessionStore: Send + Sync {
-    /// Assigns the client id to a registered connection. The connection that previously held the id is cut,
-    /// and has closed when this returns, so everything that it sent precedes the new connection's packets.
-    /// The existing session ends if `clean_start` is set or the device differs.
-    fn claim<'a>(
-        &'a self,
-        entry: &'a Arc<ConnectionEntry>,
-        clean_start: bool,
-    ) -> BoxFuture<'a, Result<ClaimOutcome, ClientIdBusy>>;
-
-    /// Stores the session of a client that has gone offline. If another connection holds the client id, or
-    /// there are too many sessions, the session is returned in the error and must end.
-    fn insert_offline(
-        &self,
-        entry: &Arc<ConnectionEntry>,
-        offline: Box<OfflineSession>,
-    ) -> Result<(), SessionNotStored>;
-
-    /// Releases the client id, unless another connection has claimed it since.
-    fn release(&self, entry: &Arc<ConnectionEntry>);
-
-    /// Removes and returns the sessions whose principal matches `should_end`, for one credential or for all.
-    fn discard(
-        &self,
-        credential: Option<&Fingerprint>,
-        should_end: &dyn Fn(&Principal) -> bool,
-    ) -> Vec<OfflineSession>;
-
-    /// Counts the offline sessions that match `is_selected`, for one credential or for all.
-    fn count(
-        &self,
-        credential: Option<&Fingerprint>,
-        is_selected: &dyn Fn(&OfflineSession) -> bool,
-    ) -> OfflineSessionTotals;
-
-    /// Waits until a will or an expiry is due, and takes it. Only one task may call this.
-    fn due(&self) -> BoxFuture<'_, Vec<DueSessionEvent>>;
-
-    /// Returns the number of client ids held by connections, and the number of offline sessions.
-    fn len(&self) -> (usize, usize);
-}
 
 /// The session of an offline client. It keeps its slot in the router and continues to queue messages.
 pub(crate) struct OfflineSession {
@@ -87,10 +42,6 @@ pub(crate) enum PreviousSession {
     /// The session must end.
     Ended(Box<OfflineSession>),
 }
-
-/// The connection that holds the client id did not close in time.
-#[derive(Debug)]
-pub(crate) struct ClientIdBusy;
 
 /// A session that could not be stored and must end.
 pub(crate) struct SessionNotStored {

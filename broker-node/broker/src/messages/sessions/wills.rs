@@ -86,7 +86,7 @@ impl FiredWill {
             return Err(WillDenial::Undecidable);
         }
         if !self.rights.may_publish(&self.message) {
-            self.tenant_router.count_denied_publish();
+            self.tenant_router.metrics().denials.publish.inc();
             return Err(WillDenial::Policy);
         }
         Ok(())

@@ -192,6 +192,7 @@ mod tests {
             will: None,
             until: None,
             denied_will: None,
+            yields_after: None,
         };
         apply(&mut rows, 1, None, &LogCommand::RegisterProcess(process));
         apply(&mut rows, 2, Some(process), &LogCommand::Claim(claim));

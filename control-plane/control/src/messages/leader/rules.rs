@@ -16,10 +16,11 @@ use crate::plane::{ACTOR, ControlPlane};
 
 /// Each rule with its feature. Once the feature is in use, nodes that would diverge under the rule are
 /// rejected.
-const RULES: [(UpgradeRule, Feature); 3] = [
+const RULES: [(UpgradeRule, Feature); 4] = [
     (UpgradeRule::AuthorizeWills, Feature::WillAuthorization),
     (UpgradeRule::SearchAllMembers, Feature::MemberSearch),
     (UpgradeRule::Quotas, Feature::Quotas),
+    (UpgradeRule::Ordering, Feature::SessionOrdering),
 ];
 /// How often a log that has never served a broker node is checked.
 const BOOTSTRAP_POLL: Duration = Duration::from_millis(100);

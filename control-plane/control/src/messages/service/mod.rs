@@ -94,7 +94,28 @@ impl Service for MessagesService {
         &self,
         request: Request<v1::RetainedRequest>,
     ) -> Result<Response<v1::RetainedReply>, Status> {
-        self.read(request.get_ref().at_least, request, replies::retained).await
+        let (node, request) = (node(&request)?, request.into_inner());
+        let (group, snapshots) = (self.messages.serving()?, self.messages.snapshots()?);
+        let is_current = request.is_current;
+        let reader = if let Some(pinned) = snapshots.get(Position(request.at).index()) {
+            pinned
+        } else {
+            if is_current {
+                snapshots.read_barrier(&group).await?;
+            }
+            let at_least = Position(request.at_least.max(request.at)).index();
+            group.wait_applied(at_least, CATCH_UP_TIMEOUT).await.map_err(Error::from)?;
+            Arc::new(group.reader().map_err(Error::from)?)
+        };
+        let (state, further) = (Arc::clone(&reader), request.further_filters.len());
+        let response = self.budget.respond(node, move || replies::retained(&state, &request)).await?;
+        let reply = response.get_ref();
+        if is_current
+            && (reply.further.len() < further || !reply.further.last().unwrap_or(reply).next.is_empty())
+        {
+            snapshots.pin(reader);
+        }
+        Ok(response)
     }
 
     async fn statistics(

@@ -20,6 +20,8 @@ const PAGE_BYTES_MAX: usize = 1024 * 1024;
 const UNPAGED_BYTES_MAX: usize = 20 * 1024 * 1024;
 /// The maximum number of queries for one page of retained messages, while none matches.
 const RETAINED_QUERIES_MAX: usize = 64;
+/// The maximum number of further filters that one reply covers.
+const FURTHER_FILTERS_MAX: usize = 1_000;
 
 pub(super) fn resume(reader: &StateReader, request: &v1::ResumeRequest) -> Result<v1::ResumeReply, Error> {
     let v1::ResumeRequest { tenant, session, device, client_id, is_paged, after, .. } = request;
@@ -62,7 +64,7 @@ fn add_in_flight(
                 is_complete = false;
                 Some(reference(position))
             }
-            Some(position) => query::message(reader, tenant, position)?.map(stored_message),
+            Some(position) => in_flight_message(reader, (tenant, session), position)?,
             None => None,
         };
         bytes += message.as_ref().map_or(0, StoredMessage::encoded_len);
@@ -79,8 +81,8 @@ fn add_in_flight(
 fn messages(reader: &StateReader, request: &v1::ResumeRequest) -> Result<Vec<StoredMessage>, Error> {
     let (mut messages, mut bytes) = (Vec::new(), 0);
     for position in request.messages.iter().copied().map(Position) {
-        let message = query::message(reader, &request.tenant, position)?;
-        let message = message.map_or_else(|| reference(position), stored_message);
+        let message = in_flight_message(reader, (&request.tenant, Position(request.session)), position)?;
+        let message = message.unwrap_or_else(|| reference(position));
         bytes += message.encoded_len();
         messages.push(message);
         if bytes >= PAGE_BYTES_MAX {
@@ -88,6 +90,17 @@ fn messages(reader: &StateReader, request: &v1::ResumeRequest) -> Result<Vec<Sto
         }
     }
     Ok(messages)
+}
+
+fn in_flight_message(
+    reader: &StateReader,
+    (tenant, session): (&str, Position),
+    position: Position,
+) -> Result<Option<StoredMessage>, Error> {
+    Ok(match query::in_flight_copy(reader, (tenant, session), position)? {
+        Some(copy) => Some(StoredMessage { message: copy.into(), is_delivery: true, ..reference(position) }),
+        None => query::message(reader, tenant, position)?.map(stored_message),
+    })
 }
 
 fn subscription(
@@ -110,6 +123,7 @@ fn stored_message(waiting: QueuedMessage) -> StoredMessage {
         queues,
         message: message.into(),
         is_retained,
+        is_delivery: false,
     }
 }
 
@@ -130,6 +144,10 @@ pub(super) fn pages(reader: &StateReader, request: &v1::PagesRequest) -> Result<
 fn page(reader: &StateReader, request: &v1::PageRequest) -> Result<v1::PageReply, Error> {
     let v1::PageRequest { tenant, session, after, messages_max, bytes_max, .. } = request;
     let most = (at_most(*messages_max, PAGE_MESSAGES_MAX), at_most(*bytes_max, PAGE_BYTES_MAX));
+    if let Some(group) = request.group {
+        let messages = query::offline_member_messages(reader, (tenant, group), most)?;
+        return Ok(v1::PageReply { messages: messages.into_iter().map(stored_message).collect(), until: 0 });
+    }
     let session = (tenant.as_str(), Position(*session));
     let page = query::page(reader, session, Position(*after), reader.applied(), most)?;
     let messages = page.messages.into_iter().map(stored_message).collect();
@@ -148,14 +166,35 @@ pub(super) fn retained(
     reader: &StateReader,
     request: &v1::RetainedRequest,
 ) -> Result<v1::RetainedReply, Error> {
-    let v1::RetainedRequest { tenant, filter, after, messages_max, .. } = request;
-    let filter = filter.parse::<TopicFilter>();
-    let filter =
-        filter.map_err(|_| Error::invalid("filter", &request.filter, "it must be a topic filter"))?;
-    let next = Some(after).filter(|after| !after.is_empty()).map(|after| after.parse::<Topic>()).transpose();
+    let v1::RetainedRequest { tenant, filter, after, messages_max, further_filters, .. } = request;
+    let limit = at_most(*messages_max, PAGE_MESSAGES_MAX);
+    let mut reply = retained_page(reader, tenant, filter, after, limit)?;
+    let (mut messages, mut bytes) = (reply.messages.len(), reply.encoded_len());
+    for filter in further_filters.iter().take(FURTHER_FILTERS_MAX) {
+        let is_incomplete = !reply.further.last().unwrap_or(&reply).next.is_empty();
+        if is_incomplete || messages >= limit || bytes >= PAGE_BYTES_MAX / 2 {
+            break;
+        }
+        let further = retained_page(reader, tenant, filter, "", limit - messages)?;
+        (messages, bytes) = (messages + further.messages.len(), bytes + further.encoded_len());
+        reply.further.push(further);
+    }
+    Ok(reply)
+}
+
+fn retained_page(
+    reader: &StateReader,
+    tenant: &str,
+    filter: &str,
+    after: &str,
+    limit: usize,
+) -> Result<v1::RetainedReply, Error> {
+    let filter: TopicFilter =
+        filter.parse().map_err(|_| Error::invalid("filter", filter, "it must be a topic filter"))?;
+    let next = Some(after).filter(|after| !after.is_empty()).map(str::parse::<Topic>).transpose();
     let mut next =
         next.map_err(|_| Error::invalid("after", after, "it must be `next` of an earlier reply"))?;
-    let (limit, mut found) = (at_most(*messages_max, PAGE_MESSAGES_MAX), Vec::new());
+    let mut found = Vec::new();
     for _ in 0..RETAINED_QUERIES_MAX {
         (found, next) = query::retained(reader, tenant, &filter, next.as_ref(), limit)?;
         if !found.is_empty() || next.is_none() {
@@ -170,5 +209,6 @@ pub(super) fn retained(
         messages: found.into_iter().map(message).collect(),
         next: next.as_ref().map(ToString::to_string).unwrap_or_default(),
         at: Position::end_of(reader.applied()).0,
+        further: Vec::new(),
     })
 }

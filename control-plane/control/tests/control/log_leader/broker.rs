@@ -210,6 +210,7 @@ impl FakeLogClient {
             packet_id: 0,
             message,
             groups: Vec::new(),
+            claimant: None,
         }))
     }
 }
@@ -233,6 +234,7 @@ pub(crate) fn claim<'b>(
         will: will.map(|message| Will { message, delay_s: 0 }),
         until: None,
         denied_will: None,
+        yields_after: None,
     }
 }
 

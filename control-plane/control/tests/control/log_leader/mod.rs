@@ -253,6 +253,7 @@ async fn deleting_a_tenant_removes_all_its_rows() -> Result<()> {
                 packet_id: 0,
                 message,
                 groups: Vec::new(),
+                claimant: None,
             }))
             .await?;
     }

@@ -1,0 +1,175 @@
+//! Passes a client's live, retained and queued messages to its session, in order.
+
+use std::task::{Context, Poll};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use revoq_message_log::Position;
+use revoq_ordering::{DeliverySink, SnapshotPage, SnapshotRead};
+use revoq_session::{Delivery, MonotonicMillis, Session, SessionState};
+
+use super::storage::SessionStorage;
+use super::{ClientSubscriptions, ExchangeUpdate, StorageResponse, TenantRouter};
+use crate::access::ConnectionEntry;
+use crate::clock;
+
+/// A read of retained messages that storage has not answered yet.
+pub(super) struct PendingRead {
+    read: SnapshotRead,
+    page: BoxFuture<'static, SnapshotPage>,
+    /// Resolves when nothing should wait for the page any longer.
+    unavailable: Option<BoxFuture<'static, ()>>,
+}
+
+struct SessionSink<'a> {
+    session: &'a mut Session,
+    storage: &'a dyn SessionStorage,
+    router: &'a TenantRouter,
+    now: MonotonicMillis,
+}
+
+impl DeliverySink for SessionSink<'_> {
+    fn has_received_queue(&mut self, until: Position) -> bool {
+        self.storage.has_delivered(until)
+    }
+
+    fn has_room(&mut self, delivery: &Delivery, may_queue: bool) -> bool {
+        self.session.wants_stream_deliveries(delivery.stream())
+            || (may_queue && self.session.has_room_for(delivery))
+    }
+
+    #[inline]
+    fn deliver(&mut self, delivery: Delivery) {
+        self.session.handle_delivery(self.now, &delivery);
+        if self.session.is_closed() {
+            // The session's queue is full, so this message and all that follow are dropped.
+            self.router.metrics().dropped.inc();
+        }
+    }
+}
+
+impl ClientSubscriptions {
+    fn sink<'a>(&'a self, session: &'a mut Session, now: MonotonicMillis) -> SessionSink<'a> {
+        SessionSink { session, storage: &*self.storage, router: &self.tenant_router, now }
+    }
+
+    /// Passes a live message to the session, unless it must wait for retained messages.
+    #[inline]
+    pub(crate) fn deliver_live(&mut self, session: &mut Session, now: MonotonicMillis, delivery: Delivery) {
+        let config = self.tenant_router.session_config();
+        match self.snapshots.handle_live(delivery, &self.filters, config) {
+            Some(delivery) => self.sink(session, now).deliver(delivery),
+            None if self.snapshots.is_full(config) => self.overtake(session),
+            None => {}
+        }
+    }
+
+    /// Lets live messages overtake the retained messages that remain.
+    fn overtake(&mut self, session: &mut Session) {
+        self.tenant_router.metrics().limits.retained_order.inc();
+        let released = self.snapshots.overtake(&mut self.filters);
+        if session.is_closed() {
+            return released.iter().for_each(|delivery| self.abandon(delivery));
+        }
+        let mut sink = self.sink(session, clock::tick(clock::now()));
+        released.into_iter().for_each(|delivery| sink.deliver(delivery));
+    }
+
+    /// Passes retained and queued messages to the session while it has room. Returns whether anything changed.
+    #[inline]
+    pub(crate) fn deliver_stored(&mut self, session: &mut Session, now: MonotonicMillis) -> bool {
+        if session.is_closed() {
+            return false;
+        }
+        let queued = self.storage.deliver_queued(session, now, self.snapshots.queue_limit());
+        let (storage, router) = (&*self.storage, &*self.tenant_router);
+        queued | self.snapshots.deliver(&mut SessionSink { session, storage, router, now })
+    }
+
+    /// Drives the reads from storage. Returns whether any has completed.
+    #[inline]
+    pub(crate) fn poll_storage(&mut self, cx: &mut Context<'_>, session: &mut Session) -> bool {
+        let has_snapshots = !self.snapshots.is_empty() || self.read.is_some();
+        self.storage.poll(cx) | (has_snapshots && self.poll_snapshots(cx, session))
+    }
+
+    /// Reads the pages that the snapshots need next. Returns whether anything changed.
+    pub(super) fn poll_snapshots(&mut self, cx: &mut Context<'_>, session: &mut Session) -> bool {
+        let mut is_progress = self.read.take().is_some_and(|pending| self.poll_read(cx, *pending));
+        while let Some(read) = self.snapshots.next_read() {
+            let page = self.storage.read_retained(&self.tenant_router, &read);
+            is_progress |= self.poll_read(cx, PendingRead { read, page, unavailable: None });
+        }
+        if let Some(pending) = self.read.as_mut().filter(|_| self.snapshots.waits_for_log()) {
+            let unavailable = pending.unavailable.get_or_insert_with(|| self.storage.until_unavailable());
+            if unavailable.poll_unpin(cx).is_ready() {
+                pending.unavailable = None;
+                self.overtake(session);
+                is_progress = true;
+            }
+        }
+        is_progress
+    }
+
+    fn poll_read(&mut self, cx: &mut Context<'_>, mut pending: PendingRead) -> bool {
+        let Poll::Ready(page) = pending.page.poll_unpin(cx) else {
+            self.read = Some(Box::new(pending));
+            return false;
+        };
+        self.snapshots.handle_page(&pending.read, page, &mut self.filters);
+        true
+    }
+
+    /// Drops the waiting messages that the client may no longer receive, and returns those that are live.
+    pub(crate) fn withdraw_unauthorized(&mut self) -> Vec<Delivery> {
+        let may_receive = |delivery: &Delivery| self.rights.may_receive(delivery);
+        self.storage.withdraw(&may_receive);
+        self.snapshots.withdraw(may_receive)
+    }
+
+    /// The memory of the live messages that wait for retained messages, in bytes.
+    #[inline]
+    pub(crate) fn held_memory(&self) -> usize {
+        self.snapshots.held_memory()
+    }
+
+    /// Passes the session's delivery progress to storage. Stored messages count as delivered when they are
+    /// finished, because until then a later connection may read them again.
+    #[inline]
+    pub(crate) fn collect_progress(&mut self, session: &mut Session, now: MonotonicMillis) {
+        let finished = self.storage.collect_progress(session, &mut self.snapshots.progress, now);
+        if finished > 0 {
+            self.tenant_router.count_delivered(finished);
+        }
+    }
+
+    /// When [`ClientSubscriptions::collect_progress`] is due.
+    #[inline]
+    pub(crate) fn next_report(&self) -> Option<MonotonicMillis> {
+        self.storage.next_report()
+    }
+
+    /// Records a step of QoS 2 exchanges in storage.
+    pub(crate) fn record(
+        &mut self,
+        update: &ExchangeUpdate,
+        session: &mut Session,
+        now: MonotonicMillis,
+    ) -> StorageResponse {
+        self.collect_progress(session, now);
+        self.storage.record(update, session, &mut self.snapshots.progress)
+    }
+
+    /// Records the final state of a connection that has ended. Held messages return to its mailbox.
+    pub(crate) fn close(
+        &mut self,
+        entry: &ConnectionEntry,
+        session: &mut Session,
+        state: Option<&SessionState>,
+    ) {
+        self.collect_progress(session, clock::tick(clock::now()));
+        self.storage.close(state, &mut self.snapshots.progress);
+        self.read = None;
+        entry.mailbox.put_back(&mut self.snapshots.suspend());
+    }
+}

@@ -1,0 +1,101 @@
+//! Submits published messages to the message log, if it must store them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use revoq_credentials::TenantName;
+use revoq_message_log::{LogCommand, Outcome, Position, PublishCommand};
+use revoq_mqtt::{PacketId, QoS, ReasonCode};
+use revoq_session::{Message, PublishAckToken};
+use tokio::time::timeout;
+
+use super::{LogClient, LogCommandResult, SessionClaim};
+use crate::messages::publish::{PendingLogResult, PublishStage};
+use crate::messages::tenant_router::Retention;
+use crate::messages::{PendingPublish, PublishAcknowledgement, PublisherIdentity, TenantRouter};
+use crate::metrics::GaugeGuard;
+
+/// The longest that a QoS 0 message waits for the log. Its publisher is not told the outcome anyway.
+const QOS_0_LOG_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl SessionClaim {
+    /// Submits a client's message to the log if it must be stored.
+    #[inline]
+    pub(super) fn submit(
+        &self,
+        (router, from): (&TenantRouter, PublisherIdentity),
+        message: Arc<Message>,
+        token: Option<PublishAckToken>,
+    ) -> PendingPublish {
+        let groups = router.groups_for_log(&message, from.key);
+        let stage = if message.retain() || (message.qos() == QoS::ExactlyOnce && self.is_persistent()) {
+            PublishStage::LogFirst(self.store(&message, token, &groups))
+        } else {
+            let is_wanted = !groups.is_empty() || self.log_client().is_wanted(router, &message);
+            PublishStage::RouteFirst(is_wanted.then(|| self.store(&message, token, &groups)))
+        };
+        PendingPublish { message, token, stage, groups }
+    }
+
+    /// Stores a message, also for members of the shared subscriptions in `groups`.
+    fn store(&self, message: &Message, token: Option<PublishAckToken>, groups: &[u64]) -> PendingLogResult {
+        let session = self.is_persistent().then(|| self.session());
+        let packet_id = token.and_then(|token| token.packet_id()).filter(|_| session.is_some());
+        let is_fenced = session.is_none() && message.retain() && self.claim != Position::START;
+        let log_result = self.command(&LogCommand::Publish(PublishCommand {
+            tenant: self.tenant(),
+            session,
+            packet_id: packet_id.map_or(0, PacketId::get),
+            message: &self.log_client().epoch.encode(message),
+            groups: groups.to_vec(),
+            claimant: is_fenced.then(|| (self.client(), self.claim)),
+        }));
+        if token.is_none() {
+            return timeout(QOS_0_LOG_TIMEOUT, log_result).map(|log_result| log_result.ok()?.ok()).boxed();
+        }
+        let withheld = GaugeGuard::new(&self.log_client().metrics.log.withheld);
+        let on_response = move |log_result: Result<LogCommandResult, _>| {
+            drop(withheld);
+            Some(log_result.unwrap_or(LogCommandResult::LOG_REPLACED))
+        };
+        log_result.map(on_response).boxed()
+    }
+}
+
+impl LogClient {
+    /// Publishes a message that did not come from a client, as if from a client without a persistent session.
+    ///
+    /// Returns the acknowledgement's reason code once the message is accepted. That may take long if the log
+    /// must store the message and has no leader.
+    pub(crate) async fn publish(&self, tenant: &TenantName, message: Arc<Message>) -> Option<ReasonCode> {
+        let (tenant_router, from) = (self.router.for_tenant(tenant), PublisherIdentity::default());
+        tenant_router.copy_to_taps(&message, None);
+        if !self.is_enabled() {
+            return PublishAcknowledgement::accepted(tenant_router.publish(&message, from).is_wanted)
+                .reason();
+        }
+        let groups = tenant_router.groups_for_log(&message, from.key);
+        let mut log_result =
+            LogCommandResult { position: Position::START, outcome: Outcome::Published(false) };
+        if message.retain() || !groups.is_empty() || self.is_wanted(&tenant_router, &message) {
+            self.ensure_started();
+            let stored = self.epoch.encode(&message);
+            let (tenant, groups) = (tenant.as_str(), groups.clone());
+            let publish = PublishCommand {
+                tenant,
+                session: None,
+                packet_id: 0,
+                message: &stored,
+                groups,
+                claimant: None,
+            };
+            log_result = self.command(&LogCommand::Publish(publish)).await.ok()?;
+        }
+        let position = if message.retain() { log_result.position } else { Position::START };
+        let is_accepted = matches!(log_result.outcome, Outcome::Published(_));
+        let is_wanted = is_accepted
+            && tenant_router.route((&message, Retention::InLog(position)), &groups, from).is_wanted;
+        PublishAcknowledgement::new(log_result, is_wanted).reason()
+    }
+}

@@ -1,0 +1,205 @@
+//! The retained messages that a node stores for a tenant (MQTT 5.0 section 3.3.1.3): all of them with
+//! `sessions = node`, and otherwise its `$SYS` statistics. They are lost when the node stops.
+
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use revoq_message_log::Position;
+use revoq_mqtt::{Topic, TopicFilter};
+use revoq_ordering::{FilterPage, SnapshotPage, SnapshotRead};
+use revoq_routing::RetainedTrie;
+use revoq_session::{Message, MonotonicMillis};
+
+use crate::config::Limits;
+
+/// The maximum number of messages per page. A page holds references, not copies.
+const PAGE_MESSAGES: usize = 4096;
+
+/// A store bounded by `retained_messages_max` and `retained_bytes_max`.
+pub(crate) struct RetainedStore {
+    inner: RwLock<RetainedMessages>,
+    messages_max: usize,
+    bytes_max: usize,
+}
+
+#[derive(Default)]
+struct RetainedMessages {
+    messages: RetainedTrie<(u64, Arc<Message>)>,
+    /// Counts the insertions. Each message is stored with the version that it created.
+    version: u64,
+    /// The total size of topics, properties and payloads.
+    bytes: usize,
+}
+
+impl RetainedStore {
+    /// Creates an empty store.
+    pub(crate) fn new(limits: &Limits) -> RetainedStore {
+        RetainedStore {
+            inner: RwLock::default(),
+            messages_max: limits.retained_messages_max,
+            bytes_max: limits.retained_bytes_max,
+        }
+    }
+
+    /// Removes the messages of these topics, if they are still expired.
+    fn remove_expired(&self, topics: &[Topic], now: MonotonicMillis) {
+        if topics.is_empty() {
+            return;
+        }
+        let mut inner = self.inner.write();
+        for topic in topics {
+            if inner.messages.get(topic).is_some_and(|(_, message)| message.is_expired(now)) {
+                inner.take(topic);
+            }
+        }
+    }
+    /// Replaces the topic's retained message, or deletes it if the payload is empty.
+    ///
+    /// Returns `false` if the store is full. The previous message is deleted even then, so a retained message
+    /// is never older than the last one published.
+    pub(crate) fn insert(&self, message: &Message) -> bool {
+        let copy = (!message.payload().is_empty()).then(|| Arc::new(message.detached()));
+        let mut inner = self.inner.write();
+        inner.take(message.topic());
+        let Some(copy) = copy else { return true };
+        let bytes = inner.bytes.saturating_add(copy.size());
+        let has_room = inner.messages.len() < self.messages_max && bytes <= self.bytes_max;
+        inner.version += 1;
+        let version = inner.version;
+        let is_stored = has_room && inner.messages.insert(message.topic(), (version, copy)).is_ok();
+        if is_stored {
+            inner.bytes = bytes;
+        }
+        is_stored
+    }
+
+    /// The version of the store, which increases with each message.
+    pub(crate) fn version(&self) -> u64 {
+        self.inner.read().version
+    }
+
+    /// Reads a page of the unexpired messages that were stored up to `version`.
+    pub(crate) fn read(&self, read: &SnapshotRead, version: u64, now: MonotonicMillis) -> SnapshotPage {
+        let (mut filters, mut room) = (Vec::new(), PAGE_MESSAGES);
+        for filter in &read.filters {
+            let after = read.after.as_ref().filter(|_| filters.is_empty());
+            filters.push(self.read_filter((filter, after), version, now, &mut room));
+            if room == 0 {
+                break;
+            }
+        }
+        SnapshotPage { at: Position::START, filters }
+    }
+
+    fn read_filter(
+        &self,
+        (filter, after): (&TopicFilter, Option<&Topic>),
+        version: u64,
+        now: MonotonicMillis,
+        room: &mut usize,
+    ) -> FilterPage {
+        let (mut messages, mut expired, mut next) = (Vec::new(), Vec::new(), None);
+        self.inner.read().messages.matches(filter, after, |topic, (stored, message)| {
+            if message.is_expired(now) {
+                expired.push(topic.clone());
+            } else if *stored <= version {
+                messages.push((Position::START, message.clone()));
+            }
+            *room -= 1;
+            next = (*room == 0).then(|| topic.clone());
+            next.is_none()
+        });
+        self.remove_expired(&expired, now);
+        FilterPage { filter: filter.clone(), messages, next }
+    }
+
+    /// Returns the number of messages, and the total bytes of their topics, properties and payloads.
+    pub(crate) fn len(&self) -> (usize, usize) {
+        let inner = self.inner.read();
+        (inner.messages.len(), inner.bytes)
+    }
+}
+
+impl RetainedMessages {
+    fn take(&mut self, topic: &Topic) {
+        if let Some((_, message)) = self.messages.remove(topic) {
+            self.bytes -= message.size();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use revoq_mqtt::{Publish, PublishProperties, QoS};
+
+    use super::*;
+
+    fn message(topic: &str, payload: &'static str, expiry_s: Option<u32>) -> Message {
+        let properties = PublishProperties { expiry_s, ..PublishProperties::default() };
+        let (topic, payload) = (topic.parse().expect("a topic"), Bytes::from_static(payload.as_bytes()));
+        let qos = QoS::ExactlyOnce;
+        Message::new(
+            Publish { dup: false, qos, retain: true, topic, packet_id: None, properties, payload },
+            MonotonicMillis(0),
+        )
+    }
+
+    fn read(store: &RetainedStore, filter: &str, version: u64, now: MonotonicMillis) -> Vec<String> {
+        let (filter, mut after, mut found) = (filter.parse().expect("a filter"), None, Vec::new());
+        loop {
+            let page = store.read_filter((&filter, after.as_ref()), version, now, &mut 2);
+            let messages = page.messages.iter();
+            found.extend(messages.map(|(_, message)| format!("{} {:?}", message.topic(), message.payload())));
+            after = page.next;
+            if after.is_none() {
+                return found;
+            }
+        }
+    }
+
+    fn all(store: &RetainedStore, filter: &str, now: MonotonicMillis) -> Vec<String> {
+        read(store, filter, store.version(), now)
+    }
+
+    #[test]
+    fn messages_after_the_version_are_omitted() {
+        let store = RetainedStore::new(&Limits::default());
+        assert!(store.insert(&message("a", "1", None)));
+        let version = store.version();
+        assert!(store.insert(&message("b", "2", None)));
+        assert_eq!(read(&store, "#", version, MonotonicMillis(0)), ["a b\"1\""]);
+    }
+
+    #[test]
+    fn the_last_message_of_each_topic_is_read_page_by_page() {
+        let store = RetainedStore::new(&Limits::default());
+        for (topic, payload) in
+            [("a/1", "old"), ("a/1", "1"), ("a/2", "2"), ("a/3", "3"), ("a/2", ""), ("a/4", "4")]
+        {
+            assert!(store.insert(&message(topic, payload, None)));
+        }
+        assert_eq!(all(&store, "a/+", MonotonicMillis(0)), ["a/1 b\"1\"", "a/3 b\"3\"", "a/4 b\"4\""]);
+        assert_eq!(store.len(), (3, 12));
+    }
+
+    #[test]
+    fn a_message_that_does_not_fit_still_deletes_the_previous_one() {
+        let limits = Limits { retained_messages_max: 2, retained_bytes_max: 10, ..Limits::default() };
+        let (store, mut refused) = (RetainedStore::new(&limits), 0);
+        for (topic, payload) in [("a", "1"), ("b", "1"), ("c", "1"), ("a", "23456789"), ("d", "2345678")] {
+            refused += usize::from(!store.insert(&message(topic, payload, None)));
+        }
+        assert_eq!(all(&store, "#", MonotonicMillis(0)), ["b b\"1\"", "d b\"2345678\""]);
+        assert_eq!((store.len(), refused), ((2, 10), 2));
+    }
+
+    #[test]
+    fn expired_messages_are_removed_when_read() {
+        let store = RetainedStore::new(&Limits::default());
+        assert!(store.insert(&message("a", "1", Some(1))) && store.insert(&message("b", "2", None)));
+        assert_eq!(all(&store, "#", MonotonicMillis(900)).len(), 2);
+        assert_eq!(all(&store, "#", MonotonicMillis(2_000)), ["b b\"2\""]);
+        assert_eq!(store.len().0, 1);
+    }
+}
