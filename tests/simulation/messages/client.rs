@@ -21,7 +21,7 @@ pub(super) struct SimulatedClient {
     pub(super) index: usize,
     pub(super) phase: ConnectionPhase,
     /// The current connection. The client may have left earlier ones open.
-    connection: Option<u64>,
+    pub(super) connection: Option<u64>,
     pub(super) credential: u8,
     /// Whether to connect with Clean Start. It stays set until a CONNACK arrives.
     wants_clean_start: bool,
@@ -96,19 +96,30 @@ impl SimulatedClient {
         }
     }
 
+    /// Performs one or more actions on one topic, without waiting for responses.
     fn use_connection(&mut self, engine: &mut SimulationEngine) {
         let topic = u8::try_from(engine.rng.index(TOPICS.len())).expect("few topics");
-        let packet_id = 1_000 + u16::from(topic);
-        match engine.rng.weighted(&[70, 12, 3, 2, 2, 3]) {
-            0 => self.publish(engine, topic),
-            change @ (1 | 2)
-                if identities::is_persistent(self.index) && self.pending_subscriptions.insert(packet_id) =>
+        let mut action = engine.rng.weighted(&[70, 12, 4, 2, 2, 3]);
+        loop {
+            self.perform(engine, action, topic);
+            if self.phase != ConnectionPhase::Connected
+                || !engine.rng.percent(if action == 0 { 10 } else { 50 })
             {
-                let subscribe = MqttPacket::Subscribe { packet_id, topic };
-                self.send_packet(
-                    engine,
-                    if change == 1 { subscribe } else { MqttPacket::Unsubscribe { packet_id, topic } },
-                );
+                return;
+            }
+            action = engine.rng.weighted(&[50, 20, 10, 5, 5, 10]);
+        }
+    }
+
+    fn perform(&mut self, engine: &mut SimulationEngine, action: usize, topic: u8) {
+        let packet_id = 1_000 + u16::from(topic);
+        match action {
+            0 => self.publish(engine, topic),
+            1 if self.pending_subscriptions.insert(packet_id) => {
+                self.send_packet(engine, MqttPacket::Subscribe { packet_id, topic });
+            }
+            2 if self.pending_subscriptions.insert(packet_id) => {
+                self.send_packet(engine, MqttPacket::Unsubscribe { packet_id, topic });
             }
             3 => {
                 self.send_packet(engine, MqttPacket::Disconnect);
@@ -139,6 +150,7 @@ impl SimulatedClient {
                 publisher: self.index,
                 session_count: self.session_count,
                 is_will: true,
+                retain: engine.rng.percent(50),
             };
             (engine.register_message(message), if engine.rng.percent(30) { 2 } else { 0 })
         });
@@ -169,6 +181,7 @@ impl SimulatedClient {
 
     fn send_packet(&self, engine: &mut SimulationEngine, packet: MqttPacket) {
         if let Some(connection) = self.connection {
+            engine.observe(ObservedMessagingEvent::Sent { link: connection, client: self.index, packet });
             engine.send(connection, 0, ConnectionPayload::MqttPacket(packet));
         }
     }
@@ -177,7 +190,7 @@ impl SimulatedClient {
         if self.outbox.len() == OUTBOX_MAX {
             return;
         }
-        let qos = engine.rng.pick(&[1, 2]);
+        let (qos, is_retained) = (engine.rng.pick(&[1, 2]), engine.rng.percent(40));
         let (tenant, by, session_count) = (self.index % 2, self.index, self.session_count);
         let message_id = engine.register_message(TestMessage {
             tenant,
@@ -186,6 +199,7 @@ impl SimulatedClient {
             publisher: by,
             session_count,
             is_will: false,
+            retain: qos == 1 && is_retained,
         });
         engine.totals.published += 1;
         self.last_id = self.last_id % 10 + 1;
@@ -219,6 +233,7 @@ impl SimulatedClient {
         if self.connection != Some(connection) {
             return;
         }
+        engine.observe(ObservedMessagingEvent::Received { link: connection, client: self.index, packet });
         match packet {
             MqttPacket::Connack { is_present, session } => self.handle_connack(engine, is_present, session),
             MqttPacket::Puback(packet_id) => self.handle_puback(engine, packet_id),
@@ -231,12 +246,24 @@ impl SimulatedClient {
                 }
                 self.send_packet(engine, MqttPacket::Pubrel(packet_id));
             }
-            MqttPacket::Suback(packet_id) | MqttPacket::Unsuback(packet_id) => {
+            MqttPacket::Suback { packet_id, .. } | MqttPacket::Unsuback(packet_id) => {
                 _ = self.pending_subscriptions.remove(&packet_id);
             }
             MqttPacket::Pubcomp(packet_id) => self.outbox.retain(|out| out.packet_id != packet_id),
-            MqttPacket::Publish { packet_id, message_id: letter, qos } => {
-                self.handle_publish(engine, packet_id, letter, qos);
+            MqttPacket::Deliver { packet_id, message_id, qos, is_retained } => {
+                if qos < 2 || self.received.insert(packet_id) {
+                    engine.observe(ObservedMessagingEvent::Delivered {
+                        client: self.index,
+                        message_id,
+                        qos,
+                        is_retained,
+                    });
+                }
+                match qos {
+                    0 => {}
+                    1 => self.send_packet(engine, MqttPacket::Puback(packet_id)),
+                    _ => self.send_packet(engine, MqttPacket::Pubrec(packet_id)),
+                }
             }
             MqttPacket::Pubrel(packet_id) => {
                 self.received.remove(&packet_id);
@@ -265,17 +292,8 @@ impl SimulatedClient {
             return self.reset_session();
         }
         engine.totals.resumed += 1;
+        // Retained messages are not resent, so that each has one position in the log.
+        self.outbox.retain(|out| !engine.message(out.message_id).retain);
         self.outbox.iter().for_each(|out| self.send(engine, *out));
-    }
-
-    fn handle_publish(&mut self, engine: &mut SimulationEngine, packet_id: u16, message_id: u64, qos: u8) {
-        if qos == 1 {
-            engine.observe(ObservedMessagingEvent::Delivered { client: self.index, message_id, qos });
-            return self.send_packet(engine, MqttPacket::Puback(packet_id));
-        }
-        if self.received.insert(packet_id) {
-            engine.observe(ObservedMessagingEvent::Delivered { client: self.index, message_id, qos });
-        }
-        self.send_packet(engine, MqttPacket::Pubrec(packet_id));
     }
 }

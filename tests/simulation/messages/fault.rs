@@ -43,10 +43,23 @@ pub(super) enum InjectedFault {
     LostTooSoon,
     /// The leader authorizes every will.
     WillsUnchecked,
+    /// A node starts a PUBLISH while an earlier SUBSCRIBE of the connection is pending.
+    EffectsUnordered,
+    /// A node reports the end of a connection before the other nodes have its messages.
+    DetachBeforeFlush,
+
+    /// A node stores a clean session's retained messages without naming its claim.
+    RetainedUnfenced,
+    /// A replica serves a new subscription without a read barrier.
+    ReadBarrierSkipped,
+    /// A node delivers live messages without waiting for a subscription's retained messages.
+    LiveBeforeSnapshot,
+    /// A node removes a subscription without copying its in-flight messages.
+    InFlightNotCopied,
 }
 
 impl InjectedFault {
-    pub(super) const ALL: [InjectedFault; 20] = [
+    pub(super) const ALL: [InjectedFault; 26] = [
         InjectedFault::TableWithoutLease,
         InjectedFault::AcknowledgedBeforeCommit,
         InjectedFault::PubcompBeforeRelease,
@@ -67,5 +80,11 @@ impl InjectedFault {
         InjectedFault::LeadsTooEarly,
         InjectedFault::LostTooSoon,
         InjectedFault::WillsUnchecked,
+        InjectedFault::EffectsUnordered,
+        InjectedFault::DetachBeforeFlush,
+        InjectedFault::RetainedUnfenced,
+        InjectedFault::ReadBarrierSkipped,
+        InjectedFault::LiveBeforeSnapshot,
+        InjectedFault::InFlightNotCopied,
     ];
 }

@@ -15,7 +15,7 @@ fn expected_violations(fault: InjectedFault) -> &'static [&'static str] {
         }
         InjectedFault::AcknowledgedBeforeCommit | InjectedFault::PubcompBeforeRelease => &["acknowledged"],
         InjectedFault::PubrelBeforeCommit | InjectedFault::PublishBeforeIdCommit => &["exactly_once"],
-        InjectedFault::ReadTooEarly => &["exactly_once", "acknowledged", "queue_accounting"],
+        InjectedFault::ReadTooEarly => &["exactly_once", "acknowledged", "queue_accounting", "retained"],
         // A message that is never delivered is never removed from its queue either.
         InjectedFault::SubscribedWithoutReading
         | InjectedFault::FollowedTooSoon
@@ -30,16 +30,22 @@ fn expected_violations(fault: InjectedFault) -> &'static [&'static str] {
         InjectedFault::DeletionSkipped => &["queue_accounting", "exactly_once"],
         InjectedFault::ClockAhead => &["session_persistence"],
         InjectedFault::LostTooSoon | InjectedFault::WillsUnchecked => &["wills"],
+        InjectedFault::EffectsUnordered => &["program_order"],
+        InjectedFault::DetachBeforeFlush | InjectedFault::RetainedUnfenced => &["handover"],
+        InjectedFault::ReadBarrierSkipped | InjectedFault::LiveBeforeSnapshot => &["retained"],
+        InjectedFault::InFlightNotCopied => &["in_flight"],
     }
 }
 
 /// Returns the first seed to try. Few seeds detect these faults, so the search starts near one that does.
 fn first_seed(fault: InjectedFault) -> u64 {
     match fault {
-        InjectedFault::LeadsTooEarly => 785,
-        InjectedFault::TableWithoutLease => 200,
-        InjectedFault::SubscribedWithoutReading => 60,
-        InjectedFault::FollowedTooSoon => 35,
+        InjectedFault::LeadsTooEarly => 1_370,
+        InjectedFault::TableWithoutLease => 830,
+        InjectedFault::DetachBeforeFlush => 390,
+        InjectedFault::SubscribedWithoutReading => 200,
+        InjectedFault::FollowedTooSoon => 115,
+        InjectedFault::PubrelBeforeCommit => 75,
         _ => 0,
     }
 }
@@ -95,4 +101,10 @@ faults! {
     detects_a_leader_that_starts_before_catching_up: LeadsTooEarly,
     detects_nodes_declared_lost_too_soon: LostTooSoon,
     detects_unauthorized_wills: WillsUnchecked,
+    detects_a_publish_that_overtakes_a_subscribe: EffectsUnordered,
+    detects_a_detach_before_the_flush: DetachBeforeFlush,
+    detects_an_unfenced_retained_message: RetainedUnfenced,
+    detects_a_snapshot_without_a_read_barrier: ReadBarrierSkipped,
+    detects_live_messages_before_the_snapshot: LiveBeforeSnapshot,
+    detects_in_flight_messages_lost_at_unsubscribe: InFlightNotCopied,
 }

@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use revoq_message_log::{AppliedEntry, FrameDecoder, LogCommand, MessageLogEntry, Process, apply};
+use revoq_message_log::{
+    AppliedEntry, FrameDecoder, LogCommand, MessageLogEntry, Position, Process, UpgradeRule, apply, query,
+};
 use revoq_rows::{MemoryStore, Write};
 
 use super::engine::SimulationEngine;
@@ -29,6 +31,8 @@ pub(super) struct SimulatedLog {
     pub(super) entries: Vec<CommittedEntry>,
     /// The rows after the last committed entry.
     pub(super) rows: MemoryStore,
+    /// The position after which [`UpgradeRule::Ordering`] applies.
+    ordered_after: Option<Position>,
     in_flight: VecDeque<Bytes>,
     /// When the last in-flight entry will be committed.
     last: SimulatedTime,
@@ -42,6 +46,7 @@ impl SimulatedLog {
             term: 1,
             entries: Vec::new(),
             rows: MemoryStore::new(),
+            ordered_after: None,
             in_flight: VecDeque::new(),
             last: 0,
             fault,
@@ -51,6 +56,11 @@ impl SimulatedLog {
     /// Returns the index of the last committed entry.
     pub(super) fn committed(&self) -> u64 {
         self.entries.len() as u64
+    }
+
+    /// Returns whether the ordering guarantees apply to the connection with this claim.
+    pub(super) fn is_ordered(&self, claim: Position) -> bool {
+        self.ordered_after.is_some_and(|after| claim > after)
     }
 
     /// Returns whether `index` is the last entry and none is in flight, so that no entry of an earlier leader
@@ -96,6 +106,11 @@ impl SimulatedLog {
                 .retain(|write| !matches!(write, Write::DeleteOnce(_)) || !index.is_multiple_of(50));
         }
         self.rows.commit(&applied.writes);
+        if self.ordered_after.is_none()
+            && query::is_enabled(&self.rows, UpgradeRule::Ordering).expect("in-memory reads cannot fail")
+        {
+            self.ordered_after = Some(Position::end_of(index));
+        }
         self.entries.push(CommittedEntry { entry, term: self.term, applied: Rc::new(applied) });
     }
 }

@@ -1,7 +1,8 @@
 //! A separate simulation of the message log, whose messages must survive the loss of every broker node.
 //!
-//! It runs the real `revoq_message_log` (`apply`, `query`, `LogLeader`, `CommandQueue`, `DeliveryCursor`) and
-//! `revoq_lease`. The [`log`] with its changing leader, the [`replica`]s, the minimal broker [`node`]s and
+//! It runs the real `revoq_message_log` (`apply`, `query`, `LogLeader`, `CommandQueue`, `DeliveryCursor`),
+//! `revoq_ordering` (`EffectQueue`, `SnapshotMerger`, `SnapshotProgress`) and `revoq_lease`.
+//! The [`log`] with its changing leader, the [`replica`]s, the minimal broker [`node`]s and
 //! the [`client`]s are simulated. Broker nodes are killed and partitioned, streams and connections break,
 //! replicas lag and certificates are revoked. [`invariants`] checks everything that happens, with one
 //! invariant per file. At the end of a run the disruptions stop, and each persistent session must receive its

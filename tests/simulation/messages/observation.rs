@@ -5,6 +5,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 use revoq_message_log::{AppliedEntry, Position};
 
+use super::packet::MqttPacket;
+
 #[derive(Clone, Debug)]
 #[expect(dead_code, reason = "some fields are only printed in traces")]
 pub(super) enum ObservedMessagingEvent {
@@ -14,8 +16,18 @@ pub(super) enum ObservedMessagingEvent {
     Connected { link: u64, client: usize, session: Position, claim: Position },
     /// A node saw a connection end.
     Ended { link: u64, client: usize, is_clean_disconnect: bool },
-    /// A node received PUBLISH.
-    PublishReceived { message_id: u64, client: usize },
+    /// A client sent a packet.
+    Sent { link: u64, client: usize, packet: MqttPacket },
+    /// A client received a packet on its current connection.
+    Received { link: u64, client: usize, packet: MqttPacket },
+    /// A node started the effect of a PUBLISH from the connection with this claim.
+    PublishReceived { message_id: u64, client: usize, claim: Position },
+    /// A node stopped waiting for the other nodes to receive its messages.
+    FlushTimedOut,
+    /// A broker process started or was killed.
+    NodesChanged,
+    /// The log has removed a subscription while this message was in flight.
+    UnsubscribedInFlight { session: Position, claim: Position, client: usize, message_id: u64 },
     /// A node acknowledged a message without the log, because no persistent session subscribes to its topic.
     AcknowledgedWithoutLog { node: u8, tenant: &'static str, topic: &'static str },
     /// The publisher received PUBACK or PUBREC.
@@ -25,5 +37,5 @@ pub(super) enum ObservedMessagingEvent {
     /// A node received UNSUBSCRIBE.
     Unsubscribed { session: Position, claim: Position, client: usize, topic: u8 },
     /// A client received a message that it did not recognize as a duplicate by its packet ID.
-    Delivered { client: usize, message_id: u64, qos: u8 },
+    Delivered { client: usize, message_id: u64, qos: u8, is_retained: bool },
 }

@@ -1,6 +1,6 @@
 //! The packets between clients, broker nodes and replicas, and the events of the simulation.
 
-use revoq_message_log::query::{MessagePage, SessionResumeState};
+use revoq_message_log::query::{MessagePage, SessionResumeState, StoredRetainedMessage};
 use revoq_message_log::{Position, Process};
 
 /// The address of a client, broker node or replica.
@@ -18,6 +18,21 @@ pub(super) enum ConnectionPayload {
     Frame(Vec<u8>),
     /// An MQTT packet between a client and its broker node.
     MqttPacket(MqttPacket),
+    /// A frame between two broker nodes.
+    Mesh(MeshFrame),
+}
+
+/// A frame on the link from one broker node to another.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum MeshFrame {
+    /// A message for clean sessions, with its log position if it is retained.
+    Message {
+        message_id: u64,
+        position: Option<Position>,
+    },
+    /// Asks for [`MeshFrame::Flushed`] with the same number.
+    Flush(u64),
+    Flushed(u64),
 }
 
 /// The subset of MQTT that the simulation needs. A message is represented by the ID of its
@@ -36,6 +51,13 @@ pub(super) enum MqttPacket {
         message_id: u64,
         qos: u8,
     },
+    /// A PUBLISH to the client. QoS 0 stands for a delivery to a clean session, which is not resent.
+    Deliver {
+        packet_id: u16,
+        message_id: u64,
+        qos: u8,
+        is_retained: bool,
+    },
     Puback(u16),
     Pubrec(u16),
     Pubrel(u16),
@@ -44,7 +66,12 @@ pub(super) enum MqttPacket {
         packet_id: u16,
         topic: u8,
     },
-    Suback(u16),
+    /// Includes the topic and whether the subscription is new, which a real client tracks itself.
+    Suback {
+        packet_id: u16,
+        topic: u8,
+        is_new: bool,
+    },
     Unsubscribe {
         packet_id: u16,
         topic: u8,
@@ -84,14 +111,19 @@ pub(super) enum ReadQuery {
     Resumed,
     /// Up to the given number of messages after a position.
     Page(Position, usize),
+    /// The retained message of a topic. `is_current` asks for a read barrier.
+    Retained { topic: u8, is_current: bool },
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum ReadResponse {
     /// The current claim on the client ID.
     Holder(Option<Position>),
-    Resumed(SessionResumeState),
+    /// The state, and the copies of in-flight messages.
+    Resumed(SessionResumeState, Vec<(Position, Vec<u8>)>),
     Page(MessagePage),
+    /// The position of the read, and the message.
+    Retained(Position, Option<StoredRetainedMessage>),
     /// The replica is too far behind or unreachable.
     Unavailable,
 }

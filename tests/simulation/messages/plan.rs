@@ -58,6 +58,8 @@ pub(super) struct ScenarioPlan {
     pub(super) queue_messages: u64,
     /// The clients' Receive Maximum.
     pub(super) receive_max: usize,
+    /// When the leader enables the upgrade rules.
+    pub(super) upgrade_at: SimulatedTime,
 }
 
 /// A queue limit that no run reaches.
@@ -85,7 +87,7 @@ impl ScenarioPlan {
         ScenarioPlan {
             nodes: rng.pick(&[2, 3, 3]),
             replicas: 3,
-            clients: 3 + rng.index(3),
+            clients: 3 + rng.index(4),
             disruption_phase: disruption_phase * SECOND,
             delay_ms: rng.pick(&[1, 2, 5, 20]),
             slow_permille: rng.pick(&[0, 0, 5, 30]),
@@ -95,6 +97,7 @@ impl ScenarioPlan {
             disruptions,
             queue_messages: if rng.percent(15) { rng.between(2, 12) } else { HIGH_QUEUE_LIMIT },
             receive_max: rng.pick(&[1, 2, 4, 16]),
+            upgrade_at: if rng.percent(30) { disruption_phase * SECOND / 4 } else { 0 },
         }
     }
 }

@@ -18,6 +18,7 @@ use super::fault::InjectedFault;
 use super::identities;
 use super::log::SimulatedLog;
 use super::packet::{ConnectionPayload, ReadQuery, ReadRequest, ReadResponse, SimulationEvent};
+use super::test_message::TOPICS;
 use crate::clock::{MILLISECOND, SECOND, SimulatedClock, SimulatedTime};
 
 /// Limits that no run reaches. The plan overrides `queue_messages`.
@@ -31,6 +32,10 @@ const LIMITS: TenantLimits = TenantLimits {
 
 /// How often the leader runs its periodic maintenance.
 const MAINTENANCE_INTERVAL: SimulatedTime = 400 * MILLISECOND;
+/// How often the leader decides the pending wills.
+const DECISION_INTERVAL: SimulatedTime = 60 * MILLISECOND;
+/// How long a will may stay unconfirmed before another node is asked to publish it.
+const WILL_CONFIRMATION_TIMEOUT_MS: u64 = 1_000;
 
 #[derive(Debug)]
 pub(super) struct SimulatedReplica {
@@ -52,6 +57,7 @@ pub(super) struct LeaderState {
     connections: BTreeMap<u64, u64>,
     /// When the periodic maintenance last ran.
     last_maintenance: SimulatedTime,
+    last_decision: SimulatedTime,
     purged: usize,
 }
 
@@ -77,6 +83,7 @@ impl SimulatedReplica {
             log_leader,
             connections: BTreeMap::new(),
             last_maintenance: engine.now,
+            last_decision: engine.now,
             purged: 0,
         });
     }
@@ -183,6 +190,10 @@ impl SimulatedReplica {
         let now = self.clock.monotonic(engine.now);
         let Some(leading) = &mut self.leading else { return };
         leading.log_leader.handle_timeout(now);
+        if engine.now >= leading.last_decision + DECISION_INTERVAL {
+            leading.last_decision = engine.now;
+            authorize_wills(engine, &self.rows, &mut leading.log_leader);
+        }
         if engine.now < leading.last_maintenance + MAINTENANCE_INTERVAL {
             return;
         }
@@ -193,7 +204,9 @@ impl SimulatedReplica {
         }
         leading.log_leader.handle_holders(now, holders);
         leading.log_leader.command(&LogCommand::Tick);
-        authorize_wills(engine, &self.rows, &mut leading.log_leader);
+        let wills = query::unconfirmed_wills(&self.rows, 1_000).expect("in-memory reads cannot fail");
+        let before = self.clock.wall(engine.now).0 - WILL_CONFIRMATION_TIMEOUT_MS;
+        leading.log_leader.handle_unconfirmed_wills(now, &wills, Position::end_of(self.applied), before);
         for (fingerprint, revision) in engine.credentials.revoked.iter().skip(leading.purged) {
             let (fingerprint, revision) = (*fingerprint, *revision);
             leading.log_leader.command(&LogCommand::Purge(PurgeCredentialCommand {
@@ -258,9 +271,22 @@ impl SimulatedReplica {
                 let stored = query::session(&self.rows, &client).expect("in-memory reads cannot fail");
                 ReadResponse::Holder(stored.map(|stored| stored.claim))
             }
-            ReadQuery::Resumed => ReadResponse::Resumed(
-                query::resume_state(&self.rows, tenant, session).expect("in-memory reads cannot fail"),
-            ),
+            ReadQuery::Resumed => {
+                let state =
+                    query::resume_state(&self.rows, tenant, session).expect("in-memory reads cannot fail");
+                let copy = |position| {
+                    let copy = query::in_flight_copy(&self.rows, (tenant, session), position);
+                    Some((position, copy.expect("in-memory reads cannot fail")?))
+                };
+                let copies = state.exchanges.iter().filter_map(|exchange| copy(exchange.message?)).collect();
+                ReadResponse::Resumed(state, copies)
+            }
+            ReadQuery::Retained { topic, .. } => {
+                let filter = TOPICS[usize::from(topic)].parse().expect("a filter");
+                let (mut found, _) = query::retained(&self.rows, tenant, &filter, None, 2)
+                    .expect("in-memory reads cannot fail");
+                ReadResponse::Retained(Position::end_of(self.applied), found.pop())
+            }
             ReadQuery::Page(after, messages) => {
                 let page =
                     query::page(&self.rows, (tenant, session), after, self.applied, (messages, 100_000));
@@ -270,13 +296,15 @@ impl SimulatedReplica {
     }
 }
 
-/// Decides the pending wills, and repeats each decision until this replica has applied it. The cluster is
-/// upgraded to authorize wills a quarter of the way through the disruption phase.
+/// Decides the pending wills, and repeats each decision until this replica has applied it. Also enables the
+/// upgrade rules when the plan says so.
 fn authorize_wills(engine: &SimulationEngine, rows: &MemoryStore, log_leader: &mut LogLeader) {
-    let is_enabled =
-        query::is_enabled(rows, UpgradeRule::AuthorizeWills).expect("in-memory reads cannot fail");
-    if !is_enabled && engine.now >= engine.plan.disruption_phase / 4 {
-        log_leader.command(&LogCommand::Enable(UpgradeRule::AuthorizeWills));
+    for rule in [UpgradeRule::AuthorizeWills, UpgradeRule::Ordering] {
+        if engine.now >= engine.plan.upgrade_at
+            && !query::is_enabled(rows, rule).expect("in-memory reads cannot fail")
+        {
+            log_leader.command(&LogCommand::Enable(rule));
+        }
     }
     let pending = query::pending_wills(rows, Position::START).expect("in-memory reads cannot fail");
     let decide = |will: &query::PendingWill| {

@@ -20,6 +20,8 @@ pub(super) struct TestMessage {
     /// The publisher's own count of its sessions.
     pub(super) session_count: u64,
     pub(super) is_will: bool,
+    /// Only QoS 1 messages are retained.
+    pub(super) retain: bool,
 }
 
 pub(super) fn qos(number: u8) -> QoS {
@@ -31,19 +33,24 @@ pub(super) fn qos(number: u8) -> QoS {
 }
 
 impl TestMessage {
-    /// Encodes the message as the log stores it, with its ID as the payload.
-    pub(super) fn encode(&self, number: u64, unix_ms: u64) -> Vec<u8> {
+    /// Builds the message, with its ID as the payload.
+    pub(super) fn build(&self, number: u64, unix_ms: u64) -> Message {
         let packet = Publish {
             dup: false,
             qos: qos(self.qos),
-            retain: false,
+            retain: self.retain,
             topic: TOPICS[usize::from(self.topic)].parse().expect("a topic"),
             packet_id: None,
             properties: PublishProperties::default(),
             payload: Bytes::copy_from_slice(&number.to_be_bytes()),
         };
+        Message::new(packet, MonotonicMillis(unix_ms))
+    }
+
+    /// Encodes the message as the log stores it.
+    pub(super) fn encode(&self, number: u64, unix_ms: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
-        Message::new(packet, MonotonicMillis(unix_ms)).encode(ClockEpoch(0), &mut bytes);
+        self.build(number, unix_ms).encode(ClockEpoch(0), &mut bytes);
         bytes
     }
 }

@@ -1,5 +1,7 @@
 //! The simulated cluster of one run.
 
+use revoq_message_log::Position;
+
 use super::client::SimulatedClient;
 use super::engine::SimulationEngine;
 use super::fault::InjectedFault;
@@ -7,7 +9,7 @@ use super::invariants::{InvariantContext, InvariantSet};
 use super::log::SimulatedLog;
 use super::node::SimulatedBroker;
 use super::observation::ObservedMessagingEvent;
-use super::packet::{ConnectionPayload, SimAddress, SimulationEvent};
+use super::packet::{ConnectionPayload, ReadQuery, ReadRequest, SimAddress, SimulationEvent};
 use super::replica::SimulatedReplica;
 use super::totals::Totals;
 use crate::clock::{MILLISECOND, SECOND, SimulatedClock, SimulatedTime};
@@ -152,9 +154,7 @@ impl SimulatedCluster {
                 Some(SimAddress::Replica(slot))
             }
             SimulationEvent::Read(reading) => {
-                let slot = self.engine.rng.index(self.replicas.len());
-                let (found, delay) = (self.replicas[slot].read(&self.engine, &reading), self.engine.delay());
-                self.engine.after(delay, SimulationEvent::ReadResponse(reading, found));
+                self.read(reading);
                 None
             }
             SimulationEvent::ReadResponse(reading, found) => {
@@ -174,6 +174,19 @@ impl SimulatedCluster {
                 None
             }
         }
+    }
+
+    /// Serves a read on a random replica. A read barrier waits for everything that is committed by now.
+    fn read(&mut self, mut request: ReadRequest) {
+        if let ReadQuery::Retained { is_current, .. } = &mut request.query
+            && std::mem::take(is_current)
+            && !self.engine.has_fault(InjectedFault::ReadBarrierSkipped)
+        {
+            request.least = Position::end_of(self.log.committed());
+        }
+        let slot = self.engine.rng.index(self.replicas.len());
+        let (found, delay) = (self.replicas[slot].read(&self.engine, &request), self.engine.delay());
+        self.engine.after(delay, SimulationEvent::ReadResponse(request, found));
     }
 
     fn opened(&mut self, connection: u64, process: Option<revoq_message_log::Process>) -> Option<SimAddress> {
@@ -197,6 +210,9 @@ impl SimulatedCluster {
             (SimAddress::Node(slot), ConnectionPayload::MqttPacket(packet)) => {
                 let SimAddress::Client(client) = from else { unreachable!("only clients send packets") };
                 self.nodes[usize::from(slot)].receive(engine, connection, client, packet);
+            }
+            (SimAddress::Node(slot), ConnectionPayload::Mesh(frame)) => {
+                self.nodes[usize::from(slot)].handle_mesh_frame(engine, connection, frame);
             }
             (SimAddress::Client(client), ConnectionPayload::MqttPacket(packet)) => {
                 self.clients[client].receive(engine, connection, packet);
@@ -285,7 +301,9 @@ impl SimulatedCluster {
             ObservedMessagingEvent::Connected { .. } => totals.connected += 1,
             ObservedMessagingEvent::AcknowledgedWithoutLog { .. } => totals.trusted += 1,
             ObservedMessagingEvent::Subscribed { .. } => totals.subscribed += 1,
-            ObservedMessagingEvent::Delivered { message_id, .. } => {
+            ObservedMessagingEvent::UnsubscribedInFlight { .. } => totals.in_flight += 1,
+            ObservedMessagingEvent::Delivered { message_id, is_retained, .. } => {
+                totals.retained += u64::from(*is_retained);
                 totals.delivered += 1;
                 self.engine.trace.mix(*message_id);
             }

@@ -1,4 +1,4 @@
-//! An acknowledged QoS 1 or 2 PUBLISH reaches every persistent session whose SUBACK was sent before the
+//! O5: an acknowledged QoS 1 or 2 PUBLISH reaches every persistent session whose SUBACK was sent before the
 //! PUBLISH arrived, unless it is counted as dropped from a full queue.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -22,7 +22,7 @@ impl Invariant for ExactlyOnceInvariant {
         _context: &InvariantContext<'_>,
     ) -> Result<(), String> {
         match observation {
-            ObservedMessagingEvent::Delivered { client, message_id, qos: 2 }
+            ObservedMessagingEvent::Delivered { client, message_id, qos: 2, .. }
                 if !self.delivered.insert((*client, *message_id)) =>
             {
                 Err(format!("client {client} received message {message_id} twice"))

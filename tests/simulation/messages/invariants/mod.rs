@@ -3,10 +3,15 @@
 mod acknowledged;
 mod applied_once;
 mod exactly_once;
+mod handover;
+mod in_flight;
 mod interest_table;
 mod ordered;
+mod program_order;
+mod publishes;
 mod purged;
 mod queue_accounting;
+mod retained;
 mod same_rows;
 mod session_persistence;
 mod subscriptions;
@@ -82,6 +87,10 @@ impl InvariantSet {
             Box::<same_rows::SameRowsInvariant>::default(),
             Box::<interest_table::InterestTableInvariant>::default(),
             Box::<wills::WillInvariant>::default(),
+            Box::<program_order::ProgramOrderInvariant>::default(),
+            Box::<handover::HandoverInvariant>::default(),
+            Box::<retained::RetainedInvariant>::default(),
+            Box::<in_flight::InFlightInvariant>::default(),
         ])
     }
 

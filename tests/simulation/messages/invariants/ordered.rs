@@ -37,7 +37,9 @@ impl Invariant for DeliveryOrderInvariant {
         if let ObservedMessagingEvent::PublishReceived { message_id, .. } = observation {
             self.arrivals.entry(*message_id).or_insert(self.time);
         }
-        let ObservedMessagingEvent::Delivered { client, message_id, .. } = *observation else {
+        let ObservedMessagingEvent::Delivered { client, message_id, qos: 1.., is_retained: false } =
+            *observation
+        else {
             return Ok(());
         };
         let of = context.engine.message(message_id);

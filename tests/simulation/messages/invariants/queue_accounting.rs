@@ -36,7 +36,10 @@ impl Invariant for QueueAccountingInvariant {
                 return Err(format!("{tenant}: {} messages stored, {} queued", messages.len(), queued.len()));
             }
             let sums = query::tenant_usage(rows, tenant).expect("in-memory reads cannot fail");
-            let counted = (messages.len() as u64, keys(rows, tenant, b'S').count() as u64);
+            let counted = (
+                (messages.len() + keys(rows, tenant, b'K').count()) as u64,
+                keys(rows, tenant, b'S').count() as u64,
+            );
             if (sums.queued, sums.sessions) != counted {
                 return Err(format!("{tenant}: {sums:?}, but (messages, sessions) is {counted:?}"));
             }
@@ -45,7 +48,8 @@ impl Invariant for QueueAccountingInvariant {
     }
 
     fn unmet_condition(&self, context: &InvariantContext<'_>) -> Option<String> {
-        let has_left = |tenant: &&str| keys(&context.log.rows, tenant, b'M').count() > 0;
+        let has_left =
+            |tenant: &&str| b"MK".iter().any(|table| keys(&context.log.rows, tenant, *table).count() > 0);
         TENANTS
             .into_iter()
             .find(has_left)

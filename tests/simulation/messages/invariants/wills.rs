@@ -13,8 +13,9 @@ use crate::messages::log::commands;
 use crate::messages::observation::ObservedMessagingEvent;
 use crate::messages::test_message::{id_of, id_of_encoded};
 
-/// How long a DISCONNECT may still be in flight after the client has reconnected, in milliseconds.
-const DISCONNECT_GRACE_MS: u64 = 1_000;
+/// How long a DISCONNECT may still be in flight after the client has reconnected, in milliseconds: 250, less
+/// the difference between the leaders' clocks.
+const DISCONNECT_GRACE_MS: u64 = 140;
 
 #[derive(Debug, Default)]
 pub(super) struct WillInvariant {
@@ -28,6 +29,8 @@ pub(super) struct WillInvariant {
     seen: BTreeSet<Position>,
     /// The IDs of the wills that have fired but have not been published.
     pending: BTreeSet<u64>,
+    /// When a stream was last opened, in milliseconds. A node without a stream is not waited for.
+    reopened: u64,
     /// Whether an earlier entry has enabled [`UpgradeRule::AuthorizeWills`].
     is_authorizing: bool,
 }
@@ -110,7 +113,9 @@ impl WillInvariant {
         let (taken, published) = (left.taken, self.fired.get(&left.message_id));
         // A will that fired before the takeover had another cause: its node was lost.
         let is_wrong = taken.is_some_and(|taken| {
-            time < taken + DISCONNECT_GRACE_MS && published.is_some_and(|published| *published >= taken)
+            time < taken + DISCONNECT_GRACE_MS
+                && self.reopened + DISCONNECT_GRACE_MS < taken
+                && published.is_some_and(|published| *published >= taken)
         });
         if detach.is_will_void && is_wrong {
             return Err(format!(
@@ -160,6 +165,7 @@ impl Invariant for WillInvariant {
                         self.claimed(&claim, position, time);
                     }
                 }
+                LogCommand::RegisterProcess(_) => self.reopened = time,
                 LogCommand::Detach(detach) if is_answered(&applied.effects, by, number) => {
                     self.detached(&detach, time)?;
                 }

@@ -4,8 +4,11 @@
 //! subscribes to it. Otherwise it is acknowledged when the leader responds to its command. A persistent
 //! session receives messages only through the log. For outbound QoS 2, the packet ID is committed before
 //! PUBLISH is sent, and PUBREC is committed before PUBREL is sent. Delivery progress is reported
-//! periodically.
+//! periodically. A clean session receives messages over the [`mesh`].
 
+mod deliveries;
+mod effects;
+mod mesh;
 mod packets;
 mod responses;
 mod table;
@@ -17,9 +20,10 @@ use std::time::Duration;
 use revoq_credentials::LeaseGracePeriod;
 use revoq_lease::{ClockReading, LeaseFreshness, LeaseState};
 use revoq_message_log::{
-    CommandQueue, DetachCommand, FrameDecoder, LogCommand, NodeToLeader, Position, Process, Session,
+    CommandQueue, DetachCommand, FrameDecoder, LogCommand, NodeToLeader, Outcome, Position, Process, Session,
     WillAuthorization,
 };
+use revoq_ordering::{SnapshotMerger, SnapshotRead, Subscription};
 
 use super::engine::SimulationEngine;
 use super::fault::InjectedFault;
@@ -27,6 +31,8 @@ use super::identities;
 use super::observation::ObservedMessagingEvent;
 use super::packet::{ConnectPacket, ConnectionPayload, MqttPacket, SimAddress, SimulationEvent};
 use crate::clock::{MILLISECOND, SECOND, SimulatedClock, SimulatedTime};
+use effects::{Effects, PendingPublish};
+use mesh::{AfterFlush, Mesh};
 use responses::PendingCommand;
 use table::InterestTable;
 use window::SendWindow;
@@ -57,6 +63,13 @@ pub(super) struct SimulatedBroker {
     sequence: u64,
     reported: SimulatedTime,
     pending_commands: BTreeMap<u64, PendingCommand>,
+    /// The responses that effects have yet to handle, by command number.
+    results: BTreeMap<u64, (Position, Outcome)>,
+    /// The highest position that is known to be committed.
+    committed: Position,
+    /// The connections that have ended, but whose messages have not all been routed.
+    ending: Vec<(EndedConnection, VecDeque<PendingPublish>)>,
+    mesh: Mesh,
     /// For each [`NodeToLeader::StartDelivery`] that the leader has not confirmed yet, the connections that
     /// it covers.
     pending_starts: VecDeque<Vec<u64>>,
@@ -77,7 +90,48 @@ pub(super) struct ClientConnection {
     /// Whether CONNACK has been sent.
     pub(super) is_up: bool,
     is_present: bool,
+    /// The position of the response to the claim.
+    since: Position,
     window: SendWindow,
+    effects: Effects,
+    /// Set once the client has ended the connection, to whether it sent DISCONNECT.
+    is_clean_end: Option<bool>,
+    subscriptions: Vec<Subscription>,
+    merger: SnapshotMerger,
+    /// The read of retained messages that is in progress.
+    read: Option<SnapshotRead>,
+}
+
+/// What the log must be told about a connection that has ended.
+#[derive(Clone, Copy, Debug)]
+struct EndedConnection {
+    client: usize,
+    connect: ConnectPacket,
+    claim: Position,
+    is_will_void: bool,
+}
+
+impl ClientConnection {
+    fn new(client: usize, connect: ConnectPacket) -> ClientConnection {
+        ClientConnection {
+            client,
+            connect,
+            session: None,
+            is_up: false,
+            is_present: false,
+            since: Position::START,
+            window: SendWindow::new(Position::START),
+            effects: Effects::default(),
+            is_clean_end: None,
+            subscriptions: Vec::new(),
+            merger: SnapshotMerger::default(),
+            read: None,
+        }
+    }
+
+    fn is_persistent(&self) -> bool {
+        self.connect.expiry_s > 0
+    }
 }
 
 impl SimulatedBroker {
@@ -98,6 +152,10 @@ impl SimulatedBroker {
             sequence: 0,
             reported: 0,
             pending_commands: BTreeMap::new(),
+            results: BTreeMap::new(),
+            committed: Position::START,
+            ending: Vec::new(),
+            mesh: Mesh::default(),
             pending_starts: VecDeque::new(),
             is_new_stream: false,
             seen: Position::START,
@@ -123,6 +181,8 @@ impl SimulatedBroker {
         self.revision = engine.credentials.revision();
         self.freshness.set_grace(LeaseGracePeriod::Bounded(Duration::from_micros(GRACE_PERIOD)));
         engine.start(self.address());
+        engine.observe(ObservedMessagingEvent::NodesChanged);
+        self.maintain_mesh(engine);
         self.schedule_tick(engine);
     }
 
@@ -130,6 +190,7 @@ impl SimulatedBroker {
         self.is_up = false;
         self.links.clear();
         engine.stop(self.address());
+        engine.observe(ObservedMessagingEvent::NodesChanged);
     }
 
     fn schedule_tick(&self, engine: &mut SimulationEngine) {
@@ -140,6 +201,7 @@ impl SimulatedBroker {
     /// Runs the node's periodic tasks.
     pub(super) fn tick(&mut self, engine: &mut SimulationEngine) {
         self.schedule_tick(engine);
+        self.maintain_mesh(engine);
         self.connect(engine);
         self.renew(engine);
         self.follow_credentials(engine);
@@ -153,7 +215,7 @@ impl SimulatedBroker {
             all.into_iter().for_each(|link| self.report(link));
         }
         let all: Vec<u64> = self.links.keys().copied().collect();
-        all.into_iter().for_each(|link| self.read(engine, link));
+        all.into_iter().for_each(|link| self.advance(engine, link));
     }
 
     pub(super) fn lease_state(&self, engine: &SimulationEngine) -> LeaseState {
@@ -184,9 +246,11 @@ impl SimulatedBroker {
 
     /// Resends the unanswered publish commands with new sequence numbers.
     fn resend_renumbered(&mut self, engine: &SimulationEngine) {
-        for pending in self.pending_commands.values().copied().collect::<Vec<_>>() {
-            if let PendingCommand::Publish { link, packet_id, message_id, level } = pending {
-                self.store(engine, link, (packet_id, message_id, level));
+        for pending in self.pending_commands.values().cloned().collect::<Vec<_>>() {
+            if let PendingCommand::Publish(publish) = pending
+                && self.links.contains_key(&publish.link)
+            {
+                self.store(engine, &publish, pending);
             }
         }
     }
@@ -246,7 +310,11 @@ impl SimulatedBroker {
             self.command_queue.close();
             return;
         }
-        self.end(engine, connection, false);
+        self.mesh.close(connection);
+        if let Some(known) = self.links.get_mut(&connection) {
+            known.is_clean_end.get_or_insert(false);
+        }
+        self.advance(engine, connection);
     }
 
     /// Closes a client connection from the node's side.
@@ -255,19 +323,44 @@ impl SimulatedBroker {
         self.end(engine, link, false);
     }
 
-    fn command(&mut self, command: &LogCommand<'_>, pending: PendingCommand) {
+    fn command(&mut self, command: &LogCommand<'_>, pending: PendingCommand) -> u64 {
         let number = self.command_queue.command(command).expect("the command queue never fills up");
         self.pending_commands.insert(number, pending);
+        number
     }
 
-    /// Removes a connection, and reports its final progress and its end to the log.
+    /// Removes a connection and reports its final progress. The log learns of its end once every node has its
+    /// messages.
     fn end(&mut self, engine: &mut SimulationEngine, link: u64, is_clean_disconnect: bool) {
         self.report(link);
         let Some(ended) = self.links.remove(&link) else { return };
         engine.observe(ObservedMessagingEvent::Ended { link, client: ended.client, is_clean_disconnect });
         let Some((_, claim)) = ended.session else { return };
-        self.detach(ended.client, &ended.connect, claim, is_clean_disconnect);
         self.stop_delivery(engine, &ended);
+        let report = EndedConnection {
+            client: ended.client,
+            connect: ended.connect,
+            claim,
+            is_will_void: is_clean_disconnect,
+        };
+        self.ending.push((report, effects::unrouted(ended.effects)));
+        self.advance_ending(engine);
+    }
+
+    /// Routes the last messages of the connections that have ended.
+    fn advance_ending(&mut self, engine: &mut SimulationEngine) {
+        for (ended, mut unrouted) in std::mem::take(&mut self.ending) {
+            while unrouted.front().is_some_and(|publish| self.try_route(engine, publish)) {
+                unrouted.pop_front();
+            }
+            if !unrouted.is_empty() {
+                self.ending.push((ended, unrouted));
+            } else if engine.has_fault(InjectedFault::DetachBeforeFlush) {
+                self.detach(&ended);
+            } else {
+                self.flush(engine, AfterFlush::Detach(ended));
+            }
+        }
     }
 
     /// Stops delivery for the queues of an ended connection that no other connection on this node needs.
@@ -288,7 +381,7 @@ impl SimulatedBroker {
         }
     }
 
-    fn detach(&mut self, client: usize, connect: &ConnectPacket, claim: Position, is_will_void: bool) {
+    fn detach(&mut self, &EndedConnection { client, connect, claim, is_will_void }: &EndedConnection) {
         // The node never learns that a will is denied, so for such a will it defers the decision. It
         // authorizes all other wills, but some of these authorizations have already expired.
         let check = |(message_id, _): (u64, u32)| match message_id % 2 {
@@ -308,7 +401,7 @@ impl SimulatedBroker {
     }
 
     fn session(&self, link: u64) -> Option<Session<'static>> {
-        let link = self.links.get(&link).filter(|link| link.connect.expiry_s > 0)?;
+        let link = self.links.get(&link).filter(|link| link.is_persistent())?;
         let (number, claim) = link.session?;
         Some(Session { tenant: identities::name(link.client).tenant, number, claim })
     }

@@ -1,13 +1,18 @@
 //! Handles the leader's messages and the replicas' responses to reads.
 
-use revoq_message_log::query::{MessagePage, QueuedMessage, SessionResumeState};
+use revoq_message_log::query::{MessagePage, SessionResumeState};
 use revoq_message_log::{
-    DeliveryCursor, FirstOrDuplicate, InFlightMessage, LeaderToNode, LogCommand, NodeToLeader, Outcome,
-    Position,
+    DeliveryCursor, FetchRetainedCommand, FirstOrDuplicate, InFlightMessage, LeaderToNode, LogCommand,
+    NodeToLeader, Outcome, Position, RetainedCursor, Session,
 };
+use revoq_ordering::{SnapshotProgress, Subscription};
+use revoq_session::DeliveryProgress;
 
+use super::deliveries::{cursor, filter, terms, topic};
+use super::effects::PendingPublish;
+use super::mesh::AfterFlush;
 use super::window::{DeliveryPhase, InFlightDelivery};
-use super::{SendWindow, SimulatedBroker};
+use super::{EndedConnection, SendWindow, SimulatedBroker};
 use crate::clock::MILLISECOND;
 use crate::messages::engine::SimulationEngine;
 use crate::messages::fault::InjectedFault;
@@ -16,20 +21,62 @@ use crate::messages::observation::ObservedMessagingEvent;
 use crate::messages::packet::{
     ConnectPacket, MqttPacket, ReadQuery, ReadRequest, ReadResponse, SimulationEvent,
 };
-use crate::messages::test_message::{TOPICS, id_of_encoded};
+use crate::messages::test_message::id_of_encoded;
 
 /// A command that awaits its response, with the context needed to handle the response.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum PendingCommand {
-    Claim { link: u64, client: usize, connect: ConnectPacket },
-    Publish { link: u64, packet_id: u16, message_id: u64, level: u8 },
-    Subscribe { link: u64, packet_id: u16, topic: u8 },
-    Unsubscribe { link: u64, packet_id: u16, topic: u8 },
-    ReleasePacketId { link: u64, packet_id: u16 },
-    Sent { link: u64, packet_id: u16 },
-    Received { link: u64, packet_id: u16 },
+    Claim {
+        link: u64,
+        client: usize,
+        connect: ConnectPacket,
+    },
+    /// A message that is routed without waiting for the log.
+    Publish(PendingPublish),
+    /// A command whose response an effect of this connection takes from `results`.
+    Effect(u64),
+    Subscribe {
+        link: u64,
+        topic: u8,
+    },
+    Unsubscribe {
+        link: u64,
+        topic: u8,
+        client: usize,
+        session: Session<'static>,
+        in_flight: Vec<u64>,
+    },
+    ReleasePacketId {
+        link: u64,
+        packet_id: u16,
+    },
+    Sent {
+        link: u64,
+        packet_id: u16,
+    },
+    Received {
+        link: u64,
+        packet_id: u16,
+    },
     Progress(u64),
     Nothing,
+}
+
+impl PendingCommand {
+    fn link(&self) -> Option<u64> {
+        match self {
+            PendingCommand::Publish(PendingPublish { link, .. })
+            | PendingCommand::Claim { link, .. }
+            | PendingCommand::Effect(link)
+            | PendingCommand::Subscribe { link, .. }
+            | PendingCommand::Unsubscribe { link, .. }
+            | PendingCommand::ReleasePacketId { link, .. }
+            | PendingCommand::Sent { link, .. }
+            | PendingCommand::Received { link, .. }
+            | PendingCommand::Progress(link) => Some(*link),
+            PendingCommand::Nothing => None,
+        }
+    }
 }
 
 impl SimulatedBroker {
@@ -67,18 +114,23 @@ impl SimulatedBroker {
                     self.read(engine, link);
                 }
             }
+            LeaderToNode::Will { position, message, .. } => {
+                self.publish_will(engine, *position, id_of_encoded(message));
+            }
             // There are no shared subscriptions here, and the node checks for takeovers itself on each new
             // stream.
-            LeaderToNode::Will { .. }
-            | LeaderToNode::Members { .. }
-            | LeaderToNode::HeldClaims(_)
-            | LeaderToNode::HeldClaimsEnd(_) => {}
+            LeaderToNode::Members { .. } | LeaderToNode::HeldClaims(_) | LeaderToNode::HeldClaimsEnd(_) => {}
             LeaderToNode::Grant { sequence, lease_ms, .. } => {
                 if let Some(sent) = self.renewals.remove(sequence) {
                     self.freshness.grant(sent, *lease_ms);
                 }
             }
         }
+    }
+
+    fn publish_will(&mut self, engine: &mut SimulationEngine, position: Position, message_id: u64) {
+        self.route(engine, message_id, engine.message(message_id).retain.then_some(position));
+        self.flush(engine, AfterFlush::ConfirmWill(position));
     }
 
     fn handle_response(
@@ -91,51 +143,56 @@ impl SimulatedBroker {
         if self.command_queue.handle_response(number) == FirstOrDuplicate::Duplicate {
             return;
         }
-        let Some(ask) = self.pending_commands.remove(&number) else { return };
-        match (ask, outcome) {
-            (PendingCommand::Claim { link, client, connect }, outcome) => {
-                self.claimed(engine, link, (client, connect), outcome);
+        self.committed = self.committed.max(position);
+        let Some(pending) = self.pending_commands.remove(&number) else { return };
+        let Some(link) = pending.link() else { return };
+        if matches!(
+            pending,
+            PendingCommand::Effect(_) | PendingCommand::Subscribe { .. } | PendingCommand::Unsubscribe { .. }
+        ) {
+            self.results.insert(number, (position, outcome));
+        }
+        match (pending, outcome) {
+            (PendingCommand::Claim { client, connect, .. }, _) => {
+                self.claimed(engine, link, (client, connect), (position, outcome));
+            }
+            (_, Outcome::TakenOver) if self.links.contains_key(&link) => self.cut(engine, link),
+            (_, Outcome::TakenOver) | (PendingCommand::Effect(_) | PendingCommand::Progress(_), _) => {}
+            (PendingCommand::Publish(publish), Outcome::Published(_)) => publish.acknowledge(engine),
+            (PendingCommand::Subscribe { topic, .. }, Outcome::Subscribed { filter, .. }) => {
+                self.subscribed(engine, link, topic, (position, filter));
             }
             (
-                PendingCommand::Publish { link, .. }
-                | PendingCommand::Subscribe { link, .. }
-                | PendingCommand::Unsubscribe { link, .. }
-                | PendingCommand::ReleasePacketId { link, .. }
-                | PendingCommand::Sent { link, .. }
-                | PendingCommand::Received { link, .. }
-                | PendingCommand::Progress(link),
-                Outcome::TakenOver,
+                PendingCommand::Unsubscribe {
+                    topic,
+                    client,
+                    session: Session { number: session, claim, .. },
+                    in_flight,
+                    ..
+                },
+                _,
             ) => {
-                if self.links.contains_key(&link) {
-                    self.cut(engine, link);
+                self.links.entry(link).and_modify(|known| _ = known.window.subscriptions.remove(&topic));
+                for message_id in in_flight {
+                    engine.observe(ObservedMessagingEvent::UnsubscribedInFlight {
+                        session,
+                        claim,
+                        client,
+                        message_id,
+                    });
                 }
             }
-            (PendingCommand::Publish { link, packet_id, level, .. }, Outcome::Published(_)) => {
-                let answer =
-                    if level == 2 { MqttPacket::Pubrec(packet_id) } else { MqttPacket::Puback(packet_id) };
-                SimulatedBroker::send_packet(engine, link, answer);
-            }
-            (PendingCommand::Subscribe { link, packet_id, topic }, Outcome::Subscribed { filter, .. }) => {
-                self.subscribed(engine, link, (packet_id, topic), position, filter);
-            }
-            (PendingCommand::Unsubscribe { link, packet_id, topic }, _) => {
-                if let Some(known) = self.links.get_mut(&link) {
-                    known.window.subscriptions.remove(&topic);
-                    SimulatedBroker::send_packet(engine, link, MqttPacket::Unsuback(packet_id));
-                }
-            }
-            (PendingCommand::ReleasePacketId { link, packet_id }, _) => {
+            (PendingCommand::ReleasePacketId { packet_id, .. }, _) => {
                 SimulatedBroker::send_packet(engine, link, MqttPacket::Pubcomp(packet_id));
             }
-            (PendingCommand::Sent { link, packet_id }, _) => {
-                self.handle_id_committed(engine, link, packet_id);
-            }
-            (PendingCommand::Received { link, packet_id }, _) => {
+            (PendingCommand::Sent { packet_id, .. }, _) => self.handle_id_committed(engine, link, packet_id),
+            (PendingCommand::Received { packet_id, .. }, _) => {
                 self.handle_pubrec_committed(engine, link, packet_id);
             }
-            (PendingCommand::Progress(_) | PendingCommand::Nothing, _) => {}
-            (ask, outcome) => unreachable!("unexpected outcome for {ask:?}: {outcome:?}"),
+            (pending, outcome) => unreachable!("unexpected outcome for {pending:?}: {outcome:?}"),
         }
+        self.advance(engine, link);
+        self.advance_ending(engine);
     }
 
     fn claimed(
@@ -143,25 +200,27 @@ impl SimulatedBroker {
         engine: &mut SimulationEngine,
         link: u64,
         (client, connect): (usize, ConnectPacket),
-        outcome: Outcome,
+        (position, outcome): (Position, Outcome),
     ) {
         let known = self.links.get_mut(&link);
         match (known, outcome) {
             (Some(known), Outcome::Claimed { session, claim, is_present }) => {
                 (known.session, known.is_present) = (Some((session, claim)), is_present);
                 known.window = SendWindow::new(claim);
+                (known.since, known.merger.progress) = (position, SnapshotProgress::new(claim));
                 if is_present && connect.expiry_s > 0 {
                     return self.resume(engine, link);
                 }
                 self.accept(engine, link, client);
             }
+            (Some(_), Outcome::Contested) => self.claim(engine, link, (client, connect), None),
             (Some(_), Outcome::JudgeAgain) => {
                 self.revision = engine.credentials.revision();
                 if engine
                     .credentials
                     .is_valid(identities::fingerprint(client, connect.credential), self.revision)
                 {
-                    return self.claim(engine, link, client, &connect);
+                    return self.claim(engine, link, (client, connect), None);
                 }
                 self.refuse(engine, link);
             }
@@ -170,7 +229,12 @@ impl SimulatedBroker {
             // never knew about.
             (None, Outcome::Claimed { claim, is_present, .. }) => {
                 let expiry_s = if is_present { connect.expiry_s } else { 0 };
-                self.detach(client, &ConnectPacket { expiry_s, ..connect }, claim, true);
+                self.detach(&EndedConnection {
+                    client,
+                    connect: ConnectPacket { expiry_s, ..connect },
+                    claim,
+                    is_will_void: true,
+                });
             }
             (None, _) => {}
         }
@@ -195,12 +259,19 @@ impl SimulatedBroker {
         self.request_read(engine, link, Position::START, ReadQuery::Resumed);
     }
 
-    /// Sends a read request. The replica must have applied the connection's claim, because earlier state
-    /// belongs to another connection.
-    fn request_read(&self, engine: &mut SimulationEngine, link: u64, least: Position, wanted: ReadQuery) {
+    /// Sends a read request. The replica must have applied the response to the connection's claim, because
+    /// earlier state belongs to another connection.
+    pub(super) fn request_read(
+        &self,
+        engine: &mut SimulationEngine,
+        link: u64,
+        least: Position,
+        wanted: ReadQuery,
+    ) {
         let Some(known) = self.links.get(&link) else { return };
-        let Some((session, claim)) = known.session else { return };
-        let (node, generation, client, least) = (self.slot, self.generation, known.client, claim.max(least));
+        let Some((session, _)) = known.session else { return };
+        let (node, generation, client, least) =
+            (self.slot, self.generation, known.client, known.since.max(least));
         engine.read(ReadRequest { node, generation, link, client, session, least, query: wanted });
     }
 
@@ -222,29 +293,39 @@ impl SimulatedBroker {
                     self.cut(engine, link);
                 }
             }
-            ReadResponse::Resumed(resumed) => self.resumed(engine, link, resumed),
+            ReadResponse::Resumed(resumed, copies) => self.resumed(engine, link, resumed, copies),
+            ReadResponse::Retained(at, found) => self.handle_retained(link, at, found),
             ReadResponse::Page(page) => {
                 known.window.is_reading = false;
-                self.deliver_page(engine, link, page);
-                self.read(engine, link);
+                self.load_page(engine, link, page);
             }
         }
+        self.advance(engine, link);
     }
 
-    fn resumed(&mut self, engine: &mut SimulationEngine, link: u64, resumed: SessionResumeState) {
+    fn resumed(
+        &mut self,
+        engine: &mut SimulationEngine,
+        link: u64,
+        resumed: SessionResumeState,
+        mut copies: Vec<(Position, Vec<u8>)>,
+    ) {
         let Some(known) = self.links.get_mut(&link) else { return };
         let client = known.client;
         let mut window = SendWindow::new(Position::START);
         window.cursor = DeliveryCursor::reading(Position::START);
         for subscription in resumed.subscriptions {
-            let topic = TOPICS.iter().position(|topic| *topic == subscription.filter).expect("a topic");
-            window
-                .subscriptions
-                .insert(u8::try_from(topic).expect("the value is small"), subscription.number);
+            let topic = topic(&subscription.filter);
+            window.subscriptions.insert(topic, subscription.number);
+            known.subscriptions.push(Subscription::new(filter(topic), terms(topic), None));
+            if let Some(after) = subscription.reads_after {
+                known.merger.resume((filter(topic), terms(topic)), after.parse().ok(), known.since);
+            }
         }
         let (done, open): (Vec<InFlightMessage>, Vec<InFlightMessage>) =
             resumed.exchanges.into_iter().partition(|exchange| exchange.message.is_none());
         window.exchanges = open;
+        window.copied = copies.iter().map(|(position, _)| *position).collect();
         window.is_pushed = false;
         let queues = window.queues().collect();
         known.window = window;
@@ -254,7 +335,10 @@ impl SimulatedBroker {
         for exchange in done {
             self.release(engine, link, exchange.packet_id, Position::START);
         }
-        self.read(engine, link);
+        copies.sort();
+        for (position, copy) in copies {
+            self.deliver(engine, link, InFlightDelivery::decode(position, &copy));
+        }
     }
 
     /// Handles the leader's confirmation that it pushes the requested queues' messages after `until`.
@@ -269,17 +353,16 @@ impl SimulatedBroker {
                 known.window.is_pushed = true;
                 known.window.cursor.miss(until);
             }
-            self.read(engine, link);
+            self.advance(engine, link);
         }
     }
 
     fn subscribed(
         &mut self,
-        engine: &mut SimulationEngine,
+        engine: &SimulationEngine,
         link: u64,
-        (packet_id, topic): (u16, u8),
-        position: Position,
-        queue: Option<Position>,
+        topic: u8,
+        (position, queue): (Position, Option<Position>),
     ) {
         let seen = self.seen.max(position);
         let Some(known) = self.links.get_mut(&link) else { return };
@@ -288,16 +371,6 @@ impl SimulatedBroker {
         if !engine.has_fault(InjectedFault::SubscribedWithoutReading) {
             known.window.cursor.miss(seen);
         }
-        if let Some((session, claim)) = known.session {
-            engine.observe(ObservedMessagingEvent::Subscribed {
-                session,
-                claim,
-                client: known.client,
-                topic,
-            });
-        }
-        SimulatedBroker::send_packet(engine, link, MqttPacket::Suback(packet_id));
-        self.read(engine, link);
     }
 
     /// Offers a pushed message to every session that subscribes to one of `queues`.
@@ -319,10 +392,11 @@ impl SimulatedBroker {
                 || engine.has_fault(InjectedFault::FollowedTooSoon);
             if window.cursor.take(position, follows && window.room(receive_max) > 0) {
                 window.delivered_until = position;
+                window.loaded.push_back((position, id_of_encoded(message)));
                 taken.push(*link);
             }
         }
-        taken.into_iter().for_each(|link| self.deliver(engine, link, position, message));
+        taken.into_iter().for_each(|link| self.advance(engine, link));
     }
 
     /// Requests the next page of messages, if one is needed and the send window has room.
@@ -338,7 +412,7 @@ impl SimulatedBroker {
         self.request_read(engine, link, Position::START, ReadQuery::Page(after, room));
     }
 
-    fn deliver_page(&mut self, engine: &mut SimulationEngine, link: u64, page: MessagePage) {
+    fn load_page(&mut self, engine: &mut SimulationEngine, link: u64, page: MessagePage) {
         let Some(known) = self.links.get_mut(&link) else { return };
         known.window.cursor.advance(page.until);
         known.window.delivered_until = known.window.delivered_until.max(page.until);
@@ -346,59 +420,31 @@ impl SimulatedBroker {
         if engine.has_fault(InjectedFault::PageBackwards) {
             messages.reverse();
         }
-        for QueuedMessage { position, message, .. } in messages {
-            self.deliver(engine, link, position, &message);
-        }
+        let window = &mut known.window;
+        messages.retain(|queued| !window.copied.contains(&queued.position));
+        window.loaded.extend(messages.iter().map(|queued| (queued.position, id_of_encoded(&queued.message))));
         // A message that is no longer queued has expired or was received, so finish its exchange.
-        let Some(known) = self.links.get_mut(&link) else { return };
-        let is_gone =
-            |exchange: &InFlightMessage| exchange.message.is_some_and(|message| message <= page.until);
-        let gone: Vec<InFlightMessage> =
-            known.window.exchanges.extract_if(.., |exchange| is_gone(exchange)).collect();
-        for exchange in gone {
+        let is_gone = |exchange: &mut InFlightMessage| {
+            exchange.message.is_some_and(|message| {
+                (message <= page.until || SnapshotProgress::is_synthetic(message.0))
+                    && window.loaded.iter().all(|(position, _)| *position != message)
+            })
+        };
+        let (at_least_once, exactly_once): (Vec<_>, Vec<_>) =
+            window.exchanges.extract_if(.., is_gone).partition(|exchange| exchange.is_at_least_once);
+        window.finished.extend(at_least_once.iter().filter_map(|exchange| exchange.message));
+        for exchange in exactly_once {
             self.release(engine, link, exchange.packet_id, exchange.message.unwrap_or_default());
         }
     }
 
-    /// Sends a message to a client. A QoS 2 message is sent only after its packet ID is committed.
-    fn deliver(&mut self, engine: &mut SimulationEngine, link: u64, position: Position, message: &[u8]) {
-        let Some(session) = self.session(link) else { return };
-        let Some(known) = self.links.get_mut(&link) else { return };
-        let message_id = id_of_encoded(message);
-        let of = engine.message(message_id);
-        let is_exact = of.qos.min(1 + of.topic % 2) == 2;
-        let window = &mut known.window;
-        let before = window.exchanges.iter().position(|exchange| exchange.message == Some(position));
-        let before = before.map(|at| window.exchanges.remove(at).packet_id);
-        let packet_id = before.unwrap_or_else(|| window.free_packet_id());
-        let is_bound = !is_exact || before.is_some();
-        let step = if is_bound { DeliveryPhase::Sent } else { DeliveryPhase::CommittingId };
-        window.in_flight.insert(packet_id, InFlightDelivery { position, message_id, phase: step });
-        if is_bound {
-            return SimulatedBroker::send_packet(
-                engine,
-                link,
-                MqttPacket::Publish { packet_id, message_id, qos: 1 + u8::from(is_exact) },
-            );
-        }
-        let exchanges = vec![InFlightMessage { packet_id, message: Some(position), is_at_least_once: false }];
-        self.command(&LogCommand::Sent { session, exchanges }, PendingCommand::Sent { link, packet_id });
-        if engine.has_fault(InjectedFault::PublishBeforeIdCommit) {
-            self.handle_id_committed(engine, link, packet_id);
-        }
-    }
-
     /// Sends a QoS 2 PUBLISH whose packet ID has been committed.
-    fn handle_id_committed(&mut self, engine: &mut SimulationEngine, link: u64, packet_id: u16) {
+    pub(super) fn handle_id_committed(&mut self, engine: &mut SimulationEngine, link: u64, packet_id: u16) {
         let Some(known) = self.links.get_mut(&link) else { return };
         let Some(flying) = known.window.in_flight.get_mut(&packet_id) else { return };
         if flying.phase == DeliveryPhase::CommittingId {
             flying.phase = DeliveryPhase::Sent;
-            SimulatedBroker::send_packet(
-                engine,
-                link,
-                MqttPacket::Publish { packet_id, message_id: flying.message_id, qos: 2 },
-            );
+            SimulatedBroker::send_packet(engine, link, flying.packet(engine, packet_id));
         }
     }
 
@@ -414,10 +460,9 @@ impl SimulatedBroker {
 
     fn release(&mut self, engine: &mut SimulationEngine, link: u64, packet_id: u16, position: Position) {
         let Some(known) = self.links.get_mut(&link) else { return };
-        known
-            .window
-            .in_flight
-            .insert(packet_id, InFlightDelivery { position, message_id: 0, phase: DeliveryPhase::Released });
+        let mut released = InFlightDelivery::new(position, 0, false);
+        released.phase = DeliveryPhase::Released;
+        known.window.in_flight.insert(packet_id, released);
         SimulatedBroker::send_packet(engine, link, MqttPacket::Pubrel(packet_id));
     }
 
@@ -425,17 +470,25 @@ impl SimulatedBroker {
     pub(super) fn report(&mut self, link: u64) {
         let Some(session) = self.session(link) else { return };
         let Some(known) = self.links.get_mut(&link).filter(|known| known.is_up) else { return };
-        let window = &mut known.window;
-        let floor = window.done_until();
-        if floor == window.floor && window.finished.is_empty() && window.completed.is_empty() {
-            return;
+        let (window, retained) = (&mut known.window, &mut known.merger.progress);
+        let finished = window.finished.drain(..).map(|position| position.0).collect();
+        let mut progress = DeliveryProgress { finished, completed: Vec::new() };
+        retained.handle_progress(&mut progress);
+        let (floor, checkpoints) = (window.done_until(), retained.take_checkpoints());
+        let (finished, completed): (Vec<_>, _) =
+            (progress.finished.into_iter().map(Position).collect(), std::mem::take(&mut window.completed));
+        if std::mem::replace(&mut window.floor, floor) != floor
+            || !finished.is_empty()
+            || !completed.is_empty()
+        {
+            self.command(
+                &LogCommand::Progress { session, floor, finished, completed },
+                PendingCommand::Progress(link),
+            );
         }
-        window.floor = floor;
-        let (finished, completed) =
-            (std::mem::take(&mut window.finished), std::mem::take(&mut window.completed));
-        self.command(
-            &LogCommand::Progress { session, floor, finished, completed },
-            PendingCommand::Progress(link),
-        );
+        for RetainedCursor { filter, next } in checkpoints.iter().map(cursor) {
+            let fetch = FetchRetainedCommand { session, filter, messages: Vec::new(), next };
+            self.command(&LogCommand::FetchRetained(fetch), PendingCommand::Progress(link));
+        }
     }
 }
