@@ -1,5 +1,5 @@
 //! `revoq-bench mesh`: compares the cost of delivery on another broker node with delivery on the publisher's
-//! node, and optionally with a standalone node of another version.
+//! node, and optionally with a node of another release.
 
 use std::path::PathBuf;
 
@@ -8,15 +8,20 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::machine::MachineInfo;
-use crate::servers::{BrokerCluster, ClusterSize, ControlPlaneFixture, TcpOrTls, print_json};
+use crate::servers::{BrokerCluster, ClusterSize, ControlPlaneFixture, ReleaseCluster, TcpOrTls, print_json};
 use crate::traffic::{MessageRoute, TrafficOptions, TrafficReport};
 
 /// Options of `revoq-bench mesh`.
 #[derive(Args, Clone, Debug, Serialize)]
 pub(crate) struct MeshArguments {
-    /// Another `revoq-broker` binary, such as a released one, to measure as a single node for comparison.
+    /// Another `revoq-broker` binary, such as a released one, to measure for comparison. That
+    /// release's `revoq-control` must be in the same directory.
     #[arg(long, value_name = "BINARY")]
     beside: Option<PathBuf>,
+    /// Broker nodes of the `--beside` release. With 2, its node is linked to another one, like the node that it is
+    /// compared with.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2))]
+    beside_nodes: u8,
     #[command(flatten)]
     #[serde(flatten)]
     traffic: TrafficOptions,
@@ -78,10 +83,10 @@ pub(crate) async fn run(arguments: &MeshArguments) -> Result<()> {
     fixture.stop().await
 }
 
-/// Two linked nodes, and optionally a standalone node.
+/// Two linked nodes, and optionally a cluster of another release.
 struct MeshFixture {
     linked: BrokerCluster,
-    beside: Option<BrokerCluster>,
+    beside: Option<ReleaseCluster>,
 }
 
 impl MeshFixture {
@@ -94,9 +99,14 @@ impl MeshFixture {
         )
         .await?;
         let beside = match &arguments.beside {
-            Some(program) => {
-                Some(BrokerCluster::start(program, ClusterSize { replicas: 1, nodes: 1 }, threads).await?)
-            }
+            Some(program) => Some(
+                ReleaseCluster::start(
+                    program,
+                    ClusterSize { replicas: 1, nodes: arguments.beside_nodes.into() },
+                    threads,
+                )
+                .await?,
+            ),
             None => None,
         };
         Ok(MeshFixture { linked, beside })
@@ -113,9 +123,9 @@ impl MeshFixture {
     }
 
     fn route(&self, place: SubscriberLocation, transport: TcpOrTls) -> MessageRoute {
-        let site =
-            self.beside.as_ref().filter(|_| place == SubscriberLocation::Beside).unwrap_or(&self.linked);
-        let targets: Vec<_> = site.nodes.iter().map(|node| node.target(transport)).collect();
+        let beside = self.beside.as_ref().filter(|_| place == SubscriberLocation::Beside);
+        let nodes = beside.map_or(&self.linked.nodes, |beside| &beside.nodes);
+        let targets: Vec<_> = nodes.iter().map(|node| node.target(transport)).collect();
         let to = targets[usize::from(place == SubscriberLocation::There)].clone();
         let processes = targets.iter().map(|target| target.process).collect();
         MessageRoute { from: targets[0].clone(), to, processes }

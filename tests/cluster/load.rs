@@ -153,3 +153,14 @@ async fn handshakes_are_resumed_and_idle_connections_are_small() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn every_compared_server_delivers_all_retained_messages() -> Result<()> {
+    let broker = binary("revoq-broker")?;
+    let broker = broker.to_str().context("the path is UTF-8")?;
+    let arguments = ["--scenario", "retained", "--retained", "3000", "--replicas", "1", "--beside", broker];
+    let runs = bench("sessions", &arguments).await?;
+    let servers: Vec<_> = runs.iter().map(|run| &run["server"]).collect();
+    ensure!(servers == ["revoq", "beside", "mosquitto-persistent"], "{runs:?}");
+    Ok(())
+}

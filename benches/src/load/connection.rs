@@ -121,7 +121,7 @@ impl LoadConnection {
                 ensure!(frame == ParsedPacket::Other(expected), "expected {expected:?}, got {frame:?}");
                 return Ok(self.input.drain(..size).collect());
             }
-            self.read_once(&mut scratch)?;
+            ensure!(self.read_once(&mut scratch)? > 0, "no {expected:?} within {READ_TIMEOUT:?}");
         }
     }
 
@@ -172,7 +172,8 @@ impl LoadConnection {
         Ok(())
     }
 
-    fn read_once(&mut self, scratch: &mut [u8]) -> Result<usize> {
+    /// Returns the number of bytes read, which is 0 after a timeout or if a non-blocking socket has none.
+    pub(super) fn read_once(&mut self, scratch: &mut [u8]) -> Result<usize> {
         let count = match (&self.socket).read(scratch) {
             Ok(0) => bail!("the server closed the connection"),
             Ok(count) => count,

@@ -10,6 +10,7 @@ mod event_loop;
 mod handshakes;
 mod idle;
 mod order;
+pub(crate) mod retained;
 mod wire;
 
 use std::net::SocketAddr;

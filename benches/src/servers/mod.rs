@@ -5,6 +5,7 @@
 mod certificates;
 mod cluster;
 mod mosquitto;
+mod release;
 mod revoq;
 mod rumqttd;
 
@@ -25,6 +26,7 @@ use crate::machine::MachineInfo;
 use crate::usage::ResourceUsage;
 pub(crate) use certificates::BenchAuthority;
 pub(crate) use cluster::{BrokerCluster, ClusterSize};
+pub(crate) use release::ReleaseCluster;
 pub(crate) use revoq::{ControlPlaneFixture, LOGIN};
 
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(20);

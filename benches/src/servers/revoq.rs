@@ -30,7 +30,7 @@ impl ControlPlaneFixture {
     /// Starts 1, 3 or 5 replicas.
     pub(crate) async fn start(replicas: usize) -> Result<ControlPlaneFixture> {
         let mut cluster = ReplicaCluster::start(replicas, ChangeRetention::default()).await?;
-        let credentials = credentials(&mut cluster).await?;
+        let credentials = credentials(cluster.leader_channel().await?, cluster.root()?).await?;
         Ok(ControlPlaneFixture { cluster, credentials })
     }
 
@@ -65,30 +65,42 @@ impl ControlPlaneFixture {
         name: &str,
         worker_threads: Option<usize>,
     ) -> Result<(ServerProcess, SocketAddr)> {
-        let version = first_line(binary, &["--version"]).await?;
-        let version = version.with_context(|| format!("{} does not exist", binary.display()))?;
-        let [tcp, tls, http] = free_addresses()?;
-        let mut command = Command::new(binary);
-        command
-            .args(["--name", name])
-            .args(["--control-plane", &self.cluster.addresses.join(",")])
-            .args(["--tcp-listen", &tcp.to_string(), "--tls-listen", &tls.to_string()])
-            .args(["--http-listen", &http.to_string(), "--tls-names", "localhost"])
-            .env("REVOQ_BROKER_JOIN_TOKEN", self.cluster.leader_process().await?.broker_token().await?)
-            .env("REVOQ_BROKER_LOG", "warn");
-        if let Some(threads) = worker_threads {
-            command.args(["--worker-threads", &threads.to_string()]);
-        }
-        let credentials = self.credentials.clone();
-        let server =
-            ServerProcess::start(ServerKind::Revoq, version, &mut command, (tcp, tls), credentials).await?;
-        until_ready(http).await?;
-        Ok((server, http))
+        let token = self.cluster.leader_process().await?.broker_token().await?;
+        start_node(binary, name, (&self.cluster.addresses, token), self.credentials.clone(), worker_threads)
+            .await
     }
 
     pub(crate) async fn stop(self) -> Result<()> {
         self.cluster.stop().await
     }
+}
+
+/// Starts a node that joins these replicas with a token. Returns the node and its metrics address.
+pub(super) async fn start_node(
+    binary: &Path,
+    name: &str,
+    (replicas, token): (&[String], String),
+    credentials: ClientTlsCredentials,
+    worker_threads: Option<usize>,
+) -> Result<(ServerProcess, SocketAddr)> {
+    let version = first_line(binary, &["--version"]).await?;
+    let version = version.with_context(|| format!("{} does not exist", binary.display()))?;
+    let [tcp, tls, http] = free_addresses()?;
+    let mut command = Command::new(binary);
+    command
+        .args(["--name", name])
+        .args(["--control-plane", &replicas.join(",")])
+        .args(["--tcp-listen", &tcp.to_string(), "--tls-listen", &tls.to_string()])
+        .args(["--http-listen", &http.to_string(), "--tls-names", "localhost"])
+        .env("REVOQ_BROKER_JOIN_TOKEN", token)
+        .env("REVOQ_BROKER_LOG", "warn");
+    if let Some(threads) = worker_threads {
+        command.args(["--worker-threads", &threads.to_string()]);
+    }
+    let server =
+        ServerProcess::start(ServerKind::Revoq, version, &mut command, (tcp, tls), credentials).await?;
+    until_ready(http).await?;
+    Ok((server, http))
 }
 
 async fn set(channel: Channel, key: &str, value: &str) -> Result<()> {
@@ -98,8 +110,7 @@ async fn set(channel: Channel, key: &str, value: &str) -> Result<()> {
 }
 
 /// Allows plain TCP clients, issues a certificate for TLS clients, and sets a password for its device.
-async fn credentials(cluster: &mut ReplicaCluster) -> Result<ClientTlsCredentials> {
-    let channel = cluster.leader_channel().await?;
+pub(super) async fn credentials(channel: Channel, root: Vec<u8>) -> Result<ClientTlsCredentials> {
     set(channel.clone(), "client_certificate", "optional").await?;
     let request = v1::IssueCertificateRequest {
         tenant: TENANT.into(),
@@ -120,8 +131,5 @@ async fn credentials(cluster: &mut ReplicaCluster) -> Result<ClientTlsCredential
     v1::passwords_client::PasswordsClient::new(channel).set(request).await?;
     // Only the leaf is needed, because brokers know the authority.
     let chain = vec![issued.chain.first().context("the response has no chain")?.to_vec()];
-    Ok(ClientTlsCredentials {
-        root: cluster.root()?,
-        leaf: ClientCertificate { chain, key: issued.private_key.to_vec() },
-    })
+    Ok(ClientTlsCredentials { root, leaf: ClientCertificate { chain, key: issued.private_key.to_vec() } })
 }

@@ -13,7 +13,7 @@ use crate::watchers::JoinClient;
 
 /// Allows time to bootstrap the message log, which must happen before any client is served.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
-const NODES: usize = 2;
+pub(super) const NODES: usize = 2;
 
 /// Replicas, and two broker nodes.
 pub(super) struct SessionsFixture {

@@ -7,6 +7,10 @@ mod fixture;
 mod log_client;
 mod offline;
 mod pairs;
+mod retained;
+mod routes;
+
+use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
@@ -37,7 +41,7 @@ pub(crate) struct SessionsArguments {
     /// For scenario pairs: maximum number of messages in flight per publisher.
     #[arg(long, default_value_t = 40)]
     window: usize,
-    /// For scenarios pairs and fan-out: payload size in bytes, at least 20.
+    /// For scenarios pairs, fan-out and retained: payload size in bytes, at least 20.
     #[arg(long, default_value_t = 100)]
     payload: usize,
     /// For scenario pairs: warm-up time before each measurement, in milliseconds.
@@ -46,7 +50,14 @@ pub(crate) struct SessionsArguments {
     /// For scenario pairs: duration of each measurement, in seconds.
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
-    /// For scenario pairs: skip the comparison with mosquitto.
+    /// For scenario retained: number of retained messages.
+    #[arg(long, default_value_t = 50_000)]
+    retained: usize,
+    /// For scenarios pairs and retained: the `revoq-broker` binary of another release, to measure for
+    /// comparison. That release's `revoq-control` must be in the same directory.
+    #[arg(long, value_name = "BINARY")]
+    beside: Option<PathBuf>,
+    /// For scenarios pairs and retained: skip the comparison with mosquitto.
     #[arg(long)]
     alone: bool,
     /// Repetitions of the measurement.
@@ -66,6 +77,8 @@ enum SessionsScenario {
     Claims,
     /// Memory usage and restart time with many offline sessions.
     Offline,
+    /// Retained messages to a new persistent QoS 1 subscriber.
+    Retained,
 }
 
 /// Runs the scenario, then prints a table and a line of JSON.
@@ -76,6 +89,7 @@ pub(crate) async fn run(arguments: &SessionsArguments) -> Result<()> {
     match arguments.scenario {
         SessionsScenario::Pairs => Box::pin(pairs::run(arguments, &machine)).await,
         SessionsScenario::FanOut => fan_out::run(arguments, &machine),
+        SessionsScenario::Retained => Box::pin(retained::run(arguments, &machine)).await,
         SessionsScenario::Claims => Box::pin(claims::run(arguments, &machine)).await,
         SessionsScenario::Offline => Box::pin(offline::run(arguments, &machine)).await,
     }
