@@ -84,14 +84,18 @@ impl MeshLinkFlusher {
 }
 
 impl ConformanceCluster {
-    /// Starts a cluster with `brokers` broker nodes.
-    pub(crate) async fn start(brokers: usize) -> Result<Arc<ConformanceCluster>> {
+    /// Starts a cluster with `brokers` broker nodes and these settings.
+    pub(crate) async fn start(
+        brokers: usize,
+        settings: &[(&'static str, &'static str)],
+    ) -> Result<Arc<ConformanceCluster>> {
         // Client certificates are optional, because plain TCP clients cannot present one.
         let broker_environment = vec![("REVOQ_BROKER_RESPONSE_INFORMATION", RESPONSE_INFORMATION)];
         let mut plan =
             FleetConfig { brokers, broker_environment, ..FleetConfig::single("optional", EXTRA_LISTENERS) };
         // Cases that test the encoding of usernames and passwords send credentials that do not exist.
         plan.settings.push(("anonymous", "unchecked"));
+        plan.settings.extend(settings);
         let fleet = ProcessFleet::start(plan).await?;
         fleet.wait_linked().await?;
         let device = fleet.issue("conformance").await?;

@@ -27,6 +27,7 @@ mod unsubscribe;
 mod will;
 mod wire;
 
+use std::convert::identity;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -85,16 +86,8 @@ const CLEAN_SESSION_CASES: &[&[ConformanceCase]] = &[
     will::CASES,
 ];
 
-/// Cases that deliver messages from one client to another.
-const DELIVERY_CASES: &[&[ConformanceCase]] = &[
-    deliver::CASES,
-    flow::CASES,
-    properties::CASES,
-    shared::CASES,
-    subscribe::CASES,
-    topics::CASES,
-    will::CASES,
-];
+const PERSISTENT_SESSION_CASES: &[&[ConformanceCase]] =
+    &[durable::messages::CASES, durable::sessions::CASES, durable::wills::CASES];
 
 /// Cases that could depend on the transport: long and short packets, several packets at once, both
 /// directions, and closing the connection.
@@ -135,22 +128,31 @@ async fn over_quic() -> Result<()> {
 
 /// Publishers and subscribers connect to different nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn across_nodes() -> Result<()> {
-    run_on(2, ListenerKind::Tcp, DELIVERY_CASES).await
+async fn across_three_nodes() -> Result<()> {
+    let cluster = ConformanceCluster::start(3, &[]).await?;
+    run_on(cluster, ListenerKind::Tcp, &[CLEAN_SESSION_CASES, PERSISTENT_SESSION_CASES].concat(), identity)
+        .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_node_sessions() -> Result<()> {
+    let cluster = ConformanceCluster::start(1, &[("sessions", "node")]).await?;
+    run_on(cluster, ListenerKind::Tcp, &[CLEAN_SESSION_CASES, PERSISTENT_SESSION_CASES].concat(), identity)
+        .await
 }
 
 /// Tests sessions, retained messages and wills with every connection, including reconnects, on the next node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_connection_on_the_next_node() -> Result<()> {
-    let persistent = [durable::messages::CASES, durable::sessions::CASES, durable::wills::CASES];
-    let cases = [&persistent[..], &[retain::CASES, will::CASES]].concat().concat();
-    run_with(3, ListenerKind::Tcp, &[&cases], TestCaseContext::with_round_robin).await
+    let cases = [PERSISTENT_SESSION_CASES, &[retain::CASES, will::CASES]].concat();
+    let cluster = ConformanceCluster::start(3, &[]).await?;
+    run_on(cluster, ListenerKind::Tcp, &cases, TestCaseContext::with_round_robin).await
 }
 
 /// Tests persistent sessions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn persistent_sessions() -> Result<()> {
-    run(ListenerKind::Tcp, &[durable::messages::CASES, durable::sessions::CASES, durable::wills::CASES]).await
+    run(ListenerKind::Tcp, PERSISTENT_SESSION_CASES).await
 }
 
 /// The result of a case.
@@ -161,21 +163,17 @@ struct CaseResult {
 }
 
 async fn run(transport: ListenerKind, modules: &[&[ConformanceCase]]) -> Result<()> {
-    run_on(1, transport, modules).await
+    run_on(ConformanceCluster::start(1, &[]).await?, transport, modules, identity).await
 }
 
-async fn run_on(nodes: usize, transport: ListenerKind, modules: &[&[ConformanceCase]]) -> Result<()> {
-    run_with(nodes, transport, modules, |context| context).await
-}
-
-async fn run_with(
-    nodes: usize,
+async fn run_on(
+    cluster: Arc<ConformanceCluster>,
     transport: ListenerKind,
     modules: &[&[ConformanceCase]],
     configure: fn(TestCaseContext) -> TestCaseContext,
 ) -> Result<()> {
     let wanted = std::env::var("REVOQ_CASES").unwrap_or_default();
-    let cluster = ConformanceCluster::start(nodes).await?;
+
     let permits = Arc::new(Semaphore::new(CONCURRENT_CASES));
     let mut running = JoinSet::new();
     for case in modules.iter().copied().flatten().copied() {

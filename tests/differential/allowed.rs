@@ -3,31 +3,10 @@
 //!
 //! Section and statement numbers refer to MQTT 5.0.
 
-use std::sync::LazyLock;
-
 use revoq_mqtt::{Publish, ReasonCode};
 
 use crate::script::{ConnectOptions, MqttTestScript, ScriptStepKind};
 use crate::transcript::{DeliveryOrigin, ObservedDelivery};
-
-// A known defect of Revoq.
-
-/// Revoq reads a subscription's retained messages after SUBACK, and handles other packets and messages
-/// meanwhile:
-///
-/// - Live messages can overtake the retained ones.
-/// - The client's own later PUBLISH can change the retained messages.
-/// - A repeated SUBSCRIBE receives the retained messages only once.
-/// - If the client disconnects at once, the retained messages are read when it resumes the session.
-///
-/// This is tolerated unless `REVOQ_DIFFERENTIAL_STRICT` is set.
-pub(crate) fn tolerates_late_retained_read() -> bool {
-    static IS_STRICT: LazyLock<bool> =
-        LazyLock::new(|| std::env::var_os("REVOQ_DIFFERENTIAL_STRICT").is_some());
-    !*IS_STRICT
-}
-
-pub(crate) const LATE_RETAINED_READ: &str = "Revoq reads retained messages after the client's later packets; set REVOQ_DIFFERENTIAL_STRICT to test this";
 
 // Differences that the comparison ignores.
 
@@ -71,9 +50,7 @@ pub(crate) fn may_reorder(first: &ObservedDelivery, second: &ObservedDelivery) -
     match (first.origin, second.origin) {
         // The client cannot tell which of the rules below applies.
         (DeliveryOrigin::Unknown, _) | (_, DeliveryOrigin::Unknown) => true,
-        (DeliveryOrigin::Retained, _) | (_, DeliveryOrigin::Retained) if tolerates_late_retained_read() => {
-            true
-        }
+
         // Different publishers are not ordered (4.6).
         (DeliveryOrigin::Live, DeliveryOrigin::Live) => {
             first.publisher().is_none() || first.publisher() != second.publisher()

@@ -92,6 +92,9 @@ async fn start_revoq(target: BrokerUnderTest, nodes: usize, sessions: &str) -> R
     lab.set("sessions", sessions).await?;
     lab.set("client_certificate", "optional").await?;
     lab.wait_linked().await?;
+    if sessions == "replicated" {
+        lab.wait_feature("session-ordering").await?;
+    }
     let nodes = (0..nodes).map(|node| lab.address(node, ListenerKind::Tcp)).collect::<Result<_>>()?;
     Ok(RunningBroker {
         target,

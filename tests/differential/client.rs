@@ -43,6 +43,8 @@ pub(crate) struct ScriptedConnection {
     is_pinging: bool,
     /// Packets that await a response, each with a label if the response is to be recorded.
     requests: BTreeMap<PacketId, Option<String>>,
+    /// The identifier of the last SUBSCRIBE or UNSUBSCRIBE.
+    last_change: Option<PacketId>,
     /// Responses that no step has awaited yet.
     responses: Vec<String>,
     awaiting_pubrel: BTreeSet<PacketId>,
@@ -86,6 +88,7 @@ impl ScriptedClient {
             requests: BTreeMap::new(),
             responses: Vec::new(),
             awaiting_pubrel: BTreeSet::new(),
+            last_change: None,
         });
         Ok(previous.map(|connection| connection.socket))
     }
@@ -100,6 +103,7 @@ impl ScriptedClient {
 
     pub(crate) fn subscribe(&mut self, subscription: &ScriptSubscription) -> Result<()> {
         let packet_id = self.request(Some(format!("subscribe {}", subscription.filter.as_str())))?;
+        self.connected()?.last_change = Some(packet_id);
         self.subscriptions.push(subscription.clone());
         self.send(&self.namespace.subscribe(subscription, packet_id)?)
     }
@@ -114,6 +118,7 @@ impl ScriptedClient {
 
     pub(crate) fn unsubscribe(&mut self, filter: &TopicFilter) -> Result<()> {
         let packet_id = self.request(Some(format!("unsubscribe {}", filter.as_str())))?;
+        self.connected()?.last_change = Some(packet_id);
         self.send(&self.namespace.unsubscribe(filter, packet_id)?)
     }
 
@@ -131,11 +136,14 @@ impl ScriptedClient {
         Ok(())
     }
 
-    /// Waits until the broker has read everything sent so far.
+    /// Waits until the broker has read everything sent so far, and has no subscription left to change.
     pub(crate) async fn ping(&mut self) -> Result<()> {
         self.connected()?.is_pinging = true;
         self.send(&Packet::PingReq)?;
-        self.until_connection(|connection| !connection.is_pinging).await
+        self.until_connection(|it| {
+            !it.is_pinging && it.last_change.is_none_or(|id| !it.requests.contains_key(&id))
+        })
+        .await
     }
 
     /// Ends the connection, and waits until the broker has closed its side.

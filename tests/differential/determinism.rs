@@ -186,7 +186,6 @@ impl DeterminismChecker {
         for subscription in &session.subscriptions {
             self.change(name, subscription, |_| false)?;
         }
-        self.avoid_late_retained_read(|read| read.client == name && session.login.is_persistent())?;
         let expires = session.login.expiry_s == SHORT_S;
         let is_due = expires || session.login.will_delay_s <= SHORT_S;
         if close == CloseMethod::Disconnect {
@@ -211,7 +210,6 @@ impl DeterminismChecker {
         require(!self.changing.iter().any(races), allowed::PUBLISH_RACES_SUBSCRIPTION)?;
         if message.retain {
             require(!self.reading.iter().any(races), allowed::RETAINED_WRITE_RACES_READ)?;
-            self.avoid_late_retained_read(|read| read.subscription.matches(topic))?;
             let mut others =
                 self.published.iter().filter(|other| other.publisher != name && other.message.retain);
             let is_ordered = others.all(|other| other.message.topic != *topic || other.is_acknowledged());
@@ -247,7 +245,6 @@ impl DeterminismChecker {
 
     fn subscribe(&mut self, name: &str, new: &ScriptSubscription) -> StepCheckResult {
         self.change(name, new, |published| published.is_acknowledged() && !published.is_forwarded)?;
-        self.avoid_late_retained_read(|read| read.client == name && read.subscription.filter == new.filter)?;
         let finds_retained = self.ever_retained.iter().any(|topic| new.matches(topic));
         let session = self.connected(name)?;
         let plain = SubscribeOptions { qos: new.options.qos, ..SubscribeOptions::default() };
@@ -290,11 +287,6 @@ impl DeterminismChecker {
         let published = published.ok_or("the message is not in flight to the client")?;
         self.changing.retain(|change| change.client != published.publisher || change.step >= published.step);
         Ok(())
-    }
-
-    fn avoid_late_retained_read(&self, is_affected: impl Fn(&SubscriptionChange) -> bool) -> StepCheckResult {
-        let is_avoided = allowed::tolerates_late_retained_read() && self.reading.iter().any(is_affected);
-        require(!is_avoided, allowed::LATE_RETAINED_READ)
     }
 
     /// Starts a change to a subscription. Fails if another client's matching message could race with it.

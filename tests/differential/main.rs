@@ -7,7 +7,6 @@
 //! | `REVOQ_LONG` | Generates 20,000 scripts instead of 300 |
 //! | `REVOQ_DIFFERENTIAL_SEED` | Runs the script of one seed, or of a range such as `0..50` |
 //! | `REVOQ_DIFFERENTIAL_SCRIPT` | Runs this script repeatedly, instead of generated ones |
-//! | `REVOQ_DIFFERENTIAL_STRICT` | Also tests the known defect in `allowed.rs`. Each seed then generates a different script |
 //! | `REVOQ_DIFFERENTIAL_TARGET` | Replaces the target of the selected tests: `mosquitto`, `node`, `single` or `cluster` |
 
 mod allowed;
@@ -63,3 +62,5 @@ macro_rules! suite {
 // Comparing mosquitto with itself shows that the generated scripts are deterministic.
 suite!(mosquitto, BrokerUnderTest::Mosquitto(""), [generated::scripts_match_mosquitto]);
 suite!(node, BrokerUnderTest::Node);
+suite!(single, BrokerUnderTest::Single);
+suite!(cluster, BrokerUnderTest::Cluster);

@@ -329,6 +329,16 @@ impl ClusterAccess {
         Ok(v1::cluster_client::ClusterClient::new(channel).status(request).await?.into_inner())
     }
 
+    /// Waits until the cluster has enabled a feature. The leader enables the features of the message log one
+    /// after another, shortly after the log starts.
+    pub async fn wait_feature(&self, feature: &str) -> Result<()> {
+        until(&format!("{feature} is enabled"), Duration::from_secs(60), || async {
+            let features = self.status(0).await.map(|status| status.features).unwrap_or_default();
+            Ok(features.iter().any(|name| name == feature).then_some(()))
+        })
+        .await
+    }
+
     /// All live sessions.
     pub async fn sessions(&self) -> Result<v1::ListSessionsResponse> {
         let request = v1::ListSessionsRequest { limit: 10_000, ..Default::default() };

@@ -40,11 +40,7 @@ async fn start(sessions: &'static str, more: &[(&'static str, &'static str)]) ->
 /// Waits until the message log authorizes wills. The leader enables `member-search` after it has submitted
 /// the rule for wills.
 async fn wait_enabled(fleet: &ProcessFleet) -> Result<()> {
-    until("the message log authorizes wills", TIMEOUT, || async {
-        let features = fleet.status(0).await.map(|status| status.features).unwrap_or_default();
-        Ok(features.iter().any(|name| name == "member-search").then_some(()))
-    })
-    .await
+    fleet.wait_feature("member-search").await
 }
 
 /// Sets the policy of all clients, and waits for its fence. Operations that `statements` do not match are
