@@ -180,6 +180,21 @@ pub(crate) async fn an_unacknowledged_message_survives_unsubscribe(target: Broke
     check(target, [ScriptTestCase::new(script, "b", "data a:second qos=2 dup same-packet-id")]).await
 }
 
+pub(crate) async fn a_resumed_session_repeats_exactly_its_unacknowledged_messages(
+    target: BrokerUnderTest,
+) -> Result<()> {
+    let replaced =
+        "a connect expiry=3600; a hold; a subscribe data qos=1 id=2; a publish data first qos=1; sync
+                    a subscribe data qos=2; a connect node=1 resume";
+    let retained = "b connect; b publish data/1 first qos=2 retain; b publish data/2 second retain; sync
+                    a connect expiry=3600; a hold; a subscribe data/# qos=2; sync; a connect node=1 resume";
+    let cases = [
+        ScriptTestCase::new(replaced, "a", "data a:first qos=1 dup same-packet-id id=2"),
+        ScriptTestCase::new(retained, "a", "data/1 b:first qos=2 retain dup same-packet-id"),
+    ];
+    check(target, cases).await
+}
+
 pub(crate) async fn an_abandoned_connect_does_not_disconnect_its_successor(
     target: BrokerUnderTest,
 ) -> Result<()> {

@@ -93,7 +93,7 @@ pub(super) trait SessionStorage: Send {
         None
     }
 
-    /// Keeps the in-flight messages of these subscriptions, which are about to lose their queued messages.
+    /// Keeps the in-flight messages of these subscriptions, which are about to end or change.
     fn keep_in_flight(
         &mut self,
         _filters: &[TopicFilter],

@@ -204,16 +204,16 @@ impl ClientSubscriptions {
             let (is_new, version) = self.tenant_router.subscribe(&filter, target, terms);
             let index = if is_new { None } else { self.filters().position(|other| *other == filter) };
             if let Some(index) = index {
-                let before = wants(std::mem::replace(&mut self.filters[index].terms, terms), self.has_queue);
-                if before != wants(terms, self.has_queue) {
+                let previous = std::mem::replace(&mut self.filters[index].terms, terms);
+                if previous != terms {
                     self.keep_in_flight(std::slice::from_ref(&filter), session);
-                    if index < known {
-                        // Announce the filter to other nodes as a new subscription, then withdraw the old
-                        // subscription.
-                        known -= 1;
-                        self.filters.swap(index, known);
-                        replaced.push((filter.clone(), before));
-                    }
+                }
+                let before = wants(previous, self.has_queue);
+                if before != wants(terms, self.has_queue) && index < known {
+                    // Announce the filter to other nodes as a new subscription, then withdraw the old subscription.
+                    known -= 1;
+                    self.filters.swap(index, known);
+                    replaced.push((filter.clone(), before));
                 }
             }
             let reads_log = self.begin_retained((&filter, terms), is_new, version);
@@ -267,7 +267,7 @@ impl ClientSubscriptions {
         }
     }
 
-    /// Keeps the in-flight messages of subscriptions that the client is about to remove or downgrade.
+    /// Keeps the in-flight messages of subscriptions that the client is about to remove or change.
     pub(crate) fn keep_in_flight(&mut self, filters: &[TopicFilter], session: &Session) {
         self.storage.keep_in_flight(filters, session, &mut self.snapshots.progress);
     }

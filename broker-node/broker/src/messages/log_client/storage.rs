@@ -38,7 +38,8 @@ pub(in crate::messages) struct ReplicatedStorage {
     /// Delivery progress not yet reported to the log.
     progress: DeliveryProgress,
     report_at: Option<MonotonicMillis>,
-    /// The log may delete the messages up to this position, because their subscription has ended.
+    /// The log may delete the messages up to this position or restore them differently, because their
+    /// subscription has ended or changed.
     unsubscribed_until: Position,
 }
 
@@ -281,7 +282,13 @@ impl SessionStorage for ReplicatedStorage {
         in_flight.retain(|(_, delivery)| {
             delivery.qos() > QoS::AtMostOnce && delivery.position().is_some_and(needs_copy)
         });
-        self.claim.copy_in_flight(&in_flight, retained);
+        if self.claim.copy_in_flight(&in_flight, retained).is_none() {
+            // The cursors may still pass the messages that follow an earlier copy.
+            retained
+                .checkpoints_with_copies()
+                .into_iter()
+                .for_each(|reached| self.claim.report_checkpoint(reached));
+        }
     }
 
     fn into_claim(self: Box<Self>) -> Option<SessionClaim> {
