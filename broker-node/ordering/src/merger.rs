@@ -24,8 +24,8 @@ use crate::snapshot::{FilterCursor, Snapshot, SnapshotPhase};
 use crate::subscription::{self, retained_position, was_subscribed};
 use crate::{RequestId, RetainedSource, SnapshotPage, SnapshotProgress, SnapshotRead, Subscription};
 
-/// The maximum number of topics that are remembered for overtaken snapshots. On further topics, a retained
-/// message can follow a newer live message.
+/// The maximum number of topics that are remembered for overtaken snapshots. The snapshots are then read
+/// again from the current state, and the topics are forgotten.
 const OVERTAKEN_TOPICS_MAX: usize = 10_000;
 /// The memory of loaded retained messages beyond which the first pages of further requests are read again
 /// when they are needed.
@@ -52,6 +52,8 @@ pub struct SnapshotMerger {
     /// The highest position at which a subscription has started.
     latest_start: Position,
     is_reading_log: bool,
+    /// Whether the page that is being read from the log may predate a forgotten topic's live message.
+    is_read_outdated: bool,
     held: HeldMessages,
     /// For the hash of each topic with a live message, the last request at that time.
     overtaken: BTreeMap<u64, RequestId>,
@@ -214,6 +216,9 @@ impl SnapshotMerger {
     ) {
         let is_from_log = read.source == RetainedSource::Log;
         self.is_reading_log &= !is_from_log;
+        if is_from_log && std::mem::take(&mut self.is_read_outdated) {
+            return;
+        }
         let is_read =
             |snapshot: &Snapshot| snapshot.request == read.request && snapshot.is_from_log() == is_from_log;
         let Some(index) = self.snapshots.iter().position(is_read) else { return };
@@ -298,10 +303,15 @@ impl SnapshotMerger {
 
     fn record_overtaking(&mut self, delivery: &Delivery) {
         if self.snapshots.iter().any(|snapshot| snapshot.is_overtaken) {
-            let topic = stable_hash(delivery.message().topic().as_bytes());
-            if self.overtaken.len() < OVERTAKEN_TOPICS_MAX || self.overtaken.contains_key(&topic) {
-                self.overtaken.insert(topic, self.last_request);
+            if self.overtaken.len() >= OVERTAKEN_TOPICS_MAX {
+                self.snapshots
+                    .iter_mut()
+                    .filter(|snapshot| snapshot.is_overtaken)
+                    .for_each(Snapshot::refresh);
+                self.is_read_outdated = self.is_reading_log;
+                self.overtaken.clear();
             }
+            self.overtaken.insert(stable_hash(delivery.message().topic().as_bytes()), self.last_request);
         }
     }
 

@@ -35,7 +35,7 @@ pub struct SnapshotRead {
     pub filters: Vec<TopicFilter>,
     /// The topic after which the first filter continues.
     pub after: Option<Topic>,
-    /// The position of the first page. If `None`, the page must include every acknowledged message.
+    /// The position of the state to read. If `None`, the page must include every acknowledged message.
     pub at: Option<Position>,
 }
 
@@ -68,6 +68,8 @@ pub(crate) struct Snapshot {
     pub(crate) phase: SnapshotPhase,
     /// The position of the first page.
     pub(crate) at: Option<Position>,
+    /// The position of the state from which further pages are read, or `None` for the current state.
+    read_at: Option<Position>,
     /// The position after which the session's queue holds live messages for these filters.
     pub(crate) queue_start: Option<Position>,
     /// Whether live messages no longer wait for this snapshot.
@@ -139,6 +141,7 @@ impl Snapshot {
             stream,
             phase: SnapshotPhase::Subscribing,
             at: None,
+            read_at: None,
             queue_start: None,
             is_overtaken: false,
             cursors: VecDeque::new(),
@@ -161,13 +164,14 @@ impl Snapshot {
             cursor.after.is_none() && bytes <= READ_FILTER_BYTES_MAX
         });
         let filters = std::iter::once(first).chain(further).map(|cursor| cursor.filter.clone()).collect();
-        let (request, source, after, at) = (self.request, self.source, first.after.clone(), self.at);
+        let (request, source, after, at) = (self.request, self.source, first.after.clone(), self.read_at);
         Some(SnapshotRead { request, source, filters, after, at })
     }
 
     /// Adds a page, and returns the position of the snapshot.
     pub(crate) fn add_page(&mut self, page: SnapshotPage) -> Position {
         let at = *self.at.get_or_insert(page.at);
+        self.read_at.get_or_insert(page.at);
         let mut cursors = self.cursors.iter_mut().filter(|cursor| !cursor.is_read).peekable();
         for FilterPage { filter, messages, next } in page.filters {
             // The client may have unsubscribed meanwhile.
@@ -192,6 +196,12 @@ impl Snapshot {
                     (VecDeque::new(), cursor.delivered.clone(), false);
             }
         }
+    }
+
+    /// Reads the remaining messages from the current state, which lacks those that have been replaced.
+    pub(crate) fn refresh(&mut self) {
+        self.unload();
+        self.read_at = None;
     }
 
     /// Whether there may be retained messages left to deliver.

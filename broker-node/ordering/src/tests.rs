@@ -152,6 +152,31 @@ fn at_the_limit_live_messages_overtake_and_their_topics_are_omitted() {
 }
 
 #[test]
+fn beyond_the_remembered_topics_the_snapshot_is_read_from_the_current_state() {
+    let mut client = TestClient::default();
+    client.config.queue_max = 4;
+    let request = client.subscribe();
+    client.page(vec![stored("t/0", 1), stored("u", 2)], None);
+    assert!(client.merger.acknowledge(request));
+    (0..=10_000).for_each(|n| client.live(&format!("t/{n}"), 11 + n));
+    let read = client.merger.next_read().expect("the loaded page is outdated");
+    assert_eq!((read.at, &read.after), (None, &None));
+    let page = |messages| SnapshotPage {
+        at: Position(50_000),
+        filters: vec![FilterPage { filter: filter(), messages, next: None }],
+    };
+    (1..=10_000).for_each(|n| client.live(&format!("v/{n}"), 20_000 + n));
+    client.merger.handle_page(&read, page(vec![stored("v/1", 3)]), &mut client.subscriptions);
+    let read = client.merger.next_read().expect("the page that was being read is outdated too");
+    client.merger.handle_page(
+        &read,
+        page(vec![stored("t/0", 11), stored("u", 2)]),
+        &mut client.subscriptions,
+    );
+    assert!(client.received().ends_with(" v/10000=30000 u=2"));
+}
+
+#[test]
 fn a_repeated_subscription_receives_its_retained_messages_again() {
     let mut client = TestClient::default();
     for _ in 0..2 {
