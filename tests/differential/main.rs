@@ -41,6 +41,7 @@ macro_rules! suite {
             sequences::a_busy_persistent_session_receives_all_retained_messages,
             sequences::all_retained_messages_precede_live_traffic,
             sequences::an_unacknowledged_message_survives_unsubscribe,
+            sequences::a_pipelined_change_to_qos_0_ends_delivery_from_the_queue,
             sequences::a_resumed_session_repeats_exactly_its_unacknowledged_messages,
             sequences::an_abandoned_connect_does_not_disconnect_its_successor,
             sequences::a_shared_subscription_prefers_a_live_member

@@ -195,6 +195,14 @@ pub(crate) async fn a_resumed_session_repeats_exactly_its_unacknowledged_message
     check(target, cases).await
 }
 
+pub(crate) async fn a_pipelined_change_to_qos_0_ends_delivery_from_the_queue(
+    target: BrokerUnderTest,
+) -> Result<()> {
+    let script = "a connect v3 resume; b connect expiry=3600; a subscribe data qos=2
+                  b subscribe data qos=2; b subscribe data; sync; a publish data once qos=2";
+    check(target, [ScriptTestCase::new(script, "b", "data a:once qos=0")]).await
+}
+
 pub(crate) async fn an_abandoned_connect_does_not_disconnect_its_successor(
     target: BrokerUnderTest,
 ) -> Result<()> {

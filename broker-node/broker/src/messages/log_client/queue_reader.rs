@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use revoq_message::{Delivery, Message, SubscriptionParameters};
 use revoq_message_log::{DeliveryCursor, Position};
-use revoq_mqtt::TopicFilter;
+use revoq_mqtt::{QoS, TopicFilter};
 use revoq_ordering::SnapshotProgress;
 
 use crate::access::ConnectionEntry;
@@ -92,7 +92,8 @@ impl QueueReader {
     }
 
     /// Records the queue that the log assigned to a subscription. Returns the queue that it replaces, if any,
-    /// or `None` if the client has unsubscribed meanwhile.
+    /// or `None` if the client has unsubscribed or changed to QoS 0 meanwhile. The response to that change may
+    /// have arrived first, because it does not wait for other nodes.
     pub(super) fn assign_queue(
         &self,
         filter: &TopicFilter,
@@ -100,7 +101,9 @@ impl QueueReader {
     ) -> Option<Option<Position>> {
         let mut state = self.state.lock();
         state.subscribing -= 1;
-        let (terms, known) = state.filters.get_mut(filter)?;
+        let is_current =
+            |terms: &SubscriptionParameters| queue.is_none() || terms.options.qos > QoS::AtMostOnce;
+        let (terms, known) = state.filters.get_mut(filter).filter(|(terms, _)| is_current(terms))?;
         let (terms, before) = (*terms, std::mem::replace(known, queue));
         let replaced = before.filter(|before| Some(*before) != queue);
         if let Some(replaced) = &replaced {
