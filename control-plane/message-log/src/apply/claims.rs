@@ -208,9 +208,12 @@ pub(super) fn end_takeovers(
     transaction: &mut LogEntryTransaction<'_>,
     takeovers: &[Takeover],
 ) -> Result<Outcome, ReadError> {
+    if takeovers.len() > TAKEOVERS_MAX {
+        return Ok(Outcome::Unknown);
+    }
     let is_ordered = transaction.is_enabled(UpgradeRule::Ordering)?;
     let disposition = if is_ordered { WillDisposition::Undecided } else { WillDisposition::Held };
-    for Takeover { client, claim } in takeovers.iter().take(TAKEOVERS_MAX) {
+    for Takeover { client, claim } in takeovers {
         if keys::client(&client.0).is_ok() {
             end_takeover(transaction, &client.0, *claim, disposition)?;
         }
