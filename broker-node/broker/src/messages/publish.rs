@@ -36,11 +36,11 @@ pub(crate) struct PendingPublish {
     pub(super) groups: Vec<u64>,
 }
 
-/// What the routing of a message waits for.
+/// The storage state of a message that has not been routed yet.
 pub(super) enum PublishStage {
-    /// Nothing: the node stores the message if it is retained.
+    /// Ready to route. The node stores the message if it is retained.
     OnNode,
-    /// Nothing. The acknowledgement waits for the log's response, if the log stores the message.
+    /// Ready to route. The acknowledgement waits for the log's response, if the log stores the message.
     RouteFirst(Option<PendingLogResult>),
     LogFirst(PendingLogResult),
     /// The log has responded, or has not responded in time.
@@ -126,9 +126,7 @@ impl PendingPublish {
             PublishStage::Logged(Some(LogCommandResult {
                 position,
                 outcome: Outcome::Published(is_queued),
-            })) => {
-                (Retention::InLog(if message.retain() { position } else { Position::START }), is_queued, None)
-            }
+            })) => (Retention::InLog(position), is_queued, None),
             // The log rejected the message, so it is delivered to no one.
             PublishStage::Logged(Some(rejected)) => {
                 return (PendingAcknowledgement::Now(PublishAcknowledgement::new(rejected, false)), false);

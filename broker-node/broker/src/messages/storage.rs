@@ -21,7 +21,7 @@ use crate::clock;
 /// Resolves to `true` once storage has recorded a change, or to `false` if another connection has the session.
 pub(crate) type StorageResponse = BoxFuture<'static, bool>;
 
-/// What storage has done with a subscription.
+/// The result of storing a subscription.
 pub(super) enum StoredSubscription {
     /// Holds the position after which storage queues its QoS 1 and 2 messages, if it does.
     Stored(Option<Position>),

@@ -57,7 +57,7 @@ pub(crate) struct PublishOutcome {
 #[derive(Clone, Copy)]
 pub(crate) enum Retention {
     OnNode,
-    /// At this position, or [`Position::START`] if it is not retained or its position is not known.
+    /// At this position, or [`Position::START`] if its position is not known.
     InLog(Position),
 }
 
@@ -357,6 +357,7 @@ impl TenantRouter {
     /// locked until then, so that a new subscription gets it either as a retained or as a live message.
     fn retain(&self, _locked: &RoutingTables, message: &Message, retention: Retention) -> Position {
         if let Retention::InLog(position) = retention {
+            let position = if message.retain() { position } else { Position::START };
             self.context.mesh.record_retained(position);
             return position;
         }

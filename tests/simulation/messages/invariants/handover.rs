@@ -36,7 +36,7 @@ pub(super) struct HandoverInvariant {
     delivered: BTreeSet<(u64, u64)>,
 }
 
-/// What one observer has seen of one publisher.
+/// The order in which one subscriber, or the log, has received a publisher's messages.
 #[derive(Debug, Default)]
 struct ObservedOrder {
     /// The latest claim that a message other than a will came from.

@@ -41,7 +41,7 @@ pub(super) struct RetainedInvariant {
 struct SubscriptionState {
     /// The last retained message that the connection itself has sent.
     own: Option<u64>,
-    /// What preceded the last SUBSCRIBE: the latest acknowledged position, and `own`.
+    /// The latest acknowledged position and the value of `own` when the last SUBSCRIBE was sent.
     requested: (Position, Option<u64>),
     /// Set from SUBACK until UNSUBSCRIBE, to the oldest position that the snapshot may have.
     required: Option<Position>,

@@ -30,7 +30,7 @@ struct PendingFlush {
     action: AfterFlush,
 }
 
-/// What to tell the log once every node has the messages that were sent so far.
+/// The command to submit when a flush completes.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum AfterFlush {
     Detach(EndedConnection),

@@ -102,7 +102,7 @@ pub(super) struct ClientConnection {
     read: Option<SnapshotRead>,
 }
 
-/// What the log must be told about a connection that has ended.
+/// The arguments of a closed connection's `Detach` command.
 #[derive(Clone, Copy, Debug)]
 struct EndedConnection {
     client: usize,

@@ -8,9 +8,9 @@ use tokio::time::{Instant, sleep};
 use super::LogClient;
 use crate::clock;
 
-/// A client that can do without the log waits for an outage to last for the lease divided by this value.
+/// Clean sessions stop waiting for the log once an outage has lasted for the lease divided by this value.
 pub(super) const OUTAGE_TOLERANCE_DIVISOR: u32 = 10;
-/// It waits for a log that is only slow for the lease divided by this value.
+/// The corresponding divisor for a slow response, when no outage has been detected.
 const DELAY_TOLERANCE_DIVISOR: u32 = 2;
 const EFFECT: &str = "QoS 1 and 2 publishes are not acknowledged, and persistent sessions cannot connect";
 

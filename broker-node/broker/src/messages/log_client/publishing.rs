@@ -92,10 +92,12 @@ impl LogClient {
             };
             log_result = self.command(&LogCommand::Publish(publish)).await.ok()?;
         }
-        let position = if message.retain() { log_result.position } else { Position::START };
+
         let is_accepted = matches!(log_result.outcome, Outcome::Published(_));
         let is_wanted = is_accepted
-            && tenant_router.route((&message, Retention::InLog(position)), &groups, from).is_wanted;
+            && tenant_router
+                .route((&message, Retention::InLog(log_result.position)), &groups, from)
+                .is_wanted;
         PublishAcknowledgement::new(log_result, is_wanted).reason()
     }
 }

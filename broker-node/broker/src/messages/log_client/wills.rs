@@ -22,17 +22,13 @@ impl LogClient {
             self.metrics.dropped_wills(WillDenial::ReservedTopic).inc();
             return;
         }
-        let retained_position = if will.retain() { position } else { Position::START };
+
         let tenant_router = self.router.for_tenant(&tenant);
         let groups = tenant_router.groups_for_log(&will, 0);
         groups.iter().for_each(|group| self.store_for_group(&tenant, &will, *group));
         let will = Arc::new(will);
         tenant_router.copy_to_taps(&will, None);
-        tenant_router.route(
-            (&will, Retention::InLog(retained_position)),
-            &groups,
-            PublisherIdentity::default(),
-        );
+        tenant_router.route((&will, Retention::InLog(position)), &groups, PublisherIdentity::default());
     }
 
     /// Confirms wills once every node has them. The log then lets their clients connect again.

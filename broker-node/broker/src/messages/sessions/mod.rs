@@ -26,7 +26,7 @@ use wills::{FiredWill, WillDispatcher};
 /// A client's subscriptions, and its session state if it was resumed.
 pub(crate) type ClaimedSession = (ClientSubscriptions, Option<Box<SessionState>>);
 
-/// Returns whether a client has closed its connection without sending anything but CONNECT.
+/// Returns whether a client has closed its connection and sent at most a DISCONNECT after its CONNECT.
 pub(crate) type IsAbandoned<'a> = &'a mut (dyn FnMut() -> bool + Send);
 
 /// Starts, resumes and ends sessions, and stores them while their clients are offline.
