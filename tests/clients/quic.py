@@ -9,6 +9,7 @@ closes.
 
 import argparse
 import asyncio
+import contextlib
 import json
 
 import paho.mqtt.client as mqtt
@@ -42,10 +43,13 @@ def build(heard):
 
 
 async def copy(reader, writer):
-    while data := await reader.read(65536):
-        writer.write(data)
-        await writer.drain()
-    writer.write_eof()
+    # paho closes its socket right after DISCONNECT, which resets the connection if a packet is still on its way to it.
+    with contextlib.suppress(OSError):
+        while data := await reader.read(65536):
+            writer.write(data)
+            await writer.drain()
+    with contextlib.suppress(OSError):
+        writer.write_eof()
 
 
 async def talk(options, configuration, keep_ticket, is_brief):
