@@ -6,6 +6,7 @@ mod lookup;
 mod password_verifier;
 mod refusals;
 mod registry;
+mod replaced_passwords;
 mod rights;
 mod usage;
 
@@ -33,6 +34,7 @@ pub(crate) use registry::{
     ClientTransportKind, ConnectionEntry, ConnectionRegistry, ConnectionSweepResult, EnqueueResult,
     NewConnection, RegistrationGuard,
 };
+pub(crate) use replaced_passwords::ScramClient;
 pub(crate) use rights::{ClientRights, RightsUpdate};
 pub(crate) use usage::CredentialUsageTracker;
 

@@ -21,6 +21,7 @@ use parking_lot::{Condvar, Mutex};
 use revoq_credentials::{Fingerprint, MosquittoAlgorithm, MosquittoHash, ScramVerifier, Verifier};
 use tokio::sync::oneshot;
 
+use super::replaced_passwords::{ReplacedPasswords, ScramClient};
 use crate::cache::GenerationalCache;
 use crate::clock;
 
@@ -52,6 +53,7 @@ pub(crate) enum PasswordVerdict {
 /// Verifies passwords, and throttles clients that guess them.
 pub(crate) struct PasswordVerifier {
     shared: Arc<PasswordVerifierState>,
+    pub(crate) replaced: ReplacedPasswords,
 }
 
 struct PasswordVerifierState {
@@ -112,7 +114,7 @@ impl PasswordVerifier {
                 tracing::error!(%error, "cannot start a thread to verify passwords");
             }
         }
-        PasswordVerifier { shared }
+        PasswordVerifier { shared, replaced: ReplacedPasswords::new() }
     }
 
     /// Verifies a password. Wrong passwords are counted against `network`.
@@ -138,6 +140,21 @@ impl PasswordVerifier {
         self.shared.arrived.notify_one();
         // The threads run for as long as the verifier exists.
         response.await.unwrap_or(PasswordVerdict::Wrong)
+    }
+
+    /// Returns the previous password of a username, if `client` is to be challenged for it instead of `current`.
+    /// A client whose identifier changes with every attempt can try `current` once the address has had no wrong
+    /// password for twice the longest penalty.
+    pub(crate) fn previous_to_check(
+        &self,
+        client: &ScramClient,
+        username: Fingerprint,
+        current: Fingerprint,
+        now: u64,
+    ) -> Option<ScramVerifier> {
+        let failed = self.shared.guesses.find(&(client.network, current))?;
+        let is_throttled = failed.count >= FREE_ATTEMPTS && now < failed.last + 2 * PENALTY_MS_MAX;
+        self.replaced.previous(client, username, current).filter(|_| is_throttled)
     }
 
     /// Applies the same throttling to the outcome of a SCRAM exchange. `now` is boot time.

@@ -13,13 +13,13 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use revoq_credentials::{DeviceName, TenantName, Username, Verifier};
+use revoq_credentials::{DeviceName, Fingerprint, Password, ScramVerifier, TenantName, Username, Verifier};
 use revoq_mqtt::{ClientId, ReasonCode};
 use revoq_session::{AuthenticationRequest, AuthenticationResponse, CloseCause, Error};
 
 use super::admission::{ConnectRejection, principal};
 use super::{MqttConnection, login};
-use crate::access::{AccessControl, PasswordLookupResult, StoredPassword};
+use crate::access::{AccessControl, PasswordLookupResult, ScramClient, StoredPassword};
 use crate::clock::{self, ClockReading};
 use crate::scram::{self, ClientFirstMessage};
 use crate::transport::{PeerInfo, network};
@@ -48,6 +48,11 @@ struct ScramChallenge {
     scram: scram::ScramExchange,
     challenge: Bytes,
     password: Arc<PasswordLookupResult>,
+    client: ScramClient,
+    /// The lookup key of the username, if it is valid.
+    username: Option<Fingerprint>,
+    /// Present if the challenge is for the username's previous password.
+    previous: Option<ScramVerifier>,
 }
 
 /// The default tenant for a username that does not specify one.
@@ -70,7 +75,7 @@ impl EnhancedAuthentication {
 impl MqttConnection {
     pub(super) fn authenticate(&mut self, now: ClockReading, request: AuthenticationRequest) {
         let stage = match self.authentication.take().map(|before| before.stage) {
-            _ if request.begins => self.begin(request.data),
+            _ if request.begins => self.begin(request.data, request.client_id.clone()),
             Some(ScramStage::Challenged(challenged)) => {
                 self.continue_exchange(now, challenged, &request.data)
             }
@@ -100,7 +105,7 @@ impl MqttConnection {
         }
     }
 
-    fn begin(&self, data: Bytes) -> ScramStage {
+    fn begin(&self, data: Bytes, client_id: Option<ClientId>) -> ScramStage {
         if ClientFirstMessage::parse(&data).is_none() {
             self.server.metrics.authentications.malformed.inc();
             let text = "malformed SCRAM-SHA-256 message; channel binding is not supported";
@@ -113,7 +118,11 @@ impl MqttConnection {
             (None, Some(peer_info)) => DefaultTenant::FromCertificate(peer_info.clone()),
             (None, None) => DefaultTenant::Tenant(TenantName::default()),
         };
-        ScramStage::LookingUp(look_up(self.server.access.clone(), default_tenant, data).boxed())
+        let Some(address) = self.address() else {
+            return ScramStage::Rejected(not_authorized("admission is already in progress"), None);
+        };
+        let client = ScramClient { network: network(address.ip()), client_id };
+        ScramStage::LookingUp(look_up(self.server.access.clone(), default_tenant, client, data).boxed())
     }
 
     fn continue_exchange(&self, now: ClockReading, challenged: ScramChallenge, data: &[u8]) -> ScramStage {
@@ -132,10 +141,15 @@ impl MqttConnection {
         data: &[u8],
     ) -> Result<(StoredPassword, Bytes), ConnectRejection> {
         let authentications = &self.server.metrics.authentications;
-        let known = challenged.password.known.clone();
+        let passwords = &self.server.access.passwords;
+        let ScramChallenge { scram, password, client, username, previous, .. } = challenged;
+        let verifier = previous.as_ref().or_else(|| scram_verifier(&password));
         // Verify first, so that unknown usernames take the same time.
-        let proof = challenged.verify(data);
-        let Some(known) = known else {
+        let proof = match verifier {
+            Some(verifier) => scram.verify(data, verifier.stored_key(), verifier.server_key()),
+            None => scram.verify(data, &[0; 32], &[0; 32]),
+        };
+        let (Some(known), Some(username)) = (password.known.clone(), username) else {
             authentications.unknown.inc();
             return Err(not_authorized("unknown username"));
         };
@@ -143,10 +157,18 @@ impl MqttConnection {
             authentications.wrong.inc();
             not_authorized(text)
         };
-        if matches!(known.verifier, Verifier::Mosquitto(_)) {
+        let Some(verifier) = scram_verifier(&password) else {
             return Err(wrong(
                 "the password is a Mosquitto hash, which SCRAM-SHA-256 cannot use; set the password again",
             ));
+        };
+        if previous.is_some() {
+            if proof.is_some() {
+                return Err(wrong("wrong password; the client still uses the previous password"));
+            }
+            passwords.replaced.record_updated(&client, known.fingerprint);
+            self.server.metrics.limits.guesses.inc();
+            return Err(not_authorized("too many wrong passwords; try again"));
         }
         // An accepted client cannot change its identity, because the registry indexes it by that identity.
         let principal = self.accepted.as_ref().map(|accepted| &accepted.registered.entry().principal);
@@ -154,16 +176,11 @@ impl MqttConnection {
         if own.is_some_and(|own| own != Some(known.fingerprint)) {
             return Err(wrong("re-authentication must use the session's password"));
         }
-        let address = self.address().ok_or_else(|| not_authorized("admission is already in progress"))?;
-        let network = network(address.ip());
-        let outcome = self.server.access.passwords.record_scram_result(
-            known.fingerprint,
-            proof.is_some(),
-            network,
-            now.boot,
-        );
+        let outcome =
+            passwords.record_scram_result(known.fingerprint, proof.is_some(), client.network, now.boot);
         // Use one reason code for all failures, so as not to reveal which usernames exist.
         login::count_outcome(&self.server, outcome).map_err(|rejection| not_authorized(&rejection.text))?;
+        passwords.replaced.record_verified(username, known.fingerprint, verifier);
         if let Some(principal) = principal {
             self.server.access.usage.record(principal, now.boot);
         }
@@ -223,15 +240,10 @@ impl MqttConnection {
     }
 }
 
-impl ScramChallenge {
-    /// Returns the server-final message if the client's proof is valid.
-    fn verify(self, last: &[u8]) -> Option<Bytes> {
-        let dummy_key = [0; 32];
-        let (stored_key, server_key) = match self.password.known.as_ref().map(|known| &known.verifier) {
-            Some(Verifier::Scram(scram)) => (scram.stored_key(), scram.server_key()),
-            Some(Verifier::Mosquitto(_)) | None => (&dummy_key, &dummy_key),
-        };
-        self.scram.verify(last, stored_key, server_key)
+fn scram_verifier(password: &PasswordLookupResult) -> Option<&ScramVerifier> {
+    match &password.known.as_ref()?.verifier {
+        Verifier::Scram(scram) => Some(scram),
+        Verifier::Mosquitto(_) => None,
     }
 }
 
@@ -243,13 +255,14 @@ fn not_authorized(text: &str) -> ConnectRejection {
 async fn look_up(
     access: Arc<AccessControl>,
     default_tenant: DefaultTenant,
+    client: ScramClient,
     data: Bytes,
 ) -> Result<ScramChallenge, ConnectRejection> {
     let first = ClientFirstMessage::parse(&data).ok_or_else(|| not_authorized("malformed message"))?;
-    let password = match parse_username(&access, default_tenant, &first.username).await {
+    let (name, now) = (parse_username(&access, default_tenant, &first.username).await, clock::now().boot);
+    let password = match &name {
         Some((tenant, username)) => {
-            let found = access.lookups.find_password(&tenant, &username, clock::now().boot).await;
-            found.map_err(login::lookup_failure)?
+            access.lookups.find_password(tenant, username, now).await.map_err(login::lookup_failure)?
         }
         None => Arc::new(PasswordLookupResult::for_invalid_username(&first.username)),
     };
@@ -257,9 +270,16 @@ async fn look_up(
     let no_nonce = |_| ConnectRejection::new(ReasonCode::UnspecifiedError, "cannot generate a nonce");
     rand::fill(&mut nonce).map_err(no_nonce)?;
     let nonce = STANDARD.encode(nonce);
-    let (scram, challenge) =
-        scram::ScramExchange::challenge(&first, &nonce, &password.salt, password.iterations);
-    Ok(ScramChallenge { scram, challenge, password })
+    let username = name.map(|(tenant, username)| Password::look_up_key(&tenant, &username));
+    let previous = username.zip(password.known.as_ref()).and_then(|(username, current)| {
+        access.passwords.previous_to_check(&client, username, current.fingerprint, now)
+    });
+    let (salt, iterations) = match &previous {
+        Some(previous) => (previous.salt(), previous.iterations()),
+        None => (&password.salt[..], password.iterations),
+    };
+    let (scram, challenge) = scram::ScramExchange::challenge(&first, &nonce, salt, iterations);
+    Ok(ScramChallenge { scram, challenge, password, client, username, previous })
 }
 
 /// Parses `tenant/username`, or a bare username in the default tenant. Returns `None` if the name is invalid.

@@ -34,7 +34,11 @@ fn text(text: &str) -> Vec<u8> {
 
 /// Builds a CONNECT with client ID `a`.
 fn connect_by(method: &str, data: &str) -> Vec<u8> {
-    packet(0x10, &[&b"\0\x04MQTT\x05\x02\0\x3c"[..], &properties(method, data), &text("a")].concat())
+    connect_as("a", method, data)
+}
+
+fn connect_as(client_id: &str, method: &str, data: &str) -> Vec<u8> {
+    packet(0x10, &[&b"\0\x04MQTT\x05\x02\0\x3c"[..], &properties(method, data), &text(client_id)].concat())
 }
 
 fn connect(data: &str) -> Vec<u8> {
@@ -53,8 +57,12 @@ async fn refused(broker: &TestBroker, connect: &[u8]) -> u8 {
 
 /// Runs a full exchange with this client key, and returns the CONNACK reason code.
 async fn log_in(broker: &TestBroker, username: &str, client_key: [u8; 32]) -> u8 {
+    log_in_as(broker, "a", username, client_key).await
+}
+
+async fn log_in_as(broker: &TestBroker, client_id: &str, username: &str, client_key: [u8; 32]) -> u8 {
     let mut client = broker.socket().await;
-    client.send(&connect(&format!("n,,n={username},r=x"))).await;
+    client.send(&connect_as(client_id, SCRAM, &format!("n,,n={username},r=x"))).await;
     let (first, body) = client.receive().await.expect("a challenge");
     assert_eq!(first, 0xf0, "AUTH");
     let start = body.windows(2).position(|two| two == b"r=").expect("a nonce");
@@ -73,20 +81,25 @@ async fn log_in(broker: &TestBroker, username: &str, client_key: [u8; 32]) -> u8
 /// Starts a node that has cached the password of `pump` and cannot look up others.
 fn broker(limits: Limits) -> TestBroker {
     let broker = TestBroker::new(limits, [setting("client_certificate", "optional")]);
+    set_password(&broker, RIGHT, 1);
+    broker
+}
+
+/// Sets the password of `pump`. Each `version` has its own salt and fingerprint.
+fn set_password(broker: &TestBroker, client_key: [u8; 32], version: u8) {
     let mut stored_key = [0; 32];
-    stored_key.copy_from_slice(digest(&SHA256, &RIGHT).as_ref());
-    let (salt, iterations) = (vec![1; 16], 4_096);
+    stored_key.copy_from_slice(digest(&SHA256, &client_key).as_ref());
+    let (salt, iterations) = (vec![version; 16], 4_096);
     let known = StoredPassword {
         tenant: TenantName::default(),
         device: "pump-7".parse().expect("a name"),
-        fingerprint: Fingerprint([1; 32]),
+        fingerprint: Fingerprint([version; 32]),
         verifier: Verifier::new(salt.clone(), iterations, stored_key, [2; 32]).expect("in range"),
         client_id: None,
     };
     let found = PasswordLookupResult { salt, iterations, known: Some(known) };
     let username = "pump".parse().expect("a username");
     broker.node.access.lookups.insert_password(&TenantName::default(), &username, found);
-    broker
 }
 
 /// Returns the device, client ID and cause of each rejection, oldest first.
@@ -183,4 +196,46 @@ async fn the_connect_timeout_ends_an_exchange() {
     assert!(took >= Duration::from_millis(200) && took < Duration::from_secs(2), "{took:?}");
     let late = (String::new(), "a".to_owned(), "not authenticated within 200 ms".to_owned());
     assert_eq!(rejections(&broker), [late]);
+}
+
+/// Starts a node on which the password `RIGHT` was in use, and has been replaced by `new`.
+async fn broker_after_password_change(new: [u8; 32]) -> TestBroker {
+    let broker = broker(Limits::default());
+    assert_eq!(log_in(&broker, "pump", RIGHT).await, 0);
+    set_password(&broker, new, 2);
+    broker
+}
+
+#[tokio::test]
+async fn devices_that_retry_the_previous_password_do_not_lock_out_an_updated_one() {
+    let new = [9; 32];
+    let broker = broker_after_password_change(new).await;
+    for attempt in 0..100 {
+        assert_eq!(log_in_as(&broker, &format!("device-{}", attempt % 20), "pump", RIGHT).await, 0x87);
+    }
+    assert!(rejections(&broker).last().is_some_and(|last| last.2.ends_with("the previous password")));
+    assert_eq!(
+        log_in_as(&broker, "device-3", "pump", new).await,
+        0x87,
+        "the previous password is checked first"
+    );
+    assert_eq!(log_in_as(&broker, "device-4", "pump", RIGHT).await, 0x87);
+    assert_eq!(log_in_as(&broker, "device-3", "pump", new).await, 0);
+    assert_eq!(
+        log_in_as(&broker, "device-4", "pump", new).await,
+        0,
+        "the node has verified the new password"
+    );
+    assert_eq!(log_in_as(&broker, "device-5", "pump", RIGHT).await, 0x87);
+}
+
+#[tokio::test]
+async fn guessing_is_throttled_after_a_password_change() {
+    let broker = broker_after_password_change([200; 32]).await;
+    for guess in 10..110 {
+        assert_eq!(log_in_as(&broker, &format!("guesser-{}", guess % 5), "pump", [guess; 32]).await, 0x87);
+    }
+    // The penalties after ten guesses add up to more than a test may take.
+    let checked = broker.node.metrics.authentications.wrong.get();
+    assert!((6..=10).contains(&checked), "{checked} guesses were checked");
 }

@@ -1,0 +1,67 @@
+//! Recognizes SCRAM clients that retry a replaced password, so that they do not count as guessing.
+//!
+//! A SCRAM proof reveals nothing about a wrong password. So when an address has used up its free attempts, its
+//! clients are first challenged with the salt of the previous password. That exchange always fails, but it shows
+//! whether the client still has that password. Only the other clients may then try the current one.
+
+use std::hash::{BuildHasher, RandomState};
+use std::net::IpAddr;
+
+use revoq_credentials::{Fingerprint, ScramVerifier};
+use revoq_mqtt::ClientId;
+
+use crate::cache::GenerationalCache;
+
+/// The maximum number of usernames, and of clients, that are remembered.
+const ENTRIES_MAX: usize = 65_536;
+
+/// A client that authenticates with SCRAM.
+#[derive(Clone, Debug, Hash)]
+pub(crate) struct ScramClient {
+    pub(crate) network: IpAddr,
+    pub(crate) client_id: Option<ClientId>,
+}
+
+pub(crate) struct ReplacedPasswords {
+    /// The password that this node last verified with SCRAM, by the lookup key of its username.
+    verified: GenerationalCache<(Fingerprint, ScramVerifier)>,
+    /// The clients that do not have the previous password, by a hash of the client and the current password.
+    updated: GenerationalCache<(), u64>,
+    hasher: RandomState,
+}
+
+impl ReplacedPasswords {
+    pub(super) fn new() -> ReplacedPasswords {
+        ReplacedPasswords {
+            verified: GenerationalCache::new(ENTRIES_MAX),
+            updated: GenerationalCache::new(ENTRIES_MAX),
+            hasher: RandomState::new(),
+        }
+    }
+
+    /// Records that a client has proved a username's password.
+    pub(crate) fn record_verified(
+        &self,
+        username: Fingerprint,
+        password: Fingerprint,
+        verifier: &ScramVerifier,
+    ) {
+        self.verified.insert(username, (password, verifier.clone()));
+    }
+
+    /// Records that a client failed the challenge for the previous password.
+    pub(crate) fn record_updated(&self, client: &ScramClient, current: Fingerprint) {
+        self.updated.insert(self.hasher.hash_one((client, current)), ());
+    }
+
+    /// Returns the previous password of a username, unless the client is known not to have it.
+    pub(super) fn previous(
+        &self,
+        client: &ScramClient,
+        username: Fingerprint,
+        current: Fingerprint,
+    ) -> Option<ScramVerifier> {
+        let (_, verifier) = self.verified.find(&username).filter(|(password, _)| *password != current)?;
+        self.updated.find(&self.hasher.hash_one((client, current))).is_none().then_some(verifier)
+    }
+}
