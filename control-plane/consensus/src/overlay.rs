@@ -3,9 +3,10 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 
 use revoq_rows::{ReadError, Reader, Rows, Write, WriteBuffer};
+use rocksdb::ReadOptions;
 
-use crate::reader::{get_row, scan_rows};
-use crate::store::GroupStore;
+use crate::reader::scan_rows;
+use crate::store::{ColumnFamilyHandle, Db, row_key};
 
 /// Sizes are recorded only for values of at least this many bytes.
 const LARGE_VALUE_BYTES: usize = 256;
@@ -28,19 +29,35 @@ impl Reader for OverlayReader<'_> {
 
 /// Reads the stored rows, without pending writes, and records their sizes.
 pub(crate) struct StoredRowReader<'a> {
-    pub(crate) store: &'a GroupStore,
-    pub(crate) sizes: RefCell<&'a mut StoredValueSizes>,
+    db: &'a Db,
+    family: &'a ColumnFamilyHandle<'a>,
+    options: ReadOptions,
+    sizes: RefCell<&'a mut StoredValueSizes>,
+}
+
+impl<'a> StoredRowReader<'a> {
+    pub(crate) fn new(
+        db: &'a Db,
+        family: &'a ColumnFamilyHandle<'a>,
+        sizes: &'a mut StoredValueSizes,
+    ) -> Self {
+        Self { db, family, options: ReadOptions::default(), sizes: RefCell::new(sizes) }
+    }
 }
 
 impl Reader for StoredRowReader<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        let value = self.store.with_state(|db, family| get_row(db, family, key)).map_err(read_error)?;
+        let value = self
+            .db
+            .get_pinned_cf_opt(self.family, row_key(key), &self.options)
+            .map_err(|error| ReadError(error.into()))?
+            .map(|value| value.to_vec());
         Ok(value.inspect(|value| self.sizes.borrow_mut().record(key, value)))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
-        let rows = self.store.with_state(|db, family| scan_rows(db, family, from, to, limit));
-        let rows = rows.map_err(read_error)?;
+        let rows =
+            scan_rows(self.db, self.family, from, to, limit).map_err(|error| ReadError(error.to_string()))?;
         for (key, value) in &rows {
             self.sizes.borrow_mut().record(key, value);
         }
@@ -69,9 +86,4 @@ impl StoredValueSizes {
             }
         }
     }
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "used as a map_err callback")]
-fn read_error(error: std::io::Error) -> ReadError {
-    ReadError(error.to_string())
 }

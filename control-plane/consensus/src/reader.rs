@@ -150,11 +150,6 @@ impl Reader for StateReader {
     }
 }
 
-/// Reads the current value of the machine's row `key`.
-pub(crate) fn get_row(db: &Db, family: &ColumnFamilyHandle<'_>, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-    db.get_cf(family, row_key(key)).map_err(io_error)
-}
-
 /// Reads up to `limit` current rows of the machine in `from..to`.
 pub(crate) fn scan_rows(
     db: &Db,

@@ -1,5 +1,5 @@
 //! openraft's state machine interface, implemented on RocksDB. Entries are applied in batches.
-use std::cell::RefCell;
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -213,11 +213,11 @@ impl<M: Machine> StateMachine<M> {
         command: &OpaquePayload,
         work: &mut ApplyBatch<M::Event>,
     ) -> io::Result<Bytes> {
-        let stored =
-            StoredRowReader { store: &self.shared_state.store, sizes: RefCell::new(&mut work.sizes) };
-        let reader = OverlayReader { pending: &work.pending, stored };
-        let applied =
-            self.machine.apply(&reader, index, &command.0).map_err(|e| io::Error::other(e.to_string()))?;
+        let applied = self.shared_state.store.with_state(|db, family| {
+            let stored = StoredRowReader::new(db, family, &mut work.sizes);
+            let reader = OverlayReader { pending: &work.pending, stored };
+            self.machine.apply(&reader, index, &command.0).map_err(|e| io::Error::other(e.to_string()))
+        })?;
         self.state_meta.digest =
             digest::advance(&self.state_meta.digest, index, &applied.writes, applied.change.as_deref());
         let written = applied.writes.iter().map(|write| match write {

@@ -101,7 +101,7 @@ impl<'a> LogEntryTransaction<'a> {
     }
 
     pub(crate) fn row<T: for<'b> Decode<'b, ()>>(&self, key: &[u8]) -> Result<Option<T>, ReadError> {
-        self.get(key)?.map(|bytes| decode_row(key, &bytes)).transpose()
+        self.pending.get_borrowed(key, self.reader)?.map(|bytes| decode_row(key, &bytes)).transpose()
     }
 
     pub(crate) fn exists(&self, key: &[u8]) -> Result<bool, ReadError> {
@@ -121,7 +121,7 @@ impl<'a> LogEntryTransaction<'a> {
     pub(crate) fn put<T: Encode<()>>(&mut self, key: Vec<u8>, value: &T) {
         self.buffer.clear();
         minicbor::encode(value, &mut self.buffer).expect("writing to memory does not fail");
-        self.pending.put(key, self.buffer.clone());
+        self.pending.put_copy(key, &self.buffer);
     }
 
     /// Writes a row that is not encoded as CBOR.

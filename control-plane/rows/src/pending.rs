@@ -1,5 +1,6 @@
 //! A write buffer that overlays a store.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Bound;
@@ -42,6 +43,14 @@ impl WriteBuffer {
         self.rows.insert(key, BufferedChange::Put(value));
     }
 
+    /// Like [`WriteBuffer::put`], but copies the value, into the memory of a pending value if there is one.
+    pub fn put_copy(&mut self, key: Vec<u8>, value: &[u8]) {
+        match self.rows.entry(key).or_insert(BufferedChange::Delete) {
+            BufferedChange::Put(pending) => value.clone_into(pending),
+            change => *change = BufferedChange::Put(value.to_vec()),
+        }
+    }
+
     /// Deletes a key.
     pub fn delete(&mut self, key: Vec<u8>) {
         self.rows.insert(key, BufferedChange::Delete);
@@ -78,9 +87,17 @@ impl WriteBuffer {
     /// # Errors
     /// Fails if reading from `store` fails.
     pub fn get(&self, key: &[u8], store: &dyn Reader) -> Result<Option<Vec<u8>>, ReadError> {
+        Ok(self.get_borrowed(key, store)?.map(Cow::into_owned))
+    }
+
+    /// Like [`WriteBuffer::get`], but does not copy a pending value.
+    ///
+    /// # Errors
+    /// Fails if reading from `store` fails.
+    pub fn get_borrowed(&self, key: &[u8], store: &dyn Reader) -> Result<Option<Cow<'_, [u8]>>, ReadError> {
         match self.rows.get(key) {
-            Some(change) => Ok(change.value().cloned()),
-            None => store.get(key),
+            Some(change) => Ok(change.value().map(Cow::from)),
+            None => Ok(store.get(key)?.map(Cow::from)),
         }
     }
 
