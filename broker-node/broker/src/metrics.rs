@@ -169,6 +169,8 @@ pub(crate) struct LimitCounters {
     pub(crate) log_message_size: Counter,
     /// The times that live messages overtook the retained messages of a new subscription.
     pub(crate) retained_order: Counter,
+    /// The times that reading from a client was paused, because too many packets wait for storage.
+    pub(crate) pending_packets: Counter,
 }
 
 /// A family of counters with one label.
@@ -394,6 +396,7 @@ impl LimitCounters {
             log_quota: limits.of("log_quota"),
             log_message_size: limits.of("log_message_size"),
             retained_order: limits.of("retained_order"),
+            pending_packets: limits.of("pending_packets"),
         }
     }
 }

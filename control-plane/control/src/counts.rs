@@ -63,6 +63,8 @@ pub(crate) enum LimitKind {
     Pages,
     /// Reads of the message log that waited for memory.
     Responses,
+    /// Past states of the message log that were released to make room for others.
+    RetainedStates,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -139,6 +141,7 @@ impl ReplicaCounters {
             LimitKind::Followers => "followers",
             LimitKind::Pages => "pages",
             LimitKind::Responses => "responses",
+            LimitKind::RetainedStates => "retained_states",
         };
         if times > 0 {
             self.named_limit(name, u64::try_from(times).unwrap_or(u64::MAX));

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
-use revoq_mqtt::{Packet, PacketId, Publish, QoS, ReasonCode, Version};
+use revoq_mqtt::{
+    Packet, PacketId, Publish, QoS, ReasonCode, Subscribe, SubscribeOptions, Subscription, UserProperties,
+    Version,
+};
 use revoq_proto::{GRPC_PAGE_MAX, v1};
 use revoq_tests::{
     DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, UnpackedRelease,
@@ -297,6 +300,54 @@ async fn expect_session_moves(
             present && receive_unacknowledged(&mut client).await?.payload.len() == MIB,
             "{name} on node {n}"
         );
+    }
+    Ok(())
+}
+
+/// One read of the message log covers 1,001 filters.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_subscribe_with_more_filters_than_one_read_covers_gets_every_retained_message() -> Result<()> {
+    let fleet = ProcessFleet::start(plan(1, 1)).await?;
+    let mut client = fleet.connect(0, &fleet.issue("device").await?, "controller").await?;
+    let topics = [0, 1_000, 1_001, 2_002].map(|number| format!("state/{number}"));
+    for topic in &topics {
+        retain(&mut client, topic, topic).await?;
+    }
+    let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..Default::default() };
+    let subscription = |number| Ok(Subscription { filter: format!("state/{number}").parse()?, options });
+    let subscribe = Subscribe {
+        packet_id: PacketId::new(7).context("an identifier")?,
+        subscription_id: None,
+        user_properties: UserProperties::default(),
+        subscriptions: (0..2_003).map(subscription).collect::<Result<_>>()?,
+    };
+    client.send(&Packet::Subscribe(subscribe)).await?;
+    ensure!(matches!(client.receive().await?, Packet::SubAck(_)));
+    for topic in topics {
+        ensure!(next(&mut client).await? == topic);
+    }
+    Ok(())
+}
+
+/// One command holds 256 KiB of copies.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn in_flight_messages_that_need_several_commands_are_all_resent() -> Result<()> {
+    let fleet = ProcessFleet::start(plan(1, 2)).await?;
+    let device = fleet.issue("device").await?;
+    let mut publisher = fleet.connect(0, &device, "publisher").await?;
+    for (number, size) in [100_000, 100_000, 100_000, 300_000, 100_000].into_iter().enumerate() {
+        publish_retained(&mut publisher, &format!("large/{number}"), size).await?;
+    }
+    let (mut client, _) = connect_persistent(&fleet, 0, &device, "reader").await?;
+    client.subscribe("large/+").await?;
+    let mut unacknowledged = Vec::new();
+    for _ in 0..5 {
+        let Packet::Publish(publish) = client.receive().await? else { bail!("expected PUBLISH") };
+        unacknowledged.push(Packet::Publish(Publish { dup: true, ..publish }));
+    }
+    let (mut client, _) = connect_persistent(&fleet, 1, &device, "reader").await?;
+    for expected in unacknowledged {
+        ensure!(client.receive().await? == expected, "a message was not resent as it was sent");
     }
     Ok(())
 }

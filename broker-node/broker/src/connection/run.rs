@@ -196,7 +196,11 @@ impl MqttConnection {
     }
 
     pub(super) fn poll_read(&mut self, cx: &mut Context<'_>, now: ClockReading) -> io::Result<MadeProgress> {
-        self.was_backpressured = self.is_backpressured();
+        let is_backpressured = self.is_backpressured();
+        if is_backpressured && !self.was_backpressured {
+            self.server.metrics.limits.pending_packets.inc();
+        }
+        self.was_backpressured = is_backpressured;
         if self.was_backpressured || !self.session.wants_bytes() {
             return Ok(false);
         }

@@ -13,6 +13,7 @@ mod calls;
 mod hosting;
 mod leader;
 mod machine;
+mod pinned;
 mod service;
 mod snapshots;
 mod workers;

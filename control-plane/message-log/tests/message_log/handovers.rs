@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use revoq_message_log::leader::LogLeader;
 use revoq_message_log::{
-    ClaimCommand, DetachCommand, FrameDecoder, LeaderToNode, LogCommand, Outcome, Position, PublishCommand,
-    UpgradeRule, WillDecision, query,
+    ClaimCommand, DetachCommand, Effect, FrameDecoder, LeaderToNode, LogCommand, Outcome, Position,
+    PublishCommand, TAKEOVERS_MAX, Takeover, UpgradeRule, WillDecision, query,
 };
 use revoq_mqtt::QoS;
 
@@ -257,4 +257,41 @@ fn a_retransmission_is_not_stored_again_while_a_clean_start_takes_over() {
     log.claim(B, ClaimCommand { clean_start: true, ..claim("c") });
     log.send(A, &[publish(1), publish(2)]);
     assert_eq!(log.read(&subscriber), "first second");
+}
+
+#[test]
+fn more_takeovers_than_fit_in_one_command_all_time_out() {
+    let (mut leader, count) = (TestLeader::with_ordering(), 2 * TAKEOVERS_MAX as u64 + 1);
+    let will_bytes = message("w", QoS::AtLeastOnce, false, "gone");
+    for node in [A, B] {
+        for number in 1..=count {
+            let id = format!("c{number}");
+            let claim = if node == A {
+                ClaimCommand { will: will(&will_bytes, 0), ..claim(&id) }
+            } else {
+                claim(&id)
+            };
+            leader.apply_node_command(node, number, LogCommand::Claim(claim));
+        }
+    }
+    let fired =
+        |leader: &TestLeader| query::pending_wills(&leader.log.store, Position::START).expect("a read").len();
+    assert_eq!(fired(&leader), 0);
+    leader.run_until(260);
+    assert_eq!(fired(&leader) as u64, count);
+}
+
+#[test]
+fn a_command_with_too_many_takeovers_is_rejected() {
+    let mut log = ordered_log();
+    let first = log.claim(A, claim("c"));
+    let entry = log.entry(&[(Some(B), 1, &encoded(&[LogCommand::Claim(claim("c"))]))]);
+    let key = log.apply(&entry).into_iter().find_map(|effect| match effect {
+        Effect::HandoverPending(client) => Some(client),
+        _ => None,
+    });
+    let takeover = Takeover { client: key.expect("a takeover"), claim: first.claim };
+    for (count, outcome) in [(TAKEOVERS_MAX, Outcome::Done), (TAKEOVERS_MAX + 1, Outcome::Unknown)] {
+        assert_eq!(log.apply_as_leader(LogCommand::EndTakeovers(vec![takeover.clone(); count])), outcome);
+    }
 }

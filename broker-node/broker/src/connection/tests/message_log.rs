@@ -484,3 +484,17 @@ async fn keep_alive_does_not_expire_during_log_backpressure() {
     replica.block_commits(false);
     assert_eq!(one.receive().await, Some((0xd0, vec![])));
 }
+
+#[tokio::test]
+async fn reading_pauses_while_too_many_packets_are_pending_and_then_resumes() {
+    let replica = InMemoryReplica::start().await;
+    let broker = node(&replica);
+    let mut client = broker.tcp("one").await;
+    replica.block_commits(true);
+    for _ in 0..1_500 {
+        client.publish_retained("a", b"1").await;
+    }
+    broker.until("the pause", |node| node.metrics.limits.pending_packets.get() > 0).await;
+    replica.block_commits(false);
+    broker.until("the remaining packets", |node| node.metrics.published.get() == 1_500).await;
+}

@@ -13,12 +13,14 @@ use revoq_message_log::{COMMAND_BYTES_MAX, Position};
 use revoq_proto::GRPC_PAGE_MAX;
 use revoq_proto::v1::messages_server::{Messages as Service, MessagesServer};
 use revoq_proto::v1::{self, MessagesFrame};
+use tokio::time::Instant;
 use tokio_stream::Stream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::MessageLogHost;
 use crate::access::{AuthenticatedCaller, caller};
+use crate::counts::{LimitKind, ReplicaCounters};
 use crate::error::Error;
 use crate::plane::ControlPlane;
 use budget::{HoldUntilSent, ResponseBudget};
@@ -31,6 +33,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct MessagesService {
     messages: Arc<MessageLogHost>,
     budget: ResponseBudget,
+    counts: ReplicaCounters,
     statistics: Arc<OfflineSessionStatistics>,
 }
 
@@ -40,6 +43,7 @@ impl MessagesService {
         let service = MessagesService {
             messages: Arc::clone(&plane.messages),
             budget: ResponseBudget::new(plane.memory.responses(), plane.counts().clone()),
+            counts: plane.counts().clone(),
             statistics: Arc::default(),
         };
         let server = MessagesServer::new(service);
@@ -97,7 +101,8 @@ impl Service for MessagesService {
         let (node, request) = (node(&request)?, request.into_inner());
         let (group, snapshots) = (self.messages.serving()?, self.messages.snapshots()?);
         let is_current = request.is_current;
-        let reader = if let Some(pinned) = snapshots.get(Position(request.at).index()) {
+        let reader = if let Some(pinned) = snapshots.pinned.get(Instant::now(), Position(request.at).index())
+        {
             pinned
         } else {
             if is_current {
@@ -110,10 +115,10 @@ impl Service for MessagesService {
         let (state, further) = (Arc::clone(&reader), request.further_filters.len());
         let response = self.budget.respond(node, move || replies::retained(&state, &request)).await?;
         let reply = response.get_ref();
-        if is_current
-            && (reply.further.len() < further || !reply.further.last().unwrap_or(reply).next.is_empty())
-        {
-            snapshots.pin(reader);
+        let has_more =
+            reply.further.len() < further || !reply.further.last().unwrap_or(reply).next.is_empty();
+        if is_current && has_more && snapshots.pinned.pin(Instant::now(), reader.applied(), reader) {
+            self.counts.limit(LimitKind::RetainedStates, 1);
         }
         Ok(response)
     }
