@@ -152,7 +152,7 @@ impl Broker {
             let (node, stop) = (self.node.clone(), self.stop.clone());
             tokio::spawn(http::serve(socket, node, stop));
         }
-        let listeners = self.node.listeners(config, secret)?;
+        let listeners = self.node.listeners(config, secret);
         for (listener, socket) in sockets.mqtt {
             listeners.serve(&listener, socket)?;
         }

@@ -34,6 +34,8 @@ mod transport;
 mod watch;
 
 pub use broker::{Broker, NotReady};
-pub use config::{Config, Drain, IdentityFiles, Limits, Listener, ListenerKind, Passphrase, TopicToken};
+pub use config::{
+    Config, Drain, IdentityFiles, Limits, Listener, ListenerKind, Passphrase, TopicToken, TrustedProxies,
+};
 pub use error::Error;
 pub use watch::Sweep;

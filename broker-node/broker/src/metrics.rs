@@ -92,6 +92,8 @@ pub(crate) struct HandshakeCounters {
     pub(crate) failed: Counter,
     pub(crate) timed_out: Counter,
     pub(crate) not_tls: Counter,
+    /// TLS handshakes that failed, but were recognized as health checks.
+    pub(crate) health_check: Counter,
     /// HTTP requests that are not a WebSocket upgrade, or whose upgrade was rejected.
     pub(crate) no_websocket: Counter,
     /// A missing or invalid PROXY protocol header.
@@ -223,7 +225,7 @@ impl Metrics {
         let faults =
             b.counters("session_faults", "Sessions ended by a protocol error or limit, by reason", "reason");
         let handshake_failures =
-            b.counters("handshake_failures", "TLS handshakes that failed, by cause", "cause");
+            b.counters("handshake_failures", "Handshakes that failed, by cause", "cause");
         let limits = b.counters("limit_refusals", "Times that a limit was hit", "limit");
         let denials = b.counters("policy_denials", "Actions denied by a policy", "action");
         let mesh = MeshMetrics::new(&mut b);
@@ -317,6 +319,7 @@ impl HandshakeCounters {
             failed: results.of("failed"),
             timed_out: results.of("timed_out"),
             not_tls: results.of("not_tls"),
+            health_check: results.of("health_check"),
             no_websocket: results.of("no_websocket"),
             no_proxy_header: results.of("no_proxy_header"),
             quic: results.of("quic"),

@@ -14,7 +14,7 @@ use crate::access::{
 use crate::clock::{self, duration_millis};
 use crate::config::{Config, Limits};
 use crate::connection::MqttServer;
-use crate::error::Error;
+
 use crate::listeners::{ListenerStarter, quic};
 use crate::messages::log_client::{self, LogClient};
 use crate::messages::mesh::Mesh;
@@ -93,7 +93,7 @@ impl NodeComponents {
         let algorithms = provider().signature_verification_algorithms;
         let trust = Arc::new(ClientTrustStore::new(algorithms, limits.identities_cached_max));
         let server = MqttServer {
-            limiter: ConnectionLimiter::new(&limits, metrics.clone()),
+            limiter: ConnectionLimiter::new(&limits, access.refusals.clone(), metrics.clone()),
             handshaker: ClientHandshakeContext {
                 timeout: limits.handshake_timeout,
                 packet_size_max: limits.packet_size_max,
@@ -141,7 +141,7 @@ impl NodeComponents {
         &self,
         config: &Config,
         quic_secret: quic::StatelessResetSecret,
-    ) -> Result<ListenerStarter, Error> {
+    ) -> ListenerStarter {
         let tls = self.tls(config.tls_record_size_max);
         ListenerStarter::new(config, self.server.clone(), tls, self.unopened.clone(), quic_secret)
     }

@@ -22,7 +22,7 @@ pub use backlog::QueuedMemoryTracker;
 pub use config::Config;
 pub use error::Error;
 pub use maps::map_will;
-pub use outbound::{DeliveryProgress, LimitCounters};
+pub use outbound::{DeliveryProgress, LimitCounters, PacketCount};
 pub use output::{
     AcceptOptions, AdmissionDecision, AuthenticationRequest, AuthenticationResponse, CloseCause, CloseReason,
     ConnectRequest, SessionOutput,

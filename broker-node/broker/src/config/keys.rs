@@ -143,6 +143,16 @@ const KEYS: &[ConfigKey] = &[
     key!(ws_path, url_path, "URL path for WebSocket connections [default: /mqtt]"),
     key!(ws_origins, origins, "Allowed WebSocket Origin headers, separated by commas [default: all]"),
     key!(
+        trusted_proxies,
+        parse,
+        "Networks of proxies whose Forwarded and X-Forwarded-For headers are used, separated by commas [default: none]"
+    ),
+    key!(
+        wss_request_certificate,
+        boolean,
+        "Request optional client certificates on wss listeners; browsers need false [default: true]"
+    ),
+    key!(
         proxy_protocol,
         boolean,
         "Require a PROXY protocol header on each connection: true or false [default: false]"

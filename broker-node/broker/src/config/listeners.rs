@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::str::FromStr;
 
-use super::{Config, TopicToken};
+use super::{Config, TopicToken, TrustedProxies};
 use crate::error::Error;
 
 /// The transport protocol of a listener.
@@ -98,6 +98,11 @@ pub struct Listener {
     /// With `topic_token`: clients with a certificate need a token too, and a client may publish only under
     /// its own token.
     pub topic_token_required: bool,
+    /// Secure kinds only: whether clients are asked for a certificate while `client_certificate` is `optional`.
+    /// Defaults to [`Config::wss_request_certificate`] for secure WebSocket, and to true otherwise.
+    pub request_certificate: Option<bool>,
+    /// WebSocket only: the proxies whose headers name the client. Defaults to [`Config::trusted_proxies`].
+    pub trusted_proxies: Option<TrustedProxies>,
 }
 
 impl Listener {
@@ -113,6 +118,8 @@ impl Listener {
             multi_stream: None,
             topic_token: None,
             topic_token_required: false,
+            request_certificate: None,
+            trusted_proxies: None,
         }
     }
 }

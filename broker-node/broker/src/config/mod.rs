@@ -10,6 +10,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod topic_token;
+mod trusted_proxies;
 mod values;
 
 use std::net::SocketAddr;
@@ -25,6 +26,7 @@ pub use listeners::{Listener, ListenerKind};
 pub use passphrase::Passphrase;
 pub use topic_token::TopicToken;
 pub(crate) use topic_token::TopicTokenRestriction;
+pub use trusted_proxies::TrustedProxies;
 pub(crate) use values::with_port;
 
 /// The configuration of a broker node.
@@ -65,6 +67,11 @@ pub struct Config {
     /// The allowed values of the `Origin` header. Empty, the default, allows all. Clients that send no
     /// `Origin` are not browsers, and are always allowed.
     pub ws_origins: Vec<String>,
+    /// The proxies whose `Forwarded` and `X-Forwarded-For` headers name a WebSocket client. None by default.
+    pub trusted_proxies: TrustedProxies,
+    /// Whether secure WebSocket listeners request a client certificate while it is optional. Browsers need
+    /// `false`. Default: true.
+    pub wss_request_certificate: bool,
     /// Whether each connection starts with a PROXY protocol header, version 1 or 2. Does not apply to QUIC.
     /// Default: false.
     pub proxy_protocol: bool,
@@ -129,9 +136,8 @@ pub struct Limits {
     /// The maximum new connections per second from one IPv4 address or IPv6 /64. Further ones are closed
     /// before the handshake.
     pub connect_rate_per_address_max: Option<u32>,
-    /// The maximum concurrent TLS handshakes, including those that have not received a byte yet. Further ones
-    /// are closed immediately. The default is high enough that a thousand stalled handshakes do not block
-    /// other clients.
+    /// The maximum concurrent handshakes, including those that have not received a byte yet. At the limit, the
+    /// least advanced handshake is dropped.
     pub handshakes_max: usize,
     /// The time limit from accepting a connection to the end of the TLS handshake.
     pub handshake_timeout: Duration,
@@ -181,7 +187,7 @@ impl Default for Limits {
             connect_rate_max: None,
             connect_rate_per_address_max: None,
             handshakes_max: 8192,
-            handshake_timeout: Duration::from_secs(10),
+            handshake_timeout: Duration::from_secs(60),
             connect_timeout: Duration::from_secs(10),
             packet_size_max: 1024 * 1024,
             mailbox_messages_max: 100_000,
@@ -234,6 +240,8 @@ impl Default for Config {
             listeners: Vec::new(),
             ws_path: "/mqtt".to_owned(),
             ws_origins: Vec::new(),
+            trusted_proxies: TrustedProxies::default(),
+            wss_request_certificate: true,
             proxy_protocol: false,
             http_listen: Some(everywhere(7480)),
             tls_certificate: Vec::new(),

@@ -15,7 +15,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use revoq_credentials::{DeviceName, Fingerprint, Password, ScramVerifier, TenantName, Username, Verifier};
 use revoq_mqtt::{ClientId, ReasonCode};
-use revoq_session::{AuthenticationRequest, AuthenticationResponse, CloseCause, Error};
+use revoq_session::{AuthenticationRequest, AuthenticationResponse, CloseCause};
 
 use super::admission::{ConnectRejection, principal};
 use super::{MqttConnection, login};
@@ -206,16 +206,8 @@ impl MqttConnection {
 
     /// Reports to the operator a client that was rejected before admission, or that failed to
     /// re-authenticate.
-    pub(super) fn record_authentication_failure(&mut self, cause: &CloseCause) {
-        let is_in_progress = self.peer_info.is_some() && self.authentication.is_some();
-        let text = match cause {
-            CloseCause::Refused(reason) => reason.name().to_owned(),
-            CloseCause::Failed(error @ (Error::NotAuthenticated(_) | Error::AuthenticationTimeout(_))) => {
-                error.to_string()
-            }
-            CloseCause::Failed(error) if is_in_progress => error.to_string(),
-            _ => return,
-        };
+    pub(super) fn record_early_close(&mut self, cause: &CloseCause) {
+        let Some(text) = self.rejection_cause(cause) else { return };
         // A client that was rejected by admission has already been reported.
         let Some(address) = self.address() else { return };
         let Some(authentication) = self.authentication.take() else {

@@ -32,7 +32,7 @@ impl MqttConnection {
             ConnectionEvent::Connect(_) | ConnectionEvent::FirstTopic(_) => None,
         };
         if let Some(reason) = &reason {
-            self.record_authentication_failure(&reason.cause);
+            self.record_early_close(&reason.cause);
         }
         match reason.as_ref().map(|reason| &reason.cause) {
             Some(CloseCause::Failed(fault)) => _ = self.server.metrics.faults(fault.reason_code()).inc(),
@@ -113,7 +113,7 @@ impl MqttConnection {
         } else {
             self.server.sessions.end(entry, subscriptions, None, Vec::new());
         }
-        self.count_losses();
+        self.update_counters();
     }
 
     /// Writes the remaining bytes, shuts down the write side, and waits for the client to close its side.

@@ -7,6 +7,8 @@ mod close;
 mod effects;
 mod final_input;
 mod login;
+mod pacing;
+mod rejections;
 
 mod responses;
 mod rights;
@@ -17,33 +19,30 @@ mod tests;
 mod topic_token;
 
 use std::future::poll_fn;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
-use revoq_credentials::{DeniedPublishPolicy, DeviceName, TenantName};
-use revoq_mqtt::ClientId;
+use revoq_credentials::DeniedPublishPolicy;
 use revoq_session::{AdmissionDecision, CloseReason, ConnectRequest, Session};
 use tokio::time::Sleep;
 use tokio_util::task::TaskTracker;
 
-use crate::access::{
-    AccessControl, ClientDetails, ConnectionEntry, DisconnectCause, RefusedClient, RegistrationGuard,
-};
+use crate::access::{AccessControl, ClientDetails, ConnectionEntry, DisconnectCause, RegistrationGuard};
 use crate::clock;
 use crate::messages::{ClientSubscriptions, SessionManager};
 use crate::metrics::Metrics;
 use crate::transport::{
-    ClientHandshakeContext, ConnectionLimiter, ConnectionPermit, IncomingConnection, PeerInfo, TopicToken,
-    TransportStream, network,
+    ClientHandshakeContext, ConnectionLimiter, ConnectionPermit, IncomingConnection, OpeningBytes, PeerInfo,
+    TopicToken, TransportStream,
 };
 use admission::{AdmittedClient, admit};
 use authenticate::EnhancedAuthentication;
 use effects::Effects;
 use login::AuthMethod;
+use pacing::WritePacer;
 use responses::DeferredResponse;
 
 /// The state shared by all client connections of a node.
@@ -101,6 +100,9 @@ struct MqttConnection {
     /// Whether part of `unwritten` has been written, in which case the rest must come next.
     is_partially_written: bool,
     needs_flush: bool,
+    pacer: WritePacer,
+    /// The protocol of the first bytes received, if there were any.
+    opening: Option<OpeningBytes>,
     /// Whether a message that needs an acknowledgement was posted to a subscriber.
     has_posted: bool,
     /// Whether this task last yielded to let that subscriber run first.
@@ -209,6 +211,8 @@ impl MqttConnection {
             unwritten: BytesMut::new(),
             is_partially_written: false,
             needs_flush: false,
+            pacer: WritePacer::default(),
+            opening: None,
             has_posted: false,
             has_yielded: false,
             final_input_left: 0,
@@ -218,26 +222,6 @@ impl MqttConnection {
             authentication: None,
             responses: Vec::new(),
             was_backpressured: false,
-        }
-    }
-
-    /// Records a rejected client for the operator. Repeats are only logged at debug level.
-    fn record_rejection(
-        &self,
-        address: SocketAddr,
-        client_id: Option<&ClientId>,
-        cause: &str,
-        device: Option<(TenantName, DeviceName)>,
-    ) {
-        let now = clock::now();
-        let client_id = client_id.map(|id| id.as_str().to_owned()).unwrap_or_default();
-        let refusal =
-            RefusedClient { time: now.millis(), address, device, client_id, cause: cause.to_owned() };
-        let owner = refusal.device_path();
-        if self.server.access.refusals.record(refusal, network(address.ip()), now.boot) {
-            tracing::info!(address = %address.ip(), device = owner, cause, "client rejected");
-        } else {
-            tracing::debug!(%address, device = owner, cause, "client rejected");
         }
     }
 

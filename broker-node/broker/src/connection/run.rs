@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
@@ -21,6 +21,8 @@ use super::{ConnectionEvent, ConnectionTimer, MqttConnection};
 use crate::access::DisconnectCause;
 use crate::clock::{self, ClockReading};
 use crate::messages::ExchangeUpdate;
+use crate::messages::sys_stats::TenantStats;
+use crate::transport::OpeningBytes;
 
 const READ_SIZE: usize = 16 * 1024;
 /// The maximum number of rounds before yielding to other tasks.
@@ -42,19 +44,22 @@ impl MqttConnection {
     /// Drives the connection until it needs a decision or ends.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionEvent> {
         let polled = self.poll_rounds(cx);
-        self.count_losses();
+        self.update_counters();
         self.report_backlog();
         polled
     }
 
-    /// Counts undelivered messages as they occur, because a session may last for months.
-    pub(super) fn count_losses(&mut self) {
+    /// Counts traffic and undelivered messages as they occur, because a session may last for months.
+    pub(super) fn update_counters(&mut self) {
+        if let Some(accepted) = &self.accepted {
+            accepted.subscriptions.stats().count_traffic(self.session.take_traffic());
+        }
         let lost = self.session.take_counters();
         if lost != LimitCounters::default() {
             let metrics = &self.server.metrics;
             metrics.dropped.inc_by(lost.dropped_queue_full);
             if let Some(accepted) = &self.accepted {
-                accepted.subscriptions.count_dropped(lost.dropped_queue_full);
+                TenantStats::add(&accepted.subscriptions.stats().dropped, lost.dropped_queue_full);
             }
             metrics.expired.inc_by(lost.dropped_expired);
             metrics.oversized.inc_by(lost.dropped_too_large);
@@ -117,6 +122,7 @@ impl MqttConnection {
                 }
                 (Err(error), _) => {
                     tracing::debug!(%error, "connection lost");
+                    self.record_read_error(&error);
                     self.session.handle_eof(clock::tick(now));
                 }
                 (Ok(_), Err(error)) => {
@@ -237,6 +243,9 @@ impl MqttConnection {
     fn read_once(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let read = read_once(&mut self.unread, |scratch| self.stream.poll_read(cx, scratch));
         self.count_final_input(&read);
+        if self.opening.is_none() && !self.unread.is_empty() {
+            self.opening = Some(OpeningBytes::of(&self.unread));
+        }
         read
     }
 
@@ -316,18 +325,23 @@ impl MqttConnection {
         }
         loop {
             if self.unwritten.is_empty() {
-                self.unwritten = std::mem::take(self.session.write_buffer());
-                self.is_partially_written = false;
-            }
-            if self.unwritten.is_empty() {
-                break;
+                if self.session.write_buffer().is_empty() {
+                    break;
+                }
+                if self.poll_next_chunk(cx, now)?.is_pending() {
+                    self.pacer.is_congested = true;
+                    return Ok(false);
+                }
             }
             if self.shut_by(clock::now()).is_some() {
                 // The next round reports the reason.
                 return Ok(true);
             }
             match self.stream.poll_write(cx, &self.unwritten) {
-                Poll::Pending => return Ok(false),
+                Poll::Pending => {
+                    self.pacer.is_congested = true;
+                    return Ok(false);
+                }
                 Poll::Ready(Err(error)) => return Err(error),
                 Poll::Ready(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
                 Poll::Ready(Ok(count)) => {
@@ -341,6 +355,22 @@ impl MqttConnection {
             self.needs_flush = false;
         }
         Ok(self.deliver_stored(now))
+    }
+
+    /// Takes the next chunk of the session's output, once the transport has room for it.
+    #[inline]
+    fn poll_next_chunk(&mut self, cx: &mut Context<'_>, now: ClockReading) -> Poll<io::Result<()>> {
+        let size = self.pacer.chunk_size(now.boot);
+        if self.pacer.must_drain(size) {
+            let is_new = self.pacer.set_unsent_max(size);
+            ready!(self.stream.poll_drained(cx, size, is_new))?;
+            self.pacer.drained();
+        }
+        let is_congested = std::mem::take(&mut self.pacer.is_congested);
+        self.unwritten = self.session.take_output(size as usize, is_congested);
+        self.pacer.count(self.unwritten.len());
+        self.is_partially_written = false;
+        Poll::Ready(Ok(()))
     }
 
     /// Returns `true` if the timer fired. The timer is reset only if it would fire after the next deadline.

@@ -20,6 +20,10 @@ impl MqttConnection {
         if self.accepted.is_none() {
             return Ok(false);
         }
+        // The streams share the send window, so a blocked response gets its room before their messages do.
+        if !self.unwritten.is_empty() && self.stream.has_data_streams() {
+            self.poll_write(cx, now).map_err(|_| ConnectionEvent::WriteFailed)?;
+        }
         let Some(mut streams) = self.stream.take_data_streams() else { return Ok(false) };
         let progress = self.serve_streams(cx, now, &mut streams);
         self.stream.put_data_streams(streams);

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use revoq_lease::LeaseState;
-use rustls::ServerConfig;
+
 use socket2::Socket;
 use tokio::net::TcpListener;
 
@@ -20,7 +20,7 @@ use crate::config::{Config, Listener};
 use crate::connection::MqttServer;
 use crate::error::Error;
 use crate::transport::TransportLayers;
-use crate::transport::tls::{AlpnProtocol, ClientTlsAcceptor, ServerCertificate, TlsSetup};
+use crate::transport::tls::{AlpnProtocol, ServerCertificate, TlsSetup};
 use crate::transport::websocket::WebSocketOptions;
 pub(crate) use sockets::ListenerSockets;
 use sockets::{BoundSocket, listen};
@@ -38,21 +38,14 @@ pub(crate) struct ListenerStarter {
     /// The number of sockets that do not yet accept clients.
     unopened: Arc<AtomicUsize>,
     /// Present if any listener uses TLS.
-    tls: Option<TlsAcceptors>,
+    tls: Option<TlsSetup>,
+    wss_request_certificate: bool,
     /// The defaults for WebSocket listeners.
     websocket_defaults: WebSocketOptions,
     proxy_protocol: bool,
     quic_multi_stream: bool,
     quic_streams_max: u32,
     quic_secret: quic::StatelessResetSecret,
-}
-
-/// The TLS configuration for each protocol.
-struct TlsAcceptors {
-    mqtt: ClientTlsAcceptor,
-    http: ClientTlsAcceptor,
-    quic: Arc<ServerConfig>,
-    certificate: Arc<ServerCertificate>,
 }
 
 impl ListenerStarter {
@@ -64,32 +57,37 @@ impl ListenerStarter {
         tls: Option<TlsSetup>,
         unopened: Arc<AtomicUsize>,
         quic_secret: quic::StatelessResetSecret,
-    ) -> Result<ListenerStarter, Error> {
-        Ok(ListenerStarter {
+    ) -> ListenerStarter {
+        ListenerStarter {
             server,
             unopened,
-            tls: tls.map(TlsAcceptors::new).transpose()?,
+            tls,
+            wss_request_certificate: config.wss_request_certificate,
             websocket_defaults: WebSocketOptions {
                 path: config.ws_path.clone(),
                 origins: config.ws_origins.clone(),
+                trusted_proxies: config.trusted_proxies.clone(),
             },
             proxy_protocol: config.proxy_protocol,
             quic_multi_stream: config.quic_multi_stream,
             quic_streams_max: config.limits.quic_streams_max,
             quic_secret,
-        })
+        }
     }
 
     /// Accepts connections from when the node is ready until it stops.
     pub(crate) fn serve(&self, listener: &Listener, socket: BoundSocket) -> Result<(), Error> {
         let (server, unopened, what) =
             (self.server.clone(), self.unopened.clone(), listener.kind.description());
+        let by_default = !listener.kind.is_websocket() || self.wss_request_certificate;
         let tls = self.tls.as_ref().filter(|_| listener.kind.is_secure());
-        let ready = wait_until_ready(server.clone(), tls.map(|tls| tls.certificate.clone()));
+        let tls =
+            tls.map(|tls| tls.requesting_certificate(listener.request_certificate.unwrap_or(by_default)));
+        let ready = wait_until_ready(server.clone(), tls.as_ref().map(|tls| tls.certificate.clone()));
         unopened.fetch_add(1, Ordering::SeqCst);
         match (socket, tls) {
-            (BoundSocket::Tcp(socket), _) => {
-                let layers = self.layers(listener);
+            (BoundSocket::Tcp(socket), tls) => {
+                let layers = self.layers(listener, tls.as_ref())?;
                 self.server.tasks.spawn(async move {
                     let opening = async {
                         ready.await;
@@ -104,7 +102,8 @@ impl ListenerStarter {
             (BoundSocket::Udp(socket), Some(tls)) => {
                 let multi_stream = listener.multi_stream.unwrap_or(self.quic_multi_stream);
                 let data_streams_max = if multi_stream { self.quic_streams_max } else { 0 };
-                let endpoint = quic::endpoint(socket, tls.quic.clone(), data_streams_max, &self.quic_secret)?;
+                let tls = Arc::new(tls.config(AlpnProtocol::Mqtt)?);
+                let endpoint = quic::endpoint(socket, tls, data_streams_max, &self.quic_secret)?;
                 self.server.tasks.spawn(async move {
                     let refuse = quic::refuse_until(&endpoint, ready);
                     if server.access.stopping.run_until_cancelled(refuse).await.is_some() {
@@ -119,31 +118,25 @@ impl ListenerStarter {
         Ok(())
     }
 
-    fn layers(&self, listener: &Listener) -> Arc<TransportLayers> {
+    fn layers(&self, listener: &Listener, tls: Option<&TlsSetup>) -> Result<Arc<TransportLayers>, Error> {
         let is_websocket = listener.kind.is_websocket();
-        let tls = self.tls.as_ref().filter(|_| listener.kind.is_secure());
+        let protocol = if is_websocket { AlpnProtocol::Http } else { AlpnProtocol::Mqtt };
         let options = || WebSocketOptions {
             path: listener.path.as_ref().unwrap_or(&self.websocket_defaults.path).clone(),
             origins: listener.origins.as_ref().unwrap_or(&self.websocket_defaults.origins).clone(),
+            trusted_proxies: listener
+                .trusted_proxies
+                .as_ref()
+                .unwrap_or(&self.websocket_defaults.trusted_proxies)
+                .clone(),
         };
-        Arc::new(TransportLayers {
+        Ok(Arc::new(TransportLayers {
             proxy: listener.proxy_protocol.unwrap_or(self.proxy_protocol),
-            tls: tls.map(|tls| if is_websocket { &tls.http } else { &tls.mqtt }).cloned(),
+            tls: tls.map(|tls| tls.acceptor(protocol)).transpose()?,
             websocket: is_websocket.then(options),
             topic_token: listener.topic_token.clone(),
             topic_token_required: listener.topic_token_required,
-        })
-    }
-}
-
-impl TlsAcceptors {
-    fn new(setup: TlsSetup) -> Result<TlsAcceptors, Error> {
-        Ok(TlsAcceptors {
-            mqtt: setup.acceptor(AlpnProtocol::Mqtt)?,
-            http: setup.acceptor(AlpnProtocol::Http)?,
-            quic: Arc::new(setup.config(AlpnProtocol::Mqtt)?),
-            certificate: setup.certificate,
-        })
+        }))
     }
 }
 

@@ -9,7 +9,7 @@ use revoq_proto::open_files::{self, Peer};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::connection::MqttServer;
-use crate::transport::{IncomingConnection, TransportLayers, canonical};
+use crate::transport::{ConnectionLimit, IncomingConnection, TransportLayers, canonical};
 
 /// The delay after running out of file descriptors, to let other connections close before a retry.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
@@ -22,8 +22,8 @@ pub(crate) async fn serve(server: &Arc<MqttServer>, listener: TcpListener, layer
             () = server.access.stopping.cancelled() => return,
         };
         match accepted {
-            Ok((socket, _)) if !open_files::admits(Peer::Client, &socket) => {
-                server.metrics.limits.descriptors.inc();
+            Ok((socket, address)) if !open_files::admits(Peer::Client, &socket) => {
+                server.limiter.refuse(canonical(address), ConnectionLimit::Descriptors);
             }
             Ok((socket, address)) => accept_connection(server, socket, canonical(address), &layers),
             Err(error) => handle_accept_error(server, &error).await,
@@ -37,10 +37,10 @@ fn accept_connection(
     address: SocketAddr,
     layers: &Arc<TransportLayers>,
 ) {
-    // Behind a load balancer, the client's address is only known after the PROXY header.
-    let known = (!layers.proxy).then_some(address);
+    // Behind a proxy, the client's address is only known from the PROXY header or the HTTP request.
+    let is_client = !layers.proxy && !layers.trusts(address);
     // Without a slot, drop the socket, which is the cheapest way to reject it.
-    let Some(slot) = server.limiter.try_acquire(known) else { return };
+    let Some(slot) = server.limiter.try_acquire(address, is_client) else { return };
     server.serve(IncomingConnection::Socket(socket, address, layers.clone()), slot);
 }
 

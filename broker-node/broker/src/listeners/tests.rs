@@ -89,7 +89,7 @@ async fn listeners_open_when_the_node_is_ready_and_stay_open() {
     };
     let [tcp, tls] = [ListenerKind::Tcp, ListenerKind::Tls].map(address);
     let secret = quic::StatelessResetSecret::new("node", b"secret");
-    let listeners = node.listeners(&config, secret).expect("TLS is configured");
+    let listeners = node.listeners(&config, secret);
     for (listener, socket) in sockets.mqtt {
         listeners.serve(&listener, socket).expect("the listener starts");
     }

@@ -4,9 +4,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use revoq_credentials::TenantName;
 use revoq_routing::SharedSubscriptionStrategy;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::mesh::{ForwardedMessage, HashedTenantName, Mesh, MeshInboundHandler, MeshPeer, OfferedMessage};
 use super::retained::RetainedStore;
@@ -23,6 +24,8 @@ pub(crate) struct NodeMessageRouter {
     strategy: SharedSubscriptionStrategy,
     limits: Limits,
     context: Arc<DeliveryContext>,
+    /// Receives the name of each tenant once, so the channel is bounded by the number of tenants.
+    new_tenants: Mutex<Option<UnboundedSender<TenantName>>>,
 }
 
 impl NodeMessageRouter {
@@ -36,7 +39,13 @@ impl NodeMessageRouter {
         metrics: Arc<Metrics>,
     ) -> NodeMessageRouter {
         let context = Arc::new(DeliveryContext::new(limits, session_config, mesh, metrics));
-        NodeMessageRouter { tenants: RwLock::default(), strategy, limits: limits.clone(), context }
+        NodeMessageRouter {
+            tenants: RwLock::default(),
+            strategy,
+            limits: limits.clone(),
+            context,
+            new_tenants: Mutex::default(),
+        }
     }
 
     /// Returns a tenant's router, creating it if needed. Every tenant that has had a client has one.
@@ -46,8 +55,19 @@ impl NodeMessageRouter {
         }
         let retained = || RetainedStore::new(&self.limits);
         let name = || HashedTenantName::new(tenant.clone());
-        let new = || Arc::new(TenantRouter::new(name(), self.strategy, retained(), self.context.clone()));
+        let new = || {
+            // The receiver is gone once the node stops.
+            let _ = self.new_tenants.lock().as_ref().map(|sender| sender.send(tenant.clone()));
+            Arc::new(TenantRouter::new(name(), self.strategy, retained(), self.context.clone()))
+        };
         self.tenants.write().entry(tenant.clone()).or_insert_with(new).clone()
+    }
+
+    /// Returns the names of the tenants that get their first client from now on.
+    pub(crate) fn watch_new_tenants(&self) -> UnboundedReceiver<TenantName> {
+        let (sender, receiver) = unbounded_channel();
+        *self.new_tenants.lock() = Some(sender);
+        receiver
     }
 
     /// The taps of all tenants.

@@ -369,9 +369,10 @@ impl ClientSubscriptions {
         PublisherIdentity { target: self.target, key: self.publisher }
     }
 
-    /// Counts messages that were dropped because the client's session was full.
-    pub(crate) fn count_dropped(&self, dropped: u64) {
-        TenantStats::add(&self.tenant_router.stats.dropped, dropped);
+    /// Returns the statistics of the client's tenant.
+    #[inline]
+    pub(crate) fn stats(&self) -> &TenantStats {
+        &self.tenant_router.stats
     }
 
     /// Authorizes a message and submits it to storage. Returns `None` if the client may not publish it.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use revoq_mqtt::{Publish, PublishProperties, QoS, Topic};
 use revoq_proto::v1::statistics_reply::Counts;
-use revoq_session::Message;
+use revoq_session::{Message, PacketCount};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::log_client::LogClient;
@@ -35,17 +35,45 @@ pub(crate) struct TenantStats {
     pub(crate) sent: AtomicU64,
     /// Messages dropped because the recipient was too slow.
     pub(crate) dropped: AtomicU64,
+    /// MQTT packets of any type, and their bytes.
+    traffic_received: [AtomicU64; 2],
+    traffic_sent: [AtomicU64; 2],
 }
 
 impl TenantStats {
     pub(crate) fn add(counter: &AtomicU64, count: u64) {
         counter.fetch_add(count, Ordering::Relaxed);
     }
+
+    #[inline]
+    pub(crate) fn count_traffic(&self, (received, sent): (PacketCount, PacketCount)) {
+        for ([packets, bytes], count) in [(&self.traffic_received, received), (&self.traffic_sent, sent)] {
+            if count.packets > 0 {
+                TenantStats::add(packets, count.packets);
+                TenantStats::add(bytes, count.bytes);
+            }
+        }
+    }
 }
 
-/// Publishes statistics every `interval`, for each tenant that has had a client on this node.
+/// Publishes statistics every `interval`, for each tenant that has had a client on this node, and at once for a
+/// tenant's first client.
 pub(crate) async fn run(router: Arc<NodeMessageRouter>, log_client: Arc<LogClient>, interval: Duration) {
-    let start = Instant::now();
+    let (start, mut new_tenants) = (Instant::now(), router.watch_new_tenants());
+    let first = async {
+        while let Some(tenant) = new_tenants.recv().await {
+            publish_stats(&router.for_tenant(&tenant), start.elapsed(), None);
+        }
+    };
+    tokio::join!(first, publish_periodically(&router, &log_client, start, interval));
+}
+
+async fn publish_periodically(
+    router: &NodeMessageRouter,
+    log_client: &LogClient,
+    start: Instant,
+    interval: Duration,
+) {
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // The last counts remain while the message log is unavailable.
@@ -76,6 +104,15 @@ fn publish_stats(tenant_router: &TenantRouter, uptime: Duration, stored: Option<
         ("version", format!("revoq version {}", env!("CARGO_PKG_VERSION"))),
         ("uptime", format!("{} seconds", uptime.as_secs())),
         ("clients/connected", count(&stats.clients)),
+        (
+            "clients/total",
+            (stats.clients.load(Ordering::Relaxed) + log.offline_sessions + tenant_router.offline_sessions())
+                .to_string(),
+        ),
+        ("messages/received", count(&stats.traffic_received[0])),
+        ("messages/sent", count(&stats.traffic_sent[0])),
+        ("bytes/received", count(&stats.traffic_received[1])),
+        ("bytes/sent", count(&stats.traffic_sent[1])),
         ("publish/messages/received", count(&stats.received)),
         ("publish/messages/sent", count(&stats.sent)),
         ("publish/messages/dropped", count(&stats.dropped)),

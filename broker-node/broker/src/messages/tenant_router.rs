@@ -409,6 +409,12 @@ impl TenantRouter {
         inner.table.len() + inner.shared.members()
     }
 
+    /// Counts the sessions of offline clients that this node stores and that have subscriptions.
+    pub(crate) fn offline_sessions(&self) -> u64 {
+        let inner = self.inner.read();
+        inner.targets.iter().filter(|(_, target)| matches!(target, DeliveryTarget::Offline(_))).count() as u64
+    }
+
     /// Delivers one copy to each group that matches `is_selected`: to the member that the strategy selects,
     /// or to the next member with room. An offline member is used only if no other member accepts the
     /// message. Returns the number of groups that accepted.

@@ -2,9 +2,10 @@
 
 use std::fmt::Display;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use revoq_credentials::{DeviceName, TenantName};
 use rustls::pki_types::CertificateDer;
 use rustls::{HandshakeKind, ProtocolVersion, ServerConnection};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -13,14 +14,15 @@ use tokio_rustls::server::TlsStream;
 
 use super::limiter::{canonical, network};
 use super::quic::QuicConnection;
+use super::slots::HandshakeSlot;
 use super::tls::{
     CertificateIdentity, CertificateRejection, ClientTlsAcceptor, ClientTrustStore, HandshakeFailureCause,
     TlsSocket, WRITE_BUFFER_MAX,
 };
 use super::websocket::{self, WebSocketOptions};
 use super::{
-    ConnectionPermit, HandshakeIdentity, IncomingConnection, PeerInfo, TransportLayers, TransportStream,
-    proxy,
+    ConnectionLimit, ConnectionPermit, HandshakeIdentity, IncomingConnection, OpeningBytes, PeerInfo,
+    TransportLayers, TransportStream, proxy,
 };
 use crate::access::{ClientTransportKind, RefusalLog, RefusedClient};
 use crate::clock;
@@ -62,44 +64,40 @@ impl ClientHandshakeContext {
             }
             incoming_connection => incoming_connection,
         };
-        let Ok(permit) = connection_permit.limiter().handshakes.try_acquire() else {
-            self.metrics.limits.handshakes.inc();
+        let (limiter, address) = (connection_permit.limiter(), incoming_connection.peer());
+        let Some(slot) = limiter.handshakes.acquire(clock::now().boot) else {
+            limiter.refuse(address, ConnectionLimit::Handshakes);
             return None;
         };
-        let rejection = Arc::<CertificateRejection>::default();
-        let attempt = HandshakeAttempt {
-            handshake: self,
-            connection_permit,
-            hello_address: OnceLock::new(),
-            rejection: &rejection,
+        let (rejection, dropped) = (Arc::<CertificateRejection>::default(), slot.dropped.clone());
+        let mut attempt =
+            HandshakeAttempt { handshake: self, connection_permit, slot, address, rejection: &rejection };
+        let accepted =
+            tokio::time::timeout(self.timeout, rejection.clone().scope(attempt.accept(incoming_connection)));
+        let accepted = tokio::select! {
+            biased;
+            accepted = accepted => Some(accepted),
+            () = dropped.notified() => None,
         };
-        let accepted = async {
-            match incoming_connection {
-                IncomingConnection::Socket(socket, address, layers) => {
-                    attempt.accept(socket, address, &layers).await
-                }
-                IncomingConnection::Quic(incoming, multi_stream) => {
-                    attempt.accept_quic(*incoming, multi_stream).await
-                }
-            }
-        };
-        let accepted = tokio::time::timeout(self.timeout, rejection.clone().scope(accepted)).await;
-        drop(permit);
         match accepted {
-            Ok(Ok(accepted)) => Some(accepted),
-            Ok(Err(HandshakeFailure::Closed)) => None,
-            Ok(Err(HandshakeFailure::ErrorSent(stream))) => {
+            Some(Ok(Ok(accepted))) => return Some(accepted),
+            Some(Ok(Err(HandshakeFailure::Closed))) => {}
+            Some(Ok(Err(HandshakeFailure::ErrorSent(stream)))) => {
+                drop(attempt);
                 let _ = tokio::time::timeout(REJECTION_LINGER, linger(stream)).await;
-                None
             }
-            Err(elapsed) => {
+            Some(Err(elapsed)) => {
                 self.metrics.handshakes.timed_out.inc();
-                if let Some(address) = attempt.hello_address.get() {
-                    attempt.record_failure(*address, HandshakeFailureCause::TOO_SLOW, &elapsed);
-                }
-                None
+                let cause = if attempt.slot.has_started() {
+                    HandshakeFailureCause::TOO_SLOW
+                } else {
+                    HandshakeFailureCause::NOTHING_RECEIVED
+                };
+                attempt.record_failure(cause, &elapsed);
             }
+            None => limiter.refuse(attempt.address, ConnectionLimit::Handshakes),
         }
+        None
     }
 
     /// Identifies the client from the connection's certificate chain. The verifier cannot supply this,
@@ -136,77 +134,93 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> AsyncStream for S {}
 struct HandshakeAttempt<'a> {
     handshake: &'a ClientHandshakeContext,
     connection_permit: &'a ConnectionPermit,
-    /// The client's address, set once it has sent a `ClientHello`.
-    hello_address: OnceLock<SocketAddr>,
+    slot: HandshakeSlot<'a>,
+    /// The client's address as far as it is known, and until then its proxy's.
+    address: SocketAddr,
     /// The verifier's reason for rejecting the client's certificate, if any.
     rejection: &'a CertificateRejection,
 }
 
 impl HandshakeAttempt<'_> {
     async fn accept(
-        &self,
-        mut socket: TcpStream,
-        peer: SocketAddr,
-        layers: &TransportLayers,
+        &mut self,
+        incoming: IncomingConnection,
     ) -> Result<(TransportStream, PeerInfo), HandshakeFailure> {
-        let address = if layers.proxy { self.client_address(&mut socket, peer).await? } else { peer };
-        let peer_info = |identity, transport| PeerInfo { identity, address, transport };
-        let Some(tls) = &layers.tls else {
-            let peer_info = peer_info(HandshakeIdentity::Anonymous, ClientTransportKind::WebSocket);
-            return match &layers.websocket {
-                Some(options) => {
-                    Ok((TransportStream::WebSocket(self.upgrade(socket, options).await?), peer_info))
-                }
-                None => Ok((
-                    TransportStream::Plain(socket),
-                    PeerInfo { transport: ClientTransportKind::Tcp, ..peer_info },
-                )),
-            };
-        };
-        let stream = self.accept_tls(socket, address, tls).await?;
-        let connection = stream.get_ref().1;
-        let identity = self.handshake.identify(connection.peer_certificates());
-        let peer_info = peer_info(identity, transport(connection, layers.websocket.is_some()));
-        match &layers.websocket {
-            Some(options) => {
-                Ok((TransportStream::SecureWebSocket(self.upgrade(stream, options).await?), peer_info))
+        match incoming {
+            IncomingConnection::Socket(socket, _, layers) => self.accept_socket(socket, &layers).await,
+            IncomingConnection::Quic(incoming, multi_stream) => {
+                self.accept_quic(*incoming, multi_stream).await
             }
-            None => Ok((TransportStream::Tls(Box::new(stream)), peer_info)),
         }
     }
 
-    /// Returns the client address from the PROXY header, or the load balancer's address if the header has
-    /// none.
-    async fn client_address(
-        &self,
-        socket: &mut TcpStream,
-        peer: SocketAddr,
-    ) -> Result<SocketAddr, HandshakeFailure> {
-        let named = proxy::read(socket).await.map_err(|fault| {
-            tracing::debug!(%peer, %fault, "connection closed: no valid PROXY header");
-            self.handshake.metrics.handshakes.no_proxy_header.inc();
+    async fn accept_socket(
+        &mut self,
+        mut socket: TcpStream,
+        layers: &TransportLayers,
+    ) -> Result<(TransportStream, PeerInfo), HandshakeFailure> {
+        if layers.proxy {
+            self.read_proxy_header(&mut socket).await?;
+            if !layers.trusts(self.address) {
+                self.apply_address_limits()?;
+            }
+        }
+        let anonymous = HandshakeIdentity::Anonymous;
+        let (stream, identity, transport) = match (&layers.tls, &layers.websocket) {
+            (None, None) => (TransportStream::Plain(socket), anonymous, ClientTransportKind::Tcp),
+            (None, Some(options)) => (
+                TransportStream::WebSocket(self.upgrade(socket, options).await?),
+                anonymous,
+                ClientTransportKind::WebSocket,
+            ),
+            (Some(tls), websocket) => {
+                let stream = self.accept_tls(socket, tls, websocket.is_some()).await?;
+                let connection = stream.get_ref().1;
+                let identity = self.handshake.identify(connection.peer_certificates());
+                let transport = transport(connection, websocket.is_some());
+                let stream = match websocket {
+                    Some(options) => TransportStream::SecureWebSocket(self.upgrade(stream, options).await?),
+                    None => TransportStream::Tls(Box::new(stream)),
+                };
+                (stream, identity, transport)
+            }
+        };
+        Ok((stream, PeerInfo { identity, address: self.address, transport }))
+    }
+
+    /// Takes the client's address from the PROXY header, if the header has one.
+    async fn read_proxy_header(&mut self, socket: &mut TcpStream) -> Result<(), HandshakeFailure> {
+        let named = proxy::read(socket).await.map_err(|error| {
+            if error != proxy::ProxyHeaderError::Disconnected {
+                self.handshake.metrics.handshakes.no_proxy_header.inc();
+                self.record_failure(HandshakeFailureCause::NO_PROXY_HEADER, &error);
+            }
             HandshakeFailure::Closed
         })?;
-        let address = canonical(named.unwrap_or(peer));
-        if self.connection_permit.set_address(address) { Ok(address) } else { Err(HandshakeFailure::Closed) }
+        self.address = named.map_or(self.address, canonical);
+        Ok(())
+    }
+
+    fn apply_address_limits(&self) -> Result<(), HandshakeFailure> {
+        if self.connection_permit.set_address(self.address) { Ok(()) } else { Err(HandshakeFailure::Closed) }
     }
 
     async fn accept_tls(
-        &self,
+        &mut self,
         socket: TcpStream,
-        address: SocketAddr,
         tls: &ClientTlsAcceptor,
+        is_websocket: bool,
     ) -> Result<TlsStream<TlsSocket>, HandshakeFailure> {
         let handshakes = &self.handshake.metrics.handshakes;
         let mut socket = TlsSocket::new(socket);
         let accepted = match socket.read_client_hello().await {
             Ok(()) => {
-                self.hello_address.get_or_init(|| address);
+                self.slot.start();
                 tls.accept(socket).await
             }
             Err(error) => Err((error, socket)),
         };
-        match accepted {
+        let (error, mut socket) = match accepted {
             Ok(mut stream) => {
                 let (socket, connection) = stream.get_mut();
                 socket.open();
@@ -215,48 +229,69 @@ impl HandshakeAttempt<'_> {
                     Some(HandshakeKind::Resumed) => handshakes.resumed.inc(),
                     _ => handshakes.full.inc(),
                 };
-                Ok(stream)
+                return Ok(stream);
             }
-            Err((_, socket)) if socket.is_silent() => Err(HandshakeFailure::Closed),
-            Err((error, socket)) if socket.is_not_tls() => {
-                handshakes.not_tls.inc();
-                self.record_failure(address, HandshakeFailureCause::NO_TLS, &error);
-                Err(HandshakeFailure::Closed)
-            }
-            Err((error, socket)) => {
-                handshakes.failed.inc();
-                self.record_failure(address, HandshakeFailureCause::of(&error), &error);
-                Err(HandshakeFailure::ErrorSent(Box::new(socket)))
-            }
+            Err((_, socket)) if socket.is_silent() => return Err(HandshakeFailure::Closed),
+            Err(failed) => failed,
+        };
+        if let Some(opening) = socket.other_protocol() {
+            handshakes.not_tls.inc();
+            let cause = opening.mismatch().filter(|_| opening == OpeningBytes::Proxy);
+            self.record_failure(cause.unwrap_or(HandshakeFailureCause::NO_TLS), &error);
+            return Err(HandshakeFailure::Closed);
         }
+        if socket.is_health_check().await {
+            handshakes.health_check.inc();
+        } else {
+            handshakes.failed.inc();
+            let may_be_browser = is_websocket && tls.requests_optional_certificate();
+            self.record_failure(HandshakeFailureCause::of(&error, may_be_browser), &error);
+        }
+        Err(HandshakeFailure::ErrorSent(Box::new(socket)))
     }
 
     async fn upgrade<S: AsyncStream + 'static>(
-        &self,
+        &mut self,
         stream: S,
         options: &WebSocketOptions,
     ) -> Result<Box<websocket::WebSocket<S>>, HandshakeFailure> {
-        match websocket::upgrade(stream, options, self.handshake.packet_size_max).await {
-            Ok(stream) => Ok(Box::new(stream)),
-            Err(websocket::WebSocketUpgradeError::Disconnected) => Err(HandshakeFailure::Closed),
-            Err(websocket::WebSocketUpgradeError::ErrorSent(stream)) => {
-                self.handshake.metrics.handshakes.no_websocket.inc();
-                Err(HandshakeFailure::ErrorSent(Box::new(stream)))
-            }
+        let handshakes = &self.handshake.metrics.handshakes;
+        let (stream, headers) =
+            match websocket::upgrade(stream, options, self.handshake.packet_size_max).await {
+                Ok(upgraded) => upgraded,
+                Err(websocket::WebSocketUpgradeError::Disconnected) => return Err(HandshakeFailure::Closed),
+                Err(websocket::WebSocketUpgradeError::ErrorSent(stream, cause)) => {
+                    handshakes.no_websocket.inc();
+                    cause.inspect(|cause| self.record_failure(*cause, &"WebSocket upgrade rejected"));
+                    return Err(HandshakeFailure::ErrorSent(Box::new(stream)));
+                }
+            };
+        if options.trusted_proxies.contains(self.address.ip()) {
+            let Ok(client) = websocket::client_address(&headers, self.address, &options.trusted_proxies)
+            else {
+                self.record_failure(
+                    HandshakeFailureCause::CONFLICTING_HEADERS,
+                    &"the client's address is ambiguous",
+                );
+                return Err(HandshakeFailure::Closed);
+            };
+            self.address = client;
+            self.apply_address_limits()?;
         }
+        Ok(Box::new(stream))
     }
 
     /// Performs the QUIC handshake and accepts the client's first stream, which appears with its first byte.
     async fn accept_quic(
-        &self,
+        &mut self,
         incoming: quinn::Incoming,
         multi_stream: bool,
     ) -> Result<(TransportStream, PeerInfo), HandshakeFailure> {
-        let address = canonical(incoming.remote_address());
+        self.slot.start();
         let connecting = async { incoming.accept()?.await };
         let connection = connecting.await.map_err(|error| {
             self.handshake.metrics.handshakes.failed.inc();
-            self.record_failure(address, HandshakeFailureCause::of_quic(&error, self.rejection), &error);
+            self.record_failure(HandshakeFailureCause::of_quic(&error, self.rejection), &error);
             HandshakeFailure::Closed
         })?;
         self.handshake.metrics.handshakes.quic.inc();
@@ -274,19 +309,27 @@ impl HandshakeAttempt<'_> {
         ))
     }
 
-    /// Counts a failure by cause and records it for the operator. Repeats are only logged at debug level.
-    fn record_failure(&self, address: SocketAddr, cause: HandshakeFailureCause, error: &dyn Display) {
+    fn record_failure(&self, cause: HandshakeFailureCause, error: &dyn Display) {
         self.handshake.metrics.handshake_failures(cause.name).inc();
-        let HandshakeFailureCause { name, remedy } = cause;
-        let now = clock::now();
-        let (device, cause) = (self.rejection.device(), name.to_owned());
-        let refusal = RefusedClient { time: now.millis(), address, device, client_id: String::new(), cause };
-        let owner = refusal.device_path();
-        if self.handshake.refusals.record(refusal, network(address.ip()), now.boot) {
-            tracing::info!(address = %address.ip(), device = owner, cause = name, remedy, %error, "handshake failed");
-        } else {
-            tracing::debug!(%address, device = owner, cause = name, %error, "handshake failed");
-        }
+        record_failure(&self.handshake.refusals, self.address, self.rejection.device(), cause, error);
+    }
+}
+
+/// Records for the operator a connection that ended before CONNECT. Repeats are only logged at debug level.
+pub(super) fn record_failure(
+    refusals: &RefusalLog,
+    address: SocketAddr,
+    device: Option<(TenantName, DeviceName)>,
+    HandshakeFailureCause { name, remedy }: HandshakeFailureCause,
+    error: &dyn Display,
+) {
+    let (now, cause) = (clock::now(), name.to_owned());
+    let refusal = RefusedClient { time: now.millis(), address, device, client_id: String::new(), cause };
+    let owner = refusal.device_path();
+    if refusals.record(refusal, network(address.ip()), now.boot) {
+        tracing::info!(address = %address.ip(), device = owner, cause = name, remedy, %error, "handshake failed");
+    } else {
+        tracing::debug!(%address, device = owner, cause = name, %error, "handshake failed");
     }
 }
 

@@ -8,6 +8,10 @@ use parking_lot::Mutex;
 use revoq_session::RateLimiter;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::handshake::record_failure;
+use super::slots::HandshakeSlots;
+use super::tls::HandshakeFailureCause;
+use crate::access::RefusalLog;
 use crate::cache::GenerationalCache;
 use crate::clock;
 use crate::config::Limits;
@@ -20,8 +24,7 @@ const TRACKED_ADDRESSES_MAX: usize = 65_536;
 /// Enforces the limits on total connections, connections per address, connection rate and handshakes.
 pub(crate) struct ConnectionLimiter {
     connections: Arc<Semaphore>,
-    pub(super) handshakes: Arc<Semaphore>,
-    handshakes_max: usize,
+    pub(super) handshakes: HandshakeSlots,
     /// Zero disables counting per address.
     per_address_max: usize,
     addresses: Mutex<HashMap<IpAddr, usize>>,
@@ -30,7 +33,19 @@ pub(crate) struct ConnectionLimiter {
     rate_per_address_max: Option<u32>,
     rate_max: Option<u32>,
     rate: Mutex<RateLimiter>,
+    refusals: Arc<RefusalLog>,
     metrics: Arc<Metrics>,
+}
+
+/// A limit that closes a connection before CONNECT.
+#[derive(Clone, Copy)]
+pub(crate) enum ConnectionLimit {
+    Connections,
+    ConnectionsPerAddress,
+    Rate,
+    RatePerAddress,
+    Handshakes,
+    Descriptors,
 }
 
 /// A permit for one connection.
@@ -41,53 +56,78 @@ pub(crate) struct ConnectionPermit {
 }
 
 impl ConnectionLimiter {
-    pub(crate) fn new(limits: &Limits, metrics: Arc<Metrics>) -> Arc<ConnectionLimiter> {
+    pub(crate) fn new(
+        limits: &Limits,
+        refusals: Arc<RefusalLog>,
+        metrics: Arc<Metrics>,
+    ) -> Arc<ConnectionLimiter> {
         Arc::new(ConnectionLimiter {
             connections: Arc::new(Semaphore::new(limits.connections_max.min(Semaphore::MAX_PERMITS))),
-            handshakes_max: limits.handshakes_max,
-            handshakes: Arc::new(Semaphore::new(limits.handshakes_max.min(Semaphore::MAX_PERMITS))),
+            handshakes: HandshakeSlots::new(limits.handshakes_max),
             per_address_max: limits.connections_per_address_max,
             addresses: Mutex::default(),
             rates: GenerationalCache::new(TRACKED_ADDRESSES_MAX),
             rate_per_address_max: limits.connect_rate_per_address_max,
             rate_max: limits.connect_rate_max,
             rate: Mutex::default(),
+            refusals,
             metrics,
         })
     }
 
-    /// Acquires a permit for a new connection, or counts the rejection and returns `None`. Without an
-    /// address, the per-address limits are applied later, by [`ConnectionPermit::set_address`].
+    /// Acquires a permit for a new connection, or records the rejection and returns `None`. Unless `peer` is the
+    /// client, the per-address limits are applied later, by [`ConnectionPermit::set_address`].
     pub(crate) fn try_acquire(
         self: &Arc<ConnectionLimiter>,
-        address: Option<SocketAddr>,
+        peer: SocketAddr,
+        is_client: bool,
     ) -> Option<ConnectionPermit> {
         // Check this first, so that an address over its rate limit does not use up the node-wide rate.
-        if address.is_some_and(|address| !self.is_within_address_rate(address.ip())) {
+        if is_client && !self.is_within_address_rate(peer) {
             return None;
         }
         if !self.is_within_node_rate() {
-            self.metrics.limits.connect_rate.inc();
+            self.refuse(peer, ConnectionLimit::Rate);
             return None;
         }
         let Ok(connection) = self.connections.clone().try_acquire_owned() else {
-            self.metrics.limits.connections.inc();
+            self.refuse(peer, ConnectionLimit::Connections);
             return None;
         };
         self.metrics.connections.inc();
         let permit =
             ConnectionPermit { _connection: connection, counted: OnceLock::new(), limiter: self.clone() };
-        address.is_none_or(|address| permit.count(address.ip())).then_some(permit)
+        (!is_client || permit.count(peer)).then_some(permit)
+    }
+
+    /// Counts a connection that a limit has closed, and records it for the operator.
+    pub(crate) fn refuse(&self, peer: SocketAddr, limit: ConnectionLimit) {
+        let limits = &self.metrics.limits;
+        let (counter, name) = match limit {
+            ConnectionLimit::Connections => (&limits.connections, "connections_max is reached"),
+            ConnectionLimit::ConnectionsPerAddress => {
+                (&limits.connections_per_address, "connections_per_address_max is reached")
+            }
+            ConnectionLimit::Rate => (&limits.connect_rate, "connect_rate_max is reached"),
+            ConnectionLimit::RatePerAddress => {
+                (&limits.connect_rate_per_address, "connect_rate_per_address_max is reached")
+            }
+            ConnectionLimit::Handshakes => (&limits.handshakes, "handshakes_max is reached"),
+            ConnectionLimit::Descriptors => (&limits.descriptors, "the limit on open files is reached"),
+        };
+        counter.inc();
+        let cause = HandshakeFailureCause { name, remedy: "raise the limit, or add broker nodes" };
+        record_failure(&self.refusals, peer, None, cause, &"connection closed");
     }
 
     /// Returns whether this address is within its rate limit, and counts the rejection if not.
-    fn is_within_address_rate(&self, address: IpAddr) -> bool {
+    fn is_within_address_rate(&self, address: SocketAddr) -> bool {
         let Some(rate_max) = self.rate_per_address_max else { return true };
         let now = clock::tick(clock::now());
         let is_within_address_rate =
-            self.rates.update(network(address), |rate| rate.try_acquire(now, Some(rate_max)));
+            self.rates.update(network(address.ip()), |rate| rate.try_acquire(now, Some(rate_max)));
         if !is_within_address_rate {
-            self.metrics.limits.connect_rate_per_address.inc();
+            self.refuse(address, ConnectionLimit::RatePerAddress);
         }
         is_within_address_rate
     }
@@ -106,7 +146,7 @@ impl ConnectionLimiter {
     pub(crate) fn needs_address_validation(&self) -> bool {
         self.per_address_max > 0
             || self.rate_per_address_max.is_some()
-            || self.handshakes.available_permits() < self.handshakes_max / 2
+            || self.handshakes.is_more_than_half_full()
     }
 }
 
@@ -118,22 +158,23 @@ impl ConnectionPermit {
     /// Applies the per-address limits once the address is known. If the address exceeds its rate or
     /// connection limit, counts the rejection and returns `false`.
     pub(super) fn set_address(&self, address: SocketAddr) -> bool {
-        self.limiter.is_within_address_rate(address.ip()) && self.count(address.ip())
+        self.limiter.is_within_address_rate(address) && self.count(address)
     }
 
     /// Counts this connection against an address, at most once. If the address is at its limit, counts the
     /// rejection and returns `false`.
-    fn count(&self, address: IpAddr) -> bool {
+    fn count(&self, address: SocketAddr) -> bool {
         if self.limiter.per_address_max == 0 {
             return true;
         }
         let mut addresses = self.limiter.addresses.lock();
-        let count = addresses.entry(address).or_default();
+        let count = addresses.entry(address.ip()).or_default();
         if *count >= self.limiter.per_address_max {
-            self.limiter.metrics.limits.connections_per_address.inc();
+            drop(addresses);
+            self.limiter.refuse(address, ConnectionLimit::ConnectionsPerAddress);
             return false;
         }
-        if self.counted.set(address).is_ok() {
+        if self.counted.set(address.ip()).is_ok() {
             *count += 1;
         }
         true

@@ -2,8 +2,10 @@
 
 mod handshake;
 mod limiter;
+mod opening;
 mod proxy;
 pub(crate) mod quic;
+mod slots;
 mod stream;
 pub(crate) mod tls;
 pub(crate) mod websocket;
@@ -16,7 +18,8 @@ use rustls::CertificateError;
 use tokio::net::TcpStream;
 
 pub(crate) use handshake::ClientHandshakeContext;
-pub(crate) use limiter::{ConnectionLimiter, ConnectionPermit, canonical, network};
+pub(crate) use limiter::{ConnectionLimit, ConnectionLimiter, ConnectionPermit, canonical, network};
+pub(crate) use opening::OpeningBytes;
 pub(crate) use stream::TransportStream;
 
 use crate::access::ClientTransportKind;
@@ -33,6 +36,13 @@ pub(crate) enum IncomingConnection {
 }
 
 impl IncomingConnection {
+    /// Returns the address of the client, or of its proxy.
+    fn peer(&self) -> SocketAddr {
+        match self {
+            IncomingConnection::Socket(_, address, _) => *address,
+            IncomingConnection::Quic(incoming, _) => canonical(incoming.remote_address()),
+        }
+    }
     /// Returns the listener's `topic_token` and `topic_token_required` options.
     pub(crate) fn topic_token(&self) -> Option<(TopicToken, bool)> {
         match self {
@@ -61,6 +71,11 @@ impl TransportLayers {
     /// Returns whether this is plain MQTT over TCP, which has no handshake.
     pub(crate) fn is_plain_tcp(&self) -> bool {
         !self.proxy && self.tls.is_none() && self.websocket.is_none()
+    }
+
+    /// Returns whether `peer` is a proxy whose HTTP headers name the client.
+    pub(crate) fn trusts(&self, peer: SocketAddr) -> bool {
+        self.websocket.as_ref().is_some_and(|options| options.trusted_proxies.contains(peer.ip()))
     }
 }
 

@@ -2,9 +2,10 @@
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
@@ -60,6 +61,34 @@ impl TransportStream {
         }
     }
 
+    /// Waits until the transport holds fewer than `unsent_max` bytes that it has not sent. `is_new` is set if
+    /// the limit differs from that of the previous call.
+    pub(crate) fn poll_drained(
+        &mut self,
+        cx: &mut Context<'_>,
+        unsent_max: u32,
+        is_new: bool,
+    ) -> Poll<io::Result<()>> {
+        if let TransportStream::Quic(stream) = self {
+            stream.limit_unsent(unsent_max);
+        }
+        if is_new && let Some(socket) = self.tcp() {
+            limit_unsent(socket, unsent_max);
+        }
+        ready!(self.poll_flush(cx))?;
+        self.tcp().map_or(Poll::Ready(Ok(())), |socket| poll_writable(socket, cx))
+    }
+
+    fn tcp(&self) -> Option<&TcpStream> {
+        match self {
+            TransportStream::Plain(socket) => Some(socket),
+            TransportStream::Tls(stream) => Some(stream.get_ref().0.tcp()),
+            TransportStream::WebSocket(stream) => Some(stream.get_ref()),
+            TransportStream::SecureWebSocket(stream) => Some(stream.get_ref().get_ref().0.tcp()),
+            TransportStream::Quic(_) => None,
+        }
+    }
+
     /// Sends a close frame and `close_notify` where applicable, then shuts down the write side. For QUIC,
     /// closes the connection.
     pub(crate) fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -91,6 +120,10 @@ impl TransportStream {
         }
     }
 
+    pub(crate) fn has_data_streams(&self) -> bool {
+        matches!(self, TransportStream::Quic(stream) if stream.has_data_streams())
+    }
+
     /// Takes the data streams, if the connection may have any.
     pub(crate) fn take_data_streams(&mut self) -> Option<Box<DataStreams>> {
         match self {
@@ -112,15 +145,34 @@ impl TransportStream {
     /// Makes the socket reset on drop and discard its kernel buffers, so that a peer that does not read
     /// cannot make the socket linger.
     pub(crate) fn reset_on_drop(&self) {
-        let socket = match self {
-            TransportStream::Plain(socket) => socket,
-            TransportStream::Tls(stream) => stream.get_ref().0.tcp(),
-            TransportStream::WebSocket(stream) => stream.get_ref(),
-            TransportStream::SecureWebSocket(stream) => stream.get_ref().get_ref().0.tcp(),
-            TransportStream::Quic(stream) => return stream.close(),
-        };
-        if let Err(error) = socket.set_zero_linger() {
+        if let TransportStream::Quic(stream) = self {
+            stream.close();
+        }
+        if let Some(Err(error)) = self.tcp().map(TcpStream::set_zero_linger) {
             tracing::debug!(%error, "cannot set SO_LINGER");
+        }
+    }
+}
+
+fn limit_unsent(socket: &TcpStream, bytes: u32) {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes) {
+        tracing::debug!(%error, "cannot set TCP_NOTSENT_LOWAT");
+    }
+}
+
+/// Queries the kernel, because a write does not block at `TCP_NOTSENT_LOWAT` while it can extend the last
+/// segment, by up to 64 KiB.
+fn poll_writable(socket: &TcpStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    let query = || match poll(&mut [PollFd::new(socket, PollFlags::OUT)], Some(&Timespec::default()))? {
+        0 => Err(io::ErrorKind::WouldBlock.into()),
+        _ => Ok(()),
+    };
+    loop {
+        ready!(socket.poll_write_ready(cx))?;
+        match socket.try_io(Interest::WRITABLE, query) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
+            result => return Poll::Ready(result),
         }
     }
 }

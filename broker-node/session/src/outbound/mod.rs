@@ -2,6 +2,7 @@
 //! buffer allow.
 
 mod aliases;
+mod chunks;
 mod log;
 mod queue;
 mod stream;
@@ -37,6 +38,23 @@ pub struct LimitCounters {
     pub filters_refused: u64,
 }
 
+/// Counts of MQTT packets of any type, and of their bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PacketCount {
+    /// The number of packets.
+    pub packets: u64,
+    /// Their total size.
+    pub bytes: u64,
+}
+
+impl PacketCount {
+    #[inline]
+    pub(crate) fn add(&mut self, size: usize) {
+        self.packets += 1;
+        self.bytes += size as u64;
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct OutboundState {
     /// The state of the current stream: the control stream, unless [`OutboundState::swap`] has replaced it.
@@ -48,6 +66,7 @@ pub(crate) struct OutboundState {
     /// Whether in-flight messages outlive the connection.
     is_persistent: bool,
     counters: LimitCounters,
+    pub(crate) sent: PacketCount,
     /// Present from the start if a log stores the session. Otherwise it is created for the first stored
     /// message.
     log: Option<Box<PendingLogUpdates>>,
@@ -63,6 +82,7 @@ impl Default for OutboundState {
             window: SendWindow::default(),
             is_persistent: false,
             counters: LimitCounters::default(),
+            sent: PacketCount::default(),
             log: None,
             topic_maps: TopicMaps::default(),
         }
@@ -146,6 +166,11 @@ impl OutboundState {
         &mut self.current.buffer
     }
 
+    #[inline]
+    pub(crate) fn take_chunk(&mut self, size: usize, is_congested: bool) -> BytesMut {
+        self.current.take_chunk(size, is_congested)
+    }
+
     /// The memory of the current stream's queue, as in [`OutboundQueue::memory`].
     #[inline]
     pub(crate) fn queue_memory(&self) -> usize {
@@ -223,6 +248,7 @@ impl OutboundState {
             return Err(Error::ClientPacketSize { size, maximum: self.packet_size_max });
         }
         self.current.response_bytes += size;
+        self.sent.add(size);
         Ok(())
     }
 
@@ -447,6 +473,7 @@ impl OutboundState {
         if topic_alias.is_some() && !alias_known {
             self.current.aliases.record(topic);
         }
+        self.sent.add(self.current.buffer.len() - start);
         true
     }
 

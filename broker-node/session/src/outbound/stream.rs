@@ -17,7 +17,7 @@ pub(crate) struct OutboundStream {
     /// connection.
     pub(super) aliases: OutboundAliases,
     pub(crate) queue: OutboundQueue,
-    /// The bytes of responses appended since the buffer was last seen empty. Unlike messages, responses are
+    /// The bytes of responses in the buffer, unless it has been emptied since. Unlike messages, responses are
     /// output that the client itself causes.
     pub(super) response_bytes: usize,
     /// The stream's in-flight count, held here while another stream is current.

@@ -18,6 +18,7 @@ use revoq_mqtt::{
     ClientId, PACKET_SIZE_MAX, PacketId, PacketType, Peek, ReasonCode, TopicFilter, Version, decode, peek,
 };
 
+use crate::PacketCount;
 use crate::outbound::OutboundState;
 use crate::{
     AdmissionDecision, CloseCause, CloseReason, Config, Delivery, Error, LimitCounters, MonotonicMillis,
@@ -60,7 +61,7 @@ const OUTPUTS_IDLE_CAPACITY: usize = 8;
 /// 2. Call [`handle_bytes`](Session::handle_bytes) again with the same buffer and return to step 1, until a
 ///    round produces no output. A response may have unblocked the next packet.
 /// 3. Take the [`write_buffer`](Session::write_buffer) once all bytes taken earlier are written. Take all of
-///    it or nothing, for instance with `split()`, because [`handle_cut`](Session::handle_cut) discards the
+///    it, or use [`take_output`](Session::take_output), because [`handle_cut`](Session::handle_cut) discards the
 ///    buffer and nothing may follow a partial packet. Before a cut, [put back](Session::put_back) any bytes
 ///    whose write has not started. Check the buffer again after each complete write, because queued messages
 ///    move into it.
@@ -122,6 +123,7 @@ struct SessionCore {
     now: MonotonicMillis,
     outputs: VecDeque<SessionOutput>,
     outbound: OutboundState,
+    received: PacketCount,
 }
 
 #[derive(Debug)]
@@ -138,7 +140,13 @@ impl Session {
     /// Creates a session for a connection that was opened at `now`.
     #[must_use]
     pub fn new(config: Arc<Config>, now: MonotonicMillis) -> Session {
-        let core = SessionCore { config, now, outputs: VecDeque::new(), outbound: OutboundState::default() };
+        let core = SessionCore {
+            config,
+            now,
+            outputs: VecDeque::new(),
+            outbound: OutboundState::default(),
+            received: PacketCount::default(),
+        };
         Session { core, state: ConnectionState::AwaitingConnect { since: now } }
     }
 
@@ -157,7 +165,10 @@ impl Session {
                 break;
             }
             let cause = match self.take_frame(buf) {
-                Ok(Some(frame)) => self.handle_frame(frame).err(),
+                Ok(Some(frame)) => {
+                    self.core.received.add(frame.len());
+                    self.handle_frame(frame).err()
+                }
                 Ok(None) => break,
                 Err(error) => Some(CloseCause::Failed(error)),
             };
@@ -399,6 +410,14 @@ impl Session {
         self.core.outbound.buffer()
     }
 
+    /// Takes whole packets from the [`write_buffer`](Session::write_buffer), until they have at least `size`
+    /// bytes. With `is_congested`, responses overtake the messages in the buffer, so that a client on a slow
+    /// link gets its PINGRESP in time.
+    #[inline]
+    pub fn take_output(&mut self, size: usize, is_congested: bool) -> BytesMut {
+        self.core.outbound.take_chunk(size, is_congested)
+    }
+
     /// Whether the session can process more input now. Returns false while it is blocked on a response from
     /// the driver, while the client has too many unread responses or exceeds its publish rate, and after the
     /// session has ended.
@@ -479,6 +498,12 @@ impl Session {
     #[inline]
     pub fn take_counters(&mut self) -> LimitCounters {
         self.core.outbound.take_counters()
+    }
+
+    /// Returns the packets received and the packets sent since the last call.
+    #[inline]
+    pub fn take_traffic(&mut self) -> (PacketCount, PacketCount) {
+        (std::mem::take(&mut self.core.received), std::mem::take(&mut self.core.outbound.sent))
     }
 
     /// Runs `step` with `stream` as the current stream. Does nothing if the stream is closed.

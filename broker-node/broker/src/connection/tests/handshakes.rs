@@ -75,10 +75,10 @@ async fn silence_after_the_handshake_times_out() {
 #[tokio::test]
 async fn each_limit_refuses_and_counts() {
     let broker = broker(Limits { handshakes_max: 1, ..Limits::default() });
-    let _first = TcpStream::connect(broker.tls).await.expect("connect failed");
+    let mut idle = TcpStream::connect(broker.tls).await.expect("connect failed");
     broker.until("a connection", |node| node.metrics.connections.get() == 1).await;
-    let mut second = TcpStream::connect(broker.tls).await.expect("connect failed");
-    assert!(rest(&mut second).await.is_empty());
+    let _second = TcpStream::connect(broker.tls).await.expect("connect failed");
+    assert!(rest(&mut idle).await.is_empty());
     assert_eq!(broker.node.metrics.limits.handshakes.get(), 1);
 
     let limits = Limits { connections_max: 2, connections_per_address_max: 1, ..Limits::default() };
@@ -173,8 +173,7 @@ async fn a_handshake_failure_is_logged_once_with_cause_and_remedy() {
         plain.write_all(&[0x10, 0x12, 0x00, 0x04, 0x4d, 0x51]).await.expect("send failed");
         rest(&mut plain).await;
         broker.handshake(&client(None, &TLS12)).await.err().expect("a certificate should be required");
-        // One client stalls after a complete record. The other sends nothing, like a load balancer's health
-        // check.
+        // One client stalls after a complete record. The other sends nothing.
         let mut stalled = TcpStream::connect(broker.tls).await.expect("connect failed");
         stalled.write_all(&[0x16, 3, 1, 0, 1, 1]).await.expect("send failed");
         let mut silent = TcpStream::connect(broker.tls).await.expect("connect failed");

@@ -87,7 +87,7 @@ impl TestBroker {
         node.access.freshness.grant(clock::now(), 600_000);
         let setup = node.tls(None).expect("there is a certificate");
         let acceptor = |protocol| setup.acceptor(protocol).expect("a configuration");
-        let websocket = || WebSocketOptions { path: "/mqtt".to_owned(), origins: Vec::new() };
+        let websocket = || WebSocketOptions { path: "/mqtt".to_owned(), ..WebSocketOptions::default() };
         let serve = |layers: TransportLayers| {
             let socket =
                 bind("tests", "127.0.0.1:0".parse().expect("an address"), false).expect("a free port");

@@ -67,7 +67,7 @@ async fn a_tenant_receives_its_own_statistics() {
     until(&mut one, "publish/messages/sent", "6").await;
     until(&mut one, "publish/messages/dropped", "0").await;
     until(&mut one, "subscriptions/count", "3").await;
-    until(&mut one, "retained messages/count", "9").await;
+    until(&mut one, "retained messages/count", "14").await;
     until(&mut one, "version", concat!("revoq version ", env!("CARGO_PKG_VERSION"))).await;
     drop(two);
     until(&mut one, "clients/connected", "1").await;
@@ -85,9 +85,9 @@ async fn a_new_subscriber_receives_the_latest_statistics() {
         broker.node.log_client.clone(),
         Duration::from_secs(3600),
     ));
-    broker.until("the first statistics", |node| node.router.retained().0 == 8).await;
+    broker.until("the first statistics", |node| node.router.retained().0 == 13).await;
     for (filter, statistic, value) in
-        [("$SYS/broker/clients/+", "clients/connected", "1"), ("$SYS/+/uptime", "uptime", "0 seconds")]
+        [("$SYS/+/+/connected", "clients/connected", "1"), ("$SYS/+/uptime", "uptime", "0 seconds")]
     {
         assert_eq!(one.subscribe_with(filter, 0).await, 0);
         assert_eq!(one.receive().await, Some((0x31, body(statistic, value))), "with RETAIN");

@@ -19,6 +19,7 @@ use quinn::{Endpoint, Incoming, TransportConfig, VarInt};
 
 use crate::connection::MqttServer;
 use crate::error::Error;
+use crate::transport::quic::WINDOW;
 use crate::transport::{IncomingConnection, canonical};
 use runtime::QuicRuntime;
 pub(crate) use stateless_reset::StatelessResetSecret;
@@ -27,8 +28,6 @@ pub(crate) use stateless_reset::StatelessResetSecret;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// Well below the idle timeout, and below the 30 s after which many NATs drop a mapping.
 const KEEP_ALIVE: Duration = Duration::from_secs(25);
-/// The receive window per stream and the send window per connection, in bytes.
-const WINDOW: u32 = 256 * 1024;
 /// The maximum bytes buffered for one connection that has not been accepted yet.
 const INCOMING_BUFFER: u64 = 16 * 1024;
 /// The maximum bytes buffered for all such connections.
@@ -103,7 +102,7 @@ fn accept_connection(server: &Arc<MqttServer>, incoming: Incoming, multi_stream:
         }
         return;
     }
-    let Some(slot) = server.limiter.try_acquire(Some(canonical(incoming.remote_address()))) else {
+    let Some(slot) = server.limiter.try_acquire(canonical(incoming.remote_address()), true) else {
         incoming.refuse();
         return;
     };

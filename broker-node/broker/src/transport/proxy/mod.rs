@@ -7,7 +7,7 @@ mod tests;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, copy, sink};
 use tokio::net::TcpStream;
 
 /// The start of a version 2 header.
@@ -18,9 +18,8 @@ const HEADER_SIZE: usize = 16;
 const PREFIX: &[u8] = b"PROXY ";
 /// The maximum size of a version 1 header in bytes (section 2.1).
 const LINE_MAX: usize = 107;
-/// The maximum size of the addresses and extensions in a version 2 header. Extensions may include client
-/// certificates.
-const BODY_MAX: usize = 4096;
+/// The size of the longest addresses and ports in a version 2 header. Extensions follow, and are skipped.
+const ADDRESSES_SIZE: usize = 36;
 
 /// An error reading the header, which closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -39,6 +38,11 @@ impl From<std::io::Error> for ProxyHeaderError {
     }
 }
 
+/// Returns whether these bytes start with a header of either version.
+pub(super) fn is_header(bytes: &[u8]) -> bool {
+    bytes.starts_with(PREFIX) || bytes.starts_with(&SIGNATURE)
+}
+
 /// Reads a header and returns the client's address. Returns `None` if the load balancer does not know it, or
 /// connects on its own behalf, as for a health check. The caller sets the timeout.
 pub(crate) async fn read(socket: &mut TcpStream) -> Result<Option<SocketAddr>, ProxyHeaderError> {
@@ -55,8 +59,13 @@ pub(crate) async fn read(socket: &mut TcpStream) -> Result<Option<SocketAddr>, P
     socket.read_exact(signature).await?;
     if signature == SIGNATURE {
         socket.read_exact(rest).await?;
-        let mut body = vec![0; body_size(&head)?];
+        let size = body_size(&head)?;
+        let mut body = vec![0; size.min(ADDRESSES_SIZE)];
         socket.read_exact(&mut body).await?;
+        let extensions = (size - body.len()) as u64;
+        if extensions > 0 && copy(&mut socket.take(extensions), &mut sink()).await? < extensions {
+            return Err(ProxyHeaderError::Disconnected);
+        }
         return parse_binary(&head, &body);
     }
     if !signature.starts_with(PREFIX) {
@@ -91,24 +100,24 @@ fn parse_text(line: &[u8]) -> Result<Option<SocketAddr>, ProxyHeaderError> {
     match parts[..] {
         // The rest of the line must be ignored.
         ["UNKNOWN", ..] => Ok(None),
-        ["TCP4", from, to, from_port, to_port] => text_address::<Ipv4Addr>(from, to, from_port, to_port),
-        ["TCP6", from, to, from_port, to_port] => text_address::<Ipv6Addr>(from, to, from_port, to_port),
+        // The destination is not used. nginx writes the family of the source, even if the two differ.
+        ["TCP4", from, _, from_port, to_port] => text_address::<Ipv4Addr>(from, from_port, to_port),
+        ["TCP6", from, _, from_port, to_port] => text_address::<Ipv6Addr>(from, from_port, to_port),
         _ => Err(ProxyHeaderError::Malformed),
     }
 }
 
 fn text_address<A: std::str::FromStr + Into<IpAddr>>(
     from: &str,
-    to: &str,
     from_port: &str,
     to_port: &str,
 ) -> Result<Option<SocketAddr>, ProxyHeaderError> {
-    let address = |text: &str| text.parse::<A>().map_err(|_| ProxyHeaderError::Malformed);
+    let from = from.parse::<A>().map_err(|_| ProxyHeaderError::Malformed)?;
     let port = |text: &str| {
         let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
         text.parse::<u16>().ok().filter(|_| is_number).ok_or(ProxyHeaderError::Malformed)
     };
-    let (from, _) = (address(from)?, address(to)?);
+
     let (from_port, _) = (port(from_port)?, port(to_port)?);
     Ok(Some(SocketAddr::new(from.into(), from_port)))
 }
@@ -117,7 +126,7 @@ fn text_address<A: std::str::FromStr + Into<IpAddr>>(
 fn body_size(head: &[u8; HEADER_SIZE]) -> Result<usize, ProxyHeaderError> {
     let size = usize::from(u16::from_be_bytes([head[14], head[15]]));
     // Require version 2 and a known command.
-    if head[12] & 0xfe != 0x20 || size > BODY_MAX { Err(ProxyHeaderError::Malformed) } else { Ok(size) }
+    if head[12] & 0xfe != 0x20 { Err(ProxyHeaderError::Malformed) } else { Ok(size) }
 }
 
 fn parse_binary(head: &[u8; HEADER_SIZE], body: &[u8]) -> Result<Option<SocketAddr>, ProxyHeaderError> {
@@ -137,7 +146,8 @@ fn parse_binary(head: &[u8; HEADER_SIZE], body: &[u8]) -> Result<Option<SocketAd
             Ok(Some(SocketAddr::from(([*a, *b, *c, *d], port))))
         }
         0x21 => {
-            let (addresses, _) = body.split_first_chunk::<36>().ok_or(ProxyHeaderError::Malformed)?;
+            let (addresses, _) =
+                body.split_first_chunk::<ADDRESSES_SIZE>().ok_or(ProxyHeaderError::Malformed)?;
             let (client, rest) = addresses.split_first_chunk::<16>().ok_or(ProxyHeaderError::Malformed)?;
             let port = u16::from_be_bytes([rest[16], rest[17]]);
             Ok(Some(SocketAddr::from((*client, port))))

@@ -14,6 +14,9 @@ pub(crate) use streams::{DataStream, DataStreams};
 /// The application error code for closing. MQTT over QUIC defines none.
 const CLOSE_CODE: VarInt = VarInt::from_u32(0);
 
+/// The receive window per stream and the largest send window per connection, in bytes.
+pub(crate) const WINDOW: u32 = 256 * 1024;
+
 /// The server side of a QUIC connection and its control stream, which carries CONNECT.
 pub(crate) struct QuicConnection {
     connection: quinn::Connection,
@@ -50,6 +53,19 @@ impl QuicConnection {
 
     pub(crate) fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.send).poll_write(cx, bytes).map_err(Into::into)
+    }
+
+    pub(crate) fn has_data_streams(&self) -> bool {
+        self.data.as_ref().is_some_and(|data| !data.open.is_empty())
+    }
+
+    /// Makes writes block once about this many bytes wait for the congestion window. With data streams, the
+    /// control stream is scheduled separately and needs no such limit.
+    pub(crate) fn limit_unsent(&self, bytes: u32) {
+        if !self.has_data_streams() {
+            let in_flight = self.connection.stats().path.cwnd;
+            self.connection.set_send_window((in_flight + u64::from(bytes)).min(WINDOW.into()));
+        }
     }
 
     /// Finishes the stream, then closes the connection once the client has received everything. Closing

@@ -56,6 +56,7 @@ impl DataStreams {
             Box::pin(async move { connection.accept_bi().await })
         });
         let accepted = ready!(accepting.as_mut().poll(cx));
+        connection.set_send_window(super::WINDOW.into());
         self.accepting = if accepted.is_ok() { None } else { Some(Box::pin(pending())) };
         accepted.map_or(Poll::Pending, Poll::Ready)
     }

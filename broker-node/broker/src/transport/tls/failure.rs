@@ -1,4 +1,4 @@
-//! Human-readable causes of TLS handshake failures. Each is counted, and logged with a remedy.
+//! Human-readable causes of handshake failures. Each is counted, and logged with a remedy.
 
 use std::io;
 
@@ -26,10 +26,31 @@ impl HandshakeFailureCause {
     pub(crate) const TOO_SLOW: HandshakeFailureCause =
         cause("too slow", "the handshake timed out; raise handshake_timeout, or check for packet loss");
 
-    /// Classifies the error from a handshake over TCP.
-    pub(crate) fn of(error: &io::Error) -> HandshakeFailureCause {
+    pub(crate) const NOTHING_RECEIVED: HandshakeFailureCause = cause(
+        "nothing received",
+        "the peer sent no complete request within handshake_timeout; check for packet loss",
+    );
+    pub(crate) const NO_PROXY_HEADER: HandshakeFailureCause = cause(
+        "no PROXY header",
+        "make the load balancer send a valid header, or turn off proxy_protocol on this listener",
+    );
+    pub(crate) const CONFLICTING_HEADERS: HandshakeFailureCause = cause(
+        "Forwarded and X-Forwarded-For differ",
+        "make the proxy remove the header that it does not set",
+    );
+
+    /// Classifies the error from a handshake over TCP. `may_be_browser` is set if a WebSocket client was asked
+    /// for an optional certificate.
+    pub(crate) fn of(error: &io::Error, may_be_browser: bool) -> HandshakeFailureCause {
         let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
-        let closed = cause("connection closed", "the client may not trust the server certificate");
+        let closed = if may_be_browser {
+            cause(
+                "connection closed after the certificate request",
+                "browsers need a listener with request_certificate = false (ERR_SSL_CLIENT_AUTH_CERT_NEEDED)",
+            )
+        } else {
+            cause("connection closed", "the client may not trust the server certificate")
+        };
         inner.map_or(closed, HandshakeFailureCause::of_tls)
     }
 

@@ -2,6 +2,7 @@
 
 mod failure;
 mod files;
+mod health_check;
 mod hello;
 pub(crate) mod rejection;
 mod server_certificate;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
 use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::version::{TLS12, TLS13};
 use rustls::{CipherSuite, ServerConfig, SupportedCipherSuite};
 use tokio_rustls::{FallibleAccept, TlsAcceptor};
@@ -95,6 +97,10 @@ pub(crate) struct TlsSetup {
 }
 
 impl TlsSetup {
+    /// Returns the setup of a listener with this `request_certificate` option.
+    pub(crate) fn requesting_certificate(&self, is_requested: bool) -> TlsSetup {
+        TlsSetup { verifier: self.verifier.requesting(is_requested), ..self.clone() }
+    }
     pub(crate) fn config(&self, protocol: AlpnProtocol) -> Result<ServerConfig, rustls::Error> {
         self.config_with(Arc::new(device_provider()), self.verifier.clone(), protocol)
     }
@@ -105,6 +111,7 @@ impl TlsSetup {
         Ok(ClientTlsAcceptor {
             usual: Arc::new(self.config(protocol)?).into(),
             restoring: Arc::new(restoring).into(),
+            verifier: self.verifier.clone(),
         })
     }
 
@@ -135,9 +142,14 @@ pub(crate) struct ClientTlsAcceptor {
     usual: TlsAcceptor,
     /// For clients whose server name is hidden.
     restoring: TlsAcceptor,
+    verifier: ClientCertificateVerifier,
 }
 
 impl ClientTlsAcceptor {
+    /// Whether clients are asked for a certificate that they need not have.
+    pub(crate) fn requests_optional_certificate(&self) -> bool {
+        self.verifier.offer_client_auth() && !self.verifier.client_auth_mandatory()
+    }
     /// Performs the handshake with a client whose `ClientHello` has arrived.
     pub(crate) fn accept(&self, socket: TlsSocket) -> FallibleAccept<TlsSocket> {
         let acceptor = if socket.hides_name() { &self.restoring } else { &self.usual };

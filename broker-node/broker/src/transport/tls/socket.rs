@@ -4,11 +4,14 @@ use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
+use super::health_check::{self, RecordSizes};
 use super::hello;
+use crate::transport::OpeningBytes;
 
 /// TLS record content types (RFC 8446 section 5.1). A handshake starts with a `HANDSHAKE` record. After
 /// `ServerHello`, the handshake's records have the type `APPLICATION_DATA`.
@@ -18,6 +21,8 @@ const APPLICATION_DATA: u8 = 0x17;
 const SLICES_MAX: usize = 64;
 /// The read size until the `ClientHello` is complete. Most `ClientHello` messages are smaller.
 const HELLO_SIZE: usize = 2048;
+/// How long to wait for a peer without a certificate to disconnect, which marks it as a health check.
+const HEALTH_CHECK_WAIT: Duration = Duration::from_millis(250);
 
 /// A TCP socket beneath TLS.
 ///
@@ -35,6 +40,9 @@ pub(crate) struct TlsSocket {
     read_ahead: Vec<u8>,
     /// Bytes held back, which must be written before anything else.
     held: Vec<u8>,
+    is_hello_check: bool,
+    /// The records received during the handshake.
+    records: RecordSizes,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,7 +50,7 @@ enum TlsSocketPhase {
     /// Nothing has been read yet.
     Silent,
     /// The first bytes were not TLS.
-    NotTls,
+    NotTls(OpeningBytes),
     Handshake,
     Open,
 }
@@ -57,6 +65,8 @@ impl TlsSocket {
             awaits_hello: false,
             read_ahead,
             held,
+            is_hello_check: false,
+            records: RecordSizes::default(),
         }
     }
 
@@ -80,9 +90,25 @@ impl TlsSocket {
         self.phase == TlsSocketPhase::Silent
     }
 
-    /// Returns whether the handshake failed because the first bytes were not TLS.
-    pub(crate) fn is_not_tls(&self) -> bool {
-        self.phase == TlsSocketPhase::NotTls
+    /// Returns the peer's protocol, if the handshake failed because it is not TLS.
+    pub(crate) fn other_protocol(&self) -> Option<OpeningBytes> {
+        if let TlsSocketPhase::NotTls(opening) = self.phase { Some(opening) } else { None }
+    }
+
+    /// Returns whether the peer of a failed handshake is a load balancer's health check.
+    pub(crate) async fn is_health_check(&mut self) -> bool {
+        if self.is_hello_check {
+            return true;
+        }
+        let disconnects = async {
+            while self.records.is_idle_after_handshake() {
+                if !matches!(self.read(&mut [0; 64]).await, Ok(1..)) {
+                    return true;
+                }
+            }
+            false
+        };
+        tokio::time::timeout(HEALTH_CHECK_WAIT, disconnects).await.unwrap_or(false)
     }
 
     pub(crate) fn tcp(&self) -> &TcpStream {
@@ -107,6 +133,7 @@ impl TlsSocket {
             self.read_ahead.extend_from_slice(buffer.filled());
         }
         self.awaits_hello = false;
+        self.is_hello_check = health_check::is_hello_check(&self.read_ahead);
         self.hides_name |= hello::hide_name(&mut self.read_ahead);
         Poll::Ready(Ok(()))
     }
@@ -119,10 +146,13 @@ impl TlsSocket {
             && let Some(first) = buffer.filled().get(start)
         {
             if *first != HANDSHAKE {
-                self.phase = TlsSocketPhase::NotTls;
+                self.phase = TlsSocketPhase::NotTls(OpeningBytes::of(&buffer.filled()[start..]));
                 return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));
             }
             self.phase = TlsSocketPhase::Handshake;
+        }
+        if self.phase == TlsSocketPhase::Handshake {
+            self.records.push(&buffer.filled()[start..]);
         }
         Poll::Ready(Ok(()))
     }
@@ -249,7 +279,7 @@ mod tests {
         socket.read_exact(&mut read[..2]).await.expect("read failed");
         socket.read_exact(&mut read[2..]).await.expect("read failed");
         assert_eq!(read, [HANDSHAKE, 3, 1, 0, 1, 9, 7]);
-        assert!(!socket.is_silent() && !socket.is_not_tls());
+        assert!(!socket.is_silent() && socket.other_protocol().is_none());
         (socket, peer)
     }
 
@@ -309,6 +339,6 @@ mod tests {
         peer.write_all(b"GET / HTTP/1.1").await.expect("write failed");
         let error = socket.read_client_hello().await.expect_err("HTTP should be rejected");
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);
-        assert!(socket.is_not_tls());
+        assert_eq!(socket.other_protocol(), Some(OpeningBytes::Http));
     }
 }

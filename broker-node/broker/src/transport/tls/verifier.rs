@@ -30,6 +30,8 @@ pub(crate) struct ClientCertificateVerifier {
     algorithms: WebPkiSupportedAlgorithms,
     /// Whether the client's server name is hidden from rustls: see [`super::hello`].
     restores: bool,
+    /// The listener's `request_certificate` option.
+    requests_optional: bool,
 }
 
 impl ClientCertificateVerifier {
@@ -38,12 +40,16 @@ impl ClientCertificateVerifier {
         trust: Arc<ClientTrustStore>,
         algorithms: WebPkiSupportedAlgorithms,
     ) -> ClientCertificateVerifier {
-        ClientCertificateVerifier { view, trust, algorithms, restores: false }
+        ClientCertificateVerifier { view, trust, algorithms, restores: false, requests_optional: true }
     }
 
     /// Returns a verifier for clients whose server name is hidden from rustls.
     pub(super) fn restoring(&self) -> ClientCertificateVerifier {
         ClientCertificateVerifier { restores: true, ..self.clone() }
+    }
+
+    pub(super) fn requesting(&self, requests_optional: bool) -> ClientCertificateVerifier {
+        ClientCertificateVerifier { requests_optional, ..self.clone() }
     }
 
     fn client_certificate(&self) -> ClientCertificateMode {
@@ -100,7 +106,11 @@ fn certificate_error(cause: &RejectionCause) -> CertificateError {
 
 impl ClientCertVerifier for ClientCertificateVerifier {
     fn offer_client_auth(&self) -> bool {
-        self.client_certificate() != ClientCertificateMode::Off
+        match self.client_certificate() {
+            ClientCertificateMode::Off => false,
+            ClientCertificateMode::Optional => self.requests_optional,
+            ClientCertificateMode::Required => true,
+        }
     }
 
     fn client_auth_mandatory(&self) -> bool {

@@ -4,6 +4,7 @@
 //! messages in a per-connection buffer, while MQTT only needs the bytes, which may be split into frames
 //! anywhere. Here, payloads are unmasked in place, and an idle connection holds no buffer.
 
+mod forwarded;
 mod frames;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ use revoq_mqtt::{PACKET_SIZE_MAX, Peek, peek};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tungstenite::protocol::frame::coding::CloseCode;
 
+pub(crate) use forwarded::client_address;
 use frames::{OutgoingDataFrame, WebSocketFrameReader, control};
 pub(crate) use upgrade::{WebSocketOptions, WebSocketUpgradeError, upgrade};
 

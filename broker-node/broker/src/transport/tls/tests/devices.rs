@@ -136,6 +136,6 @@ async fn handshake_failures_are_classified_by_cause() {
         (&required, &short_key, "certificate key not usable"),
     ] {
         let failed = serve(tls, arguments).await.handshake.expect_err("the handshake should fail");
-        assert_eq!(HandshakeFailureCause::of(&failed).name, cause, "{arguments:?}: {failed}");
+        assert_eq!(HandshakeFailureCause::of(&failed, false).name, cause, "{arguments:?}: {failed}");
     }
 }

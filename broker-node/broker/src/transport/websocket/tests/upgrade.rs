@@ -12,7 +12,11 @@ const GOOD: [(&str, &str); 6] = [
 ];
 
 fn options(origins: &[&str]) -> WebSocketOptions {
-    WebSocketOptions { path: "/mqtt".to_owned(), origins: origins.iter().map(ToString::to_string).collect() }
+    WebSocketOptions {
+        path: "/mqtt".to_owned(),
+        origins: origins.iter().map(ToString::to_string).collect(),
+        ..WebSocketOptions::default()
+    }
 }
 
 fn request(line: &str, headers: &[(&str, &str)]) -> String {
@@ -31,11 +35,11 @@ fn with(name: &str, value: &str) -> String {
 
 /// Returns the response, and whether the upgrade succeeded.
 async fn response(options: &WebSocketOptions, request: &str) -> (String, bool) {
-    let (mut client, server) = duplex(64 * 1024);
+    let (mut client, server) = duplex(128 * 1024);
     client.write_all(request.as_bytes()).await.expect("write failed");
     let upgraded = match upgrade(server, options, 1000).await {
         Ok(_) => true,
-        Err(WebSocketUpgradeError::ErrorSent(_)) => false,
+        Err(WebSocketUpgradeError::ErrorSent(..)) => false,
         Err(WebSocketUpgradeError::Disconnected) => panic!("the client is still connected"),
     };
     let mut response = String::new();
@@ -68,7 +72,7 @@ async fn a_good_request_is_answered_with_its_subprotocol() {
 
 #[tokio::test]
 async fn invalid_requests_get_a_specific_error_response() {
-    let long = "x".repeat(9000);
+    let long = "x".repeat(66_000);
     for (request, status, text) in [
         (request("GET / HTTP/1.1", &GOOD), "404 Not Found", "not served at this path"),
         (request("GET /mqtt/ HTTP/1.1", &GOOD), "404 Not Found", "not served at this path"),
@@ -85,7 +89,7 @@ async fn invalid_requests_get_a_specific_error_response() {
         (with("Sec-WebSocket-Key", "c2hvcnQ="), "400 Bad Request", "16 bytes"),
         (with("Sec-WebSocket-Protocol", ""), "400 Bad Request", "must offer mqtt"),
         (with("Sec-WebSocket-Protocol", "chat, MQTT"), "400 Bad Request", "must offer mqtt"),
-        (with("X-Long", &long), "431 Request Header Fields Too Large", "8192"),
+        (with("X-Long", &long), "431 Request Header Fields Too Large", "65536"),
         (format!("{}\u{2}", with("", "")), "400 Bad Request", "unexpected data"),
     ] {
         let (response, upgraded) = response(&options(&[]), &request).await;
@@ -128,7 +132,7 @@ async fn fragmented_and_truncated_requests_are_handled() {
     };
     let (listed, ()) = (options(&[]), ());
     let (upgraded, ()) = tokio::join!(upgrade(server, &listed, 1000), send);
-    assert!(!matches!(upgraded, Err(WebSocketUpgradeError::ErrorSent(_))));
+    assert!(!matches!(upgraded, Err(WebSocketUpgradeError::ErrorSent(..))));
     let (mut client, server) = duplex(1000);
     client.write_all(b"GET /mqtt HT").await.expect("write failed");
     drop(client);

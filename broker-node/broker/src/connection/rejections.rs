@@ -1,0 +1,69 @@
+//! Tells the operator why a connection ended between its handshake and CONNACK.
+
+use std::error::Error as _;
+use std::io;
+use std::net::SocketAddr;
+
+use revoq_credentials::{DeviceName, TenantName};
+use revoq_mqtt::ClientId;
+use revoq_session::{CloseCause, Error};
+
+use super::MqttConnection;
+use crate::access::RefusedClient;
+use crate::clock;
+use crate::transport::{OpeningBytes, network};
+
+impl MqttConnection {
+    /// Records a rejected client for the operator. Repeats are only logged at debug level.
+    pub(super) fn record_rejection(
+        &self,
+        address: SocketAddr,
+        client_id: Option<&ClientId>,
+        cause: &str,
+        device: Option<(TenantName, DeviceName)>,
+    ) {
+        let now = clock::now();
+        let client_id = client_id.map(|id| id.as_str().to_owned()).unwrap_or_default();
+        let refusal =
+            RefusedClient { time: now.millis(), address, device, client_id, cause: cause.to_owned() };
+        let owner = refusal.device_path();
+        if self.server.access.refusals.record(refusal, network(address.ip()), now.boot) {
+            tracing::info!(address = %address.ip(), device = owner, cause, "client rejected");
+        } else {
+            tracing::debug!(%address, device = owner, cause, "client rejected");
+        }
+    }
+
+    /// Returns the reason to report for a connection that ended before admission or failed to re-authenticate.
+    /// A peer that disconnects without having sent anything is a health check, and is not reported.
+    pub(super) fn rejection_cause(&self, cause: &CloseCause) -> Option<String> {
+        let awaits_admission = self.peer_info.is_some();
+        Some(match cause {
+            CloseCause::Refused(reason) => reason.name().to_owned(),
+            CloseCause::Failed(error @ (Error::NotAuthenticated(_) | Error::AuthenticationTimeout(_))) => {
+                error.to_string()
+            }
+            CloseCause::Failed(error) if awaits_admission => {
+                match (self.opening.and_then(OpeningBytes::mismatch), error.source()) {
+                    (Some(mismatch), _) => format!("{}; {}", mismatch.name, mismatch.remedy),
+                    (None, Some(source)) => format!("{error}; {source}"),
+                    (None, None) => error.to_string(),
+                }
+            }
+            CloseCause::ConnectionLost if awaits_admission && self.opening.is_some() => {
+                "the client disconnected before CONNECT or authentication was complete".to_owned()
+            }
+            _ => return None,
+        })
+    }
+
+    /// Reports a client that violated TLS or WebSocket before it sent any MQTT.
+    pub(super) fn record_read_error(&self, error: &io::Error) {
+        if let Some(peer_info) = &self.peer_info
+            && self.opening.is_none()
+            && error.kind() == io::ErrorKind::InvalidData
+        {
+            self.record_rejection(peer_info.address, None, &format!("transport error; {error}"), None);
+        }
+    }
+}
