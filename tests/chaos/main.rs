@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | A broker node is killed | Its sessions end, other nodes are unaffected, and fences complete within their bound | `quorum::a_killed_broker_…` |
 //! | A killed broker node restarts | No fence waits for the old process, unless the only evidence of its exit is a shared name or a copied proof | `successor::…` |
+//! | A broker node is dead without proof | It stays fenced across elections and restarts, and can be declared dead. Removing it does not end the wait | `dead_nodes::…` |
 //! | A broker node is paused and resumes | No traffic passes for devices that were denied during the pause | `stopped::…` |
 //! | The leader is killed | No acknowledged change is lost, interrupted calls have an unknown outcome, watches resume, and the election finishes in time | `crash::…` |
 //! | A broker is partitioned in one or both directions | It stops serving, the fence completes without it, and it later resumes from its last revision | `cut_off::a_partitioned_broker_…`, `cut_off::a_broker_that_…` |
@@ -28,6 +29,7 @@
 mod clocks;
 mod crash;
 mod cut_off;
+mod dead_nodes;
 mod disks;
 mod footprint;
 mod mesh;

@@ -29,7 +29,7 @@ use tonic::transport::Channel;
 
 use crate::support::rounds;
 
-const TIMEOUT: Duration = Duration::from_secs(90);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A cluster whose broker nodes share `directory` as their runtime directory.
 fn fleet_config(replicas: usize, brokers: usize, directory: &TempDir) -> FleetConfig {
@@ -51,7 +51,7 @@ async fn nodes(cluster: &ClusterAccess, name: &str) -> Result<Vec<u64>> {
 }
 
 /// Waits until exactly one node has this name and is newer than node `after`. Returns its id.
-async fn only_node(cluster: &ClusterAccess, name: &str, after: u64) -> Result<u64> {
+pub(crate) async fn only_node(cluster: &ClusterAccess, name: &str, after: u64) -> Result<u64> {
     until(&format!("{name} is listed once"), TIMEOUT, || async {
         Ok(match nodes(cluster, name).await?[..] {
             [node] if node > after => Some(node),
@@ -61,7 +61,7 @@ async fn only_node(cluster: &ClusterAccess, name: &str, after: u64) -> Result<u6
     .await
 }
 
-async fn has_status(cluster: &ClusterAccess, name: &str, status: &str) -> Result<()> {
+pub(crate) async fn has_status(cluster: &ClusterAccess, name: &str, status: &str) -> Result<()> {
     until(&format!("{name} is {status}"), TIMEOUT, || async {
         let nodes = cluster.status(0).await?.nodes;
         Ok(nodes.iter().any(|node| node.name == name && node.status == status).then_some(()))
@@ -70,12 +70,12 @@ async fn has_status(cluster: &ClusterAccess, name: &str, status: &str) -> Result
 }
 
 /// Suspends a new device, and returns the revision.
-async fn suspend(cluster: &ClusterAccess, device: &str) -> Result<u64> {
+pub(crate) async fn suspend(cluster: &ClusterAccess, device: &str) -> Result<u64> {
     let device = cluster.issue(device).await?;
     Ok(cluster.transition(0, Transition::Suspend, device.selector(), false).await?.revision)
 }
 
-async fn expect_waiting(cluster: &ClusterAccess, revision: u64, node: u64) -> Result<()> {
+pub(crate) async fn expect_waiting(cluster: &ClusterAccess, revision: u64, node: u64) -> Result<()> {
     let update = cluster.first_fence_update(0, revision).await?;
     let is_waiting = update.nodes.iter().any(|line| line.node == node && line.state() == FenceState::Waiting);
     ensure!(is_waiting && !update.complete, "node {node} must be waited for: {update:#?}");

@@ -251,8 +251,13 @@ const UNREGISTERED_SERIAL: &str = "check the issuer, the serial number and --ten
                                    trusted: `revoqctl authority trust`";
 
 fn refusal_remedy(status: &Status) -> Option<String> {
-    let is_serial = status.code() == Code::NotFound && status.message().contains("with serial number");
-    let general = if is_serial { Some(UNREGISTERED_SERIAL) } else { status_remedy(status.code()) };
+    let general = match status.code() {
+        Code::NotFound if status.message().contains("with serial number") => Some(UNREGISTERED_SERIAL),
+        Code::NotFound if status.message().contains("no broker node") => {
+            Some("`revoqctl cluster nodes` lists the broker nodes and replicas")
+        }
+        code => status_remedy(code),
+    };
     let Some(revision) = repeat::revision(status) else { return general.map(str::to_owned) };
     let fence = format!("`revoqctl cluster fence {revision}` shows whether that is effective everywhere");
     Some(match general {

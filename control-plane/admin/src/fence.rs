@@ -1,5 +1,5 @@
 //! Waiting until a revision is effective on every broker node.
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use revoq_proto::v1::credentials_client::CredentialsClient;
@@ -8,12 +8,16 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
 
 use crate::api::ControlPlaneClient;
+use crate::blocked_fence;
 use crate::error::Error;
 use crate::parse;
 use crate::progress::ProgressIndicator;
 use crate::view::Fence;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// When a wait is first explained on standard error, and how often after that.
+const EXPLAIN_AFTER: Duration = Duration::from_secs(1);
+const EXPLAIN_EVERY: Duration = Duration::from_secs(60);
 /// The limit if none is given: longer than any lease and grace period.
 const FOREVER: Duration = Duration::from_secs(365 * 86_400);
 
@@ -93,8 +97,14 @@ async fn follow(
     let response = CredentialsClient::new(channel).fence(FenceRequest { revision }).await;
     let mut updates = response.map_err(|status| failed(false, status))?.into_inner();
     let mut received_update = false;
+    let mut explain_at = Instant::now() + EXPLAIN_AFTER;
     loop {
-        match updates.message().await {
+        let Ok(message) = timeout_at(explain_at, updates.message()).await else {
+            blocked_fence::explain(last, SystemTime::now()).inspect(|text| progress.note(text));
+            explain_at = Instant::now() + EXPLAIN_EVERY;
+            continue;
+        };
+        match message {
             Ok(Some(update)) => {
                 received_update = true;
                 let complete = update.complete;

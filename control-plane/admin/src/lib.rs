@@ -6,6 +6,7 @@
 
 pub mod api;
 pub mod app;
+mod blocked_fence;
 pub mod cli;
 pub mod commands;
 pub mod contexts;

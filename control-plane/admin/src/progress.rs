@@ -1,4 +1,5 @@
 //! Progress indicators for commands that take over a second, drawn on standard error if it is a terminal.
+use std::io::Write as _;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -43,6 +44,12 @@ impl ProgressIndicator {
     /// Sets the current position.
     pub fn set(&self, position: u64) {
         self.bar.set_position(position);
+    }
+
+    /// Prints text on standard error, above the indicator.
+    pub fn note(&self, text: &str) {
+        // A closed standard error must not fail the command.
+        let _ = self.bar.suspend(|| writeln!(std::io::stderr(), "{text}"));
     }
 
     /// Sets the total length.

@@ -129,6 +129,7 @@ fn transitions(output: &mut RenderedOutput) {
         confirmed_micros: 1_900,
         until_ms,
         exited: false,
+        declared_dead_by: String::new(),
     };
     let fence = Fence::from(v1::FenceUpdate {
         revision: 18,

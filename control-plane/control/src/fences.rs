@@ -57,6 +57,8 @@ pub(crate) struct NodeFenceProgress {
     pub(crate) until: Option<Millis>,
     /// The node is fenced because a successor proved that its process has exited.
     pub(crate) exited: bool,
+    /// The administrator who declared the node dead, or empty.
+    pub(crate) declared_dead_by: String,
 }
 
 pub(crate) enum NodeFenceState {
@@ -181,6 +183,7 @@ impl From<v1::FenceNode> for NodeFenceProgress {
             confirmed: Duration::from_micros(wire.confirmed_micros),
             until: optional_time(wire.until_ms),
             exited: wire.exited,
+            declared_dead_by: wire.declared_dead_by,
         }
     }
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
 use revoq_consensus::{Applied, Features, Machine};
+use revoq_credentials::node_fence::NODE_FENCE_ACTION;
 use revoq_credentials::{
     Change, Command, Event, Feature, Operation, Outcome, Refusal, Revision, SealedTicketKeys, apply, query,
 };
@@ -47,7 +48,7 @@ pub(crate) struct ChangeTracker {
     /// How often the whole state was replaced by a snapshot.
     restored: AtomicU64,
     settings: Mutex<VecDeque<SettingChange>>,
-    /// Broker nodes that removed themselves. Each had already shut all its gates.
+    /// Broker nodes that are removed and have stopped serving.
     gone: Mutex<Vec<u64>>,
     /// Broker nodes that were removed with an exit proof, each with the revision of its removal.
     exited: Mutex<Vec<(u64, u64)>>,
@@ -76,7 +77,7 @@ impl ChangeTracker {
         std::mem::take(&mut *self.settings.lock())
     }
 
-    /// Returns the broker nodes that removed themselves since the last call.
+    /// Returns the removed broker nodes that have stopped serving since the last call.
     pub(crate) fn take_gone(&self) -> Vec<u64> {
         std::mem::take(&mut *self.gone.lock())
     }
@@ -102,7 +103,11 @@ impl ChangeTracker {
                 {
                     self.exited.lock().push((node.0, event.revision.0));
                 }
-                Change::NodeRemoved(node) if is_broker_node(&event.actor) => self.gone.lock().push(node.0),
+                Change::NodeRemoved(node)
+                    if is_broker_node(&event.actor) || event.action == NODE_FENCE_ACTION =>
+                {
+                    self.gone.lock().push(node.0);
+                }
                 _ => {}
             }
         }
@@ -182,9 +187,10 @@ impl Machine for CredentialStateMachine {
             Operation::Initialize { .. }
                 | Operation::JoinNode { .. }
                 | Operation::RemoveNode { .. }
+                | Operation::FenceNode { .. }
                 | Operation::FoundMessages { .. }
                 | Operation::Resize { .. }
-        ) || matches!(&command.operation, Operation::SetSetting { key, .. } if key == "sessions");
+        ) || matches!(&command.operation, Operation::SetSetting { key, .. } if key == "sessions" || key == "stale_grace");
         let change = done.event.as_ref().map(Event::encode);
         let event = done.event.map(|event| Arc::new(self.feed_event(event, nodes, begun)));
         Ok(Applied { writes: done.writes, change, response: encode_response(&done.result), event })

@@ -40,6 +40,7 @@ fn run(args: &Args) -> Result<()> {
 async fn serve(args: &Args) -> Result<()> {
     revoq_process::logging::init(&args.log_filter()).context("--log")?;
     let config = Config::load(args)?;
+    let broker_wait = config.timings.broker_wait;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let replica = tokio::select! {
@@ -52,6 +53,13 @@ async fn serve(args: &Args) -> Result<()> {
         _ = interrupt.recv() => None,
         fault = replica.stopped() => Some(fault),
     };
+    if let (None, Some(limit)) = (&fault, broker_wait) {
+        tokio::select! {
+            () = replica.wait_for_leaving_brokers(limit) => {}
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    }
     replica.shutdown().await;
     fault.map_or(Ok(()), |fault| Err(fault.into()))
 }

@@ -183,6 +183,7 @@ impl ControlPlane {
         self.tasks.spawn(membership::run(Arc::clone(self), group, marks.watch_nodes(), self.stop.clone()));
         self.tasks.spawn(messages::run(Arc::clone(self), marks.watch_nodes(), self.stop.clone()));
         self.tasks.spawn(crate::maintenance::run(Arc::clone(self), self.stop.clone()));
+        self.tasks.spawn(crate::node_fencing::run(Arc::clone(self), self.stop.clone()));
         self.tasks.spawn(mesh::run(Arc::clone(self), self.stop.clone()));
         self.tasks.spawn(stored_fences::run(Arc::clone(self), self.stop.clone()));
         let (plane, nodes) = (Arc::clone(self), marks.watch_nodes());

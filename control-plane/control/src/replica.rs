@@ -229,6 +229,7 @@ impl Replica {
         let local = AuthenticatedCaller::Local.to_string();
         self.plane.propose(&local, initialize).await??;
         self.plane.migrate().await?;
+        crate::node_fencing::enable(&self.plane).await?;
         let settings = config.settings.iter().cloned();
         let settings = settings.map(|(key, value)| Operation::set_setting(key, Some(value), None));
         let replicas = config.replicas.iter().map(|roster| Operation::Resize { replicas: roster.seats() });
@@ -390,6 +391,11 @@ impl Replica {
         ttl: Duration,
     ) -> Result<String, Error> {
         Ok(self.operations.create_join_token(&AuthenticatedCaller::Local, kind, uses, millis(ttl)).await?.0)
+    }
+
+    /// Keeps serving until the broker nodes that are shutting down have left the cluster, for at most `limit`.
+    pub async fn wait_for_leaving_brokers(&self, limit: Duration) {
+        crate::leaving_brokers::wait(&self.plane, limit).await;
     }
 
     /// Shuts the replica down: marks it unready, transfers its leadership, and stops accepting connections.

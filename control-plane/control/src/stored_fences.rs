@@ -161,6 +161,7 @@ fn to_stored_node(node: FenceNode) -> Option<KeptFenceNode> {
         gate_micros: node.gate_micros,
         confirmed_micros: node.confirmed_micros,
         until: optional_time(node.until_ms),
+        declared_dead_by: Some(node.declared_dead_by).filter(|by| !by.is_empty()),
     })
 }
 
@@ -185,6 +186,7 @@ fn to_wire_node(node: KeptFenceNode) -> FenceNode {
         confirmed_micros: node.confirmed_micros,
         until_ms: node.until.unwrap_or(Millis(0)).0,
         exited: node.end == FenceEnd::Exited,
+        declared_dead_by: node.declared_dead_by.unwrap_or_default(),
     }
 }
 
@@ -203,6 +205,7 @@ mod tests {
             confirmed_micros: 6,
             until_ms: 7,
             exited: false,
+            declared_dead_by: "alice".to_owned(),
         };
         for state in [FenceState::Confirmed, FenceState::Fenced] {
             assert_eq!(to_stored_node(node(state)).map(to_wire_node), Some(node(state)));

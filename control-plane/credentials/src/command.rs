@@ -13,6 +13,7 @@ use crate::kept_fence::KeptFence;
 use crate::names::{
     AdministratorName, AuthorityName, DeviceName, Labels, NodeName, PolicyName, TenantName, Username,
 };
+use crate::node_fence::NodeFenceStep;
 use crate::password::Verifier;
 use crate::policy::{Attachment, Policy, TopicMap};
 use crate::query::AuditHead;
@@ -600,6 +601,16 @@ pub enum Operation {
         #[n(0)]
         name: String,
     },
+    /// Changes whether a broker node is fenced.
+    #[n(50)]
+    FenceNode {
+        /// The broker node.
+        #[n(0)]
+        node: NodeId,
+        /// The change.
+        #[n(1)]
+        step: NodeFenceStep,
+    },
 }
 
 impl Operation {
@@ -676,6 +687,7 @@ impl Operation {
             Operation::SignIn { step: SignInStep::End { .. } } => "console.sign-out",
             Operation::KeepFences { .. } => "fences.keep",
             Operation::UseFeature { .. } => "feature.use",
+            Operation::FenceNode { step, .. } => step.action(),
         }
     }
 
@@ -700,7 +712,9 @@ impl Operation {
             Operation::RecordUsage { used, .. } => format!("{} credentials", used.len()),
             Operation::CreateJoinToken { token } => format!("join token for a {}", token.kind),
             Operation::JoinNode { node, .. } => format!("{} {}", node.kind, node.name),
-            Operation::RemoveNode { node } | Operation::SetNodeAddress { node, .. } => format!("node {node}"),
+            Operation::RemoveNode { node }
+            | Operation::SetNodeAddress { node, .. }
+            | Operation::FenceNode { node, .. } => format!("node {node}"),
             Operation::AddAdministrator { administrator }
             | Operation::AddAdministratorWithin { administrator } => {
                 format!("administrator {}", administrator.full_name())

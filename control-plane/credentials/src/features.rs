@@ -56,11 +56,13 @@ pub enum Feature {
     Quotas,
     /// The message log orders a client's connections and wills, and stores copies of in-flight messages.
     SessionOrdering,
+    /// The fact that a broker node is fenced is committed, and an administrator can declare a node dead.
+    NodeFencing,
 }
 
 impl Feature {
     /// All features that this release supports.
-    pub const ALL: [Feature; 19] = [
+    pub const ALL: [Feature; 20] = [
         Feature::LinkedCertificates,
         Feature::Mesh,
         Feature::TenantAdministrators,
@@ -80,6 +82,7 @@ impl Feature {
         Feature::MemberSearch,
         Feature::Quotas,
         Feature::SessionOrdering,
+        Feature::NodeFencing,
     ];
 
     /// The feature's name, as stored, sent to other nodes and displayed.
@@ -104,6 +107,7 @@ impl Feature {
             Feature::MemberSearch => "member-search",
             Feature::Quotas => "quotas",
             Feature::SessionOrdering => "session-ordering",
+            Feature::NodeFencing => "node-fencing",
         }
     }
 }
@@ -166,6 +170,7 @@ impl Operation {
             | Operation::DeletePolicy { .. } => Some(Feature::Policies),
             Operation::FoundMessages { .. } => Some(Feature::Messages),
             Operation::Resize { .. } => Some(Feature::Resize),
+            Operation::FenceNode { .. } => Some(Feature::NodeFencing),
             Operation::SetDrain { .. } | Operation::Rebalance { .. } => Some(Feature::Drain),
             Operation::Restore { .. } | Operation::Recall { .. } | Operation::NoteReplay { .. } => {
                 Some(Feature::Restore)

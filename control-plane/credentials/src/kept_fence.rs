@@ -43,6 +43,9 @@ pub struct KeptFenceNode {
     /// When the node's lease and grace period ended, if it did not confirm.
     #[n(6)]
     pub until: Option<Millis>,
+    /// The administrator who had declared the node dead. Only with [`Feature::NodeFencing`](crate::Feature).
+    #[n(7)]
+    pub declared_dead_by: Option<String>,
 }
 
 /// How a fence completed on one broker node.

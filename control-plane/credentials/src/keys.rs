@@ -47,6 +47,7 @@
 //! | `fe` | feature | the revision since which the feature is in use |
 //! | `no` | node | [`Node`](crate::Node) |
 //! | `nf` | fingerprint | node |
+//! | `nx` | node | [`NodeFence`](crate::NodeFence) |
 //! | `dr` | name of broker nodes | [`Drained`](crate::Drained) |
 //! | `ad` | administrator, and its tenant if the name is shared | [`Administrator`](crate::Administrator) |
 //! | `df` | fingerprint | administrator |
@@ -443,6 +444,12 @@ pub(crate) fn node(id: NodeId) -> Vec<u8> {
 
 pub(crate) fn node_fingerprint(fingerprint: &Fingerprint) -> Vec<u8> {
     RowKeyBuilder::of(b"nf").bytes(&fingerprint.0).end()
+}
+
+pub(crate) const NODE_FENCES: [u8; 2] = *b"nx";
+
+pub(crate) fn node_fence(id: NodeId) -> Vec<u8> {
+    RowKeyBuilder::of(&NODE_FENCES).number(id.0).end()
 }
 
 pub(crate) const DRAINED: [u8; 2] = *b"dr";

@@ -37,6 +37,7 @@ pub mod limits;
 #[cfg(test)]
 mod model;
 pub mod names;
+pub mod node_fence;
 pub mod outcome;
 mod password;
 pub mod plan;
@@ -71,6 +72,7 @@ pub use names::{
     AdministratorName, AuthorityName, DeviceName, LabelKey, LabelValue, Labels, NameError, NodeName,
     PolicyName, TenantName, Username,
 };
+pub use node_fence::{NodeFence, NodeFenceStep, NodeFencing};
 pub use outcome::{Error, Outcome, Refusal};
 pub use password::{MosquittoAlgorithm, MosquittoHash, Password, ScramVerifier, Verifier, check_iterations};
 pub use policy::{

@@ -21,6 +21,8 @@ pub enum FenceStatus {
     },
     /// The node did not acknowledge the revision, but a successor proved that its process has exited.
     Exited,
+    /// The node did not acknowledge the revision, but an administrator has declared that it is not running.
+    DeclaredDead,
     /// The node's lease has expired, but its grace period is unbounded, so it may still be serving.
     Unconfirmed {
         /// When the lease expired.
@@ -41,6 +43,8 @@ pub struct NodeFenceStatus {
     pub cut: Option<SessionCutReport>,
     /// When the node's acknowledgement arrived.
     pub received: Option<MonotonicTime>,
+    /// With [`FenceStatus::DeclaredDead`]: the administrator.
+    pub declared_dead_by: Option<String>,
 }
 
 /// The nodes that a fence is still waiting for.
@@ -64,6 +68,10 @@ impl LeaseTracker {
             status,
             cut: known.incarnations.iter().find_map(|process| process.cut(revision)),
             received: known.incarnations.iter().filter_map(|process| process.received(target)).min(),
+            declared_dead_by: known
+                .declared_dead_by()
+                .filter(|_| status == FenceStatus::DeclaredDead)
+                .map(str::to_owned),
         };
         let members =
             self.nodes.iter().map(|(&id, node)| entry(id, node, self.fence_status(node, target, now)));
@@ -120,6 +128,7 @@ impl LeaseTracker {
             FenceStatus::Confirmed
             | FenceStatus::Fenced { .. }
             | FenceStatus::Exited
+            | FenceStatus::DeclaredDead
             | FenceStatus::Unconfirmed { .. } => None,
         }
     }
@@ -136,10 +145,12 @@ impl LeaseTracker {
             let state = if now < end { &mut waiting } else { state };
             *state = (*state).max(Some(end));
         }
-        match (waiting, unconfirmed) {
+        let is_fenced = self.is_fenced(node);
+        match (waiting.filter(|_| !is_fenced), unconfirmed.filter(|_| !is_fenced)) {
             (Some(until), _) => FenceStatus::Waiting { until },
             (None, Some(since)) => FenceStatus::Unconfirmed { since },
             (None, None) if node.has_confirmed(target) => FenceStatus::Confirmed,
+            (None, None) if is_fenced && node.declared_dead_by().is_some() => FenceStatus::DeclaredDead,
             (None, None) => FenceStatus::Fenced { since: fenced },
         }
     }

@@ -61,6 +61,8 @@ pub struct LeaseFreshness {
     grace: AtomicU64,
     /// Whether a pause has been detected since the last grant.
     pause_detected: AtomicBool,
+    /// A lease that ends at or before this boot time has lapsed, whatever the grace period.
+    lapsed_until: AtomicU64,
 }
 
 impl LeaseFreshness {
@@ -78,8 +80,12 @@ impl LeaseFreshness {
         self.pause_detected.store(true, Ordering::Release);
     }
 
-    /// Sets the grace period from the current `stale_grace` setting.
-    pub fn set_grace(&self, grace: LeaseGracePeriod) {
+    /// Sets the grace period from the current `stale_grace` setting. A longer period does not revive a lease
+    /// that has lapsed, because the leader may have committed that the node is fenced.
+    pub fn set_grace(&self, now: ClockReading, grace: LeaseGracePeriod) {
+        if matches!(self.state(now), LeaseState::Lapsed | LeaseState::NotGranted) {
+            self.lapsed_until.store(now.boot.max(self.until.load(Ordering::Acquire)), Ordering::Release);
+        }
         let grace = match grace {
             LeaseGracePeriod::Bounded(duration) => u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
             LeaseGracePeriod::Never => u64::MAX,
@@ -103,7 +109,11 @@ impl LeaseFreshness {
             return if is_stale { LeaseState::Stale } else { LeaseState::Fresh };
         }
         let overdue = now.boot.saturating_sub(until).max(now.wall.saturating_sub(until_wall));
-        if overdue < self.grace.load(Ordering::Acquire) { LeaseState::Stale } else { LeaseState::Lapsed }
+        if overdue < self.grace.load(Ordering::Acquire) && until > self.lapsed_until.load(Ordering::Acquire) {
+            LeaseState::Stale
+        } else {
+            LeaseState::Lapsed
+        }
     }
 
     /// Returns the remaining lease in milliseconds, for metrics.
@@ -126,7 +136,7 @@ mod tests {
 
     fn granted(grace: LeaseGracePeriod) -> LeaseFreshness {
         let freshness = LeaseFreshness::default();
-        freshness.set_grace(grace);
+        freshness.set_grace(START, grace);
         freshness.grant(START, 5000);
         freshness
     }
@@ -140,6 +150,18 @@ mod tests {
         assert_eq!(freshness.state(later(65_000)), LeaseState::Lapsed);
         freshness.grant(later(65_000), 5000);
         assert_eq!(freshness.state(later(65_001)), LeaseState::Fresh);
+    }
+
+    #[test]
+    fn a_longer_grace_period_extends_a_lease_only_until_it_has_lapsed() {
+        for (changed_at, state) in [(5_999, LeaseState::Stale), (6_000, LeaseState::Lapsed)] {
+            let freshness = granted(LeaseGracePeriod::Bounded(Duration::from_secs(1)));
+            freshness.set_grace(later(changed_at), LeaseGracePeriod::Never);
+            freshness.grant(START, 5000);
+            assert_eq!(freshness.state(later(7_000)), state);
+            freshness.grant(later(7_000), 5000);
+            assert_eq!(freshness.state(later(60_000)), LeaseState::Stale);
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Lease tracking on the leader.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use revoq_credentials::LeaseGracePeriod;
+use revoq_credentials::{LeaseGracePeriod, NodeFence};
 
 use crate::incarnation::{BrokerIncarnation, RenewOutcome, TrackedLease};
 use crate::messages::{BrokerNodeRow, LeadershipProof, LeaseGrant, LeaseRenewal, RevisionAck};
@@ -34,6 +34,9 @@ pub enum RenewalError {
     /// The process has already announced its shutdown.
     #[error("this process of node {0} has already announced its shutdown")]
     ProcessEnded(u64),
+    /// The node is fenced. It gets a lease once the reversal is committed.
+    #[error("node {0} is fenced")]
+    Fenced(u64),
     /// The process has too many renewals, or the node has too many processes.
     #[error("node {0} has too many renewals or processes in flight")]
     TooMany(u64),
@@ -47,7 +50,14 @@ pub(crate) struct TrackedNode {
     /// A previous leader may have granted the node a lease, to an unknown process and at an unknown revision.
     pub(crate) presumed: bool,
     /// Set once the node's row is deleted. The node is tracked for as long as it may still be serving.
-    removed: Option<NodeRemoval>,
+    pub(crate) removed: Option<NodeRemoval>,
+    /// See [`BrokerNodeRow::fence`], and when it last changed.
+    pub(crate) fence: Option<NodeFence>,
+    pub(crate) fence_changed: MonotonicTime,
+    /// Whether the node has requested a lease since `fence_changed`.
+    pub(crate) requests_lease: bool,
+    /// When the node last requested a lease, or else `since`.
+    pub(crate) last_request: MonotonicTime,
     /// When this leader first learned of the node.
     pub(crate) since: MonotonicTime,
     pub(crate) incarnations: Vec<BrokerIncarnation>,
@@ -63,7 +73,7 @@ pub(crate) struct ExitedNode {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct NodeRemoval {
+pub(crate) struct NodeRemoval {
     revision: u64,
     /// When this replica saw the removal.
     at: MonotonicTime,
@@ -105,6 +115,8 @@ struct LeaderState {
 /// - Grants from earlier leaders were requested before this leader's election, so every node is presumed to
 ///   hold a lease from the election onwards. An acknowledgement of a revision from this term identifies a
 ///   process that was alive after the election, and the presumption then applies only to that process.
+/// - No lease is granted to a node with a [`NodeFence`] row, so a node that is committed as fenced holds none,
+///   whichever replica was the leader.
 /// - **A node runs one process at a time**: the next starts only after the previous one has exited. If a
 ///   process acknowledges a revision that was committed after another process was seen alive, the leases of
 ///   that other process end. Messages may arrive in any order; a late message from a dead process only adds a
@@ -146,7 +158,7 @@ impl LeaseTracker {
         for node in self.nodes.values_mut() {
             node.incarnations.clear();
             node.presumed = true;
-            node.since = now;
+            (node.since, node.last_request, node.requests_lease) = (now, now, false);
         }
         self.leading = Some(LeaderState {
             term,
@@ -189,9 +201,16 @@ impl LeaseTracker {
                 presumed: !settled,
                 removed: None,
                 since: now,
+                fence: None,
+                fence_changed: now,
+                requests_lease: false,
+                last_request: now,
                 incarnations: Vec::new(),
             });
             node.name = row.name;
+            if node.fence != row.fence {
+                (node.fence, node.fence_changed, node.requests_lease) = (row.fence, now, false);
+            }
         }
         for id in gone {
             if let Some(node) = self.nodes.get_mut(&id) {
@@ -232,8 +251,9 @@ impl LeaseTracker {
         }
     }
 
-    /// Forgets the removed nodes that can no longer be serving. If the grace period is unbounded, the removal
-    /// counts as the administrator's declaration that the node is gone.
+    /// Forgets the nodes without a row that can no longer be serving. A node loses its row while it may still be
+    /// serving only before [`Feature::NodeFencing`](revoq_credentials::Feature) is in use. If the grace period is
+    /// unbounded, that removal counts as the administrator's declaration that the node is gone.
     pub fn forget_removed(&mut self, now: MonotonicTime) {
         if self.removed.is_empty() {
             return;
@@ -264,8 +284,11 @@ impl LeaseTracker {
     /// Queues a renewal for the next leadership proof. It counts as a lease from `now`.
     pub fn renew(&mut self, now: MonotonicTime, renewal: LeaseRenewal) -> Result<(), RenewalError> {
         let floor = self.leading.as_ref().ok_or(RenewalError::NotLeader)?.proven;
-        if self.nodes.get(&renewal.node).is_none_or(|node| node.removed.is_some()) {
-            return Err(RenewalError::UnknownNode(renewal.node));
+        let node = self.nodes.get_mut(&renewal.node).filter(|node| node.removed.is_none());
+        let node = node.ok_or(RenewalError::UnknownNode(renewal.node))?;
+        (node.last_request, node.requests_lease) = (now, true);
+        if node.fence.is_some() {
+            return Err(RenewalError::Fenced(renewal.node));
         }
         let lease = self.terms.current().lease;
         let process = self.track_process(now, renewal.node, renewal.incarnation)?;
@@ -378,7 +401,13 @@ impl LeaseTracker {
             return Vec::new();
         }
         self.record_proof(proof);
+        let settled = self.settled();
         let grant = |renewal: &LeaseRenewal| {
+            // Until the leader is settled, it may not know that the node is fenced.
+            if !settled || self.nodes.get(&renewal.node)?.fence.is_some() {
+                self.process(renewal)?.drop_renewal(renewal.sequence);
+                return None;
+            }
             let lease = self.process(renewal)?.grant(renewal.sequence, proof.commit)?;
             Some(LeaseGrant { renewal: *renewal, commit: proof.commit, lease })
         };

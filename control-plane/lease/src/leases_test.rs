@@ -1,7 +1,9 @@
 //! Unit tests for [`LeaseTracker`].
 use std::time::Duration;
 
-use revoq_credentials::LeaseGracePeriod;
+use revoq_credentials::{
+    LeaseGracePeriod, NodeFence, NodeFenceStep, NodeFencing, NodeId, Operation, Revision,
+};
 
 use super::*;
 
@@ -18,7 +20,7 @@ fn s(seconds: u64) -> MonotonicTime {
 }
 
 fn row(node: u64) -> BrokerNodeRow {
-    BrokerNodeRow { node, name: format!("broker-{node}"), joined: 0 }
+    BrokerNodeRow { node, name: format!("broker-{node}"), joined: 0, fence: None }
 }
 
 fn renewal(process: u8, sequence: u64) -> LeaseRenewal {
@@ -425,4 +427,77 @@ fn no_fence_waits_for_an_exited_node() {
     assert_eq!(leases.renew(s(2), renewal(1, 2)), Err(RenewalError::UnknownNode(NODE)), "a late renewal");
     leases.elected(s(2), 2);
     assert_eq!(leases.pending_nodes(s(2), 12).nodes, 0, "a new leader presumes no lease");
+}
+
+fn fenced_row(state: NodeFencing, revision: u64, is_removed: bool) -> BrokerNodeRow {
+    let (node, name) = (NodeId(NODE), "broker".parse().expect("a name"));
+    let fence = NodeFence { node, name, joined: None, state, revision: Revision(revision), is_removed };
+    BrokerNodeRow { fence: Some(fence), ..row(NODE) }
+}
+
+fn due_step(leases: &LeaseTracker, now: MonotonicTime) -> Option<NodeFenceStep> {
+    match leases.due_fence_steps(now, u64::MAX).pop()? {
+        Operation::FenceNode { step, .. } => Some(step),
+        other => panic!("unexpected {other:?}"),
+    }
+}
+
+#[test]
+fn a_silent_node_is_fenced_in_two_steps_and_no_later_leader_waits_for_it() {
+    let mut leases = leader();
+    granted(&mut leases, s(1), 1, 1, 10);
+    assert_eq!(due_step(&leases, s(15)), None);
+    assert_eq!(due_step(&leases, s(17)), Some(NodeFenceStep::Begin));
+    leases.rows(s(17), 11, [fenced_row(NodeFencing::Pending, 11, false)]);
+    assert_eq!(due_step(&leases, s(17)), None, "the row is not covered");
+    leases.record_proof(proof(1, 11));
+    assert!(leases.due_fence_steps(s(17), 10).is_empty(), "the terms may be out of date");
+    assert_eq!(due_step(&leases, s(17)), Some(NodeFenceStep::Complete(Revision(11))));
+
+    leases.rows(s(17), 12, [fenced_row(NodeFencing::Fenced, 12, false)]);
+    leases.elected(s(18), 2);
+    assert!(
+        matches!(fence_status(&leases, s(18), 14), FenceStatus::Waiting { .. }),
+        "the rows may be out of date"
+    );
+    leases.record_proof(proof(2, 14));
+    leases.rows(s(18), 14, [fenced_row(NodeFencing::Fenced, 12, false)]);
+    assert_eq!(fence_status(&leases, s(18), 14), FenceStatus::Fenced { since: None });
+    assert_eq!(leases.status(s(18))[0].state, NodeLeaseState::Fenced);
+}
+
+#[test]
+fn a_fenced_node_gets_no_lease_until_the_reversal_is_committed() {
+    let mut leases = leader();
+    leases.renew(s(1), renewal(1, 1)).expect("the node is not fenced yet");
+    let batch = leases.begin_proof().expect("a renewal is queued");
+    leases.rows(s(1), 11, [fenced_row(NodeFencing::Pending, 11, false)]);
+    assert_eq!(leases.complete_proof(&batch, proof(1, 11)), []);
+    assert_eq!(leases.renew(s(2), renewal(1, 2)), Err(RenewalError::Fenced(NODE)));
+    assert_eq!(due_step(&leases, s(2)), Some(NodeFenceStep::Reverse));
+    leases.rows(s(2), 12, [row(NODE)]);
+    assert_eq!(due_step(&leases, s(3)), None, "the node has time to repeat its request");
+    assert_eq!(granted(&mut leases, s(3), 1, 3, 12).len(), 1);
+}
+
+#[test]
+fn a_declaration_ends_the_wait_until_the_node_is_heard_from() {
+    let mut leases = leader();
+    granted(&mut leases, s(1), 1, 1, 10);
+    leases.rows(s(7), 12, [fenced_row(NodeFencing::DeclaredDead("alice".to_owned()), 12, false)]);
+    let line = leases.fence(s(7), 11, 11).remove(0);
+    assert_eq!((line.status, line.declared_dead_by.as_deref()), (FenceStatus::DeclaredDead, Some("alice")));
+    assert_eq!(leases.renew(s(8), renewal(1, 2)), Err(RenewalError::Fenced(NODE)));
+    assert!(matches!(fence_status(&leases, s(8), 11), FenceStatus::Waiting { .. }));
+}
+
+#[test]
+fn a_removed_node_is_waited_for_until_it_acknowledges_its_removal() {
+    let mut leases = leader();
+    granted(&mut leases, s(1), 1, 1, 10);
+    leases.rows(s(2), 11, [fenced_row(NodeFencing::Pending, 11, true)]);
+    leases.record_proof(proof(1, 11));
+    assert_eq!(due_step(&leases, s(2)), None);
+    leases.acknowledge(s(2), ack(1, 11));
+    assert_eq!(due_step(&leases, s(2)), Some(NodeFenceStep::Complete(Revision(11))));
 }

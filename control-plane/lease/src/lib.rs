@@ -11,6 +11,7 @@
 //! broker machine that was paused with its clocks stopped. None of them does I/O: the time is an argument,
 //! and grants are returned as data.
 mod fence;
+mod fencing;
 mod freshness;
 mod incarnation;
 mod leases;

@@ -1,5 +1,8 @@
 //! The inputs and outputs of [`LeaseTracker`](crate::LeaseTracker).
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+use revoq_credentials::{Node, NodeFence, NodeId, NodeKind, NodeName, Revision};
 
 use crate::{IncarnationId, SessionCutReport};
 
@@ -15,6 +18,25 @@ pub struct BrokerNodeRow {
     /// No process of the node serves with an older view: each process waits for its first grant, which is
     /// delivered after all events up to a commit index that includes this row.
     pub joined: u64,
+    /// Present while the node gets no lease.
+    pub fence: Option<NodeFence>,
+}
+
+impl BrokerNodeRow {
+    /// Returns a row for each broker node, including removed nodes that may still be serving, ordered by id.
+    pub fn all(nodes: Vec<Node>, fences: &[NodeFence]) -> Vec<BrokerNodeRow> {
+        let row = |node: NodeId, name: &NodeName, joined: Option<Revision>, fence| {
+            let joined = joined.map_or(0, |revision| revision.0);
+            (node, BrokerNodeRow { node: node.0, name: name.to_string(), joined, fence })
+        };
+        let brokers = nodes.into_iter().filter(|node| node.kind == NodeKind::Broker);
+        let mut rows: BTreeMap<_, _> =
+            brokers.map(|node| row(node.id, &node.name, node.revision, None)).collect();
+        rows.extend(
+            fences.iter().map(|fence| row(fence.node, &fence.name, fence.joined, Some(fence.clone()))),
+        );
+        rows.into_values().collect()
+    }
 }
 
 /// A broker's `Renew` request, as received by the leader.

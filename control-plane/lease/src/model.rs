@@ -258,7 +258,12 @@ impl ModelState {
         let late = if self.fault == InjectedFault::JoinedTooLate { 20 } else { 0 };
         let row = |(node, broker): (usize, &ModelBroker)| {
             let joined = broker.joined.filter(|joined| *joined <= replica.applied)?;
-            Some(BrokerNodeRow { node: node as u64, name: node.to_string(), joined: joined + late })
+            Some(BrokerNodeRow {
+                node: node as u64,
+                name: node.to_string(),
+                joined: joined + late,
+                fence: None,
+            })
         };
         let rows: Vec<BrokerNodeRow> = self.brokers.iter().enumerate().filter_map(row).collect();
         replica.leases.rows(now, replica.applied, rows);

@@ -60,6 +60,7 @@ impl LeaseTracker {
         let until = node.incarnations.iter().flat_map(|process| process.lease_ends(u64::MAX)).max();
         let grace_expiry = self.grace_expiry(now, node);
         let state = match until {
+            _ if self.is_fenced(node) && !node.has_ended() => NodeLeaseState::Fenced,
             Some(end) if now < end => NodeLeaseState::Fresh,
             None if node.incarnations.iter().all(|process| process.ended)
                 && grace_expiry.is_none_or(|end| end <= now) =>
@@ -81,7 +82,10 @@ impl LeaseTracker {
 
     /// Returns when the last lease of `node` and its grace period expire, or `None` if the grace period is
     /// unbounded.
-    fn grace_expiry(&self, now: MonotonicTime, node: &TrackedNode) -> Option<MonotonicTime> {
+    pub(crate) fn grace_expiry(&self, now: MonotonicTime, node: &TrackedNode) -> Option<MonotonicTime> {
+        if self.is_fenced(node) {
+            return Some(node.fence_changed.max(node.since));
+        }
         let grace_end = |end: MonotonicTime, grace| match grace {
             LeaseGracePeriod::Bounded(grace) => Some(end + with_margin(grace)),
             LeaseGracePeriod::Never => None,
@@ -105,7 +109,8 @@ impl LeaseTracker {
         let long_expired = |end: MonotonicTime| end.saturating_add(time) < now;
         let is_absent = |&(id, node): &(&u64, &TrackedNode)| {
             let replaced = latest.get(node.name.as_str()).is_some_and(|latest| latest > id);
-            self.grace_expiry(now, node).is_some_and(long_expired)
+            self.is_fenced(node)
+                || self.grace_expiry(now, node).is_some_and(long_expired)
                 || (replaced && long_expired(self.lease_expiry(now, node)))
         };
         self.nodes.iter().filter(is_absent).map(|(&id, _)| id).collect()
@@ -149,7 +154,12 @@ mod tests {
         leases.rows(
             s(0),
             10,
-            nodes().map(|(node, name)| BrokerNodeRow { node, name: (*name).to_owned(), joined: 0 }),
+            nodes().map(|(node, name)| BrokerNodeRow {
+                node,
+                name: (*name).to_owned(),
+                joined: 0,
+                fence: None,
+            }),
         );
         for (node, _) in nodes() {
             renew(&mut leases, s(1), node);

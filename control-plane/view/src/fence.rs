@@ -40,6 +40,9 @@ pub struct FenceNodeProgress {
     /// Present and `true` if the node is fenced because a successor proved that its process has exited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exited: Option<bool>,
+    /// Present if the node counts as fenced only because this administrator declared it dead.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub declared_dead_by: Option<String>,
 }
 
 impl From<v1::FenceUpdate> for Fence {
@@ -69,6 +72,17 @@ impl FenceNodeProgress {
             confirmed_micros: wire.confirmed_micros,
             until: wire.until_ms.into(),
             exited: wire.exited.then_some(true),
+            declared_dead_by: Some(wire.declared_dead_by).filter(|by| !by.is_empty()),
+        }
+    }
+
+    /// Returns the text that follows the state of a node that was fenced before its grace period ended.
+    #[must_use]
+    pub fn reason(&self) -> String {
+        match (&self.declared_dead_by, self.exited) {
+            (Some(by), _) => format!(" (declared dead by {by})"),
+            (None, Some(true)) => " (exited)".to_owned(),
+            (None, _) => String::new(),
         }
     }
 
@@ -95,11 +109,11 @@ impl Tabular for FenceNodeProgress {
         let confirmed = self.state == "confirmed";
         let figure = |number: u64| if confirmed { number.to_string() } else { "-".to_owned() };
         let until = if self.until.0.is_none() { "-".to_owned() } else { self.until.to_string() };
-        let reason = if self.exited == Some(true) { " (exited)" } else { "" };
+
         vec![
             ("node", self.node.to_string()),
             ("name", self.name.clone()),
-            ("state", format!("{}{reason}", self.state)),
+            ("state", format!("{}{}", self.state, self.reason())),
             ("revision", self.revision.to_string()),
             ("sessions_cut", figure(self.sessions_cut)),
             ("gate_micros", figure(self.gate_micros)),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Status};
@@ -15,6 +16,8 @@ use crate::Error;
 /// The initial pause between rounds over all replicas. An election lasts a few such pauses.
 const ROUND_PAUSE_MIN: Duration = Duration::from_millis(50);
 const ROUND_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// A name that takes longer to look up is not skipped.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Lazily connected channels to the replicas of one cluster. Clones are cheap and share the preferred
 /// replica.
@@ -150,6 +153,17 @@ impl ControlChannel {
         let next = (index + 1) % self.replicas.len();
         // If the exchange fails, another caller has already failed over.
         let _ = self.preferred.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
+    }
+
+    /// Fails over past replicas whose names do not resolve, so that a list may name replicas that do not exist yet.
+    pub async fn skip_missing(&self) {
+        for _ in 0..self.replicas.len() {
+            let (address, _) = self.current();
+            if !matches!(timeout(LOOKUP_TIMEOUT, lookup_host(address)).await, Ok(Err(_))) {
+                return;
+            }
+            self.failed(address);
+        }
     }
 
     /// Calls the preferred replica, and fails over to the others as `persistence` allows.

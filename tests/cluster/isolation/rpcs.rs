@@ -91,6 +91,7 @@ fn cluster() -> Vec<RpcCase> {
         rpc("Cluster.RecoverMessages", Refused, ()),
         rpc("Cluster.AcceptClock", Refused, ()),
         rpc("Nodes.Drain", Refused, message!(DrainNodeRequest, node: "2")),
+        rpc("Nodes.DeclareDead", Refused, message!(DeclareDeadRequest, node: 2_u64)),
         rpc("Nodes.Undrain", Refused, message!(UndrainNodeRequest, node: "2")),
         rpc("Nodes.Rebalance", Refused, ()),
         rpc("Backups.Take", Refused, ()),
@@ -366,8 +367,9 @@ async fn no_dry_run_of_an_rpc_changes_anything() -> Result<()> {
     let table = dry_runs(&RequestTarget { tenant: ACME, ..fixture.acme_target() });
     let mut dry = served(Some("dry_run"))?;
     dry.insert("Settings.Rehearse".to_owned());
-    // A healthy cluster rejects this call. `chaos::replacement` covers its dry run.
+    // A healthy cluster rejects these calls. `chaos::replacement` and `chaos::dead_nodes` cover their dry runs.
     dry.remove("Cluster.RecoverMessages");
+    dry.remove("Nodes.DeclareDead");
     check_coverage(&table, &dry)?;
     let before = fixture.whole_state().await?;
     for IsolationCase { name, request, .. } in table {

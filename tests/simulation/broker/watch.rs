@@ -154,7 +154,7 @@ impl SimulatedBroker {
     fn take_step(&mut self, engine: &mut SimulationEngine, step: WatchStep) {
         match step {
             WatchStep::Publish(view, seen) => {
-                self.freshness.set_grace(view.settings().stale_grace);
+                self.freshness.set_grace(self.clock.read(engine.now), view.settings().stale_grace);
                 self.view = View::clone(&view);
                 engine.observe(ObservedClusterEvent::ViewUpdated { broker: self.slot, view: *view, seen });
             }

@@ -250,7 +250,7 @@ impl AdminClient {
             match line.status {
                 FenceStatus::Confirmed => engine.totals.confirmed += 1,
                 FenceStatus::Fenced { .. } => engine.totals.fenced += 1,
-                FenceStatus::Exited => engine.totals.exited += 1,
+                FenceStatus::Exited | FenceStatus::DeclaredDead => engine.totals.exited += 1,
                 FenceStatus::Unconfirmed { .. } | FenceStatus::Waiting { .. } => {
                     engine.totals.unconfirmed += 1;
                 }

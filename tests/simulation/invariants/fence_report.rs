@@ -56,13 +56,13 @@ fn check_status(
                 None => Ok(()),
             }
         }
-        FenceStatus::Exited if process.is_some() => {
+        FenceStatus::Exited | FenceStatus::DeclaredDead if process.is_some() => {
             Err(format!("node {node} is reported as exited, but is running"))
         }
         FenceStatus::Unconfirmed { .. } if !context.reference.had_unlimited_grace() => {
             Err(format!("node {node} is unconfirmed, but the grace period was always finite"))
         }
-        FenceStatus::Exited | FenceStatus::Unconfirmed { .. } => Ok(()),
+        FenceStatus::Exited | FenceStatus::DeclaredDead | FenceStatus::Unconfirmed { .. } => Ok(()),
     }
 }
 

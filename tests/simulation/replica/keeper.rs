@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use revoq_credentials::{NodeKind, Settings, query};
+use revoq_credentials::{Operation, Settings, query};
 use revoq_lease::{
     BrokerNodeRow, LeadershipProof, LeaseRenewal, LeaseTerms, LeaseTracker, MonotonicTime, RenewalBatch,
     RenewalError, RevisionAck,
@@ -153,13 +153,7 @@ impl LeaseKeeper {
 
 fn rows(machine: &StateMachine) -> Vec<BrokerNodeRow> {
     let nodes = query::nodes(&machine.store).expect("the rows are valid");
-    let brokers = nodes.into_iter().filter(|node| node.kind == NodeKind::Broker);
-    let row = |node: revoq_credentials::Node| BrokerNodeRow {
-        node: node.id.0,
-        name: node.name.to_string(),
-        joined: node.revision.map_or(0, |revision| revision.0),
-    };
-    brokers.map(row).collect()
+    BrokerNodeRow::all(nodes, &query::node_fences(&machine.store).expect("the rows are valid"))
 }
 
 impl SimulatedReplica {
@@ -175,6 +169,12 @@ impl SimulatedReplica {
             self.keeper.terms_learned = now;
         }
         &mut self.keeper.leases
+    }
+
+    /// Returns the commands that fence nodes or reverse that.
+    pub(crate) fn due_fence_steps(&mut self, now: SimulatedTime) -> Vec<Operation> {
+        let (published, monotonic) = (self.machine.feed.revision(), self.monotonic(now));
+        self.leases(now).due_fence_steps(monotonic, published)
     }
 
     /// Returns the lease duration.

@@ -193,7 +193,13 @@ impl StateMachine {
         let command = Command::decode(bytes).expect("the log holds valid commands");
         let applied = apply(&self.store, Revision(self.at.index), &command).expect("the rows are valid");
         self.write(applied.writes);
-        let nodes = matches!(command.operation, Operation::JoinNode { .. } | Operation::RemoveNode { .. });
+        let nodes = matches!(
+            command.operation,
+            Operation::JoinNode { .. }
+                | Operation::RemoveNode { .. }
+                | Operation::FenceNode { .. }
+                | Operation::SetSetting { .. }
+        );
         if let Some(event) = &applied.event {
             self.changes.insert(self.at.index, event.encode().into());
         }

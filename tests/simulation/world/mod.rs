@@ -1,6 +1,7 @@
 //! The simulated cluster of one run: its processes, clients and disruptions.
 
 mod devices;
+mod fencing;
 mod joins;
 mod nemesis;
 mod recovery;
@@ -39,6 +40,8 @@ pub(crate) struct SimulatedCluster {
     nemesis: ActiveDisruptions,
     joins: PendingJoins,
     successors: PredecessorExitReports,
+    /// Whether leaders commit fenced nodes, as they do once every node supports it. Set in one seed out of three.
+    fences_nodes: bool,
     replacement: Option<ReplicaReplacement>,
     /// The highest Raft ID assigned to a replica so far.
     last_replica: u64,
@@ -104,6 +107,7 @@ impl SimulatedCluster {
             nemesis: ActiveDisruptions::default(),
             joins: PendingJoins::default(),
             successors: PredecessorExitReports::new(seed),
+            fences_nodes: seed % 3 == 1,
             replacement: None,
             reference: ReferenceModel::new(&image, leaves, fault),
             history: OperationHistory::default(),
@@ -185,6 +189,7 @@ impl SimulatedCluster {
                 self.continue_replacement();
                 self.rejoin_removed();
                 self.report_exits();
+                self.propose_fence_steps();
                 return self.check_periodically();
             }
             other => unreachable!("unexpected event for the world: {other:?}"),

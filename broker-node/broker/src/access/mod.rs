@@ -109,9 +109,14 @@ impl AccessControl {
         self.freshness.state(now) == LeaseState::Lapsed || self.is_removed.load(Ordering::SeqCst)
     }
 
+    /// Returns whether the node has begun to shut down.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.stopping.is_cancelled() || self.is_leaving.load(Ordering::Relaxed)
+    }
+
     /// Returns why clients should use another node, or `None` if the view is fresh and the node is running.
     pub(crate) fn not_ready_reason(&self) -> Option<&'static str> {
-        if self.stopping.is_cancelled() || self.is_leaving.load(Ordering::Relaxed) {
+        if self.is_leaving() {
             return Some("the node is shutting down");
         }
         if self.is_removed.load(Ordering::SeqCst) {
@@ -130,7 +135,7 @@ impl AccessControl {
     /// Installs the view that all later verdicts use. The sweep that follows finds the connections that were
     /// evaluated against the previous view.
     pub(crate) fn publish(&self, view: View) {
-        self.freshness.set_grace(view.settings().stale_grace);
+        self.freshness.set_grace(clock::now(), view.settings().stale_grace);
         let has_new_policies = !view.shares_policies(&self.view.load());
         self.view.store(Arc::new(view));
         if has_new_policies {

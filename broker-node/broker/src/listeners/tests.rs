@@ -96,7 +96,7 @@ async fn listeners_open_when_the_node_is_ready_and_stay_open() {
     let reaches = |address| TcpStream::connect(address).is_ok();
     tokio::time::sleep(POLL_INTERVAL * 5).await;
     assert!(!reaches(tcp) && !reaches(tls), "there is no view yet");
-    node.access.freshness.set_grace(LeaseGracePeriod::Never);
+    node.access.freshness.set_grace(clock::now(), LeaseGracePeriod::Never);
     node.access.freshness.grant(clock::now(), 600_000);
     until("a view", || reaches(tcp)).await;
     assert!(!reaches(tls), "there is no certificate yet");

@@ -130,6 +130,7 @@ impl WatchDriver {
         let (mut pause, mut unknown_since) = (BACKOFF_MIN, None);
         let (mut sequence, mut pauses) = (0, PauseDetector::default());
         loop {
+            channel.skip_missing().await;
             let (address, replica) = channel.current();
             let ended = tokio::select! {
                 ended = stream::watch(self, replica, &mut sequence, &mut pauses) => ended,

@@ -178,6 +178,7 @@ impl WatchStream<'_> {
             revision: context.access.view.load().revision().0,
             sessions: context.access.registry.len() as u64,
             no_link_to: context.no_link_to(),
+            is_leaving: context.access.is_leaving(),
         };
         self.renewed = tokio::time::Instant::now();
         // The lease counts from before the request is sent.

@@ -147,9 +147,13 @@ async fn issue(app: &mut CommandContext<'_>, arguments: &IssueAdministratorArgs)
     let response = api.change(request, call).await?;
     let certificate = pem::encode_certificates(&response.certificates);
     let own_key = response.private_key.is_empty();
+    // The issuer's own endpoints come first, because they may be the only ones that work outside the cluster.
+    let mut endpoints = api.bundle().endpoints.clone();
+    endpoints
+        .extend(response.replicas.into_iter().filter(|replica| !api.bundle().endpoints.contains(replica)));
     let bundle = Bundle {
         cluster: api.bundle().cluster.clone(),
-        endpoints: api.bundle().endpoints.clone(),
+        endpoints,
         authority: pem::encode(pem::CERTIFICATE, &response.cluster_authority),
         certificate: certificate.clone(),
         key: pem::encode(pem::PRIVATE_KEY, &response.private_key),

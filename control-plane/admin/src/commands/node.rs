@@ -1,15 +1,17 @@
-//! `revoqctl node`: drains and rebalances broker nodes.
+//! `revoqctl node`: drains and rebalances broker nodes, and declares them dead.
 use std::time::Duration;
 
 use clap::Subcommand;
 use revoq_proto::v1;
 use revoq_proto::v1::cluster_client::ClusterClient;
 use revoq_proto::v1::nodes_client::NodesClient;
+use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use crate::api::ControlPlaneClient;
 use crate::app::CommandContext;
 use crate::commands::arguments::ttl_ms;
+use crate::commands::transition::{is_interactive, prompt_yes};
 use crate::error::Error;
 use crate::output::rows;
 use crate::parse;
@@ -20,7 +22,7 @@ use crate::view::{NodeDrainResult, RebalanceResult};
 const DRAIN_GRACE: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Drain broker nodes and rebalance their sessions
+/// Drain broker nodes, rebalance their sessions, or declare one dead
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
     /// Stop a broker node from accepting clients, and move its clients to other nodes
@@ -52,6 +54,17 @@ pub enum NodeCommand {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Declare that a broker node is not running, so that fences stop waiting for it
+    ///
+    /// Use this only if you know that its machine is off or its process is gone. A node that is merely unreachable
+    /// keeps serving revoked devices until its grace period ends.
+    DeclareDead {
+        /// The node's number, as shown by `cluster nodes` and `--wait`
+        node: u64,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 /// Runs the command.
@@ -61,6 +74,7 @@ pub enum NodeCommand {
 pub async fn run(app: &mut CommandContext<'_>, command: NodeCommand) -> Result<(), Error> {
     match command {
         NodeCommand::Drain { node, duration, wait } => drain(app, node, duration, wait).await,
+        NodeCommand::DeclareDead { node, yes } => declare_dead(app, node, yes).await,
         NodeCommand::Undrain { node } => {
             let call = |channel, request| async move { NodesClient::new(channel).undrain(request).await };
             let response = app.api()?.change(v1::UndrainNodeRequest { node }, call).await?;
@@ -75,6 +89,34 @@ pub async fn run(app: &mut CommandContext<'_>, command: NodeCommand) -> Result<(
             app.output.document_or_text(&rebalance, || rebalance.summary() + &rows(&rebalance.nodes))
         }
     }
+}
+
+async fn declare_dead(app: &mut CommandContext<'_>, node: u64, yes: bool) -> Result<(), Error> {
+    let api = app.api()?;
+    let call = |channel, request| async move { NodesClient::new(channel).declare_dead(request).await };
+    if !yes {
+        let name = api.change(v1::DeclareDeadRequest { node, dry_run: true }, call).await?.name;
+        let preview = format!(
+            "Fences will stop waiting for {name} (node {node}), without proof. If it is still running, it may serve \
+             revoked devices although --wait has returned."
+        );
+        if !is_interactive() {
+            app.note(&format!("{preview}\nRepeat the command with --yes to confirm."));
+            return Err(Error::Declined);
+        }
+        prompt_yes(app, &preview)?;
+    }
+    let v1::DeclareDeadResponse { revision, name } =
+        api.change(v1::DeclareDeadRequest { node, dry_run: false }, call).await?;
+    let text = format!("{name} (node {node}) is declared dead; revision {revision}\n");
+    app.output.document_or_text(&DeclaredDead { node, name, revision }, || text)
+}
+
+#[derive(Serialize)]
+struct DeclaredDead {
+    node: u64,
+    name: String,
+    revision: u64,
 }
 
 async fn drain(

@@ -1,4 +1,6 @@
 //! `revoqctl session`: live and persistent sessions.
+use std::collections::BTreeMap;
+
 use clap::{Args, Subcommand};
 use revoq_proto::v1;
 use revoq_proto::v1::sessions_client::SessionsClient;
@@ -114,6 +116,13 @@ pub async fn run(app: &mut CommandContext<'_>, command: SessionCommand) -> Resul
             let response = app.api()?.read(v1::ListRefusalsRequest { limit }, call).await?;
             if !response.missing.is_empty() {
                 app.note(&format!("no response from {}", response.missing.join(", ")));
+            }
+            let mut counts = BTreeMap::new();
+            for refusal in &response.refusals {
+                *counts.entry(refusal.node).or_insert(0) += 1;
+            }
+            if counts.values().any(|count| *count >= limit) {
+                app.note(&format!("showing only the latest {limit} rejections of each node; see --limit"));
             }
             let items = response.refusals.into_iter().map(Refusal::from).collect();
             app.output.list(&List { revision: None, items })

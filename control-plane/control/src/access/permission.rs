@@ -48,6 +48,7 @@ actions! {
     Restore: "Cluster.Restore", Administrator;
     RecoverMessages: "Cluster.RecoverMessages", Administrator;
     DrainNode: "Nodes.Drain", Administrator;
+    DeclareNodeDead: "Nodes.DeclareDead", Administrator;
     UndrainNode: "Nodes.Undrain", Administrator;
     Rebalance: "Nodes.Rebalance", Administrator;
     IssueAdministrator: "Administrators.Issue", Administrator;

@@ -37,6 +37,7 @@ impl Administrators for GrpcApi {
                 certificates: chain(issued.certificates),
                 private_key: private_key(issued.private_key),
                 cluster_authority: issued.cluster_authority.into(),
+                replicas: issued.replicas,
             })
         })
         .await

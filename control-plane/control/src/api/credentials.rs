@@ -97,6 +97,7 @@ fn fence_node(node: NodeFenceProgress) -> v1::FenceNode {
         confirmed_micros: micros(node.confirmed),
         until_ms: node.until.unwrap_or_default().0,
         exited: node.exited,
+        declared_dead_by: node.declared_dead_by,
     }
 }
 
@@ -115,6 +116,7 @@ mod tests {
             confirmed_micros: 3,
             until_ms: 4,
             exited: true,
+            declared_dead_by: "alice".to_owned(),
         };
         // A leader of a later release may support more states.
         let update = v1::FenceUpdate { revision: 5, nodes: (0..9).map(node).collect(), complete: true };

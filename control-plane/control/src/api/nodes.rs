@@ -1,6 +1,6 @@
-//! Draining broker nodes and rebalancing sessions.
+//! Draining broker nodes, rebalancing sessions, and declaring nodes dead.
 
-use revoq_credentials::{NodeName, Revision};
+use revoq_credentials::{NodeId, NodeName, Revision};
 use revoq_proto::v1;
 use revoq_proto::v1::nodes_server::Nodes;
 use tonic::{Request, Response, Status, async_trait};
@@ -24,6 +24,18 @@ impl Nodes for GrpcApi {
     ) -> Result<Response<v1::DrainNodeResponse>, Status> {
         let (caller, v1::UndrainNodeRequest { node }) = unpack_request(request);
         respond(async { Ok(drained(self.operations.undrain_node(&caller, &node).await?)) }).await
+    }
+
+    async fn declare_dead(
+        &self,
+        request: Request<v1::DeclareDeadRequest>,
+    ) -> Result<Response<v1::DeclareDeadResponse>, Status> {
+        let (caller, v1::DeclareDeadRequest { node, dry_run }) = unpack_request(request);
+        respond(async {
+            let (name, revision) = self.operations.declare_dead(&caller, NodeId(node), dry_run).await?;
+            Ok(v1::DeclareDeadResponse { revision: revision.map_or(0, |revision| revision.0), name })
+        })
+        .await
     }
 
     async fn rebalance(

@@ -42,7 +42,7 @@ tenant_field!(
 );
 tenant_field!(
     AcceptClockRequest, RecoverMessagesRequest,
-    ClusterStatusRequest, CreateJoinTokenRequest, CreateTenantRequest, DrainNodeRequest, FenceRequest,
+    ClusterStatusRequest, CreateJoinTokenRequest, CreateTenantRequest, DeclareDeadRequest, DrainNodeRequest, FenceRequest,
     ListAdministratorsRequest, ListRefusalsRequest, ListSettingsRequest, ListTenantsRequest, RebalanceRequest,
     RehearseSettingRequest, RemoveAdministratorRequest, RemoveNodeRequest, ReplayRequest, ResizeRequest,
     RestoreRequest, SetSettingRequest, ShowTokenRequest, SignInRequest, TakeBackupRequest, UndrainNodeRequest,

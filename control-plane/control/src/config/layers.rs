@@ -11,7 +11,7 @@ use crate::error::{Error, shortened};
 pub const ENVIRONMENT_PREFIX: &str = "REVOQ_CONTROL_";
 
 /// All configuration keys.
-pub(super) const KEYS: [&str; 29] = [
+pub(super) const KEYS: [&str; 30] = [
     "name",
     "data",
     "listen",
@@ -34,6 +34,7 @@ pub(super) const KEYS: [&str; 29] = [
     "timings.compare",
     "timings.handshake_timeout",
     "timings.drain",
+    "timings.broker_wait",
     "limits.connections",
     "limits.handshakes",
     "limits.memory",

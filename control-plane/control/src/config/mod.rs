@@ -110,6 +110,8 @@ pub struct Timings {
     pub handshake_timeout: Duration,
     /// How long open calls may take to finish at shutdown.
     pub drain: Duration,
+    /// How long `revoq-control` keeps serving after SIGTERM while broker nodes shut down too. None by default.
+    pub broker_wait: Option<Duration>,
 }
 
 impl Default for Timings {
@@ -121,6 +123,7 @@ impl Default for Timings {
             compare: Duration::from_secs(1),
             handshake_timeout: Duration::from_secs(5),
             drain: Duration::from_millis(500),
+            broker_wait: None,
         }
     }
 }
@@ -300,6 +303,7 @@ impl Config {
             "timings.election_max" => time(value).map(|time| self.timings.election_max = time),
             "timings.compare" => time(value).map(|time| self.timings.compare = time),
             "timings.handshake_timeout" => time(value).map(|time| self.timings.handshake_timeout = time),
+            "timings.broker_wait" => time(value).map(|time| self.timings.broker_wait = Some(time)),
             "timings.drain" => time(value).map(|time| self.timings.drain = time),
             "limits.connections" => count(value).map(|n| self.limits.connections = n),
             "limits.handshakes" => count(value).map(|n| self.limits.handshakes = n),

@@ -112,7 +112,7 @@ fn row(node: &FenceNodeProgress) -> [Markup; 5] {
     let confirmed = (node.state == "confirmed").then_some(node);
     [
         parts::cell(&node.name),
-        html! { (parts::state(&node.state)) @if node.exited == Some(true) { " (exited)" } },
+        html! { (parts::state(&node.state)) (node.reason()) },
         html! { @if let Some(node) = confirmed { (node.sessions_cut) } },
         html! { @if let Some(node) = confirmed { (milliseconds(node.confirmed_micros)) } },
         parts::time(node.until),

@@ -2,7 +2,7 @@
 use std::time::Duration;
 
 use revoq_consensus::Group;
-use revoq_credentials::{Event, NodeKind, Settings, query};
+use revoq_credentials::{Event, Settings, query};
 use revoq_lease::{BrokerNodeRow, LeadershipProof};
 
 use crate::error::Error;
@@ -39,13 +39,7 @@ pub(crate) trait LeaseBackend: Send + Sync + 'static {
 impl LeaseBackend for Group<CredentialStateMachine> {
     fn brokers(&self) -> Result<(u64, Vec<BrokerNodeRow>), Error> {
         let reader = self.reader()?;
-        let rows = query::nodes(&reader)?.into_iter().filter(|node| node.kind == NodeKind::Broker);
-        let rows = rows.map(|node| BrokerNodeRow {
-            node: node.id.0,
-            name: node.name.to_string(),
-            joined: node.revision.map_or(0, |revision| revision.0),
-        });
-        Ok((reader.applied(), rows.collect()))
+        Ok((reader.applied(), BrokerNodeRow::all(query::nodes(&reader)?, &query::node_fences(&reader)?)))
     }
 
     fn settings(&self) -> Result<(u64, Settings), Error> {

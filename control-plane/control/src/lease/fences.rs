@@ -160,7 +160,7 @@ fn fence_node(
         FenceStatus::Waiting { until } => (FenceState::Waiting, Some(until)),
         FenceStatus::Confirmed => (FenceState::Confirmed, None),
         FenceStatus::Fenced { since } => (FenceState::Fenced, since),
-        FenceStatus::Exited => (FenceState::Fenced, None),
+        FenceStatus::Exited | FenceStatus::DeclaredDead => (FenceState::Fenced, None),
         FenceStatus::Unconfirmed { since } => (FenceState::Unconfirmed, Some(since)),
     };
     let confirmed = line.received.zip(applied).filter(|_| state == FenceState::Confirmed);
@@ -173,6 +173,7 @@ fn fence_node(
         confirmed_micros: confirmed.map_or(0, |(received, applied)| micros(received.saturating_sub(applied))),
         until_ms: until.map_or(0, |until| wall_at(until, begun)),
         exited: line.status == FenceStatus::Exited,
+        declared_dead_by: line.declared_dead_by.unwrap_or_default(),
     }
 }
 

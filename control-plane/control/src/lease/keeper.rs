@@ -251,11 +251,11 @@ impl LeaseKeeper {
         effects.fence_progress |= table.leases.acknowledge(moment(), ack);
         match taken {
             Ok(()) => {
-                let peer_message::Renewal { node, address, no_link_to, .. } = renewal;
+                let peer_message::Renewal { node, address, no_link_to, is_leaving, .. } = renewal;
                 let before = table.served.get(&node).map_or("", |served| &served.address);
                 effects.addresses |= before != address;
                 let outlet = Arc::clone(outlet);
-                table.served.insert(node, BrokerRenewalInfo { outlet, address, no_link_to });
+                table.served.insert(node, BrokerRenewalInfo { outlet, address, no_link_to, is_leaving });
                 effects.renewals = true;
             }
             Err(RenewalError::NotLeader) => return Err(not_leader()),

@@ -2,9 +2,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::{NodeId, Operation};
+use revoq_credentials::Operation;
 use revoq_lease::LeaseTracker;
 use tokio_util::sync::CancellationToken;
+use tonic::Status;
 
 use super::keeper::LeaseKeeper;
 use super::{millis, moment};
@@ -49,17 +50,28 @@ pub(crate) async fn run_leader_tasks<F: Future<Output = ()>>(
 }
 
 impl LeaseKeeper {
+    /// Returns the commands that fence nodes or reverse that. There are none unless this replica is the leader.
+    pub(crate) async fn due_fence_steps(&self) -> Result<Vec<Operation>, Status> {
+        if let Some(revision) =
+            self.leases(|leases| leases.term().and_then(|_| leases.pending_fence_revision()))?
+        {
+            self.settle(revision).await?;
+        }
+        // Read first: the lease table catches up with every setting that was published before.
+        let published = self.feed.revision();
+        self.leases(|leases| leases.due_fence_steps(moment(), published))
+    }
     /// Returns `None` if nothing is due or this replica is not the leader.
     fn due(&self, marks: &ChangeTracker) -> Option<DueLeaderTasks> {
         let settled = |leases: &mut LeaseTracker| {
-            leases.settled().then(|| leases.forgettable_nodes(moment(), REMOVE_AFTER))
+            let gone = leases.forgettable_nodes(moment(), REMOVE_AFTER).into_iter().take(REMOVALS_MAX);
+            leases.settled().then(|| gone.map(|node| leases.removal(node)).collect::<Vec<_>>())
         };
-        let gone = self.leases(settled).ok().flatten()?;
+        let removals = self.leases(settled).ok().flatten()?;
         let rotation = millis(self.ticket_rotation());
         // A rotation that was stamped with a time in the future must not postpone the next one.
         let ticket_keys = self.clock.stamp().0.abs_diff(marks.ticket_keys()) >= rotation;
-        let remove = |node| Operation::RemoveNode { node: NodeId(node) };
-        let removals: Vec<_> = gone.into_iter().take(REMOVALS_MAX).map(remove).collect();
+
         (ticket_keys || !removals.is_empty()).then_some(DueLeaderTasks { ticket_keys, removals })
     }
 }

@@ -16,4 +16,6 @@ pub(super) struct BrokerRenewalInfo {
     pub(super) address: String,
     /// Broker nodes that it has no link to.
     pub(super) no_link_to: Vec<u64>,
+    /// The broker has begun to shut down.
+    pub(super) is_leaving: bool,
 }

@@ -27,6 +27,8 @@ impl LeaseKeeper {
                 revision: line.revision,
                 sessions: line.sessions,
                 lease_until_ms: line.until.map_or(0, |until| wall_at(until, (now, wall))),
+                is_leaving: line.state == NodeLeaseState::Fresh
+                    && table.served.get(&line.node).is_some_and(|served| served.is_leaving),
                 no_link_to: match (line.state, table.served.get(&line.node)) {
                     (NodeLeaseState::Fresh, Some(served)) => served.no_link_to.clone(),
                     _ => Vec::new(),

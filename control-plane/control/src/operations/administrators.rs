@@ -61,6 +61,8 @@ pub(crate) struct IssuedAdministrator {
     /// PKCS#8 DER, if the key was generated here.
     pub(crate) private_key: Option<Zeroizing<Vec<u8>>>,
     pub(crate) cluster_authority: Vec<u8>,
+    /// The address of every replica.
+    pub(crate) replicas: Vec<String>,
 }
 
 impl AdminOperations {
@@ -97,6 +99,7 @@ impl AdminOperations {
             certificates,
             private_key: generated.map(|key| key.private()),
             cluster_authority: authority.root().to_vec(),
+            replicas: self.plane.group.status().members.into_iter().map(|member| member.address).collect(),
         })
     }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 use aws_lc_rs::rand;
 use revoq_credentials::query::ClusterRowCounts;
 use revoq_credentials::{
-    Feature, Fingerprint, JoinToken, Millis, Node, NodeId, NodeKind, Operation, Revision, query,
+    Feature, Fingerprint, JoinToken, Millis, Node, NodeFenceStep, NodeId, NodeKind, Operation, Revision,
+    query,
 };
 
 use super::{AdminOperations, DAY_MS, ttl, warnings};
@@ -123,6 +124,7 @@ impl AdminOperations {
         let replicas = query::nodes(&reader)?.iter().filter(|node| node.kind == NodeKind::Replica).count();
         let (row, mut seats) = (query::node(&reader, node)?, query::desired_replicas(&reader)?);
         drop(reader);
+        let is_broker = row.as_ref().is_some_and(|row| row.kind == NodeKind::Broker);
         let replica = row.filter(|row| row.kind == NodeKind::Replica);
         if replica.is_some() && replicas == 1 {
             return Err(Error::Precondition(format!(
@@ -137,7 +139,12 @@ impl AdminOperations {
         if replica.is_some() {
             self.check_removal(&[node.0]).await?;
         }
-        Ok(self.change(permit, Operation::RemoveNode { node }).await?.revision)
+        let operation = if is_broker && self.plane.is_in_use(Feature::NodeFencing) {
+            Operation::FenceNode { node, step: NodeFenceStep::Remove }
+        } else {
+            Operation::RemoveNode { node }
+        };
+        Ok(self.change(permit, operation).await?.revision)
     }
 
     /// Returns the cluster's root certificate as DER. It is public and never changes, so a local read

@@ -1,6 +1,7 @@
-//! Draining broker nodes and rebalancing sessions.
+//! Draining broker nodes, rebalancing sessions, and declaring nodes dead.
 
-use revoq_credentials::{NodeId, NodeName, Operation, Revision, query};
+use revoq_credentials::{NodeFenceStep, NodeId, NodeName, Operation, Revision, query};
+use revoq_lease::NodeLeaseState;
 
 use super::AdminOperations;
 use crate::access::{AccessTarget, AdminAction, AuthenticatedCaller, AuthorizationProof};
@@ -62,6 +63,37 @@ impl AdminOperations {
         let name = row.map_or_else(|| node.parse(), |row| Ok(row.name))?;
         let operation = Operation::SetDrain { node: name.clone(), duration_ms };
         Ok((name, self.change(permit, operation).await?.revision))
+    }
+
+    /// Records that a broker node is not running, so that no fence waits for it. Returns the node's name, and the
+    /// revision unless this is a dry run.
+    pub(crate) async fn declare_dead(
+        &self,
+        caller: &AuthenticatedCaller,
+        node: NodeId,
+        dry_run: bool,
+    ) -> Result<(String, Option<Revision>), Error> {
+        let permit = self.access.permit(caller, AdminAction::DeclareNodeDead, AccessTarget::Cluster)?;
+        let leases = self
+            .plane
+            .broker_leases()
+            .await
+            .map_err(|status| Error::Unavailable(status.message().to_owned()))?;
+        let lease = leases.into_iter().find(|lease| lease.node == node.0);
+        let lease = lease.ok_or_else(|| Error::NotFound { what: "broker node", value: node.to_string() })?;
+        if lease.status == NodeLeaseState::Fresh.name() {
+            return Err(Error::Precondition(format!(
+                "nothing changed: {} (node {node}) holds a lease, so it was running moments ago; if it has stopped \
+                 since, try again in {} s",
+                lease.name,
+                self.plane.leases.lease().as_secs() + 1
+            )));
+        }
+        if dry_run {
+            return Ok((lease.name, None));
+        }
+        let operation = Operation::FenceNode { node, step: NodeFenceStep::DeclareDead(caller.to_string()) };
+        Ok((lease.name, Some(self.change(permit, operation).await?.revision)))
     }
 
     /// Makes each broker node disconnect the sessions that exceed an equal share, within `duration_ms`.

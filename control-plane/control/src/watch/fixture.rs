@@ -93,7 +93,7 @@ impl AppliedState for TestBackend {
 #[tonic::async_trait]
 impl LeaseBackend for TestBackend {
     fn brokers(&self) -> Result<(u64, Vec<BrokerNodeRow>), Error> {
-        let row = BrokerNodeRow { node: NODE.0, name: "broker".to_owned(), joined: 0 };
+        let row = BrokerNodeRow { node: NODE.0, name: "broker".to_owned(), joined: 0, fence: None };
         Ok((self.applied.load(Ordering::SeqCst), vec![row]))
     }
 

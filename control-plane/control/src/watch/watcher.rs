@@ -186,6 +186,7 @@ impl BrokerWatcher {
             sessions: renew.sessions,
             address: self.address.clone(),
             no_link_to: renew.no_link_to.clone(),
+            is_leaving: renew.is_leaving,
         }
     }
 

@@ -163,8 +163,9 @@ async fn brokers_discover_each_other() -> Result<()> {
 async fn mesh_is_enabled_once_every_node_supports_it() -> Result<()> {
     let mut replicas = TestCluster::start(1).await?;
     set(&replicas, "lease", "1s").await?;
-    // New clusters use these two from the start.
-    let features = vec!["durable-revocation".to_owned(), "login".to_owned()];
+    // New clusters use these from the start.
+    let initial = ["durable-revocation", "node-fencing", "login"];
+    let features = initial.map(str::to_owned).into();
     let released = Hello { incarnation: vec![1; 16].into(), features, ..Hello::default() };
     let mut old = FakeMeshBroker::start(&replicas, 0, "old", released.clone(), &[]).await?;
     old.view.wait_for(|view| view.revision() > Revision(0)).await?;
@@ -183,11 +184,11 @@ async fn mesh_is_enabled_once_every_node_supports_it() -> Result<()> {
     let request = v1::DrainNodeRequest { node: "new".to_owned(), duration_ms: 0 };
     let drained = NodesClient::new(replicas.channel(0)?).drain(request).await;
     expect_error(drained, Code::FailedPrecondition, &["this needs drain", "broker old (node", "upgrade"])?;
-    ensure!(replicas.status(0).await?.features == ["durable-revocation", "login"], "mesh is off");
+    ensure!(replicas.status(0).await?.features == initial, "mesh is off");
 
     drop(old);
     new.wait_for_peers(&[("new", "new:7001")]).await?;
-    ensure!(replicas.status(0).await?.features == ["durable-revocation", "login", "mesh"], "mesh is on");
+    ensure!(replicas.status(0).await?.features == [&initial[..], &["mesh"]].concat(), "mesh is on");
     let mut late = FakeMeshBroker::start(&replicas, 0, "late", released, &[]).await?;
     let ended = timeout(WAIT_TIMEOUT, &mut late.task).await??;
     ensure!(ended.is_err_and(|error| error.to_string().contains("does not know mesh")), "old broker");

@@ -24,6 +24,7 @@ mod idempotency;
 mod incomplete;
 mod kept_fences;
 mod links;
+mod node_fences;
 mod nodes;
 mod passwords;
 mod policies;
@@ -147,6 +148,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         CreateJoinToken { token } => nodes::create_token(txn, token),
         JoinNode { token, node } => nodes::join(txn, token, node),
         RemoveNode { node } => nodes::remove(txn, *node),
+        FenceNode { node, step } => node_fences::step(txn, *node, step),
         AddAdministrator { administrator } => administrators::add(txn, administrator),
         RemoveAdministrator { name } => administrators::remove(txn, name),
         AddAdministratorWithin { administrator } => administrators::add_within(txn, administrator),

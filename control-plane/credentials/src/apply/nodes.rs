@@ -208,6 +208,9 @@ pub(super) fn remove(transaction: &mut CommandTransaction<'_>, id: NodeId) -> Re
         }
     }
     transaction.delete(keys::node(id));
+    if query::node_fence(transaction, id)?.is_some() {
+        transaction.delete(keys::node_fence(id));
+    }
     transaction.delete(keys::node_fingerprint(&node.fingerprint));
     transaction.count(|counts| counts.nodes -= 1)?;
     transaction.changes.push(Change::NodeRemoved(id));

@@ -11,7 +11,7 @@ use crate::settings::quota::{self, QuotaSettings};
 use crate::settings::{MESSAGE_ACCESS, MessageAccess, SettingError, definitions};
 use crate::transaction::{AuditEntryDraft, CommandTransaction};
 
-use super::{OperationResult, check_length};
+use super::{OperationResult, check_length, node_fences};
 
 pub(super) fn set(
     transaction: &mut CommandTransaction<'_>,
@@ -58,6 +58,9 @@ fn write(
         transaction.delete(keys::setting(key));
     }
     let changed = before != after;
+    if changed && key == "stale_grace" {
+        node_fences::restart_pending(transaction)?;
+    }
     if changed {
         transaction.changes.push(Change::Setting { key: key.to_owned(), value: after.clone() });
     }

@@ -30,6 +30,7 @@ use crate::limits::{
     ADMINISTRATORS_MAX, AUTHORITIES_PER_TENANT_MAX, DRAINED_MAX, JOIN_TOKENS_MAX, PAGE_SIZE_MAX,
 };
 use crate::names::{AdministratorName, AuthorityName, DeviceName, LabelKey, LabelValue, TenantName};
+use crate::node_fence::NodeFence;
 use crate::outcome::{Error, Outcome, Refusal};
 use crate::records::{
     Administrator, AuditEntry, Authority, Cluster, Device, Drained, JoinToken, Node, Registration,
@@ -347,6 +348,16 @@ pub fn node(reader: &dyn Reader, id: NodeId) -> Result<Option<Node>, ReadError> 
 /// All nodes, ordered by id. A limit bounds their number.
 pub fn nodes(reader: &dyn Reader) -> Result<Vec<Node>, ReadError> {
     rows(reader, keys::table(keys::NODES), usize::MAX)
+}
+
+/// Looks up whether a broker node is fenced.
+pub fn node_fence(reader: &dyn Reader, id: NodeId) -> Result<Option<NodeFence>, ReadError> {
+    row(reader, &keys::node_fence(id))
+}
+
+/// The broker nodes that get no lease, ordered by id. Removed nodes are among them until they have stopped.
+pub fn node_fences(reader: &dyn Reader) -> Result<Vec<NodeFence>, ReadError> {
+    rows(reader, keys::table(keys::NODE_FENCES), usize::MAX)
 }
 
 /// The broker nodes that are drained, by name.

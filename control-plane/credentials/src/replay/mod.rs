@@ -102,6 +102,9 @@ pub(crate) fn record(operation: &Operation, replaces: bool) -> Option<Vec<u8>> {
         | Operation::RemoveAdministrator { .. }
         | Operation::RemoveAdministratorWithin { .. }
         | Operation::RemoveNode { .. } => Some(revoq_rows::encode(operation)),
+        Operation::FenceNode { node, step: crate::NodeFenceStep::Remove } => {
+            Some(revoq_rows::encode(&Operation::RemoveNode { node: *node }))
+        }
         _ => None,
     }
 }

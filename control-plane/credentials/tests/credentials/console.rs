@@ -119,6 +119,7 @@ fn links_are_limited_and_expired_ones_are_pruned() {
 
 fn fence(revision: u64, end: FenceEnd) -> KeptFence {
     let node = KeptFenceNode {
+        declared_dead_by: None,
         node: NodeId(2),
         name: "b1".to_owned(),
         end,

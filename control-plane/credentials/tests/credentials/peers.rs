@@ -85,3 +85,25 @@ fn the_first_address_enables_the_mesh_feature() {
     set(&mut plane, node, "b1:7001").expect("sets");
     assert_eq!(query::features(&plane.store).expect("reads"), ["mesh"]);
 }
+
+#[test]
+fn a_fence_completes_only_for_the_row_that_was_evaluated() {
+    let mut plane = plane();
+    let node = join(&mut plane, "broker", 7);
+    let mut step = |step| plane.run_unchecked(Operation::FenceNode { node, step }).expect("applies");
+    let first = step(NodeFenceStep::Begin).revision;
+    step(NodeFenceStep::Reverse);
+    let second = step(NodeFenceStep::Begin).revision;
+    assert_eq!(step(NodeFenceStep::Complete(first)).changed, 0, "the fence was reversed in between");
+
+    let setting = Operation::set_setting("stale_grace".to_owned(), Some("1h".to_owned()), None);
+    let third = plane.run(setting).expect("applies").revision;
+    let mut step = |step| plane.run_unchecked(Operation::FenceNode { node, step }).expect("applies");
+    assert_eq!(step(NodeFenceStep::Complete(second)).changed, 0, "the grace period has changed");
+    assert_eq!(step(NodeFenceStep::Complete(third)).changed, 1);
+    assert_eq!(step(NodeFenceStep::Begin).changed, 0, "the node is fenced already");
+    assert!(
+        plane.run(Operation::FenceNode { node: NodeId(1), step: NodeFenceStep::Begin }).is_err(),
+        "a replica"
+    );
+}

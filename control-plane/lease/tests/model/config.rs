@@ -56,12 +56,21 @@ pub(crate) enum Fault {
     TrustsCopies,
     /// `RuntimeDirectory::deposit` releases the lock while the process is running.
     LockReleasedEarly,
+    /// `LeaseTracker::complete_proof` grants a lease to a fenced node before the reversal is committed.
+    FencedNodeGetsLease,
+    /// `node_fences::step` completes a fence although its row has changed since it was evaluated.
+    OutdatedCompletion,
+    /// `LeaseTracker::may_complete` does not require that the leader covers the row.
+    UncoveredCompletion,
 }
 
 impl Fault {
     /// Returns whether the fault lets a deposed leader do more than wait for leases to expire.
     pub(crate) fn empowers_deposed_leader(self) -> bool {
-        matches!(self, Fault::NoQuorum | Fault::DeposedAnswers | Fault::LaterProofCounts)
+        matches!(
+            self,
+            Fault::NoQuorum | Fault::DeposedAnswers | Fault::LaterProofCounts | Fault::UncoveredCompletion
+        )
     }
 }
 
@@ -88,6 +97,8 @@ pub(crate) struct Config {
     pub(crate) restarts: bool,
     /// Broker processes may exit permanently, and new nodes may report them as exited.
     pub(crate) successors: bool,
+    /// Nodes may be committed as fenced, and that may be reversed.
+    pub(crate) fencing: bool,
     /// Leadership proofs take time, interleave with other steps, and may fail.
     pub(crate) proofs_late: bool,
     /// The third replica may miss an election.
@@ -111,6 +122,7 @@ impl Config {
         acks_late: false,
         restarts: false,
         successors: false,
+        fencing: false,
         proofs_late: false,
         votes: false,
         track: false,

@@ -32,6 +32,7 @@
 //! Not modelled: nodes joining or being removed by an administrator, changes of settings, and the limits on
 //! leases and processes.
 mod config;
+mod fencing;
 mod normalize;
 mod protocol;
 mod steps;
@@ -41,7 +42,7 @@ mod world;
 use config::{Config, Fault, GracePeriod};
 use protocol::{INVARIANT, LeaseModel, ReachabilityProperty};
 use stateright::{Checker, HasDiscoveries, Model};
-use world::{BrokerHistory, ModelState, REPLICAS};
+use world::{BrokerHistory, ModelFencing, ModelState, REPLICAS};
 
 /// Checks every reachable state. The search has no depth or size limit.
 fn check(name: &str, config: Config, reachable: &'static [ReachabilityProperty]) {
@@ -76,6 +77,7 @@ fn assert_counterexample(config: Config) {
 const ONE_BROKER: Config = Config { brokers: 1, ..Config::MAIN };
 const LATE_PROOFS: Config = Config { proofs_late: true, ..ONE_BROKER };
 const RESTARTS: Config = Config { restarts: true, ..ONE_BROKER };
+const FENCING: Config = Config { fencing: true, acks_late: true, ..ONE_BROKER };
 const SUCCESSORS: Config = Config { successors: true, acks_late: true, ..ONE_BROKER };
 
 const TRACKED: &[ReachabilityProperty] = &[
@@ -157,6 +159,15 @@ fn successors_report_exited_processes() {
 }
 
 #[test]
+fn the_invariant_holds_if_nodes_are_committed_as_fenced() {
+    let fenced: &[ReachabilityProperty] =
+        &[("a node that lacks a fenced revision is committed as fenced", |_, world| {
+            world.brokers[0].fencing == ModelFencing::Fenced && world.brokers[0].swept < world.fenced
+        })];
+    check("fencing", FENCING, fenced);
+}
+
+#[test]
 fn the_invariant_holds_in_larger_configurations() {
     if is_long() {
         check("two brokers, late acks", Config { acks_late: true, ..Config::MAIN }, &[]);
@@ -195,4 +206,7 @@ faults! {
     fault_trusts_names: TrustsNames in SUCCESSORS;
     fault_trusts_copies: TrustsCopies in SUCCESSORS;
     fault_lock_released_early: LockReleasedEarly in SUCCESSORS;
+    fault_fenced_node_gets_a_lease: FencedNodeGetsLease in FENCING;
+    fault_outdated_completion: OutdatedCompletion in FENCING;
+    fault_uncovered_completion: UncoveredCompletion in FENCING;
 }

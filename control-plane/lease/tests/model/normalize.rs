@@ -1,7 +1,7 @@
 //! State normalization: maps equivalent states to one representative.
 use crate::config::{Config, Fault, SmallInt};
 use crate::tracker::{ModelLeaseTracker, RenewalId, TrackedProcess};
-use crate::world::{ModelBroker, ModelState, REPLICAS};
+use crate::world::{ModelBroker, ModelFencing, ModelState, REPLICAS};
 
 impl ModelState {
     /// Returns the canonical representative of all states that behave like this one.
@@ -105,8 +105,14 @@ impl ModelBroker {
     fn revisions(&mut self) -> impl Iterator<Item = &mut SmallInt> {
         let grants =
             self.renewals.iter_mut().flatten().flatten().filter_map(|renewal| renewal.grant.as_mut());
+        let fencing =
+            if let ModelFencing::Pending(revision) = &mut self.fencing { Some(revision) } else { None };
         let last_ack = self.last_ack.iter_mut().map(|(acked, _)| acked);
-        [&mut self.view, &mut self.swept, &mut self.overlap.0].into_iter().chain(grants).chain(last_ack)
+        [&mut self.view, &mut self.swept, &mut self.overlap.0]
+            .into_iter()
+            .chain(grants)
+            .chain(last_ack)
+            .chain(fencing)
     }
 }
 

@@ -63,6 +63,13 @@ impl LeaseModel {
             steps.extend(evidence.map(|evidence| ModelStep::ReportExit { broker, evidence }));
             steps.push(ModelStep::Exit(broker));
         }
+        if config.fencing {
+            steps.extend(
+                [ModelStep::BeginFence, ModelStep::CompleteFence, ModelStep::ReverseFence]
+                    .map(|step| step(broker)),
+            );
+            steps.extend((0..REPLICAS).map(|replica| ModelStep::ProposeCompletion { broker, replica }));
+        }
         if world.brokers[broker].exited {
             return;
         }

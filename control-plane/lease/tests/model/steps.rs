@@ -1,7 +1,7 @@
 //! The model's state transitions.
 use crate::config::{Config, Fault, SmallInt};
 use crate::tracker::{ModelLeaseTracker, PendingProof, RenewalId};
-use crate::world::{ModelState, REPLICAS, SentRenewal};
+use crate::world::{ModelFencing, ModelState, REPLICAS, SentRenewal};
 
 /// A new node's evidence about an older one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +65,14 @@ pub(crate) enum ModelStep {
     /// A new node examines its evidence and reports the broker as exited: `RuntimeDirectory::examine`,
     /// `GrpcApi::remove_exited`.
     ReportExit { broker: usize, evidence: ExitEvidence },
+    /// `NodeFenceStep::Begin` is committed. It may have been proposed at any time.
+    BeginFence(usize),
+    /// A leader proposes to complete a node's fence: `LeaseTracker::due_fence_steps`.
+    ProposeCompletion { broker: usize, replica: usize },
+    /// `NodeFenceStep::Complete` is committed.
+    CompleteFence(usize),
+    /// `NodeFenceStep::Reverse` is committed.
+    ReverseFence(usize),
     /// Fault only: `LeaseKeeper::settle` obtains its proof.
     Settle(usize),
     /// Fault only: `LeaseKeeper::settle` records its proof.
@@ -97,6 +105,12 @@ impl ModelState {
             ModelStep::LastAck { broker, replica } => self.last_ack(broker, replica, config)?,
             ModelStep::Exit(broker) => self.exit(broker),
             ModelStep::ReportExit { broker, evidence } => self.report_exit(broker, evidence, config)?,
+            ModelStep::BeginFence(broker) => self.begin_fence(broker, config)?,
+            ModelStep::ProposeCompletion { broker, replica } => {
+                self.propose_completion(broker, replica, config)?;
+            }
+            ModelStep::CompleteFence(broker) => self.complete_fence(broker)?,
+            ModelStep::ReverseFence(broker) => self.reverse_fence(broker, config),
             ModelStep::Settle(replica) => self.begin_settling(replica)?,
             ModelStep::RecordProof(replica) => self.record_proof(replica)?,
         }
@@ -119,7 +133,7 @@ impl ModelState {
         self.log < self.fenced + config.window
     }
 
-    fn deny(&mut self, config: &Config) -> Option<()> {
+    pub(crate) fn deny(&mut self, config: &Config) -> Option<()> {
         let leads = (0..REPLICAS).any(|replica| self.can_prove(replica));
         (leads && self.has_room(config)).then(|| self.log += 1)
     }
@@ -241,6 +255,10 @@ impl ModelState {
         let skips_quorum = config.has(Fault::NoQuorum);
         let early = config.has(Fault::LaterProofCounts) && self.can_prove(replica);
         if config.proofs_late || !(self.is_current(replica) || skips_quorum || early) {
+            return None;
+        }
+        let is_fenced = self.brokers[id.broker].fencing != ModelFencing::Unfenced;
+        if is_fenced && !config.has(Fault::FencedNodeGetsLease) {
             return None;
         }
         let tracker = self.replicas[replica].tracker.as_mut()?;

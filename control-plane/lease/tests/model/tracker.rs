@@ -101,6 +101,15 @@ pub(crate) struct TrackedNode {
     pub(crate) processes: [TrackedProcess; 2],
 }
 
+impl TrackedNode {
+    /// `LeaseTracker::has_expired`.
+    pub(crate) fn has_expired(&self) -> bool {
+        let is_idle =
+            |process: &TrackedProcess| process.leases.iter().chain(&process.pending).all(|left| *left == 0);
+        self.presumed == 0 && self.processes.iter().all(is_idle)
+    }
+}
+
 /// A leadership proof in progress, with its renewals: `leases::RenewalBatch` in `LeaseKeeper::serve`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct PendingProof {

@@ -29,6 +29,16 @@ pub(crate) enum BrokerHistory {
     Healed,
 }
 
+/// A node's `NodeFence` row.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum ModelFencing {
+    #[default]
+    Unfenced,
+    /// Since this revision.
+    Pending(SmallInt),
+    Fenced,
+}
+
 /// A broker node and its current process: `broker::node::Node`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ModelBroker {
@@ -51,6 +61,9 @@ pub(crate) struct ModelBroker {
     pub(crate) exited: bool,
     /// The node's removal with an exit proof is committed.
     pub(crate) removed: bool,
+    pub(crate) fencing: ModelFencing,
+    /// A leader has proposed `NodeFenceStep::Complete`, which may be committed at any later time.
+    pub(crate) is_completion_proposed: bool,
     pub(crate) history: BrokerHistory,
 }
 
@@ -148,8 +161,9 @@ impl ModelState {
                 self.trackers().for_each(|tracker| tracker.acknowledge((at, 0), swept, false, config));
             }
         }
-        // `LeaseTracker::exit`, on every replica as soon as the removal is committed.
-        for (at, _) in self.brokers.into_iter().enumerate().filter(|(_, broker)| broker.removed) {
+        // `LeaseTracker::exit` and `is_fenced`, on every replica as soon as the change is committed.
+        let is_ignored = |broker: &ModelBroker| broker.removed || broker.fencing == ModelFencing::Fenced;
+        for (at, _) in self.brokers.into_iter().enumerate().filter(|(_, broker)| is_ignored(broker)) {
             self.trackers().for_each(|tracker| tracker.nodes[at] = TrackedNode::default());
         }
         self.fence(config);

@@ -179,7 +179,10 @@ impl SimulatedBroker {
         };
         self.process.incarnation[..4].copy_from_slice(&self.generation.to_be_bytes());
         self.revision = engine.credentials.revision();
-        self.freshness.set_grace(LeaseGracePeriod::Bounded(Duration::from_micros(GRACE_PERIOD)));
+        self.freshness.set_grace(
+            self.clock.read(engine.now),
+            LeaseGracePeriod::Bounded(Duration::from_micros(GRACE_PERIOD)),
+        );
         engine.start(self.address());
         engine.observe(ObservedMessagingEvent::NodesChanged);
         self.maintain_mesh(engine);

@@ -141,7 +141,7 @@ async fn no_client_is_served_after_the_grace_period() {
     assert!(!broker.node.access.accepts_new_clients(later) && !broker.node.access.is_lapsed(later), "stale");
     broker.apply(setting("stale_new", "serve"));
     assert!(broker.node.access.accepts_new_clients(later));
-    broker.node.access.freshness.set_grace(LeaseGracePeriod::Bounded(Duration::ZERO));
+    broker.node.access.freshness.set_grace(clock::now(), LeaseGracePeriod::Bounded(Duration::ZERO));
     assert!(!broker.node.access.accepts_new_clients(later) && broker.node.access.is_lapsed(later), "lapsed");
     assert_eq!(LeaseFreshness::default().state(now), LeaseState::NotGranted);
     broker.node.access.shut_all(DisconnectCause::Lapsed);

@@ -83,7 +83,7 @@ impl TestBroker {
         let view = view(changes);
         node.trust.update(&view);
         node.access.view.store(Arc::new(view));
-        node.access.freshness.set_grace(LeaseGracePeriod::Never);
+        node.access.freshness.set_grace(clock::now(), LeaseGracePeriod::Never);
         node.access.freshness.grant(clock::now(), 600_000);
         let setup = node.tls(None).expect("there is a certificate");
         let acceptor = |protocol| setup.acceptor(protocol).expect("a configuration");

@@ -237,6 +237,7 @@ impl ReplicaState {
             node,
             name: format!("node-{node}"),
             joined: 0,
+            fence: None,
         });
         leader.handle_nodes(now, rows);
         leader.open(now, Process { node, incarnation });

@@ -109,3 +109,21 @@ async fn publishing_to_sys_topics_is_rejected() {
     one.ping().await;
     assert_eq!(broker.node.router.retained(), (0, 0));
 }
+
+#[tokio::test]
+async fn packets_of_every_type_are_counted_with_their_bytes() {
+    let broker = TestBroker::new(Limits::default(), [setting("client_certificate", "optional")]);
+    let mut one = broker.tcp("one").await;
+    one.ping().await;
+    let task = tokio::spawn(sys_stats::run(
+        broker.node.router.clone(),
+        broker.node.log_client.clone(),
+        Duration::from_millis(20),
+    ));
+    assert_eq!(one.subscribe_with("$SYS/#", 0).await, 0);
+    until(&mut one, "messages/received", "3").await;
+    // CONNECT has 23 bytes, PINGREQ 2 and SUBSCRIBE 14.
+    until(&mut one, "bytes/received", "39").await;
+    until(&mut one, "clients/total", "1").await;
+    task.abort();
+}

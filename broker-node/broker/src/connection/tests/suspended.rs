@@ -61,7 +61,7 @@ fn suspend(broker: &TestBroker) -> ClockReading {
 
 fn broker() -> TestBroker {
     let broker = TestBroker::new(Limits::default(), [setting("client_certificate", "optional")]);
-    broker.node.access.freshness.set_grace(LeaseGracePeriod::Bounded(Duration::ZERO));
+    broker.node.access.freshness.set_grace(clock::now(), LeaseGracePeriod::Bounded(Duration::ZERO));
     broker
 }
 

@@ -108,6 +108,7 @@ impl LogClient {
     async fn follow_leader(self: &Arc<LogClient>) {
         let (mut backoff, mut sequence) = (BACKOFF_MIN, 0);
         loop {
+            self.leader.skip_missing().await;
             let (address, replica) = self.leader.current();
             let mut reader = LogStreamReader::new(self, &mut sequence);
             let status = reader.read_stream(replica).await;

@@ -1,0 +1,137 @@
+//! Broker nodes that are dead without proof: fenced by expiry, declared dead, removed, or stopped with the cluster.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use revoq_proto::v1::{FenceNode, FenceState};
+use revoq_tests::{FleetConfig, ProcessFleet, TestClusterHost, until};
+
+use crate::successor::{TIMEOUT, expect_waiting, has_status, only_node, suspend};
+
+/// Starts three replicas and two broker nodes, and returns the id of the first broker node.
+async fn start(stale_grace: &'static str, config: FleetConfig) -> Result<(ProcessFleet, u64)> {
+    let settings = vec![("lease", "1s"), ("stale_grace", stale_grace)];
+    let fleet = ProcessFleet::start(FleetConfig { settings, ..config }).await?;
+    fleet.wait_feature("node-fencing").await?;
+    let node = only_node(&fleet, "broker-1", 0).await?;
+    Ok((fleet, node))
+}
+
+async fn restart_replicas(fleet: &ProcessFleet) -> Result<()> {
+    for n in 0..fleet.replicas() {
+        if fleet.replica_process(n).is_running().await? {
+            fleet.replica_process(n).kill().await?;
+        }
+    }
+    for n in 0..fleet.replicas() {
+        fleet.start_replica(n).await?;
+    }
+    until("a change is committed", TIMEOUT, || async { Ok(fleet.issue("probe").await.ok()) }).await.map(drop)
+}
+
+/// Returns a node's line in the first update of the fence of a new suspension.
+async fn first_line(fleet: &ProcessFleet, device: &str, node: u64) -> Result<Option<FenceNode>> {
+    let update = fleet.first_fence_update(0, suspend(fleet, device).await?).await?;
+    Ok(update.nodes.into_iter().find(|line| line.node == node))
+}
+
+/// Waits until a node has this many audit entries for fencing.
+async fn until_audited(fleet: &ProcessFleet, node: u64, entries: usize) -> Result<()> {
+    until("the fence is committed", TIMEOUT, || async {
+        let audit = fleet.revoqctl_ok(&["audit", "list"]).await?;
+        let is_step = |line: &&str| line.contains("node.fence") && line.contains(&format!("node {node} "));
+        Ok((audit.lines().filter(is_step).count() >= entries).then_some(()))
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fenced_node_stays_fenced_until_it_returns() -> Result<()> {
+    let (fleet, node) = start("1s", FleetConfig::default()).await?;
+    fleet.hosts().isolate(TestClusterHost::Broker(0)).await?;
+    until_audited(&fleet, node, 2).await?;
+    // From here on, a leader that waited for the node would wait for an hour.
+    fleet.set("stale_grace", "1h").await?;
+    let leader = fleet.leader().await?;
+    fleet.replica_process(leader).kill().await?;
+    fleet.start_replica(leader).await?;
+    until("a change is committed", TIMEOUT, || async { Ok(fleet.issue("probe").await.ok()) }).await?;
+    let line = first_line(&fleet, "after-election", node).await?;
+    ensure!(line.as_ref().is_some_and(|line| line.state() == FenceState::Fenced), "{line:?}");
+    restart_replicas(&fleet).await?;
+    let line = first_line(&fleet, "after-restart", node).await?;
+    ensure!(line.as_ref().is_some_and(|line| line.state() == FenceState::Fenced), "{line:?}");
+
+    fleet.hosts().heal().await?;
+    has_status(&fleet, "broker-1", "fresh").await?;
+    until_audited(&fleet, node, 3).await?;
+    fleet.broker_ready(0, TIMEOUT).await?;
+    fleet.broker_process(0).pause().await?;
+    expect_waiting(&fleet, suspend(&fleet, "after-return").await?, node).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_administrator_can_declare_a_node_dead() -> Result<()> {
+    let (fleet, node) = start("1h", FleetConfig::default()).await?;
+    let (id, other) = (node.to_string(), only_node(&fleet, "broker-2", 0).await?.to_string());
+    let running = fleet.revoqctl(&["node", "declare-dead", &other, "--yes"]).await?;
+    ensure!(running.code != 0 && running.err.contains("holds a lease"), "{running:?}");
+    fleet.broker_process(0).kill().await?;
+    has_status(&fleet, "broker-1", "stale").await?;
+    let revision = suspend(&fleet, "device").await?.to_string();
+    let blocked = fleet.revoqctl(&["cluster", "fence", &revision, "--wait-timeout", "3s"]).await?;
+    let named = format!("waiting for broker-1 (node {node}), for at most 60 min");
+    ensure!(
+        blocked.code == 7 && blocked.err.contains(&named) && blocked.err.contains("declare-dead"),
+        "{blocked:?}"
+    );
+
+    let unconfirmed = fleet.revoqctl(&["node", "declare-dead", &id]).await?;
+    ensure!(unconfirmed.code != 0 && unconfirmed.err.contains("--yes"), "{unconfirmed:?}");
+    expect_waiting(&fleet, revision.parse()?, node).await?;
+    fleet.revoqctl_ok(&["node", "declare-dead", &id, "--yes"]).await?;
+    let repeated = fleet.revoqctl(&["node", "declare-dead", &id, "--yes"]).await?;
+    ensure!(repeated.code == 4 && repeated.err.contains("already declared dead by"), "{repeated:?}");
+    let shown = fleet.revoqctl_ok(&["cluster", "fence", &revision]).await?;
+    ensure!(shown.contains("fenced (declared dead by "), "{shown}");
+    ensure!(fleet.revoqctl_ok(&["audit", "list"]).await?.contains("node.declare-dead"));
+    restart_replicas(&fleet).await?;
+    let line = first_line(&fleet, "after-restart", node).await?.context("the node is not listed")?;
+    ensure!(line.state() == FenceState::Fenced && !line.declared_dead_by.is_empty(), "{line:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removing_a_node_does_not_declare_it_dead() -> Result<()> {
+    let (fleet, node) = start("1h", FleetConfig::default()).await?;
+    fleet.hosts().isolate(TestClusterHost::Broker(0)).await?;
+    fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
+    restart_replicas(&fleet).await?;
+    let revision = suspend(&fleet, "device").await?;
+    expect_waiting(&fleet, revision, node).await?;
+    fleet.revoqctl_ok(&["node", "declare-dead", &node.to_string(), "--yes"]).await?;
+    let update = fleet.fence(0, revision).await?;
+    ensure!(
+        update.nodes.iter().any(|line| line.node == node && !line.declared_dead_by.is_empty()),
+        "{update:?}"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_outlast_broker_nodes_that_stop_at_the_same_time() -> Result<()> {
+    let config = FleetConfig {
+        replica_environment: vec![("REVOQ_CONTROL_TIMINGS_BROKER_WAIT", "60s")],
+        broker_environment: vec![("REVOQ_BROKER_DRAIN_DELAY", "4s")],
+        ..FleetConfig::default()
+    };
+    let (fleet, _) = start("1h", config).await?;
+    let brokers = (0..2).map(|n| fleet.broker_process(n));
+    let processes = brokers.chain((0..3).map(|n| fleet.replica_process(n)));
+    futures_util::future::try_join_all(processes.map(|process| process.terminate(Duration::from_secs(50))))
+        .await?;
+    restart_replicas(&fleet).await?;
+    let update = fleet.first_fence_update(0, suspend(&fleet, "device").await?).await?;
+    ensure!(update.complete && update.nodes.is_empty(), "{update:?}");
+    Ok(())
+}
