@@ -27,6 +27,10 @@ control:
   # A backup file on `backup.claim`, such as revoq/2026-01-01T00-00-00.000Z.backup. Replicas without data bootstrap the
   # cluster from it.
   restore: ""
+  # The Service RELEASE-admin, for revoqctl and other gRPC clients. It is created if it has a type, such as LoadBalancer.
+  adminService:
+    type: ""
+    annotations: {}
   # The web console and the REST API.
   web:
     # A Secret of type kubernetes.io/tls with the server certificate. Enables the Service RELEASE-web on port 443.
@@ -64,6 +68,10 @@ broker:
   # Or a cert-manager issuer, such as {kind: ClusterIssuer, name: letsencrypt}. The certificate is issued for `names` or,
   # if there are none, for the names of the Service.
   certManager: {}
+  # Whether the `wss` ports request a client certificate while it is optional. Browsers need `false`.
+  wssRequestCertificate: true
+  # The networks of HTTP proxies, such as an ingress controller, whose headers name a WebSocket client's address.
+  trustedProxies: []
   service:
     type: ClusterIP
     annotations: {}
@@ -129,3 +137,5 @@ networkPolicy:
   metricsFrom: []
   # The NetworkPolicy peers that may connect to `broker.proxyService`. Default: all.
   proxyFrom: []
+  # The NetworkPolicy peers that may connect to `control.adminService`. Default: all.
+  adminFrom: []

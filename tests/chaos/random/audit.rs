@@ -5,14 +5,18 @@ use revoq_proto::v1;
 use revoq_proto::v1::audit_client::AuditClient;
 use revoq_tests::history::{AuditEvent, AuditLogEntry, CredentialState, StateChange};
 
+use tonic::transport::Channel;
+
 use super::administrators::parse_state;
-use super::workload::ChaosWorkload;
 
 const PAGE_SIZE: u32 = 1_000;
 
 /// Returns every entry for an event that took effect on one of the workload's certificates.
-pub(super) async fn log(workload: &ChaosWorkload, replica: usize) -> Result<Vec<AuditLogEntry>> {
-    let mut client = AuditClient::new(workload.fleet.channel(replica)?);
+pub(super) async fn log(
+    channel: Channel,
+    number: impl Fn(&str) -> Option<u32>,
+) -> Result<Vec<AuditLogEntry>> {
+    let mut client = AuditClient::new(channel);
     let mut log = Vec::new();
     let mut after = 0;
     loop {
@@ -22,7 +26,7 @@ pub(super) async fn log(workload: &ChaosWorkload, replica: usize) -> Result<Vec<
             .into_inner();
         for line in &page.entries {
             after = line.number;
-            log.extend(entry(workload, line).with_context(|| format!("{line:?}"))?);
+            log.extend(entry(&number, line).with_context(|| format!("{line:?}"))?);
         }
         if after >= page.last {
             return Ok(log);
@@ -34,7 +38,7 @@ pub(super) async fn log(workload: &ChaosWorkload, replica: usize) -> Result<Vec<
 }
 
 /// Returns `None` for rejected requests, and for entries that are not about the workload's certificates.
-fn entry(workload: &ChaosWorkload, line: &v1::AuditEntry) -> Result<Option<AuditLogEntry>> {
+fn entry(number: impl Fn(&str) -> Option<u32>, line: &v1::AuditEntry) -> Result<Option<AuditLogEntry>> {
     let event = match &*line.action {
         "issue" => AuditEvent::Issued,
         "activate" => AuditEvent::Used,
@@ -48,7 +52,7 @@ fn entry(workload: &ChaosWorkload, line: &v1::AuditEntry) -> Result<Option<Audit
         return Ok(None);
     }
     let id = line.subject.strip_prefix("certificate ").and_then(|rest| rest.split(' ').next());
-    let Some(credential) = id.and_then(|id| workload.number(id)) else { return Ok(None) };
+    let Some(credential) = id.and_then(number) else { return Ok(None) };
     let before = if line.before.is_empty() { None } else { Some(state(&line.before)?) };
     let operation = line.detail.rsplit_once("comment operation ");
     let operation = operation.map(|(_, number)| number.parse()).transpose()?;

@@ -57,7 +57,7 @@ async fn run_command(
 }
 
 /// Maps the exit code to the outcomes of the change and of its fence.
-fn classify(done: &ProcessOutput) -> (OperationOutcome, OperationOutcome) {
+pub(super) fn classify(done: &ProcessOutput) -> (OperationOutcome, OperationOutcome) {
     let json: Value = serde_json::from_str(&done.out).unwrap_or_default();
     match (done.code, json["revision"].as_u64()) {
         (0, Some(revision)) => (OperationOutcome::Done { revision }, complete(&json["fence"]["nodes"])),

@@ -8,6 +8,7 @@ mod administrators;
 mod audit;
 mod command_line;
 mod devices;
+mod kubernetes;
 mod recorder;
 mod report;
 mod workload;

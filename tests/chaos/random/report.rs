@@ -64,7 +64,7 @@ pub(super) async fn check_run(workload: &ChaosWorkload) -> Result<RunReport> {
     let (revision, _) = workload.fleet.wait_for_agreement(AGREEMENT_TIMEOUT).await?;
     let history =
         OperationHistory { records: workload.recorder.records(), bounds: Some(ChaosWorkload::bounds()) };
-    let log = audit::log(workload, 0).await?;
+    let log = audit::log(workload.fleet.channel(0)?, |id| workload.number(id)).await?;
     let violations = check(&history, &log);
     let verified = workload.fleet.revoqctl_ok(&["audit", "verify"]).await?;
     let entries = verified.lines().next().unwrap_or_default().to_owned();

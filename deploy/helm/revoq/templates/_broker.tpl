@@ -45,7 +45,7 @@ volumes:
 
 {{- define "revoq.broker-env" -}}
 {{- $listeners := include "revoq.listeners" . | fromYaml }}
-- {name: REVOQ_BROKER_CONTROL_PLANE, value: {{ include "revoq.replicas" (list .) | quote }}}
+- {name: REVOQ_BROKER_CONTROL_PLANE, value: {{ include "revoq.replicas" (list . "possible") | quote }}}
 - name: REVOQ_BROKER_JOIN_SECRET
   valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: brokers}}
 - {name: REVOQ_BROKER_MESH_LISTEN, value: "[::]:7490"}
@@ -63,6 +63,12 @@ volumes:
 {{- else }}
 - name: REVOQ_BROKER_TLS_NAMES
   value: {{ concat .Values.broker.names (include "revoq.service-names" . | fromYamlArray) | join "," | quote }}
+{{- end }}
+{{- if eq (toString .Values.broker.wssRequestCertificate) "false" }}
+- {name: REVOQ_BROKER_WSS_REQUEST_CERTIFICATE, value: "false"}
+{{- end }}
+{{- with .Values.broker.trustedProxies }}
+- {name: REVOQ_BROKER_TRUSTED_PROXIES, value: {{ join "," . | quote }}}
 {{- end }}
 - {name: REVOQ_BROKER_RUNTIME_DIRECTORY, value: /run/revoq}
 - {name: REVOQ_BROKER_LIMITS_BY_MEMORY, value: "true"}

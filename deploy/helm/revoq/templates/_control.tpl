@@ -1,5 +1,7 @@
 {{/* The pod of a replica. */}}
 {{- define "revoq.control-pod" -}}
+# `timings.broker_wait`, plus the replica's own shutdown.
+terminationGracePeriodSeconds: {{ add .Values.broker.drainSeconds 60 }}
 containers:
   - name: control
     image: {{ include "revoq.image" . }}
@@ -50,6 +52,8 @@ volumes:
   valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: replicas}}
 - name: REVOQ_CONTROL_BROKER_SECRET
   valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: brokers}}
+# When all pods stop at once, the broker nodes need the replicas in order to leave the cluster.
+- {name: REVOQ_CONTROL_TIMINGS_BROKER_WAIT, value: {{ min 3600 (add .Values.broker.drainSeconds 30) }}s}
 # Lets revoqctl use the replica's credentials.
 - {name: REVOQ_CONTEXT, value: /var/lib/revoq}
 {{- with .Values.control.restore }}

@@ -26,11 +26,12 @@ app.kubernetes.io/managed-by: {{ $root.Release.Service }}
 {{ .Values.existingSecret | default (printf "%s-secret" .Release.Name) }}
 {{- end }}
 
-{{/* The replicas' addresses, separated by commas. With (list $ "named"), each is NAME=HOST:PORT. */}}
+{{/* The replicas' addresses, separated by commas. With (list $ "named"), each is NAME=HOST:PORT. With (list $ "possible"), the
+list has as many replicas as a cluster can have, so that it does not change with their number. */}}
 {{- define "revoq.replicas" -}}
 {{- $root := index . 0 -}}
 {{- $replicas := list -}}
-{{- range $number := until (int $root.Values.control.replicas) -}}
+{{- range $number := until (has "possible" . | ternary 5 (int $root.Values.control.replicas)) -}}
 {{- $name := printf "%s-control-%d" $root.Release.Name $number -}}
 {{- $address := printf "%s.%s-control.%s.svc:9440" $name $root.Release.Name $root.Release.Namespace -}}
 {{- $replicas = append $replicas (has "named" $ | ternary (printf "%s=%s" $name $address) $address) -}}

@@ -23,6 +23,23 @@ spec:
   ports:
     - {name: grpc, port: 9440, targetPort: grpc, protocol: TCP}
     - {name: http, port: 9441, targetPort: http, protocol: TCP}
+{{- $admin := .Values.control.adminService | default dict }}
+{{- if $admin.type }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-admin
+  labels: {{- $labels | nindent 4 }}
+  {{- with $admin.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  type: {{ $admin.type }}
+  selector: {{- $selector | nindent 4 }}
+  ports:
+    - {name: grpc, port: 9440, targetPort: grpc, protocol: TCP}
+{{- end }}
 {{- with .Values.control.web.tlsSecret }}
 ---
 apiVersion: v1

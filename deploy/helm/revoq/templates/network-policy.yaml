@@ -14,6 +14,12 @@ spec:
         - podSelector:
             matchLabels: {app.kubernetes.io/name: revoq, app.kubernetes.io/instance: {{ .Release.Name }}}
       ports: [{port: grpc, protocol: TCP}]
+    {{- if (.Values.control.adminService | default dict).type }}
+    - ports: [{port: grpc, protocol: TCP}]
+      {{- with .Values.networkPolicy.adminFrom }}
+      from: {{- toYaml . | nindent 8 }}
+      {{- end }}
+    {{- end }}
     {{- if .Values.control.web.tlsSecret }}
     - ports: [{port: web, protocol: TCP}]
     {{- end }}
