@@ -10,6 +10,7 @@ use bytes::Bytes;
 use revoq_mqtt::{Connect, Packet, Publish, PublishProperties, QoS, Version};
 use revoq_proto::v1::Transition;
 use revoq_tests::credential::{CredentialKind, TestCredential};
+use revoq_tests::mqtt::RESPONSE_TIMEOUT;
 use revoq_tests::{InProcessTestCluster, MqttTestClient};
 use rustls::ClientConfig;
 
@@ -114,7 +115,8 @@ async fn connect_and_publish(
 ) -> Result<bool> {
     let Ok(mut client) = MqttTestClient::connect_with(address, tls, connect).await? else { return Ok(false) };
     // Any failure from here on means that the session was cut.
-    let mut open = client.subscribe(&format!("to/{worker}")).await.is_ok();
+    let mut open = fenced.load(Ordering::SeqCst) || client.send(&publish(worker, "early")).await.is_ok();
+    open &= client.subscribe(&format!("to/{worker}")).await.is_ok();
     while open && !fenced.load(Ordering::SeqCst) {
         open = client.send(&publish(worker, "early")).await.is_ok();
         tokio::task::yield_now().await;
@@ -161,7 +163,8 @@ async fn expect_silent_close(mut client: MqttTestClient) -> Result<()> {
 async fn observe(mut observer: MqttTestClient) -> Result<u64> {
     let mut early = 0;
     loop {
-        match observer.receive().await? {
+        // There may be long pauses, because only a client that wins its race publishes.
+        match observer.read().await?.context("the observer was disconnected")? {
             Packet::Publish(publish) if publish.payload == "early" => early += 1,
             Packet::Publish(publish) if publish.payload == "stop" => return Ok(early),
             Packet::Publish(publish) => bail!("delivered after the fence: {:?}", publish.topic),
@@ -203,7 +206,7 @@ async fn no_connect_outlives_the_fence_of_a_suspension_that_it_races() -> Result
     let mut early = 0;
     for (broker, observer) in observers.into_iter().enumerate() {
         lab.connect(broker, &witness, "stopper").await?.publish_acknowledged("from/x", "stop").await?;
-        early += observer.await??;
+        early += tokio::time::timeout(RESPONSE_TIMEOUT, observer).await.context("no stop message")???;
     }
     let (refused, cut) = (outcomes.refused.load(Ordering::Relaxed), outcomes.cut.load(Ordering::Relaxed));
     println!("{} rounds: {refused} refused, {cut} accepted and cut; {early} early messages", rounds());

@@ -206,8 +206,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttTestClient<S> {
         self.stream.flush().await
     }
 
-    /// The next packet; `None` at the end of the stream.
-    async fn read(&mut self) -> std::io::Result<Option<Packet>> {
+    /// Waits for the next packet without a timeout. Returns `None` at the end of the stream.
+    pub async fn read(&mut self) -> std::io::Result<Option<Packet>> {
         loop {
             if let Peek::Frame(size) = peek(&self.buffer, PACKET_MAX).map_err(std::io::Error::other)? {
                 let frame = self.buffer.split_to(size).freeze();
