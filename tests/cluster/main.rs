@@ -35,6 +35,7 @@ mod policies;
 mod processes;
 mod races;
 mod readiness;
+mod real_networks;
 mod reconnects;
 mod released;
 mod replicated;

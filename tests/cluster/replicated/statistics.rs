@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use super::{LEADER_TIMEOUT, connect_persistent, next, retain, text};
 
 /// The number of `$SYS` topics, which count as retained messages.
-const TOPICS: usize = 11;
+const TOPICS: usize = 16;
 
 /// Waits until each statistic has been published with its expected value.
 async fn expect(

@@ -229,7 +229,10 @@ async fn retained_floods(fleet: &ProcessFleet) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_limit_gives_the_standard_reason_code_and_is_counted() -> Result<()> {
-    let fleet = fleet(vec![("REVOQ_BROKER_RETAINED_MESSAGES_MAX", "50")]).await?;
+    // The `$SYS` topics would count towards the limit.
+    let fleet =
+        fleet(vec![("REVOQ_BROKER_RETAINED_MESSAGES_MAX", "50"), ("REVOQ_BROKER_SYS_INTERVAL", "off")])
+            .await?;
     let bystander = WellBehavedClient::start(&fleet).await?;
     long_client_ids(&fleet).await?;
     deep_topics(&fleet).await?;

@@ -141,7 +141,14 @@ impl TlsSocket {
     /// Reads from the socket, and fails if the first byte is not TLS.
     fn poll_tcp(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let start = buffer.filled().len();
-        ready!(Pin::new(&mut self.tcp).poll_read(cx, buffer))?;
+        match ready!(Pin::new(&mut self.tcp).poll_read(cx, buffer)) {
+            // A health check resets the connection right after its last handshake message. An error would fail
+            // the completed handshake, whereas the end of the stream fails only an incomplete one.
+            Err(error)
+                if error.kind() == io::ErrorKind::ConnectionReset
+                    && self.phase == TlsSocketPhase::Handshake => {}
+            read => read?,
+        }
         if self.phase == TlsSocketPhase::Silent
             && let Some(first) = buffer.filled().get(start)
         {

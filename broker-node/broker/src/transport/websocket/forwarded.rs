@@ -5,7 +5,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use tungstenite::http::HeaderMap;
+use tungstenite::http::{HeaderMap, HeaderValue};
 
 use crate::config::TrustedProxies;
 use crate::transport::canonical;
@@ -32,7 +32,12 @@ pub(crate) fn client_address(
         }
         headers.contains_key(name).then_some(client)
     };
-    match (last_untrusted("forwarded", parse_element), last_untrusted("x-forwarded-for", parse_node)) {
+    // Some proxies use `Forwarded` only for the protocol or the host.
+    let has_node =
+        |line: &HeaderValue| line.as_bytes().windows(4).any(|key| key.eq_ignore_ascii_case(b"for="));
+    let forwarded = last_untrusted("forwarded", parse_element)
+        .filter(|_| headers.get_all("forwarded").iter().any(has_node));
+    match (forwarded, last_untrusted("x-forwarded-for", parse_node)) {
         (Some(one), Some(other)) if one.ip() != other.ip() => Err(ConflictingHeaders),
         (one, other) => Ok(one.or(other).unwrap_or(peer)),
     }
@@ -56,7 +61,6 @@ fn parse_node(node: &str) -> Option<SocketAddr> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use tungstenite::http::HeaderValue;
 
     use super::*;
 
@@ -83,6 +87,7 @@ mod tests {
             (&[("forwarded", "for=6.6.6.6, proto=https;For=\"[2001:db8::7]:4711\"")], "[2001:db8::7]:4711"),
             (&[("forwarded", "for=\"6.6.6.6, for=\"192.0.2.1:_port\"")], "192.0.2.1:0"),
             (&[("forwarded", "for=6.6.6.6, proto=https")], "10.0.0.1:9"),
+            (&[("forwarded", "proto=https"), (XFF, "192.0.2.1")], "192.0.2.1:0"),
             (&[("forwarded", "for=192.0.2.1"), (XFF, "192.0.2.1")], "192.0.2.1:0"),
         ] {
             assert_eq!(client("10.0.0.1:9", lines).as_deref(), Ok(expected), "{lines:?}");

@@ -1,0 +1,104 @@
+//! Slow handshakes, the reasons for which a connection ends before CONNACK, and `$SYS` after a start.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use revoq_tests::process::{OutputFollower, run_with};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::{ConfiguredBroker, TIMEOUT};
+
+const PUBLISH: [&str; 7] = ["-t", "t", "-n", "-q", "1", "-k", "120"];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handshake_of_30_seconds_survives_a_flood_of_idle_sockets() -> Result<()> {
+    let broker =
+        ConfiguredBroker::start("required", "tls_listen = '0.0.0.0:8883'\nhandshakes_max = 8").await?;
+    let relay = TcpListener::bind("127.0.0.1:0").await?;
+    let slow = OutputFollower::start(broker.mosquitto("mosquitto_pub", relay.local_addr()?).args(PUBLISH))?;
+    let (mut from_device, mut to_device) = relay.accept().await?.0.into_split();
+    let (mut from_broker, mut to_broker) = TcpStream::connect(broker.at(8883)).await?.into_split();
+    let mut flight = vec![0; 16 * 1024];
+    let hello = from_device.read(&mut flight).await?;
+    to_broker.write_all(&flight[..hello]).await?;
+    // The device now has the server's flight, and its response is held back.
+    from_broker.peek(&mut flight).await?;
+    tokio::spawn(async move { copy(&mut from_broker, &mut to_device).await });
+    let mut idle = Vec::new();
+    for _ in 0..3 {
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        for _ in 0..50 {
+            idle.push(TcpStream::connect(broker.at(8883)).await?);
+        }
+        let other = run_with(broker.mosquitto("mosquitto_pub", broker.at(8883)).args(PUBLISH)).await?;
+        ensure!(other.code == 0, "{other:?}");
+    }
+    tokio::spawn(async move { copy(&mut from_device, &mut to_broker).await });
+    ensure!(slow.wait_for_exit(TIMEOUT).await? == 0, "{}", broker.log());
+    broker.expect_refused("handshakes_max is reached").await?;
+    broker.stop().await
+}
+
+async fn send(address: SocketAddr, bytes: &[u8]) -> Result<()> {
+    let mut socket = TcpStream::connect(address).await?;
+    socket.write_all(bytes).await?;
+    socket.shutdown().await?;
+    // The node may reset the connection.
+    let _ = socket.read_to_end(&mut Vec::new()).await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_end_before_connack_is_reported_with_its_cause() -> Result<()> {
+    let config = "tls_listen = '0.0.0.0:8883'\ntcp_listen = '0.0.0.0:1883'\nws_listen = '0.0.0.0:8083'\n\
+                  ws_origins = 'https://a.example'\nconnect_timeout = '1s'\nhandshake_timeout = '1s'\nconnections_max = 5";
+    let broker = ConfiguredBroker::start("required", config).await?;
+    let cases: [(u16, &[u8], &str); 9] = [
+        (1883, b"\x16\x03\x01\x00\x01\x01", "unexpected TLS"),
+        (1883, b"GET /mqtt HTTP/1.1\r\n\r\n", "unexpected HTTP"),
+        (1883, b"\xc0\x00", "the first packet is not CONNECT"),
+        (1883, b"\x10\x02\x00\x09", "malformed packet"),
+        (1883, b"\x10\x20\x00\x04MQTT", "disconnected before CONNECT"),
+        (8083, b"\x10\x20\x00\x04MQTT", "no WebSocket"),
+        (8083, b"GET /x HTTP/1.1\r\nSec-WebSocket-Key: a\r\n\r\n", "wrong WebSocket path"),
+        (8083, b"GET /mqtt HTTP/1.1\r\nOrigin: null\r\nSec-WebSocket-Key: a\r\n\r\n", "Origin not allowed"),
+        (8083, b"GET /mqtt HTTP/1.0\r\nSec-WebSocket-Key: a\r\n\r\n", "invalid WebSocket request"),
+    ];
+    for (port, bytes, cause) in cases {
+        send(broker.at(port), bytes).await?;
+        broker.expect_refused(cause).await?;
+    }
+    let (host, root) = (broker.address.to_string(), broker.files.join("root.pem"));
+    let mut anonymous = tokio::process::Command::new("mosquitto_pub");
+    run_with(anonymous.args(["-h", &host, "-p", "8883", "--insecure", "--cafile"]).arg(root).args(PUBLISH))
+        .await?;
+    broker.expect_refused("no certificate").await?;
+    let mut silent = Vec::new();
+    for port in [1883, 8883].repeat(10) {
+        silent.push(TcpStream::connect(broker.at(port)).await?);
+    }
+    broker.expect_refused("connections_max is reached").await?;
+    for (port, cause) in [(1883, "no CONNECT within"), (8883, "nothing received")] {
+        silent.clear();
+        // The connection is closed at once while the earlier ones still count.
+        while !broker.refused().await?.contains(cause) {
+            let _ = TcpStream::connect(broker.at(port)).await?.read(&mut [0]).await;
+        }
+        broker.expect_refused(cause).await?;
+    }
+    broker.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_client_gets_statistics_without_waiting_for_the_interval() -> Result<()> {
+    let broker =
+        ConfiguredBroker::start("required", "tls_listen = '0.0.0.0:8883'\nsys_interval = '1h'").await?;
+    let mut check = broker.mosquitto("mosquitto_sub", broker.at(8883));
+    let done = run_with(check.args(["-t", "$SYS/#", "-C", "13", "-W", "30", "-v"])).await?;
+    for topic in ["bytes/sent", "bytes/received", "messages/sent", "messages/received", "clients/total"] {
+        ensure!(done.code == 0 && done.out.contains(&format!("$SYS/broker/{topic} ")), "{topic}: {done:?}");
+    }
+    broker.stop().await
+}

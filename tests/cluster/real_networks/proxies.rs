@@ -1,0 +1,212 @@
+//! `haproxy` and `nginx`, with the configurations of the manual.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use anyhow::{Context, Result, ensure};
+use revoq_tests::mqtt::MqttTestClient;
+use revoq_tests::process::{OutputFollower, run_with};
+use revoq_tests::scram::set_password;
+use revoq_tests::until;
+use rustls_pki_types::ServerName;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::process::Command;
+
+use super::{ConfiguredBroker, TIMEOUT, node_script, private_address};
+
+const MANUAL: &str = include_str!("../../../docs/operations/proxies.md");
+
+/// Returns the code block of the manual that contains `text`.
+fn block(text: &str) -> Result<&'static str> {
+    let block = MANUAL.split("```").skip(1).step_by(2).find(|block| block.contains(text));
+    Ok(block.and_then(|block| block.split_once('\n')).with_context(|| format!("no block has {text:?}"))?.1)
+}
+
+async fn documented_broker(client_certificate: &str) -> Result<ConfiguredBroker> {
+    ConfiguredBroker::start(client_certificate, &block("[[listener]]")?.replace("10.0.0.5", "127.0.0.1"))
+        .await
+}
+
+/// A proxy process, which is killed on drop.
+struct Proxy {
+    _process: OutputFollower,
+    address: Ipv4Addr,
+}
+
+impl Proxy {
+    async fn haproxy(broker: &ConfiguredBroker, config: &str) -> Result<Proxy> {
+        Proxy::start(broker, Command::new("/usr/sbin/haproxy").args(["-db", "-f"]), config, 8883).await
+    }
+
+    /// Runs nginx as one process that writes only to the test's directory.
+    async fn nginx(broker: &ConfiguredBroker, config: &str, port: u16) -> Result<Proxy> {
+        let files = broker.files.display();
+        let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+            .map(|name| format!("{name}_temp_path {files};"));
+        let config = config.replace("http {", &format!("http {{ access_log off; {}", paths.join(" ")));
+        let config = format!(
+            "load_module /usr/lib/nginx/modules/ngx_stream_module.so; daemon off; master_process off; pid {files}/nginx.pid; \
+             events {{}} {}",
+            config
+                .replace("/etc/nginx/server.pem", &format!("{files}/chain.pem"))
+                .replace("/etc/nginx/server.key", &format!("{files}/key.pem"))
+        );
+        Proxy::start(broker, Command::new("/usr/sbin/nginx").args(["-e", "stderr", "-c"]), &config, port)
+            .await
+    }
+
+    /// Both broker nodes of the manual become `broker`.
+    async fn start(
+        broker: &ConfiguredBroker,
+        command: &mut Command,
+        config: &str,
+        port: u16,
+    ) -> Result<Proxy> {
+        let (address, node) = (private_address(), broker.address.to_string());
+        let config = config.replace("10.0.0.11", &node).replace("10.0.0.12", &node);
+        let file = broker.files.join(format!("proxy-{address}.conf"));
+        std::fs::write(&file, config.replace("0.0.0.0", &address.to_string()))?;
+        let proxy = Proxy { _process: OutputFollower::start(command.arg(file))?, address };
+        until("the proxy listens", TIMEOUT, || async { Ok(TcpStream::connect(proxy.at(port)).await.ok()) })
+            .await?;
+        Ok(proxy)
+    }
+
+    fn at(&self, port: u16) -> SocketAddr {
+        (self.address, port).into()
+    }
+}
+
+async fn expect_session_from(broker: &ConfiguredBroker, address: &str) -> Result<()> {
+    until(&format!("a session from {address}"), TIMEOUT, || async {
+        let sessions = broker.lab.revoqctl_ok(&["session", "list", "--output", "json"]).await?;
+        Ok(sessions.contains(&format!("\"{address}:")).then_some(()))
+    })
+    .await
+    .with_context(|| broker.log())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tcp_proxies_pass_on_the_certificate_and_the_address() -> Result<()> {
+    let broker = documented_broker("required").await?;
+    let haproxy = Proxy::haproxy(&broker, block("frontend")?).await?;
+    let nginx = Proxy::nginx(&broker, block("stream {\n    upstream brokers")?, 8883).await?;
+    for (proxy, source) in [(haproxy, "127.0.0.7"), (nginx, "127.0.0.8")] {
+        let mut client = broker.mosquitto("mosquitto_sub", proxy.at(8883));
+        let _client = OutputFollower::start(client.args(["-t", "t", "-A", source]))?;
+        expect_session_from(&broker, source).await?;
+    }
+    broker.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nginx_passes_on_an_ipv6_client_to_an_ipv4_listener() -> Result<()> {
+    let broker = documented_broker("optional").await?;
+    let chained = "listen 0.0.0.0:8883 proxy_protocol; set_real_ip_from 127.0.0.0/8;";
+    let config = block("stream {\n    upstream brokers")?.replace("listen 0.0.0.0:8883;", chained);
+    let nginx = Proxy::nginx(&broker, &config, 8883).await?;
+    let mut balancer = TcpStream::connect(nginx.at(8883)).await?;
+    balancer.write_all(b"PROXY TCP6 ::1 ::1 4711 8883\r\n").await?;
+    let tls = tokio_rustls::TlsConnector::from(broker.lab.tls(Some(&broker.lab.issue("far").await?.leaf))?);
+    let connect = revoq_mqtt::Connect::new(revoq_mqtt::Version::V5, "far".parse()?);
+    let client =
+        MqttTestClient::connect_over(tls.connect(ServerName::try_from("localhost")?, balancer), connect)
+            .await?;
+    ensure!(client.is_ok(), "{}", broker.log());
+    expect_session_from(&broker, "[::1]").await?;
+    broker.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wrong_passwords_behind_nginx_do_not_lock_out_another_client() -> Result<()> {
+    let broker = documented_broker("optional").await?;
+    set_password(&broker.lab, "site", "site", "pencil").await?;
+    let nginx = Proxy::nginx(&broker, block("http {")?, 8084).await?;
+    let log_in = async |source: &str, passwords: Vec<String>| {
+        let mut command = node_script("login.js")?;
+        command.args([&format!("wss://{}/mqtt", nginx.at(8084)), "--version", "5", source, "site"]);
+        anyhow::Ok(run_with(command.args(passwords)).await?.out)
+    };
+    let guesses = log_in("127.0.0.7", (0..20).map(|guess| format!("guess-{guess}")).collect()).await?;
+    ensure!(guesses.starts_with("134\n") && guesses.contains("151\n"), "{guesses}\n{}", broker.log());
+    ensure!(log_in("127.0.0.8", vec!["wrong".into(), "pencil".into()]).await? == "134\n0\n");
+    let refused = broker.refused().await?;
+    ensure!(
+        refused.contains("127.0.0.7") && refused.contains("127.0.0.8") && !refused.contains("192.0.2.66"),
+        "{refused}"
+    );
+
+    // Without the proxy, the headers are the client's own.
+    let mut direct = node_script("login.js")?;
+    run_with(direct.args([&format!("ws://{}/mqtt", broker.at(8083)), "127.0.0.9", "site", "wrong"])).await?;
+    let refused = broker.refused().await?;
+    ensure!(refused.contains("127.0.0.9") && !refused.contains("192.0.2.66"), "{refused}");
+    broker.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disagreement_about_the_proxy_protocol_is_named() -> Result<()> {
+    let documented = block("frontend")?;
+    let broker = documented_broker("required").await?;
+    let proxy = Proxy::haproxy(&broker, &documented.replace(" send-proxy-v2", "")).await?;
+    run_with(broker.mosquitto("mosquitto_pub", proxy.at(8883)).args(["-t", "t", "-n"])).await?;
+    broker.expect_refused("no PROXY header").await?;
+    for (listener, version) in [("tls", "send-proxy-v2"), ("tcp", "send-proxy"), ("ws", "send-proxy-v2")] {
+        let config =
+            format!("tls_listen = 'off'\n[[listener]]\nkind = '{listener}'\nlisten = '0.0.0.0:8883'");
+        let broker = ConfiguredBroker::start("required", &config).await?;
+        let proxy = Proxy::haproxy(&broker, &documented.replace("send-proxy-v2", version)).await?;
+        run_with(broker.mosquitto("mosquitto_pub", proxy.at(8883)).args(["-t", "t", "-n"])).await?;
+        broker.expect_refused("unexpected PROXY header").await?;
+        broker.stop().await?;
+    }
+    broker.stop().await
+}
+
+const HEALTH_CHECKS: &str = "
+backend checks
+    default-server check inter 100ms
+    server tcp 10.0.0.11:8884
+    server proxied 10.0.0.11:8883 check-send-proxy
+    server unproxied 10.0.0.11:8883
+    server tls 10.0.0.11:8884 check-ssl verify none
+    server proxied-tls 10.0.0.11:8883 send-proxy-v2 check-ssl verify none
+    server plain 10.0.0.11:1883
+backend hello
+    option ssl-hello-chk
+    server hello 10.0.0.11:8884 check inter 100ms
+backend http
+    option httpchk GET /
+    server http 10.0.0.11:8083 check inter 100ms
+";
+const TLS_12_CHECK: &str = "
+backend old
+    server old 10.0.0.11:8884 check inter 100ms check-ssl verify none ssl-max-ver TLSv1.2
+";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn health_checks_are_not_reported() -> Result<()> {
+    let config = block("[[listener]]")?
+        .replace("tls_listen = \"off\"", "tls_listen = '0.0.0.0:8884'\ntcp_listen = '0.0.0.0:1883'");
+    for client_certificate in ["required", "optional", "off"] {
+        let broker = ConfiguredBroker::start(client_certificate, &config).await?;
+        let old = if client_certificate == "required" { "" } else { TLS_12_CHECK };
+        let _proxy = Proxy::haproxy(&broker, &format!("{}{HEALTH_CHECKS}{old}", block("frontend")?)).await?;
+        let count = |metrics: &str, result: &str| {
+            let series = format!("revoq_broker_handshakes_total{{result=\"{result}\"}} ");
+            metrics.lines().find_map(|line| line.strip_prefix(&series)?.parse::<u64>().ok())
+        };
+        let metrics = until("many checks", TIMEOUT, || async {
+            let (_, metrics) = broker.page("/metrics").await?;
+            Ok((count(&metrics, "no_websocket") > Some(20)).then_some(metrics))
+        })
+        .await?;
+        ensure!(count(&metrics, "health_check") > Some(0), "{metrics}");
+        for result in ["failed", "timed_out", "no_proxy_header"] {
+            ensure!(count(&metrics, result) == Some(0), "{result}: {}", broker.log());
+        }
+        ensure!(!broker.refused().await?.contains("127."), "{}", broker.log());
+        broker.stop().await?;
+    }
+    Ok(())
+}
