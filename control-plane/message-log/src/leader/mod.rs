@@ -112,7 +112,7 @@ impl LogLeader {
     /// `lease` is the same duration as the credential lease.
     #[must_use]
     pub fn new(now: MonotonicTime, term: u64, applied: u64, lease: Duration) -> LogLeader {
-        let mut leases = LeaseTracker::new(terms(lease));
+        let mut leases = LeaseTracker::new(terms(lease)).without_fences();
         leases.elected(now, term);
         LogLeader {
             now,
