@@ -40,6 +40,7 @@ fn expected_violations(fault: InjectedFault) -> &'static [&'static str] {
 /// Returns the first seed to try. Few seeds detect these faults, so the search starts near one that does.
 fn first_seed(fault: InjectedFault) -> u64 {
     match fault {
+        InjectedFault::LeadsTooEarly => 1_370,
         InjectedFault::TableWithoutLease => 830,
         InjectedFault::DetachBeforeFlush => 390,
         InjectedFault::SubscribedWithoutReading => 200,

@@ -122,7 +122,7 @@ impl SimulatedReplica {
         // Make followers lag, so that a new leader has unapplied entries.
         let is_troubled = engine.now < engine.plan.disruption_phase && engine.now >= self.lags_until;
         if engine.has_fault(InjectedFault::LeadsTooEarly) && self.leading.is_none() && is_troubled {
-            self.lags_until = engine.now + 5 * SECOND;
+            self.lags_until = engine.now + SECOND;
         }
         self.lead(engine, log);
     }
