@@ -94,6 +94,7 @@ async fn start_revoq(target: BrokerUnderTest, nodes: usize, sessions: &str) -> R
     lab.wait_linked().await?;
     if sessions == "replicated" {
         lab.wait_feature("session-ordering").await?;
+        lab.wait_message_log().await?;
     }
     let nodes = (0..nodes).map(|node| lab.address(node, ListenerKind::Tcp)).collect::<Result<_>>()?;
     Ok(RunningBroker {

@@ -434,6 +434,17 @@ impl ClusterAccess {
         self.wait_links(0..self.brokers(), self.brokers() - 1).await
     }
 
+    /// Waits until every broker holds a lease from the message log's leader.
+    pub async fn wait_message_log(&self) -> Result<()> {
+        for n in 0..self.brokers() {
+            until("the message log is available", LINK_TIMEOUT, || async {
+                Ok((self.metric(n, "revoq_broker_message_log_available", "").await? > 0.0).then_some(()))
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
     /// Waits until each of `brokers` has at least `links` mesh links.
     pub async fn wait_links(&self, brokers: Range<usize>, links: usize) -> Result<()> {
         until("the brokers have established their mesh links", LINK_TIMEOUT, || async {

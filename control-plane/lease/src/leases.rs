@@ -123,8 +123,6 @@ struct LeaderState {
 ///   lease that will expire.
 #[derive(Debug)]
 pub struct LeaseTracker {
-    /// Whether a node row may have a fence.
-    has_fences: bool,
     pub(crate) terms: LeaseTermsHistory,
     pub(crate) nodes: BTreeMap<u64, TrackedNode>,
     /// The ids of the removed nodes in `nodes`, so that an acknowledgement need not scan every node.
@@ -139,7 +137,6 @@ impl LeaseTracker {
     pub fn new(terms: LeaseTerms) -> LeaseTracker {
         let (nodes, removed) = (BTreeMap::new(), BTreeSet::new());
         LeaseTracker {
-            has_fences: true,
             terms: LeaseTermsHistory::new(terms),
             nodes,
             removed,
@@ -185,13 +182,6 @@ impl LeaseTracker {
     /// is not enough, because the replica may have been deposed without noticing.
     pub fn covers(&self, revision: u64) -> bool {
         self.leading.as_ref().is_some_and(|leading| leading.settled && revision <= leading.proven)
-    }
-
-    /// Makes this a tracker of leases that do not depend on node fences. It grants them before it is
-    /// [settled](LeaseTracker::settled).
-    #[must_use]
-    pub fn without_fences(self) -> LeaseTracker {
-        LeaseTracker { has_fences: false, ..self }
     }
 
     /// Returns whether leadership has been proven in this term and the node rows have been read since.
@@ -411,10 +401,10 @@ impl LeaseTracker {
             return Vec::new();
         }
         self.record_proof(proof);
-        let knows_fences = self.settled() || !self.has_fences;
+        let settled = self.settled();
         let grant = |renewal: &LeaseRenewal| {
             // Until the leader is settled, it may not know that the node is fenced.
-            if !knows_fences || self.nodes.get(&renewal.node)?.fence.is_some() {
+            if !settled || self.nodes.get(&renewal.node)?.fence.is_some() {
                 self.process(renewal)?.drop_renewal(renewal.sequence);
                 return None;
             }

@@ -76,8 +76,7 @@ impl SimulatedReplica {
         }
         self.depose(engine);
         let (now, lease) = (self.clock.monotonic(engine.now), Duration::from_millis(engine.plan.lease_ms));
-        let mut log_leader = LogLeader::new(now, log.term, self.applied, lease);
-        log_leader.handle_nodes(now, nodes(engine));
+        let log_leader = LogLeader::new(now, log.term, self.applied, lease, nodes(engine));
         self.leading = Some(LeaderState {
             term: log.term,
             log_leader,

@@ -108,12 +108,21 @@ fn terms(lease: Duration) -> LeaseTerms {
 
 impl LogLeader {
     /// Creates the state for the leader of `term`, whose applied index is `applied`. That index must include
-    /// everything that earlier leaders committed, or nodes would be sent older state than they already have.
-    /// `lease` is the same duration as the credential lease.
+    /// the first entry of the term, or nodes would be sent older state than they already have. `nodes` must
+    /// include every node to which an earlier leader may have granted a lease. `lease` is the same duration as
+    /// the credential lease.
     #[must_use]
-    pub fn new(now: MonotonicTime, term: u64, applied: u64, lease: Duration) -> LogLeader {
-        let mut leases = LeaseTracker::new(terms(lease)).without_fences();
+    pub fn new(
+        now: MonotonicTime,
+        term: u64,
+        applied: u64,
+        lease: Duration,
+        nodes: impl IntoIterator<Item = BrokerNodeRow>,
+    ) -> LogLeader {
+        let mut leases = LeaseTracker::new(terms(lease));
         leases.elected(now, term);
+        leases.record_proof(LeadershipProof { term, commit: applied });
+        leases.rows(now, applied, nodes);
         LogLeader {
             now,
             leases,
@@ -140,7 +149,17 @@ impl LogLeader {
     pub fn handle_nodes(&mut self, now: MonotonicTime, nodes: impl IntoIterator<Item = BrokerNodeRow>) {
         self.advance(now);
         self.leases.rows(now, self.applied, nodes);
+        // A node whose fence was reversed would otherwise be without a lease until its next renewal.
+        let rejected = |stream: &mut NodeStream| Some((stream.process, stream.rejected_renewal.take()?));
+        let renewals: Vec<_> = self.streams.values_mut().filter_map(rejected).collect();
+        renewals.into_iter().for_each(|(process, sequence)| self.renew(process, sequence));
         self.release();
+    }
+
+    /// Whether the leader has seen this node's row.
+    #[must_use]
+    pub fn knows_node(&self, node: u64) -> bool {
+        self.leases.node_ids().any(|known| known == node)
     }
 
     /// Handles a change to the `lease` setting.
@@ -244,8 +263,10 @@ impl LogLeader {
 
     fn renew(&mut self, process: Process, sequence: u64) {
         let incarnation = IncarnationId(process.incarnation);
-        // If the renewal is rejected, the node retries.
-        let _ = self.leases.renew(self.now, LeaseRenewal { node: process.node, incarnation, sequence });
+        let renewed = self.leases.renew(self.now, LeaseRenewal { node: process.node, incarnation, sequence });
+        if let Some(stream) = self.streams.get_mut(&process.node) {
+            stream.rejected_renewal = renewed.is_err().then_some(sequence);
+        }
         self.prove();
     }
 

@@ -25,6 +25,8 @@ pub(super) struct NodeStream {
     has_missed: bool,
     /// Wills that the node was asked to publish and has not yet confirmed.
     pub(super) wills: BTreeSet<Position>,
+    /// The sequence number of the last renewal, if it was rejected.
+    pub(super) rejected_renewal: Option<u64>,
 }
 
 impl NodeStream {
@@ -37,6 +39,7 @@ impl NodeStream {
             unannounced: Some(Vec::new()),
             has_missed: false,
             wills: BTreeSet::new(),
+            rejected_renewal: None,
         }
     }
 

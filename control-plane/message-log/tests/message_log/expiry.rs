@@ -168,7 +168,7 @@ fn a_will_is_stored_until_a_node_confirms_publishing_it() {
     let wills = unconfirmed(&log);
     assert_eq!((wills.len(), payload(&wills[0].message).as_str()), (1, "gone"));
     let now = Duration::ZERO;
-    let mut leader = LogLeader::new(now, 1, log.index, Duration::from_secs(10));
+    let mut leader = LogLeader::new(now, 1, log.index, Duration::from_secs(10), []);
     let wills_sent = |leader: &mut LogLeader, node| {
         let mut count = 0;
         while let Some(frame) = leader.take_frame(node) {

@@ -21,7 +21,7 @@ struct TestLeader {
 impl TestLeader {
     fn new() -> TestLeader {
         let log = TestLog::new();
-        let mut state = LogLeader::new(Duration::ZERO, 1, log.index, Duration::from_secs(10));
+        let mut state = LogLeader::new(Duration::ZERO, 1, log.index, Duration::from_secs(10), []);
         [A, B].iter().for_each(|process| state.open(Duration::ZERO, *process));
         TestLeader { log, state, now: Duration::ZERO }
     }

@@ -11,6 +11,7 @@ mod groups;
 mod handovers;
 mod harness;
 mod in_flight;
+mod leases;
 mod maintenance;
 mod model;
 mod oracle;

@@ -116,7 +116,7 @@ impl InMemoryReplica {
         let mut state = self.state.lock();
         if state.leader.is_none() {
             state.term += 1;
-            state.leader = Some(LogLeader::new(clock::since_boot(), state.term, state.applied, LEASE));
+            state.leader = Some(LogLeader::new(clock::since_boot(), state.term, state.applied, LEASE, []));
         }
     }
 

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::blocking::run_blocking;
 use crate::error::Error;
-use crate::lease::moment;
+use crate::lease::{LeaseBackend as _, moment};
 
 /// The maximum size of the commands that are queued for proposal, in bytes. Above it, no stream is read.
 const BACKLOG_MAX: usize = 8 * 1024 * 1024;
@@ -69,8 +69,6 @@ struct BrokerStreamState {
     full_since: Option<Instant>,
     /// The subscriptions of persistent sessions, in parts that are read as the node consumes them.
     filters: Option<mpsc::Receiver<InitialStreamStatePart>>,
-    /// The node's row has been seen. If it disappears, the node was removed from the cluster.
-    is_known: bool,
 }
 
 /// The leader's state machine and its dependencies. Dropping it cancels all its tasks.
@@ -114,7 +112,7 @@ impl LeaderDriver {
         // their responses.
         group.wait_applied(proof.index.max(group.status().last_log), CATCH_UP_TIMEOUT).await?;
         let applied = group.reader()?.applied();
-        let leader = LogLeader::new(moment(), term, applied, plane.leases.lease());
+        let leader = LogLeader::new(moment(), term, applied, plane.leases.lease(), plane.group.brokers()?.1);
         let own_commands = mpsc::channel(OWN_COMMANDS_MAX);
         let mut tasks = JoinSet::new();
         tasks.spawn(
@@ -169,7 +167,7 @@ impl LeaderDriver {
                 },
                 Some(result) = self.tasks.join_next() => self.handle_task_result(result)?,
                 Some(event) = stream_events.events.recv(), if self.leader.backlog() <= BACKLOG_MAX => {
-                    self.handle_stream_event(event);
+                    self.handle_stream_event(event)?;
                 }
                 Some(command) = self.own_commands.1.recv(), if self.leader.own_commands_pending() < OWN_COMMANDS_MAX => {
                     self.leader.command(&command.to_log_command());
@@ -182,7 +180,7 @@ impl LeaderDriver {
                 () = sleep(timeout.unwrap_or_default()), if timeout.is_some() => {
                     self.leader.handle_timeout(moment());
                 }
-                _ = checks.tick() => self.start_check(),
+                _ = checks.tick() => self.start_check()?,
                 _ = sweeps.tick() => self.sweep(),
             }
         }
@@ -234,7 +232,7 @@ impl LeaderDriver {
     }
 
     /// Starts the periodic check.
-    fn start_check(&mut self) {
+    fn start_check(&mut self) -> Result<(), Error> {
         self.drops.flush_if_due();
         self.leader.handle_lease(moment(), self.context.plane.leases.lease());
         if !std::mem::replace(&mut self.is_checking, true) {
@@ -242,6 +240,22 @@ impl LeaderDriver {
             self.tasks
                 .spawn(run_blocking(move || reads::periodic_check(&context)).map(LeaderTaskResult::Checked));
         }
+        self.check_nodes()
+    }
+
+    /// Reads the node rows, and ends the streams of nodes that have none or are stalled.
+    fn check_nodes(&mut self) -> Result<(), Error> {
+        let (_, rows) = self.context.plane.group.brokers()?;
+        let is_gone = |(node, served): &(&u64, &BrokerStreamState)| {
+            rows.binary_search_by_key(*node, |row| row.node).is_err()
+                || served.full_since.is_some_and(|since| since.elapsed() > STALL_TIMEOUT)
+        };
+        let gone = self.served.iter().filter(is_gone).map(|(node, served)| (*node, served.link.stream));
+        for (node, stream) in gone.collect::<Vec<_>>() {
+            self.end(node, stream, Status::aborted("the node is unknown, or does not read its stream"));
+        }
+        self.leader.handle_nodes(moment(), rows);
+        Ok(())
     }
 
     fn sweep(&mut self) {
@@ -310,22 +324,6 @@ impl LeaderDriver {
 
     fn handle_check(&mut self, check: PeriodicCheckResult) {
         let now = moment();
-        let is_there = |node: u64| check.nodes.iter().any(|row| row.node == node);
-        let mut gone = Vec::new();
-        for (node, served) in &mut self.served {
-            match is_there(*node) {
-                true => served.is_known = true,
-                false if served.is_known => gone.push((*node, served.link.stream)),
-                false => {}
-            }
-            if served.full_since.is_some_and(|since| since.elapsed() > STALL_TIMEOUT) {
-                gone.push((*node, served.link.stream));
-            }
-        }
-        for (node, stream) in gone {
-            self.end(node, stream, Status::aborted("the node was removed, or does not read its stream"));
-        }
-        self.leader.handle_nodes(now, check.nodes);
         self.leader.handle_holders(now, check.holders);
         let before = self.context.plane.clock.stamp().0.saturating_sub(WILL_CONFIRMATION_TIMEOUT_MS);
         self.leader.handle_unconfirmed_wills(now, &check.unconfirmed_wills, check.unconfirmed_until, before);
@@ -335,9 +333,9 @@ impl LeaderDriver {
         }
     }
 
-    fn handle_stream_event(&mut self, event: BrokerStreamEvent) {
+    fn handle_stream_event(&mut self, event: BrokerStreamEvent) -> Result<(), Error> {
         match event {
-            BrokerStreamEvent::Opened(process, link) => self.open(process, link),
+            BrokerStreamEvent::Opened(process, link) => self.open(process, link)?,
             BrokerStreamEvent::Frame { node, stream, items } => {
                 if self.served.get(&node).is_some_and(|served| served.link.stream == stream) {
                     let event = frames::enforce_size_limit(&items, &self.context.plane)
@@ -351,18 +349,20 @@ impl LeaderDriver {
                 self.end(node, stream, Status::cancelled("closed by the node"));
             }
         }
+        Ok(())
     }
 
-    fn open(&mut self, process: Process, link: BrokerStreamHandle) {
+    fn open(&mut self, process: Process, link: BrokerStreamHandle) -> Result<(), Error> {
         let node = process.node;
         self.leader.open(moment(), process);
-        let served = BrokerStreamState { link, full_since: None, filters: None, is_known: false };
+        let served = BrokerStreamState { link, full_since: None, filters: None };
         if let Some(before) = self.served.insert(node, served) {
             before.link.end(Status::aborted("the node has opened another stream"));
         }
         self.count_streams();
-        // The node may have just joined, and gets no lease until its row is seen.
-        self.start_check();
+        self.leader.handle_lease(moment(), self.context.plane.leases.lease());
+        // A node that has just joined gets no lease until its row is read.
+        if self.leader.knows_node(node) { Ok(()) } else { self.check_nodes() }
     }
 
     fn end(&mut self, node: u64, stream: u64, why: Status) {

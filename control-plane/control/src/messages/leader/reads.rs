@@ -2,14 +2,12 @@
 
 use revoq_consensus::Group;
 use revoq_credentials::cluster_time::SKEW_TOLERANCE_MS;
-use revoq_lease::BrokerNodeRow;
 use revoq_message_log::query::{self, SharedSubscription, TenantUsage, UnconfirmedWill};
 use revoq_message_log::{Position, Process};
 use tokio::sync::{Notify, mpsc};
 
 use super::{LeaderCommand, LeaderContext, MessageLog};
 use crate::error::Error;
-use crate::lease::LeaseBackend as _;
 
 /// The bytes of filters that are handed over at a time: about one frame, because one frame is sent per part.
 const FILTER_BYTES: usize = 32 * 1024;
@@ -21,20 +19,17 @@ const WILLS_PER_CHECK: usize = 1_000;
 
 /// The result of the check that runs every second.
 pub(super) struct PeriodicCheckResult {
-    /// The broker nodes of the cluster.
-    pub(super) nodes: Vec<BrokerNodeRow>,
     /// Processes that hold connections.
     pub(super) holders: Vec<Process>,
     /// A deadline has passed, so a tick is needed.
     pub(super) is_due: bool,
     /// Wills that no node has reported as published.
     pub(super) unconfirmed_wills: Vec<UnconfirmedWill>,
-    /// The position up to which `unspoken` is complete.
+    /// The position up to which `unconfirmed_wills` is complete.
     pub(super) unconfirmed_until: Position,
 }
 
 pub(super) fn periodic_check(context: &LeaderContext) -> Result<PeriodicCheckResult, Error> {
-    let (_, nodes) = context.plane.group.brokers()?;
     let reader = context.group.reader()?;
     let now = context.plane.clock.stamp().0;
     let is_due = query::is_due(&reader, now)?;
@@ -46,7 +41,6 @@ pub(super) fn periodic_check(context: &LeaderContext) -> Result<PeriodicCheckRes
     let last = unconfirmed_wills.last().map(|will| will.position);
     let unconfirmed_until = last.unwrap_or(Position::end_of(reader.applied()));
     Ok(PeriodicCheckResult {
-        nodes,
         holders: query::processes(&reader)?,
         is_due,
         unconfirmed_wills,
