@@ -81,19 +81,12 @@ fn no_unfinished_work_is_marked() {
         concat!("#[ig", "nore"),
     ];
     for path in tracked(&[".rs", ".proto", ".sh", ".toml", "run", "up"]) {
-        for (number, line) in read(&path).lines().enumerate().filter(|(_, line)| !is_run_by_a_script(line)) {
+        for (number, line) in read(&path).lines().enumerate() {
             for leftover in leftovers {
                 assert!(!line.contains(leftover), "{}:{}: {leftover}", path.display(), number + 1);
             }
         }
     }
-}
-
-/// Whether this line ignores a test that needs a script's set-up, and names a script that runs ignored tests.
-fn is_run_by_a_script(line: &str) -> bool {
-    let script =
-        line.strip_prefix(concat!("#[ig", "nore = \"")).and_then(|rest| rest.strip_suffix(" runs it\"]"));
-    script.is_some_and(|script| read(&crate::root().join(script)).contains(" --ignored "))
 }
 
 /// A run must depend only on its seed. Only `seeds.rs`, which measures seeds per second, may read a clock.

@@ -12,6 +12,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::certificates_client::CertificatesClient;
 use revoq_proto::v1::credentials_client::CredentialsClient;
 use revoq_tests::access::TENANT;
+use revoq_tests::history::responses::{broker, comment, state_in_error};
 use revoq_tests::history::{BrokerSet, CredentialState, OperationOutcome, OperationRequest, StateChange};
 use tokio::time::timeout;
 use tonic::transport::Channel;
@@ -179,11 +180,6 @@ pub(super) fn choose(credential: &WorkloadCredential, random: &mut SmallRng) -> 
     }
 }
 
-/// The comment that identifies an operation in the audit log.
-pub(super) fn comment(number: usize) -> String {
-    format!("operation {number}")
-}
-
 pub(super) fn after(change: StateChange) -> CredentialState {
     match change {
         StateChange::Suspend => CredentialState::Suspended,
@@ -217,24 +213,6 @@ fn classify_error(status: &Status) -> OperationOutcome {
     }
 }
 
-/// Extracts the state from an error such as "certificate … is suspended and cannot become suspended".
-pub(super) fn state_in_error(text: &str) -> Option<CredentialState> {
-    let (before, _) = text.split_once(" and cannot become ")?;
-    parse_state(before.rsplit(' ').next()?)
-}
-
-/// Parses the display name of a state.
-pub(super) fn parse_state(text: &str) -> Option<CredentialState> {
-    Some(match text {
-        "inactive" => CredentialState::Inactive,
-        "active" => CredentialState::Active,
-        "suspended" => CredentialState::Suspended,
-        "revoked" => CredentialState::Revoked,
-        "deleted" => CredentialState::Gone,
-        _ => return None,
-    })
-}
-
 /// Follows a fence until it completes. Returns `None` if the stream breaks first.
 async fn follow(mut client: CredentialsClient<Channel>, revision: u64) -> Option<OperationOutcome> {
     let mut updates = client.fence(v1::FenceRequest { revision }).await.ok()?.into_inner();
@@ -257,12 +235,6 @@ fn complete<'a>(nodes: impl Iterator<Item = (&'a str, v1::FenceState)>) -> Opera
         }
     }
     OperationOutcome::Complete { fenced, unconfirmed }
-}
-
-/// Parses a broker name such as `broker-1`.
-pub(super) fn broker(name: &str) -> Option<BrokerSet> {
-    let number: u16 = name.strip_prefix("broker-")?.parse().ok()?;
-    Some(BrokerSet::one(number.checked_sub(1)?))
 }
 
 /// Reads the state and the revision of the read. Deleted certificates are not listed.

@@ -5,11 +5,8 @@
 //! duration. `REVOQ_CHAOS_SEED` reproduces the faults and the workload, but not thread scheduling.
 
 mod administrators;
-mod audit;
 mod command_line;
 mod devices;
-mod kubernetes;
-mod recorder;
 mod report;
 mod workload;
 

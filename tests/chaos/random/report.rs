@@ -7,12 +7,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures_util::future::join_all;
 use revoq_proto::v1;
-use revoq_tests::history::{HistorySummary, OperationHistory, RuleViolation, check};
+use revoq_tests::history::{HistorySummary, OperationHistory, RuleViolation, check, read_audit_log};
 use revoq_tests::until;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::audit;
 use super::workload::{BROKERS, ChaosWorkload, REPLICAS, WorkloadCredential};
 
 /// Time limit for brokers to accept or reject each credential according to its state.
@@ -64,7 +63,7 @@ pub(super) async fn check_run(workload: &ChaosWorkload) -> Result<RunReport> {
     let (revision, _) = workload.fleet.wait_for_agreement(AGREEMENT_TIMEOUT).await?;
     let history =
         OperationHistory { records: workload.recorder.records(), bounds: Some(ChaosWorkload::bounds()) };
-    let log = audit::log(workload.fleet.channel(0)?, |id| workload.number(id)).await?;
+    let log = read_audit_log(workload.fleet.channel(0)?, |id| workload.number(id)).await?;
     let violations = check(&history, &log);
     let verified = workload.fleet.revoqctl_ok(&["audit", "verify"]).await?;
     let entries = verified.lines().next().unwrap_or_default().to_owned();

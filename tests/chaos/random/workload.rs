@@ -10,13 +10,12 @@ use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use revoq_tests::access::{self, AUTHORITY, TENANT};
-use revoq_tests::history::{CredentialState, StalenessBounds};
+use revoq_tests::history::{CredentialState, HistoryRecorder, StalenessBounds};
 use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet};
 use rustls::ClientConfig;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::recorder::HistoryRecorder;
 use crate::support::{GRACE, LEASE};
 
 pub(super) const REPLICAS: usize = 3;
@@ -93,7 +92,7 @@ impl ChaosWorkload {
         .await?;
         let mut workload = ChaosWorkload {
             fleet,
-            recorder: HistoryRecorder::new(),
+            recorder: HistoryRecorder::default(),
             stop: CancellationToken::new(),
             slots: Vec::new(),
             next: AtomicU32::new(0),

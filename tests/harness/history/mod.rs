@@ -18,13 +18,16 @@
 //! The first rule needs only the responses. The others use the log as a witness, and so find violations that
 //! one credential's responses could hide. The check is a pure function of the history and the log.
 
+mod audit;
 mod effect;
 mod floors;
 mod linearizability;
 mod log;
 mod order;
 mod record;
+mod recorder;
 mod register;
+pub mod responses;
 mod serve;
 mod summary;
 #[cfg(test)]
@@ -32,10 +35,12 @@ mod tests;
 
 use std::fmt;
 
+pub use audit::read_audit_log;
 pub use log::{AuditEvent, AuditLogEntry};
 pub use record::{
     BrokerSet, CredentialState, HistoryTime, OperationOutcome, OperationRecord, OperationRequest, StateChange,
 };
+pub use recorder::HistoryRecorder;
 pub use register::LinearizableCredentialState;
 pub use summary::HistorySummary;
 

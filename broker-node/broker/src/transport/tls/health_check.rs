@@ -1,4 +1,4 @@
-//! Recognizes the TLS health checks of load balancers, which fail the handshake and yet are no clients.
+//! Recognizes the TLS health checks of load balancers, which fail the handshake but are not clients.
 
 /// The size of a record header (RFC 8446 section 5.1).
 const HEADER_SIZE: usize = 5;

@@ -3,16 +3,15 @@
 use anyhow::{Context, Result, bail};
 use revoq_proto::v1;
 use revoq_proto::v1::audit_client::AuditClient;
-use revoq_tests::history::{AuditEvent, AuditLogEntry, CredentialState, StateChange};
-
 use tonic::transport::Channel;
 
-use super::administrators::parse_state;
+use super::responses::parse_state;
+use super::{AuditEvent, AuditLogEntry, CredentialState, StateChange};
 
 const PAGE_SIZE: u32 = 1_000;
 
 /// Returns every entry for an event that took effect on one of the workload's certificates.
-pub(super) async fn log(
+pub async fn read_audit_log(
     channel: Channel,
     number: impl Fn(&str) -> Option<u32>,
 ) -> Result<Vec<AuditLogEntry>> {

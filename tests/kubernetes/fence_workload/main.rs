@@ -1,7 +1,7 @@
 //! The workload of `tests/kubernetes/fences`: suspends connected devices with `--wait` while that script injects
 //! faults, and checks the history.
 //!
-//! The two share the directory `REVOQ_KUBERNETES_RUN`, in which the script writes these files:
+//! The only argument is a directory, in which the script writes these files:
 //!
 //! | File | Content |
 //! |---|---|
@@ -19,15 +19,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use futures_util::future::join_all;
 use revoq_mqtt::Version;
+use revoq_tests::history::responses::{classify, comment};
 use revoq_tests::history::{
-    HistorySummary, OperationHistory, OperationOutcome, OperationRequest, StateChange, check,
+    HistoryRecorder, HistorySummary, OperationHistory, OperationOutcome, OperationRequest, StateChange,
+    check, read_audit_log,
 };
 use revoq_tests::{ClusterAccess, DeviceWithCertificate, MqttTestClient};
 use tokio::time::{sleep, timeout};
-
-use super::administrators::comment;
-use super::recorder::HistoryRecorder;
-use super::{audit, command_line};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(100);
@@ -84,7 +82,7 @@ impl Workload {
             self.cluster.revoqctl(&[&arguments[..], &["--wait", "--wait-timeout", "40s"]].concat()).await?;
         let took = (recovered.is_some() && recovered == self.read("recovered")).then(|| start.elapsed());
         ensure!(took.is_none() || done.code == 0, "{done:?}");
-        let (outcome, fenced) = command_line::classify(&done);
+        let (outcome, fenced) = classify(&done);
         self.recorder.respond(operation, outcome);
         if let OperationOutcome::Done { revision } = outcome {
             self.recorder
@@ -103,15 +101,14 @@ impl Workload {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "tests/kubernetes/fences runs it"]
-async fn fences_are_true_and_prompt_on_kubernetes() -> Result<()> {
-    let directory = PathBuf::from(std::env::var("REVOQ_KUBERNETES_RUN").context("REVOQ_KUBERNETES_RUN")?);
+#[tokio::main(worker_threads = 2)]
+async fn main() -> Result<()> {
+    let directory = PathBuf::from(std::env::args_os().nth(1).context("usage: fence-workload DIRECTORY")?);
     let service = std::fs::read_to_string(directory.join("control-plane"))?.trim().parse()?;
     let cluster =
         ClusterAccess::new(directory.join("administrator.toml"), vec![service], Vec::new(), &directory)?;
     cluster.create_authority("factory").await?;
-    let workload = Workload { directory, cluster, recorder: HistoryRecorder::new() };
+    let workload = Workload { directory, cluster, recorder: HistoryRecorder::default() };
     let (mut credentials, mut waits) = (BTreeMap::new(), Vec::new());
     for credential in (0..).take_while(|_| workload.read("stop").is_none()) {
         if let Ok(device) = workload.cluster.issue(&format!("device-{credential}")).await {
@@ -121,7 +118,7 @@ async fn fences_are_true_and_prompt_on_kubernetes() -> Result<()> {
         sleep(PAUSE).await;
     }
     let history = OperationHistory { records: workload.recorder.records(), bounds: None };
-    let log = audit::log(workload.cluster.channel(0)?, |id| credentials.get(id).copied()).await?;
+    let log = read_audit_log(workload.cluster.channel(0)?, |id| credentials.get(id).copied()).await?;
     let violations: Vec<_> =
         check(&history, &log).iter().map(|found| found.show(&history).to_string()).collect();
     println!("{} violations; {}", violations.len(), HistorySummary::of(&history));

@@ -3,25 +3,28 @@
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use revoq_tests::history::{HistoryTime, OperationOutcome, OperationRecord, OperationRequest};
+
+use super::{HistoryTime, OperationOutcome, OperationRecord, OperationRequest};
 
 /// A history that is being recorded. An operation's number is its index.
-pub(super) struct HistoryRecorder {
+pub struct HistoryRecorder {
     start: Instant,
     records: Mutex<Vec<OperationRecord>>,
 }
 
-impl HistoryRecorder {
-    pub(super) fn new() -> HistoryRecorder {
+impl Default for HistoryRecorder {
+    fn default() -> HistoryRecorder {
         HistoryRecorder { start: Instant::now(), records: Mutex::default() }
     }
+}
 
+impl HistoryRecorder {
     fn now(&self) -> HistoryTime {
         HistoryTime(u64::try_from(self.start.elapsed().as_nanos()).expect("a run is shorter than 584 years"))
     }
 
     /// Records an invocation, and returns its number. The outcome is unknown until a response is recorded.
-    pub(super) fn invoke(&self, process: u32, credential: u32, action: OperationRequest) -> usize {
+    pub fn invoke(&self, process: u32, credential: u32, action: OperationRequest) -> usize {
         let invoked = self.now();
         let (responded, outcome) = (HistoryTime::NEVER, OperationOutcome::Unknown);
         let mut records = self.records.lock();
@@ -30,7 +33,7 @@ impl HistoryRecorder {
     }
 
     /// Records a response. Only the first conclusive response to an operation counts.
-    pub(super) fn respond(&self, number: usize, outcome: OperationOutcome) {
+    pub fn respond(&self, number: usize, outcome: OperationOutcome) {
         let responded = self.now();
         let mut records = self.records.lock();
         let record = &mut records[number];
@@ -45,14 +48,14 @@ impl HistoryRecorder {
 
     /// Records the delivery of a message whose payload is an operation number. Returns whether the number is
     /// known.
-    pub(super) fn deliver(&self, payload: &[u8]) -> bool {
+    pub fn deliver(&self, payload: &[u8]) -> bool {
         let number = std::str::from_utf8(payload).ok().and_then(|text| text.parse::<usize>().ok());
         let known = number.filter(|number| *number < self.records.lock().len());
         known.inspect(|number| self.respond(*number, OperationOutcome::Served)).is_some()
     }
 
     /// Returns all records so far.
-    pub(super) fn records(&self) -> Vec<OperationRecord> {
+    pub fn records(&self) -> Vec<OperationRecord> {
         self.records.lock().clone()
     }
 }
