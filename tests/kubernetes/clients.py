@@ -134,6 +134,8 @@ async def main():
     args = parser.parse_args()
     tls = ssl.create_default_context(cafile=args.root)
     tls.load_cert_chain(args.certificate)
+    # A system may prefer P-384, with which OpenSSL 3.0 limits this program to about 100 handshakes per second.
+    tls.set_ecdh_curve("prime256v1")
     spread = [args.address[first:] + args.address[:first] for first in range(len(args.address))]
     devices = [Device(f"{args.name}-{number}", args) for number in range(args.count)]
     connecting = asyncio.Semaphore(CONNECTING_MAX)
