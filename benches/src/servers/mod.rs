@@ -122,15 +122,17 @@ impl ServerProcess {
         credentials: ClientTlsCredentials,
     ) -> Result<ServerProcess> {
         command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
-        let mut process = command.spawn().with_context(|| format!("starting {command:?}"))?;
+        // The command's environment may hold a join token.
+        let program = command.as_std().get_program().display().to_string();
+        let mut process = command.spawn().with_context(|| format!("starting {program}"))?;
         let id = process.id().context("the child process has already exited")?;
         let end = Instant::now() + LISTEN_TIMEOUT;
         for address in [tcp, tls] {
             while tokio::net::TcpStream::connect(address).await.is_err() {
                 if let Some(status) = process.try_wait()? {
-                    bail!("{command:?} exited: {status}");
+                    bail!("{program} exited: {status}");
                 }
-                ensure!(Instant::now() < end, "{command:?} is not listening after {LISTEN_TIMEOUT:?}");
+                ensure!(Instant::now() < end, "{program} is not listening after {LISTEN_TIMEOUT:?}");
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
