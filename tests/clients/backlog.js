@@ -1,13 +1,13 @@
 // Subscribes with a keep-alive of 15 s, and prints `subscribed`. Prints `received N` once it has COUNT messages or its
 // connection ends.
 //
-// usage: backlog.js URL [the options of client.js] TOPIC COUNT
+// usage: backlog.js URL [the options of client.js] TOPIC COUNT QOS
 
 'use strict';
 
 const { rest, connect } = require('./client.js');
 
-const [topic, count] = rest;
+const [topic, count, qos] = rest;
 
 async function main() {
   const client = await connect('backlog', { keepalive: 15 });
@@ -18,7 +18,7 @@ async function main() {
   client.on('message', () => client.inbox.length === Number(count) && finish());
   client.on('error', (error) => console.error(error.message));
   client.on('close', finish);
-  await client.subscribeAsync(topic, { qos: 1 });
+  await client.subscribeAsync(topic, { qos: Number(qos) });
   console.log('subscribed');
 }
 

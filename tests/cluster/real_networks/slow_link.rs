@@ -1,4 +1,7 @@
 //! mqtt.js reads a backlog over a link that is too slow to carry it within the keep-alive.
+//!
+//! At QoS 1, the link buffers as much as the operating system allows, and acknowledgements pace the backlog.
+//! At QoS 0, only the transport can pace it, so the link has a small buffer.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,7 +22,7 @@ use super::{ConfiguredBroker, TIMEOUT, node_script};
 
 const MESSAGES: usize = 900;
 const BYTES_PER_SECOND: f64 = 5_000.0;
-/// The bytes that the link itself holds, which the broker node cannot overtake.
+/// The bytes that the link holds at QoS 0, which the broker node cannot overtake.
 const LINK_BUFFER: u32 = 4_096;
 const LINK_DATAGRAMS: usize = 6;
 const CONFIG: &str = "tcp_listen = '0.0.0.0:1883'\ntls_listen = '0.0.0.0:8883'\nws_listen = '0.0.0.0:8083'\n\
@@ -31,10 +34,12 @@ async fn transmit(bytes: usize) {
 }
 
 /// Relays one connection, slowly in the direction of the client.
-async fn relay_tcp(relay: TcpListener, broker: SocketAddr) -> Result<()> {
+async fn relay_tcp(relay: TcpListener, broker: SocketAddr, qos: u8) -> Result<()> {
     let (mut from_client, mut to_client) = relay.accept().await?.0.into_split();
     let socket = TcpSocket::new_v4()?;
-    socket.set_recv_buffer_size(LINK_BUFFER)?;
+    if qos == 0 {
+        socket.set_recv_buffer_size(LINK_BUFFER)?;
+    }
     let (mut from_broker, mut to_broker) = socket.connect(broker).await?.into_split();
     tokio::spawn(async move { copy(&mut from_client, &mut to_broker).await });
     let mut chunk = [0; 500];
@@ -82,7 +87,10 @@ async fn relay_quic(relay: TcpListener, broker: SocketAddr, tls: Arc<rustls::Cli
     Ok(())
 }
 
-async fn subscribe(broker: &ConfiguredBroker, (scheme, port): (&str, u16)) -> Result<OutputFollower> {
+async fn subscribe(
+    broker: &ConfiguredBroker,
+    ((scheme, port), qos): ((&str, u16), u8),
+) -> Result<OutputFollower> {
     let relay = TcpListener::bind("127.0.0.1:0").await?;
     let mut command = node_script("backlog.js")?;
     let path = if scheme.starts_with("ws") { "/mqtt" } else { "" };
@@ -90,11 +98,11 @@ async fn subscribe(broker: &ConfiguredBroker, (scheme, port): (&str, u16)) -> Re
         .arg(format!("{scheme}://{}{path}", relay.local_addr()?))
         .arg("--ca")
         .arg(broker.files.join("root.pem"));
-    command.args(["--id", &port.to_string(), "backlog", &MESSAGES.to_string()]);
+    command.args(["--id", &format!("{port}-{qos}"), "backlog", &MESSAGES.to_string(), &qos.to_string()]);
     if port == 14567 {
         tokio::spawn(relay_quic(relay, broker.at(port), broker.lab.tls(None)?));
     } else {
-        tokio::spawn(relay_tcp(relay, broker.at(port)));
+        tokio::spawn(relay_tcp(relay, broker.at(port), qos));
     }
     let mut client = OutputFollower::start(&mut command)?;
     client.wait_for_line("subscribed", TIMEOUT).await?;
@@ -105,7 +113,8 @@ async fn subscribe(broker: &ConfiguredBroker, (scheme, port): (&str, u16)) -> Re
 async fn a_backlog_arrives_on_one_connection_over_every_transport() -> Result<()> {
     let broker = ConfiguredBroker::start("optional", CONFIG).await?;
     let listeners = [("mqtt", 1883), ("mqtts", 8883), ("ws", 8083), ("wss", 8084), ("mqtt", 14567)];
-    let clients = try_join_all(listeners.map(|listener| subscribe(&broker, listener))).await?;
+    let cases: Vec<_> = listeners.into_iter().flat_map(|listener| [(listener, 0), (listener, 1)]).collect();
+    let clients = try_join_all(cases.iter().map(|case| subscribe(&broker, *case))).await?;
     let tls = broker.lab.tls(None)?;
     let publisher =
         transports::connect(ListenerKind::Tcp, broker.at(1883), &tls, Version::V311, "publisher").await?;
@@ -113,9 +122,9 @@ async fn a_backlog_arrives_on_one_connection_over_every_transport() -> Result<()
     for _ in 0..MESSAGES {
         publisher.publish_acknowledged("backlog", &"x".repeat(300)).await?;
     }
-    for (listener, mut client) in listeners.into_iter().zip(clients) {
+    for (case, mut client) in cases.into_iter().zip(clients) {
         let line = client.wait_for_line("received", 3 * TIMEOUT).await?;
-        ensure!(line == format!("received {MESSAGES}"), "{listener:?}: {line}");
+        ensure!(line == format!("received {MESSAGES}"), "{case:?}: {line}");
     }
     broker.stop().await
 }

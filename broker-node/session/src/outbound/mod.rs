@@ -4,6 +4,7 @@
 mod aliases;
 mod chunks;
 mod log;
+mod pacer;
 mod queue;
 mod stream;
 mod window;
@@ -19,6 +20,7 @@ use crate::{Config, Delivery, Error, MonotonicMillis, StreamId, TopicMaps};
 use aliases::OutboundAliases;
 pub use log::DeliveryProgress;
 use log::PendingLogUpdates;
+use pacer::AckPacer;
 pub(crate) use queue::{EnqueueResult, OutboundQueue};
 pub(crate) use stream::OutboundStream;
 use window::{PacketIdWaitState, SendWindow};
@@ -114,6 +116,23 @@ impl OutboundState {
         }
         self.current.aliases = OutboundAliases::new(topic_alias_max);
         self.is_persistent = is_persistent;
+    }
+
+    /// Paces the control stream, so that PINGRESP reaches a slow client in time.
+    pub(crate) fn pace(&mut self, keepalive_s: u16) {
+        self.current.pacer = AckPacer::new(keepalive_s);
+    }
+
+    /// The time at which queued messages can be sent although no acknowledgement has arrived.
+    #[inline]
+    pub(crate) fn paced_until(&self, now: MonotonicMillis) -> Option<MonotonicMillis> {
+        self.current.pacer.blocked_until(now).filter(|_| self.current.queue.len() > 0)
+    }
+
+    /// Whether a new QoS 1 or 2 message may be sent.
+    #[inline]
+    fn may_send(&self, now: MonotonicMillis) -> bool {
+        self.window.is_open() && self.current.pacer.blocked_until(now).is_none()
     }
 
     /// Takes the in-flight and queued messages for the session's next connection. All data streams must
@@ -266,7 +285,7 @@ impl OutboundState {
         }
         let waits = self.current.buffer.len() >= config.write_bytes_high
             || self.current.queue.holds(delivery.qos())
-            || (delivery.qos() != QoS::AtMostOnce && !self.window.is_open())
+            || (delivery.qos() != QoS::AtMostOnce && !self.may_send(now))
             || (delivery.qos() == QoS::ExactlyOnce && delivery.position().is_some());
         if !waits {
             self.send(now, delivery, None);
@@ -275,6 +294,9 @@ impl OutboundState {
         if delivery.position().is_some() {
             // Start tracking updates for the log.
             self.log();
+        } else if !self.current.queue.has_ample_room(delivery, config) {
+            // Pacing must not cause an overflow. Stored messages cannot, because they wait in the log.
+            self.current.pacer.suspend();
         }
         self.current.queue.charge_to(&config.backlog);
         match self.current.queue.offer(delivery.for_queue(), config) {
@@ -298,11 +320,8 @@ impl OutboundState {
                 self.retransmit(now, packet_id, delivery);
                 continue;
             }
-            match self
-                .current
-                .queue
-                .pop(self.window.is_open(), |packet_id| self.window.is_confirmed(packet_id))
-            {
+            let may_send = self.may_send(now);
+            match self.current.queue.pop(may_send, |packet_id| self.window.is_confirmed(packet_id)) {
                 Some((delivery, reserved)) => self.send(now, &delivery, reserved),
                 None => break,
             }
@@ -311,20 +330,20 @@ impl OutboundState {
     }
 
     /// Handles PUBACK, which frees a slot in the window.
-    pub(crate) fn acknowledge(&mut self, packet_id: PacketId) -> Result<(), Error> {
-        self.handle_final_ack(packet_id, PacketIdWaitState::PubAck, PacketType::PubAck)
+    pub(crate) fn acknowledge(&mut self, now: MonotonicMillis, packet_id: PacketId) -> Result<(), Error> {
+        self.handle_final_ack(now, packet_id, PacketIdWaitState::PubAck, PacketType::PubAck)
     }
 
     /// Handles PUBREC, and sends PUBREL ([MQTT-4.3.3-4]) unless the client rejected the message. For a stored
     /// message, PUBREL is deferred until the log has recorded the PUBREC.
-    pub(crate) fn received(&mut self, ack: &Ack) -> Result<(), Error> {
+    pub(crate) fn received(&mut self, now: MonotonicMillis, ack: &Ack) -> Result<(), Error> {
         let packet_id = ack.packet_id;
         let awaited = self.window.awaited(packet_id);
         if awaited == Some(PacketIdWaitState::PubAck) {
             return Err(Error::Unexpected(PacketType::PubRec));
         }
         if ack.reason.is_error() {
-            self.end_exchange(packet_id, PacketIdWaitState::PubRec);
+            self.end_exchange(now, packet_id, PacketIdWaitState::PubRec);
             return Ok(());
         }
         let is_stored = || self.window.position(packet_id).is_some();
@@ -347,10 +366,15 @@ impl OutboundState {
     }
 
     /// Handles PUBCOMP, which frees a slot in the window.
-    pub(crate) fn complete(&mut self, packet_id: PacketId) -> Result<(), Error> {
+    pub(crate) fn complete(&mut self, now: MonotonicMillis, packet_id: PacketId) -> Result<(), Error> {
         let awaited =
             self.window.awaited(packet_id).filter(|awaited| *awaited == PacketIdWaitState::ReportedPubComp);
-        self.handle_final_ack(packet_id, awaited.unwrap_or(PacketIdWaitState::PubComp), PacketType::PubComp)
+        self.handle_final_ack(
+            now,
+            packet_id,
+            awaited.unwrap_or(PacketIdWaitState::PubComp),
+            PacketType::PubComp,
+        )
     }
 
     /// Ends an in-flight exchange. An acknowledgement for an identifier that is not in flight may be a
@@ -358,11 +382,12 @@ impl OutboundState {
     /// because no conforming receiver could have sent it (4.3).
     fn handle_final_ack(
         &mut self,
+        now: MonotonicMillis,
         packet_id: PacketId,
         awaited: PacketIdWaitState,
         packet_type: PacketType,
     ) -> Result<(), Error> {
-        if !self.end_exchange(packet_id, awaited) && self.window.awaited(packet_id).is_some() {
+        if !self.end_exchange(now, packet_id, awaited) && self.window.awaited(packet_id).is_some() {
             return Err(Error::Unexpected(packet_type));
         }
         Ok(())
@@ -403,7 +428,7 @@ impl OutboundState {
         };
         let awaited = PacketIdWaitState::after(delivery.qos()).filter(|_| reserved.is_none());
         let packet_id = awaited.and_then(|awaited| self.window.send(awaited)).or(reserved);
-        if !self.write(&packet, packet_id, expiry_s, mapped) {
+        if !self.write(now, &packet, packet_id, expiry_s, mapped) {
             self.counters.dropped_too_large += 1;
             if let (Some(packet_id), Some(awaited)) = (packet_id, awaited) {
                 self.window.acknowledge(packet_id, awaited);
@@ -443,16 +468,17 @@ impl OutboundState {
         };
         let mapped = if delivery.is_mapped() { map_outbound(&self.topic_maps, &delivery) } else { delivery };
         let packet = mapped.message().retransmission_packet(self.version, mapped.qos(), mapped.retain());
-        if !packet.is_some_and(|packet| self.write(&packet, Some(packet_id), expiry_s, &mapped)) {
+        if !packet.is_some_and(|packet| self.write(now, &packet, Some(packet_id), expiry_s, &mapped)) {
             self.counters.dropped_too_large += 1;
             let awaited = self.window.awaited(packet_id).expect("a retransmitted packet is in flight");
-            self.end_exchange(packet_id, awaited);
+            self.end_exchange(now, packet_id, awaited);
         }
     }
 
     /// Returns false if the packet is too large for the client. The buffer is then unchanged.
     fn write(
         &mut self,
+        now: MonotonicMillis,
         encoded: &EncodedPublish,
         packet_id: Option<PacketId>,
         expiry_s: Option<u32>,
@@ -473,7 +499,11 @@ impl OutboundState {
         if topic_alias.is_some() && !alias_known {
             self.current.aliases.record(topic);
         }
-        self.sent.add(self.current.buffer.len() - start);
+        let size = self.current.buffer.len() - start;
+        self.sent.add(size);
+        if packet_id.is_some() {
+            self.current.pacer.count_sent(now, size);
+        }
         true
     }
 

@@ -180,6 +180,14 @@ impl OutboundQueue {
             && (self.usage.bytes - dropped).saturating_add(size) <= config.queue_bytes_max
     }
 
+    /// Whether the queue would be at most half full with this message, and the node is not short of memory.
+    #[inline]
+    pub(crate) fn has_ample_room(&self, delivery: &Delivery, config: &Config) -> bool {
+        self.len() < config.queue_max / 2
+            && self.usage.bytes + delivery.message().size() <= config.queue_bytes_max / 2
+            && config.backlog.has_room_for_stored()
+    }
+
     pub(crate) fn offer(&mut self, delivery: Delivery, config: &Config) -> EnqueueResult {
         let size = delivery.message().size();
         let mut dropped = 0;

@@ -3,6 +3,7 @@
 use bytes::BytesMut;
 
 use super::aliases::OutboundAliases;
+use super::pacer::AckPacer;
 use super::queue::OutboundQueue;
 use super::window::InFlightCount;
 use crate::StreamId;
@@ -17,6 +18,8 @@ pub(crate) struct OutboundStream {
     /// connection.
     pub(super) aliases: OutboundAliases,
     pub(crate) queue: OutboundQueue,
+    /// Used only on the control stream, which carries PINGRESP.
+    pub(super) pacer: AckPacer,
     /// The bytes of responses in the buffer, unless it has been emptied since. Unlike messages, responses are
     /// output that the client itself causes.
     pub(super) response_bytes: usize,

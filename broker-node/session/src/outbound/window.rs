@@ -200,7 +200,7 @@ impl SendWindow {
     }
 
     /// The number of unacknowledged packets sent on this connection and stream.
-    #[cfg(test)]
+    #[inline]
     pub(crate) fn in_flight(&self) -> usize {
         self.in_flight.packets
     }

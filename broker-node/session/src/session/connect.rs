@@ -274,8 +274,10 @@ impl AdmissionCandidate {
         let state = session.map_or_else(SessionState::default, |state| *state);
         let is_persistent = self.session_expiry.granted_s > 0;
         core.outbound.admit(state.in_flight, state.queue, window, aliases, is_persistent);
+        let keepalive_s = keepalive_s.unwrap_or(self.keepalive_s);
+        core.outbound.pace(keepalive_s);
         ConnectedState {
-            keepalive_ms: u64::from(keepalive_s.unwrap_or(self.keepalive_s)) * 1500,
+            keepalive_ms: u64::from(keepalive_s) * 1500,
             is_bridge: self.is_bridge,
             problem_information: self.problem_information,
             session_expiry_s: self.session_expiry.granted_s,

@@ -390,6 +390,7 @@ impl Session {
                     .keepalive_deadline()
                     .into_iter()
                     .chain(paused)
+                    .chain(self.core.outbound.paced_until(self.core.now))
                     .chain(authentication)
                     .chain(due)
                     .min()

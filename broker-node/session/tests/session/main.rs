@@ -7,6 +7,7 @@ mod faults;
 mod limits;
 mod line;
 mod log;
+mod pacing;
 mod render;
 mod robust;
 mod scenarios;
