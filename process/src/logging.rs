@@ -13,6 +13,10 @@ pub const DEFAULT_FILTER: &str = "info";
 /// `openraft` target overrides this default.
 const BASE_FILTER: &str = "openraft=off";
 
+/// The target of the control plane's process, and those of the crates that it consists of.
+const CONTROL_TARGET: &str = "revoq_control";
+const CONTROL_PARTS: [&str; 3] = ["revoq_operations", "revoq_replica", "revoq_web"];
+
 /// The log filter is not valid.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}; expected a filter such as info or revoq_broker=debug,info")]
@@ -28,9 +32,29 @@ pub struct Error(ParseError);
 /// Panics if it is called twice.
 pub fn init(filter: &str) -> Result<(), Error> {
     let filter = if filter.is_empty() { DEFAULT_FILTER } else { filter };
-    let filter = EnvFilter::try_new(format!("{BASE_FILTER},{filter}")).map_err(Error)?;
+    let filter =
+        EnvFilter::try_new(format!("{BASE_FILTER}{},{filter}", control_directives(filter))).map_err(Error)?;
     let has_color =
         stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr).with_ansi(has_color).init();
     Ok(())
+}
+
+/// Repeats the directives for `revoq_control` for each part of the control plane. Each starts with a comma.
+fn control_directives(filter: &str) -> String {
+    let levels = filter.split(',').filter_map(|directive| directive.strip_prefix(CONTROL_TARGET));
+    let levels = levels.filter(|level| level.is_empty() || level.starts_with('='));
+    levels.flat_map(|level| CONTROL_PARTS.map(|part| format!(",{part}{level}"))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_level_of_revoq_control_applies_to_all_of_the_control_plane() {
+        let parts = ",revoq_operations=debug,revoq_replica=debug,revoq_web=debug";
+        assert_eq!(control_directives("info,revoq_control=debug"), parts);
+        assert_eq!(control_directives("revoq_control::grpc=debug,revoq_broker=debug"), "");
+    }
 }

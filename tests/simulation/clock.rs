@@ -16,7 +16,7 @@ pub(crate) const SECOND: SimulatedTime = 1_000_000;
 pub(crate) const DRIFT_PPM_MAX: i64 = 490_000 / DRIFT_DIVISOR as i64;
 
 /// A machine's boot clock (`CLOCK_BOOTTIME`) and wall clock. Models `clock.rs` of broker-node/broker and
-/// control-plane/control.
+/// control-plane/replica.
 #[derive(Clone, Debug)]
 pub(crate) struct SimulatedClock {
     /// The boot clock's reading at the start of the run.

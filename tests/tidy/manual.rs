@@ -53,9 +53,10 @@ fn every_setting_is_documented() {
 fn every_metric_is_documented() {
     let manual = manual();
     let sources = ["broker-node/broker/src/metrics.rs", "control-plane/control/src/metrics.rs"];
-    for source in sources.into_iter().chain(["control-plane/control/src/counts.rs"]) {
+    let counters = ["control-plane/operations/src/metrics.rs", "control-plane/replica/src/counts/mod.rs"];
+    for source in sources.into_iter().chain(counters) {
         let text = read(&root().join(source));
-        let (text, _) = text.split_once("#[cfg(test)]").expect("the tests come last");
+        let text = text.split_once("#[cfg(test)]").map_or(text.as_str(), |(code, _)| code);
         let is_name =
             |word: &&str| !word.is_empty() && word.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
         let missing: Vec<&str> = quoted(text).filter(is_name).filter(|name| !manual.contains(name)).collect();

@@ -1,7 +1,7 @@
-//! Checks the dependencies between the modules of `revoq-broker`, to prevent import cycles.
+//! Checks the dependencies between the top-level modules of each crate, to prevent import cycles.
 
-use std::collections::BTreeSet;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
 use syn::visit::Visit;
 use syn::{Attribute, ItemMod, ItemUse, UseTree};
@@ -9,7 +9,7 @@ use syn::{Attribute, ItemMod, ItemUse, UseTree};
 use super::root;
 use super::sources::{read, tracked};
 
-/// The modules that each module may use. Every module is listed after its dependencies.
+/// The modules that each module of `revoq-broker` may use. Every module is listed after its dependencies.
 const EDGES: &[(&str, &[&str])] = &[
     ("cache", &[]),
     ("clock", &[]),
@@ -57,6 +57,16 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
 ];
 
+/// The crates whose top-level modules still form a cycle.
+const CYCLIC_CRATES: &[&str] = &[
+    "broker-node/mqtt",
+    "control-plane/admin",
+    "control-plane/consensus",
+    "control-plane/credentials",
+    "control-plane/lease",
+    "control-plane/message-log",
+];
+
 /// The crate roots of the library and the binary. Their declarations and re-exports are not dependencies.
 const ROOTS: &[&str] = &["lib", "main"];
 
@@ -75,7 +85,7 @@ impl ModuleDependencies {
         let mut place: Vec<String> =
             module.iter().map(|name| name.to_str().expect("names are UTF-8").to_owned()).collect();
         place.pop_if(|name| name == "mod");
-        if place.iter().any(|name| name == "tests") {
+        if place.iter().any(|name| ["tests", "fixture"].contains(&name.as_str()) || name.ends_with("_test")) {
             return None;
         }
         let mut uses = ModuleDependencies { place, used: BTreeSet::new() };
@@ -154,6 +164,58 @@ fn broker_modules_use_only_their_allowed_dependencies() {
         for other in used.iter().filter(|other| *other != module) {
             assert!(allowed.contains(&other.as_str()), "{} may not use crate::{other}", place.join("::"));
         }
+    }
+}
+
+/// Maps each name that the crate root imports to the module that it comes from.
+fn root_imports(source: &Path) -> BTreeMap<String, String> {
+    fn names(tree: &UseTree) -> Vec<String> {
+        match tree {
+            UseTree::Path(inner) => names(&inner.tree),
+            UseTree::Group(group) => group.items.iter().flat_map(names).collect(),
+            UseTree::Name(name) => vec![name.ident.to_string()],
+            UseTree::Rename(name) => vec![name.rename.to_string()],
+            UseTree::Glob(_) => Vec::new(),
+        }
+    }
+    let mut imports = BTreeMap::new();
+    for item in syn::parse_file(&read(&source.join("lib.rs"))).expect("the file parses").items {
+        if let syn::Item::Use(ItemUse { tree: UseTree::Path(path), .. }) = item {
+            imports.extend(names(&path.tree).into_iter().map(|name| (name, path.ident.to_string())));
+        }
+    }
+    imports
+}
+
+/// Returns the top-level modules that are part of a cycle, or depend on one.
+fn cyclic_modules(source: &Path, files: &[PathBuf]) -> Vec<String> {
+    let (imports, mut graph) = (root_imports(source), BTreeMap::<String, BTreeSet<String>>::new());
+    let files = files.iter().filter(|path| path.starts_with(source));
+    for ModuleDependencies { place, used } in
+        files.filter_map(|file| ModuleDependencies::from_file(source, file))
+    {
+        let used = used.into_iter().map(|name| imports.get(&name).cloned().unwrap_or(name));
+        graph.entry(place[0].clone()).or_default().extend(used.filter(|other| *other != place[0]));
+    }
+    while let Some((leaf, _)) =
+        graph.iter().find(|(_, used)| used.iter().all(|other| !graph.contains_key(other)))
+    {
+        graph.remove(&leaf.clone());
+    }
+    graph.into_keys().collect()
+}
+
+#[test]
+fn top_level_modules_form_no_cycle() {
+    let files = tracked(&[".rs"]);
+    let libraries = files.iter().filter(|path| path.ends_with("src/lib.rs"));
+    let sources: Vec<&Path> = libraries.filter_map(|path| path.parent()).collect();
+    assert!(sources.len() > 15, "the sources were not found");
+    for source in sources {
+        let is_listed = CYCLIC_CRATES.iter().any(|listed| source.starts_with(root().join(listed)));
+        let cyclic = cyclic_modules(source, &files);
+        assert!(is_listed || cyclic.is_empty(), "{}: there is a cycle among {cyclic:?}", source.display());
+        assert!(!is_listed || !cyclic.is_empty(), "remove {} from CYCLIC_CRATES", source.display());
     }
 }
 

@@ -19,7 +19,7 @@ pub mod password_list;
 pub mod progress;
 pub mod scram;
 
-pub use revoq_view as view;
+pub use revoq_api::view;
 
 use std::io::{ErrorKind, Write};
 

@@ -11,11 +11,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use revoq_consensus::{Group, Machine};
 use revoq_credentials::{SessionStorageMode, query};
+use revoq_replica::Error;
+use revoq_replica::plane::ControlPlane;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
-
-use crate::error::Error;
-use crate::plane::ControlPlane;
 
 /// A replica has caught up if it applies everything committed so far within this time.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(1);
@@ -32,7 +31,7 @@ impl CatchUpTracker {
     pub(crate) fn spawn(plane: &Arc<ControlPlane>) -> Arc<CatchUpTracker> {
         let pending = Mutex::new(Some("this replica is catching up with the credentials group".to_owned()));
         let catch_up = Arc::new(CatchUpTracker { pending });
-        plane.spawn(Arc::clone(&catch_up).run(Arc::clone(plane)));
+        plane.tasks.spawn(Arc::clone(&catch_up).run(Arc::clone(plane)));
         catch_up
     }
 
@@ -43,7 +42,7 @@ impl CatchUpTracker {
 
     async fn run(self: Arc<Self>, plane: Arc<ControlPlane>) {
         let mut delay = POLL_INTERVAL_MIN;
-        while !is_current(&plane.group).await {
+        while !is_current(&plane.state.group).await {
             delay = back_off(delay).await;
         }
         let (mut delay, mut last_led) = (POLL_INTERVAL_MIN, Instant::now());
@@ -71,7 +70,7 @@ async fn is_current<M: Machine>(group: &Group<M>) -> bool {
 /// leader.
 async fn check_messages(plane: &ControlPlane, last_led: &mut Instant) -> Result<Option<String>, Error> {
     let has_log = {
-        let reader = plane.stale_read()?;
+        let reader = plane.state.stale_read()?;
         query::message_log_bootstrap_replica(&reader)?.is_some()
             || query::settings(&reader)?.sessions == SessionStorageMode::Replicated
     };
@@ -81,7 +80,7 @@ async fn check_messages(plane: &ControlPlane, last_led: &mut Instant) -> Result<
     if is_current(&group).await {
         return Ok(None);
     }
-    let Some(outage) = plane.survey().await?.messages.and_then(|log| log.outage()) else {
+    let Some(outage) = plane.cluster.survey().await?.messages.and_then(|log| log.outage()) else {
         *last_led = Instant::now();
         return Ok(Some("this replica is catching up with the message log".to_owned()));
     };

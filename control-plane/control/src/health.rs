@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_credentials::query;
+use revoq_replica::cluster::backup::AWAITS_REPLAY;
+use revoq_replica::cluster::bootstrap::InitialMajority;
+use revoq_replica::plane::ControlPlane;
 use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use crate::backup::AWAITS_REPLAY;
-use crate::bootstrap::InitialMajority;
 use crate::catch_up::CatchUpTracker;
-use crate::plane::ControlPlane;
 
 /// A replica that has not heard from a majority for this long is considered partitioned.
 const PARTITION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -54,39 +54,40 @@ impl ReplicaHealth {
 
     /// Returns why a restored cluster accepts no devices yet.
     fn awaiting_replay(&self) -> Option<&'static str> {
-        let restored = self.plane.stale_read().and_then(|reader| Ok(query::restored(&reader)?));
+        let restored = self.plane.state.stale_read().and_then(|reader| Ok(query::restored(&reader)?));
         restored.is_ok_and(|restored| restored.is_some()).then_some(AWAITS_REPLAY)
     }
 
     /// Returns why a cluster that is being bootstrapped does not serve yet.
     pub(crate) fn awaiting_majority(&self) -> Option<String> {
-        self.majority.missing(|| self.plane.group.status())
+        self.majority.missing(|| self.plane.state.group.status())
     }
 
     fn unavailable_reason(&self) -> Option<&'static str> {
         if self.draining.is_cancelled() {
             return Some("shutting down");
         }
-        let Ok(reader) = self.plane.stale_read() else { return Some("the state cannot be read") };
+        let Ok(reader) = self.plane.state.stale_read() else { return Some("the state cannot be read") };
         match query::cluster(&reader) {
             Ok(Some(_)) => {}
             Ok(None) => return Some("this replica has not caught up with the cluster yet"),
             Err(_) => return Some("the state cannot be read"),
         }
-        if self.plane.group.leadership().borrow().leader.is_none() {
+        if self.plane.state.group.leadership().borrow().leader.is_none() {
             return Some("no leader is known");
         }
-        if self.plane.group.is_cut_off(PARTITION_TIMEOUT) {
+        if self.plane.state.group.is_cut_off(PARTITION_TIMEOUT) {
             return Some("a majority of the replicas is unreachable");
         }
-        let status = self.plane.group.status();
+        let status = self.plane.state.group.status();
         let votes = status.members.iter().any(|member| member.node == status.node && member.voter);
         (!votes).then_some("this replica is not a voter yet")
     }
 
     /// Keeps the gRPC health service up to date until `shutdown`.
     pub(crate) async fn report(self: Arc<Self>, reporter: HealthReporter, shutdown: CancellationToken) {
-        let (mut leadership, mut applied) = (self.plane.group.leadership(), self.plane.group.applied());
+        let (mut leadership, mut applied) =
+            (self.plane.state.group.leadership(), self.plane.state.group.applied());
         let mut reported = None;
         loop {
             leadership.mark_unchanged();

@@ -11,8 +11,11 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::serve::ListenerExt as _;
 use revoq_credentials::query;
-use revoq_proto::open_files::{self, Peer};
-use revoq_proto::pem;
+use revoq_proto::open_files::Peer;
+use revoq_proto::{open_files, pem};
+use revoq_replica::Error;
+use revoq_replica::counts::LimitKind;
+use revoq_replica::plane::ControlPlane;
 use serde::Deserialize;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -20,11 +23,8 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::counts::LimitKind;
-use crate::error::Error;
 use crate::health::ReplicaHealth;
 use crate::metrics::Metrics;
-use crate::plane::ControlPlane;
 
 const PEM: (HeaderName, &str) = (header::CONTENT_TYPE, "application/x-pem-file");
 const METRICS: (HeaderName, &str) =
@@ -118,9 +118,9 @@ async fn ready(State(pages): State<HttpState>, Query(query): Query<ReadyQuery>) 
 async fn survey(pages: &HttpState) {
     let Ok(running) = Arc::clone(&pages.metrics.survey).try_lock_owned() else { return };
     let (plane, metrics) = (Arc::clone(&pages.plane), Arc::clone(&pages.metrics));
-    pages.plane.spawn(async move {
-        match plane.survey().await {
-            Ok(survey) => metrics.gauges.record(&survey, plane.group.status().node),
+    pages.plane.tasks.spawn(async move {
+        match plane.cluster.survey().await {
+            Ok(survey) => metrics.gauges.record(&survey, plane.state.group.status().node),
             Err(error) => tracing::debug!(%error, "cannot query the replicas"),
         }
         drop(running);
@@ -130,7 +130,7 @@ async fn survey(pages: &HttpState) {
 
 async fn metrics(State(pages): State<HttpState>) -> impl IntoResponse {
     survey(&pages).await;
-    let status = pages.plane.group.status();
+    let status = pages.plane.state.group.status();
     pages.metrics.storage.update(&pages.plane);
     let gauges = &pages.metrics.gauges;
     let count = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
@@ -141,14 +141,14 @@ async fn metrics(State(pages): State<HttpState>) -> impl IntoResponse {
     gauges.committed.set(count(status.committed));
     gauges.members.set(i64::try_from(status.members.len()).unwrap_or(i64::MAX));
     gauges.differing.set(i64::try_from(status.differing.len()).unwrap_or(i64::MAX));
-    gauges.watchers.set(i64::try_from(pages.plane.watchers.count()).unwrap_or(i64::MAX));
-    gauges.usage_dropped.set(count(pages.plane.usage().dropped()));
+    gauges.watchers.set(i64::try_from(pages.plane.fencing.watchers.count()).unwrap_or(i64::MAX));
+    gauges.usage_dropped.set(count(pages.plane.fencing.usage().dropped()));
     let messages = pages.plane.messages.status();
     let leads = messages.as_ref().is_some_and(|status| status.leader == Some(status.node));
     gauges.messages_leader.set(i64::from(leads));
     gauges.messages_applied.set(count(messages.map_or(0, |status| status.applied)));
-    pages.plane.counts().messages.measure_disk(&pages.plane.data.state());
-    gauges.clock_skew.set(pages.plane.clock.skew() as f64 / 1_000.0);
+    pages.plane.state.counts.messages.measure_disk(&pages.plane.state.data.state());
+    gauges.clock_skew.set(pages.plane.state.clock.skew() as f64 / 1_000.0);
     ([METRICS], pages.metrics.text())
 }
 
@@ -158,7 +158,7 @@ async fn root(State(pages): State<HttpState>) -> Response {
         return (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response();
     }
     let read = || {
-        let reader = pages.plane.stale_read()?;
+        let reader = pages.plane.state.stale_read()?;
         Ok(query::cluster(&reader)?.map(|cluster| cluster.authority_der))
     };
     certificate(read())
@@ -166,7 +166,7 @@ async fn root(State(pages): State<HttpState>) -> Response {
 
 async fn authority(State(pages): State<HttpState>, Path((tenant, name)): Path<(String, String)>) -> Response {
     let read = || {
-        let reader = pages.plane.stale_read()?;
+        let reader = pages.plane.state.stale_read()?;
         let (Ok(tenant), Ok(name)) = (tenant.parse(), name.parse()) else { return Ok(None) };
         Ok(query::authority(&reader, &tenant, &name)?.map(|authority| authority.der))
     };

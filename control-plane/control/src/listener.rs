@@ -7,7 +7,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use revoq_proto::open_files::{self, Peer};
+use revoq_pki::PeerCertificate;
+use revoq_proto::open_files;
+use revoq_proto::open_files::Peer;
+use revoq_replica::counts::LimitKind;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -20,9 +23,7 @@ use tonic::transport::server::Connected;
 use tracing::{debug, warn};
 
 use crate::config::Config;
-use crate::counts::LimitKind;
 use crate::metrics::{HandshakeOutcome, Metrics};
-use crate::tls::PeerCertificate;
 
 /// The maximum number of established connections queued for the server.
 const READY_MAX: usize = 64;

@@ -10,10 +10,11 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use revoq_operations::OperationMetrics;
+use revoq_replica::cluster::survey::{ClusterSurvey, RaftGroupSurvey};
+use revoq_replica::counts::ReplicaCounters;
 
-use crate::counts::ReplicaCounters;
 use crate::storage_metrics::StorageMetrics;
-use crate::survey::{ClusterSurvey, RaftGroupSurvey};
 
 /// How a handshake ended.
 #[derive(Clone, Copy, Debug)]
@@ -31,24 +32,11 @@ struct OutcomeLabel {
     outcome: &'static str,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct MethodLabels {
-    service: String,
-    method: String,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct StatusCodeLabel {
-    code: &'static str,
-}
-
 /// The metrics of a replica.
 pub(crate) struct Metrics {
     registry: Mutex<Registry>,
     handshakes: Family<OutcomeLabel, Counter<u64, AtomicU64>>,
-    calls: Family<MethodLabels, Counter<u64, AtomicU64>>,
-    refusals: Family<StatusCodeLabel, Counter<u64, AtomicU64>>,
-    pub(crate) certificates_issued: Counter<u64, AtomicU64>,
+    pub(crate) operations: OperationMetrics,
     pub(crate) storage: StorageMetrics,
     pub(crate) counts: ReplicaCounters,
     pub(crate) gauges: ReplicaGauges,
@@ -95,16 +83,9 @@ impl ReplicaGauges {
 impl Metrics {
     pub(crate) fn new() -> Metrics {
         let mut registry = Registry::with_prefix("revoq_control");
-        let (handshakes, calls, refusals) = (Family::default(), Family::default(), Family::default());
-        let certificates_issued = Counter::default();
+        let (handshakes, operations) = (Family::default(), OperationMetrics::default());
         registry.register("handshakes", "TLS handshakes of the gRPC listener", handshakes.clone());
-        registry.register("calls", "Accepted gRPC calls", calls.clone());
-        registry.register("refusals", "Calls rejected by access control", refusals.clone());
-        registry.register(
-            "certificates_issued",
-            "Device certificates signed by this replica",
-            certificates_issued.clone(),
-        );
+        operations.register(&mut registry);
         let storage = StorageMetrics::new(&mut registry);
         let counts = ReplicaCounters::default();
         counts.register(&mut registry);
@@ -138,17 +119,7 @@ impl Metrics {
             gauges.clock_skew.clone(),
         );
         let registry = Mutex::new(registry);
-        Metrics {
-            survey: Arc::default(),
-            registry,
-            handshakes,
-            calls,
-            refusals,
-            certificates_issued,
-            storage,
-            counts,
-            gauges,
-        }
+        Metrics { survey: Arc::default(), registry, handshakes, operations, storage, counts, gauges }
     }
 
     pub(crate) fn handshake(&self, outcome: HandshakeOutcome) {
@@ -159,17 +130,6 @@ impl Metrics {
             HandshakeOutcome::Dropped => "dropped",
         };
         self.handshakes.get_or_create(&OutcomeLabel { outcome }).inc();
-    }
-
-    /// Counts a call. `path` must come from the role table, so that callers cannot create time series.
-    pub(crate) fn call(&self, path: &str) {
-        let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
-        let labels = MethodLabels { service: service.to_owned(), method: method.to_owned() };
-        self.calls.get_or_create(&labels).inc();
-    }
-
-    pub(crate) fn refusal(&self, code: &'static str) {
-        self.refusals.get_or_create(&StatusCodeLabel { code }).inc();
     }
 
     /// Encodes the metrics in the Prometheus text format.

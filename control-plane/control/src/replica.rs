@@ -2,14 +2,31 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use revoq_api::{Api, AuthenticatedCaller};
 use revoq_consensus::{Features, Group, Status, Store};
 use revoq_credentials::{NodeKind, Operation, Outcome, features, query};
+use revoq_operations::{AccessControl, AdminOperations, Handlers, NodeOperations};
+use revoq_pki::KeyEncryptionKey;
 use revoq_proto::client::Identity;
 use revoq_proto::listen::again;
 use revoq_proto::secret::{ServerKey, Sharers};
+use revoq_replica::Error;
+use revoq_replica::clock::{Clock, millis};
+use revoq_replica::cluster::backup::restore;
+use revoq_replica::cluster::bootstrap::{InitialMajority, Roster};
+use revoq_replica::cluster::join::JoiningReplica;
+use revoq_replica::cluster::{bootstrap, join};
+use revoq_replica::memory::MemoryBudget;
+use revoq_replica::message_log::MessageLog;
+use revoq_replica::peers::MutualTlsDialer;
+use revoq_replica::plane::{ControlPlane, ControlPlaneDependencies};
+use revoq_replica::state::GROUP;
+use revoq_replica::state::cluster_clock::ClusterClock;
+use revoq_replica::state::data::{DataDirectory, ReplicaMetadata};
+use revoq_replica::state::feed::{EventFeed, RING_BYTES_MAX};
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
@@ -17,36 +34,16 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::access::{AccessControl, AuthenticatedCaller};
-use crate::api::{BackupService, GrpcApi, JoinTokenService};
-use crate::backup::restore;
-use crate::bootstrap::{
-    self, DiscoveryOutcome, DiscoveryService, InitialMajority, MembershipState, Roster, discover,
-};
-use crate::clock::Clock;
-use crate::cluster_clock::ClusterClock;
 use crate::config::Config;
-use crate::data::{DataDirectory, ReplicaMetadata};
-use crate::dial::MutualTlsDialer;
-use crate::error::Error;
+use crate::discovery::{DiscoveryOutcome, DiscoveryService, MembershipState, discover};
+use crate::grpc::{self, GrpcAccess, GrpcServices};
 use crate::health::ReplicaHealth;
 use crate::http::{self, HttpState};
-use crate::join::{self, JoiningReplica};
-use crate::lease::millis;
 use crate::listener::TlsListener;
-use crate::memory::MemoryBudget;
-use crate::messages::MessageLog;
 use crate::metrics::Metrics;
-use crate::operations::AdminOperations;
-use crate::plane::{ControlPlane, ControlPlaneDependencies};
-use crate::seal::KeyEncryptionKey;
-use crate::server::{self, GrpcServices};
 use crate::tls;
-use crate::watch::{EventFeed, RING_BYTES_MAX};
 use crate::web::WebServer;
 
-/// The ID of the credentials group among the Raft groups of a process.
-pub(crate) const GROUP: u32 = 0;
 /// How long startup waits for the state of a newly joined cluster.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
@@ -151,7 +148,7 @@ impl Replica {
         let key = Arc::new(data.key_encryption_key()?);
         let metrics = Arc::new(Metrics::new());
         let tls = acceptor(config, &identity, &clock)?;
-        let memory = MemoryBudget::of(&config.limits);
+        let memory = MemoryBudget::of(config.limits.memory);
         let store = Store::open_with(data.state(), memory.credential_store())?;
         data.mark_state_created()?;
         let dependencies = ControlPlaneDependencies {
@@ -168,24 +165,32 @@ impl Replica {
         let plane = ControlPlane::start(dependencies).await?;
         let needed = config.replicas.as_ref().map_or(1, Roster::majority);
         let majority = Arc::new(InitialMajority::new(data.clone(), needed));
-        let access = AccessControl::new(plane.clone(), majority.clone(), metrics.clone(), key.clone());
-        let access = Arc::new(access);
-        let operations = AdminOperations::new(plane.clone(), access.clone(), key, metrics.clone());
-        let health = ReplicaHealth::new(plane.clone(), majority);
+        let access = Arc::new(AccessControl::new(&plane, metrics.operations.clone(), key.clone()));
+        let operations = AdminOperations::new(&plane, access.clone(), key);
+        let health = ReplicaHealth::new(plane.clone(), majority.clone());
         let (shutdown, cut) = (CancellationToken::new(), CancellationToken::new());
         let limited = |tcp, tls| TlsListener::new(config, (tcp, tls), cut.clone(), metrics.clone());
-        let api = GrpcApi::new(operations.clone());
-        let web = WebServer::new(config, &api, (&access, &metrics), shutdown.clone());
+        let (secret, console) = (config.secret.clone(), Arc::<OnceLock<String>>::default());
+        let api: Api = Arc::new(Handlers {
+            operations: operations.clone(),
+            secret: secret.clone(),
+            console: console.clone(),
+        });
+        let nodes = NodeOperations::new(operations.clone());
+        let web = WebServer::new(config, &api, console, shutdown.clone());
+        let access =
+            GrpcAccess { state: plane.state.clone(), majority, access, metrics: metrics.operations.clone() };
         let services = GrpcServices {
-            discovery: discovery_service(config, &api, &data),
-            joining: config.broker_secret.clone().map(|secret| JoinTokenService::new(api.clone(), secret)),
-            backups: BackupService::new(api.clone(), config.secret.clone()),
+            discovery: discovery_service(config, (&api, &nodes), &data),
             api,
+            nodes,
+            secret,
+            broker_secret: config.broker_secret.clone(),
             plane: plane.clone(),
-            access,
+            access: Arc::new(access),
             health: health.clone(),
         };
-        let mut servers = vec![server::serve(services, limited(listener, tls), shutdown.clone())?];
+        let mut servers = vec![grpc::serve(services, limited(listener, tls), shutdown.clone())?];
         let pages = HttpState { plane: plane.clone(), health: health.clone(), metrics: metrics.clone() };
         let mut http_address = None;
         if let Some(listen) = config.http_listen {
@@ -224,17 +229,17 @@ impl Replica {
         initialize: Operation,
         config: &Config,
     ) -> Result<(), Error> {
-        self.plane.group.bootstrap(&member.address).await?;
+        self.plane.state.group.bootstrap(&member.address).await?;
         self.await_leadership().await?;
         let local = AuthenticatedCaller::Local.to_string();
-        self.plane.propose(&local, initialize).await??;
-        self.plane.migrate().await?;
-        crate::node_fencing::enable(&self.plane).await?;
+        self.plane.cluster.propose(&local, initialize).await??;
+        self.plane.cluster.migrate().await?;
+        revoq_replica::cluster::node_fencing::enable(&self.plane.cluster).await?;
         let settings = config.settings.iter().cloned();
         let settings = settings.map(|(key, value)| Operation::set_setting(key, Some(value), None));
         let replicas = config.replicas.iter().map(|roster| Operation::Resize { replicas: roster.seats() });
         for operation in settings.chain(replicas) {
-            self.plane.propose(&local, operation).await??;
+            self.plane.cluster.propose(&local, operation).await??;
         }
         self.data.complete(member)?;
         info!(
@@ -249,7 +254,7 @@ impl Replica {
 
     /// Waits until this replica, the only member, is elected.
     async fn await_leadership(&self) -> Result<(), Error> {
-        let mut leadership = self.plane.group.leadership();
+        let mut leadership = self.plane.state.group.leadership();
         let elected = leadership.wait_for(|now| now.is_leader);
         match timeout(CATCH_UP_TIMEOUT, elected).await {
             Ok(Ok(_)) => Ok(()),
@@ -260,11 +265,12 @@ impl Replica {
     /// Removes the lost replicas. A lost replica that returns is rejected and must rejoin.
     async fn remove_lost_replicas(&self) -> Result<(), Error> {
         self.await_leadership().await?;
-        let own = self.plane.group.status().node;
-        let mut others = query::nodes(&self.plane.stale_read()?)?;
+        let own = self.plane.state.group.status().node;
+        let mut others = query::nodes(&self.plane.state.stale_read()?)?;
         others.retain(|node| node.kind == NodeKind::Replica && node.id.0 != own);
         for other in others {
             self.plane
+                .cluster
                 .propose(&AuthenticatedCaller::Local.to_string(), Operation::RemoveNode { node: other.id })
                 .await??;
         }
@@ -277,8 +283,11 @@ impl Replica {
     async fn catch_up(&self) {
         let arrived = async {
             loop {
-                let is_bootstrapped =
-                    self.plane.stale_read().is_ok_and(|state| matches!(query::cluster(&state), Ok(Some(_))));
+                let is_bootstrapped = self
+                    .plane
+                    .state
+                    .stale_read()
+                    .is_ok_and(|state| matches!(query::cluster(&state), Ok(Some(_))));
                 if is_bootstrapped && self.health.unready().is_none() {
                     return;
                 }
@@ -309,7 +318,7 @@ impl Replica {
 
     /// Returns the local clocks.
     pub fn clock(&self) -> &Clock {
-        self.plane.clock.local()
+        self.plane.state.clock.local()
     }
 
     /// Returns the path of the first administrator's bundle, which exists only on the replica that
@@ -326,18 +335,18 @@ impl Replica {
     /// Whether the cluster was restored from a backup, and accepts no device until `revoqctl audit replay`
     /// finishes.
     pub fn awaits_replay(&self) -> bool {
-        self.plane.stale_read().is_ok_and(|state| matches!(query::restored(&state), Ok(Some(_))))
+        self.plane.state.stale_read().is_ok_and(|state| matches!(query::restored(&state), Ok(Some(_))))
     }
 
     /// Returns whether the replica believes that it is the leader.
     pub fn is_leader(&self) -> bool {
-        self.plane.group.leadership().borrow().is_leader
+        self.plane.state.group.leadership().borrow().is_leader
     }
 
     /// Returns when this replica began to apply a recent revision that is sent to brokers, as a
     /// `CLOCK_BOOTTIME` reading.
     pub fn applied_at(&self, revision: u64) -> Option<Duration> {
-        self.plane.feed.applied_at(revision)
+        self.plane.fencing.feed.applied_at(revision)
     }
 
     /// Waits until the replica stops on its own, and returns why: for example, its disk is full or failing,
@@ -354,7 +363,7 @@ impl Replica {
 
     /// Returns the replica's status in the credentials group.
     pub fn status(&self) -> Status {
-        self.plane.group.status()
+        self.plane.state.group.status()
     }
 
     /// Returns the message log, if the cluster uses it. Drop the handle before [`Replica::shutdown`].
@@ -370,7 +379,7 @@ impl Replica {
 
     /// Commits a no-op command and waits for it. This is the minimum cost of any change.
     pub async fn commit_empty(&self) -> Result<(), Error> {
-        let operation = Operation::RecordUsage { used: Vec::new(), time: self.plane.clock.now() };
+        let operation = Operation::RecordUsage { used: Vec::new(), time: self.plane.state.clock.now() };
         self.commit(operation).await.map(drop)
     }
 
@@ -380,7 +389,7 @@ impl Replica {
     /// # Errors
     /// The state machine rejected the command, or it is not known to be committed.
     pub async fn commit(&self, operation: Operation) -> Result<Outcome, Error> {
-        Ok(self.plane.propose(&AuthenticatedCaller::Local.to_string(), operation).await??)
+        Ok(self.plane.cluster.propose(&AuthenticatedCaller::Local.to_string(), operation).await??)
     }
 
     /// Creates a join token. If `uses` is `None`, the token has unlimited uses (brokers only).
@@ -395,7 +404,7 @@ impl Replica {
 
     /// Keeps serving until the broker nodes that are shutting down have left the cluster, for at most `limit`.
     pub async fn wait_for_leaving_brokers(&self, limit: Duration) {
-        crate::leaving_brokers::wait(&self.plane, limit).await;
+        revoq_replica::fence::leaving_brokers::wait(&self.plane.fencing, limit).await;
     }
 
     /// Shuts the replica down: marks it unready, transfers its leadership, and stops accepting connections.
@@ -495,7 +504,7 @@ async fn begin(
 
 /// Makes this replica the only member of its groups.
 async fn force_recovery(data: &DataDirectory, member: &ReplicaMetadata) -> Result<(), Error> {
-    for (store, group) in [(data.state(), GROUP), (data.messages(), crate::messages::GROUP)] {
+    for (store, group) in [(data.state(), GROUP), (data.messages(), revoq_replica::state::MESSAGES_GROUP)] {
         if Store::is_in(&store) {
             revoq_consensus::force_single_member(store, group, member.node, &member.address).await?;
         }
@@ -511,11 +520,22 @@ async fn bootstrap_cluster(
 ) -> Result<StartupState, Error> {
     if let (Some(backup), Some(secret)) = (&config.restore, &config.secret) {
         let member = member(0, String::new());
-        let restoring = Box::pin(restore(config, (backup, secret), data, member, clock.now()));
+        let restoring = Box::pin(restore(
+            (config.replicas.as_ref(), MemoryBudget::of(config.limits.memory)),
+            (backup, secret),
+            data,
+            member,
+            clock.now(),
+        ));
         let member = with_health_page(config, format!("restoring {}", backup.display()), restoring).await?;
         return Ok(StartupState { member, initialize: None, joined: false, is_restored: true });
     }
-    let new_cluster = bootstrap::create_cluster(config, data, member, clock.now())?;
+    let new_cluster = bootstrap::create_cluster(
+        (config.cluster.as_deref(), config.replicas.as_ref()),
+        data,
+        member,
+        clock.now(),
+    )?;
     let (member, initialize) = (new_cluster.member, Some(new_cluster.initialize));
     Ok(StartupState { member, initialize, joined: false, is_restored: false })
 }
@@ -553,9 +573,14 @@ fn shared_keys(config: &Config) -> Result<Vec<(Sharers, ServerKey)>, Error> {
 }
 
 /// Creates the service for replicas that are discovering their cluster, if a replica list is configured.
-fn discovery_service(config: &Config, api: &GrpcApi, data: &DataDirectory) -> Option<DiscoveryService> {
+fn discovery_service(
+    config: &Config,
+    (api, nodes): (&Api, &NodeOperations),
+    data: &DataDirectory,
+) -> Option<DiscoveryService> {
     let (roster, secret) = (config.replicas.clone()?, config.secret.clone()?);
-    let membership = MembershipState::Member(Box::new(api.clone()), data.clone());
+    let membership =
+        MembershipState::Member { api: api.clone(), nodes: Box::new(nodes.clone()), data: data.clone() };
     Some(DiscoveryService { name: config.name.clone(), roster, secret, membership })
 }
 

@@ -7,8 +7,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use revoq_consensus::{Group, Machine};
-
-use crate::plane::ControlPlane;
+use revoq_replica::plane::ControlPlane;
 
 type MetricLabels<const N: usize> = [(&'static str, &'static str); N];
 
@@ -33,7 +32,7 @@ impl StorageMetrics {
 
     pub(crate) fn update(&self, plane: &ControlPlane) {
         self.memory_limit.set(i64::try_from(plane.memory.limit()).unwrap_or(i64::MAX));
-        self.update_group("credentials", &plane.group);
+        self.update_group("credentials", &plane.state.group);
         if let Some(group) = plane.messages.group() {
             self.update_group("messages", &group);
         }

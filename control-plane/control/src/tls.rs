@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::{Fingerprint, Millis, x509};
+use revoq_credentials::x509;
 use revoq_proto::client::Identity;
 use revoq_proto::pem;
 use revoq_proto::secret::{ServerKey, Sharers};
+use revoq_replica::Error;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, UnixTime};
@@ -17,11 +18,6 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
 };
-use x509_parser::certificate::X509Certificate;
-use x509_parser::prelude::FromDer;
-
-use crate::error::Error;
-use crate::signer::ClusterRole;
 
 /// Builds the listener's configuration: TLS 1.3 and 1.2, optional client certificates, no resumption. A
 /// resumed handshake skips the verifier, and the connections of this API are long-lived.
@@ -169,35 +165,6 @@ impl ClientCertVerifier for PeerVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.inner.supported_verify_schemes()
-    }
-}
-
-/// The contents of a certificate of the cluster authority. Its chain was verified in the handshake.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PeerCertificate {
-    pub(crate) fingerprint: Fingerprint,
-    /// `None` if the subject organization is not a known role.
-    pub(crate) role: Option<ClusterRole>,
-    /// The subject common name.
-    pub(crate) name: String,
-    pub(crate) not_before: Millis,
-    pub(crate) not_after: Millis,
-}
-
-impl PeerCertificate {
-    pub(crate) fn read(der: &[u8]) -> Option<PeerCertificate> {
-        let parsed = x509::parse(der).ok()?;
-        let (_, certificate) = X509Certificate::from_der(der).ok()?;
-        let subject = certificate.subject();
-        let organization = subject.iter_organization().next().and_then(|name| name.as_str().ok());
-        let name = subject.iter_common_name().next().and_then(|name| name.as_str().ok());
-        Some(PeerCertificate {
-            fingerprint: Fingerprint::of(der),
-            role: organization.and_then(ClusterRole::parse),
-            name: name.unwrap_or_default().to_owned(),
-            not_before: parsed.not_before,
-            not_after: parsed.not_after,
-        })
     }
 }
 

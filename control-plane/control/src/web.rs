@@ -3,13 +3,14 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use axum::Router;
-use axum::extract::Request;
+use revoq_api::Api;
 use revoq_proto::{input, pem};
+use revoq_replica::Error;
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -23,16 +24,9 @@ use tokio_rustls::TlsAcceptor;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tower::{ServiceExt as _, service_fn};
 
-use crate::access::AccessControl;
-use crate::api::GrpcApi;
 use crate::config::{Config, ServerFiles};
-use crate::console::{self, LiveStreamSlots, WebConsoleState};
-use crate::error::Error;
 use crate::listener::{TlsConnection, TlsListener};
-use crate::metrics::Metrics;
-use crate::rest::{self, RestState};
 
 /// How often the certificate files are reloaded.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
@@ -46,8 +40,9 @@ fn hosts(config: &Config) -> Arc<[String]> {
 
 /// The REST API and the console, which share one address.
 pub(crate) struct WebServer {
-    rest: RestState,
-    console: WebConsoleState,
+    router: Router,
+    /// Receives the address of the console.
+    console: Arc<OnceLock<String>>,
     /// The scheme and host of login links. A host without a port uses the listener's.
     origin: (&'static str, Option<String>),
 }
@@ -55,22 +50,14 @@ pub(crate) struct WebServer {
 impl WebServer {
     pub(crate) fn new(
         config: &Config,
-        api: &GrpcApi,
-        (access, metrics): (&Arc<AccessControl>, &Arc<Metrics>),
+        api: &Api,
+        console: Arc<OnceLock<String>>,
         shutdown: CancellationToken,
     ) -> WebServer {
-        let (api, access, metrics) = (api.clone(), access.clone(), metrics.clone());
         let scheme = if config.web_files.is_some() { "https" } else { "http" };
         WebServer {
-            rest: RestState { api: api.clone(), access: access.clone(), metrics: metrics.clone() },
-            console: WebConsoleState {
-                api,
-                access,
-                metrics,
-                hosts: hosts(config),
-                live_slots: LiveStreamSlots::default(),
-                shutdown,
-            },
+            router: revoq_web::router(api.clone(), hosts(config), shutdown),
+            console,
             origin: (scheme, config.console_hosts.first().cloned()),
         }
     }
@@ -87,15 +74,6 @@ impl WebServer {
         format!("{scheme}://{host}")
     }
 
-    fn router(self) -> Router {
-        let (rest, console) = (rest::router(self.rest), console::router(self.console));
-        let choose = service_fn(move |request: Request| {
-            let is_api = request.uri().path().starts_with("/api/");
-            if is_api { rest.clone() } else { console.clone() }.oneshot(request)
-        });
-        Router::new().fallback_service(choose)
-    }
-
     /// Serves until `shutdown`. Returns the server's task and the bound address. `limited` wraps the socket
     /// in a listener with connection limits.
     pub(crate) async fn serve(
@@ -108,8 +86,8 @@ impl WebServer {
         let failed = |cause| Error::Listen { address: address.to_string(), cause };
         let tcp = TcpListener::bind(address).await.map_err(failed)?;
         let address = tcp.local_addr().map_err(failed)?;
-        let _ = self.console.api.console.set(self.console_address(address));
-        let router = self.router();
+        let _ = self.console.set(self.console_address(address));
+        let router = self.router;
         let Some(files) = files else {
             return Ok((spawn(tcp, router, shutdown), address));
         };

@@ -7,7 +7,7 @@ use super::fixture::{ACME, IsolationFixture, RIVAL, RequestTarget, administrator
 use super::transport::{HttpClient, RawResponse, routes_in};
 use super::{ExpectedOutcome, IsolationCase, check_coverage, check_isolation};
 
-const ROUTER: &str = include_str!("../../../control-plane/control/src/console/mod.rs");
+const ROUTER: &str = include_str!("../../../control-plane/web/src/console/mod.rs");
 
 /// The path with its query, and the form.
 type PageCase = IsolationCase<(String, String)>;

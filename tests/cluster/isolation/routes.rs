@@ -11,7 +11,7 @@ use super::transport::{HttpClient, RawResponse, routes_in};
 use super::{ExpectedOutcome, IsolationCase, check_coverage, check_isolation};
 
 const PREFIX: &str = "/api/v1";
-const ROUTER: &str = include_str!("../../../control-plane/control/src/rest/mod.rs");
+const ROUTER: &str = include_str!("../../../control-plane/web/src/rest/mod.rs");
 
 #[derive(Debug, PartialEq)]
 struct RestRequest {

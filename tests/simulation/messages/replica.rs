@@ -1,5 +1,5 @@
 //! A simulated replica: its rows and, while it is the leader, its `LogLeader`. Models the message log's
-//! driver in control-plane/control.
+//! driver in control-plane/replica.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! The ring buffer of recent events, which watchers read with cursors. Models `watch/feed.rs` and
-//! `watch/source.rs` of control-plane/control.
+//! `watch/source.rs` of control-plane/replica.
 
 use std::collections::VecDeque;
 use std::rc::Rc;

@@ -1,5 +1,5 @@
 //! Fences on the leader. A fence is re-evaluated whenever a broker sends a message or a lease expires. Models
-//! `lease/fences.rs` of control-plane/control.
+//! `lease/fences.rs` of control-plane/replica.
 
 use revoq_lease::{FenceStatus, NodeFenceStatus};
 

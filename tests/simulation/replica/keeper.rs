@@ -1,5 +1,5 @@
 //! Drives [`LeaseTracker`]: supplies it with the time, node rows, settings and leadership proofs, and routes
-//! its grants. Models the `lease` module of control-plane/control.
+//! its grants. Models the `lease` module of control-plane/replica.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

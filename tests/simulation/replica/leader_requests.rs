@@ -1,5 +1,5 @@
 //! Requests that only the leader can serve. They are handled locally on the leader and forwarded otherwise.
-//! Models `forward.rs` of control-plane/consensus and `fences.rs` of control-plane/control.
+//! Models `forward.rs` of control-plane/consensus and `progress.rs` of control-plane/replica.
 
 use std::rc::Rc;
 

@@ -1,5 +1,5 @@
 //! The replicated state machine, which turns commands into rows and events with the real `apply`. Models
-//! `machine.rs` of control-plane/control and `state.rs` of control-plane/consensus.
+//! `machine.rs` of control-plane/replica and `state.rs` of control-plane/consensus.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;

@@ -1,5 +1,5 @@
 //! The content and order of the messages on a broker's watch stream. Models `watch/outbound.rs` and
-//! `watch/snapshot.rs` of control-plane/control.
+//! `watch/snapshot.rs` of control-plane/replica.
 
 use std::collections::VecDeque;
 use std::rc::Rc;

@@ -1,5 +1,5 @@
 //! The lifecycle of a replica's process: starting, crashing and applying the log. Models `plane.rs` of
-//! control-plane/control and the part of openraft between the log and the state machine.
+//! control-plane/replica and the part of openraft between the log and the state machine.
 
 use std::rc::Rc;
 

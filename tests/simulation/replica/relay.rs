@@ -1,5 +1,5 @@
 //! Relays messages between this replica's brokers and the leader. Models the `peer` module of
-//! control-plane/control.
+//! control-plane/replica.
 
 use revoq_lease::RevisionAck;
 

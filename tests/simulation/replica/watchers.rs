@@ -1,5 +1,5 @@
 //! The brokers' watch streams and their inbound messages. Models `watch/watcher.rs`, `watch/watchers.rs` and
-//! `watch/inbound.rs` of control-plane/control.
+//! `watch/inbound.rs` of control-plane/replica.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Leaders that commit which nodes are fenced. Models `node_fencing.rs` of control-plane/control.
+//! Leaders that commit which nodes are fenced. Models `node_fencing.rs` of control-plane/replica.
 
 use std::rc::Rc;
 

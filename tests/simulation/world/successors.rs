@@ -1,5 +1,5 @@
 //! Brokers that report the exit of their predecessors. Models `identity/predecessors.rs` of
-//! broker-node/broker and `GrpcApi::remove_exited` of control-plane/control.
+//! broker-node/broker and `remove_exited` of control-plane/operations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -2,10 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use revoq_api::shortened;
 use revoq_proto::input;
+use revoq_replica::Error;
 
 use super::Config;
-use crate::error::{Error, shortened};
 
 /// `listen` is read from `REVOQ_CONTROL_LISTEN`, `join.token` from `REVOQ_CONTROL_JOIN_TOKEN`.
 pub const ENVIRONMENT_PREFIX: &str = "REVOQ_CONTROL_";

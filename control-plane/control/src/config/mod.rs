@@ -11,9 +11,9 @@ use revoq_credentials::{NodeName, duration};
 use revoq_proto::client::check_address;
 use revoq_proto::listen::{everywhere, present};
 use revoq_proto::secret::Secret;
-
-use crate::bootstrap::Roster;
-use crate::error::Error;
+use revoq_replica::Error;
+use revoq_replica::cluster::bootstrap::Roster;
+use revoq_replica::cluster::join::Join;
 
 pub use layers::{Args, ENVIRONMENT_PREFIX};
 
@@ -76,22 +76,6 @@ pub struct ServerFiles {
 /// these settings existed.
 fn new_settings() -> Vec<(String, String)> {
     [("anonymous", "allow"), ("sessions", "replicated")].map(|(key, value)| (key.into(), value.into())).into()
-}
-
-/// How to join an existing cluster.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Join {
-    /// The join token, from `revoqctl cluster join`.
-    pub token: String,
-    /// The `host:port` of replicas, in any order.
-    pub endpoints: Vec<String>,
-}
-
-impl std::fmt::Debug for Join {
-    // The token is a secret.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Join").field("endpoints", &self.endpoints).finish_non_exhaustive()
-    }
 }
 
 /// Intervals and timeouts of a replica.

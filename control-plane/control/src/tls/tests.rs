@@ -1,15 +1,17 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use revoq_credentials::Millis;
+use revoq_pki::signer::{
+    ClusterAuthority, ClusterCertificateRequest, ClusterRole, GeneratedKey, SealedKeySigner,
+    new_cluster_authority,
+};
+use revoq_pki::{KeyEncryptionKey, PeerCertificate};
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::ServerName;
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ClientConnection, ServerConnection};
 
 use super::*;
-use crate::seal::KeyEncryptionKey;
-use crate::signer::{
-    ClusterAuthority, ClusterCertificateRequest, GeneratedKey, SealedKeySigner, new_cluster_authority,
-};
 
 fn now() -> Millis {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
@@ -19,7 +21,7 @@ fn now() -> Millis {
 fn authority(at: Millis) -> Result<ClusterAuthority, Error> {
     let signer = SealedKeySigner::new(Arc::new(KeyEncryptionKey::generate()?));
     let created = new_cluster_authority(&signer, "test", at)?;
-    ClusterAuthority::open(signer, &created.cluster)
+    Ok(ClusterAuthority::open(signer, &created.cluster)?)
 }
 
 fn identity(

@@ -181,7 +181,7 @@ async fn device_can_be_found_suspended_reactivated_and_revoked() -> Result<()> {
     let password = [&password[..], &[r#"{"username": "boiler", "device": "pump-7"}"#]].concat();
     ensure!(browser.request("/api/v1/passwords", &password).await?.0 == 201, "a password is set");
 
-    let by_fingerprint = revoq_view::hex(&certificate.fingerprint);
+    let by_fingerprint = revoq_api::view::hex(&certificate.fingerprint);
     for (sought, what) in [
         (certificate.id.as_str(), "Certificate "),
         (&by_fingerprint, "Certificate "),

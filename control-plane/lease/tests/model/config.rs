@@ -50,7 +50,7 @@ pub(crate) enum Fault {
     EarlierProofCounts,
     /// `LeaseTracker::record_proof` accepts a proof from a term that the keeper has not learned of yet.
     LaterProofCounts,
-    /// `GrpcApi::remove_exited` removes a node because a new one has the same name.
+    /// `NodeOperations::remove_exited` removes a node because a new one has the same name.
     TrustsNames,
     /// `RuntimeDirectory::examine` does not compare the identity of the file.
     TrustsCopies,

@@ -1,8 +1,8 @@
 //! An exhaustive model check of leases, the watch stream and fences, over every reachable state of small
 //! configurations.
 //!
-//! It models `revoq_lease::LeaseTracker` and `LeaseFreshness`, `control/src/lease` (keeper, fences),
-//! `control/src/watch` (watcher, outbound), `Group::prove_leadership`, and the broker's `watch` (stream,
+//! It models `revoq_lease::LeaseTracker` and `LeaseFreshness`, `replica::fence::lease` (keeper, fences),
+//! `replica::fence::watch` (watcher, outbound), `Group::prove_leadership`, and the broker's `watch` (stream,
 //! apply). Each field and step names the code that it models. This is the abstract counterpart of
 //! `src/model.rs`, which runs random walks over the real code.
 //!

@@ -63,7 +63,7 @@ pub(crate) enum ModelStep {
     /// The broker's process is killed, and its node never runs again.
     Exit(usize),
     /// A new node examines its evidence and reports the broker as exited: `RuntimeDirectory::examine`,
-    /// `GrpcApi::remove_exited`.
+    /// `NodeOperations::remove_exited`.
     ReportExit { broker: usize, evidence: ExitEvidence },
     /// `NodeFenceStep::Begin` is committed. It may have been proposed at any time.
     BeginFence(usize),

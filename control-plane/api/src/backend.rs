@@ -1,0 +1,117 @@
+//! The services that REST and the console need besides the operations of the gRPC API.
+
+use async_trait::async_trait;
+use revoq_credentials::{
+    AdmissionVerdict, ConsoleSignIn, Device, DeviceCredential, DeviceName, Event, Millis, Outcome, Revision,
+    TenantName, Verifier,
+};
+use revoq_proto::v1;
+use zeroize::Zeroizing;
+
+use crate::caller::AuthenticatedCaller;
+use crate::error::ApiError;
+
+/// A browser that is signed in as an administrator.
+pub struct BrowserSession {
+    /// The administrator.
+    pub caller: AuthenticatedCaller,
+    /// The stored row of the link or cookie.
+    pub sign_in: ConsoleSignIn,
+}
+
+/// The result of verifying the hash chain of the newest audit entries.
+pub enum AuditVerification {
+    /// No entry was modified, removed or reordered.
+    Intact {
+        /// The number of entries verified.
+        entries: u64,
+        /// The number of the last entry.
+        last: u64,
+        /// Its hash.
+        hash: [u8; 32],
+    },
+    /// The description of the first fault.
+    Broken(String),
+}
+
+/// Authentication by secret, and the queries of the console. Methods with a caller authorize it.
+#[async_trait]
+pub trait WebBackend: Send + Sync + 'static {
+    /// Authenticates an API client by its token.
+    async fn authenticate_token(&self, token: &str) -> Result<AuthenticatedCaller, ApiError>;
+
+    /// Authenticates a browser by its cookie.
+    async fn authenticate_browser(&self, cookie: &str) -> Result<BrowserSession, ApiError>;
+
+    /// Exchanges an unused sign-in link for a cookie.
+    async fn redeem_sign_in(&self, link: &str) -> Result<Zeroizing<String>, ApiError>;
+
+    /// Signs a browser out.
+    async fn sign_out(&self, browser: &BrowserSession) -> Result<(), ApiError>;
+
+    /// Records activity in a browser, so that it stays signed in.
+    fn record_activity(&self, browser: &BrowserSession);
+
+    /// Counts a call. `route` must come from the router, so that callers cannot create time series.
+    fn count_call(&self, route: &str);
+
+    /// Counts a console page that was refused live updates.
+    fn count_refused_page(&self);
+
+    /// Returns cluster time.
+    fn now(&self) -> Millis;
+
+    /// Returns the outcome of an idempotent request, if it has already been executed.
+    async fn previous_outcome(&self) -> Result<Option<Outcome>, ApiError>;
+
+    /// Hashes a password. Without one, also returns a generated password.
+    async fn new_verifier(
+        &self,
+        password: Option<String>,
+        iterations: u32,
+    ) -> Result<(Verifier, Option<String>), ApiError>;
+
+    /// Returns the audit entries whose actor, action or subject contains `text`, newest first. Unless `before`
+    /// is 0, only entries with a lower number are returned.
+    async fn latest_audit(
+        &self,
+        caller: &AuthenticatedCaller,
+        before: u64,
+        rows: usize,
+        text: &str,
+    ) -> Result<v1::ListAuditResponse, ApiError>;
+
+    /// Returns the audit entries of the command at `revision`.
+    async fn audit_at(
+        &self,
+        caller: &AuthenticatedCaller,
+        revision: Revision,
+    ) -> Result<Vec<v1::AuditEntry>, ApiError>;
+
+    /// Verifies at most `limit` of the newest audit entries.
+    async fn verify_audit(
+        &self,
+        caller: &AuthenticatedCaller,
+        limit: u64,
+    ) -> Result<AuditVerification, ApiError>;
+
+    /// Returns up to `limit` devices whose names start with `prefix`.
+    async fn find_devices(
+        &self,
+        caller: &AuthenticatedCaller,
+        tenant: &TenantName,
+        prefix: &str,
+        limit: usize,
+    ) -> Result<Vec<Device>, ApiError>;
+
+    /// Returns whether each credential of a device would be accepted.
+    async fn device_verdicts(
+        &self,
+        caller: &AuthenticatedCaller,
+        tenant: TenantName,
+        name: DeviceName,
+    ) -> Result<Vec<(DeviceCredential, AdmissionVerdict)>, ApiError>;
+
+    /// Returns up to `limit` changes whose fence is not stored yet, newest first.
+    fn running_fences(&self, caller: &AuthenticatedCaller, limit: usize) -> Result<Vec<Event>, ApiError>;
+}

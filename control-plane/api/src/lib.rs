@@ -1,0 +1,26 @@
+//! The administrative API, independent of its transports and of its implementation.
+//!
+//! ```text
+//!   gRPC ────┐
+//!   REST ────┼─▶ Operations (this crate) ─▶ revoq-operations
+//!   console ─┘
+//! ```
+//!
+//! [`for_each_operation`] declares every operation once. Requests and responses are the messages of the
+//! `.proto` files, and [`view`] has their forms for JSON and text.
+
+mod backend;
+mod caller;
+mod error;
+mod operation;
+mod stream;
+mod table;
+mod tenant;
+pub mod view;
+
+pub use backend::{AuditVerification, BrowserSession, WebBackend};
+pub use caller::{AuthenticatedCaller, has_role, is_broker_node};
+pub use error::{ApiError, ErrorCode, shortened};
+pub use operation::{AdminAction, Api, ApiFuture, Operations, Route, Scope};
+pub use stream::ResponseStream;
+pub use tenant::TenantField;

@@ -1,0 +1,184 @@
+//! The types that are generated from the [table of operations](crate::for_each_operation).
+
+use std::fmt;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use revoq_credentials::Role;
+use revoq_proto::v1;
+
+use crate::backend::WebBackend;
+use crate::caller::AuthenticatedCaller;
+use crate::error::ApiError;
+
+/// The operations of a replica, which all transports share.
+pub type Api = Arc<dyn Operations>;
+
+/// The pending result of an operation.
+pub type ApiFuture<'a, T> = BoxFuture<'a, Result<T, ApiError>>;
+
+/// The part of the cluster that an operation reads or changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Every tenant. The call must not be limited to one.
+    Cluster,
+    /// The tenant that the request names, or the whole cluster if it names none.
+    Tenant,
+    /// Anything that the caller can see. The operation filters by the scope of the call.
+    Visible,
+    /// Like `Visible`, but only for callers that are not bound to a tenant.
+    Infrastructure,
+}
+
+/// The REST route of an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Route {
+    /// The HTTP method, in upper case.
+    pub method: &'static str,
+    /// The path, with parameters in braces.
+    pub path: &'static str,
+}
+
+struct Declaration {
+    name: &'static str,
+    role: Option<Role>,
+    scope: Scope,
+    route: Option<Route>,
+    has_dry_run: bool,
+}
+
+macro_rules! declaration {
+    ($Service:ident $Method:ident [$role:ident, $scope:ident $(($field:ident))? $(, $verb:ident $path:literal)?]
+        $($dry_run:ident)?) => {
+        Declaration {
+            name: concat!(stringify!($Service), ".", stringify!($Method)),
+            role: declaration!(@role $role),
+            scope: Scope::$scope,
+            route: declaration!(@route $($verb $path)?),
+            has_dry_run: declaration!(@dry_run $($dry_run)?),
+        }
+    };
+    (@role Anyone) => { None };
+    (@role $role:ident) => { Some(Role::$role) };
+    (@route) => { None };
+    (@route $verb:ident $path:literal) => {
+        Some(Route { method: stringify!($verb), path: concat!("/api/v1", $path) })
+    };
+    (@dry_run) => { false };
+    (@dry_run dry_run) => { true };
+}
+
+macro_rules! declare {
+    ($($Service:ident { $(
+        $kind:ident $Method:ident as $Action:ident($Request:ident) -> $Response:ident $access:tt $($dry_run:ident)?;
+    )* })*) => {
+        /// An administrative operation.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum AdminAction {
+            $($(
+                #[doc = concat!("`", stringify!($Service), ".", stringify!($Method), "`")]
+                $Action,
+            )*)*
+        }
+
+        impl AdminAction {
+            /// Every operation.
+            pub const ALL: &[AdminAction] = &[$($(AdminAction::$Action,)*)*];
+
+            const fn declaration(self) -> Declaration {
+                match self {
+                    $($(AdminAction::$Action => declaration!($Service $Method $access $($dry_run)?),)*)*
+                }
+            }
+        }
+
+        pastey::paste! {
+            /// One method for each [`AdminAction`]. Each authorizes its caller, so transports make no decisions.
+            pub trait Operations: WebBackend {
+                $($(
+                    #[doc = concat!("Performs [`AdminAction::", stringify!($Action), "`].")]
+                    fn [<$Action:snake>](&self, caller: AuthenticatedCaller, request: v1::$Request)
+                        -> ApiFuture<'_, crate::response_type!($kind $Response)>;
+                )*)*
+
+                /// Returns the operations for one request, which takes effect once even if it is retried with
+                /// the same key. `request` is its entire content.
+                fn with_idempotency_key(&self, caller: &AuthenticatedCaller, key: &str, request: &[u8]) -> Api;
+
+                /// Like [`Operations::transition`], but succeeds if the credentials already have the state.
+                fn ensure_state(&self, caller: AuthenticatedCaller, request: v1::TransitionRequest)
+                    -> ApiFuture<'_, v1::TransitionResponse>
+                {
+                    let transition = self.transition(caller, request);
+                    Box::pin(async { transition.await.or_else(|error| error.unchanged().ok_or(error)) })
+                }
+            }
+        }
+    };
+}
+
+crate::for_each_operation!(declare);
+
+impl AdminAction {
+    /// Service and method, as in the `.proto` files.
+    pub fn name(self) -> &'static str {
+        self.declaration().name
+    }
+
+    /// The lowest role that may perform the action.
+    pub fn role(self) -> Role {
+        self.declaration().role.unwrap_or(Role::Auditor)
+    }
+
+    /// Whether a gRPC caller needs no certificate.
+    pub fn is_public(self) -> bool {
+        self.declaration().role.is_none()
+    }
+
+    /// The part of the cluster that the operation reads or changes.
+    pub fn scope(self) -> Scope {
+        self.declaration().scope
+    }
+
+    /// The REST route, if the operation has one.
+    pub fn route(self) -> Option<Route> {
+        self.declaration().route
+    }
+
+    /// The path of the REST route.
+    ///
+    /// # Panics
+    /// Panics if the operation has no route.
+    pub fn path(self) -> &'static str {
+        self.route().expect("the table of operations declares a route").path
+    }
+
+    /// Whether the operation can report its effect without a change.
+    pub fn has_dry_run(self) -> bool {
+        self.declaration().has_dry_run
+    }
+}
+
+impl fmt::Display for AdminAction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn auditors_only_read() {
+        for action in AdminAction::ALL {
+            let (_, method) = action.name().split_once('.').expect("service and method");
+            let reads = [
+                "List", "Show", "Explain", "Test", "Status", "Fence", "Watch", "Refused", "SignIn",
+                "Rehearse", "Root", "Queues",
+            ]
+            .contains(&method);
+            assert_eq!(action.role() == Role::Auditor, reads, "{action}");
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! The table of operations.
+
+/// Passes the table of operations to a macro.
+///
+/// The table generates [`AdminAction`](crate::AdminAction), the trait [`Operations`](crate::Operations), the
+/// dispatch to its handlers, and the gRPC services. In each service, unary methods come before streams.
+///
+/// ```text
+/// rpc METHOD as ACTION(REQUEST) -> RESPONSE
+///     [ROLE, SCOPE(FIELD), HTTP_METHOD "PATH"] dry_run;
+/// ```
+///
+/// - `ROLE` is the lowest role that may call the operation, or `Anyone`.
+/// - `SCOPE` is a [`Scope`](crate::Scope). If the tenant in the request's `FIELD` is empty, it defaults to the
+///   scope of the call.
+/// - `PATH` is the REST route, below `/api/v1`. A test lists the operations without a route.
+/// - `dry_run` marks an operation that can report its effect without a change.
+#[macro_export]
+macro_rules! for_each_operation {
+    ($generate:ident) => {
+        $generate! {
+            Cluster {
+                rpc Status as ShowCluster(ClusterStatusRequest) -> ClusterStatusResponse
+                    [Auditor, Infrastructure, GET "/status"];
+                rpc Root as ClusterRoot(ClusterRootRequest) -> ClusterRootResponse
+                    [Anyone, Visible];
+                rpc CreateJoinToken as CreateJoinToken(CreateJoinTokenRequest) -> CreateJoinTokenResponse
+                    [Administrator, Cluster];
+                rpc RemoveNode as RemoveNode(RemoveNodeRequest) -> ChangeResponse
+                    [Administrator, Cluster];
+                rpc AcceptClock as AcceptClock(AcceptClockRequest) -> AcceptClockResponse
+                    [Administrator, Cluster] dry_run;
+                rpc Resize as Resize(ResizeRequest) -> ChangeResponse
+                    [Administrator, Cluster];
+                rpc Restore as Restore(RestoreRequest) -> RestoreResponse
+                    [Administrator, Cluster];
+                rpc RecoverMessages as RecoverMessages(RecoverMessagesRequest) -> RecoverMessagesResponse
+                    [Administrator, Cluster] dry_run;
+            }
+            Nodes {
+                rpc Drain as DrainNode(DrainNodeRequest) -> DrainNodeResponse
+                    [Administrator, Cluster];
+                rpc Undrain as UndrainNode(UndrainNodeRequest) -> DrainNodeResponse
+                    [Administrator, Cluster];
+                rpc DeclareDead as DeclareNodeDead(DeclareDeadRequest) -> DeclareDeadResponse
+                    [Administrator, Cluster] dry_run;
+                rpc Rebalance as Rebalance(RebalanceRequest) -> RebalanceResponse
+                    [Administrator, Cluster] dry_run;
+            }
+            Administrators {
+                rpc Issue as IssueAdministrator(IssueAdministratorRequest) -> IssueAdministratorResponse
+                    [Administrator, Tenant(within)];
+                rpc List as ListAdministrators(ListAdministratorsRequest) -> ListAdministratorsResponse
+                    [Auditor, Visible, GET "/administrators"];
+                rpc Remove as RemoveAdministrator(RemoveAdministratorRequest) -> ChangeResponse
+                    [Administrator, Visible, DELETE "/access/{name}"];
+                rpc CreateAccess as CreateAccess(CreateAccessRequest) -> CreateAccessResponse
+                    [Administrator, Tenant(tenant), POST "/access"];
+                rpc SignIn as SignIn(SignInRequest) -> SignInResponse
+                    [Auditor, Visible];
+            }
+            Tenants {
+                rpc Create as CreateTenant(CreateTenantRequest) -> ChangeResponse
+                    [Administrator, Tenant, POST "/tenants"];
+                rpc List as ListTenants(ListTenantsRequest) -> ListTenantsResponse
+                    [Auditor, Visible, GET "/tenants"];
+            }
+            Authorities {
+                rpc Create as CreateAuthority(CreateAuthorityRequest) -> CreateAuthorityResponse
+                    [Administrator, Tenant(tenant), POST "/authorities"];
+                rpc Trust as TrustAuthority(TrustAuthorityRequest) -> CreateAuthorityResponse
+                    [Administrator, Tenant(tenant), POST "/authorities/trust"];
+                rpc SetFirstUse as SetFirstUse(SetFirstUseRequest) -> ChangeResponse
+                    [Administrator, Tenant(tenant), PUT "/authorities/{name}/registration"];
+                rpc List as ListAuthorities(ListAuthoritiesRequest) -> ListAuthoritiesResponse
+                    [Auditor, Tenant(tenant), GET "/authorities"];
+                rpc Root as AuthorityRoot(AuthorityName) -> AuthorityRootResponse
+                    [Anyone, Tenant(tenant)];
+            }
+            Devices {
+                rpc Create as CreateDevice(CreateDeviceRequest) -> CreateDeviceResponse
+                    [Operator, Tenant(tenant), POST "/devices"];
+                rpc List as ListDevices(ListDevicesRequest) -> ListDevicesResponse
+                    [Auditor, Tenant(tenant), GET "/devices"];
+                rpc Show as ShowDevice(DeviceName) -> ShowDeviceResponse
+                    [Auditor, Tenant(tenant), GET "/devices/{name}"];
+            }
+            Certificates {
+                rpc Issue as IssueCertificate(IssueCertificateRequest) -> IssueCertificateResponse
+                    [Operator, Tenant(tenant), POST "/certificates"];
+                rpc Sign as SignCertificate(SignCertificateRequest) -> IssueCertificateResponse
+                    [Operator, Tenant(tenant), POST "/certificates"];
+                rpc Register as RegisterCertificate(RegisterCertificateRequest) -> RegisterCertificateResponse
+                    [Operator, Tenant(tenant), POST "/certificates/register"];
+                rpc List as ListCertificates(ListCertificatesRequest) -> ListCertificatesResponse
+                    [Auditor, Tenant(tenant), GET "/certificates"];
+                rpc Show as ShowCertificate(Selector) -> Certificate
+                    [Auditor, Visible(selector), GET "/certificates/{id}"];
+                rpc Explain as ExplainCertificate(Selector) -> ExplainResponse
+                    [Auditor, Visible(selector)];
+            }
+            Passwords {
+                rpc Set as SetPassword(SetPasswordRequest) -> SetPasswordResponse
+                    [Operator, Tenant(tenant), POST "/passwords"];
+                rpc List as ListPasswords(ListPasswordsRequest) -> ListPasswordsResponse
+                    [Auditor, Tenant(tenant), GET "/passwords"];
+                rpc Show as ShowPassword(PasswordName) -> Password
+                    [Auditor, Tenant(tenant)];
+            }
+            Tokens {
+                rpc Create as CreateToken(CreateTokenRequest) -> CreateTokenResponse
+                    [Operator, Tenant(tenant), POST "/tokens"];
+                rpc List as ListTokens(ListTokensRequest) -> ListTokensResponse
+                    [Auditor, Tenant(tenant), GET "/tokens"];
+                rpc Show as ShowToken(ShowTokenRequest) -> Token
+                    [Auditor, Visible];
+            }
+            Policies {
+                rpc Apply as ApplyPolicy(ApplyPolicyRequest) -> ChangeResponse
+                    [Administrator, Tenant(policy), POST "/policies"];
+                rpc List as ListPolicies(ListPoliciesRequest) -> ListPoliciesResponse
+                    [Auditor, Tenant(tenant), GET "/policies"];
+                rpc Show as ShowPolicy(PolicyName) -> ShowPolicyResponse
+                    [Auditor, Tenant(tenant), GET "/policies/{name}"];
+                rpc Attach as AttachPolicy(AttachPolicyRequest) -> ChangeResponse
+                    [Administrator, Tenant(tenant), POST "/policies/{name}/attach"];
+                rpc Delete as DeletePolicy(PolicyName) -> ChangeResponse
+                    [Administrator, Tenant(tenant), DELETE "/policies/{name}"];
+                rpc Test as TestPolicies(TestPolicyRequest) -> TestPolicyResponse
+                    [Auditor, Tenant(subject)];
+                rpc Explain as ExplainPolicies(ExplainPolicyRequest) -> ExplainPolicyResponse
+                    [Auditor, Tenant(subject)];
+            }
+            TopicMaps {
+                rpc Set as SetTopicMap(SetTopicMapRequest) -> SetTopicMapResponse
+                    [Administrator, Tenant(map)] dry_run;
+                rpc Delete as DeleteTopicMap(SetTopicMapRequest) -> SetTopicMapResponse
+                    [Administrator, Tenant(map)] dry_run;
+                rpc List as ListTopicMaps(ListTopicMapsRequest) -> ListTopicMapsResponse
+                    [Auditor, Tenant(tenant)];
+            }
+            Credentials {
+                // Tenants and authorities need a higher role: see `AccessControl::permit_transition`.
+                rpc Transition as Transition(TransitionRequest) -> TransitionResponse
+                    [Operator, Visible(selector), POST "/transitions"] dry_run;
+                stream Fence as Fence(FenceRequest) -> FenceUpdate
+                    [Auditor, Visible, GET "/fences/{revision}"];
+                stream Watch as WatchEvents(WatchRequest) -> Event
+                    [Auditor, Cluster];
+            }
+            Sessions {
+                rpc List as ListSessions(ListSessionsRequest) -> ListSessionsResponse
+                    [Auditor, Visible(selector), GET "/sessions"];
+                rpc Refused as ListRefusals(ListRefusalsRequest) -> ListRefusalsResponse
+                    [Auditor, Visible, GET "/refusals"];
+                rpc Disconnect as DisconnectSessions(DisconnectSessionsRequest) -> DisconnectSessionsResponse
+                    [Operator, Visible(selector)];
+                rpc Show as ShowSessions(ShowSessionsRequest) -> ShowSessionsResponse
+                    [Auditor, Visible(tenant)];
+                rpc Queues as ListQueues(ListQueuesRequest) -> ListQueuesResponse
+                    [Auditor, Visible(tenant)];
+                rpc Purge as PurgeSession(PurgeSessionRequest) -> PurgeSessionResponse
+                    [Operator, Tenant(tenant)] dry_run;
+            }
+            Retained {
+                rpc List as ListRetained(ListRetainedRequest) -> ListRetainedResponse
+                    [Auditor, Tenant(tenant)];
+                rpc Delete as DeleteRetained(DeleteRetainedRequest) -> DeleteRetainedResponse
+                    [Operator, Tenant(tenant)] dry_run;
+            }
+            Topics {
+                rpc Publish as Publish(PublishRequest) -> PublishResponse
+                    [Operator, Tenant(tenant), POST "/messages"];
+                stream Follow as Follow(FollowRequest) -> FollowUpdate
+                    [Operator, Tenant(tenant), GET "/messages"];
+            }
+            Settings {
+                rpc List as ListSettings(ListSettingsRequest) -> ListSettingsResponse
+                    [Auditor, Visible, GET "/settings"];
+                rpc Set as SetSetting(SetSettingRequest) -> ChangeResponse
+                    [Administrator, Tenant, PUT "/settings/{key}"] dry_run;
+                rpc Rehearse as RehearseSetting(RehearseSettingRequest) -> ListSessionsResponse
+                    [Auditor, Tenant, PUT "/settings/{key}"] dry_run;
+            }
+            Audit {
+                rpc List as ListAudit(ListAuditRequest) -> ListAuditResponse
+                    [Auditor, Visible(tenant), GET "/audit"];
+            }
+            Backups {
+                rpc Replay as Replay(ReplayRequest) -> ReplayResponse
+                    [Administrator, Cluster];
+                stream Take as TakeBackup(TakeBackupRequest) -> BackupPart
+                    [Administrator, Cluster];
+            }
+        }
+    };
+}
+
+/// The type of the response in a row of the table. The caller must have imported `revoq_proto::v1`.
+#[macro_export]
+macro_rules! response_type {
+    (rpc $Message:ident) => { v1::$Message };
+    (stream $Message:ident) => { $crate::ResponseStream<v1::$Message> };
+}

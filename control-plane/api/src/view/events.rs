@@ -1,0 +1,221 @@
+//! Events and audit entries.
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use revoq_credentials::RevokedSerial;
+use revoq_credentials::settings::format_duration;
+use revoq_proto::v1::change::Change as WireChange;
+use revoq_proto::{convert::ConvertError, v1};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::printable;
+use super::{PolicyClientSelector, Tabular, Timestamp, hex, state};
+
+/// A committed change to the credential state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct CredentialEvent {
+    /// The revision of the change.
+    pub revision: u64,
+    /// When it was proposed.
+    pub time: Timestamp,
+    /// The caller that requested the change.
+    pub actor: String,
+    /// The requested action.
+    pub action: String,
+    /// The resulting changes to the broker nodes' view.
+    pub changes: Vec<EventChange>,
+}
+
+/// One effect of an event on the broker nodes' view.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct EventChange {
+    /// `denied`, `allowed`, `tenant`, `authority`, `setting`, `registered`, `node_removed`, `peer`,
+    /// `peer_gone`, `policy`, `policy_gone`, `policy_attached`, `policy_detached`, `topic_map`,
+    /// `topic_map_gone`, `drained`, `undrained`, `rebalance`, `serial_revoked`, `horizon`, `ticket_keys`.
+    pub kind: String,
+    /// A fingerprint or a name.
+    pub subject: String,
+    /// The new state or value.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub value: String,
+}
+
+impl From<v1::Event> for CredentialEvent {
+    fn from(wire: v1::Event) -> CredentialEvent {
+        CredentialEvent {
+            revision: wire.revision,
+            time: wire.time_ms.into(),
+            actor: wire.actor,
+            action: wire.action,
+            changes: wire
+                .changes
+                .into_iter()
+                .filter_map(|change| change.change)
+                .map(EventChange::from)
+                .collect(),
+        }
+    }
+}
+
+impl From<WireChange> for EventChange {
+    fn from(wire: WireChange) -> EventChange {
+        let change = |kind: &str, subject: String, value: String| EventChange {
+            kind: kind.to_owned(),
+            subject,
+            value,
+        };
+        let nothing = String::new;
+        let duration = |ms| format_duration(Duration::from_millis(ms));
+        match wire {
+            WireChange::Denied(denied) => change("denied", hex(&denied.fingerprint), state(denied.state)),
+            WireChange::Allowed(allowed) => change("allowed", hex(&allowed.fingerprint), nothing()),
+            WireChange::Tenant(tenant) => change("tenant", tenant.name, state(tenant.state)),
+            WireChange::Authority(of) => {
+                change("authority", format!("{}/{}", of.tenant, of.name), state(of.state))
+            }
+            WireChange::SerialRevoked(of) => {
+                let subject =
+                    RevokedSerial::try_from(&of).map_or_else(|_| hex(&of.serial), |of| of.to_string());
+                change("serial_revoked", subject, state(v1::State::Revoked.into()))
+            }
+            WireChange::HorizonMs(time) => change("horizon", nothing(), Timestamp::from(time).to_string()),
+            WireChange::Setting(setting) => change("setting", setting.key, setting.value),
+            WireChange::Registered(of) => change("registered", hex(&of.fingerprint), nothing()),
+            WireChange::NodeRemoved(removed) => change("node_removed", removed.node.to_string(), nothing()),
+            WireChange::Peer(peer) => change("peer", peer.node.to_string(), peer.address),
+            WireChange::PeerGone(gone) => change("peer_gone", gone.node.to_string(), nothing()),
+            WireChange::Drained(of) => change("drained", of.name, duration(of.duration_ms)),
+            WireChange::Undrained(of) => change("undrained", of.name, nothing()),
+            WireChange::Rebalance(of) => {
+                change("rebalance", format!("{} sessions each", of.share), duration(of.duration_ms))
+            }
+            WireChange::Policy(of) => {
+                let statements = of.text.trim_end().replace('\n', "; ");
+                change("policy", format!("{}/{}", of.tenant, of.name), statements)
+            }
+            WireChange::PolicyGone(of) => {
+                change("policy_gone", format!("{}/{}", of.tenant, of.name), nothing())
+            }
+            WireChange::PolicyAttached(of) => {
+                let kind = if of.attached { "policy_attached" } else { "policy_detached" };
+                let clients = PolicyClientSelector::from(of.clients.unwrap_or_default());
+                change(kind, format!("{}/{}", of.tenant, of.policy), clients.to_string())
+            }
+            WireChange::TopicMap(map) => {
+                change("topic_map", format!("{}/{}", map.tenant, map.theirs), map.ours)
+            }
+            WireChange::TopicMapGone(map) => {
+                change("topic_map_gone", format!("{}/{}", map.tenant, map.theirs), nothing())
+            }
+            WireChange::TicketKeys(_) => change("ticket_keys", nothing(), nothing()),
+        }
+    }
+}
+
+impl CredentialEvent {
+    /// Formats one line for the event, and one for each of its changes.
+    #[must_use]
+    pub fn text(&self) -> String {
+        let mut lines = vec![format!("{}  {}  {}  {}", self.revision, self.time, self.actor, self.action)];
+        lines.extend(self.changes.iter().map(|c| format!("    {} {} {}", c.kind, c.subject, c.value)));
+        lines.iter().map(|line| printable(line.trim_end()) + "\n").collect()
+    }
+}
+
+/// An entry of the audit log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[expect(missing_docs, reason = "documented on `v1::AuditEntry`")]
+pub struct AuditEntry {
+    pub number: u64,
+    pub revision: u64,
+    pub time: Timestamp,
+    pub actor: String,
+    pub action: String,
+    pub subject: String,
+    pub before: String,
+    pub after: String,
+    pub detail: String,
+    pub outcome: String,
+    pub previous_hash: String,
+    pub hash: String,
+    /// The operation that `audit replay` repeats, in base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub record: Option<String>,
+}
+
+impl From<v1::AuditEntry> for AuditEntry {
+    fn from(wire: v1::AuditEntry) -> AuditEntry {
+        AuditEntry {
+            number: wire.number,
+            revision: wire.revision,
+            time: wire.time_ms.into(),
+            actor: wire.actor,
+            action: wire.action,
+            subject: wire.subject,
+            before: wire.before,
+            after: wire.after,
+            detail: wire.detail,
+            outcome: wire.outcome,
+            previous_hash: hex(&wire.previous_hash),
+            hash: hex(&wire.hash),
+            record: (!wire.record.is_empty()).then(|| STANDARD.encode(&wire.record)),
+        }
+    }
+}
+
+impl TryFrom<AuditEntry> for revoq_credentials::AuditEntry {
+    type Error = ConvertError;
+
+    fn try_from(view: AuditEntry) -> Result<revoq_credentials::AuditEntry, ConvertError> {
+        let hash = |field, text: &str| {
+            // A fingerprint is 32 bytes in hexadecimal too.
+            let parsed = text.parse::<revoq_credentials::Fingerprint>();
+            parsed
+                .map(|hash| hash.0)
+                .map_err(|_| ConvertError::new(field, text, "expected 64 hexadecimal digits"))
+        };
+        let record = |text: &String| {
+            STANDARD.decode(text).map_err(|_| ConvertError::new("record", text, "expected base64"))
+        };
+        Ok(revoq_credentials::AuditEntry {
+            record: view.record.as_ref().map(record).transpose()?,
+            number: view.number,
+            revision: revoq_credentials::Revision(view.revision),
+            time: view.time.0.unwrap_or_default(),
+            previous_hash: hash("previous_hash", &view.previous_hash)?,
+            hash: hash("hash", &view.hash)?,
+            actor: view.actor,
+            action: view.action,
+            subject: view.subject,
+            before: view.before,
+            after: view.after,
+            detail: view.detail,
+            outcome: view.outcome,
+        })
+    }
+}
+
+impl Tabular for AuditEntry {
+    const COLUMNS: &'static [&'static str] =
+        &["number", "time", "actor", "action", "subject", "before", "after", "outcome", "detail"];
+
+    fn fields(&self) -> Vec<(&'static str, String)> {
+        vec![
+            ("number", self.number.to_string()),
+            ("revision", self.revision.to_string()),
+            ("time", self.time.to_string()),
+            ("actor", self.actor.clone()),
+            ("action", self.action.clone()),
+            ("subject", self.subject.clone()),
+            ("before", self.before.clone()),
+            ("after", self.after.clone()),
+            ("outcome", self.outcome.clone()),
+            ("detail", self.detail.clone()),
+            ("previous_hash", self.previous_hash.clone()),
+            ("hash", self.hash.clone()),
+        ]
+    }
+}

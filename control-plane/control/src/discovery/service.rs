@@ -1,0 +1,139 @@
+//! The discovery service, which replicas without data query.
+
+use std::time::Duration;
+
+use revoq_api::{Api, AuthenticatedCaller};
+use revoq_operations::{NodeOperations, check_proof};
+use revoq_proto::client::{Options, endpoint};
+use revoq_proto::secret::{Secret, Sharers};
+use revoq_proto::v1;
+use revoq_proto::v1::founding_client::FoundingClient;
+use revoq_proto::v1::founding_server::Founding;
+use revoq_replica::Error;
+use revoq_replica::cluster::bootstrap::Roster;
+use revoq_replica::state::data::DataDirectory;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+
+/// The timeout for a `Meet` request.
+const MEET_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The membership state of the responding replica.
+pub(crate) enum MembershipState {
+    /// The replica has no cluster yet.
+    Empty,
+    /// The replica is a member as soon as its data directory records a cluster.
+    Member { api: Api, nodes: Box<NodeOperations>, data: DataDirectory },
+}
+
+/// One replica's discovery service.
+pub(crate) struct DiscoveryService {
+    pub(crate) name: String,
+    pub(crate) roster: Roster,
+    pub(crate) secret: Secret,
+    pub(crate) membership: MembershipState,
+}
+
+/// Returns a client for another replica's discovery service.
+pub(super) fn client(address: &str, secret: &Secret) -> Result<FoundingClient<Channel>, Error> {
+    let tls = secret.tls(Sharers::Replicas);
+    let endpoint = tls.and_then(|tls| endpoint(address, &tls, Options::default()));
+    Ok(FoundingClient::new(endpoint.map_err(|error| Error::Transport(error.to_string()))?.connect_lazy()))
+}
+
+/// Builds a request with a timeout.
+pub(super) fn with_timeout<T>(message: T, limit: Duration) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(limit);
+    request
+}
+
+/// Queries the identity of the replica at `address`.
+pub(super) async fn meet(address: &str, secret: &Secret) -> Result<v1::MeetResponse, Status> {
+    let request = with_timeout(v1::MeetRequest { proof: secret.proof().into() }, MEET_TIMEOUT);
+    Ok(client(address, secret)?.meet(request).await?.into_inner())
+}
+
+impl DiscoveryService {
+    fn check(&self, proof: &[u8]) -> Result<(), Error> {
+        check_proof(Some(&self.secret), proof, "replicas")
+    }
+
+    /// Returns the cluster name, which is empty if there is no cluster yet.
+    fn cluster(&self) -> Result<String, Error> {
+        let MembershipState::Member { data, .. } = &self.membership else { return Ok(String::new()) };
+        Ok(data.member()?.map(|member| member.cluster).unwrap_or_default())
+    }
+
+    /// Queries the address that is listed for the applicant's name, and checks that the replica there has
+    /// that name and belongs to no cluster. Admission removes any existing member of the same name.
+    async fn check_applicant(&self, nodes: &NodeOperations, request: &v1::JoinRequest) -> Result<(), Error> {
+        let mut seats = nodes.desired_replicas()?;
+        if seats.is_empty() {
+            seats = self.roster.seats();
+        }
+        let seat = seats.into_iter().find(|seat| seat.name.as_str() == request.name);
+        let address = seat.map(|seat| seat.address).ok_or_else(|| {
+            Error::Precondition(format!(
+                "{} is not in the cluster's replica list; add it with `revoqctl cluster resize`",
+                revoq_api::shortened(&request.name)
+            ))
+        })?;
+        let found = meet(&address, &self.secret).await;
+        let found = found.map_err(|status| {
+            Error::Unavailable(format!(
+                "replica {} is unreachable at {address}: {}",
+                request.name,
+                status.message()
+            ))
+        })?;
+        if found.name != request.name || !found.cluster.is_empty() || request.address != address {
+            return Err(Error::Precondition(format!(
+                "found {} at {address}, but expected replica {} with an empty data directory; give each \
+                 replica its own name and address",
+                revoq_api::shortened(&found.name),
+                request.name
+            )));
+        }
+        Ok(())
+    }
+}
+
+#[tonic::async_trait]
+impl Founding for DiscoveryService {
+    async fn meet(&self, request: Request<v1::MeetRequest>) -> Result<Response<v1::MeetResponse>, Status> {
+        self.check(&request.get_ref().proof)?;
+        let (name, cluster) = (self.name.clone(), self.cluster()?);
+        Ok(Response::new(v1::MeetResponse { name, cluster, replicas: self.roster.digest().into() }))
+    }
+
+    async fn admit(&self, request: Request<v1::AdmitRequest>) -> Result<Response<v1::JoinResponse>, Status> {
+        let request = request.into_inner();
+        self.check(&request.proof)?;
+        let MembershipState::Member { nodes, .. } = &self.membership else {
+            return Err(Status::unavailable(format!("replica {} has no cluster yet", self.name)));
+        };
+        if self.cluster()?.is_empty() {
+            return Err(Status::unavailable("the cluster is being bootstrapped"));
+        }
+        let join = request.join.unwrap_or_default();
+        self.check_applicant(nodes, &join).await?;
+        Ok(Response::new(nodes.admit(join).await?))
+    }
+
+    async fn resize(
+        &self,
+        request: Request<v1::ResizeBySecretRequest>,
+    ) -> Result<Response<v1::ResizeBySecretResponse>, Status> {
+        let request = request.into_inner();
+        self.check(&request.proof)?;
+        let MembershipState::Member { api, .. } = &self.membership else {
+            return Err(Status::unavailable(format!("replica {} has no cluster yet", self.name)));
+        };
+        let revision = api
+            .resize(AuthenticatedCaller::Local, v1::ResizeRequest { replicas: request.replicas })
+            .await?
+            .revision;
+        Ok(Response::new(v1::ResizeBySecretResponse { revision }))
+    }
+}

@@ -1,0 +1,249 @@
+//! One layer wraps all gRPC services in access control, so that none is left unprotected.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
+use revoq_credentials::{NodeKind, TenantName, query};
+use revoq_operations::{AccessControl, OperationMetrics, check_tenant_active};
+use revoq_pki::PeerCertificate;
+use revoq_pki::signer::ClusterRole;
+use revoq_proto::TENANT_SCOPE;
+use revoq_replica::Error;
+use revoq_replica::cluster::backup::AWAITS_REPLAY;
+use revoq_replica::cluster::bootstrap::InitialMajority;
+use revoq_replica::peers::UNKNOWN_CALLER;
+use revoq_replica::state::CredentialState;
+use revoq_rows::Reader;
+use tonic::body::Body;
+use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Response};
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Status};
+use tower::{Layer, Service};
+
+use super::identity::{administrator, node, replica};
+use super::requirement::{CallerRequirement, requirement};
+use crate::listener::PeerInfo;
+
+/// Authenticates and authorizes each gRPC call, before its message is read.
+pub(crate) struct GrpcAccess {
+    pub(crate) state: Arc<CredentialState>,
+    pub(crate) majority: Arc<InitialMajority>,
+    pub(crate) access: Arc<AccessControl>,
+    pub(crate) metrics: OperationMetrics,
+}
+
+impl GrpcAccess {
+    /// Identifies the caller and checks that it may call `path`.
+    fn authorize(&self, path: &str, peer: Option<&PeerCertificate>) -> Result<AuthenticatedCaller, Status> {
+        // The server itself responds to calls of unknown methods.
+        let Some(requirement) = requirement(path) else { return Ok(AuthenticatedCaller::Anonymous) };
+        if needs_initial_majority(path, requirement)
+            && let Some(missing) = self.majority.missing(|| self.state.group.status())
+        {
+            return Err(Status::unavailable(missing));
+        }
+        let decision = self.identify(requirement, peer).and_then(|caller| permit(path, requirement, caller));
+        match &decision {
+            Ok(_) => self.metrics.call(path),
+            Err(refused) => self.refused(path, peer, refused),
+        }
+        decision
+    }
+
+    fn identify(
+        &self,
+        requirement: CallerRequirement,
+        peer: Option<&PeerCertificate>,
+    ) -> Result<AuthenticatedCaller, Status> {
+        let Some(peer) = peer else { return Ok(AuthenticatedCaller::Anonymous) };
+        let now = self.state.clock.now();
+        if peer.not_after < now {
+            return Err(Status::unauthenticated(format!(
+                "the client certificate of \"{}\" (fingerprint {}) expired at {}; {}",
+                peer.name,
+                peer.fingerprint,
+                peer.not_after,
+                remedy(peer.role)
+            )));
+        }
+        let reader = self.state.stale_read()?;
+        let caller = match peer.role {
+            Some(ClusterRole::Administrator(_)) => administrator(&reader, peer),
+            Some(ClusterRole::Broker) => node(&reader, peer, NodeKind::Broker),
+            // A replica that is not known yet may call the methods for replicas, but no administrative ones.
+            Some(ClusterRole::Replica) if requirement == CallerRequirement::Replica => replica(&reader, peer),
+            Some(ClusterRole::Replica) => node(&reader, peer, NodeKind::Replica),
+            None => Ok(None),
+        };
+        if let Some(caller) = caller.map_err(Error::from)? {
+            check_restored(&reader, &caller, requirement)?;
+            check_tenant_active(&reader, &caller)?;
+            return Ok(caller);
+        }
+        let is_bootstrapped = query::cluster(&reader).map_err(Error::from)?.is_some();
+        if !is_bootstrapped && requirement != CallerRequirement::Replica {
+            return Err(Status::unavailable(
+                "this replica has not caught up with the cluster yet; try another",
+            ));
+        }
+        let mut refusal = Status::unauthenticated(format!(
+            "the client certificate of \"{}\" (fingerprint {}) is not, or no longer, known to the cluster; {}",
+            peer.name,
+            peer.fingerprint,
+            remedy(peer.role)
+        ));
+        refusal.metadata_mut().insert(UNKNOWN_CALLER, MetadataValue::from_static(""));
+        Err(refusal)
+    }
+
+    fn refused(&self, path: &str, peer: Option<&PeerCertificate>, refused: &Status) {
+        let code = match refused.code() {
+            Code::PermissionDenied => "permission_denied",
+            Code::Unauthenticated => "unauthenticated",
+            _ => return,
+        };
+        // Calls without a certificate are not audited, because anyone could fill the log with them.
+        self.access.record_refusal(peer.map(actor), path, code, refused.message());
+    }
+}
+
+/// Whether callers rely on the response being authoritative. Calls between replicas and health checks are
+/// exempt.
+fn needs_initial_majority(path: &str, requirement: CallerRequirement) -> bool {
+    requirement != CallerRequirement::Replica
+        && path.starts_with("/revoq.")
+        && !path.starts_with("/revoq.v1.Founding/")
+}
+
+fn actor(peer: &PeerCertificate) -> String {
+    match peer.role {
+        Some(ClusterRole::Replica) => format!("replica {}", peer.name),
+        Some(ClusterRole::Broker) => format!("broker {}", peer.name),
+        _ => peer.name.clone(),
+    }
+}
+
+fn remedy(role: Option<ClusterRole>) -> &'static str {
+    match role {
+        Some(ClusterRole::Administrator(_)) => AccessControl::REPLACEMENT_ADVICE,
+        Some(_) => "let the node join again with a new token (`revoqctl cluster join`)",
+        None => "use a certificate of an administrator or a node",
+    }
+}
+
+/// Rejects administrators of a restored cluster until the replay has finished, because some administrators
+/// may have been removed after the backup. Until then, only a caller with a replica's data directory can make
+/// changes.
+fn check_restored(
+    reader: &dyn Reader,
+    caller: &AuthenticatedCaller,
+    requirement: CallerRequirement,
+) -> Result<(), Status> {
+    let is_checked = matches!(caller, AuthenticatedCaller::Administrator { .. })
+        && !matches!(
+            requirement,
+            CallerRequirement::Anyone | CallerRequirement::May(AdminAction::ShowCluster)
+        );
+    if is_checked && query::restored(reader).map_err(Error::from)?.is_some() {
+        return Err(Status::failed_precondition(AWAITS_REPLAY));
+    }
+    Ok(())
+}
+
+fn permit(
+    path: &str,
+    requirement: CallerRequirement,
+    caller: AuthenticatedCaller,
+) -> Result<AuthenticatedCaller, Status> {
+    let permitted = match (requirement, &caller) {
+        (CallerRequirement::Anyone, _)
+        | (CallerRequirement::Replica, AuthenticatedCaller::Replica { .. })
+        | (CallerRequirement::Broker, AuthenticatedCaller::Broker { .. }) => true,
+        (CallerRequirement::May(action), caller) => has_role(caller, action.role()),
+        _ => false,
+    };
+    if permitted {
+        return Ok(caller);
+    }
+    let method = path.trim_start_matches('/').trim_start_matches("revoq.v1.").replace('/', ".");
+    let needed = match requirement {
+        CallerRequirement::Anyone => "nobody in particular".to_owned(),
+        CallerRequirement::Replica => "a replica".to_owned(),
+        CallerRequirement::Broker => "a broker node".to_owned(),
+        CallerRequirement::May(action) => format!("the role {}", action.role()),
+    };
+    Err(match caller {
+        AuthenticatedCaller::Anonymous => Status::unauthenticated(format!(
+            "{method} needs {needed} and the call came without a client certificate; \
+             give one, for example with `revoqctl context`"
+        )),
+        caller => Status::permission_denied(caller.lacks(&needed, method)),
+    })
+}
+
+/// Wraps a service in access control.
+#[derive(Clone)]
+pub(crate) struct AccessLayer {
+    pub(crate) access: Arc<GrpcAccess>,
+}
+
+impl<S> Layer<S> for AccessLayer {
+    type Service = AccessControlledService<S>;
+
+    fn layer(&self, inner: S) -> AccessControlledService<S> {
+        AccessControlledService { access: Arc::clone(&self.access), inner }
+    }
+}
+
+/// A service protected by access control.
+#[derive(Clone)]
+pub(crate) struct AccessControlledService<S> {
+    access: Arc<GrpcAccess>,
+    inner: S,
+}
+
+impl<S> Service<Request<Body>> for AccessControlledService<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>>,
+    S::Future: Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, S::Error>> + Send>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let peer = request.extensions().get::<PeerInfo>().and_then(|info| info.certificate.clone());
+        let caller = self.access.authorize(request.uri().path(), peer.as_deref());
+        match caller.and_then(|caller| Ok(caller.limited_to(requested_tenant(request.headers())?))) {
+            Ok(caller) => {
+                let scope = caller.scope().and_then(|tenant| HeaderValue::from_str(tenant.as_str()).ok());
+                request.extensions_mut().insert(caller);
+                let response = self.inner.call(request);
+                Box::pin(async move {
+                    let mut response = response.await?;
+                    if let Some(scope) = scope {
+                        response.headers_mut().insert(TENANT_SCOPE, scope);
+                    }
+                    Ok(response)
+                })
+            }
+            Err(refused) => Box::pin(async move { Ok(refused.into_http()) }),
+        }
+    }
+}
+
+/// Returns the tenant scope requested in the metadata of a gRPC call.
+fn requested_tenant(headers: &HeaderMap) -> Result<Option<TenantName>, Error> {
+    let mut values =
+        headers.get_all(TENANT_SCOPE).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
+    match (values.next(), values.next()) {
+        (_, Some(second)) => Err(Error::invalid(TENANT_SCOPE, second, "name only one tenant")),
+        (first, None) => Ok(first.map(|name| name.parse()).transpose()?),
+    }
+}

@@ -1,0 +1,88 @@
+//! The administrative gRPC services, which are generated from the table of operations.
+
+use futures_util::TryStreamExt as _;
+use futures_util::stream::BoxStream;
+use revoq_api::{Api, ResponseStream};
+use revoq_proto::{GRPC_MESSAGE_MAX, GRPC_PAGE_MAX, WATCH_REVISION, v1};
+use revoq_replica::peers::caller;
+use tonic::service::Routes;
+use tonic::{Request, Response, Status};
+
+pub(super) type GrpcStream<T> = BoxStream<'static, Result<T, Status>>;
+
+#[derive(Clone)]
+struct AdminService(Api);
+
+pub(super) fn stream<T: 'static>(items: ResponseStream<T>) -> Response<GrpcStream<T>> {
+    let after = items.after;
+    let mut response = Response::<GrpcStream<T>>::new(Box::pin(items.map_err(Status::from)));
+    if let Some(after) = after {
+        response.metadata_mut().insert(WATCH_REVISION, after.into());
+    }
+    response
+}
+
+/// Implements one service.
+macro_rules! service {
+    // `BackupService` also has methods for callers that know the replicas' secret.
+    (Backups $methods:tt) => {};
+    ($Service:ident {
+        $(rpc $Method:ident as $Action:ident($Request:ident) -> $Response:ident $access:tt $(dry_run)?;)*
+        $(stream $Stream:ident as $StreamAction:ident($StreamRequest:ident) -> $Item:ident $stream_access:tt;)*
+    }) => { pastey::paste! {
+        #[tonic::async_trait]
+        impl v1::[<$Service:snake _server>]::$Service for AdminService {
+            $(async fn [<$Method:snake>](&self, request: Request<v1::$Request>)
+                -> Result<Response<v1::$Response>, Status>
+            {
+                Ok(Response::new(self.0.[<$Action:snake>](caller(&request), request.into_inner()).await?))
+            })*
+
+            $(
+                type [<$Stream Stream>] = GrpcStream<v1::$Item>;
+
+                async fn [<$Stream:snake>](&self, request: Request<v1::$StreamRequest>)
+                    -> Result<Response<GrpcStream<v1::$Item>>, Status>
+                {
+                    Ok(stream(self.0.[<$StreamAction:snake>](caller(&request), request.into_inner()).await?))
+                }
+            )*
+        }
+    } };
+}
+
+/// Adds one service to the routes.
+macro_rules! add_service {
+    ($routes:ident, $api:ident, Backups) => {
+        $routes
+    };
+    ($routes:ident, $api:ident, Retained) => {
+        add_service!($routes, $api, Retained, GRPC_PAGE_MAX)
+    };
+    ($routes:ident, $api:ident, $Service:ident) => {
+        add_service!($routes, $api, $Service, GRPC_MESSAGE_MAX)
+    };
+    ($routes:ident, $api:ident, $Service:ident, $response_max:ident) => {
+        pastey::paste! {
+            $routes.add_service(
+                v1::[<$Service:snake _server>]::[<$Service Server>]::new(AdminService($api.clone()))
+                    .max_decoding_message_size(GRPC_MESSAGE_MAX)
+                    .max_encoding_message_size($response_max),
+            )
+        }
+    };
+}
+
+macro_rules! services {
+    ($($Service:ident $methods:tt)*) => {
+        $(service!($Service $methods);)*
+
+        pub(super) fn routes(api: &Api) -> Routes {
+            let routes = Routes::default();
+            $(let routes = add_service!(routes, api, $Service);)*
+            routes
+        }
+    };
+}
+
+revoq_api::for_each_operation!(services);

@@ -1,0 +1,121 @@
+//! Driver: the gRPC server over the listener.
+
+mod access;
+mod admin;
+mod backups;
+mod identity;
+mod join_tokens;
+mod node;
+mod requirement;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use revoq_api::Api;
+use revoq_operations::NodeOperations;
+use revoq_proto::secret::Secret;
+use revoq_proto::v1::backups_server::BackupsServer;
+use revoq_proto::v1::founding_server::FoundingServer;
+use revoq_proto::v1::joining_server::JoiningServer;
+use revoq_proto::v1::node_server::NodeServer;
+use revoq_proto::v1::peer_server::PeerServer;
+use revoq_proto::{FILE_DESCRIPTOR_SET, GRPC_MESSAGE_MAX};
+use revoq_replica::Error;
+use revoq_replica::message_log::{MessagesService, RaftRouter};
+use revoq_replica::peer_service::PeerService;
+use revoq_replica::plane::ControlPlane;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Server;
+use tracing::error;
+
+use crate::discovery::DiscoveryService;
+use crate::health::ReplicaHealth;
+use crate::listener::TlsListener;
+use access::AccessLayer;
+pub(crate) use access::GrpcAccess;
+use backups::BackupService;
+use join_tokens::JoinTokenService;
+use node::NodeService;
+
+/// A peer that does not respond to a ping is disconnected.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of concurrent calls per connection.
+const STREAMS_MAX: u32 = 1_024;
+const STREAM_WINDOW: u32 = 4 * 1_024 * 1_024;
+const CONNECTION_WINDOW: u32 = 16 * 1_024 * 1_024;
+
+/// The services of the gRPC server.
+pub(crate) struct GrpcServices {
+    pub(crate) api: Api,
+    pub(crate) nodes: NodeOperations,
+    /// The replicas' secret.
+    pub(crate) secret: Option<Secret>,
+    /// Serves replicas that are discovering their cluster.
+    pub(crate) discovery: Option<DiscoveryService>,
+    /// The secret with which broker nodes join.
+    pub(crate) broker_secret: Option<Secret>,
+    pub(crate) plane: Arc<ControlPlane>,
+    pub(crate) access: Arc<GrpcAccess>,
+    pub(crate) health: Arc<ReplicaHealth>,
+}
+
+/// Serves until `shutdown`, and then until open calls have ended.
+pub(crate) fn serve(
+    services: GrpcServices,
+    listener: TlsListener,
+    shutdown: CancellationToken,
+) -> Result<JoinHandle<()>, Error> {
+    let (reporter, health) = tonic_health::server::health_reporter();
+    tokio::spawn(services.health.report(reporter, shutdown.clone()));
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let failed = |error: tonic_reflection::server::Error| Error::Transport(error.to_string());
+    let (current, older) =
+        (reflection().build_v1().map_err(failed)?, reflection().build_v1alpha().map_err(failed)?);
+    let peer = PeerServer::new(PeerService::new(services.plane.clone()))
+        .max_decoding_message_size(GRPC_MESSAGE_MAX)
+        .max_encoding_message_size(GRPC_MESSAGE_MAX);
+    let ControlPlane { state, fencing, messages, .. } = &*services.plane;
+    let node = NodeServer::new(NodeService { nodes: services.nodes.clone(), fencing: fencing.clone() })
+        .max_decoding_message_size(GRPC_MESSAGE_MAX)
+        .max_encoding_message_size(GRPC_MESSAGE_MAX);
+    let routes = admin::routes(&services.api)
+        .add_service(node)
+        .add_service(peer)
+        .add_service(MessagesService::server(messages, &state.counts))
+        .add_service(RaftRouter::new(messages))
+        .add_service(BackupsServer::new(BackupService { api: services.api, secret: services.secret }))
+        .add_service(health)
+        .add_service(current)
+        .add_service(older);
+    let routes = match services.discovery {
+        Some(host) => routes.add_service(FoundingServer::new(host)),
+        None => routes,
+    };
+    let routes = match services.broker_secret {
+        Some(secret) => {
+            routes.add_service(JoiningServer::new(JoinTokenService { nodes: services.nodes, secret }))
+        }
+        None => routes,
+    };
+    let router = Server::builder()
+        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .max_concurrent_streams(STREAMS_MAX)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .layer(AccessLayer { access: services.access })
+        .add_routes(routes);
+    let incoming = listener.incoming(shutdown.clone());
+    Ok(tokio::spawn(async move {
+        let served = router.serve_with_incoming_shutdown(incoming, shutdown.cancelled_owned()).await;
+        if let Err(error) = served {
+            error!(%error, "the gRPC server failed");
+        }
+    }))
+}

@@ -1,0 +1,95 @@
+//! The `Node` service: joining, watching, credential lookups, server certificates and leaving.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use revoq_api::AuthenticatedCaller;
+use revoq_operations::NodeOperations;
+use revoq_proto::v1;
+use revoq_proto::v1::node_server::Node;
+use revoq_replica::fence::Fencing;
+use revoq_replica::peers::caller;
+use tokio_stream::Stream;
+use tonic::{Request, Response, Status, Streaming, async_trait};
+
+pub(super) struct NodeService {
+    pub(super) nodes: NodeOperations,
+    pub(super) fencing: Arc<Fencing>,
+}
+
+#[async_trait]
+impl Node for NodeService {
+    async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
+        Ok(Response::new(self.nodes.join_node(request.get_ref()).await?))
+    }
+
+    type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::ControlMessage, Status>> + Send>>;
+
+    async fn watch(
+        &self,
+        request: Request<Streaming<v1::BrokerMessage>>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let (AuthenticatedCaller::Broker { node, .. }, messages) = (caller(&request), request.into_inner())
+        else {
+            return Err(Status::permission_denied("only broker nodes may call Node.Watch"));
+        };
+        Ok(Response::new(Box::pin(self.fencing.clone().watch(node, messages))))
+    }
+
+    async fn look_up(
+        &self,
+        request: Request<v1::LookUpRequest>,
+    ) -> Result<Response<v1::LookUpResponse>, Status> {
+        Ok(Response::new(self.nodes.look_up_certificate(request.get_ref()).await?))
+    }
+
+    async fn first_use(
+        &self,
+        request: Request<v1::FirstUseRequest>,
+    ) -> Result<Response<v1::LookUpResponse>, Status> {
+        let (caller, request) = (caller(&request), request.into_inner());
+        Ok(Response::new(self.nodes.register_at_first_use(&caller, request).await?))
+    }
+
+    async fn look_up_password(
+        &self,
+        request: Request<v1::PasswordName>,
+    ) -> Result<Response<v1::LookUpPasswordResponse>, Status> {
+        Ok(Response::new(self.nodes.look_up_username(request.get_ref()).await?))
+    }
+
+    async fn look_up_user(
+        &self,
+        request: Request<v1::LookUpUserRequest>,
+    ) -> Result<Response<v1::LookUpUserResponse>, Status> {
+        Ok(Response::new(self.nodes.look_up_login(request.get_ref()).await?))
+    }
+
+    async fn look_up_details(
+        &self,
+        request: Request<v1::LookUpDetailsRequest>,
+    ) -> Result<Response<v1::LookUpDetailsResponse>, Status> {
+        Ok(Response::new(self.nodes.look_up_client(request.get_ref()).await?))
+    }
+
+    async fn issue_server_certificate(
+        &self,
+        request: Request<v1::IssueServerCertificateRequest>,
+    ) -> Result<Response<v1::IssueServerCertificateResponse>, Status> {
+        let (caller, request) = (caller(&request), request.into_inner());
+        Ok(Response::new(self.nodes.issue_server(&caller, &request).await?))
+    }
+
+    async fn leave(&self, request: Request<v1::LeaveRequest>) -> Result<Response<v1::LeaveResponse>, Status> {
+        Ok(Response::new(self.nodes.leave_cluster(&caller(&request)).await?))
+    }
+
+    async fn report_exit(
+        &self,
+        request: Request<v1::ExitProof>,
+    ) -> Result<Response<v1::ReportExitResponse>, Status> {
+        let (caller, proof) = (caller(&request), request.into_inner());
+        let removed = self.nodes.remove_exited(&caller, &proof).await?;
+        Ok(Response::new(v1::ReportExitResponse { node: removed.unwrap_or(0) }))
+    }
+}

@@ -1,0 +1,76 @@
+//! Authorization, and the authentication of callers that have no certificate.
+
+mod permission;
+mod refusals;
+mod scope;
+mod secrets;
+
+use std::sync::Arc;
+
+use revoq_api::AuthenticatedCaller;
+use revoq_credentials::query;
+use revoq_pki::KeyEncryptionKey;
+use revoq_proto::secret::Secret;
+use revoq_replica::Error;
+use revoq_replica::cluster::Cluster;
+use revoq_replica::plane::ControlPlane;
+use revoq_replica::state::CredentialState;
+
+use crate::metrics::OperationMetrics;
+pub(crate) use permission::AuthorizationProof;
+use refusals::RejectionAuditor;
+pub(crate) use scope::AccessTarget;
+pub use scope::check_tenant_active;
+pub(crate) use secrets::{api_token_fingerprint, browser_fingerprint};
+
+/// Authorizes each operation, and audits refusals.
+pub struct AccessControl {
+    state: Arc<CredentialState>,
+    cluster: Arc<Cluster>,
+    pub(crate) metrics: OperationMetrics,
+    refusals: RejectionAuditor,
+    /// The key for computing the fingerprints of secrets.
+    key: Arc<KeyEncryptionKey>,
+}
+
+impl AccessControl {
+    /// The remedy for an administrator whose certificate or API token is rejected.
+    pub const REPLACEMENT_ADVICE: &str =
+        "ask another administrator for a new one (`revoqctl administrator issue`)";
+
+    pub fn new(plane: &ControlPlane, metrics: OperationMetrics, key: Arc<KeyEncryptionKey>) -> AccessControl {
+        let (state, cluster) = (plane.state.clone(), plane.cluster.clone());
+        AccessControl { state, cluster, metrics, refusals: RejectionAuditor::default(), key }
+    }
+
+    /// Checks that an administrator is still authorized to read a stream that it opened.
+    pub(crate) fn recheck(&self, caller: &AuthenticatedCaller) -> Result<(), Error> {
+        let AuthenticatedCaller::Administrator { name, fingerprint, .. } = caller else { return Ok(()) };
+        let reader = self.state.stale_read()?;
+        check_tenant_active(&reader, caller)?;
+        match query::administrator_by_fingerprint(&reader, fingerprint)? {
+            Some(row) if row.not_after >= self.state.clock.now() => Ok(()),
+            _ => Err(Error::Unauthenticated(format!(
+                "the certificate or API token of \"{name}\" has expired or was removed; {}",
+                AccessControl::REPLACEMENT_ADVICE
+            ))),
+        }
+    }
+
+    /// Counts a rejected call, and audits it if it has an `actor`.
+    pub fn record_refusal(&self, actor: Option<String>, action: &str, code: &'static str, detail: &str) {
+        self.metrics.refusal(code);
+        if let Some(actor) = actor {
+            self.refusals.record((&self.cluster, self.state.clock.tick()), actor, action, code, detail);
+        }
+    }
+}
+
+/// Rejects a caller that cannot prove knowledge of the shared secret. `sharers` names the nodes that share
+/// the secret, for the error message.
+pub fn check_proof(secret: Option<&Secret>, proof: &[u8], sharers: &str) -> Result<(), Error> {
+    if secret.is_some_and(|secret| secret.is_proven_by(proof)) {
+        return Ok(());
+    }
+    Err(Error::Forbidden(format!("the secret does not match that of the {sharers}")))
+}

@@ -1,0 +1,208 @@
+//! Administrator certificates and API tokens.
+
+use aws_lc_rs::rand;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::{
+    Administrator, AdministratorName, Feature, Fingerprint, Millis, Operation, Outcome, Revision, Role,
+    Shown, TenantName, query, x509,
+};
+use revoq_pki::signer::{ClusterCertificateRequest, ClusterRole, GeneratedKey, VerifiedCsr};
+use revoq_replica::Error;
+use zeroize::Zeroizing;
+
+use super::{AdminOperations, DAY_MS, RevisionedList, YEAR_MS, ttl};
+use crate::access::{AccessTarget, AuthorizationProof, api_token_fingerprint};
+
+/// The default lifetime of an API token.
+const API_TOKEN_TTL_MS: u64 = 90 * DAY_MS;
+const API_TOKEN_BYTES: usize = 32;
+/// Lets secret scanners recognize a token in source code.
+const API_TOKEN_PREFIX: &str = "revoq_";
+/// The maximum lifetime of an administrator's certificate.
+const TTL_MAX_MS: u64 = 10 * YEAR_MS;
+
+/// A request to create an administrator.
+pub(crate) struct NewAdministrator {
+    pub(crate) name: AdministratorName,
+    pub(crate) role: Role,
+    /// The tenant that the administrator is restricted to; `None` for the whole cluster.
+    pub(crate) tenant: Option<TenantName>,
+    /// 0 means one year.
+    pub(crate) ttl_ms: u64,
+    /// PKCS#10, as DER or PEM. If `None`, a key is generated.
+    pub(crate) csr: Option<Vec<u8>>,
+}
+
+/// A request to create an API token.
+pub(crate) struct NewApiToken {
+    pub(crate) name: AdministratorName,
+    pub(crate) role: Role,
+    /// As in [`NewAdministrator`].
+    pub(crate) tenant: Option<TenantName>,
+    /// 0 means 90 days.
+    pub(crate) ttl_ms: u64,
+}
+
+/// A new API token.
+pub(crate) struct CreatedApiToken {
+    pub(crate) revision: Revision,
+    /// Returned once and never stored.
+    pub(crate) token: Zeroizing<String>,
+    pub(crate) not_after: Millis,
+}
+
+/// The credentials of a new administrator.
+pub(crate) struct IssuedAdministrator {
+    pub(crate) revision: Revision,
+    /// DER, leaf first.
+    pub(crate) certificates: Vec<Vec<u8>>,
+    /// PKCS#8 DER, if the key was generated here.
+    pub(crate) private_key: Option<Zeroizing<Vec<u8>>>,
+    pub(crate) cluster_authority: Vec<u8>,
+    /// The address of every replica.
+    pub(crate) replicas: Vec<String>,
+}
+
+impl AdminOperations {
+    pub(crate) async fn issue_administrator(
+        &self,
+        caller: &AuthenticatedCaller,
+        new: NewAdministrator,
+    ) -> Result<IssuedAdministrator, Error> {
+        let NewAdministrator { name, role, tenant, ttl_ms, csr } = new;
+        let permit =
+            self.access.permit_on(caller, AdminAction::IssueAdministrator, reach(tenant.as_ref()))?;
+        let ttl_ms = ttl(ttl_ms, YEAR_MS, TTL_MAX_MS)?;
+        let (public_key, generated) = match csr {
+            Some(csr) => (VerifiedCsr::parse(&csr)?.public_key, None),
+            None => {
+                let key = GeneratedKey::new()?;
+                (key.public(), Some(key))
+            }
+        };
+        let authority = self.cluster_authority(&self.read(permit).await?)?;
+        let certificates = authority.issue(ClusterCertificateRequest {
+            role: ClusterRole::Administrator(role),
+            name: name.as_str(),
+            public_key,
+            now: self.now(),
+            ttl_ms: Some(ttl_ms),
+        })?;
+        let not_after =
+            x509::parse(&certificates[0]).map_err(|error| Error::Signing(error.to_string()))?.not_after;
+        let fingerprint = Fingerprint::of(&certificates[0]);
+        let administrator = Administrator { name, role, fingerprint, not_after, tenant, shows: None };
+        let outcome = self.add_administrator(permit, administrator).await?;
+        Ok(IssuedAdministrator {
+            revision: outcome.revision,
+            certificates,
+            private_key: generated.map(|key| key.private()),
+            cluster_authority: authority.root().to_vec(),
+            replicas: self.state.group.status().members.into_iter().map(|member| member.address).collect(),
+        })
+    }
+
+    /// Creates an API token.
+    pub(crate) async fn create_api_token(
+        &self,
+        caller: &AuthenticatedCaller,
+        new: NewApiToken,
+    ) -> Result<CreatedApiToken, Error> {
+        let permit = self.access.permit_on(caller, AdminAction::CreateAccess, reach(new.tenant.as_ref()))?;
+        let NewApiToken { name, role, tenant, ttl_ms } = new;
+        let not_after = self.now().plus(ttl(ttl_ms, API_TOKEN_TTL_MS, YEAR_MS)?);
+        let token = Zeroizing::new(generate_api_token()?);
+        let fingerprint = api_token_fingerprint(&self.key_encryption_key, &token);
+        let administrator =
+            Administrator { name, role, fingerprint, not_after, tenant, shows: Some(Shown::Token) };
+        let revision = self.add_administrator(permit, administrator).await?.revision;
+        // The revision lets any replica tell whether its state is recent enough to contain the token.
+        let token = Zeroizing::new(format!("{}.{revision}", token.as_str()));
+        Ok(CreatedApiToken { revision, token, not_after })
+    }
+
+    /// Uses the command that every release supports, unless the name is taken in another tenant.
+    async fn add_administrator(
+        &self,
+        permit: AuthorizationProof<'_>,
+        administrator: Administrator,
+    ) -> Result<Outcome, Error> {
+        let same_name = query::administrators_named(&self.read(permit).await?, &administrator.name)?;
+        let operation = match same_name.iter().any(|other| other.tenant != administrator.tenant) {
+            true => Operation::AddAdministratorWithin { administrator },
+            false => Operation::AddAdministrator { administrator },
+        };
+        self.change_idempotently(permit, operation).await
+    }
+
+    pub(crate) async fn list_administrators(
+        &self,
+        caller: &AuthenticatedCaller,
+    ) -> Result<RevisionedList<Administrator>, Error> {
+        let permit = self.access.permit(caller, AdminAction::ListAdministrators)?;
+        let reader = self.read(permit).await?;
+        let mut items = query::administrators(&reader)?;
+        items.retain(|one| permit.tenant().is_none_or(|tenant| one.tenant.as_ref() == Some(tenant)));
+        Ok(RevisionedList { items, revision: Revision(reader.applied()) })
+    }
+
+    pub(crate) async fn remove_administrator(
+        &self,
+        caller: &AuthenticatedCaller,
+        name: AdministratorName,
+    ) -> Result<Revision, Error> {
+        let permit = self.access.permit(caller, AdminAction::RemoveAdministrator)?;
+        let reader = self.read(permit).await?;
+        let same_name = query::administrators_named(&reader, &name)?;
+        let is_shared = same_name.len() > 1 || self.state.is_in_use(Feature::TenantScope);
+        let Administrator { tenant, fingerprint, .. } =
+            resolve_administrator(same_name, permit.tenant(), &name)?;
+        let now = self.now();
+        let can_administer = |one: &Administrator| {
+            let is_able = one.role == Role::Administrator && one.tenant.is_none() && one.shows.is_none();
+            is_able && one.not_after > now && one.fingerprint != fingerprint
+        };
+        if !query::administrators(&reader)?.iter().any(can_administer) {
+            return Err(Error::Precondition(format!(
+                "administrator `{name}` is the last one with a valid certificate and the administrator role; \
+                 issue another first"
+            )));
+        }
+        drop(reader);
+        let operation = match is_shared {
+            true => Operation::RemoveAdministratorWithin { tenant, name },
+            false => Operation::RemoveAdministrator { name },
+        };
+        Ok(self.change(permit, operation).await?.revision)
+    }
+}
+
+/// Resolves a name to the administrator in `scope` if a scope is given. Without a scope, resolves it to the
+/// cluster-wide administrator of that name, or else to the only administrator of that name.
+fn resolve_administrator(
+    mut same_name: Vec<Administrator>,
+    scope: Option<&TenantName>,
+    name: &AdministratorName,
+) -> Result<Administrator, Error> {
+    match (same_name.iter().position(|one| one.tenant.as_ref() == scope), scope, same_name.len()) {
+        (Some(exact), ..) => Ok(same_name.swap_remove(exact)),
+        (None, None, 1) => Ok(same_name.swap_remove(0)),
+        (None, None, 2..) => {
+            Err(Error::invalid("name", name, "several tenants use this name; specify the tenant"))
+        }
+        _ => Err(Error::NotFound { what: "administrator", value: name.to_string() }),
+    }
+}
+
+fn generate_api_token() -> Result<String, Error> {
+    let mut bytes = [0; API_TOKEN_BYTES];
+    rand::fill(&mut bytes).map_err(|_| Error::Randomness)?;
+    Ok(format!("{API_TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))
+}
+
+/// Returns the scope of access needed to manage the administrators of a tenant, or of the cluster.
+fn reach(tenant: Option<&TenantName>) -> AccessTarget<'_> {
+    tenant.map_or(AccessTarget::Cluster, AccessTarget::Tenant)
+}

@@ -1,0 +1,224 @@
+//! The audit log.
+
+use revoq_api::{AdminAction, AuditVerification, AuthenticatedCaller};
+use revoq_credentials::audit::{AuditChainVerifier, GENESIS};
+use revoq_credentials::query::Page;
+use revoq_credentials::{AuditEntry, Revision, TenantName, audit, query};
+use revoq_replica::Error;
+use revoq_replica::blocking::run_blocking;
+use revoq_rows::{ReadError, Reader};
+
+use super::pages::{self, PageItem};
+use super::{AdminOperations, conflicts};
+use crate::access::AccessTarget;
+
+/// The number of entries per read in a filtered search.
+const SCAN_BATCH_SIZE: usize = 1_000;
+/// The maximum number of reads per search. The next call continues from there.
+const SCAN_BATCHES_MAX: usize = 50;
+
+/// The maximum number of entries returned for one command.
+const ENTRIES_PER_COMMAND_MAX: usize = 20;
+
+const VERIFY_PAGE_SIZE: usize = 1_000;
+
+/// Entries of the audit log.
+pub(crate) struct AuditLogPage {
+    pub(crate) entries: Vec<AuditEntry>,
+    pub(crate) revision: Revision,
+    /// The number of the last entry in the log.
+    pub(crate) last: u64,
+    /// The entry number at which the scan stopped. The next call continues from it.
+    pub(crate) until: u64,
+    /// The tenant by which the entries are filtered, if any.
+    pub(crate) tenant: Option<TenantName>,
+}
+
+impl AdminOperations {
+    /// Returns the entries whose actor, action or subject contains `text`, newest first. Unless `before` is
+    /// 0, only entries with a lower number are returned.
+    pub(crate) async fn latest_audit(
+        &self,
+        caller: &AuthenticatedCaller,
+        before: u64,
+        rows: usize,
+        text: &str,
+    ) -> Result<AuditLogPage, Error> {
+        let permit = self.access.permit(caller, AdminAction::ListAudit)?;
+        let reader = self.read(permit).await?;
+        let last = query::audit_head(&reader)?.map_or(0, |head| head.number);
+        let before = if before == 0 { last + 1 } else { before.min(last + 1) };
+        let has_text = |entry: &AuditEntry| {
+            [&entry.actor, &entry.action, &entry.subject].iter().any(|part| part.contains(text))
+        };
+        let filter = |entry| visible(entry, permit.tenant()).filter(has_text);
+        let (entries, until) = latest_entries(&reader, before, rows, filter)?;
+        let revision = Revision(reader.applied());
+        Ok(AuditLogPage { entries, revision, last, until, tenant: permit.tenant().cloned() })
+    }
+
+    /// Verifies the hash chain of at most `limit` of the newest entries.
+    pub(crate) async fn verify_audit(
+        &self,
+        caller: &AuthenticatedCaller,
+        limit: u64,
+    ) -> Result<AuditVerification, Error> {
+        let permit = self.access.permit(caller, AdminAction::ListAudit)?;
+        if permit.tenant().is_some() {
+            let text = "verification requires cluster-wide access, because the hash chain spans all tenants";
+            return Err(Error::Forbidden(text.to_owned()));
+        }
+        let reader = self.read(permit).await?;
+        run_blocking(move || {
+            let last = query::audit_head(&reader)?.map_or(0, |head| head.number);
+            let first = last.saturating_sub(limit);
+            let (mut verifier, mut after, mut hash) = (AuditChainVerifier::new(), first, GENESIS);
+            while let entries @ [_, ..] = &query::audit(&reader, after, VERIFY_PAGE_SIZE)?[..] {
+                for entry in entries {
+                    (after, hash) = (entry.number, entry.hash);
+                    if let Err(fault) = verifier.check(entry) {
+                        return Ok(AuditVerification::Broken(fault.to_string()));
+                    }
+                }
+            }
+            Ok(AuditVerification::Intact { entries: last - first, last: after, hash })
+        })
+        .await
+    }
+
+    /// Returns the entries of the command at `revision`.
+    pub(crate) async fn audit_at(
+        &self,
+        caller: &AuthenticatedCaller,
+        revision: Revision,
+    ) -> Result<Vec<AuditEntry>, Error> {
+        let permit = self.access.permit(caller, AdminAction::ListAudit)?;
+        let entries = entries_at(&self.read(permit).await?, revision)?;
+        Ok(entries.into_iter().filter_map(|entry| visible(entry, permit.tenant())).collect())
+    }
+
+    /// Lists the entries numbered above `after`, optionally for one tenant. If `rows` is 0, the default page
+    /// size applies.
+    pub(crate) async fn list_audit(
+        &self,
+        caller: &AuthenticatedCaller,
+        after: u64,
+        rows: u32,
+        tenant: Option<&TenantName>,
+    ) -> Result<AuditLogPage, Error> {
+        let reach = tenant.map_or(AccessTarget::Visible, AccessTarget::Tenant);
+        let permit = self.access.permit_on(caller, AdminAction::ListAudit, reach)?;
+        let reader = self.read(permit).await?;
+        let last = query::audit_head(&reader)?.map_or(0, |head| head.number);
+        let tenant = tenant.or(permit.tenant());
+        let (entries, until) = match tenant {
+            Some(tenant) => entries_of_tenant(&reader, after, pages::rows(rows), tenant)?,
+            None => {
+                // Entries are numbered: the next page begins after the last number.
+                let read = |rows| Ok(Page { items: query::audit(&reader, after, rows)?, next: None });
+                let entries = pages::read_page(rows, read)?.items;
+                let until = entries.last().map_or(last, |entry| entry.number);
+                (entries, until)
+            }
+        };
+        Ok(AuditLogPage {
+            entries,
+            revision: Revision(reader.applied()),
+            last,
+            until,
+            tenant: tenant.cloned(),
+        })
+    }
+}
+
+/// Returns the entry redacted for `scope`, or `None` if it does not concern that tenant.
+fn visible(mut entry: AuditEntry, scope: Option<&TenantName>) -> Option<AuditEntry> {
+    if scope.is_some() {
+        if audit::tenant(&entry).as_ref() != scope {
+            return None;
+        }
+        conflicts::redact_entry(&mut entry);
+    }
+    Some(entry)
+}
+
+/// Whether the command at `revision` concerned `tenant` and nothing else.
+pub(super) fn is_revision_of(
+    reader: &dyn Reader,
+    revision: Revision,
+    tenant: &TenantName,
+) -> Result<bool, ReadError> {
+    let entries = entries_at(reader, revision)?;
+    Ok(!entries.is_empty() && entries.iter().all(|entry| audit::tenant(entry).as_ref() == Some(tenant)))
+}
+
+/// Finds the first entries of the command at `revision` by binary search: revisions grow with entry numbers.
+fn entries_at(reader: &dyn Reader, revision: Revision) -> Result<Vec<AuditEntry>, ReadError> {
+    let (mut low, mut high) = (0, query::audit_head(reader)?.map_or(0, |head| head.number));
+    while low < high {
+        let middle = low.midpoint(high);
+        let entry = query::audit(reader, middle, 1)?.pop();
+        match entry.is_some_and(|entry| entry.revision < revision) {
+            true => low = middle + 1,
+            false => high = middle,
+        }
+    }
+    let mut entries = query::audit(reader, low, ENTRIES_PER_COMMAND_MAX)?;
+    entries.retain(|entry| entry.revision == revision);
+    Ok(entries)
+}
+
+/// Returns the newest entries below `before` that `filter` accepts, and the number at which the scan stopped.
+fn latest_entries(
+    reader: &dyn Reader,
+    mut before: u64,
+    rows: usize,
+    filter: impl Fn(AuditEntry) -> Option<AuditEntry>,
+) -> Result<(Vec<AuditEntry>, u64), ReadError> {
+    let mut found = Vec::new();
+    for _ in 0..SCAN_BATCHES_MAX {
+        let after = before.saturating_sub(SCAN_BATCH_SIZE as u64 + 1);
+        let page = usize::try_from(before.saturating_sub(after + 1)).unwrap_or(SCAN_BATCH_SIZE);
+        for entry in query::audit(reader, after, page)?.into_iter().rev() {
+            before = entry.number;
+            if let Some(entry) = filter(entry) {
+                found.push(entry);
+                if found.len() == rows {
+                    return Ok((found, before));
+                }
+            }
+        }
+        if after == 0 {
+            return Ok((found, 0));
+        }
+    }
+    Ok((found, before))
+}
+
+/// Returns the entries about a tenant, and the number at which the scan stopped.
+fn entries_of_tenant(
+    reader: &dyn Reader,
+    after: u64,
+    rows: usize,
+    tenant: &TenantName,
+) -> Result<(Vec<AuditEntry>, u64), ReadError> {
+    let (mut found, mut until, mut bytes) = (Vec::new(), after, 0);
+    for _ in 0..SCAN_BATCHES_MAX {
+        let entries = query::audit(reader, until, SCAN_BATCH_SIZE)?;
+        if entries.is_empty() {
+            break;
+        }
+        for entry in entries {
+            let number = entry.number;
+            if let Some(entry) = visible(entry, Some(tenant)) {
+                bytes += entry.bytes();
+                if found.len() == rows || bytes > pages::BYTES_MAX {
+                    return Ok((found, until));
+                }
+                found.push(entry);
+            }
+            until = number;
+        }
+    }
+    Ok((found, until))
+}

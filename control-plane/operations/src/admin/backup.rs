@@ -1,0 +1,199 @@
+//! Backups, and the audit log replay that opens a restored cluster.
+
+use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::audit::AuditChainVerifier;
+use revoq_credentials::query::AuditHead;
+use revoq_credentials::replay::action_for;
+use revoq_credentials::{AuditEntry, Certificate, Operation, Refusal, ReplayProgress, query};
+use revoq_proto::secret::Secret;
+use revoq_replica::Error;
+use revoq_replica::cluster::backup::{BackupContents, BackupStream, take};
+
+use super::{AdminOperations, RequestedSelector, precautions};
+use crate::access::AuthorizationProof;
+
+const NO_MESSAGE_LOG: &str = "this cluster has no message log, because its broker nodes keep sessions in memory \
+     (`sessions = node`): back it up without --messages";
+
+/// An entry of the lost cluster's audit log that needs an administrator's attention.
+pub(crate) struct UnfinishedReplayEntry {
+    pub(crate) number: u64,
+    pub(crate) action: String,
+    pub(crate) subject: String,
+    pub(crate) reason: String,
+}
+
+/// The options of a replay request.
+#[derive(Clone, Copy)]
+pub(crate) struct AuditReplayOptions {
+    /// Continue if entries are missing.
+    pub(crate) skips_missing: bool,
+    /// No more entries follow.
+    pub(crate) is_complete: bool,
+}
+
+/// The result of a replay request.
+pub(crate) struct ReplayResult {
+    /// The number of the last entry that has been replayed.
+    pub(crate) until: u64,
+    /// The items that this request left unfinished.
+    pub(crate) unfinished: Vec<UnfinishedReplayEntry>,
+    /// The totals of this and all earlier requests.
+    pub(crate) progress: ReplayProgress,
+}
+
+impl AdminOperations {
+    /// Streams an encrypted backup of the credential state, and optionally of the message log.
+    pub(crate) async fn take_backup(
+        &self,
+        caller: &AuthenticatedCaller,
+        secret: Option<&Secret>,
+        includes_messages: bool,
+    ) -> Result<BackupStream, Error> {
+        let permit = self.access.permit(caller, AdminAction::TakeBackup)?;
+        let secret = secret.ok_or_else(|| {
+            let text = "a backup is encrypted with a key derived from the replicas' `secret`, and this replica has none: \
+                        configure the same secret on all replicas";
+            Error::Precondition(text.to_owned())
+        })?;
+        let (messages, detail) = match includes_messages {
+            true => (Some(self.read_messages(permit, NO_MESSAGE_LOG).await?.messages), "with messages"),
+            false => (None, ""),
+        };
+        self.audit(permit, "cluster.backup", "cluster".to_owned(), detail.to_owned()).await?;
+        let contents = BackupContents { credentials: self.read(permit).await?, messages };
+        Ok(take(contents, self.key_encryption_key.clone(), secret.clone(), self.now()))
+    }
+
+    /// Replays entries of a lost cluster's audit log.
+    pub(crate) async fn replay(
+        &self,
+        caller: &AuthenticatedCaller,
+        mut entries: Vec<AuditEntry>,
+        options: AuditReplayOptions,
+    ) -> Result<ReplayResult, Error> {
+        let permit = self.access.permit(caller, AdminAction::Replay)?;
+        let restored = query::restored(&self.read(permit).await?)?;
+        let restored = restored.ok_or_else(|| {
+            let text = "there is nothing to replay: the cluster was not restored, or its replay has finished";
+            Error::Precondition(text.to_owned())
+        })?;
+        self.cluster.migrate().await?;
+        let note = |until, is_complete, progress| {
+            self.change(permit, Operation::NoteReplay { until, is_complete, progress: Some(progress) })
+        };
+        let (mut until, mut progress) = (restored.replayed, restored.progress.unwrap_or_default());
+        entries.retain(|entry| entry.number > until.number);
+        if let Some(last) = entries.last() {
+            // Recorded first, so that any kind of failure leaves a trace.
+            progress.submitted = progress.submitted.max(last.number);
+            note(until, false, progress).await?;
+        }
+        let mut verifier = AuditChainVerifier::after(until.number, until.hash);
+        let mut unfinished = Vec::new();
+        for entry in entries {
+            if options.skips_missing && entry.number > until.number + 1 {
+                verifier = AuditChainVerifier::new();
+                unfinished.push(UnfinishedReplayEntry::missing(until.number + 1, entry.number - 1));
+            }
+            verifier.check(&entry).map_err(|fault| {
+                Error::Precondition(format!(
+                    "the audit log does not continue after entry {}: {fault}. Replay the entries that follow \
+                     it, restore a later backup, or accept missing entries with --skip-missing. If you \
+                     finish now, no later revocation is in force",
+                    until.number
+                ))
+            })?;
+            until = AuditHead { number: entry.number, hash: entry.hash };
+            unfinished.extend(Box::pin(self.redo(permit, entry)).await?);
+        }
+        progress.unfinished += unfinished.len() as u64;
+        if until != restored.replayed || options.is_complete {
+            note(until, options.is_complete, progress).await?;
+        }
+        Ok(ReplayResult { until: until.number, unfinished, progress })
+    }
+
+    async fn redo(
+        &self,
+        permit: AuthorizationProof<'_>,
+        entry: AuditEntry,
+    ) -> Result<Vec<UnfinishedReplayEntry>, Error> {
+        let redo = action_for(&entry).map_err(|damaged| Error::Precondition(damaged.to_string()))?;
+        let unfinished = |subject, reason| UnfinishedReplayEntry {
+            number: entry.number,
+            action: entry.action.clone(),
+            subject,
+            reason,
+        };
+        let (mut left, mut done) = (Vec::new(), Ok(()));
+        if let Some(operation) = redo.operation {
+            for Certificate { id, tenant, device, .. } in
+                self.suspend_possibly_affected(permit, &operation).await?
+            {
+                left.push(unfinished(
+                    format!("certificate {id} of device {tenant}/{device}"),
+                    precautions::REMEDY.to_owned(),
+                ));
+            }
+            done = self.replay_operation(permit, operation).await;
+        }
+        let reason = match done {
+            Ok(()) if redo.is_lost => "the audit log lacks its data: repeat it manually".to_owned(),
+            Ok(()) => return Ok(left),
+            Err(Error::Refused(Refusal::NotFound { what, .. })) if what == "authority" => {
+                "the authority is not in the backup: if you add it again, repeat this change".to_owned()
+            }
+            Err(error) if needs_no_replay(&error) => return Ok(left),
+            Err(error @ (Error::Refused(_) | Error::Precondition(_) | Error::Invalid { .. })) => {
+                error.to_string()
+            }
+            Err(error) => return Err(error),
+        };
+        left.push(unfinished(entry.subject.clone(), reason));
+        Ok(left)
+    }
+
+    async fn replay_operation(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: Operation,
+    ) -> Result<(), Error> {
+        match operation {
+            Operation::Transition { selector, transition, comment } => {
+                let requested =
+                    RequestedSelector { selector, in_hexadecimal: None, issuer_certificate: None };
+                match Box::pin(self.transition(permit.caller(), requested, transition, comment, false)).await
+                {
+                    Err(Error::NothingToDelete { cause, .. }) => Err(*cause),
+                    done => done.map(drop),
+                }
+            }
+            operation => match self.change(permit, operation).await?.certificate {
+                Some(id) => self.link_certificate(permit, id).await,
+                None => Ok(()),
+            },
+        }
+    }
+}
+
+/// Whether the change is already in effect, or concerns something that does not exist and so grants no
+/// access.
+fn needs_no_replay(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::NotFound { .. }
+            | Error::Refused(Refusal::Illegal { .. } | Refusal::Exists { .. } | Refusal::NotFound { .. })
+    )
+}
+
+impl UnfinishedReplayEntry {
+    fn missing(first: u64, last: u64) -> UnfinishedReplayEntry {
+        UnfinishedReplayEntry {
+            number: first,
+            action: "missing".to_owned(),
+            subject: format!("entries {first} to {last}"),
+            reason: "their changes are unknown: look for an export that contains them".to_owned(),
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Explains why a credential is accepted or rejected, using the same code as broker nodes.
+
+use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::query::AdmissionEvaluator;
+use revoq_credentials::x509::SUPPORTED_KEYS;
+use revoq_credentials::{
+    AdmissionVerdict, Certificate, DeviceCredential, DeviceName, Millis, PathDenial, Principal,
+    RejectionCause, Revision, Selector, State, Status, TenantName, View, query,
+};
+use revoq_replica::Error;
+use revoq_rows::{ReadError, Reader};
+
+use super::certificates::single_certificate;
+use super::{AdminOperations, RequestedSelector};
+use crate::access::AccessTarget;
+
+/// Why a certificate would be accepted or rejected.
+pub(crate) struct CertificateExplanation {
+    /// In evaluation order, up to the first check that fails.
+    pub(crate) checks: Vec<AdmissionCheck>,
+    pub(crate) revision: Revision,
+}
+
+/// One input of the verdict.
+pub(crate) struct AdmissionCheck {
+    pub(crate) subject: String,
+    pub(crate) finding: String,
+    pub(crate) passed: bool,
+}
+
+impl AdminOperations {
+    pub(crate) async fn explain_certificate(
+        &self,
+        caller: &AuthenticatedCaller,
+        requested: RequestedSelector,
+    ) -> Result<CertificateExplanation, Error> {
+        let permit = self.access.permit(caller, AdminAction::ExplainCertificate)?;
+        let selector = self.resolve_selector(permit, requested).await?.selector;
+        let reader = self.read(permit).await?;
+        let certificate = single_certificate(&reader, &selector)?;
+        let checks = checks(&reader, &certificate, self.now())?;
+        Ok(CertificateExplanation { checks, revision: Revision(reader.applied()) })
+    }
+
+    /// Returns the verdict on each credential of a device, as if it were the only one presented.
+    pub(crate) async fn device_verdicts(
+        &self,
+        caller: &AuthenticatedCaller,
+        tenant: TenantName,
+        name: DeviceName,
+    ) -> Result<Vec<(DeviceCredential, AdmissionVerdict)>, Error> {
+        let reader = self
+            .read(self.access.permit_on(caller, AdminAction::ShowDevice, AccessTarget::Tenant(&tenant))?)
+            .await?;
+        let query::SelectorMatches::Credentials { credentials, .. } =
+            query::select(&reader, &Selector::Device { tenant, name })?
+        else {
+            return Ok(Vec::new());
+        };
+        let (mut admissions, now) = (AdmissionEvaluator::new(&reader)?, self.now());
+        let with_verdict = |credential| {
+            let principal = admissions.principal(&credential)?;
+            Ok((credential, admissions.view().verdict(&principal, now)))
+        };
+        credentials.into_iter().map(with_verdict).collect()
+    }
+}
+
+fn checks(
+    reader: &dyn Reader,
+    certificate: &Certificate,
+    now: Millis,
+) -> Result<Vec<AdmissionCheck>, ReadError> {
+    let mut admissions = AdmissionEvaluator::new(reader)?;
+    let principal = admissions.principal(&DeviceCredential::Certificate(Box::new(certificate.clone())))?;
+    let (view, standing) = (admissions.view(), query::certificate_statuses(reader, certificate)?);
+    let cause = match view.verdict(&principal, now) {
+        AdmissionVerdict::Allow => None,
+        AdmissionVerdict::Deny(cause) => Some(cause),
+    };
+    let Certificate { id, tenant, device, not_before, not_after, .. } = certificate;
+    let mut all = vec![state(format!("tenant {tenant}"), standing.tenant)];
+    all.extend(path(reader, view, &principal)?);
+    all.push(state(format!("device {tenant}/{device}"), standing.device));
+    all.push(state(format!("certificate {id}"), Some(standing.certificate)));
+    let end = view.certificate_end(&principal).unwrap_or(*not_after);
+    let check =
+        |subject: &str, finding, passed| AdmissionCheck { subject: subject.to_owned(), finding, passed };
+    let valid = || check("validity", format!("valid until {end}"), true);
+    match cause {
+        None => {
+            all.iter_mut().for_each(|check| check.passed = true);
+            all.push(valid());
+        }
+        Some(RejectionCause::NotYetValid) => {
+            all.push(check("validity", format!("not valid before {not_before}"), false));
+        }
+        Some(RejectionCause::Expired) => all.push(check("validity", format!("expired at {end}"), false)),
+        Some(RejectionCause::UnusableKey(key)) => {
+            all.extend([valid(), check("key", format!("{key}: {SUPPORTED_KEYS}"), false)]);
+        }
+        // Shown only if no state above accounts for it.
+        Some(cause) => all.push(check("verdict", cause.to_string(), false)),
+    }
+    let decided = all.iter().position(|check| !check.passed).map_or(all.len(), |failed| failed + 1);
+    all.truncate(decided);
+    Ok(all)
+}
+
+/// Returns the checks of the authorities above a certificate, nearest first, up to the first denial.
+fn path(reader: &dyn Reader, view: &View, principal: &Principal) -> Result<Vec<AdmissionCheck>, ReadError> {
+    let authority = |name| {
+        let status = query::authority(reader, &principal.tenant, &name)?.map(|authority| authority.status);
+        Ok(state(format!("authority {}/{name}", principal.tenant), status))
+    };
+    let allowed = view.authority_path(principal).into_iter().take_while(|(_, state)| !state.is_denied());
+    let mut checks = allowed.map(|(name, _)| authority(name)).collect::<Result<Vec<_>, ReadError>>()?;
+    match view.path_denial(principal) {
+        Some(PathDenial::Authority { name, .. }) => checks.push(authority(name)?),
+        Some(PathDenial::Serial(revoked) | PathDenial::IssuerSerial(revoked)) => {
+            let finding = format!("{}: {}", State::Revoked, revoked.reason);
+            checks.push(AdmissionCheck { subject: revoked.to_string(), finding, passed: false });
+        }
+        Some(PathDenial::Undecided) | None => {}
+    }
+    Ok(checks)
+}
+
+fn state(subject: String, status: Option<Status>) -> AdmissionCheck {
+    let state = status.map_or(State::Deleted, |status| status.state);
+    let reason = status.and_then(|status| status.reason);
+    let finding = reason.map_or_else(|| state.to_string(), |reason| format!("{state}: {reason}"));
+    AdmissionCheck { subject, finding, passed: !state.is_denied() }
+}

@@ -1,0 +1,270 @@
+//! Administrative operations on domain types.
+//!
+//! Operations enforce permissions and limits and write the audit log, so
+//! transports make no decisions. Reads are linearizable unless documented otherwise, and lists include the
+//! revision at which they were read.
+
+mod administrators;
+mod audit;
+mod authorities;
+mod backup;
+mod certificates;
+mod client_request;
+mod clock;
+mod cluster;
+mod conflicts;
+mod devices;
+mod discarded_sessions;
+mod effective_state;
+mod explain;
+mod first_use;
+mod idempotency;
+mod links;
+mod messages;
+mod nodes;
+mod overlaps;
+pub(crate) mod pages;
+mod passwords;
+mod persistent_sessions;
+mod policies;
+mod policy_evaluation;
+mod precautions;
+mod queues;
+mod repeats;
+mod resize;
+mod restore;
+mod retained;
+mod serials;
+mod sessions;
+mod settings;
+mod sign_ins;
+mod tenants;
+mod tokens;
+mod topic_maps;
+mod transitions;
+mod warnings;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use revoq_consensus::StateReader;
+use revoq_credentials::settings::format_duration;
+use revoq_credentials::{
+    AppliedCommand, Command, IdempotentRequest, Millis, Operation, Outcome, Refusal, Revision, TenantName,
+};
+use revoq_pki::KeyEncryptionKey;
+use revoq_pki::signer::{ClusterAuthority, SealedKeySigner};
+use revoq_replica::Error;
+use revoq_replica::brokers::BrokerNodes;
+use revoq_replica::cluster::Cluster;
+use revoq_replica::fence::Fencing;
+use revoq_replica::message_log::MessageLogHost;
+use revoq_replica::plane::ControlPlane;
+use revoq_replica::state::CredentialState;
+use revoq_rows::Reader;
+use tokio_util::sync::CancellationToken;
+
+use crate::access::{AccessControl, AuthorizationProof, check_tenant_active};
+pub(crate) use administrators::{NewAdministrator, NewApiToken};
+pub(crate) use audit::AuditLogPage;
+pub(crate) use authorities::{AddedAuthority, NewAuthority};
+pub(crate) use backup::{AuditReplayOptions, UnfinishedReplayEntry};
+pub(crate) use certificates::{DeviceCertificateRequest, IssuedCertificate};
+pub(crate) use client_request::PolicyTestRequest;
+pub(crate) use effective_state::WithInheritedDenial;
+pub(crate) use first_use::RejectedFirstUseCertificate;
+pub(crate) use nodes::{NodeRebalancePlan, RebalancePlan};
+pub(crate) use pages::{PageRequest, ResultPage};
+pub(crate) use passwords::new_verifier;
+pub(crate) use persistent_sessions::{
+    PersistentSessionDetails, PersistentSessionQuery, PersistentSessionRef, SessionSearchCursor,
+};
+pub(crate) use policies::{PolicyChangeResult, PolicySummary};
+pub(crate) use policy_evaluation::{ClientIdentity, ResolvedPolicyStatement};
+pub(crate) use retained::{RetainedMessage, RetainedPageRequest};
+pub(crate) use serials::RequestedSelector;
+pub(crate) use sessions::SessionSelection;
+pub(crate) use tokens::fingerprint as token_fingerprint;
+pub(crate) use topic_maps::TopicMapChangeResult;
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+const YEAR_MS: u64 = 365 * DAY_MS;
+/// The maximum lifetime that can be requested.
+const TTL_MAX_MS: u64 = 100 * YEAR_MS;
+
+/// The entry point for all operations. Clones share their state.
+#[derive(Clone)]
+pub struct AdminOperations {
+    pub(crate) state: Arc<CredentialState>,
+    pub(crate) fencing: Arc<Fencing>,
+    pub(crate) cluster: Arc<Cluster>,
+    brokers: Arc<BrokerNodes>,
+    messages: Arc<MessageLogHost>,
+    /// Cancelling this restarts the replica for a forced recovery.
+    ended: CancellationToken,
+    pub(crate) access: Arc<AccessControl>,
+    signer: SealedKeySigner,
+    pub(crate) key_encryption_key: Arc<KeyEncryptionKey>,
+    /// Identifies the current request, if it has an idempotency key.
+    once: Option<IdempotentRequest>,
+}
+
+/// A complete list, and the revision at which it was read.
+pub(crate) struct RevisionedList<T> {
+    pub(crate) items: Vec<T>,
+    pub(crate) revision: Revision,
+}
+
+impl AdminOperations {
+    pub fn new(
+        plane: &ControlPlane,
+        access: Arc<AccessControl>,
+        key_encryption_key: Arc<KeyEncryptionKey>,
+    ) -> AdminOperations {
+        let signer = SealedKeySigner::new(key_encryption_key.clone());
+        AdminOperations {
+            state: plane.state.clone(),
+            fencing: plane.fencing.clone(),
+            cluster: plane.cluster.clone(),
+            brokers: plane.brokers.clone(),
+            messages: plane.messages.clone(),
+            ended: plane.ended.clone(),
+            access,
+            signer,
+            key_encryption_key,
+            once: None,
+        }
+    }
+
+    pub(crate) fn now(&self) -> Millis {
+        self.state.clock.now()
+    }
+
+    /// Proposes a change on behalf of the caller. The main change of an idempotent request uses
+    /// [`change_idempotently`](AdminOperations::change_idempotently) instead.
+    pub(crate) async fn change(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: Operation,
+    ) -> Result<Outcome, Error> {
+        Box::pin(self.propose(permit, operation, None)).await.map(|(_, outcome)| outcome)
+    }
+
+    /// Proposes a command, and returns the revision at which it was applied with its outcome. Callers box the
+    /// future, which would otherwise nest too deeply for the compiler.
+    async fn propose(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: Operation,
+        once: Option<IdempotentRequest>,
+    ) -> Result<(Revision, Outcome), Error> {
+        if permit.caller().bound_to().is_some() {
+            // The caller was authenticated against this replica's state, which may not have its tenant's
+            // suspension yet.
+            self.read(permit).await?;
+        }
+        let (revision, done) =
+            self.cluster.propose_once(&permit.caller().to_string(), operation, once).await?;
+        if let Err(Refusal::Limit { name, .. }) = &done {
+            self.state.counts.state_limit(name);
+        }
+        match (done, permit.tenant()) {
+            (Err(refusal @ Refusal::Exists { .. }), Some(scope)) => {
+                Err(conflicts::redact_refusal(&self.read(permit).await?, scope, refusal)?.into())
+            }
+            (done, _) => Ok((revision, done?)),
+        }
+    }
+
+    /// Audits an action that does not change the credential state, and so has no command of its own. Call
+    /// this first, so that an action that cannot be audited is not performed.
+    async fn audit(
+        &self,
+        permit: AuthorizationProof<'_>,
+        action: &str,
+        subject: String,
+        detail: String,
+    ) -> Result<(), Error> {
+        let (action, code) = (action.to_owned(), "ok".to_owned());
+        self.change(permit, Operation::RecordRefusal { action, subject, code, detail }).await.map(|_| ())
+    }
+
+    /// Performs a dry run of a change: runs the same code, but discards the writes.
+    pub(crate) fn dry_run_operation(
+        &self,
+        reader: &StateReader,
+        permit: AuthorizationProof<'_>,
+        operation: Operation,
+    ) -> Result<AppliedCommand, Error> {
+        let command = Command::new(permit.caller().to_string(), self.state.clock.stamp(), operation);
+        Ok(revoq_credentials::apply(reader, Revision(reader.applied() + 1), &command)?)
+    }
+
+    /// Performs a linearizable read for an authorized caller.
+    pub(crate) async fn read(&self, permit: AuthorizationProof<'_>) -> Result<StateReader, Error> {
+        let reader = self.state.read().await?;
+        check_tenant_active(&reader, permit.caller())?;
+        Ok(reader)
+    }
+
+    /// Loads the cluster authority from its replicated row.
+    pub(crate) fn cluster_authority(&self, reader: &StateReader) -> Result<ClusterAuthority, Error> {
+        let cluster = revoq_credentials::query::cluster(reader)?.ok_or_else(|| {
+            Error::Unavailable("this replica has not caught up with the cluster yet".to_owned())
+        })?;
+        Ok(ClusterAuthority::open(self.signer.clone(), &cluster)?)
+    }
+}
+
+/// Validates a lifetime in milliseconds. 0 selects `default`.
+fn ttl(ms: u64, default: u64, most: u64) -> Result<u64, Error> {
+    match ms {
+        0 => Ok(default),
+        1_000.. if ms <= most => Ok(ms),
+        _ => {
+            let [requested, most] = [ms, most].map(|ms| format_duration(Duration::from_millis(ms)));
+            Err(Error::invalid("ttl", requested, format!("use 1s to {most}, or omit it")))
+        }
+    }
+}
+
+/// Checks that a subject common name is within the X.520 length limit and has no control characters.
+fn common_name(text: &str) -> Result<&str, Error> {
+    let length = text.chars().count();
+    if length > revoq_pki::signer::SUBJECT_CHARACTERS_MAX || text.chars().any(char::is_control) {
+        return Err(Error::invalid(
+            "common_name",
+            text,
+            "use at most 64 characters and no control characters",
+        ));
+    }
+    Ok(text)
+}
+
+/// Fails if the tenant does not exist, because an empty list would be misleading.
+fn ensure_tenant_exists(reader: &dyn Reader, tenant: &TenantName) -> Result<(), Error> {
+    match revoq_credentials::query::tenant(reader, tenant)? {
+        Some(_) => Ok(()),
+        None => Err(Error::NotFound { what: "tenant", value: tenant.to_string() }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lifetimes_and_common_names_are_bounded() {
+        assert_eq!(ttl(0, 7, 9_000).ok(), Some(7));
+        assert_eq!(ttl(9_000, 7, 9_000).ok(), Some(9_000));
+        for (wrong, shown) in
+            [(1, "1ms"), (999, "999ms"), (60_000, "1m"), (u64::MAX, "18446744073709551615ms")]
+        {
+            let error = ttl(wrong, 7, 9_000).expect_err("out of bounds").to_string();
+            assert_eq!(error, format!("ttl `{shown}` is not valid: use 1s to 9s, or omit it"));
+        }
+        common_name(&"x".repeat(64)).expect("fits");
+        common_name(&"x".repeat(65)).expect_err("too long");
+        common_name("a\nb").expect_err("a control character");
+    }
+}

@@ -1,0 +1,158 @@
+//! Replicated settings.
+
+use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::settings::{SettingError, definitions, quota, to_replicated_form};
+use revoq_credentials::{
+    AnonymousClientPolicy, AppliedCommand, Change, ClientCertificateMode, Operation, Refusal, Revision,
+    Settings, query,
+};
+use revoq_replica::Error;
+use revoq_replica::brokers::sessions::{BrokerResponses, LiveSession, SessionFilter};
+
+use super::{AdminOperations, RevisionedList, sessions, warnings};
+use crate::access::AccessTarget;
+
+/// Returns a filter for the sessions that the `current` settings accept and the `proposed` settings reject.
+fn newly_rejected_sessions(current: &Settings, proposed: &Settings) -> Option<SessionFilter> {
+    let needs_certificate =
+        |settings: &Settings| settings.client_certificate == ClientCertificateMode::Required;
+    let needs_credential = |settings: &Settings| {
+        needs_certificate(settings) || settings.anonymous == AnonymousClientPolicy::Refuse
+    };
+    match () {
+        () if needs_certificate(proposed) && !needs_certificate(current) => {
+            Some(SessionFilter::WithoutCertificate)
+        }
+        () if needs_credential(proposed) && !needs_credential(current) => {
+            Some(SessionFilter::WithoutCredential)
+        }
+        () => None,
+    }
+}
+
+/// Rewrites the error for an invalid setting to list all valid keys or values. The refusal from `apply` lists
+/// only those that every release supports.
+fn with_all_valid_values(error: Error, key: &str, value: Option<&str>) -> Error {
+    match (error, Settings::default().set(key, value)) {
+        (Error::Refused(Refusal::Invalid { .. }), Err(mut invalid)) if quota::definition(key).is_none() => {
+            if Settings::default().show(key).is_none() {
+                let keys: Vec<_> = quota::DEFINITIONS.iter().map(|definition| definition.key).collect();
+                invalid =
+                    SettingError { remedy: format!("{}, {}", invalid.remedy, keys.join(", ")), ..invalid };
+            }
+            Refusal::from(invalid).into()
+        }
+        (error, _) => error,
+    }
+}
+
+/// Returns the required scope of access and the operation for a change. A call that is limited to a tenant
+/// changes that tenant's quota.
+fn change_of<'a>(
+    caller: &'a AuthenticatedCaller,
+    key: &str,
+    value: Option<String>,
+    before: Option<String>,
+) -> (AccessTarget<'a>, Operation) {
+    let is_per_tenant = quota::definition(key).is_some_and(quota::QuotaDefinition::is_per_tenant);
+    let Some(tenant) = caller.scope().filter(|_| is_per_tenant) else {
+        return (AccessTarget::Cluster, Operation::set_setting(key.to_owned(), value, before));
+    };
+    // A tenant chooses its overflow policy, but not its limits.
+    let reach = if key == quota::OVERFLOW {
+        AccessTarget::Tenant(tenant)
+    } else {
+        AccessTarget::TenantItself(tenant)
+    };
+    (reach, Operation::SetQuota { tenant: Some(tenant.clone()), key: key.to_owned(), value, before })
+}
+
+/// A setting with the value in force.
+pub(crate) struct EffectiveSetting {
+    pub(crate) key: &'static str,
+    pub(crate) value: String,
+    pub(crate) default: &'static str,
+    pub(crate) description: &'static str,
+}
+
+impl AdminOperations {
+    /// Returns every setting, sorted by key. A call that is limited to a tenant gets that tenant's quotas.
+    pub(crate) async fn list_settings(
+        &self,
+        caller: &AuthenticatedCaller,
+    ) -> Result<RevisionedList<EffectiveSetting>, Error> {
+        let permit = self.access.permit(caller, AdminAction::ListSettings)?;
+        let (reader, mut items) = (self.read(permit).await?, Vec::new());
+        for definition in definitions() {
+            let (key, default, description) = (definition.key, definition.default, definition.description);
+            items.push(EffectiveSetting {
+                key,
+                value: query::setting(&reader, key)?.unwrap_or_default(),
+                default,
+                description,
+            });
+        }
+        let quotas =
+            query::quota_settings(&reader, permit.tenant())?.or(query::quota_settings(&reader, None)?);
+        for definition in &quota::DEFINITIONS {
+            let (key, default, description) = (definition.key, definition.default, definition.description);
+            items.push(EffectiveSetting { key, value: quotas.show(definition), default, description });
+        }
+        items.sort_by_key(|setting| setting.key);
+        Ok(RevisionedList { items, revision: Revision(reader.applied()) })
+    }
+
+    /// Returns up to `limit` sessions that a new setting value would cut, and their total count. Changes
+    /// nothing.
+    pub(crate) async fn dry_run_setting(
+        &self,
+        caller: &AuthenticatedCaller,
+        key: &str,
+        value: Option<String>,
+        limit: u32,
+    ) -> Result<(BrokerResponses<LiveSession>, u64), Error> {
+        let value = value.map(|value| to_replicated_form(key, value));
+        let (reach, operation) = change_of(caller, key, value.clone(), None);
+        let permit = self.access.permit_on(caller, AdminAction::RehearseSetting, reach)?;
+        let limit = sessions::limit(limit);
+        let reader = self.read(permit).await?;
+        let current = query::settings(&reader)?;
+        let event = match self.dry_run_operation(&reader, permit, operation)? {
+            AppliedCommand { result: Err(refusal), .. } => {
+                return Err(with_all_valid_values(refusal.into(), key, value.as_deref()));
+            }
+            AppliedCommand { event, .. } => event,
+        };
+        drop(reader);
+        let mut proposed = current.clone();
+        for change in event.iter().flat_map(|event| &event.changes) {
+            if let Change::Setting { key, value } = change {
+                proposed.set(key, Some(value)).map_err(|error| Error::corrupt("a setting", error))?;
+            }
+        }
+        match newly_rejected_sessions(&current, &proposed) {
+            Some(filter) => Ok(self.brokers.list_sessions(filter, limit).await),
+            None => Ok((BrokerResponses { items: Vec::new(), missing: Vec::new() }, 0)),
+        }
+    }
+
+    /// Changes a setting, or resets it to its default if `value` is `None`.
+    ///
+    /// Fails if `before` is given and differs from the current value. Returns the revision, and warnings
+    /// about the resulting settings.
+    pub(crate) async fn set_setting(
+        &self,
+        caller: &AuthenticatedCaller,
+        key: String,
+        value: Option<String>,
+        before: Option<String>,
+    ) -> Result<(Revision, Vec<String>), Error> {
+        let value = value.map(|value| to_replicated_form(&key, value));
+        let (reach, operation) = change_of(caller, &key, value.clone(), before);
+        let permit = self.access.permit_on(caller, AdminAction::SetSetting, reach)?;
+        let changed = self.change(permit, operation).await;
+        let revision =
+            changed.map_err(|error| with_all_valid_values(error, &key, value.as_deref()))?.revision;
+        Ok((revision, warnings::of_settings(&query::settings(&self.read(permit).await?)?)))
+    }
+}

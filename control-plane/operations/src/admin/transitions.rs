@@ -1,0 +1,397 @@
+//! State transitions, the fence, and the event stream.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::limits::COMMENT_BYTES_MAX;
+use revoq_credentials::plan::MissingAuthorityLink;
+use revoq_credentials::{
+    Authority, Change, Event, Feature, NodeId, Operation, Outcome, Refusal, Revision, Selector, Serial,
+    State, Transition, query,
+};
+use revoq_pki::fresh_ticket_keys;
+use revoq_replica::Error;
+use revoq_replica::blocking::run_blocking;
+use revoq_replica::brokers::sessions::{BrokerResponses, SessionCount, SessionFilter};
+use revoq_replica::cluster::maintenance::AuthorityLinkingResult;
+use revoq_replica::fence::progress::FenceUpdate;
+use tokio_stream::Stream;
+use tonic::Status;
+use tracing::warn;
+
+use super::{AdminOperations, RequestedSelector, audit, overlaps, warnings};
+use crate::access::AuthorizationProof;
+
+/// The states in which a broker node serves no clients, so that its sessions need not be counted.
+const NOT_SERVING_STATUSES: [&str; 2] = ["fenced", "gone"];
+
+/// The result of a transition.
+#[derive(Default)]
+pub(crate) struct TransitionOutcome {
+    /// 0 for a dry run.
+    pub(crate) revision: Revision,
+    /// The number of credentials whose state changed. For a tenant or an authority, those below it.
+    pub(crate) credentials: u64,
+    /// The number of credentials already in the requested state or beyond it.
+    pub(crate) unchanged: u64,
+    /// For a dry run, the live sessions that would be cut and the persistent sessions that would be
+    /// discarded.
+    pub(crate) sessions: Vec<SessionCount>,
+    /// The interpretation of an ambiguous serial number that matched.
+    pub(crate) serial: Option<Serial>,
+    /// Consequences that the caller may not expect. Every front end shows them, also for a dry run.
+    pub(crate) warnings: Vec<String>,
+    /// Set if the single selected resource was already in the requested state. The fence of `revision` covers
+    /// the earlier change.
+    pub(crate) repeat: Option<Refusal>,
+}
+
+/// An external authority that changes its state.
+struct ExternalAuthorityChange {
+    authority: Authority,
+    /// See [`AdminOperations::needed_links`].
+    links: Vec<MissingAuthorityLink>,
+}
+
+impl AdminOperations {
+    /// Changes the state of whatever a selector names; `comment` is for the audit log. With `dry_run` nothing
+    /// changes.
+    pub(crate) async fn transition(
+        &self,
+        caller: &AuthenticatedCaller,
+        requested: RequestedSelector,
+        transition: Transition,
+        comment: String,
+        dry_run: bool,
+    ) -> Result<TransitionOutcome, Error> {
+        let permit = self.access.permit_transition(caller, &requested.selector)?;
+        check_comment(&comment)?;
+        let (serial, done) = match self.operation(permit, requested, transition, comment, dry_run).await {
+            Ok((serial, operation)) => {
+                (serial, Box::pin(self.change_state(permit, operation, dry_run)).await)
+            }
+            Err(error) => (None, Err(error)),
+        };
+        let mut done = self.or_nothing_to_delete(permit, transition, dry_run, done).await?;
+        done.warnings.extend(warnings::of_transition(transition));
+        Ok(TransitionOutcome { serial, ..done })
+    }
+
+    /// Builds the operation for a request. Also returns the interpretation of an ambiguous serial number.
+    async fn operation(
+        &self,
+        permit: AuthorizationProof<'_>,
+        requested: RequestedSelector,
+        transition: Transition,
+        comment: String,
+        dry_run: bool,
+    ) -> Result<(Option<Serial>, Operation), Error> {
+        if let Transition::Revoke(reason) = transition
+            && let Some(serial) = self.unregistered_serial_revocation(permit, &requested, reason).await?
+        {
+            self.cluster.require_feature(Feature::DurableRevocation).await?;
+            return Ok((None, Operation::RevokeSerial { serial, comment }));
+        }
+        let resolved = match dry_run {
+            true => self.resolve_selector(permit, requested).await?,
+            false => self.resolve_selector_for_change(permit, &transition.to_string(), requested).await?,
+        };
+        Ok((resolved.serial, Operation::Transition { selector: resolved.selector, transition, comment }))
+    }
+
+    /// Streams updates until each node has confirmed a revision or is fenced. A scoped call can wait for any
+    /// revision, but sees session counts only for changes to its own tenant.
+    pub(crate) async fn fence(
+        &self,
+        caller: &AuthenticatedCaller,
+        revision: Revision,
+    ) -> Result<impl Stream<Item = Result<FenceUpdate, Status>> + use<>, Status> {
+        let permit = self.access.permit(caller, AdminAction::Fence)?;
+        let updates = self.fencing.fence(revision).await?;
+        let shows_counts = match permit.tenant() {
+            Some(scope) => {
+                audit::is_revision_of(&self.read(permit).await?, revision, scope).map_err(Error::from)?
+            }
+            None => true,
+        };
+        Ok(updates
+            .map(move |update| if shows_counts { update } else { update.map(FenceUpdate::without_counts) }))
+    }
+
+    /// Streams the events after revision `after`, by default the current one, and returns that revision. The
+    /// stream ends when the caller's certificate expires or is removed.
+    pub(crate) fn watch_events(
+        &self,
+        caller: &AuthenticatedCaller,
+        after: Option<Revision>,
+    ) -> Result<(Revision, impl Stream<Item = Result<Arc<Event>, Status>> + use<>), Error> {
+        self.access.permit(caller, AdminAction::WatchEvents)?;
+        let after = match after {
+            Some(revision) => revision.0,
+            None => self.state.stale_read()?.applied(),
+        };
+        let (access, caller) = (Arc::clone(&self.access), caller.clone());
+        let events = self.fencing.events(after).map(move |event| {
+            access.recheck(&caller)?;
+            event
+        });
+        Ok((Revision(after), events))
+    }
+
+    async fn change_state(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: Operation,
+        dry_run: bool,
+    ) -> Result<TransitionOutcome, Error> {
+        let external = self.prepare(permit, &operation, dry_run).await?;
+        let is_denial =
+            !matches!(operation, Operation::Transition { transition: Transition::Reactivate, .. });
+        let mut warnings = Vec::new();
+        if let Operation::RevokeSerial { serial, .. } = &operation {
+            warnings.push(format!(
+                "no registered certificate has {serial}, so check the number: the revocation applies to that \
+                 certificate when it is presented, and to every certificate below it, but not to other \
+                 certificates for its key"
+            ));
+        }
+        if let Some(ExternalAuthorityChange { authority, .. }) = external.as_ref().filter(|_| is_denial) {
+            warnings.extend(overlaps::warnings(&self.read(permit).await?, permit, authority)?);
+        }
+        let precautions =
+            if is_denial { self.precautions_warning(permit, &operation, dry_run).await? } else { None };
+        let denied = external.as_ref().filter(|_| is_denial).map(|external| external.authority.clone());
+        let done = if dry_run {
+            let links = external.map(|external| external.links).unwrap_or_default();
+            self.dry_run_transition(permit, operation, links, &mut warnings).await
+        } else {
+            self.commit_transition(permit, operation, external, is_denial).await
+        };
+        let done = match (self.or_repeat(permit, dry_run, done).await, precautions) {
+            (Err(error @ Error::Refused(_)), Some(precautions)) => {
+                return Err(Error::Precondition(format!("{error}. However, {precautions}")));
+            }
+            (done, precautions) => {
+                warnings.extend(precautions);
+                done?
+            }
+        };
+        // Done afterwards, so that it does not delay the change.
+        if let Some(authority) = denied {
+            let reader = self.state.stale_read()?;
+            warnings
+                .extend(run_blocking(move || Ok(warnings::of_unknown_issuers(&reader, &authority)?)).await?);
+        }
+        Ok(TransitionOutcome { warnings, ..done })
+    }
+
+    /// Makes sure that a selector which names an external authority reaches every certificate below it.
+    /// Returns the authority if its own state changes.
+    async fn prepare(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: &Operation,
+        dry_run: bool,
+    ) -> Result<Option<ExternalAuthorityChange>, Error> {
+        let Operation::Transition { selector, .. } = operation else { return Ok(None) };
+        let (Selector::Authority { tenant, name }
+        | Selector::IssuedBefore { tenant, authority: Some(name), .. }) = selector
+        else {
+            return Ok(None);
+        };
+        let authority = query::authority(&self.read(permit).await?, tenant, name)?;
+        let Some(authority) = authority.filter(|authority| authority.sealed_key.is_none()) else {
+            return Ok(None);
+        };
+        if !matches!(operation, Operation::Transition { transition: Transition::Reactivate, .. }) {
+            self.find_incomplete_certificates(permit, &authority, dry_run).await?;
+        }
+        if matches!(selector, Selector::IssuedBefore { .. }) {
+            return self.complete_index(permit, &authority, dry_run).await.map(|()| None);
+        }
+        Ok(Some(ExternalAuthorityChange {
+            links: self.needed_links(permit, &authority, dry_run).await?,
+            authority,
+        }))
+    }
+
+    async fn commit_transition(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: Operation,
+        external: Option<ExternalAuthorityChange>,
+        is_denial: bool,
+    ) -> Result<TransitionOutcome, Error> {
+        let is_authority =
+            matches!(operation, Operation::Transition { selector: Selector::Authority { .. }, .. });
+        let links = external.as_ref().map_or(&[][..], |external| &external.links);
+        let outcome = match self.change_idempotently(permit, operation).await {
+            Err(Error::Refused(refusal)) => accept_repeat_with_pending_links(refusal, links)?,
+            changed => changed?,
+        };
+        if is_authority && is_denial {
+            self.invalidate_tls_tickets(permit).await;
+        }
+        // Done afterwards, so that it does not delay the change.
+        let linked = match &external {
+            Some(external) => self.link_for_older_nodes(permit, &external.authority).await?,
+            None => AuthorityLinkingResult::default(),
+        };
+        Ok(TransitionOutcome {
+            revision: outcome.revision.max(linked.revision),
+            credentials: outcome.changed + linked.certificates,
+            unchanged: outcome.unchanged,
+            ..Default::default()
+        })
+    }
+
+    /// Rotates the ticket keys, so that TLS session tickets issued under a now denied authority cannot be
+    /// decrypted. If this fails, the verdict after each resumed handshake still rejects them.
+    async fn invalidate_tls_tickets(&self, permit: AuthorizationProof<'_>) {
+        let rotated = async {
+            let keys = fresh_ticket_keys(self.key_encryption_key.as_ref(), None)?;
+            self.change(permit, Operation::RotateTicketKeys { keys }).await
+        };
+        if let Err(error) = rotated.await {
+            warn!(%error, "failed to rotate the ticket keys after an authority was denied");
+        }
+    }
+
+    async fn dry_run_transition(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: Operation,
+        unlinked: Vec<MissingAuthorityLink>,
+        warnings: &mut Vec<String>,
+    ) -> Result<TransitionOutcome, Error> {
+        let reader = self.read(permit).await?;
+        let dry_run_result = self.dry_run_operation(&reader, permit, operation)?;
+        drop(reader);
+        let outcome = match dry_run_result.result {
+            Err(refusal) => accept_repeat_with_pending_links(refusal, &unlinked)?,
+            Ok(outcome) => outcome,
+        };
+        let mut filters = dry_run_result.event.as_ref().map(denied_session_filters).unwrap_or_default();
+        if !unlinked.is_empty() {
+            let discards = filters.iter().any(|(_, discards)| *discards);
+            filters.push((
+                SessionFilter::Credentials(unlinked.iter().map(|link| link.fingerprint).collect()),
+                discards,
+            ));
+        }
+        // revoqctl and the console do a dry run before every revocation, so the dry run must succeed without
+        // the message log.
+        let in_the_log = self.count_discarded(permit, &filters).await.unwrap_or_else(|error| {
+            warnings.push(format!(
+                "offline sessions are not counted, because the message log is unavailable: {error}"
+            ));
+            None
+        });
+        let sessions = self.count_affected_sessions(filters, in_the_log).await?;
+        Ok(TransitionOutcome {
+            credentials: outcome.changed + unlinked.len() as u64,
+            unchanged: outcome.unchanged,
+            sessions,
+            ..Default::default()
+        })
+    }
+
+    /// Counts, per node, the live sessions that would be cut and the persistent sessions that would be
+    /// discarded.
+    pub(super) async fn count_affected_sessions(
+        &self,
+        filters: Vec<(SessionFilter, bool)>,
+        in_the_log: Option<SessionCount>,
+    ) -> Result<Vec<SessionCount>, Error> {
+        let mut nodes: BTreeMap<NodeId, SessionCount> = BTreeMap::new();
+        for (filter, discards) in filters {
+            let BrokerResponses { items: counts, missing } = self.brokers.count_sessions(filter).await;
+            self.ensure_complete_count(&missing).await?;
+            for SessionCount { node, node_name, live, offline: away, queued: waiting } in counts {
+                let none = SessionCount { node, node_name, live: 0, offline: 0, queued: 0 };
+                let known = nodes.entry(node).or_insert(none);
+                known.live += live;
+                if discards {
+                    known.offline += away;
+                    known.queued += waiting;
+                }
+            }
+        }
+        Ok(nodes.into_values().chain(in_the_log).filter(|count| !count.is_empty()).collect())
+    }
+
+    /// Fails if a broker node that may be serving clients did not respond, because the count would be wrong.
+    async fn ensure_complete_count(&self, missing: &[String]) -> Result<(), Error> {
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let brokers = self.fencing.broker_status().await;
+        let idle = |name: &String| {
+            let mut named = brokers.iter().filter(|broker| broker.row.name.as_str() == name);
+            named.all(|broker| NOT_SERVING_STATUSES.contains(&broker.status.as_str()))
+        };
+        let silent: Vec<&str> = missing.iter().filter(|name| !idle(name)).map(String::as_str).collect();
+        if silent.is_empty() {
+            return Ok(());
+        }
+        Err(Error::Unavailable(format!(
+            "cannot count the live sessions of {}; nothing changed, try again in a few seconds",
+            silent.join(", ")
+        )))
+    }
+}
+
+fn check_comment(comment: &str) -> Result<(), Error> {
+    if comment.len() > COMMENT_BYTES_MAX {
+        return Err(Error::invalid("comment", comment, format!("at most {COMMENT_BYTES_MAX} bytes")));
+    }
+    Ok(())
+}
+
+/// Accepts a repeated transition if there are certificates left to link. The authority may have entered the
+/// state before they could be linked to it, in which case only those certificates change.
+fn accept_repeat_with_pending_links(
+    refusal: Refusal,
+    unlinked: &[MissingAuthorityLink],
+) -> Result<Outcome, Refusal> {
+    match refusal {
+        Refusal::Illegal { from, to, .. } if from == to && !unlinked.is_empty() => Ok(Outcome::default()),
+        refusal => Err(refusal),
+    }
+}
+
+/// Returns filters for the sessions that an event cuts, each with whether offline sessions are discarded too.
+fn denied_session_filters(event: &Event) -> Vec<(SessionFilter, bool)> {
+    let (mut ended, mut cut) = (Vec::new(), Vec::new());
+    let mut filters = Vec::new();
+    for change in &event.changes {
+        match change {
+            Change::Denied(denial) => {
+                let discards = denial.state.ends_sessions(denial.reason);
+                if discards { &mut ended } else { &mut cut }.push(denial.fingerprint);
+            }
+            Change::Tenant { name, state, .. } if state.is_denied() => {
+                filters.push((SessionFilter::Tenant(name.clone()), state.ends_sessions(None)));
+            }
+            Change::Authority(authority) if authority.state.is_denied() => {
+                let filter = SessionFilter::Authority(authority.tenant.clone(), authority.name.clone());
+                filters.push((filter, authority.state.ends_sessions(None)));
+            }
+            Change::SerialRevoked(serial) => {
+                filters.push((
+                    SessionFilter::Serial(serial.clone()),
+                    State::Revoked.ends_sessions(Some(serial.reason)),
+                ));
+            }
+            _ => {}
+        }
+    }
+    for (credentials, discards) in [(ended, true), (cut, false)] {
+        if !credentials.is_empty() {
+            filters.push((SessionFilter::Credentials(credentials), discards));
+        }
+    }
+    filters
+}

@@ -1,0 +1,49 @@
+//! The metrics of operations.
+
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::registry::Registry;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct MethodLabels {
+    service: String,
+    method: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct StatusCodeLabel {
+    code: &'static str,
+}
+
+/// Counters of calls and their results. Clones share the values.
+#[derive(Clone, Default)]
+pub struct OperationMetrics {
+    calls: Family<MethodLabels, Counter>,
+    refusals: Family<StatusCodeLabel, Counter>,
+    pub(crate) certificates_issued: Counter,
+}
+
+impl OperationMetrics {
+    pub fn register(&self, registry: &mut Registry) {
+        let OperationMetrics { calls, refusals, certificates_issued } = self.clone();
+        registry.register("calls", "Accepted gRPC calls", calls);
+        registry.register("refusals", "Calls rejected by access control", refusals);
+        registry.register(
+            "certificates_issued",
+            "Device certificates signed by this replica",
+            certificates_issued,
+        );
+    }
+
+    /// Counts a call. `path` must come from the table of operations, so that callers cannot create time series.
+    pub fn call(&self, path: &str) {
+        let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
+        let labels = MethodLabels { service: service.to_owned(), method: method.to_owned() };
+        self.calls.get_or_create(&labels).inc();
+    }
+
+    pub(crate) fn refusal(&self, code: &'static str) {
+        self.refusals.get_or_create(&StatusCodeLabel { code }).inc();
+    }
+}

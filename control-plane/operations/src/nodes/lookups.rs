@@ -1,0 +1,181 @@
+//! Lookups by broker nodes at a device's first use: certificates that no authority vouches for, passwords,
+//! and the client attributes that policies refer to.
+
+use revoq_api::AuthenticatedCaller;
+use revoq_consensus::StateReader;
+use revoq_credentials::limits::{ITERATIONS_DEFAULT, SALT_BYTES_DEFAULT};
+use revoq_credentials::{
+    Fingerprint, Password, TenantName, TokenText, UnregisteredCertificate, Username, Verifier, query,
+};
+use revoq_pki::KeyEncryptionKey;
+use revoq_proto::convert::{parse, values};
+use revoq_proto::v1;
+use revoq_replica::Error;
+use revoq_replica::state::client_attributes::ClientAttributes;
+
+use super::NodeOperations;
+use crate::admin::{RejectedFirstUseCertificate, token_fingerprint};
+
+impl NodeOperations {
+    /// Performs a linearizable read, so that any replica finds a credential that was just registered. Without
+    /// a quorum, falls back to the local state. The revision in the response shows which state was read.
+    async fn read_allowing_stale(&self) -> Result<StateReader, Error> {
+        let state = &self.operations.state;
+        match state.read().await {
+            Err(Error::Consensus(_)) => state.stale_read(),
+            read => read,
+        }
+    }
+
+    pub async fn look_up_certificate(
+        &self,
+        request: &v1::LookUpRequest,
+    ) -> Result<v1::LookUpResponse, Error> {
+        let fingerprint = values::fingerprint("fingerprint", &request.fingerprint)?;
+        let reader = self.read_allowing_stale().await?;
+        let certificate = query::certificate_by_fingerprint(&reader, &fingerprint)?;
+        let mut response = v1::LookUpResponse {
+            certificate: certificate.as_ref().map(v1::Certificate::from),
+            effective: v1::State::Deleted.into(),
+            revision: reader.applied(),
+            ..Default::default()
+        };
+        if let Some(certificate) = &certificate {
+            response.effective =
+                v1::State::from(query::certificate_statuses(&reader, certificate)?.worst()).into();
+            response.awaits_approval = query::awaits_approval(&reader, certificate)?;
+            let registration = query::registration(&reader, &certificate.id)?.unwrap_or_default();
+            response.path = Some(v1::look_up_response::Path {
+                intermediates: registration
+                    .companions
+                    .into_iter()
+                    .map(|companion| companion.der.into())
+                    .collect(),
+                authorities: registration.authorities.iter().map(ToString::to_string).collect(),
+                registered_revision: registration.registered_at.unwrap_or_default().0,
+            });
+        }
+        Ok(response)
+    }
+
+    /// Registers a certificate on first use. If two broker nodes call concurrently, both get the same
+    /// registration.
+    pub async fn register_at_first_use(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::FirstUseRequest,
+    ) -> Result<v1::LookUpResponse, Error> {
+        let newcomer = UnregisteredCertificate::from_chain(request.chain.into_iter().map(Into::into))
+            .ok_or_else(|| {
+                Error::invalid("chain", "", "send the chain that the client presented, leaf first")
+            })?;
+        let fingerprint = Fingerprint::of(&newcomer.leaf).0.to_vec().into();
+        let refused = self.operations.register_on_first_use(caller, newcomer).await?;
+        let mut response = self.look_up_certificate(&v1::LookUpRequest { fingerprint }).await?;
+        if let (None, Some(RejectedFirstUseCertificate { why, device })) = (&response.certificate, refused) {
+            response.refusal = why;
+            response.refused_device = device.map(|(tenant, device)| v1::DeviceName {
+                tenant: tenant.to_string(),
+                name: device.to_string(),
+            });
+        }
+        Ok(response)
+    }
+
+    /// Looks up a password regardless of its state, which the broker node takes from its view.
+    pub async fn look_up_username(
+        &self,
+        request: &v1::PasswordName,
+    ) -> Result<v1::LookUpPasswordResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let username = parse("username", &request.username)?;
+        let reader = self.read_allowing_stale().await?;
+        let password = query::password(&reader, &tenant, &username)?;
+        let verifier = match &password {
+            Some(Password { verifier: verifier @ Verifier::Scram(_), .. }) => v1::Verifier::from(verifier),
+            _ => fake_verifier(&self.operations.key_encryption_key, &tenant, &username),
+        };
+        // A verifier imported from Mosquitto cannot be used for SCRAM.
+        let password = password.filter(|password| matches!(password.verifier, Verifier::Scram(_)));
+        Ok(v1::LookUpPasswordResponse {
+            password: password.as_ref().map(v1::Password::from),
+            verifier: Some(verifier),
+            revision: reader.applied(),
+        })
+    }
+
+    /// Looks up a username that has a password, or else a token. The broker node takes the credential's state
+    /// from its own view.
+    pub async fn look_up_login(
+        &self,
+        request: &v1::LookUpUserRequest,
+    ) -> Result<v1::LookUpUserResponse, Error> {
+        let default_tenant = parse("tenant", &request.tenant)?;
+        let reader = self.read_allowing_stale().await?;
+        let mut response = v1::LookUpUserResponse { revision: reader.applied(), ..Default::default() };
+        if let Some((tenant, username)) = Username::within(&request.username, default_tenant)
+            && let Some(password) = query::password(&reader, &tenant, &username)?
+        {
+            response.verifier = Some(v1::Verifier::from(&password.verifier));
+            response.password = Some(v1::Password::from(&password));
+        } else if request.username.parse::<TokenText>().is_ok() {
+            let fingerprint = token_fingerprint(&self.operations.key_encryption_key, &request.username);
+            response.token = query::token(&reader, &fingerprint)?.as_ref().map(v1::Token::from);
+        }
+        Ok(response)
+    }
+
+    /// Looks up a client's attributes regardless of the credential's state, which the broker node takes from
+    /// its view.
+    pub async fn look_up_client(
+        &self,
+        request: &v1::LookUpDetailsRequest,
+    ) -> Result<v1::LookUpDetailsResponse, Error> {
+        let fingerprint = values::fingerprint("fingerprint", &request.fingerprint)?;
+        let reader = self.read_allowing_stale().await?;
+        let details = ClientAttributes::of_credential(&reader, &fingerprint)?;
+        Ok(v1::LookUpDetailsResponse {
+            labels: values::to_labels(&details.labels),
+            username: details.username.map(|username| username.to_string()).unwrap_or_default(),
+            common_name: details.common_name.unwrap_or_default(),
+            uri: details.uri.unwrap_or_default(),
+            revision: reader.applied(),
+        })
+    }
+}
+
+/// Returns a fake verifier for a username that has no password. It is the same on every call and every node,
+/// so the challenge does not reveal whether the user exists (RFC 5802 section 9).
+fn fake_verifier(key: &KeyEncryptionKey, tenant: &TenantName, username: &Username) -> v1::Verifier {
+    let named = format!("{tenant}/{username}");
+    let salt = key.keyed_hash(b"revoq: salts of usernames without a password", named.as_bytes());
+    v1::Verifier {
+        salt: salt[..SALT_BYTES_DEFAULT].to_vec().into(),
+        iterations: ITERATIONS_DEFAULT,
+        ..v1::Verifier::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fake_salts_are_stable_and_differ_by_user_tenant_and_key() -> Result<(), Error> {
+        let (one, other) = (KeyEncryptionKey::generate()?, KeyEncryptionKey::generate()?);
+        let of = |key: &KeyEncryptionKey, tenant: &str, username: &str| -> Result<v1::Verifier, Error> {
+            Ok(fake_verifier(key, &tenant.parse()?, &username.parse()?))
+        };
+        let first = of(&one, "default", "pump")?;
+        assert_eq!((first.salt.len(), first.iterations), (SALT_BYTES_DEFAULT, ITERATIONS_DEFAULT));
+        assert!(first.stored_key.is_empty() && first.server_key.is_empty());
+        let again = KeyEncryptionKey::from_bytes(one.bytes())?;
+        assert_eq!(of(&again, "default", "pump")?, first);
+        for different in
+            [of(&one, "default", "valve")?, of(&one, "t1", "pump")?, of(&other, "default", "pump")?]
+        {
+            assert_ne!(different.salt, first.salt);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,102 @@
+//! Certificate issuance and the keys of authorities.
+//!
+//! An authority's key exists in plaintext only inside a [`AuthoritySigner`], for the duration of one
+//! signature. Every leaf certificate is parsed again and compared with its profile before it is returned
+//! ([`lint`]).
+
+mod cluster;
+mod csr;
+pub mod device;
+mod key;
+mod lint;
+mod profile;
+mod san;
+
+use std::sync::Arc;
+
+use rcgen::{Issuer, KeyPair};
+
+use crate::error::Error;
+use crate::seal::Seal;
+pub use cluster::{ClusterAuthority, ClusterCertificateRequest, ClusterRole, new_cluster_authority};
+pub use csr::VerifiedCsr;
+pub use key::{GeneratedKey, PublicKey};
+pub(crate) use key::{random_id, random_serial};
+pub use profile::{AuthorityProfile, BACKDATED_MS, SUBJECT_CHARACTERS_MAX, not_before, seconds};
+pub(crate) use profile::{CertificateSubject, LeafKeyUsage, LeafProfile};
+pub use san::{NAMES_MAX, SubjectAltName};
+
+/// An authority's certificate and sealed key, as the cluster stores them.
+pub struct SealedAuthority {
+    /// The certificate in DER.
+    pub certificate: Vec<u8>,
+    /// The sealed PKCS#8 key.
+    pub sealed_key: Vec<u8>,
+}
+
+/// The authority that signs a certificate.
+#[derive(Clone, Copy)]
+pub struct IssuingAuthority<'a> {
+    /// The certificate in DER.
+    pub certificate: &'a [u8],
+    /// The sealed key, as created by the same signer.
+    pub sealed_key: &'a [u8],
+}
+
+/// Holds the keys of authorities and signs with them.
+pub trait AuthoritySigner: Send + Sync + 'static {
+    /// Generates a key and a CA certificate, which is signed by `parent` or else self-signed.
+    fn new_authority(
+        &self,
+        profile: &AuthorityProfile,
+        parent: Option<&Issuer<'_, &KeyPair>>,
+    ) -> Result<SealedAuthority, Error>;
+
+    /// Signs a leaf certificate and returns its DER, which has passed the [`lint`].
+    fn sign(&self, issuing: IssuingAuthority<'_>, leaf: &LeafProfile) -> Result<Vec<u8>, Error>;
+}
+
+/// A signer whose keys are in the replicated state, sealed with the cluster's key-encryption key.
+#[derive(Clone)]
+pub struct SealedKeySigner {
+    seal: Arc<dyn Seal>,
+}
+
+impl SealedKeySigner {
+    pub fn new(seal: Arc<dyn Seal>) -> SealedKeySigner {
+        SealedKeySigner { seal }
+    }
+}
+
+impl AuthoritySigner for SealedKeySigner {
+    fn new_authority(
+        &self,
+        profile: &AuthorityProfile,
+        parent: Option<&Issuer<'_, &KeyPair>>,
+    ) -> Result<SealedAuthority, Error> {
+        let key = GeneratedKey::new()?;
+        let params = profile.params()?;
+        let certificate = match parent {
+            Some(parent) => params.signed_by(key.pair(), parent),
+            None => params.self_signed(key.pair()),
+        };
+        let sealed_key = self.seal.seal(&key.private())?;
+        Ok(SealedAuthority { certificate: certificate.map_err(signing_error)?.der().to_vec(), sealed_key })
+    }
+
+    fn sign(&self, issuing: IssuingAuthority<'_>, leaf: &LeafProfile) -> Result<Vec<u8>, Error> {
+        let key = GeneratedKey::from_pkcs8(&self.seal.open(issuing.sealed_key)?)?;
+        let issuer = key.issuer(issuing.certificate)?;
+        let signed = leaf.params()?.signed_by(&leaf.public_key, &issuer).map_err(signing_error)?;
+        lint::check(signed.der(), leaf, issuing.certificate)?;
+        Ok(signed.der().to_vec())
+    }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
+pub fn signing_error(error: rcgen::Error) -> Error {
+    Error::Signing(error.to_string())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,12 @@
+//! Runs slow reads off the async runtime.
+
+use tokio::task::spawn_blocking;
+
+use crate::error::Error;
+
+/// Runs a read on the blocking thread pool, so that the runtime's workers keep serving calls.
+pub async fn run_blocking<T: Send + 'static>(
+    read: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    spawn_blocking(read).await.map_err(|error| Error::Unavailable(error.to_string()))?
+}

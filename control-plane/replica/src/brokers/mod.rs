@@ -1,0 +1,17 @@
+//! Queries and orders to the broker nodes, through the replicas that serve them.
+
+pub mod sessions;
+pub mod topics;
+
+use std::sync::Arc;
+
+use crate::fence::Fencing;
+use crate::state::CredentialState;
+use crate::tasks::Tasks;
+
+/// Reaches every broker node of the cluster.
+pub struct BrokerNodes {
+    pub state: Arc<CredentialState>,
+    pub fencing: Arc<Fencing>,
+    pub tasks: Tasks,
+}

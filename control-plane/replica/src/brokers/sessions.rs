@@ -1,0 +1,379 @@
+//! Sends session queries and commands to all brokers, through all replicas.
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{join, join_all};
+use prost::Message as _;
+use revoq_credentials::{AuthorityName, Fingerprint, Millis, NodeId, NodeKind, TenantName, TopicMap, query};
+use revoq_proto::convert::policies::to_topic_map;
+use revoq_proto::v1;
+use revoq_proto::v1::PeerSessionsReply;
+use revoq_proto::v1::control_message::{Action, SessionsQuery};
+use revoq_proto::v1::session_filter::{Filter, Fingerprints, TenantClient};
+use tokio::time::timeout;
+use tokio_stream::StreamExt;
+use tonic::Status;
+use tracing::debug;
+
+use crate::brokers::BrokerNodes;
+use crate::counts::{LimitKind, ReplicaCounters};
+use crate::fence::NodeStatus;
+use crate::fence::watch::BrokerWatcher;
+
+/// How long a broker may take to respond.
+const BROKER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a replica may take to respond for its brokers.
+const REPLICA_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// The maximum encoded size of the sessions in one message between replicas, unless a single one is larger.
+const PART_BYTES_MAX: usize = 256 * 1024;
+
+/// Selects live sessions by criteria that a broker node can evaluate locally.
+#[derive(Clone)]
+pub enum SessionFilter {
+    All,
+    Tenant(TenantName),
+    Authority(TenantName, AuthorityName),
+    /// Needs [`Feature::DurableRevocation`](revoq_credentials::Feature::DurableRevocation).
+    Serial(revoq_credentials::RevokedSerial),
+    /// Sessions that authenticated with one of these credentials.
+    Credentials(Vec<Fingerprint>),
+    ClientId(String),
+    /// Needs [`Feature::TenantScope`](revoq_credentials::Feature::TenantScope).
+    TenantClient(TenantName, String),
+    WithoutCertificate,
+    /// Anonymous sessions.
+    WithoutCredential,
+    /// Sessions of the tenant that subscribe to a mapped topic, by either name.
+    TopicMap(TenantName, TopicMap),
+}
+
+/// The combined responses of all broker nodes.
+pub struct BrokerResponses<T> {
+    pub items: Vec<T>,
+    /// The names of the nodes that may have sessions and did not respond.
+    pub missing: Vec<String>,
+}
+
+/// A client's connection, exactly as its broker node reported it. Strings and credentials are empty if the
+/// client has none.
+pub struct LiveSession {
+    pub node: NodeId,
+    pub node_name: String,
+    /// Unique on its node.
+    pub connection: u64,
+    pub client_id: String,
+    pub tenant: String,
+    pub device: String,
+    /// The fingerprint of the certificate. `password` and `token` are fingerprints too.
+    pub fingerprint: Bytes,
+    pub authority: String,
+    pub address: String,
+    pub protocol: String,
+    pub transport: String,
+    pub connected: Millis,
+    pub password: Bytes,
+    pub token: Bytes,
+}
+
+/// A rejected client, as its broker node reported it. Unknown values are empty.
+pub struct RefusedClient {
+    pub node: NodeId,
+    pub node_name: String,
+    pub time: Millis,
+    pub address: String,
+    pub tenant: String,
+    pub device: String,
+    pub client_id: String,
+    pub cause: String,
+}
+
+/// The number of matching sessions on a broker node.
+pub struct SessionCount {
+    pub node: NodeId,
+    pub node_name: String,
+    pub live: u64,
+    /// Persistent sessions of offline clients.
+    pub offline: u64,
+    /// Messages queued for the offline sessions.
+    pub queued: u64,
+}
+
+impl SessionCount {
+    pub fn is_empty(&self) -> bool {
+        self.live == 0 && self.offline == 0
+    }
+}
+
+impl BrokerNodes {
+    /// Returns at most `limit` live sessions, and their total number.
+    pub async fn list_sessions(
+        &self,
+        filter: SessionFilter,
+        limit: u32,
+    ) -> (BrokerResponses<LiveSession>, u64) {
+        let (replies, missing) = self.query_brokers(filter, Action::List, limit).await;
+        let total = replies.iter().map(|reply| reply.count).sum();
+        let sessions = replies.into_iter().flat_map(|reply| reply.sessions).map(LiveSession::from);
+        let items = sessions.take(usize::try_from(limit).unwrap_or(usize::MAX)).collect();
+        (BrokerResponses { items, missing }, total)
+    }
+
+    /// The most recently refused clients of one tenant, or of all; at most `limit` per broker node.
+    pub async fn refused_clients(
+        &self,
+        tenant: Option<&TenantName>,
+        limit: u32,
+    ) -> BrokerResponses<RefusedClient> {
+        let filter = tenant.cloned().map_or(SessionFilter::All, SessionFilter::Tenant);
+        let (replies, missing) = self.query_brokers(filter, Action::Refused, limit).await;
+        let refusals = replies.into_iter().flat_map(|reply| reply.refusals);
+        // Broker nodes of earlier releases ignore the filter.
+        let refusals =
+            refusals.filter(|refusal| tenant.is_none_or(|tenant| tenant.as_str() == refusal.tenant));
+        BrokerResponses { items: refusals.map(RefusedClient::from).collect(), missing }
+    }
+
+    /// Returns one count per broker node.
+    pub async fn count_sessions(&self, filter: SessionFilter) -> BrokerResponses<SessionCount> {
+        let (replies, missing) = self.query_brokers(filter, Action::Count, 0).await;
+        BrokerResponses { items: replies.into_iter().map(SessionCount::from).collect(), missing }
+    }
+
+    /// Disconnects live sessions, and counts them.
+    pub async fn disconnect_sessions(&self, filter: SessionFilter) -> BrokerResponses<SessionCount> {
+        let (replies, missing) = self.query_brokers(filter, Action::Disconnect, 0).await;
+        BrokerResponses { items: replies.into_iter().map(SessionCount::from).collect(), missing }
+    }
+
+    /// Returns one response per node, and the names of the nodes that may have sessions but did not respond.
+    async fn query_brokers(
+        &self,
+        filter: SessionFilter,
+        action: Action,
+        limit: u32,
+    ) -> (Vec<PeerSessionsReply>, Vec<String>) {
+        let filter = v1::SessionFilter::from(filter);
+        let members = self.state.group.status();
+        let others = members.members.into_iter().filter(|member| member.node != members.node);
+        let asked = others.map(|member| self.remote_sessions(member.address, &filter, action, limit));
+        let gather = join(self.local_sessions(filter.clone(), action, limit), join_all(asked));
+        let ((own, theirs), status) = join(gather, self.fencing.broker_status()).await;
+        let mut replies = BTreeMap::new();
+        for reply in own.into_iter().chain(theirs.into_iter().flatten()) {
+            replies.entry(reply.node).or_insert(reply);
+        }
+        let silent = |broker: &&NodeStatus| {
+            !replies.contains_key(&broker.row.id.0) && !matches!(broker.status.as_str(), "fenced" | "gone")
+        };
+        let missing: BTreeSet<String> =
+            status.iter().filter(silent).map(|broker| broker.row.name.to_string()).collect();
+        (replies.into_values().collect(), missing.into_iter().collect())
+    }
+
+    /// Queries the brokers that this replica serves.
+    pub(crate) async fn local_sessions(
+        &self,
+        filter: v1::SessionFilter,
+        action: Action,
+        limit: u32,
+    ) -> Vec<PeerSessionsReply> {
+        let names = self.broker_names();
+        let query = SessionsQuery { query: 0, filter: Some(filter), action: action.into(), limit };
+        let watchers = self.fencing.watchers.all();
+        let answers =
+            watchers.iter().map(|watcher| query_broker(watcher, &query, &names, &self.state.counts));
+        join_all(answers).await.into_iter().flatten().collect()
+    }
+
+    async fn remote_sessions(
+        &self,
+        address: String,
+        filter: &v1::SessionFilter,
+        action: Action,
+        limit: u32,
+    ) -> Vec<PeerSessionsReply> {
+        let action = u32::try_from(i32::from(action)).unwrap_or_default();
+        let request = v1::PeerSessionsRequest { filter: Some(filter.clone()), action, limit };
+        let gathered = timeout(REPLICA_TIMEOUT, self.query_replica(&address, request)).await;
+        let failed = |status: &Status| debug!(address, reason = status.message(), "cannot query a replica");
+        let late = |_| Status::deadline_exceeded("the request timed out");
+        gathered.map_err(late).flatten().inspect_err(failed).unwrap_or_default()
+    }
+
+    async fn query_replica(
+        &self,
+        address: &str,
+        request: v1::PeerSessionsRequest,
+    ) -> Result<Vec<PeerSessionsReply>, Status> {
+        let mut parts = self.state.peers.client(address)?.sessions(request).await?.into_inner();
+        let mut replies: BTreeMap<u64, PeerSessionsReply> = BTreeMap::new();
+        while let Some(part) = parts.next().await.transpose()? {
+            match replies.get_mut(&part.node) {
+                Some(reply) => reply.sessions.extend(part.sessions),
+                None => _ = replies.insert(part.node, part),
+            }
+        }
+        Ok(replies.into_values().collect())
+    }
+
+    fn broker_names(&self) -> BTreeMap<u64, String> {
+        let rows = self.state.stale_read().map(|reader| query::nodes(&reader));
+        let nodes = match rows {
+            Ok(Ok(nodes)) => nodes,
+            Ok(Err(_)) | Err(_) => Vec::new(),
+        };
+        let brokers = nodes.into_iter().filter(|node| node.kind == NodeKind::Broker);
+        brokers.map(|node| (node.id.0, node.name.to_string())).collect()
+    }
+}
+
+async fn query_broker(
+    watcher: &BrokerWatcher,
+    query: &SessionsQuery,
+    names: &BTreeMap<u64, String>,
+    counts: &ReplicaCounters,
+) -> Option<PeerSessionsReply> {
+    let asked = watcher.query_sessions(query.clone());
+    counts.limit(LimitKind::Queries, usize::from(asked.is_none()));
+    let answer = timeout(BROKER_TIMEOUT, asked?).await.ok()?.ok()?;
+    let node = watcher.node.0;
+    let name = names.get(&node).cloned().unwrap_or_else(|| node.to_string());
+    let mut sessions = answer.sessions;
+    for session in &mut sessions {
+        // A broker may report only its own sessions.
+        session.node = node;
+        session.node_name.clone_from(&name);
+    }
+    let mut refusals = answer.refusals;
+    for refusal in &mut refusals {
+        refusal.node = node;
+        refusal.node_name.clone_from(&name);
+    }
+    Some(PeerSessionsReply {
+        node,
+        node_name: name,
+        count: answer.count,
+        sessions,
+        away: answer.offline_sessions,
+        waiting: answer.queued_messages,
+        refusals,
+    })
+}
+
+impl From<SessionFilter> for v1::SessionFilter {
+    fn from(filter: SessionFilter) -> v1::SessionFilter {
+        let filter = match filter {
+            SessionFilter::All => Filter::All(true),
+            SessionFilter::Tenant(tenant) => Filter::Tenant(tenant.to_string()),
+            SessionFilter::Authority(tenant, name) => {
+                Filter::Authority(v1::AuthorityName { tenant: tenant.to_string(), name: name.to_string() })
+            }
+            SessionFilter::Serial(serial) => Filter::Serial((&serial).into()),
+            SessionFilter::Credentials(list) => {
+                let fingerprints = list.iter().map(|fingerprint| fingerprint.0.to_vec().into()).collect();
+                Filter::Fingerprints(Fingerprints { fingerprints })
+            }
+            SessionFilter::ClientId(client_id) => Filter::ClientId(client_id),
+            SessionFilter::TenantClient(tenant, client_id) => {
+                Filter::TenantClient(TenantClient { tenant: tenant.to_string(), client_id })
+            }
+            SessionFilter::WithoutCertificate => Filter::WithoutCertificate(true),
+            SessionFilter::WithoutCredential => Filter::WithoutCredential(true),
+            SessionFilter::TopicMap(tenant, map) => Filter::TopicMap(to_topic_map(&tenant, &map)),
+        };
+        v1::SessionFilter { filter: Some(filter) }
+    }
+}
+
+impl From<v1::Session> for LiveSession {
+    fn from(wire: v1::Session) -> LiveSession {
+        LiveSession {
+            node: NodeId(wire.node),
+            node_name: wire.node_name,
+            connection: wire.connection,
+            client_id: wire.client_id,
+            tenant: wire.tenant,
+            device: wire.device,
+            fingerprint: wire.fingerprint,
+            authority: wire.authority,
+            address: wire.address,
+            protocol: wire.protocol,
+            transport: wire.transport,
+            connected: Millis(wire.connected_ms),
+            password: wire.password,
+            token: wire.token,
+        }
+    }
+}
+
+impl From<v1::Refusal> for RefusedClient {
+    fn from(wire: v1::Refusal) -> RefusedClient {
+        RefusedClient {
+            node: NodeId(wire.node),
+            node_name: wire.node_name,
+            time: Millis(wire.time_ms),
+            address: wire.address,
+            tenant: wire.tenant,
+            device: wire.device,
+            client_id: wire.client_id,
+            cause: wire.cause,
+        }
+    }
+}
+
+impl From<PeerSessionsReply> for SessionCount {
+    fn from(reply: PeerSessionsReply) -> SessionCount {
+        let PeerSessionsReply { node, node_name, count: live, away, waiting, .. } = reply;
+        SessionCount { node: NodeId(node), node_name, live, offline: away, queued: waiting }
+    }
+}
+
+/// Splits a reply into parts that each fit in a message and carry the count.
+pub(crate) fn split_reply(reply: PeerSessionsReply) -> Vec<PeerSessionsReply> {
+    let PeerSessionsReply { sessions, .. } = reply;
+    let first = PeerSessionsReply { sessions: Vec::new(), ..reply };
+    let empty = PeerSessionsReply { refusals: Vec::new(), ..first.clone() };
+    let mut parts = vec![first];
+    let mut bytes = 0;
+    for session in sessions {
+        bytes += session.encoded_len();
+        if bytes > PART_BYTES_MAX && parts.last().is_some_and(|last| !last.sessions.is_empty()) {
+            parts.push(empty.clone());
+            bytes = session.encoded_len();
+        }
+        if let Some(last) = parts.last_mut() {
+            last.sessions.push(session);
+        }
+    }
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_split_reply_fits_in_messages_and_keeps_every_session() {
+        let session = |number: u64| v1::Session {
+            connection: number,
+            client_id: "c".repeat(60_000),
+            ..v1::Session::default()
+        };
+        let reply = PeerSessionsReply {
+            node: 1,
+            node_name: "n".to_owned(),
+            count: 20,
+            sessions: (0..20).map(session).collect(),
+            ..Default::default()
+        };
+        let parts = split_reply(reply);
+        assert!(parts.iter().all(|part| part.encoded_len() < 2 * PART_BYTES_MAX && part.count == 20));
+        let seen: Vec<u64> =
+            parts.iter().flat_map(|part| &part.sessions).map(|session| session.connection).collect();
+        assert_eq!(seen, (0..20).collect::<Vec<_>>());
+        assert_eq!(split_reply(PeerSessionsReply::default()).len(), 1, "an empty reply still has one part");
+    }
+}

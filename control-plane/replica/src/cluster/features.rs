@@ -1,0 +1,143 @@
+//! Checks that every node supports a feature before its first use.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use revoq_consensus::Member;
+use revoq_credentials::{Feature, NodeId, NodeKind, features, query};
+use revoq_proto::v1;
+use tokio::time::timeout;
+use tonic::Code;
+
+use crate::cluster::Cluster;
+use crate::error::Error;
+
+/// How long another replica may take to report its features and those of its brokers.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The features that each node reported. Nodes that did not report are absent.
+#[derive(Default)]
+pub struct NodeFeatures(BTreeMap<u64, Vec<String>>);
+
+impl NodeFeatures {
+    /// Returns the features that this binary supports and the node does not.
+    pub fn lacks(&self, node: u64) -> Vec<String> {
+        let Some(known) = self.0.get(&node) else { return Vec::new() };
+        features::known().into_iter().filter(|name| !known.contains(name)).collect()
+    }
+}
+
+impl Cluster {
+    /// Queries all replicas concurrently for their features and those of the brokers they serve.
+    pub async fn node_features(&self) -> NodeFeatures {
+        let status = self.state.group.status();
+        let others = status.members.iter().filter(|member| member.node != status.node);
+        let mut known = self.local_broker_features();
+        known.0.insert(status.node, features::known());
+        for answer in join_all(others.map(|member| self.features_of(member))).await.into_iter().flatten() {
+            known.0.extend(answer);
+        }
+        known
+    }
+
+    /// Returns the features of the brokers that this replica serves.
+    fn local_broker_features(&self) -> NodeFeatures {
+        let brokers = self.fencing.watchers.all();
+        NodeFeatures(brokers.iter().map(|watcher| (watcher.node.0, watcher.features.clone())).collect())
+    }
+
+    /// Builds the response to another replica's query.
+    pub(crate) fn features_for_peer(&self) -> v1::PeerFeaturesReply {
+        let brokers = self.local_broker_features().0.into_iter();
+        v1::PeerFeaturesReply {
+            features: features::known(),
+            brokers: brokers.map(|(node, features)| v1::BrokerFeatures { node, features }).collect(),
+        }
+    }
+
+    async fn features_of(&self, member: &Member) -> Option<Vec<(u64, Vec<String>)>> {
+        let mut client = self.state.peers.client(&member.address).ok()?;
+        match timeout(RESPONSE_TIMEOUT, client.features(v1::PeerFeaturesRequest {})).await.ok()? {
+            Ok(reply) => {
+                let reply = reply.into_inner();
+                let brokers = reply.brokers.into_iter().map(|broker| (broker.node, broker.features));
+                Some(brokers.chain([(member.node, reply.features)]).collect())
+            }
+            // The first release does not have this call.
+            Err(status) if status.code() == Code::Unimplemented => Some(vec![(member.node, Vec::new())]),
+            Err(_) => None,
+        }
+    }
+
+    /// Whether a connected broker node supports a feature.
+    pub(crate) async fn is_supported_by_a_broker(&self, feature: Feature) -> bool {
+        let replicas = self.state.group.status().members;
+        let mut nodes = self.node_features().await.0.into_iter();
+        nodes.any(|(node, known)| {
+            replicas.iter().all(|replica| replica.node != node)
+                && known.iter().any(|name| name == feature.name())
+        })
+    }
+
+    /// Rejects the first use of a feature while a replica or a leased broker node may not support it.
+    pub async fn require_feature(&self, feature: Feature) -> Result<(), Error> {
+        if self.state.is_in_use(feature) {
+            return Ok(());
+        }
+        let behind = self.nodes_without_feature(feature).await?;
+        if behind.is_empty() {
+            return Ok(());
+        }
+        Err(Error::Precondition(format!(
+            "nothing changed: this needs {feature}, which {} may not support yet; upgrade every node, and \
+             remove nodes that are permanently down (`revoqctl cluster status` shows them)",
+            behind.join(", ")
+        )))
+    }
+
+    /// Rejects a query that a running node would misread. Unlike [`Cluster::require_feature`], it
+    /// tolerates nodes that are down, because a query leaves nothing in the log for them to apply.
+    pub async fn require_feature_for_query(&self, feature: Feature) -> Result<(), Error> {
+        if self.state.is_in_use(feature) {
+            return Ok(());
+        }
+        let NodeFeatures(known) = self.node_features().await;
+        if known.values().all(|names| names.iter().any(|name| name == feature.name())) {
+            return Ok(());
+        }
+        Err(Error::Precondition(format!(
+            "nothing changed: this needs {feature}, which some nodes do not support yet; upgrade every node \
+             (`revoqctl cluster status` shows them)"
+        )))
+    }
+
+    /// Returns the replicas and leased brokers that do not support a feature or do not respond.
+    async fn nodes_without_feature(&self, feature: Feature) -> Result<Vec<String>, Error> {
+        let known = self.node_features().await;
+        let knows = |node: u64| {
+            known.0.get(&node).is_some_and(|known| known.iter().any(|name| name == feature.name()))
+        };
+        let members: Vec<u64> = self.state.group.status().members.iter().map(|member| member.node).collect();
+        let leases = self
+            .fencing
+            .broker_leases()
+            .await
+            .map_err(|status| Error::Unavailable(status.message().to_owned()))?;
+        let reader = self.state.stale_read()?;
+        // A restored cluster that awaits its audit replay has granted no lease, although a new leader
+        // presumes that every broker node holds a lease.
+        let gives_leases = query::restored(&reader)?.is_none();
+        let holds_lease = |node: NodeId| {
+            let is_fresh = || leases.iter().any(|lease| lease.node == node.0 && lease.status == "fresh");
+            known.0.contains_key(&node.0) || (gives_leases && is_fresh())
+        };
+        let nodes = query::nodes(&reader)?;
+        let matters = nodes.into_iter().filter(|node| match node.kind {
+            NodeKind::Replica => members.contains(&node.id.0),
+            NodeKind::Broker => holds_lease(node.id),
+        });
+        let behind = matters.filter(|node| !knows(node.id.0));
+        Ok(behind.map(|node| format!("{} {} (node {})", node.kind, node.name, node.id)).collect())
+    }
+}

@@ -1,0 +1,138 @@
+//! Driver: background maintenance of the credential state, which takes many commands.
+//!
+//! The leader repairs the rows of earlier releases, which also puts [`Feature::DurableRevocation`] in use,
+//! and then links certificates to the authorities that were trusted after them. An operation that depends on
+//! either task completes that task first.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use revoq_credentials::plan::{MissingAuthorityLink, MissingLinkScan};
+use revoq_credentials::{Authority, Feature, Operation, Revision, plan, query};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info};
+
+use crate::blocking::run_blocking;
+use crate::cluster::{ACTOR, Cluster};
+use crate::error::Error;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The result of linking.
+#[derive(Default)]
+pub struct AuthorityLinkingResult {
+    /// Certificates of the authority's own tenant that are newly linked to it.
+    pub certificates: u64,
+    /// The revision of the last link; zero if there was none.
+    pub revision: Revision,
+    /// Every certificate was examined.
+    pub is_complete: bool,
+}
+
+/// Runs until `stop`.
+pub async fn run(cluster: Arc<Cluster>, stop: CancellationToken) {
+    let work = async {
+        loop {
+            match step(&cluster).await {
+                Ok(true) => continue,
+                Ok(false) => {}
+                Err(error) => debug!(%error, "maintenance of the credential state failed; retrying"),
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    stop.run_until_cancelled(work).await;
+}
+
+/// Returns whether there was something to do.
+async fn step(cluster: &Cluster) -> Result<bool, Error> {
+    if !cluster.state.group.leadership().borrow().is_leader
+        || query::cluster(&cluster.state.stale_read()?)?.is_none()
+    {
+        return Ok(false);
+    }
+    if query::needs_repair(&cluster.state.stale_read()?, cluster.state.clock.stamp())? {
+        // Wait for an upgraded broker node. Until one connects, older broker nodes may merely be slow to
+        // reconnect, and enabling the feature would lock them out.
+        let feature = Feature::DurableRevocation;
+        if !cluster.state.is_in_use(feature) && !cluster.is_supported_by_a_broker(feature).await {
+            return Ok(false);
+        }
+        cluster.repair().await?;
+        return Ok(true);
+    }
+    let Some(authority) = query::next_to_link(&cluster.state.stale_read()?, None)? else { return Ok(false) };
+    cluster.link(ACTOR, &authority, usize::MAX).await?;
+    Ok(true)
+}
+
+impl Cluster {
+    /// Takes one step of the repair. Fails if a node does not support it.
+    pub async fn repair(&self) -> Result<(), Error> {
+        let was_migrated = query::is_migrated(&self.state.stale_read()?)?;
+        self.propose(ACTOR, Operation::Repair {}).await??;
+        if !was_migrated && query::is_migrated(&self.state.stale_read()?)? {
+            info!("migrated the credential state to format 3");
+        }
+        Ok(())
+    }
+
+    /// Returns once the rows of earlier releases are migrated.
+    pub async fn migrate(&self) -> Result<(), Error> {
+        while !query::is_migrated(&self.state.read().await?)? {
+            self.repair().await?;
+        }
+        Ok(())
+    }
+
+    /// Links the certificates below an authority, examining at most `pages_max` pages of them.
+    pub async fn link(
+        &self,
+        actor: &str,
+        authority: &Authority,
+        pages_max: usize,
+    ) -> Result<AuthorityLinkingResult, Error> {
+        let mut linked = AuthorityLinkingResult::default();
+        let mut scan = self.link_scan(authority).await?;
+        for _ in 0..pages_max {
+            let reader = self.state.read().await?;
+            let page;
+            (page, scan) = run_blocking(move || Ok((scan.next_page(&reader)?, scan))).await?;
+            let Some(links) = page else {
+                linked.is_complete = true;
+                break;
+            };
+            linked.certificates +=
+                links.iter().filter(|link| link.leads_to(authority) && !link.is_overlap()).count() as u64;
+            linked.revision = linked.revision.max(self.write_links(actor, links).await?);
+        }
+        if linked.is_complete && self.state.is_in_use(Feature::DurableRevocation) {
+            let (tenant, authority) = (authority.tenant.clone(), authority.name.clone());
+            self.propose(actor, Operation::FinishLinking { tenant, authority }).await??;
+        }
+        Ok(linked)
+    }
+
+    pub async fn link_scan(&self, authority: &Authority) -> Result<MissingLinkScan, Error> {
+        let (reader, authority) = (self.state.read().await?, authority.clone());
+        run_blocking(move || Ok(MissingLinkScan::new(&reader, &authority)?)).await
+    }
+
+    /// Returns the revision of the last command; zero if there was none.
+    pub async fn write_links(
+        &self,
+        actor: &str,
+        mut links: Vec<MissingAuthorityLink>,
+    ) -> Result<Revision, Error> {
+        let notes_overlaps = self.state.is_in_use(Feature::DurableRevocation);
+        links.retain(|link| notes_overlaps || !link.is_overlap());
+        // The audit log of one tenant must not name the administrators of another.
+        let actor = if links.iter().any(MissingAuthorityLink::is_overlap) { ACTOR } else { actor };
+        let mut revision = Revision(0);
+        for operation in plan::link_operations(&links) {
+            revision = self.propose(actor, operation).await??.revision;
+        }
+        Ok(revision)
+    }
+}

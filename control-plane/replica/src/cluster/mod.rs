@@ -1,0 +1,93 @@
+//! Changes to the cluster: proposals, features, membership, bootstrap and backups.
+
+pub mod backup;
+pub mod bootstrap;
+pub mod features;
+pub mod join;
+pub mod maintenance;
+pub mod membership;
+pub(crate) mod mesh;
+pub mod node_fencing;
+pub(crate) mod removal;
+pub(crate) mod stored_fences;
+pub mod survey;
+mod upkeep;
+
+use std::sync::Arc;
+
+use revoq_consensus::Status;
+use revoq_credentials::{Command, IdempotentRequest, Operation, Outcome, Refusal, Revision, query};
+use revoq_pki::Seal;
+use revoq_proto::v1;
+
+use crate::error::Error;
+use crate::fence::Fencing;
+use crate::state::CredentialState;
+use crate::state::machine::decode_response;
+
+/// The version of the commands that this binary writes.
+const COMMAND_VERSION: u16 = 1;
+
+/// The actor of commands that the control plane issues itself.
+pub const ACTOR: &str = "control-plane";
+
+/// The message log's Raft group, which a replica may not have opened yet.
+#[tonic::async_trait]
+pub trait HostedGroup: Send + Sync {
+    fn status(&self) -> Option<Status>;
+
+    /// Returns the group's progress, after a short wait for `index`.
+    async fn progress(&self, index: u64) -> Option<v1::GroupProgress>;
+}
+
+/// Proposes commands, and queries the other replicas.
+pub struct Cluster {
+    pub state: Arc<CredentialState>,
+    pub fencing: Arc<Fencing>,
+    pub messages: Arc<dyn HostedGroup>,
+    pub seal: Arc<dyn Seal>,
+}
+
+impl Cluster {
+    /// Proposes a command. The inner result is the state machine's response.
+    pub async fn propose(
+        &self,
+        actor: &str,
+        operation: Operation,
+    ) -> Result<Result<Outcome, Refusal>, Error> {
+        self.propose_once(actor, operation, None).await.map(|(_, done)| done)
+    }
+
+    /// Proposes the command of a request that may be retried, and returns the revision at which it was
+    /// applied. The outcome has a different revision if the request was already executed.
+    pub async fn propose_once(
+        &self,
+        actor: &str,
+        operation: Operation,
+        once: Option<IdempotentRequest>,
+    ) -> Result<(Revision, Result<Outcome, Refusal>), Error> {
+        self.state.verify_time().await;
+        let time = self.state.clock.stamp();
+        let command =
+            Command { version: COMMAND_VERSION, actor: actor.to_owned(), time, operation, idempotency: once };
+        for feature in command.features() {
+            self.require_feature(feature).await?;
+        }
+        let proposed = self.state.group.propose(command.encode()).await?;
+        Ok((Revision(proposed.index), decode_response(&proposed.response)?))
+    }
+
+    /// Returns whether a replica is known to be a member of no group. Only the message log's leader can know
+    /// that, because any other replica may be far behind in that log.
+    pub(crate) fn has_left_every_group(&self, node: u64) -> bool {
+        let has_left = |status: Status| status.members.iter().all(|member| member.node != node);
+        let has_left_messages = match self.messages.status() {
+            Some(status) => status.leader == Some(status.node) && has_left(status),
+            None => self
+                .state
+                .stale_read()
+                .is_ok_and(|reader| matches!(query::message_log_bootstrap_replica(&reader), Ok(None))),
+        };
+        has_left_messages && has_left(self.state.group.status())
+    }
+}

@@ -1,0 +1,68 @@
+//! Driver: the leader commits which broker nodes are fenced, so that no later leader waits for them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::iter;
+use revoq_credentials::{Feature, NodeFenceStep, Operation};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info};
+
+use crate::cluster::{ACTOR, Cluster};
+use crate::error::Error;
+
+/// The delay between checks. A fenced node that returns waits this long for the reversal.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The delay after a failure, such as a node that does not support the feature.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of concurrent proposals, which share writes to the log on disk.
+const CONCURRENT_PROPOSALS: usize = 16;
+
+/// Runs until `stop`.
+pub async fn run(cluster: Arc<Cluster>, stop: CancellationToken) {
+    let mut leadership = cluster.state.group.leadership();
+    let work = async {
+        while leadership.wait_for(|now| now.is_leader).await.is_ok() {
+            if let Err(error) = step(&cluster).await {
+                debug!(%error, "cannot fence broker nodes; retrying");
+                sleep(RETRY_INTERVAL).await;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    stop.run_until_cancelled(work).await;
+}
+
+/// Puts the feature in use. Fails if a node does not support it.
+pub async fn enable(cluster: &Cluster) -> Result<(), Error> {
+    cluster.propose(ACTOR, Operation::UseFeature { name: Feature::NodeFencing.name().to_owned() }).await??;
+    Ok(())
+}
+
+async fn step(cluster: &Cluster) -> Result<(), Error> {
+    if !cluster.state.is_in_use(Feature::NodeFencing) {
+        // Enabling needs every replica, so it cannot wait for the outage in which it is needed. It follows the
+        // migration, which waits for the broker nodes to be upgraded.
+        if cluster.state.is_in_use(Feature::DurableRevocation) {
+            enable(cluster).await?;
+        }
+        return Ok(());
+    }
+    let due = cluster.fencing.leases.due_fence_steps().await;
+    let due = due.map_err(|status| Error::Unavailable(status.message().to_owned()))?;
+    let propose = |operation: Operation| async move {
+        match (cluster.propose(ACTOR, operation.clone()).await, operation) {
+            (Ok(Ok(_)), Operation::FenceNode { node, step: NodeFenceStep::Complete(_) }) => {
+                info!(%node, "broker node is fenced");
+            }
+            (Ok(Ok(_)), Operation::FenceNode { node, step: NodeFenceStep::Reverse }) => {
+                info!(%node, "a fenced broker node has returned");
+            }
+            (result, _) => debug!(?result, "proposed to fence a broker node"),
+        }
+    };
+    iter(due).for_each_concurrent(CONCURRENT_PROPOSALS, propose).await;
+    Ok(())
+}

@@ -1,0 +1,119 @@
+//! The metrics of the message log and its disk.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicI64, AtomicU64};
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use revoq_consensus::DiskUsage;
+use revoq_credentials::will::WillDenial;
+use revoq_message_log::query::TenantUsage;
+
+/// The metrics of the message log's leader. Clones are cheap and share the values.
+#[derive(Clone, Default)]
+pub struct MessageLogMetrics {
+    pub entries: Counter<u64, AtomicU64>,
+    pub commands: Counter<u64, AtomicU64>,
+    pub(crate) streams: Gauge<i64, AtomicI64>,
+    pub evicted: Counter<u64, AtomicU64>,
+    pub rejected: Counter<u64, AtomicU64>,
+    queued_bytes: Gauge<i64, AtomicI64>,
+    quota_used: Gauge<f64, AtomicU64>,
+    disk: [Gauge<i64, AtomicI64>; DISK_GAUGES.len()],
+    dropped_wills: Family<[(&'static str, &'static str); 1], Counter>,
+    /// Totals over all tenants, read from the state.
+    stored: [Gauge<i64, AtomicI64>; STORED_GAUGES.len()],
+}
+
+type UsageGetter = fn(&TenantUsage) -> u64;
+
+/// The name, help text and source of each total.
+const STORED_GAUGES: [(&str, &str, UsageGetter); 5] = [
+    ("messages_waiting", "Messages queued for persistent sessions", |usage| usage.queued),
+    ("messages_sessions", "Sessions, including those of connected clients", |usage| usage.sessions),
+    ("messages_retained", "Retained messages", |usage| usage.retained),
+    ("messages_dropped", "Total messages evicted or rejected at a limit", |usage| usage.dropped),
+    ("messages_expired", "Total messages that expired while queued", |usage| usage.expired),
+];
+
+type DiskSizeGetter = fn(&DiskUsage) -> u64;
+
+/// The name, help text and source of each disk gauge.
+const DISK_GAUGES: [(&str, &str, DiskSizeGetter); 3] = [
+    ("disk_free_bytes", "Free space on the file system of the data directory", |disk| disk.available),
+    ("disk_size_bytes", "Size of the file system of the data directory", |disk| disk.total),
+    ("disk_reserve_bytes", "Space reserved for the credential store", DiskUsage::reserve),
+];
+
+impl MessageLogMetrics {
+    pub fn register(&self, registry: &mut Registry) {
+        let MessageLogMetrics { entries, commands, streams, dropped_wills, stored, .. } = self;
+        self.register_quotas(registry);
+        registry.register("messages_entries", "Message log entries applied as leader", entries.clone());
+        registry.register(
+            "messages_commands",
+            "Commands from broker nodes applied as leader",
+            commands.clone(),
+        );
+        registry.register(
+            "messages_streams",
+            "Broker nodes connected to this replica as the message log's leader",
+            streams.clone(),
+        );
+        registry.register(
+            "messages_dropped_wills",
+            "Wills dropped by this leader because they were not authorized when triggered",
+            dropped_wills.clone(),
+        );
+        for denial in WillDenial::ALL {
+            // Exported from the start, at zero.
+            self.dropped_wills(denial);
+        }
+        for ((name, help, _), gauge) in STORED_GAUGES.iter().zip(stored) {
+            registry.register(*name, *help, gauge.clone());
+        }
+    }
+
+    fn register_quotas(&self, registry: &mut Registry) {
+        let help = "Queued messages evicted by this leader because of a quota";
+        registry.register("messages_evicted", help, self.evicted.clone());
+        let help = "Messages rejected by this leader because of a quota or low disk space";
+        registry.register("messages_rejected", help, self.rejected.clone());
+        registry.register(
+            "messages_queued_bytes",
+            "Bytes charged for queued messages",
+            self.queued_bytes.clone(),
+        );
+        let help = "Quota usage of the fullest tenant or of the cluster, whichever is higher";
+        registry.register("messages_quota_used_ratio", help, self.quota_used.clone());
+        for ((name, help, _), gauge) in DISK_GAUGES.iter().zip(&self.disk) {
+            registry.register(*name, *help, gauge.clone());
+        }
+    }
+
+    pub(crate) fn set_usage(&self, queued_bytes: u64, used_ratio: f64) {
+        self.queued_bytes.set(i64::try_from(queued_bytes).unwrap_or(i64::MAX));
+        self.quota_used.set(used_ratio);
+    }
+
+    /// Updates the disk gauges from the file system that holds `path`. They keep their values if that fails.
+    pub fn measure_disk(&self, path: &Path) {
+        let Ok(disk) = DiskUsage::of(path) else { return };
+        for ((_, _, size), gauge) in DISK_GAUGES.iter().zip(&self.disk) {
+            gauge.set(i64::try_from(size(&disk)).unwrap_or(i64::MAX));
+        }
+    }
+
+    pub(crate) fn dropped_wills(&self, denial: WillDenial) -> Counter {
+        self.dropped_wills.get_or_create(&[("cause", denial.name())]).clone()
+    }
+
+    /// Sets the totals over all tenants.
+    pub(crate) fn set_stored(&self, tenants: &[TenantUsage]) {
+        for ((_, _, count), gauge) in STORED_GAUGES.iter().zip(&self.stored) {
+            gauge.set(i64::try_from(tenants.iter().map(count).sum::<u64>()).unwrap_or(i64::MAX));
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Counters for the watch streams and the limits.
+
+mod message_log;
+
+use std::sync::atomic::AtomicU64;
+
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+pub(crate) use message_log::MessageLogMetrics;
+
+/// Why a broker is sent a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ResyncReason {
+    /// The broker has no view yet.
+    New,
+    /// The events after the broker's revision have been compacted.
+    Compacted,
+    /// The next event does not fit in a message.
+    Oversized,
+    /// This cluster never reached the broker's revision.
+    Foreign,
+}
+
+/// Why a replica closes a watch stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StreamCloseReason {
+    /// Nothing was received from the broker.
+    Silent,
+    /// The broker does not read its stream.
+    Stalled,
+    /// The node opened another stream.
+    Replaced,
+}
+
+/// A limit that rejects or delays work. The replicated state names its own limits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LimitKind {
+    /// Connections that waited for a free slot.
+    Connections,
+    /// Connections that would have used the file descriptors reserved for this process.
+    Descriptors,
+    /// Brokers that were sent to another replica.
+    Watchers,
+    /// Brokers that waited for a snapshot permit.
+    Snapshots,
+    /// Queries that were not sent to a broker.
+    Queries,
+    /// Sessions dropped from a broker's response.
+    AnswerSessions,
+    /// Cuts dropped from an acknowledgement.
+    AckCuts,
+    /// Unlinked broker nodes dropped from a renewal.
+    NoLinkTo,
+    /// Overflows of the queue to the leader. Each discards the queue and restarts the stream.
+    Outbox,
+    /// Renewals rejected because a node has too many renewals or processes.
+    Renewals,
+    /// Rejected requests of administrators to follow messages.
+    Followers,
+    /// Rejected live updates of console pages.
+    Pages,
+    /// Reads of the message log that waited for memory.
+    Responses,
+    /// Past states of the message log that were released to make room for others.
+    RetainedStates,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ReasonLabel {
+    reason: &'static str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct LimitLabel {
+    limit: String,
+}
+
+/// Counters for the watch streams and the limits. Clones are cheap and share the values.
+#[derive(Clone, Default)]
+pub struct ReplicaCounters {
+    snapshots: Family<ReasonLabel, Counter<u64, AtomicU64>>,
+    cut_off: Family<ReasonLabel, Counter<u64, AtomicU64>>,
+    limits: Family<LimitLabel, Counter<u64, AtomicU64>>,
+    /// The metrics of the message log's leader.
+    pub messages: MessageLogMetrics,
+    /// The size of the responses to reads of the message log that have not been sent yet.
+    pub(crate) response_bytes: Gauge,
+}
+
+impl ReplicaCounters {
+    pub fn register(&self, registry: &mut Registry) {
+        let ReplicaCounters { snapshots, cut_off, limits, messages, response_bytes } = self;
+        registry.register(
+            "messages_response_bytes",
+            "Bytes of unsent responses to reads of the message log",
+            response_bytes.clone(),
+        );
+        messages.register(registry);
+        registry.register("watch_snapshots", "Snapshots sent to broker nodes, by reason", snapshots.clone());
+        registry.register(
+            "watch_cut_off",
+            "Watch streams closed by this replica, by reason",
+            cut_off.clone(),
+        );
+        registry.register("limit_refusals", "Work rejected or delayed by a limit", limits.clone());
+    }
+
+    pub(crate) fn snapshot(&self, why: ResyncReason) {
+        let reason = match why {
+            ResyncReason::New => "new",
+            ResyncReason::Compacted => "compacted",
+            ResyncReason::Oversized => "oversized",
+            ResyncReason::Foreign => "foreign",
+        };
+        self.snapshots.get_or_create(&ReasonLabel { reason }).inc();
+    }
+
+    pub(crate) fn cut_off(&self, why: StreamCloseReason) {
+        let reason = match why {
+            StreamCloseReason::Silent => "silent",
+            StreamCloseReason::Stalled => "stalled",
+            StreamCloseReason::Replaced => "replaced",
+        };
+        self.cut_off.get_or_create(&ReasonLabel { reason }).inc();
+    }
+
+    pub fn limit(&self, limit: LimitKind, times: usize) {
+        let name = match limit {
+            LimitKind::Connections => "connections",
+            LimitKind::Descriptors => "descriptors",
+            LimitKind::Watchers => "watchers",
+            LimitKind::Snapshots => "snapshots",
+            LimitKind::Queries => "queries",
+            LimitKind::AnswerSessions => "answer_sessions",
+            LimitKind::AckCuts => "ack_cuts",
+            LimitKind::NoLinkTo => "no_link_to",
+            LimitKind::Outbox => "outbox",
+            LimitKind::Renewals => "renewals",
+            LimitKind::Followers => "followers",
+            LimitKind::Pages => "pages",
+            LimitKind::Responses => "responses",
+            LimitKind::RetainedStates => "retained_states",
+        };
+        if times > 0 {
+            self.named_limit(name, u64::try_from(times).unwrap_or(u64::MAX));
+        }
+    }
+
+    /// Counts a rejection by a limit of the replicated state. `name` comes from a fixed list.
+    pub fn state_limit(&self, name: &str) {
+        self.named_limit(name, 1);
+    }
+
+    fn named_limit(&self, name: &str, times: u64) {
+        self.limits.get_or_create(&LimitLabel { limit: name.to_owned() }).inc_by(times);
+    }
+}
+
+#[cfg(test)]
+impl ReplicaCounters {
+    /// Returns the number of snapshots sent for a reason.
+    pub(crate) fn snapshots_of(&self, reason: &'static str) -> u64 {
+        self.snapshots.get_or_create(&ReasonLabel { reason }).get()
+    }
+
+    /// Returns the number of streams closed for a reason.
+    pub(crate) fn cut_off_of(&self, reason: &'static str) -> u64 {
+        self.cut_off.get_or_create(&ReasonLabel { reason }).get()
+    }
+
+    /// Returns how often a limit was hit.
+    pub(crate) fn limit_of(&self, limit: &str) -> u64 {
+        self.limits.get_or_create(&LimitLabel { limit: limit.to_owned() }).get()
+    }
+}

@@ -1,0 +1,53 @@
+//! The replica's applied state, as the watch streams read it.
+use std::sync::Arc;
+
+use revoq_consensus::Group;
+use revoq_credentials::{Event, SealedTicketKeys};
+use revoq_proto::v1;
+
+use crate::clock::moment;
+use crate::error::Error;
+use crate::fence::watch::{AppliedState, ChangeRowSource, ChangeRows, ViewSnapshotReader};
+use crate::state::feed::FeedEvent;
+use crate::state::machine::CredentialStateMachine;
+
+/// The credentials group, and the state machine that encodes its events.
+pub(crate) struct AppliedCredentialState {
+    pub group: Group<CredentialStateMachine>,
+    pub machine: Arc<CredentialStateMachine>,
+}
+
+impl ChangeRowSource for AppliedCredentialState {
+    fn changes(&self, after: u64, limit: usize) -> Result<Option<ChangeRows>, Error> {
+        match self.group.changes(after, limit) {
+            Ok(rows) => Ok(Some(rows)),
+            Err(revoq_consensus::Error::Compacted { .. }) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn encode(&self, _: u64, event: Event) -> FeedEvent {
+        self.machine.feed_event(event, false, moment())
+    }
+}
+
+#[tonic::async_trait]
+impl AppliedState for AppliedCredentialState {
+    fn as_rows(&self) -> &dyn ChangeRowSource {
+        self
+    }
+
+    fn snapshot(&self) -> Result<ViewSnapshotReader, Error> {
+        let reader = self.group.reader()?;
+        let revision = reader.applied();
+        Ok(ViewSnapshotReader::new(Box::new(reader), revision))
+    }
+
+    fn open(&self, sealed: &SealedTicketKeys) -> Option<v1::TicketKeys> {
+        self.machine.open(sealed)
+    }
+
+    async fn barrier(&self) -> Result<u64, Error> {
+        Ok(self.group.read_barrier().await?)
+    }
+}

@@ -1,0 +1,83 @@
+//! Streams changes to broker nodes, grants their leases, and tracks fences.
+
+pub mod applied;
+pub mod lease;
+pub mod leaving_brokers;
+pub mod progress;
+pub(crate) mod relay;
+mod status;
+pub mod stored;
+pub mod watch;
+
+use std::sync::Arc;
+
+use futures_util::stream::Stream;
+use revoq_credentials::{Event, NodeId, Revision};
+use revoq_proto::v1;
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+use tonic::{Status, Streaming};
+
+use crate::state::CredentialState;
+use crate::state::feed::EventFeed;
+use crate::tasks::Tasks;
+use lease::LeaseKeeper;
+use progress::FenceUpdate;
+pub use status::NodeStatus;
+use watch::{MessageTaps, UsageReportBatcher, WatchContext, WatcherRegistry};
+
+/// The watch streams and leases of a replica.
+pub struct Fencing {
+    pub state: Arc<CredentialState>,
+    /// Recent events.
+    pub feed: Arc<EventFeed>,
+    /// The leases, while this replica leads.
+    pub leases: Arc<LeaseKeeper>,
+    /// The broker nodes that this replica serves.
+    pub watchers: Arc<WatcherRegistry>,
+    pub links: Arc<WatchContext>,
+    pub tasks: Tasks,
+}
+
+impl Fencing {
+    /// Serves the watch stream of a broker node.
+    pub fn watch(
+        self: Arc<Self>,
+        node: NodeId,
+        inbound: Streaming<v1::BrokerMessage>,
+    ) -> impl Stream<Item = Result<v1::ControlMessage, Status>> + use<> {
+        let (opened, opening) = oneshot::channel();
+        let gone = CancellationToken::new();
+        let links = Arc::clone(&self.links);
+        self.tasks.tracker.spawn(watch::inbound(Arc::clone(&links), node, inbound, opened, gone.clone()));
+        watch::outbound(links, opening, gone.drop_guard())
+    }
+
+    /// Streams the fence of a committed revision, across leader changes.
+    pub async fn fence(
+        self: &Arc<Self>,
+        revision: Revision,
+    ) -> Result<impl Stream<Item = Result<FenceUpdate, Status>> + use<>, Status> {
+        progress::fence(Arc::clone(self), revision).await
+    }
+
+    /// Streams the events after a revision indefinitely. Ends with `OUT_OF_RANGE` if they are compacted.
+    pub fn events(&self, after: u64) -> impl Stream<Item = Result<Arc<Event>, Status>> + use<> {
+        watch::events(Arc::clone(&self.feed), Arc::clone(&self.links.stored), after)
+    }
+
+    /// Redirects the broker nodes of a replica that is leaving the cluster, while it can still reach them.
+    pub fn leave(&self) {
+        self.watchers.close(&Status::unavailable("this replica is leaving the cluster; try another replica"));
+    }
+
+    /// Returns the usage reports from brokers.
+    pub fn usage(&self) -> &UsageReportBatcher {
+        &self.links.usage
+    }
+
+    /// Returns the taps that this replica has opened.
+    pub fn taps(&self) -> &Arc<MessageTaps> {
+        &self.links.taps
+    }
+}

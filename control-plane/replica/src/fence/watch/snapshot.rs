@@ -1,0 +1,188 @@
+//! Splits a snapshot of a broker's view into chunks.
+use std::collections::VecDeque;
+
+use prost::Message as _;
+use revoq_credentials::query::SnapshotCursor;
+use revoq_credentials::{SealedTicketKeys, query};
+use revoq_proto::convert::change_for_broker;
+use revoq_proto::v1;
+use revoq_proto::v1::control_message::SnapshotChunk;
+use revoq_rows::Reader;
+
+/// The maximum number of changes in one chunk.
+const CHUNK_CHANGES_MAX: usize = 2_000;
+
+/// The maximum encoded size of one chunk, unless a single change is larger.
+const CHUNK_BYTES_MAX: usize = 256 * 1024;
+
+/// A snapshot that is being sent. It reads one consistent state incrementally, at the broker's pace.
+pub struct ViewSnapshotReader {
+    reader: Box<dyn Reader + Send>,
+    revision: u64,
+    /// The maximum number of changes in one chunk.
+    changes_max: usize,
+    /// Changes that were read but not yet sent.
+    ready: VecDeque<v1::Change>,
+    /// Where the next part begins.
+    cursor: Option<SnapshotCursor>,
+    /// The whole state has been read.
+    exhausted: bool,
+    begun: bool,
+    done: bool,
+}
+
+impl ViewSnapshotReader {
+    /// Creates a snapshot of `reader`, whose state is at `revision`.
+    pub fn new(reader: Box<dyn Reader + Send>, revision: u64) -> ViewSnapshotReader {
+        ViewSnapshotReader::of_size(reader, revision, CHUNK_CHANGES_MAX)
+    }
+
+    fn of_size(reader: Box<dyn Reader + Send>, revision: u64, changes_max: usize) -> ViewSnapshotReader {
+        ViewSnapshotReader {
+            reader,
+            revision,
+            changes_max,
+            ready: VecDeque::new(),
+            cursor: None,
+            exhausted: false,
+            begun: false,
+            done: false,
+        }
+    }
+
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Returns the next chunk, or `None` after the last. `open` decrypts ticket keys.
+    pub(crate) fn next_chunk(
+        &mut self,
+        open: &mut dyn FnMut(&SealedTicketKeys) -> Option<v1::TicketKeys>,
+    ) -> Result<Option<SnapshotChunk>, crate::Error> {
+        if self.done {
+            return Ok(None);
+        }
+        while self.ready.len() < self.changes_max && !self.exhausted {
+            let (part, next) = query::snapshot(self.reader.as_ref(), self.cursor.take(), self.changes_max)?;
+            self.ready.extend(part.iter().filter_map(|change| change_for_broker(change, open)));
+            self.exhausted = next.is_none();
+            self.cursor = next;
+        }
+        let changes = self.take_ready();
+        let first = !self.begun;
+        self.begun = true;
+        self.done = self.exhausted && self.ready.is_empty();
+        Ok(Some(SnapshotChunk { revision: self.revision, changes, first, last: self.done }))
+    }
+
+    fn take_ready(&mut self) -> Vec<v1::Change> {
+        let mut changes = Vec::new();
+        let mut bytes = 0;
+        while let Some(change) = self.ready.front() {
+            bytes += change.encoded_len();
+            if changes.len() == self.changes_max || (bytes > CHUNK_BYTES_MAX && !changes.is_empty()) {
+                break;
+            }
+            changes.extend(self.ready.pop_front());
+        }
+        changes
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use revoq_credentials::settings::definitions;
+    use revoq_credentials::{
+        Administrator, Cluster, Command, Fingerprint, Millis, Node, NodeId, NodeKind, Operation, Revision,
+        Role, apply,
+    };
+    use revoq_proto::v1::change::Change;
+    use revoq_rows::MemoryStore;
+
+    use super::*;
+
+    /// Returns the state of a cluster with `tenants` tenants besides the default one.
+    pub(in super::super) fn state(tenants: u64) -> MemoryStore {
+        let mut store = MemoryStore::new();
+        let tenant =
+            |number: u64| Operation::CreateTenant { name: format!("t{number}").parse().expect("a name") };
+        for (revision, operation) in (1..).zip(std::iter::once(initialize()).chain((0..tenants).map(tenant)))
+        {
+            let command = Command {
+                version: 1,
+                actor: "test".to_owned(),
+                time: Millis(revision),
+                operation,
+                idempotency: None,
+            };
+            let applied = apply(&store, Revision(revision), &command).expect("readable");
+            applied.result.expect("a valid command");
+            store.commit(&applied.writes);
+        }
+        store
+    }
+
+    fn initialize() -> Operation {
+        Operation::Initialize {
+            cluster: Cluster {
+                name: "test".to_owned(),
+                authority_der: vec![1],
+                sealed_authority_key: vec![2],
+            },
+            node: Node {
+                id: NodeId(1),
+                name: "replica".parse().expect("a name"),
+                kind: NodeKind::Replica,
+                address: Some("localhost:1".to_owned()),
+                fingerprint: Fingerprint([1; 32]),
+                joined: Millis(1),
+                revision: None,
+            },
+            administrator: Administrator {
+                tenant: None,
+                name: "admin".parse().expect("a name"),
+                role: Role::Administrator,
+                fingerprint: Fingerprint([2; 32]),
+                not_after: Millis(9),
+                shows: None,
+            },
+            ticket_keys: SealedTicketKeys(vec![3]),
+        }
+    }
+
+    fn chunks(tenants: u64) -> Vec<SnapshotChunk> {
+        let mut snapshot = ViewSnapshotReader::of_size(Box::new(state(tenants)), tenants, 100);
+        std::iter::from_fn(|| snapshot.next_chunk(&mut |_| None).expect("readable")).collect()
+    }
+
+    #[test]
+    fn a_small_state_is_one_chunk() {
+        let chunks = chunks(0);
+        assert_eq!(chunks.len(), 1);
+        assert!(chunks[0].first && chunks[0].last);
+        let setting = |change: &&v1::Change| matches!(change.change, Some(Change::Setting(_)));
+        assert_eq!(chunks[0].changes.iter().filter(setting).count(), definitions().len());
+        let sealed = |change: &v1::Change| matches!(change.change, Some(Change::TicketKeys(_)));
+        assert!(!chunks[0].changes.iter().any(sealed), "undecryptable keys are omitted");
+    }
+
+    #[test]
+    fn chunks_are_bounded_and_hold_everything_once() {
+        let chunks = chunks(450);
+        assert!(chunks.len() >= 5);
+        for (at, chunk) in chunks.iter().enumerate() {
+            assert_eq!((chunk.first, chunk.last), (at == 0, at + 1 == chunks.len()));
+            assert_eq!(chunk.revision, 450);
+            assert!(chunk.changes.len() <= 100 && chunk.encoded_len() <= 2 * CHUNK_BYTES_MAX);
+        }
+        let tenant = |change: v1::Change| match change.change {
+            Some(Change::Tenant(tenant)) => Some(tenant.name),
+            _ => None,
+        };
+        let mut names: Vec<String> =
+            chunks.into_iter().flat_map(|chunk| chunk.changes).filter_map(tenant).collect();
+        names.sort();
+        names.dedup();
+        assert_eq!(names.len(), 451, "including `default`");
+    }
+}

@@ -1,0 +1,32 @@
+//! One replica of the control plane: its Raft groups, the watch streams, leases and fences.
+//!
+//! Each module has one handle, and uses only the handles above it:
+//!
+//! | Module | Handle | Responsibility |
+//! |---|---|---|
+//! | [`state`] | `CredentialState` | The state machine, reads, cluster time and the data directory |
+//! | [`fence`] | `Fencing` | Watch streams, leases and fences |
+//! | [`brokers`] | `BrokerNodes` | Queries and orders to broker nodes |
+//! | [`cluster`] | `Cluster` | Proposals, features, membership, bootstrap and backups |
+//! | [`message_log`] | `MessageLogHost` | The second Raft group and its leader |
+//!
+//! [`plane`] creates the handles and starts their tasks.
+
+#![expect(missing_docs, reason = "internal to the control plane, so self-explanatory items have no comment")]
+
+pub mod blocking;
+pub mod brokers;
+pub mod clock;
+pub mod cluster;
+pub mod counts;
+mod error;
+pub mod fence;
+pub mod memory;
+pub mod message_log;
+pub mod peer_service;
+pub mod peers;
+pub mod plane;
+pub mod state;
+pub mod tasks;
+
+pub use error::Error;

@@ -1,0 +1,434 @@
+//! Driver: runs the leader's state machine from this replica's election until it loses the leadership.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use revoq_lease::LeadershipProof;
+use revoq_message_log::leader::{LeaderAction, LogLeader};
+use revoq_message_log::query::{DropCounts, TenantUsage};
+use revoq_message_log::{Effect, LogCommand, Process};
+use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::task::{JoinError, JoinSet};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
+use tonic::Status;
+use tracing::{debug, warn};
+
+use super::drops::DroppedMessageLogger;
+use super::reads::{self, InitialStreamStatePart, PeriodicCheckResult};
+use super::streams::{BrokerStreamEvent, BrokerStreamHandle, StreamEventReceiver};
+use super::{
+    AppliedEffects, LeaderCommand, LeaderContext, PRE_QUOTA_LIMITS, frames, purges, quotas, rules, wills,
+};
+use crate::blocking::run_blocking;
+use crate::clock::moment;
+use crate::error::Error;
+use crate::fence::lease::LeaseBackend as _;
+
+/// The maximum size of the commands that are queued for proposal, in bytes. Above it, no stream is read.
+const BACKLOG_MAX: usize = 8 * 1024 * 1024;
+/// The maximum number of the leader's own commands in flight. Each may need many entries, which are
+/// interleaved with those of broker nodes.
+const OWN_COMMANDS_MAX: usize = 4;
+/// How often the leader checks which broker nodes have client connections, the deadlines and the node rows.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the leader scans for messages that no session needs.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// A node that reads no pending frame for this long is disconnected, so that it reconnects and catches up.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a broker node may take to report that it has published a will, in milliseconds. Longer than an
+/// election.
+const WILL_CONFIRMATION_TIMEOUT_MS: u64 = 5_000;
+/// The maximum number of nodes that are sent the persistent subscriptions concurrently. Each uses a thread.
+const CONCURRENT_ANNOUNCEMENTS_MAX: usize = 8;
+/// How long a new leader may take to apply the entries committed before its election.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The result of a background task.
+enum LeaderTaskResult {
+    /// A proposed entry was applied, or its outcome is unknown.
+    EntryCompleted(Result<(), Error>),
+    LeadershipConfirmed(Option<LeadershipProof>),
+    /// The node on this stream was sent the subscriptions of persistent sessions.
+    Announced {
+        node: u64,
+        stream: u64,
+        outcome: Result<(), Error>,
+    },
+    Checked(Result<PeriodicCheckResult, Error>),
+    /// The totals of each tenant.
+    Swept(Result<Vec<TenantUsage>, Error>),
+    /// A task that issues the leader's own commands has ended.
+    TaskEnded(Result<(), Error>),
+}
+
+/// The driver's state for one stream.
+struct BrokerStreamState {
+    link: BrokerStreamHandle,
+    /// When the stream's buffer became full.
+    full_since: Option<Instant>,
+    /// The subscriptions of persistent sessions, in parts that are read as the node consumes them.
+    filters: Option<mpsc::Receiver<InitialStreamStatePart>>,
+}
+
+/// The leader's state machine and its dependencies. Dropping it cancels all its tasks.
+pub(super) struct LeaderDriver {
+    context: Arc<LeaderContext>,
+    term: u64,
+    leader: LogLeader,
+    published: mpsc::UnboundedReceiver<AppliedEffects>,
+    applied: u64,
+    /// The open streams, by node number.
+    served: BTreeMap<u64, BrokerStreamState>,
+    own_commands: (mpsc::Sender<LeaderCommand>, mpsc::Receiver<LeaderCommand>),
+    /// Commands that bypass the ordinary queue, because connections wait for the decisions on wills.
+    urgent_commands: mpsc::Receiver<LeaderCommand>,
+    /// Notified when a will becomes pending.
+    will_fired: Arc<Notify>,
+    tasks: JoinSet<LeaderTaskResult>,
+    announcing: Arc<Semaphore>,
+    drops: DroppedMessageLogger,
+    is_checking: bool,
+    is_sweeping: bool,
+}
+
+impl LeaderDriver {
+    /// Creates the driver of a replica that was elected in `term`. On return, the state includes everything
+    /// that earlier leaders committed, and the rows of all nodes that they may have granted a lease.
+    pub(super) async fn begin(context: Arc<LeaderContext>, term: u64) -> Result<LeaderDriver, Error> {
+        let published = context.machine.subscribe();
+        let (group, cluster) = (&context.group, &context.cluster);
+        cluster.state.group.read_barrier().await?;
+        cluster.state.verify_time().await;
+        // Deadlines computed from a slow clock would all expire at once when a majority corrects the time.
+        if cluster.state.clock.verified().is_none() && !cluster.state.is_only_voter() {
+            return Err(Error::Unavailable("no majority has reported its clock yet".to_owned()));
+        }
+        let proof = group.prove_leadership().await?;
+        if proof.term != term {
+            return Err(Error::Unavailable("the leader has changed".to_owned()));
+        }
+        // Also wait for the proposals of an earlier driver in this term, because the new driver must not see
+        // their responses.
+        group.wait_applied(proof.index.max(group.status().last_log), CATCH_UP_TIMEOUT).await?;
+        let applied = group.reader()?.applied();
+        let leader = LogLeader::new(
+            moment(),
+            term,
+            applied,
+            cluster.fencing.leases.lease(),
+            cluster.state.group.brokers()?.1,
+        );
+        let own_commands = mpsc::channel(OWN_COMMANDS_MAX);
+        let mut tasks = JoinSet::new();
+        tasks.spawn(
+            purges::follow(Arc::clone(&context), own_commands.0.clone()).map(LeaderTaskResult::TaskEnded),
+        );
+        let ((urgent, urgent_commands), will_fired) = (mpsc::channel(1), Arc::new(Notify::new()));
+        tasks.spawn(
+            quotas::commit_limits(Arc::clone(&context), urgent.clone())
+                .map(|()| LeaderTaskResult::TaskEnded(Ok(()))),
+        );
+        tasks.spawn(
+            quotas::evict(Arc::clone(&context), own_commands.0.clone()).map(LeaderTaskResult::TaskEnded),
+        );
+        tasks.spawn(rules::enable(Arc::clone(&context), urgent.clone()).map(LeaderTaskResult::TaskEnded));
+        tasks.spawn(
+            wills::authorize(Arc::clone(&context), Arc::clone(&will_fired), urgent)
+                .map(LeaderTaskResult::TaskEnded),
+        );
+        Ok(LeaderDriver {
+            context,
+            term,
+            leader,
+            published,
+            applied,
+            served: BTreeMap::new(),
+            own_commands,
+            urgent_commands,
+            will_fired,
+            tasks,
+            announcing: Arc::new(Semaphore::new(CONCURRENT_ANNOUNCEMENTS_MAX)),
+            drops: DroppedMessageLogger::default(),
+            is_checking: false,
+            is_sweeping: false,
+        })
+    }
+
+    /// Runs until this replica loses the leadership.
+    ///
+    /// # Errors
+    /// An entry was lost, or the state cannot be read. The caller starts over with a new driver.
+    pub(super) async fn run(&mut self, stream_events: &mut StreamEventReceiver) -> Result<(), Error> {
+        let (term, mut leadership) = (self.term, self.context.group.leadership());
+        let (mut checks, mut sweeps) = (every(CHECK_INTERVAL), every(SWEEP_INTERVAL));
+        loop {
+            self.drain(&stream_events.room).await?;
+            let timeout = self.leader.next_timeout().map(|at| at.saturating_sub(moment()));
+            tokio::select! {
+                _ = leadership.wait_for(|now| !now.is_leader || now.term != term) => return Ok(()),
+                published = self.published.recv() => match published {
+                    Some(published) => self.handle_applied_effects(&published),
+                    None => return Err(Error::Unavailable("a snapshot replaced the state".to_owned())),
+                },
+                Some(result) = self.tasks.join_next() => self.handle_task_result(result)?,
+                Some(event) = stream_events.events.recv(), if self.leader.backlog() <= BACKLOG_MAX => {
+                    self.handle_stream_event(event)?;
+                }
+                Some(command) = self.own_commands.1.recv(), if self.leader.own_commands_pending() < OWN_COMMANDS_MAX => {
+                    self.leader.command(&command.to_log_command());
+                }
+                // The higher limit leaves room for urgent commands after the ordinary ones and a tick.
+                Some(command) = self.urgent_commands.recv(), if self.leader.own_commands_pending() < 2 * OWN_COMMANDS_MAX => {
+                    self.leader.command(&command.to_log_command());
+                }
+                () = stream_events.room.notified() => {}
+                () = sleep(timeout.unwrap_or_default()), if timeout.is_some() => {
+                    self.leader.handle_timeout(moment());
+                }
+                _ = checks.tick() => self.start_check()?,
+                _ = sweeps.tick() => self.sweep(),
+            }
+        }
+    }
+
+    /// Executes the outputs of the state machine.
+    async fn drain(&mut self, room: &Arc<Notify>) -> Result<(), Error> {
+        while let Some(entry) =
+            self.leader.next_entry(self.context.cluster.state.clock.stamp().0, PRE_QUOTA_LIMITS)
+        {
+            let completion = self.context.group.submit(entry.into()).await?;
+            self.tasks.spawn(async {
+                LeaderTaskResult::EntryCompleted(completion.await.map(drop).map_err(Error::from))
+            });
+        }
+        while let Some(output) = self.leader.poll() {
+            match output {
+                LeaderAction::ConfirmLeadership => self.prove(),
+                LeaderAction::Announce(node) => self.announce(node, Arc::clone(room)),
+            }
+        }
+        for (node, served) in &mut self.served {
+            served.send(&mut self.leader, *node);
+        }
+        Ok(())
+    }
+
+    fn prove(&mut self) {
+        let group = self.context.group.clone();
+        self.tasks.spawn(async move {
+            let proof = group.prove_leadership().await;
+            LeaderTaskResult::LeadershipConfirmed(
+                proof.ok().map(|proof| LeadershipProof { term: proof.term, commit: proof.index }),
+            )
+        });
+    }
+
+    /// Sends a node the subscriptions of persistent sessions.
+    fn announce(&mut self, node: u64, room: Arc<Notify>) {
+        let Some(process) = self.leader.process(node) else { return };
+        let Some(served) = self.served.get_mut(&node) else { return };
+        let (parts, filters) = mpsc::channel(1);
+        served.filters = Some(filters);
+        let (stream, context) = (served.link.stream, Arc::clone(&self.context));
+        let turn = Arc::clone(&self.announcing).acquire_owned();
+        self.tasks.spawn(async move {
+            let _turn = turn.await;
+            let outcome = run_blocking(move || reads::filters(&context.group, &process, &parts, &room)).await;
+            LeaderTaskResult::Announced { node, stream, outcome }
+        });
+    }
+
+    /// Starts the periodic check.
+    fn start_check(&mut self) -> Result<(), Error> {
+        self.drops.flush_if_due();
+        self.leader.handle_lease(moment(), self.context.cluster.fencing.leases.lease());
+        if !std::mem::replace(&mut self.is_checking, true) {
+            let context = Arc::clone(&self.context);
+            self.tasks
+                .spawn(run_blocking(move || reads::periodic_check(&context)).map(LeaderTaskResult::Checked));
+        }
+        self.check_nodes()
+    }
+
+    /// Reads the node rows, and ends the streams of nodes that have none or are stalled.
+    fn check_nodes(&mut self) -> Result<(), Error> {
+        let (_, rows) = self.context.cluster.state.group.brokers()?;
+        let is_gone = |(node, served): &(&u64, &BrokerStreamState)| {
+            rows.binary_search_by_key(*node, |row| row.node).is_err()
+                || served.full_since.is_some_and(|since| since.elapsed() > STALL_TIMEOUT)
+        };
+        let gone = self.served.iter().filter(is_gone).map(|(node, served)| (*node, served.link.stream));
+        for (node, stream) in gone.collect::<Vec<_>>() {
+            self.end(node, stream, Status::aborted("the node is unknown, or does not read its stream"));
+        }
+        self.leader.handle_nodes(moment(), rows);
+        Ok(())
+    }
+
+    fn sweep(&mut self) {
+        if !std::mem::replace(&mut self.is_sweeping, true) {
+            let (context, own_commands) = (Arc::clone(&self.context), self.own_commands.0.clone());
+            self.tasks.spawn(
+                run_blocking(move || reads::sweep(&context.group, &own_commands))
+                    .map(LeaderTaskResult::Swept),
+            );
+        }
+    }
+
+    /// Passes the effects of applied entries to the state machine, and updates the metrics.
+    fn handle_applied_effects(&mut self, AppliedEffects { applied, entries }: &AppliedEffects) {
+        let (now, metrics) = (moment(), &self.context.cluster.state.counts.messages);
+        for (index, effects) in entries.iter().filter(|(index, _)| *index > self.applied) {
+            self.leader.handle_applied(now, *index, effects);
+            let is_answer = |effect: &&Effect| matches!(effect, Effect::Answer { to: Some(_), .. });
+            for effect in effects {
+                match effect {
+                    Effect::WillPending(_) => self.will_fired.notify_one(),
+                    Effect::Dropped { tenant, evicted, rejected } => {
+                        metrics.evicted.inc_by(*evicted);
+                        metrics.rejected.inc_by(*rejected);
+                        self.drops.add(tenant, DropCounts { evicted: *evicted, rejected: *rejected });
+                    }
+                    _ => {}
+                }
+            }
+            metrics.entries.inc();
+            metrics.commands.inc_by(effects.iter().filter(is_answer).count() as u64);
+        }
+        // Entries without commands also advance the index, and grants may be waiting for it.
+        if *applied > entries.last().map_or(self.applied, |(last, _)| *last) {
+            self.leader.handle_applied(now, *applied, &[]);
+        }
+        self.applied = self.applied.max(*applied);
+    }
+
+    fn handle_task_result(&mut self, result: Result<LeaderTaskResult, JoinError>) -> Result<(), Error> {
+        match result.map_err(|error| Error::Unavailable(error.to_string()))? {
+            LeaderTaskResult::EntryCompleted(completed) => {
+                // Nodes resend lost commands on their new streams.
+                completed?;
+                self.leader.handle_entry_completed();
+            }
+            LeaderTaskResult::LeadershipConfirmed(proof) => self.leader.handle_proof(moment(), proof),
+            LeaderTaskResult::Announced { node, stream, outcome } => {
+                if let Err(error) = outcome {
+                    warn!(node, %error, "cannot send the persistent subscriptions to a broker node");
+                    self.end(node, stream, Status::unavailable("this replica cannot read its state"));
+                }
+            }
+            LeaderTaskResult::Checked(check) => {
+                self.is_checking = false;
+                self.handle_check(check?);
+            }
+            LeaderTaskResult::Swept(tenants) => {
+                self.is_sweeping = false;
+                self.context.cluster.state.counts.messages.set_stored(&tenants?);
+            }
+            LeaderTaskResult::TaskEnded(ended) => ended?,
+        }
+        Ok(())
+    }
+
+    fn handle_check(&mut self, check: PeriodicCheckResult) {
+        let now = moment();
+        self.leader.handle_holders(now, check.holders);
+        let before = self.context.cluster.state.clock.stamp().0.saturating_sub(WILL_CONFIRMATION_TIMEOUT_MS);
+        self.leader.handle_unconfirmed_wills(now, &check.unconfirmed_wills, check.unconfirmed_until, before);
+        // A tick may exceed the limit, because the leader's other commands can be slow.
+        if check.is_due && self.leader.own_commands_pending() <= OWN_COMMANDS_MAX {
+            self.leader.command(&LogCommand::Tick);
+        }
+    }
+
+    fn handle_stream_event(&mut self, event: BrokerStreamEvent) -> Result<(), Error> {
+        match event {
+            BrokerStreamEvent::Opened(process, link) => self.open(process, link)?,
+            BrokerStreamEvent::Frame { node, stream, items } => {
+                if self.served.get(&node).is_some_and(|served| served.link.stream == stream) {
+                    let event = frames::enforce_size_limit(&items, &self.context.cluster.state)
+                        .and_then(|items| self.leader.handle_frame(moment(), node, &items));
+                    if let Err(error) = event {
+                        self.end(node, stream, Status::invalid_argument(format!("items: {error}")));
+                    }
+                }
+            }
+            BrokerStreamEvent::Closed { node, stream } => {
+                self.end(node, stream, Status::cancelled("closed by the node"));
+            }
+        }
+        Ok(())
+    }
+
+    fn open(&mut self, process: Process, link: BrokerStreamHandle) -> Result<(), Error> {
+        let node = process.node;
+        self.leader.open(moment(), process);
+        let served = BrokerStreamState { link, full_since: None, filters: None };
+        if let Some(before) = self.served.insert(node, served) {
+            before.link.end(Status::aborted("the node has opened another stream"));
+        }
+        self.count_streams();
+        self.leader.handle_lease(moment(), self.context.cluster.fencing.leases.lease());
+        // A node that has just joined gets no lease until its row is read.
+        if self.leader.knows_node(node) { Ok(()) } else { self.check_nodes() }
+    }
+
+    fn end(&mut self, node: u64, stream: u64, why: Status) {
+        if self.served.get(&node).is_some_and(|served| served.link.stream == stream)
+            && let Some(served) = self.served.remove(&node)
+        {
+            debug!(node, reason = why.message(), "closing the message stream of a broker node");
+            self.leader.close(moment(), node);
+            served.link.end(why);
+            self.count_streams();
+        }
+    }
+
+    fn count_streams(&self) {
+        let streams = i64::try_from(self.served.len()).unwrap_or(i64::MAX);
+        self.context.cluster.state.counts.messages.streams.set(streams);
+    }
+}
+
+impl Drop for LeaderDriver {
+    fn drop(&mut self) {
+        let metrics = &self.context.cluster.state.counts.messages;
+        metrics.streams.set(0);
+        metrics.set_stored(&[]);
+        metrics.set_usage(0, 0.0);
+    }
+}
+
+impl BrokerStreamState {
+    /// Sends frames until the stream's buffer is full.
+    fn send(&mut self, leader: &mut LogLeader, node: u64) {
+        loop {
+            let Ok(room) = self.link.frames.try_reserve() else {
+                self.full_since.get_or_insert_with(Instant::now);
+                return;
+            };
+            self.full_since = None;
+            if let Some(InitialStreamStatePart { index, filters, shared, claims, is_last }) =
+                self.filters.as_mut().and_then(|filters| filters.try_recv().ok())
+            {
+                if !claims.is_empty() {
+                    leader.announce_claims(node, claims);
+                }
+                leader.announce_groups(node, shared.iter().map(|(tenant, shared)| (&**tenant, shared)));
+                let filters = filters.iter().map(|(tenant, filter)| (&**tenant, &**filter));
+                leader.announce(node, index, filters, is_last);
+            }
+            match leader.take_frame(node) {
+                Some(frame) => room.send(frame),
+                None => return,
+            }
+        }
+    }
+}
+
+fn every(period: Duration) -> Interval {
+    let mut interval = interval(period);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    interval
+}

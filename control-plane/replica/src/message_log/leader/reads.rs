@@ -1,0 +1,140 @@
+//! The driver's reads of the state. They can be slow, so they run on the blocking thread pool.
+
+use revoq_consensus::Group;
+use revoq_credentials::cluster_time::SKEW_TOLERANCE_MS;
+use revoq_message_log::query::{SharedSubscription, TenantUsage, UnconfirmedWill};
+use revoq_message_log::{Position, Process, query};
+use tokio::sync::{Notify, mpsc};
+
+use super::{LeaderCommand, LeaderContext, MessageLog};
+use crate::error::Error;
+
+/// The bytes of filters that are handed over at a time: about one frame, because one frame is sent per part.
+const FILTER_BYTES: usize = 32 * 1024;
+/// The number of claims that are handed over at a time.
+const CLAIMS_PER_PART: usize = 10_000;
+
+/// The maximum number of wills examined per check.
+const WILLS_PER_CHECK: usize = 1_000;
+
+/// The result of the check that runs every second.
+pub(super) struct PeriodicCheckResult {
+    /// Processes that hold connections.
+    pub(super) holders: Vec<Process>,
+    /// A deadline has passed, so a tick is needed.
+    pub(super) is_due: bool,
+    /// Wills that no node has reported as published.
+    pub(super) unconfirmed_wills: Vec<UnconfirmedWill>,
+    /// The position up to which `unconfirmed_wills` is complete.
+    pub(super) unconfirmed_until: Position,
+}
+
+pub(super) fn periodic_check(context: &LeaderContext) -> Result<PeriodicCheckResult, Error> {
+    let reader = context.group.reader()?;
+    let now = context.cluster.state.clock.stamp().0;
+    let is_due = query::is_due(&reader, now)?;
+    let mut unconfirmed_wills = query::unconfirmed_wills(&reader, WILLS_PER_CHECK)?;
+    // A will with a future timestamp from a wrong clock must not be delayed until that time.
+    for will in unconfirmed_wills.iter_mut().filter(|will| will.since > now + 2 * SKEW_TOLERANCE_MS) {
+        will.since = 0;
+    }
+    let last = unconfirmed_wills.last().map(|will| will.position);
+    let unconfirmed_until = last.unwrap_or(Position::end_of(reader.applied()));
+    Ok(PeriodicCheckResult {
+        holders: query::processes(&reader)?,
+        is_due,
+        unconfirmed_wills,
+        unconfirmed_until,
+    })
+}
+
+/// The initial state for a broker node's stream, as of an index: the subscriptions of persistent sessions by
+/// tenant, and the node's connections.
+#[derive(Default)]
+pub(super) struct InitialStreamStatePart {
+    pub(super) index: u64,
+    pub(super) filters: Vec<(String, String)>,
+    pub(super) shared: Vec<(String, SharedSubscription)>,
+    pub(super) claims: Vec<Position>,
+    pub(super) is_last: bool,
+}
+
+/// Sends all filters in parts, as fast as they are consumed, and notifies `ready` after each part.
+pub(super) fn filters(
+    group: &Group<MessageLog>,
+    process: &Process,
+    parts: &mpsc::Sender<InitialStreamStatePart>,
+    ready: &Notify,
+) -> Result<(), Error> {
+    let reader = group.reader()?;
+    let index = reader.applied();
+    let hand_over = |part: InitialStreamStatePart| {
+        let is_taken = parts.blocking_send(InitialStreamStatePart { index, ..part }).is_ok();
+        ready.notify_one();
+        is_taken
+    };
+    let mut claims = Vec::new();
+    query::claims(&reader, process, |claim| {
+        claims.push(claim);
+        claims.len() < CLAIMS_PER_PART
+            || hand_over(InitialStreamStatePart {
+                claims: std::mem::take(&mut claims),
+                ..InitialStreamStatePart::default()
+            })
+    })?;
+    let (mut filters, mut shared, mut sizes) = (Vec::new(), Vec::new(), (0, 0));
+    let is_full = |size: &mut usize, more: usize| {
+        *size = if *size + more < FILTER_BYTES { *size + more } else { 0 };
+        *size == 0
+    };
+    for tenant in query::tenants(&reader)? {
+        query::filters(&reader, &tenant, |filter| {
+            filters.push((tenant.clone(), filter.to_string()));
+            !is_full(&mut sizes.0, tenant.len() + filter.as_bytes().len())
+                || hand_over(InitialStreamStatePart {
+                    filters: std::mem::take(&mut filters),
+                    ..InitialStreamStatePart::default()
+                })
+        })?;
+        query::shared_subscriptions(&reader, &tenant, |subscription| {
+            let bytes = tenant.len() + subscription.filter.len();
+            shared.push((tenant.clone(), subscription));
+            !is_full(&mut sizes.1, bytes)
+                || hand_over(InitialStreamStatePart {
+                    shared: std::mem::take(&mut shared),
+                    ..InitialStreamStatePart::default()
+                })
+        })?;
+        if parts.is_closed() {
+            return Ok(());
+        }
+    }
+    hand_over(InitialStreamStatePart { index, filters, shared, claims, is_last: true });
+    Ok(())
+}
+
+/// Returns the totals of each tenant, and schedules the deletion of messages that no session needs.
+pub(super) fn sweep(
+    group: &Group<MessageLog>,
+    commands: &mpsc::Sender<LeaderCommand>,
+) -> Result<Vec<TenantUsage>, Error> {
+    let reader = group.reader()?;
+    let (mut sums, mut sweeps) = (Vec::new(), Vec::new());
+    for tenant in query::tenants(&reader)? {
+        sums.push(query::tenant_usage(&reader, &tenant)?);
+        let lingering = query::sweepable_queues(&reader, &tenant)?.into_iter();
+        sweeps.extend(lingering.map(|(filter, until)| LeaderCommand::Sweep {
+            tenant: tenant.clone(),
+            filter,
+            until,
+        }));
+    }
+    // Do not pin the state while the sweeps run.
+    drop(reader);
+    for sweep in sweeps {
+        if commands.blocking_send(sweep).is_err() {
+            break;
+        }
+    }
+    Ok(sums)
+}

@@ -1,0 +1,67 @@
+//! Enables each upgrade rule of the message log as soon as every node supports it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use revoq_credentials::{Feature, Operation};
+use revoq_message_log::{UpgradeRule, query};
+use revoq_rows::Reader as _;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+use tracing::{debug, info};
+
+use super::{LeaderCommand, LeaderContext};
+use crate::cluster::{ACTOR, Cluster};
+use crate::error::Error;
+
+/// Each rule with its feature. Once the feature is in use, nodes that would diverge under the rule are
+/// rejected.
+const RULES: [(UpgradeRule, Feature); 4] = [
+    (UpgradeRule::AuthorizeWills, Feature::WillAuthorization),
+    (UpgradeRule::SearchAllMembers, Feature::MemberSearch),
+    (UpgradeRule::Quotas, Feature::Quotas),
+    (UpgradeRule::Ordering, Feature::SessionOrdering),
+];
+/// How often a log that has never served a broker node is checked.
+const BOOTSTRAP_POLL: Duration = Duration::from_millis(100);
+/// How often the nodes of a cluster that is being upgraded are queried.
+const UPGRADE_POLL: Duration = Duration::from_secs(1);
+
+/// Returns when every rule is enabled or queued for proposal.
+///
+/// # Errors
+/// The state cannot be read.
+pub(super) async fn enable(
+    context: Arc<LeaderContext>,
+    commands: mpsc::Sender<LeaderCommand>,
+) -> Result<(), Error> {
+    // Wait until a broker node has caused the first row to be written. As soon as any row exists, the group
+    // counts as bootstrapped, even if too few replicas are voters.
+    while context.group.reader()?.scan(&[], &[u8::MAX], 1)?.is_empty() {
+        sleep(BOOTSTRAP_POLL).await;
+    }
+    // The leader of the credential group decides when the upgrade is complete.
+    while !context.cluster.state.is_in_use(Feature::DurableRevocation) {
+        sleep(UPGRADE_POLL).await;
+    }
+    for (rule, feature) in RULES {
+        if query::is_enabled(&context.group.reader()?, rule)? {
+            continue;
+        }
+        while let Err(error) = put_in_use(&context.cluster, feature).await {
+            debug!(%feature, %error, "a feature of the message log is not enabled yet");
+            sleep(UPGRADE_POLL).await;
+        }
+        info!(%feature, "enabling a feature of the message log");
+        // If the driver has stopped, the next leader does this.
+        let _ = commands.send(LeaderCommand::Enable(rule)).await;
+    }
+    Ok(())
+}
+
+async fn put_in_use(cluster: &Cluster, feature: Feature) -> Result<(), Error> {
+    if !cluster.state.is_in_use(feature) {
+        cluster.propose(ACTOR, Operation::UseFeature { name: feature.name().to_owned() }).await??;
+    }
+    Ok(())
+}

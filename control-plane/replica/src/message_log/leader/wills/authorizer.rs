@@ -1,0 +1,163 @@
+//! Authorizes the author of a will to publish it, against one revision of the credential state.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use revoq_credentials::policy::Value;
+use revoq_credentials::query::AdmissionEvaluator;
+use revoq_credentials::will::WillDenial;
+use revoq_credentials::{
+    AdmissionVerdict, Certificate, CompiledPolicyRules, DeviceCredential, DeviceName, Fingerprint, Millis,
+    Password, Principal, Subject, TenantName, TenantPolicies, Token, TransportCredential, Username, query,
+    will,
+};
+use revoq_message_log::query::{PendingWill, WillAuthor};
+use revoq_rows::{ReadError, Reader};
+
+use crate::state::client_attributes::ClientAttributes;
+
+/// Authorizes a batch of wills. It reads each tenant's state once.
+pub(super) struct WillAuthorizer<'a> {
+    state: &'a dyn Reader,
+    now: Millis,
+    admissions: AdmissionEvaluator<'a>,
+    policies: BTreeMap<TenantName, TenantPolicies>,
+}
+
+/// The author of a will, as far as the credential state still knows it.
+struct ResolvedWillAuthor<'a> {
+    tenant: &'a TenantName,
+    device: Option<DeviceName>,
+    id: &'a str,
+    certificate: Option<Certificate>,
+    password: Option<Password>,
+    token: Option<Token>,
+    /// One of the client's credentials is in the denied set.
+    is_denied: bool,
+}
+
+impl<'a> WillAuthorizer<'a> {
+    pub(super) fn new(state: &'a dyn Reader, now: Millis) -> Result<WillAuthorizer<'a>, ReadError> {
+        Ok(WillAuthorizer {
+            state,
+            now,
+            admissions: AdmissionEvaluator::new(state)?,
+            policies: BTreeMap::new(),
+        })
+    }
+
+    /// Authorizes one will. The outer error is a read failure; the inner result is the verdict.
+    pub(super) fn authorize(&mut self, will: &PendingWill) -> Result<Result<(), WillDenial>, ReadError> {
+        let Ok(tenant) = will.tenant.parse::<TenantName>() else { return Ok(Err(WillDenial::Undecidable)) };
+        let state = self.state;
+        self.admissions.load_tenant(&tenant)?;
+        let policies = match self.policies.entry(tenant.clone()) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(query::policies_in_force(state, &tenant)?),
+        };
+        let client = will.author.as_ref().map(|author| ResolvedWillAuthor::read(state, &tenant, author));
+        let client = client.transpose()?.flatten();
+        let is_admitted =
+            client.as_ref().map(|client| client.is_admitted(&mut self.admissions, self.now)).transpose()?;
+        let (topic, qos, retain) = (will.message.topic(), will.message.qos().into(), will.message.retain());
+        let checked = will::check(
+            self.admissions.view(),
+            &tenant,
+            topic,
+            client.as_ref().map(|client| client.id).zip(is_admitted),
+        );
+        if checked.is_err() || !policies.are_in_force() {
+            return Ok(checked);
+        }
+        let rules = client.map(|client| client.rules(state, policies)).transpose()?.flatten();
+        Ok(match rules.map(|rules| rules.publish(topic.as_bytes(), qos, retain).allowed) {
+            Some(true) => Ok(()),
+            Some(false) => Err(WillDenial::Policy),
+            None => Err(WillDenial::Undecidable),
+        })
+    }
+}
+
+impl<'a> ResolvedWillAuthor<'a> {
+    /// Reads the author's credentials. Returns `None` if the stored device name is invalid.
+    fn read(
+        state: &dyn Reader,
+        tenant: &'a TenantName,
+        author: &'a WillAuthor,
+    ) -> Result<Option<ResolvedWillAuthor<'a>>, ReadError> {
+        let device = Some(&author.device).filter(|name| !name.is_empty()).map(|name| name.parse());
+        let Ok(device) = device.transpose() else { return Ok(None) };
+        let (mut certificate, mut password, mut token, mut is_denied) = (None, None, None, false);
+        for fingerprint in author.fingerprints.iter().map(|fingerprint| Fingerprint(fingerprint.0)) {
+            certificate = certificate.or(query::certificate_by_fingerprint(state, &fingerprint)?);
+            password = password.or(query::password_by_fingerprint(state, &fingerprint)?);
+            token = token.or(query::token(state, &fingerprint)?);
+            is_denied |= query::denied(state, &fingerprint)?.is_some();
+        }
+        Ok(Some(ResolvedWillAuthor {
+            tenant,
+            device,
+            id: &author.client_id,
+            certificate,
+            password,
+            token,
+            is_denied,
+        }))
+    }
+
+    /// Whether a broker node would accept the client's credentials now.
+    fn is_admitted(&self, admissions: &mut AdmissionEvaluator<'_>, now: Millis) -> Result<bool, ReadError> {
+        let (tenant, device) = (self.tenant.clone(), self.device.clone());
+        let mut principal =
+            Principal { tenant, device, credential: TransportCredential::Anonymous, secret: None };
+        if let Some(certificate) = self.certificate.clone() {
+            principal.credential =
+                admissions.principal(&DeviceCredential::Certificate(Box::new(certificate)))?.credential;
+        }
+        let password = self.password.clone().map(|password| DeviceCredential::Password(Box::new(password)));
+        if let Some(secret) =
+            password.or_else(|| self.token.clone().map(|token| DeviceCredential::Token(Box::new(token))))
+        {
+            principal.secret = admissions.principal(&secret)?.secret;
+        }
+        let is_deleted = principal.device.is_some() && principal.presented_fingerprints().next().is_none();
+        Ok(!self.is_denied
+            && !is_deleted
+            && admissions.view().verdict(&principal, now) == AdmissionVerdict::Allow)
+    }
+
+    /// Returns `None` if the client's policies may depend on the labels of a deleted device. The attributes
+    /// of a deleted credential are unset, and [`CompiledPolicyRules`] fail closed on them.
+    fn rules(
+        &self,
+        state: &dyn Reader,
+        policies: &TenantPolicies,
+    ) -> Result<Option<CompiledPolicyRules>, ReadError> {
+        let details = match self.device.as_ref().filter(|device| policies.need_details(device)) {
+            None => ClientAttributes::default(),
+            Some(device) if query::device(state, self.tenant, device)?.is_none() => return Ok(None),
+            Some(device) => ClientAttributes::of(
+                state,
+                self.tenant,
+                device,
+                self.certificate.as_ref(),
+                self.password.as_ref(),
+            )?,
+        };
+        let username = details.username.as_ref().map(Username::as_str);
+        let subject = Subject {
+            device: self.device.as_ref().map(DeviceName::as_str).into(),
+            client_id: Value::Known(self.id),
+            username: if self.token.is_some() { Value::Secret } else { username.into() },
+            tenant: Value::Known(self.tenant.as_str()),
+            labels: &details.labels,
+            certificate_name: details.common_name.as_deref().into(),
+            certificate_uri: details.uri.as_deref().into(),
+        };
+        let of_client = policies.of(self.device.as_ref(), &details.labels);
+        Ok(Some(CompiledPolicyRules::compile(
+            of_client.iter().flat_map(|(_, policy)| policy.statements()),
+            &subject,
+        )))
+    }
+}

@@ -1,0 +1,259 @@
+//! The message log: a second Raft group for persistent sessions, their queues, retained messages and wills.
+//!
+//! ```text
+//!   FoundMessages in the credential log ─────▶ hosting::run ─┬─▶ own store, threads and connections
+//!                                                            ├─▶ on one replica: bootstrap the group
+//!                                                            └─▶ on its leader: add the other replicas
+//! ```
+//!
+//! A cluster has this group once the `sessions` setting has required it. Its store is in `messages/`. The
+//! message log never delays credential changes. However, a replica exits when a fault stops either group.
+
+mod calls;
+mod hosting;
+mod leader;
+mod machine;
+mod pinned;
+mod service;
+mod snapshots;
+mod workers;
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use revoq_consensus::{Config, Dial, Error as Fault, Group, RaftService, Status, Store};
+use revoq_credentials::{NodeKind, query};
+use revoq_proto::v1;
+use revoq_proto::v1::raft_server::RaftServer;
+use revoq_rows::Reader as _;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tracing::warn;
+
+use crate::cluster::HostedGroup;
+use crate::cluster::survey::progress;
+use crate::error::Error;
+use crate::memory::MemoryBudget;
+use crate::state::MESSAGES_GROUP;
+use crate::state::data::DataDirectory;
+use crate::state::machine::CredentialStateMachine;
+pub use calls::{HOST, RaftRouter};
+pub use hosting::run;
+use leader::StreamAcceptor;
+pub use machine::MessageLog;
+pub use service::MessagesService;
+use snapshots::RetainedSnapshots;
+use workers::MessageLogRuntime;
+
+/// How long shutdown waits for the last call to release the store.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Hosts the message log's Raft group on this replica.
+pub struct MessageLogHost {
+    config: Config,
+    data: DataDirectory,
+    memory: MemoryBudget,
+    dial: Arc<dyn Dial>,
+    credentials: Group<CredentialStateMachine>,
+    hosting: watch::Sender<MessageLogHostingState>,
+    /// Sending a Raft term on this channel requests a forced recovery, which restarts the log in a later
+    /// term. Also set at startup after `cluster force-recover`.
+    recovery: watch::Sender<Option<u64>>,
+}
+
+#[derive(Clone)]
+enum MessageLogHostingState {
+    /// The cluster has no message log, this replica does not know of it yet, or it was shut down.
+    Absent,
+    Running(Arc<RunningMessageLog>),
+    /// The group could not be started.
+    Failed(Fault),
+}
+
+/// The running group.
+struct RunningMessageLog {
+    group: Group<MessageLog>,
+    machine: Arc<MessageLog>,
+    service: RaftServer<RaftService>,
+    acceptor: StreamAcceptor,
+    snapshots: Arc<RetainedSnapshots>,
+    store: Store,
+    workers: MessageLogRuntime,
+    /// Caches that the bootstrap is complete, which is permanent.
+    is_bootstrapped: AtomicBool,
+}
+
+impl MessageLogHost {
+    /// `config` is the configuration of the credentials group. Nothing is opened until the cluster uses the
+    /// message log.
+    pub fn new(
+        config: Config,
+        data: DataDirectory,
+        memory: MemoryBudget,
+        dial: Arc<dyn Dial>,
+        credentials: Group<CredentialStateMachine>,
+    ) -> MessageLogHost {
+        let config =
+            Config { group: MESSAGES_GROUP, command_size_max: revoq_consensus::COMMAND_SIZE_MAX, ..config };
+        let recovery =
+            watch::channel((data.is_forced_recovery_pending() && Store::is_in(data.messages())).then_some(0))
+                .0;
+        MessageLogHost {
+            config,
+            data,
+            memory,
+            dial,
+            credentials,
+            recovery,
+            hosting: watch::channel(MessageLogHostingState::Absent).0,
+        }
+    }
+
+    fn hosted(&self) -> Option<Arc<RunningMessageLog>> {
+        match &*self.hosting.borrow() {
+            MessageLogHostingState::Running(hosted) => Some(Arc::clone(hosted)),
+            MessageLogHostingState::Absent | MessageLogHostingState::Failed(_) => None,
+        }
+    }
+
+    /// The group, whether or not it may serve.
+    pub fn group(&self) -> Option<Group<MessageLog>> {
+        self.hosted().map(|hosted| hosted.group.clone())
+    }
+
+    /// Returns the handle that accepts the streams of broker nodes.
+    fn acceptor(&self) -> Result<StreamAcceptor, Error> {
+        Ok(self.hosted().ok_or_else(absent)?.acceptor.clone())
+    }
+
+    fn snapshots(&self) -> Result<Arc<RetainedSnapshots>, Error> {
+        Ok(Arc::clone(&self.hosted().ok_or_else(absent)?.snapshots))
+    }
+
+    /// Returns this replica's status in the group.
+    pub fn status(&self) -> Option<Status> {
+        self.hosted().map(|hosted| hosted.group.status())
+    }
+
+    /// The group, if it may serve broker nodes.
+    ///
+    /// # Errors
+    /// The cluster has no message log, or it is still being bootstrapped.
+    pub fn serving(&self) -> Result<Group<MessageLog>, Error> {
+        let hosted = self.hosted().ok_or_else(absent)?;
+        if !hosted.is_bootstrapped.load(Ordering::Relaxed) {
+            if !self.is_bootstrapped(&hosted.group)? {
+                let why = "the message log is still being bootstrapped: too few replicas are voters";
+                return Err(Error::Unavailable(why.to_owned()));
+            }
+            hosted.is_bootstrapped.store(true, Ordering::Relaxed);
+        }
+        Ok(hosted.group.clone())
+    }
+
+    /// Returns whether the bootstrap is complete: a majority of the replicas with rows are voters. With fewer
+    /// voters, one disk failure could lose acknowledged data. A log that holds data has already served, and
+    /// keeps serving while new replicas join.
+    fn is_bootstrapped(&self, group: &Group<MessageLog>) -> Result<bool, Error> {
+        if !group.reader()?.scan(&[], &[u8::MAX], 1)?.is_empty() {
+            return Ok(true);
+        }
+        let mut replicas = query::nodes(&self.credentials.reader()?)?;
+        replicas.retain(|node| node.kind == NodeKind::Replica);
+        let members = group.status().members;
+        let votes = |node: u64| members.iter().any(|member| member.node == node && member.voter);
+        Ok(2 * replicas.iter().filter(|replica| votes(replica.id.0)).count() > replicas.len())
+    }
+
+    /// Returns the fault that stopped the group or prevented its start.
+    pub fn fault(&self) -> Option<Fault> {
+        match &*self.hosting.borrow() {
+            MessageLogHostingState::Running(hosted) => hosted.group.fault(),
+            MessageLogHostingState::Failed(fault) => Some(fault.clone()),
+            MessageLogHostingState::Absent => None,
+        }
+    }
+
+    /// Waits until the group has stopped, or could not be started, and returns why. A stop for a recovery
+    /// does not count.
+    pub async fn stopped(&self) -> Fault {
+        let mut hosting = self.hosting.subscribe();
+        loop {
+            let begun = hosting
+                .wait_for(|now| !matches!(now, MessageLogHostingState::Absent))
+                .await
+                .map(|now| now.clone());
+            let group = match begun {
+                Ok(MessageLogHostingState::Running(hosted)) => hosted.group.clone(),
+                Ok(MessageLogHostingState::Failed(fault)) => return fault,
+                Ok(MessageLogHostingState::Absent) | Err(_) => return pending().await,
+            };
+            let fault = group.stopped().await;
+            if !hosting.has_changed().unwrap_or_default() {
+                return fault;
+            }
+        }
+    }
+
+    /// The time after which a log without a leader is not merely holding an election.
+    pub fn election_grace(&self) -> Duration {
+        10 * self.config.election_max
+    }
+
+    /// Restarts the log with this replica as its only member, in a term after `term`. The caller must have
+    /// established that the log has no quorum and that no replica has a more complete copy.
+    pub async fn recover(&self, term: u64) -> Result<(), Error> {
+        let mut hosting = self.hosting.subscribe();
+        let before = Arc::downgrade(&self.hosted().ok_or_else(absent)?);
+        self.recovery.send_replace(Some(term));
+        let is_over = |now: &MessageLogHostingState| match now {
+            MessageLogHostingState::Running(hosted) => !std::ptr::eq(Arc::as_ptr(hosted), before.as_ptr()),
+            MessageLogHostingState::Failed(_) => true,
+            MessageLogHostingState::Absent => false,
+        };
+        hosting.wait_for(is_over).await.map(drop).map_err(|_| absent())?;
+        Ok(self.fault().map_or(Ok(()), Err)?)
+    }
+
+    /// Stops the group; if this replica leads it, another takes over first.
+    pub async fn shutdown(&self) {
+        if let Some(group) = self.group() {
+            group.shutdown().await;
+        }
+    }
+
+    /// Closes the store, once [`run`] no longer uses it. That task may have started the group after
+    /// [`MessageLogHost::shutdown`].
+    pub async fn release(&self) {
+        let MessageLogHostingState::Running(hosted) =
+            self.hosting.send_replace(MessageLogHostingState::Absent)
+        else {
+            return;
+        };
+        hosted.group.shutdown().await;
+        // This also cancels the calls in flight.
+        hosted.workers.shutdown();
+        let store = hosted.store.clone();
+        drop(hosted);
+        if timeout(RELEASE_TIMEOUT, store.close()).await.is_err() {
+            warn!("timed out closing the message log: unfinished calls still hold its files");
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl HostedGroup for MessageLogHost {
+    fn status(&self) -> Option<Status> {
+        MessageLogHost::status(self)
+    }
+
+    async fn progress(&self, index: u64) -> Option<v1::GroupProgress> {
+        Some(progress(&self.group()?, index).await)
+    }
+}
+
+fn absent() -> Error {
+    Error::Unavailable("this replica has not opened the message log".to_owned())
+}

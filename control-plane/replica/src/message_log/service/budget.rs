@@ -1,0 +1,227 @@
+//! The memory budget for responses to reads.
+//!
+//! The size of a response is known only after the read. A few reads therefore run at a time, and each then
+//! reserves the size of its result. If not enough memory is free, the result is dropped, and the read is
+//! repeated once enough memory is free. The reservation lasts until HTTP/2 has written the response to the
+//! socket.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::TryFutureExt as _;
+use futures_util::future::MapOk;
+use http_body_util::BodyExt as _;
+use parking_lot::Mutex;
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout_at};
+use tonic::Response;
+use tonic::body::Body;
+use tonic::codegen::http;
+use tonic::server::NamedService;
+use tower::Service;
+
+use crate::blocking::run_blocking;
+use crate::counts::{LimitKind, ReplicaCounters};
+use crate::error::Error;
+
+/// The maximum number of concurrent reads.
+const READS_MAX: usize = 4;
+/// Each broker node may hold at most `1 / SHARES` of the budget, so that a stalled node cannot exhaust it.
+const SHARES: usize = 4;
+/// How long a read waits for memory. The broker node then tries another replica.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// Limits the total size of unsent responses.
+pub(super) struct ResponseBudget {
+    reads: Arc<Semaphore>,
+    /// The free bytes of the whole budget.
+    total: Arc<Semaphore>,
+    /// The free bytes of each node that has a read in progress.
+    nodes: Mutex<HashMap<u64, Weak<Semaphore>>>,
+    /// The size of one node's share. A larger response takes the whole share.
+    share: u32,
+    counts: ReplicaCounters,
+}
+
+/// Bytes taken from a node's share and from the whole budget.
+type BudgetPermits = [OwnedSemaphorePermit; 2];
+
+/// The memory reserved for one response.
+struct MemoryReservation {
+    _permits: BudgetPermits,
+    bytes: i64,
+    gauge: Gauge,
+}
+
+impl ResponseBudget {
+    pub(super) fn new(bytes: usize, counts: ReplicaCounters) -> ResponseBudget {
+        ResponseBudget {
+            reads: Arc::new(Semaphore::new(READS_MAX)),
+            total: Arc::new(Semaphore::new(bytes)),
+            nodes: Mutex::default(),
+            share: u32::try_from(bytes / SHARES).unwrap_or(u32::MAX),
+            counts,
+        }
+    }
+
+    /// Runs `read`, possibly more than once, and returns a response that holds its reservation.
+    pub(super) async fn respond<T: prost::Message + 'static>(
+        &self,
+        node: u64,
+        read: impl Fn() -> Result<T, Error> + Send + Sync + 'static,
+    ) -> Result<Response<T>, Error> {
+        let (read, share) = (Arc::new(read), self.share_of(node));
+        let (mut reserved, mut deadline) = (None::<BudgetPermits>, None);
+        loop {
+            let (read, turn) = (Arc::clone(&read), Arc::clone(&self.reads).acquire_owned().await);
+            let (reply, turn) = run_blocking(move || Ok((read()?, turn))).await?;
+            let bytes = reply.encoded_len();
+            let charge = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.share);
+            let enough = reserved.take().filter(|[permit, _]| permit.num_permits() >= charge as usize);
+            if let Some(permits) = enough.or_else(|| self.try_reserve(&share, charge)) {
+                let reservation = MemoryReservation::new(permits, bytes, &self.counts.response_bytes);
+                let mut response = Response::new(reply);
+                response.extensions_mut().insert(Arc::new(reservation));
+                return Ok(response);
+            }
+            drop((reply, turn));
+            self.counts.limit(LimitKind::Responses, 1);
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + WAIT_MAX);
+            reserved = timeout_at(deadline, self.reserve(&share, charge)).await.ok().flatten();
+            if reserved.is_none() {
+                let why = "too many responses of this replica are waiting to be sent: try again";
+                return Err(Error::Unavailable(why.to_owned()));
+            }
+        }
+    }
+
+    fn share_of(&self, node: u64) -> Arc<Semaphore> {
+        let mut nodes = self.nodes.lock();
+        if let Some(share) = nodes.get(&node).and_then(Weak::upgrade) {
+            return share;
+        }
+        nodes.retain(|_, share| share.strong_count() > 0);
+        let share = Arc::new(Semaphore::new(self.share as usize));
+        nodes.insert(node, Arc::downgrade(&share));
+        share
+    }
+
+    fn try_reserve(&self, share: &Arc<Semaphore>, bytes: u32) -> Option<BudgetPermits> {
+        let of_node = Arc::clone(share).try_acquire_many_owned(bytes).ok()?;
+        Some([of_node, Arc::clone(&self.total).try_acquire_many_owned(bytes).ok()?])
+    }
+
+    /// Takes the node's share first, so that only reads within their share queue for the whole budget.
+    async fn reserve(&self, share: &Arc<Semaphore>, bytes: u32) -> Option<BudgetPermits> {
+        let of_node = Arc::clone(share).acquire_many_owned(bytes).await.ok()?;
+        Some([of_node, Arc::clone(&self.total).acquire_many_owned(bytes).await.ok()?])
+    }
+}
+
+impl MemoryReservation {
+    fn new(permits: BudgetPermits, bytes: usize, gauge: &Gauge) -> MemoryReservation {
+        let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
+        gauge.inc_by(bytes);
+        MemoryReservation { _permits: permits, bytes, gauge: gauge.clone() }
+    }
+}
+
+impl Drop for MemoryReservation {
+    fn drop(&mut self) {
+        self.gauge.dec_by(self.bytes);
+    }
+}
+
+/// Moves the reservation of each response to its encoded bytes, which HTTP/2 keeps until they are sent.
+#[derive(Clone)]
+pub struct HoldUntilSent<S>(pub(super) S);
+
+/// Encoded bytes of a response, with their reservation.
+struct UnsentBytes {
+    bytes: Bytes,
+    _reservation: Arc<MemoryReservation>,
+}
+
+impl AsRef<[u8]> for UnsentBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+type HttpResponse = http::Response<Body>;
+
+impl<S: NamedService> NamedService for HoldUntilSent<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<R, S: Service<R, Response = HttpResponse>> Service<R> for HoldUntilSent<S> {
+    type Response = HttpResponse;
+    type Error = S::Error;
+    type Future = MapOk<S::Future, fn(HttpResponse) -> HttpResponse>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.0.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: R) -> Self::Future {
+        let hold: fn(HttpResponse) -> HttpResponse = hold;
+        self.0.call(request).map_ok(hold)
+    }
+}
+
+fn hold(mut response: HttpResponse) -> HttpResponse {
+    let Some(reservation) = response.extensions_mut().remove::<Arc<MemoryReservation>>() else {
+        return response;
+    };
+    let unsent =
+        move |bytes| Bytes::from_owner(UnsentBytes { bytes, _reservation: Arc::clone(&reservation) });
+    response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(&unsent))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BUDGET: usize = 4_000;
+
+    async fn respond(budget: &ResponseBudget, node: u64, bytes: usize) -> Result<Response<Bytes>, Error> {
+        budget.respond(node, move || Ok(Bytes::from(vec![0; bytes]))).await
+    }
+
+    #[tokio::test]
+    async fn a_stalled_node_holds_only_its_share() {
+        let counts = ReplicaCounters::default();
+        let budget = ResponseBudget::new(BUDGET, counts.clone());
+        let stalled = respond(&budget, 1, 2 * BUDGET).await.expect("one response always fits");
+        assert!(matches!(respond(&budget, 1, 10).await, Err(Error::Unavailable(_))));
+        assert_eq!(counts.limit_of("responses"), 1);
+        respond(&budget, 2, 2 * BUDGET).await.expect("another node is served");
+        drop(stalled);
+        respond(&budget, 1, 10).await.expect("its share is free again");
+        assert_eq!(counts.response_bytes.get(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_read_waits_until_the_bytes_of_another_are_sent() {
+        let counts = ReplicaCounters::default();
+        let (budget, mut unsent) = (ResponseBudget::new(BUDGET, counts.clone()), Vec::new());
+        for node in 1..=4 {
+            let (_, bytes, extensions) = respond(&budget, node, BUDGET).await.expect("it fits").into_parts();
+            let mut response = http::Response::new(Body::new(http_body_util::Full::new(bytes)));
+            *response.extensions_mut() = extensions;
+            unsent.push(hold(response).into_body().frame().await.expect("a frame").expect("data"));
+        }
+        assert!(counts.response_bytes.get() >= 16_000, "only the frames are left, and they count");
+        let send = async {
+            while counts.limit_of("responses") == 0 {
+                tokio::task::yield_now().await;
+            }
+            unsent.clear();
+        };
+        tokio::join!(respond(&budget, 5, 10), send).0.expect("memory became free");
+    }
+}

@@ -1,0 +1,157 @@
+//! The gRPC service through which broker nodes use the message log.
+
+mod budget;
+mod replies;
+mod statistics;
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use revoq_api::AuthenticatedCaller;
+use revoq_consensus::StateReader;
+use revoq_message_log::{COMMAND_BYTES_MAX, Position};
+use revoq_proto::v1::MessagesFrame;
+use revoq_proto::v1::messages_server::{Messages as Service, MessagesServer};
+use revoq_proto::{GRPC_PAGE_MAX, v1};
+use tokio::time::Instant;
+use tokio_stream::Stream;
+use tonic::metadata::MetadataValue;
+use tonic::{Request, Response, Status, Streaming, async_trait};
+
+use super::MessageLogHost;
+use crate::counts::{LimitKind, ReplicaCounters};
+use crate::error::Error;
+use crate::peers::caller;
+use budget::{HoldUntilSent, ResponseBudget};
+use statistics::OfflineSessionStatistics;
+
+/// How long a read waits for this replica to apply the requested position.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Serves the streams and reads of broker nodes.
+pub struct MessagesService {
+    messages: Arc<MessageLogHost>,
+    budget: ResponseBudget,
+    counts: ReplicaCounters,
+    statistics: Arc<OfflineSessionStatistics>,
+}
+
+impl MessagesService {
+    /// Creates the service of this replica.
+    pub fn server(
+        messages: &Arc<MessageLogHost>,
+        counts: &ReplicaCounters,
+    ) -> HoldUntilSent<MessagesServer<MessagesService>> {
+        let service = MessagesService {
+            messages: Arc::clone(messages),
+            budget: ResponseBudget::new(messages.memory.responses(), counts.clone()),
+            counts: counts.clone(),
+            statistics: Arc::default(),
+        };
+        let server = MessagesServer::new(service);
+        HoldUntilSent(
+            server.max_decoding_message_size(GRPC_PAGE_MAX).max_encoding_message_size(GRPC_PAGE_MAX),
+        )
+    }
+
+    /// Responds from a state that includes the position `at_least`, within the memory budget.
+    async fn read<Q: Send + Sync + 'static, T: prost::Message + 'static>(
+        &self,
+        at_least: u64,
+        request: Request<Q>,
+        reply: impl Fn(&StateReader, &Q) -> Result<T, Error> + Send + Sync + 'static,
+    ) -> Result<Response<T>, Status> {
+        let (node, request) = (node(&request)?, request.into_inner());
+        let group = self.messages.serving()?;
+        group.wait_applied(Position(at_least).index(), CATCH_UP_TIMEOUT).await.map_err(Error::from)?;
+        Ok(self.budget.respond(node, move || reply(&group.reader()?, &request)).await?)
+    }
+}
+
+#[async_trait]
+impl Service for MessagesService {
+    type ServeStream = Pin<Box<dyn Stream<Item = Result<MessagesFrame, Status>> + Send>>;
+
+    async fn serve(
+        &self,
+        request: Request<Streaming<MessagesFrame>>,
+    ) -> Result<Response<Self::ServeStream>, Status> {
+        let node = node(&request)?;
+        let leadership = self.messages.serving()?.leadership().borrow().clone();
+        if !leadership.is_leader {
+            return Err(not_leading(leadership.leader_address.as_deref()));
+        }
+        let frames: Self::ServeStream = Box::pin(self.messages.acceptor()?.serve(node, request.into_inner()));
+        let mut response = Response::new(frames);
+        response.metadata_mut().insert("command-bytes-max", MetadataValue::from(COMMAND_BYTES_MAX as u64));
+        Ok(response)
+    }
+
+    async fn resume(&self, request: Request<v1::ResumeRequest>) -> Result<Response<v1::ResumeReply>, Status> {
+        self.read(request.get_ref().at_least, request, replies::resume).await
+    }
+
+    async fn pages(&self, request: Request<v1::PagesRequest>) -> Result<Response<v1::PagesReply>, Status> {
+        let at_least = request.get_ref().pages.iter().map(|page| page.at_least).max().unwrap_or_default();
+        self.read(at_least, request, replies::pages).await
+    }
+
+    async fn retained(
+        &self,
+        request: Request<v1::RetainedRequest>,
+    ) -> Result<Response<v1::RetainedReply>, Status> {
+        let (node, request) = (node(&request)?, request.into_inner());
+        let (group, snapshots) = (self.messages.serving()?, self.messages.snapshots()?);
+        let is_current = request.is_current;
+        let reader = if let Some(pinned) = snapshots.pinned.get(Instant::now(), Position(request.at).index())
+        {
+            pinned
+        } else {
+            if is_current {
+                snapshots.read_barrier(&group).await?;
+            }
+            let at_least = Position(request.at_least.max(request.at)).index();
+            group.wait_applied(at_least, CATCH_UP_TIMEOUT).await.map_err(Error::from)?;
+            Arc::new(group.reader().map_err(Error::from)?)
+        };
+        let (state, further) = (Arc::clone(&reader), request.further_filters.len());
+        let response = self.budget.respond(node, move || replies::retained(&state, &request)).await?;
+        let reply = response.get_ref();
+        let has_more =
+            reply.further.len() < further || !reply.further.last().unwrap_or(reply).next.is_empty();
+        if is_current && has_more && snapshots.pinned.pin(Instant::now(), reader.applied(), reader) {
+            self.counts.limit(LimitKind::RetainedStates, 1);
+        }
+        Ok(response)
+    }
+
+    async fn statistics(
+        &self,
+        request: Request<v1::StatisticsRequest>,
+    ) -> Result<Response<v1::StatisticsReply>, Status> {
+        let statistics = Arc::clone(&self.statistics);
+        statistics.refresh(self.messages.serving()?);
+        self.read(0, request, move |reader, request| statistics.reply(reader, request)).await
+    }
+}
+
+/// Returns the number of the calling broker node.
+fn node<Q>(request: &Request<Q>) -> Result<u64, Status> {
+    match caller(request) {
+        AuthenticatedCaller::Broker { node, .. } => Ok(node.0),
+        _ => Err(Status::permission_denied("only broker nodes may call the Messages service")),
+    }
+}
+
+/// Returns the error of a replica that is not the leader, with the leader's address if it is known.
+fn not_leading(leader: Option<&str>) -> Status {
+    let mut status = Status::failed_precondition(match leader {
+        Some(_) => "this replica is not the leader of the message log",
+        None => "this replica is not the leader of the message log, and no leader is known",
+    });
+    if let Some(leader) = leader.and_then(|leader| MetadataValue::try_from(leader).ok()) {
+        status.metadata_mut().insert("leader", leader);
+    }
+    status
+}

@@ -1,0 +1,73 @@
+//! Per-tenant counts for the `$SYS` topics of broker nodes.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use revoq_consensus::{Group, StateReader};
+use revoq_message_log::query;
+use revoq_message_log::query::OfflineSessionCounts;
+use revoq_proto::v1;
+use revoq_proto::v1::statistics_reply::Counts;
+use tokio::task::spawn_blocking;
+use tracing::debug;
+
+use crate::error::Error;
+use crate::message_log::MessageLog;
+
+/// Counting offline sessions reads all sessions. The pause after a count is this many times its duration.
+const PAUSE_FACTOR: u32 = 50;
+
+/// The latest count of offline sessions.
+#[derive(Default)]
+pub(super) struct OfflineSessionStatistics {
+    offline: Mutex<HashMap<String, OfflineSessionCounts>>,
+    /// The earliest time for the next count. Locked while one is running.
+    due: Arc<tokio::sync::Mutex<Option<Instant>>>,
+}
+
+impl OfflineSessionStatistics {
+    /// Starts a count in the background, if one is due.
+    pub(super) fn refresh(self: &Arc<OfflineSessionStatistics>, group: Group<MessageLog>) {
+        let (statistics, start) = (Arc::clone(self), Instant::now());
+        let due = Arc::clone(&self.due).try_lock_owned().ok();
+        let Some(mut due) = due.filter(|due| due.is_none_or(|due| due <= start)) else { return };
+        spawn_blocking(move || {
+            match count(&group) {
+                Ok(offline) => *statistics.offline.lock() = offline,
+                Err(error) => debug!(%error, "offline sessions cannot be counted"),
+            }
+            *due = Some(Instant::now() + start.elapsed() * PAUSE_FACTOR);
+        });
+    }
+
+    pub(super) fn reply(
+        &self,
+        reader: &StateReader,
+        request: &v1::StatisticsRequest,
+    ) -> Result<v1::StatisticsReply, Error> {
+        let mut tenants = Vec::with_capacity(request.tenants.len());
+        for tenant in &request.tenants {
+            let sums = query::tenant_usage(reader, tenant)?;
+            let offline = self.offline.lock().get(tenant).copied().unwrap_or_default();
+            tenants.push(Counts {
+                retained_messages: sums.retained,
+                queued_messages: sums.queued,
+                bytes: sums.retained_bytes + sums.queued_bytes,
+                offline_sessions: offline.sessions,
+                offline_subscriptions: offline.subscriptions,
+            });
+        }
+        Ok(v1::StatisticsReply { tenants })
+    }
+}
+
+fn count(group: &Group<MessageLog>) -> Result<HashMap<String, OfflineSessionCounts>, Error> {
+    let (reader, mut offline) = (group.reader()?, HashMap::new());
+    for tenant in query::tenants(&reader)? {
+        let counted = query::offline(&reader, &tenant)?;
+        offline.insert(tenant, counted);
+    }
+    Ok(offline)
+}

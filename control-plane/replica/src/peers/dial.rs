@@ -1,0 +1,39 @@
+//! Connections between replicas.
+
+use revoq_consensus::{Dial, Error};
+use revoq_proto::client::{Identity, Options, Tls, endpoint};
+use tonic::codegen::http::Uri;
+use tonic::transport::Channel;
+
+/// Creates channels that present this replica's certificate.
+pub struct MutualTlsDialer {
+    tls: Tls,
+    origin: Option<Uri>,
+}
+
+impl MutualTlsDialer {
+    pub fn new(identity: Identity) -> MutualTlsDialer {
+        MutualTlsDialer { tls: Tls::Mutual(identity), origin: None }
+    }
+
+    /// Returns a dialer whose requests name `host` as their authority, regardless of the address.
+    pub(crate) fn to_host(&self, host: &str) -> MutualTlsDialer {
+        let origin = Uri::builder().scheme("https").authority(host).path_and_query("/").build();
+        MutualTlsDialer { tls: self.tls.clone(), origin: Some(origin.expect("a valid host name")) }
+    }
+}
+
+impl Dial for MutualTlsDialer {
+    fn channel(&self, address: &str) -> Result<Channel, Error> {
+        let wrong = |error: revoq_proto::Error| Error::Address {
+            address: address.to_owned(),
+            reason: error.to_string(),
+        };
+        let endpoint = endpoint(address, &self.tls, Options::default()).map_err(wrong)?;
+        let endpoint = match &self.origin {
+            Some(origin) => endpoint.origin(origin.clone()),
+            None => endpoint,
+        };
+        Ok(endpoint.connect_lazy())
+    }
+}

@@ -1,0 +1,60 @@
+//! Calls between the nodes of a cluster.
+mod dial;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use revoq_api::AuthenticatedCaller;
+use revoq_consensus::Dial;
+use revoq_proto::GRPC_MESSAGE_MAX;
+use revoq_proto::v1::PeerRecoverMessagesRequest;
+use revoq_proto::v1::peer_client::PeerClient;
+use tonic::transport::Channel;
+use tonic::{Request, Status};
+
+pub use dial::MutualTlsDialer;
+
+/// The metadata key that marks a refusal as due to an unknown caller, regardless of any clock.
+pub const UNKNOWN_CALLER: &str = "unknown-caller";
+
+/// The maximum number of cached connections. It exceeds any cluster's size, so only stale addresses fill it.
+const CHANNELS_MAX: usize = 64;
+
+/// Clients for the other replicas, with one lazily opened connection each.
+pub struct PeerClients {
+    dial: Arc<dyn Dial>,
+    channels: Mutex<HashMap<String, PeerClient<Channel>>>,
+}
+
+impl PeerClients {
+    pub fn new(dial: Arc<dyn Dial>) -> PeerClients {
+        PeerClients { dial, channels: Mutex::default() }
+    }
+
+    /// Makes the replica at `address` the only member of the message log, in a term after `term`.
+    pub async fn recover_messages(&self, address: &str, term: u64) -> Result<(), Status> {
+        self.client(address)?.recover_messages(PeerRecoverMessagesRequest { term }).await.map(drop)
+    }
+
+    pub fn client(&self, address: &str) -> Result<PeerClient<Channel>, Status> {
+        let mut channels = self.channels.lock();
+        if let Some(client) = channels.get(address) {
+            return Ok(client.clone());
+        }
+        let channel = self.dial.channel(address).map_err(|error| Status::unavailable(error.to_string()))?;
+        let client = PeerClient::new(channel)
+            .max_decoding_message_size(GRPC_MESSAGE_MAX)
+            .max_encoding_message_size(GRPC_MESSAGE_MAX);
+        if channels.len() >= CHANNELS_MAX {
+            channels.clear();
+        }
+        channels.insert(address.to_owned(), client.clone());
+        Ok(client)
+    }
+}
+
+/// Returns the caller of a request.
+pub fn caller<T>(request: &Request<T>) -> AuthenticatedCaller {
+    request.extensions().get::<AuthenticatedCaller>().cloned().unwrap_or(AuthenticatedCaller::Anonymous)
+}

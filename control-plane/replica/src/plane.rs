@@ -1,0 +1,191 @@
+//! Starts and stops the parts of a replica.
+
+use std::sync::Arc;
+
+use revoq_consensus::{Config, Dial, Group, Store};
+use revoq_pki::Seal;
+use tokio::task::spawn_blocking;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+use crate::brokers::BrokerNodes;
+use crate::cluster::{Cluster, maintenance, membership, mesh, node_fencing, removal, stored_fences};
+use crate::counts::ReplicaCounters;
+use crate::error::{Error, STOPPED};
+use crate::fence::Fencing;
+use crate::fence::applied::AppliedCredentialState;
+use crate::fence::lease::{LeaseKeeper, run_leader_tasks};
+use crate::fence::relay::LeaderRelay;
+use crate::fence::watch::{self, WatchContext, WatcherRegistry};
+use crate::memory::MemoryBudget;
+use crate::message_log::{self, MessageLogHost};
+use crate::peers::{MutualTlsDialer, PeerClients};
+use crate::state::CredentialState;
+use crate::state::cluster_clock::{self, ClusterClock};
+use crate::state::data::DataDirectory;
+use crate::state::feed::EventFeed;
+use crate::state::machine::{ChangeTracker, CredentialStateMachine};
+use crate::tasks::Tasks;
+
+/// The dependencies of a [`ControlPlane`].
+pub struct ControlPlaneDependencies {
+    /// The configuration of the credentials group.
+    pub config: Config,
+    /// The store of the credentials group.
+    pub store: Store,
+    pub data: DataDirectory,
+    pub dial: MutualTlsDialer,
+    pub seal: Arc<dyn Seal>,
+    pub clock: ClusterClock,
+    pub counts: ReplicaCounters,
+    pub feed: EventFeed,
+    pub memory: MemoryBudget,
+}
+
+/// The handles of one replica.
+pub struct ControlPlane {
+    pub state: Arc<CredentialState>,
+    pub fencing: Arc<Fencing>,
+    pub brokers: Arc<BrokerNodes>,
+    pub cluster: Arc<Cluster>,
+    pub messages: Arc<MessageLogHost>,
+    pub tasks: Tasks,
+    /// The shares of the memory limit.
+    pub memory: MemoryBudget,
+    /// Cancelled when the cluster has removed this replica.
+    pub removed: CancellationToken,
+    /// Cancelled when this replica must restart for a forced recovery.
+    pub ended: CancellationToken,
+}
+
+impl ControlPlane {
+    /// Starts the credentials group and everything that depends on it. A replica with an empty store waits
+    /// until it bootstraps a cluster or is added to one.
+    pub async fn start(dependencies: ControlPlaneDependencies) -> Result<Arc<ControlPlane>, Error> {
+        let ControlPlaneDependencies { config, store, data, dial, seal, clock, counts, feed, memory } =
+            dependencies;
+        let feed = Arc::new(feed);
+        let to_messages = Arc::new(dial.to_host(message_log::HOST));
+        let dial: Arc<dyn Dial> = Arc::new(dial);
+        let features = Arc::clone(&config.features);
+        let machine = Arc::new(CredentialStateMachine::new(
+            Arc::clone(&feed),
+            Arc::clone(&seal),
+            Arc::clone(&features),
+        ));
+        let marks = machine.marks();
+        let group = Group::start(config.clone(), &store, Arc::clone(&machine), Arc::clone(&dial)).await?;
+        let unknown = features.missing(features.known());
+        if !unknown.is_empty() {
+            group.shutdown().await;
+            return Err(Error::Outdated { features: unknown.join(", ") });
+        }
+        let messages =
+            Arc::new(MessageLogHost::new(config, data.clone(), memory, to_messages, group.clone()));
+        let leases = Arc::new(LeaseKeeper::new(
+            Arc::new(group.clone()),
+            Arc::clone(&feed),
+            Arc::clone(&marks),
+            clock.clone(),
+            counts.clone(),
+        ));
+        let watchers = Arc::new(WatcherRegistry::new(counts.clone()));
+        let relay = Arc::new(LeaderRelay::new(Arc::clone(&leases), Arc::clone(&watchers), counts.clone()));
+        let links = Arc::new(WatchContext {
+            feed: Arc::clone(&feed),
+            stored: Arc::new(AppliedCredentialState { group: group.clone(), machine }),
+            watchers: Arc::clone(&watchers),
+            liaison: relay,
+            usage: Arc::default(),
+            taps: Arc::default(),
+            clock: clock.clone(),
+            snapshots: WatchContext::snapshots(),
+            counts: counts.clone(),
+            features: Arc::clone(&features),
+        });
+        let (peers, tasks) = (Arc::new(PeerClients::new(dial)), Tasks::default());
+        let state = Arc::new(CredentialState { group, clock, features, data, peers, counts });
+        let fencing =
+            Arc::new(Fencing { state: state.clone(), feed, leases, watchers, links, tasks: tasks.clone() });
+        let brokers =
+            Arc::new(BrokerNodes { state: state.clone(), fencing: fencing.clone(), tasks: tasks.clone() });
+        let cluster = Arc::new(Cluster {
+            state: state.clone(),
+            fencing: fencing.clone(),
+            messages: messages.clone(),
+            seal,
+        });
+        let (removed, ended) = (CancellationToken::new(), CancellationToken::new());
+        let plane = Arc::new(ControlPlane {
+            state,
+            fencing,
+            brokers,
+            cluster,
+            messages,
+            tasks,
+            memory,
+            removed,
+            ended,
+        });
+        // Reads all stored changes now, so that no request has to wait for that.
+        let keeper = Arc::clone(&plane.fencing.leases);
+        spawn_blocking(move || keeper.refresh())
+            .await
+            .map_err(|error| Error::Unavailable(error.to_string()))?;
+        plane.spawn_drivers(marks);
+        Ok(plane)
+    }
+
+    fn spawn_drivers(self: &Arc<Self>, marks: Arc<ChangeTracker>) {
+        let ControlPlane { state, fencing, cluster, messages, .. } = &**self;
+        let (tasks, stop) = (&self.tasks.tracker, || self.tasks.stop.clone());
+        tasks.spawn(fencing.leases.clone().run(stop()));
+        tasks.spawn(fencing.links.liaison.clone().run(state.group.leadership(), state.peers.clone(), stop()));
+        tasks.spawn(watch::enforce_timeouts(fencing.links.clone(), stop()));
+        tasks.spawn(cluster_clock::run(state.clone(), stop()));
+        tasks.spawn(membership::run(cluster.clone(), state.group.clone(), marks.watch_nodes(), stop()));
+        tasks.spawn(message_log::run(cluster.clone(), messages.clone(), marks.watch_nodes(), stop()));
+        tasks.spawn(maintenance::run(cluster.clone(), stop()));
+        tasks.spawn(node_fencing::run(cluster.clone(), stop()));
+        tasks.spawn(mesh::run(cluster.clone(), stop()));
+        tasks.spawn(stored_fences::run(cluster.clone(), stop()));
+        tasks.spawn(cluster.clone().record_usage(stop()));
+        let plane = Arc::clone(self);
+        self.tasks.spawn(async move {
+            // The broker nodes then fail over immediately.
+            plane.stopped().await;
+            plane.fencing.watchers.close(&Status::unavailable(STOPPED));
+        });
+        let (watched, nodes, removed) = (fencing.clone(), marks.watch_nodes(), self.removed.clone());
+        self.tasks.spawn(async move {
+            removal::detect(&watched, nodes).await;
+            removed.cancel();
+        });
+        let cluster = cluster.clone();
+        let run_due = move |due| cluster.clone().run_due_tasks(due);
+        tasks.spawn(run_leader_tasks(fencing.leases.clone(), marks, stop(), run_due));
+    }
+
+    /// Stops the watch streams, the drivers and the groups. A leader transfers its leadership first.
+    pub async fn shutdown(&self) {
+        self.fencing
+            .watchers
+            .close(&Status::unavailable("this replica is shutting down; try another replica"));
+        tokio::join!(self.state.group.shutdown(), self.messages.shutdown());
+        self.tasks.shutdown().await;
+        self.messages.release().await;
+    }
+
+    /// Returns the fault that stopped a group, and with it this replica.
+    pub fn fault(&self) -> Option<revoq_consensus::Error> {
+        self.state.group.fault().or_else(|| self.messages.fault())
+    }
+
+    /// Waits until a group has stopped, and returns why.
+    pub async fn stopped(&self) -> revoq_consensus::Error {
+        tokio::select! {
+            reason = self.state.group.stopped() => reason,
+            reason = self.messages.stopped() => reason,
+        }
+    }
+}

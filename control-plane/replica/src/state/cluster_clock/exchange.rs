@@ -1,0 +1,121 @@
+//! Queries the clocks of the other voters.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use revoq_consensus::Member;
+use revoq_credentials::cluster_time::{PeerClockReading, SKEW_TOLERANCE_MS, VoterMembership};
+use revoq_credentials::{Millis, query};
+use revoq_proto::convert::values::optional_time;
+use revoq_proto::v1;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc2822;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tonic::{Code, Status};
+use tracing::warn;
+
+use super::skew::ClockSkewLogger;
+use crate::error::Error;
+use crate::state::CredentialState;
+
+/// The pause between two rounds.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A slower response is too imprecise, and is discarded.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(SKEW_TOLERANCE_MS / 2);
+/// The checkpoint is rewritten when cluster time has moved by this much.
+const CHECKPOINT_INTERVAL_MS: u64 = 60_000;
+
+/// Keeps cluster time current, stores it and logs skew, until `stop`.
+pub async fn run(state: Arc<CredentialState>, stop: CancellationToken) {
+    let (mut log, mut saved) = (ClockSkewLogger::default(), Millis(0));
+    while stop.run_until_cancelled(state.exchange_clocks()).await.is_some() {
+        log.report(&state);
+        if let Some(time) = state.clock.verified()
+            && time.0.abs_diff(saved.0) >= CHECKPOINT_INTERVAL_MS
+        {
+            saved = time;
+            if let Err(error) = state.clock.save(&state.data).await {
+                warn!(%error, "cluster time could not be stored");
+            }
+        }
+        stop.run_until_cancelled(sleep(INTERVAL)).await;
+    }
+}
+
+impl CredentialState {
+    /// Tries to verify the time immediately if it is not verified yet, as after a reboot. Takes at most
+    /// [`ROUND_TRIP_MAX`].
+    pub(crate) async fn verify_time(&self) {
+        if self.clock.verified().is_none() {
+            self.exchange_clocks().await;
+        }
+    }
+
+    /// Whether no other replica votes.
+    pub fn is_only_voter(&self) -> bool {
+        self.voters().0 == VoterMembership { count: 1, includes_self: true }
+    }
+
+    /// The response to another replica's query.
+    pub(crate) fn clock_for_peer(&self) -> v1::PeerClockReply {
+        let verified_ms = self.clock.verified().unwrap_or_default().0;
+        v1::PeerClockReply { wall_ms: self.clock.local().now().0, verified_ms }
+    }
+
+    async fn exchange_clocks(&self) {
+        let (voters, others) = self.voters();
+        let responses = join_all(others.iter().map(|member| self.read_clock(member))).await;
+        let peers: Vec<(u64, PeerClockReading)> = responses.into_iter().flatten().collect();
+        let readings: Vec<PeerClockReading> = peers.iter().map(|(_, reading)| *reading).collect();
+        self.clock.with(|time, local| time.update(local, voters, &readings));
+        self.clock.state.lock().peers = peers;
+        if self.clock.verified().is_none()
+            && let Ok(Some(committed)) = self.last_committed_time()
+        {
+            self.clock.with(|time, _| time.handle_committed(committed));
+        }
+    }
+
+    /// Returns a summary of the voters, and the voters other than this replica.
+    fn voters(&self) -> (VoterMembership, Vec<Member>) {
+        let status = self.group.status();
+        let mut others = status.members;
+        others.retain(|member| member.voter);
+        let count = others.len();
+        others.retain(|member| member.node != status.node);
+        (VoterMembership { count, includes_self: others.len() < count }, others)
+    }
+
+    async fn read_clock(&self, member: &Member) -> Option<(u64, PeerClockReading)> {
+        let mut client = self.peers.client(&member.address).ok()?;
+        let sent = self.clock.tick();
+        let response = timeout(ROUND_TRIP_MAX, client.clock(v1::PeerClockRequest {})).await.ok()?;
+        let round_trip = self.clock.tick() - sent;
+        let (wall, verified) = match response.map(tonic::Response::into_inner) {
+            Ok(reply) => (Millis(reply.wall_ms), optional_time(reply.verified_ms)),
+            Err(status) if status.code() == Code::Unimplemented => (http_date(&status)?, None),
+            Err(_) => return None,
+        };
+        // The timeout does not fire if this process was stopped after the response had arrived.
+        let is_precise = Duration::from_millis(round_trip) <= ROUND_TRIP_MAX;
+        is_precise
+            .then_some((member.node, PeerClockReading { wall, verified, monotonic: sent + round_trip / 2 }))
+    }
+
+    fn last_committed_time(&self) -> Result<Option<Millis>, Error> {
+        let reader = self.stale_read()?;
+        let Some(head) = query::audit_head(&reader)? else { return Ok(None) };
+        Ok(query::audit(&reader, head.number.saturating_sub(1), 1)?.first().map(|entry| entry.time))
+    }
+}
+
+/// Reads a peer's wall clock from the `Date` header (RFC 9110 section 6.6.1) of its error response.
+///
+/// Earlier releases do not implement the call. The header is truncated to seconds, so this returns the middle
+/// of the second.
+fn http_date(status: &Status) -> Option<Millis> {
+    let date = OffsetDateTime::parse(status.metadata().get("date")?.to_str().ok()?, &Rfc2822).ok()?;
+    Some(Millis(u64::try_from(date.unix_timestamp()).ok()? * 1_000 + 500))
+}

@@ -1,0 +1,112 @@
+//! Cluster time on this replica: the driver of [`ClusterTime`].
+//!
+//! `exchange` queries the other voters' clocks, `checkpoint` carries the time across restarts, and `skew`
+//! reports wrong clocks.
+
+mod checkpoint;
+mod exchange;
+mod skew;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use revoq_credentials::Millis;
+use revoq_credentials::cluster_time::{ClusterTime, ClusterTimeCheckpoint, LocalClocks, PeerClockReading};
+use rustls::pki_types::UnixTime;
+use rustls::time_provider::TimeProvider;
+
+use crate::blocking::run_blocking;
+use crate::clock::Clock;
+use crate::error::Error;
+use crate::state::data::DataDirectory;
+pub use exchange::run;
+
+/// The source of cluster time for a replica's decisions. Clones share their state.
+#[derive(Clone, Debug)]
+pub struct ClusterClock {
+    local: Clock,
+    state: Arc<Mutex<ClusterClockState>>,
+    /// Held while a checkpoint is taken and written, so that an older one never replaces a newer one.
+    saving: Arc<Mutex<()>>,
+}
+
+#[derive(Debug)]
+struct ClusterClockState {
+    time: ClusterTime,
+    /// The readings of the last round, by node.
+    peers: Vec<(u64, PeerClockReading)>,
+}
+
+impl ClusterClock {
+    /// Continues from the checkpoint in the data directory.
+    pub fn open(local: Clock, data: &DataDirectory) -> ClusterClock {
+        ClusterClock::new(local, checkpoint::load(data))
+    }
+
+    pub fn new(local: Clock, checkpoint: Option<ClusterTimeCheckpoint>) -> ClusterClock {
+        let state = ClusterClockState { time: ClusterTime::new(read(&local), checkpoint), peers: Vec::new() };
+        ClusterClock { local, state: Arc::new(Mutex::new(state)), saving: Arc::default() }
+    }
+
+    /// The time for checking and issuing validity periods.
+    pub fn now(&self) -> Millis {
+        self.with(|time, local| time.now(local))
+    }
+
+    /// The timestamp for commands and log entries, and for comparisons with their stored timestamps.
+    pub fn stamp(&self) -> Millis {
+        self.with(|time, local| time.stamp(local))
+    }
+
+    /// The same as `stamp`, or `None` if the time is not verified.
+    pub(crate) fn verified(&self) -> Option<Millis> {
+        self.with(|time, local| time.is_verified().then(|| time.stamp(local)))
+    }
+
+    /// Milliseconds by which the wall clock is ahead of cluster time; 0 if that is unknown.
+    pub fn skew(&self) -> i64 {
+        self.with(|time, local| time.skew(local.wall, local.monotonic)).unwrap_or(0)
+    }
+
+    /// Accepts the local wall clock as correct.
+    pub fn accept(&self) {
+        self.with(ClusterTime::accept);
+    }
+
+    /// Stores the time in the data directory, if it is verified.
+    pub async fn save(&self, data: &DataDirectory) -> Result<(), Error> {
+        let (clock, data) = (self.clone(), data.clone());
+        run_blocking(move || {
+            let _saving = clock.saving.lock();
+            let current = clock.with(|time, local| time.checkpoint(local));
+            current.map_or(Ok(()), |current| checkpoint::store(&data, current))
+        })
+        .await
+    }
+
+    /// Milliseconds since boot, including suspend.
+    pub fn tick(&self) -> u64 {
+        self.local.tick()
+    }
+
+    /// The machine's own clocks, which may be wrong.
+    pub fn local(&self) -> &Clock {
+        &self.local
+    }
+
+    fn with<T>(&self, call: impl FnOnce(&mut ClusterTime, LocalClocks) -> T) -> T {
+        call(&mut self.state.lock().time, read(&self.local))
+    }
+}
+
+/// A replica whose clock is behind must not reject its callers' certificates as not yet valid.
+impl TimeProvider for ClusterClock {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(Duration::from_millis(self.now().0)))
+    }
+}
+
+fn read(clock: &Clock) -> LocalClocks {
+    LocalClocks { wall: clock.now(), monotonic: clock.tick() }
+}

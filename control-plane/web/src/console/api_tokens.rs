@@ -1,0 +1,142 @@
+//! API tokens and administrators.
+
+use axum::extract::State;
+use axum::http::HeaderMap;
+use axum::response::Redirect;
+use maud::{Markup, html};
+use revoq_api::view::{Administrator, Timestamp};
+use revoq_proto::v1;
+use serde::Deserialize;
+
+use super::issue::ttl;
+use super::layout::{MenuItem, page as render_page};
+use super::response::{
+    ConsoleFormExtractor, ConsolePathExtractor, ConsoleQueryExtractor, HtmlResult, html_response,
+};
+use super::signed_in::ConsoleSession;
+use super::{Problem, WebConsoleState, link, parts};
+use crate::rest::{Role, remove_api_token};
+
+pub(super) async fn page(State(console): State<WebConsoleState>, browser: ConsoleSession) -> HtmlResult {
+    let all = console.api.list_administrators(browser.caller(), v1::ListAdministratorsRequest {});
+    let all = all.await?.administrators.into_iter().map(Administrator::from);
+    let (tokens, administrators): (Vec<_>, Vec<_>) = all.partition(|one| one.shows == "token");
+    html_response(render_page(
+        MenuItem::ApiTokens,
+        "API tokens and administrators",
+        &browser,
+        html! {
+            section {
+                h2 { "API tokens" }
+                @if tokens.is_empty() { (parts::empty("No API tokens yet.", "")) }
+                @else { (table("API tokens", &tokens, true)) }
+            }
+            section {
+                h2 { "Create an API token" }
+                form .tall method="post" action="/access" data-part="created" {
+                    label { "Name" input name="name" required maxlength="64"; }
+                    label {
+                        "Role"
+                        select name="role" {
+                            option value="auditor" { "Auditor: read-only access" }
+                            option value="operator" { "Operator: manage devices" }
+                            option value="administrator" { "Administrator: full access" }
+                        }
+                    }
+                    label { "Limit to tenant (optional)" input name="tenant" maxlength="64"; }
+                    label { "Valid for" input name="valid_for" placeholder="90d" maxlength="32"; }
+                    div .actions { button { "Create token" } }
+                }
+                div #created aria-live="polite" {}
+            }
+            section {
+                h2 { "Administrators" }
+                (table("Administrators", &administrators, false))
+            }
+        },
+    ))
+}
+
+fn table(name: &str, all: &[Administrator], removable: bool) -> Markup {
+    let rows = all.iter().map(|one| {
+        let remove = html! { @if removable { (removal(one)) } };
+        let tenant = one.tenant.as_deref().unwrap_or("all");
+        [
+            parts::cell(&one.name),
+            parts::cell(&one.role),
+            parts::cell(tenant),
+            parts::time(one.not_after),
+            remove,
+        ]
+    });
+    parts::table(name, ["Name", "Role", "Tenant", "Valid until", "Change"], rows)
+}
+
+/// Renders a remove button with a confirmation dialog, because removal locks the API client out.
+fn removal(Administrator { name, tenant, .. }: &Administrator) -> Markup {
+    let path = format!("/access/{}/remove", link::escaped(name));
+    let (id, action) = match tenant {
+        Some(tenant) => (format!("remove-{tenant}/{name}"), link::with(&path, &[("tenant", tenant)])),
+        None => (format!("remove-{name}"), path),
+    };
+    html! {
+        button .quiet type="button" commandfor=(id) command="show-modal" aria-label={ "Remove " (name) } { "Remove" }
+        dialog id=(id) aria-label={ "Remove " (name) } {
+            p { "The API token " strong { (name) } " will stop working immediately. This cannot be undone." }
+            form .actions method="post" action=(action) {
+                button .danger { "Remove" }
+                button formmethod="dialog" { "Cancel" }
+            }
+        }
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct ApiTokenForm {
+    name: String,
+    role: Role,
+    #[serde(default)]
+    tenant: String,
+    #[serde(default)]
+    valid_for: String,
+}
+
+pub(super) async fn create(
+    State(console): State<WebConsoleState>,
+    browser: ConsoleSession,
+    headers: HeaderMap,
+    ConsoleFormExtractor(ApiTokenForm { name, role, tenant, valid_for }): ConsoleFormExtractor<ApiTokenForm>,
+) -> HtmlResult {
+    let message = v1::CreateAccessRequest {
+        name: name.trim().to_owned(),
+        role: v1::Role::from(role).into(),
+        tenant: tenant.trim().to_owned(),
+        ttl_ms: ttl(&valid_for)?,
+    };
+    let created = console.api.create_access(browser.caller(), message).await?;
+    let shown = html! {
+        p .warning { "Save this API token now. It is not stored and will not be shown again." }
+        pre { code #token { (created.token) } }
+        p { "Valid until " (parts::time(Timestamp::from(created.not_after_ms))) "." }
+    };
+    if headers.contains_key("x-part") {
+        return html_response(shown);
+    }
+    html_response(render_page(MenuItem::ApiTokens, "API token created", &browser, shown))
+}
+
+#[derive(Deserialize)]
+pub(super) struct TenantQuery {
+    #[serde(default)]
+    tenant: String,
+}
+
+pub(super) async fn remove(
+    State(console): State<WebConsoleState>,
+    browser: ConsoleSession,
+    ConsolePathExtractor(name): ConsolePathExtractor<String>,
+    ConsoleQueryExtractor(TenantQuery { tenant }): ConsoleQueryExtractor<TenantQuery>,
+) -> Result<Redirect, Problem> {
+    remove_api_token(&console.api, browser.caller_in(&tenant)?, name).await?;
+    Ok(Redirect::to("/access"))
+}

@@ -1,0 +1,289 @@
+//! Changes the state of a device or credential, after previewing the effect.
+
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::response::{IntoResponse as _, Redirect, Response};
+use maud::{Markup, html};
+use revoq_api::AuthenticatedCaller;
+use revoq_api::view::{TransitionResult, plural};
+use revoq_proto::v1;
+use revoq_proto::v1::selector::Selector;
+use serde::Deserialize;
+
+use super::layout::{MenuItem, page as render_page};
+use super::response::{ConsoleFormExtractor, ConsoleQueryExtractor, HtmlResult, html_response};
+use super::signed_in::ConsoleSession;
+use super::{Problem, WebConsoleState, fence, link, parts};
+use crate::rest::RevocationReasonParameter;
+
+/// A proposed change, from the query string.
+#[derive(Deserialize)]
+pub(super) struct ChangeQuery {
+    transition: CredentialTransitionKind,
+    kind: TransitionTargetKind,
+    #[serde(default)]
+    tenant: String,
+    name: String,
+}
+
+/// The form fields that confirm a change.
+#[derive(Default, Deserialize)]
+pub(super) struct ConfirmationForm {
+    #[serde(default)]
+    reason: RevocationReasonParameter,
+    #[serde(default)]
+    comment: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum CredentialTransitionKind {
+    Suspend,
+    Reactivate,
+    Revoke,
+    Delete,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum TransitionTargetKind {
+    Device,
+    Certificate,
+    Password,
+    Token,
+    Authority,
+    Tenant,
+    Label,
+}
+
+/// Returns the URL of a change's preview page.
+pub(super) fn preview_url(transition: &str, kind: &str, tenant: &str, name: &str) -> String {
+    link::with("/change", &[("transition", transition), ("kind", kind), ("tenant", tenant), ("name", name)])
+}
+
+impl TransitionTargetKind {
+    /// Returns the value of the `kind` query parameter.
+    fn name(self) -> &'static str {
+        match self {
+            TransitionTargetKind::Device => "device",
+            TransitionTargetKind::Certificate => "certificate",
+            TransitionTargetKind::Password => "password",
+            TransitionTargetKind::Token => "token",
+            TransitionTargetKind::Authority => "authority",
+            TransitionTargetKind::Tenant => "tenant",
+            TransitionTargetKind::Label => "label",
+        }
+    }
+}
+
+impl CredentialTransitionKind {
+    fn wire(self) -> v1::Transition {
+        match self {
+            CredentialTransitionKind::Suspend => v1::Transition::Suspend,
+            CredentialTransitionKind::Reactivate => v1::Transition::Reactivate,
+            CredentialTransitionKind::Revoke => v1::Transition::Revoke,
+            CredentialTransitionKind::Delete => v1::Transition::Delete,
+        }
+    }
+
+    /// The button label.
+    fn verb(self) -> &'static str {
+        match self {
+            CredentialTransitionKind::Suspend => "Suspend",
+            CredentialTransitionKind::Reactivate => "Reactivate",
+            CredentialTransitionKind::Revoke => "Revoke",
+            CredentialTransitionKind::Delete => "Delete",
+        }
+    }
+
+    /// Explains the consequence, for the preview page.
+    fn consequence(self) -> &'static str {
+        match self {
+            CredentialTransitionKind::Suspend => {
+                "Affected clients are refused until you undo the suspension."
+            }
+            CredentialTransitionKind::Reactivate => "Affected clients can connect again.",
+            CredentialTransitionKind::Revoke => "Revocation is permanent and cannot be undone.",
+            CredentialTransitionKind::Delete => {
+                "Deletion is permanent and cannot be undone. Deleted items no longer appear in lists."
+            }
+        }
+    }
+}
+
+impl ChangeQuery {
+    fn selector(&self) -> Result<Selector, Problem> {
+        let (tenant, name) = (self.tenant.trim().to_owned(), self.name.clone());
+        Ok(match self.kind {
+            TransitionTargetKind::Device => Selector::Device(v1::DeviceName { tenant, name }),
+            TransitionTargetKind::Certificate => Selector::CertificateId(name),
+            TransitionTargetKind::Password => Selector::Password(v1::PasswordName { tenant, username: name }),
+            TransitionTargetKind::Token => Selector::TokenId(name),
+            TransitionTargetKind::Authority => Selector::Authority(v1::AuthorityName { tenant, name }),
+            TransitionTargetKind::Tenant => Selector::Tenant(name),
+            TransitionTargetKind::Label => {
+                let (key, value) = name.split_once('=').ok_or_else(|| {
+                    Problem::new(StatusCode::BAD_REQUEST, "A label must have the form key=value.")
+                })?;
+                let label = Some(v1::Label { key: key.to_owned(), value: value.to_owned() });
+                Selector::Label(v1::DeviceLabel { tenant, label })
+            }
+        })
+    }
+
+    fn subject(&self) -> String {
+        match self.kind {
+            TransitionTargetKind::Device => self.name.clone(),
+            TransitionTargetKind::Certificate => format!("certificate {}", self.name),
+            TransitionTargetKind::Password => format!("the password of {}", self.name),
+            TransitionTargetKind::Token => format!("token {}", self.name),
+            TransitionTargetKind::Authority => format!("authority {}", self.name),
+            TransitionTargetKind::Tenant => format!("tenant {}", self.name),
+            TransitionTargetKind::Label => format!("all devices with label {}", self.name),
+        }
+    }
+
+    /// Requests the change, or a dry run if there is no `decision`.
+    async fn request(
+        &self,
+        console: &WebConsoleState,
+        browser: &ConsoleSession,
+        decision: Option<ConfirmationForm>,
+    ) -> Result<v1::TransitionResponse, Problem> {
+        let dry_run = decision.is_none();
+        let ConfirmationForm { reason, comment } = decision.unwrap_or_default();
+        let message = v1::TransitionRequest {
+            transition: self.transition.wire().into(),
+            selector: Some(v1::Selector { selector: Some(self.selector()?) }),
+            reason: v1::RevocationReason::from(reason).into(),
+            comment: comment.trim().to_owned(),
+            dry_run,
+        };
+        Ok(console.api.ensure_state(browser.caller_in(&self.tenant)?, message).await?)
+    }
+}
+
+/// Previews the effect of a change.
+pub(super) async fn page(
+    State(console): State<WebConsoleState>,
+    browser: ConsoleSession,
+    headers: HeaderMap,
+    ConsoleQueryExtractor(change): ConsoleQueryExtractor<ChangeQuery>,
+) -> HtmlResult {
+    let preview = change.request(&console, &browser, None).await;
+    let can_continue = match &preview {
+        Ok(_) => true,
+        // An unresponsive broker node must not block the change.
+        Err(problem) => problem.status == StatusCode::SERVICE_UNAVAILABLE,
+    };
+    let (verb, subject) = (change.transition.verb(), change.subject());
+    let cuts = change.transition != CredentialTransitionKind::Reactivate;
+    let suspension = preview_url("suspend", change.kind.name(), &change.tenant, &change.name);
+    let content = html! {
+        @match preview {
+            Ok(preview) => (effect(&change, preview)),
+            Err(problem) => (problem.render_fragment()),
+        }
+        @if can_continue {
+            p { (change.transition.consequence()) }
+            @if change.transition == CredentialTransitionKind::Revoke {
+                p { "For a temporary hold, " a href=(suspension) { "suspend it" } " instead." }
+            }
+            @if cuts { (render_delay_notice(&console, browser.caller()).await?) }
+            (form(change.transition, &back(&headers)))
+        }
+    };
+    html_response(render_page(MenuItem::Devices, &format!("{verb} {subject}?"), &browser, content))
+}
+
+fn effect(change: &ChangeQuery, preview: v1::TransitionResponse) -> Markup {
+    let done = TransitionResult::new(String::new(), String::new(), "credential", true, preview);
+    let total = done.sessions.iter().map(|node| node.sessions).sum::<u64>();
+    let rows = done.sessions.iter().map(|node| [parts::cell(&node.node_name), parts::cell(node.sessions)]);
+    let verb = if change.transition == CredentialTransitionKind::Reactivate {
+        "will work again"
+    } else {
+        "will stop working"
+    };
+    html! {
+        p #effect .lead {
+            (plural(done.credentials, "credential")) " " (verb)
+            @if change.transition != CredentialTransitionKind::Reactivate { " and " (plural(total, "session")) " will be cut" }
+            "."
+        }
+        @if done.credentials == 0 && done.unchanged > 0 {
+            p { "No credential will change state. Continue to check that every broker node has confirmed the current state." }
+        }
+        (parts::warnings(&done.warnings))
+        @if total > 0 { (parts::table("Sessions that will be cut", ["Broker node", "Sessions"], rows)) }
+        @if let Some(away @ 1..) = done.sessions_away {
+            p { (plural(away, "persistent session")) " of offline clients will be discarded, with "
+                (plural(done.messages_waiting.unwrap_or(0), "queued message")) "." }
+        }
+    }
+}
+
+/// Explains how long the change can take to become effective everywhere.
+async fn render_delay_notice(
+    console: &WebConsoleState,
+    caller: AuthenticatedCaller,
+) -> Result<Markup, Problem> {
+    let settings = console.api.list_settings(caller, v1::ListSettingsRequest {}).await?.settings;
+    let value = |key: &str| settings.iter().find(|one| one.key == key).map_or("", |one| one.value.as_str());
+    let (lease, grace) = (value("lease"), value("stale_grace"));
+    Ok(html! {
+        p {
+            "The change normally takes effect within milliseconds. An unreachable broker node "
+            @if grace == "never" { "keeps serving its sessions until it is reachable again, because the setting " code { "stale_grace" } " is " code { "never" } "." }
+            @else { "ends its sessions when its lease (" (lease) ") and grace period (" (grace) ") have expired." }
+        }
+    })
+}
+
+/// Renders the confirmation form, which posts to the page's own URL.
+fn form(transition: CredentialTransitionKind, back: &str) -> Markup {
+    html! {
+        form .decide method="post" {
+            @if transition == CredentialTransitionKind::Revoke {
+                label {
+                    "Reason"
+                    select name="reason" {
+                        option value="unspecified" { "Unspecified" }
+                        option value="keyCompromise" { "Key compromised" }
+                        option value="superseded" { "Superseded by another credential" }
+                        option value="cessationOfOperation" { "No longer in service" }
+                        option value="privilegeWithdrawn" { "Privilege withdrawn" }
+                    }
+                }
+            }
+            label { "Comment for the audit log" input name="comment" maxlength="200"; }
+            div .actions {
+                button .danger[transition != CredentialTransitionKind::Reactivate] autofocus { (transition.verb()) }
+                a .button href=(back) { "Cancel" }
+            }
+        }
+    }
+}
+
+/// Returns the path of the referring page.
+fn back(headers: &HeaderMap) -> String {
+    let from = headers.get(header::REFERER).and_then(|from| from.to_str().ok()?.parse::<Uri>().ok());
+    let path = from.as_ref().map_or("/", Uri::path);
+    // A leading `//` would link to another host.
+    if path.starts_with("//") { "/".to_owned() } else { path.to_owned() }
+}
+
+/// Makes the change and shows its fence.
+pub(super) async fn apply(
+    State(console): State<WebConsoleState>,
+    browser: ConsoleSession,
+    ConsoleQueryExtractor(change): ConsoleQueryExtractor<ChangeQuery>,
+    ConsoleFormExtractor(decision): ConsoleFormExtractor<ConfirmationForm>,
+) -> Result<Response, Problem> {
+    let done = change.request(&console, &browser, Some(decision)).await?;
+    if done.warnings.is_empty() {
+        return Ok(Redirect::to(&format!("/fences/{}", done.revision)).into_response());
+    }
+    // A redirect would lose the warnings.
+    Ok(fence::with_warnings(&console, &browser, done.revision, &done.warnings).await?.into_response())
+}

@@ -1,0 +1,150 @@
+//! The fence page: each broker node's confirmation of a change, live or from history.
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use futures_util::StreamExt as _;
+use maud::{Markup, html};
+use revoq_api::AuthenticatedCaller;
+use revoq_api::view::{AuditEntry, Fence, FenceNodeProgress, plural};
+use revoq_credentials::Revision;
+use revoq_proto::v1;
+
+use super::layout::{MenuItem, page as render_page};
+use super::response::{ConsolePathExtractor, HtmlResult, html_response};
+use super::signed_in::ConsoleSession;
+use super::{Problem, WebConsoleState, audit, live, parts};
+
+pub(super) async fn page(
+    State(console): State<WebConsoleState>,
+    browser: ConsoleSession,
+    ConsolePathExtractor(revision): ConsolePathExtractor<u64>,
+) -> HtmlResult {
+    with_warnings(&console, &browser, revision, &[]).await
+}
+
+/// Renders the fence page, with the warnings of the change that was just made at the top.
+pub(super) async fn with_warnings(
+    console: &WebConsoleState,
+    browser: &ConsoleSession,
+    revision: u64,
+    warnings: &[String],
+) -> HtmlResult {
+    let caller = browser.caller();
+    let changes = console.api.audit_at(&caller, Revision(revision)).await?;
+    let changes: Vec<_> = changes.into_iter().map(AuditEntry::from).collect();
+    let (now, is_in_progress) = fence(console, &caller, revision).await?;
+    let follow = is_in_progress.then(|| format!("/live/fences/{revision}"));
+    html_response(render_page(
+        MenuItem::Audit,
+        &format!("Revision {revision}"),
+        browser,
+        html! {
+            (parts::warnings(warnings))
+            @for change in &changes { (render_change(change)) }
+            div data-live=[follow] { (now) }
+        },
+    ))
+}
+
+fn render_change(change: &AuditEntry) -> Markup {
+    html! {
+        p .lead { (change.actor) ": " (change.action) " " (audit::subject(&change.subject)) }
+        p { (parts::time(change.time)) @if !change.detail.is_empty() { ". " (change.detail) } }
+    }
+}
+
+pub(super) async fn live(
+    State(console): State<WebConsoleState>,
+    browser: ConsoleSession,
+    ConsolePathExtractor(revision): ConsolePathExtractor<u64>,
+) -> Response {
+    let (caller, of) = (browser.caller(), console.clone());
+    live::stream_fragment(console, browser, move || {
+        let (caller, console) = (caller.clone(), of.clone());
+        async move { fence(&console, &caller, revision).await }
+    })
+}
+
+/// Renders the current state of a fence. Also returns whether it is still in progress.
+async fn fence(
+    console: &WebConsoleState,
+    caller: &AuthenticatedCaller,
+    revision: u64,
+) -> Result<(Markup, bool), Problem> {
+    let asked = v1::FenceRequest { revision };
+    let mut updates = console.api.fence(caller.clone(), asked).await?;
+    let update = updates.next().await.transpose()?;
+    let update = update.ok_or_else(|| {
+        Problem::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "The control plane is changing leader. This page retries automatically.",
+        )
+    })?;
+    let is_in_progress = !update.complete;
+    let fence = Fence::from(update);
+    let rows = fence.nodes.iter().map(row);
+    let heads = ["Broker node", "State", "Sessions cut", "Confirmed after", "Until"];
+    let markup = html! {
+        p .why .on[fence.effective] #fence role="status" { (sentence(&fence, is_in_progress)) }
+        @if !fence.nodes.is_empty() { (parts::table("Broker nodes", heads, rows)) }
+    };
+    Ok((markup, is_in_progress))
+}
+
+fn sentence(fence: &Fence, is_in_progress: bool) -> String {
+    let (nodes, unsettled) = (fence.nodes.len() as u64, fence.unsettled() as u64);
+    let cut = fence.nodes.iter().map(|node| node.sessions_cut).sum::<u64>();
+    match (nodes, unsettled) {
+        (0, _) => "Effective: the cluster has no broker nodes.".to_owned(),
+        (_, 0) => format!("Effective everywhere: {} cut.", plural(cut, "session")),
+        _ if is_in_progress => format!("Waiting for {unsettled} of {}.", plural(nodes, "broker node")),
+        _ => format!(
+            "Not confirmed by {}, which may keep serving sessions while unreachable.",
+            plural(unsettled, "broker node")
+        ),
+    }
+}
+
+fn row(node: &FenceNodeProgress) -> [Markup; 5] {
+    let confirmed = (node.state == "confirmed").then_some(node);
+    [
+        parts::cell(&node.name),
+        html! { (parts::state(&node.state)) (node.reason()) },
+        html! { @if let Some(node) = confirmed { (node.sessions_cut) } },
+        html! { @if let Some(node) = confirmed { (milliseconds(node.confirmed_micros)) } },
+        parts::time(node.until),
+    ]
+}
+
+/// Formats a latency. Empty for 0, which means that an earlier leader received the confirmation.
+fn milliseconds(micros: u64) -> String {
+    match micros {
+        0 => String::new(),
+        _ => format!("{}.{} ms", micros / 1_000, micros % 1_000 / 100),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use revoq_proto::v1::FenceState;
+
+    use super::*;
+
+    #[test]
+    fn the_summary_describes_the_state_of_the_fence() {
+        let node =
+            |state: FenceState| v1::FenceNode { state: state.into(), sessions_cut: 2, ..Default::default() };
+        let says = |states: &[FenceState], complete| {
+            let nodes = states.iter().map(|state| node(*state)).collect();
+            sentence(&Fence::from(v1::FenceUpdate { revision: 1, nodes, complete }), !complete)
+        };
+        use FenceState::{Confirmed, Fenced, Unconfirmed, Waiting};
+        assert_eq!(says(&[], true), "Effective: the cluster has no broker nodes.");
+        assert_eq!(says(&[Confirmed, Fenced], true), "Effective everywhere: 4 sessions cut.");
+        assert_eq!(says(&[Confirmed, Waiting], false), "Waiting for 1 of 2 broker nodes.");
+        let text = "Not confirmed by 1 broker node, which may keep serving sessions while unreachable.";
+        assert_eq!(says(&[Confirmed, Unconfirmed], true), text);
+        assert_eq!([0, 1_250, 100].map(milliseconds), ["", "1.2 ms", "0.1 ms"]);
+    }
+}

@@ -1,0 +1,191 @@
+//! Issues a device certificate. A generated key appears only in the response.
+
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use maud::{Markup, html};
+use p12_keystore::{Certificate, KeyStore, KeyStoreEntry, PrivateKey, PrivateKeyChain};
+use revoq_api::view::IssuedCertificateView;
+use revoq_credentials::duration;
+use revoq_proto::{pem, v1};
+use serde::Deserialize;
+
+use super::layout::{MenuItem, page as render_page};
+use super::response::{ConsoleFormExtractor, ConsoleQueryExtractor, HtmlResult, html_response};
+use super::signed_in::ConsoleSession;
+use super::{Problem, WebConsoleState, link, parts};
+
+/// The minimum length of a PKCS#12 password. A shorter one offers no protection.
+const PASSWORD_CHARACTERS_MIN: usize = 8;
+
+#[derive(Deserialize)]
+pub(super) struct IssueQuery {
+    #[serde(default)]
+    tenant: String,
+    #[serde(default)]
+    device: String,
+}
+
+#[derive(Deserialize)]
+pub(super) struct IssueForm {
+    tenant: String,
+    device: String,
+    #[serde(default)]
+    valid_for: String,
+    /// A signing request in PEM. If empty, a key is generated.
+    #[serde(default)]
+    csr: String,
+    /// The password of a PKCS#12 file. If empty, PEM files are returned.
+    #[serde(default)]
+    password: String,
+}
+
+pub(super) async fn page(
+    State(console): State<WebConsoleState>,
+    browser: ConsoleSession,
+    ConsoleQueryExtractor(IssueQuery { tenant, device }): ConsoleQueryExtractor<IssueQuery>,
+) -> HtmlResult {
+    let tenants = console.tenants(&browser, &tenant).await?;
+    html_response(render_page(
+        MenuItem::Devices,
+        "Issue a certificate",
+        &browser,
+        html! {
+            form .tall method="post" action="/issue" data-part="issued" {
+                (tenants.render_field())
+                label { "Device" input name="device" value=(device) required maxlength="512"; }
+                label { "Valid for" input name="valid_for" placeholder="365d" pattern="[0-9. a-z]*" maxlength="32"; }
+                details {
+                    summary { "Use a key that the device generated" }
+                    label { "Certificate signing request (PEM)" textarea name="csr" rows="6" placeholder="-----BEGIN CERTIFICATE REQUEST-----" {} }
+                }
+                details {
+                    summary { "Download a PKCS#12 file instead of PEM files" }
+                    label { "File password" input type="password" name="password" minlength=(PASSWORD_CHARACTERS_MIN) autocomplete="new-password"; }
+                }
+                div .actions { button { "Issue" } }
+            }
+            div #issued aria-live="polite" {}
+        },
+    ))
+}
+
+pub(super) async fn issue(
+    State(console): State<WebConsoleState>,
+    browser: ConsoleSession,
+    headers: HeaderMap,
+    ConsoleFormExtractor(form): ConsoleFormExtractor<IssueForm>,
+) -> HtmlResult {
+    let issued = files(&console, &browser, form).await?;
+    // The script inserts this fragment into the form's page, so a reload does not issue another certificate.
+    if headers.contains_key("x-part") {
+        return html_response(issued);
+    }
+    html_response(render_page(MenuItem::Devices, "Certificate issued", &browser, issued))
+}
+
+async fn files(
+    console: &WebConsoleState,
+    browser: &ConsoleSession,
+    form: IssueForm,
+) -> Result<Markup, Problem> {
+    let IssueForm { tenant, device, valid_for, csr, password } = form;
+    let device = device.trim().to_owned();
+    check(&csr, &password)?;
+    let ttl_ms = ttl(&valid_for)?;
+    let response = if csr.trim().is_empty() {
+        let message = v1::IssueCertificateRequest { tenant, device, ttl_ms, ..Default::default() };
+        console.api.issue_certificate(browser.caller(), message).await?
+    } else {
+        let csr = csr.into_bytes().into();
+        let message = v1::SignCertificateRequest { tenant, device, ttl_ms, csr, ..Default::default() };
+        console.api.sign_certificate(browser.caller(), message).await?
+    };
+    let root = console.api.cluster_root(browser.caller(), v1::ClusterRootRequest {}).await?;
+    let root = pem::encode(pem::CERTIFICATE, &root.certificate);
+    let bundle = match password.is_empty() {
+        true => None,
+        false => Some(pkcs12(&response, &password)?),
+    };
+    let issued = IssuedCertificateView::new(response)
+        .ok_or_else(|| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "The response has no certificate."))?;
+    Ok(result(&issued, &root, bundle.as_deref()))
+}
+
+fn result(issued: &IssuedCertificateView, root: &str, bundle: Option<&[u8]>) -> Markup {
+    let certificate = &issued.certificate;
+    html! {
+        section .issued {
+            h2 { "Certificate for " a href=(link::device(&certificate.tenant, &certificate.device)) { (certificate.device) } }
+            p { "Valid until " (parts::time(certificate.not_after)) "." }
+            @for remark in issued.notes() { p { (super::response::sentence(&remark)) } }
+            @if issued.key_pem.is_some() {
+                p .warning { "Save the private key now. It is not stored, and you cannot download it after leaving this page." }
+            }
+            p .actions {
+                (parts::download("ca.pem", root.as_bytes()))
+                @if let Some(bundle) = bundle {
+                    (parts::download("client.p12", bundle))
+                } @else {
+                    (parts::download("client.crt", issued.chain_pem.as_bytes()))
+                    @if let Some(key) = &issued.key_pem { (parts::download("client.key", key.as_bytes())) }
+                }
+            }
+            @if bundle.is_none() {
+                p { "To connect with these files:" }
+                pre { code { "mosquitto_pub -h BROKER -p 8883 --cafile ca.pem --cert client.crt --key client.key -t test -m hello" } }
+            }
+        }
+    }
+}
+
+fn check(csr: &str, password: &str) -> Result<(), Problem> {
+    let wrong = |text: &str| Err(Problem::new(StatusCode::BAD_REQUEST, text));
+    match password.chars().count() {
+        0 => Ok(()),
+        _ if !csr.trim().is_empty() => {
+            wrong("A PKCS#12 file needs the private key. With a signing request, leave the password empty.")
+        }
+        1..PASSWORD_CHARACTERS_MIN => wrong("The file password must have at least 8 characters."),
+        _ => Ok(()),
+    }
+}
+
+/// Parses a validity period into milliseconds. Empty text gives 0, which selects the default.
+pub(super) fn ttl(text: &str) -> Result<u64, Problem> {
+    if text.trim().is_empty() {
+        return Ok(0);
+    }
+    let time = duration::parse(text.trim()).map_err(|error| {
+        Problem::new(StatusCode::BAD_REQUEST, format!("“Valid for” must be a duration like 365d: {error}."))
+    })?;
+    // The API reads zero as "use the default".
+    if time.as_millis() == 0 {
+        let text = "“Valid for” must be greater than zero, or empty for the default.";
+        return Err(Problem::new(StatusCode::BAD_REQUEST, text.to_owned()));
+    }
+    Ok(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+}
+
+fn pkcs12(response: &v1::IssueCertificateResponse, password: &str) -> Result<Vec<u8>, Problem> {
+    let failed = |error: p12_keystore::error::Error| {
+        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("Cannot create the PKCS#12 file: {error}."))
+    };
+    let chain = response.chain.iter().map(|der| Certificate::from_der(der));
+    let chain = chain.collect::<Result<Vec<_>, _>>().map_err(failed)?;
+    let key = PrivateKey::from_der(&response.private_key).map_err(failed)?;
+    let mut store = KeyStore::new();
+    store.add_entry("client", KeyStoreEntry::PrivateKeyChain(PrivateKeyChain::new("client", key, chain)));
+    store.writer(password).write().map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_empty_lifetime_selects_the_default() {
+        assert_eq!(ttl(" ").ok(), Some(0));
+        assert_eq!(ttl("90s").ok(), Some(90_000));
+        assert!(ttl("0s").is_err());
+    }
+}

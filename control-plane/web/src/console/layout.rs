@@ -1,0 +1,85 @@
+//! The layout that all pages share.
+
+use maud::{DOCTYPE, Markup, html};
+use revoq_api::AuthenticatedCaller;
+
+use super::signed_in::ConsoleSession;
+
+/// The pages in the menu.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum MenuItem {
+    Overview,
+    Devices,
+    Credentials,
+    Nodes,
+    Audit,
+    Policies,
+    Settings,
+    ApiTokens,
+}
+
+const MENU: [(MenuItem, &str, &str); 8] = [
+    (MenuItem::Overview, "/", "Overview"),
+    (MenuItem::Devices, "/devices", "Devices"),
+    (MenuItem::Credentials, "/credentials", "Credentials"),
+    (MenuItem::Nodes, "/nodes", "Nodes"),
+    (MenuItem::Audit, "/audit", "Audit"),
+    (MenuItem::Policies, "/policies", "Policies"),
+    (MenuItem::Settings, "/settings", "Settings"),
+    (MenuItem::ApiTokens, "/access", "API tokens"),
+];
+
+/// Renders a page with the header and the menu.
+pub(super) fn page(place: MenuItem, title: &str, browser: &ConsoleSession, content: Markup) -> Markup {
+    let caller = browser.caller();
+    let is_bound = matches!(&caller, AuthenticatedCaller::Administrator { tenant: Some(_), .. });
+    let has = |place: MenuItem| !is_bound || !matches!(place, MenuItem::Nodes);
+    let top = html! {
+        header {
+            a .brand href="/" { "Revoq" }
+            form role="search" action="/find" {
+                input #search type="search" name="q" required aria-label="Find a device, client or credential"
+                    placeholder="Find a device, client or credential" maxlength="256";
+                button { "Find" }
+            }
+            form method="post" action="/sign-out" {
+                span .who { (caller) }
+                button .quiet { "Sign out" }
+            }
+        }
+        nav aria-label="Pages" {
+            @for (to, address, name) in MENU {
+                @if has(to) { a href=(address) aria-current=[(to == place).then_some("page")] { (name) } }
+            }
+        }
+    };
+    document(title, top, content)
+}
+
+/// Renders a page without navigation, for errors and signed-out visitors.
+pub(super) fn bare(title: &str, content: Markup) -> Markup {
+    document(title, html! { header { a .brand href="/" { "Revoq" } } }, content)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "callers pass temporaries")]
+fn document(title: &str, top: Markup, content: Markup) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width";
+                meta name="color-scheme" content="light dark";
+                title { (title) " · Revoq" }
+                link rel="icon" href="data:,";
+                link rel="stylesheet" href="/console.css";
+                script src="/console.js" defer {}
+            }
+            body {
+                a .skip href="#main" { "Skip to content" }
+                (top)
+                main #main { h1 { (title) } (content) }
+            }
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Live page fragments, which are rendered periodically and sent when they change.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse, Response};
+use futures_util::stream::{Stream, StreamExt as _, unfold};
+use maud::Markup;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{interval, sleep, timeout};
+
+use super::signed_in::ConsoleSession;
+use super::{Problem, WebConsoleState};
+
+/// The interval between renders.
+const RENDER_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval between checks that the browser is still signed in.
+const SIGN_IN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The maximum number of concurrent live fragments.
+const LIVE_STREAMS_MAX: usize = 256;
+
+/// The free slots for live fragments.
+#[derive(Clone)]
+pub(crate) struct LiveStreamSlots(Arc<Semaphore>);
+
+impl Default for LiveStreamSlots {
+    fn default() -> LiveStreamSlots {
+        LiveStreamSlots(Arc::new(Semaphore::new(LIVE_STREAMS_MAX)))
+    }
+}
+
+impl WebConsoleState {
+    fn acquire_slot(&self) -> Option<OwnedSemaphorePermit> {
+        let slot = Arc::clone(&self.live_slots.0).try_acquire_owned().ok();
+        if slot.is_none() {
+            self.api.count_refused_page();
+        }
+        slot
+    }
+}
+
+struct LiveFragment<F> {
+    console: WebConsoleState,
+    browser: ConsoleSession,
+    render: F,
+    sent: Option<String>,
+    is_finished: bool,
+    _slot: OwnedSemaphorePermit,
+}
+
+/// Sends a fragment whenever it changes, while the browser is signed in. `render` also returns whether the
+/// fragment may change again.
+pub(super) fn stream_fragment<F, R>(console: WebConsoleState, browser: ConsoleSession, render: F) -> Response
+where
+    F: Fn() -> R + Send + 'static,
+    R: Future<Output = Result<(Markup, bool), Problem>> + Send,
+{
+    let Some(slot) = console.acquire_slot() else { return too_many_streams() };
+    let fragment = LiveFragment { console, browser, render, sent: None, is_finished: false, _slot: slot };
+    let events = unfold(fragment, async |mut fragment| {
+        let event = fragment.next().await?;
+        Some((Ok::<_, Infallible>(event), fragment))
+    });
+    Sse::new(events).keep_alive(KeepAlive::default()).into_response()
+}
+
+/// The timeout for the initial render. The live fragment fills in any late data.
+pub(super) const INITIAL_RENDER_TIMEOUT: Duration = Duration::from_millis(250);
+/// The timeout for a live fragment: none.
+pub(super) const NO_TIMEOUT: Duration = Duration::MAX;
+
+/// Returns the response, or `None` on timeout. A node that is down can delay a response.
+pub(super) async fn with_timeout<T, E>(
+    limit: Duration,
+    answer: impl Future<Output = Result<T, E>>,
+) -> Result<Option<T>, Problem>
+where
+    Problem: From<E>,
+{
+    match timeout(limit, answer).await {
+        Ok(answer) => Ok(Some(answer?)),
+        Err(_) => Ok(None),
+    }
+}
+
+/// Forwards events while the browser is signed in.
+pub(super) fn forward_events(
+    console: WebConsoleState,
+    browser: ConsoleSession,
+    events: impl Stream<Item = Event> + Send + Unpin + 'static,
+) -> Response {
+    let Some(slot) = console.acquire_slot() else { return too_many_streams() };
+    let check = interval(SIGN_IN_CHECK_INTERVAL);
+    let events = unfold((console, browser, events, check, slot), async |mut passed| {
+        let (console, browser, events, check, _) = &mut passed;
+        let event = loop {
+            tokio::select! {
+                event = events.next() => break event?,
+                _ = check.tick() => if !browser.is_still_valid(console).await { return None },
+                () = console.shutdown.cancelled() => return None,
+            }
+        };
+        Some((Ok::<_, Infallible>(event), passed))
+    });
+    Sse::new(events).keep_alive(KeepAlive::default()).into_response()
+}
+
+fn too_many_streams() -> Response {
+    let text = "Too many pages are receiving live updates. Reload this page to refresh it.";
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, text).into_response()
+}
+
+impl<F, R> LiveFragment<F>
+where
+    F: Fn() -> R,
+    R: Future<Output = Result<(Markup, bool), Problem>>,
+{
+    /// Returns the next event, or `None` when the stream ends.
+    async fn next(&mut self) -> Option<Event> {
+        while !self.is_finished {
+            if self.sent.is_some() {
+                tokio::select! {
+                    () = sleep(RENDER_INTERVAL) => {}
+                    () = self.console.shutdown.cancelled() => return None,
+                }
+            }
+            if !self.browser.is_still_valid(&self.console).await {
+                self.is_finished = true;
+                return Some(Event::default().event("signed-out").data("-"));
+            }
+            let (part, may_change) = match (self.render)().await {
+                Ok((markup, may_change)) => (markup.into_string(), may_change),
+                // The error may be transient.
+                Err(problem) => (problem.render_fragment().into_string(), true),
+            };
+            self.is_finished = !may_change;
+            if self.is_finished || self.sent.as_ref() != Some(&part) {
+                // JSON escapes line breaks in user text, which would otherwise split the event.
+                let event =
+                    Event::default().event(if self.is_finished { "last" } else { "part" }).json_data(&part);
+                self.sent = Some(part);
+                return event.ok();
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,96 @@
+//! The web console.
+//!
+//! It makes no decisions of its own. Pages work without JavaScript, except for sign-in, charts and live
+//! updates. User-supplied text reaches a page only through `maud`, which escapes it.
+
+mod api_tokens;
+mod audit;
+mod change;
+mod charts;
+mod connection_status;
+mod credentials;
+mod device;
+mod devices;
+mod fence;
+mod guard;
+mod issue;
+mod layout;
+mod link;
+mod live;
+mod nodes;
+mod overview;
+mod parts;
+mod policies;
+mod response;
+mod search;
+mod settings;
+mod signed_in;
+mod tenants;
+
+use std::sync::Arc;
+
+use axum::extract::DefaultBodyLimit;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::IntoResponse;
+use axum::routing::{get, post};
+use axum::{Router, middleware};
+use revoq_api::Api;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use live::LiveStreamSlots;
+use response::Problem;
+
+/// The size limit of a request body. The largest form holds a signing request.
+const BODY_BYTES_MAX: usize = 256 * 1024;
+
+/// The handlers' shared state.
+#[derive(Clone)]
+pub(crate) struct WebConsoleState {
+    pub(crate) api: Api,
+    /// The accepted host names besides loopback ones. See [`guard`].
+    pub(crate) hosts: Arc<[String]>,
+    /// The slots for live fragments.
+    pub(crate) live_slots: LiveStreamSlots,
+    /// Ends the streams of live fragments.
+    pub(crate) shutdown: CancellationToken,
+}
+
+pub(crate) fn router(console: WebConsoleState) -> Router {
+    Router::new()
+        .route("/", get(overview::page))
+        .route("/live/now", get(overview::live))
+        .route("/sign-in", get(signed_in::page).post(signed_in::sign_in))
+        .route("/sign-out", post(signed_in::sign_out))
+        .route("/find", get(search::page))
+        .route("/devices", get(devices::page))
+        .route("/devices/{tenant}/{name}", get(device::page))
+        .route("/live/devices/{tenant}/{name}", get(device::live))
+        .route("/values/{tenant}/{name}", get(charts::page))
+        .route("/live/values/{tenant}/{name}", get(charts::live))
+        .route("/change", get(change::page).post(change::apply))
+        .route("/fences/{revision}", get(fence::page))
+        .route("/live/fences/{revision}", get(fence::live))
+        .route("/issue", get(issue::page).post(issue::issue))
+        .route("/credentials", get(credentials::page))
+        .route("/root/{tenant}/{authority}/ca.pem", get(credentials::root))
+        .route("/nodes", get(nodes::page))
+        .route("/audit", get(audit::page))
+        .route("/audit/verify", get(audit::verify))
+        .route("/policies", get(policies::page))
+        .route("/settings", get(settings::page).post(settings::set))
+        .route("/settings/{key}", get(settings::preview))
+        .route("/access", get(api_tokens::page).post(api_tokens::create))
+        .route("/access/{name}/remove", post(api_tokens::remove))
+        .route("/console.css", get(async || asset("text/css", include_str!("style.css"))))
+        .route("/console.js", get(async || asset("text/javascript", include_str!("script.js"))))
+        .fallback(async || Problem::new(StatusCode::NOT_FOUND, "Page not found."))
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(middleware::from_fn_with_state(console.clone(), guard::guard))
+        .with_state(console)
+}
+
+/// Serves a static asset. Assets change with the binary, so browsers must revalidate them.
+fn asset(kind: &'static str, text: &'static str) -> impl IntoResponse {
+    let kind = HeaderValue::from_static(kind);
+    ([(header::CONTENT_TYPE, kind), (header::CACHE_CONTROL, HeaderValue::from_static("no-cache"))], text)
+}

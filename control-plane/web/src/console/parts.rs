@@ -1,0 +1,155 @@
+//! Fragments that several pages share.
+
+use maud::{Markup, Render, html};
+use revoq_api::view::{Timestamp, time_span};
+
+use super::link;
+
+/// The number of digits shown of an abbreviated identifier.
+const ABBREVIATED_DIGITS: usize = 8;
+/// The minimum number of hexadecimal digits that count as an identifier.
+const IDENTIFIER_DIGITS_MIN: usize = 32;
+
+/// Renders one of our messages, with backticked spans as code.
+pub(super) fn prose(text: &str) -> Markup {
+    html! {
+        @for (place, part) in text.split('`').enumerate() {
+            @if place % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
+/// Renders the warnings of an operation, one paragraph each.
+pub(super) fn warnings(warnings: &[String]) -> Markup {
+    html! { @for warning in warnings { p .warning { "Warning: " (prose(warning)) "." } } }
+}
+
+/// Renders text with long identifiers abbreviated. A tooltip shows each in full.
+pub(super) fn short(text: &str) -> Markup {
+    html! {
+        @for (place, word) in text.split(' ').enumerate() {
+            @if place > 0 { " " }
+            @let digits = word.trim_start_matches("0x").trim_end_matches([',', ';', '.']);
+            @if digits.len() >= IDENTIFIER_DIGITS_MIN && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+                span title=(word) { (digits[..ABBREVIATED_DIGITS]) "…" }
+                @if let Some(end) = word.strip_suffix([',', ';', '.']) { (word[end.len()..]) }
+            } @else { (word) }
+        }
+    }
+}
+
+/// Renders a state as a word, so that colour is never the only cue.
+pub(super) fn state(name: &str) -> Markup {
+    let tone = match name {
+        "active" | "fresh" | "leader" | "follower" | "confirmed" | "ok" => "good",
+        "inactive" | "waiting" | "stale" | "learner" | "draining" => "open",
+        "refused" | "suspended" | "revoked" | "deleted" | "unreachable" | "unconfirmed" | "gone" => "bad",
+        _ => "plain",
+    };
+    html! { span .state .(tone) { (name) } }
+}
+
+/// Renders a time to the second, or nothing if it is absent.
+pub(super) fn time(time: Timestamp) -> Markup {
+    let text = time.to_string();
+    html! { @if !text.is_empty() { time datetime=(text) { (text.replace('T', " ").replace('Z', " UTC")) } } }
+}
+
+/// Formats a time relative to `now`.
+pub(super) fn ago(time: Timestamp, now: revoq_credentials::Millis) -> String {
+    let Some(time) = time.0 else { return String::new() };
+    format!("{} ago", time_span(now.0.saturating_sub(time.0)))
+}
+
+/// Renders a table that scrolls on narrow screens. On a phone, each row becomes a list of labelled cells.
+pub(super) fn table<const N: usize>(
+    name: &str,
+    heads: [&str; N],
+    rows: impl IntoIterator<Item = [Markup; N]>,
+) -> Markup {
+    html! {
+        div .wide role="region" aria-label=(name) tabindex="0" {
+            table {
+                thead { tr { @for head in heads { th scope="col" { (head) } } } }
+                tbody {
+                    @for row in rows {
+                        tr { @for (head, cell) in heads.iter().zip(row) { td data-head=(head) { (cell) } } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Formats a number with thousands separators: 1,234,567.
+pub(super) fn grouped(number: u64) -> String {
+    let digits = number.to_string();
+    let separated = digits.char_indices().flat_map(|(place, digit)| {
+        let begins = place > 0 && (digits.len() - place).is_multiple_of(3);
+        begins.then_some(',').into_iter().chain([digit])
+    });
+    separated.collect()
+}
+
+/// Renders a plain table cell.
+pub(super) fn cell(content: impl Render) -> Markup {
+    html! { (content) }
+}
+
+/// Renders an empty state, with an optional command to run.
+pub(super) fn empty(text: &str, command: &str) -> Markup {
+    html! { div .empty { p { (text) } @if !command.is_empty() { pre { code { (command) } } } } }
+}
+
+/// Renders a link to a device's page.
+pub(super) fn device(tenant: &str, name: &str) -> Markup {
+    html! { a href=(link::device(tenant, name)) { (name) } }
+}
+
+/// Renders a description list of names and values.
+pub(super) fn facts(facts: &[(&str, Markup)]) -> Markup {
+    html! { dl { @for (name, value) in facts { div { dt { (name) } dd { (value) } } } } }
+}
+
+/// Renders the link to the next page of a list, if there is one.
+pub(super) fn more(path: &str, values: &[(&str, &str)], next: &str) -> Markup {
+    let address = link::with(path, &[values, &[("cursor", next)]].concat());
+    html! { @if !next.is_empty() { p { a href=(address) { "More" } } } }
+}
+
+/// Renders a download link. The content is embedded as a data URL and never stored.
+pub(super) fn download(name: &str, content: &[u8]) -> Markup {
+    use base64::Engine as _;
+    let data = base64::prelude::BASE64_STANDARD.encode(content);
+    html! { a .button download=(name) href={ "data:application/octet-stream;base64," (data) } { (name) } }
+}
+
+/// Renders an alert for each Raft group that has no leader.
+pub(super) fn outages(status: &revoq_api::view::ClusterStatusView) -> Markup {
+    html! {
+        @for outage in status.outages() { p .problem role="alert" { (prose(&super::response::sentence(outage))) } }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_are_grouped() {
+        for (number, expected) in [(0, "0"), (999, "999"), (1_000, "1,000"), (1_234_567, "1,234,567")] {
+            assert_eq!(grouped(number), expected);
+        }
+    }
+
+    #[test]
+    fn only_long_identifiers_are_abbreviated() {
+        let id = "06c1b7f9d9c18a0552cf7deb2eabf8b9";
+        let shown = short(&format!("certificate {id} of <b>, serial 0x{id}, until 2027")).into_string();
+        let cut = |whole: &str| format!("<span title=\"{whole}\">06c1b7f9…</span>");
+        let expected =
+            format!("certificate {} of &lt;b&gt;, serial {}, until 2027", cut(id), cut(&format!("0x{id},")));
+        assert_eq!(shown, expected);
+        assert_eq!(prose("say `a<b`").into_string(), "say <code>a&lt;b</code>");
+    }
+}

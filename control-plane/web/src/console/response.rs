@@ -1,0 +1,106 @@
+//! Extractors and response types of the console's handlers.
+
+use axum::extract::rejection::{FormRejection, PathRejection, QueryRejection};
+use axum::extract::{FromRequest, FromRequestParts};
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{Html, IntoResponse, Response};
+use maud::{Markup, html};
+use revoq_api::ApiError;
+
+use super::{layout, parts};
+use crate::status::http_code;
+
+/// The result of a handler that returns HTML.
+pub(super) type HtmlResult = Result<Html<String>, Problem>;
+
+pub(super) fn html_response(markup: Markup) -> HtmlResult {
+    Ok(Html(markup.into_string()))
+}
+
+/// The path parameters.
+#[derive(FromRequestParts)]
+#[from_request(via(axum::extract::Path), rejection(Problem))]
+pub(super) struct ConsolePathExtractor<T>(pub(super) T);
+
+/// The query parameters.
+#[derive(FromRequestParts)]
+#[from_request(via(axum::extract::Query), rejection(Problem))]
+pub(super) struct ConsoleQueryExtractor<T>(pub(super) T);
+
+/// The form body.
+#[derive(FromRequest)]
+#[from_request(via(axum::extract::Form), rejection(Problem))]
+pub(super) struct ConsoleFormExtractor<T>(pub(super) T);
+
+/// An error page with an optional remedy.
+#[derive(Debug)]
+pub(super) struct Problem {
+    pub(super) status: StatusCode,
+    pub(super) text: String,
+    remedy: Option<String>,
+}
+
+impl Problem {
+    pub(super) fn new(status: StatusCode, text: impl Into<String>) -> Problem {
+        Problem { status, text: text.into(), remedy: None }
+    }
+
+    /// Renders the error as a page fragment.
+    pub(super) fn render_fragment(&self) -> Markup {
+        html! {
+            div .problem role="alert" {
+                p { (parts::prose(&self.text)) }
+                @if let Some(remedy) = &self.remedy { p { (parts::prose(&sentence(remedy))) } }
+            }
+        }
+    }
+}
+
+impl From<ApiError> for Problem {
+    fn from(error: ApiError) -> Problem {
+        Problem { status: http_code(error.code()), text: sentence(error.message()), remedy: error.remedy() }
+    }
+}
+
+macro_rules! rejections {
+    ($($Rejection:ty),*) => {
+        $(impl From<$Rejection> for Problem {
+            fn from(rejection: $Rejection) -> Problem {
+                Problem::new(rejection.status(), sentence(&rejection.body_text()))
+            }
+        })*
+    };
+}
+rejections!(FormRejection, PathRejection, QueryRejection);
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let is_signed_out = self.status == StatusCode::UNAUTHORIZED;
+        let title = if is_signed_out { "Sign in" } else { "Request failed" };
+        let page = layout::bare(
+            title,
+            html! {
+                (self.render_fragment())
+                @if is_signed_out {
+                    p { "Run this command as an administrator, then open the link that it prints:" }
+                    pre { code { "revoqctl console" } }
+                } @else {
+                    p { a href="/" { "Back to the overview" } }
+                }
+            },
+        );
+        let mut response = (self.status, Html(page.into_string())).into_response();
+        if self.status == StatusCode::SERVICE_UNAVAILABLE {
+            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        response
+    }
+}
+
+/// Capitalizes and punctuates an error message. Messages are lower case so that they can be nested.
+pub(super) fn sentence(text: &str) -> String {
+    let mut characters = text.chars();
+    let first = characters.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
+    let end = if text.ends_with(['.', '?', '!', ':']) { "" } else { "." };
+    format!("{first}{}{end}", characters.as_str())
+}

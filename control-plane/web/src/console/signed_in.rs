@@ -1,0 +1,113 @@
+//! Browser authentication: sign-in, sign-out and the session cookie.
+
+use axum::extract::{FromRequestParts, MatchedPath, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::html;
+use revoq_api::{ApiError, AuthenticatedCaller, BrowserSession};
+use revoq_proto::convert::parse_optional;
+use serde::Deserialize;
+
+use super::response::{ConsoleFormExtractor, HtmlResult, html_response};
+use super::{Problem, WebConsoleState, layout};
+
+/// The session cookie: host-only, sent only over TLS or to loopback, and hidden from scripts.
+const COOKIE: &str = "revoq-console";
+const ATTRIBUTES: &str = "Path=/; HttpOnly; Secure; SameSite=Lax";
+
+/// The session of a signed-in administrator. Extracting it authenticates the request.
+pub(super) struct ConsoleSession {
+    browser: BrowserSession,
+    secret: String,
+}
+
+impl ConsoleSession {
+    pub(super) fn caller(&self) -> AuthenticatedCaller {
+        self.browser.caller.clone()
+    }
+
+    /// The caller, limited to the tenant that a page names, if any.
+    pub(super) fn caller_in(&self, tenant: &str) -> Result<AuthenticatedCaller, ApiError> {
+        Ok(self.caller().limited_to(parse_optional("tenant", tenant.trim())?))
+    }
+
+    /// Whether the sign-in is still valid.
+    pub(super) async fn is_still_valid(&self, console: &WebConsoleState) -> bool {
+        console.api.authenticate_browser(&self.secret).await.is_ok()
+    }
+}
+
+impl FromRequestParts<WebConsoleState> for ConsoleSession {
+    type Rejection = Problem;
+
+    async fn from_request_parts(
+        parts: &mut Parts,
+        console: &WebConsoleState,
+    ) -> Result<ConsoleSession, Problem> {
+        let secret = cookie(&parts.headers)
+            .ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "You must sign in to use the console."))?;
+        let browser = console.api.authenticate_browser(secret).await?;
+        let path = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
+        // Live updates of an open page do not count as activity.
+        if !path.starts_with("/live/") {
+            console.api.record_activity(&browser);
+        }
+        console.api.count_call(&format!("console/{} {path}", parts.method));
+        Ok(ConsoleSession { browser, secret: secret.to_owned() })
+    }
+}
+
+fn cookie(headers: &HeaderMap) -> Option<&str> {
+    let all = headers.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
+    let pairs = all.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
+    pairs.filter(|(name, _)| *name == COOKIE).map(|(_, value)| value).next()
+}
+
+/// Serves the sign-in page. The secret is in the URL fragment, which only the script reads, so it is not
+/// logged.
+pub(super) async fn page() -> HtmlResult {
+    html_response(layout::bare(
+        "Sign in",
+        html! {
+            form #sign-in method="post" action="/sign-in" {
+                input type="hidden" name="link";
+                p { "Signing you in. If nothing happens, the link is incomplete. To get a new one, run:" }
+                pre { code { "revoqctl console" } }
+                noscript { p .problem { "Signing in requires JavaScript." } }
+            }
+        },
+    ))
+}
+
+#[derive(Deserialize)]
+pub(super) struct SignInForm {
+    link: String,
+}
+
+pub(super) async fn sign_in(
+    State(console): State<WebConsoleState>,
+    ConsoleFormExtractor(SignInForm { link }): ConsoleFormExtractor<SignInForm>,
+) -> Result<Response, Problem> {
+    let secret = console.api.redeem_sign_in(&link).await?;
+    console.api.count_call("console/sign-in");
+    let cookie = format!("{COOKIE}={}; {ATTRIBUTES}", secret.as_str());
+    let mut cookie = HeaderValue::try_from(cookie)
+        .map_err(|error| Problem::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
+    cookie.set_sensitive(true);
+    Ok(([(header::SET_COOKIE, cookie)], Redirect::to("/")).into_response())
+}
+
+pub(super) async fn sign_out(
+    State(console): State<WebConsoleState>,
+    signed_in: ConsoleSession,
+) -> Result<Response, Problem> {
+    console.api.sign_out(&signed_in.browser).await?;
+    let cookie = HeaderValue::from_str(&format!("{COOKIE}=; Max-Age=0; {ATTRIBUTES}"));
+    let cookie = cookie.map_err(|error| Problem::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
+    let page = layout::bare(
+        "Signed out",
+        html! { p { "To sign in again, run " code { "revoqctl console" } " and open the link." } },
+    );
+    Ok(([(header::SET_COOKIE, cookie)], axum::response::Html(page.into_string())).into_response())
+}

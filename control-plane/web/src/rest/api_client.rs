@@ -1,0 +1,75 @@
+//! Authenticates API clients by token.
+
+use axum::extract::{FromRequestParts, MatchedPath};
+use axum::http::request::Parts;
+use axum::http::{Method, StatusCode, header};
+use revoq_api::{ApiError, AuthenticatedCaller};
+use revoq_credentials::TenantName;
+use serde::Deserialize;
+use utoipa::IntoParams;
+
+use super::response::RestQueryExtractor;
+use super::{Problem, RestState};
+
+/// The caller, limited to the tenant that `?tenant=` names. Every route authenticates through this.
+#[derive(Clone)]
+pub(super) struct ApiClient(pub(super) AuthenticatedCaller);
+
+impl FromRequestParts<RestState> for ApiClient {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, rest: &RestState) -> Result<ApiClient, Problem> {
+        if let Some(known) = parts.extensions.get::<ApiClient>() {
+            return Ok(known.clone());
+        }
+        let given = parts.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+        let token = given
+            .and_then(|given| given.split_once(' '))
+            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+        let Some((_, token)) = token else {
+            let text =
+                "send `Authorization: Bearer TOKEN`; create an API token with `revoqctl api-token create`";
+            return Err(Problem::new(StatusCode::UNAUTHORIZED, text));
+        };
+        let caller = rest.api.authenticate_token(token.trim()).await?;
+        if let Some(path) = parts.extensions.get::<MatchedPath>() {
+            rest.api.count_call(&format!("rest/{} {}", parts.method, path.as_str()));
+        }
+        let client = ApiClient(caller.limited_to(requested_tenant(parts, rest).await?));
+        parts.extensions.insert(client.clone());
+        Ok(client)
+    }
+}
+
+#[derive(Deserialize)]
+struct TenantQuery {
+    tenant: Option<String>,
+}
+
+async fn requested_tenant(parts: &mut Parts, rest: &RestState) -> Result<Option<TenantName>, Problem> {
+    let RestQueryExtractor(TenantQuery { tenant }) =
+        RestQueryExtractor::from_request_parts(parts, rest).await?;
+    // An empty value is often an unset variable, which must not widen a change to the whole cluster.
+    let tenant = tenant.filter(|name| !name.is_empty() || parts.method != Method::GET);
+    Ok(tenant.map(|name| name.parse()).transpose().map_err(ApiError::from)?)
+}
+
+/// The `tenant` parameter of a route that always operates on exactly one tenant.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct TenantParameter {
+    /// Defaults to the tenant that the token is bound to, or else to `default`.
+    #[param(required = false, pattern = "^[a-z0-9][a-z0-9._-]{0,63}$")]
+    pub(super) tenant: String,
+}
+
+impl FromRequestParts<RestState> for TenantParameter {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, rest: &RestState) -> Result<TenantParameter, Problem> {
+        let ApiClient(caller) = ApiClient::from_request_parts(parts, rest).await?;
+        let RestQueryExtractor(TenantQuery { tenant }) =
+            RestQueryExtractor::from_request_parts(parts, rest).await?;
+        Ok(TenantParameter { tenant: tenant.unwrap_or_else(|| caller.default_tenant().to_string()) })
+    }
+}

@@ -1,0 +1,122 @@
+//! API tokens and the API clients that hold them.
+
+use axum::Json;
+use axum::extract::State;
+use revoq_api::view::{Administrator, ApiTokenCreated, CommittedChange, List, Timestamp};
+use revoq_api::{AdminAction, Api, ApiError, AuthenticatedCaller, ErrorCode, Operations};
+use revoq_credentials::Outcome;
+use revoq_proto::v1;
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+use super::api_client::ApiClient;
+use super::post::{IdempotentPost, IdempotentRequestOutcome, Made};
+use super::response::{RestPathExtractor, Ttl};
+use super::texts::{AdministratorText, NameText};
+use super::{JsonResult, Problem, RestState};
+
+/// List API tokens.
+#[utoipa::path(get, path = "/api/v1/access", responses((status = 200, body = List<Administrator>)))]
+pub(super) async fn programs(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+) -> JsonResult<List<Administrator>> {
+    let answer = all(&rest.api, caller).await?;
+    Ok(Json(List::new(answer.revision, answer.administrators)))
+}
+
+async fn all(api: &Api, caller: AuthenticatedCaller) -> Result<v1::ListAdministratorsResponse, ApiError> {
+    let mut answer = api.list_administrators(caller, v1::ListAdministratorsRequest {}).await?;
+    answer.administrators.retain(|one| one.by_token);
+    Ok(answer)
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = NewAccess)]
+pub(super) struct NewApiTokenBody {
+    name: AdministratorText,
+    role: Role,
+    /// The only tenant that the token can access. Defaults to the parameter `tenant`, then to the caller's
+    /// own tenant, then to the whole cluster.
+    #[serde(default)]
+    tenant: Option<NameText>,
+    /// The validity period: at most 365 days, 90 days by default.
+    #[serde(default)]
+    ttl: Ttl,
+}
+
+#[derive(Clone, Copy, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Role {
+    /// Full access.
+    Administrator,
+    /// Manages credentials and sessions.
+    Operator,
+    /// Read-only access.
+    Auditor,
+}
+
+impl From<Role> for v1::Role {
+    fn from(role: Role) -> v1::Role {
+        match role {
+            Role::Administrator => v1::Role::Administrator,
+            Role::Operator => v1::Role::Operator,
+            Role::Auditor => v1::Role::Auditor,
+        }
+    }
+}
+
+/// Create an API token. Its secret is returned only in this response.
+#[utoipa::path(post, path = AdminAction::CreateAccess.path(), request_body = NewApiTokenBody, responses((status = 201, body = Made<ApiTokenCreated>)))]
+pub(super) async fn create_access(
+    IdempotentPost(client, NewApiTokenBody { name: AdministratorText(name), role, tenant, ttl: Ttl(ttl_ms) }): IdempotentPost<NewApiTokenBody>,
+) -> Result<Made<ApiTokenCreated>, Problem> {
+    let (of, role, tenant) = (name.clone(), v1::Role::from(role).into(), tenant.unwrap_or_default().0);
+    let message = v1::CreateAccessRequest { name, role, tenant, ttl_ms };
+    match client.call(Operations::create_access, message).await? {
+        IdempotentRequestOutcome::Applied(answer) => Ok(Made::applied(answer.into())),
+        IdempotentRequestOutcome::Repeated(Outcome { revision, .. }) => {
+            let all =
+                client.look_up(Operations::list_administrators, v1::ListAdministratorsRequest {}).await?;
+            let mut tokens = all.administrators.into_iter().filter(|one| one.by_token);
+            let found = tokens.find(|one| one.name == of).ok_or_else(Problem::gone)?;
+            let not_after = Timestamp::from(found.not_after_ms);
+            Ok(Made::repeated(ApiTokenCreated { revision: revision.0, token: None, not_after }))
+        }
+    }
+}
+
+/// Delete an API token. It is rejected from then on.
+#[utoipa::path(delete, path = AdminAction::RemoveAdministrator.path(), params(("name" = inline(AdministratorText), Path)), responses((status = 200, body = CommittedChange)))]
+pub(super) async fn remove_access(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    RestPathExtractor(name): RestPathExtractor<String>,
+) -> JsonResult<CommittedChange> {
+    Ok(Json(remove_api_token(&rest.api, caller, name).await?.into()))
+}
+
+/// Removes an API token, but never an administrator of the same name.
+pub(crate) async fn remove_api_token(
+    api: &Api,
+    caller: AuthenticatedCaller,
+    name: String,
+) -> Result<v1::ChangeResponse, ApiError> {
+    let mut tokens = all(api, caller.clone()).await?.administrators;
+    tokens.retain(|token| token.name == name);
+    let caller = match tokens.as_slice() {
+        [] => return Err(ApiError::new(ErrorCode::NotFound, "there is no such API token")),
+        // Without its tenant, the name could match a cluster-wide administrator.
+        [only] => caller.limited_to(only.tenant.parse().ok()),
+        several if several.iter().any(|token| token.tenant.is_empty()) => caller,
+        _ => {
+            return Err(ApiError::new(
+                ErrorCode::InvalidArgument,
+                "several tenants have an API token of this name; specify the tenant",
+            ));
+        }
+    };
+    let message = v1::RemoveAdministratorRequest { name };
+    api.remove_administrator(caller, message).await
+}

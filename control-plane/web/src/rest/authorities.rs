@@ -1,0 +1,155 @@
+//! Creates authorities, and sets how the certificates of an external authority are registered.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::extract::State;
+use revoq_api::view::{AuthorityCreated, CommittedChange};
+use revoq_api::{AdminAction, Operations};
+use revoq_credentials::Outcome;
+use revoq_proto::v1;
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+use super::api_client::{ApiClient, TenantParameter};
+use super::post::{IdempotentCaller, IdempotentPost, IdempotentRequestOutcome, Made};
+use super::response::{JsonBodyExtractor, RestPathExtractor, Ttl};
+use super::texts::{CommonNameText, NameText, PemText};
+use super::{JsonResult, Problem, RestState};
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewAuthority {
+    name: NameText,
+    /// The common name in the subject. Defaults to `name`.
+    #[serde(default)]
+    common_name: CommonNameText,
+    /// The validity period. Defaults to ten years.
+    #[serde(default)]
+    ttl: Ttl,
+}
+
+/// Create an authority with its own key.
+#[utoipa::path(post, path = AdminAction::CreateAuthority.path(), params(TenantParameter), request_body = NewAuthority, responses((status = 201, body = Made<AuthorityCreated>)))]
+pub(super) async fn create_authority(
+    TenantParameter { tenant }: TenantParameter,
+    IdempotentPost(client, new): IdempotentPost<NewAuthority>,
+) -> Result<Made<AuthorityCreated>, Problem> {
+    let NewAuthority { name: NameText(name), common_name: CommonNameText(common_name), ttl: Ttl(ttl_ms) } =
+        new;
+    let of = v1::AuthorityName { tenant: tenant.clone(), name: name.clone() };
+    let message = v1::CreateAuthorityRequest { tenant, name, common_name, ttl_ms };
+    let done = client.call(Operations::create_authority, message).await?;
+    creation_response(&client, of, done).await
+}
+
+/// An external authority, and how its certificates are registered.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TrustedAuthority {
+    name: NameText,
+    /// The authority's certificate in PEM, without a chain.
+    certificate: PemText,
+    #[serde(default)]
+    registration: CertificateRegistrationSettings,
+    /// The name template for devices created at their first connection. Defaults to `${cn}`.
+    #[serde(default)]
+    device_name: String,
+    /// Label templates for devices created at their first connection.
+    #[serde(default)]
+    device_labels: BTreeMap<String, String>,
+}
+
+/// Trust an external authority.
+#[utoipa::path(post, path = AdminAction::TrustAuthority.path(), params(TenantParameter), request_body = TrustedAuthority, responses((status = 201, body = Made<AuthorityCreated>)))]
+pub(super) async fn trust_authority(
+    TenantParameter { tenant }: TenantParameter,
+    IdempotentPost(client, new): IdempotentPost<TrustedAuthority>,
+) -> Result<Made<AuthorityCreated>, Problem> {
+    let TrustedAuthority { name: NameText(name), certificate, registration, device_name, device_labels } =
+        new;
+    let of = v1::AuthorityName { tenant: tenant.clone(), name: name.clone() };
+    let first_use = UnregisteredCertificateRule { registration, device_name, device_labels }.wire()?;
+    let message = v1::TrustAuthorityRequest { tenant, name, certificate: certificate.0.into(), first_use };
+    let done = client.call(Operations::trust_authority, message).await?;
+    creation_response(&client, of, done).await
+}
+
+async fn creation_response(
+    client: &IdempotentCaller,
+    of: v1::AuthorityName,
+    done: IdempotentRequestOutcome<v1::CreateAuthorityResponse>,
+) -> Result<Made<AuthorityCreated>, Problem> {
+    let created = match done {
+        IdempotentRequestOutcome::Applied(answer) => AuthorityCreated::new(answer).map(Made::applied),
+        IdempotentRequestOutcome::Repeated(Outcome { revision, .. }) => {
+            let message = v1::ListAuthoritiesRequest { tenant: of.tenant };
+            let all = client.look_up(Operations::list_authorities, message).await?;
+            let authority = all.authorities.into_iter().find(|authority| authority.name == of.name);
+            let answer =
+                v1::CreateAuthorityResponse { authority, revision: revision.0, ..Default::default() };
+            AuthorityCreated::new(answer)
+                .map(|created| Made::repeated(AuthorityCreated { linked: None, ..created }))
+        }
+    };
+    created.ok_or_else(Problem::gone)
+}
+
+/// How an external authority's certificates are registered.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schema(as = Registration)]
+enum CertificateRegistrationSettings {
+    /// Certificates must be registered in advance; others are rejected.
+    #[default]
+    Required,
+    /// A certificate is registered and accepted at its first connection.
+    OnFirstUse,
+    /// A certificate is registered at its first connection, and accepted once you make it `active`.
+    OnApproval,
+}
+
+/// How unregistered certificates are handled.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = Rule)]
+pub(super) struct UnregisteredCertificateRule {
+    registration: CertificateRegistrationSettings,
+    /// The name template for devices created at their first connection, such as `pump-${san.dns}`. Defaults
+    /// to `${cn}`.
+    #[serde(default)]
+    device_name: String,
+    /// Label templates for those devices, such as `${dn.L}` for `site`.
+    #[serde(default)]
+    device_labels: BTreeMap<String, String>,
+}
+
+impl UnregisteredCertificateRule {
+    fn wire(self) -> Result<Option<v1::FirstUse>, Problem> {
+        let UnregisteredCertificateRule { registration, device_name: device, device_labels } = self;
+        if registration == CertificateRegistrationSettings::Required {
+            if device.is_empty() && device_labels.is_empty() {
+                return Ok(None);
+            }
+            let remedy = "`device_name` and `device_labels` require `on-first-use` or `on-approval`";
+            return Err(Problem::invalid_field("registration", remedy));
+        }
+        let labels = device_labels.into_iter().map(|(key, value)| v1::Label { key, value }).collect();
+        let needs_approval = registration == CertificateRegistrationSettings::OnApproval;
+        Ok(Some(v1::FirstUse { needs_approval, device, labels }))
+    }
+}
+
+/// Change how an external authority's certificates are registered.
+#[utoipa::path(put, path = AdminAction::SetFirstUse.path(), params(("name" = inline(NameText), Path), TenantParameter), request_body = UnregisteredCertificateRule, responses((status = 200, body = CommittedChange)))]
+pub(super) async fn put_registration(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    RestPathExtractor(name): RestPathExtractor<String>,
+    TenantParameter { tenant }: TenantParameter,
+    JsonBodyExtractor(rule): JsonBodyExtractor<UnregisteredCertificateRule>,
+) -> JsonResult<CommittedChange> {
+    let message = v1::SetFirstUseRequest { tenant, name, first_use: rule.wire()? };
+    let answer = rest.api.set_first_use(caller, message).await?;
+    Ok(Json(answer.into()))
+}

@@ -1,0 +1,200 @@
+//! Tenants, authorities, devices and their credentials.
+
+use axum::Json;
+use axum::extract::State;
+use revoq_api::AdminAction;
+use revoq_api::view::{Authority, Certificate, Device, DeviceDetails, List, Password, Tenant, Token};
+use revoq_proto::v1;
+use revoq_proto::v1::selector::Selector;
+use serde::Deserialize;
+use utoipa::{IntoParams, ToSchema};
+
+use super::api_client::{ApiClient, TenantParameter};
+use super::response::{BoundedU32, Page, PageCursor, RestPathExtractor, RestQueryExtractor};
+use super::texts::{DeviceText, LabelledText, NameText, given};
+use super::{JsonResult, Problem, RestState};
+
+/// List tenants.
+#[utoipa::path(get, path = AdminAction::ListTenants.path(), responses((status = 200, body = List<Tenant>)))]
+pub(super) async fn tenants(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+) -> JsonResult<List<Tenant>> {
+    let answer = rest.api.list_tenants(caller, v1::ListTenantsRequest {}).await?;
+    Ok(Json(List::new(answer.revision, answer.tenants)))
+}
+
+/// List a tenant's authorities.
+#[utoipa::path(get, path = AdminAction::ListAuthorities.path(), params(TenantParameter), responses((status = 200, body = List<Authority>)))]
+pub(super) async fn authorities(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    TenantParameter { tenant }: TenantParameter,
+) -> JsonResult<List<Authority>> {
+    let answer = rest.api.list_authorities(caller, v1::ListAuthoritiesRequest { tenant }).await?;
+    Ok(Json(List::new(answer.revision, answer.authorities)))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct DevicesQuery {
+    /// Only devices with this label, as `key=value`.
+    #[param(inline)]
+    label: Option<LabelledText>,
+    /// The page size. 0 selects the default, 100.
+    #[serde(default)]
+    #[param(value_type = u32, maximum = 1000)]
+    limit: BoundedU32<1000>,
+    /// The `next` value of the previous page.
+    #[serde(default)]
+    #[param(value_type = String, pattern = "^([0-9a-f]{2}){0,1024}$")]
+    cursor: PageCursor,
+}
+
+/// List devices, ordered by name.
+#[utoipa::path(get, path = AdminAction::ListDevices.path(), params(TenantParameter, DevicesQuery), responses((status = 200, body = Page<Device>)))]
+pub(super) async fn devices(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    TenantParameter { tenant }: TenantParameter,
+    RestQueryExtractor(DevicesQuery { label, limit, cursor: PageCursor(cursor) }): RestQueryExtractor<
+        DevicesQuery,
+    >,
+) -> JsonResult<Page<Device>> {
+    let label = match label {
+        None => None,
+        Some(LabelledText(label)) => {
+            let (key, value) =
+                label.split_once('=').ok_or_else(|| Problem::invalid_field("label", "use key=value"))?;
+            Some(v1::Label { key: key.to_owned(), value: value.to_owned() })
+        }
+    };
+    let message = v1::ListDevicesRequest { tenant, label, page_size: limit.0, page_token: cursor };
+    let answer = rest.api.list_devices(caller, message).await?;
+    Ok(Json(Page::new(answer.revision, answer.devices, answer.next_page_token)))
+}
+
+/// Get a device and its credentials.
+#[utoipa::path(get, path = AdminAction::ShowDevice.path(), params(("name" = String, Path), TenantParameter), responses((status = 200, body = DeviceDetails)))]
+pub(super) async fn device(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    RestPathExtractor(name): RestPathExtractor<String>,
+    TenantParameter { tenant }: TenantParameter,
+) -> JsonResult<DeviceDetails> {
+    let answer = rest.api.show_device(caller, v1::DeviceName { tenant, name }).await?;
+    DeviceDetails::new(answer).map(Json).ok_or_else(|| Problem::not_found("there is no such device"))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct CredentialsQuery {
+    /// Only credentials of this device.
+    #[serde(default, deserialize_with = "given")]
+    #[param(inline)]
+    device: Option<DeviceText>,
+    /// Only credentials in this state.
+    #[param(inline)]
+    state: Option<StateFilter>,
+    /// The page size. 0 selects the default, 100.
+    #[serde(default)]
+    #[param(value_type = u32, maximum = 1000)]
+    limit: BoundedU32<1000>,
+    /// The `next` value of the previous page.
+    #[serde(default)]
+    #[param(value_type = String, pattern = "^([0-9a-f]{2}){0,1024}$")]
+    cursor: PageCursor,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct AuthorityFilter {
+    /// Only certificates signed by this authority.
+    #[serde(default, deserialize_with = "given")]
+    #[param(inline)]
+    authority: Option<NameText>,
+}
+
+/// List device certificates.
+#[utoipa::path(get, path = AdminAction::ListCertificates.path(), params(TenantParameter, CredentialsQuery, AuthorityFilter), responses((status = 200, body = Page<Certificate>)))]
+pub(super) async fn certificates(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    TenantParameter { tenant }: TenantParameter,
+    RestQueryExtractor(CredentialsQuery { device, state, limit, cursor: PageCursor(cursor) }): RestQueryExtractor<CredentialsQuery>,
+    RestQueryExtractor(AuthorityFilter { authority }): RestQueryExtractor<AuthorityFilter>,
+) -> JsonResult<Page<Certificate>> {
+    let message = v1::ListCertificatesRequest {
+        tenant,
+        device: device.unwrap_or_default().0,
+        authority: authority.unwrap_or_default().0,
+        state: number(state),
+        page_size: limit.0,
+        page_token: cursor,
+    };
+    let answer = rest.api.list_certificates(caller, message).await?;
+    Ok(Json(Page::new(answer.revision, answer.certificates, answer.next_page_token)))
+}
+
+/// Get a certificate.
+#[utoipa::path(get, path = AdminAction::ShowCertificate.path(), params(("id" = String, Path, pattern = "^[0-9a-f]{32}$")), responses((status = 200, body = Certificate)))]
+pub(super) async fn certificate(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    RestPathExtractor(id): RestPathExtractor<String>,
+) -> JsonResult<Certificate> {
+    let selector = v1::Selector { selector: Some(Selector::CertificateId(id)) };
+    Ok(Json(rest.api.show_certificate(caller, selector).await?.into()))
+}
+
+/// List usernames that have a password.
+#[utoipa::path(get, path = AdminAction::ListPasswords.path(), params(TenantParameter, CredentialsQuery), responses((status = 200, body = Page<Password>)))]
+pub(super) async fn passwords(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    TenantParameter { tenant }: TenantParameter,
+    RestQueryExtractor(CredentialsQuery { device, state, limit, cursor: PageCursor(cursor) }): RestQueryExtractor<CredentialsQuery>,
+) -> JsonResult<Page<Password>> {
+    let (state, device) = (number(state), device.unwrap_or_default().0);
+    let message = v1::ListPasswordsRequest { tenant, device, state, page_size: limit.0, page_token: cursor };
+    let answer = rest.api.list_passwords(caller, message).await?;
+    Ok(Json(Page::new(answer.revision, answer.passwords, answer.next_page_token)))
+}
+
+/// List device tokens, without their secrets.
+#[utoipa::path(get, path = AdminAction::ListTokens.path(), params(TenantParameter, CredentialsQuery), responses((status = 200, body = Page<Token>)))]
+pub(super) async fn tokens(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    TenantParameter { tenant }: TenantParameter,
+    RestQueryExtractor(CredentialsQuery { device, state, limit, cursor: PageCursor(cursor) }): RestQueryExtractor<CredentialsQuery>,
+) -> JsonResult<Page<Token>> {
+    let (state, device) = (number(state), device.unwrap_or_default().0);
+    let message = v1::ListTokensRequest { tenant, device, state, page_size: limit.0, page_token: cursor };
+    let answer = rest.api.list_tokens(caller, message).await?;
+    Ok(Json(Page::new(answer.revision, answer.tokens, answer.next_page_token)))
+}
+
+/// The state of a credential.
+#[derive(Clone, Copy, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum StateFilter {
+    Inactive,
+    Active,
+    Suspended,
+    Revoked,
+    Deleted,
+}
+
+/// Returns the wire value of a state filter. `None` matches every state.
+fn number(state: Option<StateFilter>) -> i32 {
+    let state = match state {
+        None => v1::State::Unspecified,
+        Some(StateFilter::Inactive) => v1::State::Inactive,
+        Some(StateFilter::Active) => v1::State::Active,
+        Some(StateFilter::Suspended) => v1::State::Suspended,
+        Some(StateFilter::Revoked) => v1::State::Revoked,
+        Some(StateFilter::Deleted) => v1::State::Deleted,
+    };
+    state.into()
+}

@@ -1,0 +1,95 @@
+//! Problem details (RFC 9457).
+
+use axum::Json;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use revoq_api::ApiError;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::status::http_code;
+
+/// An error and its remedy.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct Problem {
+    /// The reason phrase of `status`.
+    title: &'static str,
+    /// The HTTP status code.
+    status: u16,
+    /// A description of the error.
+    detail: String,
+    /// The invalid field, parameter or header.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    field: Option<String>,
+    /// How to fix the error.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remedy: Option<String>,
+    /// When there is nothing to delete: a revision whose fence covers any earlier deletion.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revision: Option<u64>,
+}
+
+impl Problem {
+    pub(super) fn new(status: StatusCode, detail: impl Into<String>) -> Problem {
+        let title = status.canonical_reason().unwrap_or_default();
+        Problem {
+            title,
+            status: status.as_u16(),
+            detail: detail.into(),
+            field: None,
+            remedy: None,
+            revision: None,
+        }
+    }
+
+    /// Sets the invalid field.
+    pub(super) fn about(self, field: Option<String>) -> Problem {
+        Problem { field, ..self }
+    }
+
+    pub(super) fn with_status(self, status: StatusCode) -> Problem {
+        Problem { field: self.field, remedy: self.remedy, ..Problem::new(status, self.detail) }
+    }
+
+    /// Returns a 400 for an invalid field.
+    pub(super) fn invalid_field(field: &str, remedy: impl Into<String>) -> Problem {
+        let (field, remedy) = (field.to_owned(), remedy.into());
+        let detail = format!("{field} is not valid: {remedy}");
+        Problem { field: Some(field), remedy: Some(remedy), ..Problem::new(StatusCode::BAD_REQUEST, detail) }
+    }
+
+    /// Returns a 404 for a resource that was deleted after its creation.
+    pub(super) fn gone() -> Problem {
+        Problem::not_found("the resource was created, but has since been deleted")
+    }
+
+    pub(super) fn not_found(detail: &str) -> Problem {
+        Problem::new(StatusCode::NOT_FOUND, detail)
+    }
+}
+
+impl From<ApiError> for Problem {
+    fn from(error: ApiError) -> Problem {
+        let plain = Problem::new(http_code(error.code()), error.message());
+        Problem { field: error.field(), remedy: error.remedy(), revision: error.revision(), ..plain }
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let mut response = (status, Json(self)).into_response();
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        match status {
+            StatusCode::UNAUTHORIZED => {
+                headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+            }
+            StatusCode::SERVICE_UNAVAILABLE => {
+                headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+            }
+            _ => {}
+        }
+        response
+    }
+}

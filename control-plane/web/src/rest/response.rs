@@ -1,0 +1,125 @@
+//! Extractors and response types of the handlers.
+
+use std::error::Error;
+
+use axum::Json;
+use axum::extract::rejection::{BytesRejection, JsonRejection, PathRejection, QueryRejection};
+use axum::extract::{FromRequest, FromRequestParts};
+use revoq_api::view::List;
+use revoq_credentials::duration;
+use revoq_credentials::query::PageToken;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
+use utoipa::ToSchema;
+
+use super::Problem;
+
+pub(super) type JsonResult<T> = Result<Json<T>, Problem>;
+
+/// The query parameters.
+#[derive(FromRequestParts)]
+#[from_request(via(axum::extract::Query), rejection(Problem))]
+pub(super) struct RestQueryExtractor<T>(pub(super) T);
+
+/// The path parameters.
+#[derive(FromRequestParts)]
+#[from_request(via(axum::extract::Path), rejection(Problem))]
+pub(super) struct RestPathExtractor<T>(pub(super) T);
+
+/// The JSON request body.
+#[derive(FromRequest)]
+#[from_request(via(Json), rejection(Problem))]
+pub(super) struct JsonBodyExtractor<T>(pub(super) T);
+
+macro_rules! rejections {
+    ($($Rejection:ty),*) => {
+        $(impl From<$Rejection> for Problem {
+            fn from(rejection: $Rejection) -> Problem {
+                Problem::new(rejection.status(), rejection.body_text()).about(field(&rejection))
+            }
+        })*
+    };
+}
+rejections!(BytesRejection, JsonRejection, PathRejection, QueryRejection);
+
+/// Returns the field that failed to deserialize.
+fn field(rejection: &(dyn Error + 'static)) -> Option<String> {
+    let mut causes = std::iter::successors(Some(rejection), |error| (*error).source());
+    let path = causes.find_map(|error| {
+        let in_body = error.downcast_ref::<serde_path_to_error::Error<serde_json::Error>>();
+        let in_query = error.downcast_ref::<serde_path_to_error::Error<serde::de::value::Error>>();
+        in_body
+            .map(serde_path_to_error::Error::path)
+            .or_else(|| in_query.map(serde_path_to_error::Error::path))
+    });
+    path.map(ToString::to_string).filter(|path| path != ".")
+}
+
+/// A number that is rejected if it exceeds `MOST`.
+#[derive(Clone, Copy, Default)]
+pub(super) struct BoundedU32<const MOST: u32>(pub(super) u32);
+
+impl<'de, const MOST: u32> Deserialize<'de> for BoundedU32<MOST> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<BoundedU32<MOST>, D::Error> {
+        let number = u32::deserialize(deserializer)?;
+        let refused = || D::Error::custom(format_args!("must be at most {MOST}"));
+        (number <= MOST).then_some(BoundedU32(number)).ok_or_else(refused)
+    }
+}
+
+/// A pagination cursor.
+#[derive(Default)]
+pub(super) struct PageCursor(pub(super) String);
+
+impl<'de> Deserialize<'de> for PageCursor {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<PageCursor, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        let is_token = text.parse::<PageToken>().is_ok_and(|token| token.to_string() == text);
+        if !text.is_empty() && !is_token {
+            return Err(D::Error::custom("must be the `next` value of the previous page, or omitted"));
+        }
+        Ok(PageCursor(text))
+    }
+}
+
+/// A position in a log. Limited to `i64`, because not every JSON client reads larger numbers.
+#[derive(Clone, Copy, Default)]
+pub(super) struct LogPosition(pub(super) u64);
+
+impl<'de> Deserialize<'de> for LogPosition {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<LogPosition, D::Error> {
+        let number = i64::deserialize(deserializer)?;
+        u64::try_from(number).map(LogPosition).map_err(|_| D::Error::custom("must not be negative"))
+    }
+}
+
+/// A validity period, such as `90d`.
+#[derive(Clone, Copy, Default, ToSchema)]
+#[schema(value_type = String, pattern = "^([1-9][0-9]{0,2}(s|m|h|d))( [1-9][0-9]{0,2}(s|m|h|d)){0,3}$", example = "90d")]
+pub(super) struct Ttl(pub(super) u64);
+
+impl<'de> Deserialize<'de> for Ttl {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Ttl, D::Error> {
+        let time = duration::parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)?;
+        let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        if ms == 0 { Err(D::Error::custom("must be at least 1s, or omitted")) } else { Ok(Ttl(ms)) }
+    }
+}
+
+/// One page of a list.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Page<T> {
+    #[serde(flatten)]
+    list: List<T>,
+    /// The `cursor` of the next page, or null on the last page.
+    next: Option<String>,
+}
+
+impl<T> Page<T> {
+    pub(super) fn new<W>(revision: u64, wire: Vec<W>, next: String) -> Page<T>
+    where
+        T: From<W>,
+    {
+        Page { list: List::new(revision, wire), next: Some(next).filter(|next| !next.is_empty()) }
+    }
+}

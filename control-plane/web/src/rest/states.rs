@@ -1,0 +1,177 @@
+//! Suspends, reactivates, revokes and deletes credentials.
+
+use axum::Json;
+use axum::extract::State;
+use revoq_api::view::{CommandTarget, TransitionResult};
+use revoq_api::{ApiError, AuthenticatedCaller};
+use revoq_credentials::{RevocationReason, Transition};
+use revoq_proto::convert::values;
+use revoq_proto::v1;
+use revoq_proto::v1::selector::Selector;
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+use super::api_client::{ApiClient, TenantParameter};
+use super::guard::DryRun;
+use super::response::{JsonBodyExtractor, RestPathExtractor};
+use super::{JsonResult, RestState};
+
+/// The desired state.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = PutState)]
+pub(super) struct DesiredStateBody {
+    pub(super) state: DesiredCredentialState,
+    /// The revocation reason (RFC 5280).
+    #[serde(default)]
+    pub(super) reason: RevocationReasonParameter,
+    /// A comment for the audit log, at most 256 bytes.
+    #[serde(default)]
+    pub(super) comment: String,
+}
+
+#[derive(Clone, Copy, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[schema(as = Wanted)]
+pub(super) enum DesiredCredentialState {
+    /// Reactivates a suspended credential.
+    Active,
+    /// Rejected until reactivated. Its sessions are cut.
+    Suspended,
+    /// Rejected permanently.
+    Revoked,
+    Deleted,
+}
+
+#[derive(Clone, Copy, Default, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+#[schema(as = Reason)]
+pub(crate) enum RevocationReasonParameter {
+    #[default]
+    Unspecified,
+    KeyCompromise,
+    #[serde(rename = "cACompromise")]
+    CaCompromise,
+    AffiliationChanged,
+    Superseded,
+    CessationOfOperation,
+    CertificateHold,
+    PrivilegeWithdrawn,
+    #[serde(rename = "aACompromise")]
+    AaCompromise,
+}
+
+impl From<RevocationReasonParameter> for v1::RevocationReason {
+    fn from(reason: RevocationReasonParameter) -> v1::RevocationReason {
+        match reason {
+            RevocationReasonParameter::Unspecified => v1::RevocationReason::Unspecified,
+            RevocationReasonParameter::KeyCompromise => v1::RevocationReason::KeyCompromise,
+            RevocationReasonParameter::CaCompromise => v1::RevocationReason::CaCompromise,
+            RevocationReasonParameter::AffiliationChanged => v1::RevocationReason::AffiliationChanged,
+            RevocationReasonParameter::Superseded => v1::RevocationReason::Superseded,
+            RevocationReasonParameter::CessationOfOperation => v1::RevocationReason::CessationOfOperation,
+            RevocationReasonParameter::CertificateHold => v1::RevocationReason::CertificateHold,
+            RevocationReasonParameter::PrivilegeWithdrawn => v1::RevocationReason::PrivilegeWithdrawn,
+            RevocationReasonParameter::AaCompromise => v1::RevocationReason::AaCompromise,
+        }
+    }
+}
+
+/// Change the state of all credentials of a device.
+#[utoipa::path(put, path = "/api/v1/devices/{name}/state", params(("name" = String, Path), TenantParameter, DryRun), request_body = DesiredStateBody, responses((status = 200, body = TransitionResult)))]
+pub(super) async fn put_device_state(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    RestPathExtractor(name): RestPathExtractor<String>,
+    TenantParameter { tenant }: TenantParameter,
+    DryRun { dry_run }: DryRun,
+    JsonBodyExtractor(wanted): JsonBodyExtractor<DesiredStateBody>,
+) -> JsonResult<TransitionResult> {
+    let selector = Selector::Device(v1::DeviceName { tenant, name });
+    put_state(&rest, caller, selector, wanted, dry_run).await
+}
+
+/// Change the state of a certificate.
+#[utoipa::path(put, path = "/api/v1/certificates/{id}/state", params(("id" = String, Path, pattern = "^[0-9a-f]{32}$"), DryRun), request_body = DesiredStateBody, responses((status = 200, body = TransitionResult)))]
+pub(super) async fn put_certificate_state(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    RestPathExtractor(id): RestPathExtractor<String>,
+    DryRun { dry_run }: DryRun,
+    JsonBodyExtractor(wanted): JsonBodyExtractor<DesiredStateBody>,
+) -> JsonResult<TransitionResult> {
+    put_state(&rest, caller, Selector::CertificateId(id), wanted, dry_run).await
+}
+
+/// Change the state of a username's password.
+#[utoipa::path(put, path = "/api/v1/passwords/{username}/state", params(("username" = String, Path), TenantParameter, DryRun), request_body = DesiredStateBody, responses((status = 200, body = TransitionResult)))]
+pub(super) async fn put_password_state(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    RestPathExtractor(username): RestPathExtractor<String>,
+    TenantParameter { tenant }: TenantParameter,
+    DryRun { dry_run }: DryRun,
+    JsonBodyExtractor(wanted): JsonBodyExtractor<DesiredStateBody>,
+) -> JsonResult<TransitionResult> {
+    let selector = Selector::Password(v1::PasswordName { tenant, username });
+    put_state(&rest, caller, selector, wanted, dry_run).await
+}
+
+/// Change the state of a device token.
+#[utoipa::path(put, path = "/api/v1/tokens/{id}/state", params(("id" = String, Path, pattern = "^[0-9a-f]{32}$"), DryRun), request_body = DesiredStateBody, responses((status = 200, body = TransitionResult)))]
+pub(super) async fn put_token_state(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    RestPathExtractor(id): RestPathExtractor<String>,
+    DryRun { dry_run }: DryRun,
+    JsonBodyExtractor(wanted): JsonBodyExtractor<DesiredStateBody>,
+) -> JsonResult<TransitionResult> {
+    put_state(&rest, caller, Selector::TokenId(id), wanted, dry_run).await
+}
+
+async fn put_state(
+    rest: &RestState,
+    caller: AuthenticatedCaller,
+    selector: Selector,
+    wanted: DesiredStateBody,
+    dry_run: bool,
+) -> JsonResult<TransitionResult> {
+    let selector = v1::Selector { selector: Some(selector) };
+    let target = revoq_credentials::Selector::try_from(selector.clone()).map_err(ApiError::from)?.into();
+    let (transition, message) = wire(selector, wanted, dry_run);
+    let answer = rest.api.ensure_state(caller, message).await?;
+    Ok(Json(result(transition, &target, dry_run, answer)))
+}
+
+/// Builds the gRPC request for a desired state.
+pub(super) fn wire(
+    selector: v1::Selector,
+    DesiredStateBody { state, reason, comment }: DesiredStateBody,
+    dry_run: bool,
+) -> (Transition, v1::TransitionRequest) {
+    let transition = match state {
+        DesiredCredentialState::Active => Transition::Reactivate,
+        DesiredCredentialState::Suspended => Transition::Suspend,
+        DesiredCredentialState::Revoked => Transition::Revoke(RevocationReason::Unspecified),
+        DesiredCredentialState::Deleted => Transition::Delete,
+    };
+    let message = v1::TransitionRequest {
+        transition: values::to_transition(transition).0.into(),
+        selector: Some(selector),
+        reason: v1::RevocationReason::from(reason).into(),
+        comment,
+        dry_run,
+    };
+    (transition, message)
+}
+
+/// The response as `revoqctl --output json` prints it.
+pub(super) fn result(
+    transition: Transition,
+    target: &CommandTarget,
+    dry_run: bool,
+    answer: v1::TransitionResponse,
+) -> TransitionResult {
+    let selected = target.text(&answer.serial);
+    TransitionResult::new(transition.to_string(), selected, target.noun(), dry_run, answer)
+}

@@ -1,0 +1,152 @@
+//! Changes the state of the credentials that a selector matches.
+
+use axum::Json;
+use revoq_api::view::{CommandTarget, IssuerName, Timestamp, TransitionResult};
+use revoq_api::{AdminAction, ApiError, Operations};
+use revoq_credentials::{Issuer, Outcome, Selector, TenantName, x509};
+use revoq_proto::{pem, v1};
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+use super::JsonResult;
+use super::api_client::TenantParameter;
+use super::guard::DryRun;
+use super::post::{IdempotentPost, IdempotentRequestOutcome, Made};
+use super::states::{DesiredCredentialState, DesiredStateBody, RevocationReasonParameter, result, wire};
+use super::texts::{DeviceText, IdText, LabelledText, NameText, UsernameText};
+
+/// The desired state of the selected credentials.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewTransition {
+    selector: CredentialSelectorBody,
+    state: DesiredCredentialState,
+    /// The revocation reason (RFC 5280).
+    #[serde(default)]
+    reason: RevocationReasonParameter,
+    /// A comment for the audit log, at most 256 bytes.
+    #[serde(default)]
+    #[schema(max_length = 256)]
+    comment: String,
+}
+
+/// The credentials to change. Specify exactly one selector.
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[schema(as = Selected)]
+enum CredentialSelectorBody {
+    /// A certificate, by its id or its SHA-256 fingerprint.
+    Certificate(IdText),
+    /// A certificate, by its issuer and serial number.
+    #[serde(rename = "serial")]
+    SerialNumberSelector(SerialNumberSelector),
+    /// A device with all its credentials.
+    Device(DeviceText),
+    /// The credentials of all devices with this label, `key=value`.
+    Label(LabelledText),
+    /// An authority with everything that it issued.
+    Authority(NameText),
+    /// A tenant with everything in it.
+    Tenant(NameText),
+    /// Certificates that were issued or registered before a time.
+    IssuedBefore(IssuedBeforeSelector),
+    /// A password, by its username.
+    Password(UsernameText),
+    /// A token, by its id.
+    Token(IdText),
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = Numbered)]
+struct SerialNumberSelector {
+    /// The serial number as OpenSSL, Windows or browsers print it. Prefix `0x` if the digits could be
+    /// decimal.
+    number: String,
+    /// A distinguished name, or the issuer's certificate in PEM to distinguish authorities of the same name.
+    issuer: String,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = IssuedBefore)]
+struct IssuedBeforeSelector {
+    time: Timestamp,
+    /// Only certificates issued by this authority.
+    #[serde(default)]
+    authority: Option<NameText>,
+}
+
+impl CredentialSelectorBody {
+    fn target(self, tenant: &str) -> Result<CommandTarget, ApiError> {
+        let tenant: TenantName = tenant.parse()?;
+        let selector = match self {
+            CredentialSelectorBody::Certificate(IdText(text)) => match text.parse() {
+                Ok(id) => Selector::Id(id),
+                Err(_) => Selector::Fingerprint(text.parse()?),
+            },
+            CredentialSelectorBody::SerialNumberSelector(SerialNumberSelector { number, issuer: name }) => {
+                return Ok(CommandTarget::serial(issuer(&name)?, &number.parse()?));
+            }
+            CredentialSelectorBody::Device(DeviceText(name)) => {
+                Selector::Device { tenant, name: name.parse()? }
+            }
+            CredentialSelectorBody::Label(LabelledText(label)) => {
+                let (key, value) = label.split_once('=').unwrap_or((&label, ""));
+                Selector::Label { tenant, key: key.parse()?, value: value.parse()? }
+            }
+            CredentialSelectorBody::Authority(NameText(name)) => {
+                Selector::Authority { tenant, name: name.parse()? }
+            }
+            CredentialSelectorBody::Tenant(NameText(name)) => Selector::Tenant(name.parse()?),
+            CredentialSelectorBody::IssuedBefore(IssuedBeforeSelector { time, authority }) => {
+                let authority = authority.map(|NameText(name)| name.parse()).transpose()?;
+                Selector::IssuedBefore { tenant, authority, time: time.0.unwrap_or_default() }
+            }
+            CredentialSelectorBody::Password(UsernameText(username)) => {
+                Selector::Password { tenant, username: username.parse()? }
+            }
+            CredentialSelectorBody::Token(IdText(id)) => Selector::Token(id.parse()?),
+        };
+        Ok(selector.into())
+    }
+}
+
+fn issuer(text: &str) -> Result<IssuerName, ApiError> {
+    if !text.contains("-----BEGIN") {
+        let text = x509::without_label(text).to_owned();
+        return Ok(IssuerName { issuer: Issuer::Text(text.clone()), text, certificate: Vec::new() });
+    }
+    let wrong = |error: &dyn std::error::Error| ApiError::invalid("issuer", "PEM", error.to_string());
+    let certificate =
+        pem::der_or_pem("issuer", pem::CERTIFICATE, text.as_bytes()).map_err(|error| wrong(&error))?;
+    let x509::ParsedCertificate { subject, subject_text, .. } =
+        x509::parse(&certificate).map_err(|error| wrong(&error))?;
+    Ok(IssuerName { issuer: Issuer::Der(subject), text: subject_text, certificate })
+}
+
+/// Change the state of the credentials that a selector matches.
+#[utoipa::path(post, path = AdminAction::Transition.path(), params(TenantParameter, DryRun), request_body = NewTransition, responses((status = 200, body = Made<TransitionResult>)))]
+pub(super) async fn transition(
+    TenantParameter { tenant }: TenantParameter,
+    DryRun { dry_run }: DryRun,
+    IdempotentPost(client, new): IdempotentPost<NewTransition>,
+) -> JsonResult<Made<TransitionResult>> {
+    let NewTransition { selector, state, reason, comment } = new;
+    let target = selector.target(&tenant)?;
+    let (transition, message) =
+        wire(target.wire.clone(), DesiredStateBody { state, reason, comment }, dry_run);
+    let result = |answer| result(transition, &target, dry_run, answer);
+    Ok(Json(match client.call(Operations::ensure_state, message).await? {
+        IdempotentRequestOutcome::Applied(answer) => Made::applied(result(answer)),
+        IdempotentRequestOutcome::Repeated(Outcome { revision, changed: credentials, unchanged, .. }) => {
+            let revision = revision.0;
+            Made::repeated(result(v1::TransitionResponse {
+                revision,
+                credentials,
+                unchanged,
+                ..Default::default()
+            }))
+        }
+    }))
+}
