@@ -23,15 +23,15 @@ macro_rules! for_each_operation {
                 rpc Status as ShowCluster(ClusterStatusRequest) -> ClusterStatusResponse
                     [Auditor, Infrastructure, GET "/status"];
                 rpc Root as ClusterRoot(ClusterRootRequest) -> ClusterRootResponse
-                    [Anyone, Visible];
+                    [Anyone, Visible, GET "/root"];
                 rpc CreateJoinToken as CreateJoinToken(CreateJoinTokenRequest) -> CreateJoinTokenResponse
-                    [Administrator, Cluster];
+                    [Administrator, Cluster, POST "/join-tokens"];
                 rpc RemoveNode as RemoveNode(RemoveNodeRequest) -> ChangeResponse
-                    [Administrator, Cluster];
+                    [Administrator, Cluster, DELETE "/nodes/{node}"];
                 rpc AcceptClock as AcceptClock(AcceptClockRequest) -> AcceptClockResponse
                     [Administrator, Cluster] dry_run;
                 rpc Resize as Resize(ResizeRequest) -> ChangeResponse
-                    [Administrator, Cluster];
+                    [Administrator, Cluster, PUT "/replicas"];
                 rpc Restore as Restore(RestoreRequest) -> RestoreResponse
                     [Administrator, Cluster];
                 rpc RecoverMessages as RecoverMessages(RecoverMessagesRequest) -> RecoverMessagesResponse
@@ -39,17 +39,17 @@ macro_rules! for_each_operation {
             }
             Nodes {
                 rpc Drain as DrainNode(DrainNodeRequest) -> DrainNodeResponse
-                    [Administrator, Cluster];
+                    [Administrator, Cluster, PUT "/nodes/{node}/drain"];
                 rpc Undrain as UndrainNode(UndrainNodeRequest) -> DrainNodeResponse
-                    [Administrator, Cluster];
+                    [Administrator, Cluster, DELETE "/nodes/{node}/drain"];
                 rpc DeclareDead as DeclareNodeDead(DeclareDeadRequest) -> DeclareDeadResponse
-                    [Administrator, Cluster] dry_run;
+                    [Administrator, Cluster, POST "/nodes/{node}/declare-dead"] dry_run;
                 rpc Rebalance as Rebalance(RebalanceRequest) -> RebalanceResponse
-                    [Administrator, Cluster] dry_run;
+                    [Administrator, Cluster, POST "/rebalance"] dry_run;
             }
             Administrators {
                 rpc Issue as IssueAdministrator(IssueAdministratorRequest) -> IssueAdministratorResponse
-                    [Administrator, Tenant(within)];
+                    [Administrator, Tenant(within), POST "/administrators"];
                 rpc List as ListAdministrators(ListAdministratorsRequest) -> ListAdministratorsResponse
                     [Auditor, Visible, GET "/administrators"];
                 rpc Remove as RemoveAdministrator(RemoveAdministratorRequest) -> ChangeResponse
@@ -75,7 +75,7 @@ macro_rules! for_each_operation {
                 rpc List as ListAuthorities(ListAuthoritiesRequest) -> ListAuthoritiesResponse
                     [Auditor, Tenant(tenant), GET "/authorities"];
                 rpc Root as AuthorityRoot(AuthorityName) -> AuthorityRootResponse
-                    [Anyone, Tenant(tenant)];
+                    [Anyone, Tenant(tenant), GET "/authorities/{name}/root"];
             }
             Devices {
                 rpc Create as CreateDevice(CreateDeviceRequest) -> CreateDeviceResponse
@@ -97,7 +97,7 @@ macro_rules! for_each_operation {
                 rpc Show as ShowCertificate(Selector) -> Certificate
                     [Auditor, Visible(selector), GET "/certificates/{id}"];
                 rpc Explain as ExplainCertificate(Selector) -> ExplainResponse
-                    [Auditor, Visible(selector)];
+                    [Auditor, Visible(selector), GET "/certificates/{id}/explanation"];
             }
             Passwords {
                 rpc Set as SetPassword(SetPasswordRequest) -> SetPasswordResponse
@@ -105,7 +105,7 @@ macro_rules! for_each_operation {
                 rpc List as ListPasswords(ListPasswordsRequest) -> ListPasswordsResponse
                     [Auditor, Tenant(tenant), GET "/passwords"];
                 rpc Show as ShowPassword(PasswordName) -> Password
-                    [Auditor, Tenant(tenant)];
+                    [Auditor, Tenant(tenant), GET "/passwords/{username}"];
             }
             Tokens {
                 rpc Create as CreateToken(CreateTokenRequest) -> CreateTokenResponse
@@ -113,7 +113,7 @@ macro_rules! for_each_operation {
                 rpc List as ListTokens(ListTokensRequest) -> ListTokensResponse
                     [Auditor, Tenant(tenant), GET "/tokens"];
                 rpc Show as ShowToken(ShowTokenRequest) -> Token
-                    [Auditor, Visible];
+                    [Auditor, Visible, GET "/tokens/{id}"];
             }
             Policies {
                 rpc Apply as ApplyPolicy(ApplyPolicyRequest) -> ChangeResponse
@@ -127,17 +127,17 @@ macro_rules! for_each_operation {
                 rpc Delete as DeletePolicy(PolicyName) -> ChangeResponse
                     [Administrator, Tenant(tenant), DELETE "/policies/{name}"];
                 rpc Test as TestPolicies(TestPolicyRequest) -> TestPolicyResponse
-                    [Auditor, Tenant(subject)];
+                    [Auditor, Tenant(subject), GET "/policy-test"];
                 rpc Explain as ExplainPolicies(ExplainPolicyRequest) -> ExplainPolicyResponse
-                    [Auditor, Tenant(subject)];
+                    [Auditor, Tenant(subject), GET "/policy-statements"];
             }
             TopicMaps {
                 rpc Set as SetTopicMap(SetTopicMapRequest) -> SetTopicMapResponse
-                    [Administrator, Tenant(map)] dry_run;
+                    [Administrator, Tenant(map), PUT "/topic-maps"] dry_run;
                 rpc Delete as DeleteTopicMap(SetTopicMapRequest) -> SetTopicMapResponse
-                    [Administrator, Tenant(map)] dry_run;
+                    [Administrator, Tenant(map), DELETE "/topic-maps"] dry_run;
                 rpc List as ListTopicMaps(ListTopicMapsRequest) -> ListTopicMapsResponse
-                    [Auditor, Tenant(tenant)];
+                    [Auditor, Tenant(tenant), GET "/topic-maps"];
             }
             Credentials {
                 // Tenants and authorities need a higher role: see `AccessControl::permit_transition`.
@@ -146,7 +146,7 @@ macro_rules! for_each_operation {
                 stream Fence as Fence(FenceRequest) -> FenceUpdate
                     [Auditor, Visible, GET "/fences/{revision}"];
                 stream Watch as WatchEvents(WatchRequest) -> Event
-                    [Auditor, Cluster];
+                    [Auditor, Cluster, GET "/events"];
             }
             Sessions {
                 rpc List as ListSessions(ListSessionsRequest) -> ListSessionsResponse
@@ -154,19 +154,19 @@ macro_rules! for_each_operation {
                 rpc Refused as ListRefusals(ListRefusalsRequest) -> ListRefusalsResponse
                     [Auditor, Visible, GET "/refusals"];
                 rpc Disconnect as DisconnectSessions(DisconnectSessionsRequest) -> DisconnectSessionsResponse
-                    [Operator, Visible(selector)];
+                    [Operator, Visible(selector), POST "/sessions/disconnect"];
                 rpc Show as ShowSessions(ShowSessionsRequest) -> ShowSessionsResponse
-                    [Auditor, Visible(tenant)];
+                    [Auditor, Visible(tenant), GET "/persistent-sessions/{client_id}"];
                 rpc Queues as ListQueues(ListQueuesRequest) -> ListQueuesResponse
-                    [Auditor, Visible(tenant)];
+                    [Auditor, Visible(tenant), GET "/queues"];
                 rpc Purge as PurgeSession(PurgeSessionRequest) -> PurgeSessionResponse
-                    [Operator, Tenant(tenant)] dry_run;
+                    [Operator, Tenant(tenant), DELETE "/persistent-sessions/{client_id}"] dry_run;
             }
             Retained {
                 rpc List as ListRetained(ListRetainedRequest) -> ListRetainedResponse
-                    [Auditor, Tenant(tenant)];
+                    [Auditor, Tenant(tenant), GET "/retained"];
                 rpc Delete as DeleteRetained(DeleteRetainedRequest) -> DeleteRetainedResponse
-                    [Operator, Tenant(tenant)] dry_run;
+                    [Operator, Tenant(tenant), DELETE "/retained"] dry_run;
             }
             Topics {
                 rpc Publish as Publish(PublishRequest) -> PublishResponse
@@ -190,7 +190,7 @@ macro_rules! for_each_operation {
                 rpc Replay as Replay(ReplayRequest) -> ReplayResponse
                     [Administrator, Cluster];
                 stream Take as TakeBackup(TakeBackupRequest) -> BackupPart
-                    [Administrator, Cluster];
+                    [Administrator, Cluster, GET "/backup"];
             }
         }
     };

@@ -11,6 +11,7 @@ use super::transport::{HttpClient, RawResponse, routes_in};
 use super::{ExpectedOutcome, IsolationCase, check_coverage, check_isolation};
 
 const PREFIX: &str = "/api/v1";
+const DECLARE_DEAD: &str = "POST /nodes/{node}/declare-dead";
 const ROUTER: &str = include_str!("../../../control-plane/web/src/rest/mod.rs");
 
 #[derive(Debug, PartialEq)]
@@ -28,7 +29,9 @@ type RouteCase = IsolationCase<RestRequest>;
 fn table(target: &RequestTarget<'_>, tenant: &str) -> Vec<RouteCase> {
     let rows = [
         reads(target),
+        cluster_wide(),
         additions(target),
+        messages(),
         states(target),
         removals(target),
         vec![("GET /audit", OwnOnly, String::new(), Value::Null)],
@@ -66,8 +69,46 @@ fn reads(RequestTarget { of, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {
         ("GET /settings", OwnOnly, ""),
         ("GET /settings/{key}", OwnOnly, "lease"),
         ("GET /messages", OwnOnly, ""),
+        ("GET /root", Harmless, ""),
+        ("GET /authorities/{name}/root", OwnOnly, "factory"),
+        ("GET /certificates/{id}/explanation", OwnOnly, &of.registered.id),
+        ("GET /passwords/{username}", OwnOnly, "user"),
+        ("GET /tokens/{id}", OwnOnly, &of.token_id),
+        ("GET /policy-test", OwnOnly, ""),
+        ("GET /policy-statements", OwnOnly, ""),
+        ("GET /topic-maps", OwnOnly, ""),
+        ("GET /persistent-sessions/{client_id}", OwnOnly, "offline"),
+        ("GET /queues", OwnOnly, ""),
+        ("GET /retained", OwnOnly, ""),
     ];
     all.into_iter().map(|(name, expect, argument)| (name, expect, argument.to_owned(), Value::Null)).collect()
+}
+
+fn cluster_wide() -> Vec<RouteTableRow> {
+    let all = [
+        ("GET /events", "", Value::Null),
+        ("GET /backup", "", Value::Null),
+        ("POST /join-tokens", "", json!({"kind": "broker"})),
+        ("PUT /replicas", "", json!({"replicas": {"control-1": "127.0.0.1:1"}})),
+        ("DELETE /nodes/{node}", "2", Value::Null),
+        ("PUT /nodes/{node}/drain", "2", json!({})),
+        ("DELETE /nodes/{node}/drain", "2", Value::Null),
+        (DECLARE_DEAD, "2", json!({"name": "broker-1"})),
+        ("POST /rebalance", "", json!({})),
+    ];
+    all.into_iter().map(|(name, argument, body)| (name, Refused, argument.to_owned(), body)).collect()
+}
+
+fn messages() -> Vec<RouteTableRow> {
+    let all = [
+        ("DELETE /retained", "", Value::Null),
+        ("DELETE /persistent-sessions/{client_id}", "offline", Value::Null),
+        ("POST /sessions/disconnect", "", json!({"client_id": "online"})),
+        ("POST /sessions/disconnect", "", json!({"selector": {"device": "pump"}})),
+        ("PUT /topic-maps", "", json!({"theirs": "mine/#", "ours": "all/${device}/#"})),
+        ("DELETE /topic-maps", "", Value::Null),
+    ];
+    all.into_iter().map(|(name, argument, body)| (name, OwnOnly, argument.to_owned(), body)).collect()
 }
 
 fn additions(&RequestTarget { tenant, fresh, spare, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {
@@ -78,6 +119,7 @@ fn additions(&RequestTarget { tenant, fresh, spare, .. }: &RequestTarget<'_>) ->
         ("DELETE /settings/{key}", Refused, "client_certificate", Value::Null),
         // The other tenant has a token of this name.
         ("POST /access", OwnOnly, "", json!({"name": "r-ci", "role": "auditor", "tenant": tenant})),
+        ("POST /administrators", OwnOnly, "", json!({"name": fresh, "role": "auditor"})),
         ("POST /devices", OwnOnly, "", json!({"name": fresh})),
         ("POST /passwords", OwnOnly, "", json!({"username": fresh, "device": fresh})),
         ("POST /tokens", OwnOnly, "", json!({"device": fresh, "text": spare.token_text})),
@@ -148,7 +190,13 @@ async fn send(
         |segment: &'static str| if segment.starts_with('{') { request.argument.as_str() } else { segment };
     let path = route.split('/').map(segment).collect::<Vec<_>>().join("/");
     let tenant = if request.tenant.is_empty() { String::new() } else { format!("tenant={}", request.tenant) };
-    let filter = if *name == "GET /messages" { "filter=%23" } else { "" };
+    let filter = match *name {
+        "GET /messages" | "GET /retained" | "DELETE /retained" => "filter=%23",
+        "GET /policy-test" => "device=pump&action=connect",
+        "GET /policy-statements" | "DELETE /persistent-sessions/{client_id}" => "device=pump",
+        "DELETE /topic-maps" => "theirs=me/%23",
+        _ => "",
+    };
     let query =
         [&tenant, filter, extra].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("&");
     let body = if request.body.is_null() { String::new() } else { request.body.to_string() };
@@ -196,7 +244,9 @@ async fn every_route_honours_or_refuses_a_dry_run() -> Result<()> {
     let has_dry_run = |operation: &Value| {
         operation["parameters"].as_array().is_some_and(|all| all.iter().any(|one| one["name"] == "dry_run"))
     };
-    let supported = documented(&client, has_dry_run).await?;
+    let mut supported = documented(&client, has_dry_run).await?;
+    // This dry run is rejected, because the node is running.
+    supported.remove(DECLARE_DEAD);
     let before = fixture.whole_state().await?;
     for mut case in
         table(&fixture.acme_target(), ACME).into_iter().filter(|case| !case.name.starts_with("GET"))
@@ -211,6 +261,35 @@ async fn every_route_honours_or_refuses_a_dry_run() -> Result<()> {
             let after = fixture.whole_state().await?;
             ensure!(after == before, "{} with {spelling} changed something:\n{before}\n\n{after}", case.name);
         }
+    }
+    fixture.lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn routes_for_sessions_messages_and_nodes_report_their_effect() -> Result<()> {
+    let fixture = IsolationFixture::start().await?;
+    let client = api_client(&fixture.lab, "", "caller").await?;
+    let (session, retained) =
+        ("/persistent-sessions/offline?tenant=acme&device=pump", "/retained?tenant=acme&filter=%23");
+    let disconnect = ("/sessions/disconnect?tenant=acme", r#"{"client_id": "online"}"#);
+    for (method, (path, body), pointer, expected) in [
+        ("GET", (session, ""), "/items/0/client_id", json!("offline")),
+        ("GET", ("/queues?tenant=acme", ""), "/tenants/0/tenant", json!("acme")),
+        ("DELETE", (session, ""), "/session/device", json!("pump")),
+        ("GET", (session, ""), "/items", json!([])),
+        ("GET", (retained, ""), "/items/0/tenant", json!("acme")),
+        ("DELETE", (retained, ""), "/messages", json!(1)),
+        ("GET", (retained, ""), "/items", json!([])),
+        ("POST", disconnect, "/items/0/sessions", json!(1)),
+        ("POST", ("/rebalance?dry_run=true", "{}"), "/nodes/0/node", json!(2)),
+        ("PUT", ("/nodes/2/drain", r#"{"over": "1h"}"#), "/name", json!("broker-1")),
+        ("DELETE", ("/nodes/broker-1/drain", ""), "/name", json!("broker-1")),
+        ("POST", ("/nodes/2/declare-dead", r#"{"name": "broker-1"}"#), "/status", json!(409)),
+    ] {
+        let reply = client.send(method, &format!("{PREFIX}{path}"), body).await?.to_string();
+        let body: Value = serde_json::from_str(reply.split_once("\r\n\r\n").context("a body")?.1)?;
+        ensure!(body.pointer(pointer) == Some(&expected), "{method} {path}: {body}");
     }
     fixture.lab.cluster.shutdown().await;
     Ok(())

@@ -325,7 +325,7 @@ impl Tabular for Certificate {
 }
 
 /// Whether a credential would be accepted now, and why.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(missing_docs, reason = "documented on `ExplainResponse`")]
 pub struct CredentialExplanation {
     pub allowed: bool,
@@ -334,7 +334,7 @@ pub struct CredentialExplanation {
 }
 
 /// One check that a broker node makes before it accepts a credential.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(missing_docs, reason = "documented on `ExplainResponse.Check`")]
 pub struct CredentialCheck {
     pub passed: bool,

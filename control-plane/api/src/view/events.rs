@@ -5,16 +5,16 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use revoq_credentials::RevokedSerial;
 use revoq_credentials::settings::format_duration;
+use revoq_proto::convert::ConvertError;
+use revoq_proto::v1;
 use revoq_proto::v1::change::Change as WireChange;
-use revoq_proto::{convert::ConvertError, v1};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::printable;
-use super::{PolicyClientSelector, Tabular, Timestamp, hex, state};
+use super::{PolicyClientSelector, Tabular, Timestamp, hex, printable, state};
 
 /// A committed change to the credential state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct CredentialEvent {
     /// The revision of the change.
     pub revision: u64,
@@ -29,7 +29,7 @@ pub struct CredentialEvent {
 }
 
 /// One effect of an event on the broker nodes' view.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct EventChange {
     /// `denied`, `allowed`, `tenant`, `authority`, `setting`, `registered`, `node_removed`, `peer`,
     /// `peer_gone`, `policy`, `policy_gone`, `policy_attached`, `policy_detached`, `topic_map`,

@@ -1,11 +1,12 @@
 //! Draining broker nodes and rebalancing sessions.
 use revoq_proto::v1;
 use serde::Serialize;
+use utoipa::ToSchema;
 
 use super::{Tabular, plural};
 
 /// The result of draining or undraining a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct NodeDrainResult {
     /// The node name.
     pub name: String,
@@ -17,7 +18,7 @@ pub struct NodeDrainResult {
 }
 
 /// How sessions are spread over the broker nodes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct RebalanceResult {
     /// Nothing was changed, only counted.
     pub dry_run: bool,
@@ -28,7 +29,7 @@ pub struct RebalanceResult {
 }
 
 /// A broker node's share of the sessions.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(missing_docs, reason = "documented on `v1::RebalanceResponse`")]
 pub struct NodeSessionShare {
     pub node: u64,

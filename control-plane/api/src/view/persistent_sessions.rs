@@ -1,12 +1,12 @@
 //! Persistent sessions.
 use revoq_proto::v1;
 use serde::Serialize;
+use utoipa::ToSchema;
 
-use super::printable;
-use super::{Tabular, Timestamp, plural, time_span};
+use super::{Tabular, Timestamp, plural, printable, time_span};
 
 /// A persistent session.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct PersistentSession {
     /// The client identifier.
     pub client_id: String,
@@ -46,7 +46,7 @@ pub struct PersistentSession {
 }
 
 /// A subscription of a session.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(missing_docs, reason = "the names are self-explanatory")]
 pub struct Subscription {
     pub filter: String,
@@ -155,7 +155,7 @@ impl Tabular for PersistentSession {
 }
 
 /// The result of purging a persistent session, or of its dry run.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct SessionPurgeResult {
     /// Nothing was changed.
     pub dry_run: bool,

@@ -149,7 +149,7 @@ impl Tabular for Policy {
 }
 
 /// A policy statement that applies to a client.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct PolicyStatement {
     /// The policy.
     pub policy: String,
@@ -201,7 +201,7 @@ impl Tabular for PolicyStatement {
 }
 
 /// The result of evaluating policies for a client's action.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct PolicyTestResult {
     /// Whether the action is allowed.
     pub allowed: bool,

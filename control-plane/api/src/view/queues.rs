@@ -1,11 +1,12 @@
 //! The largest queues, and the tenants' use of their quotas.
 use revoq_proto::v1;
 use serde::Serialize;
+use utoipa::ToSchema;
 
 use super::Tabular;
 
 /// The queues and tenants that hold the most bytes, largest first.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct QueueList {
     /// The queues.
     pub items: Vec<MessageQueueStats>,
@@ -14,7 +15,7 @@ pub struct QueueList {
 }
 
 /// The queue of a topic filter, a shared subscription's member, or a subscription's retained messages.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct MessageQueueStats {
     /// The name of the tenant.
     pub tenant: String,
@@ -41,7 +42,7 @@ pub struct MessageQueueStats {
 }
 
 /// A tenant's usage and the quotas in force, in bytes. The quotas are null until every node supports them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(missing_docs, reason = "the names are self-explanatory")]
 pub struct TenantUsage {
     pub tenant: String,

@@ -2,6 +2,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use revoq_proto::v1;
 use serde::{Serialize, Serializer};
+use utoipa::ToSchema;
 
 use super::{Tabular, Timestamp, plural, time_span};
 
@@ -9,7 +10,7 @@ use super::{Tabular, Timestamp, plural, time_span};
 pub const PAYLOAD_BYTES_SHOWN: u32 = 48;
 
 /// The retained message of a topic.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct RetainedMessage {
     /// The tenant.
     pub tenant: String,
@@ -23,6 +24,7 @@ pub struct RetainedMessage {
     pub published: Timestamp,
     /// The payload: complete and in base64 when serialized, possibly truncated for text output.
     #[serde(serialize_with = "base64")]
+    #[schema(value_type = String)]
     pub payload: Vec<u8>,
     /// The payload is empty because the setting `message_access` is `withhold`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -97,16 +99,16 @@ impl Tabular for RetainedMessage {
 }
 
 /// A page of retained messages, ordered by topic.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 pub struct RetainedList {
-    /// The topic to pass to `--after` if more messages may follow.
+    /// The topic to pass to `--after` or as `cursor` if more messages may follow.
     pub next: Option<String>,
     /// The messages.
     pub items: Vec<RetainedMessage>,
 }
 
 /// The result of deleting retained messages, or of its dry run.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 pub struct RetainedDeleted {
     /// Nothing was changed.
     pub dry_run: bool,

@@ -1,11 +1,12 @@
 //! Topic maps, which map a common topic to a per-device topic.
 use revoq_proto::v1;
 use serde::Serialize;
+use utoipa::ToSchema;
 
 use super::{Fence, Tabular, plural};
 
 /// A topic map.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct TopicMap {
     /// The tenant.
     pub tenant: String,
@@ -30,7 +31,7 @@ impl Tabular for TopicMap {
 }
 
 /// The result of changing a topic map, or of its dry run.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct TopicMapChange {
     /// The revision of the change. Null for a dry run.
     pub revision: Option<u64>,

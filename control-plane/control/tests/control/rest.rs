@@ -1,5 +1,6 @@
 //! Tests of the REST API, using curl.
 
+mod administration;
 mod creation;
 mod dry_runs;
 mod etags;

@@ -58,7 +58,7 @@ macro_rules! dispatch {
                     let mut request = request;
                     request.$field.default_to(caller.scope());
                 )?
-                Box::pin(async move { Ok(Handlers::[<$Action:snake>](self, &caller, request).await?) })
+                Box::pin(async move { Handlers::[<$Action:snake>](self, &caller, request).await.map_err(Into::into) })
             })*)*
 
             fn with_idempotency_key(&self, caller: &AuthenticatedCaller, key: &str, request: &[u8]) -> Api {

@@ -29,7 +29,7 @@ const POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const CONCURRENT_PROPOSALS: usize = 16;
 
 /// Runs until `stop`.
-pub async fn run(cluster: Arc<Cluster>, stop: CancellationToken) {
+pub(crate) async fn run(cluster: Arc<Cluster>, stop: CancellationToken) {
     let work = async {
         loop {
             if let Err(error) = adjust(&cluster).await {

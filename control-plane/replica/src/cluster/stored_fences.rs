@@ -24,7 +24,7 @@ const NODES_MAX: usize = 2_000;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Stores fences while this replica is the leader, until `stop`.
-pub async fn run(cluster: Arc<Cluster>, stop: CancellationToken) {
+pub(crate) async fn run(cluster: Arc<Cluster>, stop: CancellationToken) {
     let mut leadership = cluster.state.group.leadership();
     let keeping = async {
         while leadership.wait_for(|now| now.is_leader).await.is_ok() {

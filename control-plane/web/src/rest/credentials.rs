@@ -3,7 +3,9 @@
 use axum::Json;
 use axum::extract::State;
 use revoq_api::AdminAction;
-use revoq_api::view::{Authority, Certificate, Device, DeviceDetails, List, Password, Tenant, Token};
+use revoq_api::view::{
+    Authority, Certificate, CredentialExplanation, Device, DeviceDetails, List, Password, Tenant, Token,
+};
 use revoq_proto::v1;
 use revoq_proto::v1::selector::Selector;
 use serde::Deserialize;
@@ -11,7 +13,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::api_client::{ApiClient, TenantParameter};
 use super::response::{BoundedU32, Page, PageCursor, RestPathExtractor, RestQueryExtractor};
-use super::texts::{DeviceText, LabelledText, NameText, given};
+use super::texts::{DeviceText, LabelledText, NameText, UsernameText, given};
 use super::{JsonResult, Problem, RestState};
 
 /// List tenants.
@@ -173,6 +175,38 @@ pub(super) async fn tokens(
     let message = v1::ListTokensRequest { tenant, device, state, page_size: limit.0, page_token: cursor };
     let answer = rest.api.list_tokens(caller, message).await?;
     Ok(Json(Page::new(answer.revision, answer.tokens, answer.next_page_token)))
+}
+
+/// Explain whether a certificate would be accepted now.
+#[utoipa::path(get, path = AdminAction::ExplainCertificate.path(), params(("id" = String, Path, pattern = "^[0-9a-f]{32}$")), responses((status = 200, body = CredentialExplanation)))]
+pub(super) async fn explain_certificate(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    RestPathExtractor(id): RestPathExtractor<String>,
+) -> JsonResult<CredentialExplanation> {
+    let selector = v1::Selector { selector: Some(Selector::CertificateId(id)) };
+    Ok(Json(rest.api.explain_certificate(caller, selector).await?.into()))
+}
+
+/// Get the state of a username's password.
+#[utoipa::path(get, path = AdminAction::ShowPassword.path(), params(("username" = inline(UsernameText), Path), TenantParameter), responses((status = 200, body = Password)))]
+pub(super) async fn password(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    RestPathExtractor(username): RestPathExtractor<String>,
+    TenantParameter { tenant }: TenantParameter,
+) -> JsonResult<Password> {
+    Ok(Json(rest.api.show_password(caller, v1::PasswordName { tenant, username }).await?.into()))
+}
+
+/// Get a device token, without its secret.
+#[utoipa::path(get, path = AdminAction::ShowToken.path(), params(("id" = String, Path, pattern = "^[0-9a-f]{32}$")), responses((status = 200, body = Token)))]
+pub(super) async fn token(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    RestPathExtractor(id): RestPathExtractor<String>,
+) -> JsonResult<Token> {
+    Ok(Json(rest.api.show_token(caller, v1::ShowTokenRequest { id }).await?.into()))
 }
 
 /// The state of a credential.

@@ -21,6 +21,7 @@ use utoipa::openapi::path::{Operation, PathItem};
 use utoipa::openapi::{OpenApi, RefOr};
 
 use super::api_client::ApiClient;
+use super::post::{IDEMPOTENCY_KEY, is_idempotent};
 use super::{Problem, RestState};
 
 const DRY_RUN: &str = "dry_run";
@@ -91,6 +92,10 @@ pub(super) async fn check(
     let (mut parts, body) = request.into_parts();
     // No body is read for an unauthenticated caller.
     ApiClient::from_request_parts(&mut parts, &rest).await?;
+    let path = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
+    if parts.method == Method::POST && parts.headers.contains_key(IDEMPOTENCY_KEY) && !is_idempotent(path) {
+        return Err(Problem::invalid_field(IDEMPOTENCY_KEY, "omit it, because this route is not idempotent"));
+    }
     let is_supported = routes.contains(&parts);
     let remedy = if is_supported {
         "nothing changed; for a dry run, add `dry_run=true` to the query string"

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures_util::{Stream, StreamExt as _};
@@ -18,7 +17,6 @@ use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
 use super::api_client::{ApiClient, TenantParameter};
-use super::post::IDEMPOTENCY_KEY;
 use super::response::{JsonBodyExtractor, RestQueryExtractor};
 use super::{JsonResult, Problem, RestState};
 
@@ -121,12 +119,8 @@ pub(super) async fn publish(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
     TenantParameter { tenant }: TenantParameter,
-    headers: HeaderMap,
     JsonBodyExtractor(mut message): JsonBodyExtractor<NewMessage>,
 ) -> JsonResult<PublishedMessage> {
-    if headers.contains_key(IDEMPOTENCY_KEY) {
-        return Err(Problem::invalid_field(IDEMPOTENCY_KEY, "omit it, because publishing is not idempotent"));
-    }
     if message.tenant.as_ref().is_some_and(|named| *named != tenant) {
         return Err(Problem::invalid_field(
             "tenant",

@@ -2,29 +2,37 @@
 //!
 //! It returns the JSON of `revoqctl --output json`, and makes no decisions of its own.
 
+#![expect(unused_qualifications, reason = "in code that utoipa generates for the parameters")]
+
+mod administrators;
 mod api_client;
 mod api_tokens;
 mod authorities;
+mod backups;
 mod create;
-#[expect(unused_qualifications, reason = "in code that utoipa generates for the parameters")]
 mod credentials;
 mod etags;
-#[expect(unused_qualifications, reason = "in code that utoipa generates for the parameters")]
+mod events;
 mod fences;
 mod guard;
 mod issue;
-#[expect(unused_qualifications, reason = "in code that utoipa generates for the parameters")]
+mod membership;
 mod messages;
-#[expect(unused_qualifications, reason = "in code that utoipa generates for the parameters")]
+mod nodes;
 mod observed;
 mod openapi;
 mod policies;
+mod policy_evaluation;
 mod post;
 mod problem;
 mod response;
+mod retained;
+mod roots;
+mod sessions;
 mod settings;
 mod states;
 mod texts;
+mod topic_maps;
 mod transitions;
 
 pub(crate) use api_tokens::{Role, remove_api_token};
@@ -54,8 +62,8 @@ pub(crate) struct RestState {
     pub(crate) api: Api,
 }
 
-pub(crate) fn router(rest: RestState) -> Router {
-    let (router, document) = OpenApiRouter::with_openapi(openapi::base_document())
+fn routes() -> OpenApiRouter<RestState> {
+    OpenApiRouter::with_openapi(openapi::base_document())
         .routes(routes!(observed::status))
         .routes(routes!(observed::sessions))
         .routes(routes!(observed::refusals))
@@ -93,8 +101,31 @@ pub(crate) fn router(rest: RestState) -> Router {
         .routes(routes!(settings::settings))
         .routes(routes!(settings::setting, settings::put_setting, settings::delete_setting))
         .routes(routes!(messages::follow, messages::publish))
-        .layer(middleware::from_fn(etags::add))
-        .split_for_parts();
+        .routes(routes!(credentials::explain_certificate))
+        .routes(routes!(credentials::password))
+        .routes(routes!(credentials::token))
+        .routes(routes!(roots::cluster_root))
+        .routes(routes!(roots::authority_root))
+        .routes(routes!(administrators::issue_administrator))
+        .routes(routes!(policy_evaluation::test_policies))
+        .routes(routes!(policy_evaluation::explain_policies))
+        .routes(routes!(topic_maps::topic_maps, topic_maps::set_topic_map, topic_maps::delete_topic_map))
+        .routes(routes!(sessions::disconnect))
+        .routes(routes!(sessions::persistent_sessions, sessions::purge))
+        .routes(routes!(sessions::queues))
+        .routes(routes!(retained::retained, retained::delete_retained))
+        .routes(routes!(nodes::drain, nodes::undrain))
+        .routes(routes!(nodes::rebalance))
+        .routes(routes!(nodes::declare_dead))
+        .routes(routes!(membership::create_join_token))
+        .routes(routes!(membership::remove_node))
+        .routes(routes!(membership::resize))
+        .routes(routes!(events::events))
+        .routes(routes!(backups::backup))
+}
+
+pub(crate) fn router(rest: RestState) -> Router {
+    let (router, document) = routes().layer(middleware::from_fn(etags::add)).split_for_parts();
     let dry_run_routes = Arc::new(guard::DryRunRoutes::of(&document));
     let document = Arc::new(openapi::complete(document));
     let described = move || async move { axum::Json(document) };
@@ -118,4 +149,33 @@ async fn add_security_headers(request: Request, next: Next) -> Response {
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use revoq_api::AdminAction;
+
+    use super::*;
+
+    const WITHOUT_ROUTE: [(AdminAction, &str); 5] = [
+        (AdminAction::AcceptClock, "acts on one replica, and a load balancer may select any"),
+        (AdminAction::Restore, "acts on one replica, and a load balancer may select any"),
+        (AdminAction::RecoverMessages, "discards data, so `revoqctl` first shows the loss and confirms it"),
+        (AdminAction::SignIn, "a console session must belong to a certificate, not to an API token"),
+        (AdminAction::Replay, "a restored cluster rejects API tokens until the replay has finished"),
+    ];
+
+    #[test]
+    fn every_operation_has_its_declared_route_or_a_reason() {
+        let document = serde_json::to_value(routes().into_openapi()).expect("JSON");
+        for action in AdminAction::ALL {
+            let is_excepted = WITHOUT_ROUTE.iter().any(|(excepted, _)| excepted == action);
+            assert_eq!(action.route().is_none(), is_excepted, "{action}");
+            let Some(route) = action.route() else { continue };
+            let operation = &document["paths"][route.path][route.method.to_lowercase()];
+            assert!(operation.is_object(), "{action}: {route:?} is not served");
+            let mut parameters = operation["parameters"].as_array().into_iter().flatten();
+            assert_eq!(parameters.any(|one| one["name"] == "dry_run"), action.has_dry_run(), "{action}");
+        }
+    }
 }

@@ -1,5 +1,6 @@
 //! The `OpenAPI` document, generated from the handlers.
 
+use revoq_api::{AdminAction, Scope};
 use utoipa::PartialSchema;
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn, PathItem};
 use utoipa::openapi::schema::{ObjectBuilder, SchemaType, Type};
@@ -10,15 +11,18 @@ use utoipa::openapi::{
 };
 
 use super::Problem;
-use super::post::{IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_MAX};
+use super::post::{IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_MAX, is_idempotent};
 
 const TOKEN: &str = "token";
 const PROBLEM: &str = "Problem";
 const TENANT: &str = "^[a-z0-9][a-z0-9._-]{0,63}$";
 /// A GET treats an empty `tenant` as absent.
 const TENANT_OR_EMPTY: &str = "^([a-z0-9][a-z0-9._-]{0,63})?$";
-/// Routes for which the parameter `tenant` is not advertised.
+/// Routes for which the parameter `tenant` is not advertised, besides those with [`Scope::Cluster`].
 const CLUSTER_WIDE: [&str; 3] = ["/api/v1/settings", "/api/v1/status", "/api/v1/tenants"];
+
+/// These responses have no entity tag.
+const STREAMS: [AdminAction; 3] = [AdminAction::Follow, AdminAction::TakeBackup, AdminAction::WatchEvents];
 
 /// Returns the document without any paths.
 pub(super) fn base_document() -> OpenApi {
@@ -45,12 +49,16 @@ pub(super) fn complete(mut document: OpenApi) -> OpenApi {
         .content("application/problem+json", ContentBuilder::new().schema(Some(schema)).build());
     components.responses.insert(PROBLEM.to_owned(), problem.build().into());
     for (path, PathItem { get, put, post, delete, .. }) in &mut document.paths.paths {
-        // Messages are an event stream, and publishing is not idempotent.
-        if !path.ends_with("/messages") {
+        if !STREAMS.iter().any(|action| action.path() == path) {
             get.as_mut().map(add_if_none_match);
+        }
+        if is_idempotent(path) {
             post.as_mut().map(add_idempotency_key);
         }
-        let is_cluster_wide = CLUSTER_WIDE.iter().any(|prefix| path.starts_with(prefix));
+        let is_cluster_wide = CLUSTER_WIDE.iter().any(|prefix| path.starts_with(prefix))
+            || AdminAction::ALL.iter().any(|action| {
+                action.scope() == Scope::Cluster && action.route().is_some_and(|route| route.path == path)
+            });
         for (operation, tenant) in [(get, TENANT_OR_EMPTY), (put, TENANT), (post, TENANT), (delete, TENANT)] {
             let Some(operation) = operation else { continue };
             if !is_cluster_wide {

@@ -6,7 +6,7 @@ use axum::extract::{FromRequest, FromRequestParts as _, Request as HttpRequest};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use revoq_api::view::CommittedChange;
-use revoq_api::{Api, ApiFuture, AuthenticatedCaller, Operations};
+use revoq_api::{AdminAction, Api, ApiFuture, AuthenticatedCaller, Operations};
 use revoq_credentials::Outcome;
 use revoq_proto::v1;
 use serde::Serialize;
@@ -21,6 +21,16 @@ use super::{Problem, RestState};
 pub(super) const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
 /// The maximum length of an idempotency key, in bytes.
 pub(super) const IDEMPOTENCY_KEY_MAX: usize = 255;
+
+/// Whether a POST to `path` accepts an idempotency key.
+pub(super) fn is_idempotent(path: &str) -> bool {
+    use AdminAction::{
+        CreateJoinToken, DeclareNodeDead, DisconnectSessions, IssueAdministrator, Publish, Rebalance,
+    };
+    [CreateJoinToken, DeclareNodeDead, DisconnectSessions, IssueAdministrator, Publish, Rebalance]
+        .iter()
+        .all(|action| action.path() != path)
+}
 
 /// The caller and the body of a POST request.
 pub(super) struct IdempotentPost<T>(pub(super) IdempotentCaller, pub(super) T);

@@ -34,7 +34,7 @@ pub(super) struct NewTransition {
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 #[schema(as = Selected)]
-enum CredentialSelectorBody {
+pub(super) enum CredentialSelectorBody {
     /// A certificate, by its id or its SHA-256 fingerprint.
     Certificate(IdText),
     /// A certificate, by its issuer and serial number.
@@ -59,7 +59,7 @@ enum CredentialSelectorBody {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Numbered)]
-struct SerialNumberSelector {
+pub(super) struct SerialNumberSelector {
     /// The serial number as OpenSSL, Windows or browsers print it. Prefix `0x` if the digits could be
     /// decimal.
     number: String,
@@ -70,7 +70,7 @@ struct SerialNumberSelector {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = IssuedBefore)]
-struct IssuedBeforeSelector {
+pub(super) struct IssuedBeforeSelector {
     time: Timestamp,
     /// Only certificates issued by this authority.
     #[serde(default)]
@@ -78,7 +78,7 @@ struct IssuedBeforeSelector {
 }
 
 impl CredentialSelectorBody {
-    fn target(self, tenant: &str) -> Result<CommandTarget, ApiError> {
+    pub(super) fn target(self, tenant: &str) -> Result<CommandTarget, ApiError> {
         let tenant: TenantName = tenant.parse()?;
         let selector = match self {
             CredentialSelectorBody::Certificate(IdText(text)) => match text.parse() {

@@ -43,7 +43,7 @@ pub(crate) struct MessageFollower {
 }
 
 impl MessageFollower {
-    pub fn new() -> (MessageFollower, mpsc::Receiver<Result<FollowerUpdate, Status>>) {
+    pub(crate) fn new() -> (MessageFollower, mpsc::Receiver<Result<FollowerUpdate, Status>>) {
         let (updates, receiver) = mpsc::channel(UPDATES_MAX);
         let follower = MessageFollower {
             updates,
@@ -59,7 +59,7 @@ impl MessageFollower {
     }
 
     /// Runs until the receiver is dropped or `check` fails. `check` runs before each batch and every second.
-    pub async fn run(
+    pub(crate) async fn run(
         mut self,
         fencing: Arc<Fencing>,
         mut tapped: mpsc::Receiver<PeerTapped>,

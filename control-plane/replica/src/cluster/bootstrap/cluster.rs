@@ -79,7 +79,7 @@ pub(crate) struct IssuedIdentity {
 }
 
 impl IssuedIdentity {
-    pub fn new(
+    pub(crate) fn new(
         authority: &ClusterAuthority,
         role: ClusterRole,
         name: &str,
@@ -102,7 +102,7 @@ impl IssuedIdentity {
     }
 
     /// Returns the row of the first replica, which owns this certificate.
-    pub fn node(&self, id: NodeId, member: &ReplicaMetadata, now: Millis) -> Result<Node, Error> {
+    pub(crate) fn node(&self, id: NodeId, member: &ReplicaMetadata, now: Millis) -> Result<Node, Error> {
         Ok(Node {
             id,
             name: member.name.parse()?,
@@ -118,7 +118,7 @@ impl IssuedIdentity {
         Ok(x509::parse(&self.chain[0]).map_err(|error| Error::Signing(error.to_string()))?.not_after)
     }
 
-    pub fn identity(&self, authority: &ClusterAuthority) -> Identity {
+    pub(crate) fn identity(&self, authority: &ClusterAuthority) -> Identity {
         Identity {
             certificates_pem: pem::encode_certificates(&self.chain),
             key_pem: pem::encode(pem::PRIVATE_KEY, &self.key.private()),

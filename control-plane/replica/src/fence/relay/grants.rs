@@ -15,7 +15,7 @@ pub(crate) struct LeaseGrantQueue {
 }
 
 impl LeaseGrantQueue {
-    pub async fn next(&self) -> Grant {
+    pub(crate) async fn next(&self) -> Grant {
         loop {
             {
                 let mut waiting = self.waiting.lock();

@@ -46,7 +46,7 @@ pub(crate) struct LeaderRelay {
 }
 
 impl LeaderRelay {
-    pub fn new(
+    pub(crate) fn new(
         keeper: Arc<LeaseKeeper>,
         watchers: Arc<WatcherRegistry>,
         counts: ReplicaCounters,
@@ -56,12 +56,12 @@ impl LeaderRelay {
     }
 
     /// The length of a lease.
-    pub fn lease(&self) -> Duration {
+    pub(crate) fn lease(&self) -> Duration {
         self.keeper.lease()
     }
 
     /// Forwards a message to the leader without blocking.
-    pub fn send(&self, message: PeerMessage) {
+    pub(crate) fn send(&self, message: PeerMessage) {
         match &*self.mode.read() {
             RelayMode::Local => self.send_to_keeper([message]),
             RelayMode::Remote(outbox) => {
@@ -80,7 +80,7 @@ impl LeaderRelay {
     }
 
     /// Follows the leadership until `stop`.
-    pub async fn run(
+    pub(crate) async fn run(
         self: Arc<Self>,
         leadership: watch::Receiver<Leadership>,
         peers: Arc<PeerClients>,

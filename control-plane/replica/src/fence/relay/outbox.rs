@@ -25,7 +25,7 @@ struct OutboxState {
 impl LeaderOutbox {
     /// Returns `false` if this message overflows the queue, which drops it and all earlier and later
     /// messages.
-    pub fn push(&self, message: PeerMessage) -> bool {
+    pub(crate) fn push(&self, message: PeerMessage) -> bool {
         let mut state = self.state.lock();
         let overflows = state.queue.len() == QUEUED_MAX;
         if overflows {
@@ -41,7 +41,7 @@ impl LeaderOutbox {
     }
 
     /// Returns the next message, or `None` after an overflow.
-    pub async fn next(&self) -> Option<PeerMessage> {
+    pub(crate) async fn next(&self) -> Option<PeerMessage> {
         loop {
             {
                 let mut state = self.state.lock();

@@ -145,7 +145,7 @@ impl Drop for TestReplica {
 }
 
 impl TestReplica {
-    pub fn new() -> TestReplica {
+    pub(crate) fn new() -> TestReplica {
         TestReplica::of_state(None)
     }
 
@@ -209,7 +209,7 @@ impl TestReplica {
     }
 
     /// Commits and applies a change.
-    pub fn change(&self, revision: u64, changes: Vec<Change>) {
+    pub(crate) fn change(&self, revision: u64, changes: Vec<Change>) {
         let event = Event {
             revision: Revision(revision),
             time: Millis(0),
@@ -232,7 +232,7 @@ impl TestReplica {
     }
 
     /// Opens a broker's stream without sending the hello.
-    pub fn stream(&self) -> TestBroker {
+    pub(crate) fn stream(&self) -> TestBroker {
         self.stream_of(NODE)
     }
 
@@ -246,7 +246,7 @@ impl TestReplica {
     }
 
     /// Connects a broker that resumes from `revision`.
-    pub async fn broker(&self, process: u8, revision: u64) -> TestBroker {
+    pub(crate) async fn broker(&self, process: u8, revision: u64) -> TestBroker {
         self.broker_of(NODE, process, revision).await
     }
 
@@ -266,7 +266,7 @@ pub(crate) struct TestBroker {
 }
 
 impl TestBroker {
-    pub async fn send(&self, message: Message) {
+    pub(crate) async fn send(&self, message: Message) {
         let message = BrokerMessage { message: Some(message) };
         self.to_replica.send(Ok(message)).await.expect("the replica reads");
     }
@@ -275,12 +275,12 @@ impl TestBroker {
         self.send(Message::Renew(Renew { sequence, revision, sessions: 1, ..Renew::default() })).await;
     }
 
-    pub async fn acknowledge(&self, revision: u64, sessions: u64) {
+    pub(crate) async fn acknowledge(&self, revision: u64, sessions: u64) {
         let cuts = if sessions > 0 { vec![Cut { revision, sessions, gate_micros: 50 }] } else { Vec::new() };
         self.send(Message::Ack(Ack { revision, cuts })).await;
     }
 
-    pub async fn next(&mut self) -> Result<ToBroker, Status> {
+    pub(crate) async fn next(&mut self) -> Result<ToBroker, Status> {
         let next = timeout(Duration::from_secs(10), self.from_replica.next()).await;
         let message = next.expect("a message within 10 s").expect("the stream is open")?;
         Ok(message.message.expect("the message is not empty"))

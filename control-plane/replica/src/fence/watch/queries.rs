@@ -60,7 +60,7 @@ impl PendingSessionQueries {
     }
 
     /// Returns the next query to send.
-    pub fn next(&mut self) -> Option<SessionsQuery> {
+    pub(crate) fn next(&mut self) -> Option<SessionsQuery> {
         let open = &self.open;
         loop {
             let query = self.unsent.pop_front()?;

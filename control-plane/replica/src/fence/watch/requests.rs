@@ -19,12 +19,12 @@ pub(crate) struct PendingBrokerRequests {
 }
 
 impl PendingBrokerRequests {
-    pub fn tap(&mut self, request: Tap) {
+    pub(crate) fn tap(&mut self, request: Tap) {
         self.taps.insert(request.tap, request);
     }
 
     /// Returns `None` if too many publish requests are outstanding.
-    pub fn publish(&mut self, message: PublishRequest) -> Option<oneshot::Receiver<Published>> {
+    pub(crate) fn publish(&mut self, message: PublishRequest) -> Option<oneshot::Receiver<Published>> {
         self.open.retain(|_, open| !open.is_closed());
         if self.open.len() >= PUBLISHES_MAX {
             return None;
@@ -37,7 +37,7 @@ impl PendingBrokerRequests {
     }
 
     /// Returns the next request to send. A message whose caller has given up is not published.
-    pub fn next(&mut self) -> Option<Message> {
+    pub(crate) fn next(&mut self) -> Option<Message> {
         if let Some((_, tap)) = self.taps.pop_first() {
             return Some(Message::Tap(tap));
         }

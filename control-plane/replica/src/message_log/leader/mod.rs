@@ -107,7 +107,7 @@ impl LeaderCommand {
 }
 
 /// Runs a driver whenever this replica is the leader, until `stop`.
-pub async fn run(
+pub(crate) async fn run(
     context: Arc<LeaderContext>,
     mut stream_events: StreamEventReceiver,
     stop: CancellationToken,

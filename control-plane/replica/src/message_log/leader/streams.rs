@@ -88,7 +88,7 @@ impl OutboundFrames {
 
 impl StreamAcceptor {
     /// Creates both ends of the queue.
-    pub fn new() -> (StreamAcceptor, StreamEventReceiver) {
+    pub(crate) fn new() -> (StreamAcceptor, StreamEventReceiver) {
         let (sender, events) = mpsc::channel(INBOUND_FRAMES_MAX);
         let room = Arc::new(Notify::new());
         let inbound_bytes = Arc::new(Semaphore::new(INBOUND_BYTES_MAX as usize));
@@ -98,7 +98,7 @@ impl StreamAcceptor {
     }
 
     /// Serves the stream of a broker node until either side ends it.
-    pub fn serve(
+    pub(crate) fn serve(
         &self,
         node: u64,
         inbound: Streaming<MessagesFrame>,

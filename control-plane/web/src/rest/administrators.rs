@@ -1,0 +1,68 @@
+//! Issues administrator certificates.
+
+use axum::Json;
+use axum::extract::State;
+use revoq_api::AdminAction;
+use revoq_proto::{pem, v1};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::api_client::ApiClient;
+use super::api_tokens::Role;
+use super::response::{JsonBodyExtractor, Ttl};
+use super::texts::{AdministratorText, PemText};
+use super::{JsonResult, Problem, RestState};
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewAdministrator {
+    name: AdministratorText,
+    role: Role,
+    /// A signing request (PKCS#10) in PEM. If omitted, a key is generated and returned only in this response.
+    #[serde(default)]
+    csr: Option<PemText>,
+    /// The validity period.
+    #[serde(default)]
+    ttl: Ttl,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct AdministratorIssued {
+    revision: u64,
+    /// The certificate chain, leaf first.
+    chain_pem: String,
+    /// Null if the request had a signing request.
+    key_pem: Option<String>,
+    /// The root certificate of the cluster.
+    authority_pem: String,
+    /// The `host:port` of every replica.
+    replicas: Vec<String>,
+}
+
+/// Issue a certificate for the gRPC API.
+///
+/// With the parameter `tenant`, or a token that is bound to one, the administrator is bound to that tenant.
+#[utoipa::path(post, path = AdminAction::IssueAdministrator.path(), request_body = NewAdministrator, responses((status = 200, body = AdministratorIssued)))]
+pub(super) async fn issue_administrator(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    JsonBodyExtractor(new): JsonBodyExtractor<NewAdministrator>,
+) -> JsonResult<AdministratorIssued> {
+    let NewAdministrator { name: AdministratorText(name), role, csr, ttl: Ttl(ttl_ms) } = new;
+    let csr = csr.map(|PemText(csr)| pem::der_or_pem("csr", pem::CERTIFICATE_REQUEST, csr.as_bytes()));
+    let csr = csr.transpose().map_err(|error| Problem::invalid_field("csr", error.to_string()))?;
+    let role = v1::Role::from(role).into();
+    let within = caller.scope().map(|tenant| v1::RoleWithin { tenant: tenant.to_string(), role });
+    let role = if within.is_some() { v1::Role::Unspecified.into() } else { role };
+    let message =
+        v1::IssueAdministratorRequest { name, role, ttl_ms, csr: csr.unwrap_or_default().into(), within };
+    let issued = rest.api.issue_administrator(caller, message).await?;
+    let key = &issued.private_key;
+    Ok(Json(AdministratorIssued {
+        revision: issued.revision,
+        chain_pem: pem::encode_certificates(&issued.certificates),
+        key_pem: (!key.is_empty()).then(|| pem::encode(pem::PRIVATE_KEY, key)),
+        authority_pem: pem::encode(pem::CERTIFICATE, &issued.cluster_authority),
+        replicas: issued.replicas,
+    }))
+}

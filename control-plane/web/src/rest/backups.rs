@@ -1,0 +1,40 @@
+//! Backups.
+
+use std::io;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::header;
+use axum::response::IntoResponse;
+use futures_util::TryStreamExt as _;
+use revoq_api::AdminAction;
+use revoq_proto::v1;
+use serde::Deserialize;
+use utoipa::IntoParams;
+
+use super::api_client::ApiClient;
+use super::response::RestQueryExtractor;
+use super::{Problem, RestState};
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct BackupQuery {
+    /// Include the message log.
+    #[serde(default)]
+    messages: bool,
+}
+
+/// Download a backup, encrypted with the replicas' secret.
+///
+/// If the backup fails midway, the connection is aborted.
+#[utoipa::path(get, path = AdminAction::TakeBackup.path(), params(BackupQuery), responses((status = 200, content_type = "application/octet-stream")))]
+pub(super) async fn backup(
+    State(rest): State<RestState>,
+    ApiClient(caller): ApiClient,
+    RestQueryExtractor(BackupQuery { messages }): RestQueryExtractor<BackupQuery>,
+) -> Result<impl IntoResponse, Problem> {
+    let message = v1::TakeBackupRequest { includes_messages: messages, ..Default::default() };
+    let parts = rest.api.take_backup(caller, message).await?;
+    let bytes = parts.map_ok(|part| part.data).map_err(|error| io::Error::other(error.message()));
+    Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(bytes)))
+}
