@@ -148,21 +148,8 @@ impl Replica {
         let key = Arc::new(data.key_encryption_key()?);
         let metrics = Arc::new(Metrics::new());
         let tls = acceptor(config, &identity, &clock)?;
-        let memory = MemoryBudget::of(config.limits.memory);
-        let store = Store::open_with(data.state(), memory.credential_store())?;
-        data.mark_state_created()?;
-        let dependencies = ControlPlaneDependencies {
-            config: group(config, &member),
-            store: store.clone(),
-            data: data.clone(),
-            dial: MutualTlsDialer::new(identity),
-            seal: Arc::<KeyEncryptionKey>::clone(&key),
-            clock,
-            counts: metrics.counts.clone(),
-            feed: EventFeed::new(config.limits.changes_in_memory, RING_BYTES_MAX.min(memory.changes())),
-            memory,
-        };
-        let plane = ControlPlane::start(dependencies).await?;
+        let (plane, store) =
+            start_plane(config, (&data, &member), (identity, key.clone()), clock, &metrics).await?;
         let needed = config.replicas.as_ref().map_or(1, Roster::majority);
         let majority = Arc::new(InitialMajority::new(data.clone(), needed));
         let access = Arc::new(AccessControl::new(&plane, metrics.operations.clone(), key.clone()));
@@ -434,6 +421,31 @@ impl Replica {
     }
 }
 
+/// Opens the credential store, and starts the Raft groups.
+async fn start_plane(
+    config: &Config,
+    (data, member): (&DataDirectory, &ReplicaMetadata),
+    (identity, key): (Identity, Arc<KeyEncryptionKey>),
+    clock: ClusterClock,
+    metrics: &Metrics,
+) -> Result<(Arc<ControlPlane>, Store), Error> {
+    let memory = MemoryBudget::of(config.limits.memory);
+    let store = Store::open_with(data.state(), memory.credential_store())?;
+    data.mark_state_created()?;
+    let dependencies = ControlPlaneDependencies {
+        config: group(config, member),
+        store: store.clone(),
+        data: data.clone(),
+        dial: MutualTlsDialer::new(identity),
+        seal: key,
+        clock,
+        counts: metrics.counts.clone(),
+        feed: EventFeed::new(config.limits.changes_in_memory, RING_BYTES_MAX.min(memory.changes())),
+        memory,
+    };
+    Ok((ControlPlane::start(dependencies).await?, store))
+}
+
 /// Binds the gRPC listener. An ephemeral port is reused after a restart, because the other replicas store it.
 async fn bind(config: &Config, data: &DataDirectory) -> Result<(TcpListener, SocketAddr), Error> {
     let mut listen = config.listen;
@@ -561,7 +573,7 @@ async fn with_health_page<T>(
 /// Builds the TLS acceptor of the gRPC listener, which validates certificates against cluster time.
 fn acceptor(config: &Config, identity: &Identity, clock: &ClusterClock) -> Result<TlsAcceptor, Error> {
     let mut tls = tls::server(identity, shared_keys(config)?)?;
-    tls.time_provider = Arc::new(clock.clone());
+    tls.time_provider = Arc::new(tls::ClusterTimeProvider(clock.clone()));
     Ok(TlsAcceptor::from(Arc::new(tls)))
 }
 

@@ -8,12 +8,14 @@ use revoq_proto::client::Identity;
 use revoq_proto::pem;
 use revoq_proto::secret::{ServerKey, Sharers};
 use revoq_replica::Error;
+use revoq_replica::state::cluster_clock::ClusterClock;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
+use rustls::time_provider::TimeProvider;
 use rustls::version::{TLS12, TLS13};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
@@ -61,6 +63,17 @@ fn without_resumption(mut config: ServerConfig) -> ServerConfig {
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config
+}
+
+/// Validates certificates against cluster time.
+#[derive(Debug)]
+pub(crate) struct ClusterTimeProvider(pub(crate) ClusterClock);
+
+/// A replica whose clock is behind must not reject its callers' certificates as not yet valid.
+impl TimeProvider for ClusterTimeProvider {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(Duration::from_millis(self.0.now().0)))
+    }
 }
 
 /// Selects the server certificate by SNI.

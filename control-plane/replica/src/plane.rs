@@ -82,31 +82,9 @@ impl ControlPlane {
         }
         let messages =
             Arc::new(MessageLogHost::new(config, data.clone(), memory, to_messages, group.clone()));
-        let leases = Arc::new(LeaseKeeper::new(
-            Arc::new(group.clone()),
-            Arc::clone(&feed),
-            Arc::clone(&marks),
-            clock.clone(),
-            counts.clone(),
-        ));
-        let watchers = Arc::new(WatcherRegistry::new(counts.clone()));
-        let relay = Arc::new(LeaderRelay::new(Arc::clone(&leases), Arc::clone(&watchers), counts.clone()));
-        let links = Arc::new(WatchContext {
-            feed: Arc::clone(&feed),
-            stored: Arc::new(AppliedCredentialState { group: group.clone(), machine }),
-            watchers: Arc::clone(&watchers),
-            liaison: relay,
-            usage: Arc::default(),
-            taps: Arc::default(),
-            clock: clock.clone(),
-            snapshots: WatchContext::snapshots(),
-            counts: counts.clone(),
-            features: Arc::clone(&features),
-        });
         let (peers, tasks) = (Arc::new(PeerClients::new(dial)), Tasks::default());
         let state = Arc::new(CredentialState { group, clock, features, data, peers, counts });
-        let fencing =
-            Arc::new(Fencing { state: state.clone(), feed, leases, watchers, links, tasks: tasks.clone() });
+        let fencing = Arc::new(Fencing::new(&state, machine, feed, tasks.clone()));
         let brokers =
             Arc::new(BrokerNodes { state: state.clone(), fencing: fencing.clone(), tasks: tasks.clone() });
         let cluster = Arc::new(Cluster {

@@ -1,4 +1,4 @@
-//! The ring buffer of recent events, which watchers read with cursors. Models `watch/feed.rs` and
+//! The ring buffer of recent events, which watchers read with cursors. Models `state/feed.rs` and
 //! `watch/source.rs` of control-plane/replica.
 
 use std::collections::VecDeque;

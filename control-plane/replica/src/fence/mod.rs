@@ -20,9 +20,12 @@ use tonic::{Status, Streaming};
 
 use crate::state::CredentialState;
 use crate::state::feed::EventFeed;
+use crate::state::machine::CredentialStateMachine;
 use crate::tasks::Tasks;
+use applied::AppliedCredentialState;
 use lease::LeaseKeeper;
 use progress::FenceUpdate;
+use relay::LeaderRelay;
 pub use status::NodeStatus;
 use watch::{MessageTaps, UsageReportBatcher, WatchContext, WatcherRegistry};
 
@@ -40,6 +43,37 @@ pub struct Fencing {
 }
 
 impl Fencing {
+    pub(crate) fn new(
+        state: &Arc<CredentialState>,
+        machine: Arc<CredentialStateMachine>,
+        feed: Arc<EventFeed>,
+        tasks: Tasks,
+    ) -> Fencing {
+        let CredentialState { group, clock, counts, features, .. } = &**state;
+        let leases = Arc::new(LeaseKeeper::new(
+            Arc::new(group.clone()),
+            Arc::clone(&feed),
+            machine.marks(),
+            clock.clone(),
+            counts.clone(),
+        ));
+        let watchers = Arc::new(WatcherRegistry::new(counts.clone()));
+        let relay = Arc::new(LeaderRelay::new(Arc::clone(&leases), Arc::clone(&watchers), counts.clone()));
+        let links = Arc::new(WatchContext {
+            feed: Arc::clone(&feed),
+            stored: Arc::new(AppliedCredentialState { group: group.clone(), machine }),
+            watchers: Arc::clone(&watchers),
+            liaison: relay,
+            usage: Arc::default(),
+            taps: Arc::default(),
+            clock: clock.clone(),
+            snapshots: WatchContext::snapshots(),
+            counts: counts.clone(),
+            features: Arc::clone(features),
+        });
+        Fencing { state: state.clone(), feed, leases, watchers, links, tasks }
+    }
+
     /// Serves the watch stream of a broker node.
     pub fn watch(
         self: Arc<Self>,

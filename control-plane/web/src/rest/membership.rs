@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::api_client::ApiClient;
-use super::response::{JsonBodyExtractor, RestPathExtractor, Ttl};
+use super::response::{BoundedU32, JsonBodyExtractor, RestPathExtractor, Ttl};
 use super::{JsonResult, RestState};
 
 #[derive(Deserialize, ToSchema)]
@@ -20,7 +20,8 @@ pub(super) struct NewJoinToken {
     kind: JoiningNodeKind,
     /// The number of nodes that can join. 0, the default, is unlimited and is allowed only for broker nodes.
     #[serde(default)]
-    uses: u32,
+    #[schema(value_type = u32, maximum = 2_147_483_647)]
+    uses: BoundedU32<2_147_483_647>,
     /// The validity period. Defaults to one hour.
     #[serde(default)]
     ttl: Ttl,
@@ -44,7 +45,9 @@ pub(super) struct JoinTokenCreated {
 pub(super) async fn create_join_token(
     State(rest): State<RestState>,
     ApiClient(caller): ApiClient,
-    JsonBodyExtractor(NewJoinToken { kind, uses, ttl: Ttl(ttl_ms) }): JsonBodyExtractor<NewJoinToken>,
+    JsonBodyExtractor(NewJoinToken { kind, uses: BoundedU32(uses), ttl: Ttl(ttl_ms) }): JsonBodyExtractor<
+        NewJoinToken,
+    >,
 ) -> JsonResult<JoinTokenCreated> {
     let kind = match kind {
         JoiningNodeKind::Broker => v1::NodeKind::Broker,

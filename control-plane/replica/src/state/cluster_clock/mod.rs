@@ -13,8 +13,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use revoq_credentials::Millis;
 use revoq_credentials::cluster_time::{ClusterTime, ClusterTimeCheckpoint, LocalClocks, PeerClockReading};
-use rustls::pki_types::UnixTime;
-use rustls::time_provider::TimeProvider;
 
 use crate::blocking::run_blocking;
 use crate::clock::Clock;
@@ -97,13 +95,6 @@ impl ClusterClock {
 
     fn with<T>(&self, call: impl FnOnce(&mut ClusterTime, LocalClocks) -> T) -> T {
         call(&mut self.state.lock().time, read(&self.local))
-    }
-}
-
-/// A replica whose clock is behind must not reject its callers' certificates as not yet valid.
-impl TimeProvider for ClusterClock {
-    fn current_time(&self) -> Option<UnixTime> {
-        Some(UnixTime::since_unix_epoch(Duration::from_millis(self.now().0)))
     }
 }
 

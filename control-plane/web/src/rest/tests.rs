@@ -1,0 +1,27 @@
+//! Checks the routes against the table of operations.
+
+use revoq_api::AdminAction;
+
+use super::*;
+
+const WITHOUT_ROUTE: [(AdminAction, &str); 5] = [
+    (AdminAction::AcceptClock, "acts on one replica, and a load balancer may select any"),
+    (AdminAction::Restore, "acts on one replica, and a load balancer may select any"),
+    (AdminAction::RecoverMessages, "discards data, so `revoqctl` first shows the loss and confirms it"),
+    (AdminAction::SignIn, "a console session must belong to a certificate, not to an API token"),
+    (AdminAction::Replay, "a restored cluster rejects API tokens until the replay has finished"),
+];
+
+#[test]
+fn every_operation_has_its_declared_route_or_a_reason() {
+    let document = serde_json::to_value(routes().into_openapi()).expect("JSON");
+    for action in AdminAction::ALL {
+        let is_excepted = WITHOUT_ROUTE.iter().any(|(excepted, _)| excepted == action);
+        assert_eq!(action.route().is_none(), is_excepted, "{action}");
+        let Some(route) = action.route() else { continue };
+        let operation = &document["paths"][route.path][route.method.to_lowercase()];
+        assert!(operation.is_object(), "{action}: {route:?} is not served");
+        let mut parameters = operation["parameters"].as_array().into_iter().flatten();
+        assert_eq!(parameters.any(|one| one["name"] == "dry_run"), action.has_dry_run(), "{action}");
+    }
+}
