@@ -224,7 +224,9 @@ async fn check(is_bound: bool) -> Result<()> {
     let mut served = documented(&client, |_| true).await?;
     served.extend(routes_in(ROUTER).map(|name| name.replace(PREFIX, "")));
     check_coverage(&table(&fixture.acme_target()), &served)?;
-    check_isolation(&mut fixture, table, async |case| send(&client, case, "").await).await
+    check_isolation(&mut fixture, table, async |case| send(&client, case, "").await).await?;
+    fixture.lab.cluster.shutdown().await;
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -348,7 +348,9 @@ async fn check(is_bound: bool) -> Result<()> {
     check_isolation(&mut fixture, table, async |case| {
         grpc(channel.clone(), case.name, scope, &case.request).await
     })
-    .await
+    .await?;
+    fixture.lab.cluster.shutdown().await;
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

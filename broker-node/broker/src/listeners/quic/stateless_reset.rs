@@ -132,8 +132,10 @@ mod tests {
         first.kill();
         let second = TestQuicServer::start(UdpSocket::bind(address).expect("a free port"), secrets[1]);
         let learned = clients.block_on(async {
-            let (mut stream, _) = connection.open_bi().await.expect("the connection seems open");
-            stream.write_all(b"PINGREQ").await.expect("the connection seems open");
+            // A delayed acknowledgement may have triggered the reset already.
+            if let Ok((mut stream, _)) = connection.open_bi().await {
+                let _ = stream.write_all(b"PINGREQ").await;
+            }
             tokio::time::timeout(timeout, connection.closed()).await.ok()
         });
         second.kill();
