@@ -1,6 +1,6 @@
 //! mqtt.js reads a backlog over a link that is too slow to carry it within the keep-alive.
 //!
-//! At QoS 1, the link buffers as much as the operating system allows, and acknowledgements pace the backlog.
+//! At QoS 1 and 2, the link buffers as much as the operating system allows, and acknowledgements pace the backlog.
 //! At QoS 0, only the transport can pace it, so the link has a small buffer.
 
 use std::net::SocketAddr;
@@ -113,7 +113,8 @@ async fn subscribe(
 async fn a_backlog_arrives_on_one_connection_over_every_transport() -> Result<()> {
     let broker = ConfiguredBroker::start("optional", CONFIG).await?;
     let listeners = [("mqtt", 1883), ("mqtts", 8883), ("ws", 8083), ("wss", 8084), ("mqtt", 14567)];
-    let cases: Vec<_> = listeners.into_iter().flat_map(|listener| [(listener, 0), (listener, 1)]).collect();
+    let cases: Vec<_> =
+        listeners.into_iter().flat_map(|listener| [0, 1, 2].map(|qos| (listener, qos))).collect();
     let clients = try_join_all(cases.iter().map(|case| subscribe(&broker, *case))).await?;
     let tls = broker.lab.tls(None)?;
     let publisher =

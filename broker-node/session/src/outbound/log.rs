@@ -4,7 +4,7 @@ use revoq_mqtt::{Ack, Packet, PacketId, ReasonCode};
 
 use super::OutboundState;
 use super::window::PacketIdWaitState;
-use crate::{Config, Delivery, Error, MonotonicMillis, StreamId};
+use crate::{Config, Delivery, Error, StreamId};
 
 /// The progress since the last call to [`Session::take_progress`](crate::Session::take_progress), for the log
 /// that stores the client's messages.
@@ -147,17 +147,9 @@ impl OutboundState {
     }
 
     /// Ends an in-flight exchange. Returns false if no packet with this identifier is waiting for `awaited`.
-    pub(super) fn end_exchange(
-        &mut self,
-        now: MonotonicMillis,
-        packet_id: PacketId,
-        awaited: PacketIdWaitState,
-    ) -> bool {
+    pub(super) fn end_exchange(&mut self, packet_id: PacketId, awaited: PacketIdWaitState) -> bool {
         let position = self.window.position(packet_id);
         let is_over = self.window.acknowledge(packet_id, awaited);
-        if is_over {
-            self.current.pacer.count_acknowledged(now, self.window.in_flight());
-        }
         let is_reported =
             position.is_some() || (awaited == PacketIdWaitState::ReportedPubComp && self.has_log());
         if is_over && is_reported {

@@ -331,7 +331,10 @@ impl OutboundState {
 
     /// Handles PUBACK, which frees a slot in the window.
     pub(crate) fn acknowledge(&mut self, now: MonotonicMillis, packet_id: PacketId) -> Result<(), Error> {
-        self.handle_final_ack(now, packet_id, PacketIdWaitState::PubAck, PacketType::PubAck)
+        if self.window.awaited(packet_id) == Some(PacketIdWaitState::PubAck) {
+            self.current.pacer.count_acknowledged(now);
+        }
+        self.handle_final_ack(packet_id, PacketIdWaitState::PubAck, PacketType::PubAck)
     }
 
     /// Handles PUBREC, and sends PUBREL ([MQTT-4.3.3-4]) unless the client rejected the message. For a stored
@@ -342,8 +345,11 @@ impl OutboundState {
         if awaited == Some(PacketIdWaitState::PubAck) {
             return Err(Error::Unexpected(PacketType::PubRec));
         }
+        if awaited == Some(PacketIdWaitState::PubRec) {
+            self.current.pacer.count_acknowledged(now);
+        }
         if ack.reason.is_error() {
-            self.end_exchange(now, packet_id, PacketIdWaitState::PubRec);
+            self.end_exchange(packet_id, PacketIdWaitState::PubRec);
             return Ok(());
         }
         let is_stored = || self.window.position(packet_id).is_some();
@@ -366,15 +372,10 @@ impl OutboundState {
     }
 
     /// Handles PUBCOMP, which frees a slot in the window.
-    pub(crate) fn complete(&mut self, now: MonotonicMillis, packet_id: PacketId) -> Result<(), Error> {
+    pub(crate) fn complete(&mut self, packet_id: PacketId) -> Result<(), Error> {
         let awaited =
             self.window.awaited(packet_id).filter(|awaited| *awaited == PacketIdWaitState::ReportedPubComp);
-        self.handle_final_ack(
-            now,
-            packet_id,
-            awaited.unwrap_or(PacketIdWaitState::PubComp),
-            PacketType::PubComp,
-        )
+        self.handle_final_ack(packet_id, awaited.unwrap_or(PacketIdWaitState::PubComp), PacketType::PubComp)
     }
 
     /// Ends an in-flight exchange. An acknowledgement for an identifier that is not in flight may be a
@@ -382,12 +383,11 @@ impl OutboundState {
     /// because no conforming receiver could have sent it (4.3).
     fn handle_final_ack(
         &mut self,
-        now: MonotonicMillis,
         packet_id: PacketId,
         awaited: PacketIdWaitState,
         packet_type: PacketType,
     ) -> Result<(), Error> {
-        if !self.end_exchange(now, packet_id, awaited) && self.window.awaited(packet_id).is_some() {
+        if !self.end_exchange(packet_id, awaited) && self.window.awaited(packet_id).is_some() {
             return Err(Error::Unexpected(packet_type));
         }
         Ok(())
@@ -471,7 +471,7 @@ impl OutboundState {
         if !packet.is_some_and(|packet| self.write(now, &packet, Some(packet_id), expiry_s, &mapped)) {
             self.counters.dropped_too_large += 1;
             let awaited = self.window.awaited(packet_id).expect("a retransmitted packet is in flight");
-            self.end_exchange(now, packet_id, awaited);
+            self.end_exchange(packet_id, awaited);
         }
     }
 

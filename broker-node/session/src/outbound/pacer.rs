@@ -4,13 +4,17 @@
 //! many there are. Acknowledgements do. The pacer limits the unacknowledged bytes to what the client
 //! acknowledges in a quarter of its keep-alive. The limit doubles with each round trip of a fast client.
 //!
-//! A client that acknowledges in late batches would stall at that limit. Pacing is therefore suspended when
-//! no acknowledgement arrives for [`LATE_MS`], and resumes once the client acknowledges a message promptly.
+//! A client that acknowledges in batches would stall at that limit. Pacing is therefore suspended when an
+//! acknowledgement is late or a large batch arrives, and resumes once the client acknowledges a message promptly.
 
 use crate::MonotonicMillis;
 
-/// The time without an acknowledgement after which pacing is suspended, in milliseconds.
+/// The time after which the first acknowledgement is late, in milliseconds.
 const LATE_MS: u64 = 2_000;
+/// A later acknowledgement is late after half of the keep-alive, or at most this time, because links stall.
+const STALL_MS_MAX: u64 = 10_000;
+/// A batch follows a pause of at least this time, and arrives within it.
+const BATCH_MS: u64 = 200;
 /// The initial limit for each second of the keep-alive. A client that reads 2 KiB/s receives that many bytes
 /// in half of its keep-alive.
 const INITIAL_BYTES_PER_S: u32 = 1_024;
@@ -27,6 +31,10 @@ pub(super) struct AckPacer {
     /// The bytes acknowledged in the current and in the previous period.
     acknowledged: [u32; 2],
     unacknowledged: u32,
+    /// The number of messages that have these bytes.
+    messages: u32,
+    /// When the latest batch ends, and its bytes so far.
+    batch: (MonotonicMillis, u32),
     /// 0 if the client has no keep-alive.
     keepalive_s: u16,
     /// Whether no acknowledgement has arrived since a message was sent while none was in flight.
@@ -46,7 +54,7 @@ impl AckPacer {
     pub(super) fn blocked_until(&self, now: MonotonicMillis) -> Option<MonotonicMillis> {
         let limit = self.initial_limit().max(self.acknowledged[0]).max(self.acknowledged[1]);
         let is_at_limit = self.unacknowledged >= limit && self.keepalive_s > 0 && !self.is_suspended;
-        Some(self.progress_at + LATE_MS).filter(|until| is_at_limit && now < *until)
+        is_at_limit.then(|| self.late_at()).filter(|until| now < *until)
     }
 
     pub(super) fn suspend(&mut self) {
@@ -55,28 +63,38 @@ impl AckPacer {
 
     #[inline]
     pub(super) fn count_sent(&mut self, now: MonotonicMillis, bytes: usize) {
-        if self.unacknowledged == 0 {
+        if self.messages == 0 {
             (self.progress_at, self.awaits_first_ack) = (now, true);
             self.start_period_if_due(now);
         }
+        self.messages += 1;
         self.unacknowledged = self.unacknowledged.saturating_add(u32::try_from(bytes).unwrap_or(u32::MAX));
     }
 
-    /// Counts the end of an exchange, after which `in_flight` remain. Its message is assumed to have the
-    /// average size.
+    /// Counts a PUBACK or PUBREC. Its message is assumed to have the average size.
     #[inline]
-    pub(super) fn count_acknowledged(&mut self, now: MonotonicMillis, in_flight: usize) {
-        let is_first = std::mem::take(&mut self.awaits_first_ack);
-        if now >= self.progress_at + LATE_MS {
+    pub(super) fn count_acknowledged(&mut self, now: MonotonicMillis) {
+        // The message may be from an earlier connection.
+        let Some(bytes) = self.unacknowledged.checked_div(self.messages) else { return };
+        if now >= self.progress_at + BATCH_MS {
+            self.batch = (now + BATCH_MS, 0);
+        }
+        self.batch.1 = if now < self.batch.0 { self.batch.1.saturating_add(bytes) } else { 0 };
+        if now >= self.late_at() || self.batch.1 >= self.initial_limit() {
             self.is_suspended = true;
-        } else if is_first && self.unacknowledged < self.initial_limit() {
+        } else if self.awaits_first_ack && self.unacknowledged < self.initial_limit() {
             self.is_suspended = false;
         }
-        self.progress_at = now;
+        (self.progress_at, self.awaits_first_ack) = (now, false);
         self.start_period_if_due(now);
-        let bytes = self.unacknowledged / u32::try_from(in_flight + 1).unwrap_or(u32::MAX);
-        self.unacknowledged -= bytes;
+        (self.unacknowledged, self.messages) = (self.unacknowledged - bytes, self.messages - 1);
         self.acknowledged[0] = self.acknowledged[0].saturating_add(bytes);
+    }
+
+    #[inline]
+    fn late_at(&self) -> MonotonicMillis {
+        let stall_ms = STALL_MS_MAX.min(u64::from(self.keepalive_s) * 1_000 / 2);
+        self.progress_at + if self.awaits_first_ack { LATE_MS } else { stall_ms }
     }
 
     #[inline]

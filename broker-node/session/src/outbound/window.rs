@@ -200,7 +200,7 @@ impl SendWindow {
     }
 
     /// The number of unacknowledged packets sent on this connection and stream.
-    #[inline]
+    #[cfg(test)]
     pub(crate) fn in_flight(&self) -> usize {
         self.in_flight.packets
     }

@@ -128,7 +128,7 @@ impl ConnectedState {
             Packet::Publish(publish) => self.handle_publish(core, publish),
             Packet::PubAck(ack) => core.outbound.acknowledge(core.now, ack.packet_id),
             Packet::PubRec(ack) => core.outbound.received(core.now, &ack),
-            Packet::PubComp(ack) => core.outbound.complete(core.now, ack.packet_id),
+            Packet::PubComp(ack) => core.outbound.complete(ack.packet_id),
             Packet::PubRel(ack) => self.handle_pubrel(core, &ack),
             Packet::Subscribe(subscribe) => self.handle_subscribe(core, subscribe),
             Packet::Unsubscribe(unsubscribe) => self.handle_unsubscribe(core, unsubscribe),

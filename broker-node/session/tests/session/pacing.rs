@@ -20,8 +20,13 @@ impl Client {
 
     fn run(&mut self, step: &str) {
         for line in self.driver.run(step) {
-            let id = line.split(' ').find(|word| word.starts_with("id=")).expect("a PUBLISH");
-            self.unread.push_back(format!("puback {id}"));
+            let id = line.split(' ').find(|word| word.starts_with("id=")).expect("an identifier");
+            let ack = match line.split(' ').nth(1) {
+                Some("PubRel") => "pubcomp",
+                _ if line.contains("qos=2") => "pubrec",
+                _ => "puback",
+            };
+            self.unread.push_back(format!("{ack} {id}"));
         }
     }
 
@@ -60,6 +65,44 @@ fn a_slow_reader_is_always_less_than_half_of_its_keep_alive_behind() {
         let behind_ms = 60 * Client::connect(Config::default(), 15).read_backlog_slowly(batch);
         assert!(behind_ms < 7_500, "{behind_ms} ms with batches of {batch}");
     }
+}
+
+#[test]
+fn qos_2_is_paced_by_pubrec() {
+    let mut client = Client::connect(Config::default(), 15);
+    client.run("deliver topic=t qos=2 size=291 times=900");
+    let mut read = 0;
+    while let Some(next) = client.unread.front() {
+        if next.starts_with("pubrec") {
+            read += 1;
+            client.wait(60);
+        }
+        client.acknowledge(1);
+        assert!(client.unread.iter().filter(|ack| ack.starts_with("pubrec")).count() < 70);
+    }
+    assert_eq!(read, 900);
+}
+
+#[test]
+fn a_stalled_link_stays_paced() {
+    let mut client = Client::connect(Config::default(), 15);
+    client.deliver(900);
+    for delay_ms in [60, 60, 7_000, 60] {
+        client.wait(delay_ms);
+        client.acknowledge(1);
+        assert_eq!(client.unread.len(), 52);
+    }
+    client.wait(7_500);
+    assert_eq!(client.unread.len(), 896);
+}
+
+#[test]
+fn a_client_that_acknowledges_on_a_timer_has_its_full_window_after_one_batch() {
+    let mut client = Client::connect(Config::default(), 15);
+    client.deliver(5_000);
+    client.wait(1_000);
+    client.acknowledge(client.unread.len());
+    assert_eq!(client.unread.len(), 1_024);
 }
 
 #[test]

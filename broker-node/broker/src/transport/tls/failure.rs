@@ -46,7 +46,8 @@ impl HandshakeFailureCause {
         let closed = if may_be_browser {
             cause(
                 "connection closed after the certificate request",
-                "browsers need a listener with request_certificate = false (ERR_SSL_CLIENT_AUTH_CERT_NEEDED)",
+                "browsers need a listener with request_certificate = false (ERR_SSL_CLIENT_AUTH_CERT_NEEDED); \
+                 other clients may not trust the server certificate",
             )
         } else {
             cause("connection closed", "the client may not trust the server certificate")
@@ -90,7 +91,7 @@ impl HandshakeFailureCause {
             ),
             Error::NoApplicationProtocol => cause(
                 "no common ALPN protocol",
-                "the client must offer mqtt (http/1.1 for WebSocket), or omit ALPN",
+                "the client must offer mqtt (http/1.1 for WebSocket); except over QUIC, it may omit ALPN",
             ),
             _ => cause("malformed", ""),
         }
