@@ -162,7 +162,9 @@ async fn a_broker_joins_once_although_the_response_is_lost() -> Result<()> {
         status = broker.wait() => anyhow::bail!("the broker node exited: {status:?}"),
         fresh = has_status(&lab, "new", "fresh") => fresh?,
     }
-    only_node(&lab, "new", 0).await.map(drop)
+    only_node(&lab, "new", 0).await?;
+    lab.cluster.shutdown().await;
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -180,7 +182,9 @@ async fn a_replica_joins_once_although_the_response_is_lost() -> Result<()> {
         status = replica.wait() => anyhow::bail!("the replica exited: {status:?}"),
         votes = has_status(&lab, "new", "follower") => votes?,
     }
-    only_node(&lab, "new", 0).await.map(drop)
+    only_node(&lab, "new", 0).await?;
+    lab.cluster.shutdown().await;
+    Ok(())
 }
 
 /// Returns a client without a certificate, and a request with a one-time token.
@@ -228,6 +232,7 @@ async fn offers_do_not_let_a_token_be_used_twice() -> Result<()> {
         ensure!(result.as_ref().is_err_and(|status| status.code() == code), "{result:?}");
     }
     ensure!(nodes(&lab, "new").await? == [joined.node]);
+    lab.cluster.shutdown().await;
     Ok(())
 }
 
@@ -254,6 +259,7 @@ async fn only_the_key_of_a_node_can_prove_its_exit() -> Result<()> {
         ensure!(client.report_exit(proof.clone()).await?.into_inner().node == removed);
     }
     ensure!(nodes(&lab, "new").await? == [new.node]);
+    lab.cluster.shutdown().await;
     Ok(())
 }
 
@@ -314,7 +320,9 @@ async fn a_successor_that_crashes_before_it_reports_is_reported_too() -> Result<
     let _third = start_broker(&lab, "chain", lab.replica(0), directory.path()).await?;
     only_node(&lab, "chain", dead[1]).await?;
     has_status(&lab, "chain", "fresh").await?;
-    expect_confirmed(&lab, "device").await
+    expect_confirmed(&lab, "device").await?;
+    lab.cluster.shutdown().await;
+    Ok(())
 }
 
 async fn is_deleted(file: &Path) -> Result<()> {
