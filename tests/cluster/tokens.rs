@@ -130,3 +130,23 @@ async fn exactly_one_of_a_racing_token_and_username_is_created() -> Result<()> {
     lab.cluster.shutdown().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn suspending_by_device_cuts_all_its_tokens_and_no_other_credential() -> Result<()> {
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    let tokens = ["first-token-of-the-meter", "second-token-of-the-meter"];
+    for token in tokens {
+        create(&lab, "default", token).await?;
+    }
+    lab.issue("meter").await?;
+    let connected = session(&lab, 0, tokens[0]).await?;
+    let result = lab.revoqctl_ok(&["token", "suspend", "--device", "meter", "--wait"]).await?;
+    ensure!(result.contains("tokens of device default/meter: 2 tokens"), "{result}");
+    ensure!(connected.ended().await? == SessionEnd::Disconnect(ReasonCode::AdministrativeAction));
+    ensure!(log_in(&lab, 0, tokens[1]).await?.is_err());
+    ensure!(!lab.revoqctl_ok(&["certificate", "list", "--state", "suspended"]).await?.contains("meter"));
+    lab.revoqctl_ok(&["token", "reactivate", "--device", "meter", "--wait"]).await?;
+    session(&lab, 0, tokens[1]).await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}

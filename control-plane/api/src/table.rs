@@ -80,6 +80,8 @@ macro_rules! for_each_operation {
             Devices {
                 rpc Create as CreateDevice(CreateDeviceRequest) -> CreateDeviceResponse
                     [Operator, Tenant(tenant), POST "/devices"];
+                rpc SetLabels as SetLabels(SetLabelsRequest) -> ChangeResponse
+                    [Operator, Tenant(tenant), POST "/devices/{name}/labels"];
                 rpc List as ListDevices(ListDevicesRequest) -> ListDevicesResponse
                     [Auditor, Tenant(tenant), GET "/devices"];
                 rpc Show as ShowDevice(DeviceName) -> ShowDeviceResponse

@@ -51,6 +51,7 @@ impl TenantField for Selector {
         match self {
             Selector::Tenant(tenant)
             | Selector::Device(v1::DeviceName { tenant, .. })
+            | Selector::DeviceTokens(v1::DeviceName { tenant, .. })
             | Selector::Label(v1::DeviceLabel { tenant, .. })
             | Selector::Authority(v1::AuthorityName { tenant, .. })
             | Selector::IssuedBefore(v1::IssuedBefore { tenant, .. })

@@ -104,14 +104,19 @@ pub fn verify<'a>(entries: impl IntoIterator<Item = &'a AuditEntry>) -> Result<(
 /// was not found in any tenant.
 pub fn tenant(entry: &AuditEntry) -> Option<TenantName> {
     let subject = entry.subject.strip_prefix("sessions of ").unwrap_or(&entry.subject);
+    if subject.starts_with("label ") {
+        // The value may contain any words.
+        return subject.rsplit_once(" of tenant ")?.1.parse().ok();
+    }
     let words: Vec<&str> = subject.split(' ').take(5).collect();
     let name = match words.as_slice() {
         ["tenant", name, ..]
         | ["certificates", "of", "tenant", name, ..]
-        | ["label" | "serial", _, "of", "tenant", name] => name,
+        | ["serial", _, "of", "tenant", name] => name,
         ["device" | "authority" | "password" | "policy" | "administrator", name, ..]
         | ["topic", "map", name, ..]
         | ["certificates", "of", "authority", name, ..]
+        | ["tokens", "of", "device", name, ..]
         | ["certificate" | "token", _, "of", "device", name] => name.split_once('/')?.0,
         _ => return None,
     };

@@ -11,7 +11,8 @@ use crate::idempotency::IdempotentRequest;
 use crate::ids::{CertificateId, Fingerprint, Millis, NodeId, Revision, Serial, TokenId};
 use crate::kept_fence::KeptFence;
 use crate::names::{
-    AdministratorName, AuthorityName, DeviceName, Labels, NodeName, PolicyName, TenantName, Username,
+    AdministratorName, AuthorityName, DeviceName, LabelKey, Labels, NodeName, PolicyName, TenantName,
+    Username,
 };
 use crate::node_fence::NodeFenceStep;
 use crate::password::Verifier;
@@ -611,6 +612,22 @@ pub enum Operation {
         #[n(1)]
         step: NodeFenceStep,
     },
+    /// Sets and removes labels of a device. Its other labels stay.
+    #[n(51)]
+    SetLabels {
+        /// The tenant.
+        #[n(0)]
+        tenant: TenantName,
+        /// The device name.
+        #[n(1)]
+        name: DeviceName,
+        /// The labels to add or replace.
+        #[n(2)]
+        set: Labels,
+        /// The keys to remove. They need not exist.
+        #[n(3)]
+        remove: Vec<LabelKey>,
+    },
 }
 
 impl Operation {
@@ -634,6 +651,7 @@ impl Operation {
             Operation::CreateAuthority { authority } if authority.sealed_key.is_none() => "authority.trust",
             Operation::CreateAuthority { .. } => "authority.create",
             Operation::CreateDevice { .. } => "device.create",
+            Operation::SetLabels { .. } => "device.label",
             Operation::AddCertificate { certificate } => match &**certificate {
                 NewCertificate { taken: Some(Taken { needs_approval: true, .. }), .. } => {
                     "register.on-approval"
@@ -699,7 +717,9 @@ impl Operation {
             Operation::CreateAuthority { authority } => {
                 format!("authority {}/{}", authority.tenant, authority.name)
             }
-            Operation::CreateDevice { tenant, name, .. } => format!("device {tenant}/{name}"),
+            Operation::CreateDevice { tenant, name, .. } | Operation::SetLabels { tenant, name, .. } => {
+                format!("device {tenant}/{name}")
+            }
             Operation::AddCertificate { certificate } | Operation::RestoreCertificate { certificate, .. } => {
                 let NewCertificate { id, tenant, device, .. } = &**certificate;
                 format!("certificate {id} of device {tenant}/{device}")

@@ -76,7 +76,7 @@ fn check(name: &str) -> Result<(), &'static str> {
 /// Whether a character is a control character, a line separator, or a format character (Unicode category Cf)
 /// that only hides or reorders text. The joiners U+200C and U+200D are allowed, because Persian, Indic
 /// scripts and emoji need them.
-fn is_invisible(character: char) -> bool {
+pub(crate) fn is_invisible(character: char) -> bool {
     character.is_control()
         || matches!(character,
             '\u{ad}' | '\u{61c}' | '\u{180e}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}'
@@ -85,7 +85,7 @@ fn is_invisible(character: char) -> bool {
 }
 
 /// Escapes invisible characters for an error message.
-fn visible(text: &str) -> String {
+pub(crate) fn visible(text: &str) -> String {
     let mut visible = String::with_capacity(text.len());
     for character in text.chars() {
         match is_invisible(character) {

@@ -8,7 +8,7 @@ use minicbor::{Decode, Encode};
 use crate::authority_path::RevokedSerial;
 use crate::first_use::FirstUse;
 use crate::ids::{Fingerprint, Millis, NodeId, Revision};
-use crate::names::{AuthorityName, NodeName, PolicyName, TenantName};
+use crate::names::{AuthorityName, DeviceName, NodeName, PolicyName, TenantName};
 use crate::policy::{Attachment, Policy, TopicMap};
 use crate::records::{Authority, Drained, Node, NodeKind, SealedTicketKeys};
 use crate::state::{RevocationReason, State};
@@ -42,7 +42,10 @@ impl Event {
     /// Whether the event's fence may be queried, now or much later.
     #[must_use]
     pub fn is_awaited(&self) -> bool {
-        matches!(self.action.as_str(), "suspend" | "reactivate" | "revoke" | "delete" | "setting.set")
+        matches!(
+            self.action.as_str(),
+            "suspend" | "reactivate" | "revoke" | "delete" | "setting.set" | "device.label"
+        )
     }
 
     /// Decodes a change row.
@@ -136,6 +139,20 @@ pub enum Change {
     /// they count as expired regardless of a broker node's clock.
     #[n(20)]
     Horizon(#[n(0)] Millis),
+    /// Labels changed, so lookups from before that revision are outdated.
+    #[n(21)]
+    Labels(#[n(0)] LabelChange),
+}
+
+/// A change of labels.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct LabelChange {
+    /// The revision of the change.
+    #[n(0)]
+    pub revision: Revision,
+    /// `None` in a snapshot, where any device may have changed up to `revision`.
+    #[n(1)]
+    pub device: Option<(TenantName, DeviceName)>,
 }
 
 /// A request that each broker node disconnect the clients that exceed its share.

@@ -9,7 +9,8 @@
 use std::fmt;
 
 use crate::command::{Command, Operation};
-use crate::names::DeviceName;
+use crate::first_use::FirstUse;
+use crate::names::{DeviceName, LabelValue};
 use crate::policy::Attachment;
 use crate::selector::Selector;
 use crate::settings;
@@ -58,11 +59,15 @@ pub enum Feature {
     SessionOrdering,
     /// The fact that a broker node is fenced is committed, and an administrator can declare a node dead.
     NodeFencing,
+    /// A device's labels can change, and their values may contain spaces and non-ASCII characters.
+    DeviceLabels,
+    /// A selector can name the tokens of a device.
+    DeviceTokens,
 }
 
 impl Feature {
     /// All features that this release supports.
-    pub const ALL: [Feature; 20] = [
+    pub const ALL: [Feature; 22] = [
         Feature::LinkedCertificates,
         Feature::Mesh,
         Feature::TenantAdministrators,
@@ -83,6 +88,8 @@ impl Feature {
         Feature::Quotas,
         Feature::SessionOrdering,
         Feature::NodeFencing,
+        Feature::DeviceLabels,
+        Feature::DeviceTokens,
     ];
 
     /// The feature's name, as stored, sent to other nodes and displayed.
@@ -108,6 +115,8 @@ impl Feature {
             Feature::Quotas => "quotas",
             Feature::SessionOrdering => "session-ordering",
             Feature::NodeFencing => "node-fencing",
+            Feature::DeviceLabels => "device-labels",
+            Feature::DeviceTokens => "device-tokens",
         }
     }
 }
@@ -137,7 +146,8 @@ impl Operation {
         let of_rule = self.is_about_first_use().then_some(Feature::FirstUse);
         let is_conditional = matches!(self, Operation::SetSetting { before: Some(_), .. });
         let of_condition = is_conditional.then_some(Feature::Access);
-        self.feature().into_iter().chain(of_name).chain(of_rule).chain(of_condition)
+        let of_values = self.has_new_label_value().then_some(Feature::DeviceLabels);
+        self.feature().into_iter().chain(of_values).chain(of_name).chain(of_rule).chain(of_condition)
     }
 
     /// The feature that this kind of operation requires, regardless of the device name.
@@ -168,6 +178,10 @@ impl Operation {
             | Operation::ApplyPolicy { .. }
             | Operation::SetAttachment { .. }
             | Operation::DeletePolicy { .. } => Some(Feature::Policies),
+            Operation::SetLabels { .. } => Some(Feature::DeviceLabels),
+            Operation::Transition { selector: Selector::DeviceTokens { .. }, .. } => {
+                Some(Feature::DeviceTokens)
+            }
             Operation::FoundMessages { .. } => Some(Feature::Messages),
             Operation::Resize { .. } => Some(Feature::Resize),
             Operation::FenceNode { .. } => Some(Feature::NodeFencing),
@@ -193,6 +207,29 @@ impl Operation {
                 certificate.taken.is_some()
             }
             Operation::SetFirstUse { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// Whether the operation contains a label value that needs [`Feature::DeviceLabels`].
+    fn has_new_label_value(&self) -> bool {
+        let is_new = |value: &LabelValue| LabelValue::needs_feature(value.as_str());
+        let in_attachment =
+            |of: &Attachment| matches!(of, Attachment::Label(_, Some(value)) if is_new(value));
+        match self {
+            Operation::CreateDevice { labels, .. } => labels.values().any(is_new),
+            Operation::Transition { selector: Selector::Label { value, .. }, .. } => is_new(value),
+            Operation::AddCertificate { certificate } | Operation::RestoreCertificate { certificate, .. } => {
+                certificate.taken.iter().flat_map(|taken| taken.labels.values()).any(is_new)
+            }
+            Operation::SetAttachment { attachment, .. } => in_attachment(attachment),
+            Operation::ApplyPolicy { attachment, beside, .. } => {
+                attachment.iter().chain(beside.iter().map(|(_, attachment)| attachment)).any(in_attachment)
+            }
+            Operation::CreateAuthority { authority } => {
+                authority.first_use.iter().any(FirstUse::has_new_label_value)
+            }
+            Operation::SetFirstUse { first_use, .. } => first_use.iter().any(FirstUse::has_new_label_value),
             _ => false,
         }
     }

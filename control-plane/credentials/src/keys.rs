@@ -10,6 +10,7 @@
 //! | `af` | fingerprint | tenant and name of an authority that is not deleted |
 //! | `de` | tenant, device | [`Device`](crate::Device) |
 //! | `la` | tenant, key, value, device | – |
+//! | `lc` | | the revision at which the labels of any device last changed |
 //! | `ce` | id | [`Certificate`](crate::Certificate); a deleted issued one stays until it expires |
 //! | `cx` | id | its DER |
 //! | `cf` | fingerprint | id |
@@ -414,6 +415,10 @@ pub(crate) fn pruned(not_after: Millis, fingerprint: &Fingerprint) -> Vec<u8> {
 
 pub(crate) fn horizon() -> Vec<u8> {
     table(*b"dh")
+}
+
+pub(crate) fn labels_changed() -> Vec<u8> {
+    table(*b"lc")
 }
 
 pub(crate) fn repair() -> Vec<u8> {

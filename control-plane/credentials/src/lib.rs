@@ -33,6 +33,7 @@ mod idempotency;
 pub mod ids;
 mod kept_fence;
 mod keys;
+mod label_value;
 pub mod limits;
 #[cfg(test)]
 mod model;
@@ -62,7 +63,7 @@ pub use apply::{AppliedCommand, apply};
 pub use authority_path::{CertificateChain, PathCertificate, PathDenial, RevokedSerial};
 pub use command::{Command, NewCertificate, NewNode, NewPassword, NewToken, Operation};
 pub use device_credential::DeviceCredential;
-pub use event::{AuthorityView, Change, Denial, Event, Peer, Rebalance};
+pub use event::{AuthorityView, Change, Denial, Event, LabelChange, Peer, Rebalance};
 pub use features::Feature;
 pub use first_use::{ExternalAuthorities, FirstUse, NotTaken, Taken, Template, UnregisteredCertificate};
 pub use idempotency::IdempotentRequest;

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use minicbor::{Decode, Decoder, decode};
 
 pub use crate::device_name::DeviceName;
+pub use crate::label_value::LabelValue;
 
 /// Labels of a device; at most [`LABELS_PER_DEVICE_MAX`](crate::limits::LABELS_PER_DEVICE_MAX).
 pub type Labels = BTreeMap<LabelKey, LabelValue>;
@@ -77,10 +78,6 @@ fn username(byte: u8) -> bool {
 
 fn label_key(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"._/-".contains(&byte)
-}
-
-fn label_value(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || b"._-".contains(&byte)
 }
 
 /// Defines a validated string type, except for its parser.
@@ -203,11 +200,6 @@ name!(
     /// The key of a device's label.
     LabelKey, "label key", 1..=63, label_key, label_key,
     "1 to 63 characters from A-Z a-z 0-9 . _ / -"
-);
-name!(
-    /// The value of a device's label; may be empty.
-    LabelValue, "label value", 0..=63, label_value, label_value,
-    "at most 63 characters from A-Z a-z 0-9 . _ -"
 );
 
 impl Username {

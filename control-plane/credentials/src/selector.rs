@@ -128,6 +128,16 @@ pub enum Selector {
     /// One token.
     #[n(9)]
     Token(#[n(0)] TokenId),
+    /// The tokens of a device, without its other credentials.
+    #[n(10)]
+    DeviceTokens {
+        /// The tenant.
+        #[n(0)]
+        tenant: TenantName,
+        /// The device name.
+        #[n(1)]
+        name: DeviceName,
+    },
 }
 
 impl Selector {
@@ -136,6 +146,7 @@ impl Selector {
         match self {
             Selector::Tenant(tenant)
             | Selector::Device { tenant, .. }
+            | Selector::DeviceTokens { tenant, .. }
             | Selector::Label { tenant, .. }
             | Selector::Authority { tenant, .. }
             | Selector::IssuedBefore { tenant, .. }
@@ -157,6 +168,7 @@ impl fmt::Display for Selector {
             Selector::Tenant(name) => write!(f, "tenant {name}"),
             Selector::Authority { tenant, name } => write!(f, "authority {tenant}/{name}"),
             Selector::Password { tenant, username } => write!(f, "password {tenant}/{username}"),
+            Selector::DeviceTokens { tenant, name } => write!(f, "tokens of device {tenant}/{name}"),
             Selector::Token(id) => write!(f, "token {id}"),
             Selector::IssuedBefore { tenant, authority: None, time } => {
                 write!(f, "certificates of tenant {tenant} issued before {time}")

@@ -162,6 +162,8 @@ impl View {
             Change::Undrained(name) => affects_no_principal(self.drained.remove(name)),
             // A one-time request that changes no state.
             Change::Rebalance(_) => None,
+            // The view holds no labels.
+            Change::Labels(_) => None,
             Change::Policy(tenant, policy) => {
                 self.change_policies(tenant, |policies| policies.set(policy.clone()))
             }

@@ -1,8 +1,8 @@
 //! Conversions of events and their changes.
 use prost::Message as _;
 use revoq_credentials::{
-    Attachment, AuthorityView, Change, Denial, Drained, Event, Millis, NodeId, Peer, PolicyName, Rebalance,
-    Revision, RevocationReason, RevokedSerial, SealedTicketKeys, State, TenantName,
+    Attachment, AuthorityView, Change, Denial, Drained, Event, LabelChange, Millis, NodeId, Peer, PolicyName,
+    Rebalance, Revision, RevocationReason, RevokedSerial, SealedTicketKeys, State, TenantName,
 };
 
 use super::values::{fingerprint, parse, revocation_reason, serial, state, to_bytes};
@@ -48,6 +48,7 @@ pub fn change_for_broker(
         Change::Authority(authority) => Wire::Authority(authority.into()),
         Change::SerialRevoked(revoked) => Wire::SerialRevoked(revoked.into()),
         Change::Horizon(time) => Wire::HorizonMs(time.0),
+        Change::Labels(change) => Wire::LabelsChanged(change.into()),
         Change::Setting { key, value } => {
             Wire::Setting(v1::change::Setting { key: key.clone(), value: value.clone() })
         }
@@ -131,6 +132,7 @@ impl TryFrom<v1::Change> for Change {
             Wire::Authority(authority) => Change::Authority(AuthorityView::try_from(authority)?),
             Wire::SerialRevoked(revoked) => Change::SerialRevoked((&revoked).try_into()?),
             Wire::HorizonMs(time) => Change::Horizon(Millis(time)),
+            Wire::LabelsChanged(change) => Change::Labels(change.try_into()?),
             Wire::Setting(setting) => Change::Setting { key: setting.key, value: setting.value },
             Wire::Registered(of) => {
                 Change::Registered(fingerprint("registered.fingerprint", &of.fingerprint)?)
@@ -290,6 +292,29 @@ impl TryFrom<&v1::RevokedSerial> for RevokedSerial {
     }
 }
 
+impl From<&LabelChange> for v1::change::LabelsChanged {
+    fn from(LabelChange { revision, device }: &LabelChange) -> v1::change::LabelsChanged {
+        let device = device
+            .as_ref()
+            .map(|(tenant, name)| v1::DeviceName { tenant: tenant.to_string(), name: name.to_string() });
+        v1::change::LabelsChanged { revision: revision.0, device }
+    }
+}
+
+impl TryFrom<v1::change::LabelsChanged> for LabelChange {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::change::LabelsChanged) -> Result<LabelChange, ConvertError> {
+        let device = match wire.device {
+            Some(of) => {
+                Some((parse("labels_changed.tenant", &of.tenant)?, parse("labels_changed.name", &of.name)?))
+            }
+            None => None,
+        };
+        Ok(LabelChange { revision: Revision(wire.revision), device })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use revoq_credentials::{Fingerprint, FirstUse, LabelKey, Policy, Template, TopicMap};
@@ -322,6 +347,11 @@ mod tests {
                 reason: RevocationReason::Superseded,
             }),
             Change::Horizon(Millis(8)),
+            Change::Labels(LabelChange { revision: Revision(8), device: None }),
+            Change::Labels(LabelChange {
+                revision: Revision(9),
+                device: "pump".parse().ok().map(|name| (Default::default(), name)),
+            }),
             Change::Setting { key: "lease".to_owned(), value: "5s".to_owned() },
             Change::Registered(Fingerprint([5; 32])),
             Change::NodeRemoved(NodeId(7)),

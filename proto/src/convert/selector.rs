@@ -29,6 +29,10 @@ impl TryFrom<v1::Selector> for Selector {
                 tenant: parse("selector.device.tenant", &device.tenant)?,
                 name: parse("selector.device.name", &device.name)?,
             }),
+            Wire::DeviceTokens(device) => Ok(Selector::DeviceTokens {
+                tenant: parse("selector.device_tokens.tenant", &device.tenant)?,
+                name: parse("selector.device_tokens.name", &device.name)?,
+            }),
             Wire::Label(of) => {
                 let wire = of.label.as_ref().ok_or(ConvertError::missing("selector.label.label"))?;
                 let (key, value) = label(wire)?;
@@ -101,6 +105,9 @@ impl From<&Selector> for v1::Selector {
             }
             Selector::Device { tenant, name } => {
                 Wire::Device(v1::DeviceName { tenant: tenant.to_string(), name: name.to_string() })
+            }
+            Selector::DeviceTokens { tenant, name } => {
+                Wire::DeviceTokens(v1::DeviceName { tenant: tenant.to_string(), name: name.to_string() })
             }
             Selector::Label { tenant, key, value } => {
                 Wire::Label(v1::DeviceLabel { tenant: tenant.to_string(), label: Some(to_label(key, value)) })

@@ -121,6 +121,7 @@ fn additions(&RequestTarget { tenant, fresh, spare, .. }: &RequestTarget<'_>) ->
         ("POST /access", OwnOnly, "", json!({"name": "r-ci", "role": "auditor", "tenant": tenant})),
         ("POST /administrators", OwnOnly, "", json!({"name": fresh, "role": "auditor"})),
         ("POST /devices", OwnOnly, "", json!({"name": fresh})),
+        ("POST /devices/{name}/labels", OwnOnly, "pump", json!({"set": {"hall": "Hall 3"}})),
         ("POST /passwords", OwnOnly, "", json!({"username": fresh, "device": fresh})),
         ("POST /tokens", OwnOnly, "", json!({"device": fresh, "text": spare.token_text})),
         ("POST /certificates", OwnOnly, "", json!({"device": fresh, "authority": "factory"})),
@@ -154,6 +155,7 @@ fn states(&RequestTarget { tenant, of, .. }: &RequestTarget<'_>) -> Vec<RouteTab
         json!({"device": "pump"}),
         json!({"label": "site=north"}),
         json!({"password": "user"}),
+        json!({"device_tokens": "pump"}),
         json!({"authority": "factory"}),
         json!({"issued_before": {"time": "2126-01-01T00:00:00Z"}}),
     ];

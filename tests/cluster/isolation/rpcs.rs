@@ -155,6 +155,11 @@ fn certificates(&RequestTarget { tenant, of, fresh, spare }: &RequestTarget<'_>,
         rpc("Authorities.List", OwnOnly, message!(ListAuthoritiesRequest, tenant: tenant)),
         rpc("Authorities.Root", OwnOnly, message!(AuthorityName, tenant: tenant, name: "factory")),
         rpc("Devices.Create", OwnOnly, message!(CreateDeviceRequest, tenant: tenant, name: fresh)),
+        rpc(
+            "Devices.SetLabels",
+            OwnOnly,
+            message!(SetLabelsRequest, tenant: tenant, name: "pump", set: vec![message!(Label, key: "hall", value: "Hall 3")]),
+        ),
         rpc("Devices.List", OwnOnly, message!(ListDevicesRequest, tenant: tenant)),
         rpc("Devices.Show", OwnOnly, message!(DeviceName, tenant: tenant, name: "pump")),
         rpc(

@@ -15,7 +15,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use revoq_credentials::{
-    AdmissionVerdict, AffectedPrincipals, ExpiredLeaseConnectPolicy, Millis, Principal, RejectionCause, View,
+    AdmissionVerdict, AffectedPrincipals, Change, ExpiredLeaseConnectPolicy, Millis, Principal,
+    RejectionCause, View,
 };
 use revoq_lease::{LeaseFreshness, LeaseState};
 use revoq_mqtt::ClientId;
@@ -58,7 +59,7 @@ pub(crate) struct AccessControl {
     is_leaving: AtomicBool,
     /// The cluster removed this node.
     is_removed: AtomicBool,
-    /// The number of times that any tenant's policies have changed.
+    /// The number of times that any tenant's policies or any device's labels have changed.
     policy_changes: AtomicU64,
 }
 
@@ -141,6 +142,17 @@ impl AccessControl {
         if has_new_policies {
             // Nothing else is needed here: each client's rights are recomputed on its next action.
             self.policy_changes.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    /// Makes the clients whose labels have changed look them up again, before their next action. This must
+    /// precede the acknowledgement of the changes.
+    pub(crate) fn record_label_changes<'a>(&self, changes: impl IntoIterator<Item = &'a Change>) {
+        for change in changes {
+            if let Change::Labels(change) = change {
+                self.lookups.record_label_change(change);
+                self.policy_changes.fetch_add(1, Ordering::SeqCst);
+            }
         }
     }
 

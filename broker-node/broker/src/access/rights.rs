@@ -24,6 +24,8 @@ pub(crate) struct ClientRights {
     topic_maps: TopicMaps,
     /// The client's details, if they have been looked up.
     details: Option<Arc<ClientDetails>>,
+    /// Whether `details` were set after `rules` was compiled.
+    has_new_details: bool,
     /// Set if the client's listener has `topic_token_required`.
     pub(crate) own_token: Option<Arc<TopicTokenRestriction>>,
 }
@@ -38,12 +40,12 @@ pub(crate) enum RightsUpdate {
     /// The policies have changed, and the client's subscriptions would map to other topics, so its session
     /// ends.
     TopicsRemapped,
-    /// The new policies need the client's details. The old rights apply until the details are set.
+    /// The policies need the client's current details. The old rights apply until the details are set.
     NeedDetails,
 }
 
 impl ClientRights {
-    /// Recomputes the rights from the policies in `view`, if they have changed.
+    /// Recomputes the rights from the policies in `view`, if they or the device's labels have changed.
     pub(crate) fn renew(&mut self, view: &View, principal: &Principal, client_id: &ClientId) -> RightsUpdate {
         let policies = view.policies(&principal.tenant);
         let is_same = match (policies, &self.policies) {
@@ -51,14 +53,16 @@ impl ClientRights {
             (Some(one), Some(other)) => Arc::ptr_eq(one, other),
             _ => false,
         };
-        if is_same {
-            return RightsUpdate::Same;
-        }
         let needs_details =
             || principal.device.as_ref().zip(policies).is_some_and(|(of, all)| all.need_details(of));
-        if self.details.is_none() && needs_details() {
+        let lacks_details = self.details.as_ref().map_or(!is_same, |details| !details.revision.is_current());
+        if lacks_details && needs_details() {
             return RightsUpdate::NeedDetails;
         }
+        if is_same && !self.has_new_details {
+            return RightsUpdate::Same;
+        }
+        self.has_new_details = false;
         self.policies = policies.cloned();
         (self.rules, self.topic_maps) = match policies {
             None => Default::default(),
@@ -69,7 +73,7 @@ impl ClientRights {
 
     /// Sets the client's details, as returned by the control plane.
     pub(crate) fn set_details(&mut self, details: Arc<ClientDetails>) {
-        self.details = Some(details);
+        (self.details, self.has_new_details) = (Some(details), true);
     }
 
     fn compile(

@@ -36,6 +36,7 @@ pub(super) fn events(context: &WatchContext, events: &[Event], received: Instant
         let sessions = context.access.remove();
         tracing::error!(sessions, "this node was removed from the cluster; its sessions are closed");
     }
+    context.access.record_label_changes(events.iter().flat_map(|event| &event.changes));
     context.publish(view);
     let mut applied =
         AppliedChanges { is_removed, ..AppliedChanges::new(context.access.view.load().revision()) };
@@ -58,6 +59,7 @@ pub(super) fn snapshot(
     changes: Vec<Change>,
     received: Instant,
 ) -> AppliedChanges {
+    context.access.record_label_changes(&changes);
     let view = View::from_snapshot(revision, changes.into_iter());
     let affected = view.affected_by_snapshot();
     context.publish(view);

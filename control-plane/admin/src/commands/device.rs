@@ -10,9 +10,10 @@ use crate::commands::arguments::LimitArg;
 use crate::commands::pages::{self, FetchedPage};
 use crate::commands::transition::{self, NamedTransitionArgs, RevocationArgs, TransitionArgs};
 use crate::error::Error;
+use crate::fence::{WaitArgs, require_effective};
 use crate::output::{details, rows};
 use crate::parse;
-use crate::view::{Device, DeviceCreated, DeviceDetails, List, Tabular};
+use crate::view::{CommittedChange, Device, DeviceCreated, DeviceDetails, List, Tabular};
 
 /// Manage devices, which own certificates, passwords and tokens
 #[derive(Debug, Subcommand)]
@@ -26,6 +27,8 @@ pub enum DeviceCommand {
         #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse::label)]
         labels: Vec<(LabelKey, LabelValue)>,
     },
+    /// Set or remove labels; policies apply to connected clients with the new labels
+    Label(SetLabelsArgs),
     /// List the devices of a tenant
     List {
         /// List only devices with this label
@@ -54,6 +57,22 @@ pub struct DeviceNameArgs {
     pub name: DeviceName,
 }
 
+/// The arguments of `device label`.
+#[derive(Debug, Args)]
+pub struct SetLabelsArgs {
+    /// The device's name
+    pub name: DeviceName,
+    /// The labels to add or replace; other labels stay
+    #[arg(value_name = "KEY=VALUE", value_parser = parse::label, required_unless_present = "remove")]
+    pub set: Vec<(LabelKey, LabelValue)>,
+    /// Remove the label with this key; repeatable
+    #[arg(long, value_name = "KEY")]
+    pub remove: Vec<LabelKey>,
+    /// Whether to wait for the fence.
+    #[command(flatten)]
+    pub wait: WaitArgs,
+}
+
 /// Runs the command.
 ///
 /// # Errors
@@ -61,6 +80,7 @@ pub struct DeviceNameArgs {
 pub async fn run(app: &mut CommandContext<'_>, command: DeviceCommand) -> Result<(), Error> {
     match command {
         DeviceCommand::Create { name, labels } => create(app, &name, &labels).await,
+        DeviceCommand::Label(arguments) => set_labels(app, &arguments).await,
         DeviceCommand::List { label, limit } => list(app, label, limit).await,
         DeviceCommand::Show(name) => show(app, &name).await,
         DeviceCommand::Suspend(of) => change(app, of.name, Transition::Suspend, &of.how).await,
@@ -86,6 +106,24 @@ async fn create(
     let answer = app.api()?.change(request, call).await?;
     let created = DeviceCreated::new(answer).ok_or(Error::IncompleteResponse("the device"))?;
     app.output.document_or_text(&created, || details(&created.device))
+}
+
+async fn set_labels(app: &mut CommandContext<'_>, arguments: &SetLabelsArgs) -> Result<(), Error> {
+    let request = v1::SetLabelsRequest {
+        tenant: app.tenant().await?.to_string(),
+        name: arguments.name.to_string(),
+        set: arguments.set.iter().map(|(key, value)| to_label(key, value)).collect(),
+        remove: arguments.remove.iter().map(ToString::to_string).collect(),
+    };
+    let api = app.api()?;
+    let call = |channel, request| async move { DevicesClient::new(channel).set_labels(request).await };
+    let mut changed = CommittedChange::from(api.change(request, call).await?);
+    // The change is committed even if waiting fails.
+    let failed = arguments.wait.run(&api, changed.revision).await.map(|fence| changed.fence = fence).err();
+    app.output.document_or_text(&changed, || {
+        format!("labels of {} are set; revision {}\n", arguments.name, changed.revision)
+    })?;
+    failed.map_or_else(|| require_effective(changed.fence.as_ref()), Err)
 }
 
 async fn list(

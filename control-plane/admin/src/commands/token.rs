@@ -25,13 +25,13 @@ pub enum TokenCommand {
     /// Show a token's details; the token itself is never stored
     Show(TokenIdArgs),
     /// Reject a token until it is reactivated, and cut its sessions
-    Suspend(NamedTransitionArgs<TokenIdArgs, TransitionArgs>),
+    Suspend(NamedTransitionArgs<TokenTargetArgs, TransitionArgs>),
     /// Undo a suspension
-    Reactivate(NamedTransitionArgs<TokenIdArgs, TransitionArgs>),
+    Reactivate(NamedTransitionArgs<TokenTargetArgs, TransitionArgs>),
     /// Permanently reject a token, and cut its sessions
-    Revoke(NamedTransitionArgs<TokenIdArgs, RevocationArgs>),
+    Revoke(NamedTransitionArgs<TokenTargetArgs, RevocationArgs>),
     /// Delete a token, and cut its sessions
-    Delete(NamedTransitionArgs<TokenIdArgs, TransitionArgs>),
+    Delete(NamedTransitionArgs<TokenTargetArgs, TransitionArgs>),
 }
 
 /// The argument that identifies a token.
@@ -39,6 +39,17 @@ pub enum TokenCommand {
 pub struct TokenIdArgs {
     /// The token's id, as shown by `token list`
     pub id: TokenId,
+}
+
+/// The arguments that select one token, or those of a device.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub struct TokenTargetArgs {
+    /// The token's id, as shown by `token list`
+    pub id: Option<TokenId>,
+    /// All tokens of this device; its certificates and passwords are not affected
+    #[arg(long, value_name = "NAME")]
+    pub device: Option<DeviceName>,
 }
 
 /// The arguments of `token create`.
@@ -151,9 +162,16 @@ async fn list(app: &mut CommandContext<'_>, arguments: &ListTokensArgs) -> Resul
 
 async fn change(
     app: &mut CommandContext<'_>,
-    name: &TokenIdArgs,
+    target: &TokenTargetArgs,
     transition: Transition,
     options: &TransitionArgs,
 ) -> Result<(), Error> {
-    transition::run(app, Selector::Token(name.id), transition, options).await
+    let selector = match (target.id, target.device.clone()) {
+        (Some(id), _) => Selector::Token(id),
+        (None, name) => Selector::DeviceTokens {
+            tenant: app.tenant().await?,
+            name: name.expect("clap requires an id or a device"),
+        },
+    };
+    transition::run(app, selector, transition, options).await
 }

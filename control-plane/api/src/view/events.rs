@@ -33,7 +33,8 @@ pub struct CredentialEvent {
 pub struct EventChange {
     /// `denied`, `allowed`, `tenant`, `authority`, `setting`, `registered`, `node_removed`, `peer`,
     /// `peer_gone`, `policy`, `policy_gone`, `policy_attached`, `policy_detached`, `topic_map`,
-    /// `topic_map_gone`, `drained`, `undrained`, `rebalance`, `serial_revoked`, `horizon`, `ticket_keys`.
+    /// `topic_map_gone`, `drained`, `undrained`, `rebalance`, `serial_revoked`, `horizon`, `ticket_keys`,
+    /// `labels`.
     pub kind: String,
     /// A fingerprint or a name.
     pub subject: String,
@@ -81,6 +82,11 @@ impl From<WireChange> for EventChange {
                 change("serial_revoked", subject, state(v1::State::Revoked.into()))
             }
             WireChange::HorizonMs(time) => change("horizon", nothing(), Timestamp::from(time).to_string()),
+            WireChange::LabelsChanged(of) => change(
+                "labels",
+                of.device.map_or_else(nothing, |of| format!("{}/{}", of.tenant, of.name)),
+                nothing(),
+            ),
             WireChange::Setting(setting) => change("setting", setting.key, setting.value),
             WireChange::Registered(of) => change("registered", hex(&of.fingerprint), nothing()),
             WireChange::NodeRemoved(removed) => change("node_removed", removed.node.to_string(), nothing()),

@@ -70,7 +70,7 @@ impl CommandTarget {
             | Selector::IssuedBefore { .. }
             | Selector::Authority { .. } => "certificate",
             Selector::Password { .. } => "password",
-            Selector::Token(_) => "token",
+            Selector::Token(_) | Selector::DeviceTokens { .. } => "token",
             Selector::Device { .. } | Selector::Label { .. } | Selector::Tenant(_) => "credential",
         }
     }

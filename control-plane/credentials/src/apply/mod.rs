@@ -23,6 +23,7 @@ mod first_use;
 mod idempotency;
 mod incomplete;
 mod kept_fences;
+mod labels;
 mod links;
 mod node_fences;
 mod nodes;
@@ -135,6 +136,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         CreateTenant { name } => tenants::create_tenant(txn, name),
         CreateAuthority { authority } => tenants::create_authority(txn, authority),
         CreateDevice { tenant, name, labels } => tenants::create_device(txn, tenant, name, labels),
+        SetLabels { tenant, name, set, remove } => labels::set(txn, tenant, name, set, remove),
         AddCertificate { certificate } => certificates::add(txn, certificate),
         Transition { selector, transition, comment } => {
             transitions::change(txn, selector, *transition, comment)

@@ -77,6 +77,11 @@ impl FirstUse {
         text
     }
 
+    /// Whether the text of a label template needs [`Feature::DeviceLabels`](crate::Feature).
+    pub(crate) fn has_new_label_value(&self) -> bool {
+        self.labels.values().any(|template| LabelValue::needs_feature(&template.sample()))
+    }
+
     /// Whether an operator must approve each certificate by reactivating it.
     pub fn needs_approval(&self) -> bool {
         self.needs_approval

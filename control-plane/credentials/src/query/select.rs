@@ -108,6 +108,10 @@ fn find(reader: &dyn Reader, selector: &Selector) -> Result<Vec<DeviceCredential
             return Ok(token.map(|token| DeviceCredential::Token(Box::new(token))).into_iter().collect());
         }
         Selector::Device { tenant, name } => return credentials_of_device(reader, tenant, name),
+        Selector::DeviceTokens { tenant, name } => {
+            let tokens = tokens_of_device(reader, tenant, name)?.into_iter();
+            return Ok(tokens.map(|token| DeviceCredential::Token(Box::new(token))).collect());
+        }
         Selector::Label { tenant, key, value } => {
             return with_label(reader, tenant, keys::labelled(tenant, key, value));
         }
@@ -168,6 +172,9 @@ fn not_found_refusal(selector: &Selector) -> Refusal {
             Refusal::not_found("password", &format!("{tenant}/{username}"))
         }
         Selector::Token(id) => Refusal::not_found("token", id),
+        Selector::DeviceTokens { tenant, name } => {
+            Refusal::not_found("token of device", &format!("{tenant}/{name}"))
+        }
         other => Refusal::not_found("credential of", other),
     }
 }

@@ -1,14 +1,14 @@
 //! The snapshot: the changes from which a broker builds its view.
 
-use crate::event::{AuthorityView, Change, Peer};
-use crate::ids::Millis;
-use crate::keys;
-use crate::records::{Authority, Tenant};
-use crate::state::State;
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::page::successor;
 use super::{drained, horizon, nodes, settings, ticket_keys};
+use crate::event::{AuthorityView, Change, LabelChange, Peer};
+use crate::ids::Millis;
+use crate::keys;
+use crate::records::{Authority, Tenant};
+use crate::state::State;
 
 /// Where the next part of a snapshot begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -127,5 +127,7 @@ fn unpaged(reader: &dyn Reader) -> Result<Vec<Change>, ReadError> {
     // Broker nodes that do not support this change never receive it: the horizon moves only after the feature
     // that introduced it is in use.
     let horizon = Some(horizon(reader)?).filter(|time| *time > Millis(0)).map(Change::Horizon);
-    Ok(settings.chain(horizon).chain(ticket_keys).chain(peers).chain(drained).collect())
+    let labels = super::row(reader, &keys::labels_changed())?;
+    let labels = labels.map(|revision| Change::Labels(LabelChange { revision, device: None }));
+    Ok(settings.chain(labels).chain(horizon).chain(ticket_keys).chain(peers).chain(drained).collect())
 }

@@ -89,6 +89,7 @@ pub(crate) fn record(operation: &Operation, replaces: bool) -> Option<Vec<u8>> {
         | Operation::SetFirstUse { .. }
         | Operation::CreateTenant { .. }
         | Operation::CreateDevice { .. }
+        | Operation::SetLabels { .. }
         | Operation::AddCertificate { .. }
         | Operation::RestoreCertificate { .. }
         | Operation::Recall { .. }

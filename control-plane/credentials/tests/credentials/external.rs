@@ -212,7 +212,7 @@ fn templates_expand_certificate_fields() {
     for (device, site, expected) in [
         ("${dn.O}", "7", "device `a/b` is not valid: 1 to 128 characters"),
         ("${dn.serialNumber}", "7", "the certificate has no ${dn.serialNumber}"),
-        ("${cn}", "${dn.OU}", "label value `\u{412}\u{43e}\u{434}\u{430}` is not valid: at most 63"),
+        ("${cn}", "${dn.O}", "label value `a/b` is not valid: at most 63"),
     ] {
         let error = describe(device, site).expect_err(expected);
         assert!(error.starts_with("cannot create a device; ") && error.contains(expected), "{error}");
@@ -238,7 +238,7 @@ fn invalid_templates_are_rejected() {
     for (device, label, expected) in [
         ("pump", "", "use at least one field"),
         ("site/${cn}", "", "which separates tenant and device"),
-        ("${cn}", "a b", "label value `a b` is not valid"),
+        ("${cn}", "a/b", "label value `a/b` is not valid"),
     ] {
         let labels = [(name("site"), template(label))].into();
         let error = FirstUse::new(false, template(device), labels).expect_err(expected).to_string();

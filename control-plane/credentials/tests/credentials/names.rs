@@ -35,7 +35,7 @@ fn rules() {
         AdministratorName 64 &["alice@example.com"], &["", "@alice", "a b"];
         NodeName 64 &["broker-1.example"], &["", "-broker"];
         LabelKey 63 &["example.com/site", "/", "-"], &["", "a=b", "a:b"];
-        LabelValue 63 &["", "Halle_3"], &["a/b", "a b", "a=b"];
+        LabelValue 63 &["", "Halle_3", "Hall 3", "Süd"], &["a/b", "a=b"];
     }
     assert_eq!(TenantName::default().as_str(), "default");
 }

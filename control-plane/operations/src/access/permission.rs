@@ -71,6 +71,7 @@ impl AccessControl {
             Selector::Tenant(tenant) => (Role::Administrator, AccessTarget::TenantItself(tenant)),
             Selector::Authority { tenant, .. } => (Role::Administrator, AccessTarget::Tenant(tenant)),
             Selector::Device { tenant, .. }
+            | Selector::DeviceTokens { tenant, .. }
             | Selector::Label { tenant, .. }
             | Selector::IssuedBefore { tenant, .. }
             | Selector::Password { tenant, .. } => {

@@ -1,6 +1,7 @@
 //! Devices.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::limits::LABELS_PER_DEVICE_MAX;
 use revoq_credentials::{
     Certificate, Device, DeviceName, LabelKey, LabelValue, Labels, Millis, Operation, Password, Revision,
     Status, TenantName, Token, query,
@@ -39,6 +40,24 @@ impl AdminOperations {
         let outcome =
             self.change_idempotently(permit, Operation::CreateDevice { tenant, name, labels }).await?;
         Ok((device, outcome.revision))
+    }
+
+    pub(crate) async fn set_labels(
+        &self,
+        caller: &AuthenticatedCaller,
+        (tenant, name): (TenantName, DeviceName),
+        set: Labels,
+        remove: Vec<LabelKey>,
+    ) -> Result<Revision, Error> {
+        let permit = self.access.permit_on(caller, AdminAction::SetLabels, AccessTarget::Tenant(&tenant))?;
+        if !(1..=2 * LABELS_PER_DEVICE_MAX).contains(&(set.len() + remove.len())) {
+            let remedy = format!("set or remove 1 to {} labels", 2 * LABELS_PER_DEVICE_MAX);
+            return Err(Error::invalid("labels", set.len() + remove.len(), remedy));
+        }
+        Ok(self
+            .change_idempotently(permit, Operation::SetLabels { tenant, name, set, remove })
+            .await?
+            .revision)
     }
 
     pub(crate) async fn list_devices(

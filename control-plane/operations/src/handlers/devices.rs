@@ -6,7 +6,7 @@ use revoq_proto::convert::{labels, parse};
 use revoq_proto::v1;
 use revoq_replica::Error;
 
-use super::{Handlers, certificates, next_page_token, page_request, passwords, tokens};
+use super::{Handlers, certificates, changed, next_page_token, page_request, passwords, tokens};
 
 impl Handlers {
     pub(super) async fn create_device(
@@ -18,6 +18,16 @@ impl Handlers {
         let (name, labels) = (request.name.parse()?, labels("labels", &request.labels)?);
         let (device, revision) = self.operations.create_device(caller, tenant, name, labels).await?;
         Ok(v1::CreateDeviceResponse { device: Some(v1::Device::from(&device)), revision: revision.0 })
+    }
+
+    pub(super) async fn set_labels(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::SetLabelsRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let device = (parse("tenant", &request.tenant)?, request.name.parse()?);
+        let remove = request.remove.iter().map(|key| parse("remove", key)).collect::<Result<_, _>>()?;
+        Ok(changed(self.operations.set_labels(caller, device, labels("set", &request.set)?, remove).await?))
     }
 
     pub(super) async fn list_devices(

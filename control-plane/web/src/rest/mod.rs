@@ -16,6 +16,7 @@ mod events;
 mod fences;
 mod guard;
 mod issue;
+mod labels;
 mod membership;
 mod messages;
 mod nodes;
@@ -85,6 +86,7 @@ fn routes() -> OpenApiRouter<RestState> {
         .routes(routes!(fences::fence))
         .routes(routes!(create::create_tenant))
         .routes(routes!(create::create_device))
+        .routes(routes!(labels::set_labels))
         .routes(routes!(create::set_password))
         .routes(routes!(create::create_token))
         .routes(routes!(issue::issue_certificate))

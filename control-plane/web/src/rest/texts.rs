@@ -39,9 +39,9 @@ texts! {
     AdministratorText: "^[A-Za-z0-9][A-Za-z0-9._:@-]{0,63}$";
     UsernameText: "^[!-.0-~]{1,128}$";
     /// The value of a label.
-    LabelText: "^[A-Za-z0-9._-]{0,63}$";
+    LabelText: r"^[^/=\u0000-\u001f\u007f-\u009f\u00ad\u061c\u180e\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]{0,63}$";
     /// A label, as `key=value`.
-    LabelledText: "^[A-Za-z0-9._/-]{1,63}=[A-Za-z0-9._-]{0,63}$";
+    LabelledText: r"^[A-Za-z0-9._/-]{1,63}=[^/=\u0000-\u001f\u007f-\u009f\u00ad\u061c\u180e\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]{0,63}$";
     /// An id or, where stated, a fingerprint.
     IdText: "^[0-9a-f]{32}([0-9a-f]{32})?$";
     /// A token as the device sends it.

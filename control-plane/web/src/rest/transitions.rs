@@ -54,6 +54,8 @@ pub(super) enum CredentialSelectorBody {
     Password(UsernameText),
     /// A token, by its id.
     Token(IdText),
+    /// The tokens of a device, without its other credentials.
+    DeviceTokens(DeviceText),
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -105,6 +107,9 @@ impl CredentialSelectorBody {
             }
             CredentialSelectorBody::Password(UsernameText(username)) => {
                 Selector::Password { tenant, username: username.parse()? }
+            }
+            CredentialSelectorBody::DeviceTokens(DeviceText(name)) => {
+                Selector::DeviceTokens { tenant, name: name.parse()? }
             }
             CredentialSelectorBody::Token(IdText(id)) => Selector::Token(id.parse()?),
         };

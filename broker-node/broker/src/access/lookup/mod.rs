@@ -2,6 +2,7 @@
 //! client details that policies need.
 
 mod details;
+mod label_changes;
 mod passwords;
 mod users;
 
@@ -22,6 +23,7 @@ use tonic::{Response, Status};
 use crate::cache::GenerationalCache;
 use crate::config::Limits;
 pub(crate) use details::ClientDetails;
+use label_changes::LabelChanges;
 pub(crate) use passwords::{PasswordLookupResult, StoredPassword};
 use users::CachedUsername;
 pub(crate) use users::{StoredToken, UsernameLookupResult};
@@ -86,6 +88,7 @@ pub(crate) struct CredentialLookupClient {
     passwords: LookupCache<Arc<PasswordLookupResult>>,
     users: LookupCache<CachedUsername>,
     details: LookupCache<Arc<ClientDetails>>,
+    label_changes: LabelChanges,
     /// Incremented by each event about a credential.
     changes: AtomicU64,
 }
@@ -114,6 +117,7 @@ impl CredentialLookupClient {
             passwords: LookupCache::new(limits.lookups_cached_max),
             users: LookupCache::new(limits.lookups_cached_max),
             details: LookupCache::new(limits.lookups_cached_max),
+            label_changes: LabelChanges::new(),
             changes: AtomicU64::new(0),
         }
     }

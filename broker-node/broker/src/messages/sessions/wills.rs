@@ -225,5 +225,5 @@ impl WillDispatcher {
 /// replaced.
 fn may_lack_labels(view: &View, principal: &Principal, details: &ClientDetails) -> bool {
     let mut denials = principal.fingerprints().filter_map(|fingerprint| view.denied(&fingerprint));
-    denials.any(|denial| denial.state == State::Deleted || *details == ClientDetails::default())
+    denials.any(|denial| denial.state == State::Deleted || details.is_empty())
 }

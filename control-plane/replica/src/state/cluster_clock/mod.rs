@@ -8,7 +8,6 @@ mod exchange;
 mod skew;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use revoq_credentials::Millis;

@@ -1,0 +1,38 @@
+//! Changes the labels of a device.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use revoq_api::view::CommittedChange;
+use revoq_api::{AdminAction, Operations};
+use revoq_proto::v1;
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+use super::JsonResult;
+use super::api_client::TenantParameter;
+use super::post::{IdempotentPost, Made};
+use super::response::RestPathExtractor;
+use super::texts::LabelText;
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct LabelChanges {
+    /// The labels to add or replace.
+    #[serde(default)]
+    set: BTreeMap<String, LabelText>,
+    /// The keys of the labels to remove.
+    #[serde(default)]
+    remove: Vec<String>,
+}
+
+/// Set and remove labels of a device. Its other labels stay.
+#[utoipa::path(post, path = AdminAction::SetLabels.path(), params(("name" = String, Path), TenantParameter), request_body = LabelChanges, responses((status = 200, body = Made<CommittedChange>)))]
+pub(super) async fn set_labels(
+    RestPathExtractor(name): RestPathExtractor<String>,
+    TenantParameter { tenant }: TenantParameter,
+    IdempotentPost(client, LabelChanges { set, remove }): IdempotentPost<LabelChanges>,
+) -> JsonResult<Made<CommittedChange>> {
+    let set = set.into_iter().map(|(key, LabelText(value))| v1::Label { key, value }).collect();
+    client.change(Operations::set_labels, v1::SetLabelsRequest { tenant, name, set, remove }).await.map(Json)
+}
