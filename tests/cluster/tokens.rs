@@ -134,6 +134,7 @@ async fn exactly_one_of_a_racing_token_and_username_is_created() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn suspending_by_device_cuts_all_its_tokens_and_no_other_credential() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
+    lab.revoqctl_ok(&["setting", "set", "client_certificate", "optional", "--wait"]).await?;
     let tokens = ["first-token-of-the-meter", "second-token-of-the-meter"];
     for token in tokens {
         create(&lab, "default", token).await?;

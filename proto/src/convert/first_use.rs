@@ -59,7 +59,7 @@ mod tests {
         for (wire, expected) in [
             (v1::FirstUse { device: "pump".to_owned(), ..good.clone() }, "first_use `pump`"),
             (v1::FirstUse { device: "${x}".to_owned(), ..good.clone() }, "first_use.device `${x}`"),
-            (v1::FirstUse { labels: vec![label("a b")], ..good.clone() }, "first_use `a b`"),
+            (v1::FirstUse { labels: vec![label("a/b")], ..good.clone() }, "first_use `a/b`"),
             (v1::FirstUse { labels: vec![label("1"), label("2")], ..good }, "given once"),
         ] {
             let error = FirstUse::try_from(wire).expect_err(expected).to_string();

@@ -227,7 +227,7 @@ mod tests {
         for (bad, expected) in [
             (vec![label("a", "1"), label("a", "2")], "once"),
             (vec![label("", "1")], "label.key"),
-            (vec![label("a", "ö")], "label.value"),
+            (vec![label("a", "b/c")], "label.value"),
             ((0..65).map(|i| label(&format!("k{i}"), "")).collect(), "at most 64"),
         ] {
             let error = labels("labels", &bad).expect_err(expected).to_string();

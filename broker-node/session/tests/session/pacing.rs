@@ -70,7 +70,7 @@ fn a_slow_reader_is_always_less_than_half_of_its_keep_alive_behind() {
 #[test]
 fn qos_2_is_paced_by_pubrec() {
     let mut client = Client::connect(Config::default(), 15);
-    client.run("deliver topic=t qos=2 size=291 times=900");
+    client.run("deliver topic=t qos=2 granted=2 size=291 times=900");
     let mut read = 0;
     while let Some(next) = client.unread.front() {
         if next.starts_with("pubrec") {

@@ -43,7 +43,7 @@ mod tests {
         assert_eq!((key.as_ref(), value.as_ref()), ("site", "berlin-3"));
         assert_eq!(label("site=").expect("an empty value is valid").1.as_ref(), "");
         assert!(label("site").expect_err("no =").contains("KEY=VALUE"));
-        for bad in ["=x", "a b=c", "a=b=c", "a=ü"] {
+        for bad in ["=x", "a b=c", "a=b=c", "a=b/c"] {
             label(bad).expect_err(bad);
         }
     }

@@ -50,9 +50,12 @@ impl AdminOperations {
         remove: Vec<LabelKey>,
     ) -> Result<Revision, Error> {
         let permit = self.access.permit_on(caller, AdminAction::SetLabels, AccessTarget::Tenant(&tenant))?;
-        if !(1..=2 * LABELS_PER_DEVICE_MAX).contains(&(set.len() + remove.len())) {
-            let remedy = format!("set or remove 1 to {} labels", 2 * LABELS_PER_DEVICE_MAX);
-            return Err(Error::invalid("labels", set.len() + remove.len(), remedy));
+        if set.is_empty() && remove.is_empty() {
+            return Err(Error::invalid("set", "", "name a label to set or to remove"));
+        }
+        if remove.len() > LABELS_PER_DEVICE_MAX {
+            let remedy = format!("name at most {LABELS_PER_DEVICE_MAX} keys");
+            return Err(Error::invalid("remove", format!("{} keys", remove.len()), remedy));
         }
         Ok(self
             .change_idempotently(permit, Operation::SetLabels { tenant, name, set, remove })

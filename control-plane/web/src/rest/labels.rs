@@ -1,12 +1,13 @@
 //! Changes the labels of a device.
 
-use std::collections::BTreeMap;
+use std::fmt;
 
 use axum::Json;
 use revoq_api::view::CommittedChange;
 use revoq_api::{AdminAction, Operations};
 use revoq_proto::v1;
-use serde::Deserialize;
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use utoipa::ToSchema;
 
 use super::JsonResult;
@@ -19,11 +20,35 @@ use super::texts::LabelText;
 #[serde(deny_unknown_fields)]
 pub(super) struct LabelChanges {
     /// The labels to add or replace.
-    #[serde(default)]
-    set: BTreeMap<String, LabelText>,
+    #[serde(default, deserialize_with = "entries")]
+    #[schema(value_type = BTreeMap<String, LabelText>)]
+    set: Vec<v1::Label>,
     /// The keys of the labels to remove.
     #[serde(default)]
     remove: Vec<String>,
+}
+
+/// Keeps every entry of a map, so that the operation can reject a key that occurs twice.
+fn entries<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<v1::Label>, D::Error> {
+    struct Entries;
+
+    impl<'de> Visitor<'de> for Entries {
+        type Value = Vec<v1::Label>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a map of labels")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Vec<v1::Label>, A::Error> {
+            let mut labels = Vec::new();
+            while let Some((key, LabelText(value))) = map.next_entry()? {
+                labels.push(v1::Label { key, value });
+            }
+            Ok(labels)
+        }
+    }
+
+    deserializer.deserialize_map(Entries)
 }
 
 /// Set and remove labels of a device. Its other labels stay.
@@ -33,6 +58,5 @@ pub(super) async fn set_labels(
     TenantParameter { tenant }: TenantParameter,
     IdempotentPost(client, LabelChanges { set, remove }): IdempotentPost<LabelChanges>,
 ) -> JsonResult<Made<CommittedChange>> {
-    let set = set.into_iter().map(|(key, LabelText(value))| v1::Label { key, value }).collect();
     client.change(Operations::set_labels, v1::SetLabelsRequest { tenant, name, set, remove }).await.map(Json)
 }

@@ -301,3 +301,25 @@ async fn credentials_can_be_suspended_by_every_selector() -> Result<()> {
     replicas.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn labels_are_set_and_removed_and_a_repeated_key_is_rejected() -> Result<()> {
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
+    let client = RestClient::create(&replicas, "ci", v1::Role::Operator, "").await?;
+    let device = json!({"name": "pump", "labels": {"kind": "pump", "line": "7"}});
+    client.request(0, "POST", "/api/v1/devices", Some(device)).await?;
+    for (body, expected) in [
+        (r#"{"set": {"site": "Hall 3"}, "remove": ["line"]}"#, 200),
+        (r#"{"set": {"site": "a", "site": "b"}}"#, 400),
+        ("{}", 400),
+    ] {
+        let mut curl = client.curl(0, "/api/v1/devices/pump/labels")?;
+        let (code, response) =
+            json_response(curl.args(["-H", "content-type: application/json", "-d", body])).await?;
+        ensure!(code == expected, "{body}: {response}");
+    }
+    let (_, devices) = client.get(0, "/api/v1/devices").await?;
+    ensure!(devices["items"][0]["labels"] == json!({"kind": "pump", "site": "Hall 3"}), "{devices}");
+    replicas.stop().await;
+    Ok(())
+}
