@@ -300,6 +300,7 @@ async fn add_credentials(
         message!(CreateDeviceRequest, tenant: tenant, name: "pump", labels: labels),
     )
     .await?;
+    call::<()>(lab, "Tokens.Create", message!(CreateTokenRequest, tenant: tenant, device: "pump")).await?;
     let device = &format!("{mark}-meter");
     let register =
         message!(RegisterCertificateRequest, tenant: tenant, device: device, certificate: leaf_pem.clone());

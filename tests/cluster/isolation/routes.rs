@@ -155,7 +155,7 @@ fn states(&RequestTarget { tenant, of, .. }: &RequestTarget<'_>) -> Vec<RouteTab
         json!({"device": "pump"}),
         json!({"label": "site=north"}),
         json!({"password": "user"}),
-        json!({"device_tokens": of.registered.device}),
+        json!({"device_tokens": "pump"}),
         json!({"authority": "factory"}),
         json!({"issued_before": {"time": "2126-01-01T00:00:00Z"}}),
     ];
