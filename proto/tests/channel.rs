@@ -14,8 +14,7 @@ use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Certificate, Channel, Server, ServerTlsConfig};
 use tonic::{Code, Request, Response, Status};
 
-const TIMEOUT: Duration = Duration::from_secs(10);
-const FROZEN_FOR: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster authority.
 struct TestCa(CertifiedIssuer<'static, KeyPair>);
@@ -68,11 +67,10 @@ impl Tenants for MockTenantsService {
             }
             MockBehavior::Refuse(code) => Err(Status::new(code, "mock error")),
             MockBehavior::Hang => std::future::pending().await,
-            MockBehavior::Freeze => {
+            MockBehavior::Freeze => loop {
                 // This blocks the runtime's only thread.
-                std::thread::sleep(FROZEN_FOR);
-                Err(Status::aborted("too late"))
-            }
+                std::thread::park();
+            },
         }
     }
 
@@ -211,7 +209,7 @@ async fn a_change_at_a_replica_that_freezes_is_unknown() {
         (MockReplica::start(&pki, MockBehavior::Freeze), MockReplica::start(&pki, MockBehavior::Respond));
     let options = Options {
         keep_alive_interval: Duration::from_millis(300),
-        keep_alive_timeout: Duration::from_millis(300),
+        keep_alive_timeout: Duration::from_secs(2),
         ..Options::default()
     };
     let tls = Tls::from(pki.identity("administrator"));
@@ -237,7 +235,7 @@ async fn only_reads_fail_over_after_a_response_timeout() {
     let (first, second) =
         (MockReplica::start(&pki, MockBehavior::Hang), MockReplica::start(&pki, MockBehavior::Respond));
     let channel = channel(&pki, &[&first.address, &second.address]);
-    let limit = Duration::from_millis(300);
+    let limit = Duration::from_secs(2);
     let status =
         channel.call(Persistence::CHANGE.with_answer_timeout(limit), create).await.expect_err("hangs");
     assert_eq!(status.code(), Code::DeadlineExceeded);

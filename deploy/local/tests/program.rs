@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A `revoq-local` process that is ready for clients. The process is killed on drop.
 struct LocalClusterProcess {
@@ -42,7 +42,7 @@ impl LocalClusterProcess {
             .stderr(log)
             .spawn()?;
         let mut program = LocalClusterProcess { child, folder, ready: Vec::new() };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while program.ready.is_empty() {
             ensure!(program.is_running()? && Instant::now() < deadline, "{}", program.log());
             sleep(Duration::from_millis(20)).await;
@@ -136,7 +136,7 @@ async fn no_fence_waits_for_the_broker_nodes_of_a_crashed_process() -> Result<()
     let mut updates = CredentialsClient::new(channel).fence(FenceRequest { revision }).await?.into_inner();
     // The default grace period is five minutes.
     let nodes = loop {
-        let update = timeout(PATIENCE, updates.message()).await.with_context(|| program.log())??;
+        let update = timeout(TIMEOUT, updates.message()).await.with_context(|| program.log())??;
         let update = update.context("the fence ended early")?;
         if update.complete {
             break update.nodes;
@@ -152,7 +152,7 @@ async fn connect(address: &str) -> Result<u8> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(b"\x10\x0d\0\x04MQTT\x04\x02\0\x3c\0\x01a").await?;
     let mut answer = [0; 4];
-    timeout(PATIENCE, stream.read_exact(&mut answer)).await??;
+    timeout(TIMEOUT, stream.read_exact(&mut answer)).await??;
     ensure!(answer[..3] == [0x20, 2, 0], "no CONNACK: {answer:?}");
     Ok(answer[3])
 }
@@ -188,7 +188,7 @@ async fn the_files_of_both_programs_say_what_is_served() -> Result<()> {
     ensure!(program.log().contains("revoqctl setting set client_certificate optional"), "{}", program.log());
     ensure!(connect(program.at("tcp")?).await? == 5, "without a certificate");
     program.set("client_certificate", "optional").await?;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while connect(program.at("tcp")?).await.ok() != Some(0) {
         ensure!(Instant::now() < deadline, "{}", program.log());
         sleep(Duration::from_millis(20)).await;
@@ -198,10 +198,15 @@ async fn the_files_of_both_programs_say_what_is_served() -> Result<()> {
         let mut client = TcpStream::connect(program.at("tcp")?).await?;
         held.spawn(async move { client.read(&mut [0]).await });
     }
-    // One connection is closed before the CONNECT timeout. It is not always the last connection, because
+    // One connection is closed because of the limit. It is not always the last connection, because
     // several threads accept connections.
-    let ended = timeout(Duration::from_secs(5), held.join_next()).await.context("the file permits nine")?;
-    ensure!(!matches!(ended, Some(Ok(Ok(1)))), "nothing is said");
+    let ended = timeout(TIMEOUT, held.join_next()).await.context("the file permits nine")?;
+    ensure!(!matches!(ended, Some(Ok(Ok(1)))), "the broker sends nothing");
+    let metrics = get(program.at("http")?, "/metrics").await?;
+    ensure!(
+        metrics.lines().any(|line| line.contains("limit_refusals_total{") && !line.ends_with(" 0")),
+        "{metrics}"
+    );
     Ok(())
 }
 

@@ -173,16 +173,14 @@ fn pkcs7_and_pkcs12_errors_suggest_a_conversion() {
     }
 }
 
-/// Untrusted input must be parsed in linear time. Quadratic parsing would take hours here instead of seconds.
+/// Untrusted input must be parsed in linear time. Quadratic parsing would take hours here, and the test
+/// runner would report a hang.
 #[test]
 fn adversarial_input_is_parsed_in_linear_time() {
-    let begun = std::time::Instant::now();
     for piece in
         ["END", "END ", "-----BEGIN A-----", "-----END A-----\n", "BEGIN A-", "BEGIN \u{2014}", "BEGIN A\\n"]
     {
         let text = piece.repeat((1 << 20) / piece.len());
-        // The result is irrelevant; only the time is checked.
-        let _ = der_or_pem("c", CERTIFICATE, text.as_bytes());
+        assert!(der_or_pem("c", CERTIFICATE, text.as_bytes()).is_err(), "{piece}");
     }
-    assert!(begun.elapsed() < std::time::Duration::from_secs(60), "{:?}", begun.elapsed());
 }

@@ -16,19 +16,18 @@ struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Returns `None` if this process is not permitted to mount.
-    fn mount(at: &Path, mebibytes: u64) -> Result<Option<Self>> {
+    fn mount(at: &Path, mebibytes: u64) -> Result<Self> {
         std::fs::create_dir_all(at)?;
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "tmpfs"])
             .arg(at)
             .output()?;
-        if !mounted.status.success() {
-            let reason = String::from_utf8_lossy(&mounted.stderr).into_owned();
-            eprintln!("skipped: cannot mount a tmpfs: {reason}");
-            return Ok(None);
-        }
-        Ok(Some(Self { at: at.to_owned() }))
+        ensure!(
+            mounted.status.success(),
+            "cannot mount a tmpfs: {}",
+            String::from_utf8_lossy(&mounted.stderr)
+        );
+        Ok(Self { at: at.to_owned() })
     }
 
     /// Fills all free space, including any that was released since the last call.
@@ -56,12 +55,12 @@ impl Drop for SmallDisk {
 }
 
 /// Starts a cluster whose first replica, the initial leader, has a small disk.
-async fn on_a_small_disk(root: &Path) -> Result<Option<(SmallDisk, Vec<TestReplica>)>> {
-    let Some(disk) = SmallDisk::mount(&root.join("1"), 24)? else { return Ok(None) };
+async fn on_a_small_disk(root: &Path) -> Result<(SmallDisk, Vec<TestReplica>)> {
+    let disk = SmallDisk::mount(&root.join("1"), 24)?;
     let replicas = cluster(root, 3).await?;
     ensure!(leader(&replicas).await? == 0);
     propose(&replicas[0], "k=1").await?;
-    Ok(Some((disk, replicas)))
+    Ok((disk, replicas))
 }
 
 /// Waits until the first replica stops with a disk error. If `changes` is set, keeps proposing through the
@@ -92,9 +91,9 @@ async fn wait_for_disk_error(disk: &SmallDisk, replicas: &[TestReplica], changes
 }
 
 #[tokio::test]
-async fn a_full_disk_stops_one_replica_and_the_others_continue() -> Result<()> {
+async fn a_full_disk_stops_one_replica_and_the_others_continue_with_mounts() -> Result<()> {
     let root = tempfile::tempdir()?;
-    let Some((disk, mut replicas)) = on_a_small_disk(root.path()).await? else { return Ok(()) };
+    let (disk, mut replicas) = on_a_small_disk(root.path()).await?;
     // The replica is the leader in the first round and a follower in the second.
     for round in 0..2 {
         wait_for_disk_error(&disk, &replicas, true).await?;
@@ -118,9 +117,9 @@ async fn a_full_disk_stops_one_replica_and_the_others_continue() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_failed_background_flush_stops_the_replica() -> Result<()> {
+async fn a_failed_background_flush_stops_the_replica_with_mounts() -> Result<()> {
     let root = tempfile::tempdir()?;
-    let Some((disk, mut replicas)) = on_a_small_disk(root.path()).await? else { return Ok(()) };
+    let (disk, mut replicas) = on_a_small_disk(root.path()).await?;
     // The row and its change row take more than the space freed by closing the write-ahead log.
     write_rows(&replicas[0], 1, 1_080_000).await?;
     wait_for_convergence(&replicas).await?;
@@ -151,11 +150,11 @@ fn used(path: &Path) -> Result<u64> {
 }
 
 #[tokio::test]
-async fn a_store_fits_its_disk_and_frees_deleted_rows_while_idle() -> Result<()> {
+async fn a_store_fits_its_disk_and_frees_deleted_rows_while_idle_with_mounts() -> Result<()> {
     const ROWS: u64 = 200;
     const ROW_BYTES: u64 = 250_000;
     let root = tempfile::tempdir()?;
-    let Some(disk) = SmallDisk::mount(&root.path().join("1"), 256)? else { return Ok(()) };
+    let disk = SmallDisk::mount(&root.path().join("1"), 256)?;
     let replica = cluster_with(root.path(), 1, without_changes).await?.remove(0);
     let reserve = DiskUsage::of(&disk.at)?.reserve();
     write_rows(&replica, ROWS, ROW_BYTES).await?;
@@ -171,9 +170,9 @@ async fn a_store_fits_its_disk_and_frees_deleted_rows_while_idle() -> Result<()>
 }
 
 #[tokio::test]
-async fn a_snapshot_that_would_use_the_reserve_is_refused() -> Result<()> {
+async fn a_snapshot_that_would_use_the_reserve_is_refused_with_mounts() -> Result<()> {
     let root = tempfile::tempdir()?;
-    let Some(disk) = SmallDisk::mount(&root.path().join("2"), 80)? else { return Ok(()) };
+    let disk = SmallDisk::mount(&root.path().join("2"), 80)?;
     let compacting = |node| Config { log_bytes_max: Some(1_000_000), ..without_changes(node) };
     let mut replicas = cluster_with(root.path(), 1, compacting).await?;
     write_rows(&replicas[0], 60, 200_000).await?;

@@ -235,9 +235,11 @@ async fn stalled_handshakes_do_not_delay_other_clients() -> Result<()> {
         stream.write_all(&[0x16, 3, 1]).await?;
         stalled.push(stream);
     }
-    let begun = std::time::Instant::now();
     replicas.status(0).await?;
-    ensure!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
+    for stream in stalled {
+        let read = stream.into_std()?.peek(&mut [0]).map_err(|error| error.kind());
+        ensure!(read == Err(std::io::ErrorKind::WouldBlock), "the call waited for a handshake to time out");
+    }
     replicas.stop().await;
     Ok(())
 }

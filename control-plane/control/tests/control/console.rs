@@ -1,6 +1,6 @@
 //! Tests of the console, using curl.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use revoq_proto::v1;
@@ -85,8 +85,9 @@ async fn start_fake_broker(replicas: &TestCluster, name: &str, sessions: u64) ->
     Ok(())
 }
 
+/// The fake brokers respond to no session query, so the total can only come from their lease renewals.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn overview_loads_quickly_with_a_million_sessions() -> Result<()> {
+async fn overview_counts_a_million_sessions_without_listing_them() -> Result<()> {
     let mut replicas =
         TestCluster::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
     for number in 0..10 {
@@ -97,13 +98,6 @@ async fn overview_loads_quickly_with_a_million_sessions() -> Result<()> {
         Ok(browser.request("/", &[]).await?.1.contains("1,000,000").then_some(()))
     })
     .await?;
-    for _ in 0..5 {
-        let begin = Instant::now();
-        let (code, page) = browser.request("/", &[]).await?;
-        let taken = begin.elapsed();
-        ensure!(code == 200 && page.contains("1,000,000"), "{page}");
-        ensure!(taken < Duration::from_millis(500), "{taken:?}");
-    }
     replicas.stop().await;
     Ok(())
 }

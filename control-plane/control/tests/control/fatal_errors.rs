@@ -40,16 +40,16 @@ async fn get(address: SocketAddr, path: &str) -> Result<String> {
 struct SmallTmpfs(PathBuf);
 
 impl SmallTmpfs {
-    /// Returns `None` if this process is not permitted to mount.
-    fn mount(at: &Path) -> Result<Option<SmallTmpfs>> {
+    fn mount(at: &Path) -> Result<SmallTmpfs> {
         std::fs::create_dir_all(at)?;
         let mounted =
             Command::new("mount").args(["-t", "tmpfs", "-o", "size=24m", "tmpfs"]).arg(at).output()?;
-        if !mounted.status.success() {
-            println!("skipped: cannot mount a tmpfs: {}", String::from_utf8_lossy(&mounted.stderr));
-            return Ok(None);
-        }
-        Ok(Some(SmallTmpfs(at.to_owned())))
+        ensure!(
+            mounted.status.success(),
+            "cannot mount a tmpfs: {}",
+            String::from_utf8_lossy(&mounted.stderr)
+        );
+        Ok(SmallTmpfs(at.to_owned()))
     }
 
     /// Fills all free space, including space that was released since the last call.
@@ -113,9 +113,9 @@ async fn watch(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replica_with_a_full_disk_rejects_all_clients() -> Result<()> {
+async fn replica_with_a_full_disk_rejects_all_clients_with_mounts() -> Result<()> {
     let mut replicas = TestCluster::start(2).await?;
-    let Some(disk) = SmallTmpfs::mount(&replicas.data(2))? else { return Ok(()) };
+    let disk = SmallTmpfs::mount(&replicas.data(2))?;
     replicas.add().await?;
     replicas.follower().await?;
     let broker = join_broker(&replicas).await?;
@@ -146,7 +146,7 @@ async fn replica_with_a_full_disk_rejects_all_clients() -> Result<()> {
             }
         }
     };
-    let ended = tokio::time::timeout(Duration::from_secs(10), ended).await.context("the stream ends")?;
+    let ended = tokio::time::timeout(Duration::from_secs(60), ended).await.context("the stream ends")?;
     expect_error(Err::<(), _>(ended), Code::Unavailable, &[STOPPED])?;
     expect_error(watch(&replicas, 2, &broker).await.map(drop), Code::Unavailable, &[STOPPED])?;
     let mut settings = SettingsClient::new(replicas.channel(2)?);

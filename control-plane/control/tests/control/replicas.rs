@@ -125,7 +125,7 @@ async fn joining_requires_a_valid_token_and_removal_ends_membership() -> Result<
     let again = replicas.join(3, token).await.err().context("an exhausted token must be rejected")?;
     ensure!(again.to_string().contains("join token"), "{again}");
     let broker =
-        replicas.get(0).create_join_token(NodeKind::Broker, None, std::time::Duration::from_secs(9)).await?;
+        replicas.get(0).create_join_token(NodeKind::Broker, None, std::time::Duration::from_secs(60)).await?;
     let wrong = replicas.join(4, broker).await.err().context("a broker token must be rejected")?;
     ensure!(wrong.to_string().contains("join token"), "{wrong}");
 

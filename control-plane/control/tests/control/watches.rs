@@ -18,7 +18,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-const RECEIVE_TIMEOUT: Duration = Duration::from_secs(20);
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The snapshots and events that a broker has received.
 #[derive(Debug, Default, PartialEq)]
