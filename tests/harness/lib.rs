@@ -32,3 +32,8 @@ pub use lab::InProcessTestCluster;
 pub use mqtt::{ConnectRejection, LeafCertificate, MqttTestClient, SessionEnd};
 pub use released::UnpackedRelease;
 pub use wait::until;
+
+/// Returns whether `REVOQ_LONG` selects the long versions of the tests.
+pub fn is_long() -> bool {
+    std::env::var_os("REVOQ_LONG").is_some()
+}
