@@ -57,16 +57,6 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The crates whose top-level modules still form a cycle.
-const CYCLIC_CRATES: &[&str] = &[
-    "broker-node/mqtt",
-    "control-plane/admin",
-    "control-plane/consensus",
-    "control-plane/credentials",
-    "control-plane/lease",
-    "control-plane/message-log",
-];
-
 /// The crate roots of the library and the binary. Their declarations and re-exports are not dependencies.
 const ROOTS: &[&str] = &["lib", "main"];
 
@@ -212,10 +202,8 @@ fn top_level_modules_form_no_cycle() {
     let sources: Vec<&Path> = libraries.filter_map(|path| path.parent()).collect();
     assert!(sources.len() > 15, "the sources were not found");
     for source in sources {
-        let is_listed = CYCLIC_CRATES.iter().any(|listed| source.starts_with(root().join(listed)));
         let cyclic = cyclic_modules(source, &files);
-        assert!(is_listed || cyclic.is_empty(), "{}: there is a cycle among {cyclic:?}", source.display());
-        assert!(!is_listed || !cyclic.is_empty(), "remove {} from CYCLIC_CRATES", source.display());
+        assert!(cyclic.is_empty(), "{}: there is a cycle among {cyclic:?}", source.display());
     }
 }
 

@@ -2,11 +2,13 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::error::{DecodeError, EncodeError, Fault};
+use crate::error::{DecodeError, EncodeError};
+use crate::fault::Fault;
 use crate::packet::{
-    Ack, Auth, ConnAck, Connect, Disconnect, Packet, PacketType, Publish, SubAck, Subscribe, UnsubAck,
-    Unsubscribe, read_protocol, read_version,
+    Ack, Auth, ConnAck, Connect, Disconnect, Packet, Publish, SubAck, Subscribe, UnsubAck, Unsubscribe,
+    read_protocol, read_version,
 };
+use crate::packet_type::PacketType;
 use crate::version::Version;
 use crate::wire::{FrameReader, VARINT_MAX, parse_varint, put_prefixed, varint_len};
 

@@ -1,7 +1,8 @@
 use std::fmt;
 use std::num::{NonZeroU16, NonZeroU32};
 
-use crate::wire::VARINT_MAX;
+use crate::fault::Fault;
+use crate::wire::{FrameReader, VARINT_MAX};
 
 /// Packet Identifier: never zero ([MQTT-2.2.1-3]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -24,6 +25,11 @@ impl PacketId {
     #[inline]
     pub const fn get(self) -> u16 {
         self.0.get()
+    }
+
+    #[inline]
+    pub(crate) fn read(reader: &mut FrameReader<'_>) -> Result<PacketId, Fault> {
+        PacketId::new(reader.u16()?).ok_or(Fault::PacketId)
     }
 
     /// Returns the next identifier, wrapping from 65,535 to 1.

@@ -17,9 +17,11 @@
 
 mod encoded;
 mod error;
+mod fault;
 mod frame;
 mod ids;
 mod packet;
+mod packet_type;
 mod properties;
 mod qos;
 mod reason;
@@ -30,14 +32,16 @@ mod version;
 mod wire;
 
 pub use encoded::{EncodedPublish, Recipient};
-pub use error::{DecodeError, EncodeError, Fault};
+pub use error::{DecodeError, EncodeError};
+pub use fault::Fault;
 pub use frame::{PACKET_SIZE_MAX, Peek, decode, encode, peek};
 pub use ids::{PacketId, SubscriptionId, TopicAlias};
 pub use packet::{
     Ack, AckProperties, Auth, Authentication, ConnAck, ConnAckProperties, Connect, ConnectProperties,
-    Disconnect, Packet, PacketType, Publish, PublishProperties, RetainHandling, SubAck, Subscribe,
-    SubscribeOptions, Subscription, UnsubAck, Unsubscribe, Will,
+    Disconnect, Packet, Publish, PublishProperties, RetainHandling, SubAck, Subscribe, SubscribeOptions,
+    Subscription, UnsubAck, Unsubscribe, Will,
 };
+pub use packet_type::PacketType;
 pub use properties::{Forwarded, ForwardedProperty, PayloadFormat, UserProperties};
 pub use qos::QoS;
 pub use reason::{ConnectReturnCode, ReasonCode};

@@ -1,6 +1,6 @@
 use std::fmt;
 
-use crate::error::Fault;
+use crate::fault::Fault;
 
 /// Quality of service (MQTT 4.3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -1,7 +1,7 @@
 use std::fmt;
 
-use crate::error::Fault;
-use crate::packet::PacketType;
+use crate::fault::Fault;
+use crate::packet_type::PacketType;
 
 macro_rules! reason_codes {
     ($($name:ident = $code:literal, $text:literal;)*) => {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::error::Fault;
+use crate::fault::Fault;
 
 /// Maximum string length in bytes, set by the two-byte length prefix (MQTT 1.5.4).
 pub(crate) const STRING_MAX: usize = 65_535;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::error::Fault;
+use crate::fault::Fault;
 use crate::text::{Text, scan, string_type};
 
 const SHARE_PREFIX: &[u8] = b"$share/";

@@ -2,17 +2,52 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::time::Duration;
 
+use clap::Args;
 use revoq_credentials::{NameError, TenantName};
 
 use crate::api::ControlPlaneClient;
-use crate::cli::{GlobalOptions, TopLevelCommand};
-use crate::contexts;
 use crate::error::Error;
-use crate::output::OutputPrinter;
+use crate::output::{OutputFormat, OutputPrinter};
 use crate::view::printable;
+use crate::{contexts, parse};
 
 const TENANT_VARIABLE: &str = "REVOQ_TENANT";
+
+/// Options that every command accepts.
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Global options")]
+pub struct GlobalOptions {
+    /// Context to use, or a bundle file (administrator.toml) [default: the current context]
+    #[arg(long, global = true, env = "REVOQ_CONTEXT", hide_env_values = true, value_name = "NAME|FILE")]
+    pub context: Option<String>,
+    /// The contexts file [default: ~/.config/revoq/contexts.toml]
+    #[arg(long, global = true, env = "REVOQ_CONFIG", hide_env_values = true, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// Connect to this replica instead of those in the context; repeatable
+    #[arg(long, global = true, value_name = "HOST:PORT")]
+    pub endpoint: Vec<String>,
+    /// Limit the command to this tenant [env: REVOQ_TENANT] [default: your own tenant; for cluster
+    /// administrators, `default` where a tenant is needed and all tenants otherwise]
+    #[arg(long, global = true, value_name = "NAME")]
+    #[expect(clippy::doc_markdown, reason = "this is help text")]
+    pub tenant: Option<TenantName>,
+    /// Output format: table, json or yaml
+    #[arg(
+        long,
+        short,
+        global = true,
+        value_enum,
+        default_value_t,
+        value_name = "FORMAT",
+        hide_possible_values = true
+    )]
+    pub output: OutputFormat,
+    /// How long to keep retrying while no replica responds
+    #[arg(long, global = true, value_parser = parse::duration, default_value = "10s", value_name = "DURATION")]
+    pub timeout: Duration,
+}
 
 /// One invocation of `revoqctl`.
 pub struct CommandContext<'a> {
@@ -44,8 +79,8 @@ impl<'a> CommandContext<'a> {
 
     /// Takes the scope from `--tenant` or `REVOQ_TENANT`. Cluster-wide commands reject the flag and ignore
     /// the variable.
-    pub(crate) fn choose_scope(&mut self, command: &TopLevelCommand) -> Result<(), Error> {
-        self.scope = match (self.global.tenant.clone(), command.is_cluster_wide()) {
+    pub(crate) fn choose_scope(&mut self, is_cluster_wide: bool) -> Result<(), Error> {
+        self.scope = match (self.global.tenant.clone(), is_cluster_wide) {
             (Some(_), true) => {
                 return Err(Error::Usage("--tenant does not apply to this command; leave it out".to_owned()));
             }

@@ -1,17 +1,13 @@
 //! The command line. Each command's arguments are defined with its implementation, in [`commands`].
-use std::path::PathBuf;
-use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand};
-use revoq_credentials::TenantName;
+use clap::{CommandFactory as _, Parser, Subcommand};
 
+use crate::app::{CommandContext, GlobalOptions};
 use crate::commands::{
-    administrator, api_token, audit, authority, certificate, cluster, completion, context, device, message,
-    node, password, policy, retained, session, setting, tenant, token, topic_map, watch,
+    administrator, api_token, audit, authority, certificate, cluster, completion, console, context, device,
+    message, node, password, policy, retained, session, setting, tenant, token, topic_map, watch,
 };
-use crate::error::EXIT_CODES;
-use crate::output::OutputFormat;
-use crate::parse;
+use crate::error::{EXIT_CODES, Error};
 
 /// Administer a Revoq cluster: devices, certificates, passwords, tokens, policies, sessions, retained
 /// messages and nodes.
@@ -24,40 +20,6 @@ pub struct Cli {
     /// The command to run.
     #[command(subcommand)]
     pub command: TopLevelCommand,
-}
-
-/// Options that every command accepts.
-#[derive(Clone, Debug, Args)]
-#[command(next_help_heading = "Global options")]
-pub struct GlobalOptions {
-    /// Context to use, or a bundle file (administrator.toml) [default: the current context]
-    #[arg(long, global = true, env = "REVOQ_CONTEXT", hide_env_values = true, value_name = "NAME|FILE")]
-    pub context: Option<String>,
-    /// The contexts file [default: ~/.config/revoq/contexts.toml]
-    #[arg(long, global = true, env = "REVOQ_CONFIG", hide_env_values = true, value_name = "FILE")]
-    pub config: Option<PathBuf>,
-    /// Connect to this replica instead of those in the context; repeatable
-    #[arg(long, global = true, value_name = "HOST:PORT")]
-    pub endpoint: Vec<String>,
-    /// Limit the command to this tenant [env: REVOQ_TENANT] [default: your own tenant; for cluster
-    /// administrators, `default` where a tenant is needed and all tenants otherwise]
-    #[arg(long, global = true, value_name = "NAME")]
-    #[expect(clippy::doc_markdown, reason = "this is help text")]
-    pub tenant: Option<TenantName>,
-    /// Output format: table, json or yaml
-    #[arg(
-        long,
-        short,
-        global = true,
-        value_enum,
-        default_value_t,
-        value_name = "FORMAT",
-        hide_possible_values = true
-    )]
-    pub output: OutputFormat,
-    /// How long to keep retrying while no replica responds
-    #[arg(long, global = true, value_parser = parse::duration, default_value = "10s", value_name = "DURATION")]
-    pub timeout: Duration,
 }
 
 /// The top-level commands.
@@ -124,10 +86,39 @@ impl TopLevelCommand {
     }
 }
 
+/// Runs `command`.
+///
+/// # Errors
+/// Returns the command's error, which [`Error::exit_code`] maps to an exit code.
+pub async fn run(app: &mut CommandContext<'_>, command: TopLevelCommand) -> Result<(), Error> {
+    app.choose_scope(command.is_cluster_wide())?;
+    match command {
+        TopLevelCommand::Context(command) => context::run(app, command),
+        TopLevelCommand::Cluster(command) => cluster::run(app, command).await,
+        TopLevelCommand::Node(command) => node::run(app, command).await,
+        TopLevelCommand::Administrator(command) => administrator::run(app, command).await,
+        TopLevelCommand::ApiToken(command) => api_token::run(app, command).await,
+        TopLevelCommand::Console => console::run(app).await,
+        TopLevelCommand::Tenant(command) => tenant::run(app, command).await,
+        TopLevelCommand::Authority(command) => authority::run(app, command).await,
+        TopLevelCommand::Device(command) => device::run(app, command).await,
+        TopLevelCommand::Certificate(command) => certificate::run(app, *command).await,
+        TopLevelCommand::Password(command) => password::run(app, *command).await,
+        TopLevelCommand::Token(command) => token::run(app, *command).await,
+        TopLevelCommand::Policy(command) => policy::run(app, *command).await,
+        TopLevelCommand::TopicMap(command) => topic_map::run(app, command).await,
+        TopLevelCommand::Message(command) => message::run(app, command).await,
+        TopLevelCommand::Retained(command) => retained::run(app, command).await,
+        TopLevelCommand::Session(command) => session::run(app, *command).await,
+        TopLevelCommand::Setting(command) => setting::run(app, command).await,
+        TopLevelCommand::Audit(command) => audit::run(app, command).await,
+        TopLevelCommand::Watch(arguments) => watch::run(app, &arguments).await,
+        TopLevelCommand::Completion(arguments) => completion::run(app, &arguments, Cli::command()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
 
     #[test]

@@ -30,7 +30,7 @@ use error::{Error, exit};
 /// Runs one command and returns the process's exit code. Must be called within a tokio runtime.
 pub async fn run(cli: Cli, out: &mut dyn Write, notes: &mut dyn Write) -> u8 {
     let mut app = CommandContext::new(cli.global, out, notes);
-    match commands::run(&mut app, cli.command).await {
+    match cli::run(&mut app, cli.command).await {
         Ok(()) => exit::OK,
         // A closed pipe, as in `revoqctl ... | head`, is not a failure.
         Err(Error::Output(error)) if error.kind() == ErrorKind::BrokenPipe => exit::OK,

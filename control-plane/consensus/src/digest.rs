@@ -1,6 +1,5 @@
 //! The state digest: a hash chain over every write to the state.
 use std::collections::VecDeque;
-use std::fmt::Write as _;
 
 use revoq_rows::Write;
 use sha2::{Digest as _, Sha256};
@@ -36,11 +35,7 @@ fn hash_field(hash: &mut Sha256, kind: u8, bytes: &[u8]) {
 
 /// Formats the first 8 bytes of a digest as hex, for messages.
 pub(crate) fn short_hex(digest: &Digest) -> String {
-    digest.iter().take(8).fold(String::new(), |mut text, byte| {
-        // Writing to a `String` cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    hex::encode(&digest[..8])
 }
 
 /// Number of recent digests kept. A replica that lags by more entries cannot be compared.

@@ -66,7 +66,7 @@ pub async fn restart_as_single_member<M: Machine>(
     (term, index): (u64, u64),
 ) -> Result<(), Error> {
     let rows = Arc::new(store.group(config.group)?);
-    crate::shutdown::check_not_diverged(&rows)?;
+    crate::group::shutdown::check_not_diverged(&rows)?;
     let mut log = LogStore::open(Arc::clone(&rows))?;
     let restart = async {
         let mut state = StateMachine::open(SharedMachineState::open(rows, config.changes_kept)?, machine)?;

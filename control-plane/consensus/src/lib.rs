@@ -15,33 +15,27 @@
 //! the Raft log is replayed from there. The Raft log is therefore never purged beyond the flushed state.
 
 mod channels;
-mod compaction;
-mod compare;
 mod config;
 mod digest;
 mod error;
 mod features;
 mod force_recover;
-mod forward;
 mod gaps;
 mod group;
 mod log;
 mod log_size;
 mod machine;
-mod membership;
 mod network;
 mod overlay;
 mod reader;
 mod reclaim;
 mod seed;
 mod service;
-mod shutdown;
 mod snapshot;
 mod state;
 #[cfg(test)]
 mod storage_suite;
 mod store;
-mod submit;
 mod types;
 
 pub use channels::{Dial, tune_endpoint};

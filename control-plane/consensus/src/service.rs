@@ -14,8 +14,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::channels::ANY_NODE;
 use crate::config::MESSAGE_SIZE_MAX;
-use crate::forward::MembershipChange;
 use crate::group::Group;
+use crate::group::forward::MembershipChange;
 use crate::machine::Machine;
 use crate::snapshot::{Snapshot, SnapshotData, receive};
 use crate::types::{SnapshotMeta, TypeConfig, Vote, decode, encode};

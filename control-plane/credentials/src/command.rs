@@ -6,24 +6,25 @@ use std::fmt;
 use minicbor::{Decode, Encode};
 
 use crate::authority_path::RevokedSerial;
+use crate::features::Feature;
 use crate::first_use::{FirstUse, Taken};
 use crate::idempotency::IdempotentRequest;
 use crate::ids::{CertificateId, Fingerprint, Millis, NodeId, Revision, Serial, TokenId};
 use crate::kept_fence::KeptFence;
 use crate::names::{
-    AdministratorName, AuthorityName, DeviceName, LabelKey, Labels, NodeName, PolicyName, TenantName,
-    Username,
+    AdministratorName, AuthorityName, DeviceName, LabelKey, LabelValue, Labels, NodeName, PolicyName,
+    TenantName, Username,
 };
 use crate::node_fence::NodeFenceStep;
 use crate::password::Verifier;
 use crate::policy::{Attachment, Policy, TopicMap};
-use crate::query::AuditHead;
 use crate::records::{
-    Administrator, Authority, Cluster, JoinToken, Node, NodeKind, Registration, SealedTicketKeys, Seat,
+    Administrator, AuditHead, Authority, Cluster, JoinToken, Node, NodeKind, Registration, SealedTicketKeys,
+    Seat,
 };
 use crate::restored::{RecalledCertificate, ReplayProgress};
 use crate::selector::Selector;
-use crate::settings::{MESSAGE_ACCESS, MessageAccess, quota};
+use crate::settings::{self, MESSAGE_ACCESS, MessageAccess, quota};
 use crate::sign_in::SignInStep;
 use crate::state::Transition;
 
@@ -54,6 +55,11 @@ impl Command {
     /// Creates a command with this build's version.
     pub fn new(actor: impl Into<String>, time: Millis, operation: Operation) -> Command {
         Command { version: COMMAND_VERSION, actor: actor.into(), time, operation, idempotency: None }
+    }
+
+    /// The features that a replica needs to apply the command.
+    pub fn features(&self) -> impl Iterator<Item = Feature> + use<> {
+        self.operation.features().chain(self.idempotency.map(|_| Feature::Access))
     }
 
     /// Encodes the command as a log entry.
@@ -238,7 +244,7 @@ pub enum Operation {
     /// Changes a setting.
     #[n(6)]
     SetSetting {
-        /// The setting; see [`settings::definitions`](crate::settings::definitions).
+        /// The setting; see [`settings::definitions`].
         #[n(0)]
         key: String,
         /// The new value. `None` restores the default.
@@ -771,6 +777,142 @@ impl Operation {
                 let RecalledCertificate { id, tenant, device, .. } = &**certificate;
                 format!("certificate {id} of device {tenant}/{device}")
             }
+        }
+    }
+
+    /// Whether the audit entry stores this operation, so that a restored cluster can [replay](crate::replay)
+    /// it. Such an operation must contain no secret.
+    pub(crate) fn is_replayable(&self) -> bool {
+        match self {
+            Operation::CreateAuthority { authority } => authority.sealed_key.is_none(),
+            Operation::SetFirstUse { .. }
+            | Operation::CreateTenant { .. }
+            | Operation::CreateDevice { .. }
+            | Operation::SetLabels { .. }
+            | Operation::AddCertificate { .. }
+            | Operation::RestoreCertificate { .. }
+            | Operation::Recall { .. }
+            | Operation::Transition { .. }
+            | Operation::RevokeSerial { .. }
+            | Operation::SetSetting { .. }
+            | Operation::SetQuota { .. }
+            | Operation::WithholdPayloads { .. }
+            | Operation::AddAdministrator { .. }
+            | Operation::AddAdministratorWithin { .. }
+            | Operation::RemoveAdministrator { .. }
+            | Operation::RemoveAdministratorWithin { .. }
+            | Operation::RemoveNode { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// The features that a replica needs to apply the operation. Empty if every release can apply it.
+    pub fn features(&self) -> impl Iterator<Item = Feature> + use<> {
+        let of_name = self.device().and_then(DeviceName::feature);
+        let of_rule = self.is_about_first_use().then_some(Feature::FirstUse);
+        let is_conditional = matches!(self, Operation::SetSetting { before: Some(_), .. });
+        let of_condition = is_conditional.then_some(Feature::Access);
+        let of_values = self.has_new_label_value().then_some(Feature::DeviceLabels);
+        self.feature().into_iter().chain(of_values).chain(of_name).chain(of_rule).chain(of_condition)
+    }
+
+    /// The feature that this kind of operation requires, regardless of the device name.
+    fn feature(&self) -> Option<Feature> {
+        match self {
+            Operation::LinkCertificates { .. } => Some(Feature::LinkedCertificates),
+            Operation::AddCertificate { certificate } => {
+                certificate.registration.as_ref().map(|_| Feature::LinkedCertificates)
+            }
+            Operation::SetNodeAddress { .. } => Some(Feature::Mesh),
+            Operation::AddAdministrator { administrator } if administrator.shows.is_some() => {
+                Some(Feature::Access)
+            }
+            Operation::AddAdministrator { administrator } => {
+                administrator.tenant.as_ref().map(|_| Feature::TenantAdministrators)
+            }
+            Operation::AddAdministratorWithin { .. } | Operation::RemoveAdministratorWithin { .. } => {
+                Some(Feature::TenantScope)
+            }
+            Operation::SetSetting { key, .. } => settings::feature(key),
+            Operation::SetQuota { .. } => Some(Feature::Quotas),
+            Operation::WithholdPayloads { .. } => Some(Feature::WithheldPayloads),
+            Operation::AddToken { .. } | Operation::Transition { selector: Selector::Token(_), .. } => {
+                Some(Feature::Login)
+            }
+            Operation::SetPassword { password } => password.verifier.feature(),
+            Operation::SetTopicMap { .. }
+            | Operation::ApplyPolicy { .. }
+            | Operation::SetAttachment { .. }
+            | Operation::DeletePolicy { .. } => Some(Feature::Policies),
+            Operation::SetLabels { .. } => Some(Feature::DeviceLabels),
+            Operation::Transition { selector: Selector::DeviceTokens { .. }, .. } => {
+                Some(Feature::DeviceTokens)
+            }
+            Operation::FoundMessages { .. } => Some(Feature::Messages),
+            Operation::Resize { .. } => Some(Feature::Resize),
+            Operation::FenceNode { .. } => Some(Feature::NodeFencing),
+            Operation::SetDrain { .. } | Operation::Rebalance { .. } => Some(Feature::Drain),
+            Operation::Restore { .. } | Operation::Recall { .. } | Operation::NoteReplay { .. } => {
+                Some(Feature::Restore)
+            }
+            Operation::SignIn { .. } | Operation::KeepFences { .. } => Some(Feature::Access),
+            Operation::Repair {}
+            | Operation::FinishLinking { .. }
+            | Operation::RevokeSerial { .. }
+            | Operation::RestoreCertificate { .. } => Some(Feature::DurableRevocation),
+            Operation::UseFeature { name } => Feature::ALL.into_iter().find(|feature| feature.name() == name),
+            _ => None,
+        }
+    }
+
+    /// Whether the operation involves a first-use rule or a certificate registered by one.
+    fn is_about_first_use(&self) -> bool {
+        match self {
+            Operation::CreateAuthority { authority } => authority.first_use.is_some(),
+            Operation::AddCertificate { certificate } | Operation::RestoreCertificate { certificate, .. } => {
+                certificate.taken.is_some()
+            }
+            Operation::SetFirstUse { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// Whether the operation contains a label value that needs [`Feature::DeviceLabels`].
+    fn has_new_label_value(&self) -> bool {
+        let is_new = |value: &LabelValue| LabelValue::needs_feature(value.as_str());
+        let in_attachment =
+            |of: &Attachment| matches!(of, Attachment::Label(_, Some(value)) if is_new(value));
+        match self {
+            Operation::CreateDevice { labels, .. } => labels.values().any(is_new),
+            Operation::Transition { selector: Selector::Label { value, .. }, .. } => is_new(value),
+            Operation::AddCertificate { certificate } | Operation::RestoreCertificate { certificate, .. } => {
+                certificate.taken.iter().flat_map(|taken| taken.labels.values()).any(is_new)
+            }
+            Operation::SetAttachment { attachment, .. } => in_attachment(attachment),
+            Operation::ApplyPolicy { attachment, beside, .. } => {
+                attachment.iter().chain(beside.iter().map(|(_, attachment)| attachment)).any(in_attachment)
+            }
+            Operation::CreateAuthority { authority } => {
+                authority.first_use.iter().any(FirstUse::has_new_label_value)
+            }
+            Operation::SetFirstUse { first_use, .. } => first_use.iter().any(FirstUse::has_new_label_value),
+            _ => false,
+        }
+    }
+
+    /// The device that the operation names.
+    fn device(&self) -> Option<&DeviceName> {
+        match self {
+            Operation::CreateDevice { name, .. }
+            | Operation::Transition { selector: Selector::Device { name, .. }, .. } => Some(name),
+            Operation::AddCertificate { certificate } | Operation::RestoreCertificate { certificate, .. } => {
+                Some(&certificate.device)
+            }
+            Operation::Recall { certificate } => Some(&certificate.device),
+            Operation::SetPassword { password } => Some(&password.device),
+            Operation::AddToken { token } => Some(&token.device),
+            Operation::SetAttachment { attachment: Attachment::Device(device), .. } => Some(device),
+            _ => None,
         }
     }
 }

@@ -6,11 +6,10 @@
 use minicbor::{Decode, Encode};
 
 use crate::authority_path::RevokedSerial;
-use crate::first_use::FirstUse;
 use crate::ids::{Fingerprint, Millis, NodeId, Revision};
-use crate::names::{AuthorityName, DeviceName, NodeName, PolicyName, TenantName};
+use crate::names::{DeviceName, NodeName, PolicyName, TenantName};
 use crate::policy::{Attachment, Policy, TopicMap};
-use crate::records::{Authority, Drained, Node, NodeKind, SealedTicketKeys};
+use crate::records::{AuthorityView, Drained, Node, NodeKind, SealedTicketKeys};
 use crate::state::{RevocationReason, State};
 
 /// The changes made by one command.
@@ -183,62 +182,6 @@ pub struct Denial {
     /// time of that change. Other passwords do not expire.
     #[n(3)]
     pub not_after: Millis,
-}
-
-/// An authority as broker nodes see it, without the private key.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct AuthorityView {
-    /// The tenant.
-    #[n(0)]
-    pub tenant: TenantName,
-    /// The authority name.
-    #[n(1)]
-    pub name: AuthorityName,
-    /// The authority's state.
-    #[n(2)]
-    pub state: State,
-    /// The authority's certificate, in DER.
-    #[cbor(n(3), with = "minicbor::bytes")]
-    pub der: Vec<u8>,
-    /// SHA-256 of the DER.
-    #[n(4)]
-    pub fingerprint: Fingerprint,
-    /// The start of the validity period.
-    #[n(5)]
-    pub not_before: Millis,
-    /// The end of the validity period, inclusive.
-    #[n(6)]
-    pub not_after: Millis,
-    /// The creation time.
-    #[n(7)]
-    pub created: Millis,
-    /// Whether the cluster holds the private key. False for an external authority.
-    #[n(8)]
-    pub signs: bool,
-    /// As in [`Authority`].
-    #[n(9)]
-    pub first_use: Option<FirstUse>,
-    /// As in [`Authority`].
-    #[n(10)]
-    pub changed: Option<Revision>,
-}
-
-impl From<&Authority> for AuthorityView {
-    fn from(authority: &Authority) -> AuthorityView {
-        AuthorityView {
-            tenant: authority.tenant.clone(),
-            name: authority.name.clone(),
-            state: authority.status.state,
-            der: authority.der.clone(),
-            fingerprint: authority.fingerprint,
-            not_before: authority.not_before,
-            not_after: authority.not_after,
-            created: authority.created,
-            signs: authority.sealed_key.is_some(),
-            first_use: authority.first_use.clone(),
-            changed: authority.changed,
-        }
-    }
 }
 
 /// A broker node in the mesh.

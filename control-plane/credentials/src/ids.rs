@@ -2,9 +2,12 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 use sha2::{Digest, Sha256};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use crate::names::NameError;
 
@@ -79,13 +82,13 @@ macro_rules! hex {
     ($($Type:ident)*) => {$(
         impl fmt::Display for $Type {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.pad(&to_hex(&self.0))
+                f.pad(&hex::encode(self.0))
             }
         }
 
         impl fmt::Debug for $Type {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&to_hex(&self.0))
+                f.write_str(&hex::encode(self.0))
             }
         }
     )*};
@@ -110,7 +113,7 @@ impl Serial {
         match &bytes[start..] {
             [] => Err(NameError::new("serial number", "", Serial::RULE)),
             minimal if minimal.len() > Serial::LENGTH_MAX => {
-                Err(NameError::new("serial number", &to_hex(minimal), Serial::RULE))
+                Err(NameError::new("serial number", &hex::encode(minimal), Serial::RULE))
             }
             minimal => Ok(Serial(minimal.to_vec())),
         }
@@ -171,7 +174,7 @@ impl FromStr for ParsedSerialNumber {
 /// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Serial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&format!("0x{}", to_hex(&self.0)))
+        f.pad(&format!("0x{}", hex::encode(&self.0)))
     }
 }
 
@@ -208,17 +211,20 @@ pub struct NodeId(#[n(0)] pub u64);
 #[cbor(transparent)]
 pub struct Millis(#[n(0)] pub u64);
 
+/// The Gregorian calendar repeats after this many years. Whole cycles are counted separately, because `time`
+/// ends at the year 9999 and every [`Millis`] needs a text.
+const CYCLE_YEARS: u64 = 400;
+const CYCLE_MS: u64 = 146_097 * 86_400_000;
+
 impl Millis {
     /// Parses exactly the `Display` format.
     #[must_use]
     pub fn parse(text: &str) -> Option<Millis> {
-        let number = |from: usize, to: usize| text.get(from..to)?.parse::<u64>().ok();
-        let end = text.find('-')?;
-        let year = number(0, end).filter(|year| *year < 1_000_000)?;
-        let days = days(year, number(end + 1, end + 3)?, number(end + 4, end + 6)?)?;
-        let minutes = (days * 24 + number(end + 7, end + 9)?) * 60 + number(end + 10, end + 12)?;
-        let seconds = minutes * 60 + number(end + 13, end + 15)?;
-        let time = Millis(seconds * 1_000 + number(end + 16, end + 19)?);
+        let (year, rest) = text.split_once('-')?;
+        let years = year.parse::<u64>().ok().filter(|year| *year < 1_000_000)?.checked_sub(1970)?;
+        let date = OffsetDateTime::parse(&format!("{}-{rest}", 1970 + years % CYCLE_YEARS), &Rfc3339).ok()?;
+        let within_cycle = u64::try_from(date.unix_timestamp_nanos() / 1_000_000).ok()?;
+        let time = Millis(years / CYCLE_YEARS * CYCLE_MS + within_cycle);
         (time.to_string() == text).then_some(time)
     }
 
@@ -252,10 +258,10 @@ impl fmt::Display for NodeId {
 /// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Millis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (days, of_day) = (self.0 / 86_400_000, self.0 % 86_400_000);
-        let (year, month, day) = civil(days);
-        let (hour, minute) = (of_day / 3_600_000, of_day / 60_000 % 60);
-        let (second, milli) = (of_day / 1_000 % 60, of_day % 1_000);
+        let date = OffsetDateTime::UNIX_EPOCH + Duration::from_millis(self.0 % CYCLE_MS);
+        let year = u64::from(date.year().unsigned_abs()) + self.0 / CYCLE_MS * CYCLE_YEARS;
+        let (month, day) = (u8::from(date.month()), date.day());
+        let (hour, minute, second, milli) = date.to_hms_milli();
         f.pad(&format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z"))
     }
 }
@@ -266,34 +272,6 @@ impl fmt::Debug for Millis {
     }
 }
 
-/// The number of days from 1970-01-01 to a date; the inverse of [`civil`].
-fn days(year: u64, month: u64, day: u64) -> Option<u64> {
-    let shifted = year.checked_sub(u64::from(month <= 2))?;
-    let from_march = (month + 9) % 12;
-    let of_year = (153 * from_march + 2) / 5 + day.checked_sub(1)?;
-    let leap_days = shifted / 4 - shifted / 100 + shifted / 400;
-    (shifted * 365 + leap_days + of_year).checked_sub(719_468)
-}
-
-/// Converts days since 1970-01-01 to year, month and day in the proleptic Gregorian calendar. Internally,
-/// years begin in March, so that a leap day is the last day of its year.
-fn civil(days: u64) -> (u64, u64, u64) {
-    let shifted = days + 719_468;
-    let (era, of_era) = (shifted / 146_097, shifted % 146_097);
-    let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let from_march = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * from_march + 2) / 5 + 1;
-    let month = if from_march < 10 { from_march + 3 } else { from_march - 9 };
-    (year_of_era + era * 400 + u64::from(month <= 2), month, day)
-}
-
-pub(crate) fn to_hex(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let digit = |nibble: u8| char::from(DIGITS[usize::from(nibble)]);
-    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
-}
-
 /// Decodes hexadecimal digits in either case, optionally with colons between bytes. A group with an odd
 /// number of digits is padded with a leading zero.
 pub(crate) fn hex_bytes(text: &str) -> Option<Vec<u8>> {
@@ -302,10 +280,8 @@ pub(crate) fn hex_bytes(text: &str) -> Option<Vec<u8>> {
         if group.is_empty() {
             return None;
         }
-        let nibbles = group.chars().map(|c| c.to_digit(16)).collect::<Option<Vec<_>>>()?;
-        let (odd, even) = nibbles.split_at(nibbles.len() % 2);
-        bytes.extend(odd.iter().map(|&nibble| u8::try_from(nibble).expect("a nibble")));
-        bytes.extend(even.chunks(2).map(|pair| u8::try_from(pair[0] << 4 | pair[1]).expect("two nibbles")));
+        let padding = if group.len() % 2 == 1 { "0" } else { "" };
+        bytes.extend(hex::decode([padding, group].concat()).ok()?);
     }
     Some(bytes)
 }

@@ -24,16 +24,15 @@ pub mod cluster_time;
 mod codec;
 pub mod command;
 mod device_credential;
-mod device_name;
 pub mod duration;
 pub mod event;
+mod external_authorities;
 pub mod features;
 mod first_use;
 mod idempotency;
 pub mod ids;
 mod kept_fence;
 mod keys;
-mod label_value;
 pub mod limits;
 #[cfg(test)]
 mod model;
@@ -63,9 +62,10 @@ pub use apply::{AppliedCommand, apply};
 pub use authority_path::{CertificateChain, PathCertificate, PathDenial, RevokedSerial};
 pub use command::{Command, NewCertificate, NewNode, NewPassword, NewToken, Operation};
 pub use device_credential::DeviceCredential;
-pub use event::{AuthorityView, Change, Denial, Event, LabelChange, Peer, Rebalance};
+pub use event::{Change, Denial, Event, LabelChange, Peer, Rebalance};
+pub use external_authorities::{ExternalAuthorities, UnregisteredCertificate};
 pub use features::Feature;
-pub use first_use::{ExternalAuthorities, FirstUse, NotTaken, Taken, Template, UnregisteredCertificate};
+pub use first_use::{FirstUse, NotTaken, Taken, Template};
 pub use idempotency::IdempotentRequest;
 pub use ids::{CertificateId, Fingerprint, Millis, NodeId, ParsedSerialNumber, Revision, Serial, TokenId};
 pub use kept_fence::{FenceEnd, KeptFence, KeptFenceNode, StoredFenceRange};
@@ -82,8 +82,8 @@ pub use policy::{
 };
 pub use principal::{Principal, SecretCredential, SecretKind, TransportCredential};
 pub use records::{
-    Administrator, AuditEntry, Authority, Certificate, Cluster, Companion, Device, Drained, JoinToken, Node,
-    NodeKind, Registration, Role, SealedTicketKeys, Seat, Shown, Tenant,
+    Administrator, AuditEntry, Authority, AuthorityView, Certificate, Cluster, Companion, Device, Drained,
+    JoinToken, Node, NodeKind, Registration, Role, SealedTicketKeys, Seat, Shown, Tenant,
 };
 pub use restored::{RecalledCertificate, ReplayProgress, RestoreState};
 pub use selector::{Issuer, SELECTOR_MATCH_MAX, Selector};

@@ -8,7 +8,7 @@ use crate::codec::numbered;
 use crate::first_use::FirstUse;
 use crate::ids::{CertificateId, Fingerprint, Millis, NodeId, Revision, Serial};
 use crate::names::{AdministratorName, AuthorityName, DeviceName, Labels, NodeName, TenantName};
-use crate::state::Status;
+use crate::state::{State, Status};
 
 /// The cluster's identity, stored in a single row.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
@@ -119,6 +119,62 @@ impl fmt::Debug for Authority {
             .field("fingerprint", &self.fingerprint)
             .field("signs", &self.sealed_key.is_some())
             .finish_non_exhaustive()
+    }
+}
+
+/// An authority as broker nodes see it, without the private key.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct AuthorityView {
+    /// The tenant.
+    #[n(0)]
+    pub tenant: TenantName,
+    /// The authority name.
+    #[n(1)]
+    pub name: AuthorityName,
+    /// The authority's state.
+    #[n(2)]
+    pub state: State,
+    /// The authority's certificate, in DER.
+    #[cbor(n(3), with = "minicbor::bytes")]
+    pub der: Vec<u8>,
+    /// SHA-256 of the DER.
+    #[n(4)]
+    pub fingerprint: Fingerprint,
+    /// The start of the validity period.
+    #[n(5)]
+    pub not_before: Millis,
+    /// The end of the validity period, inclusive.
+    #[n(6)]
+    pub not_after: Millis,
+    /// The creation time.
+    #[n(7)]
+    pub created: Millis,
+    /// Whether the cluster holds the private key. False for an external authority.
+    #[n(8)]
+    pub signs: bool,
+    /// As in [`Authority`].
+    #[n(9)]
+    pub first_use: Option<FirstUse>,
+    /// As in [`Authority`].
+    #[n(10)]
+    pub changed: Option<Revision>,
+}
+
+impl From<&Authority> for AuthorityView {
+    fn from(authority: &Authority) -> AuthorityView {
+        AuthorityView {
+            tenant: authority.tenant.clone(),
+            name: authority.name.clone(),
+            state: authority.status.state,
+            der: authority.der.clone(),
+            fingerprint: authority.fingerprint,
+            not_before: authority.not_before,
+            not_after: authority.not_after,
+            created: authority.created,
+            signs: authority.sealed_key.is_some(),
+            first_use: authority.first_use.clone(),
+            changed: authority.changed,
+        }
     }
 }
 
@@ -463,4 +519,15 @@ pub struct AuditEntry {
     /// is not part of the hash, so that earlier releases can verify the entry.
     #[cbor(n(12), with = "crate::codec::optional_bytes", has_nil)]
     pub record: Option<Vec<u8>>,
+}
+
+/// The number and hash of the last audit entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct AuditHead {
+    /// The entry number.
+    #[n(0)]
+    pub number: u64,
+    /// The entry's hash.
+    #[cbor(n(1), with = "minicbor::bytes")]
+    pub hash: [u8; 32],
 }

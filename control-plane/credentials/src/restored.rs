@@ -4,7 +4,7 @@ use minicbor::{Decode, Encode};
 
 use crate::ids::{CertificateId, Fingerprint, Millis, Revision, Serial};
 use crate::names::{AuthorityName, DeviceName, TenantName};
-use crate::query::AuditHead;
+use crate::records::AuditHead;
 
 /// The state of an unfinished restore. Devices are rejected while this row exists, because some may have been
 /// denied after the backup.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use minicbor::{Decode, Encode};
 
-use crate::ids::{CertificateId, Fingerprint, Millis, Serial, TokenId, to_hex};
+use crate::ids::{CertificateId, Fingerprint, Millis, Serial, TokenId};
 use crate::limits::count;
 use crate::names::{AuthorityName, DeviceName, LabelKey, LabelValue, TenantName, Username};
 
@@ -30,7 +30,7 @@ impl fmt::Display for Issuer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Issuer::Text(text) => f.write_str(text),
-            Issuer::Der(der) => f.write_str(&to_hex(der)),
+            Issuer::Der(der) => f.write_str(&hex::encode(der)),
         }
     }
 }

@@ -13,12 +13,12 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use crate::authority_path::AuthorityHierarchy;
-use crate::event::{AuthorityView, Change, Denial, Event, Peer};
+use crate::event::{Change, Denial, Event, Peer};
 use crate::ids::{Fingerprint, Millis, NodeId, Revision};
 use crate::names::{NodeName, TenantName};
 use crate::policy::TenantPolicies;
 use crate::principal::Principal;
-use crate::records::{Drained, SealedTicketKeys};
+use crate::records::{AuthorityView, Drained, SealedTicketKeys};
 use crate::settings::Settings;
 use crate::state::State;
 

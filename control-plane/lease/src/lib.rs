@@ -10,14 +10,11 @@
 //! [`LeaseTracker`] is the leader's side and [`LeaseFreshness`] is the broker's. [`PauseDetector`] detects a
 //! broker machine that was paused with its clocks stopped. None of them does I/O: the time is an argument,
 //! and grants are returned as data.
-mod fence;
-mod fencing;
 mod freshness;
 mod incarnation;
 mod leases;
 mod messages;
 mod pauses;
-mod status;
 mod terms;
 
 #[cfg(test)]
@@ -29,13 +26,13 @@ mod model_test;
 
 use std::time::Duration;
 
-pub use fence::{FencePendingNodes, FenceStatus, NodeFenceStatus};
 pub use freshness::{ClockReading, LeaseFreshness, LeaseState};
 pub use incarnation::{IncarnationId, SessionCutReport};
+pub use leases::fence::{FencePendingNodes, FenceStatus, NodeFenceStatus};
+pub use leases::status::{NodeLeaseState, NodeLeaseStatus};
 pub use leases::{LeaseTracker, RenewalBatch, RenewalError};
 pub use messages::{BrokerNodeRow, LeadershipProof, LeaseGrant, LeaseRenewal, RevisionAck};
 pub use pauses::PauseDetector;
-pub use status::{NodeLeaseState, NodeLeaseStatus};
 pub use terms::LeaseTerms;
 
 /// A point in time on the lease clock: the time since boot, including time spent suspended.

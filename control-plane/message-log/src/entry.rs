@@ -2,18 +2,7 @@
 
 use minicbor::{Decode, Encode};
 
-use crate::LogCommand;
-
-/// One process of a broker node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-pub struct Process {
-    /// The number of the node.
-    #[n(0)]
-    pub node: u64,
-    /// A random value that the process chooses at startup.
-    #[cbor(n(1), with = "minicbor::bytes")]
-    pub incarnation: [u8; 16],
-}
+use crate::{LogCommand, Process};
 
 /// The per-tenant limits until the first [`LogCommand::SetQuotas`]. The leader includes them in each entry,
 /// so that all replicas apply the same values.

@@ -27,6 +27,7 @@ mod entry;
 mod keys;
 pub mod leader;
 mod position;
+mod process;
 pub mod query;
 pub mod quota;
 mod records;
@@ -47,7 +48,8 @@ pub use command_queue::{
 };
 pub use cursor::DeliveryCursor;
 pub use effect::{Effect, Outcome};
-pub use entry::{CommandBatch, MessageLogEntry, Process, TenantLimits};
+pub use entry::{CommandBatch, MessageLogEntry, TenantLimits};
 pub use position::{POSITIONS_PER_ENTRY, Position};
+pub use process::Process;
 pub use quota::{ClusterQuotas, TenantQuota};
 pub use wire::{FrameDecoder, LeaderToNode, NodeToLeader};

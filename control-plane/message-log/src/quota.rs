@@ -14,8 +14,6 @@ use revoq_credentials::settings::quota::{
     QueueOverflowPolicy, QuotaSettings, RETAINED_MESSAGES_DEFAULT, SESSIONS_DEFAULT,
 };
 
-use crate::records::TenantUsage;
-
 /// The bytes charged for each stored message in addition to its encoding: its keys, queue entries and timer.
 pub const MESSAGE_OVERHEAD: u64 = 128;
 /// The lowest automatic total, so that messages keep flowing to connected clients on a full disk.
@@ -24,6 +22,32 @@ const TOTAL_BYTES_MIN: u64 = 16 * 1024 * 1024;
 /// Returns the bytes charged for a message of this encoded length.
 pub(crate) fn cost(len: usize) -> u64 {
     len as u64 + MESSAGE_OVERHEAD
+}
+
+/// The usage counters of a tenant.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct TenantUsage {
+    /// The number of sessions, including those of connected clients.
+    #[n(0)]
+    pub sessions: u64,
+    /// The number of queued messages.
+    #[n(1)]
+    pub queued: u64,
+    /// The total size of queued messages, in bytes.
+    #[n(2)]
+    pub queued_bytes: u64,
+    /// The number of retained messages.
+    #[n(3)]
+    pub retained: u64,
+    /// The total size of retained messages, in bytes.
+    #[n(4)]
+    pub retained_bytes: u64,
+    /// The total number of messages evicted or rejected because of a limit.
+    #[n(5)]
+    pub dropped: u64,
+    /// The total number of messages that expired while queued.
+    #[n(6)]
+    pub expired: u64,
 }
 
 impl TenantUsage {

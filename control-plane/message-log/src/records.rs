@@ -333,32 +333,6 @@ pub(crate) struct FilterShapesRow {
     pub(crate) shapes: Vec<(String, u64)>,
 }
 
-/// The usage counters of a tenant.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
-pub struct TenantUsage {
-    /// The number of sessions, including those of connected clients.
-    #[n(0)]
-    pub sessions: u64,
-    /// The number of queued messages.
-    #[n(1)]
-    pub queued: u64,
-    /// The total size of queued messages, in bytes.
-    #[n(2)]
-    pub queued_bytes: u64,
-    /// The number of retained messages.
-    #[n(3)]
-    pub retained: u64,
-    /// The total size of retained messages, in bytes.
-    #[n(4)]
-    pub retained_bytes: u64,
-    /// The total number of messages evicted or rejected because of a limit.
-    #[n(5)]
-    pub dropped: u64,
-    /// The total number of messages that expired while queued.
-    #[n(6)]
-    pub expired: u64,
-}
-
 /// The current process of a broker node, whose commands are accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct NodeRow {

@@ -6,14 +6,34 @@ use minicbor::{Decode, Encode};
 use revoq_credentials::settings::quota::QuotaSettings;
 use revoq_rows::{ReadError, Reader, Rows, Write, WriteBuffer, decode_row};
 
-use crate::apply::EvictionBudget;
 use crate::entry::{MessageLogEntry, TenantLimits};
 use crate::keys;
-use crate::records::{ConsumerActivity, FilterShapesRow, TenantUsage};
+use crate::quota::TenantUsage;
+use crate::records::{ConsumerActivity, FilterShapesRow};
 use crate::{ClusterQuotas, Effect, POSITIONS_PER_ENTRY, Position, TenantQuota, UpgradeRule};
 
 /// The message bytes that an entry may copy before further copying is left to later entries.
 const COPIED_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// The number of rows that one step of a leader command processes. The command is repeated for the rest.
+pub(crate) const STEP_ROWS: usize = 1000;
+
+/// A limit on the eviction work that one `EvictCommand` step may do, or that all publishes in one entry may
+/// do together.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct EvictionBudget {
+    pub(crate) messages: usize,
+    pub(crate) bytes: u64,
+}
+
+impl EvictionBudget {
+    pub(crate) const FULL: EvictionBudget =
+        EvictionBudget { messages: 4 * STEP_ROWS, bytes: 16 * 1024 * 1024 };
+
+    pub(crate) fn is_spent(&self) -> bool {
+        self.messages == 0 || self.bytes == 0
+    }
+}
 
 pub(crate) struct LogEntryTransaction<'a> {
     reader: &'a dyn Reader,

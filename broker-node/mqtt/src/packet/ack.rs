@@ -1,8 +1,9 @@
 use bytes::{BufMut, BytesMut};
 
-use super::PacketType;
-use crate::error::{EncodeError, Fault};
+use crate::error::EncodeError;
+use crate::fault::Fault;
 use crate::ids::PacketId;
+use crate::packet_type::PacketType;
 use crate::properties::{PropertyId, PropertyReader, PropertyWriter, RangeCollector, UserProperties};
 use crate::reason::ReasonCode;
 use crate::text::Text;
@@ -41,7 +42,7 @@ impl Ack {
         reader: &mut FrameReader<'_>,
         version: Version,
     ) -> Result<Ack, Fault> {
-        let mut ack = Ack::new(reader.packet_id()?, ReasonCode::Success);
+        let mut ack = Ack::new(PacketId::read(reader)?, ReasonCode::Success);
         if version.is_v5() && !reader.is_empty() {
             ack.reason = read_reason(kind, reader)?;
             if !reader.is_empty() {

@@ -1,8 +1,9 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::PacketType;
 use super::ack::{AckProperties, check_reason, read_reason};
-use crate::error::{EncodeError, Fault};
+use crate::error::EncodeError;
+use crate::fault::Fault;
+use crate::packet_type::PacketType;
 use crate::properties::{PropertyId, PropertyReader, PropertyWriter, RangeCollector, UserProperties};
 use crate::reason::ReasonCode;
 use crate::text::Text;

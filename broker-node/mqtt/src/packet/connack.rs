@@ -2,10 +2,11 @@ use std::num::{NonZeroU16, NonZeroU32};
 
 use bytes::{BufMut, BytesMut};
 
-use super::PacketType;
 use super::ack::{check_reason, read_reason};
 use super::auth::Authentication;
-use crate::error::{EncodeError, Fault};
+use crate::error::EncodeError;
+use crate::fault::Fault;
+use crate::packet_type::PacketType;
 use crate::properties::{PropertyId, PropertyReader, PropertyWriter, RangeCollector, UserProperties};
 use crate::qos::QoS;
 use crate::reason::{ConnectReturnCode, ReasonCode};

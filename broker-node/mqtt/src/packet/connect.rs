@@ -5,7 +5,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::auth::Authentication;
 use super::will::Will;
-use crate::error::{EncodeError, Fault};
+use crate::error::EncodeError;
+use crate::fault::Fault;
 use crate::properties::{PropertyId, PropertyReader, PropertyWriter, RangeCollector, UserProperties};
 use crate::qos::QoS;
 use crate::text::{ClientId, Text};

@@ -1,6 +1,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::error::{EncodeError, Fault};
+use crate::error::EncodeError;
+use crate::fault::Fault;
 use crate::ids::{PacketId, SubscriptionId, TopicAlias};
 use crate::properties::{
     Forwarded, PayloadFormat, PropertyId, PropertyReader, PropertyWriter, RangeCollector,
@@ -63,7 +64,7 @@ impl Publish {
             dup = false;
         }
         let name = reader.binary()?;
-        let packet_id = if qos == QoS::AtMostOnce { None } else { Some(reader.packet_id()?) };
+        let packet_id = if qos == QoS::AtMostOnce { None } else { Some(PacketId::read(reader)?) };
         let properties = match version {
             Version::V5 => PublishProperties::read(reader)?,
             _ => PublishProperties::default(),

@@ -1,9 +1,10 @@
 use bytes::{BufMut, BytesMut};
 
-use super::PacketType;
 use super::ack::{AckProperties, check_reason, read_reason};
-use crate::error::{EncodeError, Fault};
+use crate::error::EncodeError;
+use crate::fault::Fault;
 use crate::ids::PacketId;
+use crate::packet_type::PacketType;
 use crate::reason::ReasonCode;
 use crate::version::Version;
 use crate::wire::FrameReader;
@@ -33,7 +34,7 @@ pub struct UnsubAck {
 
 impl SubAck {
     pub(crate) fn read(reader: &mut FrameReader<'_>, version: Version) -> Result<SubAck, Fault> {
-        let packet_id = reader.packet_id()?;
+        let packet_id = PacketId::read(reader)?;
         if version.is_v5() {
             let properties = AckProperties::read(reader)?;
             return Ok(SubAck { packet_id, reasons: read_reasons(PacketType::SubAck, reader)?, properties });
@@ -61,7 +62,7 @@ impl SubAck {
 
 impl UnsubAck {
     pub(crate) fn read(reader: &mut FrameReader<'_>, version: Version) -> Result<UnsubAck, Fault> {
-        let packet_id = reader.packet_id()?;
+        let packet_id = PacketId::read(reader)?;
         if !version.is_v5() {
             return Ok(UnsubAck { packet_id, reasons: Vec::new(), properties: AckProperties::default() });
         }

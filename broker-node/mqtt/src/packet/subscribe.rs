@@ -1,6 +1,7 @@
 use bytes::{BufMut, BytesMut};
 
-use crate::error::{EncodeError, Fault};
+use crate::error::EncodeError;
+use crate::fault::Fault;
 use crate::ids::{PacketId, SubscriptionId};
 use crate::properties::{PropertyId, PropertyReader, PropertyWriter, RangeCollector, UserProperties};
 use crate::qos::QoS;
@@ -82,7 +83,7 @@ pub struct Unsubscribe {
 
 impl Subscribe {
     pub(crate) fn read(reader: &mut FrameReader<'_>, version: Version) -> Result<Subscribe, Fault> {
-        let packet_id = reader.packet_id()?;
+        let packet_id = PacketId::read(reader)?;
         let (subscription_id, user_properties) = match version {
             Version::V5 => read_properties(reader, true)?,
             _ => (None, UserProperties::default()),
@@ -157,7 +158,7 @@ impl SubscribeOptions {
 
 impl Unsubscribe {
     pub(crate) fn read(reader: &mut FrameReader<'_>, version: Version) -> Result<Unsubscribe, Fault> {
-        let packet_id = reader.packet_id()?;
+        let packet_id = PacketId::read(reader)?;
         let user_properties = match version {
             Version::V5 => read_properties(reader, false)?.1,
             _ => UserProperties::default(),

@@ -1,7 +1,8 @@
 use bytes::{Bytes, BytesMut};
 
 use super::PublishProperties;
-use crate::error::{EncodeError, Fault};
+use crate::error::EncodeError;
+use crate::fault::Fault;
 use crate::properties::{Forwarded, PropertyId, PropertyReader, PropertyWriter, RangeCollector};
 use crate::qos::QoS;
 use crate::topic::Topic;

@@ -4,7 +4,7 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 
 use super::PropertyId;
-use crate::error::Fault;
+use crate::fault::Fault;
 use crate::ids::SubscriptionId;
 use crate::text::{Text, check_text};
 use crate::topic::check_topic;

@@ -3,8 +3,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::parse_varint;
-use crate::error::Fault;
-use crate::ids::PacketId;
+use crate::fault::Fault;
 use crate::wire::varint_len;
 
 /// A cursor over part of a frame. The values that it returns are slices of the frame.
@@ -77,11 +76,6 @@ impl<'a> FrameReader<'a> {
             Ok(None) => Err(Fault::Truncated),
             Ok(Some(_)) | Err(()) => Err(Fault::VariableByteInteger),
         }
-    }
-
-    #[inline]
-    pub(crate) fn packet_id(&mut self) -> Result<PacketId, Fault> {
-        PacketId::new(self.u16()?).ok_or(Fault::PacketId)
     }
 
     /// Reads Binary Data (1.5.6).

@@ -1,9 +1,8 @@
 //! `revoqctl completion`: shell completion scripts.
-use clap::{Args, CommandFactory as _, ValueEnum};
+use clap::{Args, Command, ValueEnum};
 use clap_complete::Shell as Generator;
 
 use crate::app::CommandContext;
-use crate::cli::Cli;
 use crate::error::Error;
 
 /// Print a shell completion script: source <(revoqctl completion bash)
@@ -37,8 +36,8 @@ impl From<CompletionShell> for Generator {
 ///
 /// # Errors
 /// [`Error::Output`].
-pub fn run(app: &mut CommandContext<'_>, arguments: &CompletionArgs) -> Result<(), Error> {
+pub fn run(app: &mut CommandContext<'_>, arguments: &CompletionArgs, mut cli: Command) -> Result<(), Error> {
     let mut script = Vec::new();
-    clap_complete::generate(Generator::from(arguments.shell), &mut Cli::command(), "revoqctl", &mut script);
+    clap_complete::generate(Generator::from(arguments.shell), &mut cli, "revoqctl", &mut script);
     app.output.text(&String::from_utf8_lossy(&script))
 }

@@ -3,8 +3,6 @@ use std::collections::HashMap;
 
 use parking_lot::Mutex;
 
-use crate::{Group, Machine};
-
 /// Counts of a replica's snapshot transfers since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TransferCounts {
@@ -30,19 +28,11 @@ pub(crate) struct SnapshotTransfers {
     indexes: Mutex<HashMap<u64, u64>>,
 }
 
-impl<M: Machine> Group<M> {
-    /// Returns the counts of this replica's snapshot transfers.
-    #[must_use]
-    pub fn transfer_counts(&self) -> TransferCounts {
-        *self.transfers().counts.lock()
-    }
-
-    pub(crate) fn transfers(&self) -> &SnapshotTransfers {
-        &self.shared_state().transfers
-    }
-}
-
 impl SnapshotTransfers {
+    pub(crate) fn counts(&self) -> TransferCounts {
+        *self.counts.lock()
+    }
+
     pub(crate) fn count(&self, update: impl FnOnce(&mut TransferCounts)) {
         update(&mut self.counts.lock());
     }

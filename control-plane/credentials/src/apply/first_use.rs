@@ -1,14 +1,14 @@
 //! First-use rules of external authorities, and the certificates that these rules register.
 
 use crate::command::NewCertificate;
-use crate::event::{AuthorityView, Change};
+use crate::event::Change;
 use crate::first_use::{FirstUse, Taken};
 use crate::ids::Fingerprint;
 use crate::keys;
 use crate::names::{AuthorityName, TenantName};
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
-use crate::records::{Authority, Device};
+use crate::records::{Authority, AuthorityView, Device};
 use crate::state::{State, Status};
 use crate::transaction::{AuditEntryDraft, CommandTransaction};
 

@@ -1,6 +1,6 @@
 //! Creating tenants, authorities and devices.
 
-use crate::event::{AuthorityView, Change};
+use crate::event::Change;
 use crate::features::Feature;
 use crate::ids::Fingerprint;
 use crate::keys;
@@ -11,7 +11,7 @@ use crate::limits::{
 use crate::names::{AuthorityName, DeviceName, Labels, TenantName};
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found, row};
-use crate::records::{Authority, Device, Tenant};
+use crate::records::{Authority, AuthorityView, Device, Tenant};
 use crate::state::{State, Status};
 use crate::transaction::{AuditEntryDraft, CommandTransaction};
 use revoq_rows::{ReadError, Reader};

@@ -2,14 +2,14 @@
 
 use crate::authority_path::PathCertificate;
 use crate::device_credential::DeviceCredential;
-use crate::event::{AuthorityView, Change};
+use crate::event::Change;
 use crate::features::Feature;
 use crate::keys;
 use crate::limits::COMMENT_BYTES_MAX;
 use crate::names::TenantName;
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, SelectorMatches, select};
-use crate::records::{Authority, Device, Tenant};
+use crate::records::{Authority, AuthorityView, Device, Tenant};
 use crate::selector::Selector;
 use crate::state::{IllegalTransition, RevocationReason, State, Status, Transition};
 use crate::transaction::{AuditEntryDraft, CommandTransaction};

@@ -7,9 +7,9 @@ use imbl::OrdMap;
 
 use super::walk::{AuthorityNode, CertificatePathSearch, IssuerMatching};
 use super::{CertificateChain, PathCertificate, RevokedSerial};
-use crate::event::AuthorityView;
 use crate::ids::{Fingerprint, Revision, Serial};
 use crate::names::{AuthorityName, TenantName};
+use crate::records::AuthorityView;
 use crate::state::State;
 
 /// A denial of a certificate by an authority or a revoked serial number on its path.

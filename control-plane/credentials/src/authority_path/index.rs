@@ -4,9 +4,9 @@ use std::collections::HashMap;
 
 use super::PathCertificate;
 use super::walk::{AuthorityNode, CertificatePathSearch, IssuerMatching};
-use crate::event::AuthorityView;
 use crate::ids::Fingerprint;
 use crate::names::TenantName;
+use crate::records::AuthorityView;
 use crate::state::State;
 
 /// Finds the authorities above a certificate whose tenant is not yet known.

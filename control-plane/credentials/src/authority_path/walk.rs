@@ -1,8 +1,8 @@
 //! Path building: finds all authorities and intermediates above a certificate.
 
 use super::PathCertificate;
-use crate::event::AuthorityView;
 use crate::ids::Fingerprint;
+use crate::records::AuthorityView;
 
 /// An authority with its certificate.
 #[derive(Debug, PartialEq)]

@@ -1,10 +1,9 @@
 //! Registration on first use, for certificates of external authorities.
 //!
 //! An authority may have a [`FirstUse`] rule, which registers unknown certificates and names their devices.
-//! Broker nodes and the control plane evaluate the same [`ExternalAuthorities`], so that broker nodes do not
-//! forward requests that would be refused.
+//! Broker nodes and the control plane evaluate the same [`ExternalAuthorities`](crate::ExternalAuthorities),
+//! so that broker nodes do not forward requests that would be refused.
 
-mod external;
 mod template;
 
 use std::collections::BTreeMap;
@@ -16,7 +15,6 @@ use crate::limits::LABELS_PER_DEVICE_MAX;
 use crate::names::{DeviceName, LabelKey, LabelValue, Labels, NameError};
 use crate::state::State;
 use crate::x509::{Field, Fields, X509Error};
-pub use external::{ExternalAuthorities, UnregisteredCertificate};
 pub use template::Template;
 
 /// An external authority's rule for registering certificates on first use.

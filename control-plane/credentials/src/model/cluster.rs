@@ -5,7 +5,8 @@ use revoq_rows::MemoryStore;
 use super::DisabledBugFix;
 use crate::outcome::{Outcome, Refusal};
 use crate::plan::{self, MissingLinkScan};
-use crate::query::{self, AuditHead};
+use crate::query;
+use crate::records::AuditHead;
 use crate::{
     AuditEntry, Authority, Command, Event, Feature, Fingerprint, Millis, Node, NodeId, NodeKind, Operation,
     Revision, SealedTicketKeys, Selector, TenantName, Transition, apply, replay,

@@ -6,13 +6,12 @@
 
 use crate::authority_path::{AuthorityIndex, PathCertificate};
 use crate::command::Operation;
-use crate::event::AuthorityView;
 use crate::ids::{CertificateId, Fingerprint};
 use crate::keys;
 use crate::limits::{LINK_MAX, LINKED_PER_AUTHORITY_MAX, PAGE_SIZE_MAX};
 use crate::names::{AuthorityName, TenantName};
 use crate::query::{self, IssuerSearchKind, PageToken};
-use crate::records::{Authority, Certificate};
+use crate::records::{Authority, AuthorityView, Certificate};
 use crate::state::State;
 use crate::x509;
 use revoq_rows::{ReadError, Reader};

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use crate::authority_path::{AuthorityIndex, PathCertificate};
-use crate::event::AuthorityView;
 use crate::keys;
 use crate::limits::PAGE_SIZE_MAX;
 use crate::names::{DeviceName, TenantName};
 use crate::query;
-use crate::records::Authority;
+use crate::records::{Authority, AuthorityView};
 use crate::state::State;
 use revoq_rows::{ReadError, Reader};
 

@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 
 use crate::authority_path::{AuthorityIndex, CertificateChain, PathCertificate, PathDenial};
-use crate::event::AuthorityView;
 use crate::ids::Revision;
 use crate::limits::COMPANIONS_MAX;
 use crate::names::{AuthorityName, TenantName};
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, AdmissionEvaluator};
-use crate::records::{Authority, Companion, Registration};
+use crate::records::{Authority, AuthorityView, Companion, Registration};
 use crate::state::State;
 use crate::x509;
 use revoq_rows::{ReadError, Reader};

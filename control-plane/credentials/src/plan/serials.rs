@@ -1,8 +1,8 @@
 //! The issuer of a serial number that no registered certificate has.
 
 use crate::authority_path::PathCertificate;
-use crate::event::AuthorityView;
 use crate::names::TenantName;
+use crate::records::AuthorityView;
 use crate::selector::Issuer;
 use crate::state::State;
 use crate::x509::{self, normal_form, reversed};

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use crate::authority_path::{CertificateChain, PathCertificate};
 use crate::device_credential::DeviceCredential;
-use crate::event::{AuthorityView, Change};
+use crate::event::Change;
 use crate::ids::{Fingerprint, Millis};
 use crate::keys;
 use crate::names::TenantName;
 use crate::principal::{Principal, SecretCredential, SecretKind, TransportCredential};
-use crate::records::{Authority, Certificate, Registration};
+use crate::records::{Authority, AuthorityView, Certificate, Registration};
 use crate::state::State;
 use crate::view::View;
 use revoq_rows::{ReadError, Reader};

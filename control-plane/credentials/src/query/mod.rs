@@ -20,9 +20,9 @@ mod upkeep;
 use minicbor::{Decode, Encode};
 
 use crate::device_credential::DeviceCredential;
-use crate::event::{AuthorityView, Denial};
+use crate::event::Denial;
+use crate::external_authorities::ExternalAuthorities;
 use crate::features::Feature;
-use crate::first_use::ExternalAuthorities;
 use crate::idempotency::{IdempotentRequest, StoredOutcome};
 use crate::ids::{CertificateId, Fingerprint, Millis, NodeId};
 use crate::keys;
@@ -32,9 +32,10 @@ use crate::limits::{
 use crate::names::{AdministratorName, AuthorityName, DeviceName, LabelKey, LabelValue, TenantName};
 use crate::node_fence::NodeFence;
 use crate::outcome::{Error, Outcome, Refusal};
+pub use crate::records::AuditHead;
 use crate::records::{
-    Administrator, AuditEntry, Authority, Cluster, Device, Drained, JoinToken, Node, Registration,
-    SealedTicketKeys, Seat, Tenant,
+    Administrator, AuditEntry, Authority, AuthorityView, Cluster, Device, Drained, JoinToken, Node,
+    Registration, SealedTicketKeys, Seat, Tenant,
 };
 use crate::restored::RestoreState;
 use crate::settings::{self, Settings};
@@ -56,8 +57,7 @@ pub(crate) use page::successor;
 pub use page::{Page, PageToken};
 pub use passwords::{PasswordFilter, list_passwords, password, password_by_fingerprint, passwords_of_device};
 pub use policies::{
-    attached, attachment_count, attachments, list_attachments, policies, policies_in_force, policy,
-    topic_maps,
+    attached, attachment_count, attachments, policies, policies_in_force, policy, topic_maps,
 };
 pub use quotas::{quota_settings, tenant_quota_settings};
 use revoq_rows::{ReadError, Reader, decode_row};
@@ -111,17 +111,6 @@ pub struct TenantRowCounts {
     /// Absent from rows written before passwords were supported.
     #[cbor(n(3), default)]
     pub passwords: u64,
-}
-
-/// The number and hash of the last audit entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct AuditHead {
-    /// The entry number.
-    #[n(0)]
-    pub number: u64,
-    /// The entry's hash.
-    #[cbor(n(1), with = "minicbor::bytes")]
-    pub hash: [u8; 32],
 }
 
 /// The credential of any kind with this fingerprint.

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::ids::{hex_bytes, to_hex};
+use crate::ids::hex_bytes;
 use crate::limits::{PAGE_SIZE_MAX, count};
 use crate::names::NameError;
 use revoq_rows::{ReadError, Reader};
@@ -37,7 +37,7 @@ pub struct PageToken(Vec<u8>);
 
 impl fmt::Display for PageToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&to_hex(&self.0))
+        f.write_str(&hex::encode(&self.0))
     }
 }
 

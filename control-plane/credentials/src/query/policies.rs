@@ -4,9 +4,8 @@ use crate::keys;
 use crate::limits::{POLICIES_PER_TENANT_MAX, TOPIC_MAPS_PER_TENANT_MAX};
 use crate::names::{PolicyName, TenantName};
 use crate::policy::{Attachment, Policy, TenantPolicies, TopicMap};
-use revoq_rows::{ReadError, Reader, decode_row};
+use revoq_rows::{ReadError, Reader};
 
-use super::page::{self, Page, PageToken};
 use super::{row, rows};
 
 /// Looks up a policy.
@@ -32,20 +31,6 @@ pub fn attachments(
     let mut all: Vec<(Attachment, PolicyName)> = rows(reader, keys::attachments(tenant), usize::MAX)?;
     all.retain(|(_, name)| policy.is_none_or(|policy| policy == name));
     Ok(all)
-}
-
-/// A page of one policy's attachments.
-pub fn list_attachments(
-    reader: &dyn Reader,
-    tenant: &TenantName,
-    policy: &PolicyName,
-    size: usize,
-    after: Option<&PageToken>,
-) -> Result<Page<Attachment>, ReadError> {
-    page::list(reader, keys::attachments(tenant), size, after, |key, bytes| {
-        let (attachment, name): (Attachment, PolicyName) = decode_row(key, bytes)?;
-        Ok((name == *policy).then_some(attachment))
-    })
 }
 
 /// The names of the policies with this attachment, sorted.

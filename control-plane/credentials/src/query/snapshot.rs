@@ -4,10 +4,10 @@ use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::page::successor;
 use super::{drained, horizon, nodes, settings, ticket_keys};
-use crate::event::{AuthorityView, Change, LabelChange, Peer};
+use crate::event::{Change, LabelChange, Peer};
 use crate::ids::Millis;
 use crate::keys;
-use crate::records::{Authority, Tenant};
+use crate::records::{Authority, AuthorityView, Tenant};
 use crate::state::State;
 
 /// Where the next part of a snapshot begins.

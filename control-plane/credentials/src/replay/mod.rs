@@ -84,29 +84,10 @@ pub(crate) fn record(operation: &Operation, replaces: bool) -> Option<Vec<u8>> {
                 Operation::Transition { selector, transition: Transition::Delete, comment: String::new() };
             Some(revoq_rows::encode(&delete))
         }
-        Operation::CreateAuthority { authority } if authority.sealed_key.is_some() => None,
-        Operation::CreateAuthority { .. }
-        | Operation::SetFirstUse { .. }
-        | Operation::CreateTenant { .. }
-        | Operation::CreateDevice { .. }
-        | Operation::SetLabels { .. }
-        | Operation::AddCertificate { .. }
-        | Operation::RestoreCertificate { .. }
-        | Operation::Recall { .. }
-        | Operation::Transition { .. }
-        | Operation::RevokeSerial { .. }
-        | Operation::SetSetting { .. }
-        | Operation::SetQuota { .. }
-        | Operation::WithholdPayloads { .. }
-        | Operation::AddAdministrator { .. }
-        | Operation::AddAdministratorWithin { .. }
-        | Operation::RemoveAdministrator { .. }
-        | Operation::RemoveAdministratorWithin { .. }
-        | Operation::RemoveNode { .. } => Some(revoq_rows::encode(operation)),
         Operation::FenceNode { node, step: crate::NodeFenceStep::Remove } => {
             Some(revoq_rows::encode(&Operation::RemoveNode { node: *node }))
         }
-        _ => None,
+        _ => operation.is_replayable().then(|| revoq_rows::encode(operation)),
     }
 }
 

@@ -5,7 +5,6 @@ use x509_parser::prelude::FromDer;
 use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
 use super::dotted;
-use crate::ids::to_hex;
 
 /// The short attribute names of RFC 4514 section 3, plus two common ones that OpenSSL prints.
 pub(super) const TYPES: [(&str, &str); 11] = [
@@ -36,7 +35,7 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let value = match value_text(attribute) {
         Some(text) => escape(&text),
         // A type without a text form is written in BER (RFC 4514 section 2.4).
-        None => format!("#{}", to_hex(&attribute.attr_value().to_der_vec().unwrap_or_default())),
+        None => format!("#{}", hex::encode(attribute.attr_value().to_der_vec().unwrap_or_default())),
     };
     format!("{name}={value}")
 }

@@ -8,7 +8,7 @@
 use x509_parser::asn1_rs::{Any, FromDer, Tag};
 
 use super::name::{TYPES, escape, text_of, unescape};
-use crate::ids::{hex_bytes, to_hex};
+use crate::ids::hex_bytes;
 use crate::limits::DISTINGUISHED_NAME_BYTES_MAX;
 
 /// The maximum number of spellings of one name. Each costs two lookups. Beyond the limit, the remaining
@@ -156,7 +156,7 @@ fn values(value: &str) -> Vec<String> {
     let mut values = vec![escape(value)];
     let latin: Option<Vec<u8>> = value.chars().map(|character| u8::try_from(character).ok()).collect();
     let bmp: Vec<u8> = value.encode_utf16().flat_map(u16::to_be_bytes).collect();
-    values.extend(latin.into_iter().chain([bmp]).map(|contents| format!("#{}", to_hex(&contents))));
+    values.extend(latin.into_iter().chain([bmp]).map(|contents| format!("#{}", hex::encode(&contents))));
     if let Some(bytes) = value.strip_prefix('#').and_then(hex_bytes) {
         values.extend(values_of_bytes(&bytes));
     }
@@ -169,7 +169,7 @@ fn values_of_bytes(bytes: &[u8]) -> Vec<String> {
     let contents = [Tag::T61String, Tag::BmpString].map(|tag| text_of(tag, bytes));
     let mut values: Vec<String> = contents.into_iter().flatten().map(|text| escape(&text)).collect();
     if let Ok(([], value)) = Any::from_der(bytes) {
-        values.push(format!("#{}", to_hex(value.as_bytes())));
+        values.push(format!("#{}", hex::encode(value.as_bytes())));
         values.extend(text_of(value.tag(), value.as_bytes()).map(|text| escape(&text)));
     }
     values

@@ -6,8 +6,8 @@ use revoq_rows::{ReadError, Reader as _};
 use super::{STEP_ROWS, claims, discards, groups, publishing, queues, quotas, sessions, wills};
 use crate::Outcome;
 use crate::command::{LogCommand, PurgeCredentialCommand};
-use crate::entry::Process;
 use crate::keys;
+use crate::process::Process;
 use crate::records::{NodeRow, PurgedCredentialRow, SessionRow};
 use crate::transaction::LogEntryTransaction;
 

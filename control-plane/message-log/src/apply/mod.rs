@@ -24,12 +24,12 @@ use minicbor::Decoder;
 use revoq_rows::{ReadError, Write};
 
 use crate::command::{FETCHED_MAX, GROUPS_MAX, SharedPublishCommand, WILLS_MAX};
-use crate::entry::{CommandBatch, MessageLogEntry, Process};
+use crate::entry::{CommandBatch, MessageLogEntry};
 use crate::keys;
+use crate::process::Process;
 use crate::records::NodeRow;
-use crate::transaction::LogEntryTransaction;
+use crate::transaction::{LogEntryTransaction, STEP_ROWS};
 use crate::{Effect, LogCommand, Outcome, Position};
-pub(crate) use quotas::EvictionBudget;
 use quotas::QueueRejectionHandling;
 
 /// The result of applying an entry.
@@ -41,8 +41,6 @@ pub struct AppliedEntry {
     pub effects: Vec<Effect>,
 }
 
-/// The number of rows that one step of a leader command processes. The command is repeated for the rest.
-const STEP_ROWS: usize = 1000;
 /// The positions that a leader command may need: its own, and one for each will that it fires.
 const POSITIONS_PER_STEP: u64 = STEP_ROWS as u64 + 1;
 const _: () = assert!(WILLS_MAX <= STEP_ROWS, "each published will needs a position");

@@ -3,11 +3,11 @@
 use revoq_credentials::settings::quota::{QueueOverflowPolicy, QuotaSettings};
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{STEP_ROWS, queues};
+use super::queues;
 use crate::backlog::{self, ConsumerState};
 use crate::command::{EVICTED_QUEUES_MAX, EvictCommand};
 use crate::records::{QueueMembership, QueueRow};
-use crate::transaction::LogEntryTransaction;
+use crate::transaction::{EvictionBudget, LogEntryTransaction};
 use crate::{ClusterQuotas, Outcome, Position, TenantQuota, UpgradeRule, keys};
 
 /// The maximum number of subscribers examined to decide whether a queue is being consumed.
@@ -25,23 +25,6 @@ const BATCH_BYTES_MAX: u64 = 1024 * 1024;
 const MEASURE_EVERY: u64 = 4096;
 /// The number of queue entries read at a time.
 const CHUNK: usize = 64;
-
-/// A limit on the eviction work that one [`EvictCommand`] step may do, or that all publishes in one entry may
-/// do together.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct EvictionBudget {
-    messages: usize,
-    bytes: u64,
-}
-
-impl EvictionBudget {
-    pub(crate) const FULL: EvictionBudget =
-        EvictionBudget { messages: 4 * STEP_ROWS, bytes: 16 * 1024 * 1024 };
-
-    fn is_spent(&self) -> bool {
-        self.messages == 0 || self.bytes == 0
-    }
-}
 
 /// The handling of a message that a queue rejects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use revoq_lease::MonotonicTime;
 
-use crate::entry::{CommandBatch, MessageLogEntry, Process, TenantLimits};
+use crate::entry::{CommandBatch, MessageLogEntry, TenantLimits};
+use crate::process::Process;
 use crate::{LogCommand, Outcome};
 
 /// The maximum number of entries in flight.

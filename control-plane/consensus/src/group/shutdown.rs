@@ -6,8 +6,8 @@ use openraft::errors::Fatal;
 use rocksdb::WriteBatch;
 use tokio::sync::watch;
 
+use super::{Group, GroupInner};
 use crate::Error;
-use crate::group::{Group, GroupInner};
 use crate::machine::Machine;
 use crate::store::GroupStore;
 use crate::types::{TypeConfig, encode};

@@ -1,4 +1,8 @@
 //! Lease tracking on the leader.
+pub(crate) mod fence;
+mod fencing;
+pub(crate) mod status;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use revoq_credentials::{LeaseGracePeriod, NodeFence};

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use revoq_credentials::{NodeFence, NodeFenceStep, NodeFencing, NodeId, Operation};
 
-use crate::leases::{LeaseTracker, TrackedNode};
+use super::{LeaseTracker, TrackedNode};
 use crate::{FenceStatus, MonotonicTime, with_margin};
 
 /// How long a node that has announced its shutdown has to remove itself, before it is fenced.

@@ -13,10 +13,10 @@ use futures_util::future::join_all;
 use revoq_proto::v1::raft_call::Kind;
 use tokio::time::{MissedTickBehavior, interval};
 
+use super::{Group, GroupInner, Member};
 use crate::Error;
 use crate::channels::{ReplicaChannels, TrafficClass};
 use crate::digest::{Digest, short_hex};
-use crate::group::{Group, GroupInner, Member};
 use crate::machine::Machine;
 use crate::types::{decode, encode};
 

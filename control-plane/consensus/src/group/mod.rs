@@ -1,4 +1,11 @@
 //! The public interface of a Raft group.
+mod compaction;
+mod compare;
+pub(crate) mod forward;
+mod membership;
+pub(crate) mod shutdown;
+mod submit;
+
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -13,8 +20,6 @@ use tokio::time::timeout;
 
 use crate::Error;
 use crate::channels::{Dial, ReplicaChannels};
-use crate::compaction::run_compaction;
-use crate::compare::run_comparison;
 use crate::config::Config;
 use crate::digest::Digest;
 use crate::log::LogStore;
@@ -23,10 +28,13 @@ use crate::machine::Machine;
 use crate::network::NetworkFactory;
 use crate::reader::StateReader;
 use crate::reclaim::run_reclaim;
-use crate::shutdown::{check_not_diverged, supervise};
+use crate::snapshot::{SnapshotTransfers, TransferCounts};
 use crate::state::{SharedMachineState, StateMachine};
 use crate::store::Store;
 use crate::types::TypeConfig;
+use compaction::run_compaction;
+use compare::run_comparison;
+use shutdown::{check_not_diverged, supervise};
 
 /// The minimum time without contact before [`Progress::leader`] becomes `None`, so that a brief stall is not
 /// reported as an outage.
@@ -443,6 +451,16 @@ impl<M: Machine> Group<M> {
         if timeout(self.config().election_max, taken).await.is_err() {
             tracing::info!(heir, group = self.config().group, "the leadership transfer timed out");
         }
+    }
+
+    /// Returns the counts of this replica's snapshot transfers.
+    #[must_use]
+    pub fn transfer_counts(&self) -> TransferCounts {
+        self.transfers().counts()
+    }
+
+    pub(crate) fn transfers(&self) -> &SnapshotTransfers {
+        &self.shared_state().transfers
     }
 
     pub(crate) fn config(&self) -> &Config {

@@ -1,10 +1,10 @@
 //! Selects the external authority that registers a certificate on first use.
 
-use super::NotTaken;
 use crate::authority_path::{AuthorityIndex, PathCertificate};
-use crate::event::AuthorityView;
+use crate::first_use::NotTaken;
 use crate::ids::Millis;
 use crate::limits::COMPANIONS_MAX;
+use crate::records::AuthorityView;
 use crate::x509::{self, ParsedCertificate, SUPPORTED_KEYS};
 
 /// An unregistered certificate and the chain that its client presented.

@@ -12,8 +12,8 @@ use openraft::async_runtime::WatchReceiver as _;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use super::{Group, GroupInner};
 use crate::config::APPEND_TIMEOUT;
-use crate::group::{Group, GroupInner};
 use crate::log_size::{LogBytesAndEntries, LogSize};
 use crate::machine::Machine;
 use crate::types::TypeConfig;

@@ -4,10 +4,10 @@ use openraft::errors::RaftError;
 use openraft::impls::ProgressResponder;
 use tokio::time::{Instant, timeout_at};
 
+use super::forward::{check_size, proposal_timed_out, proposed, write_error};
+use super::{Group, Proposed};
 use crate::Error;
 use crate::config::PROPOSE_TIMEOUT;
-use crate::forward::{check_size, proposal_timed_out, proposed, write_error};
-use crate::group::{Group, Proposed};
 use crate::machine::Machine;
 use crate::types::OpaquePayload;
 

@@ -10,10 +10,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
+use super::{Group, Proof, Proposed};
 use crate::Error;
 use crate::channels::{ANY_NODE, CallError, TrafficClass};
 use crate::config::{NO_LEADER_TIMEOUT, PROOF_TIMEOUT, PROPOSE_TIMEOUT};
-use crate::group::{Group, Proof, Proposed};
 use crate::machine::Machine;
 use crate::types::{OpaquePayload, TypeConfig, decode};
 

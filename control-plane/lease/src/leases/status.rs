@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use revoq_credentials::LeaseGracePeriod;
 
-use crate::leases::{LeaseTracker, TrackedNode};
+use super::{LeaseTracker, TrackedNode};
 use crate::{MonotonicTime, with_margin};
 
 /// The state of a broker node, as seen by the leader.

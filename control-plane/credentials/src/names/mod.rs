@@ -1,12 +1,15 @@
 //! Validated names. They are parsed once on input, so a value of these types is always valid.
 
+mod device_name;
+mod label_value;
+
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use minicbor::{Decode, Decoder, decode};
 
-pub use crate::device_name::DeviceName;
-pub use crate::label_value::LabelValue;
+pub use device_name::DeviceName;
+pub use label_value::LabelValue;
 
 /// Labels of a device; at most [`LABELS_PER_DEVICE_MAX`](crate::limits::LABELS_PER_DEVICE_MAX).
 pub type Labels = BTreeMap<LabelKey, LabelValue>;

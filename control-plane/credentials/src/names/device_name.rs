@@ -5,8 +5,8 @@ use std::str::FromStr;
 use minicbor::{Decode, Decoder, decode};
 use unicode_normalization::UnicodeNormalization;
 
+use super::{NameError, text};
 use crate::features::Feature;
-use crate::names::{NameError, text};
 
 text!(
     /// The name of a device within its tenant.

@@ -7,10 +7,10 @@ use openraft::{BasicNode, ChangeMembers, Instant as _, RaftMetrics};
 use revoq_proto::v1::raft_call::Kind;
 use tokio::time::{sleep, timeout};
 
+use super::forward::{MembershipChange, write_error};
+use super::{Group, Member};
 use crate::Error;
 use crate::config::{LEARNER_RESPONSE_TIMEOUT, MEMBERSHIP_TIMEOUT};
-use crate::forward::{MembershipChange, write_error};
-use crate::group::{Group, Member};
 use crate::machine::Machine;
 use crate::types::{TypeConfig, encode};
 

@@ -5,8 +5,8 @@ use std::str::FromStr;
 use minicbor::{Decode, Decoder, decode};
 use unicode_normalization::UnicodeNormalization;
 
-use crate::device_name::{is_invisible, visible};
-use crate::names::{NameError, text};
+use super::device_name::{is_invisible, visible};
+use super::{NameError, text};
 
 const RULE: &str = "at most 63 characters, none of them `/`, `=` or invisible";
 

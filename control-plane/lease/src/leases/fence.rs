@@ -1,7 +1,7 @@
 //! Fence evaluation: whether each node has confirmed a revision or has provably stopped serving.
 use revoq_credentials::LeaseGracePeriod;
 
-use crate::leases::{LeaseTracker, TrackedNode};
+use super::{LeaseTracker, TrackedNode};
 use crate::{MonotonicTime, SessionCutReport};
 
 /// The status of one node in the fence of a revision.
