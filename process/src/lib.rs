@@ -1,4 +1,5 @@
-//! Logging and version output, shared by the binaries.
+//! Configuration loading, logging and version output, shared by the binaries.
 
+pub mod config;
 pub mod logging;
 pub mod version;

@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use revoq_process::config::Error as LoadError;
+
 /// Why the node cannot start. The messages include a remedy where there is one.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -10,9 +12,9 @@ pub enum Error {
     /// A configuration value is invalid.
     #[error("{origin}: {key} = {value:?}: {problem}")]
     Config {
-        /// The source of the value: a file, the command line or the environment.
+        /// The source of the value: a file, a flag or an environment variable.
         origin: String,
-        /// The key, as spelled in that source.
+        /// The key, as spelled in a file.
         key: String,
         /// The value, truncated. Secrets are redacted.
         value: String,
@@ -85,4 +87,14 @@ pub enum Error {
     /// A thread or runtime could not be created.
     #[error("cannot start the thread {0}")]
     Thread(&'static str, #[source] std::io::Error),
+}
+
+impl From<LoadError> for Error {
+    fn from(error: LoadError) -> Error {
+        match error {
+            LoadError::UnreadableFile(path, cause) => Error::ConfigFile { path, problem: cause.to_string() },
+            LoadError::InvalidFile(path, problem) => Error::ConfigFile { path, problem },
+            LoadError::Value { origin, key, value, problem } => Error::Config { origin, key, value, problem },
+        }
+    }
 }

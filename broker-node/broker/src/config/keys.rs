@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use revoq_credentials::NodeName;
+use revoq_process::config::{Key, Loader};
 use revoq_proto::input;
 use revoq_proto::secret::Secret;
 use revoq_proto::token::JoinToken;
@@ -15,33 +16,17 @@ use super::values::{
     addresses, advertised, boolean, duration, list, listen, one_address, origins, parse, path, paths, pause,
     url_path, within,
 };
-use super::{Config, IdentityFiles, Passphrase};
+use super::{Config, IdentityFiles, Passphrase, tables};
 
-/// A configuration key and the parser for its value.
-pub(super) struct ConfigKey {
-    pub(super) name: &'static str,
-    pub(super) help: &'static str,
-    /// Whether the value is redacted in error messages.
-    pub(super) secret: bool,
-    pub(super) set: fn(&mut Config, &str) -> Result<(), String>,
-}
+pub(super) type ConfigKey = Key<Config>;
 
-impl ConfigKey {
-    /// Returns the command-line flag, without the leading dashes.
-    pub(super) fn flag(&self) -> String {
-        self.name.replace('_', "-")
-    }
-
-    /// Returns the name of the environment variable.
-    pub(super) fn variable(&self) -> String {
-        format!("REVOQ_BROKER_{}", self.name.to_uppercase())
-    }
-}
-
-/// Returns all keys, in the order of `--help`.
-pub(super) fn keys() -> impl Iterator<Item = &'static ConfigKey> {
-    KEYS.iter().chain(LIMITS)
-}
+/// All keys, in the order of `--help`.
+pub(super) const LOADER: Loader<Config> = Loader {
+    prefix: "REVOQ_BROKER_",
+    keys: &[KEYS, LIMITS],
+    table_array: Some(tables::NAME),
+    plain_values_only: true,
+};
 
 /// Defines a key from its name, parser and help text. It sets the field of the same name, unless another
 /// follows `=>`.

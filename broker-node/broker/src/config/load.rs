@@ -6,16 +6,11 @@ use std::path::{Path, PathBuf};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use revoq_credentials::NodeName;
-use revoq_proto::input;
+use revoq_process::config;
 
-use super::keys::{ConfigKey, keys};
-use super::values::flatten;
+use super::keys::LOADER;
 use super::{Config, Limits, memory, tables};
 use crate::error::Error;
-
-const VALUE_SHOWN_MAX: usize = 64;
-/// The name of the listener tables, which only the file can contain.
-const LISTENERS: &str = "listener";
 
 pub(super) fn load<I, T>(arguments: I) -> Result<Config, Error>
 where
@@ -45,7 +40,9 @@ fn apply_sources(matches: &ArgMatches, limits: Limits) -> Result<Config, Error> 
     if let Some(path) = matches.get_one::<PathBuf>("config") {
         read_file(&mut config, path)?;
     }
-    keys().try_for_each(|key| set_from_matches(&mut config, key, matches))?;
+    let is_flag = |key: &str| matches.value_source(key) == Some(ValueSource::CommandLine);
+    let flag = |key: &str| matches.get_one::<String>(key).filter(|_| is_flag(key));
+    LOADER.apply_overrides(&mut config, flag, |name| std::env::var_os(name))?;
     Ok(config)
 }
 
@@ -57,10 +54,10 @@ fn command() -> Command {
         .value_parser(value_parser!(PathBuf))
         .help("Configuration file (TOML)");
     // Leaking is harmless, because the command is built once per process.
-    let keys = keys().map(|key| {
+    let keys = LOADER.keys().map(|key| {
         Arg::new(key.name)
             .long(&*key.flag().leak())
-            .env(&*key.variable().leak())
+            .env(&*LOADER.variable(key).leak())
             .hide_env_values(true)
             .value_name("VALUE")
             .help(key.help)
@@ -73,59 +70,14 @@ fn command() -> Command {
         .args(keys)
 }
 
-fn set_from_matches(config: &mut Config, key: &ConfigKey, matches: &ArgMatches) -> Result<(), Error> {
-    let Some(value) = matches.get_one::<String>(key.name) else { return Ok(()) };
-    let (origin, name) = match matches.value_source(key.name) {
-        Some(ValueSource::EnvVariable) => ("environment", key.variable()),
-        _ => ("command line", format!("--{}", key.flag())),
-    };
-    set(config, key, value, origin, &name)
-}
-
-fn set(config: &mut Config, key: &ConfigKey, value: &str, origin: &str, name: &str) -> Result<(), Error> {
-    (key.set)(config, value).map_err(|problem| Error::Config {
-        origin: origin.to_owned(),
-        key: name.to_owned(),
-        value: redacted(key, value),
-        problem,
-    })
-}
-
-fn redacted(key: &ConfigKey, value: &str) -> String {
-    if key.secret { "(not shown)".to_owned() } else { truncated(value) }
-}
-
-pub(super) fn truncated(value: &str) -> String {
-    value.chars().take(VALUE_SHOWN_MAX).collect()
-}
-
 pub(super) fn read_file(config: &mut Config, path: &Path) -> Result<(), Error> {
-    let wrong = |problem: String| Error::ConfigFile { path: path.to_owned(), problem };
-    let text = input::read_text(path).map_err(|error| wrong(error.to_string()))?;
-    let table: toml::Table = input::toml(&text).map_err(wrong)?;
-    let origin = format!("file {}", path.display());
-    if let Some(listeners) = table.get(LISTENERS) {
-        config.listeners = tables::read(listeners, &origin)?;
+    let table = config::read(path)?;
+    if let Some(listeners) = table.get(tables::NAME) {
+        config.listeners = tables::read(listeners, &path.display().to_string())?;
         // Listener tables replace the default TLS listener.
         config.tls_listen.clear();
     }
-    for (name, value) in table.iter().filter(|(name, _)| *name != LISTENERS) {
-        let Some(key) = keys().find(|key| key.name == name) else {
-            let known: Vec<_> = keys().map(|key| key.name).collect();
-            return Err(wrong(format!(
-                "unknown key {name}; valid keys are {}, and [[{LISTENERS}]] tables",
-                known.join(", ")
-            )));
-        };
-        let value = flatten(value).ok_or_else(|| Error::Config {
-            origin: origin.clone(),
-            key: name.clone(),
-            value: value.type_str().to_owned(),
-            problem: "expected a string, a number, true or false, or a list of strings".to_owned(),
-        })?;
-        set(config, key, &value, &origin, name)?;
-    }
-    Ok(())
+    Ok(LOADER.apply_file(config, path, &table)?)
 }
 
 fn check_identity(config: &Config) -> Result<(), Error> {

@@ -285,7 +285,7 @@ impl Config {
 
     /// Returns the names of all keys, as spelled in a file.
     pub fn keys() -> impl Iterator<Item = &'static str> {
-        keys::keys().map(|key| key.name)
+        keys::LOADER.keys().map(|key| key.name)
     }
 
     /// Checks that the required keys are set and are consistent with each other.

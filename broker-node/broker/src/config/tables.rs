@@ -2,56 +2,39 @@
 
 use std::net::SocketAddr;
 
+use revoq_process::config::{Error, plain_text};
 use toml::Value;
 
-use super::values::{boolean, flatten, listen, origins, parse, url_path};
+use super::values::{boolean, listen, origins, parse, url_path};
 use super::{Listener, ListenerKind};
-use crate::error::Error;
 
+pub(super) const NAME: &str = "listener";
 const KEYS: &str = "kind, listen, path, origins, proxy_protocol, multi_stream, topic_token, topic_token_required, \
     request_certificate, trusted_proxies";
-
-/// The location of a table, for error messages.
-struct ConfigTableLocation<'a> {
-    /// The file.
-    origin: &'a str,
-    /// The position of the table, starting at 1.
-    number: usize,
-}
-
-impl ConfigTableLocation<'_> {
-    fn error(&self, key: &str, value: &str, problem: String) -> Error {
-        let value = super::load::truncated(value);
-        let key = format!("[[listener]] number {}: {key}", self.number);
-        Error::Config { origin: self.origin.to_owned(), key, value, problem }
-    }
-}
 
 /// Parses the value of the `listener` key.
 pub(super) fn read(value: &Value, origin: &str) -> Result<Vec<Listener>, Error> {
     let tables =
         value.as_array().map(|tables| tables.iter().map(Value::as_table).collect::<Option<Vec<_>>>());
     let Some(Some(tables)) = tables else {
-        let problem = "expected [[listener]] tables".to_owned();
-        let value = value.type_str().to_owned();
-        return Err(Error::Config { origin: origin.to_owned(), key: "listener".to_owned(), value, problem });
+        return Err(Error::value(origin, NAME, value.type_str(), "expected [[listener]] tables".to_owned()));
     };
     let mut listeners = Vec::new();
     for (index, table) in tables.into_iter().enumerate() {
-        listeners.extend(read_table(table, &ConfigTableLocation { origin, number: index + 1 })?);
+        listeners.extend(read_table(table, origin, index + 1)?);
     }
     Ok(listeners)
 }
 
 /// Parses one table, and returns a listener for each of its addresses.
-fn read_table(table: &toml::Table, location: &ConfigTableLocation<'_>) -> Result<Vec<Listener>, Error> {
+fn read_table(table: &toml::Table, origin: &str, number: usize) -> Result<Vec<Listener>, Error> {
+    let error = |key: &str, value: &str, problem| {
+        Error::value(origin, &format!("[[listener]] number {number}: {key}"), value, problem)
+    };
     let mut listener = Listener::new(ListenerKind::Tcp, SocketAddr::from(([0; 4], 0)));
     let mut addresses: Vec<SocketAddr> = Vec::new();
     for (key, value) in table {
-        let text = flatten(value).ok_or_else(|| {
-            let problem = "expected a string, a list of strings, true or false".to_owned();
-            location.error(key, value.type_str(), problem)
-        })?;
+        let text = plain_text(value).map_err(|problem| error(key, value.type_str(), problem))?;
         let read = match key.as_str() {
             "kind" => text.parse().map(|read| listener.kind = read),
             "listen" => listen(&text).map(|read| addresses = read),
@@ -65,17 +48,17 @@ fn read_table(table: &toml::Table, location: &ConfigTableLocation<'_>) -> Result
             "trusted_proxies" => parse(&text).map(|read| listener.trusted_proxies = Some(read)),
             _ => Err(format!("unknown key; valid keys are {KEYS}")),
         };
-        read.map_err(|problem| location.error(key, &text, problem))?;
+        read.map_err(|problem| error(key, &text, problem))?;
     }
     if !table.contains_key("kind") {
         let problem = "the key is missing: expected one of ".to_owned() + &ListenerKind::names();
-        return Err(location.error("kind", "", problem));
+        return Err(error("kind", "", problem));
     }
     if !table.contains_key("listen") {
-        return Err(location.error("listen", "", "the key is missing: expected address:port".to_owned()));
+        return Err(error("listen", "", "the key is missing: expected address:port".to_owned()));
     }
     if let Some((key, value, problem)) = conflict(&listener) {
-        return Err(location.error(key, value, problem));
+        return Err(error(key, value, problem));
     }
     Ok(addresses.into_iter().map(|address| Listener { address, ..listener.clone() }).collect())
 }

@@ -266,7 +266,7 @@ fn errors_of_tables_name_file_table_key_and_value() {
         ("kind = \"ws\"\nlisten = \"127.0.0.1:1\"\npaths = \"/x\"", &["paths", "unknown key", "origins"]),
     ] {
         let error = load_file(&format!("{good}[[listener]]\n{text}\n")).expect_err(text).to_string();
-        assert!(error.starts_with("file /") && error.contains(".tmp"), "{error}");
+        assert!(error.starts_with('/') && error.contains(".tmp"), "{error}");
         for part in ["[[listener]] number 2"].iter().chain(parts) {
             assert!(error.contains(part), "{error} lacks {part}");
         }
@@ -325,5 +325,17 @@ fn durations_share_one_syntax() {
     for value in ["0", "0s", "never", "999us"] {
         let error = load("--handshake-timeout", value).expect_err(value).to_string();
         assert!(error.contains("expected a duration"), "{error}");
+    }
+}
+
+#[test]
+fn values_of_other_types_are_rejected() {
+    for (text, expected) in [
+        ("tls_passphrase = 1.50", "expected a string"),
+        ("tls_names = [1]", "expected a string"),
+        ("[limits]", "unknown key limits"),
+    ] {
+        let error = load_file(text).expect_err(text).to_string();
+        assert!(error.contains(expected), "{error}");
     }
 }

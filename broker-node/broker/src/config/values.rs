@@ -7,7 +7,6 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use revoq_proto::client::check_address;
-use toml::Value;
 
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
@@ -139,18 +138,4 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
 pub(super) fn pause(text: &str) -> Result<Duration, String> {
     let time = if text.trim() == "0" { Duration::ZERO } else { revoq_credentials::duration::parse(text)? };
     if time > PAUSE_MAX { Err("expected at most 1h".to_owned()) } else { Ok(time) }
-}
-
-/// Converts a TOML value to the text of the equivalent flag.
-pub(super) fn flatten(value: &Value) -> Option<String> {
-    match value {
-        Value::String(text) => Some(text.clone()),
-        Value::Integer(number) => Some(number.to_string()),
-        Value::Boolean(boolean) => Some(boolean.to_string()),
-        Value::Array(values) => {
-            let texts: Option<Vec<_>> = values.iter().map(Value::as_str).collect();
-            texts.map(|texts| texts.join(","))
-        }
-        _ => None,
-    }
 }

@@ -1,184 +1,67 @@
-//! Configuration sources. Each value keeps its origin, so that an error can name it.
+//! The configuration keys of a replica, and the order in which their sources are applied.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use revoq_api::shortened;
-use revoq_proto::input;
-use revoq_replica::Error;
+use revoq_process::config::{self, Key, Loader, Setter};
+use revoq_proto::secret::Secret;
 
-use super::Config;
+use super::values::{
+    cluster, count, directory, endpoints, file, host_port, hosts, node_name, size, socket, time, token,
+};
+use super::{Args, Config, ENVIRONMENT_PREFIX, Error, Roster};
 
-/// `listen` is read from `REVOQ_CONTROL_LISTEN`, `join.token` from `REVOQ_CONTROL_JOIN_TOKEN`.
-pub const ENVIRONMENT_PREFIX: &str = "REVOQ_CONTROL_";
+const LOADER: Loader<Config> =
+    Loader { prefix: ENVIRONMENT_PREFIX, keys: &[KEYS], table_array: None, plain_values_only: false };
 
-/// All configuration keys.
-pub(super) const KEYS: [&str; 30] = [
-    "name",
-    "data",
-    "listen",
-    "advertise",
-    "http_listen",
-    "web_listen",
-    "web_certificate",
-    "web_key",
-    "console_hosts",
-    "cluster",
-    "replicas",
-    "secret",
-    "broker_secret",
-    "restore",
-    "join.token",
-    "join.endpoints",
-    "timings.heartbeat",
-    "timings.election_min",
-    "timings.election_max",
-    "timings.compare",
-    "timings.handshake_timeout",
-    "timings.drain",
-    "timings.broker_wait",
-    "limits.connections",
-    "limits.handshakes",
-    "limits.memory",
-    "limits.log_bytes",
-    "limits.snapshot_logs",
-    "limits.changes_kept",
-    "limits.changes_in_memory",
+const KEYS: &[Key<Config>] = &[
+    key("name", |c, text| node_name(text).map(|()| c.name = text.to_owned())),
+    key("data", |c, text| directory(text).map(|path| c.data = path)),
+    key("listen", |c, text| socket(text).map(|address| c.listen = address)),
+    key("advertise", |c, text| host_port(text).map(|()| c.advertise = Some(text.to_owned()))),
+    key("http_listen", |c, text| socket(text).map(|address| c.http_listen = Some(address))),
+    key("web_listen", |c, text| socket(text).map(|address| c.web_listen = Some(address))),
+    key("web_certificate", |c, text| file(text).map(|path| c.web_files_mut().certificate = path)),
+    key("web_key", |c, text| file(text).map(|path| c.web_files_mut().key = path)),
+    key("console_hosts", |c, text| hosts(text).map(|hosts| c.console_hosts = hosts)),
+    key("cluster", |c, text| cluster(text).map(|()| c.cluster = Some(text.to_owned()))),
+    key("replicas", |c, text| Roster::parse(text).map(|replicas| c.replicas = Some(replicas))),
+    secret("secret", |c, text| Secret::parse(text).map(|secret| c.secret = Some(secret))),
+    secret("broker_secret", |c, text| Secret::parse(text).map(|secret| c.broker_secret = Some(secret))),
+    key("restore", |c, text| file(text).map(|path| c.restore = Some(path))),
+    secret("join.token", |c, text| token(text).map(|()| c.join_mut().token = text.trim().to_owned())),
+    key("join.endpoints", |c, text| endpoints(text).map(|list| c.join_mut().endpoints = list)),
+    key("timings.heartbeat", |c, text| time(text).map(|time| c.timings.heartbeat = time)),
+    key("timings.election_min", |c, text| time(text).map(|time| c.timings.election_min = time)),
+    key("timings.election_max", |c, text| time(text).map(|time| c.timings.election_max = time)),
+    key("timings.compare", |c, text| time(text).map(|time| c.timings.compare = time)),
+    key("timings.handshake_timeout", |c, text| time(text).map(|time| c.timings.handshake_timeout = time)),
+    key("timings.drain", |c, text| time(text).map(|time| c.timings.drain = time)),
+    key("timings.broker_wait", |c, text| time(text).map(|time| c.timings.broker_wait = Some(time))),
+    key("limits.connections", |c, text| count(text).map(|n| c.limits.connections = n)),
+    key("limits.handshakes", |c, text| count(text).map(|n| c.limits.handshakes = n)),
+    key("limits.memory", |c, text| size(text, 128).map(|n| c.limits.memory = Some(n))),
+    key("limits.log_bytes", |c, text| size(text, 1).map(|n| c.limits.log_bytes = Some(n as u64))),
+    key("limits.snapshot_logs", |c, text| count(text).map(|n| c.limits.snapshot_logs = n as u64)),
+    key("limits.changes_kept", |c, text| count(text).map(|n| c.limits.changes_kept = n as u64)),
+    key("limits.changes_in_memory", |c, text| count(text).map(|n| c.limits.changes_in_memory = n)),
 ];
 
-/// The control plane of Revoq: one replica.
-///
-/// The first start with an empty data directory bootstraps a new cluster, or joins one if a join token is
-/// given. Replicas that list each other in --replicas bootstrap one cluster together. Later starts load the
-/// cluster from the data directory, and check that the name and address are unchanged. Each flag has an
-/// environment variable with the prefix `REVOQ_CONTROL_`, and each except --config and --log has a key in the
-/// configuration file.
-#[derive(clap::Parser, Clone, Debug, Default)]
-#[command(name = "revoq-control", version)]
-pub struct Args {
-    /// Configuration file (TOML).
-    #[arg(long, value_name = "FILE", env = "REVOQ_CONTROL_CONFIG")]
-    pub config: Option<PathBuf>,
-    /// Name of this replica: permanent, and unique in the cluster.
-    #[arg(long)]
-    pub name: Option<String>,
-    /// Data directory.
-    #[arg(long, value_name = "DIRECTORY")]
-    pub data: Option<String>,
-    /// Address to listen on for gRPC [default: port 9440 on all interfaces, which needs --advertise].
-    #[arg(long, value_name = "IP:PORT")]
-    pub listen: Option<String>,
-    /// Address at which broker nodes and other replicas reach this replica.
-    #[arg(long, value_name = "HOST:PORT")]
-    pub advertise: Option<String>,
-    /// Address for health, metrics and root certificates over HTTP.
-    #[arg(long, value_name = "IP:PORT")]
-    pub http_listen: Option<String>,
-    /// Address for the web console and the REST API.
-    #[arg(long, value_name = "IP:PORT")]
-    pub web_listen: Option<String>,
-    /// Server certificate for --web-listen (PEM); required unless that is a loopback address.
-    #[arg(long, value_name = "FILE")]
-    pub web_certificate: Option<String>,
-    /// Private key for --web-certificate (PEM).
-    #[arg(long, value_name = "FILE")]
-    pub web_key: Option<String>,
-    /// Host names of the console, besides `localhost` and the listen address; sign-in links use the first.
-    #[arg(long, value_name = "HOST[:PORT],…")]
-    pub console_hosts: Option<String>,
-    /// Name of a new cluster.
-    #[arg(long, value_name = "NAME")]
-    pub cluster: Option<String>,
-    /// All replicas of the cluster, identical on each; needs `secret` in the file or the environment.
-    #[arg(long, value_name = "NAME=HOST:PORT,…")]
-    pub replicas: Option<String>,
-    /// Bootstrap the cluster from this backup; needs the `secret` of the cluster that was backed up.
-    #[arg(long, value_name = "FILE")]
-    pub restore: Option<String>,
-    /// Join token, from `revoqctl cluster join`.
-    #[arg(long, value_name = "TOKEN")]
-    pub join_token: Option<String>,
-    /// Replicas of the cluster to join, separated by commas.
-    #[arg(long, value_name = "HOST:PORT,…")]
-    pub join_endpoints: Option<String>,
-    /// Log filter, for example `info` or `revoq_control=debug,info`.
-    #[arg(long, value_name = "FILTER")]
-    pub log: Option<String>,
+const fn key(name: &'static str, set: Setter<Config>) -> Key<Config> {
+    Key { name, help: "", secret: false, set }
 }
 
-impl Args {
-    /// Returns the log filter from the flag, else from the environment, else the default.
-    pub fn log_filter(&self) -> String {
-        let variable = || std::env::var(format!("{ENVIRONMENT_PREFIX}LOG")).ok();
-        self.log
-            .clone()
-            .or_else(variable)
-            .unwrap_or_else(|| revoq_process::logging::DEFAULT_FILTER.to_owned())
-    }
-
-    fn flags(&self) -> [(&'static str, Option<&String>); 14] {
-        [
-            ("name", self.name.as_ref()),
-            ("data", self.data.as_ref()),
-            ("listen", self.listen.as_ref()),
-            ("advertise", self.advertise.as_ref()),
-            ("http_listen", self.http_listen.as_ref()),
-            ("web_listen", self.web_listen.as_ref()),
-            ("web_certificate", self.web_certificate.as_ref()),
-            ("web_key", self.web_key.as_ref()),
-            ("console_hosts", self.console_hosts.as_ref()),
-            ("cluster", self.cluster.as_ref()),
-            ("replicas", self.replicas.as_ref()),
-            ("restore", self.restore.as_ref()),
-            ("join.token", self.join_token.as_ref()),
-            ("join.endpoints", self.join_endpoints.as_ref()),
-        ]
-    }
+const fn secret(name: &'static str, set: Setter<Config>) -> Key<Config> {
+    Key { secret: true, ..key(name, set) }
 }
 
-pub(super) struct ConfigValue {
-    origin: String,
-    key: String,
-    value: String,
-}
-
-impl ConfigValue {
-    fn wrong(&self, remedy: impl Into<String>) -> Error {
-        // A malformed token is still a secret.
-        let hidden = ["join.token", "secret", "broker_secret"].contains(&self.key.as_str());
-        let value = if hidden { "…".to_owned() } else { shortened(&self.value) };
-        Error::Config { origin: self.origin.clone(), key: self.key.clone(), value, remedy: remedy.into() }
-    }
-}
-
-/// Reads all configuration layers. Each layer overrides the layers before it. `variable` reads the
-/// environment.
-pub(super) fn load(args: &Args, variable: impl Fn(&str) -> Option<String>) -> Result<Config, Error> {
-    let mut values = Vec::new();
-    if let Some(path) = &args.config {
-        values.extend(file(path)?);
-    }
-    for key in KEYS {
-        let name = format!("{ENVIRONMENT_PREFIX}{}", key.replace('.', "_").to_uppercase());
-        if let Some(value) = variable(&name) {
-            values.push(ConfigValue {
-                origin: format!("environment variable {name}"),
-                key: key.to_owned(),
-                value,
-            });
-        }
-    }
-    for (key, value) in args.flags() {
-        if let Some(value) = value {
-            let origin = format!("flag --{}", key.replace(['.', '_'], "-"));
-            values.push(ConfigValue { origin, key: key.to_owned(), value: value.clone() });
-        }
-    }
-    build(args, &values)
-}
-
-fn build(args: &Args, values: &[ConfigValue]) -> Result<Config, Error> {
+/// Applies the file, environment and flags to the defaults, and validates the result.
+pub(super) fn load(args: &Args, environment: impl Fn(&str) -> Option<OsString>) -> Result<Config, Error> {
     let mut config = Config::new(String::new(), PathBuf::new());
-    apply(&mut config, values)?;
+    if let Some(path) = &args.config {
+        read_file(&mut config, path)?;
+    }
+    LOADER.apply_overrides(&mut config, |key| args.flag(key), environment).map_err(convert)?;
     let missing = |key: &str, remedy: &str| {
         let origin =
             args.config.as_ref().map_or("configuration".to_owned(), |path| path.display().to_string());
@@ -191,58 +74,23 @@ fn build(args: &Args, values: &[ConfigValue]) -> Result<Config, Error> {
     if config.data.as_os_str().is_empty() {
         return missing("data", "required; set a directory for the replica's data");
     }
-    match &config.join {
-        Some(join) if join.endpoints.is_empty() => {
-            return missing("join.endpoints", "required with join.token; list the cluster's replicas");
-        }
-        _ => {}
+    if config.join.as_ref().is_some_and(|join| join.endpoints.is_empty()) {
+        return missing("join.endpoints", "required with join.token; list the cluster's replicas");
     }
     config.check()?;
     Ok(config)
 }
 
-/// Applies `values` in order.
-pub(super) fn apply(config: &mut Config, values: &[ConfigValue]) -> Result<(), Error> {
-    let mut each = values.iter();
-    each.try_for_each(|value| config.set(&value.key, &value.value).map_err(|remedy| value.wrong(remedy)))
+pub(super) fn read_file(config: &mut Config, path: &Path) -> Result<(), Error> {
+    config::read(path).and_then(|table| LOADER.apply_file(config, path, &table)).map_err(convert)
 }
 
-pub(super) fn file(path: &Path) -> Result<Vec<ConfigValue>, Error> {
-    let wrong = |problem| Error::ConfigFile { path: path.to_owned(), problem };
-    let content = input::read(path).map_err(Error::file(path))?;
-    let text = input::text(&content).map_err(|error| wrong(error.to_string()))?;
-    let table: toml::Table = input::toml(&text).map_err(wrong)?;
-    let mut values = Vec::new();
-    flatten(&path.display().to_string(), "", &table, &mut values)?;
-    Ok(values)
-}
-
-fn flatten(
-    origin: &str,
-    prefix: &str,
-    table: &toml::Table,
-    values: &mut Vec<ConfigValue>,
-) -> Result<(), Error> {
-    for (key, value) in table {
-        let key = format!("{prefix}{key}");
-        if let toml::Value::Table(inner) = value {
-            flatten(origin, &format!("{key}."), inner, values)?;
-            continue;
+fn convert(error: config::Error) -> Error {
+    match error {
+        config::Error::UnreadableFile(path, cause) => Error::File { path, cause },
+        config::Error::InvalidFile(path, problem) => Error::ConfigFile { path, problem },
+        config::Error::Value { origin, key, value, problem } => {
+            Error::Config { origin, key, value, remedy: problem }
         }
-        let value = ConfigValue { origin: origin.to_owned(), key, value: plain(value) };
-        if !KEYS.contains(&value.key.as_str()) {
-            return Err(value.wrong(format!("no such key; the keys are {}", KEYS.join(", "))));
-        }
-        values.push(value);
-    }
-    Ok(())
-}
-
-/// Formats a value as text: strings unquoted, lists comma-separated, anything else as TOML.
-fn plain(value: &toml::Value) -> String {
-    match value {
-        toml::Value::String(text) => text.clone(),
-        toml::Value::Array(list) => list.iter().map(plain).collect::<Vec<_>>().join(","),
-        other => other.to_string(),
     }
 }

@@ -1,21 +1,21 @@
 //! The configuration of a replica: defaults, then a TOML file, then environment variables, then flags.
 
+mod args;
 mod layers;
+mod values;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use axum::http::uri::Authority;
-use revoq_credentials::{NodeName, duration};
-use revoq_proto::client::check_address;
-use revoq_proto::listen::{everywhere, present};
+use revoq_credentials::NodeName;
+use revoq_proto::listen::everywhere;
 use revoq_proto::secret::Secret;
 use revoq_replica::Error;
 use revoq_replica::cluster::bootstrap::Roster;
 use revoq_replica::cluster::join::Join;
 
-pub use layers::{Args, ENVIRONMENT_PREFIX};
+pub use args::{Args, ENVIRONMENT_PREFIX};
 
 /// The default gRPC port.
 const PORT: u16 = 9440;
@@ -171,12 +171,12 @@ impl Config {
 
     /// Reads file, environment and flags.
     pub fn load(args: &Args) -> Result<Config, Error> {
-        layers::load(args, |name| std::env::var(name).ok())
+        layers::load(args, |name| std::env::var_os(name))
     }
 
     /// Applies a file, which may be partial. Call [`Config::check`] afterwards to validate the result.
     pub fn read(&mut self, file: &Path) -> Result<(), Error> {
-        layers::apply(self, &layers::file(file)?)
+        layers::read_file(self, file)
     }
 
     /// Checks the constraints between values.
@@ -259,47 +259,6 @@ impl Config {
         }
     }
 
-    /// Sets one value by its key. The error text says how to correct the value.
-    fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
-        match key {
-            "name" => value.parse::<NodeName>().map(|_| self.name = value.to_owned()).map_err(text),
-            "data" if value.is_empty() => Err("expected a directory".to_owned()),
-            "data" => {
-                self.data = PathBuf::from(value);
-                Ok(())
-            }
-            "listen" => socket(value).map(|address| self.listen = address),
-            "http_listen" => socket(value).map(|address| self.http_listen = Some(address)),
-            "web_listen" => socket(value).map(|address| self.web_listen = Some(address)),
-            "web_certificate" => file(value).map(|path| self.web_files_mut().certificate = path),
-            "web_key" => file(value).map(|path| self.web_files_mut().key = path),
-            "console_hosts" => hosts(value).map(|hosts| self.console_hosts = hosts),
-            "advertise" => host_port(value).map(|()| self.advertise = Some(value.to_owned())),
-            "cluster" => cluster(value).map(|()| self.cluster = Some(value.to_owned())),
-            "replicas" => Roster::parse(value).map(|replicas| self.replicas = Some(replicas)),
-            "secret" => Secret::parse(value).map(|secret| self.secret = Some(secret)),
-            "broker_secret" => Secret::parse(value).map(|secret| self.broker_secret = Some(secret)),
-            "restore" => file(value).map(|path| self.restore = Some(path)),
-            "join.token" => token(value).map(|()| self.join_mut().token = value.trim().to_owned()),
-            "join.endpoints" => endpoints(value).map(|list| self.join_mut().endpoints = list),
-            "timings.heartbeat" => time(value).map(|time| self.timings.heartbeat = time),
-            "timings.election_min" => time(value).map(|time| self.timings.election_min = time),
-            "timings.election_max" => time(value).map(|time| self.timings.election_max = time),
-            "timings.compare" => time(value).map(|time| self.timings.compare = time),
-            "timings.handshake_timeout" => time(value).map(|time| self.timings.handshake_timeout = time),
-            "timings.broker_wait" => time(value).map(|time| self.timings.broker_wait = Some(time)),
-            "timings.drain" => time(value).map(|time| self.timings.drain = time),
-            "limits.connections" => count(value).map(|n| self.limits.connections = n),
-            "limits.handshakes" => count(value).map(|n| self.limits.handshakes = n),
-            "limits.memory" => size(value, 128).map(|n| self.limits.memory = Some(n)),
-            "limits.log_bytes" => size(value, 1).map(|n| self.limits.log_bytes = Some(n as u64)),
-            "limits.snapshot_logs" => count(value).map(|n| self.limits.snapshot_logs = n as u64),
-            "limits.changes_kept" => count(value).map(|n| self.limits.changes_kept = n as u64),
-            "limits.changes_in_memory" => count(value).map(|n| self.limits.changes_in_memory = n),
-            _ => Err(format!("no such key; the keys are {}", layers::KEYS.join(", "))),
-        }
-    }
-
     fn web_files_mut(&mut self) -> &mut ServerFiles {
         self.web_files.get_or_insert_default()
     }
@@ -313,77 +272,6 @@ impl Config {
 fn wrong(key: &str, value: &str, remedy: &str) -> Result<(), Error> {
     let (origin, key) = ("configuration".to_owned(), key.to_owned());
     Err(Error::Config { origin, key, value: value.to_owned(), remedy: remedy.to_owned() })
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
-fn text(error: impl ToString) -> String {
-    error.to_string()
-}
-
-/// Parses a listen address. `[::]` becomes `0.0.0.0` if the kernel has no IPv6.
-fn socket(value: &str) -> Result<SocketAddr, String> {
-    let expected = "expected an IP address and a port, for example 10.0.0.7:9440";
-    value.parse().map(present).map_err(|_| expected.to_owned())
-}
-
-fn file(value: &str) -> Result<PathBuf, String> {
-    if value.is_empty() { Err("expected a file".to_owned()) } else { Ok(PathBuf::from(value)) }
-}
-
-/// Parses comma-separated host names, ignoring case, whitespace and trailing slashes.
-fn hosts(value: &str) -> Result<Vec<String>, String> {
-    let hosts: Vec<_> =
-        value.split(',').map(|host| host.trim().trim_end_matches('/').to_ascii_lowercase()).collect();
-    let is_host = |host: &String| {
-        let authority = host.parse::<Authority>();
-        authority.is_ok_and(|authority| !authority.host().is_empty() && !host.contains('@'))
-    };
-    match hosts.iter().all(is_host) {
-        true => Ok(hosts),
-        false => Err("expected names such as revoq.example.com, or revoq.example.com:8443".to_owned()),
-    }
-}
-
-fn host_port(value: &str) -> Result<(), String> {
-    check_address(value).map_err(|_| "expected host:port, for example replica-1.example:9440".to_owned())
-}
-
-fn cluster(value: &str) -> Result<(), String> {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-    if (1..=32).contains(&value.len()) && value.chars().all(plain) {
-        return Ok(());
-    }
-    Err("expected 1 to 32 letters, digits and . _ -".to_owned())
-}
-
-fn token(value: &str) -> Result<(), String> {
-    value.parse::<revoq_proto::token::JoinToken>().map(|_| ()).map_err(text)
-}
-
-fn endpoints(value: &str) -> Result<Vec<String>, String> {
-    let list: Vec<String> = value.split(',').map(|endpoint| endpoint.trim().to_owned()).collect();
-    list.iter().try_for_each(|endpoint| host_port(endpoint))?;
-    Ok(list)
-}
-
-fn time(value: &str) -> Result<Duration, String> {
-    let time = duration::parse(value)?;
-    let range = Duration::from_millis(1)..=Duration::from_secs(3_600);
-    if range.contains(&time) { Ok(time) } else { Err("expected a duration from 1ms to 1h".to_owned()) }
-}
-
-/// Parses a size of at least `mebibytes_min` MiB.
-fn size(value: &str, mebibytes_min: usize) -> Result<usize, String> {
-    let units = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30)];
-    let unit = units.into_iter().find_map(|(unit, bytes)| Some((value.strip_suffix(unit)?, bytes)));
-    let (number, unit): (&str, usize) = unit.unwrap_or((value, 1));
-    let bytes = number.trim().parse::<usize>().ok().and_then(|number| number.checked_mul(unit));
-    let expected = || format!("expected a size of at least {mebibytes_min}MiB, in bytes, KiB, MiB or GiB");
-    bytes.filter(|bytes| *bytes >= mebibytes_min << 20).ok_or_else(expected)
-}
-
-fn count(value: &str) -> Result<usize, String> {
-    value.parse().ok().filter(|n| *n > 0).ok_or_else(|| "expected a whole number above 0".to_owned())
 }
 
 #[cfg(test)]

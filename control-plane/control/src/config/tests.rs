@@ -1,4 +1,6 @@
+use std::ffi::OsString;
 use std::io::Write;
+use std::os::unix::ffi::OsStringExt;
 
 use super::*;
 
@@ -21,7 +23,7 @@ fn load(file: impl AsRef<[u8]>, environment: &[(&str, &str)], args: Args) -> Res
     let mut path = tempfile::NamedTempFile::new().expect("a temporary file");
     path.write_all(file.as_ref()).expect("written");
     let args = Args { config: Some(path.path().to_owned()), ..args };
-    let variable = |name: &str| environment.iter().find(|(n, _)| *n == name).map(|(_, v)| (*v).to_owned());
+    let variable = |name: &str| environment.iter().find(|(n, _)| *n == name).map(|(_, v)| OsString::from(v));
     let shown = path.path().display().to_string();
     layers::load(&args, variable).map_err(|error| error.to_string().replace(&shown, "FILE"))
 }
@@ -30,7 +32,11 @@ fn load(file: impl AsRef<[u8]>, environment: &[(&str, &str)], args: Args) -> Res
 fn layers_override_each_other() {
     let file = "name = 'file'\ndata = '/data'\nlisten = '127.0.0.1:1'\n[timings]\nheartbeat = '100ms'\n\
                 [limits]\nconnections = 5\nmemory = '1GiB'\nlog_bytes = 2000000\n[join]\nendpoints = ['a:1', 'b:2']\n";
-    let environment = [("REVOQ_CONTROL_NAME", "environment"), ("REVOQ_CONTROL_JOIN_TOKEN", &*token())];
+    let environment = [
+        ("REVOQ_CONTROL_NAME", "environment"),
+        ("REVOQ_CONTROL_LISTEN", "127.0.0.1:2"),
+        ("REVOQ_CONTROL_JOIN_TOKEN", &*token()),
+    ];
     let flags = Args { listen: Some("127.0.0.1:3".into()), ..Args::default() };
     let config = load(file, &environment, flags).expect("a configuration");
     assert_eq!(config.name, "environment");
@@ -53,7 +59,7 @@ fn the_replica_list_supplies_the_advertised_address() {
 fn errors_name_origin_key_and_value() {
     for (file, expected) in [
         ("listen = 'here'", "FILE: listen = \"here\": expected an IP address and a port"),
-        ("lisen = ':1'", "FILE: lisen = \":1\": no such key; the keys are name, data, listen"),
+        ("lisen = ':1'", "FILE: unknown key lisen; valid keys are name, data, listen"),
         ("name = 'a b'", "FILE: name = \"a b\": "),
         (
             "web_listen = '0.0.0.0:1'",
@@ -129,4 +135,23 @@ fn encodings_and_line_endings_do_not_change_the_result() {
         error,
         "FILE: line 2 is neither UTF-8 nor UTF-16 with a byte-order mark; save the file as UTF-8"
     );
+}
+
+#[test]
+fn a_misspelled_key_does_not_reveal_its_value() {
+    let error = load(format!("[join]\ntokn = '{SECRET}'"), &[], args()).expect_err("an unknown key");
+    assert!(error.contains("unknown key join.tokn") && !error.contains(SECRET), "{error}");
+}
+
+#[test]
+fn a_variable_that_is_not_utf_8_is_an_error() {
+    let environment = |name: &str| (name == "REVOQ_CONTROL_RESTORE").then(|| OsString::from_vec(vec![0xe4]));
+    let error = layers::load(&args(), environment).expect_err("not UTF-8").to_string();
+    assert!(error.contains("REVOQ_CONTROL_RESTORE") && error.contains("expected UTF-8"), "{error}");
+}
+
+#[test]
+fn unquoted_values_and_empty_tables_are_accepted() {
+    let config = load("cluster = 1.5\n[limits]", &[], args()).expect("a configuration");
+    assert_eq!(config.cluster.as_deref(), Some("1.5"));
 }
