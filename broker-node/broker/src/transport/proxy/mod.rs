@@ -1,6 +1,9 @@
 //! The PROXY protocol, versions 1 and 2 (haproxy.org, `doc/proxy-protocol.txt`), which identifies the client
 //! behind a load balancer. A listener that expects the header rejects connections without it. Nothing beyond
 //! the header is consumed.
+//!
+//! The crates `ppp` 2.3 and `proxy-header` 0.1 are not used because both parse the two addresses of a version 1
+//! header as the same family. They reject `PROXY TCP6 ::1 127.0.0.1 …`, which nginx can send.
 
 #[cfg(test)]
 mod tests;

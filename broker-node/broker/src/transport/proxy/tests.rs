@@ -124,3 +124,29 @@ fn random_input_does_not_panic() {
         }
     }
 }
+
+#[tokio::test]
+async fn mutated_headers_have_the_same_result_however_they_are_split() {
+    let mut random = rand::rngs::SmallRng::seed_from_u64(2);
+    let headers = [
+        b"PROXY TCP4 203.0.113.7 192.0.2.1 54321 8883\r\n".to_vec(),
+        b"PROXY TCP6 ::1 127.0.0.1 54321 8883\r\n".to_vec(),
+        binary(0x21, 0x11, &V4),
+        binary(0x21, 0x21, &v6()),
+    ];
+    let mut accepted = 0;
+    for header in headers.iter().cycle().take(400) {
+        let mut bytes = [&header[..], b"\x10\x0c\n"].concat();
+        let at = random.random_range(0..header.len());
+        match random.random_range(0..4) {
+            0 => bytes[at] ^= 1_u8 << random.random_range(0..8_u8),
+            1 => bytes.insert(at, random.random()),
+            2 => _ = bytes.remove(at),
+            _ => bytes.truncate(at + 1),
+        }
+        let whole = read_from(&bytes, bytes.len()).await;
+        assert_eq!(read_from(&bytes, random.random_range(1..20)).await, whole, "{bytes:?}");
+        accepted += usize::from(whole.0.is_ok());
+    }
+    assert!((1..400).contains(&accepted), "the mutations should produce valid and invalid headers");
+}
