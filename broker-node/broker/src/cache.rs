@@ -1,53 +1,37 @@
-//! A bounded cache that evicts entries that have not been used recently.
+//! A bounded cache that threads share: [`LruCache`] behind sharded locks.
 
-use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
+use std::num::NonZeroUsize;
 
-use parking_lot::Mutex;
+use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard};
 use revoq_credentials::Fingerprint;
 
 const SHARDS: usize = 16;
 
-/// A sharded cache with two generations per shard. When the young generation is full, it replaces the old
-/// one. A hit moves the entry into the young generation.
-pub(crate) struct GenerationalCache<V, K = Fingerprint> {
+/// A cache in which each shard evicts its least recently used entry. Memory is allocated as it fills.
+pub(crate) struct SharedCache<V, K = Fingerprint> {
     hasher: RandomState,
-    shards: [Mutex<CacheShard<V, K>>; SHARDS],
-    generation_max: usize,
+    shards: [Mutex<LruCache<K, V>>; SHARDS],
 }
 
-struct CacheShard<V, K> {
-    young: HashMap<K, V>,
-    old: HashMap<K, V>,
-}
-
-impl<V, K: Copy + Eq + Hash> GenerationalCache<V, K> {
-    /// Creates a cache for `entries_max` entries, rounded up to a multiple of twice the number of shards.
-    pub(crate) fn new(entries_max: usize) -> GenerationalCache<V, K> {
-        let empty = || Mutex::new(CacheShard { young: HashMap::new(), old: HashMap::new() });
-        let generation_max = entries_max.div_ceil(2 * SHARDS);
-        GenerationalCache {
-            hasher: RandomState::new(),
-            shards: std::array::from_fn(|_| empty()),
-            generation_max,
-        }
+impl<V, K: Eq + Hash> SharedCache<V, K> {
+    /// Creates a cache for `entries_max` entries, rounded up to equal shards of at least two.
+    pub(crate) fn new(entries_max: usize) -> SharedCache<V, K> {
+        let capacity = NonZeroUsize::new(entries_max.div_ceil(SHARDS).max(2)).expect("at least two");
+        let shards = std::array::from_fn(|_| Mutex::new(LruCache::sparse(capacity)));
+        SharedCache { hasher: RandomState::new(), shards }
     }
 
     pub(crate) fn find(&self, key: &K) -> Option<V>
     where
         V: Clone,
     {
-        let mut shard = self.shard(key).lock();
-        if let Some(value) = shard.young.get(key) {
-            return Some(value.clone());
-        }
-        let value = shard.old.remove(key)?;
-        shard.insert(*key, value.clone(), self.generation_max);
-        Some(value)
+        self.shard(key).get(key).cloned()
     }
 
     pub(crate) fn insert(&self, key: K, value: V) {
-        self.shard(&key).lock().insert(key, value, self.generation_max);
+        self.shard(&key).put(key, value);
     }
 
     /// Atomically updates the value of a key, starting from the default if it is absent.
@@ -55,50 +39,29 @@ impl<V, K: Copy + Eq + Hash> GenerationalCache<V, K> {
     where
         V: Default,
     {
-        let mut shard = self.shard(&key).lock();
-        if let Some(value) = shard.young.get_mut(&key) {
-            return change(value);
-        }
-        let mut value = shard.old.remove(&key).unwrap_or_default();
-        let result = change(&mut value);
-        shard.insert(key, value, self.generation_max);
-        result
+        change(self.shard(&key).get_or_insert_mut(key, V::default))
     }
 
     pub(crate) fn remove(&self, key: &K) {
-        let mut shard = self.shard(key).lock();
-        shard.young.remove(key);
-        shard.old.remove(key);
+        self.shard(key).pop(key);
     }
 
     pub(crate) fn clear(&self) {
         for shard in &self.shards {
-            // Free the maps outside the lock, because dropping a large map is slow.
-            let (young, old) = {
-                let mut shard = shard.lock();
-                (std::mem::take(&mut shard.young), std::mem::take(&mut shard.old))
-            };
-            drop((young, old));
+            let empty = LruCache::sparse(shard.lock().cap());
+            // Free the entries outside the lock, because dropping a large map is slow.
+            let entries = std::mem::replace(&mut *shard.lock(), empty);
+            drop(entries);
         }
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.shards.iter().map(|shard| shard.lock()).map(|shard| shard.young.len() + shard.old.len()).sum()
+        self.shards.iter().map(|shard| shard.lock().len()).sum()
     }
 
-    fn shard(&self, key: &K) -> &Mutex<CacheShard<V, K>> {
+    fn shard(&self, key: &K) -> MutexGuard<'_, LruCache<K, V>> {
         let hash = self.hasher.hash_one(key);
-        &self.shards[usize::try_from(hash % SHARDS as u64).unwrap_or(0)]
-    }
-}
-
-impl<V, K: Eq + Hash> CacheShard<V, K> {
-    fn insert(&mut self, key: K, value: V, generation_max: usize) {
-        if self.young.len() >= generation_max && !self.young.contains_key(&key) {
-            self.old = std::mem::take(&mut self.young);
-        }
-        self.old.remove(&key);
-        self.young.insert(key, value);
+        self.shards[usize::try_from(hash % SHARDS as u64).unwrap_or(0)].lock()
     }
 }
 
@@ -112,11 +75,11 @@ mod tests {
 
     #[test]
     fn the_size_is_bounded() {
-        let cache = GenerationalCache::new(320);
+        let cache = SharedCache::new(320);
         for number in 0..10_000 {
             cache.insert(fingerprint(number), number);
         }
-        assert!((160..=320).contains(&cache.len()), "{}", cache.len());
+        assert_eq!(cache.len(), 320);
         assert_eq!(cache.find(&fingerprint(9_999)), Some(9_999));
         assert_eq!(cache.find(&fingerprint(0)), None);
         cache.clear();
@@ -125,7 +88,7 @@ mod tests {
 
     #[test]
     fn recently_used_entries_are_not_evicted() {
-        let cache = GenerationalCache::new(320);
+        let cache = SharedCache::new(320);
         cache.insert(fingerprint(0), 0);
         for number in 1..10_000 {
             cache.insert(fingerprint(number), number);
@@ -134,8 +97,8 @@ mod tests {
     }
 
     #[test]
-    fn update_finds_entries_in_either_generation() {
-        let cache = GenerationalCache::new(32);
+    fn an_update_counts_as_a_use() {
+        let cache = SharedCache::new(32);
         for number in 0..10_000 {
             cache.update(fingerprint(number), |count| *count += 1);
             cache.update(fingerprint(0), |count| *count += 1);
@@ -145,8 +108,8 @@ mod tests {
     }
 
     #[test]
-    fn remove_deletes_from_both_generations() {
-        let cache = GenerationalCache::new(32);
+    fn remove_deletes_a_replaced_entry() {
+        let cache = SharedCache::new(32);
         cache.insert(fingerprint(1), 1);
         cache.insert(fingerprint(1), 2);
         cache.remove(&fingerprint(1));

@@ -155,9 +155,8 @@ mod tests {
                         p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=";
     const SIGNATURE: &str = "v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=";
 
-    fn key(hex: &str) -> [u8; 32] {
-        let byte = |at: usize| u8::from_str_radix(&hex[2 * at..2 * at + 2], 16).expect("hexadecimal");
-        std::array::from_fn(byte)
+    fn key(digits: &str) -> [u8; 32] {
+        hex::FromHex::from_hex(digits).expect("hexadecimal")
     }
 
     fn verify(last: &str) -> Option<Bytes> {

@@ -31,7 +31,7 @@ fn generate(path: &Path) -> io::Result<()> {
     aws_lc_rs::rand::fill(&mut random).map_err(|_| io::Error::other("the random number generator failed"))?;
     let temporary = path.with_extension("new");
     let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    writeln!(file, "{}", random.map(|byte| format!("{byte:02x}")).concat())?;
+    writeln!(file, "{}", hex::encode(random))?;
     file.sync_all()?;
     fs::rename(temporary, path)
 }

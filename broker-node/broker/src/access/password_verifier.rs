@@ -22,7 +22,7 @@ use revoq_credentials::{Fingerprint, MosquittoAlgorithm, MosquittoHash, ScramVer
 use tokio::sync::oneshot;
 
 use super::replaced_passwords::{ReplacedPasswords, ScramClient};
-use crate::cache::GenerationalCache;
+use crate::cache::SharedCache;
 use crate::clock;
 
 /// The number of wrong passwords that one address may send for one username without a penalty. After that,
@@ -61,9 +61,9 @@ struct PasswordVerifierState {
     arrived: Condvar,
     /// The HMAC of each verified password, by the password's fingerprint. `None` if it was verified by SCRAM,
     /// which does not reveal the password.
-    proven: GenerationalCache<Option<[u8; 32]>>,
+    proven: SharedCache<Option<[u8; 32]>>,
     key: hmac::Key,
-    guesses: GenerationalCache<FailedPasswordAttempts, (IpAddr, Fingerprint)>,
+    guesses: SharedCache<FailedPasswordAttempts, (IpAddr, Fingerprint)>,
 }
 
 /// The requests that are waiting for a verifier thread.
@@ -102,9 +102,9 @@ impl PasswordVerifier {
         let shared = Arc::new(PasswordVerifierState {
             queue: Mutex::default(),
             arrived: Condvar::new(),
-            proven: GenerationalCache::new(proven_max),
+            proven: SharedCache::new(proven_max),
             key,
-            guesses: GenerationalCache::new(GUESSERS_MAX),
+            guesses: SharedCache::new(GUESSERS_MAX),
         });
         for number in 0..threads.max(1) {
             let shared = shared.clone();
@@ -336,9 +336,9 @@ mod tests {
     /// Returns the verifier of the password `pencil`, from RFC 7677 section 3.
     fn verifier() -> Verifier {
         let salt = b"\x5b\x6d\x99\x68\x9d\x12\x35\x8e\xec\xa0\x4b\x14\x12\x36\xfa\x81".to_vec();
-        let hex = "586e5df283e6dceb5c3e791d8b8528ec191e664045ce971792e2e6b5bb13e2a6";
-        let byte = |at: usize| u8::from_str_radix(&hex[2 * at..2 * at + 2], 16).expect("hexadecimal");
-        Verifier::new(salt, 4_096, std::array::from_fn(byte), [0; 32]).expect("in range")
+        let digits = "586e5df283e6dceb5c3e791d8b8528ec191e664045ce971792e2e6b5bb13e2a6";
+        let stored_key = hex::FromHex::from_hex(digits).expect("hexadecimal");
+        Verifier::new(salt, 4_096, stored_key, [0; 32]).expect("in range")
     }
 
     async fn check(passwords: &PasswordVerifier, password: &'static str, network: IpAddr) -> PasswordVerdict {

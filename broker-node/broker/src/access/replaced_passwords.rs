@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use revoq_credentials::{Fingerprint, ScramVerifier};
 use revoq_mqtt::ClientId;
 
-use crate::cache::GenerationalCache;
+use crate::cache::SharedCache;
 
 /// The maximum number of usernames, and of clients, that are remembered.
 const ENTRIES_MAX: usize = 65_536;
@@ -24,17 +24,17 @@ pub(crate) struct ScramClient {
 
 pub(crate) struct ReplacedPasswords {
     /// The password that this node last verified with SCRAM, by the lookup key of its username.
-    verified: GenerationalCache<(Fingerprint, ScramVerifier)>,
+    verified: SharedCache<(Fingerprint, ScramVerifier)>,
     /// The clients that do not have the previous password, by a hash of the client and the current password.
-    updated: GenerationalCache<(), u64>,
+    updated: SharedCache<(), u64>,
     hasher: RandomState,
 }
 
 impl ReplacedPasswords {
     pub(super) fn new() -> ReplacedPasswords {
         ReplacedPasswords {
-            verified: GenerationalCache::new(ENTRIES_MAX),
-            updated: GenerationalCache::new(ENTRIES_MAX),
+            verified: SharedCache::new(ENTRIES_MAX),
+            updated: SharedCache::new(ENTRIES_MAX),
             hasher: RandomState::new(),
         }
     }

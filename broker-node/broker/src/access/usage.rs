@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use revoq_credentials::{Fingerprint, Principal};
 
-use crate::cache::GenerationalCache;
+use crate::cache::SharedCache;
 
 /// A credential is reported at most once in this interval, in milliseconds, so `last_used` is approximate.
 const REPORT_INTERVAL_MS: u64 = 3_600_000;
@@ -17,7 +17,7 @@ const PENDING_MAX: usize = 65_536;
 
 /// Collects the usage reports that the watch driver sends.
 pub(crate) struct CredentialUsageTracker {
-    reported: GenerationalCache<u64>,
+    reported: SharedCache<u64>,
     pending: Mutex<HashSet<Fingerprint>>,
     /// Counts the reports that were deferred to the next connect.
     refused: Counter,
@@ -27,7 +27,7 @@ impl CredentialUsageTracker {
     /// Creates the tracker. `refused` counts the reports that it has no room for.
     pub(crate) fn new(refused: Counter) -> CredentialUsageTracker {
         CredentialUsageTracker {
-            reported: GenerationalCache::new(REPORTED_MAX),
+            reported: SharedCache::new(REPORTED_MAX),
             pending: Mutex::default(),
             refused,
         }

@@ -12,7 +12,7 @@ use super::handshake::record_failure;
 use super::slots::HandshakeSlots;
 use super::tls::HandshakeFailureCause;
 use crate::access::RefusalLog;
-use crate::cache::GenerationalCache;
+use crate::cache::SharedCache;
 use crate::clock;
 use crate::config::Limits;
 use crate::metrics::Metrics;
@@ -29,7 +29,7 @@ pub(crate) struct ConnectionLimiter {
     per_address_max: usize,
     addresses: Mutex<HashMap<IpAddr, usize>>,
     /// The connection rate per address. IPv6 addresses are grouped by /64.
-    rates: GenerationalCache<RateLimiter, IpAddr>,
+    rates: SharedCache<RateLimiter, IpAddr>,
     rate_per_address_max: Option<u32>,
     rate_max: Option<u32>,
     rate: Mutex<RateLimiter>,
@@ -66,7 +66,7 @@ impl ConnectionLimiter {
             handshakes: HandshakeSlots::new(limits.handshakes_max),
             per_address_max: limits.connections_per_address_max,
             addresses: Mutex::default(),
-            rates: GenerationalCache::new(TRACKED_ADDRESSES_MAX),
+            rates: SharedCache::new(TRACKED_ADDRESSES_MAX),
             rate_per_address_max: limits.connect_rate_per_address_max,
             rate_max: limits.connect_rate_max,
             rate: Mutex::default(),

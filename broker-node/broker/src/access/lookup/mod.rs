@@ -20,7 +20,7 @@ use tokio::sync::Semaphore;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::cache::GenerationalCache;
+use crate::cache::SharedCache;
 use crate::config::Limits;
 pub(crate) use details::ClientDetails;
 use label_changes::LabelChanges;
@@ -95,11 +95,11 @@ pub(crate) struct CredentialLookupClient {
 
 /// Intermediate certificates by fingerprint. Sharing one saves memory, and its signature is verified once for
 /// all sessions.
-type IntermediateCache = GenerationalCache<Arc<PathCertificate>>;
+type IntermediateCache = SharedCache<Arc<PathCertificate>>;
 
 /// Lookup results, each with its expiry in boot time.
 struct LookupCache<T> {
-    entries: GenerationalCache<(T, u64)>,
+    entries: SharedCache<(T, u64)>,
     /// One counter for each first byte of a fingerprint, incremented when an event invalidates such a
     /// fingerprint. The result of a lookup that started before the increment is not cached.
     generations: [AtomicU64; 256],
@@ -113,7 +113,7 @@ impl CredentialLookupClient {
             permits: Semaphore::new(limits.lookups_max.min(Semaphore::MAX_PERMITS)),
             refused,
             cache: LookupCache::new(limits.lookups_cached_max),
-            intermediates: GenerationalCache::new(INTERMEDIATES_MAX),
+            intermediates: SharedCache::new(INTERMEDIATES_MAX),
             passwords: LookupCache::new(limits.lookups_cached_max),
             users: LookupCache::new(limits.lookups_cached_max),
             details: LookupCache::new(limits.lookups_cached_max),
@@ -251,7 +251,7 @@ impl CertificateLookupResult {
 impl<T: Clone> LookupCache<T> {
     fn new(entries_max: usize) -> LookupCache<T> {
         LookupCache {
-            entries: GenerationalCache::new(entries_max),
+            entries: SharedCache::new(entries_max),
             generations: std::array::from_fn(|_| AtomicU64::new(0)),
         }
     }
@@ -378,7 +378,7 @@ mod tests {
 
     #[test]
     fn responses_are_decoded() {
-        let decode = |fingerprint, response| decode(fingerprint, response, &GenerationalCache::new(1));
+        let decode = |fingerprint, response| decode(fingerprint, response, &SharedCache::new(1));
         let Some(CertificateLookupResult::Registered(principal)) = decode(ONE, response(v1::State::Inactive))
         else {
             panic!("an inactive certificate authenticates");

@@ -15,7 +15,7 @@ use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
 
-use crate::cache::GenerationalCache;
+use crate::cache::SharedCache;
 
 /// The identity of a leaf whose key the client has proved it holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl FirstUseCandidate {
 pub(crate) struct ClientTrustStore {
     anchors: ArcSwap<TrustAnchors>,
     external: ArcSwap<ExternalAuthorities>,
-    known: GenerationalCache<CachedLeafCertificate>,
+    known: SharedCache<CachedLeafCertificate>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -86,7 +86,7 @@ struct CachedLeafCertificate {
 impl ClientTrustStore {
     pub(crate) fn new(algorithms: WebPkiSupportedAlgorithms, cached_max: usize) -> ClientTrustStore {
         let (anchors, external) = (ArcSwap::default(), ArcSwap::default());
-        ClientTrustStore { anchors, external, known: GenerationalCache::new(cached_max), algorithms }
+        ClientTrustStore { anchors, external, known: SharedCache::new(cached_max), algorithms }
     }
 
     /// Adopts the view's authorities if they have changed, regardless of their states. An authority that is

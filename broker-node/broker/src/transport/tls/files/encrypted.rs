@@ -72,10 +72,7 @@ fn traditional(
         "DES-EDE3-CBC" => decrypt::<TdesEde3>,
         _ => return Err(KeyDecryptionError::Unsupported(format!("cipher {cipher:?}"))),
     };
-    let (digits, _) = iv.as_bytes().as_chunks::<2>();
-    let byte = |digits: &[u8; 2]| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok();
-    let iv: Option<Vec<u8>> = digits.iter().map(byte).collect();
-    open(&iv.unwrap_or_default(), content, passphrase)
+    open(&hex::decode(iv.trim()).unwrap_or_default(), content, passphrase)
 }
 
 fn decrypt<C: BlockCipherDecrypt + KeyInit>(
