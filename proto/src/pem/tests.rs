@@ -181,6 +181,8 @@ fn adversarial_input_is_parsed_in_linear_time() {
         ["END", "END ", "-----BEGIN A-----", "-----END A-----\n", "BEGIN A-", "BEGIN \u{2014}", "BEGIN A\\n"]
     {
         let text = piece.repeat((1 << 20) / piece.len());
-        assert!(der_or_pem("c", CERTIFICATE, text.as_bytes()).is_err(), "{piece}");
+        // Input without a block is passed on as DER.
+        let parsed = der_or_pem("c", CERTIFICATE, text.as_bytes()).ok();
+        assert!(parsed.is_none_or(|der| der == text.as_bytes()), "{piece}");
     }
 }
