@@ -78,7 +78,8 @@ impl RefusalLog {
         self.should_log((network, cause), now)
     }
 
-    fn should_log(&self, what: (IpAddr, String), now: u64) -> bool {
+    /// Applies the rate limit of the log to a network and cause, without recording a refusal.
+    pub(crate) fn should_log(&self, what: (IpAddr, String), now: u64) -> bool {
         let mut logged = self.logged.lock();
         let is_fresh = |at: u64| now < at.saturating_add(LOG_INTERVAL_MS);
         if logged.len() >= LOGGED_MAX {

@@ -7,12 +7,13 @@ use std::task::{Context, Poll, ready};
 use bytes::Buf;
 use revoq_credentials::will::WillDenial;
 use revoq_mqtt::ReasonCode;
-use revoq_session::{CloseCause, CloseReason, SessionOutput};
+use revoq_session::{CloseCause, CloseReason, Error, SessionOutput};
 
 use super::effects::unrouted;
 use super::{AcceptedClient, ConnectionEvent, MqttConnection};
 use crate::access::DisconnectCause;
 use crate::clock;
+use crate::transport::network;
 
 impl MqttConnection {
     /// Closes the connection within the deadline. Afterwards, the socket only needs to be dropped.
@@ -39,12 +40,35 @@ impl MqttConnection {
             Some(CloseCause::Refused(_)) => _ = self.server.metrics.refused.inc(),
             Some(CloseCause::Disconnected(_) | CloseCause::ConnectionLost | CloseCause::Cut(_)) | None => {}
         }
+        self.log_overflow(reason.as_ref(), why);
         self.detach(reason, why);
         let deadline = self.server.access.view.load().settings().cut_deadline;
         let closed = tokio::time::timeout(deadline, poll_fn(|cx| self.poll_close(cx))).await;
         if closed.is_err() {
             self.stream.reset_on_drop();
             self.server.metrics.resets.inc();
+        }
+    }
+
+    /// Logs a disconnect that a full queue caused, at the same limited rate as rejections.
+    fn log_overflow(&self, reason: Option<&CloseReason>, why: Option<DisconnectCause>) {
+        let Some(client) = &self.accepted else { return };
+        let limit = match (reason.map(|reason| &reason.cause), why) {
+            (Some(CloseCause::Failed(Error::QueueFull { .. })), _) => "queue_messages_max or queue_bytes_max",
+            (_, Some(DisconnectCause::TooSlow)) => {
+                "mailbox_messages_max, mailbox_bytes_max or outbound_bytes_max"
+            }
+            _ => return,
+        };
+        let entry = client.registered.entry();
+        let address = entry.address.ip();
+        if self.server.access.refusals.should_log((network(address), limit.to_owned()), clock::now().boot) {
+            tracing::info!(
+                %address,
+                client_id = entry.client_id.as_str(),
+                limit,
+                "client disconnected because its queue is full; make it read faster, or raise the limit"
+            );
         }
     }
 

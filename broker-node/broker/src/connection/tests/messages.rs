@@ -1,6 +1,7 @@
 use revoq_routing::SharedSubscriptionStrategy;
 
-use super::harness::{ConnectOptions, TestBroker};
+use super::handshakes::CapturedLog;
+use super::harness::{ConnectOptions, TestBroker, packet};
 use crate::access::DisconnectCause;
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::setting;
@@ -220,4 +221,31 @@ async fn rate_limited_input_is_processed_after_the_client_closes() {
     broker.until("the client to be gone", |node| node.access.registry.len() == 1).await;
     // No will was published.
     witness.ping().await;
+}
+
+#[tokio::test]
+async fn repeated_queue_overflows_are_logged_once() {
+    let session = revoq_session::Config { queue_max: 2, inflight_max: 1, ..Limits::default().session };
+    for (limits, name) in [
+        (Limits { session, ..Limits::default() }, "queue_messages_max"),
+        (Limits { mailbox_messages_max: 1, ..Limits::default() }, "mailbox_messages_max"),
+    ] {
+        let (log, _guard) = CapturedLog::capture(tracing::Level::INFO);
+        let broker = TestBroker::new(limits, [setting("client_certificate", "optional")]);
+        let mut publisher = broker.tcp("publisher").await;
+        let burst: Vec<u8> = (1..=10).flat_map(|id| packet(0x32, &[0, 1, b't', 0, id, 0])).collect();
+        for _ in 0..2 {
+            let mut slow = broker.tcp("slow").await;
+            slow.subscribe("t").await;
+            publisher.send(&burst).await;
+            let mut last = None;
+            while let Some((first, body)) = slow.receive().await {
+                last = Some((first, body[0]));
+            }
+            assert_eq!(last, Some((0xe0, 0x97)), "{name}");
+        }
+        let log = log.text();
+        assert_eq!(log.matches("its queue is full").count(), 1, "{log}");
+        assert!(log.contains(name) && log.contains("\"slow\""), "{log}");
+    }
 }
