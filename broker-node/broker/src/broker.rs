@@ -394,7 +394,7 @@ mod tests {
                 tokio::time::sleep(READY_INTERVAL).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), connected).await.expect("the node tries to join");
+        tokio::time::timeout(Duration::from_secs(30), connected).await.expect("the node tries to join");
         joining.abort();
     }
 }

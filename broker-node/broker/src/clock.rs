@@ -9,6 +9,10 @@ use rustix::time::{ClockId, Timespec, clock_gettime};
 /// Reads both clocks.
 #[inline]
 pub(crate) fn now() -> ClockReading {
+    #[cfg(test)]
+    if let Some(frozen) = simulated::FROZEN.get() {
+        return frozen;
+    }
     ClockReading {
         boot: millis(clock_gettime(ClockId::Boottime)),
         wall: millis(clock_gettime(ClockId::Realtime)),
@@ -38,4 +42,47 @@ fn millis(time: Timespec) -> u64 {
 /// Converts a duration to whole milliseconds, saturating at `u64::MAX`.
 pub(crate) fn duration_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Simulated time for tests with real sockets, on a single-threaded runtime. Tokio's clock cannot stay paused
+/// in such tests, because it would jump to the next timeout whenever the test waits for a socket.
+#[cfg(test)]
+pub(crate) mod simulated {
+    use std::cell::Cell;
+
+    use super::*;
+
+    thread_local! {
+        pub(super) static FROZEN: Cell<Option<ClockReading>> = const { Cell::new(None) };
+    }
+
+    /// Stops [`now`] on this thread until it is dropped. Tokio's timers keep running.
+    pub(crate) struct FrozenClock(());
+
+    impl FrozenClock {
+        pub(crate) fn new() -> FrozenClock {
+            FROZEN.set(Some(now()));
+            FrozenClock(())
+        }
+
+        /// Moves [`now`] and tokio's clock forward.
+        pub(crate) async fn advance(&self, duration: Duration) {
+            let (before, step) = (now(), duration_millis(duration));
+            FROZEN.set(Some(ClockReading { boot: before.boot + step, wall: before.wall + step }));
+            advance_timers(duration).await;
+        }
+    }
+
+    impl Drop for FrozenClock {
+        fn drop(&mut self) {
+            FROZEN.set(None);
+        }
+    }
+
+    /// Moves only tokio's clock forward.
+    pub(crate) async fn advance_timers(duration: Duration) {
+        tokio::time::pause();
+        tokio::time::advance(duration).await;
+        tokio::time::resume();
+    }
 }

@@ -361,24 +361,22 @@ mod tests {
         assert_eq!(passwords.check(PUMP, &verifier(), &invalid, HERE).await, PasswordVerdict::Wrong);
     }
 
-    #[tokio::test]
-    async fn only_the_guessing_address_is_throttled() {
+    #[test]
+    fn only_the_guessing_address_is_throttled() {
         let passwords = PasswordVerifier::new(10, 1);
         let elsewhere = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
+        let verify = |password: &'static str, network| {
+            let (password, reply) = (Bytes::from(password), oneshot::channel().0);
+            let request =
+                VerificationRequest { fingerprint: PUMP, verifier: verifier(), password, network, reply };
+            passwords.shared.verify(&request, 1)
+        };
         for guess in ["a", "b", "c", "d", "e", "f"] {
-            assert_eq!(check(&passwords, guess, HERE).await, PasswordVerdict::Wrong);
+            assert_eq!(verify(guess, HERE), PasswordVerdict::Wrong);
         }
-        let blocked = check(&passwords, "pencil", HERE).await;
-        assert!(
-            matches!(blocked, PasswordVerdict::Throttled(wait) if wait.as_millis() <= 1_000),
-            "{blocked:?}"
-        );
-        assert_eq!(check(&passwords, "pencil", elsewhere).await, PasswordVerdict::Correct, "another address");
-        assert_eq!(
-            check(&passwords, "pencil", HERE).await,
-            PasswordVerdict::Correct,
-            "the password is cached"
-        );
+        assert_eq!(verify("pencil", HERE), PasswordVerdict::Throttled(Duration::from_secs(1)));
+        assert_eq!(verify("pencil", elsewhere), PasswordVerdict::Correct, "another address");
+        assert_eq!(verify("pencil", HERE), PasswordVerdict::Correct, "the password is cached");
     }
 
     #[tokio::test]

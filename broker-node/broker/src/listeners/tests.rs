@@ -12,7 +12,7 @@ use crate::transport::tls::provider;
 use crate::transport::tls::tests::certificates::self_signed_ca;
 
 /// A timeout that only a hang exceeds.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn opened(sockets: &[(Listener, BoundSocket)]) -> Vec<TcpListener> {
     let tcp = sockets.iter().filter_map(|(_, socket)| match socket {
@@ -23,12 +23,9 @@ fn opened(sockets: &[(Listener, BoundSocket)]) -> Vec<TcpListener> {
 }
 
 #[tokio::test]
-async fn ipv4_and_ipv6_share_a_port_and_a_lone_ipv6_socket_is_dual_stack() {
-    let free = || std::net::TcpListener::bind("[::]:0").and_then(|socket| socket.local_addr());
-    let Ok(port) = free().map(|address| address.port()) else {
-        eprintln!("skipped: IPv6 is unavailable");
-        return;
-    };
+async fn both_families_share_a_port_and_a_lone_socket_is_dual_stack_with_ipv6() {
+    let free = std::net::TcpListener::bind("[::]:0").and_then(|socket| socket.local_addr());
+    let port = free.expect("this test needs IPv6").port();
     let bind = |addresses: &[&str]| {
         let addresses = addresses.iter().map(|host| format!("{host}:{port}").parse().expect("an address"));
         let config = Config { tls_listen: addresses.collect(), http_listen: None, ..Config::default() };

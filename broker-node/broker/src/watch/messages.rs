@@ -162,8 +162,6 @@ mod tests {
     use super::*;
     use crate::messages::taps::TapRegistry as NodeTaps;
 
-    const TIMEOUT: Duration = Duration::from_secs(10);
-
     fn message(payload: &str) -> Arc<Message> {
         let publish = revoq_mqtt::Publish {
             dup: false,
@@ -184,7 +182,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn each_tap_request_gets_a_response_and_acknowledgements_have_room() {
         let (open, tenant) = (Arc::<NodeTaps>::default(), TenantName::default());
         let topics = || taps::TapFilter::Topics("#".parse().expect("a filter"));
@@ -208,14 +206,15 @@ mod tests {
         assert!(poll!(&mut passing).is_ready());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_tap_closes_unless_it_is_renewed() {
         let (open, tenant) = (Arc::<NodeTaps>::default(), TenantName::default());
         let device = taps::TapFilter::Device("pump".parse().expect("a name"));
         let (out, _sent) = mpsc::channel(4);
         let (_again, renewals) = watch::channel(());
-        let passed =
-            tokio::time::timeout(TIMEOUT, forward_copies(7, open.open(tenant, device), renewals, out));
-        passed.await.expect("the tap expires");
+        let start = Instant::now();
+        let forwarding = forward_copies(7, open.open(tenant, device), renewals, out);
+        tokio::time::timeout(TAP_TTL * 2, forwarding).await.expect("the tap expires");
+        assert!(start.elapsed() >= TAP_TTL);
     }
 }

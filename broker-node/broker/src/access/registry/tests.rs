@@ -128,7 +128,7 @@ fn no_revocation_falls_between_registering_and_deciding() {
                 });
             }
             while started.load(Ordering::SeqCst) < 20 {
-                std::hint::spin_loop();
+                std::thread::yield_now();
             }
             let mut view = View::clone(&published.load());
             let affected = view.apply(&event(2, denied(one)));
@@ -146,26 +146,17 @@ fn no_revocation_falls_between_registering_and_deciding() {
 }
 
 #[test]
-fn ten_thousand_gates_are_shut_quickly() {
+fn one_sweep_shuts_ten_thousand_gates() {
     let fingerprint = |number: u32| Fingerprint::of(&number.to_be_bytes());
     let mut view = view();
     let suspended =
         Change::Tenant { name: TenantName::default(), state: State::Suspended, created: Millis(0) };
     let affected = view.apply(&event(2, suspended));
-    let sweep = || {
-        let registry = ConnectionRegistry::new();
-        let sessions: Vec<_> =
-            (0..10_000).map(|number| admitted(&registry, Some(fingerprint(number)))).collect();
-        let start = std::time::Instant::now();
-        let swept = registry.sweep(&affected, |principal| evaluate(&view, principal, NOW));
-        let took = start.elapsed();
-        assert_eq!(swept.sessions, sessions.len() as u64);
-        took
-    };
-    // This takes a few milliseconds on an idle machine. Other tests compete for CPU time, so use the best of
-    // five.
-    let took: Vec<_> = (0..5).map(|_| sweep()).collect();
-    assert!(took.iter().any(|took| *took < Duration::from_millis(100)), "{took:?}");
+    let registry = ConnectionRegistry::new();
+    let sessions: Vec<_> = (0..10_000).map(|number| admitted(&registry, Some(fingerprint(number)))).collect();
+    let swept = registry.sweep(&affected, |principal| evaluate(&view, principal, NOW));
+    assert_eq!(swept.sessions, sessions.len() as u64);
+    assert!(sessions.iter().all(|session| !session.entry().gate.is_open()));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Enhanced authentication without a control plane. For tests with one, see `tests/cluster/passwords.rs`.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::hmac::{HMAC_SHA256, Key, sign};
@@ -12,6 +12,7 @@ use tracing::Level;
 use super::handshakes::CapturedLog;
 use super::harness::{TestBroker, packet};
 use crate::access::{PasswordLookupResult, StoredPassword};
+use crate::clock::simulated::FrozenClock;
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::setting;
 
@@ -157,16 +158,15 @@ async fn password_lookup_fails_without_the_control_plane() {
 
 #[tokio::test]
 async fn guesses_are_rate_limited_but_a_cached_password_is_accepted() {
+    let clock = FrozenClock::new();
     let broker = broker(Limits::default());
     let guesses = &broker.node.metrics.limits.guesses;
     for _ in 0..12 {
         assert_eq!(log_in(&broker, "pump", WRONG).await, 0x87);
     }
     assert!(guesses.get() > 0, "further guesses should be rate limited");
-    // Seconds may have passed on a busy machine.
-    while log_in(&broker, "pump", RIGHT).await != 0 {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    clock.advance(Duration::from_secs(1)).await;
+    assert_eq!(log_in(&broker, "pump", RIGHT).await, 0, "the penalty has passed");
     let before = guesses.get();
     while guesses.get() == before {
         assert_eq!(log_in(&broker, "pump", WRONG).await, 0x87);
@@ -185,15 +185,14 @@ async fn unknown_usernames_are_not_logged() {
 
 #[tokio::test]
 async fn the_connect_timeout_ends_an_exchange() {
+    let clock = FrozenClock::new();
     let broker = broker(Limits { connect_timeout: Duration::from_millis(200), ..Limits::default() });
     let mut client = broker.socket().await;
-    let start = Instant::now();
     client.send(&connect("n,,n=no such,r=x")).await;
     assert_eq!(client.receive().await.expect("a challenge").0, 0xf0);
+    clock.advance(Duration::from_millis(201)).await;
     let (first, body) = client.receive().await.expect("a response");
     assert_eq!((first, body[1]), (0x20, 0x87), "CONNACK");
-    let took = start.elapsed();
-    assert!(took >= Duration::from_millis(200) && took < Duration::from_secs(2), "{took:?}");
     let late = (String::new(), "a".to_owned(), "not authenticated within 200 ms".to_owned());
     assert_eq!(rejections(&broker), [late]);
 }
@@ -231,11 +230,11 @@ async fn devices_that_retry_the_previous_password_do_not_lock_out_an_updated_one
 
 #[tokio::test]
 async fn guessing_is_throttled_after_a_password_change() {
+    let _clock = FrozenClock::new();
     let broker = broker_after_password_change([200; 32]).await;
     for guess in 10..110 {
         assert_eq!(log_in_as(&broker, &format!("guesser-{}", guess % 5), "pump", [guess; 32]).await, 0x87);
     }
-    // The penalties after ten guesses add up to more than a test may take.
     let checked = broker.node.metrics.authentications.wrong.get();
     assert!((6..=10).contains(&checked), "{checked} guesses were checked");
 }

@@ -7,6 +7,7 @@ use tokio::net::TcpStream;
 
 use super::harness::{TestBroker, TestClient};
 use crate::access::DisconnectCause;
+use crate::clock::simulated::{FrozenClock, advance_timers};
 use crate::clock::{self, ClockReading};
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::{TestAuthority, TestCertificate, denied, setting};
@@ -78,18 +79,21 @@ async fn requiring_certificates_cuts_anonymous_clients() {
 
 #[tokio::test]
 async fn a_client_that_never_reads_is_reset_within_the_deadline() {
-    let broker = TestBroker::new(Limits::default(), [optional(), setting("cut_deadline", "300ms")]);
+    let broker = TestBroker::new(Limits::default(), [optional(), setting("cut_deadline", "60s")]);
     let (mut stalled, mut publisher) = (broker.tcp("deaf").await, broker.tcp("loud").await);
     stalled.subscribe("t").await;
     for _ in 0..40 {
         publisher.publish("t", &[0; 500_000]).await;
         publisher.receive().await.expect("PUBACK");
     }
-    let start = std::time::Instant::now();
     broker.apply(tenant(State::Suspended));
-    broker.until("a reset", |node| node.metrics.resets.get() > 0).await;
-    assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
-    broker.until("no session", |node| node.access.registry.len() == 0).await;
+    broker.until("both sessions to end", |node| node.access.registry.len() == 0).await;
+    drop(publisher);
+    advance_timers(Duration::from_secs(20)).await;
+    broker.until("only the stalled socket", |node| node.metrics.connections.get() == 1).await;
+    assert_eq!(broker.node.metrics.resets.get(), 0, "the deadline has not passed");
+    advance_timers(Duration::from_secs(40)).await;
+    broker.until("a reset", |node| node.metrics.resets.get() == 1).await;
 }
 
 #[tokio::test]
@@ -150,12 +154,16 @@ async fn no_client_is_served_after_the_grace_period() {
 
 #[tokio::test]
 async fn a_session_is_cut_when_its_certificate_expires() {
+    let clock = FrozenClock::new();
     let authority = TestAuthority::new("devices");
     let known = authority.change("devices", State::Active, true);
     let broker = TestBroker::new(Limits::default(), [known, optional()]);
-    let leaf = authority.issue_for("urn:revoq:default:meter-1", Duration::from_secs(2));
+    let leaf = authority.issue_for("urn:revoq:default:meter-1", Duration::from_secs(40));
     let mut session = broker.handshake(&client(Some(&leaf), &TLS13)).await.expect("handshake failed");
     assert_eq!(session.connect("session").await, 0);
+    clock.advance(Duration::from_secs(38)).await;
+    session.ping().await;
+    clock.advance(Duration::from_secs(40)).await;
     session.expect_disconnect(0x87).await;
     assert_eq!(broker.node.metrics.cuts.of(DisconnectCause::Expired).get(), 1);
 }
@@ -185,7 +193,7 @@ async fn the_will_of_a_cut_session_follows_will_on_cut() {
 
 #[tokio::test]
 async fn disconnect_is_sent_after_pending_output() {
-    let broker = TestBroker::new(Limits::default(), [setting("client_certificate", "optional")]);
+    let broker = TestBroker::new(Limits::default(), [optional(), setting("cut_deadline", "60s")]);
     let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
     one.subscribe("t").await;
     // Send more than the socket buffers hold, so that the broker has unwritten data.

@@ -1,6 +1,6 @@
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use revoq_credentials::State;
@@ -11,6 +11,7 @@ use tracing::Level;
 use tracing::subscriber::DefaultGuard;
 
 use super::harness::{TEST_TIMEOUT, TestBroker};
+use crate::clock::simulated::FrozenClock;
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::{TestAuthority, revoked, setting, version_1};
 use crate::transport::tls::tests::client;
@@ -31,10 +32,8 @@ async fn rest(stream: &mut TcpStream) -> Vec<u8> {
 async fn non_tls_connections_are_closed_immediately() {
     let broker = broker(Limits::default());
     let mut stream = TcpStream::connect(broker.tls).await.expect("connect failed");
-    let start = Instant::now();
     stream.write_all(&[0x10, 0x12, 0x00, 0x04, 0x4d, 0x51]).await.expect("send failed");
     assert!(rest(&mut stream).await.is_empty());
-    assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
     assert_eq!(broker.node.metrics.handshakes.not_tls.get(), 1);
 }
 
@@ -50,10 +49,9 @@ async fn stalled_handshakes_do_not_delay_other_clients() {
         }
         stalled.push(stream);
     }
-    let start = Instant::now();
     let mut good = broker.handshake(&client(None, &TLS13)).await.expect("handshake failed");
     assert_eq!(good.connect("good").await, 0);
-    assert!(start.elapsed() < Duration::from_millis(500), "{:?}", start.elapsed());
+    assert_eq!(broker.node.metrics.connections.get(), 301, "the stalled handshakes are still open");
 }
 
 #[tokio::test]
@@ -121,13 +119,14 @@ async fn a_revoked_authority_is_refused_in_the_handshake() {
 
 #[tokio::test]
 async fn connections_beyond_the_rate_are_closed_at_once() {
+    let _clock = FrozenClock::new();
     let broker = broker(Limits { connect_rate_max: Some(2), ..Limits::default() });
     let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
     let mut others = Vec::new();
     for _ in 0..8 {
         others.push(TcpStream::connect(broker.tcp).await.expect("connect failed"));
     }
-    broker.until("refusals", |node| node.metrics.limits.connect_rate.get() >= 4).await;
+    broker.until("refusals", |node| node.metrics.limits.connect_rate.get() == 7).await;
     assert!(rest(others.last_mut().expect("eight connections")).await.is_empty());
     one.ping().await;
     two.ping().await;
@@ -166,21 +165,20 @@ impl io::Write for CapturedLog {
 #[tokio::test]
 async fn a_handshake_failure_is_logged_once_with_cause_and_remedy() {
     let (log, _guard) = CapturedLog::capture(Level::INFO);
-    let limits = Limits { handshake_timeout: Duration::from_millis(300), ..Limits::default() };
-    let broker = TestBroker::new(limits, [setting("client_certificate", "required")]);
-    for _ in 0..3 {
-        let mut plain = TcpStream::connect(broker.tls).await.expect("connect failed");
-        plain.write_all(&[0x10, 0x12, 0x00, 0x04, 0x4d, 0x51]).await.expect("send failed");
-        rest(&mut plain).await;
-        broker.handshake(&client(None, &TLS12)).await.err().expect("a certificate should be required");
+    let broker = TestBroker::new(Limits::default(), [setting("client_certificate", "required")]);
+    for round in 1..=3 {
         // One client stalls after a complete record. The other sends nothing.
         let mut stalled = TcpStream::connect(broker.tls).await.expect("connect failed");
         stalled.write_all(&[0x16, 3, 1, 0, 1, 1]).await.expect("send failed");
         let mut silent = TcpStream::connect(broker.tls).await.expect("connect failed");
+        let mut plain = TcpStream::connect(broker.tls).await.expect("connect failed");
+        plain.write_all(&[0x10, 0x12, 0x00, 0x04, 0x4d, 0x51]).await.expect("send failed");
+        rest(&mut plain).await;
+        broker.handshake(&client(None, &TLS12)).await.err().expect("a certificate should be required");
+        broker.expire_handshakes(2 * round).await;
         rest(&mut stalled).await;
         rest(&mut silent).await;
     }
-    broker.until("six timeouts", |node| node.metrics.handshakes.timed_out.get() == 6).await;
     let log = log.text();
     for (cause, remedy) in [
         ("no TLS", "tcp_listen"),

@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::clock;
+use crate::clock::simulated::advance_timers;
 use crate::config::Limits;
 use crate::listeners::{bind, bind_udp, quic, tcp};
 use crate::node::NodeComponents;
@@ -24,7 +25,7 @@ use crate::transport::tls::{AlpnProtocol, ServerCertificate, provider};
 use crate::transport::websocket::WebSocketOptions;
 
 /// A timeout that only a hang exceeds.
-pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct TestBroker {
     pub(super) node: Arc<NodeComponents>,
@@ -70,10 +71,14 @@ impl TestBroker {
     }
 
     fn start_with(
-        limits: Limits,
+        mut limits: Limits,
         changes: impl IntoIterator<Item = Change>,
         new: impl FnOnce(Limits, Arc<ServerCertificate>) -> Arc<NodeComponents>,
     ) -> TestBroker {
+        // The default would close connections within `TEST_TIMEOUT`, and hide a missing close.
+        if limits.connect_timeout == Limits::default().connect_timeout {
+            limits.connect_timeout = Duration::from_secs(3600);
+        }
         let quic_streams_max = limits.quic_streams_max;
         let (leaf, certificate) = (self_signed_ca(), Arc::<ServerCertificate>::default());
         let certified =
@@ -171,6 +176,17 @@ impl TestBroker {
         access.finish(swept);
         self.node.sessions.discard(None);
         sessions
+    }
+
+    /// Advances tokio's clock until `total` handshakes have reached the default `handshake_timeout`.
+    pub(super) async fn expire_handshakes(&self, total: u64) {
+        let (start, timed_out) = (Instant::now(), &self.node.metrics.handshakes.timed_out);
+        while timed_out.get() < total {
+            assert!(start.elapsed() < TEST_TIMEOUT, "only {} handshakes timed out", timed_out.get());
+            tokio::time::sleep(Duration::from_millis(5)).await;
+            advance_timers(Limits::default().handshake_timeout).await;
+        }
+        assert_eq!(timed_out.get(), total);
     }
 
     pub(super) async fn until(&self, what: &str, mut predicate: impl FnMut(&NodeComponents) -> bool) {

@@ -9,20 +9,19 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::harness::{ConnectOptions, TestBroker, TestClient};
 use super::replica::InMemoryReplica;
+use crate::clock::simulated::FrozenClock;
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::{TestAuthority, setting};
 use crate::transport::tls::tests::client;
 
 const PERSISTENT: ConnectOptions = ConnectOptions { clean_start: false, expiry_s: 3600, will_delay_s: None };
-/// How long to wait before concluding that nothing arrives.
-const QUIET_PERIOD: Duration = Duration::from_millis(100);
 
 trait AsyncStream: AsyncRead + AsyncWrite + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncStream for S {}
 
 fn settings() -> [Change; 3] {
-    [setting("client_certificate", "optional"), setting("sessions", "replicated"), setting("lease", "1s")]
+    [setting("client_certificate", "optional"), setting("sessions", "replicated"), setting("lease", "30s")]
 }
 
 fn node(replica: &InMemoryReplica) -> TestBroker {
@@ -56,9 +55,14 @@ async fn publish<S: AsyncStream>(client: &mut TestClient<S>, topic: &str, payloa
     body
 }
 
-async fn is_silent<S: AsyncStream>(client: &mut TestClient<S>) {
-    let next = tokio::time::timeout(QUIET_PERIOD, client.receive()).await;
-    assert!(next.is_err(), "{next:?}");
+/// Proves that nothing else is queued for `subscriber`: a new message on `topic` is the next that it receives.
+async fn expect_marker<S: AsyncStream>(
+    publisher: &mut TestClient<S>,
+    topic: &str,
+    subscriber: &mut TestClient<S>,
+) {
+    publish(publisher, topic, b"marker").await;
+    assert_eq!(take(subscriber).await, b"marker");
 }
 
 #[tokio::test]
@@ -81,7 +85,7 @@ async fn a_session_resumes_on_another_node_with_its_queued_messages() {
     assert_eq!((take(&mut one).await, take(&mut one).await), (b"2".to_vec(), b"3".to_vec()));
     publish(&mut two, "t/3", b"4").await;
     assert_eq!(take(&mut one).await, b"4", "once, although publisher and subscriber are on one node");
-    is_silent(&mut one).await;
+    expect_marker(&mut two, "t/3", &mut one).await;
     b.until("empty queues", |_| replica.totals().queued == 0).await;
 }
 
@@ -124,7 +128,7 @@ async fn a_qos_2_message_is_resent_with_the_same_identifier_until_pubrec() {
     let (mut one, _) = a.tcp_with("one", PERSISTENT).await;
     assert_eq!(one.receive().await, Some((0x62, vec![high, low])), "the client has the message");
     one.send(&[0x70, 2, high, low]).await;
-    is_silent(&mut one).await;
+    expect_marker(&mut two, "t", &mut one).await;
     a.until("empty queues", |_| replica.totals().queued == 0).await;
 }
 
@@ -141,8 +145,8 @@ async fn the_log_publishes_wills() {
     assert_eq!(polite.receive().await, None);
     drop(a.tcp_with("one", with_will).await);
     assert_eq!(receive(&mut witness).await.2, b"gone");
-    is_silent(&mut witness).await;
-    is_silent(&mut persistent).await;
+    expect_marker(&mut a.tcp("two").await, "will", &mut persistent).await;
+    assert_eq!(take(&mut witness).await, b"marker");
 }
 
 #[tokio::test]
@@ -156,10 +160,13 @@ async fn messages_that_need_the_log_wait_for_it_in_order() {
     two.publish("a", b"1").await;
     assert_eq!(receive(&mut one).await.2, b"1", "no persistent session subscribes");
     assert_eq!(two.receive().await, Some((0x40, vec![0, 9])));
+    two.stream.set_nodelay(true).expect("cannot set TCP_NODELAY");
     two.send(&[0x33, 7, 0, 1, b'a', 0, 8, 0, b'2']).await;
     two.publish_qos0("a", b"3").await;
-    is_silent(&mut one).await;
-    is_silent(&mut two).await;
+    broker.until("a withheld PUBACK", |node| node.metrics.log.withheld.get() == 1).await;
+    // A message would arrive before PINGRESP.
+    one.ping().await;
+    assert!(two.stream.try_read(&mut [0]).is_err(), "PUBACK was sent before the commit");
     replica.block_commits(false);
     assert_eq!((receive(&mut one).await.2, receive(&mut one).await.2), (b"2".to_vec(), b"3".to_vec()));
     assert_eq!(two.receive().await, Some((0x40, vec![0, 8])));
@@ -187,7 +194,8 @@ async fn retained_messages_are_read_from_the_log() {
     let (first, _, payload) = receive(&mut one).await;
     assert_eq!((first, payload), (0x33, b"x".to_vec()));
     one.subscribe("$SYS/#").await;
-    is_silent(&mut one).await;
+    one.subscribe("t/07").await;
+    assert_eq!(receive(&mut one).await.2, [7], "the log has no $SYS messages");
 }
 
 #[tokio::test]
@@ -199,8 +207,11 @@ async fn without_a_leader_existing_clients_stay_and_new_clients_are_rejected() {
     let mut two = broker.tcp("two").await;
     replica.resign();
     two.publish("t", b"1").await;
+    // A new client waits one lease for a leader.
+    broker.apply(setting("lease", "1s"));
     let (_, reason) = broker.socket().await.connect_with("three", PERSISTENT).await;
     assert_eq!(reason, 0x88);
+    broker.apply(setting("lease", "30s"));
     one.ping().await;
     replica.lead();
     assert_eq!(take(&mut one).await, b"1");
@@ -256,7 +267,8 @@ async fn a_client_that_unsubscribes_gets_nothing_more() {
     drop(one);
     let (mut one, present) = broker.tcp_with("one", PERSISTENT).await;
     assert!(present);
-    is_silent(&mut one).await;
+    one.subscribe("u").await;
+    expect_marker(&mut two, "u", &mut one).await;
 }
 
 #[tokio::test]
@@ -308,7 +320,8 @@ async fn a_client_id_belongs_to_its_device() {
     });
     let mut again = b.handshake(&of_one).await.expect("handshake failed");
     let news = async {
-        tokio::time::sleep(QUIET_PERIOD).await;
+        // The event arrives late, but before the node's timer on the same thread ends the wait for it.
+        tokio::time::sleep(Duration::from_millis(100)).await;
         b.apply(setting("will_on_cut", "false"));
     };
     let (connected, ()) = tokio::join!(again.connect_with("c", PERSISTENT), news);
@@ -462,6 +475,7 @@ async fn a_session_that_moves_gets_qos_2_exactly_once() {
 /// Backpressure also stops the client's pings from being read.
 #[tokio::test]
 async fn keep_alive_does_not_expire_during_log_backpressure() {
+    let clock = FrozenClock::new();
     let replica = InMemoryReplica::start().await;
     let broker = node(&replica);
     let mut one = broker.socket().await;
@@ -480,7 +494,9 @@ async fn keep_alive_does_not_expire_during_log_backpressure() {
     }
     broker.until("backpressure from the log", |node| !node.log_client.has_room()).await;
     one.send(&[0xc0, 0]).await;
-    tokio::time::sleep(Duration::from_millis(1_800)).await;
+    clock.advance(Duration::from_millis(1_800)).await;
+    // Timers fire in order, so the keep-alive timer fires before this one.
+    tokio::time::sleep(Duration::from_millis(5)).await;
     replica.block_commits(false);
     assert_eq!(one.receive().await, Some((0xd0, vec![])));
 }

@@ -1,7 +1,5 @@
 //! Clients behind a load balancer that uses the PROXY protocol.
 
-use std::time::Duration;
-
 use rustls::pki_types::ServerName;
 use rustls::version::TLS13;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -71,16 +69,17 @@ async fn the_header_comes_before_tls() {
 
 #[tokio::test]
 async fn a_missing_or_slow_header_closes_the_connection() {
-    let limits = Limits { handshake_timeout: Duration::from_millis(300), ..Limits::default() };
-    let broker = broker(limits);
+    let broker = broker(Limits::default());
     let mut direct = TcpStream::connect(broker.proxied).await.expect("connect failed");
     direct.write_all(&connect("direct")).await.expect("send failed");
     is_closed(direct).await;
     is_closed(connect_proxied(&broker, b"PROXY TCP4 nobody\r\n").await.stream).await;
     broker.until("two failures", |node| node.metrics.handshakes.no_proxy_header.get() == 2).await;
-    is_closed(connect_proxied(&broker, b"PROXY TCP4 203.0").await.stream).await;
-    is_closed(connect_proxied(&broker, b"").await.stream).await;
-    broker.until("two timeouts", |node| node.metrics.handshakes.timed_out.get() == 2).await;
+    let slow = connect_proxied(&broker, b"PROXY TCP4 203.0").await;
+    let silent = connect_proxied(&broker, b"").await;
+    broker.expire_handshakes(2).await;
+    is_closed(slow.stream).await;
+    is_closed(silent.stream).await;
     // A listener that expects no header rejects one.
     let mut stream = TcpStream::connect(broker.tcp).await.expect("connect failed");
     stream.write_all(header("203.0.113.7").as_bytes()).await.expect("send failed");

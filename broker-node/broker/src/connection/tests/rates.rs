@@ -1,7 +1,7 @@
 //! Per-address connection rate limits, on every kind of listener.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quinn::{ConnectionError, TransportErrorCode};
 use rustls::pki_types::ServerName;
@@ -12,6 +12,7 @@ use tokio_rustls::TlsConnector;
 
 use super::harness::{TEST_TIMEOUT, TestBroker, TestClient, connect_tls};
 use super::quic::dial;
+use crate::clock::simulated::FrozenClock;
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::setting;
 use crate::transport::tls::tests::client;
@@ -41,6 +42,7 @@ async fn is_closed(mut stream: TcpStream) -> bool {
 
 #[tokio::test]
 async fn only_the_address_over_its_rate_limit_is_rejected() {
+    let _clock = FrozenClock::new();
     for kind in ["tcp", "tls", "ws", "wss"] {
         let broker = broker();
         let to = match kind {
@@ -58,9 +60,7 @@ async fn only_the_address_over_its_rate_limit_is_rejected() {
                 node.metrics.connections.get() + refused(&broker) >= TRIES
             })
             .await;
-        // A slow machine may accept more.
-        let accepted = TRIES - refused(&broker);
-        assert!((BURST..TRIES).contains(&accepted), "{kind}: {accepted}");
+        assert_eq!(refused(&broker), TRIES - BURST, "{kind}");
         let mut closed = Vec::new();
         for stream in streams {
             closed.push(Box::pin(is_closed(stream)));
@@ -77,28 +77,23 @@ async fn only_the_address_over_its_rate_limit_is_rejected() {
 
 #[tokio::test]
 async fn a_rate_limited_client_is_accepted_later() {
+    let clock = FrozenClock::new();
     let broker = broker();
     let config = client(None, &TLS13);
-    let mut before = 0;
-    while refused(&broker) == 0 {
-        let _ = connect_tls(broker.tls, &config).await;
-        before += 1;
-        assert!(before < 100, "no connection was rejected");
+    for attempt in 0..TRIES {
+        assert_eq!(connect_tls(broker.tls, &config).await.is_ok(), attempt < BURST, "{attempt}");
     }
-    // Rejected attempts do not count, so a client that keeps retrying is eventually accepted.
-    let start = Instant::now();
-    let stream = loop {
-        match connect_tls(broker.tls, &config).await {
-            Ok(stream) => break stream,
-            Err(error) => assert!(start.elapsed() < TEST_TIMEOUT, "{error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    };
+    // Rejected attempts do not count, so the next connection is due after half a second.
+    clock.advance(Duration::from_millis(499)).await;
+    assert!(connect_tls(broker.tls, &config).await.is_err());
+    clock.advance(Duration::from_millis(1)).await;
+    let stream = connect_tls(broker.tls, &config).await.expect("handshake failed");
     assert_eq!(TestClient { stream }.connect("again").await, 0);
 }
 
 #[tokio::test]
 async fn a_flood_from_one_address_does_not_use_up_the_node_rate() {
+    let _clock = FrozenClock::new();
     let limits =
         Limits { connect_rate_per_address_max: Some(1), connect_rate_max: Some(20), ..Limits::default() };
     let broker = TestBroker::new(limits, [setting("client_certificate", "optional")]);
@@ -114,6 +109,7 @@ async fn a_flood_from_one_address_does_not_use_up_the_node_rate() {
 
 #[tokio::test]
 async fn behind_a_load_balancer_the_limit_applies_to_the_client_network() {
+    let _clock = FrozenClock::new();
     let broker = broker();
     let attempt = async |addresses: &str| {
         let mut stream = TcpStream::connect(broker.proxied_tls).await.expect("connect failed");
@@ -146,6 +142,7 @@ async fn behind_a_load_balancer_the_limit_applies_to_the_client_network() {
 
 #[tokio::test]
 async fn quic_connections_over_the_limit_are_rejected_before_the_handshake() {
+    let _clock = FrozenClock::new();
     let broker = broker();
     let config = client(None, &TLS13);
     let (mut connections, mut refusals) = (Vec::new(), 0);

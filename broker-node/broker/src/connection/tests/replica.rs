@@ -44,7 +44,7 @@ const GENEROUS_LIMITS: TenantLimits = TenantLimits {
     retained_bytes: 10_000_000,
     sessions: 10_000,
 };
-const LEASE: Duration = Duration::from_secs(1);
+const LEASE: Duration = Duration::from_secs(30);
 /// The interval between timer checks.
 const TICK: Duration = Duration::from_millis(20);
 

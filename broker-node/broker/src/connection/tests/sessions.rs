@@ -1,8 +1,11 @@
 //! Persistent sessions.
 
+use std::time::Duration;
+
 use revoq_credentials::{Change, Fingerprint, State};
 
 use super::harness::{ConnectOptions, TestBroker, TestClient};
+use crate::clock::simulated::FrozenClock;
 use crate::config::Limits;
 use crate::messages::sessions::OfflineSessionTotals;
 use crate::transport::tls::tests::certificates::setting;
@@ -109,12 +112,14 @@ async fn many_claims_at_once_leave_one_connection_and_its_session() {
 
 #[tokio::test]
 async fn session_expiry_publishes_a_delayed_will_early() {
+    let clock = FrozenClock::new();
     let broker = broker();
     let mut witness = broker.tcp("witness").await;
     witness.subscribe("will").await;
     let (one, _) =
         broker.tcp_with("one", ConnectOptions { expiry_s: 1, will_delay_s: Some(60), ..PERSISTENT }).await;
     go_offline(&broker, one).await;
+    clock.advance(Duration::from_millis(1_001)).await;
     broker.until("the session to end", |node| node.sessions.len() == (1, 0)).await;
     let (_, body) = witness.receive().await.expect("the will");
     assert!(body.ends_with(b"gone"));
@@ -125,19 +130,23 @@ async fn session_expiry_publishes_a_delayed_will_early() {
 
 #[tokio::test]
 async fn a_will_is_published_after_its_delay_unless_the_client_reconnects() {
+    let clock = FrozenClock::new();
     let broker = broker();
     let mut witness = broker.tcp("witness").await;
     witness.subscribe("will").await;
-    let delayed = ConnectOptions { will_delay_s: Some(1), ..PERSISTENT };
+    let delayed = ConnectOptions { will_delay_s: Some(10), ..PERSISTENT };
     let (one, _) = broker.tcp_with("one", delayed).await;
     go_offline(&broker, one).await;
+    clock.advance(Duration::from_secs(9)).await;
     let (one, present) = broker.tcp_with("one", delayed).await;
     assert!(present);
     go_offline(&broker, one).await;
-    let offline = std::time::Instant::now();
+    clock.advance(Duration::from_secs(9)).await;
+    // A will would arrive before PINGRESP.
+    witness.ping().await;
+    clock.advance(Duration::from_millis(1_001)).await;
     let (first, body) = witness.receive().await.expect("the will");
     assert_eq!((first, &body[body.len() - 4..]), (0x30, &b"gone"[..]));
-    assert!(offline.elapsed().as_millis() >= 900, "{:?}", offline.elapsed());
     witness.ping().await;
     assert_eq!(broker.node.sessions.len(), (1, 1), "the session should persist");
 }
@@ -280,7 +289,7 @@ async fn no_message_is_lost_when_a_connection_breaks() {
             }
         };
         let leave = async {
-            tokio::time::sleep(std::time::Duration::from_micros(200 * round)).await;
+            tokio::time::sleep(Duration::from_micros(200 * round)).await;
             drop(one);
         };
         tokio::join!(flood, leave);

@@ -80,12 +80,15 @@ async fn a_tenant_receives_its_own_statistics() {
 async fn a_new_subscriber_receives_the_latest_statistics() {
     let broker = TestBroker::new(Limits::default(), [setting("client_certificate", "optional")]);
     let mut one = broker.tcp("one").await;
+    // Keep the uptime below one second. No socket is used while the clock is paused.
+    tokio::time::pause();
     let task = tokio::spawn(sys_stats::run(
         broker.node.router.clone(),
         broker.node.log_client.clone(),
         Duration::from_secs(3600),
     ));
     broker.until("the first statistics", |node| node.router.retained().0 == 13).await;
+    tokio::time::resume();
     for (filter, statistic, value) in
         [("$SYS/+/+/connected", "clients/connected", "1"), ("$SYS/+/uptime", "uptime", "0 seconds")]
     {

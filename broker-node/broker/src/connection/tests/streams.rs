@@ -122,7 +122,11 @@ async fn data_streams_are_not_read_before_connack() {
     let (connection, mut control) = open(broker.multi_stream, &client(None, &TLS13)).await;
     let mut early = data(&connection).await;
     let subscribe = tokio::spawn(async move { (early.subscribe("t").await, early) });
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    // A later client of the same listener is served in the meantime.
+    let (later, mut marker) = connected(&broker, "marker").await;
+    marker.ping().await;
+    later.close(0_u8.into(), b"");
+    broker.until("the later client to be gone", |node| node.access.registry.len() == 0).await;
     assert!(!subscribe.is_finished());
     assert_eq!((broker.node.access.registry.len(), broker.node.metrics.data_streams.get()), (0, 0));
     assert_eq!(control.connect("early").await, 0);
@@ -134,7 +138,7 @@ async fn data_streams_are_not_read_before_connack() {
     let (connection, mut refused) = open(broker.multi_stream, &client(None, &TLS13)).await;
     let mut stream = data(&connection).await;
     stream.publish("t", b"never").await;
-    broker.until("the second handshake", |node| node.metrics.handshakes.quic.get() == 2).await;
+    broker.until("the third handshake", |node| node.metrics.handshakes.quic.get() == 3).await;
     broker.apply(setting("client_certificate", "required"));
     assert_eq!(refused.connect("refused").await, 0x87);
     closed(&connection).await;

@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn a_restarted_node_resets_stale_connections() {
-        let learned = after_a_crash(["secret", "secret"], Duration::from_secs(5));
+        let learned = after_a_crash(["secret", "secret"], Duration::from_secs(30));
         assert_eq!(learned, Some(ConnectionError::Reset));
     }
 

@@ -340,6 +340,7 @@ fn no_later_message_is_lost_after_a_peer_is_removed_and_added_again() {
 
 #[tokio::test]
 async fn publishers_wait_for_a_slow_peer_but_not_for_a_stalled_one() {
+    let clock = clock::simulated::FrozenClock::new();
     let mut pair = NodePair::new();
     for number in 1..=55_000 {
         pair.from.publish("always/1", number);
@@ -348,7 +349,7 @@ async fn publishers_wait_for_a_slow_peer_but_not_for_a_stalled_one() {
         pair.act(&SimulationAction::TransferFrames { is_back, leave: 1, arrive: 1 });
     }
     let room = pair.from.publish("always/1", 55_001).expect("the peer is making progress");
-    tokio::time::sleep(BACKPRESSURE_TIMEOUT).await;
+    clock.advance(BACKPRESSURE_TIMEOUT * 2).await;
     assert!(pair.from.publish("always/1", 55_002).is_none(), "the peer is stalled");
     pair.settle();
     assert!(room.now_or_never().is_some(), "the peer has acknowledged everything");

@@ -1,6 +1,5 @@
 //! Server certificates from files, as OpenSSL and Java write them.
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::slice::from_ref;
@@ -51,26 +50,23 @@ fn pair(directory: &Path, number: usize) -> [PathBuf; 2] {
 async fn until_presented(tls: &TestTlsServer, name: &str, leaf: &CertificateDer<'_>) {
     let start = Instant::now();
     while presented(tls, Some(name)) != *leaf {
-        assert!(start.elapsed() < Duration::from_secs(20), "the certificate was not reloaded");
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        assert!(start.elapsed() < Duration::from_secs(30), "the certificate was not reloaded");
+        tokio::time::sleep(Duration::from_millis(500)).await;
     }
 }
 
-/// Runs a command in a directory, with the passphrase in its environment. Returns `false` if it is not
-/// installed.
-fn run(directory: &Path, binary: &str, arguments: &str) -> bool {
+/// Runs a command in a directory, with the passphrase in its environment.
+fn run(directory: &Path, binary: &str, arguments: &str) {
     let mut command = Command::new(binary);
     command.args(arguments.split(' ')).current_dir(directory).env("PASSPHRASE", PASSPHRASE);
     match command.output() {
         Ok(output) => assert!(output.status.success(), "{binary} {arguments}: {output:?}"),
-        Err(error) if error.kind() == ErrorKind::NotFound => return false,
-        Err(error) => panic!("{binary}: {error}"),
+        Err(error) => panic!("this test needs {binary}: {error}"),
     }
-    true
 }
 
 fn openssl(directory: &Path, arguments: &str) {
-    assert!(run(directory, "openssl", arguments), "openssl is not installed");
+    run(directory, "openssl", arguments);
 }
 
 /// Returns a directory with `leaf.pem`, `key.pem` and `issuers.pem` (root first), and the chain (leaf first).
@@ -89,7 +85,7 @@ fn chain() -> (tempfile::TempDir, Vec<CertificateDer<'static>>) {
     (directory, [leaf.der, issuer.der, root.der].map(CertificateDer::from).to_vec())
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn certificate_files_are_reloaded_when_they_change() {
     let tls = tls();
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -171,10 +167,9 @@ fn pkcs12_holds_chain_and_key() {
     export(directory.path(), "");
     let import = "-importkeystore -srckeystore server.p12 -srcstorepass:env PASSPHRASE -destkeystore java.p12 \
                   -deststoretype PKCS12 -deststorepass:env PASSPHRASE";
-    if run(directory.path(), "keytool", import) {
-        std::fs::rename(directory.path().join("java.p12"), &file).expect("the output file should exist");
-        read("keytool");
-    }
+    run(directory.path(), "keytool", import);
+    std::fs::rename(directory.path().join("java.p12"), &file).expect("the output file should exist");
+    read("keytool");
     openssl(directory.path(), "pkcs12 -export -in leaf.pem -inkey key.pem -out server.p12 -passout pass:");
     files(&[file], &[], None).load(&tls.certificate).expect("an empty passphrase should be the default");
 }
@@ -277,7 +272,7 @@ fn unsupported_files_are_rejected_with_a_remedy() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_new_file_with_a_new_passphrase_is_read_without_a_restart() {
     let tls = tls();
     let directory = tempfile::tempdir().expect("a temporary directory");
