@@ -51,18 +51,18 @@ macro_rules! string_type {
         }
 
         impl TryFrom<bytes::Bytes> for $name {
-            type Error = $crate::error::Fault;
+            type Error = $crate::fault::Fault;
 
-            fn try_from(bytes: bytes::Bytes) -> Result<Self, $crate::error::Fault> {
+            fn try_from(bytes: bytes::Bytes) -> Result<Self, $crate::fault::Fault> {
                 $check(&bytes)?;
                 Ok(Self(bytes))
             }
         }
 
         impl std::str::FromStr for $name {
-            type Err = $crate::error::Fault;
+            type Err = $crate::fault::Fault;
 
-            fn from_str(text: &str) -> Result<Self, $crate::error::Fault> {
+            fn from_str(text: &str) -> Result<Self, $crate::fault::Fault> {
                 $check(text.as_bytes())?;
                 Ok(Self(bytes::Bytes::copy_from_slice(text.as_bytes())))
             }

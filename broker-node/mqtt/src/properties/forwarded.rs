@@ -59,7 +59,7 @@ impl Forwarded {
         }
         let bytes = out.freeze();
         let mut reader = PropertyReader::unprefixed(FrameReader::new(&bytes, 0));
-        let invalid = |_: crate::error::Fault| EncodeError::Contradiction("a property given more than once");
+        let invalid = |_: crate::fault::Fault| EncodeError::Contradiction("a property given more than once");
         while let Some(id) = reader.next().map_err(invalid)? {
             reader.forwarded(id).map_err(invalid)?;
         }
