@@ -2,8 +2,34 @@
 
 /// Encodes a fieldless enum as its numeric code. An unknown code is a decoding error, even inside an
 /// `Option`, where the derived implementation would decode it as `None`.
+///
+/// With texts, also implements `Display`. They are frozen because `apply` writes them to the audit log.
 macro_rules! numbered {
-    ($Type:ident, $what:literal) => {
+    ($Type:ident, $what:literal { $($Variant:ident = $code:literal: $text:literal),* $(,)? }) => {
+        numbered!($Type, $what { $($Variant = $code),* });
+
+        impl std::fmt::Display for $Type {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.pad(match self { $(Self::$Variant => $text,)* })
+            }
+        }
+    };
+    ($Type:ident, $what:literal { $($Variant:ident = $code:literal),* $(,)? }) => {
+        impl $Type {
+            /// All values, ordered by code.
+            pub const ALL: [Self; [$($code),*].len()] = [$(Self::$Variant),*];
+
+            /// The numeric code used in rows and on the wire.
+            pub fn code(self) -> u8 {
+                match self { $(Self::$Variant => $code,)* }
+            }
+
+            /// The value with this numeric code.
+            pub fn from_code(code: u8) -> Option<Self> {
+                Self::ALL.into_iter().find(|value| value.code() == code)
+            }
+        }
+
         impl<C> minicbor::Encode<C> for $Type {
             fn encode<W: minicbor::encode::Write>(
                 &self,
@@ -28,40 +54,3 @@ macro_rules! numbered {
     };
 }
 pub(crate) use numbered;
-
-/// Encodes `Option<Vec<u8>>` as a byte string or null.
-pub(crate) mod optional_bytes {
-    use minicbor::encode::{Error, Write};
-    use minicbor::{Decoder, Encoder, data::Type};
-
-    pub(crate) fn encode<C, W: Write>(
-        value: &Option<Vec<u8>>,
-        encoder: &mut Encoder<W>,
-        _: &mut C,
-    ) -> Result<(), Error<W::Error>> {
-        match value {
-            Some(bytes) => encoder.bytes(bytes)?.ok(),
-            None => encoder.null()?.ok(),
-        }
-    }
-
-    pub(crate) fn decode<C>(
-        decoder: &mut Decoder<'_>,
-        _: &mut C,
-    ) -> Result<Option<Vec<u8>>, minicbor::decode::Error> {
-        if decoder.datatype()? == Type::Null {
-            decoder.null()?;
-            return Ok(None);
-        }
-        Ok(Some(decoder.bytes()?.to_vec()))
-    }
-
-    #[expect(clippy::unnecessary_wraps, reason = "the derive macro requires this signature")]
-    pub(crate) fn nil() -> Option<Option<Vec<u8>>> {
-        Some(None)
-    }
-
-    pub(crate) fn is_nil(value: &Option<Vec<u8>>) -> bool {
-        value.is_none()
-    }
-}

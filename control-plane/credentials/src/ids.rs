@@ -310,3 +310,21 @@ fn decimal_bytes(text: &str) -> Option<Vec<u8>> {
     }
     Some(bytes.to_vec())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_have_a_text_in_every_calendar_cycle() {
+        for (time, text) in [
+            (CYCLE_MS - 1, "2369-12-31T23:59:59.999Z"),
+            (CYCLE_MS, "2370-01-01T00:00:00.000Z"),
+            (253_402_300_800_000, "10000-01-01T00:00:00.000Z"),
+        ] {
+            assert_eq!(Millis(time).to_string(), text);
+            assert_eq!(Millis::parse(text), Some(Millis(time)));
+        }
+        assert_eq!(Millis(u64::MAX).to_string(), "584556019-04-03T14:25:51.615Z");
+    }
+}

@@ -59,21 +59,7 @@ pub enum FenceEnd {
     Exited,
 }
 
-impl FenceEnd {
-    fn code(self) -> u8 {
-        match self {
-            FenceEnd::Confirmed => 1,
-            FenceEnd::Fenced => 2,
-            FenceEnd::Exited => 3,
-        }
-    }
-
-    fn from_code(code: u8) -> Option<FenceEnd> {
-        [FenceEnd::Confirmed, FenceEnd::Fenced, FenceEnd::Exited].into_iter().find(|end| end.code() == code)
-    }
-}
-
-numbered!(FenceEnd, "fence result");
+numbered!(FenceEnd, "fence result" { Confirmed = 1, Fenced = 2, Exited = 3 });
 
 /// The range and size of the stored fence results.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]

@@ -139,7 +139,7 @@ impl ScramVerifier {
     }
 }
 
-/// How mosquitto hashes a password.
+/// How mosquitto hashes a password. The codes are those of its password file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MosquittoAlgorithm {
     /// `$6$`: SHA-512 of the password and the salt.
@@ -148,23 +148,7 @@ pub enum MosquittoAlgorithm {
     Pbkdf2Sha512,
 }
 
-impl MosquittoAlgorithm {
-    /// The numeric code used in mosquitto's password file, in rows and on the wire.
-    pub fn code(self) -> u8 {
-        match self {
-            MosquittoAlgorithm::Sha512 => 6,
-            MosquittoAlgorithm::Pbkdf2Sha512 => 7,
-        }
-    }
-
-    /// The algorithm with this numeric code.
-    pub fn from_code(code: u8) -> Option<MosquittoAlgorithm> {
-        let all = [MosquittoAlgorithm::Sha512, MosquittoAlgorithm::Pbkdf2Sha512];
-        all.into_iter().find(|algorithm| algorithm.code() == code)
-    }
-}
-
-numbered!(MosquittoAlgorithm, "mosquitto hash algorithm");
+numbered!(MosquittoAlgorithm, "mosquitto hash algorithm" { Sha512 = 6, Pbkdf2Sha512 = 7 });
 
 /// A password hash from a mosquitto password file.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]

@@ -98,7 +98,7 @@ pub struct Authority {
     #[n(7)]
     pub created: Millis,
     /// The sealed private key. `None` for an external or deleted authority.
-    #[cbor(n(8), with = "crate::codec::optional_bytes", has_nil)]
+    #[cbor(n(8), with = "minicbor::bytes")]
     pub sealed_key: Option<Vec<u8>>,
     /// An external authority's rule for unregistered certificates. `None` rejects them.
     #[n(9)]
@@ -277,32 +277,7 @@ pub enum NodeKind {
     Broker,
 }
 
-impl NodeKind {
-    /// The numeric code used in rows and on the wire.
-    pub fn code(self) -> u8 {
-        match self {
-            NodeKind::Replica => 1,
-            NodeKind::Broker => 2,
-        }
-    }
-
-    /// The kind with this numeric code.
-    pub fn from_code(code: u8) -> Option<NodeKind> {
-        [NodeKind::Replica, NodeKind::Broker].into_iter().find(|kind| kind.code() == code)
-    }
-}
-
-/// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for NodeKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            NodeKind::Replica => "replica",
-            NodeKind::Broker => "broker",
-        })
-    }
-}
-
-numbered!(NodeKind, "node kind");
+numbered!(NodeKind, "node kind" { Replica = 1: "replica", Broker = 2: "broker" });
 
 /// A replica or a broker node that has joined.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -369,34 +344,11 @@ pub enum Role {
     Auditor,
 }
 
-impl Role {
-    /// The numeric code used in rows and on the wire.
-    pub fn code(self) -> u8 {
-        match self {
-            Role::Administrator => 1,
-            Role::Operator => 2,
-            Role::Auditor => 3,
-        }
-    }
-
-    /// The role with this numeric code.
-    pub fn from_code(code: u8) -> Option<Role> {
-        [Role::Administrator, Role::Operator, Role::Auditor].into_iter().find(|role| role.code() == code)
-    }
-}
-
-/// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Role::Administrator => "administrator",
-            Role::Operator => "operator",
-            Role::Auditor => "auditor",
-        })
-    }
-}
-
-numbered!(Role, "role");
+numbered!(Role, "role" {
+    Administrator = 1: "administrator",
+    Operator = 2: "operator",
+    Auditor = 3: "auditor",
+});
 
 /// An identity that may call the API.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -517,7 +469,7 @@ pub struct AuditEntry {
     pub hash: [u8; 32],
     /// The encoded operation that repeats the entry in a restored cluster; see [`replay`](crate::replay). It
     /// is not part of the hash, so that earlier releases can verify the entry.
-    #[cbor(n(12), with = "crate::codec::optional_bytes", has_nil)]
+    #[cbor(n(12), with = "minicbor::bytes")]
     pub record: Option<Vec<u8>>,
 }
 

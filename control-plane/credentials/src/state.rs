@@ -30,27 +30,15 @@ pub enum State {
     Deleted,
 }
 
+numbered!(State, "state" {
+    Inactive = 1: "inactive",
+    Active = 2: "active",
+    Suspended = 3: "suspended",
+    Revoked = 4: "revoked",
+    Deleted = 5: "deleted",
+});
+
 impl State {
-    /// All states, from least to most severe.
-    pub const ALL: [State; 5] =
-        [State::Inactive, State::Active, State::Suspended, State::Revoked, State::Deleted];
-
-    /// The numeric code used in rows and on the wire.
-    pub fn code(self) -> u8 {
-        match self {
-            State::Inactive => 1,
-            State::Active => 2,
-            State::Suspended => 3,
-            State::Revoked => 4,
-            State::Deleted => 5,
-        }
-    }
-
-    /// The state with this numeric code.
-    pub fn from_code(code: u8) -> Option<State> {
-        State::ALL.into_iter().find(|state| state.code() == code)
-    }
-
     /// Whether authentication is rejected in this state.
     pub fn is_denied(self) -> bool {
         self >= State::Suspended
@@ -67,81 +55,33 @@ impl State {
     }
 }
 
-/// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for State {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            State::Inactive => "inactive",
-            State::Active => "active",
-            State::Suspended => "suspended",
-            State::Revoked => "revoked",
-            State::Deleted => "deleted",
-        })
-    }
-}
-
-numbered!(State, "state");
-
-/// Why a certificate was revoked (RFC 5280 section 5.3.1; the numbers are those of `CRLReason`).
+/// Why a certificate was revoked (RFC 5280 section 5.3.1; the codes and names are those of `CRLReason`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[expect(missing_docs, reason = "RFC 5280 defines them")]
 pub enum RevocationReason {
     #[default]
-    Unspecified = 0,
-    KeyCompromise = 1,
-    CaCompromise = 2,
-    AffiliationChanged = 3,
-    Superseded = 4,
-    CessationOfOperation = 5,
-    CertificateHold = 6,
-    PrivilegeWithdrawn = 9,
-    AaCompromise = 10,
+    Unspecified,
+    KeyCompromise,
+    CaCompromise,
+    AffiliationChanged,
+    Superseded,
+    CessationOfOperation,
+    CertificateHold,
+    PrivilegeWithdrawn,
+    AaCompromise,
 }
 
-impl RevocationReason {
-    /// All reasons.
-    pub const ALL: [RevocationReason; 9] = [
-        RevocationReason::Unspecified,
-        RevocationReason::KeyCompromise,
-        RevocationReason::CaCompromise,
-        RevocationReason::AffiliationChanged,
-        RevocationReason::Superseded,
-        RevocationReason::CessationOfOperation,
-        RevocationReason::CertificateHold,
-        RevocationReason::PrivilegeWithdrawn,
-        RevocationReason::AaCompromise,
-    ];
-
-    /// The `CRLReason` code.
-    pub fn code(self) -> u8 {
-        self as u8
-    }
-
-    /// The reason with this numeric code.
-    pub fn from_code(code: u8) -> Option<RevocationReason> {
-        RevocationReason::ALL.into_iter().find(|reason| reason.code() == code)
-    }
-}
-
-/// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for RevocationReason {
-    /// Uses the RFC 5280 spelling, such as `keyCompromise`.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            RevocationReason::Unspecified => "unspecified",
-            RevocationReason::KeyCompromise => "keyCompromise",
-            RevocationReason::CaCompromise => "cACompromise",
-            RevocationReason::AffiliationChanged => "affiliationChanged",
-            RevocationReason::Superseded => "superseded",
-            RevocationReason::CessationOfOperation => "cessationOfOperation",
-            RevocationReason::CertificateHold => "certificateHold",
-            RevocationReason::PrivilegeWithdrawn => "privilegeWithdrawn",
-            RevocationReason::AaCompromise => "aACompromise",
-        })
-    }
-}
-
-numbered!(RevocationReason, "revocation reason");
+numbered!(RevocationReason, "revocation reason" {
+    Unspecified = 0: "unspecified",
+    KeyCompromise = 1: "keyCompromise",
+    CaCompromise = 2: "cACompromise",
+    AffiliationChanged = 3: "affiliationChanged",
+    Superseded = 4: "superseded",
+    CessationOfOperation = 5: "cessationOfOperation",
+    CertificateHold = 6: "certificateHold",
+    PrivilegeWithdrawn = 9: "privilegeWithdrawn",
+    AaCompromise = 10: "aACompromise",
+});
 
 /// A state change requested by an administrator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Encode, Decode)]

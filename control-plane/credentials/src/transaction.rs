@@ -32,6 +32,23 @@ pub(crate) struct AuditEntryDraft {
     pub(crate) outcome: String,
 }
 
+impl AuditEntryDraft {
+    pub(crate) fn before(&mut self, text: String) -> &mut Self {
+        self.before = text;
+        self
+    }
+
+    pub(crate) fn after(&mut self, text: String) -> &mut Self {
+        self.after = text;
+        self
+    }
+
+    pub(crate) fn detail(&mut self, text: String) -> &mut Self {
+        self.detail = text;
+        self
+    }
+}
+
 impl<'a> CommandTransaction<'a> {
     pub(crate) fn new(reader: &'a dyn Reader, revision: Revision, time: Millis) -> CommandTransaction<'a> {
         CommandTransaction {
@@ -42,6 +59,12 @@ impl<'a> CommandTransaction<'a> {
             changes: Vec::new(),
             entries: Vec::new(),
         }
+    }
+
+    /// Adds an audit entry about `subject`, and returns it so that the caller can set its other fields.
+    pub(crate) fn audit(&mut self, subject: String) -> &mut AuditEntryDraft {
+        self.entries.push(AuditEntryDraft { subject, ..AuditEntryDraft::default() });
+        self.entries.last_mut().expect("an entry was just added")
     }
 
     pub(crate) fn put<T: Encode<()>>(&mut self, key: Vec<u8>, value: &T) {

@@ -132,12 +132,6 @@ impl<'a> LogEntryTransaction<'a> {
         self.exists(&keys::enabled(rule))
     }
 
-    /// Returns up to `limit` rows with this prefix.
-    pub(crate) fn scan_prefix(&self, prefix: Vec<u8>, limit: usize) -> Result<Rows, ReadError> {
-        let (from, to) = revoq_rows::prefix(prefix);
-        self.scan(&from, &to, limit)
-    }
-
     pub(crate) fn put<T: Encode<()>>(&mut self, key: Vec<u8>, value: &T) {
         self.buffer.clear();
         minicbor::encode(value, &mut self.buffer).expect("writing to memory does not fail");

@@ -22,6 +22,12 @@ pub trait Reader {
 
     /// Returns up to `limit` rows with `from <= key < to`, in key order.
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError>;
+
+    /// Returns up to `limit` rows whose keys start with `start`, in key order.
+    fn scan_prefix(&self, start: Vec<u8>, limit: usize) -> Result<Rows, ReadError> {
+        let (from, to) = prefix(start);
+        self.scan(&from, &to, limit)
+    }
 }
 
 /// The store failed, or a row cannot be decoded. This is never the caller's fault.

@@ -6,7 +6,7 @@ use crate::names::{AdministratorName, TenantName};
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
 use crate::records::{Administrator, Role, audit_credential_label};
-use crate::transaction::{AuditEntryDraft, CommandTransaction};
+use crate::transaction::CommandTransaction;
 
 use super::{OperationResult, check_limit, tenants};
 
@@ -56,12 +56,10 @@ fn insert(
     transaction.put(key, administrator);
     transaction.put(keys::administrator_fingerprint(fingerprint), name);
     transaction.count(|counts| counts.administrators += 1)?;
-    transaction.entries.push(AuditEntryDraft {
-        subject: format!("administrator {}", administrator.full_name()),
-        after: role.to_string(),
-        detail: format!("{} {fingerprint}, until {not_after}", audit_credential_label(*shows)),
-        ..AuditEntryDraft::default()
-    });
+    transaction
+        .audit(format!("administrator {}", administrator.full_name()))
+        .after(role.to_string())
+        .detail(format!("{} {fingerprint}, until {not_after}", audit_credential_label(*shows)));
     Ok(OperationResult::one())
 }
 
@@ -107,7 +105,7 @@ fn delete(
     transaction.count(|counts| counts.administrators -= 1)?;
     let before = administrator.role.to_string();
     let subject = format!("administrator {}", administrator.full_name());
-    transaction.entries.push(AuditEntryDraft { subject, before, ..AuditEntryDraft::default() });
+    transaction.audit(subject).before(before);
     Ok(OperationResult::one())
 }
 

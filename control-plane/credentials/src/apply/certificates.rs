@@ -13,7 +13,7 @@ use crate::query::{self, expect_found};
 use crate::records::{Certificate, Device, Registration};
 use crate::selector::Issuer;
 use crate::state::{State, Status};
-use crate::transaction::{AuditEntryDraft, CommandTransaction};
+use crate::transaction::CommandTransaction;
 use crate::x509::normal_form;
 use revoq_rows::ReadError;
 
@@ -122,12 +122,10 @@ fn announce(
     let names_authority = transaction.exists(&keys::feature(Feature::Resize.name()))?;
     let by = authority.as_ref().filter(|_| names_authority).map(|authority| format!(", by {authority}"));
     let by = by.unwrap_or_default();
-    transaction.entries.push(AuditEntryDraft {
-        subject: format!("certificate {id} of device {tenant}/{}", device.name),
-        after: certificate.status.state.to_string(),
-        detail: format!("fingerprint {fingerprint}, serial {serial}, until {not_after}{by}"),
-        ..AuditEntryDraft::default()
-    });
+    transaction
+        .audit(format!("certificate {id} of device {tenant}/{}", device.name))
+        .after(certificate.status.state.to_string())
+        .detail(format!("fingerprint {fingerprint}, serial {serial}, until {not_after}{by}"));
     Ok(OperationResult { certificate: Some(*id), ..OperationResult::one() })
 }
 

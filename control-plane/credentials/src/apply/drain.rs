@@ -10,7 +10,7 @@ use crate::outcome::{Error, Refusal};
 use crate::query;
 use crate::records::{Drained, Node, NodeKind};
 use crate::settings::format_duration;
-use crate::transaction::{AuditEntryDraft, CommandTransaction};
+use crate::transaction::CommandTransaction;
 
 use super::{OperationResult, check_limit};
 
@@ -34,7 +34,7 @@ pub(super) fn drain(
     transaction.put(keys::drained(name), &drained);
     transaction.changes.push(Change::Drained(drained));
     let (subject, detail) = (format!("node {name}"), format!("within {within}"));
-    transaction.entries.push(AuditEntryDraft { subject, detail, ..AuditEntryDraft::default() });
+    transaction.audit(subject).detail(detail);
     Ok(OperationResult::one())
 }
 
@@ -43,9 +43,7 @@ pub(super) fn undrain(
     transaction: &mut CommandTransaction<'_>,
     name: &NodeName,
 ) -> Result<OperationResult, Error> {
-    transaction
-        .entries
-        .push(AuditEntryDraft { subject: format!("node {name}"), ..AuditEntryDraft::default() });
+    transaction.audit(format!("node {name}"));
     let is_drained = transaction.exists(&keys::drained(name))?;
     if is_drained {
         transaction.delete(keys::drained(name));
@@ -63,11 +61,7 @@ pub(super) fn rebalance(
     let within = check_duration(duration_ms)?;
     transaction.changes.push(Change::Rebalance(Rebalance { share, duration_ms }));
     let detail = format!("to {share} sessions each, within {within}");
-    transaction.entries.push(AuditEntryDraft {
-        subject: "broker nodes".to_owned(),
-        detail,
-        ..AuditEntryDraft::default()
-    });
+    transaction.audit("broker nodes".to_owned()).detail(detail);
     Ok(OperationResult::one())
 }
 

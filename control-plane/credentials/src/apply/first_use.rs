@@ -10,7 +10,7 @@ use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
 use crate::records::{Authority, AuthorityView, Device};
 use crate::state::{State, Status};
-use crate::transaction::{AuditEntryDraft, CommandTransaction};
+use crate::transaction::CommandTransaction;
 
 use super::{OperationResult, tenants};
 
@@ -27,12 +27,10 @@ pub(super) fn set(
     check_rule(&authority)?;
     transaction.put(keys::authority(tenant, name), &authority);
     transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
-    transaction.entries.push(AuditEntryDraft {
-        subject: format!("authority {path}"),
-        before: FirstUse::text(before.first_use.as_ref()),
-        after: FirstUse::text(first_use),
-        ..AuditEntryDraft::default()
-    });
+    transaction
+        .audit(format!("authority {path}"))
+        .before(FirstUse::text(before.first_use.as_ref()))
+        .after(FirstUse::text(first_use));
     Ok(OperationResult::one())
 }
 

@@ -5,7 +5,7 @@ use crate::keys;
 use crate::names::{DeviceName, LabelKey, Labels, TenantName};
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
-use crate::transaction::{AuditEntryDraft, CommandTransaction};
+use crate::transaction::CommandTransaction;
 
 use super::{OperationResult, tenants};
 
@@ -40,12 +40,10 @@ pub(super) fn set(
     transaction
         .changes
         .push(Change::Labels(LabelChange { revision, device: Some((tenant.clone(), name.clone())) }));
-    transaction.entries.push(AuditEntryDraft {
-        subject: format!("device {tenant}/{name}"),
-        before: difference(&before, &device.labels),
-        after: difference(&device.labels, &before),
-        ..AuditEntryDraft::default()
-    });
+    transaction
+        .audit(format!("device {tenant}/{name}"))
+        .before(difference(&before, &device.labels))
+        .after(difference(&device.labels, &before));
     Ok(OperationResult::one())
 }
 

@@ -15,7 +15,7 @@ use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found, row, rows_of_index};
 use crate::records::{Authority, Certificate, Registration};
 use crate::state::{State, Status};
-use crate::transaction::{AuditEntryDraft, CommandTransaction};
+use crate::transaction::CommandTransaction;
 use revoq_rows::{ReadError, Reader};
 
 use super::{OperationResult, certificates, check_length};
@@ -202,8 +202,8 @@ pub(super) fn link(
     let authority: Option<Authority> = row(transaction, &keys::authority(tenant, name))?;
     let authority = expect_found(authority, "authority", &path)?;
     if !transaction.uses(Feature::DurableRevocation)? {
-        let (from, to) = revoq_rows::prefix(keys::linked(tenant, name));
-        let existing = transaction.scan(&from, &to, LINKED_PER_AUTHORITY_MAX)?.len() + ids.len();
+        let existing =
+            transaction.scan_prefix(keys::linked(tenant, name), LINKED_PER_AUTHORITY_MAX)?.len() + ids.len();
         let remedy = "revoke those that were registered before the authority was trusted by label or by time";
         check_at_most("linked_per_authority_max", existing, LINKED_PER_AUTHORITY_MAX, remedy)?;
     }
@@ -212,11 +212,9 @@ pub(super) fn link(
         if link_one(transaction, &authority, id)? { done.changed += 1 } else { done.unchanged += 1 }
     }
     done.announce = done.changed > 0;
-    transaction.entries.push(AuditEntryDraft {
-        subject: format!("authority {path}"),
-        detail: format!("{} registered certificates fall with it from now on", done.changed),
-        ..AuditEntryDraft::default()
-    });
+    transaction
+        .audit(format!("authority {path}"))
+        .detail(format!("{} registered certificates fall with it from now on", done.changed));
     Ok(done)
 }
 

@@ -11,7 +11,7 @@ use crate::node_fence::{NodeFence, NodeFenceStep, NodeFencing};
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
 use crate::records::NodeKind;
-use crate::transaction::{AuditEntryDraft, CommandTransaction};
+use crate::transaction::CommandTransaction;
 
 pub(super) fn step(
     transaction: &mut CommandTransaction<'_>,
@@ -53,13 +53,11 @@ pub(super) fn step(
             return Ok(OperationResult::one_if(false));
         }
     };
-    transaction.entries.push(AuditEntryDraft {
-        subject: format!("node {id}"),
-        before: describe(before.as_ref().map(|before| &before.state), false).to_owned(),
-        after: describe(state.as_ref(), row.is_removed).to_owned(),
-        detail: format!("broker {}", row.name),
-        ..AuditEntryDraft::default()
-    });
+    transaction
+        .audit(format!("node {id}"))
+        .before(describe(before.as_ref().map(|before| &before.state), false).to_owned())
+        .after(describe(state.as_ref(), row.is_removed).to_owned())
+        .detail(format!("broker {}", row.name));
     match state {
         Some(state) => put(transaction, NodeFence { state, ..row }),
         None => transaction.delete(keys::node_fence(id)),

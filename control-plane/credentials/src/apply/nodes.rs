@@ -9,7 +9,7 @@ use crate::names::TenantName;
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
 use crate::records::{Administrator, Cluster, JoinToken, Node, NodeKind, SealedTicketKeys, Seat};
-use crate::transaction::{AuditEntryDraft, CommandTransaction};
+use crate::transaction::CommandTransaction;
 use revoq_rows::ReadError;
 
 use super::{OperationResult, administrators, check_length, check_limit, settings, tenants};
@@ -33,11 +33,9 @@ pub(super) fn initialize(
         return Err(Refusal::invalid("node kind", &node.kind, "the first node is a replica").into());
     }
     transaction.put(keys::cluster(), cluster);
-    transaction.entries.push(AuditEntryDraft {
-        subject: format!("cluster {}", cluster.name),
-        detail: format!("first replica {} ({})", node.id, node.name),
-        ..AuditEntryDraft::default()
-    });
+    transaction
+        .audit(format!("cluster {}", cluster.name))
+        .detail(format!("first replica {} ({})", node.id, node.name));
     add_node(transaction, node)?;
     tenants::create_tenant(transaction, &TenantName::default())?;
     administrators::add(transaction, administrator)?;
@@ -79,11 +77,9 @@ pub(super) fn create_token(
     transaction.put(keys::join_token(&token.hash), token);
     transaction.count(|counts| counts.join_tokens += 1)?;
     let uses = token.uses_left.map_or("without limit".to_owned(), |uses| format!("{uses} times"));
-    transaction.entries.push(AuditEntryDraft {
-        subject: format!("join token for a {}", token.kind),
-        detail: format!("{uses}, until {}", token.expires),
-        ..AuditEntryDraft::default()
-    });
+    transaction
+        .audit(format!("join token for a {}", token.kind))
+        .detail(format!("{uses}, until {}", token.expires));
     Ok(OperationResult::one())
 }
 
@@ -126,11 +122,9 @@ pub(super) fn join(
     };
     add_node(transaction, &node)?;
     add_desired_replica(transaction, &node)?;
-    transaction.entries.push(AuditEntryDraft {
-        subject: format!("{} {}", node.kind, node.name),
-        detail: format!("node {id}, fingerprint {}", node.fingerprint),
-        ..AuditEntryDraft::default()
-    });
+    transaction
+        .audit(format!("{} {}", node.kind, node.name))
+        .detail(format!("node {id}, fingerprint {}", node.fingerprint));
     Ok(OperationResult { node: Some(id), ..OperationResult::one() })
 }
 
@@ -214,11 +208,7 @@ pub(super) fn remove(transaction: &mut CommandTransaction<'_>, id: NodeId) -> Re
     transaction.delete(keys::node_fingerprint(&node.fingerprint));
     transaction.count(|counts| counts.nodes -= 1)?;
     transaction.changes.push(Change::NodeRemoved(id));
-    transaction.entries.push(AuditEntryDraft {
-        subject: format!("node {id}"),
-        before: format!("{} {}", node.kind, node.name),
-        ..AuditEntryDraft::default()
-    });
+    transaction.audit(format!("node {id}")).before(format!("{} {}", node.kind, node.name));
     Ok(OperationResult { node: Some(id), ..OperationResult::one() })
 }
 
@@ -243,12 +233,7 @@ pub(super) fn resize(
     }
     let before = query::desired_replicas(transaction)?;
     let names = |seats: &[Seat]| seats.iter().map(|seat| seat.name.as_str()).collect::<Vec<_>>().join(", ");
-    transaction.entries.push(AuditEntryDraft {
-        subject: "replicas".to_owned(),
-        before: names(&before),
-        after: names(seats),
-        ..AuditEntryDraft::default()
-    });
+    transaction.audit("replicas".to_owned()).before(names(&before)).after(names(seats));
     transaction.put(keys::desired_replicas(), &seats.to_vec());
     Ok(OperationResult::one_if(before != seats))
 }
@@ -280,13 +265,11 @@ pub(super) fn set_address(
     check_address(before.kind, address)?;
     let address = address.filter(|address| !address.is_empty()).map(str::to_owned);
     let node = Node { address, ..before.clone() };
-    transaction.entries.push(AuditEntryDraft {
-        subject: format!("node {id}"),
-        before: before.address.clone().unwrap_or_default(),
-        after: node.address.clone().unwrap_or_default(),
-        detail: format!("{} {}", node.kind, node.name),
-        ..AuditEntryDraft::default()
-    });
+    transaction
+        .audit(format!("node {id}"))
+        .before(before.address.clone().unwrap_or_default())
+        .after(node.address.clone().unwrap_or_default())
+        .detail(format!("{} {}", node.kind, node.name));
     if node == before {
         return Ok(OperationResult { unchanged: 1, ..OperationResult::default() });
     }
@@ -309,10 +292,6 @@ pub(super) fn bootstrap_message_log(
         return Err(Refusal::precondition(format!("node {replica}"), "is a broker node", remedy).into());
     }
     transaction.put(keys::message_log_bootstrap_replica(), &replica);
-    transaction.entries.push(AuditEntryDraft {
-        subject: "messages".to_owned(),
-        detail: format!("begun by replica {replica} ({})", node.name),
-        ..AuditEntryDraft::default()
-    });
+    transaction.audit("messages".to_owned()).detail(format!("begun by replica {replica} ({})", node.name));
     Ok(OperationResult::one())
 }

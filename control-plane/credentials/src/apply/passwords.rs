@@ -9,7 +9,7 @@ use crate::outcome::{Error, Refusal};
 use crate::password::Password;
 use crate::query;
 use crate::state::{State, Status};
-use crate::transaction::{AuditEntryDraft, CommandTransaction};
+use crate::transaction::CommandTransaction;
 use revoq_rows::ReadError;
 
 use super::{OperationResult, certificates, check_length, check_limit, denials, tenants};
@@ -35,13 +35,11 @@ pub(super) fn set(
     link(transaction, &password);
     deny(transaction, &password, device.status)?;
     transaction.changes.push(Change::Registered(Password::look_up_key(&new.tenant, &new.username)));
-    transaction.entries.push(AuditEntryDraft {
-        subject: new.to_string(),
-        before: before.map(|before| before.status.state.to_string()).unwrap_or_default(),
-        after: status.state.to_string(),
-        detail: detail(new),
-        ..AuditEntryDraft::default()
-    });
+    transaction
+        .audit(new.to_string())
+        .before(before.map(|before| before.status.state.to_string()).unwrap_or_default())
+        .after(status.state.to_string())
+        .detail(detail(new));
     Ok(OperationResult::one())
 }
 

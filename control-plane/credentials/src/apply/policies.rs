@@ -7,7 +7,7 @@ use crate::names::{DeviceName, PolicyName, TenantName};
 use crate::outcome::{Error, Refusal};
 use crate::policy::{Attachment, Policy, TopicMap};
 use crate::query::{self, expect_found};
-use crate::transaction::{AuditEntryDraft, CommandTransaction};
+use crate::transaction::CommandTransaction;
 use revoq_rows::ReadError;
 
 use super::{OperationResult, check_limit, tenants};
@@ -38,22 +38,12 @@ pub(super) fn apply(
         expect_policy(transaction, tenant, other)?;
         if attach(transaction, tenant, other, attachment)? {
             changed = true;
-            add_audit_entry(
-                transaction,
-                tenant,
-                other,
-                AuditEntryDraft { detail: format!("for {attachment}"), ..AuditEntryDraft::default() },
-            );
+            transaction.audit(subject(tenant, other)).detail(format!("for {attachment}"));
         }
     }
     let detail = attachment.map(|attachment| format!("for {attachment}")).unwrap_or_default();
     let before = before.as_ref().map(on_one_line).unwrap_or_default();
-    add_audit_entry(
-        transaction,
-        tenant,
-        &policy.name,
-        AuditEntryDraft { before, after: on_one_line(policy), detail, ..AuditEntryDraft::default() },
-    );
+    transaction.audit(subject(tenant, &policy.name)).before(before).after(on_one_line(policy)).detail(detail);
     Ok(OperationResult::one_if(changed))
 }
 
@@ -70,12 +60,7 @@ pub(super) fn set_attachment(
     } else {
         detach(transaction, tenant, policy, attachment)?
     };
-    add_audit_entry(
-        transaction,
-        tenant,
-        policy,
-        AuditEntryDraft { detail: format!("for {attachment}"), ..AuditEntryDraft::default() },
-    );
+    transaction.audit(subject(tenant, policy)).detail(format!("for {attachment}"));
     Ok(OperationResult::one_if(changed))
 }
 
@@ -89,12 +74,7 @@ pub(super) fn delete(
         detach(transaction, tenant, name, &attachment)?;
     }
     remove(transaction, tenant, name);
-    add_audit_entry(
-        transaction,
-        tenant,
-        name,
-        AuditEntryDraft { before: on_one_line(&policy), ..AuditEntryDraft::default() },
-    );
+    transaction.audit(subject(tenant, name)).before(on_one_line(&policy));
     Ok(OperationResult::one())
 }
 
@@ -125,12 +105,10 @@ pub(super) fn set_topic_map(
             true
         }
     };
-    transaction.entries.push(AuditEntryDraft {
-        subject: format!("topic map {tenant}/{}", map.theirs()),
-        before: before.map(TopicMap::ours).unwrap_or_default(),
-        after: if set { map.ours() } else { String::new() },
-        ..AuditEntryDraft::default()
-    });
+    transaction
+        .audit(format!("topic map {tenant}/{}", map.theirs()))
+        .before(before.map(TopicMap::ours).unwrap_or_default())
+        .after(if set { map.ours() } else { String::new() });
     Ok(OperationResult::one_if(changed))
 }
 
@@ -220,13 +198,8 @@ fn expect_policy(
     Ok(expect_found(query::policy(transaction, tenant, name)?, "policy", &format!("{tenant}/{name}"))?)
 }
 
-fn add_audit_entry(
-    transaction: &mut CommandTransaction<'_>,
-    tenant: &TenantName,
-    name: &PolicyName,
-    draft: AuditEntryDraft,
-) {
-    transaction.entries.push(AuditEntryDraft { subject: format!("policy {tenant}/{name}"), ..draft });
+fn subject(tenant: &TenantName, name: &PolicyName) -> String {
+    format!("policy {tenant}/{name}")
 }
 
 /// Formats a policy on one line for the audit log.

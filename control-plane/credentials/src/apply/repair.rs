@@ -21,7 +21,7 @@ use crate::replay;
 use crate::selector::Selector;
 use crate::state::{State, Transition};
 use crate::token::Token;
-use crate::transaction::{AuditEntryDraft, CommandTransaction};
+use crate::transaction::CommandTransaction;
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::{OperationResult, certificates, compromised, denials, incomplete, links, tokens};
@@ -126,13 +126,11 @@ fn certificate(
         && let Ok(suspended) = certificate.status.apply(Transition::Suspend)
     {
         let Certificate { id, tenant, device: name, status, .. } = &certificate;
-        transaction.entries.push(AuditEntryDraft {
-            subject: format!("certificate {id} of device {tenant}/{name}"),
-            before: status.state.to_string(),
-            after: suspended.state.to_string(),
-            detail: "restored without its issuer, and an authority was denied after the backup".to_owned(),
-            ..AuditEntryDraft::default()
-        });
+        transaction
+            .audit(format!("certificate {id} of device {tenant}/{name}"))
+            .before(status.state.to_string())
+            .after(suspended.state.to_string())
+            .detail("restored without its issuer, and an authority was denied after the backup".to_owned());
         certificates::set_status(transaction, certificate, suspended, device)?;
     }
     Ok(())

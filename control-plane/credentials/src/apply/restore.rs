@@ -10,7 +10,7 @@ use crate::query;
 use crate::records::{AuditHead, Node, NodeKind, SealedTicketKeys, Seat};
 use crate::restored::{RecalledCertificate, ReplayProgress, RestoreState};
 use crate::state::Status;
-use crate::transaction::{AuditEntryDraft, CommandTransaction};
+use crate::transaction::CommandTransaction;
 use crate::x509;
 
 use super::{OperationResult, certificates, first_use, nodes, settings};
@@ -41,11 +41,9 @@ pub(super) fn restore(
     transaction.delete(keys::message_log_bootstrap_replica());
     let replayed = query::audit_head(transaction)?.unwrap_or(AuditHead { number: 0, hash: audit::GENESIS });
     transaction.put(keys::restored(), &RestoreState { revision, time, replayed, progress: None });
-    transaction.entries.push(AuditEntryDraft {
-        subject: "cluster".to_owned(),
-        detail: format!("from the backup of {time}, revision {revision}; replica {id} ({})", node.name),
-        ..AuditEntryDraft::default()
-    });
+    transaction
+        .audit("cluster".to_owned())
+        .detail(format!("from the backup of {time}, revision {revision}; replica {id} ({})", node.name));
     settings::rotate_ticket_keys(transaction, ticket_keys)?;
     Ok(OperationResult { node: Some(id), ..OperationResult::one() })
 }
@@ -109,14 +107,10 @@ pub(super) fn record_replay_progress(
         return Ok(OperationResult { changed: 1, ..OperationResult::default() });
     }
     transaction.delete(keys::restored());
-    transaction.entries.push(AuditEntryDraft {
-        subject: "cluster".to_owned(),
-        detail: format!(
-            "devices are let in; the lost cluster's log is in force up to entry {}",
-            until.number
-        ),
-        ..AuditEntryDraft::default()
-    });
+    transaction.audit("cluster".to_owned()).detail(format!(
+        "devices are let in; the lost cluster's log is in force up to entry {}",
+        until.number
+    ));
     Ok(OperationResult::one())
 }
 

@@ -9,7 +9,7 @@ use crate::limits::{
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found, row};
 use crate::state::{State, Transition};
-use crate::transaction::{AuditEntryDraft, CommandTransaction};
+use crate::transaction::CommandTransaction;
 
 use super::{OperationResult, check_length, check_limit, transitions};
 
@@ -35,11 +35,6 @@ pub(super) fn revoke(
     transaction.changes.push(Change::SerialRevoked(revoked.clone()));
     let done = OperationResult::one();
     let detail = transitions::detail(Transition::Revoke(revoked.reason), &done, comment);
-    transaction.entries.push(AuditEntryDraft {
-        subject,
-        after: State::Revoked.to_string(),
-        detail,
-        ..AuditEntryDraft::default()
-    });
+    transaction.audit(subject).after(State::Revoked.to_string()).detail(detail);
     Ok(done)
 }

@@ -9,7 +9,7 @@ use crate::query;
 use crate::records::SealedTicketKeys;
 use crate::settings::quota::{self, QuotaSettings};
 use crate::settings::{MESSAGE_ACCESS, MessageAccess, SettingError, definitions};
-use crate::transaction::{AuditEntryDraft, CommandTransaction};
+use crate::transaction::CommandTransaction;
 
 use super::{OperationResult, check_length, node_fences};
 
@@ -65,7 +65,7 @@ fn write(
         transaction.changes.push(Change::Setting { key: key.to_owned(), value: after.clone() });
     }
     let subject = format!("setting {key}");
-    transaction.entries.push(AuditEntryDraft { subject, before, after, ..AuditEntryDraft::default() });
+    transaction.audit(subject).before(before).after(after);
     Ok(OperationResult::one_if(changed))
 }
 
@@ -105,7 +105,7 @@ pub(super) fn set_quota(
     } else {
         transaction.put(keys::quota(tenant), &new);
     }
-    transaction.entries.push(AuditEntryDraft { subject, before, after, ..AuditEntryDraft::default() });
+    transaction.audit(subject).before(before).after(after);
     Ok(OperationResult::one_if(new != old))
 }
 
@@ -120,8 +120,6 @@ pub(super) fn rotate_ticket_keys(
     check_length("ticket keys", keys.0.len(), SEALED_BYTES_MAX)?;
     transaction.put(keys::ticket_keys(), keys);
     transaction.changes.push(Change::TicketKeys(keys.clone()));
-    transaction
-        .entries
-        .push(AuditEntryDraft { subject: "ticket keys".to_owned(), ..AuditEntryDraft::default() });
+    transaction.audit("ticket keys".to_owned());
     Ok(OperationResult::one())
 }

@@ -6,7 +6,7 @@ use crate::limits::SIGN_INS_MAX;
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
 use crate::sign_in::{ConsoleSignIn, SignInStep, USE_RESOLUTION_MS};
-use crate::transaction::{AuditEntryDraft, CommandTransaction};
+use crate::transaction::CommandTransaction;
 use revoq_rows::ReadError;
 
 use super::{OperationResult, check_limit};
@@ -41,7 +41,7 @@ fn offer(
     let sign_in = ConsoleSignIn { fingerprint: link, certificate, not_after, used: None };
     transaction.put(keys::sign_in(&link), &sign_in);
     let detail = format!("a link that opens the console once, until {not_after}");
-    transaction.entries.push(AuditEntryDraft { subject, detail, ..AuditEntryDraft::default() });
+    transaction.audit(subject).detail(detail);
     Ok(OperationResult { changed: 1, ..OperationResult::default() })
 }
 
@@ -64,7 +64,7 @@ fn redeem(
     let sign_in = ConsoleSignIn { fingerprint: cookie, not_after, used: Some(transaction.time), ..offered };
     transaction.put(keys::sign_in(&cookie), &sign_in);
     let detail = format!("in a browser, until {not_after}");
-    transaction.entries.push(AuditEntryDraft { subject, detail, ..AuditEntryDraft::default() });
+    transaction.audit(subject).detail(detail);
     Ok(OperationResult { changed: 1, ..OperationResult::default() })
 }
 
@@ -90,7 +90,7 @@ fn end(transaction: &mut CommandTransaction<'_>, cookie: &Fingerprint) -> Result
     let subject = query::administrator_by_fingerprint(transaction, &sign_in.certificate)?
         .map_or_else(|| "administrator".to_owned(), |one| format!("administrator {}", one.full_name()));
     transaction.delete(keys::sign_in(cookie));
-    transaction.entries.push(AuditEntryDraft { subject, ..AuditEntryDraft::default() });
+    transaction.audit(subject);
     Ok(OperationResult { changed: 1, ..OperationResult::default() })
 }
 

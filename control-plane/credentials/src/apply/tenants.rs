@@ -13,7 +13,7 @@ use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found, row};
 use crate::records::{Authority, AuthorityView, Device, Tenant};
 use crate::state::{State, Status};
-use crate::transaction::{AuditEntryDraft, CommandTransaction};
+use crate::transaction::CommandTransaction;
 use revoq_rows::{ReadError, Reader};
 
 use super::{OperationResult, check_length, check_limit, compromised, first_use, links, policies};
@@ -93,8 +93,8 @@ fn check_authority(transaction: &CommandTransaction<'_>, authority: &Authority) 
     }
     compromised::check(transaction, tenant, &authority.der)?;
     if transaction.uses(Feature::DurableRevocation)? {
-        let (from, to) = revoq_rows::prefix(keys::authorities(tenant));
-        let existing_with_deleted = transaction.scan(&from, &to, AUTHORITIES_WITH_DELETED_MAX)?.len() as u64;
+        let existing_with_deleted =
+            transaction.scan_prefix(keys::authorities(tenant), AUTHORITIES_WITH_DELETED_MAX)?.len() as u64;
         let remedy = "deleted authorities count too, so use another tenant";
         check_limit(
             "authorities_with_deleted_max",
@@ -191,5 +191,5 @@ pub(super) fn expect_usable(transaction: &CommandTransaction<'_>, name: &TenantN
 
 fn created(transaction: &mut CommandTransaction<'_>, subject: String, detail: String) {
     let after = State::Active.to_string();
-    transaction.entries.push(AuditEntryDraft { subject, after, detail, ..AuditEntryDraft::default() });
+    transaction.audit(subject).after(after).detail(detail);
 }

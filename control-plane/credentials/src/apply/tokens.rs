@@ -9,7 +9,7 @@ use crate::outcome::{Error, Refusal};
 use crate::query;
 use crate::state::{State, Status};
 use crate::token::Token;
-use crate::transaction::{AuditEntryDraft, CommandTransaction};
+use crate::transaction::CommandTransaction;
 use revoq_rows::ReadError;
 
 use super::{OperationResult, certificates, check_limit, denials, tenants};
@@ -57,12 +57,10 @@ pub(super) fn add(
     transaction.put_index_entry(keys::token_of_device(tenant, device, fingerprint));
     deny(transaction, &token, owner.status)?;
     transaction.changes.push(Change::Registered(*fingerprint));
-    transaction.entries.push(AuditEntryDraft {
-        subject: new.to_string(),
-        after: State::Inactive.to_string(),
-        detail: not_after.map(|not_after| format!("until {not_after}")).unwrap_or_default(),
-        ..AuditEntryDraft::default()
-    });
+    transaction
+        .audit(new.to_string())
+        .after(State::Inactive.to_string())
+        .detail(not_after.map(|not_after| format!("until {not_after}")).unwrap_or_default());
     Ok(OperationResult { token: Some(token.id()), ..OperationResult::one() })
 }
 

@@ -7,7 +7,7 @@ use crate::limits::{LAST_USED_RESOLUTION_MS, USAGE_REPORT_MAX};
 use crate::outcome::{Error, Refusal};
 use crate::query;
 use crate::state::State;
-use crate::transaction::{AuditEntryDraft, CommandTransaction};
+use crate::transaction::CommandTransaction;
 
 use super::OperationResult;
 
@@ -49,13 +49,11 @@ fn touch(transaction: &mut CommandTransaction<'_>, mut credential: DeviceCredent
         return false;
     }
     if let Some(status) = status {
-        transaction.entries.push(AuditEntryDraft {
-            subject: credential.to_string(),
-            before: credential.status().state.to_string(),
-            after: status.state.to_string(),
-            detail: "first use".to_owned(),
-            ..AuditEntryDraft::default()
-        });
+        transaction
+            .audit(credential.to_string())
+            .before(credential.status().state.to_string())
+            .after(status.state.to_string())
+            .detail("first use".to_owned());
     }
     credential.record_use(time, status.map(|status| (status, transaction.revision)));
     match &credential {

@@ -200,8 +200,11 @@ pub fn exceeds_listed_denials(
     authority: &Authority,
     more: usize,
 ) -> Result<bool, ReadError> {
-    let (from, to) = revoq_rows::prefix(keys::linked(&authority.tenant, &authority.name));
-    Ok(reader.scan(&from, &to, LINKED_PER_AUTHORITY_MAX + 1)?.len() + more > LINKED_PER_AUTHORITY_MAX)
+    Ok(reader
+        .scan_prefix(keys::linked(&authority.tenant, &authority.name), LINKED_PER_AUTHORITY_MAX + 1)?
+        .len()
+        + more
+        > LINKED_PER_AUTHORITY_MAX)
 }
 
 /// Whether any certificate linked to this authority has a different authority in its row. Until the rows are

@@ -39,7 +39,6 @@ mod text;
 mod topic_map;
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
@@ -180,35 +179,7 @@ pub enum Effect {
     Deny,
 }
 
-impl Effect {
-    /// Both effects.
-    pub const ALL: [Effect; 2] = [Effect::Allow, Effect::Deny];
-
-    /// The numeric code used in rows and on the wire.
-    pub fn code(self) -> u8 {
-        match self {
-            Effect::Allow => 1,
-            Effect::Deny => 2,
-        }
-    }
-
-    /// The effect with this numeric code.
-    pub fn from_code(code: u8) -> Option<Effect> {
-        Effect::ALL.into_iter().find(|effect| effect.code() == code)
-    }
-}
-
-/// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for Effect {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Effect::Allow => "allow",
-            Effect::Deny => "deny",
-        })
-    }
-}
-
-numbered!(Effect, "effect");
+numbered!(Effect, "effect" { Allow = 1: "allow", Deny = 2: "deny" });
 
 /// The operation that a client requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -221,51 +192,25 @@ pub enum Action {
     Subscribe,
 }
 
+numbered!(Action, "action" { Connect = 1: "connect", Publish = 2: "publish", Subscribe = 3: "subscribe" });
+
 impl Action {
-    /// All actions.
-    pub const ALL: [Action; 3] = [Action::Connect, Action::Publish, Action::Subscribe];
-
-    /// The numeric code used in rows and on the wire.
-    pub fn code(self) -> u8 {
-        match self {
-            Action::Connect => 1,
-            Action::Publish => 2,
-            Action::Subscribe => 3,
-        }
-    }
-
-    /// The action with this numeric code.
-    pub fn from_code(code: u8) -> Option<Action> {
-        Action::ALL.into_iter().find(|action| action.code() == code)
-    }
-
     /// Whether the action involves a topic.
     pub fn has_topics(self) -> bool {
         self != Action::Connect
     }
 }
 
-/// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for Action {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Action::Connect => "connect",
-            Action::Publish => "publish",
-            Action::Subscribe => "subscribe",
-        })
-    }
-}
-
-numbered!(Action, "action");
-
 /// Quality of service (MQTT 4.3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[expect(missing_docs, reason = "MQTT defines them")]
 pub enum QoS {
-    AtMostOnce = 0,
-    AtLeastOnce = 1,
-    ExactlyOnce = 2,
+    AtMostOnce,
+    AtLeastOnce,
+    ExactlyOnce,
 }
+
+numbered!(QoS, "QoS" { AtMostOnce = 0: "0", AtLeastOnce = 1: "1", ExactlyOnce = 2: "2" });
 
 impl From<revoq_mqtt::QoS> for QoS {
     fn from(qos: revoq_mqtt::QoS) -> QoS {
@@ -276,27 +221,3 @@ impl From<revoq_mqtt::QoS> for QoS {
         }
     }
 }
-
-impl QoS {
-    /// All QoS levels.
-    pub const ALL: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
-
-    /// The QoS level as a number.
-    pub fn code(self) -> u8 {
-        self as u8
-    }
-
-    /// The QoS with this numeric code.
-    pub fn from_code(code: u8) -> Option<QoS> {
-        QoS::ALL.into_iter().find(|qos| qos.code() == code)
-    }
-}
-
-/// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for QoS {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.code())
-    }
-}
-
-numbered!(QoS, "QoS");

@@ -26,9 +26,7 @@ use crate::features::Feature;
 use crate::idempotency::{IdempotentRequest, StoredOutcome};
 use crate::ids::{CertificateId, Fingerprint, Millis, NodeId};
 use crate::keys;
-use crate::limits::{
-    ADMINISTRATORS_MAX, AUTHORITIES_PER_TENANT_MAX, DRAINED_MAX, JOIN_TOKENS_MAX, PAGE_SIZE_MAX,
-};
+use crate::limits::{ADMINISTRATORS_MAX, DRAINED_MAX, JOIN_TOKENS_MAX, PAGE_SIZE_MAX};
 use crate::names::{AdministratorName, AuthorityName, DeviceName, LabelKey, LabelValue, TenantName};
 use crate::node_fence::NodeFence;
 use crate::outcome::{Error, Outcome, Refusal};
@@ -163,8 +161,7 @@ fn rows<T: for<'b> Decode<'b, ()>>(
     prefix: Vec<u8>,
     limit: usize,
 ) -> Result<Vec<T>, ReadError> {
-    let (from, to) = revoq_rows::prefix(prefix);
-    reader.scan(&from, &to, limit)?.iter().map(|(key, bytes)| decode_row(key, bytes)).collect()
+    reader.scan_prefix(prefix, limit)?.iter().map(|(key, bytes)| decode_row(key, bytes)).collect()
 }
 
 /// The cluster; `None` before it is initialized.
@@ -231,20 +228,9 @@ pub fn authority_by_fingerprint(
 /// All authorities of a tenant that are not deleted, ordered by name. The number of authorities per tenant is
 /// limited.
 pub fn list_authorities(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<Authority>, ReadError> {
-    let mut authorities = Vec::new();
-    let mut token = None;
-    let most = usize::try_from(AUTHORITIES_PER_TENANT_MAX).unwrap_or(PAGE_SIZE_MAX);
-    loop {
-        let page = page::list(reader, keys::authorities(tenant), most, token.as_ref(), |key, bytes| {
-            let authority: Authority = decode_row(key, bytes)?;
-            Ok((authority.status.state != State::Deleted).then_some(authority))
-        })?;
-        authorities.extend(page.items);
-        token = page.next;
-        if token.is_none() {
-            return Ok(authorities);
-        }
-    }
+    let mut authorities: Vec<Authority> = rows(reader, keys::authorities(tenant), usize::MAX)?;
+    authorities.retain(|authority| authority.status.state != State::Deleted);
+    Ok(authorities)
 }
 
 /// The external authorities of all tenants.

@@ -44,8 +44,7 @@ pub fn passwords_of_device(
     tenant: &TenantName,
     device: &DeviceName,
 ) -> Result<Vec<Password>, ReadError> {
-    let (from, to) = revoq_rows::prefix(keys::passwords_of_device(tenant, device));
-    let entries = reader.scan(&from, &to, PASSWORDS_PER_DEVICE_MAX)?;
+    let entries = reader.scan_prefix(keys::passwords_of_device(tenant, device), PASSWORDS_PER_DEVICE_MAX)?;
     entries.iter().map(|(key, bytes)| row_for_index_entry(reader, tenant, key, bytes)).collect()
 }
 

@@ -36,8 +36,7 @@ pub fn tokens_of_device(
     tenant: &TenantName,
     device: &DeviceName,
 ) -> Result<Vec<Token>, ReadError> {
-    let (from, to) = revoq_rows::prefix(keys::tokens_of_device(tenant, device));
-    let entries = reader.scan(&from, &to, TOKENS_PER_DEVICE_MAX)?;
+    let entries = reader.scan_prefix(keys::tokens_of_device(tenant, device), TOKENS_PER_DEVICE_MAX)?;
     entries.iter().map(|(key, _)| row_for_index_entry(reader, key)).collect()
 }
 

@@ -16,7 +16,7 @@ use super::{row, rows};
 #[derive(Debug, Encode, Decode)]
 pub(crate) struct UpkeepRepairProgress {
     /// The next key to visit; `None` when the repair is complete.
-    #[cbor(n(0), with = "crate::codec::optional_bytes", has_nil)]
+    #[cbor(n(0), with = "minicbor::bytes")]
     pub(crate) next: Option<Vec<u8>>,
     /// Whether the audit entries visited so far include a restore.
     #[n(1)]

@@ -10,7 +10,7 @@ use crate::duration;
 use crate::features::Feature;
 use crate::outcome::Refusal;
 pub use values::format_duration;
-use values::{boolean, range};
+use values::{boolean, keywords, range};
 
 /// Whether clients must present a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -23,6 +23,8 @@ pub enum ClientCertificateMode {
     Required,
 }
 
+keywords!(ClientCertificateMode { Off: "off", Optional: "optional", Required: "required" });
+
 /// The handling of clients without a credential.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum AnonymousClientPolicy {
@@ -34,6 +36,8 @@ pub enum AnonymousClientPolicy {
     Unchecked,
 }
 
+keywords!(AnonymousClientPolicy { Refuse: "refuse", Allow: "allow", Unchecked: "unchecked" });
+
 /// The handling of a denied PUBLISH before MQTT 5.0, where the client cannot be notified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum DeniedPublishPolicy {
@@ -42,6 +46,8 @@ pub enum DeniedPublishPolicy {
     /// The connection is closed.
     Disconnect,
 }
+
+keywords!(DeniedPublishPolicy { Acknowledge: "acknowledge", Disconnect: "disconnect" });
 
 /// How long a broker node serves existing sessions after its lease expires. `Never` sorts last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -61,6 +67,8 @@ pub enum ExpiredLeaseConnectPolicy {
     Serve,
 }
 
+keywords!(ExpiredLeaseConnectPolicy { Refuse: "refuse", Serve: "serve" });
+
 /// Where sessions and retained messages are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum SessionStorageMode {
@@ -69,6 +77,8 @@ pub enum SessionStorageMode {
     /// In the message log.
     Replicated,
 }
+
+keywords!(SessionStorageMode { Node: "node", Replicated: "replicated" });
 
 /// The key of [`Settings::message_access`].
 pub(crate) const MESSAGE_ACCESS: &str = "message_access";
@@ -83,6 +93,8 @@ pub enum MessageAccess {
     /// Operators can follow and publish messages.
     Allow,
 }
+
+keywords!(MessageAccess { Refuse: "refuse", Allow: "allow", Withhold: "withhold" });
 
 /// The effective settings. The `Display` output of a value is valid input for its parser.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -324,69 +336,6 @@ impl fmt::Display for LeaseGracePeriod {
             LeaseGracePeriod::Bounded(grace) => f.pad(&format_duration(*grace)),
             LeaseGracePeriod::Never => f.pad("never"),
         }
-    }
-}
-
-/// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for ClientCertificateMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            ClientCertificateMode::Off => "off",
-            ClientCertificateMode::Optional => "optional",
-            ClientCertificateMode::Required => "required",
-        })
-    }
-}
-
-/// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for AnonymousClientPolicy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            AnonymousClientPolicy::Refuse => "refuse",
-            AnonymousClientPolicy::Allow => "allow",
-            AnonymousClientPolicy::Unchecked => "unchecked",
-        })
-    }
-}
-
-/// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for DeniedPublishPolicy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            DeniedPublishPolicy::Acknowledge => "acknowledge",
-            DeniedPublishPolicy::Disconnect => "disconnect",
-        })
-    }
-}
-
-/// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for SessionStorageMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            SessionStorageMode::Node => "node",
-            SessionStorageMode::Replicated => "replicated",
-        })
-    }
-}
-
-/// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for MessageAccess {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            MessageAccess::Withhold => "withhold",
-            MessageAccess::Refuse => "refuse",
-            MessageAccess::Allow => "allow",
-        })
-    }
-}
-
-/// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for ExpiredLeaseConnectPolicy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            ExpiredLeaseConnectPolicy::Refuse => "refuse",
-            ExpiredLeaseConnectPolicy::Serve => "serve",
-        })
     }
 }
 

@@ -3,11 +3,10 @@
 //! They are separate from [`Settings`](super::Settings) because broker nodes do not need them. The leader of
 //! the message log reads them and commits the resulting limits to its own log.
 
-use std::fmt;
-
 use minicbor::{Decode, Encode};
 
 use super::SettingError;
+use super::values::{KeywordSetting as _, keywords};
 use crate::names::TenantName;
 
 /// The key of [`QuotaSettings::overflow`], the only quota setting that a tenant's own administrators may
@@ -43,15 +42,7 @@ pub enum QueueOverflowPolicy {
     Reject,
 }
 
-/// This text is frozen because `apply` writes it to the audit log.
-impl fmt::Display for QueueOverflowPolicy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            QueueOverflowPolicy::DropOldest => "drop-oldest",
-            QueueOverflowPolicy::Reject => "reject",
-        })
-    }
-}
+keywords!(QueueOverflowPolicy { DropOldest: "drop-oldest", Reject: "reject" });
 
 /// The quota settings of the cluster or of one tenant. If a field is `None`, a tenant inherits the cluster's
 /// value, and the cluster uses the default. `u64::MAX` means unlimited.
@@ -181,7 +172,8 @@ impl QuotaSettings {
         };
         match definition.field {
             QuotaField::Overflow => {
-                let parse = |text| overflow(text).ok_or_else(|| invalid("give drop-oldest or reject"));
+                let remedy = "give drop-oldest or reject";
+                let parse = |text| QueueOverflowPolicy::from_keyword(text).ok_or_else(|| invalid(remedy));
                 self.overflow = text.map(parse).transpose()?;
             }
             QuotaField::Bytes(field) => {
@@ -222,12 +214,6 @@ impl QuotaSettings {
             total_bytes: self.total_bytes.or(cluster.total_bytes),
         }
     }
-}
-
-fn overflow(text: &str) -> Option<QueueOverflowPolicy> {
-    [QueueOverflowPolicy::DropOldest, QueueOverflowPolicy::Reject]
-        .into_iter()
-        .find(|policy| policy.to_string() == text)
 }
 
 fn count(text: &str) -> Option<u64> {

@@ -5,50 +5,42 @@ use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::{
-    AnonymousClientPolicy, ClientCertificateMode, DeniedPublishPolicy, ExpiredLeaseConnectPolicy,
-    LeaseGracePeriod, MessageAccess, SessionStorageMode,
-};
+use super::LeaseGracePeriod;
 
 const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
 /// A setting value that is one of a fixed set of keywords.
 pub(super) trait KeywordSetting: Copy + Display + 'static {
     const ALL: &'static [Self];
+
+    fn from_keyword(text: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|value| value.to_string() == text)
+    }
 }
 
-impl KeywordSetting for ClientCertificateMode {
-    const ALL: &'static [Self] =
-        &[ClientCertificateMode::Off, ClientCertificateMode::Optional, ClientCertificateMode::Required];
-}
+/// Implements [`KeywordSetting`] and `Display`. The keywords and their order are frozen because `apply`
+/// writes them to the audit log.
+macro_rules! keywords {
+    ($Type:ident { $($Variant:ident: $text:literal),* $(,)? }) => {
+        impl $crate::settings::values::KeywordSetting for $Type {
+            const ALL: &'static [Self] = &[$(Self::$Variant),*];
+        }
 
-impl KeywordSetting for AnonymousClientPolicy {
-    const ALL: &'static [Self] =
-        &[AnonymousClientPolicy::Refuse, AnonymousClientPolicy::Allow, AnonymousClientPolicy::Unchecked];
+        impl std::fmt::Display for $Type {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.pad(match self { $(Self::$Variant => $text,)* })
+            }
+        }
+    };
 }
-
-impl KeywordSetting for DeniedPublishPolicy {
-    const ALL: &'static [Self] = &[DeniedPublishPolicy::Acknowledge, DeniedPublishPolicy::Disconnect];
-}
-
-impl KeywordSetting for SessionStorageMode {
-    const ALL: &'static [Self] = &[SessionStorageMode::Node, SessionStorageMode::Replicated];
-}
-
-impl KeywordSetting for MessageAccess {
-    const ALL: &'static [Self] = &[MessageAccess::Refuse, MessageAccess::Allow, MessageAccess::Withhold];
-}
-
-impl KeywordSetting for ExpiredLeaseConnectPolicy {
-    const ALL: &'static [Self] = &[ExpiredLeaseConnectPolicy::Refuse, ExpiredLeaseConnectPolicy::Serve];
-}
+pub(super) use keywords;
 
 pub(super) fn word<T: KeywordSetting>(text: &str, place: &mut T) -> Result<(), String> {
-    let Some(found) = T::ALL.iter().find(|value| value.to_string() == text) else {
+    let Some(found) = T::from_keyword(text) else {
         let words = T::ALL.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         return Err(format!("give one of {words}"));
     };
-    *place = *found;
+    *place = found;
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! Offline sessions and the end of sessions.
 
-use revoq_rows::ReadError;
+use revoq_rows::{ReadError, Reader as _};
 
 use super::{groups, progress, subscriptions, wills};
 use crate::keys;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use revoq_message::SubscriptionParameters;
 use revoq_mqtt::{QoS, TopicFilter};
-use revoq_rows::ReadError;
+use revoq_rows::{ReadError, Reader as _};
 
 use super::{groups, progress, publishing};
 use crate::command::{FETCHED_MAX, FetchRetainedCommand, RetainedRef, Session, SubscribeCommand};
