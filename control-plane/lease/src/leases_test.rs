@@ -392,7 +392,7 @@ fn an_unknown_node_is_refused() {
 
 #[test]
 fn the_node_status_reflects_the_lease_state() {
-    use super::status::NodeLeaseState;
+    use crate::NodeLeaseState;
     let mut leases = leader();
     let state = |leases: &LeaseTracker, now| leases.status(now)[0].state;
     assert_eq!(state(&leases, s(1)), NodeLeaseState::Gone);

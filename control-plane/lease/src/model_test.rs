@@ -18,8 +18,8 @@ fn walk(fault: InjectedFault, actions: &[ModelAction]) -> Result<u64, TestCaseEr
     Ok(world.fenced)
 }
 
-fn runner(cases: u32) -> TestRunner {
-    let config = Config { cases, failure_persistence: None, ..Config::default() };
+fn runner(mut config: Config) -> TestRunner {
+    config.failure_persistence = None;
     TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha))
 }
 
@@ -27,7 +27,7 @@ fn runner(cases: u32) -> TestRunner {
 fn no_process_serves_a_view_older_than_a_completed_fence() {
     let completed = Cell::new(0_u32);
     let walks = if std::env::var_os("REVOQ_LONG").is_some() { 400_000 } else { 6_000 };
-    let outcome = runner(walks).run(&actions(), |actions| {
+    let outcome = runner(Config::with_cases(walks)).run(&actions(), |actions| {
         let fenced = walk(InjectedFault::None, &actions)?;
         completed.set(completed.get() + u32::from(fenced > 0));
         Ok(())
@@ -49,7 +49,8 @@ fn each_fault_is_found() {
         InjectedFault::JoinedTooLate,
     ];
     for fault in faults {
-        let outcome = runner(40_000).run(&actions(), |actions| walk(fault, &actions).map(|_| ()));
+        let without_shrinking = Config { max_shrink_iters: 0, ..Config::with_cases(40_000) };
+        let outcome = runner(without_shrinking).run(&actions(), |actions| walk(fault, &actions).map(|_| ()));
         assert!(matches!(outcome, Err(TestError::Fail(..))), "{fault:?} was not found: {outcome:?}");
     }
 }
