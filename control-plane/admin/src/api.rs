@@ -13,6 +13,14 @@ use tonic::{Code, Request, Response, Status};
 use crate::error::Error;
 use crate::progress::ProgressIndicator;
 
+/// Names the RPC for [`ControlPlaneClient::read`] or [`ControlPlaneClient::change`].
+macro_rules! rpc {
+    ($Client:ident::$method:ident) => {
+        |channel, request| async move { $Client::new(channel).$method(request).await }
+    };
+}
+pub(crate) use rpc;
+
 /// A client for the replicas of the context's cluster.
 pub struct ControlPlaneClient {
     channel: ControlChannel,

@@ -9,7 +9,7 @@ use revoq_proto::v1::administrators_client::AdministratorsClient;
 use revoq_proto::{pem, v1};
 use serde::Serialize;
 
-use crate::api::ControlPlaneClient;
+use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::commands::arguments::ttl_ms;
 use crate::error::Error;
@@ -104,8 +104,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: AdministratorCommand) ->
 }
 
 pub(super) async fn all(app: &mut CommandContext<'_>) -> Result<v1::ListAdministratorsResponse, Error> {
-    let call = |channel, request| async move { AdministratorsClient::new(channel).list(request).await };
-    app.api()?.read(v1::ListAdministratorsRequest {}, call).await
+    app.api()?.read(v1::ListAdministratorsRequest {}, rpc!(AdministratorsClient::list)).await
 }
 
 /// Removes an administrator or API token. `noun` says which, for the output.
@@ -116,9 +115,8 @@ pub(super) async fn remove(
     name: &AdministratorName,
 ) -> Result<(), Error> {
     let request = v1::RemoveAdministratorRequest { name: name.to_string() };
-    let call = |channel, request| async move { AdministratorsClient::new(channel).remove(request).await };
     api.expect_scope().await?;
-    let response = api.change(request, call).await?;
+    let response = api.change(request, rpc!(AdministratorsClient::remove)).await?;
     let text = format!("{noun} {name} removed; revision {}\n", response.revision);
     app.output.document_or_text(&CommittedChange::from(response), || text)
 }
@@ -143,8 +141,7 @@ async fn issue(app: &mut CommandContext<'_>, arguments: &IssueAdministratorArgs)
         csr: csr.into(),
     };
     let api = app.api()?;
-    let call = |channel, request| async move { AdministratorsClient::new(channel).issue(request).await };
-    let response = api.change(request, call).await?;
+    let response = api.change(request, rpc!(AdministratorsClient::issue)).await?;
     let certificate = pem::encode_certificates(&response.certificates);
     let own_key = response.private_key.is_empty();
     // The issuer's own endpoints come first, because they may be the only ones that work outside the cluster.

@@ -7,6 +7,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::administrators_client::AdministratorsClient;
 
 use super::administrator::{self, AdministratorRoleArg};
+use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::commands::arguments::ttl_ms;
 use crate::error::Error;
@@ -85,8 +86,7 @@ async fn create(app: &mut CommandContext<'_>, arguments: CreateApiTokenArgs) -> 
         tenant: app.scope().await?.map(|tenant| tenant.to_string()).unwrap_or_default(),
         ttl_ms: ttl_ms(ttl),
     };
-    let call =
-        |channel, request| async move { AdministratorsClient::new(channel).create_access(request).await };
+    let call = rpc!(AdministratorsClient::create_access);
     let created = ApiTokenCreated::from(app.api()?.change(request, call).await?);
     app.note(&format!(
         "This token is a secret, and is not shown again. It is valid until {}.",

@@ -8,7 +8,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::audit_client::AuditClient;
 use serde::Serialize;
 
-use crate::api::ControlPlaneClient;
+use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::commands::backup::read_export;
 use crate::commands::replay::{self, ReplayAuditArgs};
@@ -110,8 +110,7 @@ impl AuditLogReader<'_> {
     async fn page(&self, after: u64, page_size: u32) -> Result<v1::ListAuditResponse, Error> {
         let tenant = self.tenant.map(ToString::to_string).unwrap_or_default();
         let request = v1::ListAuditRequest { after, page_size, tenant };
-        let call = |channel, request| async move { AuditClient::new(channel).list(request).await };
-        self.api.read(request, call).await
+        self.api.read(request, rpc!(AuditClient::list)).await
     }
 
     /// Returns the first `limit` entries with a number above `after`.

@@ -8,11 +8,12 @@ use revoq_proto::v1::authorities_client::AuthoritiesClient;
 use revoq_proto::{pem, v1};
 use serde::Serialize;
 
+use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::commands::arguments::ttl_ms;
 use crate::commands::changed;
 use crate::commands::registration::{DeviceTemplateArgs, RegistrationMode};
-use crate::commands::transition::{self, RevocationArgs, TransitionArgs};
+use crate::commands::transition::{self, NamedTransitionArgs, RevocationArgs, TransitionArgs};
 use crate::error::Error;
 use crate::fence::WaitArgs;
 use crate::files;
@@ -50,13 +51,13 @@ pub enum AuthorityCommand {
         out: Option<PathBuf>,
     },
     /// Reject an authority's certificates until it is reactivated, and cut their sessions
-    Suspend(AuthorityTransitionArgs<TransitionArgs>),
+    Suspend(NamedTransitionArgs<AuthorityNameArgs, TransitionArgs>),
     /// Undo a suspension
-    Reactivate(AuthorityTransitionArgs<TransitionArgs>),
+    Reactivate(NamedTransitionArgs<AuthorityNameArgs, TransitionArgs>),
     /// Permanently reject an authority's certificates, and cut their sessions
-    Revoke(AuthorityTransitionArgs<RevocationArgs>),
+    Revoke(NamedTransitionArgs<AuthorityNameArgs, RevocationArgs>),
     /// Delete an authority; its certificates are no longer accepted
-    Delete(AuthorityTransitionArgs<TransitionArgs>),
+    Delete(NamedTransitionArgs<AuthorityNameArgs, TransitionArgs>),
 }
 
 /// The argument that names an authority.
@@ -114,17 +115,6 @@ pub struct RegistrationArgs {
     pub wait: WaitArgs,
 }
 
-/// An authority's name, and the options of a transition.
-#[derive(Debug, Args)]
-pub struct AuthorityTransitionArgs<A: Args> {
-    /// The target of the command.
-    #[command(flatten)]
-    pub name: AuthorityNameArgs,
-    /// The options of the transition.
-    #[command(flatten)]
-    pub how: A,
-}
-
 /// Runs the command.
 ///
 /// # Errors
@@ -159,8 +149,7 @@ async fn create(app: &mut CommandContext<'_>, arguments: CreateAuthorityArgs) ->
         common_name: arguments.common_name,
         ttl_ms: ttl_ms(arguments.ttl),
     };
-    let call = |channel, request| async move { AuthoritiesClient::new(channel).create(request).await };
-    let response = app.api()?.change(request, call).await?;
+    let response = app.api()?.change(request, rpc!(AuthoritiesClient::create)).await?;
     let created = AuthorityCreated::new(response).ok_or(Error::IncompleteResponse("the authority"))?;
     app.output.document_or_text(&created, || details(&created.authority))
 }
@@ -180,8 +169,7 @@ async fn trust(app: &mut CommandContext<'_>, arguments: TrustAuthorityArgs) -> R
         certificate: der.into(),
         first_use,
     };
-    let call = |channel, request| async move { AuthoritiesClient::new(channel).trust(request).await };
-    let response = app.api()?.change(request, call).await?;
+    let response = app.api()?.change(request, rpc!(AuthoritiesClient::trust)).await?;
     let created = AuthorityCreated::new(response).ok_or(Error::IncompleteResponse("the authority"))?;
     app.warn(&created.warnings);
     app.output.document_or_text(&created, || {
@@ -218,16 +206,14 @@ async fn registration(app: &mut CommandContext<'_>, arguments: RegistrationArgs)
         name: name.name.to_string(),
         first_use: registration.rule(naming, before)?,
     };
-    let call = |channel, request| async move { AuthoritiesClient::new(channel).set_first_use(request).await };
     let api = app.api()?;
-    let change = CommittedChange::from(api.change(request, call).await?);
+    let change = CommittedChange::from(api.change(request, rpc!(AuthoritiesClient::set_first_use)).await?);
     changed::show(app, &api, change, wait, format!("{}\n", acceptance_note(registration))).await
 }
 
 async fn list(app: &CommandContext<'_>) -> Result<v1::ListAuthoritiesResponse, Error> {
     let request = v1::ListAuthoritiesRequest { tenant: app.tenant().await?.to_string() };
-    let call = |channel, request| async move { AuthoritiesClient::new(channel).list(request).await };
-    app.api()?.read(request, call).await
+    app.api()?.read(request, rpc!(AuthoritiesClient::list)).await
 }
 
 async fn find(app: &CommandContext<'_>, wanted: &AuthorityNameArgs) -> Result<v1::Authority, Error> {
@@ -247,8 +233,7 @@ async fn root(
         pem: String,
     }
     let request = v1::AuthorityName { tenant: app.tenant().await?.to_string(), name: name.name.to_string() };
-    let call = |channel, request| async move { AuthoritiesClient::new(channel).root(request).await };
-    let response = app.api()?.read(request, call).await?;
+    let response = app.api()?.read(request, rpc!(AuthoritiesClient::root)).await?;
     let root = RootCertificate { pem: pem::encode(pem::CERTIFICATE, &response.certificate) };
     if let Some(path) = out {
         files::write(&path, &root.pem, files::PUBLIC, false)?;

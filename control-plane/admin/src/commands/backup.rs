@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use revoq_credentials::Millis;
 use revoq_proto::backup::{LINE_BYTES_MAX, Summary};
 use revoq_proto::client::{ControlChannel, Persistence};
 use revoq_proto::secret::Secret;
@@ -238,10 +237,11 @@ impl BackupDirectory<'_> {
         }
         let is_due = |newest: &Summary| {
             (self.source.includes_messages && newest.messages.is_none())
-                || every.is_none_or(|every| now().0 >= newest.header.time.0 + millis(every))
+                || every.is_none_or(|every| parse::clock().0 >= newest.header.time.0 + millis(every))
         };
         if newest.is_none_or(is_due) {
-            let path = self.path.join(format!("{}{BACKUP_SUFFIX}", now().to_string().replace(':', "-")));
+            let path =
+                self.path.join(format!("{}{BACKUP_SUFFIX}", parse::clock().to_string().replace(':', "-")));
             self.source.save(&path).await?;
             app.note(&format!("written to {}", path.display()));
         }
@@ -369,10 +369,6 @@ fn summary(path: &Path) -> io::Result<Option<Summary>> {
     let mut start = Vec::new();
     File::open(path)?.take(LINE_BYTES_MAX as u64).read_to_end(&mut start)?;
     Ok(Summary::parse(&start))
-}
-
-fn now() -> Millis {
-    Millis(std::time::UNIX_EPOCH.elapsed().map_or(0, millis))
 }
 
 fn millis(time: Duration) -> u64 {

@@ -7,12 +7,12 @@ use revoq_proto::v1;
 use revoq_proto::v1::certificates_client::CertificatesClient;
 use revoq_proto::v1::devices_client::DevicesClient;
 
-use crate::api::ControlPlaneClient;
+use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::commands::arguments::{CertificateSelectorArgs, LimitArg, SelectorArgs};
 use crate::commands::issue::{self, IssueCertificateArgs, SignCertificateArgs};
 use crate::commands::pages::{self, FetchedPage};
-use crate::commands::transition::{self, RevocationArgs, TransitionArgs};
+use crate::commands::transition::{self, NamedTransitionArgs, RevocationArgs, TransitionArgs};
 use crate::error::Error;
 use crate::output::rows;
 use crate::parse::CommandTarget;
@@ -40,13 +40,13 @@ pub enum CertificateCommand {
     /// Explain whether a broker node would accept a certificate now, and why
     Explain(SelectorArgs),
     /// Reject certificates until they are reactivated, and cut their sessions
-    Suspend(CertificateTransitionArgs<TransitionArgs>),
+    Suspend(NamedTransitionArgs<SelectorArgs, TransitionArgs>),
     /// Undo a suspension
-    Reactivate(CertificateTransitionArgs<TransitionArgs>),
+    Reactivate(NamedTransitionArgs<SelectorArgs, TransitionArgs>),
     /// Permanently reject certificates, and cut their sessions
-    Revoke(CertificateTransitionArgs<RevocationArgs>),
+    Revoke(NamedTransitionArgs<SelectorArgs, RevocationArgs>),
     /// Delete certificates; those that an authority issued are still rejected until they expire
-    Delete(CertificateTransitionArgs<TransitionArgs>),
+    Delete(NamedTransitionArgs<SelectorArgs, TransitionArgs>),
 }
 
 /// The arguments of `certificate list`.
@@ -64,17 +64,6 @@ pub struct ListCertificatesArgs {
     /// The maximum number of results.
     #[command(flatten)]
     pub limit: LimitArg,
-}
-
-/// A certificate selector, and the options of a transition.
-#[derive(Debug, Args)]
-pub struct CertificateTransitionArgs<A: Args> {
-    /// The certificates to change.
-    #[command(flatten)]
-    pub selector: SelectorArgs,
-    /// The options of the transition.
-    #[command(flatten)]
-    pub how: A,
 }
 
 /// A value of `--state`.
@@ -114,23 +103,22 @@ pub async fn run(app: &mut CommandContext<'_>, command: CertificateCommand) -> R
         CertificateCommand::List(arguments) => list(app, &arguments).await,
         CertificateCommand::Show(arguments) => {
             let selector = arguments.target()?.wire;
-            let call = |channel, request| async move { CertificatesClient::new(channel).show(request).await };
-            let answer = app.api()?.read(selector, call).await?;
+            let answer = app.api()?.read(selector, rpc!(CertificatesClient::show)).await?;
             app.output.one(&Certificate::from(answer))
         }
         CertificateCommand::Explain(arguments) => explain(app, &arguments.target(app).await?).await,
         CertificateCommand::Suspend(of) => {
-            transition::run(app, of.selector.target(app).await?, Transition::Suspend, &of.how).await
+            transition::run(app, of.name.target(app).await?, Transition::Suspend, &of.how).await
         }
         CertificateCommand::Reactivate(of) => {
-            transition::run(app, of.selector.target(app).await?, Transition::Reactivate, &of.how).await
+            transition::run(app, of.name.target(app).await?, Transition::Reactivate, &of.how).await
         }
         CertificateCommand::Revoke(of) => {
             let transition = Transition::Revoke(of.how.reason);
-            transition::run(app, of.selector.target(app).await?, transition, &of.how.how).await
+            transition::run(app, of.name.target(app).await?, transition, &of.how.how).await
         }
         CertificateCommand::Delete(of) => {
-            transition::run(app, of.selector.target(app).await?, Transition::Delete, &of.how).await
+            transition::run(app, of.name.target(app).await?, Transition::Delete, &of.how).await
         }
     }
 }
@@ -146,15 +134,11 @@ async fn list(app: &mut CommandContext<'_>, arguments: &ListCertificatesArgs) ->
         state: state.into(),
         ..Default::default()
     };
-    let fetch = |page_size, page_token| {
+    let fetch = async |page_size, page_token| {
         let request = v1::ListCertificatesRequest { page_size, page_token, ..request.clone() };
-        let call = |channel, request| async move { CertificatesClient::new(channel).list(request).await };
-        let answer = api.read(request, call);
-        async {
-            let answer = answer.await?;
-            let items = answer.certificates.into_iter().map(|c| Certificate::from(c).without_pem()).collect();
-            Ok(FetchedPage { items, next_page_token: answer.next_page_token, revision: answer.revision })
-        }
+        let answer = api.read(request, rpc!(CertificatesClient::list)).await?;
+        let items = answer.certificates.into_iter().map(|c| Certificate::from(c).without_pem()).collect();
+        Ok(FetchedPage { items, next_page_token: answer.next_page_token, revision: answer.revision })
     };
     let list: List<Certificate> = pages::collect("certificates", arguments.limit.limit, fetch).await?;
     app.output.list(&list)
@@ -168,8 +152,7 @@ async fn explain(app: &mut CommandContext<'_>, target: &CommandTarget) -> Result
     };
     // A device can authenticate with any of its certificates, so explain each one.
     let request = v1::DeviceName { tenant: tenant.to_string(), name: name.to_string() };
-    let call = |channel, request| async move { DevicesClient::new(channel).show(request).await };
-    let answer = api.read(request, call).await?;
+    let answer = api.read(request, rpc!(DevicesClient::show)).await?;
     let mut list = List { revision: Some(answer.revision), items: Vec::new() };
     for certificate in answer.certificates {
         let selector = v1::selector::Selector::CertificateId(certificate.id);
@@ -185,8 +168,7 @@ async fn explain_one(
     api: &ControlPlaneClient,
     selector: v1::Selector,
 ) -> Result<CredentialExplanation, Error> {
-    let call = |channel, request| async move { CertificatesClient::new(channel).explain(request).await };
-    api.read(selector, call).await.map(CredentialExplanation::from)
+    api.read(selector, rpc!(CertificatesClient::explain)).await.map(CredentialExplanation::from)
 }
 
 fn text(explanation: &CredentialExplanation) -> String {

@@ -6,6 +6,7 @@ use revoq_proto::v1::cluster_client::ClusterClient;
 use revoq_proto::{pem, v1};
 use serde::Serialize;
 
+use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::commands::arguments::ttl_ms;
 use crate::commands::backup::{self, BackupArgs};
@@ -174,8 +175,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: ClusterCommand) -> Resul
         }
         ClusterCommand::Join { kind, uses, ttl } => join(app, kind, uses, ttl).await,
         ClusterCommand::Remove { node } => {
-            let call =
-                |channel, request| async move { ClusterClient::new(channel).remove_node(request).await };
+            let call = rpc!(ClusterClient::remove_node);
             let response = app.api()?.change(v1::RemoveNodeRequest { node }, call).await?;
             let text = format!("node {node} removed; revision {}\n", response.revision);
             app.output.document_or_text(&CommittedChange::from(response), || text)
@@ -186,8 +186,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: ClusterCommand) -> Resul
         ClusterCommand::AcceptClock { dry_run } => accept_clock(app, dry_run).await,
         ClusterCommand::Backup(arguments) => backup::run(app, arguments).await,
         ClusterCommand::Root => {
-            let call = |channel, request| async move { ClusterClient::new(channel).root(request).await };
-            let response = app.api()?.read(v1::ClusterRootRequest {}, call).await?;
+            let response = app.api()?.read(v1::ClusterRootRequest {}, rpc!(ClusterClient::root)).await?;
             let root = RootCertificate { pem: pem::encode(pem::CERTIFICATE, &response.certificate) };
             app.output.document_or_text(&root, || root.pem.clone())
         }
@@ -200,13 +199,12 @@ pub async fn run(app: &mut CommandContext<'_>, command: ClusterCommand) -> Resul
 }
 
 async fn status(app: &CommandContext<'_>) -> Result<ClusterStatusView, Error> {
-    let call = |channel, request| async move { ClusterClient::new(channel).status(request).await };
+    let call = rpc!(ClusterClient::status);
     app.api()?.read(v1::ClusterStatusRequest {}, call).await.map(ClusterStatusView::from)
 }
 
 async fn restore(app: &mut CommandContext<'_>) -> Result<(), Error> {
-    let call = |channel, request| async move { ClusterClient::new(channel).restore(request).await };
-    let response = app.api()?.change(v1::RestoreRequest {}, call).await?;
+    let response = app.api()?.change(v1::RestoreRequest {}, rpc!(ClusterClient::restore)).await?;
     let restored = ForceRecoverResult { replica: response.replica, revision: response.revision };
     app.output.document_or_text(&restored, || {
         let ForceRecoverResult { replica, revision } = &restored;
@@ -218,8 +216,7 @@ async fn recover_messages(app: &mut CommandContext<'_>, arguments: RecoverMessag
     let RecoverMessagesArgs { others_are_lost, dry_run, yes } = arguments;
     let api = app.api()?;
     let request = async |dry_run| {
-        let call =
-            |channel, request| async move { ClusterClient::new(channel).recover_messages(request).await };
+        let call = rpc!(ClusterClient::recover_messages);
         let v1::RecoverMessagesResponse { replica, last_index, removed } =
             api.change(v1::RecoverMessagesRequest { dry_run, others_are_lost }, call).await?;
         Ok::<_, Error>(RecoverMessagesResult { dry_run, replica, last_index, removed })
@@ -237,7 +234,7 @@ async fn recover_messages(app: &mut CommandContext<'_>, arguments: RecoverMessag
 }
 
 async fn accept_clock(app: &mut CommandContext<'_>, dry_run: bool) -> Result<(), Error> {
-    let call = |channel, request| async move { ClusterClient::new(channel).accept_clock(request).await };
+    let call = rpc!(ClusterClient::accept_clock);
     let response = app.api()?.change(v1::AcceptClockRequest { dry_run }, call).await?;
     let accepted =
         AcceptClockResult { dry_run, before: response.before_ms.into(), after: response.after_ms.into() };
@@ -255,8 +252,7 @@ async fn join(
 ) -> Result<(), Error> {
     let request =
         v1::CreateJoinTokenRequest { kind: v1::NodeKind::from(kind).into(), uses, ttl_ms: ttl_ms(Some(ttl)) };
-    let call = |channel, request| async move { ClusterClient::new(channel).create_join_token(request).await };
-    let response = app.api()?.change(request, call).await?;
+    let response = app.api()?.change(request, rpc!(ClusterClient::create_join_token)).await?;
     let token = JoinToken { token: response.token, expires: response.expires_ms.into() };
     app.output.document_or_text(&token, || token.token.clone() + "\n")?;
     let often = match uses {

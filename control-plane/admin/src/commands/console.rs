@@ -4,6 +4,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::administrators_client::AdministratorsClient;
 use serde::Serialize;
 
+use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::error::Error;
 use crate::view::Timestamp;
@@ -19,7 +20,7 @@ struct SignInLink {
 /// # Errors
 /// [`Error::Status`].
 pub async fn run(app: &mut CommandContext<'_>) -> Result<(), Error> {
-    let call = |channel, request| async move { AdministratorsClient::new(channel).sign_in(request).await };
+    let call = rpc!(AdministratorsClient::sign_in);
     let v1::SignInResponse { link, not_after_ms } = app.api()?.change(v1::SignInRequest {}, call).await?;
     app.note("Open this link within a minute. It works once, and signs you in for up to 8 hours.");
     let text = format!("{link}\n");

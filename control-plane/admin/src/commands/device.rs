@@ -5,12 +5,14 @@ use revoq_proto::convert::values::to_label;
 use revoq_proto::v1;
 use revoq_proto::v1::devices_client::DevicesClient;
 
+use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::commands::arguments::LimitArg;
+use crate::commands::changed;
 use crate::commands::pages::{self, FetchedPage};
 use crate::commands::transition::{self, NamedTransitionArgs, RevocationArgs, TransitionArgs};
 use crate::error::Error;
-use crate::fence::{WaitArgs, require_effective};
+use crate::fence::WaitArgs;
 use crate::output::{details, rows};
 use crate::parse;
 use crate::view::{CommittedChange, Device, DeviceCreated, DeviceDetails, List, Tabular};
@@ -102,8 +104,7 @@ async fn create(
         name: name.name.to_string(),
         labels: labels.iter().map(|(key, value)| to_label(key, value)).collect(),
     };
-    let call = |channel, request| async move { DevicesClient::new(channel).create(request).await };
-    let answer = app.api()?.change(request, call).await?;
+    let answer = app.api()?.change(request, rpc!(DevicesClient::create)).await?;
     let created = DeviceCreated::new(answer).ok_or(Error::IncompleteResponse("the device"))?;
     app.output.document_or_text(&created, || details(&created.device))
 }
@@ -116,14 +117,9 @@ async fn set_labels(app: &mut CommandContext<'_>, arguments: &SetLabelsArgs) -> 
         remove: arguments.remove.iter().map(ToString::to_string).collect(),
     };
     let api = app.api()?;
-    let call = |channel, request| async move { DevicesClient::new(channel).set_labels(request).await };
-    let mut changed = CommittedChange::from(api.change(request, call).await?);
-    // The change is committed even if waiting fails.
-    let failed = arguments.wait.run(&api, changed.revision).await.map(|fence| changed.fence = fence).err();
-    app.output.document_or_text(&changed, || {
-        format!("labels of {} are set; revision {}\n", arguments.name, changed.revision)
-    })?;
-    failed.map_or_else(|| require_effective(changed.fence.as_ref()), Err)
+    let change = CommittedChange::from(api.change(request, rpc!(DevicesClient::set_labels)).await?);
+    let text = format!("labels of {} are set; revision {}\n", arguments.name, change.revision);
+    changed::show(app, &api, change, arguments.wait, text).await
 }
 
 async fn list(
@@ -133,16 +129,12 @@ async fn list(
 ) -> Result<(), Error> {
     let (api, tenant) = (app.api()?, app.tenant().await?.to_string());
     let label = label.map(|(key, value)| to_label(&key, &value));
-    let fetch = |page_size, page_token| {
+    let fetch = async |page_size, page_token| {
         let request =
             v1::ListDevicesRequest { tenant: tenant.clone(), label: label.clone(), page_size, page_token };
-        let call = |channel, request| async move { DevicesClient::new(channel).list(request).await };
-        let answer = api.read(request, call);
-        async {
-            let answer = answer.await?;
-            let items = answer.devices.into_iter().map(Device::from).collect();
-            Ok(FetchedPage { items, next_page_token: answer.next_page_token, revision: answer.revision })
-        }
+        let answer = api.read(request, rpc!(DevicesClient::list)).await?;
+        let items = answer.devices.into_iter().map(Device::from).collect();
+        Ok(FetchedPage { items, next_page_token: answer.next_page_token, revision: answer.revision })
     };
     let list: List<Device> = pages::collect("devices", limit.limit, fetch).await?;
     app.output.list(&list)
@@ -150,8 +142,7 @@ async fn list(
 
 async fn show(app: &mut CommandContext<'_>, name: &DeviceNameArgs) -> Result<(), Error> {
     let request = v1::DeviceName { tenant: app.tenant().await?.to_string(), name: name.name.to_string() };
-    let call = |channel, request| async move { DevicesClient::new(channel).show(request).await };
-    let answer = app.api()?.read(request, call).await?;
+    let answer = app.api()?.read(request, rpc!(DevicesClient::show)).await?;
     let shown = DeviceDetails::new(answer).ok_or(Error::IncompleteResponse("the device"))?;
     app.output.document_or_text(&shown, || {
         let certificates = rows(&shown.all_certificates);

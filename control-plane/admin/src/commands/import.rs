@@ -18,7 +18,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::passwords_client::PasswordsClient;
 use tokio::task::spawn_blocking;
 
-use crate::api::ControlPlaneClient;
+use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::commands::password;
 use crate::error::Error;
@@ -260,8 +260,7 @@ impl PasswordImporter<'_> {
                 verifier: Some(v1::Verifier::from(&verifier?)),
                 client_id: String::new(),
             };
-            let call = |channel, request| async move { PasswordsClient::new(channel).set(request).await };
-            Ok(self.api.change(request, call).await?.revision)
+            Ok(self.api.change(request, rpc!(PasswordsClient::set)).await?.revision)
         };
         let answer = answer.await;
         (username, answer)

@@ -7,6 +7,7 @@ use revoq_credentials::{AuthorityName, DeviceName};
 use revoq_proto::v1::certificates_client::CertificatesClient;
 use revoq_proto::{pem, v1};
 
+use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::commands::arguments::ttl_ms;
 use crate::error::Error;
@@ -89,8 +90,7 @@ pub(super) async fn issue(
         ttl_ms: ttl_ms(what.ttl),
         subject_alternative_names: what.alternative_names.clone(),
     };
-    let call = |channel, request| async move { CertificatesClient::new(channel).issue(request).await };
-    let response = app.api()?.change(request, call).await?;
+    let response = app.api()?.change(request, rpc!(CertificatesClient::issue)).await?;
     deliver(app, response, destination.as_ref())
 }
 
@@ -106,8 +106,7 @@ pub(super) async fn sign(app: &mut CommandContext<'_>, arguments: &SignCertifica
         subject_alternative_names: what.alternative_names.clone(),
         csr: files::read_der(&arguments.csr, pem::CERTIFICATE_REQUEST)?.into(),
     };
-    let call = |channel, request| async move { CertificatesClient::new(channel).sign(request).await };
-    let response = app.api()?.change(request, call).await?;
+    let response = app.api()?.change(request, rpc!(CertificatesClient::sign)).await?;
     deliver(app, response, destination.as_ref())
 }
 
@@ -122,8 +121,7 @@ pub(super) async fn register(
         // Includes any intermediate certificates in the file.
         certificate: pem::encode_certificates(&files::read_certificates(path)?).into(),
     };
-    let call = |channel, request| async move { CertificatesClient::new(channel).register(request).await };
-    let response = app.api()?.change(request, call).await?;
+    let response = app.api()?.change(request, rpc!(CertificatesClient::register)).await?;
     let issued =
         IssuedCertificateView::registered(response).ok_or(Error::IncompleteResponse("the certificate"))?;
     app.output.document_or_text(&issued, || details(&issued.certificate))

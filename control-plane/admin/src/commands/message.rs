@@ -12,6 +12,7 @@ use revoq_proto::v1::topics_client::TopicsClient;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Status, Streaming};
 
+use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::commands::watch::{RETRY_PAUSE, is_transient};
 use crate::error::Error;
@@ -159,7 +160,6 @@ async fn publish(app: &mut CommandContext<'_>, arguments: PublishArgs) -> Result
     };
     let tenant = app.tenant().await?.to_string();
     let request = v1::PublishRequest { tenant, topic, payload: payload.into(), qos, retain };
-    let call = |channel, request| async move { TopicsClient::new(channel).publish(request).await };
-    let published = PublishedMessage::from(api.change(request, call).await?);
+    let published = PublishedMessage::from(api.change(request, rpc!(TopicsClient::publish)).await?);
     app.output.document_or_text(&published, || published.summary().to_owned() + "\n")
 }

@@ -8,7 +8,7 @@ use revoq_proto::v1::nodes_client::NodesClient;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use crate::api::ControlPlaneClient;
+use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::commands::arguments::ttl_ms;
 use crate::commands::transition::{is_interactive, prompt_yes};
@@ -76,7 +76,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: NodeCommand) -> Result<(
         NodeCommand::Drain { node, duration, wait } => drain(app, node, duration, wait).await,
         NodeCommand::DeclareDead { node, yes } => declare_dead(app, node, yes).await,
         NodeCommand::Undrain { node } => {
-            let call = |channel, request| async move { NodesClient::new(channel).undrain(request).await };
+            let call = rpc!(NodesClient::undrain);
             let response = app.api()?.change(v1::UndrainNodeRequest { node }, call).await?;
             let undrained =
                 NodeDrainResult { name: response.name, revision: response.revision, is_empty: None };
@@ -84,7 +84,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: NodeCommand) -> Result<(
         }
         NodeCommand::Rebalance { duration, dry_run } => {
             let request = v1::RebalanceRequest { duration_ms: ttl_ms(Some(duration)), dry_run };
-            let call = |channel, request| async move { NodesClient::new(channel).rebalance(request).await };
+            let call = rpc!(NodesClient::rebalance);
             let rebalance = RebalanceResult::new(app.api()?.change(request, call).await?, dry_run);
             app.output.document_or_text(&rebalance, || rebalance.summary() + &rows(&rebalance.nodes))
         }
@@ -93,7 +93,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: NodeCommand) -> Result<(
 
 async fn declare_dead(app: &mut CommandContext<'_>, node: u64, yes: bool) -> Result<(), Error> {
     let api = app.api()?;
-    let call = |channel, request| async move { NodesClient::new(channel).declare_dead(request).await };
+    let call = rpc!(NodesClient::declare_dead);
     if !yes {
         let name = api.change(v1::DeclareDeadRequest { node, dry_run: true }, call).await?.name;
         let preview = format!(
@@ -127,8 +127,7 @@ async fn drain(
 ) -> Result<(), Error> {
     let api = app.api()?.quiet();
     let request = v1::DrainNodeRequest { node, duration_ms: ttl_ms(Some(duration)) };
-    let call = |channel, request| async move { NodesClient::new(channel).drain(request).await };
-    let v1::DrainNodeResponse { revision, name } = api.change(request, call).await?;
+    let v1::DrainNodeResponse { revision, name } = api.change(request, rpc!(NodesClient::drain)).await?;
     let is_empty = if wait { Some(until_empty(&api, &name, duration + DRAIN_GRACE).await) } else { None };
     let drained = NodeDrainResult { name, revision, is_empty };
     app.output.document_or_text(&drained, || match is_empty {
@@ -144,9 +143,8 @@ async fn until_empty(api: &ControlPlaneClient, name: &str, limit: Duration) -> b
     let progress = ProgressIndicator::spinner(format!("sessions on {name}:"));
     let (mut pause, mut is_first) = (RETRY_PAUSE, true);
     while Instant::now() < deadline {
-        let call = |channel, request| async move { ClusterClient::new(channel).status(request).await };
         // Ignore errors: the drain is committed, and a replica may respond before the deadline.
-        if let Ok(status) = api.read(v1::ClusterStatusRequest {}, call).await {
+        if let Ok(status) = api.read(v1::ClusterStatusRequest {}, rpc!(ClusterClient::status)).await {
             let left: u64 = status.nodes.iter().filter(|node| node.name == name).map(sessions_left).sum();
             progress.set(left);
             // Nodes report their sessions three times per lease, so the first count may be stale.

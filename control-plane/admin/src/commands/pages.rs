@@ -13,11 +13,11 @@ pub(super) struct FetchedPage<T> {
 }
 
 /// Fetches all pages, up to `limit` items. The revision is that of the first page; later pages may be newer.
-pub(super) async fn collect<T, F, R>(what: &str, limit: Option<usize>, fetch: F) -> Result<List<T>, Error>
-where
-    F: Fn(u32, String) -> R,
-    R: Future<Output = Result<FetchedPage<T>, Error>>,
-{
+pub(super) async fn collect<T>(
+    what: &str,
+    limit: Option<usize>,
+    fetch: impl AsyncFn(u32, String) -> Result<FetchedPage<T>, Error>,
+) -> Result<List<T>, Error> {
     let limit = limit.unwrap_or(usize::MAX);
     let progress = ProgressIndicator::spinner(what);
     let mut list = List { revision: None, items: Vec::new() };

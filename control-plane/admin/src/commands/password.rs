@@ -9,7 +9,7 @@ use revoq_credentials::{DeviceName, Selector, TenantName, Transition, Username};
 use revoq_proto::v1;
 use revoq_proto::v1::passwords_client::PasswordsClient;
 
-use crate::api::ControlPlaneClient;
+use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::commands::arguments::LimitArg;
 use crate::commands::certificate::CredentialStateArg;
@@ -104,8 +104,8 @@ pub async fn run(app: &mut CommandContext<'_>, command: PasswordCommand) -> Resu
         PasswordCommand::Import(arguments) => import::run(app, &arguments).await,
         PasswordCommand::List(arguments) => list(app, &arguments).await,
         PasswordCommand::Show(name) => {
-            let call = |channel, request| async move { PasswordsClient::new(channel).show(request).await };
-            let answer = app.api()?.read(name.wire(&app.tenant().await?), call).await?;
+            let answer =
+                app.api()?.read(name.wire(&app.tenant().await?), rpc!(PasswordsClient::show)).await?;
             app.output.one(&Password::from(answer))
         }
         PasswordCommand::Suspend(of) => change(app, of.name, Transition::Suspend, &of.how).await,
@@ -132,8 +132,7 @@ async fn set(app: &mut CommandContext<'_>, arguments: &SetPasswordArgs) -> Resul
         verifier: Some(v1::Verifier::from(&verifier)),
         client_id: arguments.client_id.clone().unwrap_or_default(),
     };
-    let call = |channel, request| async move { PasswordsClient::new(channel).set(request).await };
-    let answer = api.change(request, call).await?;
+    let answer = api.change(request, rpc!(PasswordsClient::set)).await?;
     let password = answer.password.ok_or(Error::IncompleteResponse("the password"))?.into();
     let mut set = SetPasswordResult { revision: answer.revision, text: None, password, fence: None };
     let waited = arguments.wait.run(&api, set.revision).await;
@@ -193,15 +192,11 @@ pub(super) async fn collect<T: From<v1::Password>>(
     request: &v1::ListPasswordsRequest,
     limit: Option<usize>,
 ) -> Result<List<T>, Error> {
-    let fetch = |page_size, page_token| {
+    let fetch = async |page_size, page_token| {
         let request = v1::ListPasswordsRequest { page_size, page_token, ..request.clone() };
-        let call = |channel, request| async move { PasswordsClient::new(channel).list(request).await };
-        let answer = api.read(request, call);
-        async {
-            let answer = answer.await?;
-            let items = answer.passwords.into_iter().map(T::from).collect();
-            Ok(FetchedPage { items, next_page_token: answer.next_page_token, revision: answer.revision })
-        }
+        let answer = api.read(request, rpc!(PasswordsClient::list)).await?;
+        let items = answer.passwords.into_iter().map(T::from).collect();
+        Ok(FetchedPage { items, next_page_token: answer.next_page_token, revision: answer.revision })
     };
     pages::collect("passwords", limit, fetch).await
 }

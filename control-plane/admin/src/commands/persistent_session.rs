@@ -6,7 +6,7 @@ use revoq_proto::v1::sessions_client::SessionsClient;
 use serde::Serialize;
 use tonic::Code;
 
-use crate::api::ControlPlaneClient;
+use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::commands::transition::{confirm_irreversible, is_interactive};
 use crate::error::Error;
@@ -121,8 +121,7 @@ async fn search(
 ) -> Result<Vec<(v1::PurgeSessionRequest, PersistentSession)>, Error> {
     let mut found = Vec::new();
     loop {
-        let call = |channel, request| async move { SessionsClient::new(channel).show(request).await };
-        let response = api.read(request.clone(), call).await?;
+        let response = api.read(request.clone(), rpc!(SessionsClient::show)).await?;
         found.extend(response.sessions.into_iter().map(|session| {
             let name = v1::PurgeSessionRequest {
                 tenant: session.tenant.clone(),
@@ -182,7 +181,7 @@ async fn request_purge(
     request: v1::PurgeSessionRequest,
 ) -> Result<SessionPurgeResult, Error> {
     let dry_run = request.dry_run;
-    let call = |channel, request| async move { SessionsClient::new(channel).purge(request).await };
+    let call = rpc!(SessionsClient::purge);
     let response = if dry_run { api.read(request, call).await? } else { api.change(request, call).await? };
     let session = response.session.ok_or(Error::IncompleteResponse("the session"))?;
     Ok(SessionPurgeResult { dry_run, session: PersistentSession::new(session, response.time_ms) })

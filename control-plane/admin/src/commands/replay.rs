@@ -9,7 +9,7 @@ use serde::Serialize;
 use tonic::Status;
 
 use super::backup::read_exports;
-use crate::api::ControlPlaneClient;
+use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::error::Error;
 use crate::output::rows;
@@ -130,8 +130,7 @@ fn wire(entries: Vec<crate::view::AuditEntry>) -> Result<Vec<v1::AuditEntry>, Er
 }
 
 async fn call(api: &ControlPlaneClient, request: v1::ReplayRequest) -> Result<v1::ReplayResponse, Error> {
-    api.change(request, |channel, request| async move { BackupsClient::new(channel).replay(request).await })
-        .await
+    api.change(request, rpc!(BackupsClient::replay)).await
 }
 
 impl AuditReplayResult {

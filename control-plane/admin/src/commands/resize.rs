@@ -9,7 +9,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::cluster_client::ClusterClient;
 use revoq_proto::v1::founding_client::FoundingClient;
 
-use crate::api::channel_with_secret;
+use crate::api::{channel_with_secret, rpc};
 use crate::app::CommandContext;
 use crate::error::Error;
 use crate::view::CommittedChange;
@@ -44,10 +44,7 @@ pub(super) async fn run(app: &mut CommandContext<'_>, resize: ResizeClusterArgs)
     let count = replicas.len();
     let response = match secret {
         Some(secret) => resize_by_secret(replicas, &secret).await?,
-        None => {
-            let call = |channel, request| async move { ClusterClient::new(channel).resize(request).await };
-            app.api()?.change(v1::ResizeRequest { replicas }, call).await?
-        }
+        None => app.api()?.change(v1::ResizeRequest { replicas }, rpc!(ClusterClient::resize)).await?,
     };
     let text = format!("the cluster is resizing to {count} replicas; revision {}\n", response.revision);
     app.output.document_or_text(&CommittedChange::from(response), || text)

@@ -3,7 +3,7 @@ use clap::{Args, Subcommand};
 use revoq_proto::v1::retained_client::RetainedClient;
 use revoq_proto::{GRPC_PAGE_MAX, v1};
 
-use crate::api::ControlPlaneClient;
+use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::commands::pages::PAGE_SIZE_MAX;
 use crate::commands::transition::{confirm_irreversible, is_interactive};
@@ -127,7 +127,7 @@ async fn delete_pages(
         dry_run,
     };
     loop {
-        let call = |channel, request| async move { RetainedClient::new(channel).delete(request).await };
+        let call = rpc!(RetainedClient::delete);
         let answer = match dry_run {
             true => api.read(request.clone(), call).await,
             false => api.change(request.clone(), call).await,

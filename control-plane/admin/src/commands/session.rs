@@ -6,6 +6,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::sessions_client::SessionsClient;
 use serde::Serialize;
 
+use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::commands::arguments::SelectorArgs;
 use crate::commands::persistent_session::{self, PurgeSessionArgs};
@@ -106,13 +107,12 @@ pub async fn run(app: &mut CommandContext<'_>, command: SessionCommand) -> Resul
             persistent_session::show(app, client_id, live).await
         }
         SessionCommand::Queues { limit } => {
-            let call = |channel, request| async move { SessionsClient::new(channel).queues(request).await };
             let request = v1::ListQueuesRequest { tenant: String::new(), limit };
-            let list = QueueList::from(app.api()?.read(request, call).await?);
+            let list = QueueList::from(app.api()?.read(request, rpc!(SessionsClient::queues)).await?);
             app.output.document_or_text(&list, || format!("{}\n{}", rows(&list.items), rows(&list.tenants)))
         }
         SessionCommand::Refused { limit } => {
-            let call = |channel, request| async move { SessionsClient::new(channel).refused(request).await };
+            let call = rpc!(SessionsClient::refused);
             let response = app.api()?.read(v1::ListRefusalsRequest { limit }, call).await?;
             if !response.missing.is_empty() {
                 app.note(&format!("no response from {}", response.missing.join(", ")));
@@ -148,8 +148,7 @@ async fn list(
         client_id: client_id.unwrap_or_default().to_owned(),
         limit,
     };
-    let call = |channel, request| async move { SessionsClient::new(channel).list(request).await };
-    app.api()?.read(request, call).await.map(SessionList::from)
+    app.api()?.read(request, rpc!(SessionsClient::list)).await.map(SessionList::from)
 }
 
 async fn disconnect(app: &mut CommandContext<'_>, arguments: DisconnectArgs) -> Result<(), Error> {
@@ -162,12 +161,11 @@ async fn disconnect(app: &mut CommandContext<'_>, arguments: DisconnectArgs) -> 
         selector: selector.map(|target| target.wire),
         client_id: arguments.client_id.unwrap_or_default(),
     };
-    let call = |channel, request| async move { SessionsClient::new(channel).disconnect(request).await };
     let api = app.api()?;
     if !names_tenant {
         api.expect_scope().await?;
     }
-    let response = api.change(request, call).await?;
+    let response = api.change(request, rpc!(SessionsClient::disconnect)).await?;
     note_missing(app, &response.missing);
     let nodes = response.sessions.into_iter().map(NodeSessionCount::from).collect();
     let disconnected = DisconnectResult { nodes, missing: response.missing };

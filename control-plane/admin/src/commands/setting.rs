@@ -4,6 +4,7 @@ use revoq_credentials::settings::quota;
 use revoq_proto::v1;
 use revoq_proto::v1::settings_client::SettingsClient;
 
+use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::commands::{changed, session};
 use crate::error::Error;
@@ -72,8 +73,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: SettingCommand) -> Resul
 }
 
 async fn get(app: &mut CommandContext<'_>, key: Option<String>) -> Result<(), Error> {
-    let call = |channel, request| async move { SettingsClient::new(channel).list(request).await };
-    let response = app.api()?.read(v1::ListSettingsRequest {}, call).await?;
+    let response = app.api()?.read(v1::ListSettingsRequest {}, rpc!(SettingsClient::list)).await?;
     let list = List::<Setting>::new(response.revision, response.settings);
     let Some(key) = key else { return app.output.list(&list) };
     let found = list.items.into_iter().find(|setting| setting.key == key);
@@ -89,8 +89,7 @@ async fn set(app: &mut CommandContext<'_>, arguments: SetSettingArgs) -> Result<
     }
     if arguments.dry_run {
         let request = v1::RehearseSettingRequest { key: arguments.key, value, limit: 0 };
-        let call = |channel, request| async move { SettingsClient::new(channel).rehearse(request).await };
-        let cut = SessionList::from(api.read(request, call).await?);
+        let cut = SessionList::from(api.read(request, rpc!(SettingsClient::rehearse)).await?);
         session::show(app, &cut)?;
         app.note(&format!("{} would be cut; nothing was changed", plural(cut.total, "session")));
         return Ok(());
@@ -98,8 +97,7 @@ async fn set(app: &mut CommandContext<'_>, arguments: SetSettingArgs) -> Result<
     let tenant = if is_per_tenant(&arguments.key) { app.scope().await? } else { None };
     let within = tenant.map_or_else(String::new, |tenant| format!(" for tenant {tenant}"));
     let request = v1::SetSettingRequest { key: arguments.key.clone(), value: value.clone(), before: None };
-    let call = |channel, request| async move { SettingsClient::new(channel).set(request).await };
-    let change = CommittedChange::from(api.change(request, call).await?);
+    let change = CommittedChange::from(api.change(request, rpc!(SettingsClient::set)).await?);
     let value = if arguments.default { "its default" } else { value.as_str() };
     let text = format!("{} is set to {value}{within}; revision {}\n", arguments.key, change.revision);
     changed::show(app, &api, change, arguments.wait, text).await

@@ -4,6 +4,7 @@ use revoq_credentials::{Selector, TenantName, Transition};
 use revoq_proto::v1;
 use revoq_proto::v1::tenants_client::TenantsClient;
 
+use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::commands::transition::{self, RevocationArgs, TransitionArgs};
 use crate::error::Error;
@@ -47,14 +48,12 @@ pub async fn run(app: &mut CommandContext<'_>, command: TenantCommand) -> Result
     match command {
         TenantCommand::Create { name } => {
             let request = v1::CreateTenantRequest { name: name.to_string() };
-            let call = |channel, request| async move { TenantsClient::new(channel).create(request).await };
-            let response = app.api()?.change(request, call).await?;
+            let response = app.api()?.change(request, rpc!(TenantsClient::create)).await?;
             let text = format!("tenant {name} created; revision {}\n", response.revision);
             app.output.document_or_text(&CommittedChange::from(response), || text)
         }
         TenantCommand::List => {
-            let call = |channel, request| async move { TenantsClient::new(channel).list(request).await };
-            let response = app.api()?.read(v1::ListTenantsRequest {}, call).await?;
+            let response = app.api()?.read(v1::ListTenantsRequest {}, rpc!(TenantsClient::list)).await?;
             app.output.list(&List::<Tenant>::new(response.revision, response.tenants))
         }
         TenantCommand::Suspend(of) => change(app, of.name, Transition::Suspend, &of.how).await,

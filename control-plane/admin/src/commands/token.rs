@@ -6,6 +6,7 @@ use revoq_credentials::{DeviceName, Millis, Selector, TokenId, TokenText, Transi
 use revoq_proto::v1;
 use revoq_proto::v1::tokens_client::TokensClient;
 
+use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::commands::arguments::LimitArg;
 use crate::commands::certificate::CredentialStateArg;
@@ -93,8 +94,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: TokenCommand) -> Result<
         TokenCommand::List(arguments) => list(app, &arguments).await,
         TokenCommand::Show(TokenIdArgs { id }) => {
             let request = v1::ShowTokenRequest { id: id.to_string() };
-            let call = |channel, request| async move { TokensClient::new(channel).show(request).await };
-            let answer = app.api()?.read(request, call).await?;
+            let answer = app.api()?.read(request, rpc!(TokensClient::show)).await?;
             app.output.one(&Token::from(answer))
         }
         TokenCommand::Suspend(of) => change(app, &of.name, Transition::Suspend, &of.how).await,
@@ -114,8 +114,7 @@ async fn create(app: &mut CommandContext<'_>, arguments: &CreateTokenArgs) -> Re
         not_after_ms: arguments.until.unwrap_or_default().0,
         text: given.as_ref().map(|given| given.as_str().to_owned()).unwrap_or_default(),
     };
-    let call = |channel, request| async move { TokensClient::new(channel).create(request).await };
-    let answer = app.api()?.change(request, call).await?;
+    let answer = app.api()?.change(request, rpc!(TokensClient::create)).await?;
     let created = TokenCreated::new(answer).ok_or(Error::IncompleteResponse("the token"))?;
     if created.text.is_some() {
         app.note(&format!(
@@ -146,15 +145,11 @@ async fn list(app: &mut CommandContext<'_>, arguments: &ListTokensArgs) -> Resul
         state: state.into(),
         ..Default::default()
     };
-    let fetch = |page_size, page_token| {
+    let fetch = async |page_size, page_token| {
         let request = v1::ListTokensRequest { page_size, page_token, ..request.clone() };
-        let call = |channel, request| async move { TokensClient::new(channel).list(request).await };
-        let answer = api.read(request, call);
-        async {
-            let answer = answer.await?;
-            let items = answer.tokens.into_iter().map(Token::from).collect();
-            Ok(FetchedPage { items, next_page_token: answer.next_page_token, revision: answer.revision })
-        }
+        let answer = api.read(request, rpc!(TokensClient::list)).await?;
+        let items = answer.tokens.into_iter().map(Token::from).collect();
+        Ok(FetchedPage { items, next_page_token: answer.next_page_token, revision: answer.revision })
     };
     let list: List<Token> = pages::collect("tokens", arguments.limit.limit, fetch).await?;
     app.output.list(&list)

@@ -3,7 +3,7 @@ use clap::{Args, Subcommand};
 use revoq_proto::v1;
 use revoq_proto::v1::topic_maps_client::TopicMapsClient;
 
-use crate::api::ControlPlaneClient;
+use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::commands::transition::{confirm_irreversible, is_interactive};
 use crate::error::Error;
@@ -90,8 +90,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: TopicMapCommand) -> Resu
         }
         TopicMapCommand::List => {
             let request = v1::ListTopicMapsRequest { tenant: app.tenant().await?.to_string() };
-            let call = |channel, request| async move { TopicMapsClient::new(channel).list(request).await };
-            let response = app.api()?.read(request, call).await?;
+            let response = app.api()?.read(request, rpc!(TopicMapsClient::list)).await?;
             app.output.list(&List::<TopicMap>::new(response.revision, response.maps))
         }
     }

@@ -7,7 +7,7 @@ use revoq_proto::convert::values::to_transition;
 use revoq_proto::v1::credentials_client::CredentialsClient;
 use revoq_proto::{repeat, v1};
 
-use crate::api::ControlPlaneClient;
+use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::error::Error;
 use crate::fence::{WaitArgs, require_effective};
@@ -124,7 +124,7 @@ async fn request(
         comment: options.comment.clone(),
         dry_run,
     };
-    let call = |channel, request| async move { CredentialsClient::new(channel).transition(request).await };
+    let call = rpc!(CredentialsClient::transition);
     let answer = if dry_run { api.read(request, call).await } else { api.change(request, call).await };
     let (answer, repeat) = match answer {
         Err(Error::Status(status)) => match repeat::unchanged(&status) {

@@ -1,4 +1,7 @@
 //! Splits the lines of a list into fields.
+//!
+//! The `csv` crate does not fit: it accepts malformed quoting, so `"SEC"RET` would silently become the password
+//! `SECRET`, and it does not recognize a quoted field after padding.
 use std::borrow::Cow;
 
 /// The candidate separators. After `:`, the rest of the line is the unquoted password, as in a mosquitto

@@ -8,7 +8,7 @@ use revoq_proto::v1::policies_client::PoliciesClient;
 use tonic::Code;
 
 use super::{ApplyPolicyArgs, PolicyNameArgs, confirm_first_attachment, show};
-use crate::api::ControlPlaneClient;
+use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::commands::changed;
 use crate::error::Error;
@@ -75,8 +75,7 @@ async fn apply(
     let policy =
         Some(v1::Policy { tenant: tenant.to_string(), name: name.to_owned(), text: source.to_owned() });
     let request = v1::ApplyPolicyRequest { policy, clients, beside };
-    let call = |channel, request| async move { PoliciesClient::new(channel).apply(request).await };
-    api.change(request, call).await.map(CommittedChange::from)
+    api.change(request, rpc!(PoliciesClient::apply)).await.map(CommittedChange::from)
 }
 
 /// Attaches the device and service policies in one change, so that no client is locked out in between.

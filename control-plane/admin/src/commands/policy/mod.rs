@@ -8,7 +8,7 @@ use revoq_credentials::{Attachment, DeviceName, LabelKey, LabelValue, PolicyName
 use revoq_proto::v1;
 use revoq_proto::v1::policies_client::PoliciesClient;
 
-use crate::api::ControlPlaneClient;
+use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::commands::changed;
 use crate::commands::transition::{is_interactive, prompt_yes};
@@ -197,7 +197,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: PolicyCommand) -> Result
         PolicyCommand::Detach(arguments) => set(app, &arguments, false).await,
         PolicyCommand::Delete(DeletePolicyArgs { name, wait }) => {
             let api = app.api()?;
-            let call = |channel, request| async move { PoliciesClient::new(channel).delete(request).await };
+            let call = rpc!(PoliciesClient::delete);
             let change = CommittedChange::from(api.change(name.wire(&app.tenant().await?), call).await?);
             let text = format!("policy {} is deleted; revision {}\n", name.name, change.revision);
             changed::show(app, &api, change, wait, text).await
@@ -208,8 +208,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: PolicyCommand) -> Result
 }
 
 async fn list(api: &ControlPlaneClient, tenant: &TenantName) -> Result<v1::ListPoliciesResponse, Error> {
-    let call = |channel, request| async move { PoliciesClient::new(channel).list(request).await };
-    api.read(v1::ListPoliciesRequest { tenant: tenant.to_string() }, call).await
+    api.read(v1::ListPoliciesRequest { tenant: tenant.to_string() }, rpc!(PoliciesClient::list)).await
 }
 
 /// Asks an interactive user to confirm a tenant's first attachment, after which everything else is denied by
@@ -236,8 +235,7 @@ async fn confirm_first_attachment(
 }
 
 async fn show(api: &ControlPlaneClient, name: v1::PolicyName) -> Result<Policy, Error> {
-    let call = |channel, request| async move { PoliciesClient::new(channel).show(request).await };
-    api.read(name, call).await.map(Policy::from)
+    api.read(name, rpc!(PoliciesClient::show)).await.map(Policy::from)
 }
 
 /// Attaches or detaches a policy.
@@ -266,8 +264,7 @@ async fn attach(
     attached: bool,
 ) -> Result<CommittedChange, Error> {
     let request = v1::AttachPolicyRequest { tenant, policy, clients: Some(clients), detach: !attached };
-    let call = |channel, request| async move { PoliciesClient::new(channel).attach(request).await };
-    api.change(request, call).await.map(CommittedChange::from)
+    api.change(request, rpc!(PoliciesClient::attach)).await.map(CommittedChange::from)
 }
 
 async fn test(app: &mut CommandContext<'_>, arguments: &TestPolicyArgs) -> Result<(), Error> {
@@ -278,15 +275,13 @@ async fn test(app: &mut CommandContext<'_>, arguments: &TestPolicyArgs) -> Resul
         qos: arguments.qos,
         retain: arguments.retain,
     };
-    let call = |channel, request| async move { PoliciesClient::new(channel).test(request).await };
-    let test = PolicyTestResult::from(app.api()?.read(request, call).await?);
+    let test = PolicyTestResult::from(app.api()?.read(request, rpc!(PoliciesClient::test)).await?);
     app.output.document_or_text(&test, || test.summary() + "\n")
 }
 
 async fn explain(app: &mut CommandContext<'_>, arguments: &ExplainPolicyArgs) -> Result<(), Error> {
     let request = v1::ExplainPolicyRequest { subject: Some(arguments.wire(&app.tenant().await?)) };
-    let call = |channel, request| async move { PoliciesClient::new(channel).explain(request).await };
-    let response = app.api()?.read(request, call).await?;
+    let response = app.api()?.read(request, rpc!(PoliciesClient::explain)).await?;
     let list = List::<PolicyStatement>::new(response.revision, response.statements);
     let may = match (response.is_open, list.items.is_empty()) {
         (true, _) => ": the tenant has no attached policy, so everything is allowed",
