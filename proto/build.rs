@@ -7,7 +7,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let set = protox::compile(files, ["proto"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&set))?;
-    tonic_prost_build::configure().bytes(".revoq.v1").codec_path("crate::codec::Codec").compile_fds(set)?;
+    let has_grpc = std::env::var_os("CARGO_FEATURE_GRPC").is_some();
+    tonic_prost_build::configure()
+        .build_client(has_grpc)
+        .build_server(has_grpc)
+        .bytes(".revoq.v1")
+        .codec_path("crate::codec::Codec")
+        .compile_fds(set)?;
     println!("cargo:rerun-if-changed=proto");
     Ok(())
 }

@@ -22,6 +22,7 @@ pub enum Error {
         reason: String,
     },
     /// The TLS library rejected the certificate or the key.
+    #[cfg(feature = "grpc")]
     #[error("the certificate and key cannot be used for TLS: check that the key matches the certificate")]
     Tls(#[source] tonic::transport::Error),
     /// A bundle whose TOML does not parse or lacks a field.

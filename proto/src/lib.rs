@@ -14,10 +14,16 @@
 //! - [`repeat`]: error metadata for a repeated state transition.
 //! - [`scram`]: password verifiers.
 //! - [`secret`]: authentication with a shared secret.
+//!
+//! The default feature `grpc` provides the generated clients and servers, and the modules `client`, `codec`,
+//! `context`, `repeat` and `secret`. Without it, the crate does not depend on tonic.
 
 pub mod backup;
+#[cfg(feature = "grpc")]
 pub mod client;
+#[cfg(feature = "grpc")]
 pub mod codec;
+#[cfg(feature = "grpc")]
 pub mod context;
 pub mod convert;
 mod error;
@@ -27,8 +33,10 @@ pub mod listen;
 pub mod memory;
 pub mod open_files;
 pub mod pem;
+#[cfg(feature = "grpc")]
 pub mod repeat;
 pub mod scram;
+#[cfg(feature = "grpc")]
 pub mod secret;
 pub mod token;
 
@@ -44,7 +52,7 @@ pub use error::Error;
     reason = "generated"
 )]
 pub mod v1 {
-    tonic::include_proto!("revoq.v1");
+    include!(concat!(env!("OUT_DIR"), "/revoq.v1.rs"));
 }
 
 /// The compiled `.proto` files, for gRPC server reflection.
