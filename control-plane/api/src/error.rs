@@ -4,34 +4,63 @@ use std::fmt;
 
 use revoq_credentials::{NameError, Outcome};
 use revoq_proto::convert::ConvertError;
-use revoq_proto::{repeat, v1};
-pub use tonic::Code as ErrorCode;
-use tonic::Status;
-use tonic::metadata::MetadataValue;
+use revoq_proto::v1;
 
 /// Values in error messages are truncated to this length, so that a peer cannot flood the log.
 const VALUE_CHARACTERS_MAX: usize = 64;
 
-/// Metadata key: the resource is already in the requested state.
-const ALREADY: &str = "already-bin";
+/// The kind of an error. Every transport uses the status codes of gRPC.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "defined by gRPC")]
+pub enum ErrorCode {
+    Cancelled,
+    Unknown,
+    InvalidArgument,
+    DeadlineExceeded,
+    NotFound,
+    AlreadyExists,
+    PermissionDenied,
+    ResourceExhausted,
+    FailedPrecondition,
+    Aborted,
+    OutOfRange,
+    Unimplemented,
+    Internal,
+    Unavailable,
+    DataLoss,
+    Unauthenticated,
+}
 
-/// Metadata key: the outcome of a request that was already executed.
-const REPEATED: &str = "repeated-bin";
+/// The error of an operation.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ApiError {
+    code: ErrorCode,
+    message: String,
+    /// The machine-readable details.
+    pub details: Box<ErrorDetails>,
+}
 
-/// Metadata key: the invalid field of a request.
-const FIELD: &str = "field-bin";
-
-/// Metadata key: the expected value of the invalid field.
-const REMEDY: &str = "remedy-bin";
-
-/// An error with its code, message and details. Every transport uses the status codes of gRPC.
-#[derive(Debug)]
-pub struct ApiError(Status);
+/// The details that some errors have.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ErrorDetails {
+    /// The invalid field of the request.
+    pub field: Option<String>,
+    /// The expected value of the invalid field.
+    pub remedy: Option<String>,
+    /// See [`ApiError::with_existing_state`].
+    pub existing_state: Option<String>,
+    /// See [`ApiError::with_outcome`].
+    pub outcome: Option<Outcome>,
+    /// See [`ApiError::with_revision`].
+    pub revision: Option<u64>,
+    /// See [`ApiError::with_unchanged`].
+    pub unchanged: Option<v1::TransitionResponse>,
+}
 
 impl ApiError {
     /// Creates an error without details.
-    pub fn new(code: ErrorCode, message: impl Into<String>) -> ApiError {
-        ApiError(Status::new(code, message))
+    pub fn new(code: impl Into<ErrorCode>, message: impl Into<String>) -> ApiError {
+        ApiError { code: code.into(), message: message.into(), details: Box::default() }
     }
 
     /// Creates the error for an invalid field, with its value truncated.
@@ -42,83 +71,44 @@ impl ApiError {
     }
 
     /// Names the invalid field and its expected value.
-    pub fn with_field(self, field: &str, remedy: &str) -> ApiError {
-        self.with_detail(FIELD, field.as_bytes()).with_detail(REMEDY, remedy.as_bytes())
+    pub fn with_field(mut self, field: &str, remedy: &str) -> ApiError {
+        self.details.field = Some(field.to_owned());
+        self.details.remedy = Some(remedy.to_owned());
+        self
     }
 
     /// Reports that the resource already has the requested state.
-    pub fn with_existing_state(self, state: impl fmt::Display) -> ApiError {
-        self.with_detail(ALREADY, state.to_string().as_bytes())
+    pub fn with_existing_state(mut self, state: impl fmt::Display) -> ApiError {
+        self.details.existing_state = Some(state.to_string());
+        self
     }
 
     /// Adds the outcome of a request that was already executed.
-    pub fn with_outcome(self, outcome: &Outcome) -> ApiError {
-        self.with_detail(REPEATED, &revoq_rows::encode(outcome))
+    pub fn with_outcome(mut self, outcome: &Outcome) -> ApiError {
+        self.details.outcome = Some(*outcome);
+        self
     }
 
     /// Adds a revision whose fence covers an earlier change.
-    pub fn with_revision(self, revision: u64) -> ApiError {
-        ApiError(repeat::with_revision(self.0, revision))
+    pub fn with_revision(mut self, revision: u64) -> ApiError {
+        self.details.revision = Some(revision);
+        self
     }
 
     /// Adds the response to a transition that repeats an earlier one.
-    pub fn with_unchanged(self, response: &v1::TransitionResponse) -> ApiError {
-        ApiError(repeat::with_unchanged(self.0, response))
+    pub fn with_unchanged(mut self, response: &v1::TransitionResponse) -> ApiError {
+        self.details.unchanged = Some(response.clone());
+        if response.revision == 0 { self } else { self.with_revision(response.revision) }
     }
 
     /// The kind of error.
     pub fn code(&self) -> ErrorCode {
-        self.0.code()
+        self.code
     }
 
     /// The description, in lower case.
     pub fn message(&self) -> &str {
-        self.0.message()
-    }
-
-    /// The invalid field.
-    pub fn field(&self) -> Option<String> {
-        String::from_utf8(self.detail(FIELD)?).ok()
-    }
-
-    /// The expected value of the invalid field.
-    pub fn remedy(&self) -> Option<String> {
-        String::from_utf8(self.detail(REMEDY)?).ok()
-    }
-
-    /// See [`ApiError::with_outcome`].
-    pub fn outcome(&self) -> Option<Outcome> {
-        revoq_rows::decode(&self.detail(REPEATED)?).ok()
-    }
-
-    /// See [`ApiError::with_revision`].
-    pub fn revision(&self) -> Option<u64> {
-        repeat::revision(&self.0)
-    }
-
-    pub(crate) fn unchanged(&self) -> Option<v1::TransitionResponse> {
-        repeat::unchanged(&self.0)
-    }
-
-    fn with_detail(mut self, key: &'static str, value: &[u8]) -> ApiError {
-        self.0.metadata_mut().insert_bin(key, MetadataValue::from_bytes(value));
-        self
-    }
-
-    fn detail(&self, key: &str) -> Option<Vec<u8>> {
-        Some(self.0.metadata().get_bin(key)?.to_bytes().ok()?.to_vec())
-    }
-}
-
-impl From<Status> for ApiError {
-    fn from(status: Status) -> ApiError {
-        ApiError(status)
-    }
-}
-
-impl From<ApiError> for Status {
-    fn from(error: ApiError) -> Status {
-        error.0
+        &self.message
     }
 }
 

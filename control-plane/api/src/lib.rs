@@ -12,6 +12,8 @@
 mod backend;
 mod caller;
 mod error;
+#[cfg(feature = "grpc")]
+mod grpc;
 mod operation;
 mod stream;
 mod table;
@@ -20,7 +22,7 @@ pub mod view;
 
 pub use backend::{AuditVerification, BrowserSession, WebBackend};
 pub use caller::{AuthenticatedCaller, has_role, is_broker_node};
-pub use error::{ApiError, ErrorCode, shortened};
+pub use error::{ApiError, ErrorCode, ErrorDetails, shortened};
 pub use operation::{AdminAction, Api, ApiFuture, Operations, Route, Scope};
 pub use stream::ResponseStream;
 pub use tenant::TenantField;

@@ -110,7 +110,7 @@ macro_rules! declare {
                     -> ApiFuture<'_, v1::TransitionResponse>
                 {
                     let transition = self.transition(caller, request);
-                    Box::pin(async { transition.await.or_else(|error| error.unchanged().ok_or(error)) })
+                    Box::pin(async { transition.await.or_else(|error| error.details.unchanged.clone().ok_or(error)) })
                 }
             }
         }

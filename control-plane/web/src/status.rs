@@ -18,6 +18,6 @@ pub(crate) fn http_code(code: ErrorCode) -> StatusCode {
         ErrorCode::Unimplemented => StatusCode::NOT_IMPLEMENTED,
         // The request may have been executed. It can be retried with an idempotency key.
         ErrorCode::Unknown => StatusCode::GATEWAY_TIMEOUT,
-        ErrorCode::Ok | ErrorCode::Internal | ErrorCode::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+        ErrorCode::Internal | ErrorCode::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }

@@ -3,7 +3,7 @@ use revoq_proto::{pem, v1};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Certificate, Fence, NodeSessionCount};
+use super::{Certificate, Fence, NodeSessionCount, non_empty};
 
 /// A committed change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -172,7 +172,7 @@ impl IssuedCertificateView {
             key_pem: (!key.is_empty()).then(|| pem::encode(pem::PRIVATE_KEY, key)),
             files: Vec::new(),
             ends_with_authority: wire.ends_with_authority,
-            created_authority: Some(wire.created_authority).filter(|name| !name.is_empty()),
+            created_authority: non_empty(wire.created_authority),
         })
     }
 

@@ -1,12 +1,15 @@
 //! The cluster: its status, nodes, administrators and settings.
 use std::collections::BTreeMap;
 
+use revoq_credentials::{NodeKind, Role};
 use revoq_proto::convert::values;
 use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Tabular, Timestamp, enum_name, hex};
+use super::{
+    AdministratorCredential, NodeState, Reported, Tabular, Timestamp, fields, from_wire, hex, non_empty,
+};
 
 /// The maximum number of node names in a table cell.
 const NAMES_MAX: usize = 3;
@@ -61,7 +64,8 @@ pub struct RaftMember {
     pub node: u64,
     pub name: String,
     /// `leader`, `follower`, `learner` or `unreachable`.
-    pub role: String,
+    #[schema(value_type = String)]
+    pub role: Reported<NodeState>,
     pub applied: Option<u64>,
     /// Committed entries that the replica has not applied.
     pub lag: Option<u64>,
@@ -73,7 +77,7 @@ impl From<v1::GroupStatus> for RaftGroup {
             group: wire.name.clone(),
             node,
             name,
-            role,
+            role: role.into(),
             applied,
             lag,
         };
@@ -82,7 +86,7 @@ impl From<v1::GroupStatus> for RaftGroup {
             name: wire.name,
             leader: (wire.leader != 0).then_some(wire.leader),
             committed: wire.committed,
-            outage: Some(wire.outage).filter(|outage| !outage.is_empty()),
+            outage: non_empty(wire.outage),
         }
     }
 }
@@ -92,13 +96,13 @@ impl Tabular for RaftMember {
 
     fn fields(&self) -> Vec<(&'static str, String)> {
         let number = |number: Option<u64>| number.map_or("unknown".to_owned(), |number| number.to_string());
-        vec![
-            ("group", self.group.clone()),
-            ("replica", self.name.clone()),
-            ("role", self.role.clone()),
-            ("applied", number(self.applied)),
-            ("lag", number(self.lag)),
-        ]
+        fields! { self:
+            group,
+            "replica" => self.name,
+            role,
+            "applied" => number(self.applied),
+            "lag" => number(self.lag),
+        }
     }
 }
 
@@ -125,24 +129,15 @@ impl ClusterStatusView {
 impl From<v1::ClusterStatusResponse> for ClusterStatusView {
     fn from(wire: v1::ClusterStatusResponse) -> ClusterStatusView {
         let names: BTreeMap<_, _> = wire.nodes.iter().map(|node| (node.node, node.name.clone())).collect();
-        ClusterStatusView {
-            cluster: wire.cluster,
-            node: wire.node,
+        from_wire!(wire => ClusterStatusView {
+            cluster, node, revision, lease_ms, tenants, devices, certificates, denied, features, warnings,
+            unsafe_to_stop_because;
             leader: (wire.leader != 0).then_some(wire.leader),
-            revision: wire.revision,
-            lease_ms: wire.lease_ms,
-            tenants: wire.tenants,
-            devices: wire.devices,
-            certificates: wire.certificates,
-            denied: wire.denied,
             digest: hex(&wire.digest),
-            features: wire.features,
-            warnings: wire.warnings,
             nodes: wire.nodes.into_iter().map(|node| ClusterNodeView::new(node, &names)).collect(),
             safe_to_stop: (!wire.groups.is_empty()).then_some(wire.safe_to_stop),
             groups: wire.groups.into_iter().map(RaftGroup::from).collect(),
-            unsafe_to_stop_because: wire.unsafe_to_stop_because,
-        }
+        })
     }
 }
 
@@ -150,17 +145,15 @@ impl Tabular for ClusterStatusView {
     const COLUMNS: &'static [&'static str] = &["cluster", "leader", "revision"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        let mut fields = vec![
-            ("cluster", self.cluster.clone()),
-            ("leader", self.leader.map_or("none: no quorum".to_owned(), |node| format!("node {node}"))),
-            ("revision", self.revision.to_string()),
-            ("lease", format!("{} ms", self.lease_ms)),
-            ("tenants", self.tenants.to_string()),
-            ("devices", self.devices.to_string()),
-            ("certificates", self.certificates.to_string()),
-            ("denied credentials", self.denied.to_string()),
-            ("reported by", format!("node {}", self.node)),
-        ];
+        let mut fields = fields! { self:
+            cluster,
+            "leader" => self.leader.map_or("none: no quorum".to_owned(), |node| format!("node {node}")),
+            revision,
+            "lease" => format!("{} ms", self.lease_ms),
+            tenants, devices, certificates,
+            "denied credentials" => self.denied,
+            "reported by" => format!("node {}", self.node),
+        };
         if !self.features.is_empty() {
             fields.push(("features in use", self.features.join(", ")));
         }
@@ -184,8 +177,10 @@ impl Tabular for ClusterStatusView {
 pub struct ClusterNodeView {
     pub node: u64,
     pub name: String,
-    pub kind: String,
-    pub status: String,
+    #[schema(value_type = String)]
+    pub kind: Reported<NodeKind>,
+    #[schema(value_type = String)]
+    pub status: Reported<NodeState>,
     pub revision: u64,
     pub sessions: u64,
     pub address: String,
@@ -212,20 +207,15 @@ impl ClusterNodeView {
     /// `names` maps every node number to its name.
     fn new(wire: v1::NodeStatus, names: &BTreeMap<u64, String>) -> ClusterNodeView {
         let peer = |node: u64| Some(MeshPeerView { node, name: names.get(&node)?.clone() });
-        ClusterNodeView {
-            node: wire.node,
-            name: wire.name,
-            kind: enum_name(values::node_kind("kind", wire.kind), wire.kind),
-            status: wire.status,
-            revision: wire.revision,
-            sessions: wire.sessions,
-            address: wire.address,
+        from_wire!(wire => ClusterNodeView {
+            node, name, revision, sessions, address, lacks;
+            kind: Reported::decode(values::node_kind, wire.kind),
+            status: wire.status.into(),
             joined: wire.joined_ms.into(),
             lease_until: wire.lease_until_ms.into(),
-            lacks: wire.lacks,
             no_link_to: wire.no_link_to.into_iter().filter_map(peer).collect(),
             drained: wire.drained_ms.into(),
-        }
+        })
     }
 }
 
@@ -235,24 +225,20 @@ impl Tabular for ClusterNodeView {
 
     fn fields(&self) -> Vec<(&'static str, String)> {
         // A replica cannot have sessions, so a count of 0 would be misleading.
-        let sessions = if self.kind == "replica" { String::new() } else { self.sessions.to_string() };
+        let sessions = if self.kind == NodeKind::Replica { String::new() } else { self.sessions.to_string() };
         let drain = match (self.drained.0, self.sessions) {
             (None, _) => "",
             (Some(_), 0) => ", drained",
             (Some(_), _) => ", draining",
         };
-        vec![
-            ("node", self.node.to_string()),
-            ("name", self.name.clone()),
-            ("kind", self.kind.clone()),
-            ("status", format!("{}{drain}", self.status)),
-            ("revision", self.revision.to_string()),
-            ("sessions", sessions),
-            ("address", self.address.clone()),
-            ("joined", self.joined.to_string()),
-            ("lease_until", self.lease_until.to_string()),
-            ("no_link_to", abbreviate_names(&self.no_link_to)),
-        ]
+        fields! { self:
+            node, name, kind,
+            "status" => format!("{}{drain}", self.status),
+            revision,
+            "sessions" => sessions,
+            address, joined, lease_until,
+            "no_link_to" => abbreviate_names(&self.no_link_to),
+        }
     }
 }
 
@@ -271,12 +257,14 @@ fn abbreviate_names(peers: &[MeshPeerView]) -> String {
 #[expect(missing_docs, reason = "documented on `v1::Administrator`")]
 pub struct Administrator {
     pub name: String,
-    pub role: String,
+    #[schema(value_type = String)]
+    pub role: Reported<Role>,
     /// The only tenant that the administrator can access. Absent for cluster-wide access.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
     /// How it authenticates: `certificate` or `token`.
-    pub shows: String,
+    #[schema(value_type = String)]
+    pub shows: AdministratorCredential,
     pub fingerprint: String,
     pub not_after: Timestamp,
 }
@@ -285,9 +273,13 @@ impl From<v1::Administrator> for Administrator {
     fn from(wire: v1::Administrator) -> Administrator {
         Administrator {
             name: wire.name,
-            role: enum_name(values::role("role", wire.role), wire.role),
-            tenant: Some(wire.tenant).filter(|tenant| !tenant.is_empty()),
-            shows: if wire.by_token { "token" } else { "certificate" }.to_owned(),
+            role: Reported::decode(values::role, wire.role),
+            tenant: non_empty(wire.tenant),
+            shows: if wire.by_token {
+                AdministratorCredential::Token
+            } else {
+                AdministratorCredential::Certificate
+            },
             fingerprint: hex(&wire.fingerprint),
             not_after: wire.not_after_ms.into(),
         }
@@ -299,14 +291,7 @@ impl Tabular for Administrator {
         &["name", "role", "tenant", "credential", "not_after", "fingerprint"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        vec![
-            ("name", self.name.clone()),
-            ("role", self.role.clone()),
-            ("tenant", self.tenant.clone().unwrap_or_default()),
-            ("credential", self.shows.clone()),
-            ("not_after", self.not_after.to_string()),
-            ("fingerprint", self.fingerprint.clone()),
-        ]
+        fields!(self: name, role, [tenant], "credential" => self.shows, not_after, fingerprint)
     }
 }
 
@@ -326,7 +311,7 @@ pub struct ApiTokenCreated {
 impl From<v1::CreateAccessResponse> for ApiTokenCreated {
     fn from(wire: v1::CreateAccessResponse) -> ApiTokenCreated {
         let v1::CreateAccessResponse { revision, token, not_after_ms } = wire;
-        ApiTokenCreated { revision, token: Some(token), not_after: not_after_ms.into() }
+        ApiTokenCreated { revision, token: non_empty(token), not_after: not_after_ms.into() }
     }
 }
 
@@ -350,12 +335,7 @@ impl Tabular for Setting {
     const COLUMNS: &'static [&'static str] = &["key", "value", "default", "description"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        vec![
-            ("key", self.key.clone()),
-            ("value", self.value.clone()),
-            ("default", self.default.clone()),
-            ("description", self.description.clone()),
-        ]
+        fields!(self: key, value, default, description)
     }
 }
 

@@ -1,19 +1,23 @@
 //! Tenants, devices, authorities, certificates.
 use std::collections::BTreeMap;
 
-use revoq_credentials::Serial;
+use revoq_credentials::{RevocationReason, Serial, State};
 use revoq_proto::{pem, v1};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Password, Tabular, Timestamp, Token, hex, own_state, parent_denial, reason, state};
+use super::{
+    AuthorityKind, Password, RegistrationMode, Reported, Tabular, Timestamp, Token, fields, from_wire, hex,
+    non_empty, own_state, parent_denial, reason, state,
+};
 
 /// A tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(missing_docs, reason = "documented on `v1::Tenant`")]
 pub struct Tenant {
     pub name: String,
-    pub state: String,
+    #[schema(value_type = String)]
+    pub state: Reported<State>,
     pub created: Timestamp,
 }
 
@@ -27,11 +31,7 @@ impl Tabular for Tenant {
     const COLUMNS: &'static [&'static str] = &["name", "state", "created"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        vec![
-            ("name", self.name.clone()),
-            ("state", self.state.clone()),
-            ("created", self.created.to_string()),
-        ]
+        fields!(self: name, state, created)
     }
 }
 
@@ -41,7 +41,8 @@ impl Tabular for Tenant {
 pub struct Device {
     pub tenant: String,
     pub name: String,
-    pub state: String,
+    #[schema(value_type = String)]
+    pub state: Reported<State>,
     pub labels: BTreeMap<String, String>,
     pub certificates: u32,
     /// The external authority whose registration rule created the device.
@@ -58,7 +59,7 @@ impl From<v1::Device> for Device {
             state: state(wire.state),
             labels: wire.labels.into_iter().map(|label| (label.key, label.value)).collect(),
             certificates: wire.certificates,
-            made_by: (!wire.made_by.is_empty()).then_some(wire.made_by),
+            made_by: non_empty(wire.made_by),
             created: wire.created_ms.into(),
         }
     }
@@ -69,15 +70,7 @@ impl Tabular for Device {
 
     fn fields(&self) -> Vec<(&'static str, String)> {
         let labels: Vec<String> = self.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        vec![
-            ("tenant", self.tenant.clone()),
-            ("name", self.name.clone()),
-            ("state", self.state.clone()),
-            ("certificates", self.certificates.to_string()),
-            ("labels", labels.join(",")),
-            ("made_by", self.made_by.clone().unwrap_or_default()),
-            ("created", self.created.to_string()),
-        ]
+        fields!(self: tenant, name, state, certificates, "labels" => labels.join(","), [made_by], created)
     }
 }
 
@@ -131,15 +124,18 @@ impl DeviceDetails {
 pub struct Authority {
     pub tenant: String,
     pub name: String,
-    pub state: String,
-    pub kind: String,
+    #[schema(value_type = String)]
+    pub state: Reported<State>,
+    #[schema(value_type = String)]
+    pub kind: AuthorityKind,
     pub fingerprint: String,
     pub not_before: Timestamp,
     pub not_after: Timestamp,
     pub created: Timestamp,
     /// For an external authority: `required`, `on-first-use` or `on-approval`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub registration: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub registration: Option<RegistrationMode>,
     /// The name template for devices created at their first connection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub device_name: Option<String>,
@@ -152,9 +148,9 @@ pub struct Authority {
 impl From<v1::Authority> for Authority {
     fn from(wire: v1::Authority) -> Authority {
         let registration = match &wire.first_use {
-            None => "required",
-            Some(rule) if rule.needs_approval => "on-approval",
-            Some(_) => "on-first-use",
+            None => RegistrationMode::Required,
+            Some(rule) if rule.needs_approval => RegistrationMode::OnApproval,
+            Some(_) => RegistrationMode::OnFirstUse,
         };
         let (device_name, labels) = wire.first_use.map(|rule| (rule.device, rule.labels)).unzip();
         let labels = labels.unwrap_or_default().into_iter();
@@ -162,12 +158,12 @@ impl From<v1::Authority> for Authority {
             tenant: wire.tenant,
             name: wire.name,
             state: state(wire.state),
-            kind: if wire.signs { "issuing" } else { "trusted" }.to_owned(),
+            kind: if wire.signs { AuthorityKind::Issuing } else { AuthorityKind::Trusted },
             fingerprint: hex(&wire.fingerprint),
             not_before: wire.not_before_ms.into(),
             not_after: wire.not_after_ms.into(),
             created: wire.created_ms.into(),
-            registration: (!wire.signs).then(|| registration.to_owned()),
+            registration: (!wire.signs).then_some(registration),
             device_name,
             device_labels: labels.map(|label| (label.key, label.value)).collect(),
             pem: pem::encode(pem::CERTIFICATE, &wire.certificate),
@@ -181,19 +177,11 @@ impl Tabular for Authority {
 
     fn fields(&self) -> Vec<(&'static str, String)> {
         let labels = self.device_labels.iter().map(|(key, value)| format!("{key}={value}"));
-        vec![
-            ("tenant", self.tenant.clone()),
-            ("name", self.name.clone()),
-            ("state", self.state.clone()),
-            ("kind", self.kind.clone()),
-            ("registration", self.registration.clone().unwrap_or_default()),
-            ("device_name", self.device_name.clone().unwrap_or_default()),
-            ("device_labels", labels.collect::<Vec<_>>().join(",")),
-            ("fingerprint", self.fingerprint.clone()),
-            ("not_before", self.not_before.to_string()),
-            ("not_after", self.not_after.to_string()),
-            ("created", self.created.to_string()),
-        ]
+        fields! { self:
+            tenant, name, state, kind, [registration], [device_name],
+            "device_labels" => labels.collect::<Vec<_>>().join(","),
+            fingerprint, not_before, not_after, created,
+        }
     }
 }
 
@@ -234,14 +222,17 @@ pub struct Certificate {
     pub id: String,
     pub tenant: String,
     pub device: String,
-    pub state: String,
+    #[schema(value_type = String)]
+    pub state: Reported<State>,
     /// The parent, such as the device or tenant, whose state denies the certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub denied_by: Option<String>,
     /// The state that broker nodes enforce. Present with `denied_by`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub effective_state: Option<String>,
-    pub reason: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub effective_state: Option<Reported<State>>,
+    #[schema(value_type = Option<String>)]
+    pub reason: Option<Reported<RevocationReason>>,
     pub authority: Option<String>,
     pub fingerprint: String,
     pub serial: String,
@@ -260,19 +251,15 @@ pub struct Certificate {
 
 impl From<v1::Certificate> for Certificate {
     fn from(wire: v1::Certificate) -> Certificate {
-        let state = state(wire.state);
-        let reason = reason(&state, wire.reason);
         let serial = Serial::from_bytes(&wire.serial);
         let (denied_by, effective_state) = parent_denial(wire.denied_by, wire.effective_state);
-        Certificate {
-            id: wire.id,
-            tenant: wire.tenant,
-            device: wire.device,
-            state,
+        from_wire!(wire => Certificate {
+            id, tenant, device, revision;
+            state: state(wire.state),
             denied_by,
             effective_state,
-            reason,
-            authority: (!wire.authority.is_empty()).then_some(wire.authority),
+            reason: reason(wire.state, wire.reason),
+            authority: non_empty(wire.authority),
             fingerprint: hex(&wire.fingerprint),
             serial: serial.map_or_else(|_| hex(&wire.serial), |serial| serial.to_string()),
             issuer: wire.issuer_text,
@@ -282,9 +269,8 @@ impl From<v1::Certificate> for Certificate {
             issued: wire.issued_ms.into(),
             first_used: wire.first_used_ms.into(),
             last_used: wire.last_used_ms.into(),
-            revision: wire.revision,
             pem: (!wire.der.is_empty()).then(|| pem::encode(pem::CERTIFICATE, &wire.der)),
-        }
+        })
     }
 }
 
@@ -301,26 +287,16 @@ impl Tabular for Certificate {
         &["id", "device", "state", "authority", "not_after", "serial", "denied_by"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        vec![
-            ("id", self.id.clone()),
-            ("tenant", self.tenant.clone()),
-            ("device", self.device.clone()),
-            ("state", self.effective_state.as_ref().unwrap_or(&self.state).clone()),
-            ("denied_by", self.denied_by.clone().unwrap_or_default()),
-            ("own_state", own_state(&self.state, self.denied_by.as_ref())),
-            ("reason", self.reason.clone().unwrap_or_default()),
-            ("authority", self.authority.clone().unwrap_or_else(|| "(registered)".to_owned())),
-            ("fingerprint", self.fingerprint.clone()),
-            ("serial", self.serial.clone()),
-            ("issuer", self.issuer.clone()),
-            ("subject", self.subject.clone()),
-            ("not_before", self.not_before.to_string()),
-            ("not_after", self.not_after.to_string()),
-            ("issued", self.issued.to_string()),
-            ("first_used", self.first_used.to_string()),
-            ("last_used", self.last_used.to_string()),
-            ("revision", self.revision.to_string()),
-        ]
+        fields! { self:
+            id, tenant, device,
+            "state" => self.effective_state.as_ref().unwrap_or(&self.state),
+            [denied_by],
+            "own_state" => own_state(&self.state, self.denied_by.as_ref()),
+            [reason],
+            "authority" => self.authority.as_deref().unwrap_or("(registered)"),
+            fingerprint, serial, issuer, subject, not_before, not_after, issued, first_used, last_used,
+            revision,
+        }
     }
 }
 
@@ -361,10 +337,6 @@ impl Tabular for CredentialCheck {
     const COLUMNS: &'static [&'static str] = &["check", "subject", "finding"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        vec![
-            ("check", if self.passed { "ok" } else { "REFUSED" }.to_owned()),
-            ("subject", self.subject.clone()),
-            ("finding", self.finding.clone()),
-        ]
+        fields!(self: "check" => if self.passed { "ok" } else { "REFUSED" }, subject, finding)
     }
 }

@@ -11,7 +11,7 @@ use revoq_proto::v1::change::Change as WireChange;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{PolicyClientSelector, Tabular, Timestamp, hex, printable, state};
+use super::{ChangeKind, PolicyClientSelector, Tabular, Timestamp, fields, from_wire, hex, printable, state};
 
 /// A committed change to the credential state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -35,7 +35,8 @@ pub struct EventChange {
     /// `peer_gone`, `policy`, `policy_gone`, `policy_attached`, `policy_detached`, `topic_map`,
     /// `topic_map_gone`, `drained`, `undrained`, `rebalance`, `serial_revoked`, `horizon`, `ticket_keys`,
     /// `labels`.
-    pub kind: String,
+    #[schema(value_type = String)]
+    pub kind: ChangeKind,
     /// A fingerprint or a name.
     pub subject: String,
     /// The new state or value.
@@ -62,61 +63,62 @@ impl From<v1::Event> for CredentialEvent {
 
 impl From<WireChange> for EventChange {
     fn from(wire: WireChange) -> EventChange {
-        let change = |kind: &str, subject: String, value: String| EventChange {
-            kind: kind.to_owned(),
-            subject,
-            value,
-        };
+        let state = |number| state(number).to_string();
         let nothing = String::new;
         let duration = |ms| format_duration(Duration::from_millis(ms));
-        match wire {
-            WireChange::Denied(denied) => change("denied", hex(&denied.fingerprint), state(denied.state)),
-            WireChange::Allowed(allowed) => change("allowed", hex(&allowed.fingerprint), nothing()),
-            WireChange::Tenant(tenant) => change("tenant", tenant.name, state(tenant.state)),
+        let (kind, subject, value) = match wire {
+            WireChange::Denied(denied) => (ChangeKind::Denied, hex(&denied.fingerprint), state(denied.state)),
+            WireChange::Allowed(allowed) => (ChangeKind::Allowed, hex(&allowed.fingerprint), nothing()),
+            WireChange::Tenant(tenant) => (ChangeKind::Tenant, tenant.name, state(tenant.state)),
             WireChange::Authority(of) => {
-                change("authority", format!("{}/{}", of.tenant, of.name), state(of.state))
+                (ChangeKind::Authority, format!("{}/{}", of.tenant, of.name), state(of.state))
             }
             WireChange::SerialRevoked(of) => {
                 let subject =
                     RevokedSerial::try_from(&of).map_or_else(|_| hex(&of.serial), |of| of.to_string());
-                change("serial_revoked", subject, state(v1::State::Revoked.into()))
+                (ChangeKind::SerialRevoked, subject, state(v1::State::Revoked.into()))
             }
-            WireChange::HorizonMs(time) => change("horizon", nothing(), Timestamp::from(time).to_string()),
-            WireChange::LabelsChanged(of) => change(
-                "labels",
+            WireChange::HorizonMs(time) => {
+                (ChangeKind::Horizon, nothing(), Timestamp::from(time).to_string())
+            }
+            WireChange::LabelsChanged(of) => (
+                ChangeKind::Labels,
                 of.device.map_or_else(nothing, |of| format!("{}/{}", of.tenant, of.name)),
                 nothing(),
             ),
-            WireChange::Setting(setting) => change("setting", setting.key, setting.value),
-            WireChange::Registered(of) => change("registered", hex(&of.fingerprint), nothing()),
-            WireChange::NodeRemoved(removed) => change("node_removed", removed.node.to_string(), nothing()),
-            WireChange::Peer(peer) => change("peer", peer.node.to_string(), peer.address),
-            WireChange::PeerGone(gone) => change("peer_gone", gone.node.to_string(), nothing()),
-            WireChange::Drained(of) => change("drained", of.name, duration(of.duration_ms)),
-            WireChange::Undrained(of) => change("undrained", of.name, nothing()),
+            WireChange::Setting(setting) => (ChangeKind::Setting, setting.key, setting.value),
+            WireChange::Registered(of) => (ChangeKind::Registered, hex(&of.fingerprint), nothing()),
+            WireChange::NodeRemoved(removed) => {
+                (ChangeKind::NodeRemoved, removed.node.to_string(), nothing())
+            }
+            WireChange::Peer(peer) => (ChangeKind::Peer, peer.node.to_string(), peer.address),
+            WireChange::PeerGone(gone) => (ChangeKind::PeerGone, gone.node.to_string(), nothing()),
+            WireChange::Drained(of) => (ChangeKind::Drained, of.name, duration(of.duration_ms)),
+            WireChange::Undrained(of) => (ChangeKind::Undrained, of.name, nothing()),
             WireChange::Rebalance(of) => {
-                change("rebalance", format!("{} sessions each", of.share), duration(of.duration_ms))
+                (ChangeKind::Rebalance, format!("{} sessions each", of.share), duration(of.duration_ms))
             }
             WireChange::Policy(of) => {
                 let statements = of.text.trim_end().replace('\n', "; ");
-                change("policy", format!("{}/{}", of.tenant, of.name), statements)
+                (ChangeKind::Policy, format!("{}/{}", of.tenant, of.name), statements)
             }
             WireChange::PolicyGone(of) => {
-                change("policy_gone", format!("{}/{}", of.tenant, of.name), nothing())
+                (ChangeKind::PolicyGone, format!("{}/{}", of.tenant, of.name), nothing())
             }
             WireChange::PolicyAttached(of) => {
-                let kind = if of.attached { "policy_attached" } else { "policy_detached" };
+                let kind = if of.attached { ChangeKind::PolicyAttached } else { ChangeKind::PolicyDetached };
                 let clients = PolicyClientSelector::from(of.clients.unwrap_or_default());
-                change(kind, format!("{}/{}", of.tenant, of.policy), clients.to_string())
+                (kind, format!("{}/{}", of.tenant, of.policy), clients.to_string())
             }
             WireChange::TopicMap(map) => {
-                change("topic_map", format!("{}/{}", map.tenant, map.theirs), map.ours)
+                (ChangeKind::TopicMap, format!("{}/{}", map.tenant, map.theirs), map.ours)
             }
             WireChange::TopicMapGone(map) => {
-                change("topic_map_gone", format!("{}/{}", map.tenant, map.theirs), nothing())
+                (ChangeKind::TopicMapGone, format!("{}/{}", map.tenant, map.theirs), nothing())
             }
-            WireChange::TicketKeys(_) => change("ticket_keys", nothing(), nothing()),
-        }
+            WireChange::TicketKeys(_) => (ChangeKind::TicketKeys, nothing(), nothing()),
+        };
+        EventChange { kind, subject, value }
     }
 }
 
@@ -152,23 +154,23 @@ pub struct AuditEntry {
     pub record: Option<String>,
 }
 
+impl AuditEntry {
+    /// Whether the request was refused. The outcome is stored as text, which the hash covers.
+    #[must_use]
+    pub fn is_refused(&self) -> bool {
+        self.outcome != "ok"
+    }
+}
+
 impl From<v1::AuditEntry> for AuditEntry {
     fn from(wire: v1::AuditEntry) -> AuditEntry {
-        AuditEntry {
-            number: wire.number,
-            revision: wire.revision,
+        from_wire!(wire => AuditEntry {
+            number, revision, actor, action, subject, before, after, detail, outcome;
             time: wire.time_ms.into(),
-            actor: wire.actor,
-            action: wire.action,
-            subject: wire.subject,
-            before: wire.before,
-            after: wire.after,
-            detail: wire.detail,
-            outcome: wire.outcome,
             previous_hash: hex(&wire.previous_hash),
             hash: hex(&wire.hash),
             record: (!wire.record.is_empty()).then(|| STANDARD.encode(&wire.record)),
-        }
+        })
     }
 }
 
@@ -209,19 +211,9 @@ impl Tabular for AuditEntry {
         &["number", "time", "actor", "action", "subject", "before", "after", "outcome", "detail"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        vec![
-            ("number", self.number.to_string()),
-            ("revision", self.revision.to_string()),
-            ("time", self.time.to_string()),
-            ("actor", self.actor.clone()),
-            ("action", self.action.clone()),
-            ("subject", self.subject.clone()),
-            ("before", self.before.clone()),
-            ("after", self.after.clone()),
-            ("outcome", self.outcome.clone()),
-            ("detail", self.detail.clone()),
-            ("previous_hash", self.previous_hash.clone()),
-            ("hash", self.hash.clone()),
-        ]
+        fields! { self:
+            number, revision, time, actor, action, subject, before, after, outcome, detail, previous_hash,
+            hash,
+        }
     }
 }

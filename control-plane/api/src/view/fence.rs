@@ -4,7 +4,7 @@ use revoq_proto::v1::FenceState;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Tabular, Timestamp};
+use super::{FenceNodeState, Tabular, Timestamp, fields, from_wire, non_empty};
 
 /// The progress of a revision on each broker node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -28,7 +28,8 @@ pub struct FenceNodeProgress {
     /// The revision to confirm.
     pub revision: u64,
     /// `waiting`, `confirmed`, `fenced` or `unconfirmed`.
-    pub state: String,
+    #[schema(value_type = String)]
+    pub state: FenceNodeState,
     /// Sessions whose gates it shut for this revision.
     pub sessions_cut: u64,
     /// Microseconds from the node's receipt of the event until it shut the last gate.
@@ -57,23 +58,19 @@ impl From<v1::FenceUpdate> for Fence {
 impl FenceNodeProgress {
     fn new(revision: u64, wire: v1::FenceNode) -> FenceNodeProgress {
         let state = match wire.state() {
-            FenceState::Confirmed => "confirmed",
-            FenceState::Fenced => "fenced",
-            FenceState::Unconfirmed => "unconfirmed",
-            FenceState::Waiting | FenceState::Unspecified => "waiting",
+            FenceState::Confirmed => FenceNodeState::Confirmed,
+            FenceState::Fenced => FenceNodeState::Fenced,
+            FenceState::Unconfirmed => FenceNodeState::Unconfirmed,
+            FenceState::Waiting | FenceState::Unspecified => FenceNodeState::Waiting,
         };
-        FenceNodeProgress {
-            node: wire.node,
-            name: wire.name,
+        from_wire!(wire => FenceNodeProgress {
+            node, name, sessions_cut, gate_micros, confirmed_micros;
             revision,
-            state: state.to_owned(),
-            sessions_cut: wire.sessions_cut,
-            gate_micros: wire.gate_micros,
-            confirmed_micros: wire.confirmed_micros,
+            state,
             until: wire.until_ms.into(),
             exited: wire.exited.then_some(true),
-            declared_dead_by: Some(wire.declared_dead_by).filter(|by| !by.is_empty()),
-        }
+            declared_dead_by: non_empty(wire.declared_dead_by),
+        })
     }
 
     /// Returns the text that follows the state of a node that was fenced before its grace period ended.
@@ -89,7 +86,7 @@ impl FenceNodeProgress {
     /// Whether the node is certain not to serve credentials that the revision denies.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.state == "confirmed" || self.state == "fenced"
+        self.state == FenceNodeState::Confirmed || self.state == FenceNodeState::Fenced
     }
 }
 
@@ -106,19 +103,18 @@ impl Tabular for FenceNodeProgress {
         &["node", "name", "state", "revision", "sessions_cut", "gate_micros", "confirmed_micros", "until"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        let confirmed = self.state == "confirmed";
+        let confirmed = self.state == FenceNodeState::Confirmed;
         let figure = |number: u64| if confirmed { number.to_string() } else { "-".to_owned() };
         let until = if self.until.0.is_none() { "-".to_owned() } else { self.until.to_string() };
 
-        vec![
-            ("node", self.node.to_string()),
-            ("name", self.name.clone()),
-            ("state", format!("{}{}", self.state, self.reason())),
-            ("revision", self.revision.to_string()),
-            ("sessions_cut", figure(self.sessions_cut)),
-            ("gate_micros", figure(self.gate_micros)),
-            ("confirmed_micros", figure(self.confirmed_micros)),
-            ("until", until),
-        ]
+        fields! { self:
+            node, name,
+            "state" => format!("{}{}", self.state, self.reason()),
+            revision,
+            "sessions_cut" => figure(self.sessions_cut),
+            "gate_micros" => figure(self.gate_micros),
+            "confirmed_micros" => figure(self.confirmed_micros),
+            "until" => until,
+        }
     }
 }

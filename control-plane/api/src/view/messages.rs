@@ -4,7 +4,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::retained::{base64, first_bytes, text};
-use super::{Timestamp, printable};
+use super::{Timestamp, non_empty, printable};
 
 /// A message that a client published.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -52,12 +52,11 @@ impl From<v1::FollowedMessage> for FollowedMessage {
         let text = text(&payload, (payload.len() as u64) < size).map(str::to_owned);
         let payload =
             text.map_or_else(|| MessagePayloadView::Bytes(Base64(payload.into())), MessagePayloadView::Text);
-        let some = |text: String| Some(text).filter(|text| !text.is_empty());
         FollowedMessage {
             time: time_ms.into(),
             topic,
-            device: some(device),
-            client_id: some(client_id),
+            device: non_empty(device),
+            client_id: non_empty(client_id),
             qos,
             retain,
             size,

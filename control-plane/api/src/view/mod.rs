@@ -16,6 +16,8 @@ mod policies;
 mod queues;
 mod retained;
 mod sessions;
+mod states;
+mod tabular;
 mod target;
 mod times;
 mod tokens;
@@ -42,6 +44,11 @@ pub use policies::{Policy, PolicyClientSelector, PolicyStatement, PolicyTestResu
 pub use queues::{MessageQueueStats, QueueList, TenantUsage};
 pub use retained::{PAYLOAD_BYTES_SHOWN, RetainedDeleted, RetainedList, RetainedMessage};
 pub use sessions::{NodeSessionCount, Refusal, Session, SessionList};
+pub use states::{
+    AdministratorCredential, AuthorityKind, ChangeKind, FenceNodeState, NodeState, QueueState,
+    RegistrationMode, Reported,
+};
+pub use tabular::Tabular;
 pub use target::{CommandTarget, IssuerName};
 pub use times::parse_time;
 pub use tokens::{Token, TokenCreated};
@@ -49,19 +56,22 @@ pub use topic_maps::{TopicMap, TopicMapChange};
 
 use std::fmt;
 
-use revoq_credentials::Millis;
+use revoq_credentials::{Millis, RevocationReason, State};
+use revoq_proto::convert::values;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use utoipa::ToSchema;
 
-/// A record that can be printed as a table row, or in detail with one field per line.
-pub trait Tabular: Serialize {
-    /// The fields that a list shows.
-    const COLUMNS: &'static [&'static str];
+use tabular::fields;
 
-    /// Returns the name and text of every field, in display order.
-    fn fields(&self) -> Vec<(&'static str, String)>;
+/// Builds a record from a message. The fields before the semicolon are moved from the message's fields of the
+/// same names. The others are written as in a struct expression.
+macro_rules! from_wire {
+    ($wire:ident => $Record:ident { $($moved:ident),+; $($others:tt)* }) => {
+        $Record { $($others)* $($moved: $wire.$moved),+ }
+    };
 }
+use from_wire;
 
 /// A list of records, with the revision at which it was read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -143,37 +153,34 @@ pub fn time_span(ms: u64) -> String {
 /// Encodes bytes as lower-case hexadecimal.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {
-    use fmt::Write as _;
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    hex::encode(bytes)
 }
 
-/// Returns the name of a wire enum value, or its number if this binary is older than the server.
-fn enum_name<D: fmt::Display>(parsed: Result<D, revoq_proto::convert::ConvertError>, number: i32) -> String {
-    parsed.map_or_else(|_| format!("unknown ({number})"), |value| value.to_string())
+/// Converts a protobuf string, which is empty if it is absent.
+#[must_use]
+pub fn non_empty(text: String) -> Option<String> {
+    (!text.is_empty()).then_some(text)
 }
 
 /// Returns the revocation reason, if any.
-fn reason(state: &str, number: i32) -> Option<String> {
-    let parsed = || revoq_proto::convert::values::revocation_reason("reason", number);
-    (state == "revoked" || number != 0).then(|| enum_name(parsed(), number))
+fn reason(own_state: i32, number: i32) -> Option<Reported<RevocationReason>> {
+    let has_reason = state(own_state) == State::Revoked || number != 0;
+    has_reason.then(|| Reported::decode(values::revocation_reason, number))
 }
 
 /// Returns the parent that denies a credential and the resulting effective state, or neither.
-fn parent_denial(denied_by: String, effective: i32) -> (Option<String>, Option<String>) {
+fn parent_denial(denied_by: String, effective: i32) -> (Option<String>, Option<Reported<State>>) {
     let is_denied = !denied_by.is_empty();
     (is_denied.then_some(denied_by), is_denied.then(|| state(effective)))
 }
 
 /// Returns the credential's own state only if a parent overrides it.
-fn own_state(own: &str, denied_by: Option<&String>) -> String {
-    denied_by.map_or_else(String::new, |_| own.to_owned())
+fn own_state(own: &Reported<State>, denied_by: Option<&String>) -> String {
+    denied_by.map_or_else(String::new, |_| own.to_string())
 }
 
-fn state(number: i32) -> String {
-    enum_name(revoq_proto::convert::values::state("state", number), number)
+fn state(number: i32) -> Reported<State> {
+    Reported::decode(values::state, number)
 }
 
 /// Escapes characters that could control a terminal. Client identifiers, topics, payloads and comments are

@@ -3,7 +3,7 @@ use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Tabular, plural};
+use super::{Tabular, fields, plural};
 
 /// The result of draining or undraining a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -69,11 +69,6 @@ impl Tabular for NodeSessionShare {
 
     fn fields(&self) -> Vec<(&'static str, String)> {
         let to_move = if self.drained { "all (drained)".to_owned() } else { self.surplus.to_string() };
-        vec![
-            ("node", self.node.to_string()),
-            ("name", self.name.clone()),
-            ("sessions", self.sessions.to_string()),
-            ("to_move", to_move),
-        ]
+        fields!(self: node, name, sessions, "to_move" => to_move)
     }
 }

@@ -1,9 +1,13 @@
 //! Password records.
+use revoq_credentials::{RevocationReason, State};
 use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Fence, Tabular, Timestamp, hex, own_state, parent_denial, plural, reason, state};
+use super::{
+    Fence, Reported, Tabular, Timestamp, fields, from_wire, hex, non_empty, own_state, parent_denial, plural,
+    reason, state,
+};
 
 /// The password of a username.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -12,14 +16,17 @@ pub struct Password {
     pub tenant: String,
     pub username: String,
     pub device: String,
-    pub state: String,
+    #[schema(value_type = String)]
+    pub state: Reported<State>,
     /// The parent, such as the device or tenant, whose state denies the password.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub denied_by: Option<String>,
     /// The state that broker nodes enforce. Present with `denied_by`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub effective_state: Option<String>,
-    pub reason: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub effective_state: Option<Reported<State>>,
+    #[schema(value_type = Option<String>)]
+    pub reason: Option<Reported<RevocationReason>>,
     pub client_id: Option<String>,
     pub iterations: u32,
     pub fingerprint: String,
@@ -31,25 +38,19 @@ pub struct Password {
 
 impl From<v1::Password> for Password {
     fn from(wire: v1::Password) -> Password {
-        let state = state(wire.state);
-        let reason = reason(&state, wire.reason);
         let (denied_by, effective_state) = parent_denial(wire.denied_by, wire.effective_state);
-        Password {
-            tenant: wire.tenant,
-            username: wire.username,
-            device: wire.device,
-            state,
+        from_wire!(wire => Password {
+            tenant, username, device, iterations, revision;
+            state: state(wire.state),
             denied_by,
             effective_state,
-            reason,
-            client_id: (!wire.client_id.is_empty()).then_some(wire.client_id),
-            iterations: wire.iterations,
+            reason: reason(wire.state, wire.reason),
+            client_id: non_empty(wire.client_id),
             fingerprint: hex(&wire.fingerprint),
             set: wire.set_ms.into(),
             first_used: wire.first_used_ms.into(),
             last_used: wire.last_used_ms.into(),
-            revision: wire.revision,
-        }
+        })
     }
 }
 
@@ -58,22 +59,15 @@ impl Tabular for Password {
         &["username", "device", "state", "client_id", "set", "last_used", "denied_by"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        vec![
-            ("username", self.username.clone()),
-            ("tenant", self.tenant.clone()),
-            ("device", self.device.clone()),
-            ("state", self.effective_state.as_ref().unwrap_or(&self.state).clone()),
-            ("denied_by", self.denied_by.clone().unwrap_or_default()),
-            ("own_state", own_state(&self.state, self.denied_by.as_ref())),
-            ("reason", self.reason.clone().unwrap_or_default()),
-            ("client_id", self.client_id.clone().unwrap_or_else(|| "(any)".to_owned())),
-            ("iterations", self.iterations.to_string()),
-            ("fingerprint", self.fingerprint.clone()),
-            ("set", self.set.to_string()),
-            ("first_used", self.first_used.to_string()),
-            ("last_used", self.last_used.to_string()),
-            ("revision", self.revision.to_string()),
-        ]
+        fields! { self:
+            username, tenant, device,
+            "state" => self.effective_state.as_ref().unwrap_or(&self.state),
+            [denied_by],
+            "own_state" => own_state(&self.state, self.denied_by.as_ref()),
+            [reason],
+            "client_id" => self.client_id.as_deref().unwrap_or("(any)"),
+            iterations, fingerprint, set, first_used, last_used, revision,
+        }
     }
 }
 

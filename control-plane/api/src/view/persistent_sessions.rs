@@ -3,7 +3,7 @@ use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Tabular, Timestamp, plural, printable, time_span};
+use super::{Tabular, Timestamp, fields, non_empty, plural, printable, time_span};
 
 /// A persistent session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -62,7 +62,7 @@ impl PersistentSession {
         PersistentSession {
             client_id: wire.client_id,
             tenant: wire.tenant,
-            device: (!wire.device.is_empty()).then_some(wire.device),
+            device: non_empty(wire.device),
             node: is_connected.then_some(wire.node),
             node_name: is_connected.then_some(wire.node_name),
             away_since: wire.away_ms.into(),
@@ -132,16 +132,14 @@ impl Tabular for PersistentSession {
         } else {
             self.ends.to_string()
         };
-        let mut fields = vec![
-            ("client_id", self.client_id.clone()),
-            ("tenant", self.tenant.clone()),
-            ("device", self.device.clone().unwrap_or_default()),
-            ("connected to", self.node_name.clone().unwrap_or_default()),
-            ("offline_since", self.away_since.to_string()),
-            ("session expires", ends),
-            ("subscriptions", self.subscriptions_text()),
-            ("queued", self.queued_text()),
-        ];
+        let mut fields = fields! { self:
+            client_id, tenant, [device],
+            "connected to" => self.node_name.as_deref().unwrap_or_default(),
+            "offline_since" => self.away_since,
+            "session expires" => ends,
+            "subscriptions" => self.subscriptions_text(),
+            "queued" => self.queued_text(),
+        };
         if self.messages_waiting > 0 {
             fields.push(("oldest message", time_span(self.oldest_age_ms) + " ago"));
             fields.push(("queued because", self.why.clone()));

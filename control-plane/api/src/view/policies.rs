@@ -6,7 +6,7 @@ use revoq_proto::v1::policy_clients::Clients as WireClients;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::Tabular;
+use super::{Tabular, fields, non_empty};
 
 /// The maximum number of attachments in a table cell.
 const CLIENTS_MAX: usize = 3;
@@ -141,10 +141,7 @@ impl Tabular for Policy {
     const COLUMNS: &'static [&'static str] = &["name", "attached_to"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        vec![
-            ("name", self.name.clone()),
-            ("attached_to", abbreviate_attachments(&self.clients, self.clients_count)),
-        ]
+        fields!(self: name, "attached_to" => abbreviate_attachments(&self.clients, self.clients_count))
     }
 }
 
@@ -168,7 +165,7 @@ impl From<v1::PolicyStatement> for PolicyStatement {
             policy: wire.policy,
             clients: wire.clients.unwrap_or_default().into(),
             text: wire.text,
-            filter: Some(wire.filter).filter(|filter| !filter.is_empty()),
+            filter: non_empty(wire.filter),
         }
     }
 }
@@ -191,12 +188,12 @@ impl Tabular for PolicyStatement {
     const COLUMNS: &'static [&'static str] = &["policy", "attached_to", "statement", "topics"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        vec![
-            ("policy", self.policy.clone()),
-            ("attached_to", self.clients.to_string()),
-            ("statement", self.text.clone()),
-            ("topics", self.topics()),
-        ]
+        fields! { self:
+            policy,
+            "attached_to" => self.clients,
+            "statement" => self.text,
+            "topics" => self.topics(),
+        }
     }
 }
 

@@ -3,7 +3,7 @@ use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::Tabular;
+use super::{QueueState, Reported, Tabular, fields, from_wire, non_empty};
 
 /// The queues and tenants that hold the most bytes, largest first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -30,7 +30,8 @@ pub struct MessageQueueStats {
     /// The device of the only subscriber, or null.
     pub device: Option<String>,
     /// `consuming`, `stalled` or `offline`: the worst state among the subscribers.
-    pub state: String,
+    #[schema(value_type = String)]
+    pub state: Reported<QueueState>,
     /// The number of queued messages.
     pub messages: u64,
     /// The bytes charged for them.
@@ -54,25 +55,17 @@ pub struct TenantUsage {
 
 impl From<v1::ListQueuesResponse> for QueueList {
     fn from(wire: v1::ListQueuesResponse) -> QueueList {
-        let queue = |wire: v1::Queue| MessageQueueStats {
-            tenant: wire.tenant,
-            filter: wire.filter,
-            retained: wire.retained,
-            subscribers: wire.subscribers,
-            client_id: wire.client_id,
-            device: Some(wire.device).filter(|device| !device.is_empty()),
-            state: wire.state,
-            messages: wire.messages,
-            bytes: wire.bytes,
-            evicted: wire.evicted,
-            rejected: wire.rejected,
+        let queue = |wire: v1::Queue| {
+            from_wire!(wire => MessageQueueStats {
+                tenant, filter, retained, subscribers, client_id, messages, bytes, evicted, rejected;
+                device: non_empty(wire.device),
+                state: wire.state.into(),
+            })
         };
-        let tenant = |wire: v1::TenantUsage| TenantUsage {
-            tenant: wire.tenant,
-            queued_bytes: wire.queued_bytes,
-            quota_queue_bytes: wire.quota_queue_bytes,
-            retained_bytes: wire.retained_bytes,
-            quota_retained_bytes: wire.quota_retained_bytes,
+        let tenant = |wire: v1::TenantUsage| {
+            from_wire!(wire => TenantUsage {
+                tenant, queued_bytes, quota_queue_bytes, retained_bytes, quota_retained_bytes;
+            })
         };
         QueueList {
             items: wire.queues.into_iter().map(queue).collect(),
@@ -92,16 +85,14 @@ impl Tabular for MessageQueueStats {
             (None, _) => format!("{} sessions", self.subscribers),
         };
         let filter = if self.retained { format!("{} (retained)", self.filter) } else { self.filter.clone() };
-        vec![
-            ("tenant", self.tenant.clone()),
-            ("filter", filter),
-            ("subscriber", subscriber),
-            ("state", self.state.clone()),
-            ("messages", self.messages.to_string()),
-            ("size", size(self.bytes)),
-            ("evicted", self.evicted.to_string()),
-            ("rejected", self.rejected.to_string()),
-        ]
+        fields! { self:
+            tenant,
+            "filter" => filter,
+            "subscriber" => subscriber,
+            state, messages,
+            "size" => size(self.bytes),
+            evicted, rejected,
+        }
     }
 }
 
@@ -113,11 +104,11 @@ impl Tabular for TenantUsage {
             Some(quota) => format!("{} of {}", size(used), size(quota)),
             None => size(used),
         };
-        vec![
-            ("tenant", self.tenant.clone()),
-            ("queued", of(self.queued_bytes, self.quota_queue_bytes)),
-            ("retained", of(self.retained_bytes, self.quota_retained_bytes)),
-        ]
+        fields! { self:
+            tenant,
+            "queued" => of(self.queued_bytes, self.quota_queue_bytes),
+            "retained" => of(self.retained_bytes, self.quota_retained_bytes),
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use revoq_proto::v1;
 use serde::{Serialize, Serializer};
 use utoipa::ToSchema;
 
-use super::{Tabular, Timestamp, plural, time_span};
+use super::{Tabular, Timestamp, fields, from_wire, plural, time_span};
 
 /// The maximum number of payload bytes that a table shows.
 pub const PAYLOAD_BYTES_SHOWN: u32 = 48;
@@ -42,16 +42,13 @@ impl RetainedMessage {
     /// Converts a message that was read at `time_ms`.
     #[must_use]
     pub fn new(tenant: String, wire: v1::RetainedMessage, time_ms: u64) -> RetainedMessage {
-        RetainedMessage {
+        from_wire!(wire => RetainedMessage {
+            topic, qos, size, payload_withheld;
             tenant,
-            topic: wire.topic,
-            qos: wire.qos,
-            size: wire.size,
             published: wire.published_ms.into(),
             payload: wire.payload.into(),
-            payload_withheld: wire.payload_withheld,
             age_ms: time_ms.saturating_sub(wire.published_ms),
-        }
+        })
     }
 
     /// Returns the start of the payload, as text if it is UTF-8 and otherwise as escaped bytes.
@@ -88,13 +85,11 @@ impl Tabular for RetainedMessage {
     const COLUMNS: &'static [&'static str] = &["tenant", "topic", "size", "age", "payload"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        vec![
-            ("tenant", self.tenant.clone()),
-            ("topic", self.topic.clone()),
-            ("size", self.size.to_string()),
-            ("age", time_span(self.age_ms)),
-            ("payload", self.payload_preview()),
-        ]
+        fields! { self:
+            tenant, topic, size,
+            "age" => time_span(self.age_ms),
+            "payload" => self.payload_preview(),
+        }
     }
 }
 

@@ -3,7 +3,7 @@ use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Tabular, Timestamp, hex};
+use super::{Tabular, Timestamp, fields, from_wire, hex, non_empty};
 
 /// A live session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -26,28 +26,17 @@ pub struct Session {
     pub connected: Timestamp,
 }
 
-fn non_empty(text: String) -> Option<String> {
-    (!text.is_empty()).then_some(text)
-}
-
 impl From<v1::Session> for Session {
     fn from(wire: v1::Session) -> Session {
-        Session {
-            client_id: wire.client_id,
-            tenant: wire.tenant,
+        from_wire!(wire => Session {
+            client_id, tenant, node, node_name, connection, address, protocol, transport;
             device: non_empty(wire.device),
             fingerprint: non_empty(hex(&wire.fingerprint)),
             authority: non_empty(wire.authority),
             password: non_empty(hex(&wire.password)),
             token: non_empty(hex(&wire.token)),
-            node: wire.node,
-            node_name: wire.node_name,
-            connection: wire.connection,
-            address: wire.address,
-            protocol: wire.protocol,
-            transport: wire.transport,
             connected: wire.connected_ms.into(),
-        }
+        })
     }
 }
 
@@ -56,22 +45,11 @@ impl Tabular for Session {
         &["client_id", "device", "node_name", "protocol", "transport", "address", "connected"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        vec![
-            ("client_id", self.client_id.clone()),
-            ("tenant", self.tenant.clone()),
-            ("device", self.device.clone().unwrap_or_default()),
-            ("fingerprint", self.fingerprint.clone().unwrap_or_default()),
-            ("authority", self.authority.clone().unwrap_or_default()),
-            ("password", self.password.clone().unwrap_or_default()),
-            ("token", self.token.clone().unwrap_or_default()),
-            ("node", self.node.to_string()),
-            ("node_name", self.node_name.clone()),
-            ("connection", self.connection.to_string()),
-            ("protocol", self.protocol.clone()),
-            ("transport", self.transport.clone()),
-            ("address", self.address.clone()),
-            ("connected", self.connected.to_string()),
-        ]
+        fields! { self:
+            client_id, tenant, [device], [fingerprint], [authority], [password], [token], node, node_name,
+            connection,
+            protocol, transport, address, connected,
+        }
     }
 }
 
@@ -116,11 +94,7 @@ impl Tabular for NodeSessionCount {
     const COLUMNS: &'static [&'static str] = &["node", "name", "sessions"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        vec![
-            ("node", self.node.to_string()),
-            ("name", self.node_name.clone()),
-            ("sessions", self.sessions.to_string()),
-        ]
+        fields!(self: node, "name" => self.node_name, sessions)
     }
 }
 
@@ -140,16 +114,13 @@ pub struct Refusal {
 
 impl From<v1::Refusal> for Refusal {
     fn from(wire: v1::Refusal) -> Refusal {
-        Refusal {
+        from_wire!(wire => Refusal {
+            node, node_name, address, cause;
             time: wire.time_ms.into(),
-            node: wire.node,
-            node_name: wire.node_name,
-            address: wire.address,
             tenant: non_empty(wire.tenant),
             device: non_empty(wire.device),
             client_id: non_empty(wire.client_id),
-            cause: wire.cause,
-        }
+        })
     }
 }
 
@@ -158,15 +129,6 @@ impl Tabular for Refusal {
         &["time", "node_name", "address", "device", "client_id", "cause"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        vec![
-            ("time", self.time.to_string()),
-            ("node", self.node.to_string()),
-            ("node_name", self.node_name.clone()),
-            ("address", self.address.clone()),
-            ("tenant", self.tenant.clone().unwrap_or_default()),
-            ("device", self.device.clone().unwrap_or_default()),
-            ("client_id", self.client_id.clone().unwrap_or_default()),
-            ("cause", self.cause.clone()),
-        ]
+        fields!(self: time, node, node_name, address, [tenant], [device], [client_id], cause)
     }
 }

@@ -1,9 +1,12 @@
 //! Device token records.
+use revoq_credentials::{RevocationReason, State};
 use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{Tabular, Timestamp, hex, own_state, parent_denial, reason, state};
+use super::{
+    Reported, Tabular, Timestamp, fields, from_wire, hex, non_empty, own_state, parent_denial, reason, state,
+};
 
 /// A token of a device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -12,14 +15,17 @@ pub struct Token {
     pub id: String,
     pub tenant: String,
     pub device: String,
-    pub state: String,
+    #[schema(value_type = String)]
+    pub state: Reported<State>,
     /// The parent, such as the device or tenant, whose state denies the token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub denied_by: Option<String>,
     /// The state that broker nodes enforce. Present with `denied_by`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub effective_state: Option<String>,
-    pub reason: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub effective_state: Option<Reported<State>>,
+    #[schema(value_type = Option<String>)]
+    pub reason: Option<Reported<RevocationReason>>,
     pub fingerprint: String,
     pub not_after: Timestamp,
     pub created: Timestamp,
@@ -30,24 +36,19 @@ pub struct Token {
 
 impl From<v1::Token> for Token {
     fn from(wire: v1::Token) -> Token {
-        let state = state(wire.state);
-        let reason = reason(&state, wire.reason);
         let (denied_by, effective_state) = parent_denial(wire.denied_by, wire.effective_state);
-        Token {
-            id: wire.id,
-            tenant: wire.tenant,
-            device: wire.device,
-            state,
+        from_wire!(wire => Token {
+            id, tenant, device, revision;
+            state: state(wire.state),
             denied_by,
             effective_state,
-            reason,
+            reason: reason(wire.state, wire.reason),
             fingerprint: hex(&wire.fingerprint),
             not_after: wire.not_after_ms.into(),
             created: wire.created_ms.into(),
             first_used: wire.first_used_ms.into(),
             last_used: wire.last_used_ms.into(),
-            revision: wire.revision,
-        }
+        })
     }
 }
 
@@ -56,21 +57,13 @@ impl Tabular for Token {
         &["id", "device", "state", "not_after", "created", "last_used", "denied_by"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        vec![
-            ("id", self.id.clone()),
-            ("tenant", self.tenant.clone()),
-            ("device", self.device.clone()),
-            ("state", self.effective_state.as_ref().unwrap_or(&self.state).clone()),
-            ("denied_by", self.denied_by.clone().unwrap_or_default()),
-            ("own_state", own_state(&self.state, self.denied_by.as_ref())),
-            ("reason", self.reason.clone().unwrap_or_default()),
-            ("not_after", self.not_after.to_string()),
-            ("fingerprint", self.fingerprint.clone()),
-            ("created", self.created.to_string()),
-            ("first_used", self.first_used.to_string()),
-            ("last_used", self.last_used.to_string()),
-            ("revision", self.revision.to_string()),
-        ]
+        fields! { self:
+            id, tenant, device,
+            "state" => self.effective_state.as_ref().unwrap_or(&self.state),
+            [denied_by],
+            "own_state" => own_state(&self.state, self.denied_by.as_ref()),
+            [reason], not_after, fingerprint, created, first_used, last_used, revision,
+        }
     }
 }
 
@@ -90,7 +83,7 @@ impl TokenCreated {
     /// Converts a response. Returns `None` if it has no token.
     #[must_use]
     pub fn new(wire: v1::CreateTokenResponse) -> Option<TokenCreated> {
-        let text = Some(wire.text).filter(|text| !text.is_empty());
+        let text = non_empty(wire.text);
         Some(TokenCreated { revision: wire.revision, text, token: wire.token?.into() })
     }
 }

@@ -1,60 +1,56 @@
 //! API tokens and administrators.
 
-use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Redirect;
 use maud::{Markup, html};
-use revoq_api::view::{Administrator, Timestamp};
+use revoq_api::view::{Administrator, AdministratorCredential, Timestamp};
 use revoq_proto::v1;
 use serde::Deserialize;
 
 use super::issue::ttl;
-use super::layout::{MenuItem, page as render_page};
+use super::layout::MenuItem;
 use super::response::{
     ConsoleFormExtractor, ConsolePathExtractor, ConsoleQueryExtractor, HtmlResult, html_response,
 };
 use super::signed_in::ConsoleSession;
-use super::{Problem, WebConsoleState, link, parts};
+use super::{Problem, link, parts};
 use crate::rest::{Role, remove_api_token};
 
-pub(super) async fn page(State(console): State<WebConsoleState>, browser: ConsoleSession) -> HtmlResult {
-    let all = console.api.list_administrators(browser.caller(), v1::ListAdministratorsRequest {});
+pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
+    let all = browser.api().list_administrators(browser.caller(), v1::ListAdministratorsRequest {});
     let all = all.await?.administrators.into_iter().map(Administrator::from);
-    let (tokens, administrators): (Vec<_>, Vec<_>) = all.partition(|one| one.shows == "token");
-    html_response(render_page(
-        MenuItem::ApiTokens,
-        "API tokens and administrators",
-        &browser,
-        html! {
-            section {
-                h2 { "API tokens" }
-                @if tokens.is_empty() { (parts::empty("No API tokens yet.", "")) }
-                @else { (table("API tokens", &tokens, true)) }
-            }
-            section {
-                h2 { "Create an API token" }
-                form .tall method="post" action="/access" data-part="created" {
-                    label { "Name" input name="name" required maxlength="64"; }
-                    label {
-                        "Role"
-                        select name="role" {
-                            option value="auditor" { "Auditor: read-only access" }
-                            option value="operator" { "Operator: manage devices" }
-                            option value="administrator" { "Administrator: full access" }
-                        }
+    let (tokens, administrators): (Vec<_>, Vec<_>) =
+        all.partition(|one| one.shows == AdministratorCredential::Token);
+    let content = html! {
+        section {
+            h2 { "API tokens" }
+            @if tokens.is_empty() { (parts::empty("No API tokens yet.", "")) }
+            @else { (table("API tokens", &tokens, true)) }
+        }
+        section {
+            h2 { "Create an API token" }
+            form .tall method="post" action="/access" data-part="created" {
+                label { "Name" input name="name" required maxlength="64"; }
+                label {
+                    "Role"
+                    select name="role" {
+                        option value="auditor" { "Auditor: read-only access" }
+                        option value="operator" { "Operator: manage devices" }
+                        option value="administrator" { "Administrator: full access" }
                     }
-                    label { "Limit to tenant (optional)" input name="tenant" maxlength="64"; }
-                    label { "Valid for" input name="valid_for" placeholder="90d" maxlength="32"; }
-                    div .actions { button { "Create token" } }
                 }
-                div #created aria-live="polite" {}
+                label { "Limit to tenant (optional)" input name="tenant" maxlength="64"; }
+                label { "Valid for" input name="valid_for" placeholder="90d" maxlength="32"; }
+                div .actions { button { "Create token" } }
             }
-            section {
-                h2 { "Administrators" }
-                (table("Administrators", &administrators, false))
-            }
-        },
-    ))
+            div #created aria-live="polite" {}
+        }
+        section {
+            h2 { "Administrators" }
+            (table("Administrators", &administrators, false))
+        }
+    };
+    browser.page(MenuItem::ApiTokens, "API tokens and administrators", content)
 }
 
 fn table(name: &str, all: &[Administrator], removable: bool) -> Markup {
@@ -63,7 +59,7 @@ fn table(name: &str, all: &[Administrator], removable: bool) -> Markup {
         let tenant = one.tenant.as_deref().unwrap_or("all");
         [
             parts::cell(&one.name),
-            parts::cell(&one.role),
+            parts::cell(one.role.to_string()),
             parts::cell(tenant),
             parts::time(one.not_after),
             remove,
@@ -102,18 +98,17 @@ pub(super) struct ApiTokenForm {
 }
 
 pub(super) async fn create(
-    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
     headers: HeaderMap,
     ConsoleFormExtractor(ApiTokenForm { name, role, tenant, valid_for }): ConsoleFormExtractor<ApiTokenForm>,
 ) -> HtmlResult {
     let message = v1::CreateAccessRequest {
         name: name.trim().to_owned(),
-        role: v1::Role::from(role).into(),
+        role: role as i32,
         tenant: tenant.trim().to_owned(),
         ttl_ms: ttl(&valid_for)?,
     };
-    let created = console.api.create_access(browser.caller(), message).await?;
+    let created = browser.api().create_access(browser.caller(), message).await?;
     let shown = html! {
         p .warning { "Save this API token now. It is not stored and will not be shown again." }
         pre { code #token { (created.token) } }
@@ -122,7 +117,7 @@ pub(super) async fn create(
     if headers.contains_key("x-part") {
         return html_response(shown);
     }
-    html_response(render_page(MenuItem::ApiTokens, "API token created", &browser, shown))
+    browser.page(MenuItem::ApiTokens, "API token created", shown)
 }
 
 #[derive(Deserialize)]
@@ -132,11 +127,10 @@ pub(super) struct TenantQuery {
 }
 
 pub(super) async fn remove(
-    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
     ConsolePathExtractor(name): ConsolePathExtractor<String>,
     ConsoleQueryExtractor(TenantQuery { tenant }): ConsoleQueryExtractor<TenantQuery>,
 ) -> Result<Redirect, Problem> {
-    remove_api_token(&console.api, browser.caller_in(&tenant)?, name).await?;
+    remove_api_token(browser.api(), browser.caller_in(&tenant)?, name).await?;
     Ok(Redirect::to("/access"))
 }

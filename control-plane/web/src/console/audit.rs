@@ -1,58 +1,52 @@
 //! The audit log page, newest entries first.
 
-use axum::extract::State;
 use maud::{Markup, html};
 use revoq_api::AuditVerification;
 use revoq_api::view::AuditEntry;
 use serde::Deserialize;
 
-use super::layout::{MenuItem, page as render_page};
-use super::response::{ConsoleQueryExtractor, HtmlResult, html_response};
+use super::badge::Tone;
+use super::layout::MenuItem;
+use super::response::{ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{WebConsoleState, link, parts};
+use super::{badge, link, parts};
 
 const ROWS: usize = 50;
 /// The maximum number of entries that the console verifies. `revoqctl audit verify` covers the whole log.
 const VERIFIED_MAX: u64 = 100_000;
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 pub(super) struct AuditPageQuery {
     /// A substring of the actor, action or subject.
-    #[serde(default)]
     text: String,
-    #[serde(default)]
     before: u64,
 }
 
 pub(super) async fn page(
-    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
     ConsoleQueryExtractor(AuditPageQuery { text, before }): ConsoleQueryExtractor<AuditPageQuery>,
 ) -> HtmlResult {
-    let found = console.api.latest_audit(&browser.caller(), before, ROWS, text.trim()).await?;
+    let found = browser.api().latest_audit(&browser.caller(), before, ROWS, text.trim()).await?;
     let older = found.until.to_string();
     let shown = found.entries.iter().cloned().map(AuditEntry::from);
-    html_response(render_page(
-        MenuItem::Audit,
-        "Audit",
-        &browser,
-        html! {
-            form .filter {
-                label { "Actor, action or subject" input name="text" value=(text) maxlength="256"; }
-                button { "Show" }
-            }
-            @if found.entries.is_empty() { (parts::empty("No matching entries.", "")) }
-            @else { (entries(shown)) }
-            @if found.until > 1 { p { a href=(link::with("/audit", &[("text", &text), ("before", &older)])) { "Older" } } }
-            p { a href="/audit/verify" { "Verify the log" } }
-        },
-    ))
+    let content = html! {
+        form .filter {
+            label { "Actor, action or subject" input name="text" value=(text) maxlength="256"; }
+            button { "Show" }
+        }
+        @if found.entries.is_empty() { (parts::empty("No matching entries.", "")) }
+        @else { (entries(shown)) }
+        @if found.until > 1 { p { a href=(link::with("/audit", &[("text", &text), ("before", &older)])) { "Older" } } }
+        p { a href="/audit/verify" { "Verify the log" } }
+    };
+    browser.page(MenuItem::Audit, "Audit", content)
 }
 
 pub(super) fn entries(entries: impl Iterator<Item = AuditEntry>) -> Markup {
     let rows = entries.map(|entry| {
         let action = html! {
-            (entry.action) @if entry.outcome != "ok" { " " (parts::state("refused")) }
+            (entry.action) @if entry.is_refused() { " " (badge::word(Tone::Bad, "refused")) }
         };
         let what = html! {
             @if !entry.after.is_empty() {
@@ -80,27 +74,23 @@ pub(super) fn subject(subject: &str) -> Markup {
 }
 
 /// Verifies the hash chain of the newest entries.
-pub(super) async fn verify(State(console): State<WebConsoleState>, browser: ConsoleSession) -> HtmlResult {
-    let verified = console.api.verify_audit(&browser.caller(), VERIFIED_MAX).await?;
-    html_response(render_page(
-        MenuItem::Audit,
-        "Verify the audit log",
-        &browser,
-        html! {
-            @match verified {
-                AuditVerification::Intact { entries, last, hash } => {
-                    p .good-news role="status" {
-                        "The last " (entries) " entries are intact: none was modified, removed or reordered."
-                    }
-                    (parts::facts(&[
-                        ("Last entry", html! { (last) }),
-                        ("Hash", html! { code .text { (revoq_api::view::hex(&hash)) } }),
-                    ]))
-                    p { "Save this hash to prove later that the log up to this entry is unchanged. To verify the whole log, run:" }
-                    pre { code { "revoqctl audit verify" } }
-                },
-                AuditVerification::Broken(fault) => p .problem role="alert" { (super::response::sentence(&fault)) },
-            }
-        },
-    ))
+pub(super) async fn verify(browser: ConsoleSession) -> HtmlResult {
+    let verified = browser.api().verify_audit(&browser.caller(), VERIFIED_MAX).await?;
+    let content = html! {
+        @match verified {
+            AuditVerification::Intact { entries, last, hash } => {
+                p .good-news role="status" {
+                    "The last " (entries) " entries are intact: none was modified, removed or reordered."
+                }
+                (parts::facts(&[
+                    ("Last entry", html! { (last) }),
+                    ("Hash", html! { code .text { (hex::encode(hash)) } }),
+                ]))
+                p { "Save this hash to prove later that the log up to this entry is unchanged. To verify the whole log, run:" }
+                pre { code { "revoqctl audit verify" } }
+            },
+            AuditVerification::Broken(fault) => p .problem role="alert" { (super::response::sentence(&fault)) },
+        }
+    };
+    browser.page(MenuItem::Audit, "Verify the audit log", content)
 }

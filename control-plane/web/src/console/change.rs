@@ -1,19 +1,20 @@
 //! Changes the state of a device or credential, after previewing the effect.
 
-use axum::extract::State;
+use std::fmt;
+
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
-use revoq_api::AuthenticatedCaller;
-use revoq_api::view::{TransitionResult, plural};
+use revoq_api::view::{Reported, TransitionResult, plural};
+use revoq_credentials::State;
 use revoq_proto::v1;
 use revoq_proto::v1::selector::Selector;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
-use super::layout::{MenuItem, page as render_page};
-use super::response::{ConsoleFormExtractor, ConsoleQueryExtractor, HtmlResult, html_response};
+use super::layout::MenuItem;
+use super::response::{ConsoleFormExtractor, ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, WebConsoleState, fence, link, parts};
+use super::{Problem, fence, link, parts};
 use crate::rest::RevocationReasonParameter;
 
 /// A proposed change, from the query string.
@@ -28,25 +29,24 @@ pub(super) struct ChangeQuery {
 
 /// The form fields that confirm a change.
 #[derive(Default, Deserialize)]
+#[serde(default)]
 pub(super) struct ConfirmationForm {
-    #[serde(default)]
     reason: RevocationReasonParameter,
-    #[serde(default)]
     comment: String,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum CredentialTransitionKind {
-    Suspend,
-    Reactivate,
-    Revoke,
-    Delete,
+pub(super) enum CredentialTransitionKind {
+    Suspend = v1::Transition::Suspend as isize,
+    Reactivate = v1::Transition::Reactivate as isize,
+    Revoke = v1::Transition::Revoke as isize,
+    Delete = v1::Transition::Delete as isize,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum TransitionTargetKind {
+pub(super) enum TransitionTargetKind {
     Device,
     Certificate,
     Password,
@@ -56,55 +56,53 @@ enum TransitionTargetKind {
     Label,
 }
 
-/// Returns the URL of a change's preview page.
-pub(super) fn preview_url(transition: &str, kind: &str, tenant: &str, name: &str) -> String {
-    link::with("/change", &[("transition", transition), ("kind", kind), ("tenant", tenant), ("name", name)])
+impl fmt::Display for TransitionTargetKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
 }
 
 impl TransitionTargetKind {
-    /// Returns the value of the `kind` query parameter.
-    fn name(self) -> &'static str {
-        match self {
-            TransitionTargetKind::Device => "device",
-            TransitionTargetKind::Certificate => "certificate",
-            TransitionTargetKind::Password => "password",
-            TransitionTargetKind::Token => "token",
-            TransitionTargetKind::Authority => "authority",
-            TransitionTargetKind::Tenant => "tenant",
-            TransitionTargetKind::Label => "label",
-        }
+    /// Returns the URL of a change's preview page.
+    pub(super) fn preview_url(
+        self,
+        transition: CredentialTransitionKind,
+        tenant: &str,
+        name: &str,
+    ) -> String {
+        let (verb, kind) = (transition.verb().to_lowercase(), self.to_string());
+        link::with("/change", &[("transition", &verb), ("kind", &kind), ("tenant", tenant), ("name", name)])
+    }
+
+    /// Renders the link that suspends or reactivates a target, if its state allows either.
+    pub(super) fn suspension_link(self, state: &Reported<State>, tenant: &str, name: &str) -> Markup {
+        let transition = match state {
+            Reported::Known(State::Active | State::Inactive) => CredentialTransitionKind::Suspend,
+            Reported::Known(State::Suspended) => CredentialTransitionKind::Reactivate,
+            _ => return html! {},
+        };
+        html! { a href=(self.preview_url(transition, tenant, name)) { (transition.verb()) } }
     }
 }
 
 impl CredentialTransitionKind {
-    fn wire(self) -> v1::Transition {
-        match self {
-            CredentialTransitionKind::Suspend => v1::Transition::Suspend,
-            CredentialTransitionKind::Reactivate => v1::Transition::Reactivate,
-            CredentialTransitionKind::Revoke => v1::Transition::Revoke,
-            CredentialTransitionKind::Delete => v1::Transition::Delete,
-        }
-    }
-
     /// The button label.
     fn verb(self) -> &'static str {
         match self {
-            CredentialTransitionKind::Suspend => "Suspend",
-            CredentialTransitionKind::Reactivate => "Reactivate",
-            CredentialTransitionKind::Revoke => "Revoke",
-            CredentialTransitionKind::Delete => "Delete",
+            Self::Suspend => "Suspend",
+            Self::Reactivate => "Reactivate",
+            Self::Revoke => "Revoke",
+            Self::Delete => "Delete",
         }
     }
 
     /// Explains the consequence, for the preview page.
     fn consequence(self) -> &'static str {
         match self {
-            CredentialTransitionKind::Suspend => {
-                "Affected clients are refused until you undo the suspension."
-            }
-            CredentialTransitionKind::Reactivate => "Affected clients can connect again.",
-            CredentialTransitionKind::Revoke => "Revocation is permanent and cannot be undone.",
-            CredentialTransitionKind::Delete => {
+            Self::Suspend => "Affected clients are refused until you undo the suspension.",
+            Self::Reactivate => "Affected clients can connect again.",
+            Self::Revoke => "Revocation is permanent and cannot be undone.",
+            Self::Delete => {
                 "Deletion is permanent and cannot be undone. Deleted items no longer appear in lists."
             }
         }
@@ -134,43 +132,38 @@ impl ChangeQuery {
     fn subject(&self) -> String {
         match self.kind {
             TransitionTargetKind::Device => self.name.clone(),
-            TransitionTargetKind::Certificate => format!("certificate {}", self.name),
             TransitionTargetKind::Password => format!("the password of {}", self.name),
-            TransitionTargetKind::Token => format!("token {}", self.name),
-            TransitionTargetKind::Authority => format!("authority {}", self.name),
-            TransitionTargetKind::Tenant => format!("tenant {}", self.name),
             TransitionTargetKind::Label => format!("all devices with label {}", self.name),
+            kind => format!("{kind} {}", self.name),
         }
     }
 
     /// Requests the change, or a dry run if there is no `decision`.
     async fn request(
         &self,
-        console: &WebConsoleState,
         browser: &ConsoleSession,
         decision: Option<ConfirmationForm>,
     ) -> Result<v1::TransitionResponse, Problem> {
         let dry_run = decision.is_none();
         let ConfirmationForm { reason, comment } = decision.unwrap_or_default();
         let message = v1::TransitionRequest {
-            transition: self.transition.wire().into(),
+            transition: self.transition as i32,
             selector: Some(v1::Selector { selector: Some(self.selector()?) }),
-            reason: v1::RevocationReason::from(reason).into(),
+            reason: reason as i32,
             comment: comment.trim().to_owned(),
             dry_run,
         };
-        Ok(console.api.ensure_state(browser.caller_in(&self.tenant)?, message).await?)
+        Ok(browser.api().ensure_state(browser.caller_in(&self.tenant)?, message).await?)
     }
 }
 
 /// Previews the effect of a change.
 pub(super) async fn page(
-    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
     headers: HeaderMap,
     ConsoleQueryExtractor(change): ConsoleQueryExtractor<ChangeQuery>,
 ) -> HtmlResult {
-    let preview = change.request(&console, &browser, None).await;
+    let preview = change.request(&browser, None).await;
     let can_continue = match &preview {
         Ok(_) => true,
         // An unresponsive broker node must not block the change.
@@ -178,7 +171,7 @@ pub(super) async fn page(
     };
     let (verb, subject) = (change.transition.verb(), change.subject());
     let cuts = change.transition != CredentialTransitionKind::Reactivate;
-    let suspension = preview_url("suspend", change.kind.name(), &change.tenant, &change.name);
+    let suspension = change.kind.preview_url(CredentialTransitionKind::Suspend, &change.tenant, &change.name);
     let content = html! {
         @match preview {
             Ok(preview) => (effect(&change, preview)),
@@ -189,11 +182,11 @@ pub(super) async fn page(
             @if change.transition == CredentialTransitionKind::Revoke {
                 p { "For a temporary hold, " a href=(suspension) { "suspend it" } " instead." }
             }
-            @if cuts { (render_delay_notice(&console, browser.caller()).await?) }
+            @if cuts { (render_delay_notice(&browser).await?) }
             (form(change.transition, &back(&headers)))
         }
     };
-    html_response(render_page(MenuItem::Devices, &format!("{verb} {subject}?"), &browser, content))
+    browser.page(MenuItem::Devices, &format!("{verb} {subject}?"), content)
 }
 
 fn effect(change: &ChangeQuery, preview: v1::TransitionResponse) -> Markup {
@@ -224,11 +217,8 @@ fn effect(change: &ChangeQuery, preview: v1::TransitionResponse) -> Markup {
 }
 
 /// Explains how long the change can take to become effective everywhere.
-async fn render_delay_notice(
-    console: &WebConsoleState,
-    caller: AuthenticatedCaller,
-) -> Result<Markup, Problem> {
-    let settings = console.api.list_settings(caller, v1::ListSettingsRequest {}).await?.settings;
+async fn render_delay_notice(browser: &ConsoleSession) -> Result<Markup, Problem> {
+    let settings = browser.settings().await?;
     let value = |key: &str| settings.iter().find(|one| one.key == key).map_or("", |one| one.value.as_str());
     let (lease, grace) = (value("lease"), value("stale_grace"));
     Ok(html! {
@@ -275,15 +265,14 @@ fn back(headers: &HeaderMap) -> String {
 
 /// Makes the change and shows its fence.
 pub(super) async fn apply(
-    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
     ConsoleQueryExtractor(change): ConsoleQueryExtractor<ChangeQuery>,
     ConsoleFormExtractor(decision): ConsoleFormExtractor<ConfirmationForm>,
 ) -> Result<Response, Problem> {
-    let done = change.request(&console, &browser, Some(decision)).await?;
+    let done = change.request(&browser, Some(decision)).await?;
     if done.warnings.is_empty() {
         return Ok(Redirect::to(&format!("/fences/{}", done.revision)).into_response());
     }
     // A redirect would lose the warnings.
-    Ok(fence::with_warnings(&console, &browser, done.revision, &done.warnings).await?.into_response())
+    Ok(fence::with_warnings(&browser, done.revision, &done.warnings).await?.into_response())
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::State;
 use axum::response::Response;
 use axum::response::sse::Event;
 use futures_util::StreamExt as _;
@@ -14,10 +13,10 @@ use revoq_proto::v1::follow_update::Update;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::layout::{MenuItem, page as render_page};
-use super::response::{ConsolePathExtractor, HtmlResult, html_response};
+use super::layout::MenuItem;
+use super::response::{ConsolePathExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, WebConsoleState, link, live, parts};
+use super::{Problem, link, live, parts};
 
 /// The maximum number of values per message. Further ones are ignored.
 const VALUES_MAX: usize = 50;
@@ -25,22 +24,17 @@ const VALUES_MAX: usize = 50;
 const DEPTH_MAX: usize = 5;
 
 pub(super) async fn page(
-    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
     ConsolePathExtractor((tenant, name)): ConsolePathExtractor<(String, String)>,
 ) -> HtmlResult {
-    let settings = console.api.list_settings(browser.caller(), v1::ListSettingsRequest {}).await?.settings;
+    let settings = browser.settings().await?;
     let is_allowed = settings.iter().any(|one| one.key == "message_access" && one.value == "allow");
     let source = format!("/live/values/{}/{}", link::escaped(&tenant), link::escaped(&name));
-    html_response(render_page(
-        MenuItem::Devices,
-        &format!("Live data from {name}"),
-        &browser,
-        html! {
-            @if !is_allowed { (render_disabled_notice()) }
-            @else { (chart(&tenant, &name, &source)) }
-        },
-    ))
+    let content = html! {
+        @if !is_allowed { (render_disabled_notice()) }
+        @else { (chart(&tenant, &name, &source)) }
+    };
+    browser.page(MenuItem::Devices, &format!("Live data from {name}"), content)
 }
 
 fn render_disabled_notice() -> Markup {
@@ -62,14 +56,13 @@ fn chart(tenant: &str, name: &str, source: &str) -> Markup {
 
 /// Streams an event with the numbers of each JSON message.
 pub(super) async fn live(
-    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
     ConsolePathExtractor((tenant, name)): ConsolePathExtractor<(String, String)>,
 ) -> Result<Response, Problem> {
     let wanted = v1::FollowRequest { tenant, of: Some(Of::Device(name)) };
-    let updates = console.api.follow(browser.caller(), wanted).await?;
+    let updates = browser.api().follow(browser.caller(), wanted).await?;
     let events = updates.filter_map(async |update| event(update));
-    Ok(live::forward_events(console, browser, Box::pin(events)))
+    Ok(live::forward_events(browser, Box::pin(events)))
 }
 
 #[derive(Serialize)]

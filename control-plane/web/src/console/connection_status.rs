@@ -1,11 +1,11 @@
 //! Explains a device's connection status in one sentence.
 
-use revoq_api::view::{Refusal, SessionList, Timestamp, plural, time_span};
-use revoq_credentials::{AdmissionVerdict, DeviceCredential, Millis, RejectionCause};
+use revoq_api::view::{Refusal, Reported, SessionList, Timestamp, plural, time_span};
+use revoq_credentials::{AdmissionVerdict, DeviceCredential, Millis, RejectionCause, State};
 
 /// Returns whether the device is connected, and the explanation.
 pub(super) fn explain_status(
-    (device_state, verdicts): (&str, &[(DeviceCredential, AdmissionVerdict)]),
+    (device_state, verdicts): (&Reported<State>, &[(DeviceCredential, AdmissionVerdict)]),
     sessions: &SessionList,
     refused: Option<&Refusal>,
     now: Millis,
@@ -22,7 +22,7 @@ pub(super) fn explain_status(
 }
 
 fn reason(
-    device_state: &str,
+    device_state: &Reported<State>,
     verdicts: &[(DeviceCredential, AdmissionVerdict)],
     refused: Option<&Refusal>,
     now: Millis,
@@ -35,7 +35,7 @@ fn reason(
         return explain_offline(verdicts, refused, now);
     };
     // A denied device denies all its credentials, so report the device's state alone.
-    if device_state != "active" {
+    if *device_state != State::Active {
         return format!("the device is {device_state}");
     }
     denials.sort();
@@ -94,7 +94,7 @@ fn since(time: Timestamp, now: Millis) -> String {
 #[cfg(test)]
 mod tests {
     use revoq_api::view::Session;
-    use revoq_credentials::{Fingerprint, Revision, State, Status, TenantName, Token};
+    use revoq_credentials::{Fingerprint, Revision, Status, TenantName, Token};
     use revoq_proto::v1;
 
     use super::*;
@@ -117,12 +117,13 @@ mod tests {
     }
 
     fn says(
-        state: &str,
+        state: State,
         verdicts: &[(DeviceCredential, AdmissionVerdict)],
         refused: Option<&Refusal>,
     ) -> String {
         let none = SessionList { total: 0, missing: Vec::new(), items: Vec::new() };
-        let (connected, text) = explain_status((state, verdicts), &none, refused, Millis(NOW));
+        let (connected, text) =
+            explain_status((&Reported::Known(state), verdicts), &none, refused, Millis(NOW));
         assert!(!connected);
         text.strip_prefix("Not connected: ").expect("the prefix is present").to_owned()
     }
@@ -132,25 +133,25 @@ mod tests {
         let denied = |cause| token(AdmissionVerdict::Deny(cause), None);
         let (revoked, expired) =
             (denied(RejectionCause::Token(State::Revoked)), denied(RejectionCause::TokenExpired));
-        assert_eq!(says("suspended", &[], None), "the device is suspended.");
-        assert_eq!(says("active", &[], None), "it has no certificate, password or token yet.");
-        assert_eq!(says("active", std::slice::from_ref(&revoked), None), "its token is revoked.");
+        assert_eq!(says(State::Suspended, &[], None), "the device is suspended.");
+        assert_eq!(says(State::Active, &[], None), "it has no certificate, password or token yet.");
+        assert_eq!(says(State::Active, std::slice::from_ref(&revoked), None), "its token is revoked.");
         assert_eq!(
-            says("active", &[denied(RejectionCause::NotYetValid)], None),
+            says(State::Active, &[denied(RejectionCause::NotYetValid)], None),
             "its certificate is not valid yet."
         );
         let both = [expired, revoked.clone()];
-        assert_eq!(says("active", &both, None), "its token has expired; its token is revoked.");
+        assert_eq!(says(State::Active, &both, None), "its token has expired; its token is revoked.");
         let unused = [token(AdmissionVerdict::Allow, None), revoked];
-        assert_eq!(says("active", &unused, None), "its credentials are valid but have never been used.");
+        assert_eq!(says(State::Active, &unused, None), "its credentials are valid but have never been used.");
         let used = [token(AdmissionVerdict::Allow, Some(NOW - 60_000))];
-        assert_eq!(says("active", &used, None), "its credentials are valid and were last used 1m ago.");
+        assert_eq!(says(State::Active, &used, None), "its credentials are valid and were last used 1m ago.");
         let refused = |time_ms| v1::Refusal { time_ms, cause: "bad topic".to_owned(), ..Default::default() };
         let late = Refusal::from(refused(NOW - 5_000));
-        assert_eq!(says("active", &used, Some(&late)), "it was refused 5s ago (bad topic).");
+        assert_eq!(says(State::Active, &used, Some(&late)), "it was refused 5s ago (bad topic).");
         let early = Refusal::from(refused(NOW - 90_000));
         assert_eq!(
-            says("active", &used, Some(&early)),
+            says(State::Active, &used, Some(&early)),
             "its credentials are valid and were last used 1m ago."
         );
     }
@@ -161,7 +162,9 @@ mod tests {
             v1::Session { node_name: "b1".to_owned(), connected_ms: NOW - 61_000, ..Default::default() };
         let items = vec![Session::from(session)];
         let sessions = |total| SessionList { total, missing: Vec::new(), items: items.clone() };
-        let says = |total| explain_status(("active", &[]), &sessions(total), None, Millis(NOW)).1;
+        let says = |total| {
+            explain_status((&Reported::Known(State::Active), &[]), &sessions(total), None, Millis(NOW)).1
+        };
         assert_eq!(says(1), "Connected to b1 for 1m 1s.");
         assert_eq!(says(3), "Connected to b1 for 1m 1s, with 3 sessions.");
     }

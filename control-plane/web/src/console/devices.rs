@@ -1,36 +1,32 @@
 //! The devices of a tenant.
 
-use axum::extract::State;
 use maud::html;
 use revoq_api::view::Device;
 use revoq_proto::v1;
 use serde::Deserialize;
 
-use super::layout::{MenuItem, page as render_page};
-use super::response::{ConsoleQueryExtractor, HtmlResult, html_response};
+use super::layout::MenuItem;
+use super::response::{ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{WebConsoleState, link, parts};
+use super::{badge, link, parts};
 
 const ROWS: u32 = 100;
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 pub(super) struct DevicesPageQuery {
-    #[serde(default)]
     tenant: String,
-    #[serde(default)]
     label: String,
-    #[serde(default)]
     cursor: String,
 }
 
 pub(super) async fn page(
-    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
     ConsoleQueryExtractor(DevicesPageQuery { tenant, label, cursor }): ConsoleQueryExtractor<
         DevicesPageQuery,
     >,
 ) -> HtmlResult {
-    let tenants = console.tenants(&browser, &tenant).await?;
+    let tenants = browser.tenants(&tenant).await?;
     let wanted = label.trim();
     let wanted = (!wanted.is_empty()).then(|| {
         let (key, value) = wanted.split_once('=').unwrap_or((wanted, ""));
@@ -42,7 +38,7 @@ pub(super) async fn page(
         page_size: ROWS,
         page_token: cursor,
     };
-    let found = console.api.list_devices(browser.caller(), message).await?;
+    let found = browser.api().list_devices(browser.caller(), message).await?;
     let devices: Vec<_> = found.devices.into_iter().map(Device::from).collect();
     let rows = devices.iter().map(|device| {
         let labels = device.labels.iter().map(|(key, value)| format!("{key}={value}"));
@@ -53,33 +49,29 @@ pub(super) async fn page(
         };
         [
             parts::device(&device.tenant, &device.name),
-            parts::state(&device.state),
+            badge::state(&device.state),
             parts::cell(device.certificates),
             labels,
             parts::time(device.created),
         ]
     });
-    html_response(render_page(
-        MenuItem::Devices,
-        "Devices",
-        &browser,
-        html! {
-            form .filter {
-                (tenants.render_field())
-                label { "Label" input name="label" value=(label) placeholder="site=north" maxlength="256"; }
-                button { "Show" }
-            }
-            @if devices.is_empty() {
-                (parts::empty(
-                    if label.is_empty() { "No devices yet. Issuing a certificate creates its device:" }
-                    else { "No device has this label." },
-                    if label.is_empty() { "revoqctl certificate issue DEVICE" } else { "" },
-                ))
-            } @else {
-                (parts::table("Devices", ["Device", "State", "Certificates", "Labels", "Created"], rows))
-            }
-            (parts::more("/devices", &[("tenant", &tenants.current), ("label", &label)], &found.next_page_token))
-            p { a .button href=(link::with("/issue", &[("tenant", &tenants.current)])) { "Issue a certificate" } }
-        },
-    ))
+    let content = html! {
+        form .filter {
+            (tenants.render_field())
+            label { "Label" input name="label" value=(label) placeholder="site=north" maxlength="256"; }
+            button { "Show" }
+        }
+        @if devices.is_empty() {
+            (parts::empty(
+                if label.is_empty() { "No devices yet. Issuing a certificate creates its device:" }
+                else { "No device has this label." },
+                if label.is_empty() { "revoqctl certificate issue DEVICE" } else { "" },
+            ))
+        } @else {
+            (parts::table("Devices", ["Device", "State", "Certificates", "Labels", "Created"], rows))
+        }
+        (parts::more("/devices", &[("tenant", &tenants.current), ("label", &label)], &found.next_page_token))
+        p { a .button href=(link::with("/issue", &[("tenant", &tenants.current)])) { "Issue a certificate" } }
+    };
+    browser.page(MenuItem::Devices, "Devices", content)
 }

@@ -1,50 +1,41 @@
 //! The fence page: each broker node's confirmation of a change, live or from history.
 
-use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::StreamExt as _;
 use maud::{Markup, html};
-use revoq_api::AuthenticatedCaller;
-use revoq_api::view::{AuditEntry, Fence, FenceNodeProgress, plural};
+use revoq_api::view::{AuditEntry, Fence, FenceNodeProgress, FenceNodeState, plural};
 use revoq_credentials::Revision;
 use revoq_proto::v1;
 
-use super::layout::{MenuItem, page as render_page};
-use super::response::{ConsolePathExtractor, HtmlResult, html_response};
+use super::layout::MenuItem;
+use super::response::{ConsolePathExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, WebConsoleState, audit, live, parts};
+use super::{Problem, audit, badge, live, parts};
 
 pub(super) async fn page(
-    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
     ConsolePathExtractor(revision): ConsolePathExtractor<u64>,
 ) -> HtmlResult {
-    with_warnings(&console, &browser, revision, &[]).await
+    with_warnings(&browser, revision, &[]).await
 }
 
 /// Renders the fence page, with the warnings of the change that was just made at the top.
 pub(super) async fn with_warnings(
-    console: &WebConsoleState,
     browser: &ConsoleSession,
     revision: u64,
     warnings: &[String],
 ) -> HtmlResult {
-    let caller = browser.caller();
-    let changes = console.api.audit_at(&caller, Revision(revision)).await?;
+    let changes = browser.api().audit_at(&browser.caller(), Revision(revision)).await?;
     let changes: Vec<_> = changes.into_iter().map(AuditEntry::from).collect();
-    let (now, is_in_progress) = fence(console, &caller, revision).await?;
+    let (now, is_in_progress) = fence(browser, revision).await?;
     let follow = is_in_progress.then(|| format!("/live/fences/{revision}"));
-    html_response(render_page(
-        MenuItem::Audit,
-        &format!("Revision {revision}"),
-        browser,
-        html! {
-            (parts::warnings(warnings))
-            @for change in &changes { (render_change(change)) }
-            div data-live=[follow] { (now) }
-        },
-    ))
+    let content = html! {
+        (parts::warnings(warnings))
+        @for change in &changes { (render_change(change)) }
+        div data-live=[follow] { (now) }
+    };
+    browser.page(MenuItem::Audit, &format!("Revision {revision}"), content)
 }
 
 fn render_change(change: &AuditEntry) -> Markup {
@@ -55,25 +46,16 @@ fn render_change(change: &AuditEntry) -> Markup {
 }
 
 pub(super) async fn live(
-    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
     ConsolePathExtractor(revision): ConsolePathExtractor<u64>,
 ) -> Response {
-    let (caller, of) = (browser.caller(), console.clone());
-    live::stream_fragment(console, browser, move || {
-        let (caller, console) = (caller.clone(), of.clone());
-        async move { fence(&console, &caller, revision).await }
-    })
+    live::stream_fragment(browser, move |browser| async move { fence(&browser, revision).await })
 }
 
 /// Renders the current state of a fence. Also returns whether it is still in progress.
-async fn fence(
-    console: &WebConsoleState,
-    caller: &AuthenticatedCaller,
-    revision: u64,
-) -> Result<(Markup, bool), Problem> {
+async fn fence(browser: &ConsoleSession, revision: u64) -> Result<(Markup, bool), Problem> {
     let asked = v1::FenceRequest { revision };
-    let mut updates = console.api.fence(caller.clone(), asked).await?;
+    let mut updates = browser.api().fence(browser.caller(), asked).await?;
     let update = updates.next().await.transpose()?;
     let update = update.ok_or_else(|| {
         Problem::new(
@@ -107,10 +89,10 @@ fn sentence(fence: &Fence, is_in_progress: bool) -> String {
 }
 
 fn row(node: &FenceNodeProgress) -> [Markup; 5] {
-    let confirmed = (node.state == "confirmed").then_some(node);
+    let confirmed = (node.state == FenceNodeState::Confirmed).then_some(node);
     [
         parts::cell(&node.name),
-        html! { (parts::state(&node.state)) (node.reason()) },
+        html! { (badge::state(&node.state)) (node.reason()) },
         html! { @if let Some(node) = confirmed { (node.sessions_cut) } },
         html! { @if let Some(node) = confirmed { (milliseconds(node.confirmed_micros)) } },
         parts::time(node.until),

@@ -1,6 +1,5 @@
 //! Issues a device certificate. A generated key appears only in the response.
 
-use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use maud::{Markup, html};
 use p12_keystore::{Certificate, KeyStore, KeyStoreEntry, PrivateKey, PrivateKeyChain};
@@ -9,19 +8,18 @@ use revoq_credentials::duration;
 use revoq_proto::{pem, v1};
 use serde::Deserialize;
 
-use super::layout::{MenuItem, page as render_page};
+use super::layout::MenuItem;
 use super::response::{ConsoleFormExtractor, ConsoleQueryExtractor, HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
-use super::{Problem, WebConsoleState, link, parts};
+use super::{Problem, link, parts};
 
 /// The minimum length of a PKCS#12 password. A shorter one offers no protection.
 const PASSWORD_CHARACTERS_MIN: usize = 8;
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 pub(super) struct IssueQuery {
-    #[serde(default)]
     tenant: String,
-    #[serde(default)]
     device: String,
 }
 
@@ -40,67 +38,57 @@ pub(super) struct IssueForm {
 }
 
 pub(super) async fn page(
-    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
     ConsoleQueryExtractor(IssueQuery { tenant, device }): ConsoleQueryExtractor<IssueQuery>,
 ) -> HtmlResult {
-    let tenants = console.tenants(&browser, &tenant).await?;
-    html_response(render_page(
-        MenuItem::Devices,
-        "Issue a certificate",
-        &browser,
-        html! {
-            form .tall method="post" action="/issue" data-part="issued" {
-                (tenants.render_field())
-                label { "Device" input name="device" value=(device) required maxlength="512"; }
-                label { "Valid for" input name="valid_for" placeholder="365d" pattern="[0-9. a-z]*" maxlength="32"; }
-                details {
-                    summary { "Use a key that the device generated" }
-                    label { "Certificate signing request (PEM)" textarea name="csr" rows="6" placeholder="-----BEGIN CERTIFICATE REQUEST-----" {} }
-                }
-                details {
-                    summary { "Download a PKCS#12 file instead of PEM files" }
-                    label { "File password" input type="password" name="password" minlength=(PASSWORD_CHARACTERS_MIN) autocomplete="new-password"; }
-                }
-                div .actions { button { "Issue" } }
+    let tenants = browser.tenants(&tenant).await?;
+    let content = html! {
+        form .tall method="post" action="/issue" data-part="issued" {
+            (tenants.render_field())
+            label { "Device" input name="device" value=(device) required maxlength="512"; }
+            label { "Valid for" input name="valid_for" placeholder="365d" pattern="[0-9. a-z]*" maxlength="32"; }
+            details {
+                summary { "Use a key that the device generated" }
+                label { "Certificate signing request (PEM)" textarea name="csr" rows="6" placeholder="-----BEGIN CERTIFICATE REQUEST-----" {} }
             }
-            div #issued aria-live="polite" {}
-        },
-    ))
+            details {
+                summary { "Download a PKCS#12 file instead of PEM files" }
+                label { "File password" input type="password" name="password" minlength=(PASSWORD_CHARACTERS_MIN) autocomplete="new-password"; }
+            }
+            div .actions { button { "Issue" } }
+        }
+        div #issued aria-live="polite" {}
+    };
+    browser.page(MenuItem::Devices, "Issue a certificate", content)
 }
 
 pub(super) async fn issue(
-    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
     headers: HeaderMap,
     ConsoleFormExtractor(form): ConsoleFormExtractor<IssueForm>,
 ) -> HtmlResult {
-    let issued = files(&console, &browser, form).await?;
+    let issued = files(&browser, form).await?;
     // The script inserts this fragment into the form's page, so a reload does not issue another certificate.
     if headers.contains_key("x-part") {
         return html_response(issued);
     }
-    html_response(render_page(MenuItem::Devices, "Certificate issued", &browser, issued))
+    browser.page(MenuItem::Devices, "Certificate issued", issued)
 }
 
-async fn files(
-    console: &WebConsoleState,
-    browser: &ConsoleSession,
-    form: IssueForm,
-) -> Result<Markup, Problem> {
+async fn files(browser: &ConsoleSession, form: IssueForm) -> Result<Markup, Problem> {
     let IssueForm { tenant, device, valid_for, csr, password } = form;
     let device = device.trim().to_owned();
     check(&csr, &password)?;
     let ttl_ms = ttl(&valid_for)?;
     let response = if csr.trim().is_empty() {
         let message = v1::IssueCertificateRequest { tenant, device, ttl_ms, ..Default::default() };
-        console.api.issue_certificate(browser.caller(), message).await?
+        browser.api().issue_certificate(browser.caller(), message).await?
     } else {
         let csr = csr.into_bytes().into();
         let message = v1::SignCertificateRequest { tenant, device, ttl_ms, csr, ..Default::default() };
-        console.api.sign_certificate(browser.caller(), message).await?
+        browser.api().sign_certificate(browser.caller(), message).await?
     };
-    let root = console.api.cluster_root(browser.caller(), v1::ClusterRootRequest {}).await?;
+    let root = browser.api().cluster_root(browser.caller(), v1::ClusterRootRequest {}).await?;
     let root = pem::encode(pem::CERTIFICATE, &root.certificate);
     let bundle = match password.is_empty() {
         true => None,

@@ -1,8 +1,8 @@
 //! The layout that all pages share.
 
 use maud::{DOCTYPE, Markup, html};
-use revoq_api::AuthenticatedCaller;
 
+use super::response::{HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
 
 /// The pages in the menu.
@@ -29,31 +29,33 @@ const MENU: [(MenuItem, &str, &str); 8] = [
     (MenuItem::ApiTokens, "/access", "API tokens"),
 ];
 
-/// Renders a page with the header and the menu.
-pub(super) fn page(place: MenuItem, title: &str, browser: &ConsoleSession, content: Markup) -> Markup {
-    let caller = browser.caller();
-    let is_bound = matches!(&caller, AuthenticatedCaller::Administrator { tenant: Some(_), .. });
-    let has = |place: MenuItem| !is_bound || !matches!(place, MenuItem::Nodes);
-    let top = html! {
-        header {
-            a .brand href="/" { "Revoq" }
-            form role="search" action="/find" {
-                input #search type="search" name="q" required aria-label="Find a device, client or credential"
-                    placeholder="Find a device, client or credential" maxlength="256";
-                button { "Find" }
+impl ConsoleSession {
+    /// Renders a page with the header and the menu.
+    pub(super) fn page(&self, place: MenuItem, title: &str, content: Markup) -> HtmlResult {
+        let caller = self.caller();
+        let is_bound = caller.bound_to().is_some();
+        let has = |place: MenuItem| !is_bound || !matches!(place, MenuItem::Nodes);
+        let top = html! {
+            header {
+                a .brand href="/" { "Revoq" }
+                form role="search" action="/find" {
+                    input #search type="search" name="q" required aria-label="Find a device, client or credential"
+                        placeholder="Find a device, client or credential" maxlength="256";
+                    button { "Find" }
+                }
+                form method="post" action="/sign-out" {
+                    span .who { (caller) }
+                    button .quiet { "Sign out" }
+                }
             }
-            form method="post" action="/sign-out" {
-                span .who { (caller) }
-                button .quiet { "Sign out" }
+            nav aria-label="Pages" {
+                @for (to, address, name) in MENU {
+                    @if has(to) { a href=(address) aria-current=[(to == place).then_some("page")] { (name) } }
+                }
             }
-        }
-        nav aria-label="Pages" {
-            @for (to, address, name) in MENU {
-                @if has(to) { a href=(address) aria-current=[(to == place).then_some("page")] { (name) } }
-            }
-        }
-    };
-    document(title, top, content)
+        };
+        html_response(document(title, top, content))
+    }
 }
 
 /// Renders a page without navigation, for errors and signed-out visitors.

@@ -43,7 +43,6 @@ impl WebConsoleState {
 }
 
 struct LiveFragment<F> {
-    console: WebConsoleState,
     browser: ConsoleSession,
     render: F,
     sent: Option<String>,
@@ -53,13 +52,13 @@ struct LiveFragment<F> {
 
 /// Sends a fragment whenever it changes, while the browser is signed in. `render` also returns whether the
 /// fragment may change again.
-pub(super) fn stream_fragment<F, R>(console: WebConsoleState, browser: ConsoleSession, render: F) -> Response
+pub(super) fn stream_fragment<F, R>(browser: ConsoleSession, render: F) -> Response
 where
-    F: Fn() -> R + Send + 'static,
+    F: Fn(ConsoleSession) -> R + Send + 'static,
     R: Future<Output = Result<(Markup, bool), Problem>> + Send,
 {
-    let Some(slot) = console.acquire_slot() else { return too_many_streams() };
-    let fragment = LiveFragment { console, browser, render, sent: None, is_finished: false, _slot: slot };
+    let Some(slot) = browser.console.acquire_slot() else { return too_many_streams() };
+    let fragment = LiveFragment { browser, render, sent: None, is_finished: false, _slot: slot };
     let events = unfold(fragment, async |mut fragment| {
         let event = fragment.next().await?;
         Some((Ok::<_, Infallible>(event), fragment))
@@ -88,19 +87,18 @@ where
 
 /// Forwards events while the browser is signed in.
 pub(super) fn forward_events(
-    console: WebConsoleState,
     browser: ConsoleSession,
     events: impl Stream<Item = Event> + Send + Unpin + 'static,
 ) -> Response {
-    let Some(slot) = console.acquire_slot() else { return too_many_streams() };
+    let Some(slot) = browser.console.acquire_slot() else { return too_many_streams() };
     let check = interval(SIGN_IN_CHECK_INTERVAL);
-    let events = unfold((console, browser, events, check, slot), async |mut passed| {
-        let (console, browser, events, check, _) = &mut passed;
+    let events = unfold((browser, events, check, slot), async |mut passed| {
+        let (browser, events, check, _) = &mut passed;
         let event = loop {
             tokio::select! {
                 event = events.next() => break event?,
-                _ = check.tick() => if !browser.is_still_valid(console).await { return None },
-                () = console.shutdown.cancelled() => return None,
+                _ = check.tick() => if !browser.is_still_valid().await { return None },
+                () = browser.console.shutdown.cancelled() => return None,
             }
         };
         Some((Ok::<_, Infallible>(event), passed))
@@ -115,7 +113,7 @@ fn too_many_streams() -> Response {
 
 impl<F, R> LiveFragment<F>
 where
-    F: Fn() -> R,
+    F: Fn(ConsoleSession) -> R,
     R: Future<Output = Result<(Markup, bool), Problem>>,
 {
     /// Returns the next event, or `None` when the stream ends.
@@ -124,14 +122,14 @@ where
             if self.sent.is_some() {
                 tokio::select! {
                     () = sleep(RENDER_INTERVAL) => {}
-                    () = self.console.shutdown.cancelled() => return None,
+                    () = self.browser.console.shutdown.cancelled() => return None,
                 }
             }
-            if !self.browser.is_still_valid(&self.console).await {
+            if !self.browser.is_still_valid().await {
                 self.is_finished = true;
                 return Some(Event::default().event("signed-out").data("-"));
             }
-            let (part, may_change) = match (self.render)().await {
+            let (part, may_change) = match (self.render)(self.browser.clone()).await {
                 Ok((markup, may_change)) => (markup.into_string(), may_change),
                 // The error may be transient.
                 Err(problem) => (problem.render_fragment().into_string(), true),

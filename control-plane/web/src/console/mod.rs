@@ -5,6 +5,7 @@
 
 mod api_tokens;
 mod audit;
+mod badge;
 mod change;
 mod charts;
 mod connection_status;

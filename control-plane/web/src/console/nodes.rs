@@ -1,26 +1,25 @@
 //! Replicas and broker nodes.
 
-use axum::extract::State;
 use maud::html;
 use revoq_api::view::{ClusterNodeView, ClusterStatusView};
+use revoq_credentials::NodeKind;
 use revoq_proto::v1;
 
-use super::layout::{MenuItem, page as render_page};
-use super::response::{HtmlResult, html_response};
+use super::badge::Tone;
+use super::layout::MenuItem;
+use super::response::HtmlResult;
 use super::signed_in::ConsoleSession;
-use super::{WebConsoleState, parts};
+use super::{badge, parts};
 
-pub(super) async fn page(State(console): State<WebConsoleState>, browser: ConsoleSession) -> HtmlResult {
-    let status = console.api.show_cluster(browser.caller(), v1::ClusterStatusRequest {});
+pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
+    let status = browser.api().show_cluster(browser.caller(), v1::ClusterStatusRequest {});
     let status = ClusterStatusView::from(status.await?);
-    let of_kind = |kind: &str| status.nodes.iter().filter(|node| node.kind == kind).collect::<Vec<_>>();
-    let (brokers, replicas) = (of_kind("broker"), of_kind("replica"));
+    let of_kind = |kind: NodeKind| status.nodes.iter().filter(|node| node.kind == kind).collect::<Vec<_>>();
+    let (brokers, replicas) = (of_kind(NodeKind::Broker), of_kind(NodeKind::Replica));
     let state = |node: &ClusterNodeView| {
-        let is_drained = node.drained.0.is_some();
-        html! {
-            (parts::state(&node.status))
-            @if is_drained { " " (parts::state(if node.sessions == 0 { "drained" } else { "draining" })) }
-        }
+        let (tone, drain) =
+            if node.sessions == 0 { (Tone::Plain, "drained") } else { (Tone::Open, "draining") };
+        html! { (badge::state(&node.status)) @if node.drained.0.is_some() { " " (badge::word(tone, drain)) } }
     };
     let serving = brokers.iter().map(|node| {
         let others = node.no_link_to.iter().map(|peer| peer.name.as_str()).collect::<Vec<_>>().join(", ");
@@ -39,30 +38,26 @@ pub(super) async fn page(State(console): State<WebConsoleState>, browser: Consol
     });
     let members = status.members().into_iter().map(|member| {
         let lag = member.lag.map_or("unknown".to_owned(), parts::grouped);
-        [parts::cell(&member.group), parts::cell(&member.name), parts::state(&member.role), parts::cell(lag)]
+        [parts::cell(&member.group), parts::cell(&member.name), badge::state(&member.role), parts::cell(lag)]
     });
-    html_response(render_page(
-        MenuItem::Nodes,
-        "Nodes",
-        &browser,
-        html! {
-            section {
-                h2 { "Broker nodes" }
-                @if brokers.is_empty() { (parts::empty("No broker node has joined yet. To create a join token:", "revoqctl cluster join --kind broker")) }
-                @else { (parts::table("Broker nodes", ["Name", "State", "Sessions", "Address", "Joined", "No link to"], serving)) }
-            }
-            section {
-                h2 { "Replicas" }
-                (parts::table("Replicas", ["Name", "State", "Revision", "Address", "Joined"], voting))
-            }
-            section {
-                h2 { "Raft groups" }
-                (parts::outages(&status))
-                (parts::table("Raft groups", ["Group", "Replica", "Role", "Entries behind"], members))
-                @if let Some(text) = status.safe_to_stop_text() { p { "Safe to stop a replica: " (text) } }
-            }
-            p { "To take a broker node out of service without a reconnect storm:" }
-            pre { code { "revoqctl node drain NAME" } }
-        },
-    ))
+    let content = html! {
+        section {
+            h2 { "Broker nodes" }
+            @if brokers.is_empty() { (parts::empty("No broker node has joined yet. To create a join token:", "revoqctl cluster join --kind broker")) }
+            @else { (parts::table("Broker nodes", ["Name", "State", "Sessions", "Address", "Joined", "No link to"], serving)) }
+        }
+        section {
+            h2 { "Replicas" }
+            (parts::table("Replicas", ["Name", "State", "Revision", "Address", "Joined"], voting))
+        }
+        section {
+            h2 { "Raft groups" }
+            (parts::outages(&status))
+            (parts::table("Raft groups", ["Group", "Replica", "Role", "Entries behind"], members))
+            @if let Some(text) = status.safe_to_stop_text() { p { "Safe to stop a replica: " (text) } }
+        }
+        p { "To take a broker node out of service without a reconnect storm:" }
+        pre { code { "revoqctl node drain NAME" } }
+    };
+    browser.page(MenuItem::Nodes, "Nodes", content)
 }

@@ -4,56 +4,44 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::extract::State;
 use axum::response::Response;
 use maud::{Markup, html};
-use revoq_api::AuthenticatedCaller;
-use revoq_api::view::{AuditEntry, ClusterStatusView, Refusal, plural};
-use revoq_credentials::{Event, Millis};
+use revoq_api::view::{AuditEntry, ClusterStatusView, NodeState, Refusal, plural};
+use revoq_credentials::{Event, Millis, NodeKind};
 use revoq_proto::v1;
 
-use super::layout::{MenuItem, page as render_page};
-use super::response::{HtmlResult, html_response};
+use super::layout::MenuItem;
+use super::response::HtmlResult;
 use super::signed_in::ConsoleSession;
-use super::{Problem, WebConsoleState, audit, live, parts};
+use super::{Problem, audit, live, parts};
 
 /// The number of refusals fetched per broker node.
 const REFUSALS_FETCHED: u32 = 100;
 const CHANGES_SHOWN: usize = 8;
 const FENCES_MAX: usize = 20;
 
-pub(super) async fn page(State(console): State<WebConsoleState>, browser: ConsoleSession) -> HtmlResult {
-    let now = render_overview(&console, &browser.caller(), live::INITIAL_RENDER_TIMEOUT).await?;
-    html_response(render_page(
-        MenuItem::Overview,
-        "Overview",
-        &browser,
-        html! { div data-live="/live/now" { (now) } },
-    ))
+pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
+    let now = render_overview(&browser, live::INITIAL_RENDER_TIMEOUT).await?;
+    let content = html! { div data-live="/live/now" { (now) } };
+    browser.page(MenuItem::Overview, "Overview", content)
 }
 
-pub(super) async fn live(State(console): State<WebConsoleState>, browser: ConsoleSession) -> Response {
-    let (caller, of) = (browser.caller(), console.clone());
-    live::stream_fragment(console, browser, move || {
-        let (caller, console) = (caller.clone(), of.clone());
-        async move { Ok((render_overview(&console, &caller, live::NO_TIMEOUT).await?, true)) }
+pub(super) async fn live(browser: ConsoleSession) -> Response {
+    live::stream_fragment(browser, |browser| async move {
+        Ok((render_overview(&browser, live::NO_TIMEOUT).await?, true))
     })
 }
 
-async fn render_overview(
-    console: &WebConsoleState,
-    caller: &AuthenticatedCaller,
-    timeout: Duration,
-) -> Result<Markup, Problem> {
-    let is_bound = matches!(caller, AuthenticatedCaller::Administrator { tenant: Some(_), .. });
-    let figures =
-        async { if is_bound { own_sessions(console, caller).await } else { cluster(console, caller).await } };
+async fn render_overview(browser: &ConsoleSession, timeout: Duration) -> Result<Markup, Problem> {
+    let caller = browser.caller();
+    let is_bound = caller.bound_to().is_some();
+    let figures = async { if is_bound { own_sessions(browser).await } else { cluster(browser).await } };
     let refused = v1::ListRefusalsRequest { limit: REFUSALS_FETCHED };
-    let refused = console.api.list_refusals(caller.clone(), refused);
+    let refused = browser.api().list_refusals(browser.caller(), refused);
     let (figures, refused, changes) = tokio::join!(
         live::with_timeout(timeout, figures),
         live::with_timeout(timeout, refused),
-        console.api.latest_audit(caller, 0, CHANGES_SHOWN, ""),
+        browser.api().latest_audit(&caller, 0, CHANGES_SHOWN, ""),
     );
     let changes = changes?.entries;
     let changes = changes.into_iter().map(AuditEntry::from);
@@ -66,7 +54,7 @@ async fn render_overview(
         section {
             h2 { "Refused clients" }
             @match refusals {
-                Some(refusals) => (causes(&refusals, console.api.now())),
+                Some(refusals) => (causes(&refusals, browser.api().now())),
                 None => p { "Querying the broker nodes …" },
             }
         }
@@ -79,19 +67,19 @@ async fn render_overview(
 }
 
 /// Renders the session count for a caller that is limited to one tenant.
-async fn own_sessions(console: &WebConsoleState, caller: &AuthenticatedCaller) -> Result<Markup, Problem> {
+async fn own_sessions(browser: &ConsoleSession) -> Result<Markup, Problem> {
     let one = v1::ListSessionsRequest { limit: 1, ..Default::default() };
-    let sessions = console.api.list_sessions(caller.clone(), one).await?;
+    let sessions = browser.api().list_sessions(browser.caller(), one).await?;
     Ok(html! { ul .figures { (figure("/devices", sessions.total, "session")) } })
 }
 
-async fn cluster(console: &WebConsoleState, caller: &AuthenticatedCaller) -> Result<Markup, Problem> {
-    let status = console.api.show_cluster(caller.clone(), v1::ClusterStatusRequest {});
+async fn cluster(browser: &ConsoleSession) -> Result<Markup, Problem> {
+    let status = browser.api().show_cluster(browser.caller(), v1::ClusterStatusRequest {});
     let status = ClusterStatusView::from(status.await?);
-    let brokers = status.nodes.iter().filter(|node| node.kind == "broker");
-    let serving = brokers.clone().filter(|node| node.status == "fresh").count();
+    let brokers = status.nodes.iter().filter(|node| node.kind == NodeKind::Broker);
+    let serving = brokers.clone().filter(|node| node.status == NodeState::Fresh).count();
     let sessions = brokers.clone().map(|node| node.sessions).sum();
-    let running = console.api.running_fences(caller, FENCES_MAX)?;
+    let running = browser.api().running_fences(&browser.caller(), FENCES_MAX)?;
     Ok(html! {
         @for warning in &status.warnings { p .warning { (parts::prose(&super::response::sentence(warning))) } }
         (parts::outages(&status))

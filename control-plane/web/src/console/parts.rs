@@ -38,17 +38,6 @@ pub(super) fn short(text: &str) -> Markup {
     }
 }
 
-/// Renders a state as a word, so that colour is never the only cue.
-pub(super) fn state(name: &str) -> Markup {
-    let tone = match name {
-        "active" | "fresh" | "leader" | "follower" | "confirmed" | "ok" => "good",
-        "inactive" | "waiting" | "stale" | "learner" | "draining" => "open",
-        "refused" | "suspended" | "revoked" | "deleted" | "unreachable" | "unconfirmed" | "gone" => "bad",
-        _ => "plain",
-    };
-    html! { span .state .(tone) { (name) } }
-}
-
 /// Renders a time to the second, or nothing if it is absent.
 pub(super) fn time(time: Timestamp) -> Markup {
     let text = time.to_string();

@@ -58,7 +58,11 @@ impl Problem {
 
 impl From<ApiError> for Problem {
     fn from(error: ApiError) -> Problem {
-        Problem { status: http_code(error.code()), text: sentence(error.message()), remedy: error.remedy() }
+        Problem {
+            status: http_code(error.code()),
+            text: sentence(error.message()),
+            remedy: error.details.remedy,
+        }
     }
 }
 

@@ -1,25 +1,21 @@
 //! Cluster settings, with a preview of the sessions that a value would cut.
 
-use axum::extract::State;
 use axum::response::Redirect;
 use maud::{Markup, html};
-use revoq_api::view::{Session, SessionList, Setting};
+use revoq_api::view::{Session, SessionList};
 use revoq_proto::v1;
 use serde::Deserialize;
 
-use super::layout::{MenuItem, page as render_page};
-use super::response::{
-    ConsoleFormExtractor, ConsolePathExtractor, ConsoleQueryExtractor, HtmlResult, html_response,
-};
+use super::layout::MenuItem;
+use super::response::{ConsoleFormExtractor, ConsolePathExtractor, ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, WebConsoleState, link, parts};
+use super::{Problem, link, parts};
 
 /// The maximum number of clients listed in a preview.
 const CLIENTS_SHOWN: u32 = 100;
 
-pub(super) async fn page(State(console): State<WebConsoleState>, browser: ConsoleSession) -> HtmlResult {
-    let settings = console.api.list_settings(browser.caller(), v1::ListSettingsRequest {});
-    let settings: Vec<_> = settings.await?.settings.into_iter().map(Setting::from).collect();
+pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
+    let settings = browser.settings().await?;
     let rows = settings.iter().map(|setting| {
         let value = html! {
             form .inline action={ "/settings/" (link::escaped(&setting.key)) } {
@@ -30,12 +26,8 @@ pub(super) async fn page(State(console): State<WebConsoleState>, browser: Consol
         let key = html! { code { (setting.key) } };
         [key, value, parts::cell(&setting.default), parts::prose(&setting.description)]
     });
-    html_response(render_page(
-        MenuItem::Settings,
-        "Settings",
-        &browser,
-        parts::table("Settings", ["Setting", "Value", "Default", "Description"], rows),
-    ))
+    let content = parts::table("Settings", ["Setting", "Value", "Default", "Description"], rows);
+    browser.page(MenuItem::Settings, "Settings", content)
 }
 
 #[derive(Deserialize)]
@@ -46,39 +38,38 @@ pub(super) struct SettingPreviewQuery {
 
 /// Previews the effect of a value.
 pub(super) async fn preview(
-    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
     ConsolePathExtractor(key): ConsolePathExtractor<String>,
     ConsoleQueryExtractor(SettingPreviewQuery { value }): ConsoleQueryExtractor<SettingPreviewQuery>,
 ) -> HtmlResult {
     let message =
         v1::RehearseSettingRequest { key: key.clone(), value: value.trim().to_owned(), limit: CLIENTS_SHOWN };
-    let cut = console.api.rehearse_setting(browser.caller(), message).await?;
+    let cut = browser.api().rehearse_setting(browser.caller(), message).await?;
     let SessionList { total, missing, items: sessions } = cut.into();
-    html_response(render_page(
+    let content = html! {
+        p #effect .lead {
+            @match total {
+                0 => "No sessions will be cut.",
+                1 => "1 session will be cut.",
+                _ => { (total) " sessions will be cut." }
+            }
+        }
+        @if total > 0 { (render_sessions(&sessions, total)) }
+        @if !missing.is_empty() { p .warning { "These broker nodes did not respond and may cut more sessions: " (missing.join(", ")) "." } }
+        form .decide method="post" action="/settings" {
+            input type="hidden" name="key" value=(key);
+            input type="hidden" name="value" value=(value.trim());
+            div .actions {
+                button .danger[total > 0] autofocus { "Apply" }
+                a .button href="/settings" { "Cancel" }
+            }
+        }
+    };
+    browser.page(
         MenuItem::Settings,
         &format!("Set {key} to {}?", if value.trim().is_empty() { "its default" } else { value.trim() }),
-        &browser,
-        html! {
-            p #effect .lead {
-                @match total {
-                    0 => "No sessions will be cut.",
-                    1 => "1 session will be cut.",
-                    _ => { (total) " sessions will be cut." }
-                }
-            }
-            @if total > 0 { (render_sessions(&sessions, total)) }
-            @if !missing.is_empty() { p .warning { "These broker nodes did not respond and may cut more sessions: " (missing.join(", ")) "." } }
-            form .decide method="post" action="/settings" {
-                input type="hidden" name="key" value=(key);
-                input type="hidden" name="value" value=(value.trim());
-                div .actions {
-                    button .danger[total > 0] autofocus { "Apply" }
-                    a .button href="/settings" { "Cancel" }
-                }
-            }
-        },
-    ))
+        content,
+    )
 }
 
 fn render_sessions(sessions: &[Session], total: u64) -> Markup {
@@ -106,11 +97,10 @@ pub(super) struct SettingForm {
 }
 
 pub(super) async fn set(
-    State(console): State<WebConsoleState>,
     browser: ConsoleSession,
     ConsoleFormExtractor(SettingForm { key, value }): ConsoleFormExtractor<SettingForm>,
 ) -> Result<Redirect, Problem> {
     let message = v1::SetSettingRequest { key, value: value.trim().to_owned(), before: None };
-    let done = console.api.set_setting(browser.caller(), message).await?;
+    let done = browser.api().set_setting(browser.caller(), message).await?;
     Ok(Redirect::to(&format!("/fences/{}", done.revision)))
 }

@@ -1,12 +1,15 @@
 //! Browser authentication: sign-in, sign-out and the session cookie.
 
+use std::sync::Arc;
+
 use axum::extract::{FromRequestParts, MatchedPath, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
-use revoq_api::{ApiError, AuthenticatedCaller, BrowserSession};
+use revoq_api::{Api, ApiError, AuthenticatedCaller, BrowserSession};
 use revoq_proto::convert::parse_optional;
+use revoq_proto::v1;
 use serde::Deserialize;
 
 use super::response::{ConsoleFormExtractor, HtmlResult, html_response};
@@ -17,12 +20,18 @@ const COOKIE: &str = "revoq-console";
 const ATTRIBUTES: &str = "Path=/; HttpOnly; Secure; SameSite=Lax";
 
 /// The session of a signed-in administrator. Extracting it authenticates the request.
+#[derive(Clone)]
 pub(super) struct ConsoleSession {
-    browser: BrowserSession,
+    pub(super) console: WebConsoleState,
+    browser: Arc<BrowserSession>,
     secret: String,
 }
 
 impl ConsoleSession {
+    pub(super) fn api(&self) -> &Api {
+        &self.console.api
+    }
+
     pub(super) fn caller(&self) -> AuthenticatedCaller {
         self.browser.caller.clone()
     }
@@ -32,9 +41,13 @@ impl ConsoleSession {
         Ok(self.caller().limited_to(parse_optional("tenant", tenant.trim())?))
     }
 
+    pub(super) async fn settings(&self) -> Result<Vec<v1::Setting>, ApiError> {
+        Ok(self.api().list_settings(self.caller(), v1::ListSettingsRequest {}).await?.settings)
+    }
+
     /// Whether the sign-in is still valid.
-    pub(super) async fn is_still_valid(&self, console: &WebConsoleState) -> bool {
-        console.api.authenticate_browser(&self.secret).await.is_ok()
+    pub(super) async fn is_still_valid(&self) -> bool {
+        self.api().authenticate_browser(&self.secret).await.is_ok()
     }
 }
 
@@ -54,7 +67,7 @@ impl FromRequestParts<WebConsoleState> for ConsoleSession {
             console.api.record_activity(&browser);
         }
         console.api.count_call(&format!("console/{} {path}", parts.method));
-        Ok(ConsoleSession { browser, secret: secret.to_owned() })
+        Ok(ConsoleSession { console: console.clone(), browser: Arc::new(browser), secret: secret.to_owned() })
     }
 }
 
@@ -98,11 +111,8 @@ pub(super) async fn sign_in(
     Ok(([(header::SET_COOKIE, cookie)], Redirect::to("/")).into_response())
 }
 
-pub(super) async fn sign_out(
-    State(console): State<WebConsoleState>,
-    signed_in: ConsoleSession,
-) -> Result<Response, Problem> {
-    console.api.sign_out(&signed_in.browser).await?;
+pub(super) async fn sign_out(signed_in: ConsoleSession) -> Result<Response, Problem> {
+    signed_in.api().sign_out(&signed_in.browser).await?;
     let cookie = HeaderValue::from_str(&format!("{COOKIE}=; Max-Age=0; {ATTRIBUTES}"));
     let cookie = cookie.map_err(|error| Problem::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
     let page = layout::bare(

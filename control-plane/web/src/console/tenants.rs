@@ -3,8 +3,8 @@
 use maud::{Markup, html};
 use revoq_proto::v1;
 
+use super::Problem;
 use super::signed_in::ConsoleSession;
-use super::{Problem, WebConsoleState};
 
 /// The maximum number of tenants in a drop-down list. With more, the name is typed.
 const DROP_DOWN_MAX: usize = 50;
@@ -15,17 +15,13 @@ pub(super) struct TenantSelector {
     all: Vec<String>,
 }
 
-impl WebConsoleState {
+impl ConsoleSession {
     /// Selects the tenant `given`. If that is empty, selects the caller's own tenant or `default`.
-    pub(super) async fn tenants(
-        &self,
-        browser: &ConsoleSession,
-        given: &str,
-    ) -> Result<TenantSelector, Problem> {
-        let caller = browser.caller();
+    pub(super) async fn tenants(&self, given: &str) -> Result<TenantSelector, Problem> {
+        let caller = self.caller();
         let own = caller.default_tenant();
         let current = if given.is_empty() { own.to_string() } else { given.trim().to_owned() };
-        let all = self.api.list_tenants(caller, v1::ListTenantsRequest {}).await?.tenants;
+        let all = self.api().list_tenants(caller, v1::ListTenantsRequest {}).await?.tenants;
         Ok(TenantSelector { current, all: all.into_iter().map(|tenant| tenant.name).collect() })
     }
 }

@@ -1,7 +1,6 @@
 //! Issues administrator certificates.
 
 use axum::Json;
-use axum::extract::State;
 use revoq_api::AdminAction;
 use revoq_proto::{pem, v1};
 use serde::{Deserialize, Serialize};
@@ -11,7 +10,7 @@ use super::api_client::ApiClient;
 use super::api_tokens::Role;
 use super::response::{JsonBodyExtractor, Ttl};
 use super::texts::{AdministratorText, PemText};
-use super::{JsonResult, Problem, RestState};
+use super::{JsonResult, Problem};
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -44,19 +43,18 @@ pub(super) struct AdministratorIssued {
 /// With the parameter `tenant`, or a token that is bound to one, the administrator is bound to that tenant.
 #[utoipa::path(post, path = AdminAction::IssueAdministrator.path(), request_body = NewAdministrator, responses((status = 200, body = AdministratorIssued)))]
 pub(super) async fn issue_administrator(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, .. }: ApiClient,
     JsonBodyExtractor(new): JsonBodyExtractor<NewAdministrator>,
 ) -> JsonResult<AdministratorIssued> {
     let NewAdministrator { name: AdministratorText(name), role, csr, ttl: Ttl(ttl_ms) } = new;
     let csr = csr.map(|PemText(csr)| pem::der_or_pem("csr", pem::CERTIFICATE_REQUEST, csr.as_bytes()));
     let csr = csr.transpose().map_err(|error| Problem::invalid_field("csr", error.to_string()))?;
-    let role = v1::Role::from(role).into();
+    let role = role as i32;
     let within = caller.scope().map(|tenant| v1::RoleWithin { tenant: tenant.to_string(), role });
     let role = if within.is_some() { v1::Role::Unspecified.into() } else { role };
     let message =
         v1::IssueAdministratorRequest { name, role, ttl_ms, csr: csr.unwrap_or_default().into(), within };
-    let issued = rest.api.issue_administrator(caller, message).await?;
+    let issued = api.issue_administrator(caller, message).await?;
     let key = &issued.private_key;
     Ok(Json(AdministratorIssued {
         revision: issued.revision,

@@ -3,17 +3,22 @@
 use axum::extract::{FromRequestParts, MatchedPath};
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, header};
-use revoq_api::{ApiError, AuthenticatedCaller};
-use revoq_credentials::TenantName;
+use revoq_api::{Api, ApiError, AuthenticatedCaller};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::response::RestQueryExtractor;
 use super::{Problem, RestState};
 
-/// The caller, limited to the tenant that `?tenant=` names. Every route authenticates through this.
+/// An authenticated API client. Every route authenticates through this.
 #[derive(Clone)]
-pub(super) struct ApiClient(pub(super) AuthenticatedCaller);
+pub(super) struct ApiClient {
+    pub(super) api: Api,
+    /// The caller, limited to the tenant that `?tenant=` names.
+    pub(super) caller: AuthenticatedCaller,
+    /// The value of [`TenantParameter`], for the routes that declare it.
+    pub(super) tenant: String,
+}
 
 impl FromRequestParts<RestState> for ApiClient {
     type Rejection = Problem;
@@ -35,41 +40,23 @@ impl FromRequestParts<RestState> for ApiClient {
         if let Some(path) = parts.extensions.get::<MatchedPath>() {
             rest.api.count_call(&format!("rest/{} {}", parts.method, path.as_str()));
         }
-        let client = ApiClient(caller.limited_to(requested_tenant(parts, rest).await?));
+        let RestQueryExtractor(TenantParameter { tenant }) =
+            RestQueryExtractor::from_request_parts(parts, rest).await?;
+        // An empty value is often an unset variable, which must not widen a change to the whole cluster.
+        let scope = tenant.as_deref().filter(|name| !name.is_empty() || parts.method != Method::GET);
+        let caller = caller.limited_to(scope.map(str::parse).transpose().map_err(ApiError::from)?);
+        let tenant = tenant.unwrap_or_else(|| caller.default_tenant().to_string());
+        let client = ApiClient { api: rest.api.clone(), caller, tenant };
         parts.extensions.insert(client.clone());
         Ok(client)
     }
 }
 
-#[derive(Deserialize)]
-struct TenantQuery {
-    tenant: Option<String>,
-}
-
-async fn requested_tenant(parts: &mut Parts, rest: &RestState) -> Result<Option<TenantName>, Problem> {
-    let RestQueryExtractor(TenantQuery { tenant }) =
-        RestQueryExtractor::from_request_parts(parts, rest).await?;
-    // An empty value is often an unset variable, which must not widen a change to the whole cluster.
-    let tenant = tenant.filter(|name| !name.is_empty() || parts.method != Method::GET);
-    Ok(tenant.map(|name| name.parse()).transpose().map_err(ApiError::from)?)
-}
-
 /// The `tenant` parameter of a route that always operates on exactly one tenant.
-#[derive(IntoParams)]
+#[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct TenantParameter {
     /// Defaults to the tenant that the token is bound to, or else to `default`.
-    #[param(required = false, pattern = "^[a-z0-9][a-z0-9._-]{0,63}$")]
-    pub(super) tenant: String,
-}
-
-impl FromRequestParts<RestState> for TenantParameter {
-    type Rejection = Problem;
-
-    async fn from_request_parts(parts: &mut Parts, rest: &RestState) -> Result<TenantParameter, Problem> {
-        let ApiClient(caller) = ApiClient::from_request_parts(parts, rest).await?;
-        let RestQueryExtractor(TenantQuery { tenant }) =
-            RestQueryExtractor::from_request_parts(parts, rest).await?;
-        Ok(TenantParameter { tenant: tenant.unwrap_or_else(|| caller.default_tenant().to_string()) })
-    }
+    #[param(value_type = String, required = false, pattern = "^[a-z0-9][a-z0-9._-]{0,63}$")]
+    tenant: Option<String>,
 }

@@ -1,8 +1,7 @@
 //! API tokens and the API clients that hold them.
 
 use axum::Json;
-use axum::extract::State;
-use revoq_api::view::{Administrator, ApiTokenCreated, CommittedChange, List, Timestamp};
+use revoq_api::view::{Administrator, ApiTokenCreated, CommittedChange, List};
 use revoq_api::{AdminAction, Api, ApiError, AuthenticatedCaller, ErrorCode, Operations};
 use revoq_credentials::Outcome;
 use revoq_proto::v1;
@@ -10,18 +9,15 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::api_client::ApiClient;
-use super::post::{IdempotentPost, IdempotentRequestOutcome, Made};
+use super::post::{IdempotentPost, Made};
 use super::response::{RestPathExtractor, Ttl};
 use super::texts::{AdministratorText, NameText};
-use super::{JsonResult, Problem, RestState};
+use super::{JsonResult, Problem};
 
 /// List API tokens.
 #[utoipa::path(get, path = "/api/v1/access", responses((status = 200, body = List<Administrator>)))]
-pub(super) async fn programs(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
-) -> JsonResult<List<Administrator>> {
-    let answer = all(&rest.api, caller).await?;
+pub(super) async fn programs(ApiClient { api, caller, .. }: ApiClient) -> JsonResult<List<Administrator>> {
+    let answer = all(&api, caller).await?;
     Ok(Json(List::new(answer.revision, answer.administrators)))
 }
 
@@ -50,21 +46,11 @@ pub(super) struct NewApiTokenBody {
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Role {
     /// Full access.
-    Administrator,
+    Administrator = v1::Role::Administrator as isize,
     /// Manages credentials and sessions.
-    Operator,
+    Operator = v1::Role::Operator as isize,
     /// Read-only access.
-    Auditor,
-}
-
-impl From<Role> for v1::Role {
-    fn from(role: Role) -> v1::Role {
-        match role {
-            Role::Administrator => v1::Role::Administrator,
-            Role::Operator => v1::Role::Operator,
-            Role::Auditor => v1::Role::Auditor,
-        }
-    }
+    Auditor = v1::Role::Auditor as isize,
 }
 
 /// Create an API token. Its secret is returned only in this response.
@@ -72,29 +58,23 @@ impl From<Role> for v1::Role {
 pub(super) async fn create_access(
     IdempotentPost(client, NewApiTokenBody { name: AdministratorText(name), role, tenant, ttl: Ttl(ttl_ms) }): IdempotentPost<NewApiTokenBody>,
 ) -> Result<Made<ApiTokenCreated>, Problem> {
-    let (of, role, tenant) = (name.clone(), v1::Role::from(role).into(), tenant.unwrap_or_default().0);
+    let (of, role, tenant) = (name.clone(), role as i32, tenant.unwrap_or_default().0);
     let message = v1::CreateAccessRequest { name, role, tenant, ttl_ms };
-    match client.call(Operations::create_access, message).await? {
-        IdempotentRequestOutcome::Applied(answer) => Ok(Made::applied(answer.into())),
-        IdempotentRequestOutcome::Repeated(Outcome { revision, .. }) => {
-            let all =
-                client.look_up(Operations::list_administrators, v1::ListAdministratorsRequest {}).await?;
-            let mut tokens = all.administrators.into_iter().filter(|one| one.by_token);
-            let found = tokens.find(|one| one.name == of).ok_or_else(Problem::gone)?;
-            let not_after = Timestamp::from(found.not_after_ms);
-            Ok(Made::repeated(ApiTokenCreated { revision: revision.0, token: None, not_after }))
-        }
-    }
+    let recall = async |outcome: Outcome| {
+        let tokens = all(&client.api, client.caller.clone()).await?.administrators;
+        let not_after_ms = tokens.iter().find(|one| one.name == of).ok_or_else(Problem::gone)?.not_after_ms;
+        Ok(v1::CreateAccessResponse { revision: outcome.revision.0, token: String::new(), not_after_ms })
+    };
+    Ok(client.call(Operations::create_access, message, recall).await?.map(Into::into))
 }
 
 /// Delete an API token. It is rejected from then on.
 #[utoipa::path(delete, path = AdminAction::RemoveAdministrator.path(), params(("name" = inline(AdministratorText), Path)), responses((status = 200, body = CommittedChange)))]
 pub(super) async fn remove_access(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, .. }: ApiClient,
     RestPathExtractor(name): RestPathExtractor<String>,
 ) -> JsonResult<CommittedChange> {
-    Ok(Json(remove_api_token(&rest.api, caller, name).await?.into()))
+    Ok(Json(remove_api_token(&api, caller, name).await?.into()))
 }
 
 /// Removes an API token, but never an administrator of the same name.

@@ -1,9 +1,6 @@
 //! Creates authorities, and sets how the certificates of an external authority are registered.
 
-use std::collections::BTreeMap;
-
 use axum::Json;
-use axum::extract::State;
 use revoq_api::view::{AuthorityCreated, CommittedChange};
 use revoq_api::{AdminAction, Operations};
 use revoq_credentials::Outcome;
@@ -12,10 +9,11 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::api_client::{ApiClient, TenantParameter};
-use super::post::{IdempotentCaller, IdempotentPost, IdempotentRequestOutcome, Made};
+use super::map_entries::MapEntries;
+use super::post::{IdempotentPost, Made, Operation};
 use super::response::{JsonBodyExtractor, RestPathExtractor, Ttl};
 use super::texts::{CommonNameText, NameText, PemText};
-use super::{JsonResult, Problem, RestState};
+use super::{JsonResult, Problem};
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -32,15 +30,14 @@ pub(super) struct NewAuthority {
 /// Create an authority with its own key.
 #[utoipa::path(post, path = AdminAction::CreateAuthority.path(), params(TenantParameter), request_body = NewAuthority, responses((status = 201, body = Made<AuthorityCreated>)))]
 pub(super) async fn create_authority(
-    TenantParameter { tenant }: TenantParameter,
     IdempotentPost(client, new): IdempotentPost<NewAuthority>,
 ) -> Result<Made<AuthorityCreated>, Problem> {
+    let tenant = client.tenant.clone();
     let NewAuthority { name: NameText(name), common_name: CommonNameText(common_name), ttl: Ttl(ttl_ms) } =
         new;
     let of = v1::AuthorityName { tenant: tenant.clone(), name: name.clone() };
     let message = v1::CreateAuthorityRequest { tenant, name, common_name, ttl_ms };
-    let done = client.call(Operations::create_authority, message).await?;
-    creation_response(&client, of, done).await
+    add_authority(&client, of, Operations::create_authority, message).await
 }
 
 /// An external authority, and how its certificates are registered.
@@ -57,42 +54,38 @@ pub(super) struct TrustedAuthority {
     device_name: String,
     /// Label templates for devices created at their first connection.
     #[serde(default)]
-    device_labels: BTreeMap<String, String>,
+    #[schema(value_type = BTreeMap<String, String>)]
+    device_labels: MapEntries,
 }
 
 /// Trust an external authority.
 #[utoipa::path(post, path = AdminAction::TrustAuthority.path(), params(TenantParameter), request_body = TrustedAuthority, responses((status = 201, body = Made<AuthorityCreated>)))]
 pub(super) async fn trust_authority(
-    TenantParameter { tenant }: TenantParameter,
     IdempotentPost(client, new): IdempotentPost<TrustedAuthority>,
 ) -> Result<Made<AuthorityCreated>, Problem> {
+    let tenant = client.tenant.clone();
     let TrustedAuthority { name: NameText(name), certificate, registration, device_name, device_labels } =
         new;
     let of = v1::AuthorityName { tenant: tenant.clone(), name: name.clone() };
     let first_use = UnregisteredCertificateRule { registration, device_name, device_labels }.wire()?;
     let message = v1::TrustAuthorityRequest { tenant, name, certificate: certificate.0.into(), first_use };
-    let done = client.call(Operations::trust_authority, message).await?;
-    creation_response(&client, of, done).await
+    add_authority(&client, of, Operations::trust_authority, message).await
 }
 
-async fn creation_response(
-    client: &IdempotentCaller,
+async fn add_authority<M>(
+    client: &ApiClient,
     of: v1::AuthorityName,
-    done: IdempotentRequestOutcome<v1::CreateAuthorityResponse>,
+    operation: Operation<M, v1::CreateAuthorityResponse>,
+    message: M,
 ) -> Result<Made<AuthorityCreated>, Problem> {
-    let created = match done {
-        IdempotentRequestOutcome::Applied(answer) => AuthorityCreated::new(answer).map(Made::applied),
-        IdempotentRequestOutcome::Repeated(Outcome { revision, .. }) => {
-            let message = v1::ListAuthoritiesRequest { tenant: of.tenant };
-            let all = client.look_up(Operations::list_authorities, message).await?;
-            let authority = all.authorities.into_iter().find(|authority| authority.name == of.name);
-            let answer =
-                v1::CreateAuthorityResponse { authority, revision: revision.0, ..Default::default() };
-            AuthorityCreated::new(answer)
-                .map(|created| Made::repeated(AuthorityCreated { linked: None, ..created }))
-        }
+    let v1::AuthorityName { tenant, name } = of;
+    let recall = async |outcome: Outcome| {
+        let all = client.look_up(Operations::list_authorities, v1::ListAuthoritiesRequest { tenant }).await?;
+        let authority = all.authorities.into_iter().find(|authority| authority.name == name);
+        Ok(v1::CreateAuthorityResponse { authority, revision: outcome.revision.0, ..Default::default() })
     };
-    created.ok_or_else(Problem::gone)
+    let made = client.call(operation, message, recall).await?.try_map(AuthorityCreated::new)?;
+    Ok(if made.repeated { made.map(|created| AuthorityCreated { linked: None, ..created }) } else { made })
 }
 
 /// How an external authority's certificates are registered.
@@ -121,35 +114,33 @@ pub(super) struct UnregisteredCertificateRule {
     device_name: String,
     /// Label templates for those devices, such as `${dn.L}` for `site`.
     #[serde(default)]
-    device_labels: BTreeMap<String, String>,
+    #[schema(value_type = BTreeMap<String, String>)]
+    device_labels: MapEntries,
 }
 
 impl UnregisteredCertificateRule {
     fn wire(self) -> Result<Option<v1::FirstUse>, Problem> {
         let UnregisteredCertificateRule { registration, device_name: device, device_labels } = self;
         if registration == CertificateRegistrationSettings::Required {
-            if device.is_empty() && device_labels.is_empty() {
+            if device.is_empty() && device_labels.0.is_empty() {
                 return Ok(None);
             }
             let remedy = "`device_name` and `device_labels` require `on-first-use` or `on-approval`";
             return Err(Problem::invalid_field("registration", remedy));
         }
-        let labels = device_labels.into_iter().map(|(key, value)| v1::Label { key, value }).collect();
         let needs_approval = registration == CertificateRegistrationSettings::OnApproval;
-        Ok(Some(v1::FirstUse { needs_approval, device, labels }))
+        Ok(Some(v1::FirstUse { needs_approval, device, labels: device_labels.into_labels() }))
     }
 }
 
 /// Change how an external authority's certificates are registered.
 #[utoipa::path(put, path = AdminAction::SetFirstUse.path(), params(("name" = inline(NameText), Path), TenantParameter), request_body = UnregisteredCertificateRule, responses((status = 200, body = CommittedChange)))]
 pub(super) async fn put_registration(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, tenant }: ApiClient,
     RestPathExtractor(name): RestPathExtractor<String>,
-    TenantParameter { tenant }: TenantParameter,
     JsonBodyExtractor(rule): JsonBodyExtractor<UnregisteredCertificateRule>,
 ) -> JsonResult<CommittedChange> {
     let message = v1::SetFirstUseRequest { tenant, name, first_use: rule.wire()? };
-    let answer = rest.api.set_first_use(caller, message).await?;
+    let answer = api.set_first_use(caller, message).await?;
     Ok(Json(answer.into()))
 }

@@ -3,7 +3,6 @@
 use std::io;
 
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
 use futures_util::TryStreamExt as _;
@@ -12,9 +11,9 @@ use revoq_proto::v1;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
+use super::Problem;
 use super::api_client::ApiClient;
 use super::response::RestQueryExtractor;
-use super::{Problem, RestState};
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -29,12 +28,11 @@ pub(super) struct BackupQuery {
 /// If the backup fails midway, the connection is aborted.
 #[utoipa::path(get, path = AdminAction::TakeBackup.path(), params(BackupQuery), responses((status = 200, content_type = "application/octet-stream")))]
 pub(super) async fn backup(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, .. }: ApiClient,
     RestQueryExtractor(BackupQuery { messages }): RestQueryExtractor<BackupQuery>,
 ) -> Result<impl IntoResponse, Problem> {
     let message = v1::TakeBackupRequest { includes_messages: messages, ..Default::default() };
-    let parts = rest.api.take_backup(caller, message).await?;
+    let parts = api.take_backup(caller, message).await?;
     let bytes = parts.map_ok(|part| part.data).map_err(|error| io::Error::other(error.message()));
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(bytes)))
 }

@@ -1,7 +1,5 @@
 //! Creates tenants, devices, passwords and device tokens.
 
-use std::collections::BTreeMap;
-
 use revoq_api::view::{CommittedChange, DeviceCreated, SetPasswordResult, Timestamp, TokenCreated};
 use revoq_api::{AdminAction, Operations};
 use revoq_credentials::Outcome;
@@ -12,7 +10,8 @@ use utoipa::ToSchema;
 
 use super::Problem;
 use super::api_client::TenantParameter;
-use super::post::{IdempotentPost, IdempotentRequestOutcome, Made};
+use super::map_entries::MapEntries;
+use super::post::{IdempotentPost, Made};
 use super::texts::{DeviceText, LabelText, NameText, TokenText, UsernameText};
 
 #[derive(Deserialize, ToSchema)]
@@ -34,27 +33,23 @@ pub(super) async fn create_tenant(
 pub(super) struct NewDevice {
     name: DeviceText,
     #[serde(default)]
-    labels: BTreeMap<String, LabelText>,
+    #[schema(value_type = BTreeMap<String, LabelText>)]
+    labels: MapEntries,
 }
 
 /// Create a device. Creating a certificate, password or token also creates its device.
 #[utoipa::path(post, path = AdminAction::CreateDevice.path(), params(TenantParameter), request_body = NewDevice, responses((status = 201, body = Made<DeviceCreated>)))]
 pub(super) async fn create_device(
-    TenantParameter { tenant }: TenantParameter,
     IdempotentPost(client, NewDevice { name: DeviceText(name), labels }): IdempotentPost<NewDevice>,
 ) -> Result<Made<DeviceCreated>, Problem> {
+    let tenant = client.tenant.clone();
     let of = v1::DeviceName { tenant: tenant.clone(), name: name.clone() };
-    let labels = labels.into_iter().map(|(key, LabelText(value))| v1::Label { key, value }).collect();
-    let message = v1::CreateDeviceRequest { tenant, name, labels };
-    let created = match client.call(Operations::create_device, message).await? {
-        IdempotentRequestOutcome::Applied(answer) => DeviceCreated::new(answer).map(Made::applied),
-        IdempotentRequestOutcome::Repeated(Outcome { revision, .. }) => {
-            let shown = client.look_up(Operations::show_device, of).await?;
-            let answer = v1::CreateDeviceResponse { device: shown.device, revision: revision.0 };
-            DeviceCreated::new(answer).map(Made::repeated)
-        }
+    let message = v1::CreateDeviceRequest { tenant, name, labels: labels.into_labels() };
+    let recall = async |outcome: Outcome| {
+        let device = client.look_up(Operations::show_device, of).await?.device;
+        Ok(v1::CreateDeviceResponse { device, revision: outcome.revision.0 })
     };
-    created.ok_or_else(Problem::gone)
+    client.call(Operations::create_device, message, recall).await?.try_map(DeviceCreated::new)
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -84,25 +79,25 @@ fn iterations_default() -> u32 {
 /// Set or replace the password of a username.
 #[utoipa::path(post, path = AdminAction::SetPassword.path(), params(TenantParameter), request_body = NewPassword, responses((status = 201, body = Made<SetPasswordResult>)))]
 pub(super) async fn set_password(
-    TenantParameter { tenant }: TenantParameter,
     IdempotentPost(client, new): IdempotentPost<NewPassword>,
 ) -> Result<Made<SetPasswordResult>, Problem> {
+    let tenant = client.tenant.clone();
     let NewPassword { username, device, password, client_id, iterations } = new;
     let (UsernameText(username), DeviceText(device)) = (username, device);
     let of = v1::PasswordName { tenant: tenant.clone(), username: username.clone() };
     let (verifier, text) = client.api.new_verifier(password, iterations).await?;
     let verifier = Some(v1::Verifier::from(&verifier));
     let message = v1::SetPasswordRequest { tenant, username, device, verifier, client_id };
-    match client.call(Operations::set_password, message).await? {
-        IdempotentRequestOutcome::Applied(v1::SetPasswordResponse { password, revision }) => {
-            let password = password.ok_or_else(Problem::gone)?.into();
-            Ok(Made::applied(SetPasswordResult { revision, text, password, fence: None }))
-        }
-        IdempotentRequestOutcome::Repeated(Outcome { revision, .. }) => {
-            let password = client.look_up(Operations::show_password, of).await?.into();
-            Ok(Made::repeated(SetPasswordResult { revision: revision.0, text: None, password, fence: None }))
-        }
-    }
+    let recall = async |outcome: Outcome| {
+        let password = Some(client.look_up(Operations::show_password, of).await?);
+        Ok(v1::SetPasswordResponse { password, revision: outcome.revision.0 })
+    };
+    let made = client.call(Operations::set_password, message, recall).await?;
+    // The password that was generated for a retry was not stored.
+    let text = text.filter(|_| !made.repeated);
+    made.try_map(|v1::SetPasswordResponse { password, revision }| {
+        Some(SetPasswordResult { revision, text, password: password?.into(), fence: None })
+    })
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -121,22 +116,16 @@ pub(super) struct NewToken {
 /// Create a device token.
 #[utoipa::path(post, path = AdminAction::CreateToken.path(), params(TenantParameter), request_body = NewToken, responses((status = 201, body = Made<TokenCreated>)))]
 pub(super) async fn create_token(
-    TenantParameter { tenant }: TenantParameter,
     IdempotentPost(client, NewToken { device: DeviceText(device), not_after, text }): IdempotentPost<
         NewToken,
     >,
 ) -> Result<Made<TokenCreated>, Problem> {
     let (not_after_ms, text) = (not_after.0.unwrap_or_default().0, text.unwrap_or_default().0);
-    let message = v1::CreateTokenRequest { tenant, device, not_after_ms, text };
-    let created = match client.call(Operations::create_token, message).await? {
-        IdempotentRequestOutcome::Applied(answer) => TokenCreated::new(answer).map(Made::applied),
-        IdempotentRequestOutcome::Repeated(Outcome { revision, token, .. }) => {
-            let id = token.ok_or_else(Problem::gone)?.to_string();
-            let found = client.look_up(Operations::show_token, v1::ShowTokenRequest { id });
-            let (token, text) = (Some(found.await?), String::new());
-            let answer = v1::CreateTokenResponse { token, text, revision: revision.0 };
-            TokenCreated::new(answer).map(Made::repeated)
-        }
+    let message = v1::CreateTokenRequest { tenant: client.tenant.clone(), device, not_after_ms, text };
+    let recall = async |outcome: Outcome| {
+        let id = outcome.token.ok_or_else(Problem::gone)?.to_string();
+        let token = Some(client.look_up(Operations::show_token, v1::ShowTokenRequest { id }).await?);
+        Ok(v1::CreateTokenResponse { token, text: String::new(), revision: outcome.revision.0 })
     };
-    created.ok_or_else(Problem::gone)
+    client.call(Operations::create_token, message, recall).await?.try_map(TokenCreated::new)
 }

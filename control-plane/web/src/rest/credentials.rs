@@ -1,7 +1,6 @@
 //! Tenants, authorities, devices and their credentials.
 
 use axum::Json;
-use axum::extract::State;
 use revoq_api::AdminAction;
 use revoq_api::view::{
     Authority, Certificate, CredentialExplanation, Device, DeviceDetails, List, Password, Tenant, Token,
@@ -14,26 +13,19 @@ use utoipa::{IntoParams, ToSchema};
 use super::api_client::{ApiClient, TenantParameter};
 use super::response::{BoundedU32, Page, PageCursor, RestPathExtractor, RestQueryExtractor};
 use super::texts::{DeviceText, LabelledText, NameText, UsernameText, given};
-use super::{JsonResult, Problem, RestState};
+use super::{JsonResult, Problem};
 
 /// List tenants.
 #[utoipa::path(get, path = AdminAction::ListTenants.path(), responses((status = 200, body = List<Tenant>)))]
-pub(super) async fn tenants(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
-) -> JsonResult<List<Tenant>> {
-    let answer = rest.api.list_tenants(caller, v1::ListTenantsRequest {}).await?;
+pub(super) async fn tenants(ApiClient { api, caller, .. }: ApiClient) -> JsonResult<List<Tenant>> {
+    let answer = api.list_tenants(caller, v1::ListTenantsRequest {}).await?;
     Ok(Json(List::new(answer.revision, answer.tenants)))
 }
 
 /// List a tenant's authorities.
 #[utoipa::path(get, path = AdminAction::ListAuthorities.path(), params(TenantParameter), responses((status = 200, body = List<Authority>)))]
-pub(super) async fn authorities(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
-    TenantParameter { tenant }: TenantParameter,
-) -> JsonResult<List<Authority>> {
-    let answer = rest.api.list_authorities(caller, v1::ListAuthoritiesRequest { tenant }).await?;
+pub(super) async fn authorities(ApiClient { api, caller, tenant }: ApiClient) -> JsonResult<List<Authority>> {
+    let answer = api.list_authorities(caller, v1::ListAuthoritiesRequest { tenant }).await?;
     Ok(Json(List::new(answer.revision, answer.authorities)))
 }
 
@@ -56,9 +48,7 @@ pub(super) struct DevicesQuery {
 /// List devices, ordered by name.
 #[utoipa::path(get, path = AdminAction::ListDevices.path(), params(TenantParameter, DevicesQuery), responses((status = 200, body = Page<Device>)))]
 pub(super) async fn devices(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
-    TenantParameter { tenant }: TenantParameter,
+    ApiClient { api, caller, tenant }: ApiClient,
     RestQueryExtractor(DevicesQuery { label, limit, cursor: PageCursor(cursor) }): RestQueryExtractor<
         DevicesQuery,
     >,
@@ -72,19 +62,17 @@ pub(super) async fn devices(
         }
     };
     let message = v1::ListDevicesRequest { tenant, label, page_size: limit.0, page_token: cursor };
-    let answer = rest.api.list_devices(caller, message).await?;
+    let answer = api.list_devices(caller, message).await?;
     Ok(Json(Page::new(answer.revision, answer.devices, answer.next_page_token)))
 }
 
 /// Get a device and its credentials.
 #[utoipa::path(get, path = AdminAction::ShowDevice.path(), params(("name" = String, Path), TenantParameter), responses((status = 200, body = DeviceDetails)))]
 pub(super) async fn device(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, tenant }: ApiClient,
     RestPathExtractor(name): RestPathExtractor<String>,
-    TenantParameter { tenant }: TenantParameter,
 ) -> JsonResult<DeviceDetails> {
-    let answer = rest.api.show_device(caller, v1::DeviceName { tenant, name }).await?;
+    let answer = api.show_device(caller, v1::DeviceName { tenant, name }).await?;
     DeviceDetails::new(answer).map(Json).ok_or_else(|| Problem::not_found("there is no such device"))
 }
 
@@ -120,9 +108,7 @@ pub(super) struct AuthorityFilter {
 /// List device certificates.
 #[utoipa::path(get, path = AdminAction::ListCertificates.path(), params(TenantParameter, CredentialsQuery, AuthorityFilter), responses((status = 200, body = Page<Certificate>)))]
 pub(super) async fn certificates(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
-    TenantParameter { tenant }: TenantParameter,
+    ApiClient { api, caller, tenant }: ApiClient,
     RestQueryExtractor(CredentialsQuery { device, state, limit, cursor: PageCursor(cursor) }): RestQueryExtractor<CredentialsQuery>,
     RestQueryExtractor(AuthorityFilter { authority }): RestQueryExtractor<AuthorityFilter>,
 ) -> JsonResult<Page<Certificate>> {
@@ -134,101 +120,84 @@ pub(super) async fn certificates(
         page_size: limit.0,
         page_token: cursor,
     };
-    let answer = rest.api.list_certificates(caller, message).await?;
+    let answer = api.list_certificates(caller, message).await?;
     Ok(Json(Page::new(answer.revision, answer.certificates, answer.next_page_token)))
 }
 
 /// Get a certificate.
 #[utoipa::path(get, path = AdminAction::ShowCertificate.path(), params(("id" = String, Path, pattern = "^[0-9a-f]{32}$")), responses((status = 200, body = Certificate)))]
 pub(super) async fn certificate(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, .. }: ApiClient,
     RestPathExtractor(id): RestPathExtractor<String>,
 ) -> JsonResult<Certificate> {
     let selector = v1::Selector { selector: Some(Selector::CertificateId(id)) };
-    Ok(Json(rest.api.show_certificate(caller, selector).await?.into()))
+    Ok(Json(api.show_certificate(caller, selector).await?.into()))
 }
 
 /// List usernames that have a password.
 #[utoipa::path(get, path = AdminAction::ListPasswords.path(), params(TenantParameter, CredentialsQuery), responses((status = 200, body = Page<Password>)))]
 pub(super) async fn passwords(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
-    TenantParameter { tenant }: TenantParameter,
+    ApiClient { api, caller, tenant }: ApiClient,
     RestQueryExtractor(CredentialsQuery { device, state, limit, cursor: PageCursor(cursor) }): RestQueryExtractor<CredentialsQuery>,
 ) -> JsonResult<Page<Password>> {
     let (state, device) = (number(state), device.unwrap_or_default().0);
     let message = v1::ListPasswordsRequest { tenant, device, state, page_size: limit.0, page_token: cursor };
-    let answer = rest.api.list_passwords(caller, message).await?;
+    let answer = api.list_passwords(caller, message).await?;
     Ok(Json(Page::new(answer.revision, answer.passwords, answer.next_page_token)))
 }
 
 /// List device tokens, without their secrets.
 #[utoipa::path(get, path = AdminAction::ListTokens.path(), params(TenantParameter, CredentialsQuery), responses((status = 200, body = Page<Token>)))]
 pub(super) async fn tokens(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
-    TenantParameter { tenant }: TenantParameter,
+    ApiClient { api, caller, tenant }: ApiClient,
     RestQueryExtractor(CredentialsQuery { device, state, limit, cursor: PageCursor(cursor) }): RestQueryExtractor<CredentialsQuery>,
 ) -> JsonResult<Page<Token>> {
     let (state, device) = (number(state), device.unwrap_or_default().0);
     let message = v1::ListTokensRequest { tenant, device, state, page_size: limit.0, page_token: cursor };
-    let answer = rest.api.list_tokens(caller, message).await?;
+    let answer = api.list_tokens(caller, message).await?;
     Ok(Json(Page::new(answer.revision, answer.tokens, answer.next_page_token)))
 }
 
 /// Explain whether a certificate would be accepted now.
 #[utoipa::path(get, path = AdminAction::ExplainCertificate.path(), params(("id" = String, Path, pattern = "^[0-9a-f]{32}$")), responses((status = 200, body = CredentialExplanation)))]
 pub(super) async fn explain_certificate(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, .. }: ApiClient,
     RestPathExtractor(id): RestPathExtractor<String>,
 ) -> JsonResult<CredentialExplanation> {
     let selector = v1::Selector { selector: Some(Selector::CertificateId(id)) };
-    Ok(Json(rest.api.explain_certificate(caller, selector).await?.into()))
+    Ok(Json(api.explain_certificate(caller, selector).await?.into()))
 }
 
 /// Get the state of a username's password.
 #[utoipa::path(get, path = AdminAction::ShowPassword.path(), params(("username" = inline(UsernameText), Path), TenantParameter), responses((status = 200, body = Password)))]
 pub(super) async fn password(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, tenant }: ApiClient,
     RestPathExtractor(username): RestPathExtractor<String>,
-    TenantParameter { tenant }: TenantParameter,
 ) -> JsonResult<Password> {
-    Ok(Json(rest.api.show_password(caller, v1::PasswordName { tenant, username }).await?.into()))
+    Ok(Json(api.show_password(caller, v1::PasswordName { tenant, username }).await?.into()))
 }
 
 /// Get a device token, without its secret.
 #[utoipa::path(get, path = AdminAction::ShowToken.path(), params(("id" = String, Path, pattern = "^[0-9a-f]{32}$")), responses((status = 200, body = Token)))]
 pub(super) async fn token(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, .. }: ApiClient,
     RestPathExtractor(id): RestPathExtractor<String>,
 ) -> JsonResult<Token> {
-    Ok(Json(rest.api.show_token(caller, v1::ShowTokenRequest { id }).await?.into()))
+    Ok(Json(api.show_token(caller, v1::ShowTokenRequest { id }).await?.into()))
 }
 
 /// The state of a credential.
 #[derive(Clone, Copy, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum StateFilter {
-    Inactive,
-    Active,
-    Suspended,
-    Revoked,
-    Deleted,
+    Inactive = v1::State::Inactive as isize,
+    Active = v1::State::Active as isize,
+    Suspended = v1::State::Suspended as isize,
+    Revoked = v1::State::Revoked as isize,
+    Deleted = v1::State::Deleted as isize,
 }
 
 /// Returns the wire value of a state filter. `None` matches every state.
 fn number(state: Option<StateFilter>) -> i32 {
-    let state = match state {
-        None => v1::State::Unspecified,
-        Some(StateFilter::Inactive) => v1::State::Inactive,
-        Some(StateFilter::Active) => v1::State::Active,
-        Some(StateFilter::Suspended) => v1::State::Suspended,
-        Some(StateFilter::Revoked) => v1::State::Revoked,
-        Some(StateFilter::Deleted) => v1::State::Deleted,
-    };
-    state.into()
+    state.map_or(v1::State::Unspecified.into(), |state| state as i32)
 }

@@ -15,7 +15,7 @@ const TAG_HASH_BYTES: usize = 16;
 
 /// Returns the entity tag of a body. A `revision` field is ignored, which makes the tag weak.
 pub(super) fn tag(answer: &[u8]) -> String {
-    let of = |bytes: &[u8]| format!("\"{}\"", revoq_api::view::hex(&Sha256::digest(bytes)[..TAG_HASH_BYTES]));
+    let of = |bytes: &[u8]| format!("\"{}\"", hex::encode(&Sha256::digest(bytes)[..TAG_HASH_BYTES]));
     let mut value = serde_json::from_slice(answer).unwrap_or(Value::Null);
     match value.as_object_mut().and_then(|fields| fields.remove("revision")) {
         Some(_) => format!("W/{}", of(value.to_string().as_bytes())),

@@ -1,19 +1,16 @@
 //! The stream of committed changes.
 
-use std::convert::Infallible;
-
-use axum::extract::State;
-use axum::response::sse::{Event, KeepAlive, Sse};
-use futures_util::{Stream, StreamExt as _};
+use axum::response::Response;
+use axum::response::sse::KeepAlive;
 use revoq_api::AdminAction;
 use revoq_api::view::CredentialEvent;
 use revoq_proto::v1;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
+use super::Problem;
 use super::api_client::ApiClient;
-use super::response::{LogPosition, RestQueryExtractor};
-use super::{Problem, RestState};
+use super::response::{LogPosition, RestQueryExtractor, event_stream, json_event};
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -27,16 +24,9 @@ pub(super) struct EventsQuery {
 /// Stream each committed change as a `change` event, until you disconnect.
 #[utoipa::path(get, path = AdminAction::WatchEvents.path(), params(EventsQuery), responses((status = 200, body = CredentialEvent, content_type = "text/event-stream")))]
 pub(super) async fn events(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, .. }: ApiClient,
     RestQueryExtractor(EventsQuery { after: LogPosition(revision) }): RestQueryExtractor<EventsQuery>,
-) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
-    let events = rest.api.watch_events(caller, v1::WatchRequest { revision }).await?.map(|event| {
-        let event = match event {
-            Ok(event) => Event::default().event("change").json_data(CredentialEvent::from(event)),
-            Err(error) => Event::default().event("problem").json_data(Problem::from(error)),
-        };
-        Ok(event.expect("views have string keys and no failing serializers"))
-    });
-    Ok(Sse::new(events).keep_alive(KeepAlive::default()))
+) -> Result<Response, Problem> {
+    let events = api.watch_events(caller, v1::WatchRequest { revision }).await?;
+    Ok(event_stream(events, KeepAlive::default(), |event| json_event("change", CredentialEvent::from(event))))
 }

@@ -9,8 +9,8 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::Problem;
-use super::api_client::TenantParameter;
-use super::post::{IdempotentCaller, IdempotentPost, IdempotentRequestOutcome, Made};
+use super::api_client::{ApiClient, TenantParameter};
+use super::post::{IdempotentPost, Made};
 use super::response::Ttl;
 use super::texts::{CommonNameText, DeviceText, NameText, PemText};
 
@@ -40,9 +40,9 @@ pub(super) struct NewCertificate {
 /// Issue a certificate.
 #[utoipa::path(post, path = AdminAction::IssueCertificate.path(), params(TenantParameter), request_body = NewCertificate, responses((status = 201, body = Made<IssuedCertificateView>)))]
 pub(super) async fn issue_certificate(
-    TenantParameter { tenant }: TenantParameter,
     IdempotentPost(client, new): IdempotentPost<NewCertificate>,
 ) -> Result<Made<IssuedCertificateView>, Problem> {
+    let tenant = client.tenant.clone();
     let NewCertificate {
         device: DeviceText(device),
         authority,
@@ -52,6 +52,7 @@ pub(super) async fn issue_certificate(
         names,
     } = new;
     let (authority, subject_alternative_names) = (authority.unwrap_or_default().0, names);
+    let recall = |outcome| issued_before(&client, outcome);
     let done = match csr {
         None => {
             let message = v1::IssueCertificateRequest {
@@ -62,7 +63,7 @@ pub(super) async fn issue_certificate(
                 ttl_ms,
                 subject_alternative_names,
             };
-            client.call(Operations::issue_certificate, message).await?
+            client.call(Operations::issue_certificate, message, recall).await?
         }
         Some(PemText(csr)) => {
             let message = v1::SignCertificateRequest {
@@ -74,15 +75,10 @@ pub(super) async fn issue_certificate(
                 ttl_ms,
                 subject_alternative_names,
             };
-            client.call(Operations::sign_certificate, message).await?
+            client.call(Operations::sign_certificate, message, recall).await?
         }
     };
-    match done {
-        IdempotentRequestOutcome::Applied(answer) => {
-            IssuedCertificateView::new(answer).map(Made::applied).ok_or_else(Problem::gone)
-        }
-        IdempotentRequestOutcome::Repeated(outcome) => issued_before(&client, outcome).await,
-    }
+    done.try_map(IssuedCertificateView::new)
 }
 
 /// An externally issued certificate.
@@ -99,26 +95,24 @@ pub(super) struct ExternalCertificateBody {
 /// Register an existing certificate, which may be self-signed.
 #[utoipa::path(post, path = AdminAction::RegisterCertificate.path(), params(TenantParameter), request_body = ExternalCertificateBody, responses((status = 201, body = Made<IssuedCertificateView>)))]
 pub(super) async fn register_certificate(
-    TenantParameter { tenant }: TenantParameter,
     IdempotentPost(client, new): IdempotentPost<ExternalCertificateBody>,
 ) -> Result<Made<IssuedCertificateView>, Problem> {
     let ExternalCertificateBody { device: DeviceText(device), certificate: PemText(certificate) } = new;
-    let message = v1::RegisterCertificateRequest { tenant, device, certificate: certificate.into() };
-    match client.call(Operations::register_certificate, message).await? {
-        IdempotentRequestOutcome::Applied(answer) => {
-            IssuedCertificateView::registered(answer).map(Made::applied)
-        }
-        IdempotentRequestOutcome::Repeated(outcome) => {
-            let certificate = Some(certificate_before(&client, outcome).await?);
-            let answer = v1::RegisterCertificateResponse { certificate, revision: outcome.revision.0 };
-            IssuedCertificateView::registered(answer).map(Made::repeated)
-        }
-    }
-    .ok_or_else(Problem::gone)
+    let message = v1::RegisterCertificateRequest {
+        tenant: client.tenant.clone(),
+        device,
+        certificate: certificate.into(),
+    };
+    let recall = async |outcome: Outcome| {
+        let certificate = Some(certificate_before(&client, outcome).await?);
+        Ok(v1::RegisterCertificateResponse { certificate, revision: outcome.revision.0 })
+    };
+    let made = client.call(Operations::register_certificate, message, recall).await?;
+    made.try_map(IssuedCertificateView::registered)
 }
 
 /// The certificate of an earlier request.
-async fn certificate_before(client: &IdempotentCaller, outcome: Outcome) -> Result<v1::Certificate, Problem> {
+async fn certificate_before(client: &ApiClient, outcome: Outcome) -> Result<v1::Certificate, Problem> {
     let id = outcome.certificate.ok_or_else(Problem::gone)?.to_string();
     let selector = v1::Selector { selector: Some(Selector::CertificateId(id)) };
     client.look_up(Operations::show_certificate, selector).await
@@ -126,17 +120,16 @@ async fn certificate_before(client: &IdempotentCaller, outcome: Outcome) -> Resu
 
 /// Returns the certificate of an earlier request with its authority's certificate, but without its key.
 async fn issued_before(
-    client: &IdempotentCaller,
+    client: &ApiClient,
     outcome: Outcome,
-) -> Result<Made<IssuedCertificateView>, Problem> {
+) -> Result<v1::IssueCertificateResponse, Problem> {
     let certificate = certificate_before(client, outcome).await?;
     let (tenant, name) = (certificate.tenant.clone(), certificate.authority.clone());
     let root = client.look_up(Operations::authority_root, v1::AuthorityName { tenant, name });
-    let answer = v1::IssueCertificateResponse {
+    Ok(v1::IssueCertificateResponse {
         chain: vec![certificate.der.clone(), root.await?.certificate],
         certificate: Some(certificate),
         revision: outcome.revision.0,
         ..Default::default()
-    };
-    IssuedCertificateView::new(answer).map(Made::repeated).ok_or_else(Problem::gone)
+    })
 }

@@ -1,13 +1,11 @@
 //! Follows and publishes MQTT messages.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::State;
-use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::Response;
+use axum::response::sse::{Event, KeepAlive};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use futures_util::{Stream, StreamExt as _};
 use revoq_api::view::{FollowedMessage, PublishedMessage, RateLimitedMessages, UnfollowedNodes};
 use revoq_api::{AdminAction, ApiError};
 use revoq_proto::v1;
@@ -17,8 +15,8 @@ use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
 use super::api_client::{ApiClient, TenantParameter};
-use super::response::{JsonBodyExtractor, RestQueryExtractor};
-use super::{JsonResult, Problem, RestState};
+use super::response::{JsonBodyExtractor, RestQueryExtractor, event_stream, json_event};
+use super::{JsonResult, Problem};
 
 /// The keep-alive interval. It detects a disconnected follower, which frees its slot.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -53,30 +51,17 @@ impl FollowQuery {
 #[utoipa::path(get, path = AdminAction::Follow.path(), params(TenantParameter, FollowQuery),
     responses((status = 200, body = FollowedMessage, content_type = "text/event-stream")))]
 pub(super) async fn follow(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
-    TenantParameter { tenant }: TenantParameter,
+    ApiClient { api, caller, tenant }: ApiClient,
     RestQueryExtractor(followed): RestQueryExtractor<FollowQuery>,
-) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
-    let updates = rest.api.follow(caller, followed.into_request(tenant)?).await?;
-    Ok(Sse::new(updates.map(event)).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL)))
-}
-
-fn event(update: Result<v1::FollowUpdate, ApiError>) -> Result<Event, Infallible> {
-    let event = match update.map(|update| update.update) {
-        Ok(Some(Update::Message(message))) => {
-            Event::default().event("message").json_data(FollowedMessage::from(message))
-        }
-        Ok(Some(Update::LeftOut(messages))) => {
-            Event::default().event("left_out").json_data(RateLimitedMessages { messages })
-        }
-        Ok(Some(Update::Nodes(nodes))) => {
-            Event::default().event("nodes").json_data(UnfollowedNodes { missing: nodes.missing })
-        }
-        Ok(None) => Ok(Event::default().comment("")),
-        Err(status) => Event::default().event("problem").json_data(Problem::from(status)),
-    };
-    Ok(event.expect("views have string keys and no failing serializers"))
+) -> Result<Response, Problem> {
+    let updates = api.follow(caller, followed.into_request(tenant)?).await?;
+    let keep_alive = KeepAlive::new().interval(KEEP_ALIVE_INTERVAL);
+    Ok(event_stream(updates, keep_alive, |update| match update.update {
+        Some(Update::Message(message)) => json_event("message", FollowedMessage::from(message)),
+        Some(Update::LeftOut(messages)) => json_event("left_out", RateLimitedMessages { messages }),
+        Some(Update::Nodes(nodes)) => json_event("nodes", UnfollowedNodes { missing: nodes.missing }),
+        None => Event::default().comment(""),
+    }))
 }
 
 /// A message to publish.
@@ -116,9 +101,7 @@ impl NewMessage {
 #[utoipa::path(post, path = AdminAction::Publish.path(), params(TenantParameter), request_body = NewMessage,
     responses((status = 200, body = PublishedMessage)))]
 pub(super) async fn publish(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
-    TenantParameter { tenant }: TenantParameter,
+    ApiClient { api, caller, tenant }: ApiClient,
     JsonBodyExtractor(mut message): JsonBodyExtractor<NewMessage>,
 ) -> JsonResult<PublishedMessage> {
     if message.tenant.as_ref().is_some_and(|named| *named != tenant) {
@@ -130,5 +113,5 @@ pub(super) async fn publish(
     let payload = message.payload()?.into();
     let NewMessage { topic, qos, retain, .. } = message;
     let request = v1::PublishRequest { tenant, topic, payload, qos, retain };
-    Ok(Json(rest.api.publish(caller, request).await?.into()))
+    Ok(Json(api.publish(caller, request).await?.into()))
 }

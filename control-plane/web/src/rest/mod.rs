@@ -17,6 +17,7 @@ mod fences;
 mod guard;
 mod issue;
 mod labels;
+mod map_entries;
 mod membership;
 mod messages;
 mod nodes;
@@ -63,67 +64,40 @@ pub(crate) struct RestState {
     pub(crate) api: Api,
 }
 
+/// Serves the listed handlers of each module, at the paths in their attributes.
+macro_rules! serve {
+    ($($module:ident: $($handler:ident),+;)+) => {
+        OpenApiRouter::with_openapi(openapi::base_document())$($(.routes(routes!($module::$handler)))+)+
+    };
+}
+
 fn routes() -> OpenApiRouter<RestState> {
-    OpenApiRouter::with_openapi(openapi::base_document())
-        .routes(routes!(observed::status))
-        .routes(routes!(observed::sessions))
-        .routes(routes!(observed::refusals))
-        .routes(routes!(observed::audit))
-        .routes(routes!(observed::administrators))
-        .routes(routes!(credentials::tenants))
-        .routes(routes!(credentials::authorities))
-        .routes(routes!(credentials::devices))
-        .routes(routes!(credentials::device))
-        .routes(routes!(credentials::certificates))
-        .routes(routes!(credentials::certificate))
-        .routes(routes!(credentials::passwords))
-        .routes(routes!(credentials::tokens))
-        .routes(routes!(states::put_device_state))
-        .routes(routes!(states::put_certificate_state))
-        .routes(routes!(states::put_password_state))
-        .routes(routes!(states::put_token_state))
-        .routes(routes!(transitions::transition))
-        .routes(routes!(fences::fence))
-        .routes(routes!(create::create_tenant))
-        .routes(routes!(create::create_device))
-        .routes(routes!(labels::set_labels))
-        .routes(routes!(create::set_password))
-        .routes(routes!(create::create_token))
-        .routes(routes!(issue::issue_certificate))
-        .routes(routes!(issue::register_certificate))
-        .routes(routes!(authorities::create_authority))
-        .routes(routes!(authorities::trust_authority))
-        .routes(routes!(authorities::put_registration))
-        .routes(routes!(api_tokens::programs, api_tokens::create_access))
-        .routes(routes!(api_tokens::remove_access))
-        .routes(routes!(policies::policies, policies::apply_policy))
-        .routes(routes!(policies::policy, policies::delete_policy))
-        .routes(routes!(policies::attach_policy))
-        .routes(routes!(policies::detach_policy))
-        .routes(routes!(settings::settings))
-        .routes(routes!(settings::setting, settings::put_setting, settings::delete_setting))
-        .routes(routes!(messages::follow, messages::publish))
-        .routes(routes!(credentials::explain_certificate))
-        .routes(routes!(credentials::password))
-        .routes(routes!(credentials::token))
-        .routes(routes!(roots::cluster_root))
-        .routes(routes!(roots::authority_root))
-        .routes(routes!(administrators::issue_administrator))
-        .routes(routes!(policy_evaluation::test_policies))
-        .routes(routes!(policy_evaluation::explain_policies))
-        .routes(routes!(topic_maps::topic_maps, topic_maps::set_topic_map, topic_maps::delete_topic_map))
-        .routes(routes!(sessions::disconnect))
-        .routes(routes!(sessions::persistent_sessions, sessions::purge))
-        .routes(routes!(sessions::queues))
-        .routes(routes!(retained::retained, retained::delete_retained))
-        .routes(routes!(nodes::drain, nodes::undrain))
-        .routes(routes!(nodes::rebalance))
-        .routes(routes!(nodes::declare_dead))
-        .routes(routes!(membership::create_join_token))
-        .routes(routes!(membership::remove_node))
-        .routes(routes!(membership::resize))
-        .routes(routes!(events::events))
-        .routes(routes!(backups::backup))
+    serve! {
+        observed: status, sessions, refusals, audit, administrators;
+        credentials: tenants, authorities, devices, device, certificates, certificate, passwords, tokens,
+            explain_certificate, password, token;
+        states: put_device_state, put_certificate_state, put_password_state, put_token_state;
+        transitions: transition;
+        fences: fence;
+        create: create_tenant, create_device, set_password, create_token;
+        labels: set_labels;
+        issue: issue_certificate, register_certificate;
+        authorities: create_authority, trust_authority, put_registration;
+        api_tokens: programs, create_access, remove_access;
+        policies: policies, apply_policy, policy, delete_policy, attach_policy, detach_policy;
+        settings: settings, setting, put_setting, delete_setting;
+        messages: follow, publish;
+        roots: cluster_root, authority_root;
+        administrators: issue_administrator;
+        policy_evaluation: test_policies, explain_policies;
+        topic_maps: topic_maps, set_topic_map, delete_topic_map;
+        sessions: disconnect, persistent_sessions, purge, queues;
+        retained: retained, delete_retained;
+        nodes: drain, undrain, rebalance, declare_dead;
+        membership: create_join_token, remove_node, resize;
+        events: events;
+        backups: backup;
+    }
 }
 
 pub(crate) fn router(rest: RestState) -> Router {

@@ -1,7 +1,6 @@
 //! Draining broker nodes, rebalancing sessions, and declaring nodes dead.
 
 use axum::Json;
-use axum::extract::State;
 use revoq_api::AdminAction;
 use revoq_api::view::{NodeDrainResult, RebalanceResult};
 use revoq_proto::v1;
@@ -11,7 +10,7 @@ use utoipa::ToSchema;
 use super::api_client::ApiClient;
 use super::guard::DryRun;
 use super::response::{JsonBodyExtractor, RestPathExtractor, Ttl};
-use super::{JsonResult, Problem, RestState};
+use super::{JsonResult, Problem};
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -24,22 +23,20 @@ pub(super) struct DisconnectPeriod {
 /// Drain a broker node: it accepts no new clients, and disconnects its clients.
 #[utoipa::path(put, path = AdminAction::DrainNode.path(), params(("node" = String, Path, description = "The id or the name of a broker node")), request_body = DisconnectPeriod, responses((status = 200, body = NodeDrainResult)))]
 pub(super) async fn drain(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, .. }: ApiClient,
     RestPathExtractor(node): RestPathExtractor<String>,
     JsonBodyExtractor(DisconnectPeriod { over: Ttl(duration_ms) }): JsonBodyExtractor<DisconnectPeriod>,
 ) -> JsonResult<NodeDrainResult> {
-    Ok(Json(drained(rest.api.drain_node(caller, v1::DrainNodeRequest { node, duration_ms }).await?)))
+    Ok(Json(drained(api.drain_node(caller, v1::DrainNodeRequest { node, duration_ms }).await?)))
 }
 
 /// Return a drained broker node to service.
 #[utoipa::path(delete, path = AdminAction::UndrainNode.path(), params(("node" = String, Path, description = "The id or the name of a broker node")), responses((status = 200, body = NodeDrainResult)))]
 pub(super) async fn undrain(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, .. }: ApiClient,
     RestPathExtractor(node): RestPathExtractor<String>,
 ) -> JsonResult<NodeDrainResult> {
-    Ok(Json(drained(rest.api.undrain_node(caller, v1::UndrainNodeRequest { node }).await?)))
+    Ok(Json(drained(api.undrain_node(caller, v1::UndrainNodeRequest { node }).await?)))
 }
 
 fn drained(v1::DrainNodeResponse { revision, name }: v1::DrainNodeResponse) -> NodeDrainResult {
@@ -49,12 +46,11 @@ fn drained(v1::DrainNodeResponse { revision, name }: v1::DrainNodeResponse) -> N
 /// Disconnect the clients that broker nodes have beyond their share.
 #[utoipa::path(post, path = AdminAction::Rebalance.path(), params(DryRun), request_body = DisconnectPeriod, responses((status = 200, body = RebalanceResult)))]
 pub(super) async fn rebalance(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, .. }: ApiClient,
     DryRun { dry_run }: DryRun,
     JsonBodyExtractor(DisconnectPeriod { over: Ttl(duration_ms) }): JsonBodyExtractor<DisconnectPeriod>,
 ) -> JsonResult<RebalanceResult> {
-    let response = rest.api.rebalance(caller, v1::RebalanceRequest { duration_ms, dry_run }).await?;
+    let response = api.rebalance(caller, v1::RebalanceRequest { duration_ms, dry_run }).await?;
     Ok(Json(RebalanceResult::new(response, dry_run)))
 }
 
@@ -77,14 +73,12 @@ pub(super) struct NodeDeclaredDead {
 /// If the node still runs, it may serve denied credentials after their fence has completed.
 #[utoipa::path(post, path = AdminAction::DeclareNodeDead.path(), params(("node" = u64, Path), DryRun), request_body = DeathConfirmation, responses((status = 200, body = NodeDeclaredDead)))]
 pub(super) async fn declare_dead(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, .. }: ApiClient,
     RestPathExtractor(node): RestPathExtractor<u64>,
     DryRun { dry_run }: DryRun,
     JsonBodyExtractor(DeathConfirmation { name }): JsonBodyExtractor<DeathConfirmation>,
 ) -> JsonResult<NodeDeclaredDead> {
-    let declare =
-        |dry_run| rest.api.declare_node_dead(caller.clone(), v1::DeclareDeadRequest { node, dry_run });
+    let declare = |dry_run| api.declare_node_dead(caller.clone(), v1::DeclareDeadRequest { node, dry_run });
     let found = declare(true).await?.name;
     if found != name {
         return Err(Problem::invalid_field("name", format!("nothing changed; node {node} is named {found}")));

@@ -1,24 +1,20 @@
 //! Cluster status, sessions, refusals, the audit log and administrators.
 
 use axum::Json;
-use axum::extract::State;
 use revoq_api::AdminAction;
 use revoq_api::view::{Administrator, AuditEntry, ClusterStatusView, List, Refusal, SessionList};
 use revoq_proto::v1;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
+use super::JsonResult;
 use super::api_client::ApiClient;
 use super::response::{BoundedU32, LogPosition, Page, RestQueryExtractor};
-use super::{JsonResult, RestState};
 
 /// Get the status of the cluster and its nodes.
 #[utoipa::path(get, path = AdminAction::ShowCluster.path(), responses((status = 200, body = ClusterStatusView)))]
-pub(super) async fn status(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
-) -> JsonResult<ClusterStatusView> {
-    let answer = rest.api.show_cluster(caller, v1::ClusterStatusRequest {}).await?;
+pub(super) async fn status(ApiClient { api, caller, .. }: ApiClient) -> JsonResult<ClusterStatusView> {
+    let answer = api.show_cluster(caller, v1::ClusterStatusRequest {}).await?;
     Ok(Json(answer.into()))
 }
 
@@ -37,12 +33,11 @@ pub(super) struct SessionsQuery {
 /// List connected clients.
 #[utoipa::path(get, path = AdminAction::ListSessions.path(), params(SessionsQuery), responses((status = 200, body = SessionList)))]
 pub(super) async fn sessions(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, .. }: ApiClient,
     RestQueryExtractor(SessionsQuery { client_id, limit }): RestQueryExtractor<SessionsQuery>,
 ) -> JsonResult<SessionList> {
     let message = v1::ListSessionsRequest { selector: None, client_id, limit: limit.0 };
-    let answer = rest.api.list_sessions(caller, message);
+    let answer = api.list_sessions(caller, message);
     Ok(Json(answer.await?.into()))
 }
 
@@ -58,11 +53,10 @@ pub(super) struct RefusalsQuery {
 /// List refused clients with the cause, newest first.
 #[utoipa::path(get, path = AdminAction::ListRefusals.path(), params(RefusalsQuery), responses((status = 200, body = List<Refusal>)))]
 pub(super) async fn refusals(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, .. }: ApiClient,
     RestQueryExtractor(RefusalsQuery { limit }): RestQueryExtractor<RefusalsQuery>,
 ) -> JsonResult<List<Refusal>> {
-    let answer = rest.api.list_refusals(caller, v1::ListRefusalsRequest { limit: limit.0 }).await?;
+    let answer = api.list_refusals(caller, v1::ListRefusalsRequest { limit: limit.0 }).await?;
     let items = answer.refusals.into_iter().map(Refusal::from).collect();
     Ok(Json(List { revision: None, items }))
 }
@@ -87,14 +81,13 @@ pub(super) struct AuditQuery {
 /// List audit log entries, oldest first.
 #[utoipa::path(get, path = AdminAction::ListAudit.path(), params(AuditQuery), responses((status = 200, body = Page<AuditEntry>)))]
 pub(super) async fn audit(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, .. }: ApiClient,
     RestQueryExtractor(AuditQuery { tenant, limit, cursor: LogPosition(cursor) }): RestQueryExtractor<
         AuditQuery,
     >,
 ) -> JsonResult<Page<AuditEntry>> {
     let message = v1::ListAuditRequest { after: cursor, page_size: limit.0, tenant };
-    let answer = rest.api.list_audit(caller, message).await?;
+    let answer = api.list_audit(caller, message).await?;
     let next = if answer.until < answer.last { answer.until.to_string() } else { String::new() };
     Ok(Json(Page::new(answer.revision, answer.entries, next)))
 }
@@ -102,10 +95,9 @@ pub(super) async fn audit(
 /// List administrators and API tokens.
 #[utoipa::path(get, path = AdminAction::ListAdministrators.path(), responses((status = 200, body = List<Administrator>)))]
 pub(super) async fn administrators(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, .. }: ApiClient,
 ) -> JsonResult<List<Administrator>> {
     let message = v1::ListAdministratorsRequest {};
-    let answer = rest.api.list_administrators(caller, message).await?;
+    let answer = api.list_administrators(caller, message).await?;
     Ok(Json(List::new(answer.revision, answer.administrators)))
 }

@@ -1,7 +1,6 @@
 //! Authorization policies.
 
 use axum::Json;
-use axum::extract::State;
 use revoq_api::view::{CommittedChange, List, Policy, PolicyClientSelector};
 use revoq_api::{AdminAction, Operations};
 use revoq_proto::v1;
@@ -12,30 +11,24 @@ use super::api_client::{ApiClient, TenantParameter};
 use super::post::{IdempotentPost, Made};
 use super::response::RestPathExtractor;
 use super::texts::NameText;
-use super::{JsonResult, Problem, RestState};
+use super::{JsonResult, Problem};
 
 /// List a tenant's policies, each with its first attachments.
 #[utoipa::path(get, path = AdminAction::ListPolicies.path(), params(TenantParameter), responses((status = 200, body = List<Policy>)))]
-pub(super) async fn policies(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
-    TenantParameter { tenant }: TenantParameter,
-) -> JsonResult<List<Policy>> {
+pub(super) async fn policies(ApiClient { api, caller, tenant }: ApiClient) -> JsonResult<List<Policy>> {
     let message = v1::ListPoliciesRequest { tenant };
-    let answer = rest.api.list_policies(caller, message).await?;
+    let answer = api.list_policies(caller, message).await?;
     Ok(Json(List::new(answer.revision, answer.policies)))
 }
 
 /// Get a policy with all its attachments.
 #[utoipa::path(get, path = AdminAction::ShowPolicy.path(), params(("name" = inline(NameText), Path), TenantParameter), responses((status = 200, body = Policy)))]
 pub(super) async fn policy(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, tenant }: ApiClient,
     RestPathExtractor(name): RestPathExtractor<String>,
-    TenantParameter { tenant }: TenantParameter,
 ) -> JsonResult<Policy> {
     let message = v1::PolicyName { tenant, name };
-    Ok(Json(rest.api.show_policy(caller, message).await?.into()))
+    Ok(Json(api.show_policy(caller, message).await?.into()))
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -63,7 +56,6 @@ struct AdditionalPolicyAttachment {
 /// Create a policy, or replace the statements of an existing one.
 #[utoipa::path(post, path = AdminAction::ApplyPolicy.path(), params(TenantParameter), request_body = NewPolicy, responses((status = 201, body = Made<CommittedChange>)))]
 pub(super) async fn apply_policy(
-    TenantParameter { tenant }: TenantParameter,
     IdempotentPost(client, NewPolicy { name: NameText(name), text, clients, beside }): IdempotentPost<
         NewPolicy,
     >,
@@ -72,7 +64,7 @@ pub(super) async fn apply_policy(
     let beside = beside.map(|AdditionalPolicyAttachment { policy: NameText(policy), clients }| {
         Ok::<_, Problem>(v1::apply_policy_request::Beside { policy, clients: Some(wire(clients)?) })
     });
-    let policy = Some(v1::Policy { tenant, name, text });
+    let policy = Some(v1::Policy { tenant: client.tenant.clone(), name, text });
     let message = v1::ApplyPolicyRequest { policy, clients, beside: beside.transpose()? };
     client.change(Operations::apply_policy, message).await
 }
@@ -85,10 +77,14 @@ fn wire(clients: PolicyClientSelector) -> Result<v1::PolicyClients, Problem> {
 #[utoipa::path(post, path = AdminAction::AttachPolicy.path(), params(("name" = inline(NameText), Path), TenantParameter), request_body = PolicyClientSelector, responses((status = 200, body = Made<CommittedChange>)))]
 pub(super) async fn attach_policy(
     RestPathExtractor(policy): RestPathExtractor<String>,
-    TenantParameter { tenant }: TenantParameter,
     IdempotentPost(client, clients): IdempotentPost<PolicyClientSelector>,
 ) -> JsonResult<Made<CommittedChange>> {
-    let message = v1::AttachPolicyRequest { tenant, policy, clients: Some(wire(clients)?), detach: false };
+    let message = v1::AttachPolicyRequest {
+        tenant: client.tenant.clone(),
+        policy,
+        clients: Some(wire(clients)?),
+        detach: false,
+    };
     client.change(Operations::attach_policy, message).await.map(Json)
 }
 
@@ -96,21 +92,23 @@ pub(super) async fn attach_policy(
 #[utoipa::path(post, path = "/api/v1/policies/{name}/detach", params(("name" = inline(NameText), Path), TenantParameter), request_body = PolicyClientSelector, responses((status = 200, body = Made<CommittedChange>)))]
 pub(super) async fn detach_policy(
     RestPathExtractor(policy): RestPathExtractor<String>,
-    TenantParameter { tenant }: TenantParameter,
     IdempotentPost(client, clients): IdempotentPost<PolicyClientSelector>,
 ) -> JsonResult<Made<CommittedChange>> {
-    let message = v1::AttachPolicyRequest { tenant, policy, clients: Some(wire(clients)?), detach: true };
+    let message = v1::AttachPolicyRequest {
+        tenant: client.tenant.clone(),
+        policy,
+        clients: Some(wire(clients)?),
+        detach: true,
+    };
     client.change(Operations::attach_policy, message).await.map(Json)
 }
 
 /// Delete a policy. If no policy remains attached in the tenant, its clients are unrestricted.
 #[utoipa::path(delete, path = AdminAction::DeletePolicy.path(), params(("name" = inline(NameText), Path), TenantParameter), responses((status = 200, body = CommittedChange)))]
 pub(super) async fn delete_policy(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, tenant }: ApiClient,
     RestPathExtractor(name): RestPathExtractor<String>,
-    TenantParameter { tenant }: TenantParameter,
 ) -> JsonResult<CommittedChange> {
     let message = v1::PolicyName { tenant, name };
-    Ok(Json(rest.api.delete_policy(caller, message).await?.into()))
+    Ok(Json(api.delete_policy(caller, message).await?.into()))
 }

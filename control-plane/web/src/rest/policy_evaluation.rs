@@ -1,17 +1,16 @@
 //! Evaluates the policies of a client.
 
 use axum::Json;
-use axum::extract::State;
 use revoq_api::AdminAction;
 use revoq_api::view::{List, PolicyStatement, PolicyTestResult};
 use revoq_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use super::JsonResult;
 use super::api_client::{ApiClient, TenantParameter};
 use super::response::{BoundedU32, RestQueryExtractor};
 use super::texts::{DeviceText, given};
-use super::{JsonResult, RestState};
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -53,33 +52,21 @@ pub(super) struct ActionQuery {
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum ClientAction {
-    Connect,
-    Publish,
-    Subscribe,
+    Connect = v1::PolicyAction::Connect as isize,
+    Publish = v1::PolicyAction::Publish as isize,
+    Subscribe = v1::PolicyAction::Subscribe as isize,
 }
 
 /// Test whether the policies allow a client to do something.
 #[utoipa::path(get, path = AdminAction::TestPolicies.path(), params(TenantParameter, ClientQuery, ActionQuery), responses((status = 200, body = PolicyTestResult)))]
 pub(super) async fn test_policies(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
-    TenantParameter { tenant }: TenantParameter,
+    ApiClient { api, caller, tenant }: ApiClient,
     RestQueryExtractor(client): RestQueryExtractor<ClientQuery>,
     RestQueryExtractor(ActionQuery { action, topic, qos, retain }): RestQueryExtractor<ActionQuery>,
 ) -> JsonResult<PolicyTestResult> {
-    let action = match action {
-        ClientAction::Connect => v1::PolicyAction::Connect,
-        ClientAction::Publish => v1::PolicyAction::Publish,
-        ClientAction::Subscribe => v1::PolicyAction::Subscribe,
-    };
-    let message = v1::TestPolicyRequest {
-        subject: client.subject(tenant),
-        action: action.into(),
-        topic,
-        qos: qos.0,
-        retain,
-    };
-    Ok(Json(rest.api.test_policies(caller, message).await?.into()))
+    let (subject, action) = (client.subject(tenant), action as i32);
+    let message = v1::TestPolicyRequest { subject, action, topic, qos: qos.0, retain };
+    Ok(Json(api.test_policies(caller, message).await?.into()))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -93,14 +80,10 @@ pub(super) struct ClientStatements {
 /// List the statements that apply to a client, in evaluation order.
 #[utoipa::path(get, path = AdminAction::ExplainPolicies.path(), params(TenantParameter, ClientQuery), responses((status = 200, body = ClientStatements)))]
 pub(super) async fn explain_policies(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
-    TenantParameter { tenant }: TenantParameter,
+    ApiClient { api, caller, tenant }: ApiClient,
     RestQueryExtractor(client): RestQueryExtractor<ClientQuery>,
 ) -> JsonResult<ClientStatements> {
-    let found = rest
-        .api
-        .explain_policies(caller, v1::ExplainPolicyRequest { subject: client.subject(tenant) })
-        .await?;
+    let found =
+        api.explain_policies(caller, v1::ExplainPolicyRequest { subject: client.subject(tenant) }).await?;
     Ok(Json(ClientStatements { list: List::new(found.revision, found.statements), is_open: found.is_open }))
 }

@@ -6,7 +6,7 @@ use axum::extract::{FromRequest, FromRequestParts as _, Request as HttpRequest};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use revoq_api::view::CommittedChange;
-use revoq_api::{AdminAction, Api, ApiFuture, AuthenticatedCaller, Operations};
+use revoq_api::{AdminAction, ApiFuture, AuthenticatedCaller, Operations};
 use revoq_credentials::Outcome;
 use revoq_proto::v1;
 use serde::Serialize;
@@ -32,33 +32,24 @@ pub(super) fn is_idempotent(path: &str) -> bool {
         .all(|action| action.path() != path)
 }
 
-/// The caller and the body of a POST request.
-pub(super) struct IdempotentPost<T>(pub(super) IdempotentCaller, pub(super) T);
-
-/// A caller, and the operations for its request.
-pub(super) struct IdempotentCaller {
-    pub(super) api: Api,
-    caller: AuthenticatedCaller,
-}
+/// The client and the body of a POST request. The client's operations apply its idempotency key.
+pub(super) struct IdempotentPost<T>(pub(super) ApiClient, pub(super) T);
 
 impl<T: DeserializeOwned> FromRequest<RestState> for IdempotentPost<T> {
     type Rejection = Problem;
 
     async fn from_request(request: HttpRequest, rest: &RestState) -> Result<IdempotentPost<T>, Problem> {
         let (mut parts, body) = request.into_parts();
-        let ApiClient(caller) = ApiClient::from_request_parts(&mut parts, rest).await?;
+        let mut client = ApiClient::from_request_parts(&mut parts, rest).await?;
         let key = idempotency_key(&parts.headers)?;
         let bytes = Bytes::from_request(HttpRequest::from_parts(parts.clone(), body), rest).await?;
-        let api = match key {
-            None => rest.api.clone(),
-            Some(key) => {
-                let request_bytes = [parts.uri.to_string().as_bytes(), &bytes].join(&b'\n');
-                rest.api.with_idempotency_key(&caller, &key, &request_bytes)
-            }
-        };
+        if let Some(key) = key {
+            let request_bytes = [parts.uri.to_string().as_bytes(), &bytes].join(&b'\n');
+            client.api = client.api.with_idempotency_key(&client.caller, &key, &request_bytes);
+        }
         let JsonBodyExtractor(body) =
             JsonBodyExtractor::from_request(HttpRequest::from_parts(parts, bytes.into()), rest).await?;
-        Ok(IdempotentPost(IdempotentCaller { api, caller }, body))
+        Ok(IdempotentPost(client, body))
     }
 }
 
@@ -74,45 +65,39 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     Ok(Some(key.to_owned()))
 }
 
-/// The result of a request that may be a retry.
-pub(super) enum IdempotentRequestOutcome<T> {
-    Applied(T),
-    /// An earlier request with the same key made the change.
-    Repeated(Outcome),
-}
-
 /// A method of [`Operations`].
-type Operation<M, T> = for<'a> fn(&'a (dyn Operations + 'static), AuthenticatedCaller, M) -> ApiFuture<'a, T>;
+pub(super) type Operation<M, T> =
+    for<'a> fn(&'a (dyn Operations + 'static), AuthenticatedCaller, M) -> ApiFuture<'a, T>;
 
-impl IdempotentCaller {
+impl ApiClient {
     /// Calls an operation, unless an earlier request with the same key has already made the change.
-    pub(super) async fn call<M, T>(
+    /// In that case, `recall` rebuilds the response from the stored outcome.
+    pub(super) async fn call<M, T, F: Future<Output = Result<T, Problem>>>(
         &self,
         operation: Operation<M, T>,
         message: M,
-    ) -> Result<IdempotentRequestOutcome<T>, Problem> {
-        if let Some(outcome) = self.api.previous_outcome().await? {
-            return Ok(IdempotentRequestOutcome::Repeated(outcome));
-        }
-        match operation(&*self.api, self.caller.clone(), message).await {
-            Ok(response) => Ok(IdempotentRequestOutcome::Applied(response)),
-            Err(error) => error.outcome().map(IdempotentRequestOutcome::Repeated).ok_or_else(|| error.into()),
-        }
+        recall: impl FnOnce(Outcome) -> F,
+    ) -> Result<Made<T>, Problem> {
+        let outcome = match self.api.previous_outcome().await? {
+            Some(outcome) => outcome,
+            None => match operation(&*self.api, self.caller.clone(), message).await {
+                Ok(made) => return Ok(Made { made, repeated: false }),
+                Err(error) => error.details.outcome.ok_or(error)?,
+            },
+        };
+        Ok(Made { made: recall(outcome).await?, repeated: true })
     }
 
-    /// Like [`IdempotentCaller::call`], for requests that need no lookup to respond to a retry.
+    /// Like [`ApiClient::call`], for requests that need no lookup to respond to a retry.
     pub(super) async fn change<M>(
         &self,
         operation: Operation<M, v1::ChangeResponse>,
         message: M,
     ) -> Result<Made<CommittedChange>, Problem> {
-        Ok(match self.call(operation, message).await? {
-            IdempotentRequestOutcome::Applied(response) => Made::applied(response.into()),
-            IdempotentRequestOutcome::Repeated(Outcome { revision, .. }) => {
-                let response = v1::ChangeResponse { revision: revision.0, ..Default::default() };
-                Made::repeated(response.into())
-            }
-        })
+        let recall = async |outcome: Outcome| {
+            Ok(v1::ChangeResponse { revision: outcome.revision.0, ..Default::default() })
+        };
+        Ok(self.call(operation, message, recall).await?.map(Into::into))
     }
 
     /// Looks up a resource that an earlier request created.
@@ -129,16 +114,17 @@ pub(super) struct Made<T> {
     /// True if an earlier request with the same `Idempotency-Key` made the change. Secrets are returned only
     /// in the first response.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    repeated: bool,
+    pub(super) repeated: bool,
 }
 
 impl<T> Made<T> {
-    pub(super) fn applied(made: T) -> Made<T> {
-        Made { made, repeated: false }
+    pub(super) fn map<V>(self, view: impl FnOnce(T) -> V) -> Made<V> {
+        Made { made: view(self.made), repeated: self.repeated }
     }
 
-    pub(super) fn repeated(made: T) -> Made<T> {
-        Made { made, repeated: true }
+    /// Like [`Made::map`], but `view` returns `None` if the resource no longer exists.
+    pub(super) fn try_map<V>(self, view: impl FnOnce(T) -> Option<V>) -> Result<Made<V>, Problem> {
+        Ok(Made { made: view(self.made).ok_or_else(Problem::gone)?, repeated: self.repeated })
     }
 }
 

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use revoq_api::ApiError;
+use revoq_api::{ApiError, ErrorDetails};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -71,7 +71,8 @@ impl Problem {
 impl From<ApiError> for Problem {
     fn from(error: ApiError) -> Problem {
         let plain = Problem::new(http_code(error.code()), error.message());
-        Problem { field: error.field(), remedy: error.remedy(), revision: error.revision(), ..plain }
+        let ErrorDetails { field, remedy, revision, .. } = *error.details;
+        Problem { field, remedy, revision, ..plain }
     }
 }
 

@@ -1,11 +1,16 @@
 //! Extractors and response types of the handlers.
 
+use std::convert::Infallible;
 use std::error::Error;
 
 use axum::Json;
 use axum::extract::rejection::{BytesRejection, JsonRejection, PathRejection, QueryRejection};
 use axum::extract::{FromRequest, FromRequestParts};
-use revoq_api::view::List;
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse as _, Response};
+use futures_util::StreamExt as _;
+use revoq_api::ResponseStream;
+use revoq_api::view::{List, non_empty};
 use revoq_credentials::duration;
 use revoq_credentials::query::PageToken;
 use serde::de::Error as _;
@@ -120,6 +125,22 @@ impl<T> Page<T> {
     where
         T: From<W>,
     {
-        Page { list: List::new(revision, wire), next: Some(next).filter(|next| !next.is_empty()) }
+        Page { list: List::new(revision, wire), next: non_empty(next) }
     }
+}
+
+/// Creates a server-sent event with JSON data.
+pub(super) fn json_event(name: &str, data: impl Serialize) -> Event {
+    Event::default().event(name).json_data(data).expect("views have string keys and no failing serializers")
+}
+
+/// Sends each item as a server-sent event, and an error as a `problem` event.
+pub(super) fn event_stream<T: 'static>(
+    items: ResponseStream<T>,
+    keep_alive: KeepAlive,
+    event: fn(T) -> Event,
+) -> Response {
+    let problem = |error| json_event("problem", Problem::from(error));
+    let events = items.map(move |item| Ok::<_, Infallible>(item.map_or_else(problem, event)));
+    Sse::new(events).keep_alive(keep_alive).into_response()
 }

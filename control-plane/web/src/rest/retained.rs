@@ -1,17 +1,16 @@
 //! Retained messages.
 
 use axum::Json;
-use axum::extract::State;
 use revoq_api::AdminAction;
-use revoq_api::view::{RetainedDeleted, RetainedList, RetainedMessage};
+use revoq_api::view::{RetainedDeleted, RetainedList, RetainedMessage, non_empty};
 use revoq_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use super::JsonResult;
 use super::api_client::{ApiClient, TenantParameter};
 use super::guard::DryRun;
 use super::response::{BoundedU32, RestQueryExtractor};
-use super::{JsonResult, RestState};
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -35,9 +34,7 @@ pub(super) struct PageSize {
 /// List retained messages, ordered by topic. Pages before the last may be short or empty.
 #[utoipa::path(get, path = AdminAction::ListRetained.path(), params(TenantParameter, RetainedQuery, PageSize), responses((status = 200, body = RetainedList)))]
 pub(super) async fn retained(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
-    TenantParameter { tenant }: TenantParameter,
+    ApiClient { api, caller, tenant }: ApiClient,
     RestQueryExtractor(RetainedQuery { filter, cursor }): RestQueryExtractor<RetainedQuery>,
     RestQueryExtractor(PageSize { limit }): RestQueryExtractor<PageSize>,
 ) -> JsonResult<RetainedList> {
@@ -48,10 +45,9 @@ pub(super) async fn retained(
         page_size: limit.0,
         payload_bytes_max: 0,
     };
-    let v1::ListRetainedResponse { messages, next, time_ms } =
-        rest.api.list_retained(caller, message).await?;
+    let v1::ListRetainedResponse { messages, next, time_ms } = api.list_retained(caller, message).await?;
     let items = messages.into_iter().map(|message| RetainedMessage::new(tenant.clone(), message, time_ms));
-    Ok(Json(RetainedList { next: Some(next).filter(|next| !next.is_empty()), items: items.collect() }))
+    Ok(Json(RetainedList { next: non_empty(next), items: items.collect() }))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -65,15 +61,12 @@ pub(super) struct RetainedBatchDeleted {
 /// Delete at most 10,000 retained messages. Repeat the request until `next` is null.
 #[utoipa::path(delete, path = AdminAction::DeleteRetained.path(), params(TenantParameter, RetainedQuery, DryRun), responses((status = 200, body = RetainedBatchDeleted)))]
 pub(super) async fn delete_retained(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
-    TenantParameter { tenant }: TenantParameter,
+    ApiClient { api, caller, tenant }: ApiClient,
     DryRun { dry_run }: DryRun,
     RestQueryExtractor(RetainedQuery { filter, cursor }): RestQueryExtractor<RetainedQuery>,
 ) -> JsonResult<RetainedBatchDeleted> {
     let message = v1::DeleteRetainedRequest { tenant, filter, after: cursor, dry_run };
-    let v1::DeleteRetainedResponse { messages, bytes, next } =
-        rest.api.delete_retained(caller, message).await?;
-    let next = Some(next).filter(|next| !next.is_empty());
+    let v1::DeleteRetainedResponse { messages, bytes, next } = api.delete_retained(caller, message).await?;
+    let next = non_empty(next);
     Ok(Json(RetainedBatchDeleted { deleted: RetainedDeleted { dry_run, messages, bytes }, next }))
 }

@@ -1,16 +1,15 @@
 //! The root certificates of the cluster and of device authorities.
 
 use axum::Json;
-use axum::extract::State;
 use revoq_api::AdminAction;
 use revoq_proto::{pem, v1};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::JsonResult;
 use super::api_client::{ApiClient, TenantParameter};
 use super::response::RestPathExtractor;
 use super::texts::NameText;
-use super::{JsonResult, RestState};
 
 #[derive(Serialize, ToSchema)]
 pub(super) struct RootCertificate {
@@ -25,22 +24,17 @@ impl RootCertificate {
 
 /// Get the root certificate of the cluster.
 #[utoipa::path(get, path = AdminAction::ClusterRoot.path(), responses((status = 200, body = RootCertificate)))]
-pub(super) async fn cluster_root(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
-) -> JsonResult<RootCertificate> {
-    Ok(RootCertificate::json(&rest.api.cluster_root(caller, v1::ClusterRootRequest {}).await?.certificate))
+pub(super) async fn cluster_root(ApiClient { api, caller, .. }: ApiClient) -> JsonResult<RootCertificate> {
+    Ok(RootCertificate::json(&api.cluster_root(caller, v1::ClusterRootRequest {}).await?.certificate))
 }
 
 /// Get the certificate of an authority.
 #[utoipa::path(get, path = AdminAction::AuthorityRoot.path(), params(("name" = inline(NameText), Path), TenantParameter), responses((status = 200, body = RootCertificate)))]
 pub(super) async fn authority_root(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, tenant }: ApiClient,
     RestPathExtractor(name): RestPathExtractor<String>,
-    TenantParameter { tenant }: TenantParameter,
 ) -> JsonResult<RootCertificate> {
     Ok(RootCertificate::json(
-        &rest.api.authority_root(caller, v1::AuthorityName { tenant, name }).await?.certificate,
+        &api.authority_root(caller, v1::AuthorityName { tenant, name }).await?.certificate,
     ))
 }

@@ -1,19 +1,18 @@
 //! Disconnects clients, and inspects and purges persistent sessions.
 
 use axum::Json;
-use axum::extract::State;
 use revoq_api::AdminAction;
-use revoq_api::view::{NodeSessionCount, PersistentSession, QueueList, SessionPurgeResult};
+use revoq_api::view::{NodeSessionCount, PersistentSession, QueueList, SessionPurgeResult, non_empty};
 use revoq_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use super::JsonResult;
 use super::api_client::{ApiClient, TenantParameter};
 use super::guard::DryRun;
 use super::response::{BoundedU32, JsonBodyExtractor, RestPathExtractor, RestQueryExtractor};
 use super::texts::{DeviceText, given};
 use super::transitions::CredentialSelectorBody;
-use super::{JsonResult, RestState};
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -36,14 +35,12 @@ pub(super) struct SessionsDisconnected {
 /// Disconnect clients. They can reconnect.
 #[utoipa::path(post, path = AdminAction::DisconnectSessions.path(), request_body = DisconnectedClients, responses((status = 200, body = SessionsDisconnected)))]
 pub(super) async fn disconnect(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
-    TenantParameter { tenant }: TenantParameter,
+    ApiClient { api, caller, tenant }: ApiClient,
     JsonBodyExtractor(DisconnectedClients { selector, client_id }): JsonBodyExtractor<DisconnectedClients>,
 ) -> JsonResult<SessionsDisconnected> {
     let selector = selector.map(|selector| selector.target(&tenant)).transpose()?.map(|target| target.wire);
     let ended =
-        rest.api.disconnect_sessions(caller, v1::DisconnectSessionsRequest { selector, client_id }).await?;
+        api.disconnect_sessions(caller, v1::DisconnectSessionsRequest { selector, client_id }).await?;
     Ok(Json(SessionsDisconnected {
         items: ended.sessions.into_iter().map(Into::into).collect(),
         missing: ended.missing,
@@ -70,16 +67,15 @@ pub(super) struct PersistentSessionPage {
 /// Find the persistent sessions with a client identifier.
 #[utoipa::path(get, path = AdminAction::ShowSessions.path(), params(("client_id" = String, Path), SessionSearch), responses((status = 200, body = PersistentSessionPage)))]
 pub(super) async fn persistent_sessions(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, .. }: ApiClient,
     RestPathExtractor(client_id): RestPathExtractor<String>,
     RestQueryExtractor(SessionSearch { device, cursor }): RestQueryExtractor<SessionSearch>,
 ) -> JsonResult<PersistentSessionPage> {
     let message = v1::ShowSessionsRequest { client_id, tenant: String::new(), device, page_token: cursor };
     let v1::ShowSessionsResponse { sessions, next_page_token, time_ms } =
-        rest.api.show_sessions(caller, message).await?;
+        api.show_sessions(caller, message).await?;
     let items = sessions.into_iter().map(|session| PersistentSession::new(session, time_ms)).collect();
-    Ok(Json(PersistentSessionPage { items, next: Some(next_page_token).filter(|next| !next.is_empty()) }))
+    Ok(Json(PersistentSessionPage { items, next: non_empty(next_page_token) }))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -97,16 +93,14 @@ pub(super) struct PurgeQuery {
 /// End a persistent session, and discard its queued messages.
 #[utoipa::path(delete, path = AdminAction::PurgeSession.path(), params(("client_id" = String, Path), TenantParameter, PurgeQuery, DryRun), responses((status = 200, body = SessionPurgeResult)))]
 pub(super) async fn purge(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, tenant }: ApiClient,
     RestPathExtractor(client_id): RestPathExtractor<String>,
-    TenantParameter { tenant }: TenantParameter,
     DryRun { dry_run }: DryRun,
     RestQueryExtractor(PurgeQuery { device, disconnect }): RestQueryExtractor<PurgeQuery>,
 ) -> JsonResult<SessionPurgeResult> {
     let device = device.unwrap_or_default().0;
     let message = v1::PurgeSessionRequest { tenant, device, client_id, session: 0, disconnect, dry_run };
-    let purged = rest.api.purge_session(caller, message).await?;
+    let purged = api.purge_session(caller, message).await?;
     Ok(Json(SessionPurgeResult {
         dry_run,
         session: PersistentSession::new(purged.session.unwrap_or_default(), purged.time_ms),
@@ -125,14 +119,9 @@ pub(super) struct QueuesQuery {
 /// List the queues and tenants that hold the most bytes.
 #[utoipa::path(get, path = AdminAction::ListQueues.path(), params(QueuesQuery), responses((status = 200, body = QueueList)))]
 pub(super) async fn queues(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    ApiClient { api, caller, .. }: ApiClient,
     RestQueryExtractor(QueuesQuery { limit }): RestQueryExtractor<QueuesQuery>,
 ) -> JsonResult<QueueList> {
-    Ok(Json(
-        rest.api
-            .list_queues(caller, v1::ListQueuesRequest { tenant: String::new(), limit: limit.0 })
-            .await?
-            .into(),
-    ))
+    let message = v1::ListQueuesRequest { tenant: String::new(), limit: limit.0 };
+    Ok(Json(api.list_queues(caller, message).await?.into()))
 }

@@ -1,10 +1,9 @@
 //! The cluster's settings.
 
 use axum::Json;
-use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use revoq_api::view::{CommittedChange, List, SessionList, Setting};
-use revoq_api::{AdminAction, AuthenticatedCaller, ErrorCode};
+use revoq_api::{AdminAction, ErrorCode};
 use revoq_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -12,30 +11,26 @@ use utoipa::ToSchema;
 use super::api_client::ApiClient;
 use super::guard::DryRun;
 use super::response::{JsonBodyExtractor, RestPathExtractor};
-use super::{JsonResult, Problem, RestState, etags};
+use super::{JsonResult, Problem, etags};
 
 /// List the cluster's settings.
 #[utoipa::path(get, path = AdminAction::ListSettings.path(), responses((status = 200, body = List<Setting>)))]
-pub(super) async fn settings(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
-) -> JsonResult<List<Setting>> {
-    let answer = rest.api.list_settings(caller, v1::ListSettingsRequest {}).await?;
+pub(super) async fn settings(ApiClient { api, caller, .. }: ApiClient) -> JsonResult<List<Setting>> {
+    let answer = api.list_settings(caller, v1::ListSettingsRequest {}).await?;
     Ok(Json(List::new(answer.revision, answer.settings)))
 }
 
 /// Get a setting.
 #[utoipa::path(get, path = "/api/v1/settings/{key}", params(("key" = String, Path)), responses((status = 200, body = Setting)))]
 pub(super) async fn setting(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    client: ApiClient,
     RestPathExtractor(key): RestPathExtractor<String>,
 ) -> JsonResult<Setting> {
-    find(&rest, caller, &key).await.map(Json)
+    find(&client, &key).await.map(Json)
 }
 
-async fn find(rest: &RestState, caller: AuthenticatedCaller, key: &str) -> Result<Setting, Problem> {
-    let answer = rest.api.list_settings(caller, v1::ListSettingsRequest {}).await?;
+async fn find(client: &ApiClient, key: &str) -> Result<Setting, Problem> {
+    let answer = client.api.list_settings(client.caller.clone(), v1::ListSettingsRequest {}).await?;
     let found = answer.settings.into_iter().find(|setting| setting.key == key);
     found
         .map(Setting::from)
@@ -70,8 +65,7 @@ pub(super) struct SettingDryRun {
 /// Change a setting.
 #[utoipa::path(put, path = AdminAction::SetSetting.path(), params(("key" = String, Path), DryRun, ("If-Match" = Option<String>, Header, description = "The `ETag` from an earlier read. If the setting has changed since, the response is 412")), request_body = SettingValueBody, responses((status = 200, body = SettingResult)))]
 pub(super) async fn put_setting(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    client: ApiClient,
     RestPathExtractor(key): RestPathExtractor<String>,
     DryRun { dry_run }: DryRun,
     headers: HeaderMap,
@@ -80,24 +74,22 @@ pub(super) async fn put_setting(
     if value.is_empty() {
         return Err(Problem::invalid_field("value", "it is empty; to restore the default, use DELETE"));
     }
-    set(&rest, caller, &headers, key, value, dry_run).await
+    set(client, &headers, key, value, dry_run).await
 }
 
 /// Reset a setting to its default.
 #[utoipa::path(delete, path = "/api/v1/settings/{key}", params(("key" = String, Path), DryRun, ("If-Match" = Option<String>, Header, description = "The `ETag` from an earlier read. If the setting has changed since, the response is 412")), responses((status = 200, body = SettingResult)))]
 pub(super) async fn delete_setting(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    client: ApiClient,
     RestPathExtractor(key): RestPathExtractor<String>,
     DryRun { dry_run }: DryRun,
     headers: HeaderMap,
 ) -> JsonResult<SettingResult> {
-    set(&rest, caller, &headers, key, String::new(), dry_run).await
+    set(client, &headers, key, String::new(), dry_run).await
 }
 
 async fn set(
-    rest: &RestState,
-    caller: AuthenticatedCaller,
+    client: ApiClient,
     headers: &HeaderMap,
     key: String,
     value: String,
@@ -109,7 +101,7 @@ async fn set(
     };
     let mut before = None;
     if headers.contains_key(header::IF_MATCH) {
-        let setting = find(rest, caller.clone(), &key).await?;
+        let setting = find(&client, &key).await?;
         let tag = etags::tag(&serde_json::to_vec(&setting).expect("views have string keys"));
         if !etags::header_matches(headers, header::IF_MATCH, &tag) {
             return Err(changed());
@@ -118,12 +110,12 @@ async fn set(
     }
     if dry_run {
         let message = v1::RehearseSettingRequest { key, value, limit: 0 };
-        let cut = rest.api.rehearse_setting(caller, message).await?.into();
+        let cut = client.api.rehearse_setting(client.caller, message).await?.into();
         return Ok(Json(SettingResult::DryRun(SettingDryRun { dry_run, cut })));
     }
     let is_conditional = before.is_some();
     let message = v1::SetSettingRequest { key, value, before };
-    match rest.api.set_setting(caller, message).await {
+    match client.api.set_setting(client.caller, message).await {
         // A concurrent request changed the setting.
         Err(status) if is_conditional && status.code() == ErrorCode::FailedPrecondition => Err(changed()),
         answer => Ok(Json(SettingResult::Changed(answer?.into()))),

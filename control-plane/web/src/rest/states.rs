@@ -1,9 +1,8 @@
 //! Suspends, reactivates, revokes and deletes credentials.
 
 use axum::Json;
-use axum::extract::State;
+use revoq_api::ApiError;
 use revoq_api::view::{CommandTarget, TransitionResult};
-use revoq_api::{ApiError, AuthenticatedCaller};
 use revoq_credentials::{RevocationReason, Transition};
 use revoq_proto::convert::values;
 use revoq_proto::v1;
@@ -11,10 +10,10 @@ use revoq_proto::v1::selector::Selector;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
+use super::JsonResult;
 use super::api_client::{ApiClient, TenantParameter};
 use super::guard::DryRun;
 use super::response::{JsonBodyExtractor, RestPathExtractor};
-use super::{JsonResult, RestState};
 
 /// The desired state.
 #[derive(Deserialize, ToSchema)]
@@ -48,90 +47,67 @@ pub(super) enum DesiredCredentialState {
 #[schema(as = Reason)]
 pub(crate) enum RevocationReasonParameter {
     #[default]
-    Unspecified,
-    KeyCompromise,
+    Unspecified = v1::RevocationReason::Unspecified as isize,
+    KeyCompromise = v1::RevocationReason::KeyCompromise as isize,
     #[serde(rename = "cACompromise")]
-    CaCompromise,
-    AffiliationChanged,
-    Superseded,
-    CessationOfOperation,
-    CertificateHold,
-    PrivilegeWithdrawn,
+    CaCompromise = v1::RevocationReason::CaCompromise as isize,
+    AffiliationChanged = v1::RevocationReason::AffiliationChanged as isize,
+    Superseded = v1::RevocationReason::Superseded as isize,
+    CessationOfOperation = v1::RevocationReason::CessationOfOperation as isize,
+    CertificateHold = v1::RevocationReason::CertificateHold as isize,
+    PrivilegeWithdrawn = v1::RevocationReason::PrivilegeWithdrawn as isize,
     #[serde(rename = "aACompromise")]
-    AaCompromise,
-}
-
-impl From<RevocationReasonParameter> for v1::RevocationReason {
-    fn from(reason: RevocationReasonParameter) -> v1::RevocationReason {
-        match reason {
-            RevocationReasonParameter::Unspecified => v1::RevocationReason::Unspecified,
-            RevocationReasonParameter::KeyCompromise => v1::RevocationReason::KeyCompromise,
-            RevocationReasonParameter::CaCompromise => v1::RevocationReason::CaCompromise,
-            RevocationReasonParameter::AffiliationChanged => v1::RevocationReason::AffiliationChanged,
-            RevocationReasonParameter::Superseded => v1::RevocationReason::Superseded,
-            RevocationReasonParameter::CessationOfOperation => v1::RevocationReason::CessationOfOperation,
-            RevocationReasonParameter::CertificateHold => v1::RevocationReason::CertificateHold,
-            RevocationReasonParameter::PrivilegeWithdrawn => v1::RevocationReason::PrivilegeWithdrawn,
-            RevocationReasonParameter::AaCompromise => v1::RevocationReason::AaCompromise,
-        }
-    }
+    AaCompromise = v1::RevocationReason::AaCompromise as isize,
 }
 
 /// Change the state of all credentials of a device.
 #[utoipa::path(put, path = "/api/v1/devices/{name}/state", params(("name" = String, Path), TenantParameter, DryRun), request_body = DesiredStateBody, responses((status = 200, body = TransitionResult)))]
 pub(super) async fn put_device_state(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    client: ApiClient,
     RestPathExtractor(name): RestPathExtractor<String>,
-    TenantParameter { tenant }: TenantParameter,
     DryRun { dry_run }: DryRun,
     JsonBodyExtractor(wanted): JsonBodyExtractor<DesiredStateBody>,
 ) -> JsonResult<TransitionResult> {
-    let selector = Selector::Device(v1::DeviceName { tenant, name });
-    put_state(&rest, caller, selector, wanted, dry_run).await
+    let selector = Selector::Device(v1::DeviceName { tenant: client.tenant.clone(), name });
+    put_state(client, selector, wanted, dry_run).await
 }
 
 /// Change the state of a certificate.
 #[utoipa::path(put, path = "/api/v1/certificates/{id}/state", params(("id" = String, Path, pattern = "^[0-9a-f]{32}$"), DryRun), request_body = DesiredStateBody, responses((status = 200, body = TransitionResult)))]
 pub(super) async fn put_certificate_state(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    client: ApiClient,
     RestPathExtractor(id): RestPathExtractor<String>,
     DryRun { dry_run }: DryRun,
     JsonBodyExtractor(wanted): JsonBodyExtractor<DesiredStateBody>,
 ) -> JsonResult<TransitionResult> {
-    put_state(&rest, caller, Selector::CertificateId(id), wanted, dry_run).await
+    put_state(client, Selector::CertificateId(id), wanted, dry_run).await
 }
 
 /// Change the state of a username's password.
 #[utoipa::path(put, path = "/api/v1/passwords/{username}/state", params(("username" = String, Path), TenantParameter, DryRun), request_body = DesiredStateBody, responses((status = 200, body = TransitionResult)))]
 pub(super) async fn put_password_state(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    client: ApiClient,
     RestPathExtractor(username): RestPathExtractor<String>,
-    TenantParameter { tenant }: TenantParameter,
     DryRun { dry_run }: DryRun,
     JsonBodyExtractor(wanted): JsonBodyExtractor<DesiredStateBody>,
 ) -> JsonResult<TransitionResult> {
-    let selector = Selector::Password(v1::PasswordName { tenant, username });
-    put_state(&rest, caller, selector, wanted, dry_run).await
+    let selector = Selector::Password(v1::PasswordName { tenant: client.tenant.clone(), username });
+    put_state(client, selector, wanted, dry_run).await
 }
 
 /// Change the state of a device token.
 #[utoipa::path(put, path = "/api/v1/tokens/{id}/state", params(("id" = String, Path, pattern = "^[0-9a-f]{32}$"), DryRun), request_body = DesiredStateBody, responses((status = 200, body = TransitionResult)))]
 pub(super) async fn put_token_state(
-    State(rest): State<RestState>,
-    ApiClient(caller): ApiClient,
+    client: ApiClient,
     RestPathExtractor(id): RestPathExtractor<String>,
     DryRun { dry_run }: DryRun,
     JsonBodyExtractor(wanted): JsonBodyExtractor<DesiredStateBody>,
 ) -> JsonResult<TransitionResult> {
-    put_state(&rest, caller, Selector::TokenId(id), wanted, dry_run).await
+    put_state(client, Selector::TokenId(id), wanted, dry_run).await
 }
 
 async fn put_state(
-    rest: &RestState,
-    caller: AuthenticatedCaller,
+    ApiClient { api, caller, .. }: ApiClient,
     selector: Selector,
     wanted: DesiredStateBody,
     dry_run: bool,
@@ -139,7 +115,7 @@ async fn put_state(
     let selector = v1::Selector { selector: Some(selector) };
     let target = revoq_credentials::Selector::try_from(selector.clone()).map_err(ApiError::from)?.into();
     let (transition, message) = wire(selector, wanted, dry_run);
-    let answer = rest.api.ensure_state(caller, message).await?;
+    let answer = api.ensure_state(caller, message).await?;
     Ok(Json(result(transition, &target, dry_run, answer)))
 }
 
@@ -158,7 +134,7 @@ pub(super) fn wire(
     let message = v1::TransitionRequest {
         transition: values::to_transition(transition).0.into(),
         selector: Some(selector),
-        reason: v1::RevocationReason::from(reason).into(),
+        reason: reason as i32,
         comment,
         dry_run,
     };

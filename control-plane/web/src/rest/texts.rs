@@ -39,6 +39,7 @@ texts! {
     AdministratorText: "^[A-Za-z0-9][A-Za-z0-9._:@-]{0,63}$";
     UsernameText: "^[!-.0-~]{1,128}$";
     /// The value of a label.
+    #[expect(dead_code, reason = "only describes the values of `MapEntries`")]
     LabelText: r"^[^/=\u0000-\u001f\u007f-\u009f\u00ad\u061c\u180e\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]{0,63}$";
     /// A label, as `key=value`.
     LabelledText: r"^[A-Za-z0-9._/-]{1,63}=[^/=\u0000-\u001f\u007f-\u009f\u00ad\u061c\u180e\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]{0,63}$";

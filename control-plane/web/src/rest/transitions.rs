@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 use super::JsonResult;
 use super::api_client::TenantParameter;
 use super::guard::DryRun;
-use super::post::{IdempotentPost, IdempotentRequestOutcome, Made};
+use super::post::{IdempotentPost, Made};
 use super::states::{DesiredCredentialState, DesiredStateBody, RevocationReasonParameter, result, wire};
 use super::texts::{DeviceText, IdText, LabelledText, NameText, UsernameText};
 
@@ -83,35 +83,29 @@ impl CredentialSelectorBody {
     pub(super) fn target(self, tenant: &str) -> Result<CommandTarget, ApiError> {
         let tenant: TenantName = tenant.parse()?;
         let selector = match self {
-            CredentialSelectorBody::Certificate(IdText(text)) => match text.parse() {
+            Self::Certificate(IdText(text)) => match text.parse() {
                 Ok(id) => Selector::Id(id),
                 Err(_) => Selector::Fingerprint(text.parse()?),
             },
-            CredentialSelectorBody::SerialNumberSelector(SerialNumberSelector { number, issuer: name }) => {
+            Self::SerialNumberSelector(SerialNumberSelector { number, issuer: name }) => {
                 return Ok(CommandTarget::serial(issuer(&name)?, &number.parse()?));
             }
-            CredentialSelectorBody::Device(DeviceText(name)) => {
-                Selector::Device { tenant, name: name.parse()? }
-            }
-            CredentialSelectorBody::Label(LabelledText(label)) => {
+            Self::Device(DeviceText(name)) => Selector::Device { tenant, name: name.parse()? },
+            Self::Label(LabelledText(label)) => {
                 let (key, value) = label.split_once('=').unwrap_or((&label, ""));
                 Selector::Label { tenant, key: key.parse()?, value: value.parse()? }
             }
-            CredentialSelectorBody::Authority(NameText(name)) => {
-                Selector::Authority { tenant, name: name.parse()? }
-            }
-            CredentialSelectorBody::Tenant(NameText(name)) => Selector::Tenant(name.parse()?),
-            CredentialSelectorBody::IssuedBefore(IssuedBeforeSelector { time, authority }) => {
+            Self::Authority(NameText(name)) => Selector::Authority { tenant, name: name.parse()? },
+            Self::Tenant(NameText(name)) => Selector::Tenant(name.parse()?),
+            Self::IssuedBefore(IssuedBeforeSelector { time, authority }) => {
                 let authority = authority.map(|NameText(name)| name.parse()).transpose()?;
                 Selector::IssuedBefore { tenant, authority, time: time.0.unwrap_or_default() }
             }
-            CredentialSelectorBody::Password(UsernameText(username)) => {
+            Self::Password(UsernameText(username)) => {
                 Selector::Password { tenant, username: username.parse()? }
             }
-            CredentialSelectorBody::DeviceTokens(DeviceText(name)) => {
-                Selector::DeviceTokens { tenant, name: name.parse()? }
-            }
-            CredentialSelectorBody::Token(IdText(id)) => Selector::Token(id.parse()?),
+            Self::DeviceTokens(DeviceText(name)) => Selector::DeviceTokens { tenant, name: name.parse()? },
+            Self::Token(IdText(id)) => Selector::Token(id.parse()?),
         };
         Ok(selector.into())
     }
@@ -133,25 +127,16 @@ fn issuer(text: &str) -> Result<IssuerName, ApiError> {
 /// Change the state of the credentials that a selector matches.
 #[utoipa::path(post, path = AdminAction::Transition.path(), params(TenantParameter, DryRun), request_body = NewTransition, responses((status = 200, body = Made<TransitionResult>)))]
 pub(super) async fn transition(
-    TenantParameter { tenant }: TenantParameter,
     DryRun { dry_run }: DryRun,
     IdempotentPost(client, new): IdempotentPost<NewTransition>,
 ) -> JsonResult<Made<TransitionResult>> {
     let NewTransition { selector, state, reason, comment } = new;
-    let target = selector.target(&tenant)?;
+    let target = selector.target(&client.tenant)?;
     let (transition, message) =
         wire(target.wire.clone(), DesiredStateBody { state, reason, comment }, dry_run);
-    let result = |answer| result(transition, &target, dry_run, answer);
-    Ok(Json(match client.call(Operations::ensure_state, message).await? {
-        IdempotentRequestOutcome::Applied(answer) => Made::applied(result(answer)),
-        IdempotentRequestOutcome::Repeated(Outcome { revision, changed: credentials, unchanged, .. }) => {
-            let revision = revision.0;
-            Made::repeated(result(v1::TransitionResponse {
-                revision,
-                credentials,
-                unchanged,
-                ..Default::default()
-            }))
-        }
-    }))
+    let recall = async |Outcome { revision, changed: credentials, unchanged, .. }| {
+        Ok(v1::TransitionResponse { revision: revision.0, credentials, unchanged, ..Default::default() })
+    };
+    let made = client.call(Operations::ensure_state, message, recall).await?;
+    Ok(Json(made.map(|response| result(transition, &target, dry_run, response))))
 }

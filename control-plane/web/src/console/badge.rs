@@ -1,0 +1,76 @@
+//! Badges, which show a state as a word, so that colour is never the only cue.
+
+use std::fmt::Display;
+
+use maud::{Markup, html};
+use revoq_api::view::{FenceNodeState, NodeState, Reported};
+use revoq_credentials::State;
+
+/// The colour of a badge.
+#[derive(Clone, Copy)]
+pub(super) enum Tone {
+    Good,
+    Open,
+    Bad,
+    Plain,
+}
+
+/// A state that has a badge.
+pub(super) trait Badge: Display {
+    fn tone(&self) -> Tone;
+}
+
+pub(super) fn state(state: &impl Badge) -> Markup {
+    word(state.tone(), &state.to_string())
+}
+
+pub(super) fn word(tone: Tone, word: &str) -> Markup {
+    let class = match tone {
+        Tone::Good => "good",
+        Tone::Open => "open",
+        Tone::Bad => "bad",
+        Tone::Plain => "plain",
+    };
+    html! { span .state .(class) { (word) } }
+}
+
+impl Badge for State {
+    fn tone(&self) -> Tone {
+        match self {
+            State::Active => Tone::Good,
+            State::Inactive => Tone::Open,
+            State::Suspended | State::Revoked | State::Deleted => Tone::Bad,
+        }
+    }
+}
+
+impl Badge for NodeState {
+    fn tone(&self) -> Tone {
+        match self {
+            NodeState::Leader | NodeState::Follower | NodeState::Fresh => Tone::Good,
+            NodeState::Learner | NodeState::Stale => Tone::Open,
+            NodeState::Unreachable | NodeState::Gone => Tone::Bad,
+            NodeState::Fenced => Tone::Plain,
+        }
+    }
+}
+
+impl Badge for FenceNodeState {
+    fn tone(&self) -> Tone {
+        match self {
+            FenceNodeState::Confirmed => Tone::Good,
+            FenceNodeState::Waiting => Tone::Open,
+            FenceNodeState::Unconfirmed => Tone::Bad,
+            FenceNodeState::Fenced => Tone::Plain,
+        }
+    }
+}
+
+impl<T: Badge> Badge for Reported<T> {
+    fn tone(&self) -> Tone {
+        match self {
+            Reported::Known(state) => state.tone(),
+            Reported::Unknown(_) => Tone::Plain,
+        }
+    }
+}
