@@ -164,14 +164,20 @@ fn pkcs12_holds_chain_and_key() {
         export(directory.path(), options);
         read(options);
     }
+    openssl(directory.path(), "pkcs12 -export -in leaf.pem -inkey key.pem -out server.p12 -passout pass:");
+    files(&[file], &[], None).load(&tls.certificate).expect("an empty passphrase should be the default");
+}
+
+#[test]
+fn pkcs12_can_be_written_with_keytool() {
+    let (tls, (directory, chain)) = (tls(), chain());
     export(directory.path(), "");
     let import = "-importkeystore -srckeystore server.p12 -srcstorepass:env PASSPHRASE -destkeystore java.p12 \
                   -deststoretype PKCS12 -deststorepass:env PASSPHRASE";
     run(directory.path(), "keytool", import);
-    std::fs::rename(directory.path().join("java.p12"), &file).expect("the output file should exist");
-    read("keytool");
-    openssl(directory.path(), "pkcs12 -export -in leaf.pem -inkey key.pem -out server.p12 -passout pass:");
-    files(&[file], &[], None).load(&tls.certificate).expect("an empty passphrase should be the default");
+    let file = directory.path().join("java.p12");
+    files(&[file], &[], passphrase(PASSPHRASE)).load(&tls.certificate).expect("the file should load");
+    assert_eq!(presented_chain(&tls, None), chain);
 }
 
 /// OpenSSL commands that encrypt a key with a passphrase.
