@@ -16,64 +16,28 @@ pub(super) enum CallerRequirement {
 use CallerRequirement::{Anyone, Broker, Replica};
 
 /// The methods that are not in the table of operations.
-const TABLE: &[(&str, &[(&str, CallerRequirement)])] = &[
-    (
-        "revoq.v1.Node",
-        &[
-            ("Join", Anyone),
-            ("Watch", Broker),
-            ("LookUp", Broker),
-            ("FirstUse", Broker),
-            ("LookUpPassword", Broker),
-            ("LookUpUser", Broker),
-            ("LookUpDetails", Broker),
-            ("IssueServerCertificate", Broker),
-            ("Leave", Broker),
-            ("ReportExit", Broker),
-        ],
-    ),
-    (
-        "revoq.v1.Messages",
-        &[
-            ("Serve", Broker),
-            ("Resume", Broker),
-            ("Pages", Broker),
-            ("Retained", Broker),
-            ("Statistics", Broker),
-        ],
-    ),
+const TABLE: &[(&str, CallerRequirement, &[&str])] = &[
+    ("revoq.v1.Node", Anyone, &["Join"]),
+    ("revoq.v1.Node", Broker, &["Watch", "FirstUse", "IssueServerCertificate", "Leave", "ReportExit"]),
+    ("revoq.v1.Node", Broker, &["LookUp", "LookUpPassword", "LookUpUser", "LookUpDetails"]),
+    ("revoq.v1.Messages", Broker, &["Serve", "Resume", "Pages", "Retained", "Statistics"]),
     // Callers of these methods authenticate with a shared secret.
-    ("revoq.v1.Founding", &[("Meet", Anyone), ("Admit", Anyone), ("Resize", Anyone)]),
-    ("revoq.v1.Joining", &[("Invite", Anyone)]),
-    ("revoq.v1.Backups", &[("TakeBySecret", Anyone), ("AuditBySecret", Anyone)]),
-    ("revoq.v1.Raft", &[("Call", Replica), ("Snapshot", Replica)]),
-    (
-        "revoq.v1.Peer",
-        &[
-            ("Liaise", Replica),
-            ("Fence", Replica),
-            ("Sessions", Replica),
-            ("Progress", Replica),
-            ("RecoverMessages", Replica),
-            ("Brokers", Replica),
-            ("Features", Replica),
-            ("Clock", Replica),
-            ("Disk", Replica),
-            ("Tap", Replica),
-            ("Publish", Replica),
-        ],
-    ),
-    ("grpc.health.v1.Health", &[("Check", Anyone), ("List", Anyone), ("Watch", Anyone)]),
-    ("grpc.reflection.v1.ServerReflection", &[("ServerReflectionInfo", Anyone)]),
-    ("grpc.reflection.v1alpha.ServerReflection", &[("ServerReflectionInfo", Anyone)]),
+    ("revoq.v1.Founding", Anyone, &["Meet", "Admit", "Resize"]),
+    ("revoq.v1.Joining", Anyone, &["Invite"]),
+    ("revoq.v1.Backups", Anyone, &["TakeBySecret", "AuditBySecret"]),
+    ("revoq.v1.Raft", Replica, &["Call", "Snapshot"]),
+    ("revoq.v1.Peer", Replica, &["Liaise", "Fence", "Sessions", "RecoverMessages", "Tap", "Publish"]),
+    ("revoq.v1.Peer", Replica, &["Progress", "Brokers", "Features", "Clock", "Disk"]),
+    ("grpc.health.v1.Health", Anyone, &["Check", "List", "Watch"]),
+    ("grpc.reflection.v1.ServerReflection", Anyone, &["ServerReflectionInfo"]),
+    ("grpc.reflection.v1alpha.ServerReflection", Anyone, &["ServerReflectionInfo"]),
 ];
 
 /// Returns the requirement for a path `/service/method`, or `None` if there is no such method.
 pub(super) fn requirement(path: &str) -> Option<CallerRequirement> {
     let (service, method) = path.strip_prefix('/')?.split_once('/')?;
-    let methods = TABLE.iter().filter(|(name, _)| *name == service).flat_map(|(_, methods)| *methods);
-    let listed = methods.filter(|(name, _)| *name == method).map(|(_, requirement)| *requirement).next();
-    listed.or_else(|| {
+    let listed = TABLE.iter().find(|(name, _, methods)| *name == service && methods.contains(&method));
+    listed.map(|(_, requirement, _)| *requirement).or_else(|| {
         let service = service.strip_prefix("revoq.v1.")?;
         let is_named = |action: &&AdminAction| action.name().split_once('.') == Some((service, method));
         let action = *AdminAction::ALL.iter().find(is_named)?;
@@ -104,9 +68,9 @@ mod tests {
                 }
             }
         }
-        let listed = TABLE.iter().filter_map(|(service, methods)| {
+        let listed = TABLE.iter().filter_map(|(service, _, methods)| {
             let service = service.strip_prefix("revoq.v1.")?;
-            Some(methods.iter().map(move |(method, _)| format!("{service}.{method}")))
+            Some(methods.iter().map(move |method| format!("{service}.{method}")))
         });
         let actions = AdminAction::ALL.iter().map(|action| action.name().to_owned());
         let known: Vec<String> = listed.flatten().chain(actions).collect();
@@ -124,10 +88,11 @@ mod tests {
         );
         assert_eq!(requirement("/revoq.v1.Cluster/Nothing"), None);
         assert_eq!(requirement("revoq.v1.Cluster/Root"), None);
-        let ours = TABLE.iter().filter(|(service, _)| service.starts_with("revoq."));
-        let anyone = ours.flat_map(|(service, methods)| {
-            let open = methods.iter().filter(|(_, requirement)| *requirement == Anyone);
-            open.map(move |(method, _)| format!("{service}/{method}"))
+        let ours = TABLE
+            .iter()
+            .filter(|(service, required, _)| *required == Anyone && service.starts_with("revoq."));
+        let anyone = ours.flat_map(|(service, _, methods)| {
+            methods.iter().map(move |method| format!("{service}/{method}"))
         });
         let public = AdminAction::ALL.iter().filter(|action| action.is_public());
         let public = public.map(|action| format!("revoq.v1.{}", action.name().replace('.', "/")));
