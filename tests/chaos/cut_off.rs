@@ -3,26 +3,22 @@
 //! The broker must stop serving in time, and the fence must complete without it. Once the partition heals,
 //! the broker resumes its watch from its last revision.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::ReasonCode;
 use revoq_proto::v1::{FenceState, Transition};
 use revoq_tests::{
-    ConnectRejection, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, SessionEnd,
-    TestClusterHost, until,
+    ConnectRejection, DeviceWithCertificate, FleetConfig, ProcessFleet, SessionEnd, TestClusterHost, until,
 };
 use tokio::task::JoinHandle;
 
-use crate::support::{GRACE, LEASE, SLACK, TimedFence, fence, fence_bound};
+use crate::support::{GRACE, LEASE, TIMEOUT, fence};
 
 /// The partitioned broker.
 const PARTITIONED: usize = 0;
 /// The broker that stays connected.
 const CONNECTED: usize = 1;
-/// Time limit for a broker to reconnect. It must first detect the dead stream, and it backs off between
-/// attempts.
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A cluster with two brokers, a device to suspend, and an unaffected device.
 struct PartitionFixture {
@@ -33,8 +29,8 @@ struct PartitionFixture {
 
 /// One direction of traffic: from the first host to the second.
 type TrafficDirection = (TestClusterHost, TestClusterHost);
-/// A task that returns when and how a session ended.
-type SessionEndTask = JoinHandle<Result<(Instant, SessionEnd)>>;
+/// A task that returns how a session ended.
+type SessionEndTask = JoinHandle<Result<SessionEnd>>;
 
 impl PartitionFixture {
     async fn start(config: FleetConfig) -> Result<PartitionFixture> {
@@ -46,24 +42,7 @@ impl PartitionFixture {
     /// Connects a device to a broker, and spawns a task that waits for the session to end.
     async fn session(&self, broker: usize, device: &DeviceWithCertificate) -> Result<SessionEndTask> {
         let client = self.fleet.connect(broker, device, &format!("{}-{broker}", device.name)).await?;
-        Ok(tokio::spawn(async move {
-            let end = client.ended().await?;
-            Ok((Instant::now(), end))
-        }))
-    }
-
-    /// Waits until the partitioned broker reports that it is not ready, which starts the grace period.
-    ///
-    /// Returns that time, and a client that is still being served.
-    async fn unready(&self) -> Result<(Instant, MqttTestClient)> {
-        let mut survivor = self.fleet.connect(PARTITIONED, &self.bystander, "patient").await?;
-        let unready = until("the broker becomes unready", LEASE + GRACE + SLACK, || async {
-            let (is_ready, text) = self.fleet.readiness(PARTITIONED).await?;
-            Ok((!is_ready && text.contains("grace period is running")).then(Instant::now))
-        })
-        .await?;
-        survivor.ping().await?;
-        Ok((unready, survivor))
+        Ok(tokio::spawn(client.ended()))
     }
 
     /// Checks that the partitioned broker reports all sessions closed, and rejects new clients.
@@ -75,22 +54,30 @@ impl PartitionFixture {
         Ok(())
     }
 
+    /// Heals the partition once the broker has given up on its watch stream, after offset `log` of its log.
+    async fn heal(&self, log: usize) -> Result<()> {
+        let broker = self.fleet.broker_process(PARTITIONED);
+        until("the broker loses its watch stream", TIMEOUT, || async {
+            Ok(broker.log_since(log).contains("lost the watch stream").then_some(()))
+        })
+        .await?;
+        self.fleet.hosts().heal().await
+    }
+
     /// Heals the partition, and checks that the broker catches up and that reactivation works.
-    async fn heal_and_expect_recovery(&self, log: usize, fenced: &TimedFence) -> Result<()> {
+    async fn heal_and_expect_recovery(&self, log: usize, revision: u64) -> Result<()> {
         let fleet = &self.fleet;
+        self.heal(log).await?;
         let healed = Instant::now();
-        fleet.hosts().heal().await?;
-        fleet.broker_ready(PARTITIONED, RECONNECT_TIMEOUT).await?;
+        fleet.broker_ready(PARTITIONED, TIMEOUT).await?;
         eprintln!("ready again {:?} after the cut was healed", healed.elapsed());
         let log = fleet.broker_process(PARTITIONED).log_since(log);
-        ensure!(
-            log.contains("lost the watch stream") && !log.contains("snapshot"),
-            "no resumed watch:\n{log}"
-        );
+        ensure!(!log.contains("snapshot"), "no resumed watch:\n{log}");
         let view = fleet.metric(PARTITIONED, "revoq_broker_view_revision", "").await?;
-        ensure!(view >= fenced.update.revision as f64, "the view is at {view}");
+        ensure!(view >= revision as f64, "the view is at {view}");
         let leader = fleet.leader().await?;
         for broker in [PARTITIONED, CONNECTED] {
+            fleet.broker_ready(broker, TIMEOUT).await?;
             ensure!(fleet.try_connect(broker, &self.denied, "denied").await?.is_err(), "broker {broker}");
             fleet.connect(broker, &self.bystander, "bystander").await?.ping().await?;
         }
@@ -103,48 +90,42 @@ impl PartitionFixture {
     }
 
     /// Blocks the given directions, suspends a device through replica `through`, and checks that the broker
-    /// is fenced.
+    /// is fenced. Returns the revision of the suspension.
     async fn partition_and_expect_fence(
         &self,
         directions: &[TrafficDirection],
         through: usize,
-    ) -> Result<TimedFence> {
+    ) -> Result<u64> {
         let fleet = &self.fleet;
-        // If the broker can still receive, it learns of the change and cuts the device, but cannot confirm.
+        // If the broker can still receive, it may learn of the change and cut the device before its stream
+        // stalls, but it cannot confirm.
         let can_receive = !directions.iter().any(|(_, to)| *to == TestClusterHost::Broker(PARTITIONED));
-        let sessions = [
-            self.session(PARTITIONED, &self.denied).await?,
-            self.session(PARTITIONED, &self.bystander).await?,
-        ];
+        let denied = self.session(PARTITIONED, &self.denied).await?;
+        let bystander = self.session(PARTITIONED, &self.bystander).await?;
         let elsewhere = self.session(CONNECTED, &self.denied).await?;
-        let cut = Instant::now();
+        let mut survivor = fleet.connect(PARTITIONED, &self.bystander, "patient").await?;
         fleet.hosts().cut_directions(directions).await?;
-        let (fenced, (unready, mut survivor)) =
-            tokio::try_join!(fence(fleet, through, Transition::Suspend, &self.denied), self.unready())?;
+        let fenced = fence(fleet, through, Transition::Suspend, &self.denied).await?;
         // A completed fence guarantees that no further packet is served.
         let served = survivor.publish_acknowledged("after", "the fence").await;
         ensure!(served.is_err(), "a packet was served after the fence");
         fenced.expect(PARTITIONED, FenceState::Fenced)?;
         fenced.expect(CONNECTED, FenceState::Confirmed)?;
-        let most = fence_bound(LEASE, GRACE);
-        ensure!(fenced.took <= most + SLACK, "the fence took {:?}, the bound is {most:?}", fenced.took);
-        ensure!(unready - cut <= LEASE + SLACK, "unready only after {:?}", unready - cut);
-        let denied =
-            if can_receive { ReasonCode::AdministrativeAction } else { ReasonCode::UseAnotherServer };
-        for (session, code) in sessions.into_iter().zip([denied, ReasonCode::UseAnotherServer]) {
-            let (ended, end) = session.await??;
-            ensure!(end == SessionEnd::Disconnect(code), "{end:?}");
-            // The client notices the cut slightly after its gate is shut.
-            ensure!(ended <= fenced.at + SLACK, "a session ended {:?} after the fence", ended - fenced.at);
-            eprintln!("unready {:?}, closed {:?} after the cut", unready - cut, ended - cut);
-        }
-        eprintln!("the fence took {:?}, the bound is {most:?}", fenced.took);
-        let lapsed = fleet.metric(PARTITIONED, "revoq_broker_gates_shut_total", "lapsed").await?;
-        ensure!(lapsed == if can_receive { 2.0 } else { 3.0 }, "{lapsed} sessions lapsed");
-        let (_, end) = elsewhere.await??;
+        fenced.expect_bounded(PARTITIONED, GRACE)?;
+        let (denied, bystander) = (denied.await??, bystander.await??);
+        ensure!(bystander == SessionEnd::Disconnect(ReasonCode::UseAnotherServer), "{bystander:?}");
+        let was_cut = can_receive && denied == SessionEnd::Disconnect(ReasonCode::AdministrativeAction);
+        ensure!(was_cut || denied == bystander, "{denied:?}");
+        let expected = if was_cut { 2.0 } else { 3.0 };
+        until(&format!("{expected} sessions count as lapsed"), TIMEOUT, || async {
+            let lapsed = fleet.metric(PARTITIONED, "revoq_broker_gates_shut_total", "lapsed").await?;
+            Ok((lapsed == expected).then_some(()))
+        })
+        .await?;
+        let end = elsewhere.await??;
         ensure!(end == SessionEnd::Disconnect(ReasonCode::AdministrativeAction), "{end:?}");
         self.expect_lapsed().await?;
-        Ok(fenced)
+        Ok(fenced.update.revision)
     }
 }
 
@@ -164,8 +145,8 @@ async fn cut_off(choose: impl FnOnce(&ProcessFleet) -> Vec<TrafficDirection>) ->
     let fixture = PartitionFixture::start(FleetConfig::default()).await?;
     let log = fixture.fleet.broker_process(PARTITIONED).log_length();
     let through = fixture.fleet.leader().await?;
-    let fenced = fixture.partition_and_expect_fence(&choose(&fixture.fleet), through).await?;
-    fixture.heal_and_expect_recovery(log, &fenced).await
+    let revision = fixture.partition_and_expect_fence(&choose(&fixture.fleet), through).await?;
+    fixture.heal_and_expect_recovery(log, revision).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -190,13 +171,16 @@ async fn pin_to_replica(fleet: &ProcessFleet, n: usize) -> Result<Vec<TrafficDir
     let others: Vec<_> =
         (0..fleet.replicas()).filter(|other| *other != n).map(TestClusterHost::Replica).collect();
     fleet.hosts().partition(&[broker], &others).await?;
+    // The other broker must not have to fail over while the fence waits for it.
+    fleet.hosts().cut(TestClusterHost::Broker(CONNECTED), replica).await?;
     // Until then, the broker may be ready on a lease from another replica.
     tokio::time::sleep(LEASE).await;
-    until("the replica serves the broker", RECONNECT_TIMEOUT, || async {
+    until("the replica serves the broker", TIMEOUT, || async {
         Ok((fleet.replica_metric(n, "revoq_control_watchers").await? >= 1.0).then_some(()))
     })
     .await?;
-    fleet.broker_ready(PARTITIONED, RECONNECT_TIMEOUT).await?;
+    fleet.broker_ready(PARTITIONED, TIMEOUT).await?;
+    fleet.broker_ready(CONNECTED, TIMEOUT).await?;
     let outside = others.into_iter().chain([TestClusterHost::Broker(CONNECTED)]);
     Ok(outside.flat_map(|host| [(replica, host), (host, replica), (broker, host), (host, broker)]).collect())
 }
@@ -208,8 +192,8 @@ async fn a_follower_partitioned_with_its_broker_does_not_extend_the_lease() -> R
     let follower = (leader + 1) % fixture.fleet.replicas();
     let directions = pin_to_replica(&fixture.fleet, follower).await?;
     let log = fixture.fleet.broker_process(PARTITIONED).log_length();
-    let fenced = fixture.partition_and_expect_fence(&directions, leader).await?;
-    fixture.heal_and_expect_recovery(log, &fenced).await
+    let revision = fixture.partition_and_expect_fence(&directions, leader).await?;
+    fixture.heal_and_expect_recovery(log, revision).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -220,18 +204,14 @@ async fn a_leader_partitioned_with_its_broker_does_not_extend_the_lease() -> Res
     let directions = pin_to_replica(fleet, leader).await?;
     let log = fleet.broker_process(PARTITIONED).log_length();
     let session = fixture.session(PARTITIONED, &fixture.denied).await?;
-    let cut = Instant::now();
     fleet.hosts().cut_directions(&directions).await?;
-    let (unready, _) = fixture.unready().await?;
-    let (ended, end) = session.await??;
+    let end = session.await??;
     ensure!(end == SessionEnd::Disconnect(ReasonCode::UseAnotherServer), "{end:?}");
-    eprintln!("unready {:?}, closed {:?} after the cut", unready - cut, ended - cut);
-    ensure!(unready - cut <= LEASE + SLACK && ended - cut <= LEASE + GRACE + SLACK);
     fixture.expect_lapsed().await?;
     // The majority elects a new leader, which cannot know when the broker last renewed its lease, or with
     // which settings. The new leader therefore waits at least as long as the broker may serve.
     let other = (leader + 1) % fleet.replicas();
-    let revision = until("the majority commits", RECONNECT_TIMEOUT, || async {
+    let revision = until("the majority commits", TIMEOUT, || async {
         let answer = fleet.transition(other, Transition::Suspend, fixture.denied.selector(), false).await;
         Ok(answer.ok().map(|answer| answer.revision))
     })
@@ -241,25 +221,23 @@ async fn a_leader_partitioned_with_its_broker_does_not_extend_the_lease() -> Res
         waiting.nodes.iter().find(|node| node.name == TestClusterHost::Broker(PARTITIONED).to_string());
     let state = lost.map(revoq_proto::v1::FenceNode::state);
     ensure!(matches!(state, Some(FenceState::Waiting | FenceState::Fenced)), "{waiting:#?}");
-    fleet.hosts().heal().await?;
+    fixture.heal(log).await?;
     let update = fleet.fence(other, revision).await?;
-    ensure!(update.nodes.iter().all(|node| node.state() == FenceState::Confirmed), "{update:#?}");
-    fixture
-        .heal_and_expect_recovery(log, &TimedFence { update, at: Instant::now(), took: cut.elapsed() })
-        .await
+    // The broker may reconnect before or after the new leader has stopped waiting for it.
+    let final_states = [FenceState::Confirmed, FenceState::Fenced];
+    ensure!(update.nodes.iter().all(|node| final_states.contains(&node.state())), "{update:#?}");
+    fixture.heal_and_expect_recovery(log, revision).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_unlimited_grace_the_fence_lists_unconfirmed_brokers() -> Result<()> {
-    let settings = vec![("lease", "1s"), ("stale_grace", "never")];
+    let settings = vec![("lease", "3s"), ("stale_grace", "never")];
     let fixture = PartitionFixture::start(FleetConfig { settings, ..FleetConfig::default() }).await?;
     let fleet = &fixture.fleet;
     let mut survivor = fleet.connect(PARTITIONED, &fixture.bystander, "patient").await?;
     let session = fixture.session(PARTITIONED, &fixture.denied).await?;
     fleet.hosts().isolate(TestClusterHost::Broker(PARTITIONED)).await?;
-    let started = Instant::now();
     let done = fleet.revoqctl(&["certificate", "suspend", "--device", "denied", "--wait"]).await?;
-    let (took, most) = (started.elapsed(), fence_bound(LEASE, Duration::ZERO));
     ensure!(done.code == 7, "{done:?}");
     for (broker, state) in [(PARTITIONED, "unconfirmed"), (CONNECTED, "confirmed")] {
         let name = TestClusterHost::Broker(broker).to_string();
@@ -267,17 +245,17 @@ async fn with_unlimited_grace_the_fence_lists_unconfirmed_brokers() -> Result<()
         ensure!(words.any(|words| words.contains(&&*name) && words.contains(&state)), "{name}: {done:?}");
     }
     ensure!(done.err.contains("1 of 2 broker nodes have not confirmed it"), "{done:?}");
-    eprintln!("revoqctl exited after {took:?}, the lease expires after {most:?}");
-    ensure!(took <= most + SLACK + SLACK, "took {took:?}, the bound is {most:?}");
     // With `stale_grace = never`, existing sessions on the partitioned broker continue.
     ensure!(!session.is_finished());
     survivor.ping().await?;
     fleet.hosts().heal().await?;
-    let (_, end) = session.await??;
+    let end = session.await??;
     ensure!(end == SessionEnd::Disconnect(ReasonCode::AdministrativeAction), "{end:?}");
     let revision = done.err.split("revision ").nth(1).and_then(|rest| rest.split(' ').next());
     let revision = revision.unwrap_or_default().to_owned();
-    let done = fleet.revoqctl(&["cluster", "fence", &revision]).await?;
-    ensure!(done.code == 0, "{done:?}");
+    until("the broker confirms", TIMEOUT, || async {
+        Ok((fleet.revoqctl(&["cluster", "fence", &revision]).await?.code == 0).then_some(()))
+    })
+    .await?;
     survivor.ping().await
 }

@@ -10,7 +10,7 @@ use crate::successor::{TIMEOUT, expect_waiting, has_status, only_node, suspend};
 
 /// Starts three replicas and two broker nodes, and returns the id of the first broker node.
 async fn start(stale_grace: &'static str, config: FleetConfig) -> Result<(ProcessFleet, u64)> {
-    let settings = vec![("lease", "1s"), ("stale_grace", stale_grace)];
+    let settings = vec![("lease", "3s"), ("stale_grace", stale_grace)];
     let fleet = ProcessFleet::start(FleetConfig { settings, ..config }).await?;
     fleet.wait_feature("node-fencing").await?;
     let node = only_node(&fleet, "broker-1", 0).await?;
@@ -122,7 +122,7 @@ async fn removing_a_node_does_not_declare_it_dead() -> Result<()> {
 async fn replicas_outlast_broker_nodes_that_stop_at_the_same_time() -> Result<()> {
     let config = FleetConfig {
         replica_environment: vec![("REVOQ_CONTROL_TIMINGS_BROKER_WAIT", "60s")],
-        broker_environment: vec![("REVOQ_BROKER_DRAIN_DELAY", "4s")],
+        broker_environment: vec![("REVOQ_BROKER_DRAIN_DELAY", "5s")],
         ..FleetConfig::default()
     };
     let (fleet, _) = start("1h", config).await?;

@@ -11,10 +11,11 @@ use revoq_tests::access::{AUTHORITY, issue};
 use revoq_tests::mqtt::message;
 use revoq_tests::released::SECOND;
 use revoq_tests::{
-    DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, UnpackedRelease, until,
+    DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, UnpackedRelease,
+    is_long, until,
 };
 
-use crate::support::{is_long_run, rounds};
+use crate::support::rounds;
 
 const MIB: u64 = 1024 * 1024;
 const RESIDENT_MAX: u64 = 768 * MIB;
@@ -23,7 +24,7 @@ const LARGE_BYTES: usize = 500_000;
 
 /// Starts three replicas with the chart's memory limit, or scaled down for the short run.
 async fn fleet() -> Result<ProcessFleet> {
-    let replica_environment = if is_long_run() {
+    let replica_environment = if is_long() {
         vec![("REVOQ_CONTROL_LIMITS_MEMORY", "1GiB")]
     } else {
         vec![("REVOQ_CONTROL_LIMITS_MEMORY", "128MiB"), ("REVOQ_CONTROL_LIMITS_LOG_BYTES", "2MiB")]
@@ -107,7 +108,7 @@ async fn overwriting_a_retained_message_does_not_fill_the_disk() -> Result<()> {
         }
         publish(&mut camera, n, LARGE_BYTES, true).await?;
     }
-    let (disk_max, log_max) = if is_long_run() { (512 * MIB, 192.0 * 1_048_576.0) } else { (30 * MIB, 6e6) };
+    let (disk_max, log_max) = if is_long() { (512 * MIB, 192.0 * 1_048_576.0) } else { (30 * MIB, 6e6) };
     within_limits(&fleet, disk_max).await?;
     fleet.start_replica(stopped).await?;
     let leader = caught_up(&fleet).await?;
@@ -177,9 +178,9 @@ async fn a_replica_is_replaced_under_a_backlog_in_bounded_memory() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshots_are_exchanged_with_the_previous_release() -> Result<()> {
+async fn snapshots_are_exchanged_with_the_previous_release_with_releases() -> Result<()> {
     const NEW: usize = 2;
-    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
+    let released = UnpackedRelease::find(SECOND)?;
     let programs = [0, 1].map(|n| (TestClusterHost::Replica(n), released.path("revoq-control"))).to_vec();
     let replica_environment = vec![("REVOQ_CONTROL_LIMITS_SNAPSHOT_LOGS", "5")];
     let fleet = ProcessFleet::start(FleetConfig {

@@ -3,7 +3,7 @@
 //! Randomized clients with persistent sessions connect to any of three nodes, while nodes, replicas, a disk
 //! and the network fail at random. The cluster must behave like a single node that never fails.
 //!
-//! With `REVOQ_LONG`, the test runs for ten minutes. `REVOQ_ORACLE_SEED` reproduces the faults and clients,
+//! With `REVOQ_LONG`, each test runs for ten minutes. `REVOQ_ORACLE_SEED` reproduces the faults and clients,
 //! but not thread scheduling.
 
 use std::time::{Duration, Instant};
@@ -14,11 +14,10 @@ use rand::rngs::SmallRng;
 use revoq_broker::ListenerKind;
 use revoq_credentials::SessionStorageMode;
 use revoq_tests::oracle::{DeliveryOracle, FaultReporter, InjectedFault, RunLength, rounds};
-use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, until};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, is_long, until};
 use tokio_util::sync::CancellationToken;
 
 use crate::nemesis::{self, CONTROL_PLANE, FaultInjector, FaultRate, REPLICATED_BROKER_NODES};
-use crate::support::is_long_run;
 
 /// The fixed seed of the short run, which makes failures reproducible. It kills brokers, including all at
 /// once.
@@ -26,24 +25,31 @@ const SEED: u64 = 5;
 /// How long new faults are injected.
 const SHORT_DURATION: Duration = Duration::from_secs(5);
 const LONG_DURATION: Duration = Duration::from_secs(40);
-/// Long enough for a busy machine to renew the lease in time.
-const LEASE: &str = "3s";
 /// Time limit for every node to accept clients after the last fault, even under heavy load.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_acknowledged_message_is_lost_under_random_faults() -> Result<()> {
-    let settings = vec![("lease", LEASE), ("client_certificate", "optional"), ("sessions", "replicated")];
+    run(None).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_acknowledged_message_is_lost_when_a_disk_also_fills_with_mounts() -> Result<()> {
+    run(Some(2)).await
+}
+
+async fn run(small_disk: Option<usize>) -> Result<()> {
+    let settings = vec![("client_certificate", "optional"), ("sessions", "replicated")];
     let fleet = ProcessFleet::start(FleetConfig {
         brokers: 3,
         settings: [FleetConfig::default().settings, settings].concat(),
         other_listeners: vec![ListenerKind::Tcp],
-        small_disk: Some(2),
+        small_disk,
         ..FleetConfig::default()
     })
     .await?;
     let device = fleet.issue("oracle").await?;
-    if is_long_run() || std::env::var_os("REVOQ_ORACLE_SEED").is_some() {
+    if is_long() || std::env::var_os("REVOQ_ORACLE_SEED").is_some() {
         return rounds(async |seed| run_round(&fleet, &device, seed).await).await;
     }
     run_round(&fleet, &device, SEED).await
@@ -73,7 +79,7 @@ async fn storm(
     seed: u64,
 ) -> Result<nemesis::FaultCounts> {
     let (rate, time) =
-        if is_long_run() { (FaultRate::Steady, LONG_DURATION) } else { (FaultRate::Fast, SHORT_DURATION) };
+        if is_long() { (FaultRate::Steady, LONG_DURATION) } else { (FaultRate::Fast, SHORT_DURATION) };
     let end = Instant::now() + time;
     let nemesis = |weights, number: u64| {
         let random = SmallRng::seed_from_u64(seed.wrapping_mul(2) + number);

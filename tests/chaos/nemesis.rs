@@ -15,17 +15,20 @@ use revoq_tests::daemon::describe_exit;
 use revoq_tests::{ProcessFleet, TestClusterHost};
 use tokio::time::timeout;
 
-use crate::support::{GRACE, LEASE};
+/// The lease and grace period that the durations of faults are scaled to. A workload that uses them must
+/// tolerate leases that lapse without a fault.
+pub(crate) const LEASE: Duration = Duration::from_secs(1);
+pub(crate) const GRACE: Duration = Duration::from_secs(1);
 
 /// The interval between two faults, in milliseconds. On average, one interval in four is long.
 const INTERVAL_MS: std::ops::Range<u64> = 300..2_000;
 const LONG_INTERVAL_MS: std::ops::Range<u64> = 3_000..6_000;
 /// Time limit for a graceful shutdown.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for finding the leader. After that, a random replica is the target.
 const LEADER_LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
 /// Time limit for a replica to notice a full disk. It writes on every lease renewal.
-const DISK_FULL_TIMEOUT: Duration = Duration::from_secs(30);
+const DISK_FULL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The exit code of a replica after a disk failure.
 const EXIT_DISK_FAILURE: i32 = 3;
 
@@ -166,6 +169,9 @@ impl<'a> FaultInjector<'a> {
         while Instant::now() < end {
             self.wait_between_faults().await;
             let fault = self.pick_fault();
+            if fault == FaultKind::FillDisk && self.fleet.small_disk().is_none() {
+                continue;
+            }
             *self.done.entry(fault).or_default() += 1;
             self.inject(fault).await.with_context(|| fault.to_string())?;
         }
@@ -268,7 +274,7 @@ impl<'a> FaultInjector<'a> {
 
     /// Fills the small disk, waits for its replica to exit, and restarts the replica after freeing the space.
     async fn fill_disk(&mut self, fault: FaultKind) -> Result<()> {
-        let Some((n, disk)) = self.fleet.small_disk() else { return Ok(()) };
+        let (n, disk) = self.fleet.small_disk().context("no replica has a small disk")?;
         self.log(fault, TestClusterHost::Replica(n));
         tokio::select! {
             ended = self.fleet.replica_process(n).wait_for_exit(DISK_FULL_TIMEOUT) => {

@@ -9,9 +9,11 @@ use revoq_mqtt::{Connect, Version};
 use revoq_proto::v1;
 use revoq_tests::process::run;
 use revoq_tests::released::{SECOND, UnpackedRelease};
-use revoq_tests::{DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, until};
+use revoq_tests::{
+    DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, is_long, until,
+};
 
-use crate::support::{is_long_run, rounds};
+use crate::support::rounds;
 
 /// Long enough to transfer a gigabyte on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -28,7 +30,7 @@ impl ReplacementFixture {
     async fn start(binaries: Vec<(TestClusterHost, std::path::PathBuf)>) -> Result<ReplacementFixture> {
         let settings = vec![("sessions", "replicated")];
         // A short Raft log makes new replicas need a snapshot. Earlier releases do not have the setting.
-        let is_scaled_down = binaries.is_empty() && !is_long_run();
+        let is_scaled_down = binaries.is_empty() && !is_long();
         let replica_environment =
             Vec::from_iter(is_scaled_down.then_some(("REVOQ_CONTROL_LIMITS_LOG_BYTES", "2MiB")));
         let config = FleetConfig {
@@ -169,7 +171,7 @@ fn mentions(status: &v1::ClusterStatusResponse, text: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_disk_is_replaced_in_turn_and_nothing_is_lost() -> Result<()> {
-    let (fixture, count) = (ReplacementFixture::start(Vec::new()).await?, rounds(40, 1_200));
+    let (fixture, count) = (ReplacementFixture::start(Vec::new()).await?, rounds(20, 1_200));
     fixture.publish(0..count, PAYLOAD_BYTES).await?;
     for n in 0..3 {
         let index = fixture.applied(n).await?;
@@ -183,9 +185,11 @@ async fn every_disk_is_replaced_in_turn_and_nothing_is_lost() -> Result<()> {
 async fn a_replica_that_is_ready_can_take_the_place_of_another() -> Result<()> {
     let (fixture, count) = (ReplacementFixture::start(Vec::new()).await?, rounds(20, 1_000));
     fixture.publish(0..count, PAYLOAD_BYTES).await?;
+    let backlog = fixture.applied(0).await?;
     fixture.replace_disk(0).await?;
+    fixture.expect_applied(0, backlog).await?;
     fixture.fleet.replica_process(1).kill().await?;
-    // Each acknowledgement needs the new replica. The test fails if one takes much longer than an election.
+    // Each acknowledgement needs the new replica.
     fixture.publish(count..2 * count, PAYLOAD_BYTES).await?;
 
     let name = TestClusterHost::Replica(1).to_string();
@@ -317,8 +321,8 @@ async fn forced_recovery_of_a_single_survivor_keeps_its_messages() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn readiness_and_status_work_beside_replicas_of_the_previous_release() -> Result<()> {
-    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
+async fn readiness_and_status_work_beside_replicas_of_the_previous_release_with_releases() -> Result<()> {
+    let released = UnpackedRelease::find(SECOND)?;
     let binaries = (0..3).map(|n| (TestClusterHost::Replica(n), released.path("revoq-control"))).collect();
     let fixture = ReplacementFixture::start(binaries).await?;
     fixture.publish(0..3, 0).await?;

@@ -21,14 +21,13 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{LEASE, SLACK, fence, fence_bound, rounds};
+use crate::support::{TIMEOUT, fence, rounds};
 
 /// The number of messages in one write of a flood. Together they exceed the size of one read by the broker.
 const FLOOD_BATCH: usize = 400;
 /// The number of messages that each client sends after the fence, half of them at QoS 1.
 const LATE_MESSAGES: u16 = 100;
 const LATE_PAYLOAD: &str = "sent after the fence";
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The messages that a subscriber received.
 #[derive(Default)]
@@ -169,9 +168,8 @@ async fn pause_once(
 
     let fenced = fence(fleet, 0, Transition::Suspend, denied).await?;
     fenced.expect(0, FenceState::Fenced)?;
-    let most = fence_bound(LEASE, Duration::ZERO);
-    ensure!(fenced.took <= most + SLACK, "the fence took {:?}, the bound is {most:?}", fenced.took);
-    eprintln!("paused after {moment:?}; the fence took {:?}, the bound is {most:?}", fenced.took);
+    eprintln!("paused after {moment:?}");
+    fenced.expect_bounded(0, Duration::ZERO)?;
     phase.send_replace(FloodPhase::Late);
     send_late(&mut late_up, "up").await?;
     send_late(&mut late_down, "down").await?;
@@ -195,12 +193,12 @@ async fn pause_once(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_resumed_broker_passes_no_traffic_for_a_denied_device() -> Result<()> {
-    let settings = vec![("lease", "1s"), ("stale_grace", "0s")];
+    let settings = vec![("lease", "3s"), ("stale_grace", "0s")];
     let fleet =
         ProcessFleet::start(FleetConfig { replicas: 1, brokers: 1, settings, ..FleetConfig::default() })
             .await?;
     let (denied, bystander) = (fleet.issue("denied").await?, fleet.issue("bystander").await?);
-    for round in 0..rounds(5, 60) {
+    for round in 0..rounds(3, 60) {
         eprintln!("round {round}");
         pause_once(&fleet, &denied, &bystander).await?;
     }

@@ -23,10 +23,9 @@ use crate::mqtt::{self, ConnectRejection, LeafCertificate, MqttTestClient};
 use crate::process::{ProcessOutput, binary, run_with};
 use crate::wait::until;
 
-/// Short, because a replica answers a status request from its local state.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for ready brokers to establish their mesh links, even under heavy load.
-const LINK_TIMEOUT: Duration = Duration::from_secs(20);
+const LINK_TIMEOUT: Duration = Duration::from_secs(60);
 /// The tenant that every cluster has.
 pub const TENANT: &str = "default";
 /// The authority that every cluster of the harness has.

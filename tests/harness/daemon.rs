@@ -16,7 +16,7 @@ use crate::hosts::{TestClusterHost, TestHosts};
 use crate::wait::until;
 
 /// Time limit for an uncatchable signal to take effect.
-const SIGNAL_TIMEOUT: Duration = Duration::from_secs(10);
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of log lines printed on drop. They are visible only if the test fails.
 const LINES_SHOWN: usize = 60;
 

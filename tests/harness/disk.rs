@@ -16,17 +16,12 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts the file system. Without permission, prints a note to standard error and returns `None`.
-    pub fn mount(path: &Path, bytes: u64) -> Result<Option<SmallDisk>> {
+    /// Mounts the file system. The name of the calling test must end in `_with_mounts`.
+    pub fn mount(path: &Path, bytes: u64) -> Result<SmallDisk> {
         let options = std::ffi::CString::new(format!("size={bytes},mode=0700"))?;
-        match mount("revoq-tests", path, "tmpfs", MountFlags::empty(), &*options) {
-            Ok(()) => Ok(Some(SmallDisk { path: path.to_owned() })),
-            Err(rustix::io::Errno::PERM) => {
-                eprintln!("skipped: mounting a small disk requires root");
-                Ok(None)
-            }
-            Err(error) => Err(error).with_context(|| format!("mounting on {}", path.display())),
-        }
+        mount("revoq-tests", path, "tmpfs", MountFlags::empty(), &*options)
+            .with_context(|| format!("mounting a tmpfs on {}, which requires root", path.display()))?;
+        Ok(SmallDisk { path: path.to_owned() })
     }
 
     /// Fills the free space with a ballast file.

@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use revoq_broker::ListenerKind;
 use revoq_proto::v1;
 use tempfile::TempDir;
+use tokio::time::timeout;
 
 use crate::access::{AUTHORITY, BrokerAddresses, ClusterAccess};
 use crate::daemon::NodeProcess;
@@ -21,6 +22,8 @@ use crate::wait::until;
 
 /// Time limit for a process to start serving, even under heavy load.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long one attempt to find the leader waits for a replica, which may be paused.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const GRPC_PORT: u16 = 9440;
 const MQTT_PORT: u16 = 8883;
 const HTTP_PORT: u16 = 7480;
@@ -54,17 +57,18 @@ pub struct FleetConfig {
     pub other_listeners: Vec<ListenerKind>,
     /// Hosts that run a different binary from the one built with the tests.
     pub binaries: Vec<(TestClusterHost, PathBuf)>,
-    /// The index of a replica that gets its own small disk, if the test has permission to mount one.
+    /// The index of a replica that gets its own [`SmallDisk`].
     pub small_disk: Option<usize>,
 }
 
 impl Default for FleetConfig {
-    /// Three replicas and two brokers, with a lease and a grace period of one second each.
+    /// Three replicas and two brokers, with a lease of 3 s, which outlasts an election, and a grace period
+    /// of 2 s.
     fn default() -> FleetConfig {
         FleetConfig {
             replicas: 3,
             brokers: 2,
-            settings: vec![("lease", "1s"), ("stale_grace", "1s")],
+            settings: vec![("lease", "3s"), ("stale_grace", "2s")],
             has_static_peers: false,
             interrupted: None,
             replica_environment: Vec::new(),
@@ -157,7 +161,7 @@ impl ProcessFleet {
         let small_disk = match config.small_disk {
             Some(n) => {
                 std::fs::create_dir(&replicas[n].data)?;
-                SmallDisk::mount(&replicas[n].data, DISK_BYTES)?.map(|disk| (n, disk))
+                Some((n, SmallDisk::mount(&replicas[n].data, DISK_BYTES)?))
             }
             None => None,
         };
@@ -350,10 +354,10 @@ impl ProcessFleet {
 
     async fn known_leader(&self) -> Result<Option<usize>> {
         let running = self.running_replicas().await?;
-        let answers = join_all(running.iter().map(|n| self.status(*n))).await;
+        let answers = join_all(running.iter().map(|n| timeout(PROBE_TIMEOUT, self.status(*n)))).await;
         let mut followers: BTreeMap<String, usize> = BTreeMap::new();
         let mut members = 1;
-        for status in answers.into_iter().flatten() {
+        for status in answers.into_iter().flatten().flatten() {
             let replicas = status.nodes.iter().filter(|node| node.kind() == v1::NodeKind::Replica);
             members = members.max(replicas.count());
             if let Some(leader) = status.nodes.iter().find(|node| node.node == status.leader) {

@@ -22,7 +22,7 @@ use crate::transports::{self, TransportStream};
 const RECEIVE_BUFFER: u32 = 16 * 1024;
 const PACKET_MAX: u32 = 1024 * 1024;
 /// Time limit for the broker to accept a write, even under heavy load.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How a client reaches the broker.
 #[derive(Clone)]

@@ -18,7 +18,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// Long enough for a busy machine. Anything slower is considered hung.
-pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 const PACKET_MAX: u32 = 32 * 1024 * 1024;
 
 /// A client certificate chain and its key.

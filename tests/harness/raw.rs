@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use crate::transports::TransportStream;
 
 /// Long enough for a busy machine. Anything slower is considered hung.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 const PACKET_MAX: u32 = 2 * 1024 * 1024;
 /// The maximum number of bytes shown per packet in an error.
 const BYTES_SHOWN: usize = 96;

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, bail};
 
-/// The polling interval.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 /// The wall clock, by which credentials expire, in milliseconds since the Unix epoch.
 pub fn now_ms() -> Result<u64> {
@@ -14,19 +14,21 @@ pub fn now_ms() -> Result<u64> {
 }
 
 /// Calls `poll` until it returns a value, or fails with `what` after `limit`.
+///
+/// The interval grows with the time waited, because many polls cost a TLS handshake or a process.
 pub async fn until<T, F, L>(what: &str, limit: Duration, mut poll: L) -> Result<T>
 where
     F: Future<Output = Result<Option<T>>>,
     L: FnMut() -> F,
 {
-    let end = Instant::now() + limit;
+    let start = Instant::now();
     loop {
         if let Some(value) = poll().await? {
             return Ok(value);
         }
-        if Instant::now() > end {
+        if start.elapsed() > limit {
             bail!("timed out after {limit:?} waiting for: {what}");
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep((start.elapsed() / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
     }
 }

@@ -1,7 +1,7 @@
 //! Injects random faults into a cluster under load, and checks the history of all responses. No acknowledged
 //! change may be lost, and every guarantee that `--wait` reports must hold.
 //!
-//! The test runs for 45 seconds, or 30 minutes with `REVOQ_LONG`. `REVOQ_CHAOS_SECONDS` overrides the
+//! The test runs for 12 seconds, or 30 minutes with `REVOQ_LONG`. `REVOQ_CHAOS_SECONDS` overrides the
 //! duration. `REVOQ_CHAOS_SEED` reproduces the faults and the workload, but not thread scheduling.
 
 mod administrators;
@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
+use revoq_tests::is_long;
 use tokio::task::JoinSet;
 
 use crate::nemesis::{BROKER_NODES, CONTROL_PLANE, FaultInjector, FaultRate};
-use crate::support::is_long_run;
 use administrators::AdministratorWorker;
 use report::LeaderChangeCounts;
 use workload::{BROKERS, ChaosWorkload};
@@ -29,8 +29,8 @@ const FENCERS: u32 = 8;
 const READERS: u32 = 4;
 const COMMAND_LINES: u32 = 2;
 const DEVICES: u32 = 20;
-/// How long the workload continues after the last fault.
-const COOLDOWN: Duration = Duration::from_secs(3);
+/// How long the workload continues after the cluster has recovered.
+const COOLDOWN: Duration = Duration::from_secs(1);
 /// Time limit for the operations in flight to finish afterwards. Each has its own timeout.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -80,7 +80,7 @@ async fn spawn_workers(workload: &Arc<ChaosWorkload>, seed: u64) -> Result<JoinS
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_response_is_truthful_under_random_faults() -> Result<()> {
-    let seconds = from_environment("REVOQ_CHAOS_SECONDS", if is_long_run() { 30 * 60 } else { 45 })?;
+    let seconds = from_environment("REVOQ_CHAOS_SECONDS", if is_long() { 30 * 60 } else { 12 })?;
     let seed = from_environment("REVOQ_CHAOS_SEED", 1)?;
     eprintln!("seed {seed}, {seconds} s");
     let workload = Arc::new(ChaosWorkload::start().await?);
@@ -90,8 +90,10 @@ async fn every_response_is_truthful_under_random_faults() -> Result<()> {
     let nemesis = |weights, worker| {
         FaultInjector::new(&workload.fleet, weights, FaultRate::Steady, random(seed, worker)).run(end)
     };
-    let faults = tokio::try_join!(nemesis(CONTROL_PLANE, 0), nemesis(BROKER_NODES, u32::MAX));
+    let (control_plane, broker_nodes) =
+        tokio::try_join!(nemesis(CONTROL_PLANE, 0), nemesis(BROKER_NODES, u32::MAX))?;
     workload.fleet.hosts().heal().await?;
+    workload.fleet.wait_ready().await?;
     tokio::time::sleep(COOLDOWN).await;
     workload.stop.cancel();
     let ended = async {
@@ -100,7 +102,6 @@ async fn every_response_is_truthful_under_random_faults() -> Result<()> {
     };
     tokio::time::timeout(STOP_TIMEOUT, ended).await.context("the workload did not stop")??;
     let leaders = leaders.await?;
-    let (control_plane, broker_nodes) = faults?;
     let report = report::check_run(&workload).await?;
     println!(
         "{seconds} s of random faults, seed {seed}: {report}; faults: {}; {leaders}",

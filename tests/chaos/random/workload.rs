@@ -16,7 +16,7 @@ use rustls::ClientConfig;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{GRACE, LEASE};
+use crate::nemesis::{GRACE, LEASE};
 
 pub(super) const REPLICAS: usize = 3;
 pub(super) const BROKERS: usize = 3;
@@ -118,8 +118,7 @@ impl ChaosWorkload {
         // A failed request also consumes a number, because it may still have been committed.
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let name = format!("device-{number}");
-        let issued = access::issue(self.fleet.channel(n)?, TENANT, AUTHORITY, &name);
-        let device = tokio::time::timeout(ISSUE_TIMEOUT, issued).await??;
+        let device = access::issue(self.fleet.channel(n)?, TENANT, AUTHORITY, &name).await?;
         self.numbers.lock().insert(device.certificate.id.clone(), number);
         let tls = self.fleet.tls(Some(&device.leaf))?;
         Ok(Arc::new(WorkloadCredential::new(number, device, tls)))
@@ -150,7 +149,7 @@ impl ChaosWorkload {
     /// Replaces a revoked or deleted credential. If issuing fails, the next worker that picks the old
     /// credential tries again.
     pub(super) async fn replace(&self, old: &Arc<WorkloadCredential>, replica: usize) {
-        let Ok(new) = self.issue(replica).await else { return };
+        let Ok(Ok(new)) = tokio::time::timeout(ISSUE_TIMEOUT, self.issue(replica)).await else { return };
         let place = self.slots.iter().find(|slot| Arc::ptr_eq(&slot.lock(), old));
         if let Some(slot) = place {
             *slot.lock() = new;

@@ -13,12 +13,12 @@ use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use revoq_proto::v1::{FenceState, Transition};
 use revoq_tests::mqtt::RESPONSE_TIMEOUT;
-use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, until};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, is_long, until};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
-use crate::support::{TimedFence, fence, is_long_run};
+use crate::support::{TimedFence, fence};
 use feed::MessageFeed;
 
 const REPLICAS: usize = 3;
@@ -39,7 +39,7 @@ struct SoakScale {
 impl SoakScale {
     fn of_this_run() -> SoakScale {
         let (seconds, backlog_bytes, pause) =
-            if is_long_run() { (1_800, 10_000_000_000, 20) } else { (5, 30_000_000, 0) };
+            if is_long() { (1_800, 10_000_000_000, 20) } else { (5, 10_000_000, 0) };
         SoakScale { duration: Duration::from_secs(seconds), backlog_bytes, pause: Duration::from_secs(pause) }
     }
 
@@ -133,7 +133,7 @@ async fn nothing_is_lost_and_replicas_stay_small_while_they_are_replaced_under_l
     let slow_elections =
         [("REVOQ_CONTROL_TIMINGS_ELECTION_MIN", "1500ms"), ("REVOQ_CONTROL_TIMINGS_ELECTION_MAX", "3s")];
     let config = FleetConfig {
-        replica_environment: if is_long_run() { Vec::new() } else { slow_elections.into() },
+        replica_environment: if is_long() { Vec::new() } else { slow_elections.into() },
         replicas: REPLICAS,
         brokers: BROKERS,
         has_static_peers: true,

@@ -220,12 +220,9 @@ async fn a_long_backlog_is_delivered_in_full_by_default() -> Result<()> {
 
 /// A follower has the small disk, and the quotas exceed its size.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_filled_by_messages_does_not_stop_a_revocation() -> Result<()> {
+async fn a_disk_filled_by_messages_does_not_stop_a_revocation_with_mounts() -> Result<()> {
     const SMALL: usize = 1;
     let (fleet, device) = start(2, Some(SMALL)).await?;
-    if fleet.small_disk().is_none() {
-        return Ok(());
-    }
     let metric = async |name: &str| fleet.replica_metric(SMALL, &format!("revoq_control_{name}")).await;
     let size = metric("disk_size_bytes").await?;
     wait_for_quota(&fleet, |bytes| (bytes as f64) < size / 2.0).await?;
@@ -269,8 +266,8 @@ async fn a_disk_filled_by_messages_does_not_stop_a_revocation() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upgrade_evicts_nothing() -> Result<()> {
-    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
+async fn an_upgrade_evicts_nothing_with_releases() -> Result<()> {
+    let released = UnpackedRelease::find(SECOND)?;
     let programs = vec![
         (TestClusterHost::Replica(0), released.path("revoq-control")),
         (TestClusterHost::Broker(0), released.path("revoq-broker")),

@@ -97,6 +97,17 @@ impl TestHosts {
         }
     }
 
+    /// Fails unless the hosts are network namespaces. The name of the calling test must end in
+    /// `_with_namespaces`.
+    pub fn require_namespaces(&self) -> Result<()> {
+        match &self.network {
+            NetworkBackend::Namespaces(_) => Ok(()),
+            NetworkBackend::Proxies(_) => {
+                bail!("this test needs network namespaces: run it as root, with ip and nft")
+            }
+        }
+    }
+
     /// Builds a command that runs `program` on `host`.
     pub fn command(&self, host: TestClusterHost, program: impl AsRef<OsStr>) -> Command {
         match &self.network {

@@ -140,14 +140,13 @@ impl NetworkNamespaces {
 
 impl Drop for NetworkNamespaces {
     fn drop(&mut self) {
-        // Deleting the switch removes the test's interface, because its peer is in the switch's namespace.
-        // Also delete the interface by name, in case the switch was never created.
+        // Delete the interface first. Deleting the switch also frees its name, which another test may take.
+        run_and_forget(&["link", "del", &interface(self.network)]);
         let mut names = vec![self.name(SWITCH)];
         names.extend(self.hosts.iter().map(|host| self.name(host)));
         for name in names {
             run_and_forget(&["netns", "del", &name]);
         }
-        run_and_forget(&["link", "del", &interface(self.network)]);
     }
 }
 

@@ -6,6 +6,8 @@
 //! on a real network, a client's `connect` succeeds even if the direction is blocked.
 
 use std::net::SocketAddr;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,17 +28,25 @@ use super::{ListenerAddresses, PacketLossMap, TOTAL_LOSS, TestClusterHost};
 const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
 const CHUNK_BYTES: usize = 16 * 1024;
 
-/// Below the usual ephemeral port range, so that a free port is still free when the process binds it.
-const PORTS: std::ops::Range<u16> = 10_000..30_000;
+/// Below the usual ephemeral port range and the ports of in-process clusters.
+const PORTS: std::ops::Range<u16> = 10_000..12_000;
 const ATTEMPTS: usize = 100;
+/// A read of `/proc/net/tcp` can skip rows while other processes close sockets.
+const SOCKET_TABLE_READS: usize = 3;
 
-/// Finds an unused port that the system will not assign as an ephemeral port.
-async fn free_port() -> Result<SocketAddr> {
+/// Finds an unused port, and reserves it for as long as the returned socket is open.
+///
+/// A port is unbound until its process starts and during a restart, so probing alone could give two tests
+/// the same port.
+async fn reserve_port() -> Result<(SocketAddr, UnixDatagram)> {
     for _ in 0..ATTEMPTS {
         let port = rand::rng().random_range(PORTS);
         let address = SocketAddr::from(([127, 0, 0, 1], port));
-        if TcpListener::bind(address).await.is_ok() {
-            return Ok(address);
+        let name = UnixAddr::from_abstract_name(format!("revoq-tests-port-{port}"))?;
+        if let Ok(reservation) = UnixDatagram::bind_addr(&name)
+            && TcpListener::bind(address).await.is_ok()
+        {
+            return Ok((address, reservation));
         }
     }
     bail!("no free port in {PORTS:?} after {ATTEMPTS} attempts")
@@ -65,11 +75,12 @@ impl Drop for LoopbackProxies {
 impl LoopbackProxies {
     /// Allocates a free port for a process on `host`, and starts a relay in front of it.
     pub(super) async fn listener(&self, host: TestClusterHost) -> Result<ListenerAddresses> {
-        let listen = free_port().await?;
+        let (listen, reservation) = reserve_port().await?;
         let relay = TcpListener::bind("127.0.0.1:0").await?;
         let reached = relay.local_addr()?;
         let shared = Arc::clone(&self.shared);
         let serving = tokio::spawn(async move {
+            let _reservation = reservation;
             let mut connections = JoinSet::new();
             while let Ok((client, address)) = relay.accept().await {
                 let shared = Arc::clone(&shared);
@@ -160,7 +171,7 @@ impl ProxyState {
     /// Finds the host whose process owns the socket from the first address to the second. Returns `None` for
     /// the test's own sockets.
     fn owner(&self, ends: (SocketAddr, SocketAddr)) -> Option<TestClusterHost> {
-        let inode = inode(ends).ok()?;
+        let inode = (0..SOCKET_TABLE_READS).find_map(|_| inode(ends).ok())?;
         let link = format!("socket:[{inode}]");
         let processes = self.processes.lock().expect("not poisoned").clone();
         processes.into_iter().find(|(pid, _)| owns_socket(*pid, &link)).map(|(_, host)| host)

@@ -19,7 +19,7 @@ use super::plan::{ClientPlan, ClientStep, DisconnectKind, PlanRng, PlannedMessag
 use crate::link::{BrokerRoute, PacketConnection};
 
 /// Time limit for the broker to respond, even under heavy load.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The response timeout of a client that can fail over to another node.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client keeps retrying.

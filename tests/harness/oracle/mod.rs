@@ -43,10 +43,13 @@ use retained::BrokerEndpoint;
 
 const LONG_DURATION: Duration = Duration::from_secs(600);
 /// Time limit for a round, even under heavy load.
-const ROUND_TIMEOUT: Duration = Duration::from_secs(150);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(240);
 const CLIENTS: usize = 14;
 /// Time limit for queued messages to make progress once all clients are reading.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// A round with too little activity is extended by this many steps per client, up to [`EXTENSIONS_MAX`] times.
+const EXTENSION_STEPS: usize = 20;
+const EXTENSIONS_MAX: usize = 10;
 const VIOLATIONS_SHOWN: usize = 25;
 /// The lowest Receive Maximum with replicated sessions. Each QoS 2 message waits for the log twice, which is
 /// slow on a busy machine.
@@ -54,8 +57,7 @@ const RECEIVE_MAX_MIN: u16 = 7;
 
 /// Runs one round or, if `REVOQ_LONG` is set, rounds with consecutive seeds for ten minutes.
 pub async fn rounds(round: impl AsyncFn(u64) -> Result<()>) -> Result<()> {
-    let end = Instant::now()
-        + if std::env::var_os("REVOQ_LONG").is_some() { LONG_DURATION } else { Duration::ZERO };
+    let end = Instant::now() + if crate::is_long() { LONG_DURATION } else { Duration::ZERO };
     for seed in seed()?.. {
         eprintln!("REVOQ_ORACLE_SEED={seed}");
         let context = || format!("to replay: REVOQ_ORACLE_SEED={seed}");
@@ -162,6 +164,12 @@ impl DeliveryOracle {
 
     /// Waits for queued messages, ends all sessions and returns a summary. Fails on any violation.
     pub async fn finish(mut self) -> Result<RoundSummary> {
+        for _ in 0..EXTENSIONS_MAX {
+            if summarize(&self.ledger.lock()).has_enough_activity() {
+                break;
+            }
+            self.run(RunLength::Steps(EXTENSION_STEPS)).await?;
+        }
         self.each(|client| client.finish().boxed()).await?;
         let (mut least, mut since) = (usize::MAX, Instant::now());
         while since.elapsed() < DELIVERY_TIMEOUT {
@@ -232,6 +240,13 @@ pub struct RoundSummary {
     pub connections: usize,
 }
 
+impl RoundSummary {
+    /// Below these thresholds the round tested too little. They are loose because subscriptions are random.
+    fn has_enough_activity(&self) -> bool {
+        self.came > self.sent / 2 && self.again > 0 && self.connections > CLIENTS * 4
+    }
+}
+
 impl fmt::Display for RoundSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let RoundSummary { sent, wills, retained, came, again, connections } = self;
@@ -243,21 +258,23 @@ impl fmt::Display for RoundSummary {
     }
 }
 
-fn verdict(ledger: &DeliveryLedger) -> Result<RoundSummary> {
+fn summarize(ledger: &DeliveryLedger) -> RoundSummary {
     let receipts = || ledger.records.iter().flat_map(|record| &record.receipts);
-    let summary = RoundSummary {
+    RoundSummary {
         sent: ledger.sent.len(),
         wills: ledger.sent.iter().filter(|sent| sent.is_will && sent.acknowledged.is_some()).count(),
         retained: ledger.retained.first().map_or(0, BTreeMap::len),
         came: receipts().count(),
         again: receipts().filter(|receipt| receipt.dup).count(),
         connections: ledger.records.iter().map(|record| record.connections.len()).sum(),
-    };
+    }
+}
+
+fn verdict(ledger: &DeliveryLedger) -> Result<RoundSummary> {
+    let summary = summarize(ledger);
     let wrong = find_violations(ledger);
     let shown = wrong.iter().take(VIOLATIONS_SHOWN).cloned().collect::<Vec<_>>().join("\n");
     ensure!(wrong.is_empty(), "{summary}; {} violations:\n{shown}", wrong.len());
-    // Below these thresholds the round tested too little. They are loose because subscriptions are random.
-    let RoundSummary { sent, came, again, connections, .. } = summary;
-    ensure!(came > sent / 2 && again > 0 && connections > CLIENTS * 4, "too little activity: {summary}");
+    ensure!(summary.has_enough_activity(), "too little activity: {summary}");
     Ok(summary)
 }

@@ -10,16 +10,16 @@ use anyhow::{Result, ensure};
 use parking_lot::Mutex;
 use revoq_mqtt::{Packet, PacketId, Publish, Topic, Version};
 use rustls::ClientConfig;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::ledger::{DeliveryLedger, MessageKey, PublishedMessage};
 use crate::mqtt::{MqttTestClient, message};
 use crate::{ClusterAccess, DeviceWithCertificate};
 
 /// Time limit for the expected retained messages to arrive.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for unexpected extra messages.
-const QUIET_PERIOD: Duration = Duration::from_millis(200);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The topic of a live message, which follows the retained messages of a subscription.
+const MARKER: &str = "o/marker";
 /// Matches whatever the clients publish.
 const ALL_TOPICS: &str = "o/#";
 
@@ -39,13 +39,17 @@ pub(super) async fn collect_retained(
     endpoints: &[BrokerEndpoint],
     ledger: &Mutex<DeliveryLedger>,
 ) -> Result<()> {
-    let expected = retained_by_topic(&ledger.lock()).values().filter(|of_topic| of_topic.is_due()).count();
+    let due: Vec<Topic> = retained_by_topic(&ledger.lock())
+        .into_iter()
+        .filter(|(_, of_topic)| of_topic.is_due())
+        .map(|(topic, _)| topic.clone())
+        .collect();
     for (node, (address, config)) in endpoints.iter().enumerate() {
         let client =
             MqttTestClient::connect(*address, config.clone(), Version::V5, &format!("new at {node}")).await?;
         let mut client = client.map_err(|refused| anyhow::anyhow!("node {node}: {refused:?}"))?;
         client.subscribe(ALL_TOPICS).await?;
-        let found = find(&mut client, expected).await?;
+        let found = find(&mut client, &due).await?;
         if node + 1 == endpoints.len() {
             for topic in found.keys() {
                 remove(&mut client, topic).await?;
@@ -63,19 +67,18 @@ pub(super) async fn collect_retained(
     Ok(())
 }
 
-async fn find(client: &mut MqttTestClient, expected: usize) -> Result<BTreeMap<Topic, bytes::Bytes>> {
+async fn find(client: &mut MqttTestClient, due: &[Topic]) -> Result<BTreeMap<Topic, bytes::Bytes>> {
     let mut found = BTreeMap::new();
     let deadline = Instant::now() + DELIVERY_TIMEOUT;
-    while found.len() < expected
+    let marker: Topic = MARKER.parse()?;
+    client.send(&message(MARKER, "", None)?).await?;
+    while !due.iter().chain([&marker]).all(|topic| found.contains_key(topic))
         && let Ok(publish) = timeout_at(deadline, client.next_message()).await
     {
         let publish = publish?;
         found.insert(publish.topic, publish.payload);
     }
-    while let Ok(publish) = timeout(QUIET_PERIOD, client.next_message()).await {
-        let publish = publish?;
-        found.insert(publish.topic, publish.payload);
-    }
+    found.remove(&marker);
     Ok(found)
 }
 
