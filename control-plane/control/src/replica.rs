@@ -8,7 +8,7 @@ use std::time::Duration;
 use revoq_api::{Api, AuthenticatedCaller};
 use revoq_consensus::{Features, Group, Status, Store};
 use revoq_credentials::{NodeKind, Operation, Outcome, features, query};
-use revoq_operations::{AccessControl, AdminOperations, Handlers, NodeOperations};
+use revoq_operations::{AccessControl, AdminOperations, NodeOperations};
 use revoq_pki::KeyEncryptionKey;
 use revoq_proto::client::Identity;
 use revoq_proto::listen::again;
@@ -153,16 +153,12 @@ impl Replica {
         let needed = config.replicas.as_ref().map_or(1, Roster::majority);
         let majority = Arc::new(InitialMajority::new(data.clone(), needed));
         let access = Arc::new(AccessControl::new(&plane, metrics.operations.clone(), key.clone()));
-        let operations = AdminOperations::new(&plane, access.clone(), key);
+        let (secret, console) = (config.secret.clone(), Arc::<OnceLock<String>>::default());
+        let operations = AdminOperations::new(&plane, access.clone(), key, secret.clone(), console.clone());
         let health = ReplicaHealth::new(plane.clone(), majority.clone());
         let (shutdown, cut) = (CancellationToken::new(), CancellationToken::new());
         let limited = |tcp, tls| TlsListener::new(config, (tcp, tls), cut.clone(), metrics.clone());
-        let (secret, console) = (config.secret.clone(), Arc::<OnceLock<String>>::default());
-        let api: Api = Arc::new(Handlers {
-            operations: operations.clone(),
-            secret: secret.clone(),
-            console: console.clone(),
-        });
+        let api: Api = Arc::new(operations.clone());
         let nodes = NodeOperations::new(operations.clone());
         let web = WebServer::new(config, &api, console, shutdown.clone());
         let access =
@@ -386,7 +382,7 @@ impl Replica {
         uses: Option<u32>,
         ttl: Duration,
     ) -> Result<String, Error> {
-        Ok(self.operations.create_join_token(&AuthenticatedCaller::Local, kind, uses, millis(ttl)).await?.0)
+        Ok(self.operations.new_join_token(&AuthenticatedCaller::Local, kind, uses, millis(ttl)).await?.0)
     }
 
     /// Keeps serving until the broker nodes that are shutting down have left the cluster, for at most `limit`.

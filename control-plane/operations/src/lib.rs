@@ -1,21 +1,19 @@
 //! Everything that administrators and nodes can ask of the control plane.
 //!
 //! ```text
-//!   handlers (messages) ─▶ admin (domain types) ─▶ access ─▶ revoq-replica
+//!   admin, nodes ─▶ access ─▶ revoq-replica
 //! ```
 //!
-//! [`Handlers`] implements the [table of operations](revoq_api::for_each_operation) for every transport.
+//! [`AdminOperations`] implements the [table of operations](revoq_api::for_each_operation) for every transport.
 
 #![expect(missing_docs, reason = "internal to the control plane, so self-explanatory items have no comment")]
 
 mod access;
 mod admin;
-mod handlers;
 mod metrics;
 mod nodes;
 
 pub use access::{AccessControl, check_proof, check_tenant_active};
 pub use admin::AdminOperations;
-pub use handlers::Handlers;
 pub use metrics::OperationMetrics;
 pub use nodes::NodeOperations;

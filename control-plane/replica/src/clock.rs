@@ -54,10 +54,21 @@ pub fn micros(time: Duration) -> u64 {
 }
 
 /// Returns the current time on the lease clock, `CLOCK_BOOTTIME`.
+#[cfg(not(test))]
 pub(crate) fn moment() -> MonotonicTime {
     let now = clock_gettime(ClockId::Boottime);
     MonotonicTime::new(
         u64::try_from(now.tv_sec).unwrap_or_default(),
         u32::try_from(now.tv_nsec).unwrap_or_default(),
     )
+}
+
+/// In unit tests the lease clock follows tokio's, so that `start_paused` controls both.
+#[cfg(test)]
+pub(crate) fn moment() -> MonotonicTime {
+    use std::sync::LazyLock;
+    use std::time::Instant;
+
+    static BOOT: LazyLock<Instant> = LazyLock::new(|| Instant::now() - Duration::from_secs(3_600));
+    tokio::time::Instant::now().into_std() - *BOOT
 }

@@ -59,6 +59,16 @@ impl AccessControl {
         self.require(caller, action, action.role(), reach, action)
     }
 
+    /// Like [`AccessControl::permit`], for the contents of a tenant.
+    pub(crate) fn permit_in<'a>(
+        &self,
+        caller: &'a AuthenticatedCaller,
+        action: AdminAction,
+        tenant: &TenantName,
+    ) -> Result<AuthorizationProof<'a>, Error> {
+        self.permit_on(caller, action, AccessTarget::Tenant(tenant))
+    }
+
     /// Authorizes a transition. A transition of a tenant or an authority affects everything below it, so it
     /// requires a higher role. Callers that are bound to a tenant cannot change that tenant's state.
     pub(crate) fn permit_transition<'a>(

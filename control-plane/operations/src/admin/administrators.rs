@@ -5,14 +5,16 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::{
-    Administrator, AdministratorName, Feature, Fingerprint, Millis, Operation, Outcome, Revision, Role,
-    Shown, TenantName, query, x509,
+    Administrator, AdministratorName, Feature, Fingerprint, Operation, Outcome, Role, Shown, TenantName,
+    query, x509,
 };
 use revoq_pki::signer::{ClusterCertificateRequest, ClusterRole, GeneratedKey, VerifiedCsr};
+use revoq_proto::convert::{parse, parse_optional, values};
+use revoq_proto::v1;
 use revoq_replica::Error;
 use zeroize::Zeroizing;
 
-use super::{AdminOperations, DAY_MS, RevisionedList, YEAR_MS, ttl};
+use super::{AdminOperations, DAY_MS, YEAR_MS, changed, ttl};
 use crate::access::{AccessTarget, AuthorizationProof, api_token_fingerprint};
 
 /// The default lifetime of an API token.
@@ -23,61 +25,26 @@ const API_TOKEN_PREFIX: &str = "revoq_";
 /// The maximum lifetime of an administrator's certificate.
 const TTL_MAX_MS: u64 = 10 * YEAR_MS;
 
-/// A request to create an administrator.
-pub(crate) struct NewAdministrator {
-    pub(crate) name: AdministratorName,
-    pub(crate) role: Role,
-    /// The tenant that the administrator is restricted to; `None` for the whole cluster.
-    pub(crate) tenant: Option<TenantName>,
-    /// 0 means one year.
-    pub(crate) ttl_ms: u64,
-    /// PKCS#10, as DER or PEM. If `None`, a key is generated.
-    pub(crate) csr: Option<Vec<u8>>,
-}
-
-/// A request to create an API token.
-pub(crate) struct NewApiToken {
-    pub(crate) name: AdministratorName,
-    pub(crate) role: Role,
-    /// As in [`NewAdministrator`].
-    pub(crate) tenant: Option<TenantName>,
-    /// 0 means 90 days.
-    pub(crate) ttl_ms: u64,
-}
-
-/// A new API token.
-pub(crate) struct CreatedApiToken {
-    pub(crate) revision: Revision,
-    /// Returned once and never stored.
-    pub(crate) token: Zeroizing<String>,
-    pub(crate) not_after: Millis,
-}
-
-/// The credentials of a new administrator.
-pub(crate) struct IssuedAdministrator {
-    pub(crate) revision: Revision,
-    /// DER, leaf first.
-    pub(crate) certificates: Vec<Vec<u8>>,
-    /// PKCS#8 DER, if the key was generated here.
-    pub(crate) private_key: Option<Zeroizing<Vec<u8>>>,
-    pub(crate) cluster_authority: Vec<u8>,
-    /// The address of every replica.
-    pub(crate) replicas: Vec<String>,
-}
-
 impl AdminOperations {
-    pub(crate) async fn issue_administrator(
+    pub(super) async fn issue_administrator(
         &self,
         caller: &AuthenticatedCaller,
-        new: NewAdministrator,
-    ) -> Result<IssuedAdministrator, Error> {
-        let NewAdministrator { name, role, tenant, ttl_ms, csr } = new;
+        request: v1::IssueAdministratorRequest,
+    ) -> Result<v1::IssueAdministratorResponse, Error> {
+        let (role, tenant) = match &request.within {
+            None => (values::role("role", request.role)?, None),
+            Some(within) => {
+                let tenant = parse("within.tenant", &within.tenant)?;
+                (values::role("within.role", within.role)?, Some(tenant))
+            }
+        };
+        let name: AdministratorName = parse("name", &request.name)?;
         let permit =
             self.access.permit_on(caller, AdminAction::IssueAdministrator, reach(tenant.as_ref()))?;
-        let ttl_ms = ttl(ttl_ms, YEAR_MS, TTL_MAX_MS)?;
-        let (public_key, generated) = match csr {
-            Some(csr) => (VerifiedCsr::parse(&csr)?.public_key, None),
-            None => {
+        let ttl_ms = ttl(request.ttl_ms, YEAR_MS, TTL_MAX_MS)?;
+        let (public_key, generated) = match request.csr.is_empty() {
+            false => (VerifiedCsr::parse(&request.csr)?.public_key, None),
+            true => {
                 let key = GeneratedKey::new()?;
                 (key.public(), Some(key))
             }
@@ -95,32 +62,33 @@ impl AdminOperations {
         let fingerprint = Fingerprint::of(&certificates[0]);
         let administrator = Administrator { name, role, fingerprint, not_after, tenant, shows: None };
         let outcome = self.add_administrator(permit, administrator).await?;
-        Ok(IssuedAdministrator {
-            revision: outcome.revision,
-            certificates,
-            private_key: generated.map(|key| key.private()),
-            cluster_authority: authority.root().to_vec(),
+        Ok(v1::IssueAdministratorResponse {
+            revision: outcome.revision.0,
+            certificates: certificates.into_iter().map(Into::into).collect(),
+            private_key: generated.map(|key| key.private().to_vec().into()).unwrap_or_default(),
+            cluster_authority: authority.root().to_vec().into(),
             replicas: self.state.group.status().members.into_iter().map(|member| member.address).collect(),
         })
     }
 
     /// Creates an API token.
-    pub(crate) async fn create_api_token(
+    pub(super) async fn create_access(
         &self,
         caller: &AuthenticatedCaller,
-        new: NewApiToken,
-    ) -> Result<CreatedApiToken, Error> {
-        let permit = self.access.permit_on(caller, AdminAction::CreateAccess, reach(new.tenant.as_ref()))?;
-        let NewApiToken { name, role, tenant, ttl_ms } = new;
-        let not_after = self.now().plus(ttl(ttl_ms, API_TOKEN_TTL_MS, YEAR_MS)?);
+        request: v1::CreateAccessRequest,
+    ) -> Result<v1::CreateAccessResponse, Error> {
+        let (name, role) = (parse("name", &request.name)?, values::role("role", request.role)?);
+        let tenant = parse_optional("tenant", &request.tenant)?;
+        let permit = self.access.permit_on(caller, AdminAction::CreateAccess, reach(tenant.as_ref()))?;
+        let not_after = self.now().plus(ttl(request.ttl_ms, API_TOKEN_TTL_MS, YEAR_MS)?);
         let token = Zeroizing::new(generate_api_token()?);
         let fingerprint = api_token_fingerprint(&self.key_encryption_key, &token);
         let administrator =
             Administrator { name, role, fingerprint, not_after, tenant, shows: Some(Shown::Token) };
         let revision = self.add_administrator(permit, administrator).await?.revision;
         // The revision lets any replica tell whether its state is recent enough to contain the token.
-        let token = Zeroizing::new(format!("{}.{revision}", token.as_str()));
-        Ok(CreatedApiToken { revision, token, not_after })
+        let token = format!("{}.{revision}", token.as_str());
+        Ok(v1::CreateAccessResponse { revision: revision.0, token, not_after_ms: not_after.0 })
     }
 
     /// Uses the command that every release supports, unless the name is taken in another tenant.
@@ -137,22 +105,27 @@ impl AdminOperations {
         self.change_idempotently(permit, operation).await
     }
 
-    pub(crate) async fn list_administrators(
+    pub(super) async fn list_administrators(
         &self,
         caller: &AuthenticatedCaller,
-    ) -> Result<RevisionedList<Administrator>, Error> {
+        _: v1::ListAdministratorsRequest,
+    ) -> Result<v1::ListAdministratorsResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::ListAdministrators)?;
         let reader = self.read(permit).await?;
         let mut items = query::administrators(&reader)?;
         items.retain(|one| permit.tenant().is_none_or(|tenant| one.tenant.as_ref() == Some(tenant)));
-        Ok(RevisionedList { items, revision: Revision(reader.applied()) })
+        Ok(v1::ListAdministratorsResponse {
+            administrators: items.iter().map(Into::into).collect(),
+            revision: reader.applied(),
+        })
     }
 
-    pub(crate) async fn remove_administrator(
+    pub(super) async fn remove_administrator(
         &self,
         caller: &AuthenticatedCaller,
-        name: AdministratorName,
-    ) -> Result<Revision, Error> {
+        request: v1::RemoveAdministratorRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let name = parse("name", &request.name)?;
         let permit = self.access.permit(caller, AdminAction::RemoveAdministrator)?;
         let reader = self.read(permit).await?;
         let same_name = query::administrators_named(&reader, &name)?;
@@ -175,7 +148,7 @@ impl AdminOperations {
             true => Operation::RemoveAdministratorWithin { tenant, name },
             false => Operation::RemoveAdministrator { name },
         };
-        Ok(self.change(permit, operation).await?.revision)
+        self.change(permit, operation).await.map(changed)
     }
 }
 

@@ -4,6 +4,8 @@ use revoq_api::{AdminAction, AuditVerification, AuthenticatedCaller};
 use revoq_credentials::audit::{AuditChainVerifier, GENESIS};
 use revoq_credentials::query::Page;
 use revoq_credentials::{AuditEntry, Revision, TenantName, audit, query};
+use revoq_proto::convert::parse_optional;
+use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::{ReadError, Reader};
@@ -22,18 +24,6 @@ const ENTRIES_PER_COMMAND_MAX: usize = 20;
 
 const VERIFY_PAGE_SIZE: usize = 1_000;
 
-/// Entries of the audit log.
-pub(crate) struct AuditLogPage {
-    pub(crate) entries: Vec<AuditEntry>,
-    pub(crate) revision: Revision,
-    /// The number of the last entry in the log.
-    pub(crate) last: u64,
-    /// The entry number at which the scan stopped. The next call continues from it.
-    pub(crate) until: u64,
-    /// The tenant by which the entries are filtered, if any.
-    pub(crate) tenant: Option<TenantName>,
-}
-
 impl AdminOperations {
     /// Returns the entries whose actor, action or subject contains `text`, newest first. Unless `before` is
     /// 0, only entries with a lower number are returned.
@@ -43,7 +33,7 @@ impl AdminOperations {
         before: u64,
         rows: usize,
         text: &str,
-    ) -> Result<AuditLogPage, Error> {
+    ) -> Result<v1::ListAuditResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::ListAudit)?;
         let reader = self.read(permit).await?;
         let last = query::audit_head(&reader)?.map_or(0, |head| head.number);
@@ -53,8 +43,7 @@ impl AdminOperations {
         };
         let filter = |entry| visible(entry, permit.tenant()).filter(has_text);
         let (entries, until) = latest_entries(&reader, before, rows, filter)?;
-        let revision = Revision(reader.applied());
-        Ok(AuditLogPage { entries, revision, last, until, tenant: permit.tenant().cloned() })
+        Ok(page(&entries, reader.applied(), last, until, permit.tenant()))
     }
 
     /// Verifies the hash chain of at most `limit` of the newest entries.
@@ -97,37 +86,30 @@ impl AdminOperations {
         Ok(entries.into_iter().filter_map(|entry| visible(entry, permit.tenant())).collect())
     }
 
-    /// Lists the entries numbered above `after`, optionally for one tenant. If `rows` is 0, the default page
-    /// size applies.
-    pub(crate) async fn list_audit(
+    /// Lists the entries numbered above `after`, optionally for one tenant.
+    pub(super) async fn list_audit(
         &self,
         caller: &AuthenticatedCaller,
-        after: u64,
-        rows: u32,
-        tenant: Option<&TenantName>,
-    ) -> Result<AuditLogPage, Error> {
-        let reach = tenant.map_or(AccessTarget::Visible, AccessTarget::Tenant);
+        request: v1::ListAuditRequest,
+    ) -> Result<v1::ListAuditResponse, Error> {
+        let v1::ListAuditRequest { after, page_size, tenant } = request;
+        let tenant = parse_optional("tenant", &tenant)?;
+        let reach = tenant.as_ref().map_or(AccessTarget::Visible, AccessTarget::Tenant);
         let permit = self.access.permit_on(caller, AdminAction::ListAudit, reach)?;
         let reader = self.read(permit).await?;
         let last = query::audit_head(&reader)?.map_or(0, |head| head.number);
-        let tenant = tenant.or(permit.tenant());
+        let tenant = tenant.as_ref().or(permit.tenant());
         let (entries, until) = match tenant {
-            Some(tenant) => entries_of_tenant(&reader, after, pages::rows(rows), tenant)?,
+            Some(tenant) => entries_of_tenant(&reader, after, pages::rows(page_size), tenant)?,
             None => {
                 // Entries are numbered: the next page begins after the last number.
                 let read = |rows| Ok(Page { items: query::audit(&reader, after, rows)?, next: None });
-                let entries = pages::read_page(rows, read)?.items;
+                let entries = pages::read_page(page_size, read)?.items;
                 let until = entries.last().map_or(last, |entry| entry.number);
                 (entries, until)
             }
         };
-        Ok(AuditLogPage {
-            entries,
-            revision: Revision(reader.applied()),
-            last,
-            until,
-            tenant: tenant.cloned(),
-        })
+        Ok(page(&entries, reader.applied(), last, until, tenant))
     }
 }
 
@@ -221,4 +203,16 @@ fn entries_of_tenant(
         }
     }
     Ok((found, until))
+}
+
+/// Builds a response. `last` is the last entry of the log, and `until` is the one at which the scan stopped.
+fn page(
+    entries: &[AuditEntry],
+    revision: u64,
+    last: u64,
+    until: u64,
+    tenant: Option<&TenantName>,
+) -> v1::ListAuditResponse {
+    let tenant = tenant.map(ToString::to_string).unwrap_or_default();
+    v1::ListAuditResponse { entries: entries.iter().map(Into::into).collect(), revision, last, until, tenant }
 }

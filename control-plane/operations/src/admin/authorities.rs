@@ -2,22 +2,22 @@
 
 use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
 use revoq_credentials::{
-    Authority, AuthorityName, Fingerprint, FirstUse, Millis, Operation, Refusal, Revision, Role, Status,
-    TenantName, plan, query, x509,
+    Authority, AuthorityName, Fingerprint, Millis, Operation, Refusal, Role, Status, TenantName, plan, query,
+    x509,
 };
 use revoq_pki::signer::device::DeviceSigningRequest;
 use revoq_pki::signer::{
     AuthorityProfile, AuthoritySigner, SUBJECT_CHARACTERS_MAX, device, not_before, seconds,
 };
-use revoq_proto::pem;
+use revoq_proto::convert::parse;
+use revoq_proto::{pem, v1};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 
 use super::{
-    AdminOperations, RevisionedList, TTL_MAX_MS, YEAR_MS, common_name, ensure_tenant_exists, overlaps, ttl,
-    warnings,
+    AdminOperations, TTL_MAX_MS, YEAR_MS, common_name, ensure_tenant_exists, overlaps, ttl, warnings,
 };
-use crate::access::{AccessTarget, AuthorizationProof};
+use crate::access::AuthorizationProof;
 
 const AUTHORITY_TTL_MS: u64 = 10 * YEAR_MS;
 /// The name of the authority that is created automatically for a tenant that has none.
@@ -25,45 +25,27 @@ const FIRST_AUTHORITY: &str = "devices";
 const INDEXING_WARNING: &str = "more certificates are being indexed in the background, so the count may be too low; \
                         suspending or revoking the authority already applies to all of them";
 
-/// A request to create an authority.
-pub(crate) struct NewAuthority {
-    pub(crate) tenant: TenantName,
-    pub(crate) name: AuthorityName,
-    /// The subject common name. If empty, `name` is used.
-    pub(crate) common_name: String,
-    /// 0 means ten years.
-    pub(crate) ttl_ms: u64,
-}
-
-/// An authority that was added.
-pub(crate) struct AddedAuthority {
-    pub(crate) authority: Authority,
-    pub(crate) revision: Revision,
-    /// For an external authority, the number of registered certificates below it. Denying it now denies them.
-    pub(crate) linked: u64,
-    pub(crate) warnings: Vec<String>,
-}
-
 impl AdminOperations {
-    pub(crate) async fn create_authority(
+    pub(super) async fn create_authority(
         &self,
         caller: &AuthenticatedCaller,
-        new: NewAuthority,
-    ) -> Result<AddedAuthority, Error> {
-        let permit =
-            self.access.permit_on(caller, AdminAction::CreateAuthority, AccessTarget::Tenant(&new.tenant))?;
-        let common_name = match common_name(&new.common_name)? {
-            "" => new.name.to_string(),
+        request: v1::CreateAuthorityRequest,
+    ) -> Result<v1::CreateAuthorityResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let name: AuthorityName = parse("name", &request.name)?;
+        let permit = self.access.permit_in(caller, AdminAction::CreateAuthority, &tenant)?;
+        let common_name = match common_name(&request.common_name)? {
+            "" => name.to_string(),
             given => given.to_owned(),
         };
         let now = self.now();
-        let ttl_ms = ttl(new.ttl_ms, AUTHORITY_TTL_MS, TTL_MAX_MS)?;
+        let ttl_ms = ttl(request.ttl_ms, AUTHORITY_TTL_MS, TTL_MAX_MS)?;
         let not_after = seconds(now.plus(ttl_ms));
         let profile =
             AuthorityProfile { common_name, not_before: not_before(now), not_after, path_length: 0 };
         let generated = self.signer.new_authority(&profile, None)?;
-        let authority = row(new.tenant, new.name, generated.certificate, Some(generated.sealed_key), now)?;
-        self.add_authority(permit, authority).await
+        let authority = row(tenant, name, generated.certificate, Some(generated.sealed_key), now)?;
+        self.add_authority(permit, &authority).await
     }
 
     /// Creates a tenant's first authority in order to issue a certificate.
@@ -80,9 +62,9 @@ impl AdminOperations {
         }
         let name: AuthorityName = FIRST_AUTHORITY.parse()?;
         let common_name = format!("{} {FIRST_AUTHORITY}", request.tenant);
-        let new = NewAuthority {
-            tenant: request.tenant.clone(),
-            name: name.clone(),
+        let new = v1::CreateAuthorityRequest {
+            tenant: request.tenant.to_string(),
+            name: name.to_string(),
             common_name: Some(common_name)
                 .filter(|name| name.len() <= SUBJECT_CHARACTERS_MAX)
                 .unwrap_or_default(),
@@ -97,17 +79,15 @@ impl AdminOperations {
     }
 
     /// Trusts an external authority, given its certificate as DER or PEM. See [`Authority`] for `first_use`.
-    pub(crate) async fn trust_authority(
+    pub(super) async fn trust_authority(
         &self,
         caller: &AuthenticatedCaller,
-        tenant: TenantName,
-        name: AuthorityName,
-        certificate: &[u8],
-        first_use: Option<FirstUse>,
-    ) -> Result<AddedAuthority, Error> {
-        let permit =
-            self.access.permit_on(caller, AdminAction::TrustAuthority, AccessTarget::Tenant(&tenant))?;
-        let authority = row(tenant, name, one_certificate(certificate)?, None, self.now())?;
+        request: v1::TrustAuthorityRequest,
+    ) -> Result<v1::CreateAuthorityResponse, Error> {
+        let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let first_use = request.first_use.map(TryInto::try_into).transpose()?;
+        let permit = self.access.permit_in(caller, AdminAction::TrustAuthority, &tenant)?;
+        let authority = row(tenant, name, one_certificate(&request.certificate)?, None, self.now())?;
         let authority = Authority { first_use, ..authority };
         let parsed = device::parse(&authority.der)?;
         if !parsed.is_ca {
@@ -127,11 +107,10 @@ impl AdminOperations {
         }
         self.check_overlap(permit, &authority).await?;
         self.needed_links(permit, &authority, false).await?;
-        let added = self.add_authority(permit, authority).await?;
-        let linked = self.link(permit, &added.authority).await?;
-        let mut warnings: Vec<String> =
-            warnings::of_key_usage(&(&added.authority).into()).into_iter().collect();
-        if let Some(earlier) = plan::revoked_predecessor(&self.read(permit).await?, &added.authority)? {
+        let added = self.add_authority(permit, &authority).await?;
+        let linked = self.link(permit, &authority).await?;
+        let mut warnings: Vec<String> = warnings::of_key_usage(&(&authority).into()).into_iter().collect();
+        if let Some(earlier) = plan::revoked_predecessor(&self.read(permit).await?, &authority)? {
             warnings.push(format!(
                 "authority {earlier} had this name and key, and was revoked and deleted: the certificates \
                  below it are accepted again. If you did not intend that, suspend this authority"
@@ -141,9 +120,10 @@ impl AdminOperations {
             warnings.push(INDEXING_WARNING.to_owned());
         }
         // Count again, because the leader may have linked some certificates in the background.
-        let Authority { tenant, name, .. } = &added.authority;
+        let Authority { tenant, name, .. } = &authority;
         let count = query::authority_count(&self.read(permit).await?, tenant, name)?;
-        Ok(AddedAuthority { linked: count, revision: added.revision.max(linked.revision), warnings, ..added })
+        let revision = added.revision.max(linked.revision.0);
+        Ok(v1::CreateAuthorityResponse { linked: count, revision, warnings, ..added })
     }
 
     async fn check_overlap(
@@ -166,45 +146,43 @@ impl AdminOperations {
     async fn add_authority(
         &self,
         permit: AuthorizationProof<'_>,
-        authority: Authority,
-    ) -> Result<AddedAuthority, Error> {
+        authority: &Authority,
+    ) -> Result<v1::CreateAuthorityResponse, Error> {
         let operation = Operation::CreateAuthority { authority: authority.clone() };
-        let revision = self.change_idempotently(permit, operation).await?.revision;
-        Ok(AddedAuthority { authority, revision, linked: 0, warnings: Vec::new() })
+        let revision = self.change_idempotently(permit, operation).await?.revision.0;
+        Ok(v1::CreateAuthorityResponse { authority: Some(authority.into()), revision, ..Default::default() })
     }
 
-    pub(crate) async fn list_authorities(
+    pub(super) async fn list_authorities(
         &self,
         caller: &AuthenticatedCaller,
-        tenant: &TenantName,
-    ) -> Result<RevisionedList<Authority>, Error> {
-        let reader = self
-            .read(self.access.permit_on(
-                caller,
-                AdminAction::ListAuthorities,
-                AccessTarget::Tenant(tenant),
-            )?)
-            .await?;
-        ensure_tenant_exists(&reader, tenant)?;
-        let items = query::list_authorities(&reader, tenant)?;
-        Ok(RevisionedList { items, revision: Revision(reader.applied()) })
+        request: v1::ListAuthoritiesRequest,
+    ) -> Result<v1::ListAuthoritiesResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let reader = self.read_in(caller, AdminAction::ListAuthorities, &tenant).await?;
+        ensure_tenant_exists(&reader, &tenant)?;
+        let items = query::list_authorities(&reader, &tenant)?;
+        Ok(v1::ListAuthoritiesResponse {
+            authorities: items.iter().map(Into::into).collect(),
+            revision: reader.applied(),
+        })
     }
 
     /// Returns the authority's certificate as DER.
     ///
     /// The certificate is public, but a scoped call stays within its tenant. It never changes, so a local
     /// read suffices.
-    pub(crate) fn authority_root(
+    pub(super) async fn authority_root(
         &self,
         caller: &AuthenticatedCaller,
-        tenant: &TenantName,
-        name: &AuthorityName,
-    ) -> Result<Vec<u8>, Error> {
-        let authority = query::authority(&self.state.stale_read()?, tenant, name)?;
+        request: v1::AuthorityName,
+    ) -> Result<v1::AuthorityRootResponse, Error> {
+        let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let authority = query::authority(&self.state.stale_read()?, &tenant, &name)?;
         let authority = authority
-            .filter(|_| caller.scope().is_none_or(|scope| scope == tenant))
+            .filter(|_| caller.scope().is_none_or(|scope| *scope == tenant))
             .ok_or_else(|| Error::NotFound { what: "authority", value: format!("{tenant}/{name}") })?;
-        Ok(authority.der)
+        Ok(v1::AuthorityRootResponse { certificate: authority.der.into() })
     }
 }
 

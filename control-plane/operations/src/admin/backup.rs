@@ -1,13 +1,14 @@
 //! Backups, and the audit log replay that opens a restored cluster.
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::{AdminAction, AuthenticatedCaller, ResponseStream};
 use revoq_credentials::audit::AuditChainVerifier;
 use revoq_credentials::query::AuditHead;
 use revoq_credentials::replay::action_for;
 use revoq_credentials::{AuditEntry, Certificate, Operation, Refusal, ReplayProgress, query};
-use revoq_proto::secret::Secret;
+use revoq_proto::v1;
+use revoq_proto::v1::replay_response::Unfinished;
 use revoq_replica::Error;
-use revoq_replica::cluster::backup::{BackupContents, BackupStream, take};
+use revoq_replica::cluster::backup::{BackupContents, take};
 
 use super::{AdminOperations, RequestedSelector, precautions};
 use crate::access::AuthorizationProof;
@@ -15,63 +16,36 @@ use crate::access::AuthorizationProof;
 const NO_MESSAGE_LOG: &str = "this cluster has no message log, because its broker nodes keep sessions in memory \
      (`sessions = node`): back it up without --messages";
 
-/// An entry of the lost cluster's audit log that needs an administrator's attention.
-pub(crate) struct UnfinishedReplayEntry {
-    pub(crate) number: u64,
-    pub(crate) action: String,
-    pub(crate) subject: String,
-    pub(crate) reason: String,
-}
-
-/// The options of a replay request.
-#[derive(Clone, Copy)]
-pub(crate) struct AuditReplayOptions {
-    /// Continue if entries are missing.
-    pub(crate) skips_missing: bool,
-    /// No more entries follow.
-    pub(crate) is_complete: bool,
-}
-
-/// The result of a replay request.
-pub(crate) struct ReplayResult {
-    /// The number of the last entry that has been replayed.
-    pub(crate) until: u64,
-    /// The items that this request left unfinished.
-    pub(crate) unfinished: Vec<UnfinishedReplayEntry>,
-    /// The totals of this and all earlier requests.
-    pub(crate) progress: ReplayProgress,
-}
-
 impl AdminOperations {
     /// Streams an encrypted backup of the credential state, and optionally of the message log.
-    pub(crate) async fn take_backup(
+    pub(super) async fn take_backup(
         &self,
         caller: &AuthenticatedCaller,
-        secret: Option<&Secret>,
-        includes_messages: bool,
-    ) -> Result<BackupStream, Error> {
+        request: v1::TakeBackupRequest,
+    ) -> Result<ResponseStream<v1::BackupPart>, Error> {
         let permit = self.access.permit(caller, AdminAction::TakeBackup)?;
-        let secret = secret.ok_or_else(|| {
+        let secret = self.secret.clone().ok_or_else(|| {
             let text = "a backup is encrypted with a key derived from the replicas' `secret`, and this replica has none: \
                         configure the same secret on all replicas";
             Error::Precondition(text.to_owned())
         })?;
-        let (messages, detail) = match includes_messages {
+        let (messages, detail) = match request.includes_messages {
             true => (Some(self.read_messages(permit, NO_MESSAGE_LOG).await?.messages), "with messages"),
             false => (None, ""),
         };
         self.audit(permit, "cluster.backup", "cluster".to_owned(), detail.to_owned()).await?;
         let contents = BackupContents { credentials: self.read(permit).await?, messages };
-        Ok(take(contents, self.key_encryption_key.clone(), secret.clone(), self.now()))
+        Ok(ResponseStream::new(take(contents, self.key_encryption_key.clone(), secret, self.now())))
     }
 
     /// Replays entries of a lost cluster's audit log.
-    pub(crate) async fn replay(
+    pub(super) async fn replay(
         &self,
         caller: &AuthenticatedCaller,
-        mut entries: Vec<AuditEntry>,
-        options: AuditReplayOptions,
-    ) -> Result<ReplayResult, Error> {
+        request: v1::ReplayRequest,
+    ) -> Result<v1::ReplayResponse, Error> {
+        let v1::ReplayRequest { entries, skips_missing, is_complete } = request;
+        let mut entries = entries.into_iter().map(AuditEntry::try_from).collect::<Result<Vec<_>, _>>()?;
         let permit = self.access.permit(caller, AdminAction::Replay)?;
         let restored = query::restored(&self.read(permit).await?)?;
         let restored = restored.ok_or_else(|| {
@@ -92,9 +66,9 @@ impl AdminOperations {
         let mut verifier = AuditChainVerifier::after(until.number, until.hash);
         let mut unfinished = Vec::new();
         for entry in entries {
-            if options.skips_missing && entry.number > until.number + 1 {
+            if skips_missing && entry.number > until.number + 1 {
                 verifier = AuditChainVerifier::new();
-                unfinished.push(UnfinishedReplayEntry::missing(until.number + 1, entry.number - 1));
+                unfinished.push(missing_entries(until.number + 1, entry.number - 1));
             }
             verifier.check(&entry).map_err(|fault| {
                 Error::Precondition(format!(
@@ -108,19 +82,20 @@ impl AdminOperations {
             unfinished.extend(Box::pin(self.redo(permit, entry)).await?);
         }
         progress.unfinished += unfinished.len() as u64;
-        if until != restored.replayed || options.is_complete {
-            note(until, options.is_complete, progress).await?;
+        if until != restored.replayed || is_complete {
+            note(until, is_complete, progress).await?;
         }
-        Ok(ReplayResult { until: until.number, unfinished, progress })
+        let ReplayProgress { unfinished: unfinished_total, submitted, .. } = progress;
+        Ok(v1::ReplayResponse { until: until.number, unfinished, unfinished_total, submitted })
     }
 
     async fn redo(
         &self,
         permit: AuthorizationProof<'_>,
         entry: AuditEntry,
-    ) -> Result<Vec<UnfinishedReplayEntry>, Error> {
+    ) -> Result<Vec<Unfinished>, Error> {
         let redo = action_for(&entry).map_err(|damaged| Error::Precondition(damaged.to_string()))?;
-        let unfinished = |subject, reason| UnfinishedReplayEntry {
+        let unfinished = |subject, reason| Unfinished {
             number: entry.number,
             action: entry.action.clone(),
             subject,
@@ -163,7 +138,8 @@ impl AdminOperations {
             Operation::Transition { selector, transition, comment } => {
                 let requested =
                     RequestedSelector { selector, in_hexadecimal: None, issuer_certificate: None };
-                match Box::pin(self.transition(permit.caller(), requested, transition, comment, false)).await
+                match Box::pin(self.apply_transition(permit.caller(), requested, transition, comment, false))
+                    .await
                 {
                     Err(Error::NothingToDelete { cause, .. }) => Err(*cause),
                     done => done.map(drop),
@@ -187,13 +163,11 @@ fn needs_no_replay(error: &Error) -> bool {
     )
 }
 
-impl UnfinishedReplayEntry {
-    fn missing(first: u64, last: u64) -> UnfinishedReplayEntry {
-        UnfinishedReplayEntry {
-            number: first,
-            action: "missing".to_owned(),
-            subject: format!("entries {first} to {last}"),
-            reason: "their changes are unknown: look for an export that contains them".to_owned(),
-        }
+fn missing_entries(first: u64, last: u64) -> Unfinished {
+    Unfinished {
+        number: first,
+        action: "missing".to_owned(),
+        subject: format!("entries {first} to {last}"),
+        reason: "their changes are unknown: look for an export that contains them".to_owned(),
     }
 }

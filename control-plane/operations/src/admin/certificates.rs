@@ -1,117 +1,79 @@
 //! Issuing, registering and reading device certificates.
 
+use bytes::Bytes;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::plan::CertificatePlacement;
 use revoq_credentials::query::{AdmissionEvaluator, CertificateFilter, SelectorMatches};
 use revoq_credentials::{
-    AuthorityName, Certificate, DeviceCredential, DeviceName, Feature, Fingerprint, NewCertificate,
-    Operation, Outcome, Revision, Selector, Status, TenantName, plan, query,
+    Certificate, DeviceCredential, Feature, Fingerprint, NewCertificate, Operation, Outcome, Revision,
+    Selector, Status, TenantName, plan, query,
 };
 use revoq_pki::signer::device::DeviceSigningRequest;
-use revoq_pki::signer::{GeneratedKey, NAMES_MAX, PublicKey, SubjectAltName, VerifiedCsr, device};
+use revoq_pki::signer::{GeneratedKey, NAMES_MAX, SubjectAltName, VerifiedCsr, device};
+use revoq_proto::convert::{parse, parse_optional};
+use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::Reader;
-use zeroize::Zeroizing;
 
 use super::authorities::parse_certificates;
+use super::pages::{next_page_token, optional_state};
+use super::serials::parse_selector;
 use super::{
-    AdminOperations, PageRequest, RequestedSelector, ResultPage, TTL_MAX_MS, WithInheritedDenial,
-    common_name, effective_state, ensure_tenant_exists, overlaps, pages, serials, ttl,
+    AdminOperations, PageRequest, TTL_MAX_MS, common_name, effective_state, ensure_tenant_exists, overlaps,
+    pages, serials, ttl,
 };
-use crate::access::{AccessTarget, AuthorizationProof};
-
-/// A request for a device certificate.
-pub(crate) struct DeviceCertificateRequest {
-    pub(crate) tenant: TenantName,
-    /// Created if it does not exist.
-    pub(crate) device: DeviceName,
-    /// `None` selects the tenant's only authority.
-    pub(crate) authority: Option<AuthorityName>,
-    /// The subject common name. If empty, it is taken from the CSR, or else from the device name.
-    pub(crate) common_name: String,
-    /// 0 means one year.
-    pub(crate) ttl_ms: u64,
-    /// Subject alternative names: `DNS:…`, `IP:…`, `URI:…` or `email:…`. If empty, they are taken from the
-    /// CSR.
-    pub(crate) names: Vec<String>,
-}
-
-impl DeviceCertificateRequest {
-    fn request(
-        self,
-        common_name: Option<String>,
-        names: Vec<SubjectAltName>,
-        public_key: PublicKey,
-    ) -> Result<DeviceSigningRequest, Error> {
-        let DeviceCertificateRequest { tenant, device, authority, .. } = self;
-        let ttl_ms = ttl(self.ttl_ms, 0, TTL_MAX_MS)?;
-        Ok(DeviceSigningRequest { tenant, device, authority, common_name, ttl_ms, names, public_key })
-    }
-}
-
-/// A certificate that was issued.
-pub(crate) struct IssuedCertificate {
-    pub(crate) certificate: Certificate,
-    /// DER, leaf first, root last.
-    pub(crate) chain: Vec<Vec<u8>>,
-    /// PKCS#8 DER, if the key was generated here.
-    pub(crate) private_key: Option<Zeroizing<Vec<u8>>>,
-    pub(crate) revision: Revision,
-    /// Whether the requested lifetime was shortened to end with that of the authority.
-    pub(crate) ends_with_authority: bool,
-    /// The authority that was created for this request because the tenant had none.
-    pub(crate) created_authority: Option<AuthorityName>,
-}
+use crate::access::AuthorizationProof;
 
 impl AdminOperations {
     /// Issues a certificate for a generated key, which is returned once and never stored.
-    pub(crate) async fn issue_certificate(
+    pub(super) async fn issue_certificate(
         &self,
         caller: &AuthenticatedCaller,
-        requested: DeviceCertificateRequest,
-    ) -> Result<IssuedCertificate, Error> {
-        let permit = self.access.permit_on(
-            caller,
-            AdminAction::IssueCertificate,
-            AccessTarget::Tenant(&requested.tenant),
-        )?;
+        request: v1::IssueCertificateRequest,
+    ) -> Result<v1::IssueCertificateResponse, Error> {
+        let (tenant, device) = (parse("tenant", &request.tenant)?, parse("device", &request.device)?);
+        let authority = parse_optional("authority", &request.authority)?;
+        let permit = self.access.permit_in(caller, AdminAction::IssueCertificate, &tenant)?;
         let key = GeneratedKey::new()?;
-        let (subject, names) = (non_empty(common_name(&requested.common_name)?), names(&requested.names)?);
-        let request = requested.request(subject, names, key.public())?;
+        let common_name = non_empty(common_name(&request.common_name)?);
+        let names = names(&request.subject_alternative_names)?;
+        let (ttl_ms, public_key) = (ttl(request.ttl_ms, 0, TTL_MAX_MS)?, key.public());
+        let request =
+            DeviceSigningRequest { tenant, device, authority, common_name, ttl_ms, names, public_key };
         let issued = self.sign_and_add(permit, request).await?;
-        Ok(IssuedCertificate { private_key: Some(key.private()), ..issued })
+        Ok(v1::IssueCertificateResponse { private_key: key.private().to_vec().into(), ..issued })
     }
 
     /// Issues a certificate for a PKCS#10 signing request, given as DER or PEM.
-    pub(crate) async fn sign_certificate(
+    pub(super) async fn sign_certificate(
         &self,
         caller: &AuthenticatedCaller,
-        csr: &[u8],
-        requested: DeviceCertificateRequest,
-    ) -> Result<IssuedCertificate, Error> {
-        let permit = self.access.permit_on(
-            caller,
-            AdminAction::SignCertificate,
-            AccessTarget::Tenant(&requested.tenant),
-        )?;
-        let csr = VerifiedCsr::parse(csr)?;
-        let names = match requested.names.as_slice() {
+        request: v1::SignCertificateRequest,
+    ) -> Result<v1::IssueCertificateResponse, Error> {
+        let (tenant, device) = (parse("tenant", &request.tenant)?, parse("device", &request.device)?);
+        let authority = parse_optional("authority", &request.authority)?;
+        let permit = self.access.permit_in(caller, AdminAction::SignCertificate, &tenant)?;
+        let csr = VerifiedCsr::parse(&request.csr)?;
+        let names = match request.subject_alternative_names.as_slice() {
             [] => csr.names?,
             given => names(given)?,
         };
-        let subject = match common_name(&requested.common_name)? {
+        let common_name = match common_name(&request.common_name)? {
             "" => csr.common_name?.as_deref().map(common_name).transpose()?.and_then(non_empty),
             given => non_empty(given),
         };
-        self.sign_and_add(permit, requested.request(subject, names, csr.public_key)?).await
+        let (ttl_ms, public_key) = (ttl(request.ttl_ms, 0, TTL_MAX_MS)?, csr.public_key);
+        let request =
+            DeviceSigningRequest { tenant, device, authority, common_name, ttl_ms, names, public_key };
+        self.sign_and_add(permit, request).await
     }
 
     async fn sign_and_add(
         &self,
         permit: AuthorizationProof<'_>,
         request: DeviceSigningRequest,
-    ) -> Result<IssuedCertificate, Error> {
+    ) -> Result<v1::IssueCertificateResponse, Error> {
         let mut reader = self.read(permit).await?;
         let mut created_authority = None;
         if request.authority.is_none() && device::has_no_authority(&reader, &request.tenant)? {
@@ -123,28 +85,26 @@ impl AdminOperations {
         drop(reader);
         let (certificate, revision) = self.add_certificate(permit, signed.certificate).await?;
         self.access.metrics.certificates_issued.inc();
-        Ok(IssuedCertificate {
-            certificate,
-            chain: signed.chain,
-            private_key: None,
-            revision,
+        Ok(v1::IssueCertificateResponse {
+            certificate: Some((&certificate).into()),
+            chain: signed.chain.into_iter().map(Into::into).collect(),
+            private_key: Bytes::new(),
+            revision: revision.0,
             ends_with_authority: signed.ends_with_authority,
-            created_authority,
+            created_authority: created_authority.map(|name| name.to_string()).unwrap_or_default(),
         })
     }
 
     /// Registers an existing device certificate, given as DER or PEM and optionally followed by its
     /// intermediates.
-    pub(crate) async fn register_certificate(
+    pub(super) async fn register_certificate(
         &self,
         caller: &AuthenticatedCaller,
-        tenant: TenantName,
-        device: DeviceName,
-        certificate: &[u8],
-    ) -> Result<(Certificate, Revision), Error> {
-        let permit =
-            self.access.permit_on(caller, AdminAction::RegisterCertificate, AccessTarget::Tenant(&tenant))?;
-        let mut given = parse_certificates(certificate)?;
+        request: v1::RegisterCertificateRequest,
+    ) -> Result<v1::RegisterCertificateResponse, Error> {
+        let (tenant, device) = (parse("tenant", &request.tenant)?, parse("device", &request.device)?);
+        let permit = self.access.permit_in(caller, AdminAction::RegisterCertificate, &tenant)?;
+        let mut given = parse_certificates(&request.certificate)?;
         let der = given.remove(0);
         device::ensure_key_supported(&der)?;
         let placed = self.place_certificate(permit, &tenant, &der, given).await?;
@@ -167,7 +127,8 @@ impl AdminOperations {
         self.link_certificate(permit, certificate.id).await?;
         // Completing a restored certificate keeps its state.
         let stored = query::certificate_by_id(&self.read(permit).await?, &certificate.id)?;
-        Ok((stored.unwrap_or(certificate), revision))
+        let certificate = Some(v1::Certificate::from(&stored.unwrap_or(certificate)));
+        Ok(v1::RegisterCertificateResponse { certificate, revision: revision.0 })
     }
 
     /// Finds the authorities of `tenant` above a certificate, on a blocking thread.
@@ -192,42 +153,46 @@ impl AdminOperations {
         Ok((added(new, &outcome), outcome.revision))
     }
 
-    pub(crate) async fn list_certificates(
+    pub(super) async fn list_certificates(
         &self,
         caller: &AuthenticatedCaller,
-        tenant: &TenantName,
-        filter: &CertificateFilter,
-        paging: &PageRequest,
-    ) -> Result<ResultPage<WithInheritedDenial<Certificate>>, Error> {
-        let reader = self
-            .read(self.access.permit_on(
-                caller,
-                AdminAction::ListCertificates,
-                AccessTarget::Tenant(tenant),
-            )?)
-            .await?;
-        ensure_tenant_exists(&reader, tenant)?;
+        request: v1::ListCertificatesRequest,
+    ) -> Result<v1::ListCertificatesResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let filter = CertificateFilter {
+            device: parse_optional("device", &request.device)?,
+            authority: parse_optional("authority", &request.authority)?,
+            state: optional_state(request.state)?,
+        };
+        let paging = PageRequest::parse(request.page_size, &request.page_token)?;
+        let reader = self.read_in(caller, AdminAction::ListCertificates, &tenant).await?;
+        ensure_tenant_exists(&reader, &tenant)?;
         let read = |rows| {
-            let page = query::list_certificates(&reader, tenant, filter, rows, paging.token.as_ref())?;
+            let page = query::list_certificates(&reader, &tenant, &filter, rows, paging.token.as_ref())?;
             let mut admissions = AdmissionEvaluator::new(&reader)?;
             page.try_map(|certificate| effective_state::certificate(&reader, &mut admissions, certificate))
         };
-        Ok(ResultPage::of(pages::read_page(paging.rows, read)?, reader.applied()))
+        let page = pages::read_page(paging.rows, read)?;
+        let certificates = page.items.into_iter().map(Into::into).collect();
+        Ok(v1::ListCertificatesResponse {
+            certificates,
+            next_page_token: next_page_token(page.next),
+            revision: reader.applied(),
+        })
     }
 
-    pub(crate) async fn show_certificate(
+    pub(super) async fn show_certificate(
         &self,
         caller: &AuthenticatedCaller,
-        requested: RequestedSelector,
-    ) -> Result<WithInheritedDenial<Certificate>, Error> {
+        selector: v1::Selector,
+    ) -> Result<v1::Certificate, Error> {
+        let requested = parse_selector(selector)?;
         let permit = self.access.permit(caller, AdminAction::ShowCertificate)?;
         let selector = self.resolve_selector(permit, requested).await?.selector;
         let reader = self.read(permit).await?;
-        Ok(effective_state::certificate(
-            &reader,
-            &mut AdmissionEvaluator::new(&reader)?,
-            single_certificate(&reader, &selector)?,
-        )?)
+        let mut admissions = AdmissionEvaluator::new(&reader)?;
+        let certificate = single_certificate(&reader, &selector)?;
+        Ok(effective_state::certificate(&reader, &mut admissions, certificate)?.into())
     }
 }
 

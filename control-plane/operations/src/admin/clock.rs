@@ -1,18 +1,18 @@
 //! Confirming a clock jump on a single replica.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::Millis;
+use revoq_proto::v1;
 use revoq_replica::Error;
 
 use super::AdminOperations;
 
 impl AdminOperations {
     /// Sets cluster time to this replica's wall clock. Returns the time before and after.
-    pub(crate) async fn accept_clock(
+    pub(super) async fn accept_clock(
         &self,
         caller: &AuthenticatedCaller,
-        dry_run: bool,
-    ) -> Result<(Millis, Millis), Error> {
+        request: v1::AcceptClockRequest,
+    ) -> Result<v1::AcceptClockResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::AcceptClock)?;
         if !self.state.is_only_voter() {
             return Err(Error::Precondition(
@@ -23,12 +23,12 @@ impl AdminOperations {
         }
         let clock = &self.state.clock;
         let (before, after) = (clock.stamp(), clock.local().now());
-        if !dry_run {
+        if !request.dry_run {
             let detail = format!("from {before} to {after}");
             self.audit(permit, "cluster.accept-clock", "cluster".to_owned(), detail).await?;
             clock.accept();
             clock.save(&self.state.data).await?;
         }
-        Ok((before, after))
+        Ok(v1::AcceptClockResponse { before_ms: before.0, after_ms: after.0 })
     }
 }

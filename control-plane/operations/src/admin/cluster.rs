@@ -1,86 +1,87 @@
 //! Cluster status, join tokens and node removal.
 
-use std::time::Duration;
-
 use aws_lc_rs::rand;
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::query::ClusterRowCounts;
 use revoq_credentials::{
-    Feature, Fingerprint, JoinToken, Millis, Node, NodeFenceStep, NodeId, NodeKind, Operation, Revision,
-    query,
+    Feature, Fingerprint, JoinToken, Millis, Node, NodeFenceStep, NodeId, NodeKind, Operation, query,
 };
+use revoq_proto::convert::values;
+use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_replica::clock::millis;
 use revoq_replica::cluster::backup::AWAITS_REPLAY;
-use revoq_replica::cluster::survey::{ClusterSurvey, RaftGroupSurvey};
-use revoq_replica::fence::NodeStatus;
+use revoq_replica::cluster::survey::{RaftGroupSurvey, SurveyedReplica};
 
-use super::{AdminOperations, DAY_MS, ttl, warnings};
+use super::{AdminOperations, DAY_MS, changed, ttl, warnings};
 
 /// The default lifetime of a join token.
 const TOKEN_TTL_MS: u64 = 60 * 60 * 1_000;
 const SINGLE_USE_TOKEN_TTL_MS: u64 = 60_000;
 const TOKEN_TTL_MAX_MS: u64 = 366 * DAY_MS;
 
-/// The cluster as the responding replica sees it.
-pub(crate) struct ClusterStatus {
-    pub(crate) name: String,
-    pub(crate) survey: ClusterSurvey,
-    /// The revision that the responding replica has applied.
-    pub(crate) revision: Revision,
-    pub(crate) nodes: Vec<NodeStatus>,
-    pub(crate) lease: Duration,
-    pub(crate) counts: ClusterRowCounts,
-    /// The responding replica.
-    pub(crate) node: u64,
-    pub(crate) digest: Vec<u8>,
-    /// The features in use. Nodes that do not support them are rejected.
-    pub(crate) features: Vec<String>,
-    /// Warnings about conditions that need an operator's attention.
-    pub(crate) warnings: Vec<String>,
-}
-
 impl AdminOperations {
     /// Uses this replica's own state and the reports of the others, so it works without a quorum.
-    pub(crate) async fn cluster_status(&self, caller: &AuthenticatedCaller) -> Result<ClusterStatus, Error> {
+    pub(super) async fn show_cluster(
+        &self,
+        caller: &AuthenticatedCaller,
+        _: v1::ClusterStatusRequest,
+    ) -> Result<v1::ClusterStatusResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::ShowCluster)?;
         let (survey, brokers, known) =
             tokio::join!(self.cluster.survey(), self.fencing.broker_status(), self.cluster.node_features());
         let (survey, group) = (survey?, self.state.group.status());
-        let mut status = {
-            let reader = self.state.stale_read()?;
-            let settings = query::settings(&reader)?;
-            let has_policies = self.state.is_in_use(Feature::Policies);
-            let mut warnings = warnings::of_settings(&settings);
-            warnings.extend(query::restored(&reader)?.map(|_| AWAITS_REPLAY.to_owned()));
-            if permit.tenant().is_none() {
-                warnings.extend(warnings::of_tenants(&reader, has_policies)?);
-            }
-            warnings.extend(warnings::of_drained(&reader)?);
-            warnings.extend(warnings::of_certificates(&reader, caller.scope())?);
-            warnings.extend(self.state.clock_warnings());
-            ClusterStatus {
-                name: query::cluster(&reader)?.map(|cluster| cluster.name).unwrap_or_default(),
-                revision: Revision(reader.applied()),
-                nodes: replicas(&query::nodes(&reader)?, &survey.credentials, &group),
-                survey,
-                lease: settings.lease,
-                counts: query::counts(&reader)?,
-                node: group.node,
-                digest: reader.digest().to_vec(),
-                features: self.state.features.needed().to_vec(),
-                warnings,
-            }
-        };
-        status.nodes.extend(brokers);
-        for node in &mut status.nodes {
-            node.lacks = known.lacks(node.row.id.0);
+        let reader = self.state.stale_read()?;
+        let settings = query::settings(&reader)?;
+        let has_policies = self.state.is_in_use(Feature::Policies);
+        let mut warnings = warnings::of_settings(&settings);
+        warnings.extend(query::restored(&reader)?.map(|_| AWAITS_REPLAY.to_owned()));
+        if permit.tenant().is_none() {
+            warnings.extend(warnings::of_tenants(&reader, has_policies)?);
         }
-        Ok(status)
+        warnings.extend(warnings::of_drained(&reader)?);
+        warnings.extend(warnings::of_certificates(&reader, caller.scope())?);
+        warnings.extend(self.state.clock_warnings());
+        let mut nodes = replicas(&query::nodes(&reader)?, &survey.credentials, &group);
+        nodes.extend(brokers);
+        for node in &mut nodes {
+            node.lacks = known.lacks(node.node);
+        }
+        let (counts, risks) = (query::counts(&reader)?, survey.risks_of_stopping());
+        Ok(v1::ClusterStatusResponse {
+            cluster: query::cluster(&reader)?.map(|cluster| cluster.name).unwrap_or_default(),
+            leader: survey.credentials.leader.unwrap_or_default(),
+            revision: reader.applied(),
+            nodes,
+            lease_ms: millis(settings.lease),
+            tenants: counts.tenants,
+            devices: counts.devices,
+            certificates: counts.certificates,
+            denied: counts.denied,
+            node: group.node,
+            digest: reader.digest().to_vec().into(),
+            features: self.state.features.needed().to_vec(),
+            warnings,
+            groups: survey.groups().map(group_status).collect(),
+            safe_to_stop: risks.is_empty(),
+            unsafe_to_stop_because: risks,
+        })
+    }
+
+    pub(super) async fn create_join_token(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::CreateJoinTokenRequest,
+    ) -> Result<v1::CreateJoinTokenResponse, Error> {
+        let v1::CreateJoinTokenRequest { kind, uses, ttl_ms } = request;
+        let kind = values::node_kind("kind", kind)?;
+        let uses = Some(uses).filter(|uses| *uses > 0);
+        let (token, expires) = self.new_join_token(caller, kind, uses, ttl_ms).await?;
+        Ok(v1::CreateJoinTokenResponse { token, expires_ms: expires.0 })
     }
 
     /// Creates a join token. If `uses` is `None`, it can be used any number of times (broker nodes only). A
     /// `ttl_ms` of 0 means one hour.
-    pub async fn create_join_token(
+    pub async fn new_join_token(
         &self,
         caller: &AuthenticatedCaller,
         kind: NodeKind,
@@ -111,14 +112,15 @@ impl AdminOperations {
         &self,
         kind: NodeKind,
     ) -> impl Future<Output = Result<(String, Millis), Error>> {
-        self.create_join_token(&AuthenticatedCaller::Local, kind, Some(1), SINGLE_USE_TOKEN_TTL_MS)
+        self.new_join_token(&AuthenticatedCaller::Local, kind, Some(1), SINGLE_USE_TOKEN_TTL_MS)
     }
 
-    pub(crate) async fn remove_node(
+    pub(super) async fn remove_node(
         &self,
         caller: &AuthenticatedCaller,
-        node: NodeId,
-    ) -> Result<Revision, Error> {
+        request: v1::RemoveNodeRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let node = NodeId(request.node);
         let permit = self.access.permit(caller, AdminAction::RemoveNode)?;
         let reader = self.read(permit).await?;
         let replicas = query::nodes(&reader)?.iter().filter(|node| node.kind == NodeKind::Replica).count();
@@ -134,7 +136,7 @@ impl AdminOperations {
         if let Some(row) = replica.as_ref().filter(|row| seats.iter().any(|seat| seat.name == row.name)) {
             // Otherwise the replica could rejoin immediately with the shared secret.
             seats.retain(|seat| seat.name != row.name);
-            return self.resize(caller, seats).await;
+            return self.set_replicas(caller, seats).await;
         }
         if replica.is_some() {
             self.check_removal(&[node.0]).await?;
@@ -144,26 +146,52 @@ impl AdminOperations {
         } else {
             Operation::RemoveNode { node }
         };
-        Ok(self.change(permit, operation).await?.revision)
+        self.change(permit, operation).await.map(changed)
     }
 
     /// Returns the cluster's root certificate as DER. It is public and never changes, so a local read
     /// suffices.
-    pub(crate) fn cluster_root(&self) -> Result<Vec<u8>, Error> {
-        Ok(self.cluster_authority(&self.state.stale_read()?)?.root().to_vec())
+    pub(super) async fn cluster_root(
+        &self,
+        _: &AuthenticatedCaller,
+        _: v1::ClusterRootRequest,
+    ) -> Result<v1::ClusterRootResponse, Error> {
+        let authority = self.cluster_authority(&self.state.stale_read()?)?;
+        Ok(v1::ClusterRootResponse { certificate: authority.root().to_vec().into() })
     }
 }
 
-fn replicas(nodes: &[Node], survey: &RaftGroupSurvey, local: &revoq_consensus::Status) -> Vec<NodeStatus> {
+fn replicas(
+    nodes: &[Node],
+    survey: &RaftGroupSurvey,
+    local: &revoq_consensus::Status,
+) -> Vec<v1::NodeStatus> {
     let status = |node: &Node| {
         // A replica that joined during the survey is not in it.
-        let Some(replica) = survey.replica(node.id.0) else { return NodeStatus::new(node, "learner") };
+        let Some(replica) = survey.replica(node.id.0) else {
+            return v1::NodeStatus { status: "learner".to_owned(), ..node.into() };
+        };
         let matched = || local.members.iter().find(|member| member.node == node.id.0)?.matched;
         let applied = replica.report.progress().map(|progress| progress.applied).or_else(matched);
-        NodeStatus {
-            revision: Revision(applied.unwrap_or_default()),
-            ..NodeStatus::new(node, survey.role(replica))
-        }
+        let status = survey.role(replica).to_owned();
+        v1::NodeStatus { status, revision: applied.unwrap_or_default(), ..node.into() }
     };
     nodes.iter().filter(|node| node.kind == NodeKind::Replica).map(status).collect()
+}
+
+fn group_status(group: &RaftGroupSurvey) -> v1::GroupStatus {
+    let member = |replica: &SurveyedReplica| v1::group_status::Member {
+        node: replica.node,
+        name: replica.name.clone(),
+        role: group.role(replica).to_owned(),
+        applied: replica.report.progress().map(|progress| progress.applied),
+        lag: group.lag(replica),
+    };
+    v1::GroupStatus {
+        name: group.kind.name().to_owned(),
+        leader: group.leader.unwrap_or_default(),
+        committed: group.committed,
+        outage: group.outage().unwrap_or_default(),
+        replicas: group.replicas.iter().map(member).collect(),
+    }
 }

@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use revoq_credentials::query::AdmissionEvaluator;
-use revoq_credentials::{
-    DeviceName, Fingerprint, Millis, NodeId, RevokedSerial, TenantName, TopicMap, query,
-};
+use revoq_credentials::{DeviceName, Fingerprint, Millis, RevokedSerial, TenantName, TopicMap, query};
 use revoq_message_log::{Position, query as log};
 use revoq_mqtt::{TopicFilter, TopicMaps};
+use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
-use revoq_replica::brokers::sessions::{SessionCount, SessionFilter};
+use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_rows::ReadError;
 use tokio::time::timeout;
 
@@ -37,7 +36,7 @@ impl AdminOperations {
         &self,
         permit: AuthorizationProof<'_>,
         filters: &[(SessionFilter, bool)],
-    ) -> Result<Option<SessionCount>, Error> {
+    ) -> Result<Option<v1::SessionCount>, Error> {
         let discarding = filters.iter().filter(|(_, discards)| *discards);
         let filters: Vec<_> = discarding.map(|(filter, _)| filter.clone()).collect();
         if filters.is_empty() || query::message_log_bootstrap_replica(&self.read(permit).await?)?.is_none() {
@@ -51,7 +50,7 @@ impl AdminOperations {
 }
 
 impl CredentialAndMessageState {
-    fn count(&self, filters: &[SessionFilter], now: Millis) -> Result<SessionCount, Error> {
+    fn count(&self, filters: &[SessionFilter], now: Millis) -> Result<v1::SessionCount, Error> {
         let mut sessions = SessionKeySet::new();
         for filter in filters {
             match filter {
@@ -64,16 +63,10 @@ impl CredentialAndMessageState {
                 filter => self.add_sessions_using(&self.credentials_of(filter)?, &mut sessions)?,
             }
         }
-        let mut count = SessionCount {
-            node: NodeId(0),
-            node_name: REPLICAS_NODE_NAME.to_owned(),
-            live: 0,
-            offline: 0,
-            queued: 0,
-        };
+        let mut count = v1::SessionCount { node_name: REPLICAS_NODE_NAME.to_owned(), ..Default::default() };
         for (tenant, session) in &sessions {
-            count.offline += 1;
-            count.queued += log::queued_count(&self.messages, tenant, *session)?;
+            count.away += 1;
+            count.waiting += log::queued_count(&self.messages, tenant, *session)?;
         }
         Ok(count)
     }

@@ -5,6 +5,7 @@ use revoq_credentials::query::AdmissionEvaluator;
 use revoq_credentials::{
     Certificate, DeviceCredential, DeviceName, Password, State, TenantName, Token, query,
 };
+use revoq_proto::v1;
 use revoq_rows::{ReadError, Reader};
 
 /// A credential with any denial that it inherits.
@@ -61,6 +62,32 @@ fn tenant_and_device_states(
 fn most_restrictive_denial(own: State, above: Vec<(String, State)>) -> Option<(String, State)> {
     let denied = above.into_iter().rev().filter(|(_, state)| state.is_denied() && *state > own);
     denied.max_by_key(|(_, state)| *state)
+}
+
+impl From<WithInheritedDenial<Certificate>> for v1::Certificate {
+    fn from(effective: WithInheritedDenial<Certificate>) -> v1::Certificate {
+        let (denied_by, effective_state) = denied_by(effective.denied_by);
+        v1::Certificate { denied_by, effective_state, ..(&effective.item).into() }
+    }
+}
+
+impl From<WithInheritedDenial<Password>> for v1::Password {
+    fn from(effective: WithInheritedDenial<Password>) -> v1::Password {
+        let (denied_by, effective_state) = denied_by(effective.denied_by);
+        v1::Password { denied_by, effective_state, ..(&effective.item).into() }
+    }
+}
+
+impl From<WithInheritedDenial<Token>> for v1::Token {
+    fn from(effective: WithInheritedDenial<Token>) -> v1::Token {
+        let (denied_by, effective_state) = denied_by(effective.denied_by);
+        v1::Token { denied_by, effective_state, ..(&effective.item).into() }
+    }
+}
+
+/// Encodes the source of an inherited denial and the resulting effective state.
+fn denied_by(denial: Option<(String, State)>) -> (String, i32) {
+    denial.map_or_else(Default::default, |(subject, state)| (subject, v1::State::from(state).into()))
 }
 
 #[cfg(test)]

@@ -5,41 +5,31 @@ use revoq_credentials::query::AdmissionEvaluator;
 use revoq_credentials::x509::SUPPORTED_KEYS;
 use revoq_credentials::{
     AdmissionVerdict, Certificate, DeviceCredential, DeviceName, Millis, PathDenial, Principal,
-    RejectionCause, Revision, Selector, State, Status, TenantName, View, query,
+    RejectionCause, Selector, State, Status, TenantName, View, query,
 };
+use revoq_proto::v1;
+use revoq_proto::v1::explain_response::Check;
 use revoq_replica::Error;
 use revoq_rows::{ReadError, Reader};
 
+use super::AdminOperations;
 use super::certificates::single_certificate;
-use super::{AdminOperations, RequestedSelector};
-use crate::access::AccessTarget;
-
-/// Why a certificate would be accepted or rejected.
-pub(crate) struct CertificateExplanation {
-    /// In evaluation order, up to the first check that fails.
-    pub(crate) checks: Vec<AdmissionCheck>,
-    pub(crate) revision: Revision,
-}
-
-/// One input of the verdict.
-pub(crate) struct AdmissionCheck {
-    pub(crate) subject: String,
-    pub(crate) finding: String,
-    pub(crate) passed: bool,
-}
+use super::serials::parse_selector;
 
 impl AdminOperations {
-    pub(crate) async fn explain_certificate(
+    pub(super) async fn explain_certificate(
         &self,
         caller: &AuthenticatedCaller,
-        requested: RequestedSelector,
-    ) -> Result<CertificateExplanation, Error> {
+        selector: v1::Selector,
+    ) -> Result<v1::ExplainResponse, Error> {
+        let requested = parse_selector(selector)?;
         let permit = self.access.permit(caller, AdminAction::ExplainCertificate)?;
         let selector = self.resolve_selector(permit, requested).await?.selector;
         let reader = self.read(permit).await?;
         let certificate = single_certificate(&reader, &selector)?;
         let checks = checks(&reader, &certificate, self.now())?;
-        Ok(CertificateExplanation { checks, revision: Revision(reader.applied()) })
+        let allowed = checks.iter().all(|check| check.passed);
+        Ok(v1::ExplainResponse { allowed, checks, revision: reader.applied() })
     }
 
     /// Returns the verdict on each credential of a device, as if it were the only one presented.
@@ -49,9 +39,7 @@ impl AdminOperations {
         tenant: TenantName,
         name: DeviceName,
     ) -> Result<Vec<(DeviceCredential, AdmissionVerdict)>, Error> {
-        let reader = self
-            .read(self.access.permit_on(caller, AdminAction::ShowDevice, AccessTarget::Tenant(&tenant))?)
-            .await?;
+        let reader = self.read_in(caller, AdminAction::ShowDevice, &tenant).await?;
         let query::SelectorMatches::Credentials { credentials, .. } =
             query::select(&reader, &Selector::Device { tenant, name })?
         else {
@@ -66,11 +54,8 @@ impl AdminOperations {
     }
 }
 
-fn checks(
-    reader: &dyn Reader,
-    certificate: &Certificate,
-    now: Millis,
-) -> Result<Vec<AdmissionCheck>, ReadError> {
+/// Returns the inputs of the verdict in evaluation order, up to the first check that fails.
+fn checks(reader: &dyn Reader, certificate: &Certificate, now: Millis) -> Result<Vec<Check>, ReadError> {
     let mut admissions = AdmissionEvaluator::new(reader)?;
     let principal = admissions.principal(&DeviceCredential::Certificate(Box::new(certificate.clone())))?;
     let (view, standing) = (admissions.view(), query::certificate_statuses(reader, certificate)?);
@@ -84,8 +69,7 @@ fn checks(
     all.push(state(format!("device {tenant}/{device}"), standing.device));
     all.push(state(format!("certificate {id}"), Some(standing.certificate)));
     let end = view.certificate_end(&principal).unwrap_or(*not_after);
-    let check =
-        |subject: &str, finding, passed| AdmissionCheck { subject: subject.to_owned(), finding, passed };
+    let check = |subject: &str, finding, passed| Check { subject: subject.to_owned(), finding, passed };
     let valid = || check("validity", format!("valid until {end}"), true);
     match cause {
         None => {
@@ -108,7 +92,7 @@ fn checks(
 }
 
 /// Returns the checks of the authorities above a certificate, nearest first, up to the first denial.
-fn path(reader: &dyn Reader, view: &View, principal: &Principal) -> Result<Vec<AdmissionCheck>, ReadError> {
+fn path(reader: &dyn Reader, view: &View, principal: &Principal) -> Result<Vec<Check>, ReadError> {
     let authority = |name| {
         let status = query::authority(reader, &principal.tenant, &name)?.map(|authority| authority.status);
         Ok(state(format!("authority {}/{name}", principal.tenant), status))
@@ -119,16 +103,16 @@ fn path(reader: &dyn Reader, view: &View, principal: &Principal) -> Result<Vec<A
         Some(PathDenial::Authority { name, .. }) => checks.push(authority(name)?),
         Some(PathDenial::Serial(revoked) | PathDenial::IssuerSerial(revoked)) => {
             let finding = format!("{}: {}", State::Revoked, revoked.reason);
-            checks.push(AdmissionCheck { subject: revoked.to_string(), finding, passed: false });
+            checks.push(Check { subject: revoked.to_string(), finding, passed: false });
         }
         Some(PathDenial::Undecided) | None => {}
     }
     Ok(checks)
 }
 
-fn state(subject: String, status: Option<Status>) -> AdmissionCheck {
+fn state(subject: String, status: Option<Status>) -> Check {
     let state = status.map_or(State::Deleted, |status| status.state);
     let reason = status.and_then(|status| status.reason);
     let finding = reason.map_or_else(|| state.to_string(), |reason| format!("{state}: {reason}"));
-    AdmissionCheck { subject, finding, passed: !state.is_denied() }
+    Check { subject, finding, passed: !state.is_denied() }
 }

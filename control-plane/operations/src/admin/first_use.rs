@@ -3,17 +3,19 @@
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::{
-    AuthorityName, AuthorityView, DeviceName, Fingerprint, FirstUse, Millis, NotTaken, Operation, Refusal,
-    Revision, Taken, TenantName, UnregisteredCertificate, query, x509,
+    AuthorityView, DeviceName, Fingerprint, Millis, NotTaken, Operation, Refusal, Taken, TenantName,
+    UnregisteredCertificate, query, x509,
 };
 use revoq_pki::signer::device;
+use revoq_proto::convert::parse;
+use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::{ReadError, Reader};
 use tracing::info;
 
-use super::AdminOperations;
-use crate::access::{AccessTarget, AuthorizationProof};
+use super::{AdminOperations, changed};
+use crate::access::AuthorizationProof;
 
 /// A certificate whose registration on first use was refused.
 pub(crate) struct RejectedFirstUseCertificate {
@@ -33,26 +35,25 @@ struct FirstUseRuleMatch {
 impl AdminOperations {
     /// Sets the first-use rule of an external authority. With `None`, its certificates must be registered
     /// explicitly.
-    pub(crate) async fn set_first_use(
+    pub(super) async fn set_first_use(
         &self,
         caller: &AuthenticatedCaller,
-        tenant: TenantName,
-        authority: AuthorityName,
-        first_use: Option<FirstUse>,
-    ) -> Result<Revision, Error> {
-        let permit =
-            self.access.permit_on(caller, AdminAction::SetFirstUse, AccessTarget::Tenant(&tenant))?;
+        request: v1::SetFirstUseRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let (tenant, authority) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let first_use = request.first_use.map(TryInto::try_into).transpose()?;
+        let permit = self.access.permit_in(caller, AdminAction::SetFirstUse, &tenant)?;
         let reader = self.read(permit).await?;
         let before = query::authority(&reader, &tenant, &authority)?;
         let before = before
             .ok_or_else(|| Error::NotFound { what: "authority", value: format!("{tenant}/{authority}") })?;
         // A no-op does not require the feature.
         if before.first_use == first_use {
-            return Ok(Revision(reader.applied()));
+            return Ok(v1::ChangeResponse { revision: reader.applied(), warnings: Vec::new() });
         }
         drop(reader);
         let operation = Operation::SetFirstUse { tenant, authority, first_use };
-        Ok(self.change_idempotently(permit, operation).await?.revision)
+        self.change_idempotently(permit, operation).await.map(changed)
     }
 
     /// Registers a certificate that is unknown to a broker node, if the rule of an external authority accepts

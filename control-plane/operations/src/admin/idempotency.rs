@@ -10,7 +10,7 @@ use crate::access::AuthorizationProof;
 impl AdminOperations {
     /// Returns the operations for one request with the idempotency key `key`. `request` is its entire
     /// content.
-    pub(crate) fn with_idempotency_key(
+    pub(crate) fn for_idempotent_request(
         &self,
         caller: &AuthenticatedCaller,
         key: &str,

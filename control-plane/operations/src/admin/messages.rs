@@ -2,18 +2,19 @@
 
 use std::sync::Arc;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::{AdminAction, ApiError, AuthenticatedCaller, ResponseStream};
 use revoq_credentials::{MessageAccess, Selector, query};
+use revoq_mqtt::{Topic, TopicFilter};
+use revoq_proto::convert::{ConvertError, parse};
+use revoq_proto::v1;
+use revoq_proto::v1::follow_request::Of;
 use revoq_replica::Error;
-use revoq_replica::brokers::topics::{FollowSelector, FollowTarget, FollowerUpdate, NewMessage};
+use revoq_replica::brokers::topics::{FollowSelector, FollowTarget};
 use revoq_replica::counts::LimitKind;
 use revoq_replica::fence::watch::FOLLOWERS_MAX;
 use revoq_rows::Reader;
-use tokio_stream::Stream;
-use tonic::Status;
 
 use super::{AdminOperations, ensure_tenant_exists};
-use crate::access::AccessTarget;
 
 /// The maximum payload size. The payload must fit in a single request to a broker node.
 const PAYLOAD_BYTES_MAX: usize = 256 * 1024;
@@ -23,13 +24,13 @@ const RESERVED_TOPIC_PREFIX: &str = "$SYS/";
 impl AdminOperations {
     /// Streams the messages that clients publish from now on. The stream ends when the caller loses access or
     /// `message_access` no longer allows it.
-    pub(crate) async fn follow(
+    pub(super) async fn follow(
         &self,
         caller: &AuthenticatedCaller,
-        followed: FollowSelector,
-    ) -> Result<impl Stream<Item = Result<FollowerUpdate, Status>> + use<>, Error> {
-        let permit =
-            self.access.permit_on(caller, AdminAction::Follow, AccessTarget::Tenant(&followed.tenant))?;
+        request: v1::FollowRequest,
+    ) -> Result<ResponseStream<v1::FollowUpdate>, Error> {
+        let followed = parse_follow_request(&request)?;
+        let permit = self.access.permit_in(caller, AdminAction::Follow, &followed.tenant)?;
         let reader = self.read(permit).await?;
         check_allowed(&reader)?;
         ensure_tenant_exists(&reader, &followed.tenant)?;
@@ -45,21 +46,22 @@ impl AdminOperations {
             access.recheck(&caller)?;
             Ok(check_allowed(&state.stale_read()?)?)
         };
-        Ok(self.brokers.follow(&followed, (tap, tapped), check))
+        Ok(ResponseStream::new(self.brokers.follow(&followed, (tap, tapped), check)))
     }
 
     /// Publishes a message as a client of the tenant would. Returns whether it has subscribers.
-    pub(crate) async fn publish(
+    pub(super) async fn publish(
         &self,
         caller: &AuthenticatedCaller,
-        message: NewMessage,
-    ) -> Result<bool, Status> {
-        let NewMessage { tenant, topic, payload, qos, .. } = &message;
-        let permit = self.access.permit_on(caller, AdminAction::Publish, AccessTarget::Tenant(tenant))?;
+        request: v1::PublishRequest,
+    ) -> Result<v1::PublishResponse, ApiError> {
+        let v1::PublishRequest { topic, payload, qos, .. } = &request;
+        let tenant = parse("tenant", &request.tenant)?;
+        topic.parse::<Topic>().map_err(|error| Error::invalid("topic", topic, error.to_string()))?;
+        let permit = self.access.permit_in(caller, AdminAction::Publish, &tenant)?;
         let reader = self.read(permit).await?;
         check_allowed(&reader)?;
-        ensure_tenant_exists(&reader, tenant)?;
-        let topic = topic.as_str();
+        ensure_tenant_exists(&reader, &tenant)?;
         if topic.starts_with(RESERVED_TOPIC_PREFIX) {
             return Err(Error::invalid("topic", topic, "only broker nodes may publish under $SYS").into());
         }
@@ -71,7 +73,7 @@ impl AdminOperations {
             return Err(Error::invalid("qos", qos, "use 0 or 1").into());
         }
         self.audit(permit, "message.publish", format!("tenant {tenant}"), format!("to {topic}")).await?;
-        self.brokers.publish(message).await
+        Ok(self.brokers.publish(request).await?)
     }
 }
 
@@ -104,4 +106,15 @@ fn subject(
         }
         FollowTarget::Topics(filter) => Ok((format!("tenant {tenant}"), format!("of {}", filter.as_str()))),
     }
+}
+
+fn parse_follow_request(wire: &v1::FollowRequest) -> Result<FollowSelector, Error> {
+    let of = match wire.of.as_ref().ok_or(ConvertError::missing("device or filter"))? {
+        Of::Device(device) => FollowTarget::Device(parse("device", device)?),
+        Of::Filter(filter) => {
+            let parsed = filter.parse::<TopicFilter>();
+            FollowTarget::Topics(parsed.map_err(|error| Error::invalid("filter", filter, error.to_string()))?)
+        }
+    };
+    Ok(FollowSelector { tenant: parse("tenant", &wire.tenant)?, of })
 }

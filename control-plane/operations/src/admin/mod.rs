@@ -1,4 +1,4 @@
-//! Administrative operations on domain types.
+//! Administrative operations. Each parses its request, authorizes the caller, and then reads or changes the state.
 //!
 //! Operations enforce permissions and limits and write the audit log, so
 //! transports make no decisions. Reads are linearizable unless documented otherwise, and lists include the
@@ -15,6 +15,7 @@ mod cluster;
 mod conflicts;
 mod devices;
 mod discarded_sessions;
+mod dispatch;
 mod effective_state;
 mod explain;
 mod first_use;
@@ -23,7 +24,7 @@ mod links;
 mod messages;
 mod nodes;
 mod overlaps;
-pub(crate) mod pages;
+mod pages;
 mod passwords;
 mod persistent_sessions;
 mod policies;
@@ -43,10 +44,12 @@ mod tokens;
 mod topic_maps;
 mod transitions;
 mod warnings;
+mod web;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
 use revoq_credentials::settings::format_duration;
 use revoq_credentials::{
@@ -54,6 +57,8 @@ use revoq_credentials::{
 };
 use revoq_pki::KeyEncryptionKey;
 use revoq_pki::signer::{ClusterAuthority, SealedKeySigner};
+use revoq_proto::secret::Secret;
+use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::brokers::BrokerNodes;
 use revoq_replica::cluster::Cluster;
@@ -65,27 +70,12 @@ use revoq_rows::Reader;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::{AccessControl, AuthorizationProof, check_tenant_active};
-pub(crate) use administrators::{NewAdministrator, NewApiToken};
-pub(crate) use audit::AuditLogPage;
-pub(crate) use authorities::{AddedAuthority, NewAuthority};
-pub(crate) use backup::{AuditReplayOptions, UnfinishedReplayEntry};
-pub(crate) use certificates::{DeviceCertificateRequest, IssuedCertificate};
 pub(crate) use client_request::PolicyTestRequest;
 pub(crate) use effective_state::WithInheritedDenial;
 pub(crate) use first_use::RejectedFirstUseCertificate;
-pub(crate) use nodes::{NodeRebalancePlan, RebalancePlan};
-pub(crate) use pages::{PageRequest, ResultPage};
-pub(crate) use passwords::new_verifier;
-pub(crate) use persistent_sessions::{
-    PersistentSessionDetails, PersistentSessionQuery, PersistentSessionRef, SessionSearchCursor,
-};
-pub(crate) use policies::{PolicyChangeResult, PolicySummary};
-pub(crate) use policy_evaluation::{ClientIdentity, ResolvedPolicyStatement};
-pub(crate) use retained::{RetainedMessage, RetainedPageRequest};
+pub(crate) use pages::PageRequest;
 pub(crate) use serials::RequestedSelector;
-pub(crate) use sessions::SessionSelection;
 pub(crate) use tokens::fingerprint as token_fingerprint;
-pub(crate) use topic_maps::TopicMapChangeResult;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 const YEAR_MS: u64 = 365 * DAY_MS;
@@ -105,14 +95,12 @@ pub struct AdminOperations {
     pub(crate) access: Arc<AccessControl>,
     signer: SealedKeySigner,
     pub(crate) key_encryption_key: Arc<KeyEncryptionKey>,
+    /// The replicas' secret, from which the key of a backup is derived.
+    secret: Option<Secret>,
+    /// The address of this replica's console, once it is being served.
+    console: Arc<OnceLock<String>>,
     /// Identifies the current request, if it has an idempotency key.
     once: Option<IdempotentRequest>,
-}
-
-/// A complete list, and the revision at which it was read.
-pub(crate) struct RevisionedList<T> {
-    pub(crate) items: Vec<T>,
-    pub(crate) revision: Revision,
 }
 
 impl AdminOperations {
@@ -120,6 +108,8 @@ impl AdminOperations {
         plane: &ControlPlane,
         access: Arc<AccessControl>,
         key_encryption_key: Arc<KeyEncryptionKey>,
+        secret: Option<Secret>,
+        console: Arc<OnceLock<String>>,
     ) -> AdminOperations {
         let signer = SealedKeySigner::new(key_encryption_key.clone());
         AdminOperations {
@@ -132,6 +122,8 @@ impl AdminOperations {
             access,
             signer,
             key_encryption_key,
+            secret,
+            console,
             once: None,
         }
     }
@@ -207,6 +199,16 @@ impl AdminOperations {
         Ok(reader)
     }
 
+    /// Authorizes an action on the contents of a tenant, and performs a linearizable read.
+    async fn read_in(
+        &self,
+        caller: &AuthenticatedCaller,
+        action: AdminAction,
+        tenant: &TenantName,
+    ) -> Result<StateReader, Error> {
+        self.read(self.access.permit_in(caller, action, tenant)?).await
+    }
+
     /// Loads the cluster authority from its replicated row.
     pub(crate) fn cluster_authority(&self, reader: &StateReader) -> Result<ClusterAuthority, Error> {
         let cluster = revoq_credentials::query::cluster(reader)?.ok_or_else(|| {
@@ -247,6 +249,10 @@ fn ensure_tenant_exists(reader: &dyn Reader, tenant: &TenantName) -> Result<(), 
         Some(_) => Ok(()),
         None => Err(Error::NotFound { what: "tenant", value: tenant.to_string() }),
     }
+}
+
+fn changed(Outcome { revision, .. }: Outcome) -> v1::ChangeResponse {
+    v1::ChangeResponse { revision: revision.0, warnings: Vec::new() }
 }
 
 #[cfg(test)]

@@ -1,54 +1,35 @@
 //! Draining broker nodes, rebalancing sessions, and declaring nodes dead.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{NodeFenceStep, NodeId, NodeName, Operation, Revision, query};
+use revoq_credentials::{NodeFenceStep, NodeId, Operation, query};
 use revoq_lease::NodeLeaseState;
+use revoq_proto::v1;
 use revoq_replica::Error;
-use revoq_replica::brokers::sessions::{SessionCount, SessionFilter};
+use revoq_replica::brokers::sessions::SessionFilter;
 
 use super::AdminOperations;
 use crate::access::AuthorizationProof;
 
-/// A rebalancing plan.
-pub(crate) struct RebalancePlan {
-    /// The maximum number of sessions per node.
-    pub(crate) share: u64,
-    pub(crate) nodes: Vec<NodeRebalancePlan>,
-}
-
-/// One broker node's part of the plan.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct NodeRebalancePlan {
-    pub(crate) node: NodeId,
-    pub(crate) name: String,
-    pub(crate) sessions: u64,
-    /// The number of sessions to move to other nodes.
-    pub(crate) surplus: u64,
-    /// Whether the node is drained, so that all its sessions move anyway.
-    pub(crate) is_drained: bool,
-}
-
 impl AdminOperations {
     /// Drains the broker nodes with a given name: they accept no new clients, and disconnect their clients
     /// within `duration_ms`. `node` is the name, or the id of one of these nodes.
-    pub(crate) async fn drain_node(
+    pub(super) async fn drain_node(
         &self,
         caller: &AuthenticatedCaller,
-        node: &str,
-        duration_ms: u64,
-    ) -> Result<(NodeName, Revision), Error> {
+        request: v1::DrainNodeRequest,
+    ) -> Result<v1::DrainNodeResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::DrainNode)?;
-        self.set_drain(permit, node, Some(duration_ms)).await
+        self.set_drain(permit, &request.node, Some(request.duration_ms)).await
     }
 
     /// Returns drained broker nodes to service.
-    pub(crate) async fn undrain_node(
+    pub(super) async fn undrain_node(
         &self,
         caller: &AuthenticatedCaller,
-        node: &str,
-    ) -> Result<(NodeName, Revision), Error> {
+        request: v1::UndrainNodeRequest,
+    ) -> Result<v1::DrainNodeResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::UndrainNode)?;
-        self.set_drain(permit, node, None).await
+        self.set_drain(permit, &request.node, None).await
     }
 
     async fn set_drain(
@@ -56,24 +37,24 @@ impl AdminOperations {
         permit: AuthorizationProof<'_>,
         node: &str,
         duration_ms: Option<u64>,
-    ) -> Result<(NodeName, Revision), Error> {
+    ) -> Result<v1::DrainNodeResponse, Error> {
         let row = match node.parse() {
             Ok(number) => query::node(&self.read(permit).await?, NodeId(number))?,
             Err(_) => None,
         };
         let name = row.map_or_else(|| node.parse(), |row| Ok(row.name))?;
         let operation = Operation::SetDrain { node: name.clone(), duration_ms };
-        Ok((name, self.change(permit, operation).await?.revision))
+        let revision = self.change(permit, operation).await?.revision.0;
+        Ok(v1::DrainNodeResponse { revision, name: name.to_string() })
     }
 
-    /// Records that a broker node is not running, so that no fence waits for it. Returns the node's name, and the
-    /// revision unless this is a dry run.
-    pub(crate) async fn declare_dead(
+    /// Records that a broker node is not running, so that no fence waits for it.
+    pub(super) async fn declare_node_dead(
         &self,
         caller: &AuthenticatedCaller,
-        node: NodeId,
-        dry_run: bool,
-    ) -> Result<(String, Option<Revision>), Error> {
+        request: v1::DeclareDeadRequest,
+    ) -> Result<v1::DeclareDeadResponse, Error> {
+        let node = NodeId(request.node);
         let permit = self.access.permit(caller, AdminAction::DeclareNodeDead)?;
         let leases = self
             .fencing
@@ -90,20 +71,21 @@ impl AdminOperations {
                 self.fencing.leases.lease().as_secs() + 1
             )));
         }
-        if dry_run {
-            return Ok((lease.name, None));
+        if request.dry_run {
+            return Ok(v1::DeclareDeadResponse { name: lease.name, revision: 0 });
         }
         let operation = Operation::FenceNode { node, step: NodeFenceStep::DeclareDead(caller.to_string()) };
-        Ok((lease.name, Some(self.change(permit, operation).await?.revision)))
+        let revision = self.change(permit, operation).await?.revision.0;
+        Ok(v1::DeclareDeadResponse { name: lease.name, revision })
     }
 
     /// Makes each broker node disconnect the sessions that exceed an equal share, within `duration_ms`.
-    pub(crate) async fn rebalance(
+    pub(super) async fn rebalance(
         &self,
         caller: &AuthenticatedCaller,
-        duration_ms: u64,
-        dry_run: bool,
-    ) -> Result<RebalancePlan, Error> {
+        request: v1::RebalanceRequest,
+    ) -> Result<v1::RebalanceResponse, Error> {
+        let v1::RebalanceRequest { duration_ms, dry_run } = request;
         let permit = self.access.permit(caller, AdminAction::Rebalance)?;
         let counted = self.brokers.count_sessions(SessionFilter::All).await;
         if !counted.missing.is_empty() {
@@ -115,7 +97,7 @@ impl AdminOperations {
         }
         let drained = query::drained(&self.read(permit).await?)?;
         let is_drained = |name: &str| drained.iter().any(|drained| drained.name.as_str() == name);
-        let shares = RebalancePlan::of(counted.items, is_drained);
+        let shares = equal_shares(counted.items, is_drained);
         if !dry_run && shares.nodes.iter().any(|node| node.surplus > 0) {
             self.change(permit, Operation::Rebalance { share: shares.share, duration_ms }).await?;
         }
@@ -123,20 +105,18 @@ impl AdminOperations {
     }
 }
 
-impl RebalancePlan {
-    /// Drained nodes get no share, but their sessions count, because they will move to the other nodes.
-    fn of(counts: Vec<SessionCount>, is_drained: impl Fn(&str) -> bool) -> RebalancePlan {
-        let serving = counts.iter().filter(|count| !is_drained(&count.node_name)).count() as u64;
-        let sessions: u64 = counts.iter().map(|count| count.live).sum();
-        // Rounded up, so that the remainder of the division does not make any session move.
-        let share = sessions.div_ceil(serving.max(1));
-        let node = |SessionCount { node, node_name: name, live: sessions, .. }| {
-            let is_drained = is_drained(&name);
-            let surplus = if is_drained { 0 } else { sessions.saturating_sub(share) };
-            NodeRebalancePlan { node, name, sessions, surplus, is_drained }
-        };
-        RebalancePlan { share, nodes: counts.into_iter().map(node).collect() }
-    }
+/// Drained nodes get no share, but their sessions count, because they will move to the other nodes.
+fn equal_shares(counts: Vec<v1::SessionCount>, is_drained: impl Fn(&str) -> bool) -> v1::RebalanceResponse {
+    let serving = counts.iter().filter(|count| !is_drained(&count.node_name)).count() as u64;
+    let sessions: u64 = counts.iter().map(|count| count.sessions).sum();
+    // Rounded up, so that the remainder of the division does not make any session move.
+    let share = sessions.div_ceil(serving.max(1));
+    let node = |v1::SessionCount { node, node_name: name, sessions, .. }| {
+        let is_drained = is_drained(&name);
+        let surplus = if is_drained { 0 } else { sessions.saturating_sub(share) };
+        v1::rebalance_response::Node { node, name, sessions, surplus, drained: is_drained }
+    };
+    v1::RebalanceResponse { share, nodes: counts.into_iter().map(node).collect() }
 }
 
 #[cfg(test)]
@@ -145,15 +125,15 @@ mod tests {
 
     /// Returns the share and each node's surplus. A negative session count marks a drained node.
     fn shares(sessions: &[i64]) -> (u64, Vec<u64>) {
-        let count = |(node, sessions): (u64, &i64)| SessionCount {
-            node: NodeId(node),
+        let count = |(node, sessions): (u64, &i64)| v1::SessionCount {
+            node,
             node_name: if *sessions < 0 { "drained" } else { "serving" }.to_owned(),
-            live: sessions.unsigned_abs(),
-            offline: 9,
-            queued: 9,
+            sessions: sessions.unsigned_abs(),
+            away: 9,
+            waiting: 9,
         };
         let counts = (1..).zip(sessions).map(count).collect();
-        let RebalancePlan { share, nodes } = RebalancePlan::of(counts, |name| name == "drained");
+        let v1::RebalanceResponse { share, nodes } = equal_shares(counts, |name| name == "drained");
         (share, nodes.into_iter().map(|node| node.surplus).collect())
     }
 

@@ -1,7 +1,10 @@
 //! Pagination, with limits on rows and bytes.
 
+use prost::Message;
 use revoq_credentials::query::{Page, PageToken};
-use revoq_credentials::{AuditEntry, Certificate, Device, Password, Revision, Token};
+use revoq_credentials::{AuditEntry, Certificate, Device, Password, State, Token};
+use revoq_proto::convert::values;
+use revoq_replica::Error;
 use revoq_rows::ReadError;
 
 use super::WithInheritedDenial;
@@ -16,7 +19,6 @@ pub(crate) const BYTES_MAX: usize = 3 * 1_024 * 1_024;
 const ITEM_OVERHEAD_BYTES: usize = 512;
 
 /// A request for a page.
-#[derive(Default)]
 pub(crate) struct PageRequest {
     /// 0 selects the default page size.
     pub(crate) rows: u32,
@@ -24,12 +26,10 @@ pub(crate) struct PageRequest {
     pub(crate) token: Option<PageToken>,
 }
 
-/// A page of a list.
-pub(crate) struct ResultPage<T> {
-    pub(crate) items: Vec<T>,
-    /// The start of the next page; `None` on the last page.
-    pub(crate) next: Option<PageToken>,
-    pub(crate) revision: Revision,
+impl PageRequest {
+    pub(super) fn parse(rows: u32, token: &str) -> Result<PageRequest, Error> {
+        Ok(PageRequest { rows, token: if token.is_empty() { None } else { Some(token.parse()?) } })
+    }
 }
 
 /// An item of a list.
@@ -126,10 +126,23 @@ pub(super) fn shorten<T: PageItem>(items: &mut [T], shorten: impl Fn(&mut T)) {
     }
 }
 
-impl<T> ResultPage<T> {
-    pub(super) fn of(page: Page<T>, revision: u64) -> ResultPage<T> {
-        ResultPage { items: page.items, next: page.next, revision: Revision(revision) }
+/// Encodes the token of the next page. Empty on the last page.
+pub(super) fn next_page_token(next: Option<PageToken>) -> String {
+    next.map(|token| token.to_string()).unwrap_or_default()
+}
+
+/// Parses a state filter. 0 matches every state.
+pub(super) fn optional_state(number: i32) -> Result<Option<State>, Error> {
+    match number {
+        0 => Ok(None),
+        number => Ok(Some(values::state("state", number)?)),
     }
+}
+
+/// Returns the longest prefix of `items` that fits in a response.
+pub(super) fn truncate_to_fit<T: Message>(mut items: Vec<T>) -> Vec<T> {
+    truncate_to_bytes(&mut items, BYTES_MAX, Message::encoded_len);
+    items
 }
 
 #[cfg(test)]
@@ -153,5 +166,12 @@ mod tests {
         truncate_to_bytes(&mut many, BYTES_MAX, |()| 16_000);
         assert_eq!(many.len(), 196);
         Ok(())
+    }
+
+    #[test]
+    fn responses_are_truncated_to_fit_a_grpc_message() {
+        let session = revoq_proto::v1::Session { client_id: "c".repeat(65_535), ..Default::default() };
+        let fit = truncate_to_fit(vec![session; 100]);
+        assert_eq!(fit.len(), 47);
     }
 }

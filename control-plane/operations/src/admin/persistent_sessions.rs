@@ -6,12 +6,13 @@ use std::time::Duration;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
 use revoq_credentials::{DeviceName, Fingerprint, Millis, NodeId, State, TenantName, query};
-use revoq_message_log::query::{
-    self as log, DropCounts, PersistentSession, SessionBacklog, SubscriptionInfo,
-};
+use revoq_message_log::query::{self as log, PersistentSession, SubscriptionInfo};
 use revoq_message_log::{
     Client, CommandBatch, DiscardTarget, LogCommand, MessageLogEntry, Position, TenantLimits,
 };
+use revoq_proto::convert::{parse, parse_optional};
+use revoq_proto::v1;
+use revoq_proto::v1::kept_session::Subscription;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::{ReadError, Reader};
@@ -48,21 +49,10 @@ pub(super) const SESSIONS_NOT_IN_LOG: &str = "this cluster keeps sessions in the
     cannot list them: the metric revoq_broker_sessions_away counts them, and a client can discard its own \
     session by connecting with Clean Start";
 
-/// The criteria of a search for persistent sessions.
-pub(crate) struct PersistentSessionQuery {
-    pub(crate) client_id: String,
-    /// `None` searches every tenant that the caller may see.
-    pub(crate) tenant: Option<TenantName>,
-    /// `None` searches every device. An empty name selects anonymous clients.
-    pub(crate) device: Option<String>,
-    /// The cursor at which the search resumes.
-    pub(crate) from: Option<SessionSearchCursor>,
-}
-
 /// A search cursor: a tenant and, optionally, the device after which to resume. Its text form is `tenant` or
 /// `tenant/device`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SessionSearchCursor {
+struct SessionSearchCursor {
     tenant: String,
     device: Option<String>,
 }
@@ -85,47 +75,6 @@ impl fmt::Display for SessionSearchCursor {
     }
 }
 
-/// A page of search results.
-#[derive(Default)]
-pub(crate) struct PersistentSessionPage {
-    pub(crate) sessions: Vec<PersistentSessionDetails>,
-    /// `None` on the last page.
-    pub(crate) next: Option<SessionSearchCursor>,
-}
-
-/// Identifies a persistent session.
-pub(crate) struct PersistentSessionRef {
-    pub(crate) tenant: TenantName,
-    /// Empty for an anonymous client.
-    pub(crate) device: String,
-    pub(crate) client_id: String,
-    /// The session number. 0 matches the client's current session.
-    pub(crate) number: u64,
-}
-
-impl PersistentSessionRef {
-    fn client(&self) -> Client<'_> {
-        Client { tenant: self.tenant.as_str(), device: &self.device, id: &self.client_id }
-    }
-}
-
-/// A persistent session and its backlog.
-pub(crate) struct PersistentSessionDetails {
-    pub(crate) tenant: String,
-    pub(crate) device: String,
-    pub(crate) client_id: String,
-    pub(crate) stored: PersistentSession,
-    /// The id and name of the broker node that the client is connected to.
-    pub(crate) node: Option<(u64, String)>,
-    /// Truncated to the listing limits.
-    pub(crate) subscriptions: Vec<SubscriptionInfo>,
-    pub(crate) subscriptions_count: usize,
-    pub(crate) backlog: SessionBacklog,
-    pub(crate) drops: DropCounts,
-    /// A sentence that explains why the messages are still queued.
-    pub(crate) why: String,
-}
-
 /// Linearizable reads of the credential state and of the message log.
 pub(super) struct CredentialAndMessageState {
     pub(super) credentials: StateReader,
@@ -135,85 +84,80 @@ pub(super) struct CredentialAndMessageState {
 impl AdminOperations {
     /// Searches for the persistent sessions of a client identifier. Each page is read from a separate
     /// snapshot.
-    pub(crate) async fn find_persistent_sessions(
+    pub(super) async fn show_sessions(
         &self,
         caller: &AuthenticatedCaller,
-        criteria: PersistentSessionQuery,
-    ) -> Result<PersistentSessionPage, Error> {
-        let reach = criteria.tenant.as_ref().map_or(AccessTarget::Visible, AccessTarget::Tenant);
+        request: v1::ShowSessionsRequest,
+    ) -> Result<v1::ShowSessionsResponse, Error> {
+        let tenant = parse_optional("tenant", &request.tenant)?;
+        let reach = tenant.as_ref().map_or(AccessTarget::Visible, AccessTarget::Tenant);
         let permit = self.access.permit_on(caller, AdminAction::ShowSessions, reach)?;
-        let tenant = criteria.tenant.clone().or_else(|| permit.tenant().cloned());
+        let tenant = tenant.or_else(|| permit.tenant().cloned());
         let (states, now) = (self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?, self.now());
-        run_blocking(move || states.search(&PersistentSessionQuery { tenant, ..criteria }, now)).await
+        run_blocking(move || states.search(tenant.as_ref(), &request, now)).await
     }
 
     /// Ends a persistent session, discards its queued messages, and returns its last state.
     ///
-    /// Fails if the client is connected, unless `disconnects` is set. With `dry_run`, nothing changes.
-    pub(crate) async fn purge_session(
+    /// Fails if the client is connected, unless `disconnect` is set. With `dry_run`, nothing changes.
+    pub(super) async fn purge_session(
         &self,
         caller: &AuthenticatedCaller,
-        target: PersistentSessionRef,
-        disconnects: bool,
-        dry_run: bool,
-    ) -> Result<PersistentSessionDetails, Error> {
-        let permit =
-            self.access.permit_on(caller, AdminAction::PurgeSession, AccessTarget::Tenant(&target.tenant))?;
-        let session = self.persistent_session(permit, &target).await?;
+        request: v1::PurgeSessionRequest,
+    ) -> Result<v1::PurgeSessionResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let permit = self.access.permit_in(caller, AdminAction::PurgeSession, &tenant)?;
+        let session = self.persistent_session(permit, &request, request.session).await?;
         let missing =
-            || Error::NotFound { what: "persistent session of client", value: target.client_id.clone() };
+            || Error::NotFound { what: "persistent session of client", value: request.client_id.clone() };
         let session = session.ok_or_else(missing)?;
-        if let Some((_, node)) = &session.node
-            && !disconnects
-        {
-            return Err(in_use(&target, node));
+        if is_connected(&session) && !request.disconnect {
+            return Err(in_use(&session));
         }
-        if dry_run {
-            return Ok(session);
+        let response = |session| v1::PurgeSessionResponse { session: Some(session), time_ms: self.now().0 };
+        if request.dry_run {
+            return Ok(response(session));
         }
-        self.audit_purge(permit, &target, &session).await?;
-        let number = session.stored.number;
-        self.discard(&DiscardTarget::Session { client: target.client(), number, disconnects }).await?;
+        self.audit_purge(permit, &session).await?;
+        let (number, disconnects) = (Position(session.session), request.disconnect);
+        self.discard(&DiscardTarget::Session { client: client(&request), number, disconnects }).await?;
         // Report an unknown outcome: a caller that is told that nothing happened would retry.
         let unknown = |error| {
             let text = format!("the session may have ended, but: {error}");
             Error::Consensus(revoq_consensus::Error::Unknown(text))
         };
-        let target = PersistentSessionRef { number: number.0, ..target };
-        match self.persistent_session(permit, &target).await.map_err(unknown)? {
-            Some(left) => Err(in_use(&target, left.node.as_ref().map_or("a broker node", |(_, name)| name))),
-            None => Ok(session),
+        match self.persistent_session(permit, &request, number.0).await.map_err(unknown)? {
+            Some(left) => Err(in_use(&left)),
+            None => Ok(response(session)),
         }
     }
 
+    /// Returns the client's session if it has this `number`. 0 matches the client's current session.
     async fn persistent_session(
         &self,
         permit: AuthorizationProof<'_>,
-        target: &PersistentSessionRef,
-    ) -> Result<Option<PersistentSessionDetails>, Error> {
+        request: &v1::PurgeSessionRequest,
+        number: u64,
+    ) -> Result<Option<v1::KeptSession>, Error> {
         let (states, now) = (self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?, self.now());
-        let (tenant, device, id) =
-            (target.tenant.to_string(), target.device.clone(), target.client_id.clone());
+        let request = request.clone();
         let found = run_blocking(move || {
-            let client = Client { tenant: &tenant, device: &device, id: &id };
-            states.describe(&client, &mut (MESSAGES_COUNTED_MAX, BYTES_COUNTED_MAX), now)
+            states.describe(&client(&request), &mut (MESSAGES_COUNTED_MAX, BYTES_COUNTED_MAX), now)
         });
-        Ok(found.await?.filter(|found| target.number == 0 || found.stored.number.0 == target.number))
+        Ok(found.await?.filter(|found| number == 0 || found.session == number))
     }
 
     async fn audit_purge(
         &self,
         permit: AuthorizationProof<'_>,
-        target: &PersistentSessionRef,
-        session: &PersistentSessionDetails,
+        session: &v1::KeptSession,
     ) -> Result<(), Error> {
-        let PersistentSessionRef { tenant, device, client_id, .. } = target;
+        let v1::KeptSession { tenant, device, client_id, messages, .. } = session;
         let subject = match device.as_str() {
             "" => format!("sessions of tenant {tenant}"),
             device => format!("sessions of device {tenant}/{device}"),
         };
-        let SessionBacklog { messages, has_more, .. } = session.backlog;
-        let at_least = if has_more { "at least " } else { "" };
+        let at_least = if session.has_more { "at least " } else { "" };
         let detail = format!("client {client_id}, with {at_least}{messages} waiting messages");
         self.audit(permit, "session.purge", subject, detail).await
     }
@@ -249,29 +193,46 @@ impl AdminOperations {
     }
 }
 
-fn in_use(target: &PersistentSessionRef, node: &str) -> Error {
+fn client(request: &v1::PurgeSessionRequest) -> Client<'_> {
+    Client { tenant: &request.tenant, device: &request.device, id: &request.client_id }
+}
+
+fn is_connected(session: &v1::KeptSession) -> bool {
+    !session.node_name.is_empty()
+}
+
+fn in_use(session: &v1::KeptSession) -> Error {
+    let node = if is_connected(session) { &session.node_name } else { "a broker node" };
     Error::Precondition(format!(
         "client {} is connected to {node} and is using the session: add --disconnect to disconnect it",
-        revoq_api::shortened(&target.client_id)
+        revoq_api::shortened(&session.client_id)
     ))
 }
 
 impl CredentialAndMessageState {
-    fn search(&self, criteria: &PersistentSessionQuery, now: Millis) -> Result<PersistentSessionPage, Error> {
-        let (mut found, from) = (PersistentSessionPage::default(), criteria.from.as_ref());
+    /// Searches one tenant, or all of them.
+    fn search(
+        &self,
+        tenant: Option<&TenantName>,
+        criteria: &v1::ShowSessionsRequest,
+        now: Millis,
+    ) -> Result<v1::ShowSessionsResponse, Error> {
+        let mut found = v1::ShowSessionsResponse { time_ms: now.0, ..Default::default() };
+        // An empty token precedes every tenant.
+        let from = SessionSearchCursor::from(criteria.page_token.as_str());
         let (mut scan_budget, mut counted) =
             (SESSIONS_SCANNED_MAX, (MESSAGES_COUNTED_MAX, BYTES_COUNTED_MAX));
-        let tenants = match &criteria.tenant {
+        let tenants = match tenant {
             Some(tenant) => vec![tenant.to_string()],
             None => log::tenants(&self.messages)?,
         };
-        for tenant in tenants.into_iter().filter(|tenant| from.is_none_or(|from| *tenant >= from.tenant)) {
+        for tenant in tenants.into_iter().filter(|tenant| *tenant >= from.tenant) {
             let room = SESSIONS_MAX - found.sessions.len();
             if scan_budget == 0 || room == 0 {
-                found.next = Some(SessionSearchCursor { tenant, device: None });
+                found.next_page_token = SessionSearchCursor { tenant, device: None }.to_string();
                 break;
             }
-            let after = from.filter(|from| from.tenant == tenant).and_then(|from| from.device.as_deref());
+            let after = from.device.as_deref().filter(|_| from.tenant == tenant);
             let (devices, next) = match &criteria.device {
                 Some(device) => (vec![device.clone()], None),
                 None => {
@@ -284,7 +245,7 @@ impl CredentialAndMessageState {
                 found.sessions.extend(self.describe(&client, &mut counted, now)?);
             }
             if next.is_some() {
-                found.next = Some(SessionSearchCursor { tenant, device: next });
+                found.next_page_token = SessionSearchCursor { tenant, device: next }.to_string();
                 break;
             }
         }
@@ -297,7 +258,7 @@ impl CredentialAndMessageState {
         client: &Client<'_>,
         (messages, bytes): &mut (usize, u64),
         now: Millis,
-    ) -> Result<Option<PersistentSessionDetails>, Error> {
+    ) -> Result<Option<v1::KeptSession>, Error> {
         let Some(stored) = log::persistent_session(&self.messages, client)? else { return Ok(None) };
         let backlog = log::backlog(&self.messages, (client.tenant, stored.number), (*messages, *bytes))?;
         *messages = messages.saturating_sub(usize::try_from(backlog.messages).unwrap_or(usize::MAX));
@@ -308,17 +269,28 @@ impl CredentialAndMessageState {
         let mut subscriptions = log::subscription_infos(&self.messages, client.tenant, stored.number)?;
         let subscriptions_count = subscriptions.len();
         shorten(&mut subscriptions);
-        Ok(Some(PersistentSessionDetails {
+        let why = backlog_reason(blocking_denial, node.is_none(), Duration::from_millis(waited_ms));
+        let drops = log::drops(&self.messages, client.tenant, stored.number)?;
+        let (node, node_name) = node.unwrap_or_default();
+        let subscription = |SubscriptionInfo { filter, qos, .. }| Subscription { filter, qos: qos.into() };
+        Ok(Some(v1::KeptSession {
             tenant: client.tenant.to_owned(),
             device: client.device.to_owned(),
             client_id: client.id.to_owned(),
-            why: backlog_reason(blocking_denial, node.is_none(), Duration::from_millis(waited_ms)),
-            drops: log::drops(&self.messages, client.tenant, stored.number)?,
-            stored,
+            session: stored.number.0,
             node,
-            subscriptions,
-            subscriptions_count,
-            backlog,
+            node_name,
+            away_ms: stored.offline_since.unwrap_or_default(),
+            ends_ms: stored.expires_at.unwrap_or_default(),
+            subscriptions: subscriptions.into_iter().map(subscription).collect(),
+            subscriptions_count: u32::try_from(subscriptions_count).unwrap_or(u32::MAX),
+            messages: backlog.messages,
+            bytes: backlog.bytes,
+            has_more: backlog.has_more,
+            oldest_ms: backlog.oldest.unwrap_or_default(),
+            why,
+            evicted: drops.evicted,
+            rejected: drops.rejected,
         }))
     }
 

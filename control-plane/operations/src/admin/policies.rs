@@ -3,121 +3,110 @@
 use std::collections::BTreeMap;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{Attachment, Operation, Policy, PolicyName, Revision, TenantName, query};
+use revoq_credentials::policy::lint;
+use revoq_credentials::{Attachment, Operation, Policy, PolicyName, TenantName, query};
+use revoq_proto::convert::policies::{policy, to_policy};
+use revoq_proto::convert::{ConvertError, parse};
+use revoq_proto::v1;
+use revoq_proto::v1::list_policies_response::Listed;
 use revoq_replica::Error;
 use tracing::warn;
 
 use super::pages::{PageItem, shorten};
-use super::{AdminOperations, RevisionedList, ensure_tenant_exists, warnings};
-use crate::access::{AccessTarget, AuthorizationProof};
+use super::{AdminOperations, ensure_tenant_exists, warnings};
+use crate::access::AuthorizationProof;
 
 /// The maximum number of attachments listed per policy.
 const ATTACHMENTS_LISTED_MAX: usize = 10;
 
-/// A committed change of a tenant's policies.
-pub(crate) struct PolicyChangeResult {
-    pub(crate) revision: Revision,
-    /// Warnings about the tenant's policies after the change.
-    pub(crate) warnings: Vec<String>,
-}
-
-/// A policy in a list.
-pub(crate) struct PolicySummary {
-    pub(crate) name: PolicyName,
-    /// The statements. Empty if they do not fit in the response.
-    pub(crate) text: String,
-    /// The first [`ATTACHMENTS_LISTED_MAX`] attachments.
-    pub(crate) clients: Vec<Attachment>,
-    /// The total number of attachments.
-    pub(crate) clients_count: usize,
-}
-
-impl PageItem for PolicySummary {
+impl PageItem for Listed {
     fn bytes(&self) -> usize {
-        self.text.len() + (1 + ATTACHMENTS_LISTED_MAX) * 1_024
+        self.policy.as_ref().map_or(0, |policy| policy.text.len()) + (1 + ATTACHMENTS_LISTED_MAX) * 1_024
     }
 }
 
 impl AdminOperations {
     /// Creates or replaces a policy, and optionally attaches it.
-    pub(crate) async fn apply_policy(
+    pub(super) async fn apply_policy(
         &self,
         caller: &AuthenticatedCaller,
-        tenant: TenantName,
-        policy: Policy,
-        attachment: Option<Attachment>,
-        beside: Option<(PolicyName, Attachment)>,
-    ) -> Result<PolicyChangeResult, Error> {
-        let permit =
-            self.access.permit_on(caller, AdminAction::ApplyPolicy, AccessTarget::Tenant(&tenant))?;
+        request: v1::ApplyPolicyRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let source = request.policy.ok_or(ConvertError::missing("policy"))?;
+        let (tenant, policy) = policy(&source)?;
+        let attachment = request.clients.map(Attachment::try_from).transpose()?;
+        let beside = request.beside.map(beside).transpose()?;
+        let permit = self.access.permit_in(caller, AdminAction::ApplyPolicy, &tenant)?;
         let operation = Operation::ApplyPolicy { tenant: tenant.clone(), policy, attachment, beside };
-        self.change_policies(permit, &tenant, operation).await
+        let mut change = self.change_policies(permit, &tenant, operation).await?;
+        // Only the source text has line numbers.
+        change.warnings.extend(lint(&source.text).iter().map(ToString::to_string));
+        Ok(change)
     }
 
-    pub(crate) async fn list_policies(
+    /// Lists policies. Those beyond the response size limit are returned without their statements.
+    pub(super) async fn list_policies(
         &self,
         caller: &AuthenticatedCaller,
-        tenant: &TenantName,
-    ) -> Result<RevisionedList<PolicySummary>, Error> {
-        let reader = self
-            .read(self.access.permit_on(caller, AdminAction::ListPolicies, AccessTarget::Tenant(tenant))?)
-            .await?;
-        ensure_tenant_exists(&reader, tenant)?;
+        request: v1::ListPoliciesRequest,
+    ) -> Result<v1::ListPoliciesResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let reader = self.read_in(caller, AdminAction::ListPolicies, &tenant).await?;
+        ensure_tenant_exists(&reader, &tenant)?;
         let mut clients: BTreeMap<PolicyName, Vec<Attachment>> = BTreeMap::new();
-        for (attachment, policy) in query::attachments(&reader, tenant, None)? {
+        for (attachment, policy) in query::attachments(&reader, &tenant, None)? {
             clients.entry(policy).or_default().push(attachment);
         }
         let listed = |policy: Policy| {
-            let mut clients = clients.remove(&policy.name).unwrap_or_default();
-            let clients_count = clients.len();
-            clients.truncate(ATTACHMENTS_LISTED_MAX);
-            PolicySummary { text: policy.to_string(), name: policy.name, clients, clients_count }
+            let clients = clients.remove(&policy.name).unwrap_or_default();
+            Listed {
+                policy: Some(to_policy(&tenant, &policy)),
+                clients: clients.iter().take(ATTACHMENTS_LISTED_MAX).map(Into::into).collect(),
+                clients_count: u32::try_from(clients.len()).unwrap_or(u32::MAX),
+            }
         };
-        let mut items: Vec<_> = query::policies(&reader, tenant)?.into_iter().map(listed).collect();
-        shorten(&mut items, |policy| policy.text.clear());
-        Ok(RevisionedList { items, revision: Revision(reader.applied()) })
+        let mut policies: Vec<_> = query::policies(&reader, &tenant)?.into_iter().map(listed).collect();
+        shorten(&mut policies, |listed| listed.policy.get_or_insert_default().text.clear());
+        Ok(v1::ListPoliciesResponse { policies, revision: reader.applied() })
     }
 
     /// Returns a policy with all its attachments.
-    pub(crate) async fn show_policy(
+    pub(super) async fn show_policy(
         &self,
         caller: &AuthenticatedCaller,
-        tenant: &TenantName,
-        name: &PolicyName,
-    ) -> Result<(Policy, Vec<Attachment>, Revision), Error> {
-        let reader = self
-            .read(self.access.permit_on(caller, AdminAction::ShowPolicy, AccessTarget::Tenant(tenant))?)
-            .await?;
-        let policy = query::policy(&reader, tenant, name)?
+        request: v1::PolicyName,
+    ) -> Result<v1::ShowPolicyResponse, Error> {
+        let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let reader = self.read_in(caller, AdminAction::ShowPolicy, &tenant).await?;
+        let policy = query::policy(&reader, &tenant, &name)?
             .ok_or_else(|| Error::NotFound { what: "policy", value: format!("{tenant}/{name}") })?;
-        let clients = query::attachments(&reader, tenant, Some(name))?;
-        let clients = clients.into_iter().map(|(attachment, _)| attachment).collect();
-        Ok((policy, clients, Revision(reader.applied())))
+        let clients = query::attachments(&reader, &tenant, Some(&name))?;
+        let clients = clients.iter().map(|(attachment, _)| attachment.into()).collect();
+        let policy = Some(to_policy(&tenant, &policy));
+        Ok(v1::ShowPolicyResponse { policy, clients, revision: reader.applied() })
     }
 
-    /// Attaches a policy to clients, or detaches it if `attached` is `false`.
-    pub(crate) async fn attach_policy(
+    /// Attaches a policy to clients, or detaches it.
+    pub(super) async fn attach_policy(
         &self,
         caller: &AuthenticatedCaller,
-        tenant: TenantName,
-        policy: PolicyName,
-        attachment: Attachment,
-        attached: bool,
-    ) -> Result<PolicyChangeResult, Error> {
-        let permit =
-            self.access.permit_on(caller, AdminAction::AttachPolicy, AccessTarget::Tenant(&tenant))?;
+        request: v1::AttachPolicyRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let (tenant, policy) = (parse("tenant", &request.tenant)?, parse("policy", &request.policy)?);
+        let attachment = request.clients.ok_or(ConvertError::missing("clients"))?.try_into()?;
+        let attached = !request.detach;
+        let permit = self.access.permit_in(caller, AdminAction::AttachPolicy, &tenant)?;
         let operation = Operation::SetAttachment { tenant: tenant.clone(), policy, attachment, attached };
         self.change_policies(permit, &tenant, operation).await
     }
 
-    pub(crate) async fn delete_policy(
+    pub(super) async fn delete_policy(
         &self,
         caller: &AuthenticatedCaller,
-        tenant: TenantName,
-        policy: PolicyName,
-    ) -> Result<PolicyChangeResult, Error> {
-        let permit =
-            self.access.permit_on(caller, AdminAction::DeletePolicy, AccessTarget::Tenant(&tenant))?;
+        request: v1::PolicyName,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let (tenant, policy) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let permit = self.access.permit_in(caller, AdminAction::DeletePolicy, &tenant)?;
         self.change_policies(permit, &tenant, Operation::DeletePolicy { tenant: tenant.clone(), policy })
             .await
     }
@@ -127,14 +116,19 @@ impl AdminOperations {
         permit: AuthorizationProof<'_>,
         tenant: &TenantName,
         operation: Operation,
-    ) -> Result<PolicyChangeResult, Error> {
-        let revision = self.change_idempotently(permit, operation).await?.revision;
+    ) -> Result<v1::ChangeResponse, Error> {
+        let revision = self.change_idempotently(permit, operation).await?.revision.0;
         let check = async { Ok::<_, Error>(warnings::of_policies(&self.read(permit).await?, tenant)?) };
         // The change is committed, so a failed check must not fail the request.
         let warning = check.await.unwrap_or_else(|error| {
             warn!(%error, "failed to check the policies after a change");
             Some("the change was applied without checking that a policy allows `connect`".to_owned())
         });
-        Ok(PolicyChangeResult { revision, warnings: warning.into_iter().collect() })
+        Ok(v1::ChangeResponse { revision, warnings: warning.into_iter().collect() })
     }
+}
+
+fn beside(wire: v1::apply_policy_request::Beside) -> Result<(PolicyName, Attachment), ConvertError> {
+    let clients = wire.clients.ok_or(ConvertError::missing("clients"))?;
+    Ok((parse("policy", &wire.policy)?, clients.try_into()?))
 }

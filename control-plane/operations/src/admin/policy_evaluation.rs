@@ -2,18 +2,16 @@
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::limits::CLIENT_ID_BYTES_MAX;
-use revoq_credentials::policy::{Statement, Value};
-use revoq_credentials::{
-    Attachment, CompiledPolicyRules, DeviceName, Millis, PolicyName, Revision, Subject, TenantName, Username,
-    query,
-};
+use revoq_credentials::policy::{Action, Value};
+use revoq_credentials::{CompiledPolicyRules, DeviceName, Millis, Subject, TenantName, Username, query};
 use revoq_mqtt::TopicMaps;
+use revoq_proto::convert::{ConvertError, parse, parse_optional};
+use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::state::client_attributes::ClientAttributes;
 use revoq_rows::Reader;
 
 use super::{AdminOperations, PolicyTestRequest, ensure_tenant_exists};
-use crate::access::AccessTarget;
 
 /// The client to evaluate. Its other attributes are taken from its device.
 pub(crate) struct ClientIdentity {
@@ -24,50 +22,24 @@ pub(crate) struct ClientIdentity {
     pub(crate) client_id: Option<String>,
 }
 
-/// A policy statement that applies to a client.
-pub(crate) struct ResolvedPolicyStatement {
-    pub(crate) policy: PolicyName,
-    /// The attachment through which the policy applies.
-    pub(crate) clients: Attachment,
-    pub(crate) statement: Statement,
-    /// The topic filter resolved for this client. `None` if the statement has no filter or a variable is
-    /// unset.
-    pub(crate) filter: Option<String>,
-}
-
-/// The result of evaluating a client's request against the policies.
-pub(crate) struct PolicyTestResult {
-    pub(crate) allowed: bool,
-    /// The deciding statement; `None` if none matches.
-    pub(crate) by: Option<ResolvedPolicyStatement>,
-    /// Whether the tenant has no policies in force, so that everything is allowed.
-    pub(crate) is_open: bool,
-    pub(crate) revision: Revision,
-}
-
-/// All statements that apply to a client.
-pub(crate) struct PolicyExplanation {
-    /// In evaluation order.
-    pub(crate) statements: Vec<ResolvedPolicyStatement>,
-    /// As in [`PolicyTestResult`].
-    pub(crate) is_open: bool,
-    pub(crate) revision: Revision,
-}
-
 impl AdminOperations {
-    pub(crate) async fn test_policies(
+    pub(super) async fn test_policies(
         &self,
         caller: &AuthenticatedCaller,
-        client: &ClientIdentity,
-        request: &PolicyTestRequest,
-    ) -> Result<PolicyTestResult, Error> {
-        let permit =
-            self.access.permit_on(caller, AdminAction::TestPolicies, AccessTarget::Tenant(&client.tenant))?;
+        request: v1::TestPolicyRequest,
+    ) -> Result<v1::TestPolicyResponse, Error> {
+        let client = client(request.subject)?;
+        let action = u8::try_from(request.action)
+            .ok()
+            .and_then(Action::from_code)
+            .ok_or_else(|| Error::invalid("action", request.action, "give connect, publish or subscribe"))?;
+        let request = PolicyTestRequest::new(action, &request.topic, request.qos, request.retain)?;
+        let permit = self.access.permit_in(caller, AdminAction::TestPolicies, &client.tenant)?;
         let reader = self.read(permit).await?;
         let ClientPermissions { statements, rules, maps, is_open } =
-            resolve_permissions(&reader, client, self.now())?;
+            resolve_permissions(&reader, &client, self.now())?;
         // `None` if the topic maps make the topic unavailable to this client.
-        let decision = match request {
+        let decision = match &request {
             PolicyTestRequest::Connect => Some(rules.connect()),
             PolicyTestRequest::Publish { topic, qos, retain } => {
                 let topic = maps.meant_topic(topic).name(topic.clone());
@@ -80,34 +52,32 @@ impl AdminOperations {
         };
         let is_open = is_open && decision.is_some();
         let by = decision.and_then(|decision| decision.by);
-        Ok(PolicyTestResult {
+        Ok(v1::TestPolicyResponse {
             allowed: is_open || decision.is_some_and(|decision| decision.allowed),
             by: by.and_then(|by| statements.into_iter().nth(by)),
             is_open,
-            revision: Revision(reader.applied()),
+            revision: reader.applied(),
         })
     }
 
-    pub(crate) async fn explain_policies(
+    pub(super) async fn explain_policies(
         &self,
         caller: &AuthenticatedCaller,
-        client: &ClientIdentity,
-    ) -> Result<PolicyExplanation, Error> {
-        let permit = self.access.permit_on(
-            caller,
-            AdminAction::ExplainPolicies,
-            AccessTarget::Tenant(&client.tenant),
-        )?;
+        request: v1::ExplainPolicyRequest,
+    ) -> Result<v1::ExplainPolicyResponse, Error> {
+        let client = client(request.subject)?;
+        let permit = self.access.permit_in(caller, AdminAction::ExplainPolicies, &client.tenant)?;
         let reader = self.read(permit).await?;
-        let ClientPermissions { statements, is_open, .. } = resolve_permissions(&reader, client, self.now())?;
-        Ok(PolicyExplanation { statements, is_open, revision: Revision(reader.applied()) })
+        let ClientPermissions { statements, is_open, .. } =
+            resolve_permissions(&reader, &client, self.now())?;
+        Ok(v1::ExplainPolicyResponse { statements, is_open, revision: reader.applied() })
     }
 }
 
 /// The policies and topic maps that apply to a client.
 struct ClientPermissions {
     /// In evaluation order.
-    statements: Vec<ResolvedPolicyStatement>,
+    statements: Vec<v1::PolicyStatement>,
     rules: CompiledPolicyRules,
     maps: TopicMaps,
     /// Whether no policies are in force, so that everything is allowed.
@@ -144,16 +114,17 @@ fn resolve_permissions(
         certificate_uri: value(attributes.uri.as_deref()),
     };
     let policies = query::policies_in_force(reader, &client.tenant)?;
-    let mut statements = Vec::new();
+    let (mut sources, mut statements) = (Vec::new(), Vec::new());
     for (clients, policy) in policies.of(client.device.as_ref(), &attributes.labels) {
-        statements.extend(policy.statements().iter().map(|statement| ResolvedPolicyStatement {
-            policy: policy.name.clone(),
-            clients: clients.clone(),
-            statement: statement.clone(),
-            filter: statement.filter.as_ref().and_then(|filter| filter.resolve(&subject)),
+        sources.extend(policy.statements());
+        statements.extend(policy.statements().iter().map(|statement| v1::PolicyStatement {
+            policy: policy.name.to_string(),
+            clients: Some(v1::PolicyClients::from(&clients)),
+            text: statement.to_string(),
+            filter: statement.filter.as_ref().and_then(|filter| filter.resolve(&subject)).unwrap_or_default(),
         }));
     }
-    let rules = CompiledPolicyRules::compile(statements.iter().map(|of| &of.statement), &subject);
+    let rules = CompiledPolicyRules::compile(sources, &subject);
     let maps = policies.maps().map(|map| map.resolve(&subject)).collect();
     Ok(ClientPermissions { statements, rules, maps, is_open: !policies.are_in_force() })
 }
@@ -181,4 +152,13 @@ fn client_attributes(
     let passwords = query::passwords_of_device(reader, tenant, device)?;
     let password = passwords.iter().find(|password| !password.status.state.is_denied());
     Ok(ClientAttributes::of(reader, tenant, device, valid.max_by_key(|of| of.issued), password)?)
+}
+
+fn client(subject: Option<v1::PolicySubject>) -> Result<ClientIdentity, Error> {
+    let subject = subject.ok_or(ConvertError::missing("subject"))?;
+    Ok(ClientIdentity {
+        tenant: parse("subject.tenant", &subject.tenant)?,
+        device: parse_optional("subject.device", &subject.device)?,
+        client_id: Some(subject.client_id).filter(|client_id| !client_id.is_empty()),
+    })
 }

@@ -3,36 +3,27 @@
 use std::cmp::Reverse;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::TenantName;
-use revoq_message_log::TenantQuota;
-use revoq_message_log::query::{self as log, QueueInfo, TenantUsage};
+use revoq_message_log::query::{self as log, ConsumerState, QueueInfo};
+use revoq_proto::convert::parse_optional;
+use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 
 use super::persistent_sessions::SESSIONS_NOT_IN_LOG;
-use super::{AdminOperations, ensure_tenant_exists};
+use super::{AdminOperations, ensure_tenant_exists, pages};
 use crate::access::AccessTarget;
 
 const LIMIT_DEFAULT: usize = 20;
 const LIMIT_MAX: usize = 1000;
 
-/// The largest queues, and the tenants that have the most queued bytes.
-#[derive(Default)]
-pub(crate) struct QueueUsageReport {
-    /// Each queue with its tenant, largest first.
-    pub(crate) queues: Vec<(String, QueueInfo)>,
-    /// The tenants with the most queued bytes, largest first. The quota is `None` until quotas are enabled.
-    pub(crate) tenants: Vec<(String, TenantUsage, Option<TenantQuota>)>,
-}
-
 impl AdminOperations {
     /// Lists up to `limit` queues and tenants, within one tenant or all that the caller may see.
-    pub(crate) async fn list_queues(
+    pub(super) async fn list_queues(
         &self,
         caller: &AuthenticatedCaller,
-        tenant: Option<TenantName>,
-        limit: u32,
-    ) -> Result<QueueUsageReport, Error> {
+        request: v1::ListQueuesRequest,
+    ) -> Result<v1::ListQueuesResponse, Error> {
+        let (tenant, limit) = (parse_optional("tenant", &request.tenant)?, request.limit);
         let reach = tenant.as_ref().map_or(AccessTarget::Visible, AccessTarget::Tenant);
         let permit = self.access.permit_on(caller, AdminAction::ListQueues, reach)?;
         let tenant = tenant.or_else(|| permit.tenant().cloned());
@@ -46,19 +37,49 @@ impl AdminOperations {
                 Some(tenant) => vec![tenant.to_string()],
                 None => log::tenants(&state)?,
             };
-            let mut found = QueueUsageReport::default();
+            let mut found = v1::ListQueuesResponse::default();
             for tenant in tenants {
                 let queues = log::largest_queues(&state, &tenant, now.0, limit)?;
-                found.queues.extend(queues.into_iter().map(|queue| (tenant.clone(), queue)));
-                found.queues.sort_by_key(|(_, queue)| Reverse(queue.bytes));
+                found.queues.extend(queues.into_iter().map(|info| queue(tenant.clone(), info)));
+                found.queues.sort_by_key(|queue| Reverse(queue.bytes));
                 found.queues.truncate(limit);
                 let (sums, quota) = (log::tenant_usage(&state, &tenant)?, log::quota(&state, &tenant)?);
-                found.tenants.push((tenant, sums, quota));
+                found.tenants.push(v1::TenantUsage {
+                    tenant,
+                    queued_bytes: sums.queue_usage(),
+                    quota_queue_bytes: quota.map(|quota| quota.queue_bytes),
+                    retained_bytes: sums.retained_usage(),
+                    quota_retained_bytes: quota.map(|quota| quota.retained_bytes),
+                });
             }
-            found.tenants.sort_by_key(|(_, sums, _)| Reverse(sums.queue_usage()));
+            found.tenants.sort_by_key(|usage| Reverse(usage.queued_bytes));
             found.tenants.truncate(limit);
+            found.queues = pages::truncate_to_fit(found.queues);
             Ok(found)
         })
         .await
+    }
+}
+
+fn queue(tenant: String, queue: QueueInfo) -> v1::Queue {
+    let QueueInfo { filter, is_retained, subscribers, client, consumer, messages, bytes, drops } = queue;
+    let (device, client_id) = client.unzip();
+    let state = match consumer {
+        ConsumerState::Consuming => "consuming",
+        ConsumerState::Stalled => "stalled",
+        ConsumerState::Offline => "offline",
+    };
+    v1::Queue {
+        tenant,
+        filter,
+        retained: is_retained,
+        subscribers,
+        client_id,
+        device: device.unwrap_or_default(),
+        state: state.to_owned(),
+        messages,
+        bytes,
+        evicted: drops.evicted,
+        rejected: drops.rejected,
     }
 }

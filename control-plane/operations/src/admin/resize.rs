@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{Node, NodeKind, Operation, Revision, Seat, query};
+use revoq_credentials::{Node, NodeKind, Operation, Seat, query};
+use revoq_proto::convert::parse;
+use revoq_proto::v1;
 use revoq_replica::Error;
 use tokio::time::{Instant, sleep};
 
-use super::AdminOperations;
+use super::{AdminOperations, changed};
 
 /// How long removed replicas may take to leave the groups.
 const REMOVAL_COMPLETION_TIMEOUT: Duration = Duration::from_secs(8);
@@ -16,13 +18,23 @@ const REMOVAL_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl AdminOperations {
+    pub(super) async fn resize(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ResizeRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let seat = |seat: v1::Seat| Ok(Seat { name: parse("name", &seat.name)?, address: seat.address });
+        let replicas = request.replicas.into_iter().map(seat).collect::<Result<_, Error>>()?;
+        self.set_replicas(caller, replicas).await
+    }
+
     /// Removes the replicas that are not listed, and lets listed ones join with the replicas' secret. When
     /// this returns, the removed replicas can be stopped and their data deleted.
-    pub(crate) async fn resize(
+    pub(super) async fn set_replicas(
         &self,
         caller: &AuthenticatedCaller,
         replicas: Vec<Seat>,
-    ) -> Result<Revision, Error> {
+    ) -> Result<v1::ChangeResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::Resize)?;
         let mut rows = query::nodes(&self.state.stale_read()?)?;
         rows.retain(|row| row.kind == NodeKind::Replica);
@@ -32,9 +44,9 @@ impl AdminOperations {
         if (1..rows.len()).contains(&removed.len()) {
             self.check_removal(&removed).await?;
         }
-        let revision = self.change(permit, Operation::Resize { replicas }).await?.revision;
+        let outcome = self.change(permit, Operation::Resize { replicas }).await?;
         self.wait_for_removal().await?;
-        Ok(revision)
+        Ok(changed(outcome))
     }
 
     /// Checks that both groups keep their quorum and their data without these replicas.

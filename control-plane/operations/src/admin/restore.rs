@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{NodeId, Operation, Revision, query};
+use revoq_credentials::{NodeId, Operation, query};
+use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::cluster::survey::{ClusterSurvey, RaftGroupSurvey, RaftProgressReport, SurveyedReplica};
 use tokio::time::timeout;
@@ -13,18 +14,14 @@ use super::AdminOperations;
 /// How long to wait for a quorum before it is considered lost.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The outcome of a recovery of the message log.
-pub(crate) struct MessageLogRecovery {
-    /// The replica from which the log continues.
-    pub(crate) survivor: SurveyedReplica,
-    /// The unreachable replicas, which are removed.
-    pub(crate) removed: Vec<SurveyedReplica>,
-}
-
 impl AdminOperations {
     /// Makes this replica exit, and restart as the only member of both groups. Returns its name and its last
     /// revision.
-    pub(crate) async fn restore(&self, caller: &AuthenticatedCaller) -> Result<(String, Revision), Error> {
+    pub(super) async fn restore(
+        &self,
+        caller: &AuthenticatedCaller,
+        _: v1::RestoreRequest,
+    ) -> Result<v1::RestoreResponse, Error> {
         self.access.permit(caller, AdminAction::Restore)?;
         if matches!(timeout(QUORUM_TIMEOUT, self.state.read()).await, Ok(Ok(_))) {
             return Err(Error::Precondition(
@@ -44,29 +41,33 @@ impl AdminOperations {
         let name = name.ok_or_else(|| Error::NotFound { what: "node", value: status.node.to_string() })?;
         self.state.data.request_forced_recovery()?;
         self.ended.cancel();
-        Ok((name, Revision(status.last_log)))
+        Ok(v1::RestoreResponse { replica: name, revision: status.last_log })
     }
 
     /// Restarts the message log from its most complete copy.
     ///
     /// Every remaining replica takes part in the choice, so none can return later with a longer log or form a
     /// second quorum.
-    pub(crate) async fn recover_messages(
+    pub(super) async fn recover_messages(
         &self,
         caller: &AuthenticatedCaller,
-        others_are_lost: bool,
-        dry_run: bool,
-    ) -> Result<MessageLogRecovery, Error> {
+        request: v1::RecoverMessagesRequest,
+    ) -> Result<v1::RecoverMessagesResponse, Error> {
+        let v1::RecoverMessagesRequest { dry_run, others_are_lost } = request;
         let permit = self.access.permit(caller, AdminAction::RecoverMessages)?;
         let rows = query::nodes(&self.read(permit).await?)?;
         let log = self.cluster.survey().await?.messages;
         let log = log.ok_or_else(|| Error::Precondition("this cluster has no message log".to_owned()))?;
-        let recovery = plan(&log, others_are_lost)
+        let (survivor, removed) = plan(&log, others_are_lost)
             .map_err(|why| Error::Precondition(format!("nothing changed: {why}")))?;
+        let recovery = v1::RecoverMessagesResponse {
+            last_index: survivor.last_log().1,
+            replica: survivor.name.clone(),
+            removed: removed.iter().map(|replica| replica.name.clone()).collect(),
+        };
         if dry_run {
             return Ok(recovery);
         }
-        let MessageLogRecovery { survivor, removed } = &recovery;
         let detail = match survivor.last_log().1 {
             0 => format!("no copy survives; restarted empty on replica {}", survivor.name),
             index => format!("from the copy of replica {}, which ends at index {index}", survivor.name),
@@ -90,8 +91,11 @@ impl AdminOperations {
     }
 }
 
-/// Chooses the survivor, or returns why the log must not be recovered now.
-fn plan(log: &RaftGroupSurvey, others_are_lost: bool) -> Result<MessageLogRecovery, String> {
+/// Chooses the survivor and the replicas to remove, or returns why the log must not be recovered now.
+fn plan(
+    log: &RaftGroupSurvey,
+    others_are_lost: bool,
+) -> Result<(SurveyedReplica, Vec<SurveyedReplica>), String> {
     if log.has_quorum() {
         return Err("the message log has a quorum, so it needs no recovery".to_owned());
     }
@@ -110,7 +114,7 @@ fn plan(log: &RaftGroupSurvey, others_are_lost: bool) -> Result<MessageLogRecove
     }
     let survivor = log.most_complete().ok_or("no replica responded; try again")?.clone();
     let removed = log.replicas.iter().filter(|replica| !replica.is_reachable()).cloned().collect();
-    Ok(MessageLogRecovery { survivor, removed })
+    Ok((survivor, removed))
 }
 
 /// Returns the name of a replica that is ahead of `node` in at least one group, and not behind `node` in

@@ -1,16 +1,16 @@
 //! Retained messages in the message log.
 
-use bytes::Bytes;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::{MessageAccess, TenantName, query};
 use revoq_message_log::DiscardTarget;
 use revoq_message_log::query::{self as log, MessageContent, StoredRetainedMessage};
+use revoq_proto::convert::parse;
+use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::Reader;
 
 use super::{AdminOperations, ensure_tenant_exists, pages};
-use crate::access::{AccessTarget, AuthorizationProof};
 
 /// The maximum number of messages per read. The query also limits their bytes.
 const MESSAGES_PER_READ: usize = 64;
@@ -32,86 +32,64 @@ const RETAINED_NOT_IN_LOG: &str = "this cluster keeps retained messages in the m
     retained message to delete it";
 
 /// A request for a page of retained messages.
-pub(crate) struct RetainedPageRequest {
-    pub(crate) tenant: TenantName,
+struct RetainedPageRequest {
+    tenant: TenantName,
     /// A topic filter.
-    pub(crate) filter: String,
+    filter: String,
     /// The page starts after this topic. Empty for the first page.
-    pub(crate) after: String,
-}
-
-/// A retained message as an administrator may see it.
-pub(crate) struct RetainedMessage {
-    pub(crate) topic: String,
-    /// When it was published, in milliseconds since the epoch.
-    pub(crate) received: u64,
-    pub(crate) qos: u8,
-    /// The payload size in bytes.
-    pub(crate) size: usize,
-    /// `None` if `message_access` withholds it.
-    pub(crate) payload: Option<Bytes>,
-}
-
-/// A page of retained messages, ordered by topic.
-pub(crate) struct RetainedMessagePage {
-    pub(crate) messages: Vec<RetainedMessage>,
-    /// The next page starts after this topic. Empty on the last page.
-    pub(crate) next: String,
-}
-
-/// Retained messages that were deleted, or would be.
-#[derive(Default)]
-pub(crate) struct RetainedDeletionResult {
-    pub(crate) messages: u64,
-    /// The total payload size.
-    pub(crate) bytes: u64,
-    /// The next call continues after this topic. Empty if there are no more messages.
-    pub(crate) next: String,
+    after: String,
 }
 
 impl AdminOperations {
-    /// Lists up to `rows` retained messages. 0 selects the default page size.
-    pub(crate) async fn list_retained(
+    /// Lists a page of retained messages, ordered by topic.
+    pub(super) async fn list_retained(
         &self,
         caller: &AuthenticatedCaller,
-        page: RetainedPageRequest,
-        rows: u32,
-    ) -> Result<RetainedMessagePage, Error> {
-        let permit =
-            self.access.permit_on(caller, AdminAction::ListRetained, AccessTarget::Tenant(&page.tenant))?;
-        let (states, rows) = (self.read_messages(permit, RETAINED_NOT_IN_LOG).await?, pages::rows(rows));
+        request: v1::ListRetainedRequest,
+    ) -> Result<v1::ListRetainedResponse, Error> {
+        let v1::ListRetainedRequest { tenant, filter, after, page_size, payload_bytes_max } = request;
+        let page = RetainedPageRequest { tenant: parse("tenant", &tenant)?, filter, after };
+        let permit = self.access.permit_in(caller, AdminAction::ListRetained, &page.tenant)?;
+        let (states, rows) = (self.read_messages(permit, RETAINED_NOT_IN_LOG).await?, pages::rows(page_size));
         ensure_tenant_exists(&states.credentials, &page.tenant)?;
         let is_readable = query::settings(&states.credentials)?.message_access != MessageAccess::Withhold;
+        let shown_max = match (is_readable, payload_bytes_max) {
+            (false, _) => 0,
+            (true, 0) => usize::MAX,
+            (true, bytes) => bytes as usize,
+        };
+        let time_ms = self.now().0;
         run_blocking(move || {
             let (mut messages, mut bytes) = (Vec::new(), 0);
             let next = walk(&states.messages, &page, |retained| {
                 let MessageContent { received, qos, payload } = retained.content()?;
                 let (topic, size) = (retained.topic.to_string(), payload.len());
                 bytes += size + topic.len();
-                messages.push(RetainedMessage {
+                messages.push(v1::RetainedMessage {
                     topic,
-                    received,
-                    qos,
-                    size,
-                    payload: is_readable.then_some(payload),
+                    published_ms: received,
+                    qos: qos.into(),
+                    size: size as u64,
+                    payload: payload.slice(..size.min(shown_max)),
+                    payload_withheld: !is_readable,
                 });
                 Ok(messages.len() < rows && bytes < PAGE_BYTES)
             })?;
-            Ok(RetainedMessagePage { messages, next })
+            Ok(v1::ListRetainedResponse { messages, next, time_ms })
         })
         .await
     }
 
     /// Deletes one batch of matching retained messages, or only counts them with `dry_run`. Messages
     /// published concurrently are kept.
-    pub(crate) async fn delete_retained(
+    pub(super) async fn delete_retained(
         &self,
         caller: &AuthenticatedCaller,
-        page: RetainedPageRequest,
-        dry_run: bool,
-    ) -> Result<RetainedDeletionResult, Error> {
-        let permit =
-            self.access.permit_on(caller, AdminAction::DeleteRetained, AccessTarget::Tenant(&page.tenant))?;
+        request: v1::DeleteRetainedRequest,
+    ) -> Result<v1::DeleteRetainedResponse, Error> {
+        let v1::DeleteRetainedRequest { tenant, filter, after, dry_run } = request;
+        let page = RetainedPageRequest { tenant: parse("tenant", &tenant)?, filter, after };
+        let permit = self.access.permit_in(caller, AdminAction::DeleteRetained, &page.tenant)?;
         let states = self.read_messages(permit, RETAINED_NOT_IN_LOG).await?;
         ensure_tenant_exists(&states.credentials, &page.tenant)?;
         let until = states.end_position();
@@ -123,23 +101,13 @@ impl AdminOperations {
         if dry_run || topics.is_empty() {
             return Ok(deleted);
         }
-        self.audit_deletion(permit, &page, topics.len()).await?;
         let tenant = page.tenant.as_str();
+        let detail = format!("{} retained messages of {}", topics.len(), page.filter);
+        self.audit(permit, "retained.delete", format!("tenant {tenant}"), detail).await?;
         for topics in entries(&topics) {
             self.discard(&DiscardTarget::Retained { tenant, topics, until }).await?;
         }
         Ok(deleted)
-    }
-
-    async fn audit_deletion(
-        &self,
-        permit: AuthorizationProof<'_>,
-        page: &RetainedPageRequest,
-        messages: usize,
-    ) -> Result<(), Error> {
-        let RetainedPageRequest { tenant, filter, .. } = page;
-        let detail = format!("{messages} retained messages of {filter}");
-        self.audit(permit, "retained.delete", format!("tenant {tenant}"), detail).await
     }
 }
 
@@ -175,8 +143,8 @@ fn walk(
 fn count(
     reader: &dyn Reader,
     page: &RetainedPageRequest,
-) -> Result<(RetainedDeletionResult, Vec<String>), Error> {
-    let (mut deleted, mut topics, mut bytes) = (RetainedDeletionResult::default(), Vec::new(), 0);
+) -> Result<(v1::DeleteRetainedResponse, Vec<String>), Error> {
+    let (mut deleted, mut topics, mut bytes) = (v1::DeleteRetainedResponse::default(), Vec::new(), 0);
     let next = walk(reader, page, |retained| {
         deleted.messages += 1;
         deleted.bytes += retained.content()?.payload.len() as u64;
@@ -184,7 +152,7 @@ fn count(
         topics.push(retained.topic.to_string());
         Ok(topics.len() < DELETED_MAX && bytes < TOPIC_BYTES_MAX)
     })?;
-    Ok((RetainedDeletionResult { next, ..deleted }, topics))
+    Ok((v1::DeleteRetainedResponse { next, ..deleted }, topics))
 }
 
 /// Splits topics into batches that each fit in a log entry.

@@ -5,13 +5,13 @@ use std::cmp::Reverse;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::query::SelectorMatches;
 use revoq_credentials::{Feature, Selector, TenantName, query};
+use revoq_proto::v1;
 use revoq_replica::Error;
-use revoq_replica::brokers::sessions::{
-    BrokerResponses, LiveSession, RefusedClient, SessionCount, SessionFilter,
-};
+use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_rows::Reader;
 
-use super::{AdminOperations, RequestedSelector, ensure_tenant_exists};
+use super::serials::parse_selector;
+use super::{AdminOperations, RequestedSelector, ensure_tenant_exists, pages};
 use crate::access::AuthorizationProof;
 
 /// The default number of sessions per response.
@@ -23,46 +23,60 @@ const REFUSALS_DEFAULT: u32 = 20;
 const REFUSALS_MAX: u32 = 500;
 
 /// Selects sessions.
-pub(crate) enum SessionSelection {
+enum SessionSelection {
     All,
     Selector(RequestedSelector),
     ClientId(String),
 }
 
 impl AdminOperations {
-    /// Returns up to `limit` sessions and the total count. 0 selects the default limit.
-    pub(crate) async fn list_sessions(
+    pub(super) async fn list_sessions(
         &self,
         caller: &AuthenticatedCaller,
-        selection: SessionSelection,
-        limit: u32,
-    ) -> Result<(BrokerResponses<LiveSession>, u64), Error> {
+        request: v1::ListSessionsRequest,
+    ) -> Result<v1::ListSessionsResponse, Error> {
+        let selection = parse_selection(request.selector, request.client_id)?;
         let permit = self.access.permit(caller, AdminAction::ListSessions)?;
         let filter = self.session_filter(permit, selection).await?;
-        let limit = self::limit(limit);
-        Ok(self.brokers.list_sessions(filter, limit).await)
+        Ok(self.matching_sessions(filter, request.limit).await)
+    }
+
+    /// Returns up to `limit` sessions and the total count. 0 selects the default limit.
+    pub(super) async fn matching_sessions(
+        &self,
+        filter: SessionFilter,
+        limit: u32,
+    ) -> v1::ListSessionsResponse {
+        let limit = if limit == 0 { LIMIT_DEFAULT } else { limit.min(LIMIT_MAX) };
+        let listed = self.brokers.list_sessions(filter, limit).await;
+        v1::ListSessionsResponse { sessions: pages::truncate_to_fit(listed.sessions), ..listed }
     }
 
     /// Lists up to `limit` refused clients per broker node, newest first. 0 selects the default limit. A
     /// scoped call sees only clients that were identified as devices of its tenant.
-    pub(crate) async fn list_refusals(
+    pub(super) async fn list_refusals(
         &self,
         caller: &AuthenticatedCaller,
-        limit: u32,
-    ) -> Result<BrokerResponses<RefusedClient>, Error> {
+        request: v1::ListRefusalsRequest,
+    ) -> Result<v1::ListRefusalsResponse, Error> {
+        let v1::ListRefusalsRequest { limit } = request;
         let permit = self.access.permit(caller, AdminAction::ListRefusals)?;
         let limit = if limit == 0 { REFUSALS_DEFAULT } else { limit.min(REFUSALS_MAX) };
         let mut refused = self.brokers.refused_clients(self.existing_scope(permit).await?, limit).await;
-        refused.items.sort_by_key(|client| Reverse(client.time));
-        Ok(refused)
+        refused.items.sort_by_key(|client| Reverse(client.time_ms));
+        Ok(v1::ListRefusalsResponse {
+            refusals: pages::truncate_to_fit(refused.items),
+            missing: refused.missing,
+        })
     }
 
     /// Ends sessions without denying their credentials.
-    pub(crate) async fn disconnect_sessions(
+    pub(super) async fn disconnect_sessions(
         &self,
         caller: &AuthenticatedCaller,
-        selection: SessionSelection,
-    ) -> Result<BrokerResponses<SessionCount>, Error> {
+        request: v1::DisconnectSessionsRequest,
+    ) -> Result<v1::DisconnectSessionsResponse, Error> {
+        let selection = parse_selection(request.selector, request.client_id)?;
         let permit = self.access.permit(caller, AdminAction::DisconnectSessions)?;
         let selected = match &selection {
             SessionSelection::All => {
@@ -80,8 +94,8 @@ impl AdminOperations {
         };
         self.audit(permit, "session.disconnect", format!("sessions of {subject}"), detail).await?;
         let mut ended = self.brokers.disconnect_sessions(filter).await;
-        ended.items.retain(|count| !count.is_empty());
-        Ok(ended)
+        ended.items.retain(has_sessions);
+        Ok(v1::DisconnectSessionsResponse { sessions: ended.items, missing: ended.missing })
     }
 
     /// Converts the caller's selection to a filter that a broker node can evaluate locally.
@@ -118,11 +132,6 @@ impl AdminOperations {
     }
 }
 
-/// Applies the default and the maximum to a requested number of sessions.
-pub(super) fn limit(requested: u32) -> u32 {
-    if requested == 0 { LIMIT_DEFAULT } else { requested.min(LIMIT_MAX) }
-}
-
 fn filter(reader: &dyn Reader, selector: &Selector) -> Result<SessionFilter, Error> {
     Ok(match query::select(reader, selector)? {
         SelectorMatches::Tenant(tenant) => SessionFilter::Tenant(tenant.name),
@@ -131,4 +140,19 @@ fn filter(reader: &dyn Reader, selector: &Selector) -> Result<SessionFilter, Err
             SessionFilter::Credentials(selection.fingerprints())
         }
     })
+}
+
+fn parse_selection(selector: Option<v1::Selector>, client_id: String) -> Result<SessionSelection, Error> {
+    match (selector, client_id.as_str()) {
+        (None, "") => Ok(SessionSelection::All),
+        (None, _) => Ok(SessionSelection::ClientId(client_id)),
+        (Some(selector), "") => Ok(SessionSelection::Selector(parse_selector(selector)?)),
+        (Some(_), _) => {
+            Err(Error::invalid("client_id", client_id, "give a selector or a client_id, not both"))
+        }
+    }
+}
+
+pub(super) fn has_sessions(count: &v1::SessionCount) -> bool {
+    count.sessions > 0 || count.away > 0
 }

@@ -3,13 +3,13 @@
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::settings::{SettingError, definitions, quota, to_replicated_form};
 use revoq_credentials::{
-    AnonymousClientPolicy, AppliedCommand, Change, ClientCertificateMode, Operation, Refusal, Revision,
-    Settings, query,
+    AnonymousClientPolicy, AppliedCommand, Change, ClientCertificateMode, Operation, Refusal, Settings, query,
 };
+use revoq_proto::v1;
 use revoq_replica::Error;
-use revoq_replica::brokers::sessions::{BrokerResponses, LiveSession, SessionFilter};
+use revoq_replica::brokers::sessions::SessionFilter;
 
-use super::{AdminOperations, RevisionedList, sessions, warnings};
+use super::{AdminOperations, warnings};
 use crate::access::AccessTarget;
 
 /// Returns a filter for the sessions that the `current` settings accept and the `proposed` settings reject.
@@ -67,59 +67,49 @@ fn change_of<'a>(
     (reach, Operation::SetQuota { tenant: Some(tenant.clone()), key: key.to_owned(), value, before })
 }
 
-/// A setting with the value in force.
-pub(crate) struct EffectiveSetting {
-    pub(crate) key: &'static str,
-    pub(crate) value: String,
-    pub(crate) default: &'static str,
-    pub(crate) description: &'static str,
-}
-
 impl AdminOperations {
     /// Returns every setting, sorted by key. A call that is limited to a tenant gets that tenant's quotas.
-    pub(crate) async fn list_settings(
+    pub(super) async fn list_settings(
         &self,
         caller: &AuthenticatedCaller,
-    ) -> Result<RevisionedList<EffectiveSetting>, Error> {
+        _: v1::ListSettingsRequest,
+    ) -> Result<v1::ListSettingsResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::ListSettings)?;
-        let (reader, mut items) = (self.read(permit).await?, Vec::new());
+        let (reader, mut settings) = (self.read(permit).await?, Vec::new());
+        let mut add = |key: &str, value, default: &str, description: &str| {
+            let [key, default, description] = [key, default, description].map(str::to_owned);
+            settings.push(v1::Setting { key, value, default, description });
+        };
         for definition in definitions() {
-            let (key, default, description) = (definition.key, definition.default, definition.description);
-            items.push(EffectiveSetting {
-                key,
-                value: query::setting(&reader, key)?.unwrap_or_default(),
-                default,
-                description,
-            });
+            let value = query::setting(&reader, definition.key)?.unwrap_or_default();
+            add(definition.key, value, definition.default, definition.description);
         }
         let quotas =
             query::quota_settings(&reader, permit.tenant())?.or(query::quota_settings(&reader, None)?);
         for definition in &quota::DEFINITIONS {
-            let (key, default, description) = (definition.key, definition.default, definition.description);
-            items.push(EffectiveSetting { key, value: quotas.show(definition), default, description });
+            add(definition.key, quotas.show(definition), definition.default, definition.description);
         }
-        items.sort_by_key(|setting| setting.key);
-        Ok(RevisionedList { items, revision: Revision(reader.applied()) })
+        settings.sort_by(|one, other| one.key.cmp(&other.key));
+        Ok(v1::ListSettingsResponse { settings, revision: reader.applied() })
     }
 
     /// Returns up to `limit` sessions that a new setting value would cut, and their total count. Changes
     /// nothing.
-    pub(crate) async fn dry_run_setting(
+    pub(super) async fn rehearse_setting(
         &self,
         caller: &AuthenticatedCaller,
-        key: &str,
-        value: Option<String>,
-        limit: u32,
-    ) -> Result<(BrokerResponses<LiveSession>, u64), Error> {
-        let value = value.map(|value| to_replicated_form(key, value));
-        let (reach, operation) = change_of(caller, key, value.clone(), None);
+        request: v1::RehearseSettingRequest,
+    ) -> Result<v1::ListSessionsResponse, Error> {
+        let v1::RehearseSettingRequest { key, value, limit } = request;
+        let value = Some(value).filter(|value| !value.is_empty());
+        let value = value.map(|value| to_replicated_form(&key, value));
+        let (reach, operation) = change_of(caller, &key, value.clone(), None);
         let permit = self.access.permit_on(caller, AdminAction::RehearseSetting, reach)?;
-        let limit = sessions::limit(limit);
         let reader = self.read(permit).await?;
         let current = query::settings(&reader)?;
         let event = match self.dry_run_operation(&reader, permit, operation)? {
             AppliedCommand { result: Err(refusal), .. } => {
-                return Err(with_all_valid_values(refusal.into(), key, value.as_deref()));
+                return Err(with_all_valid_values(refusal.into(), &key, value.as_deref()));
             }
             AppliedCommand { event, .. } => event,
         };
@@ -131,28 +121,29 @@ impl AdminOperations {
             }
         }
         match newly_rejected_sessions(&current, &proposed) {
-            Some(filter) => Ok(self.brokers.list_sessions(filter, limit).await),
-            None => Ok((BrokerResponses { items: Vec::new(), missing: Vec::new() }, 0)),
+            Some(filter) => Ok(self.matching_sessions(filter, limit).await),
+            None => Ok(v1::ListSessionsResponse::default()),
         }
     }
 
-    /// Changes a setting, or resets it to its default if `value` is `None`.
+    /// Changes a setting, or resets it to its default if `value` is empty.
     ///
     /// Fails if `before` is given and differs from the current value. Returns the revision, and warnings
     /// about the resulting settings.
-    pub(crate) async fn set_setting(
+    pub(super) async fn set_setting(
         &self,
         caller: &AuthenticatedCaller,
-        key: String,
-        value: Option<String>,
-        before: Option<String>,
-    ) -> Result<(Revision, Vec<String>), Error> {
+        request: v1::SetSettingRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let v1::SetSettingRequest { key, value, before } = request;
+        let value = Some(value).filter(|value| !value.is_empty());
         let value = value.map(|value| to_replicated_form(&key, value));
         let (reach, operation) = change_of(caller, &key, value.clone(), before);
         let permit = self.access.permit_on(caller, AdminAction::SetSetting, reach)?;
         let changed = self.change(permit, operation).await;
         let revision =
             changed.map_err(|error| with_all_valid_values(error, &key, value.as_deref()))?.revision;
-        Ok((revision, warnings::of_settings(&query::settings(&self.read(permit).await?)?)))
+        let warnings = warnings::of_settings(&query::settings(&self.read(permit).await?)?);
+        Ok(v1::ChangeResponse { revision: revision.0, warnings })
     }
 }

@@ -3,7 +3,8 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{ConsoleSignIn, Fingerprint, Millis, Operation, Shown, SignInStep, query};
+use revoq_credentials::{ConsoleSignIn, Fingerprint, Operation, Shown, SignInStep, query};
+use revoq_proto::v1;
 use revoq_replica::Error;
 use zeroize::Zeroizing;
 
@@ -16,20 +17,19 @@ const LINK_TTL_MS: u64 = 60_000;
 const SIGN_IN_TTL_MS: u64 = 8 * 3_600_000;
 const SECRET_BYTES: usize = 32;
 
-/// A secret for a browser, returned only once.
-pub(crate) struct ConsoleSignInSecret {
-    /// The secret, followed by the revision at which it was stored.
-    pub(crate) text: Zeroizing<String>,
-    pub(crate) not_after: Millis,
-}
-
 impl AdminOperations {
     /// Creates a single-use link that signs a browser in as the caller. The sign-in is valid only as long as
     /// the caller's certificate, so API tokens cannot use this.
-    pub(crate) async fn create_sign_in_link(
+    pub(super) async fn sign_in(
         &self,
         caller: &AuthenticatedCaller,
-    ) -> Result<ConsoleSignInSecret, Error> {
+        _: v1::SignInRequest,
+    ) -> Result<v1::SignInResponse, Error> {
+        let address = self.console.get().ok_or_else(|| {
+            Error::Precondition(
+                "this replica serves no console: set `web_listen` in its configuration".to_owned(),
+            )
+        })?;
         let permit = self.access.permit(caller, AdminAction::SignIn)?;
         let AuthenticatedCaller::Administrator { name, fingerprint, .. } = caller else {
             return Err(Error::Precondition(format!(
@@ -44,22 +44,22 @@ impl AdminOperations {
         let not_after = self.now().plus(LINK_TTL_MS);
         let step = SignInStep::Offer { link, certificate: administrator.fingerprint, not_after };
         let revision = self.change(permit, Operation::SignIn { step }).await?.revision;
-        Ok(ConsoleSignInSecret { text: Zeroizing::new(format!("{}.{revision}", secret.as_str())), not_after })
+        let link = format!("{address}/sign-in#{}.{revision}", secret.as_str());
+        Ok(v1::SignInResponse { link, not_after_ms: not_after.0 })
     }
 
     /// Exchanges a sign-in link for a cookie. `link` comes from the replicated state, so invalid links cannot
     /// fill the log.
-    pub(crate) async fn redeem_sign_in(
+    pub(crate) async fn redeem_link(
         &self,
         link: &ConsoleSignIn,
         caller: &AuthenticatedCaller,
-    ) -> Result<ConsoleSignInSecret, Error> {
+    ) -> Result<Zeroizing<String>, Error> {
         let (secret, cookie) = self.new_secret()?;
         let not_after = self.now().plus(SIGN_IN_TTL_MS);
         let step = SignInStep::Redeem { link: link.fingerprint, cookie, not_after };
         let outcome = self.cluster.propose(&caller.to_string(), Operation::SignIn { step }).await??;
-        let text = Zeroizing::new(format!("{}.{}", secret.as_str(), outcome.revision));
-        Ok(ConsoleSignInSecret { text, not_after })
+        Ok(Zeroizing::new(format!("{}.{}", secret.as_str(), outcome.revision)))
     }
 
     /// Signs a browser out.

@@ -2,35 +2,41 @@
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::limits::PAGE_SIZE_MAX;
-use revoq_credentials::{Operation, Revision, Tenant, TenantName, query};
+use revoq_credentials::{Operation, Tenant, query};
+use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_rows::{ReadError, Reader};
 
-use super::{AdminOperations, RevisionedList};
+use super::{AdminOperations, changed};
 use crate::access::AccessTarget;
 
 impl AdminOperations {
-    pub(crate) async fn create_tenant(
+    pub(super) async fn create_tenant(
         &self,
         caller: &AuthenticatedCaller,
-        name: TenantName,
-    ) -> Result<Revision, Error> {
+        request: v1::CreateTenantRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let name = request.name.parse()?;
         let permit =
             self.access.permit_on(caller, AdminAction::CreateTenant, AccessTarget::TenantItself(&name))?;
-        Ok(self.change_idempotently(permit, Operation::CreateTenant { name }).await?.revision)
+        self.change_idempotently(permit, Operation::CreateTenant { name }).await.map(changed)
     }
 
-    pub(crate) async fn list_tenants(
+    pub(super) async fn list_tenants(
         &self,
         caller: &AuthenticatedCaller,
-    ) -> Result<RevisionedList<Tenant>, Error> {
+        _: v1::ListTenantsRequest,
+    ) -> Result<v1::ListTenantsResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::ListTenants)?;
         let reader = self.read(permit).await?;
         let items = match permit.tenant() {
             Some(own) => query::tenant(&reader, own)?.into_iter().collect(),
             None => all(&reader)?,
         };
-        Ok(RevisionedList { items, revision: Revision(reader.applied()) })
+        Ok(v1::ListTenantsResponse {
+            tenants: items.iter().map(Into::into).collect(),
+            revision: reader.applied(),
+        })
     }
 }
 

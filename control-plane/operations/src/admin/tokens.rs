@@ -9,29 +9,21 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::query::TokenFilter;
 use revoq_credentials::{
-    DeviceName, Fingerprint, Millis, NewToken, Operation, Revision, Selector, TenantName, Token, TokenId,
-    TokenText, Transition, Username, query,
+    Fingerprint, NewToken, Operation, Selector, Token, TokenId, TokenText, Transition, Username, query,
 };
 use revoq_pki::KeyEncryptionKey;
+use revoq_proto::convert::values::optional_time;
+use revoq_proto::convert::{parse, parse_optional};
+use revoq_proto::v1;
 use revoq_replica::Error;
 
-use super::{
-    AdminOperations, PageRequest, ResultPage, WithInheritedDenial, conflicts, effective_state,
-    ensure_tenant_exists, pages, tenants,
-};
-use crate::access::{AccessTarget, AuthorizationProof};
+use super::pages::{next_page_token, optional_state};
+use super::{AdminOperations, PageRequest, conflicts, effective_state, ensure_tenant_exists, pages, tenants};
+use crate::access::AuthorizationProof;
 
 /// The number of random bytes in a generated token: enough that it cannot be guessed or collide with a
 /// username.
 const RANDOM_BYTES: usize = 24;
-
-/// A token that was added.
-pub(crate) struct AddedToken {
-    pub(crate) token: Token,
-    /// The plaintext of a generated token. Returned once and never stored.
-    pub(crate) text: Option<TokenText>,
-    pub(crate) revision: Revision,
-}
 
 /// Returns the fingerprint that identifies a token among the credentials.
 pub(crate) fn fingerprint(key: &KeyEncryptionKey, text: &str) -> Fingerprint {
@@ -39,17 +31,16 @@ pub(crate) fn fingerprint(key: &KeyEncryptionKey, text: &str) -> Fingerprint {
 }
 
 impl AdminOperations {
-    /// Adds the `given` token to a device, or generates one.
-    pub(crate) async fn create_token(
+    /// Adds the given token to a device, or generates one, which is returned once and never stored.
+    pub(super) async fn create_token(
         &self,
         caller: &AuthenticatedCaller,
-        tenant: TenantName,
-        device: DeviceName,
-        not_after: Option<Millis>,
-        given: Option<TokenText>,
-    ) -> Result<AddedToken, Error> {
-        let permit =
-            self.access.permit_on(caller, AdminAction::CreateToken, AccessTarget::Tenant(&tenant))?;
+        request: v1::CreateTokenRequest,
+    ) -> Result<v1::CreateTokenResponse, Error> {
+        let (tenant, device) = (parse("tenant", &request.tenant)?, parse("device", &request.device)?);
+        let given = parse_optional("text", &request.text)?;
+        let not_after = optional_time(request.not_after_ms);
+        let permit = self.access.permit_in(caller, AdminAction::CreateToken, &tenant)?;
         let generated = if given.is_none() { Some(new_token()?) } else { None };
         if let Some(given) = &given {
             self.ensure_not_a_username(permit, given).await?;
@@ -65,7 +56,8 @@ impl AdminOperations {
         if let Some(given) = &given {
             self.withdraw_if_username(permit, given, token.id()).await?;
         }
-        Ok(AddedToken { token, text: generated, revision: outcome.revision })
+        let text = generated.map(|text| text.as_str().to_owned()).unwrap_or_default();
+        Ok(v1::CreateTokenResponse { token: Some((&token).into()), text, revision: outcome.revision.0 })
     }
 
     /// Deletes the token if a password was concurrently set for an identical username. The password takes
@@ -109,35 +101,42 @@ impl AdminOperations {
         tokens_enabled.then(|| fingerprint(&self.key_encryption_key, username.as_str()))
     }
 
-    pub(crate) async fn list_tokens(
+    pub(super) async fn list_tokens(
         &self,
         caller: &AuthenticatedCaller,
-        tenant: &TenantName,
-        filter: &TokenFilter,
-        paging: &PageRequest,
-    ) -> Result<ResultPage<WithInheritedDenial<Token>>, Error> {
-        let reader = self
-            .read(self.access.permit_on(caller, AdminAction::ListTokens, AccessTarget::Tenant(tenant))?)
-            .await?;
-        ensure_tenant_exists(&reader, tenant)?;
+        request: v1::ListTokensRequest,
+    ) -> Result<v1::ListTokensResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let device = parse_optional("device", &request.device)?;
+        let filter = TokenFilter { device, state: optional_state(request.state)? };
+        let paging = PageRequest::parse(request.page_size, &request.page_token)?;
+        let reader = self.read_in(caller, AdminAction::ListTokens, &tenant).await?;
+        ensure_tenant_exists(&reader, &tenant)?;
         let read = |rows| {
-            let page = query::list_tokens(&reader, tenant, filter, rows, paging.token.as_ref())?;
+            let page = query::list_tokens(&reader, &tenant, &filter, rows, paging.token.as_ref())?;
             page.try_map(|token| effective_state::token(&reader, token))
         };
-        Ok(ResultPage::of(pages::read_page(paging.rows, read)?, reader.applied()))
+        let page = pages::read_page(paging.rows, read)?;
+        let tokens = page.items.into_iter().map(Into::into).collect();
+        Ok(v1::ListTokensResponse {
+            tokens,
+            next_page_token: next_page_token(page.next),
+            revision: reader.applied(),
+        })
     }
 
-    pub(crate) async fn show_token(
+    pub(super) async fn show_token(
         &self,
         caller: &AuthenticatedCaller,
-        id: &TokenId,
-    ) -> Result<WithInheritedDenial<Token>, Error> {
+        request: v1::ShowTokenRequest,
+    ) -> Result<v1::Token, Error> {
+        let id = parse("id", &request.id)?;
         let permit = self.access.permit(caller, AdminAction::ShowToken)?;
         let reader = self.read(permit).await?;
         let is_visible = |token: &Token| permit.tenant().is_none_or(|tenant| *tenant == token.tenant);
-        let token = query::token_by_id(&reader, id)?.filter(is_visible);
+        let token = query::token_by_id(&reader, &id)?.filter(is_visible);
         let token = token.ok_or_else(|| Error::NotFound { what: "token", value: id.to_string() })?;
-        Ok(effective_state::token(&reader, token)?)
+        Ok(effective_state::token(&reader, token)?.into())
     }
 }
 

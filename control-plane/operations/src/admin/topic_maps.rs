@@ -1,50 +1,42 @@
 //! Topic maps, which map a common topic to a per-device topic.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{Operation, Revision, TenantName, TopicMap, query};
+use revoq_credentials::{Operation, TenantName, TopicMap, query};
+use revoq_proto::convert::policies::{to_topic_map, topic_map};
+use revoq_proto::convert::{ConvertError, parse};
+use revoq_proto::v1;
 use revoq_replica::Error;
-use revoq_replica::brokers::sessions::{SessionCount, SessionFilter};
+use revoq_replica::brokers::sessions::SessionFilter;
 
-use super::{AdminOperations, RevisionedList, ensure_tenant_exists};
-use crate::access::{AccessTarget, AuthorizationProof};
-
-/// The result of changing a topic map.
-pub(crate) struct TopicMapChangeResult {
-    /// 0 for a dry run.
-    pub(crate) revision: Revision,
-    /// For a dry run, the offline sessions that would end.
-    pub(crate) sessions: Vec<SessionCount>,
-}
+use super::{AdminOperations, ensure_tenant_exists};
+use crate::access::AuthorizationProof;
 
 impl AdminOperations {
     /// Sets a topic map. With `dry_run`, only counts the sessions that the change would end.
-    pub(crate) async fn set_topic_map(
+    pub(super) async fn set_topic_map(
         &self,
         caller: &AuthenticatedCaller,
-        tenant: TenantName,
-        map: TopicMap,
-        dry_run: bool,
-    ) -> Result<TopicMapChangeResult, Error> {
-        let permit =
-            self.access.permit_on(caller, AdminAction::SetTopicMap, AccessTarget::Tenant(&tenant))?;
-        self.change_topic_map(permit, tenant, map, true, dry_run).await
+        request: v1::SetTopicMapRequest,
+    ) -> Result<v1::SetTopicMapResponse, Error> {
+        let (tenant, map) = topic_map(&request.map.ok_or(ConvertError::missing("map"))?)?;
+        let permit = self.access.permit_in(caller, AdminAction::SetTopicMap, &tenant)?;
+        self.change_topic_map(permit, tenant, map, true, request.dry_run).await
     }
 
     /// Deletes a topic map. `theirs` is the topic as clients name it.
-    pub(crate) async fn delete_topic_map(
+    pub(super) async fn delete_topic_map(
         &self,
         caller: &AuthenticatedCaller,
-        tenant: TenantName,
-        theirs: &str,
-        dry_run: bool,
-    ) -> Result<TopicMapChangeResult, Error> {
-        let permit =
-            self.access.permit_on(caller, AdminAction::DeleteTopicMap, AccessTarget::Tenant(&tenant))?;
+        request: v1::SetTopicMapRequest,
+    ) -> Result<v1::SetTopicMapResponse, Error> {
+        let map = request.map.ok_or(ConvertError::missing("map"))?;
+        let (tenant, theirs) = (parse("map.tenant", &map.tenant)?, map.theirs);
+        let permit = self.access.permit_in(caller, AdminAction::DeleteTopicMap, &tenant)?;
         let maps = query::topic_maps(&self.read(permit).await?, &tenant)?;
         let map = maps.into_iter().find(|map| map.theirs() == theirs);
         let map =
             map.ok_or_else(|| Error::NotFound { what: "topic map", value: format!("{tenant}/{theirs}") })?;
-        self.change_topic_map(permit, tenant, map, false, dry_run).await
+        self.change_topic_map(permit, tenant, map, false, request.dry_run).await
     }
 
     async fn change_topic_map(
@@ -54,34 +46,32 @@ impl AdminOperations {
         map: TopicMap,
         set: bool,
         dry_run: bool,
-    ) -> Result<TopicMapChangeResult, Error> {
+    ) -> Result<v1::SetTopicMapResponse, Error> {
         let filter = SessionFilter::TopicMap(tenant.clone(), map.clone());
         let operation = Operation::SetTopicMap { tenant, map, set };
         if !dry_run {
-            let revision = self.change(permit, operation).await?.revision;
-            return Ok(TopicMapChangeResult { revision, sessions: Vec::new() });
+            let revision = self.change(permit, operation).await?.revision.0;
+            return Ok(v1::SetTopicMapResponse { revision, sessions: Vec::new() });
         }
         let outcome = self.dry_run_operation(&self.read(permit).await?, permit, operation)?.result?;
         let filters = if outcome.changed == 0 { Vec::new() } else { vec![(filter, true)] };
         let in_the_log = self.count_discarded(permit, &filters).await?;
-        Ok(TopicMapChangeResult {
-            revision: Revision(0),
+        Ok(v1::SetTopicMapResponse {
+            revision: 0,
             sessions: self.count_affected_sessions(filters, in_the_log).await?,
         })
     }
 
-    pub(crate) async fn list_topic_maps(
+    pub(super) async fn list_topic_maps(
         &self,
         caller: &AuthenticatedCaller,
-        tenant: &TenantName,
-    ) -> Result<RevisionedList<TopicMap>, Error> {
-        let permit =
-            self.access.permit_on(caller, AdminAction::ListTopicMaps, AccessTarget::Tenant(tenant))?;
-        let reader = self.read(permit).await?;
-        ensure_tenant_exists(&reader, tenant)?;
-        Ok(RevisionedList {
-            items: query::topic_maps(&reader, tenant)?,
-            revision: Revision(reader.applied()),
-        })
+        request: v1::ListTopicMapsRequest,
+    ) -> Result<v1::ListTopicMapsResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let reader = self.read_in(caller, AdminAction::ListTopicMaps, &tenant).await?;
+        ensure_tenant_exists(&reader, &tenant)?;
+        let maps =
+            query::topic_maps(&reader, &tenant)?.iter().map(|map| to_topic_map(&tenant, map)).collect();
+        Ok(v1::ListTopicMapsResponse { maps, revision: reader.applied() })
     }
 }

@@ -4,28 +4,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::StreamExt;
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::{AdminAction, ApiError, AuthenticatedCaller, ResponseStream};
 use revoq_credentials::limits::COMMENT_BYTES_MAX;
 use revoq_credentials::plan::MissingAuthorityLink;
 use revoq_credentials::{
-    Authority, Change, Event, Feature, NodeId, Operation, Outcome, Refusal, Revision, Selector, Serial,
-    State, Transition, query,
+    Authority, Change, Event, Feature, Operation, Outcome, Refusal, Revision, Selector, Serial, State,
+    Transition, query,
 };
 use revoq_pki::fresh_ticket_keys;
+use revoq_proto::convert::{event_for_administrator, transition};
+use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
-use revoq_replica::brokers::sessions::{BrokerResponses, SessionCount, SessionFilter};
+use revoq_replica::brokers::sessions::{BrokerResponses, SessionFilter};
 use revoq_replica::cluster::maintenance::AuthorityLinkingResult;
-use revoq_replica::fence::progress::FenceUpdate;
-use tokio_stream::Stream;
-use tonic::Status;
+use revoq_replica::fence::may_serve;
 use tracing::warn;
 
-use super::{AdminOperations, RequestedSelector, audit, overlaps, warnings};
+use super::serials::parse_selector;
+use super::{AdminOperations, RequestedSelector, audit, overlaps, sessions, warnings};
 use crate::access::AuthorizationProof;
-
-/// The states in which a broker node serves no clients, so that its sessions need not be counted.
-const NOT_SERVING_STATUSES: [&str; 2] = ["fenced", "gone"];
 
 /// The result of a transition.
 #[derive(Default)]
@@ -38,7 +36,7 @@ pub(crate) struct TransitionOutcome {
     pub(crate) unchanged: u64,
     /// For a dry run, the live sessions that would be cut and the persistent sessions that would be
     /// discarded.
-    pub(crate) sessions: Vec<SessionCount>,
+    pub(crate) sessions: Vec<v1::SessionCount>,
     /// The interpretation of an ambiguous serial number that matched.
     pub(crate) serial: Option<Serial>,
     /// Consequences that the caller may not expect. Every front end shows them, also for a dry run.
@@ -56,9 +54,32 @@ struct ExternalAuthorityChange {
 }
 
 impl AdminOperations {
+    pub(super) async fn transition(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::TransitionRequest,
+    ) -> Result<v1::TransitionResponse, ApiError> {
+        let selector = parse_selector(request.selector.unwrap_or_default())?;
+        let transition = transition(request.transition, request.reason)?;
+        let (comment, dry_run) = (request.comment, request.dry_run);
+        let done = self.apply_transition(caller, selector, transition, comment, dry_run).await?;
+        let response = v1::TransitionResponse {
+            revision: done.revision.0,
+            credentials: done.credentials,
+            unchanged: done.unchanged,
+            sessions: done.sessions,
+            serial: done.serial.map(|serial| serial.as_bytes().to_vec().into()).unwrap_or_default(),
+            warnings: done.warnings,
+        };
+        match done.repeat {
+            None => Ok(response),
+            Some(refusal) => Err(ApiError::from(Error::Refused(refusal)).with_unchanged(&response)),
+        }
+    }
+
     /// Changes the state of whatever a selector names; `comment` is for the audit log. With `dry_run` nothing
     /// changes.
-    pub(crate) async fn transition(
+    pub(super) async fn apply_transition(
         &self,
         caller: &AuthenticatedCaller,
         requested: RequestedSelector,
@@ -103,12 +124,13 @@ impl AdminOperations {
 
     /// Streams updates until each node has confirmed a revision or is fenced. A scoped call can wait for any
     /// revision, but sees session counts only for changes to its own tenant.
-    pub(crate) async fn fence(
+    pub(super) async fn fence(
         &self,
         caller: &AuthenticatedCaller,
-        revision: Revision,
-    ) -> Result<impl Stream<Item = Result<FenceUpdate, Status>> + use<>, Status> {
+        request: v1::FenceRequest,
+    ) -> Result<ResponseStream<v1::FenceUpdate>, ApiError> {
         let permit = self.access.permit(caller, AdminAction::Fence)?;
+        let revision = Revision(request.revision);
         let updates = self.fencing.fence(revision).await?;
         let shows_counts = match permit.tenant() {
             Some(scope) => {
@@ -116,28 +138,31 @@ impl AdminOperations {
             }
             None => true,
         };
-        Ok(updates
-            .map(move |update| if shows_counts { update } else { update.map(FenceUpdate::without_counts) }))
+        let updates =
+            updates.map(move |update| if shows_counts { update } else { update.map(without_counts) });
+        Ok(ResponseStream::new(updates))
     }
 
-    /// Streams the events after revision `after`, by default the current one, and returns that revision. The
-    /// stream ends when the caller's certificate expires or is removed.
-    pub(crate) fn watch_events(
+    /// Streams the events after a revision, by default the current one. The stream ends when the caller's
+    /// certificate expires or is removed.
+    pub(super) async fn watch_events(
         &self,
         caller: &AuthenticatedCaller,
-        after: Option<Revision>,
-    ) -> Result<(Revision, impl Stream<Item = Result<Arc<Event>, Status>> + use<>), Error> {
+        request: v1::WatchRequest,
+    ) -> Result<ResponseStream<v1::Event>, Error> {
         self.access.permit(caller, AdminAction::WatchEvents)?;
-        let after = match after {
-            Some(revision) => revision.0,
-            None => self.state.stale_read()?.applied(),
+        let after = match request.revision {
+            0 => self.state.stale_read()?.applied(),
+            revision => revision,
         };
         let (access, caller) = (Arc::clone(&self.access), caller.clone());
         let events = self.fencing.events(after).map(move |event| {
             access.recheck(&caller)?;
-            event
+            event.map(|event| event_for_administrator(&event))
         });
-        Ok((Revision(after), events))
+        let mut events = ResponseStream::new(events);
+        events.after = Some(after);
+        Ok(events)
     }
 
     async fn change_state(
@@ -303,23 +328,23 @@ impl AdminOperations {
     pub(super) async fn count_affected_sessions(
         &self,
         filters: Vec<(SessionFilter, bool)>,
-        in_the_log: Option<SessionCount>,
-    ) -> Result<Vec<SessionCount>, Error> {
-        let mut nodes: BTreeMap<NodeId, SessionCount> = BTreeMap::new();
+        in_the_log: Option<v1::SessionCount>,
+    ) -> Result<Vec<v1::SessionCount>, Error> {
+        let mut nodes: BTreeMap<u64, v1::SessionCount> = BTreeMap::new();
         for (filter, discards) in filters {
             let BrokerResponses { items: counts, missing } = self.brokers.count_sessions(filter).await;
             self.ensure_complete_count(&missing).await?;
-            for SessionCount { node, node_name, live, offline: away, queued: waiting } in counts {
-                let none = SessionCount { node, node_name, live: 0, offline: 0, queued: 0 };
+            for v1::SessionCount { node, node_name, sessions, away, waiting } in counts {
+                let none = v1::SessionCount { node, node_name, ..Default::default() };
                 let known = nodes.entry(node).or_insert(none);
-                known.live += live;
+                known.sessions += sessions;
                 if discards {
-                    known.offline += away;
-                    known.queued += waiting;
+                    known.away += away;
+                    known.waiting += waiting;
                 }
             }
         }
-        Ok(nodes.into_values().chain(in_the_log).filter(|count| !count.is_empty()).collect())
+        Ok(nodes.into_values().chain(in_the_log).filter(sessions::has_sessions).collect())
     }
 
     /// Fails if a broker node that may be serving clients did not respond, because the count would be wrong.
@@ -328,11 +353,8 @@ impl AdminOperations {
             return Ok(());
         }
         let brokers = self.fencing.broker_status().await;
-        let idle = |name: &String| {
-            let mut named = brokers.iter().filter(|broker| broker.row.name.as_str() == name);
-            named.all(|broker| NOT_SERVING_STATUSES.contains(&broker.status.as_str()))
-        };
-        let silent: Vec<&str> = missing.iter().filter(|name| !idle(name)).map(String::as_str).collect();
+        let serves = |name: &&String| brokers.iter().any(|broker| broker.name == **name && may_serve(broker));
+        let silent: Vec<&str> = missing.iter().filter(serves).map(String::as_str).collect();
         if silent.is_empty() {
             return Ok(());
         }
@@ -394,4 +416,13 @@ fn denied_session_filters(event: &Event) -> Vec<(SessionFilter, bool)> {
         }
     }
     filters
+}
+
+/// Removes the number of sessions cut, and also the time taken to cut them, because that time would reveal the
+/// approximate number.
+fn without_counts(mut update: v1::FenceUpdate) -> v1::FenceUpdate {
+    for node in &mut update.nodes {
+        (node.sessions_cut, node.gate_micros) = (0, 0);
+    }
+    update
 }

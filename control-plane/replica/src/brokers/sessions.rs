@@ -2,10 +2,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use prost::Message as _;
-use revoq_credentials::{AuthorityName, Fingerprint, Millis, NodeId, NodeKind, TenantName, TopicMap, query};
+use revoq_credentials::{AuthorityName, Fingerprint, NodeKind, TenantName, TopicMap, query};
 use revoq_proto::convert::policies::to_topic_map;
 use revoq_proto::v1;
 use revoq_proto::v1::PeerSessionsReply;
@@ -18,7 +17,7 @@ use tracing::debug;
 
 use crate::brokers::BrokerNodes;
 use crate::counts::{LimitKind, ReplicaCounters};
-use crate::fence::NodeStatus;
+use crate::fence::may_serve;
 use crate::fence::watch::BrokerWatcher;
 
 /// How long a broker may take to respond.
@@ -57,68 +56,14 @@ pub struct BrokerResponses<T> {
     pub missing: Vec<String>,
 }
 
-/// A client's connection, exactly as its broker node reported it. Strings and credentials are empty if the
-/// client has none.
-pub struct LiveSession {
-    pub node: NodeId,
-    pub node_name: String,
-    /// Unique on its node.
-    pub connection: u64,
-    pub client_id: String,
-    pub tenant: String,
-    pub device: String,
-    /// The fingerprint of the certificate. `password` and `token` are fingerprints too.
-    pub fingerprint: Bytes,
-    pub authority: String,
-    pub address: String,
-    pub protocol: String,
-    pub transport: String,
-    pub connected: Millis,
-    pub password: Bytes,
-    pub token: Bytes,
-}
-
-/// A rejected client, as its broker node reported it. Unknown values are empty.
-pub struct RefusedClient {
-    pub node: NodeId,
-    pub node_name: String,
-    pub time: Millis,
-    pub address: String,
-    pub tenant: String,
-    pub device: String,
-    pub client_id: String,
-    pub cause: String,
-}
-
-/// The number of matching sessions on a broker node.
-pub struct SessionCount {
-    pub node: NodeId,
-    pub node_name: String,
-    pub live: u64,
-    /// Persistent sessions of offline clients.
-    pub offline: u64,
-    /// Messages queued for the offline sessions.
-    pub queued: u64,
-}
-
-impl SessionCount {
-    pub fn is_empty(&self) -> bool {
-        self.live == 0 && self.offline == 0
-    }
-}
-
 impl BrokerNodes {
     /// Returns at most `limit` live sessions, and their total number.
-    pub async fn list_sessions(
-        &self,
-        filter: SessionFilter,
-        limit: u32,
-    ) -> (BrokerResponses<LiveSession>, u64) {
+    pub async fn list_sessions(&self, filter: SessionFilter, limit: u32) -> v1::ListSessionsResponse {
         let (replies, missing) = self.query_brokers(filter, Action::List, limit).await;
         let total = replies.iter().map(|reply| reply.count).sum();
-        let sessions = replies.into_iter().flat_map(|reply| reply.sessions).map(LiveSession::from);
-        let items = sessions.take(usize::try_from(limit).unwrap_or(usize::MAX)).collect();
-        (BrokerResponses { items, missing }, total)
+        let sessions = replies.into_iter().flat_map(|reply| reply.sessions);
+        let sessions = sessions.take(usize::try_from(limit).unwrap_or(usize::MAX)).collect();
+        v1::ListSessionsResponse { sessions, total, missing }
     }
 
     /// The most recently refused clients of one tenant, or of all; at most `limit` per broker node.
@@ -126,26 +71,26 @@ impl BrokerNodes {
         &self,
         tenant: Option<&TenantName>,
         limit: u32,
-    ) -> BrokerResponses<RefusedClient> {
+    ) -> BrokerResponses<v1::Refusal> {
         let filter = tenant.cloned().map_or(SessionFilter::All, SessionFilter::Tenant);
         let (replies, missing) = self.query_brokers(filter, Action::Refused, limit).await;
         let refusals = replies.into_iter().flat_map(|reply| reply.refusals);
         // Broker nodes of earlier releases ignore the filter.
         let refusals =
             refusals.filter(|refusal| tenant.is_none_or(|tenant| tenant.as_str() == refusal.tenant));
-        BrokerResponses { items: refusals.map(RefusedClient::from).collect(), missing }
+        BrokerResponses { items: refusals.collect(), missing }
     }
 
     /// Returns one count per broker node.
-    pub async fn count_sessions(&self, filter: SessionFilter) -> BrokerResponses<SessionCount> {
+    pub async fn count_sessions(&self, filter: SessionFilter) -> BrokerResponses<v1::SessionCount> {
         let (replies, missing) = self.query_brokers(filter, Action::Count, 0).await;
-        BrokerResponses { items: replies.into_iter().map(SessionCount::from).collect(), missing }
+        BrokerResponses { items: replies.into_iter().map(count).collect(), missing }
     }
 
     /// Disconnects live sessions, and counts them.
-    pub async fn disconnect_sessions(&self, filter: SessionFilter) -> BrokerResponses<SessionCount> {
+    pub async fn disconnect_sessions(&self, filter: SessionFilter) -> BrokerResponses<v1::SessionCount> {
         let (replies, missing) = self.query_brokers(filter, Action::Disconnect, 0).await;
-        BrokerResponses { items: replies.into_iter().map(SessionCount::from).collect(), missing }
+        BrokerResponses { items: replies.into_iter().map(count).collect(), missing }
     }
 
     /// Returns one response per node, and the names of the nodes that may have sessions but did not respond.
@@ -165,11 +110,9 @@ impl BrokerNodes {
         for reply in own.into_iter().chain(theirs.into_iter().flatten()) {
             replies.entry(reply.node).or_insert(reply);
         }
-        let silent = |broker: &&NodeStatus| {
-            !replies.contains_key(&broker.row.id.0) && !matches!(broker.status.as_str(), "fenced" | "gone")
-        };
-        let missing: BTreeSet<String> =
-            status.iter().filter(silent).map(|broker| broker.row.name.to_string()).collect();
+        let silent =
+            status.into_iter().filter(may_serve).filter(|broker| !replies.contains_key(&broker.node));
+        let missing: BTreeSet<String> = silent.map(|broker| broker.name).collect();
         (replies.into_values().collect(), missing.into_iter().collect())
     }
 
@@ -288,47 +231,9 @@ impl From<SessionFilter> for v1::SessionFilter {
     }
 }
 
-impl From<v1::Session> for LiveSession {
-    fn from(wire: v1::Session) -> LiveSession {
-        LiveSession {
-            node: NodeId(wire.node),
-            node_name: wire.node_name,
-            connection: wire.connection,
-            client_id: wire.client_id,
-            tenant: wire.tenant,
-            device: wire.device,
-            fingerprint: wire.fingerprint,
-            authority: wire.authority,
-            address: wire.address,
-            protocol: wire.protocol,
-            transport: wire.transport,
-            connected: Millis(wire.connected_ms),
-            password: wire.password,
-            token: wire.token,
-        }
-    }
-}
-
-impl From<v1::Refusal> for RefusedClient {
-    fn from(wire: v1::Refusal) -> RefusedClient {
-        RefusedClient {
-            node: NodeId(wire.node),
-            node_name: wire.node_name,
-            time: Millis(wire.time_ms),
-            address: wire.address,
-            tenant: wire.tenant,
-            device: wire.device,
-            client_id: wire.client_id,
-            cause: wire.cause,
-        }
-    }
-}
-
-impl From<PeerSessionsReply> for SessionCount {
-    fn from(reply: PeerSessionsReply) -> SessionCount {
-        let PeerSessionsReply { node, node_name, count: live, away, waiting, .. } = reply;
-        SessionCount { node: NodeId(node), node_name, live, offline: away, queued: waiting }
-    }
+fn count(reply: PeerSessionsReply) -> v1::SessionCount {
+    let PeerSessionsReply { node, node_name, count: sessions, away, waiting, .. } = reply;
+    v1::SessionCount { node, node_name, sessions, away, waiting }
 }
 
 /// Splits a reply into parts that each fit in a message and carry the count.

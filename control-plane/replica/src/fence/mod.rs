@@ -3,7 +3,7 @@
 pub mod applied;
 pub mod lease;
 pub mod leaving_brokers;
-pub mod progress;
+mod progress;
 pub(crate) mod relay;
 mod status;
 pub mod stored;
@@ -12,7 +12,7 @@ pub mod watch;
 use std::sync::Arc;
 
 use futures_util::stream::Stream;
-use revoq_credentials::{Event, NodeId, Revision};
+use revoq_credentials::{Event, NodeId};
 use revoq_proto::v1;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -24,9 +24,8 @@ use crate::state::machine::CredentialStateMachine;
 use crate::tasks::Tasks;
 use applied::AppliedCredentialState;
 use lease::LeaseKeeper;
-use progress::FenceUpdate;
 use relay::LeaderRelay;
-pub use status::NodeStatus;
+pub use status::may_serve;
 use watch::{MessageTaps, UsageReportBatcher, WatchContext, WatcherRegistry};
 
 /// The watch streams and leases of a replica.
@@ -85,14 +84,6 @@ impl Fencing {
         let links = Arc::clone(&self.links);
         self.tasks.tracker.spawn(watch::inbound(Arc::clone(&links), node, inbound, opened, gone.clone()));
         watch::outbound(links, opening, gone.drop_guard())
-    }
-
-    /// Streams the fence of a committed revision, across leader changes.
-    pub async fn fence(
-        self: &Arc<Self>,
-        revision: Revision,
-    ) -> Result<impl Stream<Item = Result<FenceUpdate, Status>> + use<>, Status> {
-        progress::fence(Arc::clone(self), revision).await
     }
 
     /// Streams the events after a revision indefinitely. Ends with `OUT_OF_RANGE` if they are compacted.

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use revoq_credentials::{Millis, Node, NodeId, NodeKind, NodeName, Revision, query};
-use revoq_proto::convert::values::optional_time;
+use revoq_credentials::{Node, NodeKind, NodeName, query};
 use revoq_proto::v1;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -16,44 +15,14 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often to check whether the lease keeper has noticed an election.
 const ELECTION_PAUSE: Duration = Duration::from_millis(5);
 
-/// The status of a node.
-pub struct NodeStatus {
-    /// The stored row.
-    pub row: Node,
-    /// For replicas: leader, follower, learner or unreachable. For broker nodes: fresh, stale, fenced or
-    /// gone, or unknown if the leader does not report it.
-    pub status: String,
-    pub revision: Revision,
-    pub sessions: u64,
-    /// When the lease of a broker node expires, according to the leader.
-    pub lease_until: Option<Millis>,
-    /// Features that the responding replica supports and the node does not.
-    pub lacks: Vec<String>,
-    /// Other broker nodes that a broker node has no link to.
-    pub no_link_to: Vec<NodeId>,
-    /// When a broker node was drained.
-    pub drained: Option<Millis>,
-}
-
-impl NodeStatus {
-    /// Creates a status with all other fields empty.
-    pub fn new(row: &Node, status: &str) -> NodeStatus {
-        NodeStatus {
-            row: row.clone(),
-            status: status.to_owned(),
-            revision: Revision(0),
-            sessions: 0,
-            lease_until: None,
-            lacks: Vec::new(),
-            no_link_to: Vec::new(),
-            drained: None,
-        }
-    }
+/// Returns whether a broker node may have clients.
+pub fn may_serve(broker: &v1::NodeStatus) -> bool {
+    !matches!(broker.status.as_str(), "fenced" | "gone")
 }
 
 impl Fencing {
     /// Returns the row of every broker node, with its lease status if the leader is reachable.
-    pub async fn broker_status(&self) -> Vec<NodeStatus> {
+    pub async fn broker_status(&self) -> Vec<v1::NodeStatus> {
         let leases = self.broker_leases().await.unwrap_or_else(|status| {
             debug!(reason = status.message(), "cannot get the broker status from the leader");
             Vec::new()
@@ -68,18 +37,19 @@ impl Fencing {
         let is_there = |id: &u64| nodes.binary_search_by_key(id, |node| node.id.0).is_ok();
         let line = |node: &Node| {
             let Some(lease) = leases.iter().find(|lease| lease.node == node.id.0) else {
-                return NodeStatus::new(node, "unknown");
+                return v1::NodeStatus { status: "unknown".to_owned(), ..node.into() };
             };
-            NodeStatus {
-                revision: Revision(lease.revision),
+            v1::NodeStatus {
+                status: lease.status.clone(),
+                revision: lease.revision,
                 sessions: lease.sessions,
-                lease_until: optional_time(lease.lease_until_ms),
-                no_link_to: lease.no_link_to.iter().copied().filter(is_there).map(NodeId).collect(),
-                ..NodeStatus::new(node, &lease.status)
+                lease_until_ms: lease.lease_until_ms,
+                no_link_to: lease.no_link_to.iter().copied().filter(is_there).collect(),
+                ..node.into()
             }
         };
-        let drained = |name: &NodeName| drained.iter().find(|of| of.name == *name).map(|of| of.since);
-        brokers.map(|node| NodeStatus { drained: drained(&node.name), ..line(node) }).collect()
+        let drained = |name: &NodeName| drained.iter().find(|of| of.name == *name).map_or(0, |of| of.since.0);
+        brokers.map(|node| v1::NodeStatus { drained_ms: drained(&node.name), ..line(node) }).collect()
     }
 
     pub async fn broker_leases(&self) -> Result<Vec<v1::BrokerLease>, Status> {

@@ -73,7 +73,7 @@ impl<T: Clone + Send + 'static> PinnedStates<T> {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_least_recently_used_state_is_replaced_at_the_limit() {
         let (pinned, start) = (Arc::new(PinnedStates::default()), Instant::now());
         for index in 0..PINNED_MAX as u64 {
@@ -85,7 +85,7 @@ mod tests {
         assert_eq!([0, 1, 2, 100].map(|index| pinned.get(now, index)), [Some(0), None, Some(2), Some(100)]);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_state_expires_when_it_is_idle_or_too_old() {
         let (pinned, start) = (Arc::new(PinnedStates::default()), Instant::now());
         pinned.pin(start, 1, "idle");

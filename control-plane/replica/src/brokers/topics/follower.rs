@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{StreamExt, unfold};
-use revoq_proto::v1::PeerTapped;
+use revoq_proto::v1::follow_update::{Nodes, Update};
+use revoq_proto::v1::{FollowUpdate, PeerTapped};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tonic::Status;
 
-use super::{ClientMessage, FollowerUpdate};
-use crate::fence::Fencing;
+use crate::fence::{Fencing, may_serve};
 
 /// The maximum number of messages shown per second.
 const MESSAGES_MAX: usize = 100;
@@ -27,7 +27,7 @@ const NODE_REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The state of one follower's stream.
 pub(crate) struct MessageFollower {
-    updates: mpsc::Sender<Result<FollowerUpdate, Status>>,
+    updates: mpsc::Sender<Result<FollowUpdate, Status>>,
     begun: Instant,
     /// The broker nodes that may have clients, with name and time first seen. `None` until the first refresh.
     nodes: Option<BTreeMap<u64, (String, Instant)>>,
@@ -43,7 +43,7 @@ pub(crate) struct MessageFollower {
 }
 
 impl MessageFollower {
-    pub(crate) fn new() -> (MessageFollower, mpsc::Receiver<Result<FollowerUpdate, Status>>) {
+    pub(crate) fn new() -> (MessageFollower, mpsc::Receiver<Result<FollowUpdate, Status>>) {
         let (updates, receiver) = mpsc::channel(UPDATES_MAX);
         let follower = MessageFollower {
             updates,
@@ -104,7 +104,7 @@ impl MessageFollower {
         for message in tapped.messages {
             let bytes = self.shown_bytes + message.payload.len();
             let has_room = self.shown < MESSAGES_MAX && (self.shown == 0 || bytes <= BYTES_MAX);
-            if has_room && self.try_send(FollowerUpdate::Message(ClientMessage::from(message))) {
+            if has_room && self.try_send(Update::Message(message)) {
                 (self.shown, self.shown_bytes) = (self.shown + 1, bytes);
             } else {
                 self.left_out += 1;
@@ -114,7 +114,7 @@ impl MessageFollower {
 
     fn begin_second(&mut self, now: Instant) {
         (self.shown, self.shown_bytes) = (0, 0);
-        if self.left_out > 0 && self.try_send(FollowerUpdate::LeftOut(self.left_out)) {
+        if self.left_out > 0 && self.try_send(Update::LeftOut(self.left_out)) {
             self.left_out = 0;
         }
         self.report_missing(now);
@@ -140,23 +140,22 @@ impl MessageFollower {
         };
         let missing: Vec<_> = nodes.iter().filter(is_silent).map(|(_, (name, _))| name.clone()).collect();
         if self.reported_missing.as_ref() != Some(&missing)
-            && self.try_send(FollowerUpdate::Missing(missing.clone()))
+            && self.try_send(Update::Nodes(Nodes { missing: missing.clone() }))
         {
             self.reported_missing = Some(missing);
         }
     }
 
     /// Queues an update. Returns `false` if the queue is full or closed.
-    fn try_send(&self, update: FollowerUpdate) -> bool {
-        self.updates.try_send(Ok(update)).is_ok()
+    fn try_send(&self, update: Update) -> bool {
+        self.updates.try_send(Ok(FollowUpdate { update: Some(update) })).is_ok()
     }
 }
 
 /// The broker nodes that may have clients.
 async fn serving(fencing: &Fencing) -> Vec<(u64, String)> {
     let nodes = fencing.broker_status().await.into_iter();
-    let serves = nodes.filter(|node| !matches!(node.status.as_str(), "fenced" | "gone"));
-    serves.map(|node| (node.row.id.0, node.row.name.to_string())).collect()
+    nodes.filter(may_serve).map(|node| (node.node, node.name)).collect()
 }
 
 #[cfg(test)]
@@ -171,13 +170,15 @@ mod tests {
         PeerTapped { node, tapped: Some(Tapped { tap: 1, messages, left_out: 0 }) }
     }
 
-    fn received(updates: &mut mpsc::Receiver<Result<FollowerUpdate, Status>>) -> Vec<String> {
+    fn received(updates: &mut mpsc::Receiver<Result<FollowUpdate, Status>>) -> Vec<String> {
         let next = || updates.try_recv().ok();
-        let text = |update: Result<FollowerUpdate, Status>| match update.expect("no error") {
-            FollowerUpdate::Message(_) => "message".to_owned(),
-            FollowerUpdate::LeftOut(count) => format!("{count} left out"),
-            FollowerUpdate::Missing(names) => format!("missing: {}", names.join(" ")),
-        };
+        let text =
+            |update: Result<FollowUpdate, Status>| match update.expect("no error").update.expect("an update")
+            {
+                Update::Message(_) => "message".to_owned(),
+                Update::LeftOut(count) => format!("{count} left out"),
+                Update::Nodes(nodes) => format!("missing: {}", nodes.missing.join(" ")),
+            };
         std::iter::from_fn(next).map(text).collect()
     }
 

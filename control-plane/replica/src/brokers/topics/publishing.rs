@@ -7,7 +7,6 @@ use revoq_proto::v1;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::NewMessage;
 use crate::brokers::BrokerNodes;
 use crate::clock::moment;
 
@@ -16,8 +15,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl BrokerNodes {
     /// Publishes a message through a broker node of any replica. Returns whether the topic has subscribers.
-    pub async fn publish(&self, message: NewMessage) -> Result<bool, Status> {
-        let message = v1::PublishRequest::from(message);
+    pub async fn publish(&self, message: v1::PublishRequest) -> Result<v1::PublishResponse, Status> {
         let status = self.state.group.status();
         let others = status.members.iter().filter(|member| member.node != status.node);
         let mut answer = self.publish_here(message.clone()).await;
@@ -27,7 +25,7 @@ impl BrokerNodes {
                 answer = self.publish_at(&member.address, message.clone()).await;
             }
         }
-        Ok(answer?.has_subscribers)
+        answer
     }
 
     /// Publishes through a broker node that this replica serves. Fails with `UNAVAILABLE` if there is none.

@@ -13,8 +13,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tracing::debug;
 
+use super::FollowSelector;
 use super::follower::MessageFollower;
-use super::{FollowSelector, FollowerUpdate};
 use crate::brokers::BrokerNodes;
 use crate::fence::watch::MessageTap;
 
@@ -29,7 +29,7 @@ impl BrokerNodes {
         followed: &FollowSelector,
         (tap, tapped): (MessageTap, mpsc::Receiver<v1::PeerTapped>),
         check: C,
-    ) -> ReceiverStream<Result<FollowerUpdate, Status>>
+    ) -> ReceiverStream<Result<v1::FollowUpdate, Status>>
     where
         C: Fn() -> Result<(), Status> + Send + 'static,
     {

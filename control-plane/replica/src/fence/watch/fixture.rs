@@ -194,8 +194,12 @@ impl TestReplica {
             Arc::new(PeerClients::new(Arc::new(FailingDialer))),
             stop.clone(),
         ));
-        tokio::spawn(enforce_timeouts(Arc::clone(&context), stop.clone()));
         TestReplica { backend, keeper, context, leadership, stop }
+    }
+
+    /// Starts disconnecting silent and stalled brokers. Use it only with a paused clock.
+    pub(crate) fn enforce_timeouts(&self) {
+        tokio::spawn(enforce_timeouts(Arc::clone(&self.context), self.stop.clone()));
     }
 
     fn leads(term: u64) -> Leadership {
@@ -281,8 +285,8 @@ impl TestBroker {
     }
 
     pub(crate) async fn next(&mut self) -> Result<ToBroker, Status> {
-        let next = timeout(Duration::from_secs(10), self.from_replica.next()).await;
-        let message = next.expect("a message within 10 s").expect("the stream is open")?;
+        let next = timeout(Duration::from_secs(60), self.from_replica.next()).await;
+        let message = next.expect("a message within 60 s").expect("the stream is open")?;
         Ok(message.message.expect("the message is not empty"))
     }
 

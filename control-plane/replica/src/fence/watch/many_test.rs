@@ -1,10 +1,11 @@
 //! Many watchers of one replica: each sees every event once, and slow ones do not delay the others.
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use revoq_credentials::NodeId;
 use revoq_rows::MemoryStore;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::context::SNAPSHOTS_MAX;
 use super::fixture::{TestBroker, TestReplica};
@@ -57,7 +58,7 @@ async fn every_broker_sees_each_event_once_and_in_order() {
     assert_eq!(read, BROKERS);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_compacted_resume_point_gets_a_snapshot() {
     let replica = TestReplica::new();
     for revision in 11..=60 {
@@ -79,12 +80,12 @@ async fn a_compacted_resume_point_gets_a_snapshot() {
     assert_eq!(replica.context.counts.cut_off_of("replaced"), 3);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn stalled_snapshots_do_not_block_other_brokers() {
     // More than one chunk, so that a broker that reads the first still holds its permit.
     static STATE: LazyLock<MemoryStore> = LazyLock::new(|| state(2_500));
-    LazyLock::force(&STATE);
     let replica = TestReplica::of_state(Some(|| STATE.clone()));
+    replica.enforce_timeouts();
     let mut slow = Vec::new();
     for node in 0..SNAPSHOTS_MAX as u64 {
         let mut broker = replica.broker_of(NodeId(1_000 + node), 1, 0).await;
@@ -96,9 +97,9 @@ async fn stalled_snapshots_do_not_block_other_brokers() {
     let mut resumes = replica.broker_of(NodeId(2_000), 1, 10).await;
     replica.change(11, Vec::new());
     assert_eq!(resumes.receive_summary().await, "events 11", "a resuming broker is not delayed");
-    assert!(begun.elapsed() < Duration::from_secs(1));
+    assert_eq!(begun.elapsed(), Duration::ZERO);
     assert_eq!(waits.receive_summary().await, "snapshot 11");
-    assert!(begun.elapsed() < Duration::from_secs(9), "{:?}", begun.elapsed());
+    assert_eq!(begun.elapsed().as_secs(), 6, "the first check after the stall timeout");
     assert!(replica.context.counts.cut_off_of("stalled") >= 1);
     assert_eq!(replica.context.counts.limit_of("snapshots"), 1);
     let mut first = slow.swap_remove(0);

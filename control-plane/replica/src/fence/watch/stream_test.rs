@@ -1,21 +1,32 @@
 //! Watch streams, from the broker's hello to the fence.
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use revoq_credentials::Change;
 use revoq_proto::v1::broker_message::{Farewell, Message, SessionsReply};
 use revoq_proto::v1::control_message::SessionsQuery;
 use revoq_proto::v1::{FenceState, FenceUpdate};
+use tokio::time::{sleep, timeout};
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Code, Status};
 
-use super::fixture::{NODE, TestReplica};
+use super::fixture::{NODE, TestBroker, TestReplica};
 
-async fn next_update(fence: &mut (impl Stream<Item = Result<FenceUpdate, Status>> + Unpin)) -> FenceUpdate {
-    let update = tokio::time::timeout(std::time::Duration::from_secs(10), fence.next()).await;
-    update.expect("within 10 s").expect("the fence stream is open").expect("no error")
+/// Returns a replica and a broker that holds a lease at revision 10.
+async fn with_leased_broker() -> (TestReplica, TestBroker) {
+    let replica = TestReplica::new();
+    let mut broker = replica.broker(1, 10).await;
+    broker.renew(1, 10).await;
+    assert_eq!(broker.receive_summary().await, "grant 1");
+    (replica, broker)
 }
 
-#[tokio::test]
+async fn next_update(fence: &mut (impl Stream<Item = Result<FenceUpdate, Status>> + Unpin)) -> FenceUpdate {
+    let update = timeout(Duration::from_secs(60), fence.next()).await;
+    update.expect("within 60 s").expect("the fence stream is open").expect("no error")
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_broker_gets_a_snapshot_then_events_then_its_grant() {
     let replica = TestReplica::new();
     let mut broker = replica.broker(1, 0).await;
@@ -30,7 +41,7 @@ async fn a_new_broker_gets_a_snapshot_then_events_then_its_grant() {
     assert_eq!(broker.receive_summary().await, "grant 1");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_resuming_broker_gets_missed_events_and_progress() {
     let replica = TestReplica::new();
     replica.change(11, Vec::new());
@@ -45,7 +56,7 @@ async fn a_resuming_broker_gets_missed_events_and_progress() {
     assert_eq!(broker.receive_summary().await, "progress 15", "its resume point keeps up");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lagging_broker_catches_up_from_rows_or_a_snapshot() {
     let replica = TestReplica::new();
     let mut broker = replica.broker(1, 10).await;
@@ -66,7 +77,7 @@ async fn a_lagging_broker_catches_up_from_rows_or_a_snapshot() {
     assert_eq!(broker.receive_summary().await, "events 121");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_view_from_a_lost_history_is_replaced_by_a_snapshot() {
     let replica = TestReplica::new();
     let mut broker = replica.broker(1, 5_000).await;
@@ -78,7 +89,7 @@ async fn a_view_from_a_lost_history_is_replaced_by_a_snapshot() {
     assert_eq!(ahead.receive_summary().await, "progress 20");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_second_stream_of_a_node_replaces_the_first() {
     let replica = TestReplica::new();
     let mut first = replica.broker(1, 0).await;
@@ -90,7 +101,7 @@ async fn a_second_stream_of_a_node_replaces_the_first() {
     assert_eq!(replica.context.watchers.count(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stream_begins_with_hello() {
     let replica = TestReplica::new();
     let mut broker = replica.stream();
@@ -99,7 +110,7 @@ async fn a_stream_begins_with_hello() {
     assert_eq!(replica.context.watchers.count(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_removed_node_is_notified_and_disconnected() {
     let replica = TestReplica::new();
     let mut broker = replica.broker(1, 10).await;
@@ -109,7 +120,7 @@ async fn a_removed_node_is_notified_and_disconnected() {
     assert_eq!(broker.receive_summary().await, "PermissionDenied");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_query_response_may_arrive_in_parts() {
     let replica = TestReplica::new();
     let mut broker = replica.broker(1, 0).await;
@@ -131,12 +142,9 @@ async fn a_query_response_may_arrive_in_parts() {
     assert_eq!((answer.count, answer.sessions.len()), (2, 2));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_fence_waits_for_the_gates() {
-    let replica = TestReplica::new();
-    let mut broker = replica.broker(1, 10).await;
-    broker.renew(1, 10).await;
-    assert_eq!(broker.receive_summary().await, "grant 1");
+    let (replica, mut broker) = with_leased_broker().await;
     replica.change(11, Vec::new());
     let mut fence = Box::pin(replica.keeper.fence(11).await.expect("the replica is the leader"));
     let update = next_update(&mut fence).await;
@@ -144,22 +152,23 @@ async fn a_fence_waits_for_the_gates() {
     assert_eq!(update.nodes[0].state(), FenceState::Waiting);
     assert!(update.nodes[0].until_ms > 0);
     assert_eq!(broker.receive_summary().await, "events 11");
+    sleep(Duration::from_millis(5)).await;
     broker.acknowledge(11, 3).await;
     let update = next_update(&mut fence).await;
     assert!(update.complete);
     let node = &update.nodes[0];
     assert_eq!((node.state(), node.sessions_cut, node.gate_micros), (FenceState::Confirmed, 3, 50));
-    assert!(node.confirmed_micros > 0);
+    assert!(node.confirmed_micros >= 5_000);
     assert!(fence.next().await.is_none());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn concurrent_renewals_share_a_leadership_proof() {
     let replica = TestReplica::new();
     let mut broker = replica.broker(1, 10).await;
     for sequence in 1..=4 {
         broker.renew(sequence, 10).await;
-        tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+        sleep(Duration::from_millis(2)).await;
     }
     for sequence in 1..=4 {
         assert_eq!(broker.receive_summary().await, format!("grant {sequence}"));
@@ -168,22 +177,16 @@ async fn concurrent_renewals_share_a_leadership_proof() {
     assert!((1..=3).contains(&proofs), "{proofs} proofs: the first at once, the others together");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_fence_for_an_uncommitted_revision_is_rejected() {
-    let replica = TestReplica::new();
-    let mut broker = replica.broker(1, 10).await;
-    broker.renew(1, 10).await;
-    assert_eq!(broker.receive_summary().await, "grant 1");
+    let (replica, _broker) = with_leased_broker().await;
     let refused = replica.keeper.fence(11).await.err().map(|status| status.code());
     assert_eq!(refused, Some(Code::OutOfRange));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_new_leader_receives_earlier_acknowledgements() {
-    let replica = TestReplica::new();
-    let mut broker = replica.broker(1, 10).await;
-    broker.renew(1, 10).await;
-    assert_eq!(broker.receive_summary().await, "grant 1");
+    let (replica, mut broker) = with_leased_broker().await;
     replica.change(11, Vec::new());
     assert_eq!(broker.receive_summary().await, "events 11");
     let mut fence = Box::pin(replica.keeper.fence(11).await.expect("the replica is the leader"));
@@ -201,6 +204,7 @@ async fn a_new_leader_receives_earlier_acknowledgements() {
             Ok(fence) => break Box::pin(fence),
             Err(status) => assert_eq!(status.code(), Code::Unavailable),
         }
+        sleep(Duration::from_millis(1)).await;
     };
     loop {
         let update = next_update(&mut fence).await;
@@ -211,12 +215,9 @@ async fn a_new_leader_receives_earlier_acknowledgements() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn fences_are_unavailable_after_an_unnoticed_reelection() {
-    let replica = TestReplica::new();
-    let mut broker = replica.broker(1, 10).await;
-    broker.renew(1, 10).await;
-    assert_eq!(broker.receive_summary().await, "grant 1");
+    let (replica, mut broker) = with_leased_broker().await;
     // The replica was deposed, another leader committed 11, and it was reelected, all unnoticed by the
     // keeper.
     replica.backend.term.store(3, Ordering::SeqCst);
@@ -232,18 +233,15 @@ async fn fences_are_unavailable_after_an_unnoticed_reelection() {
             Ok(fence) => break Box::pin(fence),
             Err(status) => assert_eq!(status.code(), Code::Unavailable),
         }
-        tokio::task::yield_now().await;
+        sleep(Duration::from_millis(1)).await;
     };
     while !next_update(&mut fence).await.complete {}
     assert_eq!(broker.receive_summary().await, "grant 2", "the renewal was resent to the new leader");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_farewell_completes_the_fence() {
-    let replica = TestReplica::new();
-    let mut broker = replica.broker(1, 10).await;
-    broker.renew(1, 10).await;
-    assert_eq!(broker.receive_summary().await, "grant 1");
+    let (replica, broker) = with_leased_broker().await;
     replica.change(11, Vec::new());
     let mut fence = Box::pin(replica.keeper.fence(11).await.expect("the replica is the leader"));
     assert!(!next_update(&mut fence).await.complete);

@@ -70,8 +70,8 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn silent_and_stalled_brokers_are_disconnected() {
+    #[tokio::test(start_paused = true)]
+    async fn silent_and_stalled_brokers_are_disconnected() {
         let watcher = BrokerWatcher::new(NodeId(7), IncarnationId([1; 16]), &Hello::default());
         let (short, long) = (Duration::from_secs(5), Duration::from_secs(60));
         let after = |seconds, lease| {

@@ -192,7 +192,7 @@ mod tests {
         budget.respond(node, move || Ok(Bytes::from(vec![0; bytes]))).await
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_stalled_node_holds_only_its_share() {
         let counts = ReplicaCounters::default();
         let budget = ResponseBudget::new(BUDGET, counts.clone());
@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(counts.response_bytes.get(), 0);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_read_waits_until_the_bytes_of_another_are_sent() {
         let counts = ReplicaCounters::default();
         let (budget, mut unsent) = (ResponseBudget::new(BUDGET, counts.clone()), Vec::new());

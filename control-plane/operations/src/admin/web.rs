@@ -11,47 +11,46 @@ use revoq_replica::counts::LimitKind;
 use revoq_replica::fence::stored;
 use zeroize::Zeroizing;
 
-use super::Handlers;
-use super::audit::audit_page;
-use crate::admin::new_verifier;
+use super::AdminOperations;
+use super::passwords::new_verifier;
 
 #[async_trait]
-impl WebBackend for Handlers {
+impl WebBackend for AdminOperations {
     async fn authenticate_token(&self, token: &str) -> Result<AuthenticatedCaller, ApiError> {
-        Ok(self.operations.access.by_token(token).await?)
+        Ok(self.access.by_token(token).await?)
     }
 
     async fn authenticate_browser(&self, cookie: &str) -> Result<BrowserSession, ApiError> {
-        Ok(self.operations.access.by_browser(cookie, false).await?)
+        Ok(self.access.by_browser(cookie, false).await?)
     }
 
     async fn redeem_sign_in(&self, link: &str) -> Result<Zeroizing<String>, ApiError> {
-        let offered = self.operations.access.by_browser(link, true).await?;
-        Ok(self.operations.redeem_sign_in(&offered.sign_in, &offered.caller).await?.text)
+        let offered = self.access.by_browser(link, true).await?;
+        Ok(self.redeem_link(&offered.sign_in, &offered.caller).await?)
     }
 
     async fn sign_out(&self, browser: &BrowserSession) -> Result<(), ApiError> {
-        Ok(self.operations.end_sign_in(&browser.sign_in, &browser.caller).await?)
+        Ok(self.end_sign_in(&browser.sign_in, &browser.caller).await?)
     }
 
     fn record_activity(&self, browser: &BrowserSession) {
-        self.operations.access.record_activity(&browser.sign_in);
+        self.access.record_activity(&browser.sign_in);
     }
 
     fn count_call(&self, route: &str) {
-        self.operations.access.metrics.call(route);
+        self.access.metrics.call(route);
     }
 
     fn count_refused_page(&self) {
-        self.operations.state.counts.limit(LimitKind::Pages, 1);
+        self.state.counts.limit(LimitKind::Pages, 1);
     }
 
     fn now(&self) -> Millis {
-        self.operations.now()
+        self.state.clock.now()
     }
 
     async fn previous_outcome(&self) -> Result<Option<Outcome>, ApiError> {
-        Ok(self.operations.previous_outcome().await?)
+        Ok(self.previous_outcome().await?)
     }
 
     async fn new_verifier(
@@ -69,7 +68,7 @@ impl WebBackend for Handlers {
         rows: usize,
         text: &str,
     ) -> Result<v1::ListAuditResponse, ApiError> {
-        Ok(audit_page(&self.operations.latest_audit(caller, before, rows, text).await?))
+        Ok(self.latest_audit(caller, before, rows, text).await?)
     }
 
     async fn audit_at(
@@ -77,7 +76,7 @@ impl WebBackend for Handlers {
         caller: &AuthenticatedCaller,
         revision: Revision,
     ) -> Result<Vec<v1::AuditEntry>, ApiError> {
-        Ok(self.operations.audit_at(caller, revision).await?.iter().map(Into::into).collect())
+        Ok(self.audit_at(caller, revision).await?.iter().map(Into::into).collect())
     }
 
     async fn verify_audit(
@@ -85,7 +84,7 @@ impl WebBackend for Handlers {
         caller: &AuthenticatedCaller,
         limit: u64,
     ) -> Result<AuditVerification, ApiError> {
-        Ok(self.operations.verify_audit(caller, limit).await?)
+        Ok(self.verify_audit(caller, limit).await?)
     }
 
     async fn find_devices(
@@ -95,7 +94,7 @@ impl WebBackend for Handlers {
         prefix: &str,
         limit: usize,
     ) -> Result<Vec<Device>, ApiError> {
-        Ok(self.operations.find_devices(caller, tenant, prefix, limit).await?)
+        Ok(self.find_devices(caller, tenant, prefix, limit).await?)
     }
 
     async fn device_verdicts(
@@ -104,11 +103,11 @@ impl WebBackend for Handlers {
         tenant: TenantName,
         name: DeviceName,
     ) -> Result<Vec<(DeviceCredential, AdmissionVerdict)>, ApiError> {
-        Ok(self.operations.device_verdicts(caller, tenant, name).await?)
+        Ok(self.device_verdicts(caller, tenant, name).await?)
     }
 
     fn running_fences(&self, caller: &AuthenticatedCaller, limit: usize) -> Result<Vec<Event>, ApiError> {
-        self.operations.access.permit(caller, AdminAction::WatchEvents)?;
-        Ok(stored::running(&self.operations.state, limit)?)
+        self.access.permit(caller, AdminAction::WatchEvents)?;
+        Ok(stored::running(&self.state, limit)?)
     }
 }
