@@ -15,6 +15,8 @@ mod health;
 mod http;
 mod listener;
 mod metrics;
+#[cfg(test)]
+mod released_api_test;
 mod replica;
 mod storage_metrics;
 mod tls;
@@ -24,6 +26,7 @@ pub use config::{Args, Config, ENVIRONMENT_PREFIX, Limits, ServerFiles, Timings}
 pub use replica::Replica;
 pub use revoq_consensus::Status;
 pub use revoq_credentials::NodeKind;
+pub use revoq_pki::Error as SealError;
 pub use revoq_pki::{KEY_ENCRYPTION_KEY_LEN, KeyEncryptionKey, Seal, fresh_ticket_keys, open_ticket_keys};
 pub use revoq_replica::Error;
 pub use revoq_replica::clock::Clock;
